@@ -43,6 +43,7 @@ test: build $(VENV_STAMP) ## Run all tests, in less than five minutes; the last 
 
 verify: install ## Check types, format, lint and unused code; changes no files
 	$(BUN) check
+	$(BUN) check --project src/web
 	$(BUN) fmt --check
 	node_modules/.bin/oxlint --deny-warnings
 	node_modules/.bin/knip
@@ -66,8 +67,9 @@ numbers: build ## Measure failover, restart and other numbers, for twenty minute
 compare: build ## Measure RaftKV beside etcd, for ten minutes; needs Go, and root for a private network
 	$(PYTHON) tests/bench/compare/compare.py dist/raftkv --memory
 
-conformance: build $(VENV_STAMP) ## Test gRPC and the API of etcd with other programs; needs Go and Rust
-	$(BUN) tests/grpc/conformance.ts; grpc=$$?; $(BUN) tests/conformance/etcd.ts && exit $$grpc
+conformance: build $(VENV_STAMP) ## Test gRPC, the API of etcd and the web pages; needs Go, Rust and Chromium
+	RAFTKV_LONG_TESTS=1 $(BUN) test tests/web; web=$$?; \
+	$(BUN) tests/grpc/conformance.ts; grpc=$$?; $(BUN) tests/conformance/etcd.ts && exit $$((web || grpc))
 
 install: $(MODULES_STAMP) ## Install the dependencies; the other targets do it when needed
 

@@ -20,6 +20,8 @@ const MAY_IMPORT: Readonly<Record<string, readonly string[]>> = {
   node: ["base", "raft", "kv", "storage"],
   // The driver says what a transport is; rpc/ is the one over gRPC.
   rpc: ["base", "grpc", "raft", "kv", "node"],
+  // The pages. All of it but pages.ts runs in a browser.
+  web: ["base", "raft", "kv", "sim", "rpc"],
   // What clients can call.
   services: ["base", "observability", "grpc", "config", "raft", "kv", "storage", "node", "rpc"],
   server: ["base", "observability", "config", "raft", "kv", "storage", "node", "rpc", "services"],
@@ -36,6 +38,7 @@ const MAY_IMPORT: Readonly<Record<string, readonly string[]>> = {
     "kv",
     "storage",
     "rpc",
+    "web",
     "services",
     "client",
     "supervisor",
@@ -58,6 +61,7 @@ const MAY_IMPORT: Readonly<Record<string, readonly string[]>> = {
     "frontend",
     "backup",
     "sim",
+    "web",
     "bench",
   ],
   "main.ts": ["base", "observability", "cli"],
@@ -87,6 +91,7 @@ const EDGES: Readonly<Record<string, string>> = {
   "bench/": "measures time",
   "backup/": "deadlines of calls, names of new files and clusters",
   "sim/campaign/": "progress and speed of a campaign, worker processes",
+  "web/": "polling, animations",
   "cli/": "progress",
   "observability/": "log lines tell the time",
   "main.ts": "the process and its signals",
@@ -119,13 +124,13 @@ interface Module {
 }
 
 function readModules(): readonly Module[] {
-  const paths = Array.from(new Bun.Glob("**/*.ts").scanSync(SOURCE)).toSorted();
-  const transpiler = new Bun.Transpiler({ loader: "ts" });
+  const paths = Array.from(new Bun.Glob("**/*.{ts,tsx}").scanSync(SOURCE)).toSorted();
+  const [ts, tsx] = [new Bun.Transpiler({ loader: "ts" }), new Bun.Transpiler({ loader: "tsx" })];
   return paths.map((path) => {
     const text = readFileSync(join(SOURCE, path), "utf8");
     // Types are imports too: the transpiler drops them, so they are looked for in the text.
     const written = Array.from(text.matchAll(/\bfrom\s+"([^"]+)"/g), ([, specifier]) => specifier ?? "");
-    const scanned = transpiler.scanImports(text).map((found) => found.path);
+    const scanned = (path.endsWith(".tsx") ? tsx : ts).scanImports(text).map((found) => found.path);
     return { path, layer: layerOf(path), text, imports: [...new Set([...written, ...scanned])] };
   });
 }
@@ -186,6 +191,16 @@ test("every folder of src/ has its place among the layers", () => {
   expect([...unknown]).toEqual([]);
 });
 
+test("code for browsers is reached only through web/pages.ts, so that no process loads it", () => {
+  const wrong = modules.flatMap((module) =>
+    module.imports
+      .filter((name) => module.layer !== "web" && targetLayer(module, name) === "web")
+      .filter((name) => !name.endsWith("/web/pages.ts"))
+      .map((name) => `${module.path} imports ${name}`),
+  );
+  expect(wrong).toEqual([]);
+});
+
 test("raft/ and kv/ are pure: no I/O, no clock, no chance, nothing asynchronous", () => {
   const wrong = modules.flatMap(({ path, layer, text, imports }) => {
     const pureModules = PURE_MODULES[layer];
@@ -237,7 +252,7 @@ test("every edge is there, and reads time, chance or the machine", () => {
 test("relative imports name their file, and nothing is exported by default", () => {
   const wrong = modules.flatMap(({ path, text, imports }) => [
     ...imports
-      .filter((name) => name.startsWith(".") && !/\.(ts|proto)$/.test(name))
+      .filter((name) => name.startsWith(".") && !/\.(tsx?|proto|html)$/.test(name))
       .map((name) => `${path}: ${name}`),
     ...(/^export default\b/m.test(text) ? [`${path}: export default`] : []),
   ]);

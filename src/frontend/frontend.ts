@@ -20,6 +20,7 @@ import { authorityOf } from "../services/rights.ts";
 import { OsFileSystem } from "../storage/os-file-system.ts";
 import { latestUsers } from "../storage/users-file.ts";
 import { Supervisor, type SupervisorTimings } from "../supervisor/supervisor.ts";
+import { pageResponse } from "../web/pages.ts";
 import { CurrentCluster } from "./current-cluster.ts";
 import { etcdRoutes } from "./etcd-routes.ts";
 import { frontEndService, NO_SERVER_MANAGER, type ServerManager } from "./frontend-service.ts";
@@ -164,6 +165,7 @@ async function serve(
     hasLeader: () => current.hasLeader(),
     metrics: () => calls.read(),
     serve: (connection) => rpcServer.serve(connection),
+    page: pageResponse,
   });
   const checkedLater = new Set([...STARTING, ...PASSED_ON]);
   // No server may be running to ask. Their files tell who may start them.

@@ -12,11 +12,13 @@ export interface HttpServiceOptions {
   readonly metrics: () => readonly Metric[];
   /** Serves a connection with gRPC. */
   readonly serve: (connection: ByteStream) => void;
+  /** Returns the web page at a path, or null if there is none. */
+  readonly page?: (path: string) => Promise<Response | null>;
 }
 
 type Answer = (query: URLSearchParams) => Response | Promise<Response>;
 
-export function httpService({ version, hasLeader, metrics, serve }: HttpServiceOptions): HttpHandler {
+export function httpService({ version, hasLeader, metrics, serve, page }: HttpServiceOptions): HttpHandler {
   const answers: Readonly<Record<string, Answer>> = {
     async "/health"(query) {
       // With `serializable`, only this process counts.
@@ -36,13 +38,14 @@ export function httpService({ version, hasLeader, metrics, serve }: HttpServiceO
     "/version": () => Response.json({ version, etcdserver: ETCD_VERSION, etcdcluster: ETCD_VERSION }),
   };
   const gateway = jsonGateway(serve);
-  return (request) => {
+  return async (request) => {
     const { method, target } = request;
     if (target.startsWith("/v3/")) return gateway(request);
     const [path = "", query] = target.split("?", 2);
     const isRead = method === "GET" || method === "HEAD";
     // Every object has "constructor".
     const answer = isRead && Object.hasOwn(answers, path) ? answers[path] : undefined;
-    return answer?.(new URLSearchParams(query)) ?? new Response(null, { status: 404 });
+    if (answer !== undefined) return answer(new URLSearchParams(query));
+    return (isRead ? await page?.(path) : null) ?? new Response(null, { status: 404 });
   };
 }

@@ -1,0 +1,49 @@
+/** Serves the web pages. This is the only file of web/ that does not run in a browser. */
+import { basename } from "node:path";
+import { defined } from "../base/assert.ts";
+import dashboard from "./dashboard/dashboard.html";
+import playground from "./playground/playground.html";
+
+const PAGES: ReadonlyMap<string, Bun.HTMLBundle> = new Map([
+  ["/", dashboard],
+  ["/playground", playground],
+]);
+
+/** The pages load nothing from elsewhere. No website may put them in a frame, where it could trick a user into clicking. */
+const SECURITY_HEADERS = {
+  "content-security-policy":
+    "default-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+  "x-content-type-options": "nosniff",
+};
+
+let files: Promise<ReadonlyMap<string, Blob>> | null = null;
+
+/** Returns the page at `path`, or a file that a page loads; null if there is none. */
+export async function pageResponse(path: string): Promise<Response | null> {
+  const file = (await (files ??= filesByPath())).get(path);
+  if (file === undefined) return null;
+  // All other files have a hash of their content in their names.
+  const caching = PAGES.has(path) ? "no-cache" : "max-age=31536000, immutable";
+  return new Response(file, {
+    headers: { ...SECURITY_HEADERS, "content-type": file.type, "cache-control": caching },
+  });
+}
+
+async function filesByPath(): Promise<ReadonlyMap<string, Blob>> {
+  const byPath = new Map<string, Blob>();
+  for (const [pagePath, page] of PAGES) {
+    for (const [name, file] of await filesOf(page)) {
+      byPath.set(name.endsWith(".html") ? pagePath : `/${basename(name)}`, file);
+    }
+  }
+  return byPath;
+}
+
+/** The executable contains the bundled files. When RaftKV runs from source, they are bundled here. */
+async function filesOf(page: Bun.HTMLBundle): Promise<readonly (readonly [name: string, file: Blob])[]> {
+  if (Bun.isStandaloneExecutable) {
+    return defined(page.files, `${page.index} is not bundled`).map(({ path }) => [path, Bun.file(path)]);
+  }
+  const { outputs } = await Bun.build({ entrypoints: [page.index], publicPath: "/" });
+  return outputs.map((output) => [output.path, output]);
+}

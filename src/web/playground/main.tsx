@@ -1,0 +1,4 @@
+import { render } from "preact";
+import { Header } from "../shared/header.tsx";
+
+render(<Header current="Playground" />, document.body);

@@ -1,0 +1,29 @@
+import type { ComponentChildren } from "preact";
+
+const LINKS = { Cluster: "/#cluster", Keys: "/#keys", Playground: "/playground" };
+
+interface HeaderProps {
+  readonly current: keyof typeof LINKS;
+  /** The page is served without a cluster, so the other pages do not exist. */
+  readonly isAlone?: boolean;
+  /** Shown at the right end. */
+  readonly children?: ComponentChildren;
+}
+
+/** The top of every page. */
+export function Header({ current, isAlone = false, children }: HeaderProps) {
+  const links = Object.entries(LINKS).filter(([name]) => !isAlone || name === current);
+  return (
+    <header class="site-header">
+      <span class="brand">RaftKV</span>
+      <nav aria-label="Pages">
+        {links.map(([name, href]) => (
+          <a key={name} href={href} aria-current={name === current ? "page" : undefined}>
+            {name}
+          </a>
+        ))}
+      </nav>
+      <div class="row">{children}</div>
+    </header>
+  );
+}
