@@ -43,6 +43,8 @@ export interface SimulationOptions {
   readonly settings?: SimulationSettings;
   /** Called with every event as it happens. */
   readonly onTrace?: (event: TraceEvent) => void;
+  /** Called after every scheduled action, before the checks. It must not change the cluster. */
+  readonly onStep?: (cluster: SimCluster) => void;
 }
 
 export interface SimulationResult {
@@ -86,6 +88,7 @@ class Simulation {
   readonly #settings: SimulationSettings;
   readonly #timeline = new Timeline();
   readonly #trace: Trace;
+  readonly #onStep: SimulationOptions["onStep"];
   readonly #history = new History();
   readonly #cluster: SimCluster;
   #randomFaults: RandomFaults | null = null;
@@ -94,10 +97,11 @@ class Simulation {
   #failure: unknown = null;
   #events = 0;
 
-  constructor({ seed, settings = settingsOf(seed), onTrace }: SimulationOptions) {
+  constructor({ seed, settings = settingsOf(seed), onTrace, onStep }: SimulationOptions) {
     this.#seed = seed;
     this.#settings = settings;
     this.#trace = new Trace(onTrace ?? null);
+    this.#onStep = onStep;
     this.#cluster = this.#createCluster(new Random(seed, 2));
   }
 
@@ -219,6 +223,7 @@ class Simulation {
       check("Convergence", this.#events < MAX_EVENTS, () => `more than ${MAX_EVENTS} events`);
       action();
       drainMicrotasks();
+      this.#onStep?.(this.#cluster);
       this.#throwFailure();
       if (this.#lastRun === null) continue;
       this.#checkStep(this.#lastRun);

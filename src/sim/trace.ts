@@ -10,6 +10,8 @@ export interface TraceEvent {
   readonly detail?: unknown;
   /** The message that arrived or was lost. */
   readonly message?: PeerRequest | PeerReply;
+  /** How long the message has travelled. 0 if it was lost at once, or had been held back. */
+  readonly latencyUs?: number;
 }
 
 /** The subject of the event that begins a phase of a run. */

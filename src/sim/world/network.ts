@@ -131,10 +131,12 @@ export class SimNetwork {
     const isDuplicated = random.chance(this.settings.duplication);
     if (isDuplicated) faults.count("messageDuplicated");
     for (let copy = 0; copy < (isDuplicated ? 2 : 1); copy += 1) {
-      timeline.schedule(this.#latencyUs(), () => {
+      const latencyUs = this.#latencyUs();
+      timeline.schedule(latencyUs, () => {
         const connected = this.connects(from, to);
         const isHeld = !connected && random.chance(this.settings.holdBack);
-        this.#record(from, to, message, connected ? "arrives" : isHeld ? "is held back" : "link is cut");
+        const what = connected ? "arrives" : isHeld ? "is held back" : "link is cut";
+        this.#record(from, to, message, what, latencyUs);
         if (connected) arrive();
         else if (isHeld) this.#holdBack(from, to, message, arrive);
       });
@@ -174,8 +176,14 @@ export class SimNetwork {
     return random.skewed(latencyMinUs, latencyMaxUs);
   }
 
-  #record(from: ServerId, to: ServerId, message: PeerRequest | PeerReply | null, what: string): void {
-    if (message !== null) this.#environment.record({ subject: `${from} -> ${to}`, what, message });
+  #record(
+    from: ServerId,
+    to: ServerId,
+    message: PeerRequest | PeerReply | null,
+    what: string,
+    latencyUs = 0,
+  ): void {
+    if (message !== null) this.#environment.record({ subject: `${from} -> ${to}`, what, message, latencyUs });
   }
 }
 
