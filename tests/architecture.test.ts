@@ -46,6 +46,8 @@ const MAY_IMPORT: Readonly<Record<string, readonly string[]>> = {
   // Data out of a running cluster and into another: export, import, snapshots.
   backup: ["base", "raft", "kv", "storage", "rpc", "client", "supervisor"],
   sim: ["base", "raft", "kv", "storage", "node"],
+  // Of sim/ it uses only the invariants of a single server.
+  scenario: ["base", "raft", "sim"],
   bench: ["base", "kv", "rpc", "client"],
   cli: [
     "base",

@@ -5,10 +5,10 @@ import type { Entry } from "../../src/raft/entry.ts";
 import { Durability } from "../../src/raft/durability.ts";
 import { ORIGIN } from "../../src/raft/snapshot-position.ts";
 import { TestServer } from "./harness.ts";
+import { command } from "../../src/scenario/text-command.ts";
 import {
   accepted,
   appendEntries,
-  command,
   entriesOf,
   hardState,
   logOf,
@@ -16,8 +16,8 @@ import {
   requestVote,
   voteReply,
 } from "./raft-values.ts";
-import { SeededRandom } from "./random.ts";
-import { TestDisk } from "./test-disk.ts";
+import { Random } from "../../src/base/random.ts";
+import { ManualDisk } from "../../src/scenario/manual-disk.ts";
 
 describe("append replies", () => {
   test("R9, Raft §5.3: each AppendEntries is acknowledged once its entries are durable", () => {
@@ -104,7 +104,7 @@ describe("append replies", () => {
       server.answerTo(appendEntries(1, [0, 0], { terms: [1, 1] }));
       server.ask(appendEntries(2, [1, 1], { terms: [2, 2] }));
       server.ask(appendEntries(2, [3, 2], { terms: [2] }));
-      server.restart(new SeededRandom(seed));
+      server.restart(new Random(seed));
       expect(["1,1", "1", "1,2", "1,2,2", "1,2,2,2"]).toContain(server.terms.join(","));
       expect(server.answerTo(appendEntries(2, [1, 1], { terms: [2, 2] }))).toEqual(accepted(2));
     }
@@ -177,7 +177,7 @@ describe("durability compared with a simple model", () => {
     fc.assert(
       fc.property(fc.array(anyStep, { maxLength: 40 }), (steps) => {
         const durability = new Durability(0);
-        const disk = new TestDisk({
+        const disk = new ManualDisk({
           hardState: hardState(0),
           log: { base: ORIGIN, entries: [] },
           snapshot: ORIGIN,

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { EntryList } from "../../src/raft/entry-list.ts";
 import type { Entry, Payload } from "../../src/raft/entry.ts";
-import { command } from "./raft-values.ts";
+import { command } from "../../src/scenario/text-command.ts";
 
 function entryOf(index: number, term: number): Entry {
   const payload: Payload = index % 700 === 0 ? { kind: "noop" } : command(`${index}`, 1 + (index % 90));

@@ -1,10 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import { TestServer } from "./harness.ts";
+import { command } from "../../src/scenario/text-command.ts";
 import {
   accepted,
   appendEntries,
   appendsIn,
-  command,
   installReply,
   installSnapshot,
   logOf,

@@ -3,6 +3,7 @@ import { defined } from "../../src/base/assert.ts";
 import { entryByteLength, type ServerId } from "../../src/raft/entry.ts";
 import type { AppendEntries } from "../../src/raft/message.ts";
 import { TestServer } from "./harness.ts";
+import { command } from "../../src/scenario/text-command.ts";
 import {
   accepted,
   appendEntries,
@@ -12,7 +13,6 @@ import {
   requestVote,
   shapeOf,
   voteReply,
-  command,
 } from "./raft-values.ts";
 
 const fiveVoters = { voters: [0, 1, 2, 3, 4] };

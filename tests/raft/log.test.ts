@@ -4,7 +4,8 @@ import { AssertionError } from "../../src/base/assert.ts";
 import { type Entry, entryByteLength, type Term } from "../../src/raft/entry.ts";
 import { Log } from "../../src/raft/log.ts";
 import { ORIGIN } from "../../src/raft/snapshot-position.ts";
-import { command, entriesOf, logOf } from "./raft-values.ts";
+import { command } from "../../src/scenario/text-command.ts";
+import { entriesOf, logOf } from "./raft-values.ts";
 
 /** A log that was never compacted. */
 function logFrom(entries: readonly Entry[]): Log {

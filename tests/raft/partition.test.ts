@@ -1,15 +1,15 @@
 import { describe, expect, test } from "bun:test";
 import type { ServerId } from "../../src/raft/entry.ts";
-import { Cluster, type Message } from "./cluster.ts";
-import type { TestServer } from "./harness.ts";
+import { Cluster, type Message } from "../../src/scenario/cluster.ts";
+import type { ManualServer } from "../../src/scenario/manual-server.ts";
 import { logOf } from "./raft-values.ts";
-import { SeededRandom } from "./random.ts";
+import { Random } from "../../src/base/random.ts";
 
-/** The longest election timeout in ticks, as in testOptions. */
+/** The longest election timeout in ticks, as in defaultOptions. */
 const TIMEOUT_TICKS = 20;
 
 /** Returns the ids of all servers except `server`. */
-function othersOf(cluster: Cluster, server: TestServer): readonly [number, number, ...number[]] {
+function othersOf(cluster: Cluster, server: ManualServer): readonly [number, number, ...number[]] {
   const [a, b, ...rest] = cluster.servers.map(({ id }) => id).filter((id) => id !== server.id);
   if (a === undefined || b === undefined) throw new Error("at least three servers");
   return [a, b, ...rest];
@@ -33,7 +33,7 @@ describe("elections in a cluster", () => {
 
   test("E10, Raft §5.2: random election timeouts end repeated split votes", () => {
     for (let seed = 1; seed <= 50; seed += 1) {
-      const random = new SeededRandom(seed);
+      const random = new Random(seed);
       // At first all five time out together, so term 1 ends in a split vote.
       let together = 5;
       const randomInt = (min: number, max: number): number => {

@@ -1,6 +1,6 @@
 import type { OutgoingRequest } from "../../src/raft/batch.ts";
 import { type Configuration, initialConfiguration } from "../../src/raft/configuration.ts";
-import type { Entry, LogIndex, Payload, ServerId, Term } from "../../src/raft/entry.ts";
+import type { Entry, LogIndex, ServerId, Term } from "../../src/raft/entry.ts";
 import type { HardState } from "../../src/raft/hard-state.ts";
 import type {
   AppendEntries,
@@ -10,19 +10,7 @@ import type {
   RequestVote,
   TimeoutNow,
 } from "../../src/raft/message.ts";
-import type { RaftOptions } from "../../src/raft/options.ts";
-
-/** The size of most test commands. */
-export const COMMAND_BYTES = 100;
-
-export function command(text: string, byteLength = COMMAND_BYTES): Payload & { readonly kind: "command" } {
-  return { kind: "command", command: Buffer.from(text.padEnd(byteLength)) };
-}
-
-/** Returns the text of a command; null for other entries. */
-export function commandText(payload: Payload): string | null {
-  return payload.kind === "command" ? payload.command.toString().trimEnd() : null;
-}
+import { command } from "../../src/scenario/text-command.ts";
 
 /** Returns entries after `afterIndex` with these terms. Equal index and term give the same command. */
 export function entriesOf(afterIndex: LogIndex, ...terms: readonly Term[]): readonly Entry[] {
@@ -35,21 +23,6 @@ export function entriesOf(afterIndex: LogIndex, ...terms: readonly Term[]): read
 /** Returns a log with these terms, as in the figures of the Raft paper. */
 export function logOf(...terms: readonly Term[]): readonly Entry[] {
   return entriesOf(0, ...terms);
-}
-
-/** Election timeouts of 10 to 20 ticks, heartbeats every 3 ticks, and limits that a test reaches only on purpose. */
-export function testOptions(id: ServerId): RaftOptions {
-  return {
-    id,
-    electionTimeoutMinTicks: 10,
-    electionTimeoutMaxTicks: 20,
-    heartbeatTicks: 3,
-    maxBatchEntries: 100,
-    maxBatchBytes: 1_000_000,
-    maxInflight: 8,
-    maxCommittedPerBatch: 1000,
-    randomInt: (min) => min,
-  };
 }
 
 /** The state of a server that does not abstain. */

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { hardStateAfterLoss } from "../../src/raft/hard-state.ts";
-import { Cluster } from "./cluster.ts";
+import { Cluster } from "../../src/scenario/cluster.ts";
 import { TestServer } from "./harness.ts";
 import {
   accepted,

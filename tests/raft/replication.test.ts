@@ -2,17 +2,8 @@ import { describe, expect, test } from "bun:test";
 import { defined } from "../../src/base/assert.ts";
 import type { ServerId, Term } from "../../src/raft/entry.ts";
 import { TestServer } from "./harness.ts";
-import {
-  accepted,
-  appendEntries,
-  appendsIn,
-  COMMAND_BYTES,
-  command,
-  entriesOf,
-  logOf,
-  refused,
-  shapeOf,
-} from "./raft-values.ts";
+import { COMMAND_BYTES, command } from "../../src/scenario/text-command.ts";
+import { accepted, appendEntries, appendsIn, entriesOf, logOf, refused, shapeOf } from "./raft-values.ts";
 
 const ones = (count: number): readonly Term[] => Array.from({ length: count }, () => 1);
 

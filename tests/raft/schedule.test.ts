@@ -6,12 +6,13 @@
  */
 import { expect, test } from "bun:test";
 import { assert } from "../../src/base/assert.ts";
+import type { Random } from "../../src/base/random.ts";
 import { memberOf, votersOf } from "../../src/raft/configuration.ts";
 import type { Request } from "../../src/raft/message.ts";
 import { hasMajority } from "../../src/raft/quorum.ts";
 import type { ServerId } from "../../src/raft/entry.ts";
-import { Cluster, type Message } from "./cluster.ts";
-import type { TestServer } from "./harness.ts";
+import { Cluster, type Message } from "../../src/scenario/cluster.ts";
+import type { ManualServer } from "../../src/scenario/manual-server.ts";
 
 const ELECTION_TIMEOUT_MAX_TICKS = 8;
 const STEPS_PER_SERVER = 400;
@@ -31,16 +32,16 @@ const OPTIONS = {
 /** A kind of step, and how often it happens relative to the others. */
 type Step = readonly [weight: number, take: (cluster: Cluster, number: number) => void];
 
-function withServer(take: (cluster: Cluster, server: TestServer, number: number) => void): Step[1] {
+function withServer(take: (cluster: Cluster, server: ManualServer, number: number) => void): Step[1] {
   return (cluster, number) => {
-    const server = cluster.random.pick(cluster.up);
+    const server = pickOrNull(cluster.random, cluster.up);
     if (server !== null) take(cluster, server, number);
   };
 }
 
 function withMessage(take: (cluster: Cluster, message: Message) => void): Step[1] {
   return (cluster) => {
-    const message = cluster.random.pick(cluster.messages);
+    const message = pickOrNull(cluster.random, cluster.messages);
     if (message !== null) take(cluster, message);
   };
 }
@@ -52,26 +53,26 @@ function deliverSome(cluster: Cluster, message: Message): void {
   cluster.deliver(message, ...others.slice(0, count));
 }
 
-function propose(cluster: Cluster, server: TestServer, number: number): void {
+function propose(cluster: Cluster, server: ManualServer, number: number): void {
   const leader = cluster.random.chance(0.8) ? (cluster.leader ?? server) : server;
   const count = cluster.random.int(1, 3);
   cluster.propose(leader.id, ...Array.from({ length: count }, (_, i) => `${number}.${i}`));
 }
 
-function crashOrRestart(cluster: Cluster, server: TestServer): void {
-  const down = cluster.random.pick(cluster.down);
+function crashOrRestart(cluster: Cluster, server: ManualServer): void {
+  const down = pickOrNull(cluster.random, cluster.down);
   if (down !== null && cluster.random.chance(0.7)) cluster.restart(down.id);
   else cluster.crash(server.id);
 }
 
 /** Takes a snapshot, sometimes of an earlier state or an outdated one, and keeps some log entries before it or none. */
-function takeSnapshot(cluster: Cluster, { id, appliedIndex }: TestServer): void {
+function takeSnapshot(cluster: Cluster, { id, appliedIndex }: ManualServer): void {
   if (appliedIndex === 0) return;
   const index = Math.max(1, appliedIndex - cluster.random.int(0, 3));
   cluster.compact(id, index - cluster.random.int(0, 4), index);
 }
 
-function toggleDiskSpace(cluster: Cluster, { id, disk }: TestServer): void {
+function toggleDiskSpace(cluster: Cluster, { id, disk }: ManualServer): void {
   if (disk.full) cluster.freeDiskSpace(id);
   else if (cluster.random.chance(0.3)) cluster.fillDisk(id);
 }
@@ -81,7 +82,7 @@ function toggleDiskSpace(cluster: Cluster, { id, disk }: TestServer): void {
  * must be on the other disks. The others notice the failure first, and a configuration change of the lost server has
  * either arrived or never will.
  */
-function loseDisk(cluster: Cluster, { id }: TestServer): void {
+function loseDisk(cluster: Cluster, { id }: ManualServer): void {
   if (cluster.servers.some(({ disk }) => disk.hardState.abstainsUntil !== null)) return;
   const configuration = cluster.configurationWithout(id);
   if (configuration === null || votersOf(configuration).length < 3) return;
@@ -98,7 +99,7 @@ function carriesChange(request: Request): boolean {
   return request.entries.some(({ payload }) => payload.kind === "configuration");
 }
 
-function changeLinks(cluster: Cluster, server: TestServer): void {
+function changeLinks(cluster: Cluster, server: ManualServer): void {
   const { random, servers } = cluster;
   if (random.chance(0.6)) return cluster.healLinks();
   if (random.chance(0.4))
@@ -108,20 +109,20 @@ function changeLinks(cluster: Cluster, server: TestServer): void {
 }
 
 /** Requests some change, valid or not, mostly from the leader. */
-function changeMembers(cluster: Cluster, server: TestServer): void {
+function changeMembers(cluster: Cluster, server: ManualServer): void {
   const { random, servers } = cluster;
   const leader = random.chance(0.8) ? (cluster.leader ?? server) : server;
   const { configuration } = leader.status;
   const waiting = servers.filter(({ id }) => memberOf(configuration, id) === null);
   const nonVoters = configuration.filter(({ voter }) => !voter);
-  const added = random.pick(waiting);
-  const promoted = random.pick(nonVoters);
+  const added = pickOrNull(random, waiting);
+  const promoted = pickOrNull(random, nonVoters);
   if (promoted !== null && random.chance(0.6))
     cluster.change(leader.id, { kind: "promote", id: promoted.id });
   else if (added !== null && random.chance(0.7)) {
     cluster.change(leader.id, { kind: "add", id: added.id, address: "" });
   } else {
-    const removed = random.pick(servers);
+    const removed = pickOrNull(random, servers);
     if (removed !== null) cluster.change(leader.id, { kind: "remove", id: removed.id });
   }
 }
@@ -138,11 +139,11 @@ function join(cluster: Cluster): void {
   if (!hasMajority(votersOf(configuration), new Set(present))) return;
   if (configurationIndex > commitIndex || commitIndex < (noopIndex ?? Infinity)) return;
   const removed = servers.filter(({ id }) => memberOf(configuration, id) === null);
-  const id = random.pick(removed)?.id ?? servers.length;
+  const id = pickOrNull(random, removed)?.id ?? servers.length;
   if (id < MAX_SERVERS) cluster.join(id, leader);
 }
 
-function transfer(cluster: Cluster, server: TestServer): void {
+function transfer(cluster: Cluster, server: ManualServer): void {
   const { random, servers } = cluster;
   const to = random.chance(0.5) ? null : random.int(0, servers.length - 1);
   cluster.transfer((cluster.leader ?? server).id, to);
@@ -173,7 +174,7 @@ const steps: readonly Step[] = [
 const totalWeight = steps.reduce((sum, [weight]) => sum + weight, 0);
 
 function pickStep(cluster: Cluster): Step[1] {
-  let left = cluster.random.fraction() * totalWeight;
+  let left = (cluster.random.int(0, 999_999) / 1_000_000) * totalWeight;
   for (const [weight, take] of steps) {
     if (left < weight) return take;
     left -= weight;
@@ -252,4 +253,8 @@ for (const [size, seeds] of [
     expect(count("transferFailed")).toBeGreaterThan(seeds / 10);
     expect(reads).toBeGreaterThan(5 * seeds);
   }, 300_000);
+}
+
+function pickOrNull<T>(random: Random, items: readonly T[]): T | null {
+  return items[random.int(0, items.length - 1)] ?? null;
 }

@@ -2,6 +2,7 @@ import { describe, expect, test } from "bun:test";
 import type { OutgoingRequest } from "../../src/raft/batch.ts";
 import type { InstallSnapshot } from "../../src/raft/message.ts";
 import { TestServer } from "./harness.ts";
+import { command } from "../../src/scenario/text-command.ts";
 import {
   accepted,
   appendEntries,
@@ -14,7 +15,6 @@ import {
   requestVote,
   shapeOf,
   voteReply,
-  command,
 } from "./raft-values.ts";
 
 /** A leader of term 1 that has discarded entries 1 to 5. Follower 1 has the whole log, follower 2 has not replied. */

@@ -2,7 +2,8 @@ import { describe, expect, test } from "bun:test";
 import type { OutgoingRequest } from "../../src/raft/batch.ts";
 import type { TimeoutNow } from "../../src/raft/message.ts";
 import { TestServer } from "./harness.ts";
-import { accepted, appendEntries, command, members, timeoutNow, voteReply } from "./raft-values.ts";
+import { command } from "../../src/scenario/text-command.ts";
+import { accepted, appendEntries, members, timeoutNow, voteReply } from "./raft-values.ts";
 
 const stands = { kind: "timeoutNowReply", term: 1, success: true } as const;
 const doesNotStand = { kind: "timeoutNowReply", term: 1, success: false } as const;

@@ -11,7 +11,7 @@ import {
   timeoutNow,
   voteReply,
 } from "./raft-values.ts";
-import { SeededRandom } from "./random.ts";
+import { Random } from "../../src/base/random.ts";
 
 /** Returns the role after 9 ticks of a 10-tick election timeout, `input`, and one more tick. */
 function roleAfter(input: (server: TestServer) => void): string {
@@ -70,7 +70,7 @@ describe("one vote per term", () => {
     for (let seed = 1; seed <= 20; seed += 1) {
       const server = new TestServer();
       const rpc = server.ask(requestVote(1, 1, [0, 0]));
-      server.restart(new SeededRandom(seed));
+      server.restart(new Random(seed));
       expect(server.replies.get(rpc)).toBeUndefined();
       const saved = server.disk.hardState.votedFor === 1;
       outcomes.add(saved);

@@ -1,26 +1,26 @@
 /**
- * Several cores with their disks and the messages between them. The test decides when a message is delivered, a write
+ * Several cores with their disks and the messages between them. The caller decides when a message is delivered, a write
  * becomes durable or time passes. Each call has one outcome at its sender, a reply or a loss, but the request may still
  * arrive later, or twice. After every step all safety checks run.
  */
-import { assert, defined } from "../../src/base/assert.ts";
-import type { ReadId, RpcId } from "../../src/raft/batch.ts";
+import { assert, defined } from "../base/assert.ts";
+import type { ReadId, RpcId } from "../raft/batch.ts";
 import {
   type Configuration,
   type ConfigurationChange,
   isSameConfiguration,
   memberOf,
-} from "../../src/raft/configuration.ts";
-import type { LogIndex, ServerId, Term } from "../../src/raft/entry.ts";
-import { hardStateAfterLoss, hardStateOfJoiner } from "../../src/raft/hard-state.ts";
-import type { ChangeResult } from "../../src/raft/membership.ts";
-import type { Reply, Request } from "../../src/raft/message.ts";
-import type { RaftOptions } from "../../src/raft/options.ts";
-import type { SnapshotPosition } from "../../src/raft/snapshot-position.ts";
-import type { Raft } from "../../src/raft/raft.ts";
-import type { TransferResult } from "../../src/raft/transfer.ts";
-import { type ServerSpec, TestServer } from "./harness.ts";
-import { SeededRandom } from "./random.ts";
+} from "../raft/configuration.ts";
+import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
+import { hardStateAfterLoss, hardStateOfJoiner } from "../raft/hard-state.ts";
+import type { ChangeResult } from "../raft/membership.ts";
+import type { Reply, Request } from "../raft/message.ts";
+import type { RaftOptions } from "../raft/options.ts";
+import type { SnapshotPosition } from "../raft/snapshot-position.ts";
+import type { Raft } from "../raft/raft.ts";
+import type { TransferResult } from "../raft/transfer.ts";
+import { type ServerSpec, ManualServer } from "./manual-server.ts";
+import { Random } from "../base/random.ts";
 import { SafetyChecker } from "./safety-checker.ts";
 
 interface Call {
@@ -48,9 +48,9 @@ interface ClusterSpec {
 }
 
 export class Cluster {
-  readonly servers: TestServer[];
+  readonly servers: ManualServer[];
   readonly checker = new SafetyChecker();
-  readonly random: SeededRandom;
+  readonly random: Random;
   /** In flight, oldest first. */
   messages: Message[] = [];
   readonly #down = new Set<ServerId>();
@@ -60,34 +60,36 @@ export class Cluster {
   readonly #options: Partial<RaftOptions>;
 
   constructor({ size, seed = 1, options = {}, servers = [] }: ClusterSpec) {
-    this.random = new SeededRandom(seed);
+    this.random = new Random(seed);
     const voters = Array.from({ length: size }, (_, id) => id);
     const randomInt = (min: number, max: number) => this.random.int(min, max);
     this.#options = { randomInt, ...options };
-    this.servers = voters.map((id) => new TestServer({ id, voters, ...servers[id], options: this.#options }));
+    this.servers = voters.map(
+      (id) => new ManualServer({ id, voters, ...servers[id], options: this.#options }),
+    );
     this.#asked = voters.map(() => new Map());
   }
 
-  get up(): readonly TestServer[] {
+  get up(): readonly ManualServer[] {
     return this.servers.filter(({ id }) => !this.#down.has(id));
   }
 
-  get down(): readonly TestServer[] {
+  get down(): readonly ManualServer[] {
     return this.servers.filter(({ id }) => this.#down.has(id));
   }
 
   /** The running leader with the highest term, or null. */
-  get leader(): TestServer | null {
+  get leader(): ManualServer | null {
     const leaders = this.up.filter(({ status }) => status.role === "leader");
     return leaders.toSorted((a, b) => b.status.currentTerm - a.status.currentTerm)[0] ?? null;
   }
 
-  server(id: ServerId): TestServer {
+  server(id: ServerId): ManualServer {
     return defined(this.servers[id], `server ${id}`);
   }
 
   /** Runs `action` on a server, collects the messages that it sends, and checks everything. */
-  act(id: ServerId, action: (server: TestServer) => void): void {
+  act(id: ServerId, action: (server: ManualServer) => void): void {
     assert(!this.#down.has(id), `server ${id} is down`);
     const server = this.server(id);
     action(server);
@@ -129,7 +131,7 @@ export class Cluster {
     return !this.#down.has(to) && !this.#cutLinks.has(`${from}>${to}`);
   }
 
-  #hand(server: TestServer, raft: Raft, { call, reply }: Message): void {
+  #hand(server: ManualServer, raft: Raft, { call, reply }: Message): void {
     if (reply === null) {
       this.#askedOf(server.id).set(server.feed(raft, call.request), call);
     } else if (!call.settled) {
@@ -164,7 +166,7 @@ export class Cluster {
     this.act(id, (server) => server.tick(ticks));
   }
 
-  /** See TestServer.propose. */
+  /** See ManualServer.propose. */
   propose(id: ServerId, ...commands: readonly string[]): boolean {
     let accepted = false;
     this.act(id, (server) => void (accepted = server.propose(...commands)));
@@ -183,7 +185,7 @@ export class Cluster {
     return result;
   }
 
-  /** Starts a read that must see everything that any server has applied so far. See TestServer.read. */
+  /** Starts a read that must see everything that any server has applied so far. See ManualServer.read. */
   read(id: ServerId): ReadId | null {
     let read: ReadId | null = null;
     const floor = this.checker.committed.length;
@@ -195,7 +197,7 @@ export class Cluster {
     this.act(id, (server) => server.persist(count));
   }
 
-  /** See TestServer.compact. */
+  /** See ManualServer.compact. */
   compact(id: ServerId, through: LogIndex, index?: LogIndex): boolean {
     let done = false;
     this.act(id, (server) => void (done = server.compact(through, index)));
@@ -227,7 +229,7 @@ export class Cluster {
     const others = this.servers.filter((server) => server.id !== id);
     for (const { status } of others) {
       const { configuration } = status;
-      const has = (server: TestServer): boolean => memberOf(configuration, server.id) !== null;
+      const has = (server: ManualServer): boolean => memberOf(configuration, server.id) !== null;
       const agree = others
         .filter(has)
         .every((other) => isSameConfiguration(other.status.configuration, configuration));
@@ -239,7 +241,7 @@ export class Cluster {
   /**
    * Starts a server that waits to be added to the cluster of `leader`: a new one, or a removed one with an empty disk.
    */
-  join(id: ServerId, leader: TestServer): void {
+  join(id: ServerId, leader: ManualServer): void {
     const { currentTerm: term, commitIndex, noopIndex } = leader.status;
     const hardState = hardStateOfJoiner(term, id, Math.max(commitIndex, noopIndex ?? 0));
     this.checker.joined(id, term);
@@ -250,7 +252,7 @@ export class Cluster {
       return;
     }
     assert(id === this.servers.length, `the next new server is ${this.servers.length}`);
-    this.servers.push(new TestServer({ id, configuration: [], hardState, options: this.#options }));
+    this.servers.push(new ManualServer({ id, configuration: [], hardState, options: this.#options }));
     this.#asked.push(new Map());
   }
 
@@ -334,7 +336,7 @@ export class Cluster {
   }
 
   /** Runs until there is a leader whose no-op is committed. */
-  elect(): TestServer {
+  elect(): ManualServer {
     const ready = (): boolean => {
       const { leader } = this;
       return leader !== null && leader.status.commitIndex >= (leader.status.noopIndex ?? Infinity);

@@ -1,9 +1,9 @@
-import { assert } from "../../src/base/assert.ts";
-import type { Entry, ServerId, Term } from "../../src/raft/entry.ts";
-import { votersOf } from "../../src/raft/configuration.ts";
-import { majority } from "../../src/raft/quorum.ts";
-import type { TestServer } from "./harness.ts";
-import { commandText } from "./raft-values.ts";
+import { assert } from "../base/assert.ts";
+import type { Entry, ServerId, Term } from "../raft/entry.ts";
+import { votersOf } from "../raft/configuration.ts";
+import { majority } from "../raft/quorum.ts";
+import type { ManualServer } from "./manual-server.ts";
+import { commandText } from "./text-command.ts";
 
 /** What all logs with the same index and term must have in common. */
 interface Known {
@@ -35,7 +35,7 @@ export class SafetyChecker {
   }
 
   /** Checks everything after a step of `changed`. `servers` includes crashed ones. */
-  check(changed: TestServer, servers: readonly TestServer[]): void {
+  check(changed: ManualServer, servers: readonly ManualServer[]): void {
     this.#checkElectionSafety(changed);
     this.#checkVote(changed);
     this.#checkLogMatching(changed);
@@ -57,7 +57,7 @@ export class SafetyChecker {
   }
 
   /** Election Safety: at most one leader can be elected in a given term. */
-  #checkElectionSafety({ id, status }: TestServer): void {
+  #checkElectionSafety({ id, status }: ManualServer): void {
     if (status.role !== "leader") return;
     const leader = this.#leaders.get(status.currentTerm) ?? id;
     assert(leader === id, `${leader} and ${id} both lead term ${status.currentTerm}`);
@@ -65,7 +65,7 @@ export class SafetyChecker {
   }
 
   /** A server has at most one durable vote per term, also across restarts. */
-  #checkVote({ id, disk }: TestServer): void {
+  #checkVote({ id, disk }: ManualServer): void {
     const { currentTerm, votedFor } = disk.hardState;
     if (votedFor === null) return;
     const key = `${id} in ${currentTerm}`;
@@ -77,7 +77,7 @@ export class SafetyChecker {
   /**
    * Log Matching, by induction: entries with the same index and term have the same command and the same previous term.
    */
-  #checkLogMatching(server: TestServer): void {
+  #checkLogMatching(server: ManualServer): void {
     const { log, status } = server;
     const seen = `${status.firstLogIndex} ${log.length} ${log.at(-1)?.term}`;
     if (this.#logsSeen.get(server.id) === seen) return;
@@ -98,7 +98,7 @@ export class SafetyChecker {
   }
 
   /** State Machine Safety: no two servers apply different entries at the same index. */
-  #checkStateMachineSafety(server: TestServer, servers: readonly TestServer[]): void {
+  #checkStateMachineSafety(server: ManualServer, servers: readonly ManualServer[]): void {
     const from = this.#appliedCount.get(server.id) ?? 0;
     for (const entry of server.committed.slice(from)) {
       const known = this.committed[entry.index - 1];
@@ -110,7 +110,7 @@ export class SafetyChecker {
   }
 
   /** A snapshot contains only committed entries. */
-  #checkSnapshot(server: TestServer): void {
+  #checkSnapshot(server: ManualServer): void {
     const { id, status, appliedIndex } = server;
     const { snapshotIndex } = status;
     assert(snapshotIndex <= appliedIndex, `server ${id} has a snapshot of what it has not applied`);
@@ -119,7 +119,7 @@ export class SafetyChecker {
     assert(known === term, `server ${id} has a snapshot at ${snapshotIndex} of term ${known}, not ${term}`);
   }
 
-  #commit(entry: Entry, server: TestServer, servers: readonly TestServer[]): void {
+  #commit(entry: Entry, server: ManualServer, servers: readonly ManualServer[]): void {
     assert(entry.index === this.committed.length + 1, `entry ${entry.index} is committed out of order`);
     // A server with a replaced disk counts: it had the entry, and abstains from elections until it has it again.
     const voters = votersOf(server.status.configuration);
@@ -138,7 +138,7 @@ export class SafetyChecker {
   }
 
   /** Consecutive configurations differ by at most one voter (dissertation §4.1). */
-  #checkChanges({ id, log }: TestServer): void {
+  #checkChanges({ id, log }: ManualServer): void {
     let before: readonly ServerId[] | null = null;
     for (const { index, payload } of log) {
       if (payload.kind !== "configuration") continue;
@@ -157,7 +157,7 @@ export class SafetyChecker {
   }
 
   /** A leader whose no-op is committed has at most one uncommitted change (M1, M2). */
-  #checkUncommittedChanges({ id, status, log }: TestServer): void {
+  #checkUncommittedChanges({ id, status, log }: ManualServer): void {
     const { role, commitIndex, noopIndex, configurationIndex } = status;
     if (role !== "leader" || commitIndex < (noopIndex ?? Infinity) || configurationIndex <= commitIndex)
       return;
@@ -166,7 +166,7 @@ export class SafetyChecker {
   }
 
   /** Leader Completeness: entries committed in a term are in the logs of all later leaders. */
-  #checkLeaderCompleteness({ id, status, log }: TestServer): void {
+  #checkLeaderCompleteness({ id, status, log }: ManualServer): void {
     if (status.role !== "leader") return;
     const { firstLogIndex, currentTerm } = status;
     for (const { entry, knownInTerm } of this.committed.slice(firstLogIndex - 1)) {

@@ -1,10 +1,10 @@
-import type { ChangeRefusal, Configuration, ConfigurationChange } from "../../src/raft/configuration.ts";
-import type { ServerId } from "../../src/raft/entry.ts";
-import type { Request } from "../../src/raft/message.ts";
-import type { RaftOptions } from "../../src/raft/options.ts";
-import type { RaftStatus } from "../../src/raft/raft.ts";
-import { ORIGIN, type SnapshotPosition } from "../../src/raft/snapshot-position.ts";
-import type { Message } from "../raft/cluster.ts";
+import type { ChangeRefusal, Configuration, ConfigurationChange } from "../raft/configuration.ts";
+import type { ServerId } from "../raft/entry.ts";
+import type { Request } from "../raft/message.ts";
+import type { RaftOptions } from "../raft/options.ts";
+import type { RaftStatus } from "../raft/raft.ts";
+import { ORIGIN, type SnapshotPosition } from "../raft/snapshot-position.ts";
+import type { Message } from "./cluster.ts";
 import {
   EntryMaker,
   entriesOf,
@@ -114,7 +114,7 @@ const COMMANDS: Readonly<Record<string, Command>> = {
     else cluster.standForElection(id, othersThan(cluster, [id]));
   },
   timeout(cluster, args) {
-    cluster.setTimeout(idOf(args), numberOf(args.word("the ticks")));
+    cluster.setElectionTimeout(idOf(args), numberOf(args.word("the ticks")));
   },
   propose(cluster, args) {
     const id = idOf(args);

@@ -1,11 +1,11 @@
-import { assert, defined } from "../../src/base/assert.ts";
-import { type Configuration, initialConfiguration } from "../../src/raft/configuration.ts";
-import type { ServerId } from "../../src/raft/entry.ts";
-import type { RaftEvent, StepDownReason } from "../../src/raft/event.ts";
-import type { Request } from "../../src/raft/message.ts";
-import type { RaftOptions } from "../../src/raft/options.ts";
-import { Cluster, type Message } from "../raft/cluster.ts";
-import type { ServerSpec, TestServer } from "../raft/harness.ts";
+import { assert, defined } from "../base/assert.ts";
+import { type Configuration, initialConfiguration } from "../raft/configuration.ts";
+import type { ServerId } from "../raft/entry.ts";
+import type { RaftEvent, StepDownReason } from "../raft/event.ts";
+import type { Request } from "../raft/message.ts";
+import type { RaftOptions } from "../raft/options.ts";
+import { Cluster, type Message } from "./cluster.ts";
+import type { ServerSpec, ManualServer } from "./manual-server.ts";
 import { messageText, replyText } from "./scenario-text.ts";
 
 /** The sender of hand-written requests. No server has this id. */
@@ -127,7 +127,7 @@ export class ScenarioCluster extends Cluster {
     return this.up.includes(this.server(id));
   }
 
-  override act(id: ServerId, action: (server: TestServer) => void): void {
+  override act(id: ServerId, action: (server: ManualServer) => void): void {
     const server = this.server(id);
     const messagesBefore = this.messages.length;
     const eventsBefore = server.events.length;
@@ -178,12 +178,12 @@ export class ScenarioCluster extends Cluster {
     this.messages = this.messages.filter(({ to }) => to !== HAND);
   }
 
-  override join(id: ServerId, leader: TestServer): void {
+  override join(id: ServerId, leader: ManualServer): void {
     if (id === this.servers.length) this.#clocks.add(DEFAULT_TIMEOUT_TICKS);
     super.join(id, leader);
   }
 
-  setTimeout(id: ServerId, timeout: number): void {
+  setElectionTimeout(id: ServerId, timeout: number): void {
     this.#clocks.set(id, timeout);
   }
 

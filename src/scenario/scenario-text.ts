@@ -2,13 +2,13 @@
  * The output of scenarios: messages, states and logs, in the words of Raft figure 2. scenario.ts describes the
  * notation.
  */
-import { unreachable } from "../../src/base/assert.ts";
-import { type Configuration, isSameConfiguration } from "../../src/raft/configuration.ts";
-import type { Entry, LogIndex, ServerId, Term } from "../../src/raft/entry.ts";
-import type { Conflict, Reply, Request } from "../../src/raft/message.ts";
-import type { RaftStatus } from "../../src/raft/raft.ts";
-import type { Message } from "../raft/cluster.ts";
-import { commandText } from "../raft/raft-values.ts";
+import { unreachable } from "../base/assert.ts";
+import { type Configuration, isSameConfiguration } from "../raft/configuration.ts";
+import type { Entry, LogIndex, ServerId, Term } from "../raft/entry.ts";
+import type { Conflict, Reply, Request } from "../raft/message.ts";
+import type { RaftStatus } from "../raft/raft.ts";
+import type { Message } from "./cluster.ts";
+import { commandText } from "./text-command.ts";
 
 /** Returns `1:x`, `1:-` for a no-op, `1:{0,1}` for a configuration, or `1` for a command without a name. */
 function entryText({ term, payload }: Entry): string {

@@ -1,5 +1,5 @@
 /**
- * Scenarios are scripts that drive a few consensus cores and show what happens. Each .txt file here is a test.
+ * Scenarios are scripts that drive a few consensus cores and show what happens. Each file in tests/scenarios/ is a test.
  *
  *     # A server with a majority of the votes leads.           a sentence: the name of the test
  *     # Covers: E1; Raft §5.2, figure 2                        rules of src/README.md, and sources
@@ -73,7 +73,7 @@
  *     status [IDS], log [IDS], disk [IDS], network [LINK…]
  *     trace on|off             shows every message that is sent
  *
- * After every command the safety checks of tests/raft/ run on all servers. A violation fails the scenario.
+ * After every command the checks of safety-checker.ts run on all servers. A violation fails the scenario.
  */
 import { ScenarioCommands } from "./scenario-commands.ts";
 

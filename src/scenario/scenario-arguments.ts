@@ -1,5 +1,5 @@
-import type { Entry, LogIndex, Payload, ServerId, Term } from "../../src/raft/entry.ts";
-import { command, commandText, type Position } from "../raft/raft-values.ts";
+import type { Entry, LogIndex, Payload, ServerId, Term } from "../raft/entry.ts";
+import { command, commandText } from "./text-command.ts";
 
 /** Links between servers. `nth` selects a single message in flight, counted from 1. */
 export interface Link {
@@ -79,7 +79,7 @@ export function idsOf(text: string): readonly ServerId[] {
 }
 
 /** Parses `3(2)`, an index and a term. */
-export function positionOf(text: string): Position {
+export function positionOf(text: string): readonly [LogIndex, Term] {
   const [, index, term] = /^(\d+)\((\d+)\)$/.exec(text) ?? fail(`"${text}" is not index(term)`);
   return [numberOf(index ?? ""), numberOf(term ?? "")];
 }

@@ -1,16 +1,16 @@
-import { assert, defined } from "../../src/base/assert.ts";
-import type { LogWrite, Persist } from "../../src/raft/batch.ts";
-import type { Configuration } from "../../src/raft/configuration.ts";
-import type { Entry, LogIndex, Term } from "../../src/raft/entry.ts";
-import type { HardState } from "../../src/raft/hard-state.ts";
-import type { PersistentState } from "../../src/raft/persistent-state.ts";
-import { ORIGIN, type SnapshotPosition } from "../../src/raft/snapshot-position.ts";
-import type { SeededRandom } from "./random.ts";
+import { assert, defined } from "../base/assert.ts";
+import type { LogWrite, Persist } from "../raft/batch.ts";
+import type { Configuration } from "../raft/configuration.ts";
+import type { Entry, LogIndex, Term } from "../raft/entry.ts";
+import type { HardState } from "../raft/hard-state.ts";
+import type { PersistentState } from "../raft/persistent-state.ts";
+import { ORIGIN, type SnapshotPosition } from "../raft/snapshot-position.ts";
+import type { Random } from "../base/random.ts";
 
 type Group = Persist & { readonly sequence: number };
 
-/** A server's disk. Groups become durable in order, and only when the test calls `complete`. */
-export class TestDisk {
+/** A server's disk. Groups become durable in order, and only when `complete` is called. */
+export class ManualDisk {
   hardState: HardState;
   /** The position before the first one of `entries`. */
   base: SnapshotPosition;
@@ -78,7 +78,7 @@ export class TestDisk {
   /**
    * Drops the pending writes. With `random`, the first few steps of them, down to single entries, are still written.
    */
-  crash(random?: SeededRandom): void {
+  crash(random?: Random): void {
     const steps = this.#pending.flatMap((group) => this.#stepsOf(group));
     for (const step of steps.slice(0, random?.int(0, steps.length) ?? 0)) step();
     this.#pending = [];
