@@ -1,4 +1,5 @@
 /** The file system of the operating system. The only module of storage that calls the operating system. */
+import { dlopen } from "bun:ffi";
 import { Database, SQLiteError } from "bun:sqlite";
 import { constants, existsSync, fdatasyncSync, statSync, writeSync } from "node:fs";
 import { mkdir, open, readdir, rename, rm, rmdir, stat, type FileHandle } from "node:fs/promises";
@@ -26,6 +27,13 @@ const CHECK_PATH_MS = 5;
 
 /** Without O_NONBLOCK, opening a named pipe would wait until another process writes to it. */
 const READ = constants.O_RDONLY | constants.O_NONBLOCK;
+
+/** The C library of macOS; null on other systems. See flushDriveCache. */
+const MACOS =
+  process.platform === "darwin"
+    ? dlopen("libSystem.B.dylib", { fcntl: { args: ["i32", "i32"], returns: "i32" } })
+    : null;
+const F_FULLFSYNC = 51;
 
 export class OsFileSystem implements FileSystem {
   readonly #onSync: (durationMs: number) => void;
@@ -162,6 +170,7 @@ class OsAppendFile implements AppendFile {
   async sync(): Promise<void> {
     const startMs = performance.now();
     await attempt(`cannot sync ${this.#path}`, async () => this.#datasync(), ioError);
+    flushDriveCache(this.#handle, this.#path);
     const endMs = performance.now();
     this.#lastSyncMs = endMs - startMs;
     this.#onSync(this.#lastSyncMs);
@@ -237,9 +246,22 @@ async function syncPath(path: string, what: string): Promise<void> {
   const handle = await attempt(what, () => open(path, "r"));
   try {
     await attempt(what, () => handle.sync(), ioError);
+    flushDriveCache(handle, path);
   } finally {
     await handle.close();
   }
+}
+
+/**
+ * Completes a sync on macOS, where fsync leaves the data in the drive's cache, and a power loss would lose it. Unlike Node.js,
+ * Bun does not use F_FULLFSYNC by itself. The event loop waits for this call.
+ */
+function flushDriveCache(handle: FileHandle, path: string): void {
+  if (MACOS?.symbols.fcntl(handle.fd, F_FULLFSYNC) !== -1) return;
+  throw new RaftKvError(
+    "io",
+    `cannot sync ${path}: F_FULLFSYNC failed, or the file system does not support it`,
+  );
 }
 
 /** Returns the inode that the path leads to; null if there is no file. */

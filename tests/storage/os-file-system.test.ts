@@ -120,3 +120,30 @@ test.if(process.platform === "linux")(
     expect(found.waits).toEqual([expect.stringContaining("EMFILE"), expect.stringContaining("EMFILE")]);
   },
 );
+
+test("P1: on macOS every sync flushes the cache of the drive, and fails if that fails", async () => {
+  // A copy of the module for macOS, with a fake C library.
+  const { outputs } = await Bun.build({
+    entrypoints: [join(import.meta.dir, "../../src/storage/os-file-system.ts")],
+    target: "bun",
+    define: { "process.platform": '"darwin"' },
+  });
+  const source = (await outputs[0]?.text()) ?? "";
+  const fake = `export const symbols = {}; const dlopen = () => ({ symbols });`;
+  await Bun.write(`${directory}/macos.js`, source.replace('import { dlopen } from "bun:ffi";', fake));
+  const macos = await import(`${directory}/macos.js`);
+  const macosFs: OsFileSystem = new macos.OsFileSystem();
+  const path = `${directory}/flushed`;
+  const file = await macosFs.openAppend(path);
+  for (const sync of [
+    () => file.sync(),
+    () => macosFs.syncFile(path),
+    () => macosFs.syncDirectory(directory),
+  ]) {
+    macos.symbols.fcntl = (_fd: number, command: number) => (command === 51 ? 0 : -1);
+    await sync();
+    macos.symbols.fcntl = () => -1;
+    await expect(sync()).rejects.toMatchObject({ code: "io" });
+  }
+  await file.close();
+});
