@@ -27,7 +27,7 @@ async function metrics(id = 0): Promise<ReadonlyMap<string, number>> {
   const [, text] = await get("/metrics", id);
   const values = new Map<string, number>();
   const types = new Map<string, string>();
-  for (const line of text.trimEnd().split("\n")) {
+  for (const line of text.trimEnd().split(/\n+/)) {
     const [, kind, name = "", rest = ""] = /^# (HELP|TYPE) (\w+) (.+)$/.exec(line) ?? [];
     if (kind === "TYPE") types.set(name, rest);
     if (kind !== undefined) continue;

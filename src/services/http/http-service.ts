@@ -1,6 +1,6 @@
 /** What every port answers over HTTP, as etcd does: to load balancers, Kubernetes and Prometheus. */
 import type { HttpHandler } from "../../grpc/http1.ts";
-import { metricsText, processMetrics, type Metric } from "../../observability/metrics.ts";
+import { metricsResponse, processMetrics, type Metric } from "../../observability/metrics.ts";
 import type { ByteStream } from "../../grpc/tcp-socket.ts";
 import { ETCD_VERSION } from "../etcd/header.ts";
 import { jsonGateway } from "./json-gateway.ts";
@@ -31,10 +31,7 @@ export function httpService({ version, hasLeader, metrics, serve, page }: HttpSe
         ? new Response("ok\n")
         : new Response("[-]linearizable_read failed: there is no leader\n", { status: 503 });
     },
-    "/metrics": () => {
-      const headers = { "content-type": "text/plain; version=0.0.4; charset=utf-8" };
-      return new Response(metricsText([...processMetrics(), ...metrics()]), { headers });
-    },
+    "/metrics": () => metricsResponse([...processMetrics(), ...metrics()]),
     "/version": () => Response.json({ version, etcdserver: ETCD_VERSION, etcdcluster: ETCD_VERSION }),
   };
   const gateway = jsonGateway(serve);
