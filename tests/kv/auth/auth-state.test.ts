@@ -122,10 +122,13 @@ test("a range is permitted exactly if each of its keys is, by one permission or 
   fc.assert(
     fc.property(fc.array(permission, { maxLength: 5 }), ranges, (permissions, asked) => {
       const readable = permissions.filter(({ access }) => access !== "write").map((each) => each.range);
-      // Between two keys of the list there are others, such as the key that follows each of them at once.
-      const concerned = [...new Set([...keys, ...keys.map((each) => `${each}\0`), "\xff"])].filter((each) =>
-        isInRange(each, asked),
-      );
+      // Between two keys of the list there are others, such as the key that follows each at once, and the end of a prefix.
+      const others = [
+        ...keys.map((each) => `${each}\0`),
+        ...readable.flatMap(({ end }) => end ?? []),
+        "\xff",
+      ];
+      const concerned = [...new Set([...keys, ...others])].filter((each) => isInRange(each, asked));
       fc.pre(concerned.length > 0);
       const expected = concerned.every((each) => readable.some((one) => isInRange(each, one)));
       expect(new PermittedKeys(permissions, "read").include(asked)).toBe(expected);
