@@ -185,7 +185,7 @@ async function serve(
   };
   const rpcServer = new RpcServer({
     http,
-    observe: (path) => calls.begin(path),
+    observe: (path, call) => calls.begin(path, call),
     onRefused: connectionLog(log, "connection refused"),
     guard,
   });

@@ -2,7 +2,7 @@
 import type { FixedFields } from "./http2/header-encoder.ts";
 import { HeaderField } from "./http2/header-table.ts";
 import { checkTrailers, valueOf } from "./http2/request-head.ts";
-import type { Content, Stream, StreamEnd, StreamListener } from "./http2/stream.ts";
+import type { Content, Stream, StreamEnd, StreamListener, Traffic } from "./http2/stream.ts";
 import { MessageReader, type MessageReceiver } from "./message.ts";
 import { metadataFields, metadataOf, type Metadata } from "./metadata.ts";
 import { encodeStatusMessage, GrpcError, STATUS } from "./status.ts";
@@ -104,6 +104,11 @@ export class ServerCall implements StreamListener {
     this.#reader = new MessageReader(this.#stream, maxMessageBytes, this.#handler);
   }
 
+  /** Adds the bytes of this call to `traffic` as they pass. */
+  countIn(traffic: Traffic): void {
+    this.#stream.traffic = traffic;
+  }
+
   /** Announces work for this call: `end` or `fail` must follow. */
   beginWork(): void {
     this.#stream.beginWork();
@@ -161,6 +166,7 @@ export class ServerCall implements StreamListener {
 
   data(bytes: Buffer, start: number, end: number, isLast: boolean): void {
     if (this.#isOver) return;
+    if (this.#stream.traffic !== null) this.#stream.traffic.receivedBytes += end - start;
     try {
       this.#reader?.read(bytes, start, end);
       if (!isLast || this.#isOver) return;

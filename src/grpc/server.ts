@@ -22,7 +22,7 @@ export interface GrpcServerOptions {
   /** Called before a method begins. May throw GrpcError to refuse the call. */
   readonly authorize?: (call: ServerCall, path: string) => void;
   /** Called when a call of a known method begins. The result is called once, when the call has ended, with its status. */
-  readonly observe?: (path: string) => (status: number) => void;
+  readonly observe?: (path: string, call: ServerCall) => (status: number) => void;
   /** Answers requests that are not gRPC. */
   readonly http: HttpHandler;
   /** Larger requests are refused with RESOURCE_EXHAUSTED. */
@@ -183,7 +183,7 @@ export class GrpcServer {
   #methodOf(call: ServerCall, path: string): Method {
     const method = this.#options.methods.get(path);
     if (method === undefined) throw new GrpcError(STATUS.unimplemented, `unknown method ${path}`);
-    if (!call.isOver) call.onEnded = this.#options.observe?.(path) ?? null;
+    if (!call.isOver) call.onEnded = this.#options.observe?.(path, call) ?? null;
     this.#options.authorize?.(call, path);
     return method;
   }

@@ -1,5 +1,6 @@
 import { unreachable } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
+import type { Traffic } from "../grpc/http2/stream.ts";
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../node/peer-message.ts";
 import type { Transport } from "../node/transport.ts";
 import type { Configuration } from "../raft/configuration.ts";
@@ -41,13 +42,20 @@ export class PeerTransport implements Transport {
   readonly #clusterId: string;
   readonly #addressOf: (member: Member) => string;
   readonly #electionTimeoutMs: number;
+  readonly #traffic: Traffic | undefined;
   readonly #peers = new Map<ServerId, Peer>();
 
   /**
    * `addressOf` returns a member's "host:port". `electionTimeoutMs` is the maximum election timeout. Votes have this
    * deadline, and entries and reads at least this one, because it is raised for slow disks and networks.
    */
-  constructor(clusterId: string, addressOf: (member: Member) => string, electionTimeoutMs: number) {
+  constructor(
+    clusterId: string,
+    addressOf: (member: Member) => string,
+    electionTimeoutMs: number,
+    traffic?: Traffic,
+  ) {
+    this.#traffic = traffic;
     this.#clusterId = clusterId;
     this.#addressOf = addressOf;
     this.#electionTimeoutMs = electionTimeoutMs;
@@ -59,7 +67,7 @@ export class PeerTransport implements Transport {
       if (peer.urgent.address !== addresses.get(id)) this.#disconnect(id, peer);
     }
     for (const [id, address] of addresses) {
-      if (!this.#peers.has(id)) this.#peers.set(id, connect(address));
+      if (!this.#peers.has(id)) this.#peers.set(id, connect(address, this.#traffic));
     }
   }
 
@@ -126,8 +134,8 @@ export class PeerTransport implements Transport {
   }
 }
 
-function connect(address: string): Peer {
-  const newClient = () => new RpcClient("KeyValueStore", address, serverCredentials);
+function connect(address: string, traffic?: Traffic): Peer {
+  const newClient = () => new RpcClient("KeyValueStore", address, serverCredentials, traffic);
   return { urgent: newClient(), entries: newClient(), chunks: newClient() };
 }
 

@@ -2,6 +2,7 @@ import { defined } from "../base/assert.ts";
 import { RaftKvError, type ErrorCode } from "../base/errors.ts";
 import type { CallEnd } from "../grpc/client-call.ts";
 import type { GrpcClient } from "../grpc/client.ts";
+import type { Traffic } from "../grpc/http2/stream.ts";
 import type { Metadata } from "../grpc/metadata.ts";
 import { STATUS, type GrpcError } from "../grpc/status.ts";
 import { callUnary } from "../grpc/unary-call.ts";
@@ -22,9 +23,16 @@ export class RpcClient<S extends ServiceName> {
   readonly #service: S;
   /** For calls of other services. */
   readonly grpc: GrpcClient;
+  readonly #traffic: Traffic;
 
   /** `credentials` are for all calls. Without any, a call has only those that it is given. */
-  constructor(service: S, address: string, credentials = NO_CREDENTIALS) {
+  constructor(
+    service: S,
+    address: string,
+    credentials = NO_CREDENTIALS,
+    traffic: Traffic = { sentBytes: 0, receivedBytes: 0 },
+  ) {
+    this.#traffic = traffic;
     this.address = address;
     this.#service = service;
     this.grpc = newGrpcClient(address, {
@@ -64,15 +72,12 @@ export class RpcClient<S extends ServiceName> {
     credentials: Metadata = [],
   ): void {
     const definition = defined(services[this.#service][method], `no RPC ${this.#service}.${method}`);
-    callUnary(
-      this.grpc,
-      definition.path,
-      definition.frameRequest(request),
-      { timeoutMs, metadata: credentials },
-      (answer, end) => {
-        done(answer === null ? this.#errorOf(end) : this.#decoded(answer, definition.responseDeserialize));
-      },
-    );
+    const message = definition.frameRequest(request);
+    this.#traffic.sentBytes += message.length;
+    callUnary(this.grpc, definition.path, message, { timeoutMs, metadata: credentials }, (answer, end) => {
+      this.#traffic.receivedBytes += answer?.length ?? 0;
+      done(answer === null ? this.#errorOf(end) : this.#decoded(answer, definition.responseDeserialize));
+    });
   }
 
   /** Calls in flight still end. */

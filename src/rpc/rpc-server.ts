@@ -30,8 +30,8 @@ export type Handlers<S extends ServiceName> = {
 
 type UnaryHandler = (request: unknown, context: CallContext) => Promise<object>;
 
-/** Served as soon as they arrive. Clients' calls wait for their turn, so that a flood of them delays no heartbeat. */
-const URGENT: ReadonlySet<string> = new Set([
+/** Calls between servers, served at once. Clients' calls wait for their turn, so that a flood of them delays no heartbeat. */
+export const PEER_METHODS: ReadonlySet<string> = new Set([
   "AppendEntries",
   "RequestVote",
   "InstallSnapshot",
@@ -54,7 +54,7 @@ export interface RpcServerOptions {
   readonly onRefused?: (client: string, reason: string) => void;
   readonly guard?: Guard | null;
   /** See GrpcServerOptions. */
-  readonly observe?: (path: string) => (status: number) => void;
+  readonly observe?: (path: string, call: ServerCall) => (status: number) => void;
 }
 
 /** Serves RPCs of raft.proto on a set of addresses, and other HTTP requests on the same port. */
@@ -84,7 +84,7 @@ export class RpcServer {
   add<S extends ServiceName>(name: S, handlers: Handlers<S>): void {
     for (const [method, handler] of Object.entries(handlers)) {
       const definition = defined(services[name][method], `no RPC ${name}.${method}`);
-      const queue = URGENT.has(method) ? null : this.queue;
+      const queue = PEER_METHODS.has(method) ? null : this.queue;
       this.addMethods([[definition.path, methodOf(definition, handler as UnaryHandler, queue)]]);
     }
   }

@@ -123,6 +123,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
         identity.clusterId,
         (member) => addresses.reached(member),
         config.raft.electionTimeoutMaxMs,
+        metrics.calls.peerTraffic,
       ),
     ),
     store,
@@ -160,7 +161,12 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     onRefused: connectionLog(log, "call refused"),
   });
   const onRefused = connectionLog(log, "connection refused");
-  const rpcServer = new RpcServer({ http, onRefused, guard, observe: (path) => metrics.calls.begin(path) });
+  const rpcServer = new RpcServer({
+    http,
+    onRefused,
+    guard,
+    observe: (path, call) => metrics.calls.begin(path, call),
+  });
   const rights = new Rights(guard, node, machine, users);
   const snapshots = new OpenSnapshots(systemClock);
   rpcServer.add(

@@ -73,6 +73,24 @@ test("etcd's dashboards and alerts find their metrics", async () => {
   expect(values.get(`grpc_server_handling_seconds_count{${call}}`)).toBe(1);
 });
 
+test.skipIf(IS_ETCD)("a value counts as traffic of clients and of servers", async () => {
+  const { id } = await cluster.leader();
+  const client = cluster.client(id);
+  const value = Buffer.alloc(500_000);
+  await client.call("KV/Put", { key: bytes("large"), value });
+  await client.call("KV/Range", { key: bytes("large") });
+  const copies = async (server: number, name: string) => {
+    return Math.floor(((await metrics(server)).get(name) ?? 0) / value.length);
+  };
+  const follower = (id + 1) % 3;
+  await waitFor("a follower has the value", async () => {
+    return (await copies(follower, "etcd_network_peer_received_bytes_total")) > 0;
+  });
+  expect(await copies(id, "etcd_network_peer_sent_bytes_total")).toBeGreaterThan(0);
+  expect(await copies(id, "etcd_network_client_grpc_received_bytes_total")).toBe(1);
+  expect(await copies(id, "etcd_network_client_grpc_sent_bytes_total")).toBe(1);
+});
+
 test("a server that probes ask is alive, ready, and says its version", async () => {
   expect(await get("/livez")).toEqual([200, "ok\n"]);
   expect(await get("/readyz")).toEqual([200, "ok\n"]);

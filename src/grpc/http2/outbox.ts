@@ -199,6 +199,7 @@ export class Outbox {
     this.flushSoon();
     const byteLength = end - sentBytes;
     next.sentBytes = end;
+    if (stream.traffic !== null) stream.traffic.sentBytes += byteLength;
     stream.sendWindowBytes -= byteLength;
     this.windowBytes -= byteLength;
     this.#writeBytes += byteLength;

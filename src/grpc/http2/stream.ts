@@ -42,6 +42,12 @@ export interface OutgoingTrailers {
   readonly others: readonly HeaderField[];
 }
 
+/** Bytes of messages, summed over any number of streams. */
+export interface Traffic {
+  sentBytes: number;
+  receivedBytes: number;
+}
+
 /** What a stream needs of its connection. */
 export interface StreamOwner {
   /** Decides when the rest of a large message may arrive. */
@@ -76,6 +82,7 @@ export class Stream {
   isBusy = false;
   /** What the stream counts in the memory of its connection. */
   heldBytes = 0;
+  traffic: Traffic | null = null;
 
   readonly #owner: StreamOwner;
   /** A message has begun that is larger than the window. */

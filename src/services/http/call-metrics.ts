@@ -1,5 +1,8 @@
-import { Histogram, type Metric, type Sample } from "../../observability/metrics.ts";
+import { counter, Histogram, type Metric, type Sample } from "../../observability/metrics.ts";
+import type { Traffic } from "../../grpc/http2/stream.ts";
+import type { ServerCall } from "../../grpc/server-call.ts";
 import { STATUS } from "../../grpc/status.ts";
+import { PEER_METHODS } from "../../rpc/rpc-server.ts";
 
 /** The names of gRPC's statuses in the metrics of other servers. */
 const CODES: ReadonlyMap<number, string> = new Map(
@@ -22,16 +25,20 @@ interface Calls {
   started: number;
   readonly ended: Map<number, number>;
   readonly duration: Histogram;
+  readonly traffic: Traffic;
 }
 
 /** Counts the gRPC calls of a process. */
 export class CallMetrics {
+  readonly peerTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
+  readonly #clientTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
   readonly #byPath = new Map<string, Calls>();
 
   /** Called when a call begins. Returns what to call when it has ended, with its status. */
-  begin(path: string): (status: number) => void {
+  begin(path: string, call: ServerCall): (status: number) => void {
     const calls = this.#callsOf(path);
     calls.started += 1;
+    call.countIn(calls.traffic);
     const observe = calls.duration.start();
     return (status) => {
       calls.ended.set(status, (calls.ended.get(status) ?? 0) + 1);
@@ -46,7 +53,10 @@ export class CallMetrics {
         return { labels: { ...labels, grpc_code: CODES.get(status) ?? String(status) }, value };
       }),
     );
+    const { sentBytes, receivedBytes } = this.#clientTraffic;
     return [
+      counter("etcd_network_client_grpc_sent_bytes_total", "Bytes to clients.", sentBytes),
+      counter("etcd_network_client_grpc_received_bytes_total", "Bytes from clients.", receivedBytes),
       {
         name: "grpc_server_started_total",
         help: "Calls that have begun.",
@@ -73,7 +83,10 @@ export class CallMetrics {
     if (calls === undefined) {
       const [, service = "", method = ""] = path.split("/");
       const labels = { grpc_type: TYPES.get(method) ?? "unary", grpc_service: service, grpc_method: method };
-      calls = { labels, started: 0, ended: new Map(), duration: new Histogram() };
+      const traffic = PEER_METHODS.has(method) ? this.peerTraffic : this.#clientTraffic;
+      // Dashboards subtract the ended streams from the started ones, and show nothing if one of the series is missing.
+      const ended = new Map([[STATUS.ok, 0]]);
+      calls = { labels, started: 0, ended, duration: new Histogram(), traffic };
       this.#byPath.set(path, calls);
     }
     return calls;

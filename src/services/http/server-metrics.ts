@@ -46,6 +46,7 @@ export class ServerMetrics {
     const { store } = machine;
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
     const { pending, failed } = node.proposals;
+    const { sentBytes, receivedBytes } = this.calls.peerTraffic;
     return [
       gauge("etcd_server_id", "The id of this server.", 1, { server_id: hexIdOf(id) }),
       gauge("etcd_server_version", "The etcd whose API this is.", 1, { server_version: ETCD_VERSION }),
@@ -59,12 +60,10 @@ export class ServerMetrics {
       counter("etcd_server_proposals_failed_total", "Writes with an unknown outcome.", failed),
       gauge("etcd_mvcc_db_total_size_in_bytes", "Keys and their history.", store.history.byteLength),
       gauge("etcd_debugging_mvcc_keys_total", "Keys.", machine.size),
-      counter("etcd_debugging_mvcc_current_revision", "The last revision.", machine.revision),
-      counter(
-        "etcd_debugging_mvcc_compact_revision",
-        "The last compacted revision.",
-        store.compactedRevision,
-      ),
+      gauge("etcd_debugging_mvcc_current_revision", "The last revision.", machine.revision),
+      gauge("etcd_debugging_mvcc_compact_revision", "The last compacted revision.", store.compactedRevision),
+      counter("etcd_network_peer_sent_bytes_total", "Bytes to other servers.", sentBytes),
+      counter("etcd_network_peer_received_bytes_total", "Bytes from other servers.", receivedBytes),
       gauge("raftkv_disk_full", "Whether writes wait for free disk space.", diskFull),
       {
         name: "etcd_disk_wal_fsync_duration_seconds",
