@@ -68,6 +68,7 @@ export class RevisionStore {
   #revision: Revision = 1;
   #compactedRevision: Revision = 0;
   #size = 0;
+  #presentBytes = 0;
   /** How many changes the present transaction has made. */
   #changes = 0;
   /** What the history took after the last transaction. */
@@ -92,6 +93,11 @@ export class RevisionStore {
   /** The number of keys. */
   get size(): number {
     return this.#size;
+  }
+
+  /** The bytes of the present keys and values, and of the history. */
+  get byteLength(): number {
+    return this.#presentBytes + this.#history.byteLength;
   }
 
   get history(): Pick<History, "length" | "byteLength" | "revisionAfter" | "from" | "formerOf"> {
@@ -267,6 +273,7 @@ export class RevisionStore {
     if (former === null) this.#order.add(key);
     this.#latest.set(key, version);
     this.#size += Number(isLive(version)) - Number(isLive(former));
+    this.#presentBytes += bytesOf(version) - bytesOf(former);
     this.leases.move(key, former?.lease ?? NO_LEASE, lease);
     if (isLive(former)) this.#digest.toggle(key, () => digestedPart(former));
     if (isLive(version)) this.#digest.toggle(key, () => digestedPart(version));
@@ -296,6 +303,10 @@ export class RevisionStore {
       if (isLive(version)) yield [version.key, digestedPart(version)];
     }
   }
+}
+
+function bytesOf(version: KeyVersion | null): number {
+  return isLive(version) ? version.key.length + version.value.length : 0;
 }
 
 function digestedPart({ value, createRevision, modRevision, version, lease }: KeyVersion): unknown {

@@ -80,7 +80,16 @@ export class KvStateMachine {
   /** For reading only. */
   get store(): Pick<
     RevisionStore,
-    "revision" | "compactedRevision" | "history" | "get" | "at" | "keys" | "hold" | "scan" | "changesOf"
+    | "revision"
+    | "compactedRevision"
+    | "history"
+    | "get"
+    | "at"
+    | "keys"
+    | "hold"
+    | "scan"
+    | "changesOf"
+    | "byteLength"
   > & {
     readonly leases: Pick<RevisionStore["leases"], "get" | "all" | "size">;
   } {

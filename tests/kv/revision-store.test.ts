@@ -200,3 +200,14 @@ test("a range that is read in steps does not change with the store", () => {
   expect(new Set(step.value.versions.map(({ value }) => value))).toEqual(new Set(["old"]));
   expect(step.value.count).toBe(5000);
 });
+
+test("the size in bytes counts the present keys and values besides the history", () => {
+  const store = new RevisionStore();
+  store.put("kept", "old value", 0n);
+  store.put("deleted", "value", 0n);
+  store.commit();
+  store.put("kept", "new", 0n);
+  store.delete("deleted");
+  store.commit();
+  expect(store.byteLength - store.history.byteLength).toBe("kept".length + "new".length);
+});

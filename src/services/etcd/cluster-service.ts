@@ -43,7 +43,7 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
   const status: Serve = async (_context, _request, call) => {
     rights.check(call, NO_NEEDS);
     const { leaderId, currentTerm, lastLogIndex, configuration, id, diskFull } = node.status();
-    const sizeBytes = Math.max(1, machine.store.history.byteLength);
+    const sizeBytes = Math.max(1, machine.store.byteLength);
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
     const fields: readonly Field[] = [
       [2, ETCD_VERSION],
