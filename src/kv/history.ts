@@ -19,20 +19,21 @@ import type { ByteString } from "../base/byte-string.ts";
 import { decodeChange, encodeChange, type ChangeRecord } from "./change-record.ts";
 import { HistoryBlock } from "./history-block.ts";
 import { deletionOf, type ChangeNumber, type KeyVersion, type Revision } from "./key-version.ts";
+import type { SortedMap } from "./sorted-map.ts";
 
 /** About how large a part of the encoded changes is. */
 const PART_BYTES = 48 * 1024;
 
 export class History {
   /** By key. A deleted key has one without a value until the deletion is dropped. */
-  readonly #latest: ReadonlyMap<ByteString, KeyVersion>;
+  readonly #latest: Pick<SortedMap<KeyVersion>, "get">;
   readonly #blocks: HistoryBlock[] = [];
   /** The numbers of the oldest change and of the next one. */
   #start: ChangeNumber = 1;
   #end: ChangeNumber = 1;
   #byteLength = 0;
 
-  constructor(latest: ReadonlyMap<ByteString, KeyVersion>) {
+  constructor(latest: Pick<SortedMap<KeyVersion>, "get">) {
     this.#latest = latest;
   }
 

@@ -31,7 +31,7 @@ import {
 } from "./key-version.ts";
 import { Leases, type Lease } from "./leases.ts";
 import { RunningDigest } from "./running-digest.ts";
-import { SortedKeys } from "./sorted-keys.ts";
+import { SortedMap } from "./sorted-map.ts";
 
 /** How many compacted changes a transaction frees, so that none takes long, and twice as many as it makes. */
 const FREED = 64;
@@ -60,9 +60,7 @@ export interface FrozenRevisions {
 
 export class RevisionStore {
   readonly leases = new Leases();
-  readonly #latest = new Map<ByteString, KeyVersion>();
-  /** The keys of `#latest`. */
-  readonly #order = new SortedKeys();
+  readonly #latest = new SortedMap<KeyVersion>();
   readonly #history = new History(this.#latest);
   readonly #digest = new RunningDigest();
   #revision: Revision = 1;
@@ -123,7 +121,7 @@ export class RevisionStore {
    */
   keys(range: KeyRange): Iterable<ByteString> {
     const key = onlyKeyOf(range);
-    return key === null ? this.#order.range(range.start, range.end) : [key];
+    return key === null ? this.#latest.keys(range.start, range.end) : [key];
   }
 
   /** Returns the version that the key had at a readable revision; null if it was missing. */
@@ -209,10 +207,10 @@ export class RevisionStore {
   /** Adds one of FrozenRevisions.versions to an empty store. Returns false if its key was there already. */
   restoreVersion(version: Omit<LiveVersion, "change">): boolean {
     const { key, value, createRevision, modRevision, lease } = version;
-    const before = this.#latest.size;
+    if (this.#latest.get(key) !== undefined) return false;
     // A copy by `...` takes 38 bytes more.
     this.#set({ key, value, createRevision, modRevision, version: version.version, lease, change: 0 }, null);
-    return this.#latest.size > before;
+    return true;
   }
 
   /**
@@ -270,7 +268,6 @@ export class RevisionStore {
   /** Makes a version the latest one after `former`. */
   #set(version: KeyVersion, former: KeyVersion | null): void {
     const { key, lease } = version;
-    if (former === null) this.#order.add(key);
     this.#latest.set(key, version);
     this.#size += Number(isLive(version)) - Number(isLive(former));
     this.#presentBytes += bytesOf(version) - bytesOf(former);
@@ -290,16 +287,15 @@ export class RevisionStore {
       const key = this.#history.dropOldest();
       if (key === null || isLive(this.#latest.get(key))) continue;
       this.#latest.delete(key);
-      this.#order.delete(key);
     }
   }
 
   *#versionsAt(revision: Revision): Generator<LiveVersion | null, void, undefined> {
-    for (const key of this.#order.range("", null)) yield this.at(key, revision);
+    for (const key of this.#latest.keys("", null)) yield this.at(key, revision);
   }
 
   *#digested(): Generator<readonly [name: string, value: unknown], void, undefined> {
-    for (const version of this.#latest.values()) {
+    for (const version of this.#versionsAt(this.reachedRevision)) {
       if (isLive(version)) yield [version.key, digestedPart(version)];
     }
   }
