@@ -171,7 +171,7 @@ export class Node {
     if (proposed.kind !== "accepted") return Promise.resolve(proposed);
     const { index, term } = proposed;
     return new Promise((settle) => {
-      this.#puts.add(index, { term, bytes: bytes.length, settle });
+      this.#puts.add({ index, term, bytes: bytes.length, settle });
       this.#wake();
     });
   }
@@ -183,7 +183,8 @@ export class Node {
     if (changed.kind !== "accepted") return Promise.resolve(changed);
     const { index, term } = changed;
     return new Promise((settle) => {
-      this.#changes.add(index, {
+      this.#changes.add({
+        index,
         term,
         bytes: 0,
         settle: (outcome) => settle(outcome.kind === "done" ? { kind: "done" } : outcome),

@@ -32,20 +32,16 @@ interface Unknown {
 }
 
 interface PendingProposal<R> {
+  readonly index: LogIndex;
   readonly term: Term;
   readonly bytes: number;
-  settle: (outcome: { readonly kind: "done"; readonly result: R } | Unknown) => void;
+  readonly settle: (outcome: { readonly kind: "done"; readonly result: R } | Unknown) => void;
 }
-
-/**
- * Takes the place of a callback that was called. The tables of a Map that has changed can keep former entries until the next
- * full garbage collection. They must not keep the callers with them.
- */
-export const ANSWERED = (): void => {};
 
 /** The callers whose entries are in this leader's log, and not applied yet. `R` is the result of applying an entry. */
 export class PendingProposals<R> {
-  readonly #byIndex = new Map<LogIndex, PendingProposal<R>>();
+  /** In the order of the log. */
+  readonly #pending: PendingProposal<R>[] = [];
   readonly #maxCount: number;
   readonly #maxBytes: number;
   #bytes = 0;
@@ -57,7 +53,7 @@ export class PendingProposals<R> {
   }
 
   get count(): number {
-    return this.#byIndex.size;
+    return this.#pending.length;
   }
 
   /** How many callers got the answer "unknown". */
@@ -69,17 +65,17 @@ export class PendingProposals<R> {
     return this.count < this.#maxCount && (this.count === 0 || this.#bytes + bytes <= this.#maxBytes);
   }
 
-  add(index: LogIndex, proposal: PendingProposal<R>): void {
-    assert(!this.#byIndex.has(index), () => `two proposals for entry ${index}`);
-    this.#byIndex.set(index, proposal);
+  add(proposal: PendingProposal<R>): void {
+    assert(proposal.index > (this.#pending.at(-1)?.index ?? 0), "proposals come in the order of the log");
+    this.#pending.push(proposal);
     this.#bytes += proposal.bytes;
   }
 
   /** Called for every entry that was applied. */
   applied(index: LogIndex, term: Term, result: R): void {
-    const proposal = this.#byIndex.get(index);
-    if (proposal === undefined) return;
-    this.#byIndex.delete(index);
+    const proposal = this.#pending[0];
+    if (proposal?.index !== index) return;
+    this.#pending.shift();
     this.#bytes -= proposal.bytes;
     // In one turn, a leader may be deposed and also learn which entries replace its own.
     if (proposal.term === term) {
@@ -88,13 +84,11 @@ export class PendingProposals<R> {
       this.#unknownCount += 1;
       proposal.settle({ kind: "unknown", why: "another leader's entry has replaced it" });
     }
-    proposal.settle = ANSWERED;
   }
 
   /** Answers "unknown" to all callers. */
   giveUp(why: string): void {
-    const all = [...this.#byIndex.values()];
-    this.#byIndex.clear();
+    const all = this.#pending.splice(0);
     this.#bytes = 0;
     this.#unknownCount += all.length;
     for (const proposal of all) proposal.settle({ kind: "unknown", why });

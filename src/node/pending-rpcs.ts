@@ -1,15 +1,16 @@
 import { RaftKvError } from "../base/errors.ts";
+import { remove } from "../base/remove.ts";
 import type { RpcId } from "../raft/batch.ts";
 import type { Reply } from "../raft/message.ts";
-import { ANSWERED } from "./pending-proposals.ts";
 
 interface PendingRpc {
-  resolve: (reply: Reply) => void;
+  readonly rpc: RpcId;
+  readonly resolve: (reply: Reply) => void;
 }
 
 /** Requests for which the core has no reply yet. Most of them wait for an fsync. */
 export class PendingRpcs {
-  readonly #byId = new Map<RpcId, PendingRpc>();
+  readonly #pending: PendingRpc[] = [];
   readonly #maxCount: number;
   #next: RpcId = 1;
 
@@ -22,22 +23,21 @@ export class PendingRpcs {
     return new Promise((resolve) => {
       const rpc = this.#next;
       this.#next += 1;
-      this.#byId.set(rpc, { resolve });
+      this.#pending.push({ rpc, resolve });
       feed(rpc);
     });
   }
 
   /** Like `ask`, but rejects with RaftKvError "overloaded" when too many requests are pending. */
   askBounded(feed: (rpc: RpcId) => void): Promise<Reply> {
-    if (this.#byId.size < this.#maxCount) return this.ask(feed);
+    if (this.#pending.length < this.#maxCount) return this.ask(feed);
     return Promise.reject(new RaftKvError("overloaded", "too many requests wait for this server's disk"));
   }
 
   answer(rpc: RpcId, reply: Reply): void {
-    const pending = this.#byId.get(rpc);
+    const pending = this.#pending.find((each) => each.rpc === rpc);
     if (pending === undefined) return;
-    this.#byId.delete(rpc);
+    remove(this.#pending, pending);
     pending.resolve(reply);
-    pending.resolve = ANSWERED;
   }
 }

@@ -1,4 +1,5 @@
 import { assert } from "../base/assert.ts";
+import { remove } from "../base/remove.ts";
 import { CatchUp } from "./catch-up.ts";
 import type { LogIndex } from "./entry.ts";
 import type { AppendEntries, AppendEntriesReply, InstallSnapshot } from "./message.ts";
@@ -22,7 +23,7 @@ export class Progress {
   nextIndex: LogIndex;
   state: "probe" | "replicate" | "snapshot" = "probe";
   /** Outstanding AppendEntries with entries. */
-  readonly #inflight = new Set<AppendEntries>();
+  readonly #inflight: AppendEntries[] = [];
   /** The outstanding AppendEntries of state `probe`, or null. */
   probe: AppendEntries | null = null;
   lastHeartbeat: AppendEntries | null = null;
@@ -56,7 +57,7 @@ export class Progress {
 
   /** How many AppendEntries with entries are outstanding. */
   get inflight(): number {
-    return this.#inflight.size;
+    return this.#inflight.length;
   }
 
   /** The last entry that the follower holds durably, or will hold after the outstanding snapshot. */
@@ -71,7 +72,7 @@ export class Progress {
   }
 
   sent(request: AppendEntries): void {
-    if (request.entries.length > 0) this.#inflight.add(request);
+    if (request.entries.length > 0) this.#inflight.push(request);
     if (this.state === "probe") this.probe = request;
     else this.nextIndex = request.prevLogIndex + request.entries.length + 1;
   }
@@ -93,7 +94,7 @@ export class Progress {
    * same request, or a request from before a snapshot: it shows only that the follower responds.
    */
   finish(request: AppendEntries): "probe" | "inflight" | "other" {
-    const wasInflight = this.#inflight.delete(request);
+    const wasInflight = remove(this.#inflight, request);
     if (this.state === "snapshot") return "other";
     if (this.probe !== request) return wasInflight ? "inflight" : "other";
     this.probe = null;

@@ -465,7 +465,7 @@ export class Connection implements StreamOwner {
     if (!stream.isBusy) this.#memory.add(-stream.heldBytes);
     this.#outbox.forget(stream);
     this.largeMessages.closed(stream);
-    stream.dismissListener(end);
+    stream.listener?.closed(end);
     this.#options.onRoom?.();
     if (this.#isDraining && this.#streams.isEmpty) this.#end(ERROR.none, DRAINED);
   }

@@ -3,6 +3,7 @@
  * the wake-up of the peer cost more than the bytes. Data and trailers wait in the queue of their stream until the
  * peer's windows (RFC 9113 §5.2) and the socket have room for them.
  */
+import { remove } from "../../base/remove.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import { FLAG, FRAME } from "./frame.ts";
 import { MIN_USEFUL_BYTES } from "./flood-guard.ts";
@@ -49,11 +50,11 @@ export class Outbox {
   readonly #listener: OutboxListener;
   readonly #encoder = new HeaderEncoder();
   /** Streams whose queues may have something that can be sent. */
-  readonly #ready = new Set<Stream>();
+  readonly #ready: Stream[] = [];
   /** Streams with an answer that was encoded and is not sent completely. */
-  readonly #encoded = new Set<Stream>();
+  readonly #encoded: Stream[] = [];
   /** Streams whose next answer is encoded later, because memory is short. Those in `#encoded` come first. */
-  readonly #postponed = new Set<Stream>();
+  readonly #postponed: Stream[] = [];
   readonly #flush = (): void => this.#write();
   #isSending = false;
   #isFlushDue = false;
@@ -92,20 +93,20 @@ export class Outbox {
 
   /** The stream has a new entry in its queue, or a larger window. */
   ready(stream: Stream): void {
-    this.#ready.add(stream);
+    this.#addReady(stream);
     this.send();
   }
 
   /** The connection's window has grown: every stream may go on. */
   allReady(streams: Iterable<Stream>): void {
-    for (const stream of streams) if (stream.queue.length > 0) this.#ready.add(stream);
+    for (const stream of streams) if (stream.queue.length > 0) this.#addReady(stream);
     this.send();
   }
 
   forget(stream: Stream): void {
-    this.#ready.delete(stream);
-    this.#postponed.delete(stream);
-    this.#encoded.delete(stream);
+    remove(this.#ready, stream);
+    remove(this.#postponed, stream);
+    remove(this.#encoded, stream);
   }
 
   /** Gathers frames of the ready streams in turn, as much as one write may have. */
@@ -113,13 +114,13 @@ export class Outbox {
     // Listeners that add to a queue meanwhile need no second loop.
     if (this.#isSending) return;
     this.#isSending = true;
-    for (const stream of this.#postponed) this.#ready.add(stream);
-    this.#postponed.clear();
+    if (this.#postponed.length > 0) for (const stream of this.#postponed.splice(0)) this.#addReady(stream);
     // A stream that could go on is added again, and so comes after the others.
-    for (const stream of this.#ready) {
-      if (this.#isFull) break;
-      this.#ready.delete(stream);
-      if (this.#sendSome(stream)) this.#ready.add(stream);
+    while (!this.#isFull) {
+      const stream = this.#ready.shift();
+      if (stream === undefined) break;
+      stream.isReady = false;
+      if (this.#sendSome(stream)) this.#addReady(stream);
     }
     this.#isSending = false;
   }
@@ -153,6 +154,11 @@ export class Outbox {
     this.#socket.end();
   }
 
+  #addReady(stream: Stream): void {
+    if (!stream.isReady) this.#ready.push(stream);
+    stream.isReady = true;
+  }
+
   get #isFull(): boolean {
     return this.#congestedBytes > 0 || this.#writeBytes >= MAX_WRITE_BYTES || this.#isClosed;
   }
@@ -181,12 +187,12 @@ export class Outbox {
     if (windowBytes === 0 && (typeof next.content === "function" || next.content.length > 0)) return null;
     if (typeof next.content === "function") {
       // One answer is always encoded: an answer that was sent frees memory, and nothing else may.
-      if (this.#memory.isShort && this.#encoded.size > 0) {
-        this.#postponed.add(stream);
+      if (this.#memory.isShort && this.#encoded.length > 0) {
+        this.#postponed.push(stream);
         return null;
       }
       next.content = next.content();
-      this.#encoded.add(stream);
+      this.#encoded.push(stream);
       stream.hold(next.content.length);
       this.#writeBytes += next.content.length;
     }
@@ -206,7 +212,7 @@ export class Outbox {
     if (isComplete || byteLength >= MIN_USEFUL_BYTES) this.#listener.progressed();
     if (isComplete) {
       stream.queue.shift();
-      this.#encoded.delete(stream);
+      remove(this.#encoded, stream);
       stream.hold(-content.length);
       if (isLast) this.#listener.ended(stream);
       else if (stream.queue.length === 0) stream.listener?.drained();

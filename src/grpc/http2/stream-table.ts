@@ -1,3 +1,5 @@
+import { firstWhere } from "../../base/bisect.ts";
+import { remove } from "../../base/remove.ts";
 import { ConnectionError, ERROR } from "./frame.ts";
 import type { Stream } from "./stream.ts";
 
@@ -9,7 +11,8 @@ const MAX_STREAM_ID = 2 ** 31 - 1;
  * server, which opens none here, with even ones (RFC 9113 §5.1.1).
  */
 export class StreamTable {
-  readonly #open = new Map<number, Stream>();
+  /** In the order of their ids. */
+  readonly #open: Stream[] = [];
   readonly #isClient: boolean;
   #nextLocalId = 1;
   #lastPeerId = 0;
@@ -22,11 +25,11 @@ export class StreamTable {
 
   /** Streams that are open or still cause work. */
   get size(): number {
-    return this.#open.size + this.#abandoned;
+    return this.#open.length + this.#abandoned;
   }
 
   get isEmpty(): boolean {
-    return this.#open.size === 0;
+    return this.#open.length === 0;
   }
 
   /** The highest stream id that the peer has used. */
@@ -39,11 +42,18 @@ export class StreamTable {
   }
 
   get(id: number): Stream | undefined {
-    return this.#open.get(id);
+    const open = this.#open;
+    // Most frames open a stream, or belong to the newest one.
+    let stream = open.at(-1);
+    if (stream !== undefined && stream.id > id) {
+      stream = open[firstWhere(0, open.length, (at) => (open[at]?.id ?? 0) >= id)];
+    }
+    return stream?.id === id ? stream : undefined;
   }
 
+  /** Streams may be closed meanwhile. */
   [Symbol.iterator](): IterableIterator<Stream> {
-    return this.#open.values();
+    return this.#open.slice().values();
   }
 
   /** Returns the id for a new stream of a client. */
@@ -66,12 +76,12 @@ export class StreamTable {
   }
 
   add(stream: Stream): void {
-    this.#open.set(stream.id, stream);
+    this.#open.push(stream);
   }
 
   /** Removes a stream that is closed. If its handler still works, `forgetAbandoned` must follow. */
   remove(stream: Stream): void {
-    this.#open.delete(stream.id);
+    remove(this.#open, stream);
     if (stream.isBusy) this.#abandoned += 1;
   }
 

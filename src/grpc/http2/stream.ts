@@ -73,6 +73,8 @@ export class Stream {
   receiveWindowBytes: number;
   /** Data and trailers that wait for windows or for the socket, in order. */
   readonly queue: (OutgoingData | OutgoingTrailers)[] = [];
+  /** The stream waits for its turn in the outbox. */
+  isReady = false;
   /** We have sent the last frame. */
   isLocalEnded = false;
   /** The peer has sent its last frame. */
@@ -163,15 +165,6 @@ export class Stream {
     if (!this.isBusy) return;
     this.isBusy = false;
     this.#owner.finished(this);
-  }
-
-  /**
-   * Reports the end of the stream to its listener, and forgets the listener. Old tables of the Map of open streams can keep
-   * closed ones until the next full garbage collection. Keeping their calls, too, took a tenth of a frontend's CPU time.
-   */
-  dismissListener(end: StreamEnd): void {
-    this.listener?.closed(end);
-    this.listener = null;
   }
 
   #queue(outgoing: OutgoingData | OutgoingTrailers): void {

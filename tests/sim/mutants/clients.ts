@@ -196,7 +196,7 @@ export const clientMutants: readonly Mutant[] = [
     rule: "I3",
     what: "Puts that a deposed leader gave up take capacity until the next start.",
     file: "src/node/pending-proposals.ts",
-    find: "    this.#byIndex.clear();\n    this.#bytes = 0;\n",
-    replace: "    this.#byIndex.clear();\n",
+    find: "    const all = this.#pending.splice(0);\n    this.#bytes = 0;\n",
+    replace: "    const all = this.#pending.splice(0);\n",
   },
 ];

@@ -98,9 +98,9 @@ export const replicationMutants: readonly Mutant[] = [
     rule: "R7",
     what: "Messages that are answered or lost during a snapshot count as in flight for ever.",
     file: "src/raft/progress.ts",
-    find: '    const wasInflight = this.#inflight.delete(request);\n    if (this.state === "snapshot") return "other";\n',
+    find: '    const wasInflight = remove(this.#inflight, request);\n    if (this.state === "snapshot") return "other";\n',
     replace:
-      '    if (this.state === "snapshot") return "other";\n    const wasInflight = this.#inflight.delete(request);\n',
+      '    if (this.state === "snapshot") return "other";\n    const wasInflight = remove(this.#inflight, request);\n',
   },
   {
     name: "late-fsync-counts",
