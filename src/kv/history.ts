@@ -28,6 +28,8 @@ export class History {
   /** By key. A deleted key has one without a value until the deletion is dropped. */
   readonly #latest: Pick<SortedMap<KeyVersion>, "get">;
   readonly #blocks: HistoryBlock[] = [];
+  /** The first change of each block. A search in the blocks themselves would miss the cache of the CPU at every step. */
+  readonly #firsts: ChangeNumber[] = [];
   /** The numbers of the oldest change and of the next one. */
   #start: ChangeNumber = 1;
   #end: ChangeNumber = 1;
@@ -65,6 +67,7 @@ export class History {
       block?.close();
       block = new HistoryBlock(change, end - start);
       this.#blocks.push(block);
+      this.#firsts.push(change);
     }
     const before = former?.change ?? 0;
     const back = before < this.#start ? 0 : change - before;
@@ -91,7 +94,10 @@ export class History {
     const key = isLast ? decodeChange(block.read(oldest)).key : null;
     this.#byteLength -= block.sizeOf(oldest);
     this.#start += 1;
-    if (this.#start === block.end) this.#blocks.shift();
+    if (this.#start === block.end) {
+      this.#blocks.shift();
+      this.#firsts.shift();
+    }
     return key;
   }
 
@@ -197,8 +203,9 @@ export class History {
 
   /** Returns the block of a present change. */
   #blockOf(change: ChangeNumber): HistoryBlock {
-    const at = firstWhere(0, this.#blocks.length, (block) => (this.#blocks[block]?.end ?? 0) > change);
-    return defined(this.#blocks[at], "the change is in the history");
+    const firsts = this.#firsts;
+    const next = firstWhere(0, firsts.length, (block) => (firsts[block] ?? 0) > change);
+    return defined(this.#blocks[next - 1], "the change is in the history");
   }
 }
 
