@@ -59,7 +59,8 @@ export function* encodeSections(parts: StateParts): Generator<string, void, unde
   yield* pack("keys", store.versions(), ({ key, value, createRevision, modRevision, version, lease }) => {
     return [key, value, createRevision, modRevision, version, lease === NO_LEASE ? 0 : `${lease}`];
   });
-  yield* pack("changes", store.changes, (changes) => [changes.toString("base64")]);
+  // Base64 needs no escaping, and most of a snapshot can be changes.
+  for (const changes of store.changes) yield `{"changes":["${changes.toString("base64")}"]}`;
   yield* pack("requests", parts.requests, ([name, last]) => [name, last.fingerprint, last.index]);
   yield* pack("routedCalls", parts.calls, ([name, { index, answer }]) => {
     const { revision, response } =
