@@ -20,8 +20,8 @@ const MAX_WRITE_BYTES = 256 * 1024;
 /** What one stream may send before it is another stream's turn: small answers do not wait for large ones to end. */
 const MAX_TURN_BYTES = 64 * 1024;
 
-/** How long an answer to a PING waits for another write. */
-const MAX_PING_DELAY_MS = 5;
+/** How long an answer to a PING waits. Clients that check whether a connection is alive wait for seconds. */
+const PING_DELAY_MS = 25;
 
 /**
  * Frames other than data that may wait for a peer that does not read. They are small, and a peer causes few of them
@@ -58,8 +58,8 @@ export class Outbox {
   readonly #flush = (): void => this.#write();
   #isSending = false;
   #isFlushDue = false;
-  /** Whether a timer runs for `answerPing`. */
-  #isPingDue = false;
+  /** The payload of the PING that is not answered yet. */
+  #ping: Buffer | null = null;
   /** Data that was encoded or sent since the last write. */
   #writeBytes = 0;
   /** Size of the last write if the socket could not take all of it at once; 0: the socket takes more. */
@@ -133,17 +133,19 @@ export class Outbox {
   }
 
   /**
-   * Answers a PING with the next write. grpc-go sends one with the first request after each answer, to measure the
-   * bandwidth. Writes of their own for the answers took a fifth of the throughput of a single client.
+   * Answers a PING after a pause, or when the next one arrives. To measure the bandwidth, grpc-go sends a PING whenever it
+   * gets data and its last PING was answered. With prompt answers, that is a second write and read for every call.
    */
   answerPing(payload: Uint8Array): void {
-    this.frames.frame(FRAME.ping, FLAG.ack, 0, payload);
-    if (this.#isFlushDue || this.#isPingDue) return;
-    this.#isPingDue = true;
-    setTimeout(() => {
-      this.#isPingDue = false;
-      this.flushSoon();
-    }, MAX_PING_DELAY_MS);
+    if (this.#ping === null) setTimeout(() => this.#acknowledgePing(), PING_DELAY_MS);
+    else this.#acknowledgePing();
+    this.#ping = Buffer.from(payload);
+  }
+
+  #acknowledgePing(): void {
+    if (this.#ping !== null) this.frames.frame(FRAME.ping, FLAG.ack, 0, this.#ping);
+    this.#ping = null;
+    this.flushSoon();
   }
 
   /** Writes what was gathered, and ends the socket. */
