@@ -18,7 +18,7 @@ import {
 import { formatMs as ms, NumberTable } from "./number-table.ts";
 import { measureOverload } from "./overload-numbers.ts";
 import { cpuSeconds, rssMegabytes } from "./process-usage.ts";
-import { measureCompaction, measureSnapshotLatency } from "./snapshot-numbers.ts";
+import { measureCompaction, measureMillionKeys } from "./snapshot-numbers.ts";
 import { measureLeases, measureWatchLatency } from "./stream-numbers.ts";
 
 const LOAD: LoadOptions = { clients: 64, valueBytes: 256, keys: 10_000, timeoutMs: 10_000 };
@@ -74,9 +74,9 @@ async function measureIdle(deployment: Deployment, table: NumberTable): Promise<
   const rss = Math.max(...pids.map(rssMegabytes));
   table.add({
     what: "idle server after 40 s, the worst of three",
-    goal: "≤ 100 MB, ≤ 3 % of a core",
+    goal: "≤ 100 MB, ≤ 1 % of a core",
     measured: `${rss.toFixed(0)} MB, ${cpu.toFixed(1)} %`,
-    isMet: rss <= 100 && cpu <= 3,
+    isMet: rss <= 100 && cpu <= 1,
   });
 }
 
@@ -218,7 +218,7 @@ const MEASUREMENTS: Readonly<Record<string, (deployment: Deployment, table: Numb
     throughput: measureThroughput,
     "long-log": measureLongLog,
     compaction: measureCompaction,
-    "snapshot-latency": measureSnapshotLatency,
+    "million-keys": measureMillionKeys,
     import: measureImport,
     overload: measureOverload,
     watches: measureWatchLatency,

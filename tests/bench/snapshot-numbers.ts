@@ -5,12 +5,12 @@ import { waitFor } from "../cluster/waiting.ts";
 import { importEntries } from "./batch-numbers.ts";
 import { percentile, putAtServer, type LoadOptions } from "./load.ts";
 import { formatMs, type NumberTable } from "./number-table.ts";
-import { directoryBytes } from "./process-usage.ts";
+import { directoryBytes, rssMegabytes } from "./process-usage.ts";
 
 const SERVERS = [0, 1, 2] as const;
 const PUTS = 1_000_000;
 const KEYS = 100_000;
-const MANY_KEYS = 500_000;
+const MANY_KEYS = 1_000_000;
 const VALUE_BYTES = 256;
 const SEGMENT_BYTES = 16 * 1024 * 1024;
 const MIB = 1024 * 1024;
@@ -21,6 +21,8 @@ const CATCH_UP_MS = 60_000;
 /** A follower under load is always a little behind: this much counts as caught up. */
 const LAG_MS = 100;
 const LATENCY_MS = 10_000;
+/** An idle server takes a snapshot after ten seconds, and then frees its log. */
+const SETTLE_MS = 30_000;
 const SNAPSHOT_TIMEOUT_MS = 60_000;
 
 /** Writes a million puts over 100,000 keys while one server is down, and then starts that server. */
@@ -54,10 +56,10 @@ export async function measureCompaction(deployment: Deployment, table: NumberTab
     measured: `${Math.round(usedBytes / MIB)} MiB for ${Math.round(liveBytes / MIB)} MiB of data`,
     isMet: usedBytes <= limitBytes,
   });
-  await measureRestart(deployment, table);
+  await measureRestart(deployment, table, 2000);
 }
 
-async function measureRestart(deployment: Deployment, table: NumberTable): Promise<void> {
+async function measureRestart(deployment: Deployment, table: NumberTable, goalMs: number): Promise<void> {
   const tookMs: number[] = [];
   for (const id of SERVERS) {
     await deployment.kill([id]);
@@ -67,7 +69,7 @@ async function measureRestart(deployment: Deployment, table: NumberTable): Promi
     tookMs.push(performance.now() - fromMs);
     await catchUp(deployment, id);
   }
-  table.addTime("restart of a server after that, the longest of three", Math.max(...tookMs), 2000);
+  table.addTime("restart of a server after that, the longest of three", Math.max(...tookMs), goalMs);
 }
 
 /** Waits until the server has applied what the leader had committed LAG_MS before. */
@@ -80,10 +82,34 @@ async function catchUp(deployment: Deployment, id: number): Promise<void> {
   await waitFor(`server ${id} has caught up`, hasCaughtUp, CATCH_UP_MS);
 }
 
-/** Compares the latency of puts while the leader takes one snapshot after the other with that without snapshots. */
-export async function measureSnapshotLatency(deployment: Deployment, table: NumberTable): Promise<void> {
+/** Measures memory, restarts and snapshots of servers with a million keys. */
+export async function measureMillionKeys(deployment: Deployment, table: NumberTable): Promise<void> {
   await deployment.startRaft(SERVERS.length);
-  await importEntries(deployment, MANY_KEYS, MANY_KEYS);
+  const largest = (): number => Math.max(...SERVERS.flatMap((id) => deployment.pids(id)).map(rssMegabytes));
+  const { term } = await deployment.leader(SERVERS.length);
+  const seconds = await importEntries(deployment, MANY_KEYS, MANY_KEYS);
+  const busy = largest();
+  await Bun.sleep(SETTLE_MS);
+  const idle = largest();
+  const elections = (await deployment.leader(SERVERS.length)).term - term;
+  table.add({
+    what: "elections during the import of 1,000,000 keys with 256 bytes",
+    goal: "0",
+    measured: `${elections} in ${seconds.toFixed(0)} s`,
+    isMet: elections === 0,
+  });
+  table.add({
+    what: "memory of the largest server 30 s later",
+    goal: "≤ 650 MB",
+    measured: `${idle.toFixed(0)} MB (${busy.toFixed(0)} MB at the end of the import)`,
+    isMet: idle <= 650,
+  });
+  await measureRestart(deployment, table, 5000);
+  await measureSnapshotLatency(deployment, table);
+}
+
+/** Compares the latency of puts while the leader takes one snapshot after the other with that without snapshots. */
+async function measureSnapshotLatency(deployment: Deployment, table: NumberTable): Promise<void> {
   const { id } = await deployment.leader(SERVERS.length);
   const { address } = deployment.server(id);
   const options = { ...LOADING, clients: 64, keys: MANY_KEYS, durationMs: LATENCY_MS };
@@ -106,7 +132,7 @@ export async function measureSnapshotLatency(deployment: Deployment, table: Numb
   const [before, after] = [without, during].map(({ latenciesMs }) => percentile(latenciesMs, 0.99));
   const ratio = (after ?? NaN) / (before ?? NaN);
   table.add({
-    what: `put p99 during ${snapshots} snapshots of 500,000 keys, 64 clients`,
+    what: `put p99 during ${snapshots} snapshots of 1,000,000 keys, 64 clients`,
     goal: "≤ 3 × without snapshots",
     measured: `${ratio.toFixed(2)} × (${formatMs(after ?? NaN)}, ${formatMs(before ?? NaN)}), ${during.errors} errors`,
     isMet: ratio <= 3 && during.errors === 0 && snapshots > 0,
