@@ -61,6 +61,8 @@ export interface FrozenRevisions {
 export class RevisionStore {
   readonly leases = new Leases();
   readonly #latest = new SortedMap<KeyVersion>();
+  /** The versions of a snapshot, while it is loaded. A million changes in random order took 3 s longer to find in `#latest`. */
+  readonly #restored = new Map<ByteString, KeyVersion>();
   readonly #history = new History(this.#latest);
   readonly #digest = new RunningDigest();
   #revision: Revision = 1;
@@ -207,10 +209,11 @@ export class RevisionStore {
   /** Adds one of FrozenRevisions.versions to an empty store. Returns false if its key was there already. */
   restoreVersion(version: Omit<LiveVersion, "change">): boolean {
     const { key, value, createRevision, modRevision, lease } = version;
-    if (this.#latest.get(key) !== undefined) return false;
+    const before = this.#restored.size;
     // A copy by `...` takes 38 bytes more.
-    this.#set({ key, value, createRevision, modRevision, version: version.version, lease, change: 0 }, null);
-    return true;
+    const restored = { key, value, createRevision, modRevision, version: version.version, lease, change: 0 };
+    this.#set(restored, null);
+    return this.#restored.set(key, restored).size > before;
   }
 
   /**
@@ -221,7 +224,7 @@ export class RevisionStore {
     const { bytes, at } = cursor;
     const record = decodeChange(cursor);
     const { revision, key } = record;
-    const former = this.#latest.get(key) ?? null;
+    const former = this.#restored.get(key) ?? this.#latest.get(key) ?? null;
     if (former !== null && !this.#history.canFollow(former.change, record)) return null;
     const change = this.#history.addEncoded(bytes, at, cursor.at, former);
     if (isLive(former)) former.change = change;
@@ -231,6 +234,7 @@ export class RevisionStore {
 
   /** Completes a store to which the versions and the changes were added. */
   restoreRevisions(revision: Revision, compactedRevision: Revision): void {
+    this.#restored.clear();
     this.#revision = revision;
     this.#compactedRevision = compactedRevision;
     this.#historyBytes = this.#history.byteLength;
