@@ -3,6 +3,10 @@ import type { ByteString } from "../base/byte-string.ts";
 /** Adding a key moves those after it in its block, so larger blocks make that slower. */
 const MAX_BLOCK = 512;
 
+/** Several hints for each key, so that few keys share one. All hints together take at most 1 MiB. */
+const HINTS_PER_BLOCK = 2048;
+const MAX_HINTS = 256 * 1024;
+
 interface Block<V> {
   readonly keys: ByteString[];
   readonly values: V[];
@@ -20,6 +24,11 @@ export class SortedMap<V> {
   readonly #blocks = [this.#block];
   /** Where each block but the last one ends: its keys are lower, and those of the next block are not. */
   readonly #ends: ByteString[] = [];
+  /**
+   * Where keys were found, by their hash: block × MAX_BLOCK + place. A hint may be wrong. Without hints, the search among 10,000
+   * keys took 12 % of the time of a read.
+   */
+  #hints = new Uint32Array(1);
 
   get(key: ByteString): V | undefined {
     return this.#find(key) ? this.#block.values[this.#place] : undefined;
@@ -67,14 +76,20 @@ export class SortedMap<V> {
   /** Moves to where the key is, or would be. Returns whether it exists. */
   #find(key: ByteString): boolean {
     // A write reads its key first, and ranges and snapshots read one key after the other. These need no search.
+    if (this.#block.keys[this.#place] === key || this.#block.keys[++this.#place] === key) return true;
+    const slot = hashOf(key) & (this.#hints.length - 1);
+    const hint = this.#hints[slot] ?? 0;
+    this.#block = this.#blocks[Math.floor(hint / MAX_BLOCK)] ?? this.#block;
+    this.#place = hint % MAX_BLOCK;
     if (this.#block.keys[this.#place] === key) return true;
-    if (this.#block.keys[++this.#place] === key) return true;
-    this.#block = this.#blocks[this.#blockOf(key)] ?? this.#block;
-    const { keys } = this.#block;
-    const count = countUpTo(keys, key);
-    const exists = count > 0 && keys[count - 1] === key;
-    this.#place = exists ? count - 1 : count;
-    return exists;
+
+    const at = this.#blockOf(key);
+    this.#block = this.#blocks[at] ?? this.#block;
+    this.#place = countUpTo(this.#block.keys, key);
+    if (this.#place === 0 || this.#block.keys[this.#place - 1] !== key) return false;
+    this.#place -= 1;
+    this.#hints[slot] = at * MAX_BLOCK + this.#place;
+    return true;
   }
 
   /** Divides the block of the last search, which has the number `at`. */
@@ -85,11 +100,22 @@ export class SortedMap<V> {
     this.#block = { keys: keys.slice(), values: values.slice() };
     this.#blocks.splice(at, 1, this.#block, upper);
     this.#ends.splice(at, 0, upper.keys[0] ?? "");
+    const hints = Math.min(MAX_HINTS, HINTS_PER_BLOCK * 2 ** Math.ceil(Math.log2(this.#blocks.length)));
+    if (hints > this.#hints.length) this.#hints = new Uint32Array(hints);
   }
 
   #blockOf(key: ByteString): number {
     return countUpTo(this.#ends, key);
   }
+}
+
+/** Returns the FNV-1a hash of the last 32 bytes, in which keys with a common prefix differ. */
+function hashOf(key: ByteString): number {
+  let hash = 0x811c9dc5 | 0;
+  for (let at = Math.max(0, key.length - 32); at < key.length; at++) {
+    hash = Math.imul(hash ^ key.charCodeAt(at), 0x01000193);
+  }
+  return hash;
 }
 
 /** Returns how many of the sorted keys are not higher than `key`. */
