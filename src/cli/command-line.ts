@@ -1,6 +1,7 @@
 import { authDisableCommand, authEnableCommand, authStatusCommand } from "./auth.ts";
 import { benchCommand } from "./bench.ts";
 import { certCaCommand, certClientCommand, certServerCommand } from "./cert.ts";
+import { completionCommand } from "./completion.ts";
 import { deleteCommand } from "./delete.ts";
 import { exportCommand } from "./export.ts";
 import { frontendCommand } from "./frontend.ts";
@@ -87,7 +88,10 @@ const COMMANDS: CommandGroups = {
   Certificates: [certServerCommand, certClientCommand, certCaCommand],
   "Backups and files": [snapshotSaveCommand, snapshotRestoreCommand, inspectCommand],
   "Measuring and testing": [benchCommand, simulateCommand],
-  Other: [versionCommand],
+  Other: [
+    versionCommand,
+    completionCommand(() => [frontendCommand, serverCommand, ...Object.values(COMMANDS).flat()]),
+  ],
 };
 
 const ALL_COMMANDS: readonly CliCommand[] = [...Object.values(COMMANDS).flat(), simulateWorkerCommand];
