@@ -16,15 +16,25 @@ REPORTS := dist/reports
 MODULES_STAMP := node_modules/.install.stamp
 VENV_STAMP := .venv/install.stamp
 SOURCES := $(shell find src proto -type f) package.json bun.lock Makefile
+COMPILE := $(BUN) build src/main.ts --compile --production --minify --sourcemap \
+	--no-compile-autoload-dotenv --no-compile-autoload-bunfig --define BUILD_VERSION='"$(VERSION)"'
+
+PLATFORMS := linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl darwin-x64 darwin-arm64
+ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help install build run verify fix test soak torture chaos numbers compare conformance clean
+.PHONY: help install build release run verify fix test soak torture chaos numbers compare conformance clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 build: dist/raftkv ## Build the executable dist/raftkv
+
+release: $(ARCHIVES) ## Build archives for Linux and macOS in dist/release, and test those that run here
+	cd dist/release && shasum -a 256 $(notdir $^) >SHA256SUMS
+	$(BUN) tests/release/try-archives.ts $^ >dist/release/TESTED.txt
+	@cat dist/release/TESTED.txt
 
 run: build ## Start a cluster of three servers and a frontend on port 8001; Ctrl-C stops them
 	@exec ./dist/raftkv --start 3
@@ -80,10 +90,23 @@ clean: ## Remove everything that these targets have created; keeps raft_state/
 # Build into another directory first: servers may be running from the old executable.
 dist/raftkv: $(SOURCES) $(MODULES_STAMP)
 	@rm -rf $(BUILD) && mkdir -p $(BUILD)
-	$(BUN) build src/main.ts --compile --production --minify --sourcemap \
-		--no-compile-autoload-dotenv --no-compile-autoload-bunfig \
-		--define BUILD_VERSION='"$(VERSION)"' --outfile $(BUILD)/raftkv
+	$(COMPILE) --outfile $(BUILD)/raftkv
 	@mv $(BUILD)/raftkv $@ && rm -rf $(BUILD)
+
+# Bun downloads its runtime for another platform from npm.
+$(ARCHIVES): FOLDER = $(@:.tar.gz=)
+$(ARCHIVES): dist/release/raftkv-$(VERSION)-%.tar.gz: dist/raftkv LICENSE README.md config.ini
+	@rm -rf $(FOLDER) && mkdir -p $(FOLDER)/completions
+	$(COMPILE) --target=bun-$* --metafile=$(FOLDER).json --outfile $(FOLDER)/raftkv
+	@rm -f $(FOLDER)/*.map
+	@$(BUN) src/release/licenses.ts $(FOLDER).json >$(FOLDER)/THIRD-PARTY-LICENSES.txt
+	@dist/raftkv completion bash >$(FOLDER)/completions/raftkv
+	@dist/raftkv completion zsh >$(FOLDER)/completions/_raftkv
+	@dist/raftkv completion fish >$(FOLDER)/completions/raftkv.fish
+	@cp LICENSE README.md config.ini $(FOLDER) && cp src/release/README.md $(FOLDER)/INSTALL.md
+	@$(if $(filter linux-%64,$*),cp src/release/raftkv@.service src/release/Containerfile $(FOLDER))
+	tar --owner=0 --group=0 -czf $@ -C $(@D) $(notdir $(FOLDER))
+	@rm -r $(FOLDER) $(FOLDER).json
 
 # Without a lock file, bun install --frozen-lockfile installs any version and succeeds.
 $(MODULES_STAMP): package.json $(wildcard bun.lock) $(BUN_STAMP)

@@ -66,6 +66,7 @@ const MAY_IMPORT: Readonly<Record<string, readonly string[]>> = {
     "web",
     "bench",
   ],
+  release: [],
   "main.ts": ["base", "observability", "cli"],
 };
 

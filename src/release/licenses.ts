@@ -1,0 +1,33 @@
+/** Prints the licences of everything in an executable: `bun src/release/licenses.ts METAFILE`, with the bundler's metafile. */
+import { readdirSync, readFileSync } from "node:fs";
+import { join } from "node:path";
+
+/** Bun's own account of what it links, for the same version as the runtime. */
+const BUN_NOTICE = "node_modules/bun-types/docs/project/license.mdx";
+
+/** Returns a list of the packages that the bundled files belong to, and their licences. Throws if a package has none. */
+export function licensesOf(bundledFiles: readonly string[]): string {
+  const directories = bundledFiles.flatMap((path) => /.*node_modules\/(?:@[^/]+\/)?[^/]+/.exec(path) ?? []);
+  const bun = {
+    title: `Bun ${Bun.version}: MIT, and the licences of its libraries`,
+    text: readFileSync(BUN_NOTICE, "utf8"),
+  };
+  const notices = [bun, ...[...new Set(directories)].toSorted().map(noticeOf)];
+  return [
+    `The executable raftkv contains this software:\n\n${notices.map(({ title }) => title).join("\n")}\n`,
+    ...notices.map(({ title, text }) => `${title}\n${"=".repeat(title.length)}\n\n${text.trim()}\n`),
+  ].join("\n\n");
+}
+
+function noticeOf(directory: string): { readonly title: string; readonly text: string } {
+  const read = (file: string): string => readFileSync(join(directory, file), "utf8");
+  const { name, version, license = "see below" } = JSON.parse(read("package.json"));
+  const files = readdirSync(directory).filter((file) => /licen[cs]e|copying|notice/i.test(file));
+  if (files.length === 0) throw new Error(`${name} has no licence file: it cannot be part of a release`);
+  return { title: `${name} ${version}: ${license}`, text: files.toSorted().map(read).join("\n") };
+}
+
+if (import.meta.main) {
+  const { inputs } = JSON.parse(readFileSync(process.argv[2] ?? "", "utf8"));
+  process.stdout.write(licensesOf(Object.keys(inputs)));
+}
