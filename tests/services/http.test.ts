@@ -91,6 +91,11 @@ test.skipIf(IS_ETCD)("a value counts as traffic of clients and of servers", asyn
   expect(await copies(id, "etcd_network_client_grpc_sent_bytes_total")).toBe(1);
 });
 
+test.skipIf(IS_ETCD)("a leader counts its own election as a change of the leader", async () => {
+  const values = await metrics((await cluster.leader()).id);
+  expect(values.get("etcd_server_leader_changes_seen_total")).toBeGreaterThan(0);
+});
+
 test("a server that probes ask is alive, ready, and says its version", async () => {
   expect(await get("/livez")).toEqual([200, "ok\n"]);
   expect(await get("/readyz")).toEqual([200, "ok\n"]);

@@ -21,7 +21,7 @@ export class ServerMetrics {
   #leaderChanges = 0;
 
   happened({ kind }: NodeEvent): void {
-    if (kind === "leaderKnown") this.#leaderChanges += 1;
+    if (kind === "leaderKnown" || kind === "becameLeader") this.#leaderChanges += 1;
   }
 
   /** Returns the same transport, but measured. */
