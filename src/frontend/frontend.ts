@@ -160,8 +160,10 @@ async function serve(
   const router = new Router({ current, limits: config.limits, ...config.frontEnd });
   const membership = new Membership(current);
   const calls = new CallMetrics();
+  const hosts = listenHosts(config.baseAddress);
   const http = httpService({
     version,
+    hosts,
     hasLeader: () => current.hasLeader(),
     metrics: () => calls.read(),
     serve: (connection) => rpcServer.serve(connection),
@@ -194,7 +196,7 @@ async function serve(
   const service = frontEndService({ current, router, membership, servers, version, authorizeStart });
   rpcServer.add("FrontEnd", service);
   rpcServer.addMethods(routes);
-  await rpcServer.listen(listenHosts(config.baseAddress), config.frontEnd.port);
+  await rpcServer.listen(hosts, config.frontEnd.port);
   const refreshing = setInterval(() => void current.refresh(), REFRESH_MS);
   return {
     close: () => {

@@ -146,6 +146,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   }
   const http = httpService({
     version,
+    hosts: listening.hosts,
     hasLeader: () => node.status().leaderId !== null,
     metrics: () => metrics.read(node, machine),
     serve: (connection) => rpcServer.serve(connection),

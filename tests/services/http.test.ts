@@ -110,7 +110,13 @@ test("a server that probes ask is alive, ready, and says its version", async () 
 });
 
 test("properties that every object has are not paths", async () => {
-  const handle = httpService({ version: "", hasLeader: () => true, metrics: () => [], serve: () => {} });
+  const handle = httpService({
+    version: "",
+    hosts: [],
+    hasLeader: () => true,
+    metrics: () => [],
+    serve: () => {},
+  });
   const { server: connection } = memoryConnection({});
   for (const target of ["constructor", "toString", "__proto__"]) {
     const [body, exchange] = [Buffer.alloc(0), connection];

@@ -188,6 +188,7 @@ test.skipIf(IS_ETCD)("a website that somebody visits cannot call this machine", 
   for (const [headers, status] of [
     [{ origin: "http://example.com" }, 403],
     [{ origin: "null" }, 403],
+    [{ host: "example.com" }, 403],
     [{ origin: "http://example.com", host: "example.com" }, 403],
     [{ origin: `http://${host}` }, 200],
     [{}, 200],

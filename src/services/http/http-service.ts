@@ -1,12 +1,16 @@
 /** What every port answers over HTTP, as etcd does: to load balancers, Kubernetes and Prometheus. */
 import type { HttpHandler } from "../../grpc/http1.ts";
 import { metricsResponse, processMetrics, type Metric } from "../../observability/metrics.ts";
+import { GrpcError, STATUS } from "../../grpc/status.ts";
 import type { ByteStream } from "../../grpc/tcp-socket.ts";
 import { ETCD_VERSION } from "../etcd/header.ts";
-import { jsonGateway } from "./json-gateway.ts";
+import { failure, jsonGateway } from "./json-gateway.ts";
+import { otherSiteRefusal } from "./other-sites.ts";
 
 export interface HttpServiceOptions {
   readonly version: string;
+  /** Where the port listens. */
+  readonly hosts: readonly string[];
   readonly hasLeader: () => boolean | Promise<boolean>;
   /** Besides those that every process has. */
   readonly metrics: () => readonly Metric[];
@@ -18,7 +22,14 @@ export interface HttpServiceOptions {
 
 type Answer = (query: URLSearchParams) => Response | Promise<Response>;
 
-export function httpService({ version, hasLeader, metrics, serve, page }: HttpServiceOptions): HttpHandler {
+export function httpService({
+  version,
+  hosts,
+  hasLeader,
+  metrics,
+  serve,
+  page,
+}: HttpServiceOptions): HttpHandler {
   const answers: Readonly<Record<string, Answer>> = {
     async "/health"(query) {
       // With `serializable`, only this process counts.
@@ -36,6 +47,8 @@ export function httpService({ version, hasLeader, metrics, serve, page }: HttpSe
   };
   const gateway = jsonGateway(serve);
   return async (request) => {
+    const refusal = otherSiteRefusal(request, hosts);
+    if (refusal !== null) return failure(new GrpcError(STATUS.permissionDenied, refusal));
     const { method, target } = request;
     if (target.startsWith("/v3/")) return gateway(request);
     const [path = "", query] = target.split("?", 2);

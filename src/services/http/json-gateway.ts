@@ -18,7 +18,6 @@ import { GrpcError, STATUS } from "../../grpc/status.ts";
 import type { ByteStream } from "../../grpc/tcp-socket.ts";
 import { TurnQueue } from "../../grpc/turn-queue.ts";
 import { etcdSchema } from "../../rpc/etcd-schema.ts";
-import { acceptsOnlyTls } from "../../rpc/tls.ts";
 
 const METHODS: Readonly<Record<string, string>> = {
   "/v3/kv/range": "etcdserverpb.KV/Range",
@@ -110,9 +109,6 @@ export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandle
     const method = METHODS[request.target.replace(/\?.*/, "")];
     if (method === undefined) return new Response(null, { status: 404 });
     if (request.method !== "POST") return new Response(null, { status: 405, headers: { allow: "POST" } });
-    if (isFromOtherSite(request)) {
-      return failure(new GrpcError(STATUS.permissionDenied, "this website may not call RaftKV"));
-    }
     try {
       return await call(request, method, serve);
     } catch (error) {
@@ -233,22 +229,12 @@ function checkName(name: string, value: unknown): unknown {
   return value;
 }
 
-function failure(error: GrpcError): Response {
+/** Returns an error as JSON, with the HTTP status that fits it. */
+export function failure(error: GrpcError): Response {
   const status = HTTP_STATUS.get(error.status) ?? 500;
   return new Response(errorText(error), { status, headers: { "content-type": "application/json" } });
 }
 
 function errorText({ status, message }: GrpcError): string {
   return JSON.stringify({ code: status, message, details: [] });
-}
-
-/**
- * Browsers let every website send requests to localhost, but say which one it was. Without TLS, a website can also give its own name
- * the address of this machine, so only addresses count as names of this port.
- */
-function isFromOtherSite({ header }: HttpRequest): boolean {
-  const [origin, host] = [header("origin"), header("host") ?? ""];
-  if (origin === null) return false;
-  const isName = !/^(?:localhost|[\d.]+|\[[\da-f:.]+\])(?::\d+)?$/i.test(host);
-  return origin.replace(/^https?:\/\//, "") !== host || (isName && !acceptsOnlyTls());
 }
