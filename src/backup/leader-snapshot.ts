@@ -1,6 +1,7 @@
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../base/errors.ts";
-import { checkReply, leaderOf, type FrontendClient } from "../client/frontend-client.ts";
+import { checkReply, type FrontendClient } from "../client/frontend-client.ts";
+import { leaderOf } from "../rpc/leader-of.ts";
 import { ownCredentials } from "../rpc/identity.ts";
 import { RpcClient } from "../rpc/rpc-client.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../rpc/snapshot-codec.ts";

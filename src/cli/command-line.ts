@@ -31,6 +31,7 @@ import { simulateCommand } from "./simulate.ts";
 import { snapshotRestoreCommand, snapshotSaveCommand } from "./snapshot.ts";
 import { startServerCommand } from "./start-server.ts";
 import { statusCommand } from "./status.ts";
+import { stopServerCommand } from "./stop-server.ts";
 import { transferLeadershipCommand } from "./transfer-leadership.ts";
 import {
   userAddCommand,
@@ -60,6 +61,7 @@ const COMMANDS: CommandGroups = {
     statusCommand,
     newClusterCommand,
     startServerCommand,
+    stopServerCommand,
     replaceCommand,
     memberListCommand,
     memberAddCommand,

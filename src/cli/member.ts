@@ -1,5 +1,6 @@
 /** `raftkv member …`: which servers belong to the cluster. */
-import { FrontendClient, leaderOf } from "../client/frontend-client.ts";
+import { FrontendClient } from "../client/frontend-client.ts";
+import { leaderOf } from "../rpc/leader-of.ts";
 import type { MemberStatus } from "../rpc/wire.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { flag, option } from "./shared/command.ts";

@@ -1,4 +1,5 @@
-import { FrontendClient, leaderOf } from "../client/frontend-client.ts";
+import { FrontendClient } from "../client/frontend-client.ts";
+import { leaderOf } from "../rpc/leader-of.ts";
 import type { MemberStatus } from "../rpc/wire.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { done } from "./shared/result.ts";

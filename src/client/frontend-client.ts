@@ -4,7 +4,7 @@ import { defined } from "../base/assert.ts";
 import { RaftKvError, type ErrorCode } from "../base/errors.ts";
 import { schema } from "../rpc/definition.ts";
 import type { RequestOf, ResponseOf } from "../rpc/rpc-client.ts";
-import type { ClusterStatus, ServiceRpcs, WireCode } from "../rpc/wire.ts";
+import type { ServiceRpcs, WireCode } from "../rpc/wire.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 
 /** Every reply of a frontend, and most of a server, has these fields. */
@@ -13,7 +13,7 @@ interface CodedReply {
   readonly error: string;
 }
 
-type FrontEndMethod = keyof ServiceRpcs["FrontEnd"] & string;
+type FrontEndMethod = Exclude<keyof ServiceRpcs["FrontEnd"], "WhoAmI">;
 
 const ERROR_CODES: Readonly<Record<Exclude<WireCode, "OK">, ErrorCode>> = {
   INVALID_ARGUMENT: "invalidArgument",
@@ -62,10 +62,4 @@ export class FrontendClient implements Disposable {
 /** Throws the RaftKvError that the answer of a server or a frontend holds, if any. */
 export function checkReply({ code, error }: CodedReply): void {
   if (code !== "OK") throw new RaftKvError(ERROR_CODES[code], error);
-}
-
-/** Returns the leader's id, or null. A deposed leader may not know it yet, so the one with the highest term counts. */
-export function leaderOf({ members }: Pick<ClusterStatus, "members">): number | null {
-  const leaders = members.flatMap(({ server }) => (server?.role === "leader" ? [server] : []));
-  return leaders.toSorted((a, b) => b.term - a.term)[0]?.id ?? null;
 }

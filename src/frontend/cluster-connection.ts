@@ -9,6 +9,7 @@ import {
   type ServerClient,
   type ServerConnection,
 } from "../client/server-clients.ts";
+import { ClusterEvents, type ObservedMember } from "./cluster-events.ts";
 import { KnownMembers } from "./known-members.ts";
 
 /** The leader of one term. */
@@ -42,6 +43,7 @@ interface Watcher {
  * counts, and of two leaders the one with the higher term: what it knows about others may be out of date.
  */
 export class ClusterConnection {
+  readonly events = new ClusterEvents();
   readonly #onMembers: (cluster: Cluster) => void;
   readonly #members: KnownMembers;
   readonly #clients: ServerClients;
@@ -128,6 +130,18 @@ export class ClusterConnection {
     return Promise.all(
       this.#clients.ids.map(async (id) => ({ id, status: await this.status(id, timeoutMs) })),
     );
+  }
+
+  /** Returns the members with their status, and records in `events` what has changed. */
+  async observe(): Promise<readonly ObservedMember[]> {
+    const askedMs = performance.now();
+    const answers = await this.statuses(STATUS_TIMEOUT_MS);
+    const members = this.cluster.members.map(({ id, address, voter }) => {
+      const server = answers.find((answer) => answer.id === id)?.status ?? null;
+      return { id, address, voter, reachable: server !== null, server };
+    });
+    this.events.observe(members, askedMs);
+    return members;
   }
 
   /** Ends the search and wakes all watchers. Outstanding calls still get their answers. */

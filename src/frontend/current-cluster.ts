@@ -76,8 +76,8 @@ export class CurrentCluster {
     return (await connection.status(leader.id, STATUS_TIMEOUT_MS))?.role === "leader";
   }
 
-  /** Asks the servers for the cluster's members. */
+  /** Asks the servers for the cluster's members, and records what has changed. */
   async refresh(): Promise<void> {
-    await this.#connection?.statuses(STATUS_TIMEOUT_MS);
+    await this.#connection?.observe();
   }
 }

@@ -5,14 +5,14 @@ import type { Member, ServerId } from "../raft/entry.ts";
 import { credentialsOf } from "../rpc/identity.ts";
 import type { CallContext, Handlers } from "../rpc/rpc-server.ts";
 import { encodeText } from "../base/text.ts";
-import type { ClusterStatus, WireReply } from "../rpc/wire.ts";
+import type { CallerRights, ClusterStatus, MemberStatus, WireReply } from "../rpc/wire.ts";
 import type { CurrentCluster } from "./current-cluster.ts";
 import { failedStartReply, OK_REPLY, type FrontendReply } from "./frontend-reply.ts";
 import type { Membership } from "./membership.ts";
 import type { Router } from "./router.ts";
 
-/** How long Status waits for a server before it reports it as unreachable. */
-const STATUS_TIMEOUT_MS = 500;
+/** How long WhoAmI waits for the first answer of a server. */
+const RIGHTS_TIMEOUT_MS = 2000;
 /** How long starting a server may take if the caller sets no deadline. A new one has to catch up. */
 const START_TIMEOUT_MS = 30_000;
 
@@ -21,6 +21,9 @@ export interface ServerManager {
   startRaft(servers: number): Promise<void>;
   /** Resolves to whether a process was started; false if the server was running. */
   startServer(id: ServerId, deadline: Deadline): Promise<boolean>;
+  stopServer(id: ServerId, kill: boolean): Promise<void>;
+  /** Returns whether the member can be started and stopped here. */
+  supervises(member: Member): boolean;
   /** Resolves to the directory that the old files were moved to; null if there were none. */
   replaceServer(id: ServerId, deadline: Deadline): Promise<string | null>;
   /** Stops a server that was removed from the cluster, if it runs here. */
@@ -31,6 +34,8 @@ export interface ServerManager {
 export const NO_SERVER_MANAGER: ServerManager = {
   startRaft: refuseToStart,
   startServer: refuseToStart,
+  stopServer: () => Promise.reject(new RaftKvError("failedPrecondition", "this frontend stops no servers")),
+  supervises: () => false,
   replaceServer: refuseToStart,
   retire: async () => {},
 };
@@ -47,8 +52,10 @@ export interface FrontEndServiceOptions {
   readonly membership: Membership;
   readonly servers: ServerManager;
   readonly version: string;
-  /** Rejects with GrpcError if the caller may not start servers on this machine, which may erase a cluster. */
+  /** Rejects with GrpcError if the caller may not start or stop servers on this machine, which may erase a cluster. */
   readonly authorizeStart: (call: CallContext) => Promise<void>;
+  /** Resolves to the rights of the caller according to the files of this machine. */
+  readonly savedRightsOf: (call: CallContext) => Promise<CallerRights>;
 }
 
 /** The FrontEnd service of raft.proto. Failures are in the replies, never a gRPC status. */
@@ -66,6 +73,7 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
   return {
     StartRaft: ({ arg }, call) => start(call, () => servers.startRaft(arg)),
     StartServer: ({ arg }, call) => start(call, () => startServer(options, arg, call.remainingMs)),
+    StopServer: ({ id, kill }, call) => start(call, () => servers.stopServer(id, kill)),
     ReplaceServer: ({ arg }, call) =>
       start(call, async () => {
         const { deadline } = budgetFromNow(call.remainingMs, START_TIMEOUT_MS);
@@ -75,6 +83,7 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
     Put: (request, call) => router.put(request, call.remainingMs, credentialsOf(call)),
     PutMany: (request, call) => router.putMany(request, call.remainingMs, credentialsOf(call)),
     Status: () => clusterStatus(options),
+    WhoAmI: (_, call) => whoAmI(options, call),
     AddMember: (args, call) => membership.add(args, call.remainingMs, credentialsOf(call)),
     PromoteMember: ({ arg }, call) => membership.promote(arg, call.remainingMs, credentialsOf(call)),
     RemoveMember: ({ arg }, call) => removeMember(options, arg, call),
@@ -130,15 +139,32 @@ async function removeMember(
   });
 }
 
-async function clusterStatus({ current, version }: FrontEndServiceOptions): Promise<Partial<ClusterStatus>> {
+async function clusterStatus({
+  current,
+  servers,
+  version,
+}: FrontEndServiceOptions): Promise<Partial<ClusterStatus>> {
   const { connection } = current;
   if (connection === null) return { version, ...current.absence };
-  const answers = await connection.statuses(STATUS_TIMEOUT_MS);
-  const statuses = new Map(answers.map(({ id, status }) => [id, status]));
-  const { clusterId } = connection.cluster;
-  const members = connection.cluster.members.map(({ id, address, voter }) => {
-    const server = statuses.get(id) ?? null;
-    return { id, address, voter, reachable: server !== null, server };
+  const members: MemberStatus[] = [];
+  for (const member of await connection.observe())
+    members.push({ ...member, supervised: servers.supervises(member) });
+  return { clusterId: connection.cluster.clusterId, members, version, events: connection.events.latest };
+}
+
+/** Asks the servers, because a frontend that only routes knows no users. */
+function whoAmI(
+  { current, savedRightsOf }: FrontEndServiceOptions,
+  call: CallContext,
+): Promise<CallerRights> {
+  const { connection } = current;
+  const clients = connection?.cluster.members.flatMap(({ id }) => connection.client(id) ?? []) ?? [];
+  const answers = clients.map((client) => {
+    return new Promise<CallerRights>((resolve, reject) => {
+      const done = (answer: CallerRights | RaftKvError): void =>
+        answer instanceof RaftKvError ? reject(answer) : resolve(answer);
+      client.send("WhoAmI", {}, RIGHTS_TIMEOUT_MS, done, credentialsOf(call)(client.address));
+    });
   });
-  return { clusterId, members, version };
+  return Promise.any(answers).catch(() => savedRightsOf(call));
 }

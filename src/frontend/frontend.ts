@@ -13,6 +13,8 @@ import { AuthState } from "../kv/auth/auth-state.ts";
 import { Guard } from "../rpc/guard.ts";
 import { RpcServer, type CallContext } from "../rpc/rpc-server.ts";
 import { acceptsOnlyTls } from "../rpc/tls.ts";
+import type { CallerRights } from "../rpc/wire.ts";
+import { callerRights } from "../services/caller-rights.ts";
 import { Tokens } from "../services/etcd/tokens.ts";
 import { CallMetrics } from "../services/http/call-metrics.ts";
 import { httpService } from "../services/http/http-service.ts";
@@ -136,8 +138,13 @@ export async function startPointedFrontend(options: PointedFrontendOptions): Pro
   };
 }
 
-/** The calls of the FrontEnd service that start servers here. Their handlers check the rights. */
-const STARTING = ["/raft.FrontEnd/StartRaft", "/raft.FrontEnd/StartServer", "/raft.FrontEnd/ReplaceServer"];
+/** The calls of the FrontEnd service that start or stop servers here. Their handlers check the rights. */
+const STARTING = [
+  "/raft.FrontEnd/StartRaft",
+  "/raft.FrontEnd/StartServer",
+  "/raft.FrontEnd/StopServer",
+  "/raft.FrontEnd/ReplaceServer",
+];
 
 /** The calls of the FrontEnd service that go to a server, which checks the rights of the client. */
 const PASSED_ON = [
@@ -185,6 +192,10 @@ async function serve(
     users.auth = await latestUsers(new OsFileSystem(), config.stateDirectory);
     guard.authorize(call);
   };
+  const savedRightsOf = async (call: CallContext): Promise<CallerRights> => {
+    users.auth = await latestUsers(new OsFileSystem(), config.stateDirectory);
+    return callerRights(call, guard, users.auth);
+  };
   const rpcServer = new RpcServer({
     http,
     observe: (path, call) => calls.begin(path, call),
@@ -193,7 +204,15 @@ async function serve(
   });
   const routes = etcdRoutes(router, current, rpcServer.queue);
   for (const [path] of routes) checkedLater.add(path);
-  const service = frontEndService({ current, router, membership, servers, version, authorizeStart });
+  const service = frontEndService({
+    current,
+    router,
+    membership,
+    servers,
+    version,
+    authorizeStart,
+    savedRightsOf,
+  });
   rpcServer.add("FrontEnd", service);
   rpcServer.addMethods(routes);
   await rpcServer.listen(hosts, config.frontEnd.port);

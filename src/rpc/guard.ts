@@ -70,6 +70,17 @@ export class Guard {
     }
   }
 
+  /** Returns whether the caller could call `path`. Reports no refusal. */
+  allows(call: CallOrigin, path: string): boolean {
+    try {
+      this.#identify(call, path);
+      return true;
+    } catch (error) {
+      if (error instanceof GrpcError) return false;
+      throw error;
+    }
+  }
+
   /** Reports that a call is refused, or ends because a right was revoked. Returns the error. */
   refused(call: CallOrigin, error: GrpcError): GrpcError {
     const identity = identityOf(call);

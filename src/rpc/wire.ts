@@ -5,6 +5,7 @@
  */
 
 import type { ByteString } from "../base/byte-string.ts";
+import type { Access } from "../kv/auth/permission.ts";
 
 export type WireCode =
   | "OK"
@@ -174,6 +175,11 @@ export interface AddMemberArgs {
   readonly nonVoter: boolean;
 }
 
+export interface StopServerArgs {
+  readonly id: number;
+  readonly kill: boolean;
+}
+
 export interface TransferArgs {
   readonly to?: number;
 }
@@ -219,6 +225,13 @@ export interface ServerStatus {
   readonly members: readonly WireMember[];
   readonly configurationIndex: number;
   readonly peers: string;
+  readonly usage: Usage | null;
+}
+
+export interface Usage {
+  readonly memoryBytes: number;
+  readonly diskBytes: number;
+  readonly freeDiskBytes: number;
 }
 
 export interface BootstrapArgs {
@@ -233,6 +246,14 @@ export interface MemberStatus {
   /** null if the server does not respond. */
   readonly server: ServerStatus | null;
   readonly voter: boolean;
+  readonly supervised: boolean;
+}
+
+export interface ClusterEvent {
+  readonly timeMs: number;
+  readonly kind: "elected" | "unreachable" | "reachable" | "restarted" | "added" | "promoted" | "removed";
+  readonly id: number;
+  readonly term: number;
 }
 
 export interface ClusterStatus {
@@ -241,6 +262,15 @@ export interface ClusterStatus {
   readonly version: string;
   readonly error: string;
   readonly code: WireCode;
+  readonly events: readonly ClusterEvent[];
+}
+
+/** In JSON, bytes are strings in base64. */
+export interface CallerRights<Bytes = Buffer> {
+  readonly authEnabled: boolean;
+  readonly user: string;
+  readonly mayManage: boolean;
+  readonly permissions: readonly { readonly start: Bytes; readonly end: Bytes; readonly access: Access }[];
 }
 
 export interface Rpc<Request, Response> {
@@ -251,10 +281,12 @@ export interface Rpc<Request, Response> {
 export interface FrontEndRpcs {
   readonly StartRaft: Rpc<IntegerArg, WireReply>;
   readonly StartServer: Rpc<IntegerArg, WireReply>;
+  readonly StopServer: Rpc<StopServerArgs, WireReply>;
   readonly Get: Rpc<GetKey, WireReply>;
   readonly Put: Rpc<KeyValue, WireReply>;
   readonly PutMany: Rpc<PutManyArgs, WireReply>;
   readonly Status: Rpc<Empty, ClusterStatus>;
+  readonly WhoAmI: Rpc<Empty, CallerRights>;
   readonly ReplaceServer: Rpc<IntegerArg, WireReply>;
   readonly AddMember: Rpc<AddMemberArgs, WireReply>;
   readonly PromoteMember: Rpc<IntegerArg, WireReply>;
@@ -272,6 +304,7 @@ export interface KeyValueStoreRpcs {
   readonly RequestVote: Rpc<RequestVoteArgs, WireRequestVoteReply>;
   readonly InstallSnapshot: Rpc<InstallSnapshotArgs, WireInstallSnapshotReply>;
   readonly Status: Rpc<Empty, ServerStatus>;
+  readonly WhoAmI: Rpc<Empty, CallerRights>;
   readonly TakeSnapshot: Rpc<Empty, SnapshotReply>;
   readonly ReadSnapshot: Rpc<ReadSnapshotArgs, SnapshotData>;
   readonly ReadIndex: Rpc<ReadIndexArgs, WireReadIndexReply>;

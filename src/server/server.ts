@@ -17,9 +17,11 @@ import { PeerTransport } from "../rpc/peer-transport.ts";
 import { RpcServer } from "../rpc/rpc-server.ts";
 import { acceptsOnlyTls } from "../rpc/tls.ts";
 import { OsFileSystem } from "../storage/os-file-system.ts";
+import { serverFiles } from "../storage/server-files.ts";
 import { openServerStore } from "../storage/server-store.ts";
 import type { Recovered } from "../storage/store.ts";
 import { savedUsers, saveUsers } from "../storage/users-file.ts";
+import { callerRights } from "../services/caller-rights.ts";
 import { EtcdServices } from "../services/etcd/services.ts";
 import { Tokens } from "../services/etcd/tokens.ts";
 import { httpService } from "../services/http/http-service.ts";
@@ -31,6 +33,7 @@ import { KnownUsers } from "../services/known-users.ts";
 import { authorityOf, Rights } from "../services/rights.ts";
 import { createServer, type Creation } from "./creation.ts";
 import { newSecret, randomInt, systemClock, timeOfDay } from "./system.ts";
+import { usageMeter } from "./usage-meter.ts";
 
 export interface ServerOptions {
   readonly config: Config;
@@ -181,6 +184,8 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       limits: config.limits,
       clock: systemClock,
       version,
+      usage: usageMeter(serverFiles(stateDirectory, id).directory, systemClock),
+      rightsOf: (call) => callerRights(call, guard, users.auth),
     }),
   );
   const etcd = new EtcdServices({

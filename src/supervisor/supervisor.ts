@@ -132,10 +132,35 @@ export class Supervisor {
     return this.#waitUntilServing(id, null, deadline);
   }
 
+  /** Stops server `id` if it runs. `kill`: at once, with SIGKILL. Rejects with RaftKvError. */
+  stopServer(id: ServerId, kill: boolean): Promise<void> {
+    return this.#inTurn(async () => {
+      const cluster = this.#clusterFor(id);
+      await this.#lock.take();
+      const server = await this.#find(id);
+      if (server !== undefined) {
+        this.#options.logger.info("server is stopped on request", { id, kill });
+        await this.#local.processes.end(server, kill ? 0 : this.#timings.graceMs);
+        return;
+      }
+      const clients = new ServerClients(cluster);
+      if ((await clients.status(id, STATUS_TIMEOUT_MS).finally(() => clients.close())) === null) return;
+      throw new RaftKvError(
+        "failedPrecondition",
+        `no frontend has started server ${id}: end its process yourself`,
+      );
+    });
+  }
+
+  /** Returns whether the member runs on this machine. */
+  supervises({ id, address }: Member): boolean {
+    return address === this.#local.addressOf(id);
+  }
+
   /** Starts all members of the cluster that run on this machine. Logs those that fail. */
   async startMembers(deadline: Deadline): Promise<void> {
     const members = this.#cluster?.members ?? [];
-    const here = members.filter(({ id, address }) => address === this.#local.addressOf(id));
+    const here = members.filter((member) => this.supervises(member));
     const start = ({ id }: Member): Promise<unknown> =>
       this.startServer(id, deadline).catch((error: unknown) =>
         this.#options.logger.error("a server of the cluster does not start", { id, error }),

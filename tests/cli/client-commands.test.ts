@@ -15,6 +15,7 @@ const MEMBERS: ClusterStatus["members"] = [
     address: "127.0.0.1:9001",
     voter: true,
     reachable: true,
+    supervised: true,
     server: serverStatus({ id: 0, term: 2, diskFull: true }),
   },
   {
@@ -22,14 +23,16 @@ const MEMBERS: ClusterStatus["members"] = [
     address: "127.0.0.1:9002",
     voter: true,
     reachable: true,
+    supervised: true,
     server: serverStatus({ id: 1, term: 3, snapshotIndex: 5 }),
   },
-  { id: 2, address: "127.0.0.1:9003", voter: true, reachable: false, server: null },
+  { id: 2, address: "127.0.0.1:9003", voter: true, reachable: false, supervised: true, server: null },
   {
     id: 3,
     address: "127.0.0.1:9004",
     voter: false,
     reachable: true,
+    supervised: true,
     server: serverStatus({ id: 3, role: "follower", term: 3, abstains: true }),
   },
 ];
@@ -39,6 +42,7 @@ const CLUSTER: ClusterStatus = {
   version: "dev",
   error: "",
   code: "OK",
+  events: [],
   members: MEMBERS,
 };
 

@@ -43,6 +43,13 @@ export function leaderWith(bytes: Buffer, chunkBytes = 100): SnapshotHandlers {
 
 function clusterStatus(address: string, hasLeader: boolean): ClusterStatus {
   const server = serverStatus({ role: hasLeader ? "leader" : "follower" });
-  const member = { id: server.id, address, reachable: true, voter: true, server };
-  return { clusterId: server.clusterId, members: [member], version: "dev", error: "", code: "OK" };
+  const member = { id: server.id, address, reachable: true, supervised: true, voter: true, server };
+  return {
+    clusterId: server.clusterId,
+    members: [member],
+    version: "dev",
+    error: "",
+    code: "OK",
+    events: [],
+  };
 }

@@ -11,6 +11,8 @@ export async function fakeFrontend(handlers: Partial<Handlers<"FrontEnd">>): Pro
   server.add("FrontEnd", {
     StartRaft: missing,
     StartServer: missing,
+    StopServer: missing,
+    WhoAmI: missing,
     ReplaceServer: missing,
     Get: missing,
     Put: missing,

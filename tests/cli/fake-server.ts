@@ -26,6 +26,7 @@ export async function fakeServer(
     ReadSnapshot: missing,
     ReadIndex: missing,
     TimeoutNow: missing,
+    WhoAmI: missing,
     Bootstrap: missing,
     AddMember: missing,
     PromoteMember: missing,
@@ -61,6 +62,7 @@ export function serverStatus(parts: Partial<ServerStatus> = {}): ServerStatus {
     abstains: false,
     members: [],
     configurationIndex: 0,
+    usage: null,
     peers: "",
     ...parts,
   };

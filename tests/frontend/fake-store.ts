@@ -62,6 +62,7 @@ export class FakeStore {
       ReadSnapshot: never,
       ReadIndex: never,
       TimeoutNow: never,
+      WhoAmI: never,
       Bootstrap: never,
       AddMember: (args) => this.onAdd(args),
       PromoteMember: ({ arg }) => this.onPromote(arg),

@@ -28,6 +28,7 @@ test.each(["unavailable", "io"] satisfies ErrorCode[])(
       },
       version: "test",
       authorizeStart: async () => {},
+      savedRightsOf: () => Promise.reject(new Error("unexpected call")),
     });
     const reply = await service.RemoveMember({ arg: 1 }, anonymousCall(PATIENT_MS));
     expect(reply).toEqual({

@@ -156,6 +156,21 @@ test("--start starts the servers of an existing cluster at the same time", async
   expect(members.map(({ reachable }) => reachable)).toEqual([true, true, true]);
 });
 
+test("StopServer ends one server, which stays a member, and Status reports it", async () => {
+  await start(3);
+  await waitFor("all servers respond", async () =>
+    (await client.call("Status", {}, PATIENT_MS)).members.every(({ reachable }) => reachable),
+  );
+  // The second call finds the server stopped.
+  for (const kill of [false, true]) {
+    expect(await client.call("StopServer", { id: 1, kill }, PATIENT_MS)).toMatchObject({ code: "OK" });
+  }
+  expect([...(await supervised.pids()).keys()].toSorted()).toEqual([0, 2]);
+  const { members, events } = await client.call("Status", {}, PATIENT_MS);
+  expect(members[1]).toMatchObject({ reachable: false, supervised: true });
+  expect(events).toContainEqual(expect.objectContaining({ kind: "unreachable", id: 1 }));
+});
+
 test("ReplaceServer replies with the directory of the old files, or with an error", async () => {
   await start(3);
   const { stateDirectory } = supervised;

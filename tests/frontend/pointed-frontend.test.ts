@@ -122,6 +122,14 @@ test("it refuses to start servers", async () => {
   }
 });
 
+test("it supervises no server, and refuses to stop one", async () => {
+  await point({ id: null, address: fakes.addressOf(0) });
+  await client.call("Put", PUT, PATIENT_MS);
+  const { members } = await client.call("Status", {}, PATIENT_MS);
+  expect(members.map(({ supervised }) => supervised)).toEqual([false, false, false]);
+  expect((await client.call("StopServer", { id: 1 }, PATIENT_MS)).code).toBe("FAILED_PRECONDITION");
+});
+
 test("it can remove a member, and then reports the remaining ones", async () => {
   await point({ id: null, address: fakes.addressOf(0) });
   const leader = fakes.store(1);

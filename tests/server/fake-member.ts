@@ -59,6 +59,7 @@ export class FakeMember {
       TakeSnapshot: refuse,
       ReadSnapshot: refuse,
       TimeoutNow: refuse,
+      WhoAmI: refuse,
       AddMember: refuse,
       PromoteMember: refuse,
       RemoveMember: refuse,

@@ -130,6 +130,7 @@ async function serve(): Promise<void> {
     TransferLeadership: async () => ({ success: true, leaderId: 0 }),
     ReadIndex: unused,
     TimeoutNow: unused,
+    WhoAmI: unused,
     Bootstrap: unused,
     PutMany: unused,
     GetState: async () => ({ term: 1, isLeader: id === 0 }),

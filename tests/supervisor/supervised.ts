@@ -110,6 +110,7 @@ active = 0,1,2
       servers: this.#supervisor,
       version: "test",
       authorizeStart: async () => {},
+      savedRightsOf: () => Promise.reject(new Error("unexpected call")),
     });
     return (await service.StartServer({ arg: id }, anonymousCall(PATIENT_MS))).error ?? "";
   }

@@ -17,6 +17,7 @@ import { frameMessage } from "../../grpc/message.ts";
 import { GrpcError, STATUS } from "../../grpc/status.ts";
 import type { ByteStream } from "../../grpc/tcp-socket.ts";
 import { TurnQueue } from "../../grpc/turn-queue.ts";
+import { schema } from "../../rpc/definition.ts";
 import { etcdSchema } from "../../rpc/etcd-schema.ts";
 
 const METHODS: Readonly<Record<string, string>> = {
@@ -67,6 +68,13 @@ const METHODS: Readonly<Record<string, string>> = {
   "/v3/election/leader": "v3electionpb.Election/Leader",
   "/v3/election/observe": "v3electionpb.Election/Observe",
   "/v3/election/resign": "v3electionpb.Election/Resign",
+  // For the dashboard.
+  "/v3/raftkv/Status": "raft.FrontEnd/Status",
+  "/v3/raftkv/WhoAmI": "raft.FrontEnd/WhoAmI",
+  "/v3/raftkv/StartRaft": "raft.FrontEnd/StartRaft",
+  "/v3/raftkv/StartServer": "raft.FrontEnd/StartServer",
+  "/v3/raftkv/StopServer": "raft.FrontEnd/StopServer",
+  "/v3/raftkv/TransferLeadership": "raft.FrontEnd/TransferLeadership",
 };
 
 /** https://github.com/googleapis/googleapis/blob/master/google/rpc/code.proto */
@@ -102,6 +110,8 @@ const MAX_RESPONSE_BYTES = 5 * 1024 * 1024;
 const queue = new TurnQueue();
 
 const JSON_FORM: protobuf.IConversionOptions = { longs: String, enums: String, bytes: String };
+/** The messages of raft.proto look as in rpc/wire.ts. */
+const RAFT_JSON_FORM: protobuf.IConversionOptions = { ...JSON_FORM, longs: Number, defaults: true };
 
 /** `serve` serves a new connection with gRPC. */
 export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandler {
@@ -129,6 +139,7 @@ async function call(
   const message = await inTurn(() => encode(requestType, request.body));
   if (request.exchange.destroyed) throw new GrpcError(STATUS.cancelled, "the client has given up");
   const type = defined(method.resolvedResponseType, `${name} has no response`);
+  const form = name.startsWith("raft.") ? RAFT_JSON_FORM : JSON_FORM;
   const client = new GrpcClient("", {
     maxMessageBytes: MAX_RESPONSE_BYTES,
     open: () => {
@@ -152,7 +163,7 @@ async function call(
     try {
       const { done, value } = await messages.next();
       if (done !== true) {
-        return await inTurn(() => JSON.stringify(type.toObject(type.decode(value), JSON_FORM)));
+        return await inTurn(() => JSON.stringify(type.toObject(type.decode(value), form)));
       }
       close();
       return null;
@@ -205,7 +216,8 @@ function line(name: string, json: string): Uint8Array {
 /** `name` is "package.Service/Method". */
 function methodOf(name: string): protobuf.Method {
   const [service = "", method = ""] = name.split("/");
-  return defined(etcdSchema().lookupService(service).methods[method], `proto/etcd has no ${name}`);
+  const root = name.startsWith("raft.") ? schema : etcdSchema();
+  return defined(root.lookupService(service).methods[method], `proto/ has no ${name}`);
 }
 
 function inTurn<R>(run: () => R): Promise<R> {

@@ -15,7 +15,15 @@ import {
   timeoutNowReplyToWire,
 } from "../../rpc/codec.ts";
 import type { CallContext, Handlers } from "../../rpc/rpc-server.ts";
-import type { GenericResponse, KeyValue, Outgoing, ServerStatus, StringArg } from "../../rpc/wire.ts";
+import type {
+  CallerRights,
+  GenericResponse,
+  KeyValue,
+  Outgoing,
+  ServerStatus,
+  StringArg,
+  Usage,
+} from "../../rpc/wire.ts";
 import type { Identity } from "../../storage/store.ts";
 import { probe } from "../../rpc/probe.ts";
 import { reading, type Rights } from "../rights.ts";
@@ -34,6 +42,8 @@ export interface ServiceContext {
   readonly limits: Limits;
   readonly clock: Clock;
   readonly version: string;
+  readonly usage: () => Usage | null;
+  readonly rightsOf: (call: CallContext) => CallerRights;
 }
 
 /** Calls that check the rights of their caller themselves, when this server knows the latest ones. */
@@ -94,13 +104,15 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
 
     Status: async () => status(context),
 
+    WhoAmI: async (_, call) => context.rightsOf(call),
+
     ...membershipHandlers({ ...context, probe }),
 
     ...snapshotHandlers(node, context.snapshots, rights, (clusterId) => checkCluster(identity, clusterId)),
   };
 }
 
-function status({ node, identity, addresses, version }: ServiceContext): Partial<ServerStatus> {
+function status({ node, identity, addresses, version, usage }: ServiceContext): Partial<ServerStatus> {
   const { role, currentTerm, leaderId, commitIndex, lastLogIndex, ...more } = node.status();
   return {
     id: identity.serverId,
@@ -120,6 +132,7 @@ function status({ node, identity, addresses, version }: ServiceContext): Partial
     abstains: more.abstains,
     members: more.configuration.map((member) => ({ ...member, address: addresses.advertised(member) })),
     configurationIndex: more.configurationIndex,
+    usage: usage(),
   };
 }
 
