@@ -126,6 +126,7 @@ function announcement(config: Config, { servers, examples, end }: Announcement):
       (line) => `  ${[program, line, ...options].join(" ")}`,
     ),
     "",
+    `Dashboard: ${clients === null ? "http" : "https"}://${address}/`,
     end,
   ].join("\n");
   return { stdout, stderr: null, json: { version: VERSION, address, pid: process.pid } };

@@ -1,4 +1,64 @@
 import { render } from "preact";
+import { useEffect, useState } from "preact/hooks";
+import type { ClusterStatus } from "../../rpc/wire.ts";
 import { Header } from "../shared/header.tsx";
+import { Account } from "./account.tsx";
+import { Alert } from "./alert.tsx";
+import { call, fetchRights } from "./api.ts";
+import { ClusterView } from "./cluster-view.tsx";
+import { usePolling, useRenderOn } from "./hooks.ts";
+import { KeysView } from "./keys-view.tsx";
+import { NoCluster } from "./no-cluster.tsx";
+import { fetchTraffic } from "./traffic.ts";
 
-render(<Header current="Cluster" />, document.body);
+const POLL_MS = 2000;
+const RIGHTS_POLL_MS = 15_000;
+const STATUS_TIMEOUT_MS = 10_000;
+
+/** After the user has changed the cluster, the page polls fast enough to show an election. */
+const FAST_POLL_MS = 150;
+const FAST_FOR_MS = 3000;
+
+function Dashboard() {
+  useRenderOn(window, "hashchange");
+  const view = location.hash === "#keys" ? "Keys" : "Cluster";
+  const [recentChanges, setRecentChanges] = useState(0);
+  const { value: status, error } = usePolling(
+    () => call<ClusterStatus>("raftkv/Status", {}, STATUS_TIMEOUT_MS),
+    recentChanges > 0 ? FAST_POLL_MS : POLL_MS,
+  );
+  const { value: rights, refresh: refreshRights } = usePolling(fetchRights, RIGHTS_POLL_MS);
+  const { value: traffic } = usePolling(fetchTraffic, POLL_MS);
+  useEffect(() => {
+    document.title = `${view} · RaftKV`;
+  }, [view]);
+
+  const onChange = (): void => {
+    setRecentChanges((count) => count + 1);
+    setTimeout(() => setRecentChanges((count) => count - 1), FAST_FOR_MS);
+  };
+
+  const content = () => {
+    if (status === null || rights === null) return error === null && <p class="muted">Connecting…</p>;
+    const control = { mayManage: rights.mayManage && error === null, onChange };
+    if (status.clusterId === "") return <NoCluster status={status} {...control} />;
+    if (view === "Keys") return <KeysView key={`${status.clusterId} ${rights.user}`} rights={rights} />;
+    return (
+      <ClusterView status={status} isStale={error !== null} samples={traffic?.samples ?? []} {...control} />
+    );
+  };
+
+  return (
+    <>
+      <Header current={view}>
+        {rights !== null && <Account rights={rights} onChange={refreshRights} />}
+      </Header>
+      <main class={error === null ? "" : "stale"}>
+        <Alert error={error} />
+        {content()}
+      </main>
+    </>
+  );
+}
+
+render(<Dashboard />, document.body);

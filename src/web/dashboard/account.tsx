@@ -1,0 +1,69 @@
+import { useRef } from "preact/hooks";
+import { Alert } from "./alert.tsx";
+import { hasToken, logIn, logOut, type Rights } from "./api.ts";
+import { useAction } from "./hooks.ts";
+
+interface AccountProps {
+  readonly rights: Rights;
+  readonly onChange: () => void;
+}
+
+/** Shows the user, and logs in and out. A user with a certificate can log in as another one. */
+export function Account({ rights: { user, authEnabled }, onChange }: AccountProps) {
+  const dialog = useRef<HTMLDialogElement>(null);
+  const { isRunning, error, run } = useAction();
+  const isLoggedIn = user !== "" && hasToken();
+
+  const toggle = (): void => {
+    logOut();
+    if (isLoggedIn) onChange();
+    else dialog.current?.showModal();
+  };
+
+  const submit = async (form: HTMLFormElement): Promise<void> => {
+    const fields = new FormData(form);
+    await logIn(String(fields.get("user")), String(fields.get("password")));
+    form.reset();
+    dialog.current?.close();
+    onChange();
+  };
+
+  return (
+    <>
+      {user !== "" && <span class="badge muted">{user}</span>}
+      {authEnabled && (
+        <button class={user === "" ? "primary" : ""} onClick={toggle}>
+          {isLoggedIn ? "Log out" : "Log in"}
+        </button>
+      )}
+      <dialog ref={dialog} class="card" aria-label="Log in">
+        <form
+          class="stack"
+          onSubmit={(event) => {
+            event.preventDefault();
+            run(() => submit(event.currentTarget));
+          }}
+        >
+          <h2>Log in to RaftKV</h2>
+          <label class="field">
+            User
+            <input name="user" autocomplete="username" autocapitalize="none" required />
+          </label>
+          <label class="field">
+            Password
+            <input name="password" type="password" autocomplete="current-password" required />
+          </label>
+          <Alert error={error} />
+          <div class="row">
+            <button class="primary" aria-disabled={isRunning}>
+              Log in
+            </button>
+            <button type="button" onClick={() => dialog.current?.close()}>
+              Cancel
+            </button>
+          </div>
+        </form>
+      </dialog>
+    </>
+  );
+}

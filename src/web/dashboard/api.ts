@@ -1,0 +1,69 @@
+/** Calls the JSON gateway of the frontend that has served the page. */
+import type { Permission } from "../../kv/auth/permission.ts";
+import type { CallerRights, FrontEndRpcs, WireReply } from "../../rpc/wire.ts";
+
+/** The token of a login lasts as long as the tab. A cookie would also be sent to all other ports of the host. */
+const TOKEN = "raftkv-token";
+
+const TIMEOUT_MS = 40_000;
+
+export interface Rights extends Omit<CallerRights, "permissions"> {
+  readonly permissions: readonly Permission[];
+}
+
+/** Resolves when the response begins. Rejects with a message for the user. */
+export async function post(path: string, request: object, signal: AbortSignal): Promise<Response> {
+  const token = sessionStorage.getItem(TOKEN);
+  const headers = token === null ? {} : { authorization: token };
+  const response = await fetch(`/v3/${path}`, {
+    method: "POST",
+    headers,
+    body: JSON.stringify(request),
+    signal,
+  }).catch((cause: unknown) => {
+    throw new Error("The frontend does not answer.", { cause });
+  });
+  if (response.ok) return response;
+  const failure: { readonly message?: string } = await response.json().catch(() => ({}));
+  throw new Error(
+    failure.message?.replace(/^etcdserver: /, "") ?? `The frontend answers with status ${response.status}.`,
+  );
+}
+
+export async function call<Answer>(
+  path: string,
+  request: object = {},
+  timeoutMs = TIMEOUT_MS,
+): Promise<Answer> {
+  return (await post(path, request, AbortSignal.timeout(timeoutMs))).json();
+}
+
+/** Changes the cluster. Rejects if the reply has an error. */
+export async function manage<M extends "StartRaft" | "StartServer" | "StopServer" | "TransferLeadership">(
+  method: M,
+  request: FrontEndRpcs[M]["request"],
+): Promise<void> {
+  const { error } = await call<WireReply>(`raftkv/${method}`, request);
+  if (error !== "") throw new Error(error);
+}
+
+export async function fetchRights(): Promise<Rights> {
+  const rights = await call<CallerRights<string>>("raftkv/WhoAmI");
+  const permissions = rights.permissions.map(({ start, end, access }) => {
+    return { range: { start: atob(start), end: end === "" ? null : atob(end) }, access };
+  });
+  return { ...rights, permissions };
+}
+
+export async function logIn(name: string, password: string): Promise<void> {
+  const { token } = await call<{ readonly token: string }>("auth/authenticate", { name, password });
+  sessionStorage.setItem(TOKEN, token);
+}
+
+export function logOut(): void {
+  sessionStorage.removeItem(TOKEN);
+}
+
+export function hasToken(): boolean {
+  return sessionStorage.getItem(TOKEN) !== null;
+}

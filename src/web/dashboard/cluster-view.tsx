@@ -1,0 +1,89 @@
+import type { ClusterEvent } from "../../rpc/wire.ts";
+import { Chart, type Series } from "./chart.tsx";
+import { formatMoment } from "./format.ts";
+import { healthOf, type Tone } from "./health.ts";
+import { ServerCard, type ClusterProps } from "./server-card.tsx";
+import type { Sample } from "./traffic.ts";
+
+const THROUGHPUT: readonly Series[] = [
+  { label: "Writes", field: "writes", tone: "accent" },
+  { label: "Reads", field: "reads", tone: "good" },
+];
+
+const LATENCY: readonly Series[] = [
+  { label: "Median", field: "medianMs", tone: "accent" },
+  { label: "p99", field: "p99Ms", tone: "warning" },
+];
+
+const EVENTS: Readonly<Record<ClusterEvent["kind"], readonly [Tone, text: string]>> = {
+  elected: ["accent", "leads in term"],
+  unreachable: ["bad", "stopped responding"],
+  reachable: ["good", "responds"],
+  restarted: ["good", "was restarted"],
+  added: ["muted", "was added to the cluster"],
+  promoted: ["muted", "became a voter"],
+  removed: ["warning", "was removed from the cluster"],
+};
+
+interface ClusterViewProps extends ClusterProps {
+  /** The last poll has failed. */
+  readonly isStale: boolean;
+  readonly samples: readonly Sample[];
+}
+
+export function ClusterView({ isStale, samples, ...cluster }: ClusterViewProps) {
+  const { members, events, clusterId, version } = cluster.status;
+  const [tone, label, detail] = isStale
+    ? ["muted", "Unknown", "This is the last known state."]
+    : healthOf(members);
+  return (
+    <>
+      <div class="row title">
+        <h1>Cluster</h1>
+        <p role="status">
+          <span class={`badge ${tone}`}>{label}</span> <span class="muted">{detail}</span>
+        </p>
+      </div>
+      <div class="servers">
+        {members.map((member) => (
+          <ServerCard key={member.id} member={member} {...cluster} />
+        ))}
+      </div>
+      <div class="columns">
+        <Chart
+          title="Throughput"
+          about="Calls per second through this frontend"
+          unit="/s"
+          series={THROUGHPUT}
+          samples={samples}
+        />
+        <Chart
+          title="Latency"
+          about="Milliseconds until this frontend answers"
+          unit=" ms"
+          isLogarithmic
+          series={LATENCY}
+          samples={samples}
+        />
+      </div>
+      <section class="card stack" aria-label="Timeline">
+        <h2>Timeline</h2>
+        {events.length === 0 && <p class="muted">Elections, restarts and membership changes appear here.</p>}
+        <ol class="lines" tabIndex={0} aria-label="Events, the latest first">
+          {events.toReversed().map(({ timeMs, kind, id, term }) => (
+            <li key={`${timeMs} ${kind} ${id}`}>
+              <span class={`dot ${EVENTS[kind][0]}`} />
+              <span class="grow">
+                Server {id} {EVENTS[kind][1]} {kind === "elected" && term}
+              </span>
+              <span class="muted">{formatMoment(timeMs)}</span>
+            </li>
+          ))}
+        </ol>
+      </section>
+      <p class="muted small">
+        RaftKV {version} · cluster {clusterId} · <a href="/metrics">metrics</a>
+      </p>
+    </>
+  );
+}

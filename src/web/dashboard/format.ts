@@ -1,0 +1,56 @@
+import type { ByteString } from "../../base/byte-string.ts";
+
+export const formatCount = new Intl.NumberFormat("en").format;
+
+/** Returns three significant digits, such as "12.3K". */
+export const formatRounded = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 })
+  .format;
+
+export const formatTime = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" }).format;
+
+const formatDay = new Intl.DateTimeFormat("en", { dateStyle: "medium" }).format;
+
+/** Leaves out the day if it is today. */
+export function formatMoment(timeMs: number): string {
+  const day = formatDay(timeMs);
+  return day === formatDay(Date.now()) ? formatTime(timeMs) : `${day}, ${formatTime(timeMs)}`;
+}
+
+export function formatKeyCount(count: number): string {
+  return count === 1 ? "1 key" : `${formatCount(count)} keys`;
+}
+
+export function formatSize(bytes: number): string {
+  const exponent = Math.floor(Math.log10(Math.max(1, Number(bytes.toPrecision(3)))) / 3);
+  return `${formatRounded(bytes / 1000 ** exponent)} ${["B", "kB", "MB", "GB", "TB", "PB"][exponent]}`;
+}
+
+export function messageOf(error: unknown): string {
+  const message = error instanceof Error ? error.message : String(error);
+  return message.charAt(0).toUpperCase() + message.slice(1);
+}
+
+export function utf8Of(text: string): ByteString {
+  return Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
+}
+
+const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
+
+/** Returns null for bytes that a text field would hide or change: invalid UTF-8, carriage returns and other control characters. */
+export function editableText(bytes: ByteString): string | null {
+  const text = decoder.decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)));
+  return /(?![\n\t])[\p{Cc}\uFFFD]/u.test(text) ? null : text;
+}
+
+/** Returns the bytes as text, or else with escapes such as \x00. */
+export function readable(bytes: ByteString): string {
+  return (
+    editableText(bytes) ??
+    bytes.replaceAll(/[^ -~]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`)
+  );
+}
+
+/** Returns the beginning of a value, which may have megabytes. It is not cut inside of a character. */
+export function preview(value: ByteString): string {
+  return readable(/^.{0,160}[\x80-\xbf]{0,3}/s.exec(value)?.[0] ?? "");
+}

@@ -1,0 +1,67 @@
+import { useEffect, useLayoutEffect, useState } from "preact/hooks";
+import { messageOf } from "./format.ts";
+
+interface Polled<T> {
+  /** The last result; null before the first. */
+  readonly value: T | null;
+  /** Why the last attempt has failed; null if it has not. */
+  readonly error: string | null;
+  /** Polls at once. */
+  readonly refresh: () => void;
+}
+
+/** Calls `poll` with its last result, again and again. A new `pauseMs` also polls at once. */
+export function usePolling<T>(poll: (last: T | null) => Promise<T>, pauseMs: number): Polled<T> {
+  const [state, setState] = useState<Omit<Polled<T>, "refresh">>({ value: null, error: null });
+  const [refreshes, setRefreshes] = useState(0);
+  useEffect(() => {
+    let isActive = true;
+    let timer = 0;
+    const run = async (last: T | null): Promise<void> => {
+      const next = await poll(last).then(
+        (value) => ({ value, error: null }),
+        (error: unknown) => ({ value: last, error: messageOf(error) }),
+      );
+      if (!isActive) return;
+      setState(next);
+      timer = window.setTimeout(() => void run(next.value), pauseMs);
+    };
+    void run(state.value);
+    return () => {
+      isActive = false;
+      clearTimeout(timer);
+    };
+  }, [pauseMs, refreshes]);
+  return { ...state, refresh: () => setRefreshes((count) => count + 1) };
+}
+
+interface Action {
+  /** For `aria-disabled`. A button with `disabled` would lose the keyboard focus. */
+  readonly isRunning: boolean;
+  readonly error: string | null;
+  /** Does nothing while earlier work is running. */
+  readonly run: (work: () => Promise<void>) => void;
+}
+
+/** Tracks work that the user has asked for. */
+export function useAction(): Action {
+  const [state, setState] = useState<Omit<Action, "run">>({ isRunning: false, error: null });
+  const run = (work: () => Promise<void>): void => {
+    if (state.isRunning) return;
+    setState({ isRunning: true, error: null });
+    work().then(
+      () => setState({ isRunning: false, error: null }),
+      (error: unknown) => setState({ isRunning: false, error: messageOf(error) }),
+    );
+  };
+  return { ...state, run };
+}
+
+/** Renders the component again after each event. */
+export function useRenderOn(target: EventTarget, event: string): void {
+  const [, setLast] = useState<Event | null>(null);
+  useLayoutEffect(() => {
+    target.addEventListener(event, setLast);
+    return () => target.removeEventListener(event, setLast);
+  }, [target, event]);
+}

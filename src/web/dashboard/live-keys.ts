@@ -1,0 +1,84 @@
+import { useEffect, useState } from "preact/hooks";
+import { isEmptyRange, type KeyRange } from "../../kv/key-range.ts";
+import { messageOf, preview } from "./format.ts";
+import { listKeys, watchKeys, withChange, type Listing, type Version } from "./store.ts";
+
+const MAX_CHANGES = 100;
+const RETRY_MS = 2000;
+/** Waits for the next keystroke of a prefix. */
+const TYPING_MS = 120;
+/** Shows changes that arrive together at once. */
+const RENDER_MS = 50;
+
+/** Above this rate the watch pauses: nobody can read along, and the frontend would encode every write as JSON. */
+export const MAX_CHANGES_PER_SECOND = 500;
+
+export interface Change extends Pick<Version, "key" | "revision" | "version"> {
+  readonly preview: string;
+}
+
+interface LiveKeys {
+  readonly listing: Listing | null;
+  /** The latest comes first. */
+  readonly changes: readonly Change[];
+  readonly error: string | null;
+}
+
+interface LiveKeysOptions {
+  readonly range: KeyRange;
+  readonly limit: number;
+  readonly isLive: boolean;
+  /** Another number lists the keys again. */
+  readonly reloads: number;
+  readonly onFlood: () => void;
+}
+
+/** Lists the keys of a range, and keeps the list up to date with a watch. After a failure, it lists them again. */
+export function useLiveKeys({ range, limit, isLive, reloads, onFlood }: LiveKeysOptions): LiveKeys {
+  const [state, setState] = useState<LiveKeys>({ listing: null, changes: [], error: null });
+  useEffect(() => {
+    let { changes } = state;
+    let attempt = new AbortController();
+
+    const follow = async (signal: AbortSignal): Promise<void> => {
+      if (isEmptyRange(range))
+        return setState({ listing: { keys: [], count: 0, revision: 0 }, changes, error: null });
+      let listing = await listKeys(range, limit);
+      let rendering: number | null = null;
+      const render = (): void => {
+        rendering = null;
+        if (!signal.aborted) setState({ listing, changes, error: null });
+      };
+      render();
+      if (!isLive) return;
+      let second = { endMs: 0, changes: 0 };
+      for await (const change of watchKeys(range, listing.revision, signal)) {
+        if (performance.now() > second.endMs) second = { endMs: performance.now() + 1000, changes: 0 };
+        if (++second.changes > MAX_CHANGES_PER_SECOND) break;
+        const { value, ...rest } = change;
+        changes = [{ ...rest, preview: preview(value) }, ...changes].slice(0, MAX_CHANGES);
+        listing = withChange(listing, change, limit);
+        rendering ??= window.setTimeout(render, RENDER_MS);
+      }
+      render();
+      onFlood();
+    };
+
+    const start = (): void => {
+      attempt = new AbortController();
+      follow(attempt.signal).catch((error: unknown) => {
+        if (attempt.signal.aborted) return;
+        attempt.abort();
+        setState({ listing: null, changes, error: messageOf(error) });
+        timer = setTimeout(start, RETRY_MS);
+      });
+    };
+
+    let timer = setTimeout(start, TYPING_MS);
+    return () => {
+      clearTimeout(timer);
+      attempt.abort();
+    };
+  }, [range.start, range.end, limit, isLive, reloads]);
+  return state;
+}

@@ -1,0 +1,38 @@
+import type { ClusterStatus } from "../../rpc/wire.ts";
+import { Alert } from "./alert.tsx";
+import { call, manage } from "./api.ts";
+import { useAction } from "./hooks.ts";
+import type { ClusterProps } from "./server-card.tsx";
+
+export function NoCluster({ status, mayManage, onChange }: ClusterProps) {
+  const { isRunning, error, run } = useAction();
+  const isStarting = isRunning || status.code !== "NO_CLUSTER";
+
+  const create = async (servers: number): Promise<void> => {
+    // StartRaft would erase a cluster that was created since the last poll.
+    const { code } = await call<ClusterStatus>("raftkv/Status");
+    if (code === "NO_CLUSTER") await manage("StartRaft", { arg: servers });
+    onChange();
+  };
+
+  return (
+    <section class="card empty">
+      <h1 aria-live="polite">{isStarting ? "Waiting for the servers…" : "There is no cluster yet"}</h1>
+      {!isStarting && !mayManage && <p class="muted">The user root can start one.</p>}
+      {!isStarting && mayManage && (
+        <>
+          <p class="muted">
+            Start one on this machine. Three servers survive the loss of one, five the loss of two.
+          </p>
+          <div class="row">
+            <button class="primary" onClick={() => run(() => create(3))}>
+              Start 3 servers
+            </button>
+            <button onClick={() => run(() => create(5))}>Start 5 servers</button>
+          </div>
+        </>
+      )}
+      <Alert error={error} />
+    </section>
+  );
+}

@@ -1,0 +1,125 @@
+import { leaderOf } from "../../rpc/leader-of.ts";
+import type { ClusterStatus, MemberStatus, ServerStatus } from "../../rpc/wire.ts";
+import { Alert } from "./alert.tsx";
+import { manage } from "./api.ts";
+import { formatCount, formatSize } from "./format.ts";
+import { canVote, spareVoters, type Tone } from "./health.ts";
+import { useAction } from "./hooks.ts";
+
+export interface ClusterProps {
+  readonly status: ClusterStatus;
+  readonly mayManage: boolean;
+  /** Called when the user has changed the cluster. */
+  readonly onChange: () => void;
+}
+
+interface ServerProps extends ClusterProps {
+  readonly member: MemberStatus;
+}
+
+const FACTS: Readonly<Record<string, (server: ServerStatus) => string | null>> = {
+  Term: ({ term }) => formatCount(term),
+  Keys: ({ keys }) => formatCount(keys),
+  Snapshot: ({ snapshotIndex }) => (snapshotIndex === 0 ? "none" : formatCount(snapshotIndex)),
+  "Last entry": ({ lastLogIndex }) => formatCount(lastLogIndex),
+  Committed: ({ commitIndex }) => formatCount(commitIndex),
+  Applied: ({ lastApplied }) => formatCount(lastApplied),
+  Memory: ({ usage }) => usage && formatSize(usage.memoryBytes),
+  "Disk used": ({ usage }) => usage && formatSize(usage.diskBytes),
+  "Disk free": ({ usage }) => usage && formatSize(usage.freeDiskBytes),
+};
+
+export function ServerCard(props: ServerProps) {
+  const { status, member, mayManage } = props;
+  const { id, address, voter, server } = member;
+  const isLeader = leaderOf(status) === id;
+  const [tone, role] = roleOf(server, isLeader);
+  const committed = Math.max(...status.members.map((each) => each.server?.commitIndex ?? 0));
+  const behind = committed - (server?.lastApplied ?? 0);
+  return (
+    <section class="card stack server" data-role={role} aria-label={`Server ${id}`}>
+      <div>
+        <div class="row">
+          <h2 class="grow">Server {id}</h2>
+          {!voter && <span class="badge muted">Non-voter</span>}
+          {server?.abstains && <span class="badge warning">Catching up</span>}
+          {server?.diskFull && <span class="badge bad">Disk full</span>}
+          <span class={`badge ${tone}`}>{role}</span>
+        </div>
+        <p class="row muted small">
+          <span class="grow">{address}</span>
+          {server !== null && (behind > 0 ? `${formatCount(behind)} behind` : "up to date")}
+        </p>
+        <progress aria-label="Applied entries" value={committed - behind} max={Math.max(1, committed)} />
+      </div>
+      <dl>
+        {Object.entries(FACTS).map(([name, valueOf]) => (
+          <div key={name}>
+            <dt class="muted small">{name}</dt>
+            <dd>{(server && valueOf(server)) ?? "–"}</dd>
+          </div>
+        ))}
+      </dl>
+      {mayManage && <Controls {...props} />}
+    </section>
+  );
+}
+
+function roleOf(server: ServerStatus | null, isLeader: boolean): readonly [Tone, string] {
+  if (server === null) return ["bad", "Unreachable"];
+  if (server.role === "leader") return isLeader ? ["accent", "Leader"] : ["warning", "Deposed"];
+  return server.role === "follower" ? ["muted", "Follower"] : ["warning", "Candidate"];
+}
+
+function Controls({ status, member, onChange }: ServerProps) {
+  const { id, supervised, reachable } = member;
+  const { isRunning, error, run } = useAction();
+  const leaderId = leaderOf(status);
+
+  const start = (): Promise<void> => manage("StartServer", { arg: id });
+  const stop = async (kill: boolean): Promise<void> => {
+    const isNeeded = canVote(member) && spareVoters(status.members) === 0;
+    if (
+      isNeeded &&
+      !confirm(`Without server ${id}, the cluster has no majority and stops serving. Continue?`)
+    )
+      return;
+    await manage("StopServer", { id, kill });
+  };
+
+  const button = (label: string, title: string, work: () => Promise<void>, style = "") => (
+    <button
+      class={style}
+      title={title}
+      aria-disabled={isRunning}
+      onClick={() => run(() => work().finally(onChange))}
+    >
+      {label}
+    </button>
+  );
+
+  return (
+    <>
+      <div class="row">
+        {supervised &&
+          (reachable
+            ? button("Stop", "Shut down cleanly. A leader first transfers leadership.", () => stop(false))
+            : button("Start", "Start the server with the data on its disk.", start, "primary"))}
+        {supervised &&
+          button(
+            "Kill",
+            "End the process at once, even if it hangs.",
+            () => stop(true),
+            reachable ? "bad" : "muted",
+          )}
+        {canVote(member) &&
+          leaderId !== null &&
+          leaderId !== id &&
+          button("Make leader", "Transfer leadership to this server.", () =>
+            manage("TransferLeadership", { to: id }),
+          )}
+      </div>
+      <Alert error={error} />
+    </>
+  );
+}

@@ -1,0 +1,152 @@
+/** Reads, writes and watches keys with the API of etcd. */
+import type { ByteString } from "../../base/byte-string.ts";
+import type { KeyRange } from "../../kv/key-range.ts";
+import { call, post } from "./api.ts";
+
+/** A key at one revision. */
+export interface Version {
+  readonly key: ByteString;
+  readonly value: ByteString;
+  readonly revision: number;
+  /** 1 for a new key, and 0 for a deleted one. */
+  readonly version: number;
+  /** "0": none. */
+  readonly lease: string;
+}
+
+/** The first keys of a range, without their values. */
+export interface Listing {
+  readonly keys: readonly Pick<Version, "key" | "revision">[];
+  /** Of the whole range. */
+  readonly count: number;
+  readonly revision: number;
+}
+
+type KeyValueJson = Partial<Record<"key" | "value" | "mod_revision" | "version" | "lease", string>>;
+
+interface RangeJson {
+  readonly header: { readonly revision: string };
+  readonly kvs?: readonly KeyValueJson[];
+  readonly count?: string;
+}
+
+interface WatchJson {
+  readonly result?: {
+    readonly events?: readonly { readonly kv: KeyValueJson }[];
+    readonly canceled?: boolean;
+    readonly cancel_reason?: string;
+  };
+  readonly error?: { readonly message: string };
+}
+
+export async function listKeys(range: KeyRange, limit: number): Promise<Listing> {
+  const {
+    header,
+    kvs = [],
+    count = 0,
+  } = await call<RangeJson>("kv/range", { ...rangeJson(range), limit, keys_only: true });
+  return { keys: kvs.map(versionOf), count: Number(count), revision: Number(header.revision) };
+}
+
+/** Returns the listing after one change, with at most `limit` keys. */
+export function withChange(listing: Listing, { key, revision, version }: Version, limit: number): Listing {
+  const count = listing.count + Number(version === 1) - Number(version === 0);
+  const isBeyond = listing.keys.length < listing.count && key > (listing.keys.at(-1)?.key ?? "");
+  const others = listing.keys.filter((other) => other.key !== key);
+  const keys = version === 0 || isBeyond ? others : [...others, { key, revision }];
+  return { keys: keys.toSorted((a, b) => (a.key < b.key ? -1 : 1)).slice(0, limit), count, revision };
+}
+
+export interface History {
+  /** The latest comes first. Empty: the key does not exist. */
+  readonly versions: readonly Version[];
+  readonly older: "none" | "compacted" | "available";
+}
+
+/** Returns the `known` versions of a key, and up to `count` before them. The history begins where the key was last created. */
+export async function readHistory(
+  key: ByteString,
+  known: readonly Version[],
+  count: number,
+): Promise<History> {
+  const versions = [...known];
+  while (versions.length < known.length + count) {
+    // Revision 0 means the latest.
+    const revision = (versions.at(-1)?.revision ?? 1) - 1;
+    try {
+      const { kvs = [] } = await call<RangeJson>("kv/range", { key: btoa(key), revision });
+      versions.push(...kvs.map(versionOf));
+      if (kvs.length === 0 || versions.at(-1)?.version === 1) return { versions, older: "none" };
+    } catch (error) {
+      if (String(error).includes("has been compacted")) return { versions, older: "compacted" };
+      throw error;
+    }
+  }
+  return { versions, older: "available" };
+}
+
+/** Sets a key and keeps its lease; null deletes it. Rejects unless the key is still as `seen`; null: it did not exist. */
+export async function writeKey(
+  name: ByteString,
+  value: ByteString | null,
+  seen: Version | null,
+): Promise<void> {
+  const key = btoa(name);
+  const operation =
+    value === null
+      ? { request_delete_range: { key } }
+      : { request_put: { key, value: btoa(value), lease: seen?.lease } };
+  const { succeeded = false } = await call<{ readonly succeeded?: boolean }>("kv/txn", {
+    compare: [{ key, target: "MOD", mod_revision: seen?.revision ?? 0 }],
+    success: [operation],
+  });
+  if (succeeded) return;
+  throw new Error(
+    `Nothing was written: ${seen === null ? "the key exists already" : "another client has changed the key"}.`,
+  );
+}
+
+/** Yields the changes after `revision`. Throws when the watch ends. */
+export async function* watchKeys(
+  range: KeyRange,
+  revision: number,
+  signal: AbortSignal,
+): AsyncGenerator<Version> {
+  const request = { ...rangeJson(range), start_revision: revision + 1, fragment: true };
+  const { body } = await post("watch", { create_request: request }, signal);
+  const reader = body?.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = "";
+  for (let read = await reader?.read(); read?.done === false; read = await reader?.read()) {
+    const lines = (rest + read.value).split("\n");
+    rest = lines.pop() ?? "";
+    for (const line of lines) {
+      const { result, error }: WatchJson = JSON.parse(line);
+      if (result === undefined || result.canceled === true) {
+        throw new Error(error?.message ?? result?.cancel_reason ?? "The watch was cancelled.");
+      }
+      for (const { kv } of result.events ?? []) yield versionOf(kv);
+    }
+  }
+  throw new Error("The watch has ended.");
+}
+
+/** In etcd's API, a zero byte stands for the first key and for no end. */
+function rangeJson({ start, end }: KeyRange): object {
+  return { key: btoa(start || "\0"), range_end: btoa(end ?? "\0") };
+}
+
+function versionOf({
+  key = "",
+  value = "",
+  mod_revision,
+  version = "0",
+  lease = "0",
+}: KeyValueJson): Version {
+  return {
+    key: atob(key),
+    value: atob(value),
+    revision: Number(mod_revision),
+    version: Number(version),
+    lease,
+  };
+}

@@ -1,0 +1,67 @@
+import { expect, test } from "bun:test";
+import * as fc from "fast-check";
+import { editableText, formatSize, preview, utf8Of } from "../../src/web/dashboard/format.ts";
+import { withChange, type Listing } from "../../src/web/dashboard/store.ts";
+import { nextTraffic, type Traffic } from "../../src/web/dashboard/traffic.ts";
+
+/** Returns the metrics of `fast` calls that took up to 10 ms, and `slow` calls that took up to 20 ms. */
+function metrics(method: string, fast: number, slow = 0): string {
+  return Object.entries({ "0.01": fast, "0.02": fast + slow, "+Inf": fast + slow })
+    .map(
+      ([le, count]) => `grpc_server_handling_seconds_bucket{le="${le}",grpc_method="${method}"} ${count}\n`,
+    )
+    .join("");
+}
+
+test("a sample has the reads and writes since the last poll, without the dashboard's own calls", () => {
+  const first = nextTraffic(null, metrics("Put", 1000), 0);
+  const { samples } = nextTraffic(
+    first,
+    metrics("Put", 1010, 50) + metrics("Range", 40) + metrics("Status", 9),
+    2000,
+  );
+  expect(samples).toEqual([{ timeMs: 2000, reads: 20, writes: 30, medianMs: 10, p99Ms: 19.8 }]);
+});
+
+test("a restart of the frontend gives no negative sample", () => {
+  expect(nextTraffic(nextTraffic(null, metrics("Put", 9), 0), metrics("Put", 1), 2000).samples).toEqual([]);
+});
+
+test("samples are kept for 15 minutes", () => {
+  let traffic: Traffic | null = null;
+  for (let minute = 0; minute < 24 * 60; minute++) traffic = nextTraffic(traffic, "", minute * 60_000);
+  expect(traffic?.samples.length).toBe(15);
+});
+
+test("after any changes, a listing has the right count and the first keys without gaps", () => {
+  const steps = fc.array(fc.tuple(fc.constantFrom(..."abcdef"), fc.boolean()), { minLength: 30 });
+  fc.assert(
+    fc.property(steps, (changes) => {
+      const stored = new Set<string>();
+      let listing: Listing = { keys: [], count: 0, revision: 0 };
+      for (const [key, deletes] of changes) {
+        const version = stored.has(key) ? 2 * Number(!deletes) : 1;
+        if (version === 0) stored.delete(key);
+        else stored.add(key);
+        listing = withChange(listing, { key, version, revision: 1, value: "", lease: "0" }, 3);
+        expect(listing.count).toBe(stored.size);
+        expect(listing.keys.map((each) => each.key)).toEqual(
+          [...stored].toSorted().slice(0, listing.keys.length),
+        );
+      }
+    }),
+  );
+});
+
+test("a value is edited as text only if a text field keeps every byte", () => {
+  for (const text of ["", "a\n\tü😀", "\uFEFFa"]) expect(editableText(utf8Of(text))).toBe(text);
+  for (const value of ["a\r\n", "\0", "\xff"]) expect(editableText(value)).toBeNull();
+});
+
+test("a preview ends between two characters", () => {
+  expect(preview(utf8Of("€".repeat(1000)))).toBe("€".repeat(54));
+});
+
+test("sizes have three digits", () => {
+  expect([0, 999, 999_999, 12_345_678].map(formatSize)).toEqual(["0 B", "999 B", "1 MB", "12.3 MB"]);
+});

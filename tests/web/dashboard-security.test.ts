@@ -1,0 +1,123 @@
+import { expect } from "bun:test";
+import { join } from "node:path";
+import type { Page } from "playwright-core";
+import { createCa, createCertificate } from "../../src/cli/shared/certificates.ts";
+import { EXECUTABLE, PATIENT, writeConfig } from "../cluster/deployment.ts";
+import { LoggedProcess } from "../cluster/processes.ts";
+import { waitFor } from "../cluster/waiting.ts";
+import { prefix } from "../services/etcd-api.ts";
+import { browserTests } from "./browser.ts";
+import { button, deploy, forgetFailedRequests, inspect, region, shows } from "./dashboard-page.ts";
+
+const { longTest } = browserTests();
+
+async function logIn(page: Page, user: string, password = `${user}'s password`): Promise<void> {
+  if (await page.getByRole("dialog").isHidden()) await button(page, "Log in").click();
+  await page.getByLabel("User").fill(user);
+  await page.getByLabel("Password").fill(password);
+  await page.keyboard.press("Enter");
+}
+
+/** Sends the request of the button "Kill" with the token of the page. Returns the HTTP status. */
+function forceKill(page: Page): Promise<number> {
+  return page.evaluate(async () => {
+    const token = sessionStorage.getItem("raftkv-token");
+    const headers = token === null ? {} : { authorization: token };
+    return (await fetch("/v3/raftkv/StopServer", { method: "POST", headers, body: '{"kill": true}' })).status;
+  });
+}
+
+longTest(
+  "with TLS and users, the page offers what the user may do, and the rest is refused",
+  async (page, errors) => {
+    await using site = await deploy(1);
+    const { cluster, etcd } = site;
+    for (const key of ["/app/own", "/shared/read-only", "/secret"]) await cluster.put(key, "value");
+    await etcd.call("Auth/RoleAdd", { name: "alice" });
+    for (const [start, permType] of [
+      ["/app/", "READWRITE"],
+      ["/shared/", "READ"],
+    ] as const) {
+      await etcd.call("Auth/RoleGrantPermission", { name: "alice", perm: { ...prefix(start), permType } });
+    }
+    for (const name of ["root", "alice"]) {
+      await etcd.call("Auth/UserAdd", { name, password: `${name}'s password` });
+      await etcd.call("Auth/UserGrantRole", { user: name, role: name });
+    }
+    await etcd.call("Auth/AuthEnable");
+    await cluster.stopFrontend("SIGTERM");
+    const ca = await createCa();
+    const { cert, key } = await createCertificate(ca, { name: "server", hosts: ["127.0.0.1"], days: 1 });
+    for (const [name, text] of Object.entries({ "ca.crt": ca.cert, "tls.crt": cert, "tls.key": key })) {
+      await Bun.write(join(cluster.directory, "tls", name), text);
+    }
+    await writeConfig(cluster.directory, cluster.basePort - 1, `${PATIENT}[TLS]\nclient_auth = false\n`);
+    const frontend = new LoggedProcess([EXECUTABLE, "--tls", "tls", "--start", "1"], {
+      directory: cluster.directory,
+      logPath: join(cluster.directory, "frontend.log"),
+    });
+    await waitFor("the frontend serves", () => frontend.output().includes("Ctrl-C"));
+
+    await page.goto(`https://${cluster.frontendAddress}/#keys`);
+    await shows(page, "Log in to see keys");
+    expect(errors).toEqual([]);
+    expect(await forceKill(page)).toBe(403);
+    await logIn(page, "alice", "wrong");
+    await shows(page, "invalid user ID or password");
+    await inspect(page, "login");
+    forgetFailedRequests(errors);
+
+    await logIn(page, "alice");
+    await button(page, /^\/app\/own/).click();
+    await page.getByLabel("Value").fill("edited");
+    await button(page, "Save").click();
+    await shows(region(page, "Watch"), "edited");
+    await page.getByLabel("You may read").selectOption("/shared/…");
+    await button(page, /^\/shared\/read-only/).click();
+    await shows(page, "Version 1");
+    expect(await button(page, /Save|Delete|secret/).count()).toBe(0);
+    await inspect(page, "read-only");
+    await page.getByRole("link", { name: "Cluster" }).click();
+    await shows(page, "Healthy");
+    expect(await page.getByRole("button").allInnerTexts()).toEqual(["Log out"]);
+    expect(errors).toEqual([]);
+    expect(await forceKill(page)).toBe(403);
+
+    await button(page, "Log out").click();
+    await logIn(page, "root");
+    page.once("dialog", (dialog) => void dialog.accept());
+    await button(page, "Kill").click();
+    await shows(page, "No majority");
+    // No server can tell the rights now.
+    await page.reload();
+    await button(page, "Start").click();
+    await shows(page, "Healthy");
+    await page.close();
+    forgetFailedRequests(errors);
+  },
+  { ignoreHTTPSErrors: true },
+);
+
+longTest("another website can neither act on the cluster nor frame the dashboard", async (page, errors) => {
+  await using site = await deploy(1);
+  const html = `<iframe src="${site.url}"></iframe>`;
+  await using other = Bun.serve({
+    hostname: "127.0.0.1",
+    port: 0,
+    fetch: () => new Response(html, { headers: { "content-type": "text/html" } }),
+  });
+  await page.goto(other.url.href);
+  await waitFor("the frame is refused", () => errors.join().includes("frame-ancestors"));
+  await page.evaluate(async (url) => {
+    for (const path of ["kv/put", "raftkv/StopServer"]) {
+      await fetch(`${url}v3/${path}`, { method: "POST", mode: "no-cors", body: '{"key": "YQ=="}' }).catch(
+        () => {},
+      );
+    }
+  }, site.url);
+  expect(await site.cluster.get("a")).toBeNull();
+  // Chromium resolves this name to 127.0.0.1, as it would that of a website after DNS rebinding.
+  expect((await page.goto(site.url.replace("127.0.0.1", "other.localhost")))?.status()).toBe(403);
+  await page.close();
+  errors.length = 0;
+});
