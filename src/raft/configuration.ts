@@ -1,7 +1,7 @@
 /**
  * The members of the cluster (dissertation chapter 4). A configuration is an entry of the log. Each server uses the
- * latest one in its log, committed or not. A change adds, promotes or removes a single server, so any majority of the
- * voters before it overlaps with any majority after it.
+ * latest one in its log, committed or not. A change adds, promotes, moves or removes a single server, so any majority
+ * of the voters before it overlaps with any majority after it.
  */
 import type { Member, ServerId } from "./entry.ts";
 
@@ -14,6 +14,8 @@ export type ConfigurationChange =
   | { readonly kind: "add"; readonly id: ServerId; readonly address: string }
   /** Makes a voter of a non-voter that has caught up. */
   | { readonly kind: "promote"; readonly id: ServerId }
+  /** Gives a member another address. The voters stay the same. */
+  | { readonly kind: "move"; readonly id: ServerId; readonly address: string }
   | { readonly kind: "remove"; readonly id: ServerId };
 
 /** Why a change was refused. Nothing was changed. */
@@ -26,11 +28,11 @@ export type ChangeRefusal =
   | "transferring"
   /** "add": it is already a member. */
   | "member"
-  /** "add": another member has that address. */
+  /** "add", "move": another member has that address. */
   | "addressTaken"
   /** "add": there are MAX_MEMBERS already. */
   | "tooMany"
-  /** "promote", "remove": there is no such member. */
+  /** "promote", "move", "remove": there is no such member. */
   | "unknownMember"
   /** "promote": it is already a voter. */
   | "voter"

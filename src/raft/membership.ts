@@ -20,6 +20,7 @@ import {
 } from "./configuration.ts";
 import type { LogIndex, ServerId, Term } from "./entry.ts";
 import { Progress } from "./progress.ts";
+import { hasMajority } from "./quorum.ts";
 import { isHeldByMajority, isReachable, reachesMajority } from "./reachability.ts";
 import type { Leader } from "./role.ts";
 import type { RaftState } from "./state.ts";
@@ -41,10 +42,21 @@ export function changeConfiguration(state: RaftState, change: ConfigurationChang
   const configuration = changed(state.configurations.latest, change);
   const voters = votersOf(configuration);
   if (!reachesMajority(state, leader, voters)) return { kind: "refused", why: "noQuorum" };
+  if (change.kind === "move" && !commitsWithout(state, leader, change.id))
+    return { kind: "refused", why: "noQuorum" };
   if (!isHeldByMajority(state, leader, voters)) return { kind: "refused", why: "notReady" };
   state.append({ kind: "configuration", configuration });
   trackMembers(state, leader);
   return { kind: "accepted", index: state.log.lastIndex, term: state.currentTerm };
+}
+
+/**
+ * Returns whether the leader reaches a majority without calling server `id`. A new address is used at once. If it were wrong, and
+ * the majority depended on it, no change could correct it.
+ */
+function commitsWithout(state: RaftState, { progress }: Leader, id: ServerId): boolean {
+  const others = [...progress].filter(([peer, each]) => peer !== id && isReachable(state, each));
+  return hasMajority(state.configurations.voters, new Set([state.id, ...others.map(([peer]) => peer)]));
 }
 
 /** Returns why no change at all is possible now, or null. */
@@ -69,6 +81,11 @@ function refusalOf(state: RaftState, leader: Leader, change: ConfigurationChange
       if (member === null) return "unknownMember";
       if (member.voter) return "voter";
       return isCaughtUp(state, leader.progress.get(change.id)) ? null : "notCaughtUp";
+    case "move":
+      if (member === null) return "unknownMember";
+      return latest.some((other) => other !== member && other.address === change.address)
+        ? "addressTaken"
+        : null;
     case "remove":
       if (member === null) return "unknownMember";
       return member.voter && voters.length === 1 ? "lastVoter" : null;
@@ -92,6 +109,10 @@ function changed(configuration: Configuration, change: ConfigurationChange): Con
       );
     case "promote":
       return configuration.map((member) => (member.id === id ? { ...member, voter: true } : member));
+    case "move":
+      return configuration.map((member) =>
+        member.id === id ? { ...member, address: change.address } : member,
+      );
     case "remove":
       return configuration.filter((member) => member.id !== id);
     default:

@@ -59,6 +59,20 @@ describe("configuration changes", () => {
     expect(leader.change(remove(1))).toMatchObject({ kind: "accepted" });
   });
 
+  test("a member moves to an address that no other member has", () => {
+    const leader = new TestServer().lead();
+    commit(leader, { kind: "move", id: 1, address: "new:1" });
+    expect(leader.status.configuration[1]).toEqual({ id: 1, address: "new:1", voter: true });
+    expect(leader.change({ kind: "move", id: 2, address: "new:1" })).toMatchObject({ why: "addressTaken" });
+    expect(leader.change({ kind: "move", id: 7, address: "new:7" })).toMatchObject({ why: "unknownMember" });
+  });
+
+  test("a follower that the majority depends on does not move", () => {
+    const leader = new TestServer({ voters: [0, 1] }).lead();
+    expect(leader.change({ kind: "move", id: 1, address: "new:1" })).toMatchObject({ why: "noQuorum" });
+    commit(leader, { kind: "move", id: 0, address: "new:0" });
+  });
+
   test("M2: a change is refused while the previous one is uncommitted", () => {
     const leader = new TestServer().lead();
     expect(leader.change(add(3))).toMatchObject({ kind: "accepted" });

@@ -39,13 +39,15 @@ const RETRYABLE: ReadonlySet<ChangeRefusal> = new Set([
   "transferring",
   "notCaughtUp",
 ]);
+/** Simulated servers have no addresses. */
+type Change = Exclude<ConfigurationChange, { readonly kind: "move" }>;
 /** The refusal of a change that was made before. */
-const MADE_BEFORE: Readonly<Record<ConfigurationChange["kind"], ChangeRefusal>> = {
+const MADE_BEFORE: Readonly<Record<Change["kind"], ChangeRefusal>> = {
   add: "member",
   promote: "voter",
   remove: "unknownMember",
 };
-const CHANGE_COUNTS: Readonly<Record<ConfigurationChange["kind"], FaultKind>> = {
+const CHANGE_COUNTS: Readonly<Record<Change["kind"], FaultKind>> = {
   add: "memberAdded",
   promote: "memberPromoted",
   remove: "memberRemoved",
@@ -180,7 +182,7 @@ export class MembershipActions {
   /** Loses the leader soon after it was asked for a change, and asks the next one for another change (M1 to M3). */
   async #changeAcrossElection(member: SimServer, outsider: SimServer | undefined): Promise<void> {
     const { random, servers } = this.#cluster;
-    const first: ConfigurationChange = { kind: "remove", id: member.id };
+    const first: Change = { kind: "remove", id: member.id };
     void this.#leaders.ask((server) => {
       this.#later(random.skewed(0, LOSS_DELAY_US), () => this.#lose(server));
       return this.#changeAt(server, first);
@@ -211,7 +213,7 @@ export class MembershipActions {
   }
 
   /** Asks for a change until it is made, or refused for good. Returns whether it is made. */
-  async #change(change: ConfigurationChange): Promise<boolean> {
+  async #change(change: Change): Promise<boolean> {
     for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt += 1) {
       if (attempt > 0) await this.#pause(RETRY_DELAY_US);
       const outcome = await this.#leaders.ask((server) => this.#changeAt(server, change));
@@ -223,13 +225,13 @@ export class MembershipActions {
   }
 
   /** Returns null if the change would leave too few intact copies of the data. */
-  async #changeAt(server: SimServer, change: ConfigurationChange): Promise<ChangeOutcome | null> {
+  async #changeAt(server: SimServer, change: Change): Promise<ChangeOutcome | null> {
     const { random, checks, record } = this.#cluster;
     const { configuration = [], currentTerm = 0 } = server.node?.status() ?? {};
     if (!this.#damaged.leaveMajority(changed(configuration, change))) return null;
     const answer = checks.membershipAnswers.ask(server, change);
     // Sometimes another operator asks for another change at the same time.
-    const other: ConfigurationChange = { kind: "remove", id: server.id };
+    const other: Change = { kind: "remove", id: server.id };
     const isRivalled = random.chance(0.1) && this.#damaged.leaveMajority(changed(configuration, other));
     const rival = isRivalled ? checks.membershipAnswers.ask(server, other) : null;
     const outcome = await answer;
@@ -241,7 +243,7 @@ export class MembershipActions {
     return outcome;
   }
 
-  #count({ kind, id }: ConfigurationChange, leader: SimServer, term: number): void {
+  #count({ kind, id }: Change, leader: SimServer, term: number): void {
     const { faults, servers } = this.#cluster;
     faults.count(CHANGE_COUNTS[kind]);
     if (term > this.#latestTerm) faults.count("changeNextLeader");
@@ -270,7 +272,7 @@ export class MembershipActions {
 }
 
 /** Returns the configuration after a change. A server that is only added does not vote, so "add" changes nothing here. */
-function changed(configuration: Configuration, { kind, id }: ConfigurationChange): Configuration {
+function changed(configuration: Configuration, { kind, id }: Change): Configuration {
   if (kind === "add") return configuration;
   if (kind === "remove") return configuration.filter((member) => member.id !== id);
   return configuration.map((member) => (member.id === id ? { ...member, voter: true } : member));
