@@ -3,6 +3,7 @@ import { unreachable } from "../base/assert.ts";
 import { encodeMessage } from "../base/message-writer.ts";
 import type {
   AuthCommand,
+  ClusterInfoCommand,
   Command,
   CommandRefusal,
   GrantLeaseCommand,
@@ -24,7 +25,7 @@ const EMPTY = encodeMessage([]);
 /** `index` is the log index of the command. The caller must `commit` the store. */
 export function change(
   store: RevisionStore,
-  command: Exclude<Command, PutCommand | PutManyCommand | AuthCommand>,
+  command: Exclude<Command, PutCommand | PutManyCommand | AuthCommand | ClusterInfoCommand>,
   index: number,
 ): ChangeOutcome {
   switch (command.kind) {

@@ -8,6 +8,7 @@ import { bytesTag, integerTag, MessageCursor } from "../base/message-cursor.ts";
 import { encodeMessage, type Field } from "../base/message-writer.ts";
 import { invalid } from "../base/received.ts";
 import { decodeAuthChange, encodeAuthChange, type AuthChange } from "./auth/auth-change.ts";
+import { parseInfoChange, type InfoChange } from "./cluster-info.ts";
 import type { Command, Write } from "./command.ts";
 import { NO_LEASE } from "./key-version.ts";
 import { decodeOperation, encodeOperation } from "./transaction-codec.ts";
@@ -30,6 +31,7 @@ const LEASE = 24;
 const TTL_SECONDS = 25;
 const REVISION = 26;
 const AUTH_CHANGE = 27;
+const INFO_CHANGE = 28;
 
 /** The values of the field `kind`. */
 const PUT = 0;
@@ -39,6 +41,7 @@ const GRANT_LEASE = 5;
 const REVOKE_LEASE = 6;
 const COMPACT = 7;
 const AUTH = 8;
+const CLUSTER_INFO = 9;
 
 export function encodeCommand(command: Command): Buffer {
   const fields = contentFields(command);
@@ -89,6 +92,11 @@ function contentFields(command: Command): Field[] {
         [KIND, AUTH],
         [AUTH_CHANGE, encodeAuthChange(command.change)],
       ];
+    case "clusterInfo":
+      return [
+        [KIND, CLUSTER_INFO],
+        [INFO_CHANGE, JSON.stringify(command.change)],
+      ];
     default:
       return unreachable(command);
   }
@@ -116,6 +124,7 @@ function read(bytes: Buffer, readString: (cursor: MessageCursor) => ByteString):
   let writes: readonly Write[] = [];
   let operation: Operation | null = null;
   let change: AuthChange | null = null;
+  let infoChange: InfoChange | null = null;
   let [lease, ttlSeconds, revision] = [NO_LEASE, 0, 0];
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
@@ -133,6 +142,7 @@ function read(bytes: Buffer, readString: (cursor: MessageCursor) => ByteString):
     else if (tag === integerTag(TTL_SECONDS)) ttlSeconds = cursor.integer();
     else if (tag === integerTag(REVISION)) revision = cursor.integer();
     else if (tag === bytesTag(AUTH_CHANGE)) change = decodeAuthChange(cursor.message());
+    else if (tag === bytesTag(INFO_CHANGE)) infoChange = parseInfoChange(cursor.byteString());
     else cursor.skip(tag & 7);
   }
   const request = parseRequestId({ clientId, requestId });
@@ -156,6 +166,9 @@ function read(bytes: Buffer, readString: (cursor: MessageCursor) => ByteString):
     case AUTH:
       if (change === null) throw invalid("an entry has no change of users or roles");
       return { kind: "auth", change, ...ids };
+    case CLUSTER_INFO:
+      if (infoChange === null) throw invalid("an entry has no change of a member or an alarm");
+      return { kind: "clusterInfo", change: infoChange, ...ids };
     default:
       throw invalid(`entry kind ${kind} is not known to this version`);
   }

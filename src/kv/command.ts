@@ -1,8 +1,15 @@
 import type { ByteString } from "../base/byte-string.ts";
 import type { AuthChange } from "./auth/auth-change.ts";
 import type { AuthRefusal } from "./auth/auth-state.ts";
+import type { InfoChange } from "./cluster-info.ts";
 import type { LeaseId, Revision } from "./key-version.ts";
-import type { DeleteOperation, PutOperation, Transaction, TransactionRefusal } from "./transaction.ts";
+import type {
+  DeleteOperation,
+  Operation,
+  PutOperation,
+  Transaction,
+  TransactionRefusal,
+} from "./transaction.ts";
 
 /** Everything that can change the store. Commands stay in the log: kinds may be added, but never changed. */
 export type Command =
@@ -12,7 +19,8 @@ export type Command =
   | GrantLeaseCommand
   | RevokeLeaseCommand
   | CompactCommand
-  | AuthCommand;
+  | AuthCommand
+  | ClusterInfoCommand;
 
 /** Sets a key, in a few bytes of the log. */
 export interface PutCommand extends Write, WriteIds {
@@ -61,13 +69,19 @@ export interface AuthCommand extends WriteIds {
   readonly change: AuthChange;
 }
 
+/** Changes the attributes of a member, or an alarm. */
+export interface ClusterInfoCommand extends WriteIds {
+  readonly kind: "clusterInfo";
+  readonly change: InfoChange;
+}
+
 /** A command without its ids. */
 export type CommandContent = WithoutIds<Command>;
 
 type WithoutIds<C> = C extends unknown ? Omit<C, keyof WriteIds> : never;
 
 /** Why a command was refused. Then it has changed nothing. */
-export type CommandRefusal = TransactionRefusal | AuthRefusal | "leaseExists";
+export type CommandRefusal = TransactionRefusal | AuthRefusal | "leaseExists" | "noSpace";
 
 /** Identifies a write, so that it is applied once however often it is sent (retry-window.ts). */
 export interface WriteIds {
@@ -100,4 +114,11 @@ export interface RoutedCall {
 export function writesOf(command: Command): readonly Write[] {
   if (command.kind === "put") return [command];
   return command.kind === "putMany" ? command.writes : [];
+}
+
+/** Returns whether a command may add data. Both branches of a transaction count, as in etcd. */
+export function needsSpace(command: Command | Operation): boolean {
+  if (command.kind === "operation") return needsSpace(command.operation);
+  if (command.kind === "transaction") return [...command.success, ...command.failure].some(needsSpace);
+  return command.kind === "put" || command.kind === "putMany" || command.kind === "grantLease";
 }

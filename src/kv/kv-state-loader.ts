@@ -1,6 +1,7 @@
 import { RaftKvError } from "../base/errors.ts";
 import { MessageCursor } from "../base/message-cursor.ts";
 import { AUTH_SECTIONS, AuthLoader } from "./auth/auth-sections.ts";
+import { ClusterInfo, parseInfoChange } from "./cluster-info.ts";
 import type { CommandRefusal } from "./command.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "./key-version.ts";
 import type { KvState } from "./kv-state.ts";
@@ -16,6 +17,7 @@ const KINDS = [
   "requests",
   "routedCalls",
   "sessions",
+  "clusterInfo",
   ...AUTH_SECTIONS,
 ] as const;
 
@@ -37,6 +39,7 @@ export class KvStateLoader {
   readonly #appliedIndex: number;
   readonly #store = new RevisionStore();
   readonly #auth = new AuthLoader();
+  #clusterInfo = new ClusterInfo();
   #revision: Revision = 0;
   #compactedRevision: Revision = 0;
   /** Of the last change. Each revision has one, from the compacted one on. */
@@ -76,7 +79,13 @@ export class KvStateLoader {
     const auth = this.#auth.finish();
     if (auth === null) return null;
     this.#store.restoreRevisions(this.#revision, this.#compactedRevision);
-    return { appliedIndex: this.#appliedIndex, store: this.#store, retries: this.#retries, auth };
+    return {
+      appliedIndex: this.#appliedIndex,
+      store: this.#store,
+      retries: this.#retries,
+      auth,
+      clusterInfo: this.#clusterInfo,
+    };
   }
 
   #addContent(kind: Kind, values: readonly unknown[], retries: RetryWindow): boolean {
@@ -117,6 +126,12 @@ export class KvStateLoader {
         return groupsOf(3, values).every(([id, pending, forgotten]) => {
           if (!isMatch(ONE_ID, id) || !isCount(pending) || !isCount(forgotten)) return false;
           return retries.sessions.restoreSession(Number(id), { pending, forgotten });
+        });
+      case "clusterInfo":
+        return values.every((text) => {
+          const change = typeof text === "string" ? parseInfoChange(text) : null;
+          if (change !== null) this.#clusterInfo = this.#clusterInfo.after(change);
+          return change !== null;
         });
       default:
         return this.#auth.add(kind, values);
@@ -167,6 +182,7 @@ export class KvStateLoader {
 const REFUSALS: Readonly<Record<CommandRefusal, true>> = {
   leaseNotFound: true,
   leaseExists: true,
+  noSpace: true,
   keyNotFound: true,
   compacted: true,
   futureRevision: true,

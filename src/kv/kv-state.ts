@@ -11,6 +11,7 @@
  *                                            response of their answer, oldest first. 0 and a text: why they were
  *                                            refused; 0 and "": no answer is known
  *   {"sessions":["4",7,0]}                   each frontend's `pending` and `forgotten`, least recently used first
+ *   {"clusterInfo":["<JSON>"]}               attributes of members, and alarms, if there are any: see cluster-info.ts
  *   {"auth":[9,"<key>"]}                     users and roles, if there ever were any: see auth/auth-sections.ts
  *
  * A section is about SECTION_LENGTH characters long. There are any number of sections of each kind from the third on, in
@@ -19,6 +20,7 @@
  */
 import type { AuthState } from "./auth/auth-state.ts";
 import { authItems } from "./auth/auth-sections.ts";
+import type { ClusterInfo } from "./cluster-info.ts";
 import { NO_LEASE } from "./key-version.ts";
 import type { FrozenRetries, RetryWindow } from "./retry-window.ts";
 import type { FrozenRevisions, RevisionStore } from "./revision-store.ts";
@@ -32,6 +34,7 @@ export interface KvState {
   readonly store: RevisionStore;
   readonly retries: RetryWindow;
   readonly auth: AuthState;
+  readonly clusterInfo: ClusterInfo;
 }
 
 /** The input of encodeSections, which iterates over each part once. */
@@ -39,13 +42,25 @@ export interface StateParts extends FrozenRetries {
   readonly retryCapacity: number;
   readonly store: FrozenRevisions;
   readonly auth: AuthState;
+  readonly clusterInfo: ClusterInfo;
 }
 
 /** Yields the sections of a state, which must not change meanwhile. */
-export function* sectionsOf({ store, retries, auth }: KvState): Generator<string, void, undefined> {
+export function* sectionsOf({
+  store,
+  retries,
+  auth,
+  clusterInfo,
+}: KvState): Generator<string, void, undefined> {
   const frozen = store.freeze();
   try {
-    yield* encodeSections({ retryCapacity: retries.capacity, store: frozen, auth, ...retries.freeze() });
+    yield* encodeSections({
+      retryCapacity: retries.capacity,
+      store: frozen,
+      auth,
+      clusterInfo,
+      ...retries.freeze(),
+    });
   } finally {
     frozen.release();
   }
@@ -72,6 +87,7 @@ export function* encodeSections(parts: StateParts): Generator<string, void, unde
     pending,
     forgotten,
   ]);
+  yield* pack("clusterInfo", parts.clusterInfo.changes(), (change) => [JSON.stringify(change)]);
   for (const [name, items] of authItems(parts.auth)) yield* pack(name, items, (item) => item);
 }
 

@@ -22,7 +22,7 @@
  * This follows from the log alone, so it is the same on every server (C3), as long as all have the same capacity.
  */
 import { hash } from "node:crypto";
-import { writesOf, type Command } from "./command.ts";
+import { writesOf, type Command, type RequestId } from "./command.ts";
 import { FifoMap } from "./fifo-map.ts";
 import { Sessions, type FrozenSessions } from "./sessions.ts";
 
@@ -56,11 +56,17 @@ export class RetryWindow {
   repeatsRequest(index: number, write: Command): boolean {
     const { request } = write;
     if (request === null) return false;
-    const name = `${request.clientId}/${request.requestId}`;
+    const name = nameOf(request);
     const fingerprint = fingerprintOf(write);
     if (this.#requests.get(name)?.fingerprint === fingerprint) return true;
     this.#requests.set(name, { fingerprint, index });
     return false;
+  }
+
+  /** Returns the same as `repeatsRequest`, but remembers nothing. */
+  hasRequest(write: Command): boolean {
+    const { request } = write;
+    return request !== null && this.#requests.get(nameOf(request))?.fingerprint === fingerprintOf(write);
   }
 
   /** The remembered requests, oldest first. */
@@ -87,6 +93,10 @@ export class RetryWindow {
 /** The content of a RetryWindow at one moment, oldest first. */
 export interface FrozenRetries extends FrozenSessions {
   readonly requests: Iterable<readonly [name: string, last: RememberedRequest]>;
+}
+
+function nameOf({ clientId, requestId }: RequestId): string {
+  return `${clientId}/${requestId}`;
 }
 
 /**

@@ -3,7 +3,8 @@ import type { ByteString } from "../base/byte-string.ts";
 import type { AuthChange } from "./auth/auth-change.ts";
 import { AuthState } from "./auth/auth-state.ts";
 import { change } from "./change.ts";
-import type { Command, CommandRefusal, Write } from "./command.ts";
+import { ClusterInfo } from "./cluster-info.ts";
+import { needsSpace, type Command, type CommandRefusal, type Write } from "./command.ts";
 import { NO_LEASE, type Revision } from "./key-version.ts";
 import { encodeSections, type KvState } from "./kv-state.ts";
 import { readInSteps, readRange, revisionRefusal } from "./range-read.ts";
@@ -51,6 +52,7 @@ export class KvStateMachine {
   #store = new RevisionStore();
   #retries: RetryWindow;
   #auth = new AuthState();
+  #clusterInfo = new ClusterInfo();
   #appliedIndex = 0;
 
   /** The capacity of the retry window must be the same on every server. Only tests change it. */
@@ -75,6 +77,10 @@ export class KvStateMachine {
   /** The users and roles. */
   get auth(): AuthState {
     return this.#auth;
+  }
+
+  get clusterInfo(): ClusterInfo {
+    return this.#clusterInfo;
   }
 
   /** For reading only. */
@@ -128,7 +134,7 @@ export class KvStateMachine {
       if (admission === "expired") return EXPIRED;
       if (admission === "repeated") return { kind: "repeated", answer: sessions.answerTo(routed) };
     }
-    const result = this.#retries.repeatsRequest(index, command) ? REPEATED : this.#run(command);
+    const result = this.#runOnce(index, command);
     if (routed !== null) sessions.remember(index, routed, rememberedAnswer(result));
     return result;
   }
@@ -147,13 +153,14 @@ export class KvStateMachine {
     const retryCapacity = this.#retries.capacity;
     const retries = this.#retries.freeze();
     const auth = this.#auth;
+    const clusterInfo = this.#clusterInfo;
     let released = false;
     return {
       appliedIndex: this.#appliedIndex,
       size: frozen.size,
       sections: () => {
         assert(!released, "a frozen state is read before it is released");
-        return encodeSections({ retryCapacity, store: frozen, auth, ...retries });
+        return encodeSections({ retryCapacity, store: frozen, auth, clusterInfo, ...retries });
       },
       release: () => {
         frozen.release();
@@ -164,7 +171,7 @@ export class KvStateMachine {
 
   /** Replaces the state by that of a snapshot, which must not be older (S3). The caller must not use `state` again. */
   restore(state: KvState): void {
-    const { appliedIndex, store, retries, auth } = state;
+    const { appliedIndex, store, retries, auth, clusterInfo } = state;
     assert(
       appliedIndex >= this.#appliedIndex,
       `state ${appliedIndex} restored over entry ${this.#appliedIndex}`,
@@ -172,6 +179,7 @@ export class KvStateMachine {
     this.#store = store;
     this.#retries = retries;
     this.#auth = auth;
+    this.#clusterInfo = clusterInfo;
     this.#appliedIndex = appliedIndex;
   }
 
@@ -183,9 +191,18 @@ export class KvStateMachine {
       this.#store.leases.digest(),
       ...this.#retries.digests(),
       this.#auth.digest(),
+      this.#clusterInfo.digest(),
     ];
     const numbers = [this.#appliedIndex, revision, compactedRevision];
     return [...numbers, ...parts.map((part) => part.toString(16).padStart(16, "0"))].join("-");
+  }
+
+  #runOnce(index: number, command: Command): CommandResult {
+    if (this.#clusterInfo.isOutOfSpace && needsSpace(command)) {
+      // A refused request is not remembered: its retry must take effect when the alarm has ended.
+      return this.#retries.hasRequest(command) ? REPEATED : { kind: "refused", why: "noSpace" };
+    }
+    return this.#retries.repeatsRequest(index, command) ? REPEATED : this.#run(command);
   }
 
   #run(command: Command): CommandResult {
@@ -198,6 +215,9 @@ export class KvStateMachine {
         return this.#applied("");
       case "auth":
         return this.#changeAuth(command.change);
+      case "clusterInfo":
+        this.#clusterInfo = this.#clusterInfo.after(command.change);
+        return this.#applied("");
       default: {
         const outcome = change(this.#store, command, this.#appliedIndex);
         return outcome.kind === "refused" ? outcome : this.#applied(outcome.response.toString("latin1"));

@@ -184,6 +184,7 @@ function* needsOf(content: CommandContent, store: Store): Generator<Need, void, 
     case "grantLease":
     case "compact":
     case "auth":
+    case "clusterInfo":
       return;
     default:
       return unreachable(content);

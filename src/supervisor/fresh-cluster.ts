@@ -13,6 +13,7 @@ import { withoutAddresses, type Cluster } from "../client/cluster.ts";
 import { waitUntil, type Deadline } from "../client/deadline.ts";
 import { ServerClients } from "../client/server-clients.ts";
 import type { AuthState } from "../kv/auth/auth-state.ts";
+import { ClusterInfo } from "../kv/cluster-info.ts";
 import { RETRY_WINDOW_CAPACITY, RetryWindow } from "../kv/retry-window.ts";
 import { RevisionStore } from "../kv/revision-store.ts";
 import type { Configuration } from "../raft/configuration.ts";
@@ -137,6 +138,7 @@ function beginningWith(auth: AuthState, configuration: Configuration): Beginning
     store,
     retries: new RetryWindow(RETRY_WINDOW_CAPACITY),
     auth,
+    clusterInfo: new ClusterInfo(),
   };
   return {
     hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },

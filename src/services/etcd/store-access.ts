@@ -198,6 +198,7 @@ function answerOf(result: CommandResult): Answer {
 export const REFUSALS: Readonly<Record<CommandRefusal, EtcdErrorText>> = {
   leaseNotFound: "requested lease not found",
   leaseExists: "lease already exists",
+  noSpace: "mvcc: database space exceeded",
   keyNotFound: "key not found",
   compacted: "mvcc: required revision has been compacted",
   futureRevision: "mvcc: required revision is a future revision",

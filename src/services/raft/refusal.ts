@@ -1,5 +1,6 @@
 /** The error codes and messages that clients get when a server refuses a call. */
 import { unreachable } from "../../base/assert.ts";
+import type { CommandResult } from "../../kv/state-machine.ts";
 import type { TransferOutcome } from "../../node/pending-transfers.ts";
 import type { Node } from "../../node/node.ts";
 import type { Readiness } from "../../node/linearizable-reads.ts";
@@ -16,6 +17,11 @@ export interface Refusal {
 }
 
 const STOPPING: Refusal = { error: "the server is stopping", code: "UNAVAILABLE" };
+
+const ALARM: Refusal = {
+  error: "the alarm NOSPACE is active (etcdctl alarm disarm); nothing was written",
+  code: "FAILED_PRECONDITION",
+};
 
 /** `leaderId` null: unknown. */
 export function notLeader(leaderId: ServerId | null): Refusal {
@@ -51,6 +57,7 @@ export function readRefusal(outcome: Readiness): Refusal | null {
 export function putRefusal(outcome: PutOutcome): Refusal | null {
   switch (outcome.kind) {
     case "done":
+      if (isRefused(outcome.result)) return ALARM;
       if (outcome.result.kind !== "expired") return null;
       return {
         error: "outcome unknown: the retry came too late to tell whether the write has taken effect",
@@ -78,6 +85,11 @@ export function putRefusal(outcome: PutOutcome): Refusal | null {
     default:
       return unreachable(outcome);
   }
+}
+
+/** Only an alarm makes the state machine refuse a put. */
+function isRefused(result: CommandResult): boolean {
+  return result.kind === "refused" || (result.kind === "repeated" && typeof result.answer === "string");
 }
 
 /** Returns null if the membership change to server `id` is done. */

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { AuthState } from "../../../src/kv/auth/auth-state.ts";
+import { ClusterInfo } from "../../../src/kv/cluster-info.ts";
 import { RetryWindow } from "../../../src/kv/retry-window.ts";
 import { RevisionStore } from "../../../src/kv/revision-store.ts";
 import type { Persist } from "../../../src/raft/batch.ts";
@@ -32,6 +33,7 @@ function recovered(
     store: new RevisionStore(),
     retries: new RetryWindow(1),
     auth: new AuthState(),
+    clusterInfo: new ClusterInfo(),
   };
   return {
     identity: { clusterId: "c", serverId: 0, members: initialConfiguration([0]) },

@@ -1,0 +1,94 @@
+/** What etcd's clients know of a cluster beyond Raft's configuration: the names and URLs of members, and alarms. */
+import type { ByteString } from "../base/byte-string.ts";
+import { digestOf } from "./running-digest.ts";
+
+export interface MemberAttributes {
+  /** "": the member was added, and has not started yet. */
+  readonly name: ByteString;
+  readonly peerUrls: readonly ByteString[];
+  readonly clientUrls: readonly ByteString[];
+  /** Whether the member stays a non-voter after it has caught up. */
+  readonly isLearner: boolean;
+}
+
+export interface Alarm {
+  /** Any member id of etcd's API, in decimal: it has 64 bits. */
+  readonly member: string;
+  /** A value of etcd's AlarmType. */
+  readonly type: number;
+}
+
+/** The type of alarm that refuses puts and new leases. */
+export const NO_SPACE = 1;
+
+/** Changes are rare, so the log and snapshots have them as JSON. */
+export type InfoChange =
+  /** Sets some attributes of server `id`, and keeps the others. */
+  | { readonly kind: "member"; readonly id: number; readonly attributes: Partial<MemberAttributes> }
+  | { readonly kind: "alarm"; readonly alarm: Alarm; readonly isActive: boolean };
+
+/** Immutable, so a snapshot needs no copy. */
+export class ClusterInfo {
+  /** By server id. Removed members stay, so that no new member gets their id. */
+  readonly members: ReadonlyMap<number, Partial<MemberAttributes>>;
+  readonly alarms: readonly Alarm[];
+  readonly isOutOfSpace: boolean;
+
+  constructor(members: ClusterInfo["members"] = new Map(), alarms: readonly Alarm[] = []) {
+    this.members = members;
+    this.alarms = alarms;
+    this.isOutOfSpace = alarms.some(({ type }) => type === NO_SPACE);
+  }
+
+  after(change: InfoChange): ClusterInfo {
+    if (change.kind === "member") {
+      const attributes = { ...this.members.get(change.id), ...change.attributes };
+      return new ClusterInfo(new Map(this.members).set(change.id, attributes), this.alarms);
+    }
+    const others = this.alarms.filter((alarm) => !isSameAlarm(alarm, change.alarm));
+    return new ClusterInfo(this.members, change.isActive ? [...others, change.alarm] : others);
+  }
+
+  /** Returns changes that lead from an empty ClusterInfo to this one. */
+  changes(): readonly InfoChange[] {
+    return [
+      ...Array.from(this.members, ([id, attributes]) => ({ kind: "member", id, attributes }) as const),
+      ...this.alarms.map((alarm) => ({ kind: "alarm", alarm, isActive: true }) as const),
+    ];
+  }
+
+  /** For tests: see RunningDigest. */
+  digest(): bigint {
+    return digestOf(this.changes().map((change) => [change.kind, change]));
+  }
+}
+
+export function isSameAlarm(left: Alarm, right: Alarm): boolean {
+  return left.member === right.member && left.type === right.type;
+}
+
+/** Returns null if the text is not an InfoChange in JSON. */
+export function parseInfoChange(text: string): InfoChange | null {
+  try {
+    const change: InfoChange = JSON.parse(text);
+    return isValid(change) ? change : null;
+  } catch {
+    return null;
+  }
+}
+
+/** Throws TypeError if an object is missing. */
+function isValid(change: InfoChange): boolean {
+  if (change.kind === "alarm") {
+    const { member, type } = change.alarm;
+    const isMember = typeof member === "string" && /^\d{1,20}$/.test(member);
+    return isMember && Number.isSafeInteger(type) && typeof change.isActive === "boolean";
+  }
+  const { name = "", peerUrls = [], clientUrls = [], isLearner = false } = change.attributes;
+  const hasTexts = [[name], peerUrls, clientUrls].every(
+    (texts) => Array.isArray(texts) && texts.every((text) => typeof text === "string"),
+  );
+  return (
+    change.kind === "member" && Number.isSafeInteger(change.id) && hasTexts && typeof isLearner === "boolean"
+  );
+}
