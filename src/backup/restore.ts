@@ -15,10 +15,10 @@ import { randomUUID } from "node:crypto";
 import { RaftKvError } from "../base/errors.ts";
 import { initialConfiguration } from "../raft/configuration.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
+import { readBackupFile, restoredBeginning } from "../storage/backup-file.ts";
 import { temporaryPath } from "../storage/durable-files.ts";
 import type { FileSystem } from "../storage/file-system.ts";
 import { createServerStore } from "../storage/server-store.ts";
-import { readSnapshotFile } from "../storage/snapshot-file.ts";
 import type { SnapshotContent } from "../storage/store.ts";
 import { saveUsers, usersPath } from "../storage/users-file.ts";
 import { writeClusterRecord } from "../supervisor/cluster-record.ts";
@@ -42,7 +42,7 @@ export async function restoreCluster(
   servers: number,
 ): Promise<RestoredCluster> {
   await requireEmpty(fs, stateDir);
-  const content = await readSnapshotFile(fs, file);
+  const content = await readBackupFile(fs, file);
   const lock = new FrontendLock(fs, stateDir);
   await lock.take();
   try {
@@ -65,20 +65,20 @@ async function requireEmpty(fs: FileSystem, stateDir: string): Promise<void> {
 
 async function createCluster(
   fs: FileSystem,
-  { info, state }: SnapshotContent,
+  backup: SnapshotContent,
   stateDir: string,
   servers: number,
 ): Promise<string> {
   const clusterId = randomUUID();
   const members = initialConfiguration([...Array(servers).keys()]);
-  const hardState = { currentTerm: info.position.term, votedFor: null, abstainsUntil: null };
-  const snapshot = { position: info.position, configuration: members, state };
+  const beginning = restoredBeginning(backup, members);
+  const { auth } = backup.state;
   try {
     await writeClusterRecord(fs, stateDir, { state: "starting", clusterId, members });
     for (const { id: serverId } of members) {
-      await createServerStore(fs, stateDir, { clusterId, serverId, members }, { hardState, snapshot });
+      await createServerStore(fs, stateDir, { clusterId, serverId, members }, beginning);
     }
-    if (!state.auth.isInitial) await saveUsers(fs, stateDir, { clusterId, serverId: 0 }, state.auth);
+    if (!auth.isInitial) await saveUsers(fs, stateDir, { clusterId, serverId: 0 }, auth);
     await writeClusterRecord(fs, stateDir, { state: "started", clusterId, members });
     return clusterId;
   } catch (error) {

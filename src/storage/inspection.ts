@@ -9,11 +9,11 @@ import type { Command } from "../kv/command.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { Entry, LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
+import { readBackupFile } from "./backup-file.ts";
 import type { FileSystem } from "./file-system.ts";
 import { readSegment, scanSegment } from "./segment.ts";
 import { serverFiles, stateFileServer } from "./server-files.ts";
 import { readNamed, readServer } from "./server-recovery.ts";
-import { readSnapshotFile } from "./snapshot-file.ts";
 import { decodeStateFile, type ServerState } from "./state-file.ts";
 
 export interface FileInspection {
@@ -98,7 +98,7 @@ export function isSound({ files, start }: ServerInspection): boolean {
 /** Checks a snapshot file, which need not belong to a server. */
 export async function inspectSnapshot(fs: FileSystem, path: string): Promise<FileInspection> {
   return inspectFile(path, async () => {
-    const { info, state } = await readSnapshotFile(fs, path);
+    const { info, state } = await readBackupFile(fs, path);
     return { kind: "snapshot", position: info.position, keys: state.store.size };
   });
 }

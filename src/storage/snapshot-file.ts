@@ -18,7 +18,7 @@ import { defined } from "../base/assert.ts";
 import { KvStateLoader } from "../kv/kv-state-loader.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
-import type { FileSystem, ReadFile } from "./file-system.ts";
+import type { FileSystem } from "./file-system.ts";
 import { checksumText, decodeTextRecord, encodeTextRecord } from "./text-record.ts";
 import { corrupted, unusable, wrongFormat } from "./refusal.ts";
 import { FORMAT } from "./server-files.ts";
@@ -69,22 +69,23 @@ export function encodeEnd(sections: number, checksum: number): Buffer {
  * Reads and checks a whole snapshot file. Rejects with RaftKvError "corruption" with the byte offset of the damage,
  * "failedPrecondition" if the file does not exist or has another format, and "io".
  */
-export async function readSnapshotFile(fs: FileSystem, path: string): Promise<SnapshotContent> {
+export function readSnapshotFile(fs: FileSystem, path: string): Promise<SnapshotContent> {
+  return loadSnapshot(path, chunksOf(fs, path));
+}
+
+/** Yields the content of a file. Throws RaftKvError "failedPrecondition" if it does not exist, and "io". */
+export async function* chunksOf(fs: FileSystem, path: string): AsyncGenerator<Uint8Array> {
   const file = await fs.openRead(path);
   if (file === null) throw unusable(path, "there is no such file");
   try {
-    return await loadSnapshot(path, chunksOf(file));
+    let offset = 0;
+    for (let chunk = await file.read(0, CHUNK_BYTES); chunk.length > 0;) {
+      offset += chunk.length;
+      yield chunk;
+      chunk = await file.read(offset, CHUNK_BYTES);
+    }
   } finally {
     await file.close();
-  }
-}
-
-async function* chunksOf(file: ReadFile): AsyncGenerator<Uint8Array> {
-  let offset = 0;
-  for (let chunk = await file.read(0, CHUNK_BYTES); chunk.length > 0;) {
-    offset += chunk.length;
-    yield chunk;
-    chunk = await file.read(offset, CHUNK_BYTES);
   }
 }
 
