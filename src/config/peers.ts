@@ -78,6 +78,23 @@ export function parseHostAndPort(text: string): HostAndPort | null {
   return looksLikeIp && !isIPv4(plain) ? null : { host: plain.toLowerCase(), port: number };
 }
 
+/** A URL as etcd accepts it: "http://host:port" or "https://host:port". */
+export interface ServerUrl extends HostAndPort {
+  readonly isTls: boolean;
+}
+
+/** Returns null when the text is no ServerUrl. Port 0 is allowed: to listen there means to take any free port. */
+export function parseUrl(text: string): ServerUrl | null {
+  // A host name has at most 253 characters.
+  const [, scheme, host, digits] = /^(https?):\/\/(\S{1,253}):(\d+)$/.exec(text) ?? [];
+  const address = parseHostAndPort(`${host}:${digits === "0" ? 1 : digits}`);
+  return address === null ? null : { host: address.host, port: Number(digits), isTls: scheme === "https" };
+}
+
+export function formatUrl(url: ServerUrl): string {
+  return `${url.isTls ? "https" : "http"}://${formatAddress(url)}`;
+}
+
 /** Returns the address as gRPC writes it: "127.0.0.1:9001", "[::1]:9001". */
 export function formatAddress(address: HostAndPort): string {
   const host = isIPv6(address.host) ? `[${address.host}]` : address.host;

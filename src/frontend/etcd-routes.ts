@@ -6,15 +6,18 @@
  *   a stream            continues at the next leader where the client has left off (stream-relay.ts).
  */
 import { integerTag, type MessageCursor } from "../base/message-cursor.ts";
+import { frameMessage } from "../grpc/message.ts";
 import type { ServerCall } from "../grpc/server-call.ts";
 import { GrpcError, STATUS } from "../grpc/status.ts";
+import { streaming, type ServerStream } from "../grpc/streaming-method.ts";
 import type { TurnQueue } from "../grpc/turn-queue.ts";
 import { unary } from "../grpc/unary-method.ts";
 import { ANSWER_LOST, etcdError } from "../services/etcd/errors.ts";
 import { answer, decoded, type EtcdMethod } from "../services/etcd/method.ts";
+import { SNAPSHOT } from "../services/etcd/snapshot-service.ts";
 import type { CurrentCluster } from "./current-cluster.ts";
 import type { FrontendReply } from "./frontend-reply.ts";
-import { LeaderStreams } from "./leader-streams.ts";
+import { ignoreGrpcError, LeaderStreams, type Relay } from "./leader-streams.ts";
 import { RelayedRenewals } from "./relayed-renewals.ts";
 import { RelayedWatches } from "./relayed-watches.ts";
 import type { PassedKind, Router } from "./router.ts";
@@ -32,6 +35,8 @@ const WRITES = [
   "/v3lockpb.Lock/Unlock",
   "/v3electionpb.Election/Proclaim",
   "/v3electionpb.Election/Resign",
+  "/etcdserverpb.Cluster/MemberAdd",
+  "/etcdserverpb.Cluster/MemberUpdate",
   "/etcdserverpb.Cluster/MemberPromote",
   "/etcdserverpb.Cluster/MemberRemove",
   "/etcdserverpb.Maintenance/MoveLeader",
@@ -108,9 +113,24 @@ export function etcdRoutes(router: Router, current: CurrentCluster, queue: TurnQ
     queued("/v3lockpb.Lock/Lock"),
     queued("/v3electionpb.Election/Campaign"),
     [OBSERVE, relayWaiting(leaders, OBSERVE)],
+    [SNAPSHOT, streaming((stream) => relaySnapshot(leaders, stream))],
     [KEEP_ALIVE, relayStream(leaders, KEEP_ALIVE, () => new RelayedRenewals())],
     [WATCH, relayStream(leaders, WATCH, () => new RelayedWatches())],
   ];
+}
+
+/** Fails with the server's error: the next leader would send another file, and a full disk would make retries endless. */
+async function relaySnapshot(leaders: LeaderStreams, stream: ServerStream): Promise<void> {
+  let relayed = Promise.resolve();
+  const relay: Relay = async (upstream) => {
+    upstream.call.send(frameMessage(Buffer.alloc(0)), true);
+    for await (const response of upstream) await stream.send(frameMessage(response));
+  };
+  await leaders.follow(stream, SNAPSHOT, (upstream) => {
+    relayed = relay(upstream);
+    return relayed.catch(ignoreGrpcError);
+  });
+  await relayed;
 }
 
 /** Returns what etcd would answer to a call that no leader has served. */

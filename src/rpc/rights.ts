@@ -59,6 +59,7 @@ const KIND_OF: Readonly<Record<string, Readonly<Record<string, Kind>>>> = {
     ReadIndex: "raft",
     TimeoutNow: "raft",
     Bootstrap: "raft",
+    Publish: "raft",
   },
   "etcdserverpb.KV": {
     Range: "keys",
@@ -76,14 +77,21 @@ const KIND_OF: Readonly<Record<string, Readonly<Record<string, Kind>>>> = {
     LeaseTimeToLive: "keys",
     LeaseLeases: "keys",
   },
-  "etcdserverpb.Cluster": { MemberList: "keys", MemberPromote: "cluster", MemberRemove: "cluster" },
+  "etcdserverpb.Cluster": {
+    MemberList: "keys",
+    MemberAdd: "cluster",
+    MemberUpdate: "cluster",
+    MemberPromote: "cluster",
+    MemberRemove: "cluster",
+  },
   "etcdserverpb.Maintenance": {
-    // It can only be listed.
+    // With authentication, only root activates and ends alarms.
     Alarm: "keys",
     Status: "keys",
     Hash: "history",
     HashKV: "history",
     Defragment: "history",
+    Snapshot: "cluster",
     MoveLeader: "cluster",
   },
   "etcdserverpb.Auth": {

@@ -226,12 +226,20 @@ export interface ServerStatus {
   readonly configurationIndex: number;
   readonly peers: string;
   readonly usage: Usage | null;
+  readonly unstarted: readonly WireMember[];
 }
 
 export interface Usage {
   readonly memoryBytes: number;
   readonly diskBytes: number;
   readonly freeDiskBytes: number;
+}
+
+interface PublishArgs {
+  readonly clusterId: string;
+  readonly id: number;
+  readonly name: string;
+  readonly clientUrls: readonly string[];
 }
 
 export interface BootstrapArgs {
@@ -309,6 +317,7 @@ export interface KeyValueStoreRpcs {
   readonly ReadSnapshot: Rpc<ReadSnapshotArgs, SnapshotData>;
   readonly ReadIndex: Rpc<ReadIndexArgs, WireReadIndexReply>;
   readonly TimeoutNow: Rpc<TimeoutNowArgs, WireTimeoutNowReply>;
+  readonly Publish: Rpc<PublishArgs, Empty>;
   readonly Bootstrap: Rpc<BootstrapArgs, GenericResponse>;
   readonly AddMember: Rpc<AddMemberArgs, GenericResponse>;
   readonly PromoteMember: Rpc<IntegerArg, GenericResponse>;

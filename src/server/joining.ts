@@ -7,7 +7,7 @@
  *   1. Listen on the server's port: its old process has ended, and no other one can start.
  *   2. Find the leader. With a majority it confirms that it leads, and up to which index J the log is committed
  *      (ReadIndex). Then it reports its term T and its configuration, which must be committed up to J and must not
- *      contain this id.
+ *      contain this id, except as a non-voter that has never started (services/members.ts).
  *   3. Create the files with no members, currentTerm = T and votedFor = itself. The server abstains until its log
  *      reaches J (HardState).
  *
@@ -18,6 +18,7 @@
  */
 import { RaftKvError } from "../base/errors.ts";
 import { pause } from "../node/clock.ts";
+import { memberOf } from "../raft/configuration.ts";
 import type { LogIndex, ServerId } from "../raft/entry.ts";
 import { hardStateOfJoiner } from "../raft/hard-state.ts";
 import { serverCredentials } from "../rpc/identity.ts";
@@ -48,8 +49,8 @@ export async function join(server: NewServer, contacts: readonly string[], stop:
   const { fs, stateDirectory, id } = server;
   await holdingPort(server, async () => {
     const { status, readIndex } = await findLeader(server, contacts, stop);
-    const { clusterId, members, term } = status;
-    if (members.some((member) => member.id === id)) {
+    const { clusterId, members, unstarted, term } = status;
+    if (memberOf(members, id) !== null && memberOf(unstarted, id) === null) {
       const how = `remove it first (raftkv member remove ${id}), or replace it (raftkv replace ${id})`;
       throw refusal(id, `cluster ${clusterId} has a member of this id, but its files are not here: ${how}`);
     }
@@ -116,6 +117,7 @@ async function confirm(
       return `${leader} cannot confirm that it leads`;
     }
     if (status.commitIndex < readIndex) return `${leader} has committed nothing in its term yet`;
+    if (status.unstarted.length > 0 && status.lastApplied < readIndex) return `${leader} is applying its log`;
     if (status.configurationIndex > readIndex) return "another membership change is in progress";
     return { status, readIndex };
   } catch (error) {

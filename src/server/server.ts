@@ -30,8 +30,10 @@ import { Addresses } from "../services/raft/addresses.ts";
 import { CHECKED_LATER, keyValueService } from "../services/raft/key-value-service.ts";
 import { OpenSnapshots } from "../services/raft/open-snapshots.ts";
 import { KnownUsers } from "../services/known-users.ts";
+import { Members } from "../services/members.ts";
 import { authorityOf, Rights } from "../services/rights.ts";
 import { createServer, type Creation } from "./creation.ts";
+import { publish } from "./publishing.ts";
 import { newSecret, randomInt, systemClock, timeOfDay } from "./system.ts";
 import { usageMeter } from "./usage-meter.ts";
 
@@ -172,11 +174,13 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     observe: (path, call) => metrics.calls.begin(path, call),
   });
   const rights = new Rights(guard, node, machine, users);
+  const members = new Members(node, machine, addresses, null);
   const snapshots = new OpenSnapshots(systemClock);
   rpcServer.add(
     "KeyValueStore",
     keyValueService({
       node,
+      members,
       rights,
       snapshots,
       identity,
@@ -193,7 +197,9 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     machine,
     clusterId: identity.clusterId,
     id,
-    addressOf: (member) => addresses.advertised(member),
+    members,
+    snapshots,
+    progressMs: undefined,
     reachedAddressOf: (member) => addresses.reached(member),
     clock: systemClock,
     queue: rpcServer.queue,
@@ -213,12 +219,17 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   node.start();
   etcd.start();
   log.info("serving", { hosts: listening.hosts, port: listening.port, pid: process.pid, version });
+  const stopping = new AbortController();
+  const membership = { node, members, addresses, clusterId: identity.clusterId };
+  // A server that joined may have been added by a client of etcd.
+  if (identity.members.length === 0) void publish(membership, stopping.signal);
 
   return {
     stopped: failure.promise,
     isJoining: () => node.status().configuration.length === 0,
     async stop() {
       log.info("stopping");
+      stopping.abort();
       // Before the RPC server: the node transfers leadership, which takes messages from the others.
       await node.stop();
       etcd.stop();

@@ -181,10 +181,11 @@ function* needsOf(content: CommandContent, store: Store): Generator<Need, void, 
       return yield* needsOfOperation(content.operation, store);
     case "revokeLease":
       return yield* writingKeysOf(content.lease, store);
+    case "clusterInfo":
+      return yield "root";
     case "grantLease":
     case "compact":
     case "auth":
-    case "clusterInfo":
       return;
     default:
       return unreachable(content);

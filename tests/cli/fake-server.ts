@@ -27,6 +27,7 @@ export async function fakeServer(
     ReadIndex: missing,
     TimeoutNow: missing,
     WhoAmI: missing,
+    Publish: missing,
     Bootstrap: missing,
     AddMember: missing,
     PromoteMember: missing,
@@ -64,6 +65,7 @@ export function serverStatus(parts: Partial<ServerStatus> = {}): ServerStatus {
     configurationIndex: 0,
     usage: null,
     peers: "",
+    unstarted: [],
     ...parts,
   };
 }

@@ -63,6 +63,7 @@ export class FakeStore {
       ReadIndex: never,
       TimeoutNow: never,
       WhoAmI: never,
+      Publish: never,
       Bootstrap: never,
       AddMember: (args) => this.onAdd(args),
       PromoteMember: ({ arg }) => this.onPromote(arg),

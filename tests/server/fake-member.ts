@@ -60,6 +60,7 @@ export class FakeMember {
       ReadSnapshot: refuse,
       TimeoutNow: refuse,
       WhoAmI: refuse,
+      Publish: refuse,
       AddMember: refuse,
       PromoteMember: refuse,
       RemoveMember: refuse,

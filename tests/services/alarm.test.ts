@@ -3,18 +3,18 @@ import { afterEach, expect, test } from "bun:test";
 import { encodeMessage } from "../../src/base/message-writer.ts";
 import { TurnQueue } from "../../src/grpc/turn-queue.ts";
 import { KvStateMachine } from "../../src/kv/state-machine.ts";
-import { clusterService, type ClusterContext } from "../../src/services/etcd/cluster-service.ts";
+import { alarmMethod, type AlarmContext } from "../../src/services/etcd/alarm-service.ts";
 import { ResponseHeaders } from "../../src/services/etcd/header.ts";
 import { closeAll, onCleanUp, startServer } from "../grpc/serving.ts";
 import { EVERY_RIGHT } from "./every-right.ts";
-import { EtcdApi, failure } from "./etcd-api.ts";
+import { EtcdApi } from "./etcd-api.ts";
 
 afterEach(closeAll);
 
 const NO_ALARMS = new ResponseHeaders("cluster", 0, () => 1).field(1);
 
 async function clientOf(diskFull: boolean, leadersAnswer: Buffer | null): Promise<EtcdApi> {
-  const context: Partial<Record<keyof ClusterContext, unknown>> = {
+  const context: Partial<Record<keyof AlarmContext, unknown>> = {
     headers: new ResponseHeaders("cluster", 1, () => 1),
     machine: new KvStateMachine(),
     node: { status: () => ({ id: 1, diskFull }) },
@@ -23,7 +23,7 @@ async function clientOf(diskFull: boolean, leadersAnswer: Buffer | null): Promis
     hasLeader: () => true,
     queue: new TurnQueue(),
   };
-  const { port } = await startServer(Object.fromEntries(clusterService(context as ClusterContext)));
+  const { port } = await startServer(Object.fromEntries([alarmMethod(context as AlarmContext)]));
   const client = new EtcdApi(`127.0.0.1:${port}`);
   onCleanUp(() => client.close());
   return client;
@@ -46,12 +46,4 @@ test("P6: a server with space tells the alarms of the leader", async () => {
   const client = await clientOf(false, Buffer.concat([NO_ALARMS, encodeMessage([[2, alarm]])]));
   const alarms = [{ memberID: "1", alarm: "NOSPACE" }];
   expect(await client.call("Maintenance/Alarm")).toMatchObject({ header: { member_id: "1" }, alarms });
-});
-
-test("alarms cannot be set, and need not be ended", async () => {
-  const client = await clientOf(false, null);
-  expect(await failure(client.call("Maintenance/Alarm", { action: "ACTIVATE", alarm: "NOSPACE" }))).toBe(
-    "12 alarms begin when a disk is full",
-  );
-  expect(await client.call("Maintenance/Alarm", { action: "DEACTIVATE" })).toMatchObject({ alarms: [] });
 });

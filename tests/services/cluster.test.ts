@@ -69,6 +69,63 @@ test("changes of members are refused with the texts of etcd", async () => {
   );
 });
 
+test("a NOSPACE alarm refuses puts and new leases, but neither reads nor deletes, until it is disarmed", async () => {
+  const client = await cluster.follower();
+  const [alarm, key] = [{ memberID: "0", alarm: "NOSPACE" }, bytes("k")];
+  const alarms = async (action: string) =>
+    (await client.call("Maintenance/Alarm", { action, ...alarm })).alarms;
+  expect(await alarms("ACTIVATE")).toEqual([alarm]);
+  expect(await alarms("GET")).toEqual([alarm]);
+  const refused = [
+    client.put("k"),
+    client.call("KV/Txn", { failure: [{ request_put: { key } }] }),
+    client.call("Lease/LeaseGrant", { TTL: 60 }),
+  ];
+  expect(await Promise.all(refused.map(failure))).toEqual(
+    refused.map(() => "8 etcdserver: mvcc: database space exceeded"),
+  );
+  await client.delete("k");
+  await client.call("KV/Range", { key });
+  expect((await client.call("Maintenance/Status")).errors).toEqual(["alarm:NOSPACE"]);
+  expect(await alarms("DEACTIVATE")).toEqual([alarm]);
+  expect(await alarms("DEACTIVATE")).toEqual([]);
+  await client.put("k");
+});
+
+test("a member that has not started has peer URLs, which can change, but no name", async () => {
+  const client = await cluster.follower();
+  const add = (url: string) => client.call("Cluster/MemberAdd", { peerURLs: [url], isLearner: true });
+  const { member } = await add("http://127.0.0.1:1");
+  const { ID } = member;
+  expect(member).toMatchObject({
+    name: "",
+    peerURLs: ["http://127.0.0.1:1"],
+    clientURLs: [],
+    isLearner: true,
+  });
+  const peerURLs = ["http://127.0.0.1:2", "http://127.0.0.1:3"];
+  expect((await client.call("Cluster/MemberUpdate", { ID, peerURLs })).members).toContainEqual({
+    ...member,
+    peerURLs,
+  });
+  expect(await failure(add("http://127.0.0.1:2"))).toBe("9 etcdserver: Peer URLs already exists");
+  expect(await failure(add("127.0.0.1:4"))).toBe("3 etcdserver: given member URLs are invalid");
+  expect(await failure(client.call("Cluster/MemberUpdate", { ID: 77, peerURLs }))).toBe(
+    "5 etcdserver: member not found",
+  );
+  expect(await failure(client.call("Cluster/MemberPromote", { ID }))).toBe(
+    "9 etcdserver: can only promote a learner member which is in sync with leader",
+  );
+  await client.call("Cluster/MemberRemove", { ID });
+});
+
+test.skipIf(IS_ETCD)("a member cannot move to another name of another member's address", async () => {
+  const peerURLs = [`http://localhost:${cluster.deployment.basePort}`];
+  expect(await failure(cluster.client().call("Cluster/MemberUpdate", { ID: 2, peerURLs }))).toBe(
+    "9 etcdserver: Peer URLs already exists",
+  );
+});
+
 test.skipIf(IS_ETCD)("any server moves the leadership, and removes a member", async () => {
   const client = cluster.client(0);
   for (const target of [1, 2, 0]) {

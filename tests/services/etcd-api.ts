@@ -76,6 +76,7 @@ export interface Response {
   readonly ID: string;
   readonly TTL: string;
   readonly grantedTTL: string;
+  readonly member: Member;
   readonly members: readonly Member[];
   readonly alarms: readonly object[];
   readonly version: string;

@@ -131,6 +131,7 @@ async function serve(): Promise<void> {
     ReadIndex: unused,
     TimeoutNow: unused,
     WhoAmI: unused,
+    Publish: unused,
     Bootstrap: unused,
     PutMany: unused,
     GetState: async () => ({ term: 1, isLeader: id === 0 }),

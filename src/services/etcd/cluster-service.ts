@@ -1,24 +1,12 @@
 /** What etcd's clients ask about the cluster: its members, the state of one, and whether it serves. */
-import { integerTag, type MessageCursor } from "../../base/message-cursor.ts";
 import { encodeMessage, type Field } from "../../base/message-writer.ts";
-import { GrpcError, STATUS } from "../../grpc/status.ts";
 import type { Clock } from "../../node/clock.ts";
 import type { Node } from "../../node/node.ts";
-import type { Member } from "../../raft/entry.ts";
-import { incomingTls } from "../../rpc/tls.ts";
+import type { Members } from "../members.ts";
 import { NO_NEEDS } from "../rights.ts";
+import { alarmText } from "./alarm-service.ts";
 import { ETCD_VERSION, memberIdOf } from "./header.ts";
-import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
-
-const ALARM = "/etcdserverpb.Maintenance/Alarm";
-
-/** Values of AlarmAction. */
-const ACTIVATE = 1;
-const DEACTIVATE = 2;
-
-/** Values of AlarmType. */
-const ALL_ALARMS = 0;
-const NO_SPACE = 1;
+import { method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
 
 /** ServingStatus of grpc.health.v1. */
 const SERVING = 1;
@@ -26,18 +14,18 @@ const SERVING = 1;
 export interface ClusterContext extends EtcdContext {
   readonly node: Node;
   readonly clock: Clock;
-  /** Returns "host:port". */
-  readonly addressOf: (member: Member) => string;
+  readonly members: Members;
+  readonly clusterId: string;
 }
 
 export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
-  const { headers, node, machine, access, rights } = context;
+  const { headers, node, machine, access, rights, members } = context;
 
   const memberList: Serve = async (_, request, call) => {
     // The field `linearizable`.
     if (request.length > 0) await access.ready(call, NO_NEEDS);
     else rights.check(call, NO_NEEDS);
-    return Buffer.concat([headers.field(0), encodeMessage(membersField(context))]);
+    return Buffer.concat([headers.field(0), encodeMessage(memberFields(2, members.list()))]);
   };
 
   const status: Serve = async (_context, _request, call) => {
@@ -54,28 +42,11 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
       [7, machine.appliedIndex],
       ...(leaderId === null ? [[8, "etcdserver: no leader"] as const] : []),
       ...(diskFull ? [[8, "the disk is full"] as const] : []),
+      ...machine.clusterInfo.alarms.map((alarm) => [8, alarmText(alarm)] as const),
       [9, sizeBytes],
       [10, Number(isLearner)],
     ];
     return Buffer.concat([headers.field(machine.revision), encodeMessage(fields)]);
-  };
-
-  /** Lists the full disk of this server, or else that of the leader, which stops all writes. */
-  const alarm: Serve = async (_, request, call) => {
-    const { action, type } = decoded(request, decodeAlarmRequest);
-    rights.check(call, NO_NEEDS);
-    if (action === ACTIVATE) throw new GrpcError(STATUS.unimplemented, "alarms begin when a disk is full");
-    // An alarm ends when there is free disk space.
-    if (action === DEACTIVATE) return headers.field(machine.revision);
-    const { id, diskFull } = node.status();
-    if (diskFull && (type === ALL_ALARMS || type === NO_SPACE)) {
-      const fields: readonly Field[] = [
-        [1, memberIdOf(id)],
-        [2, NO_SPACE],
-      ];
-      return Buffer.concat([headers.field(machine.revision), encodeMessage([[2, encodeMessage(fields)]])]);
-    }
-    return (await access.atLeader(call, ALARM, request, NO_NEEDS)) ?? headers.field(machine.revision);
   };
 
   const defragment: Serve = async (_context, _request, call) => {
@@ -85,7 +56,6 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
 
   return [
     ["/etcdserverpb.Cluster/MemberList", method(context, memberList)],
-    [ALARM, method(context, alarm)],
     ["/etcdserverpb.Maintenance/Status", method(context, status)],
     // Memory and files need no help. etcd answers this one without a header.
     ["/etcdserverpb.Maintenance/Defragment", method(context, defragment)],
@@ -93,28 +63,16 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
   ];
 }
 
-/** Returns the repeated field `members` of responses. */
-export function membersField({ node, addressOf }: ClusterContext): readonly Field[] {
-  const scheme = incomingTls() === null ? "http" : "https";
-  return node.status().configuration.map((member) => {
-    const url = `${scheme}://${addressOf(member)}`;
+/** Returns members as the field `number` of a response. */
+export function memberFields(number: number, members: ReturnType<Members["list"]>): readonly Field[] {
+  return members.map(({ id, name, peerUrls, clientUrls, isLearner }) => {
     const fields: readonly Field[] = [
-      [1, memberIdOf(member.id)],
-      [2, `server-${member.id}`],
-      [3, url],
-      [4, url],
-      [5, Number(!member.voter)],
+      [1, memberIdOf(id)],
+      [2, name],
+      ...peerUrls.map((url) => [3, url] as const),
+      ...clientUrls.map((url) => [4, url] as const),
+      [5, Number(isLearner)],
     ];
-    return [2, encodeMessage(fields)];
+    return [number, encodeMessage(fields)];
   });
-}
-
-function decodeAlarmRequest(cursor: MessageCursor): { readonly action: number; readonly type: number } {
-  let [action, type] = [0, ALL_ALARMS];
-  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(1)) action = cursor.integer();
-    else if (tag === integerTag(3)) type = cursor.integer();
-    else cursor.skip(tag & 7);
-  }
-  return { action, type };
 }

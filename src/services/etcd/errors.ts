@@ -10,6 +10,7 @@ const STATUS_OF = {
   "duplicate key given in txn request": STATUS.invalidArgument,
   "invalid sort option": STATUS.invalidArgument,
   "request is too large": STATUS.invalidArgument,
+  "given member URLs are invalid": STATUS.invalidArgument,
   "user name is empty": STATUS.invalidArgument,
   "role name is empty": STATUS.invalidArgument,
   "authentication failed, invalid user ID or password": STATUS.invalidArgument,

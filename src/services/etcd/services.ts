@@ -7,7 +7,10 @@ import type { Node } from "../../node/node.ts";
 import { WatchHub } from "../../node/watch-hub.ts";
 import { memberOf } from "../../raft/configuration.ts";
 import type { Member, ServerId } from "../../raft/entry.ts";
+import type { Members } from "../members.ts";
+import type { OpenSnapshots } from "../raft/open-snapshots.ts";
 import type { Rights } from "../rights.ts";
+import { alarmMethod } from "./alarm-service.ts";
 import { authService } from "./auth-service.ts";
 import { clusterChanges } from "./cluster-changes.ts";
 import { clusterService } from "./cluster-service.ts";
@@ -20,6 +23,7 @@ import { leaseService } from "./lease-service.ts";
 import { lockService } from "./lock-service.ts";
 import type { EtcdMethod } from "./method.ts";
 import { Passwords } from "./passwords.ts";
+import { snapshotMethod } from "./snapshot-service.ts";
 import { StoreAccess } from "./store-access.ts";
 import type { Tokens } from "./tokens.ts";
 import { watchMethod } from "./watch-service.ts";
@@ -29,8 +33,10 @@ export interface EtcdServicesOptions {
   readonly machine: KvStateMachine;
   readonly clusterId: string;
   readonly id: ServerId;
-  /** Returns the "host:port" at which clients reach a server. */
-  readonly addressOf: (member: Member) => string;
+  readonly members: Members;
+  readonly snapshots: OpenSnapshots;
+  /** See WatchContext. */
+  readonly progressMs: number | undefined;
   /** Returns the "host:port" at which this server reaches another one. */
   readonly reachedAddressOf: (member: Member) => string;
   readonly clock: Clock;
@@ -55,7 +61,9 @@ export class EtcdServices {
     machine,
     clusterId,
     id,
-    addressOf,
+    members,
+    snapshots,
+    progressMs,
     reachedAddressOf,
     clock,
     queue,
@@ -83,7 +91,10 @@ export class EtcdServices {
       hub,
       leaseClock,
       queue,
-      addressOf,
+      members,
+      snapshots,
+      progressMs,
+      clusterId,
       clock,
     };
     this.#rights = rights;
@@ -97,6 +108,8 @@ export class EtcdServices {
       ...electionService(context),
       ...clusterService(context),
       ...clusterChanges(context),
+      alarmMethod(context),
+      snapshotMethod(context),
       ...hashService(context),
       ...authService({
         ...context,

@@ -25,6 +25,8 @@ export interface WatchContext extends LeaderContext {
   readonly headers: ResponseHeaders;
   /** Watches that are behind wait here for their turn, so that they delay no heartbeat. */
   readonly queue: TurnQueue;
+  /** How often idle watches get a progress notification. Default: ten minutes. */
+  readonly progressMs?: number | undefined;
 }
 
 /** As in etcd. */
@@ -192,7 +194,7 @@ class WatchStream implements Task {
   }
 
   #planProgress(): void {
-    this.#progress = this.#context.clock.setTimer(PROGRESS_MS, () => {
+    this.#progress = this.#context.clock.setTimer(this.#context.progressMs ?? PROGRESS_MS, () => {
       const { revision } = this.#context.hub;
       for (const [watchId, watch] of this.#watches) {
         if (watch.needsProgress(revision)) this.#notify({ watchId });

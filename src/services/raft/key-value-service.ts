@@ -1,6 +1,7 @@
 /** The service KeyValueStore: calls from clients, frontends and the other servers of the cluster. */
 import { textOf } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
+import { invalid } from "../../base/received.ts";
 import type { Limits } from "../../config/config.ts";
 import { GrpcError } from "../../grpc/status.ts";
 import type { Command } from "../../kv/command.ts";
@@ -26,6 +27,7 @@ import type {
 } from "../../rpc/wire.ts";
 import type { Identity } from "../../storage/store.ts";
 import { probe } from "../../rpc/probe.ts";
+import { isDescription, type Members } from "../members.ts";
 import { reading, type Rights } from "../rights.ts";
 import type { Addresses } from "./addresses.ts";
 import { membershipHandlers } from "./membership-service.ts";
@@ -35,6 +37,7 @@ import { snapshotHandlers } from "./snapshot-service.ts";
 
 export interface ServiceContext {
   readonly node: Node;
+  readonly members: Members;
   readonly rights: Rights;
   readonly snapshots: OpenSnapshots;
   readonly identity: Identity;
@@ -102,6 +105,13 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
       throw new RaftKvError("failedPrecondition", `this server belongs to cluster ${identity.clusterId}`);
     },
 
+    Publish: async ({ clusterId, id, name, clientUrls }) => {
+      checkCluster(identity, clusterId);
+      if (!isDescription({ name, clientUrls })) throw invalid("the name or a client URL is not valid");
+      await context.members.publish(id, { name, clientUrls });
+      return {};
+    },
+
     Status: async () => status(context),
 
     WhoAmI: async (_, call) => context.rightsOf(call),
@@ -112,7 +122,14 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
   };
 }
 
-function status({ node, identity, addresses, version, usage }: ServiceContext): Partial<ServerStatus> {
+function status({
+  node,
+  identity,
+  addresses,
+  members,
+  version,
+  usage,
+}: ServiceContext): Partial<ServerStatus> {
   const { role, currentTerm, leaderId, commitIndex, lastLogIndex, ...more } = node.status();
   return {
     id: identity.serverId,
@@ -133,6 +150,7 @@ function status({ node, identity, addresses, version, usage }: ServiceContext): 
     members: more.configuration.map((member) => ({ ...member, address: addresses.advertised(member) })),
     configurationIndex: more.configurationIndex,
     usage: usage(),
+    unstarted: members.unstarted(),
   };
 }
 

@@ -1,0 +1,74 @@
+/** Publishes a server's name and client URLs (services/members.ts), and notices when the server has been removed. */
+import { RaftKvError } from "../base/errors.ts";
+import { pause } from "../node/clock.ts";
+import type { Node } from "../node/node.ts";
+import { memberOf } from "../raft/configuration.ts";
+import { serverCredentials } from "../rpc/identity.ts";
+import { probe } from "../rpc/probe.ts";
+import { RpcClient } from "../rpc/rpc-client.ts";
+import type { Members } from "../services/members.ts";
+import type { Addresses } from "../services/raft/addresses.ts";
+import { systemClock } from "./system.ts";
+
+const RETRY_MS = 50;
+const REMOVAL_POLL_MS = 500;
+const TIMEOUT_MS = 1000;
+
+interface Membership {
+  readonly node: Node;
+  readonly members: Members;
+  readonly addresses: Addresses;
+  readonly clusterId: string;
+}
+
+/** Resolves when this server has caught up with a leader, and the cluster lists it correctly; or when `stop` is aborted. */
+export async function publish(membership: Membership, stop: AbortSignal): Promise<void> {
+  while (!stop.aborted && !(await publishOnce(membership))) await pause(systemClock, RETRY_MS);
+}
+
+/** Resolves to true if nothing was left to do. */
+async function publishOnce({ node, members, addresses, clusterId }: Membership): Promise<boolean> {
+  if (node.status().leaderId === null || (await node.read()).kind !== "ready") return false;
+  const { id, leaderId, configuration } = node.status();
+  const self = memberOf(configuration, id);
+  const leader = leaderId === null ? null : memberOf(configuration, leaderId);
+  if (self === null || leader === null) return false;
+  const description = members.unpublished(self);
+  if (description === null) return true;
+  // A single member may advertise a peer URL that it cannot reach.
+  if (leader === self) {
+    await members.publish(id, description);
+    return false;
+  }
+  const client = new RpcClient("KeyValueStore", addresses.reached(leader), serverCredentials);
+  try {
+    await client.call("Publish", { clusterId, id, ...description }, TIMEOUT_MS);
+  } catch (error) {
+    if (!(error instanceof RaftKvError)) throw error;
+  } finally {
+    client.close();
+  }
+  return false;
+}
+
+/** Resolves when this server has been removed from its cluster, or `stop` is aborted. */
+export async function removal(membership: Membership, stop: AbortSignal): Promise<void> {
+  while (!stop.aborted && !(await isRemoved(membership))) await pause(systemClock, REMOVAL_POLL_MS);
+}
+
+/** A leader sends a removed server nothing, not even the entry that removes it. So a server without a leader asks the others. */
+async function isRemoved({ node, addresses, clusterId }: Membership): Promise<boolean> {
+  const { id, leaderId, configuration } = node.status();
+  if (leaderId !== null) return false;
+  const answers = await Promise.all(
+    configuration.map((member) => probe(addresses.reached(member), member.id, clusterId, TIMEOUT_MS)),
+  );
+  return answers.some((answer) => {
+    if (answer.kind !== "answered") return false;
+    const { role, term, members, configurationIndex, commitIndex } = answer.status;
+    // The leader of an earlier term may not know that this server was added.
+    const isFinal =
+      role === "leader" && term >= node.status().currentTerm && configurationIndex <= commitIndex;
+    return isFinal && memberOf(members, id) === null;
+  });
+}
