@@ -1,6 +1,7 @@
 /** The entry point: runs one command, and owns the signals and the exit code of the process. */
 import { readFileSync } from "node:fs";
 import { constants } from "node:os";
+import { basename } from "node:path";
 import { hasOption, runCommandLine } from "./cli/command-line.ts";
 import { failed, type Job, type Service } from "./cli/shared/result.ts";
 import { print } from "./cli/shared/terminal.ts";
@@ -10,7 +11,7 @@ import { createLogger } from "./observability/logger.ts";
 void main();
 
 async function main(): Promise<void> {
-  const args = process.argv.slice(2);
+  const args = [...(basename(process.argv0) === "etcd" ? ["etcd"] : []), ...process.argv.slice(2)];
   const asJson = hasOption(args, "--json");
   try {
     const result = await runCommandLine(args);

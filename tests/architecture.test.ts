@@ -57,6 +57,7 @@ const MAY_IMPORT: Readonly<Record<string, readonly string[]>> = {
     "kv",
     "storage",
     "rpc",
+    "services",
     "client",
     "server",
     "supervisor",

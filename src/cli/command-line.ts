@@ -3,6 +3,7 @@ import { benchCommand } from "./bench.ts";
 import { certCaCommand, certClientCommand, certServerCommand } from "./cert.ts";
 import { completionCommand } from "./completion.ts";
 import { deleteCommand } from "./delete.ts";
+import { etcdCommand } from "./etcd.ts";
 import { exportCommand } from "./export.ts";
 import { frontendCommand } from "./frontend.ts";
 import { getCommand } from "./get.ts";
@@ -91,6 +92,7 @@ const COMMANDS: CommandGroups = {
   "Backups and files": [snapshotSaveCommand, snapshotRestoreCommand, inspectCommand],
   "Measuring and testing": [benchCommand, simulateCommand],
   Other: [
+    etcdCommand,
     versionCommand,
     completionCommand(() => [frontendCommand, serverCommand, ...Object.values(COMMANDS).flat()]),
   ],

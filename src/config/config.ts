@@ -79,11 +79,15 @@ export async function loadConfig(path: string | null): Promise<Config> {
     bytes = await readFile(name);
   } catch (cause) {
     const isAbsent = cause instanceof Error && "code" in cause && cause.code === "ENOENT";
-    if (isAbsent && path === null) return configOf(readSettings(null, name), name);
+    if (isAbsent && path === null) return defaultConfig();
     const what = isAbsent ? "there is no such file" : `cannot be read: ${describeError(cause)}`;
     throw new RaftKvError("io", `${name}: ${what}`, { cause });
   }
   return parseConfig(decodeText(bytes, name), name);
+}
+
+export function defaultConfig(): Config {
+  return configOf(readSettings(null, DEFAULT_PATH), DEFAULT_PATH);
 }
 
 /**

@@ -8,6 +8,8 @@ export interface ClientTls {
   readonly credentials: TlsCredentials;
   /** Connect without TLS to servers that do not have it yet. */
   readonly allowsPlain: boolean;
+  /** Encrypt, but do not verify the certificates of servers. */
+  readonly trustsAnyServer?: boolean;
   /** Called when a connection fails because of TLS. */
   readonly onFailure?: (address: string, problem: string) => void;
 }
@@ -25,14 +27,17 @@ export function openPlain(address: string): ByteStream {
 }
 
 /** Like `openPlain`, but with TLS. The certificate of the server must be for the host in the address. */
-export function openTls(address: string, { credentials, allowsPlain, onFailure }: ClientTls): ByteStream {
+export function openTls(
+  address: string,
+  { credentials, allowsPlain, trustsAnyServer, onFailure }: ClientTls,
+): ByteStream {
   if (allowsPlain && performance.now() < (plainUntilMs.get(address) ?? 0)) return openPlain(address);
   const target = { ...splitAddress(address), noDelay: true };
   const socket = connectTls({
     ...target,
     secureContext: credentials.context,
     ALPNProtocols: ["h2"],
-    rejectUnauthorized: true,
+    rejectUnauthorized: trustsAnyServer !== true,
   });
   socket.once("error", (error) => {
     const code = "code" in error ? String(error.code) : "";

@@ -75,7 +75,7 @@ const SERVER_AUTH = "1.3.6.1.5.5.7.3.1";
 /** What the client of a connection has proven. */
 interface ProvenClient {
   /** Whether its certificate is for servers. */
-  readonly isServer: boolean;
+  isServer: boolean;
   /** The user that its certificate names; null: none. */
   readonly user: ByteString | null;
   /** The last valid proof, because it takes 8 µs to check one. */
@@ -156,6 +156,11 @@ function hasProof(call: CallOrigin, client: ProvenClient): boolean {
 /** Returns the token that Authenticate has given to the client. Some clients send it as `authorization`. */
 function tokenOf(call: CallOrigin): string | null {
   return call.header("token") ?? call.header("authorization")?.replace(/^Bearer /, "") ?? null;
+}
+
+/** Makes the certificate of a connection name a user, even if it is also for servers. */
+export function takeForClient(connection: ByteStream): void {
+  clientOf(connection).isServer = false;
 }
 
 function clientOf(connection: ByteStream): ProvenClient {

@@ -5,6 +5,7 @@ import type { Method, ServerCall } from "../grpc/server-call.ts";
 import { GrpcServer } from "../grpc/server.ts";
 import { GrpcError, STATUS } from "../grpc/status.ts";
 import type { ByteStream } from "../grpc/tcp-socket.ts";
+import type { ServerTls } from "../grpc/tls-port.ts";
 import { TurnQueue } from "../grpc/turn-queue.ts";
 import { unary } from "../grpc/unary-method.ts";
 import { listensOn } from "./cluster-secret.ts";
@@ -52,7 +53,9 @@ export interface RpcServerOptions {
   /** Answers requests that are not gRPC. */
   readonly http?: HttpHandler;
   readonly onRefused?: (client: string, reason: string) => void;
-  readonly guard?: Guard | null;
+  readonly guard?: Pick<Guard, "check"> | null;
+  /** Default: as the process has configured it (tls.ts). */
+  readonly tls?: ServerTls | null;
   /** See GrpcServerOptions. */
   readonly observe?: (path: string, call: ServerCall) => (status: number) => void;
 }
@@ -68,9 +71,9 @@ export class RpcServer {
    * `onRefused` gets the address of a client that could not connect because of TLS, and the reason. Without a guard, anybody may
    * call everything.
    */
-  constructor({ http, onRefused, guard = null, observe }: RpcServerOptions = {}) {
+  constructor({ http, onRefused, guard = null, tls = incomingTls(), observe }: RpcServerOptions = {}) {
     this.#server = new GrpcServer({
-      tls: incomingTls(),
+      tls,
       ...(onRefused === undefined ? {} : { onRefused }),
       ...(guard === null ? {} : { authorize: (call, path) => guard.check(call, path) }),
       ...(observe === undefined ? {} : { observe }),

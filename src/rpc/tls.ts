@@ -24,10 +24,10 @@ let incoming: ServerTls | null = null;
  * "failedPrecondition" if the files cannot be used.
  */
 export function connectWithTls(
-  { files, allowsPlain, onProblem }: TlsOptions,
+  { files, allowsPlain, onProblem, trustsAnyServer = false }: TlsOptions & Pick<ClientTls, "trustsAnyServer">,
   onFailure: (address: string, problem: string) => void = () => {},
 ): void {
-  outgoing = { credentials: new TlsCredentials(files, onProblem), allowsPlain, onFailure };
+  outgoing = { credentials: new TlsCredentials(files, onProblem), allowsPlain, trustsAnyServer, onFailure };
 }
 
 /**
@@ -35,8 +35,13 @@ export function connectWithTls(
  * Throws as `connectWithTls`.
  */
 export function listenWithTls(options: TlsOptions, needsClientCertificate: boolean): void {
+  incoming = serverTls(options, needsClientCertificate);
+}
+
+/** Like `listenWithTls`, for a single port. */
+export function serverTls(options: TlsOptions, needsClientCertificate: boolean): ServerTls {
   const { files, allowsPlain, onProblem } = options;
-  incoming = { credentials: new TlsCredentials(files, onProblem), allowsPlain, needsClientCertificate };
+  return { credentials: new TlsCredentials(files, onProblem), allowsPlain, needsClientCertificate };
 }
 
 /** Returns how the ports of this process use TLS; null: they do not. */
@@ -47,6 +52,11 @@ export function incomingTls(): ServerTls | null {
 /** Returns whether the ports of this process serve only clients with TLS. */
 export function acceptsOnlyTls(): boolean {
   return incoming !== null && !incoming.allowsPlain;
+}
+
+/** Returns whether the ports of this process serve only clients with a certificate. */
+export function acceptsOnlyCertificates(): boolean {
+  return acceptsOnlyTls() && incoming?.needsClientCertificate === true;
 }
 
 /** Returns whether this process opens connections with TLS, if the other side has it. */

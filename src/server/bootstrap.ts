@@ -25,10 +25,13 @@ import { serverCredentials } from "../rpc/identity.ts";
 import { RpcClient } from "../rpc/rpc-client.ts";
 import type { Handlers } from "../rpc/rpc-server.ts";
 import type { ServerStatus } from "../rpc/wire.ts";
+import { readBackupFile, restoredBeginning } from "../storage/backup-file.ts";
 import { makeDirectoryDurably } from "../storage/durable-files.ts";
 import { serverFiles } from "../storage/server-files.ts";
-import { createServerStore } from "../storage/server-store.ts";
+import { createServerStore, type Beginning } from "../storage/server-store.ts";
+import type { SnapshotContent } from "../storage/store.ts";
 import { askStatus } from "../rpc/probe.ts";
+import { REPLACE_WITH_ETCDCTL } from "./joining.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
 import { randomId, systemClock } from "./system.ts";
@@ -38,15 +41,29 @@ const CREATE_TIMEOUT_MS = 10_000;
 const POLL_MS = 50;
 const LOG_INTERVAL_MS = 5000;
 
+/** What the first members must agree on besides their addresses, if they are started with the flags of etcd. */
+export interface Origin {
+  readonly token: string;
+  /** The backup whose data the cluster begins with; null: it is empty. */
+  readonly backupPath: string | null;
+}
+
 /**
  * Creates the server's files as soon as all `members` are running, this server among them. They are ascending by id.
  * Rejects with RaftKvError: "failedPrecondition" when the cluster is running without this server or a server was
  * started with other flags; "unavailable" when `stop` is aborted; "io" when the port is in use or a file cannot be
  * written; "diskFull".
  */
-export async function bootstrap(server: NewServer, members: Configuration, stop: AbortSignal): Promise<void> {
+export async function bootstrap(
+  server: NewServer,
+  members: Configuration,
+  stop: AbortSignal,
+  origin?: Origin,
+): Promise<void> {
   await checkDisk(server);
-  const waiting = new WaitingServer(server, members);
+  const path = origin?.backupPath ?? null;
+  const backup = path === null ? null : await readBackupFile(server.fs, path);
+  const waiting = new WaitingServer(server, members, origin?.token ?? null, backup);
   await holdingPort(server, () => waiting.untilCreated(stop), waiting.handlers());
 }
 
@@ -62,16 +79,29 @@ async function checkDisk({ fs, stateDirectory, id }: NewServer): Promise<void> {
 class WaitingServer {
   readonly #server: NewServer;
   readonly #members: Configuration;
-  /** The flag --peers. */
+  readonly #hasEtcdFlags: boolean;
+  readonly #beginning: Beginning;
+  /** The flag --peers, or the flags of etcd that take its place. */
   readonly #peers: string;
   readonly #log: Logger;
   /** null until the id of the cluster is known. */
   #creation: Promise<void> | null = null;
 
-  constructor(server: NewServer, members: Configuration) {
+  constructor(
+    server: NewServer,
+    members: Configuration,
+    token: string | null,
+    backup: SnapshotContent | null,
+  ) {
     this.#server = server;
     this.#members = members;
-    this.#peers = formatPeers(members);
+    this.#peers = [
+      formatPeers(members),
+      ...(token === null ? [] : [`token ${token}`]),
+      ...(backup === null ? [] : [`snapshot ${backup.info.position.index}/${backup.info.checksum}`]),
+    ].join(", ");
+    this.#hasEtcdFlags = token !== null;
+    this.#beginning = backup === null ? {} : restoredBeginning(backup, members);
     this.#log = createLogger("server", String(server.id));
   }
 
@@ -108,13 +138,17 @@ class WaitingServer {
     const address = this.#server.addresses.reached(member);
     if (id !== member.id) throw this.#refusal(`server ${id}, not server ${member.id}, runs at ${address}`);
     if (clusterId !== "") throw this.#refusal(this.#missedCluster(clusterId, address));
-    if (peers !== this.#peers) throw this.#refusal(`server ${id} was started with other --peers: ${peers}`);
+    const flags = this.#hasEtcdFlags ? "flags" : "--peers";
+    if (peers !== this.#peers) throw this.#refusal(`server ${id} was started with other ${flags}: ${peers}`);
     return true;
   }
 
   #missedCluster(clusterId: string, address: string): string {
     const count = this.#members.length;
-    const lostDisk = `if its disk was lost, start it with --rejoin --cluster-id ${clusterId} and the same --peers`;
+    const how = this.#hasEtcdFlags
+      ? REPLACE_WITH_ETCDCTL
+      : `start it with --rejoin --cluster-id ${clusterId} and the same --peers`;
+    const lostDisk = `if its disk was lost, ${how}`;
     return [
       `cluster ${clusterId} is running at ${address}, but this server has no files`,
       ...(count < MIN_VOTERS ? [] : [lostDisk]),
@@ -160,7 +194,7 @@ class WaitingServer {
   #create(clusterId: string): Promise<void> {
     const { fs, stateDirectory, id } = this.#server;
     const identity = { clusterId, serverId: id, members: this.#members };
-    this.#creation = createServerStore(fs, stateDirectory, identity);
+    this.#creation = createServerStore(fs, stateDirectory, identity, this.#beginning);
     return this.#creation;
   }
 

@@ -1,6 +1,6 @@
 import type { Configuration } from "../raft/configuration.ts";
 import { serverFiles } from "../storage/server-files.ts";
-import { bootstrap } from "./bootstrap.ts";
+import { bootstrap, type Origin } from "./bootstrap.ts";
 import { join } from "./joining.ts";
 import type { NewServer } from "./new-server.ts";
 import { rejoin } from "./rejoin.ts";
@@ -8,7 +8,7 @@ import { rejoin } from "./rejoin.ts";
 /** How a server gets its files. */
 export type Creation =
   /** As one of the first `members` of a cluster, which is created when all of them are running. */
-  | { readonly kind: "bootstrap"; readonly members: Configuration }
+  | { readonly kind: "bootstrap"; readonly members: Configuration; readonly origin?: Origin }
   /** As a replacement for a member that has lost its disk. `members` are all voters. */
   | { readonly kind: "rejoin"; readonly clusterId: string; readonly members: Configuration }
   /** To be added to the cluster that has servers at the `contacts`, "host:port". */
@@ -22,7 +22,9 @@ export type Creation =
 export async function createServer(server: NewServer, creation: Creation, stop: AbortSignal): Promise<void> {
   switch (creation.kind) {
     case "bootstrap":
-      return (await hasFiles(server)) ? undefined : bootstrap(server, creation.members, stop);
+      return (await hasFiles(server))
+        ? undefined
+        : bootstrap(server, creation.members, stop, creation.origin);
     case "rejoin":
       return rejoin(server, creation);
     case "join":

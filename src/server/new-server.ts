@@ -5,7 +5,7 @@ import type { ServerId } from "../raft/entry.ts";
 import { services } from "../rpc/definition.ts";
 import { Guard, NO_USERS } from "../rpc/guard.ts";
 import { RpcServer, type Handlers } from "../rpc/rpc-server.ts";
-import { acceptsOnlyTls } from "../rpc/tls.ts";
+import { acceptsOnlyCertificates } from "../rpc/tls.ts";
 import type { FileSystem } from "../storage/file-system.ts";
 import type { Addresses } from "../services/raft/addresses.ts";
 
@@ -37,7 +37,7 @@ export async function holdingPort<T>(
   const log = createLogger("server", String(id));
   const rpcServer = new RpcServer({
     onRefused: connectionLog(log, "connection refused"),
-    guard: new Guard({ isEncrypted: acceptsOnlyTls(), authority: () => NO_USERS }),
+    guard: new Guard({ isEncrypted: acceptsOnlyCertificates(), authority: () => NO_USERS }),
   });
   rpcServer.add("KeyValueStore", { ...refusals, ...handlers } as Handlers<"KeyValueStore">);
   await rpcServer.listen(hosts, port);

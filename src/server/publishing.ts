@@ -2,6 +2,7 @@
 import { RaftKvError } from "../base/errors.ts";
 import { pause } from "../node/clock.ts";
 import type { Node } from "../node/node.ts";
+import type { Logger } from "../observability/logger.ts";
 import { memberOf } from "../raft/configuration.ts";
 import { serverCredentials } from "../rpc/identity.ts";
 import { probe } from "../rpc/probe.ts";
@@ -18,12 +19,15 @@ interface Membership {
   readonly node: Node;
   readonly members: Members;
   readonly addresses: Addresses;
+  readonly log: Logger;
   readonly clusterId: string;
 }
 
 /** Resolves when this server has caught up with a leader, and the cluster lists it correctly; or when `stop` is aborted. */
 export async function publish(membership: Membership, stop: AbortSignal): Promise<void> {
   while (!stop.aborted && !(await publishOnce(membership))) await pause(systemClock, RETRY_MS);
+  // Programs that start etcd wait for this text.
+  if (!stop.aborted) membership.log.info("ready to serve client requests");
 }
 
 /** Resolves to true if nothing was left to do. */
@@ -54,6 +58,7 @@ async function publishOnce({ node, members, addresses, clusterId }: Membership):
 /** Resolves when this server has been removed from its cluster, or `stop` is aborted. */
 export async function removal(membership: Membership, stop: AbortSignal): Promise<void> {
   while (!stop.aborted && !(await isRemoved(membership))) await pause(systemClock, REMOVAL_POLL_MS);
+  if (!stop.aborted) membership.log.warn("this member has been removed from the cluster");
 }
 
 /** A leader sends a removed server nothing, not even the entry that removes it. So a server without a leader asks the others. */

@@ -13,9 +13,10 @@ import type { ServerId } from "../raft/entry.ts";
 import type { RaftOptions } from "../raft/options.ts";
 import { clusterSecretPath, createClusterSecret, useClusterSecret } from "../rpc/cluster-secret.ts";
 import { Guard } from "../rpc/guard.ts";
+import { takeForClient } from "../rpc/identity.ts";
 import { PeerTransport } from "../rpc/peer-transport.ts";
-import { RpcServer } from "../rpc/rpc-server.ts";
-import { acceptsOnlyTls } from "../rpc/tls.ts";
+import { RpcServer, type RpcServerOptions } from "../rpc/rpc-server.ts";
+import { acceptsOnlyCertificates, acceptsOnlyTls, incomingTls } from "../rpc/tls.ts";
 import { OsFileSystem } from "../storage/os-file-system.ts";
 import { serverFiles } from "../storage/server-files.ts";
 import { openServerStore } from "../storage/server-store.ts";
@@ -30,10 +31,10 @@ import { Addresses } from "../services/raft/addresses.ts";
 import { CHECKED_LATER, keyValueService } from "../services/raft/key-value-service.ts";
 import { OpenSnapshots } from "../services/raft/open-snapshots.ts";
 import { KnownUsers } from "../services/known-users.ts";
-import { Members } from "../services/members.ts";
+import { Members, type Description } from "../services/members.ts";
 import { authorityOf, Rights } from "../services/rights.ts";
 import { createServer, type Creation } from "./creation.ts";
-import { publish } from "./publishing.ts";
+import { publish, removal } from "./publishing.ts";
 import { newSecret, randomInt, systemClock, timeOfDay } from "./system.ts";
 import { usageMeter } from "./usage-meter.ts";
 
@@ -53,6 +54,8 @@ export interface ServerOptions {
   readonly secretPath: string | null;
   /** Whether other machines can connect without TLS. Their servers have no way to prove that they are. */
   readonly isOpen: boolean;
+  /** Set for a server with the command line of etcd. Then `listening` is for the other servers. */
+  readonly etcdMode?: EtcdMode;
   readonly version: string;
   /** Ends a start that waits for other servers. */
   readonly stop: AbortSignal;
@@ -66,8 +69,22 @@ export interface Listening {
   readonly byDefault: boolean;
 }
 
+interface EtcdMode {
+  readonly description: Description;
+  readonly clientPorts: readonly ClientPort[];
+  /** How often idle watches get a progress notification; undefined: the default. */
+  readonly progressMs: number | undefined;
+}
+
+/** A port that serves no calls of raft.proto. */
+export interface ClientPort extends Pick<Listening, "hosts" | "port"> {
+  readonly tls: Required<RpcServerOptions>["tls"];
+  /** false: only health and metrics. */
+  readonly servesApi: boolean;
+}
+
 export interface RunningServer {
-  /** Resolves after `stop`. Rejects after an error that ends the server, such as a failed fsync. */
+  /** Resolves after `stop`, and in etcd mode after a removal. Rejects after a fatal error, such as a failed fsync. */
   readonly stopped: Promise<void>;
   /** Returns whether the server still has to be added to its cluster. */
   isJoining(): boolean;
@@ -89,7 +106,7 @@ const MAX_PENDING_READS = 8192;
  * the state cannot be used, "io" when a file or the port cannot be opened, and with the errors of createServer.
  */
 export async function startServer(options: ServerOptions): Promise<RunningServer> {
-  const { config, id, stateDirectory, creation, version, listening } = options;
+  const { config, id, stateDirectory, creation, version, listening, etcdMode } = options;
   const log = createLogger("server", String(id));
   const metrics = new ServerMetrics();
   const fs = new OsFileSystem((durationMs) => metrics.syncs.observe(durationMs));
@@ -149,32 +166,41 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     const own = memberOf(node.status().configuration, id);
     if (own !== null) checkAddress(log, addresses.advertised(own), serverAddress(config, id));
   }
-  const http = httpService({
-    version,
-    hosts: listening.hosts,
-    hasLeader: () => node.status().leaderId !== null,
-    metrics: () => metrics.read(node, machine),
-    serve: (connection) => rpcServer.serve(connection),
-  });
   const tokens = new Tokens(users, timeOfDay);
   const authority = authorityOf(users, (token) => tokens.userOf(token));
   const checkedLater = new Set(CHECKED_LATER);
   const guard = new Guard({
-    isEncrypted: acceptsOnlyTls(),
+    // As in etcd, every admitted client may manage the cluster until authentication is enabled.
+    isEncrypted: etcdMode === undefined && acceptsOnlyTls(),
     authority: () => authority,
-    arePeersProven: options.secretPath !== null && !options.isOpen,
+    arePeersProven: acceptsOnlyCertificates() || (options.secretPath !== null && !options.isOpen),
     checkedLater,
     onRefused: connectionLog(log, "call refused"),
   });
   const onRefused = connectionLog(log, "connection refused");
-  const rpcServer = new RpcServer({
-    http,
-    onRefused,
-    guard,
-    observe: (path, call) => metrics.calls.begin(path, call),
-  });
+  const newRpcServer = (
+    hosts: readonly string[],
+    port: Required<Pick<RpcServerOptions, "guard" | "tls">>,
+  ): RpcServer => {
+    const server: RpcServer = new RpcServer({
+      ...port,
+      http: httpService({
+        version,
+        hosts,
+        isEncrypted: port.tls?.allowsPlain === false,
+        hasLeader: () => node.status().leaderId !== null,
+        isOutOfSpace: () => machine.clusterInfo.isOutOfSpace,
+        metrics: () => metrics.read(node, machine),
+        serve: (connection) => server.serve(connection),
+      }),
+      onRefused,
+      observe: (path, call) => metrics.calls.begin(path, call),
+    });
+    return server;
+  };
+  const rpcServer = newRpcServer(listening.hosts, { tls: incomingTls(), guard });
   const rights = new Rights(guard, node, machine, users);
-  const members = new Members(node, machine, addresses, null);
+  const members = new Members(node, machine, addresses, etcdMode?.description ?? null);
   const snapshots = new OpenSnapshots(systemClock);
   rpcServer.add(
     "KeyValueStore",
@@ -199,7 +225,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     id,
     members,
     snapshots,
-    progressMs: undefined,
+    progressMs: etcdMode?.progressMs,
     reachedAddressOf: (member) => addresses.reached(member),
     clock: systemClock,
     queue: rpcServer.queue,
@@ -210,19 +236,29 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   });
   for (const [path] of etcd.methods) checkedLater.add(path);
   rpcServer.addMethods(etcd.methods);
+  const rpcServers = [rpcServer];
+  const closePorts = () => Promise.all(rpcServers.map((server) => server.close()));
   try {
     await rpcServer.listen(listening.hosts, listening.port);
+    for (const { hosts, port, tls, servesApi } of etcdMode?.clientPorts ?? []) {
+      const server = newRpcServer(hosts, { tls, guard: forClients(guard) });
+      rpcServers.push(server);
+      if (servesApi) server.addMethods(etcd.methods);
+      await server.listen(hosts, port);
+    }
   } catch (error) {
     await node.stop();
+    await closePorts();
     throw error;
   }
   node.start();
   etcd.start();
   log.info("serving", { hosts: listening.hosts, port: listening.port, pid: process.pid, version });
   const stopping = new AbortController();
-  const membership = { node, members, addresses, clusterId: identity.clusterId };
+  const membership = { node, members, addresses, log, clusterId: identity.clusterId };
   // A server that joined may have been added by a client of etcd.
-  if (identity.members.length === 0) void publish(membership, stopping.signal);
+  if (etcdMode !== undefined || identity.members.length === 0) void publish(membership, stopping.signal);
+  if (etcdMode !== undefined) void removal(membership, stopping.signal).then(failure.resolve);
 
   return {
     stopped: failure.promise,
@@ -233,8 +269,18 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       // Before the RPC server: the node transfers leadership, which takes messages from the others.
       await node.stop();
       etcd.stop();
-      await rpcServer.close();
+      await closePorts();
       failure.resolve();
+    },
+  };
+}
+
+/** The CA of the clients does not vouch for servers, and many of its certificates are issued for both uses. */
+function forClients(guard: Guard): Pick<Guard, "check"> {
+  return {
+    check(call, path) {
+      takeForClient(call.connection);
+      guard.check(call, path);
     },
   };
 }

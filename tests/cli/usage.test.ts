@@ -116,7 +116,7 @@ test("raftkv --help lists every command, and each explains its options", async (
   for (const name of names) {
     const { output } = await runCommand([...name.split(" "), "--help"]);
     expect(output.stdout).toStartWith(`Usage: raftkv ${name} `);
-    expect(output.stdout).toContain("--json");
+    if (name !== "etcd") expect(output.stdout).toContain("--json");
   }
   const server = await runCommand(["--mode", "server", "--help"]);
   expect(server.output.stdout).toContain("--bootstrap");

@@ -11,7 +11,11 @@ export interface HttpServiceOptions {
   readonly version: string;
   /** Where the port listens. */
   readonly hosts: readonly string[];
+  /** Whether the port serves only clients with TLS. Default: as the process has configured it. */
+  readonly isEncrypted?: boolean;
   readonly hasLeader: () => boolean | Promise<boolean>;
+  /** Returns whether a client has activated the alarm NOSPACE. */
+  readonly isOutOfSpace?: () => boolean;
   /** Besides those that every process has. */
   readonly metrics: () => readonly Metric[];
   /** Serves a connection with gRPC. */
@@ -25,13 +29,18 @@ type Answer = (query: URLSearchParams) => Response | Promise<Response>;
 export function httpService({
   version,
   hosts,
+  isEncrypted,
   hasLeader,
+  isOutOfSpace,
   metrics,
   serve,
   page,
 }: HttpServiceOptions): HttpHandler {
   const answers: Readonly<Record<string, Answer>> = {
     async "/health"(query) {
+      if (isOutOfSpace?.() === true && !query.getAll("exclude").includes("NOSPACE")) {
+        return Response.json({ health: "false", reason: "ALARM NOSPACE" }, { status: 503 });
+      }
       // With `serializable`, only this process counts.
       const isHealthy = query.get("serializable") === "true" || (await hasLeader());
       return Response.json({ health: String(isHealthy) }, { status: isHealthy ? 200 : 503 });
@@ -47,7 +56,7 @@ export function httpService({
   };
   const gateway = jsonGateway(serve);
   return async (request) => {
-    const refusal = otherSiteRefusal(request, hosts);
+    const refusal = otherSiteRefusal(request, hosts, isEncrypted);
     if (refusal !== null) return failure(new GrpcError(STATUS.permissionDenied, refusal));
     const { method, target } = request;
     if (target.startsWith("/v3/")) return gateway(request);

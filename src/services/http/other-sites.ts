@@ -15,12 +15,13 @@ const FIXED_HOST = /^(?:localhost|[\d.]*|\[[\da-f:.]+\])$/;
 export function otherSiteRefusal(
   { header }: Pick<HttpRequest, "header">,
   hosts: readonly string[],
+  isEncrypted = acceptsOnlyTls(),
 ): string | null {
   const [origin, host] = [header("origin"), header("host") ?? ""];
   if (origin !== null && origin.replace(/^https?:\/\//, "") !== host)
     return "this website may not call RaftKV";
   const name = host.replace(/:\d+$/, "").toLowerCase();
-  if (acceptsOnlyTls() || FIXED_HOST.test(name) || hosts.includes(name)) return null;
+  if (isEncrypted || FIXED_HOST.test(name) || hosts.includes(name)) return null;
   // On a network, Prometheus and other programs use names that this process cannot know.
   if (origin === null && !hosts.every(isLoopback)) return null;
   return "this host name may belong to another website: use localhost, an IP address or TLS";

@@ -1,0 +1,76 @@
+/** Finds out which server a member of etcd's command line is. As in etcd, the --initial flags count only until it has files. */
+import { RaftKvError } from "../../base/errors.ts";
+import { formatAddress } from "../../config/peers.ts";
+import { MAX_MEMBERS } from "../../raft/configuration.ts";
+import type { ServerId } from "../../raft/entry.ts";
+import type { Creation } from "../../server/creation.ts";
+import { findAddedId } from "../../server/joining.ts";
+import { OsFileSystem } from "../../storage/os-file-system.ts";
+import { readIdentities } from "../../storage/state-file.ts";
+import { UsageError } from "../shared/result.ts";
+import type { Flags, NamedUrl } from "./flags.ts";
+
+/** Returns the member's id, and how it gets its files. Rejects with UsageError and RaftKvError. */
+export async function locateMember(
+  flags: Flags,
+  directory: string,
+  stop: AbortSignal,
+): Promise<{ readonly id: ServerId; readonly creation: Creation | null }> {
+  const existing = await serverIn(directory);
+  if (existing !== null) return { id: existing, creation: null };
+  const urls = initialUrls(flags);
+  const own = urls.filter(({ name }) => name === flags.name).map(formatAddress);
+  if (own.length === 0) throw new UsageError(`--initial-cluster has no member ${JSON.stringify(flags.name)}`);
+  if (flags["initial-advertise-peer-urls"]?.some((url) => !own.includes(formatAddress(url)))) {
+    throw new UsageError(
+      `--initial-cluster has other URLs for ${flags.name} than --initial-advertise-peer-urls`,
+    );
+  }
+  if (flags["initial-cluster-state"] === "existing") {
+    const contacts = urls.filter(({ name }) => name !== flags.name).map(formatAddress);
+    return { id: await findAddedId(own, contacts, stop), creation: { kind: "join", contacts } };
+  }
+  // Sorted, so that the members agree on their ids in whichever order their flags list them.
+  const named = urls
+    .filter((url) => url === urls.find(({ name }) => name === url.name))
+    .toSorted((a, b) => (a.name < b.name ? -1 : 1));
+  if (named.length > MAX_MEMBERS || new Set(named.map(formatAddress)).size < named.length) {
+    throw new UsageError(`--initial-cluster must have at most ${MAX_MEMBERS} members, with distinct URLs`);
+  }
+  const members = named.map((url, id) => ({ id, address: formatAddress(url), voter: true }));
+  const origin = { token: flags["initial-cluster-token"], backupPath: flags.restore };
+  return {
+    id: named.findIndex(({ name }) => name === flags.name),
+    creation: { kind: "bootstrap", members, origin },
+  };
+}
+
+function initialUrls(flags: Flags): readonly NamedUrl[] {
+  const advertised = flags["initial-advertise-peer-urls"] ?? flags["listen-peer-urls"];
+  return (
+    flags["initial-cluster"] ??
+    advertised.map(({ host, port, isTls }) => ({ host, port, isTls, name: flags.name }))
+  );
+}
+
+/** Returns the id of the server whose files are in the directory; null if there are none. */
+async function serverIn(directory: string): Promise<ServerId | null> {
+  const fs = new OsFileSystem();
+  // An empty store in place of these files would look to clients as if all keys had been deleted.
+  if (fs.exists(`${directory}/member`)) {
+    const how = 'choose another --data-dir, and copy the keys with "etcdctl make-mirror"';
+    throw new RaftKvError(
+      "failedPrecondition",
+      `${directory} has files of etcd, which RaftKV cannot read: ${how}`,
+    );
+  }
+  const [identity, ...others] = await readIdentities(fs, directory);
+  if (others.length > 0 || identity?.members.some(({ address }) => address === "")) {
+    const how = 'start it with "raftkv", or use --restore with an empty --data-dir';
+    throw new RaftKvError(
+      "failedPrecondition",
+      `${directory} has a cluster whose addresses are in config.ini: ${how}`,
+    );
+  }
+  return identity?.serverId ?? null;
+}

@@ -1,0 +1,82 @@
+/** RaftKV with the command line of etcd. tests/conformance/drop-in.ts has longer cases, which etcd passes, too. */
+import { expect, setDefaultTimeout, test } from "bun:test";
+import { mkdir, rm } from "node:fs/promises";
+import { join } from "node:path";
+import { EtcdMembers } from "./etcd-members.ts";
+
+setDefaultTimeout(300_000);
+
+const [KEY, VALUE] = [btoa("key"), btoa("value")];
+const EXISTING = "--initial-cluster-state=existing";
+
+/** Returns the lines of the JSON gateway's response. */
+async function post(url: string, path: string, request: object = {}) {
+  const response = await fetch(`${url}/v3/${path}`, { method: "POST", body: JSON.stringify(request) });
+  return (await response.text())
+    .trim()
+    .split("\n")
+    .map((line) => JSON.parse(line));
+}
+
+test("a member keeps its data over a restart, and its snapshot bootstraps another cluster", async () => {
+  await using members = await EtcdMembers.create();
+  const first = await members.start(0, [0]);
+  expect(await Bun.file(`/proc/${first.pid}/cmdline`).text()).toContain("/etcd\0--name\0m0\0");
+  await post(members.clientUrl(0), "kv/put", { key: KEY, value: VALUE });
+  first.signal("SIGTERM");
+  expect((await first.ended).code).toBe(0);
+
+  await members.start(0, [0]);
+  const chunks = await post(members.clientUrl(0), "maintenance/snapshot");
+  await Bun.write(
+    join(members.directory, "backup"),
+    Buffer.concat(chunks.map(({ result }) => Buffer.from(result.blob, "base64"))),
+  );
+  await members.start(1, [1], "--restore=backup");
+  expect(await post(members.clientUrl(1), "kv/range", { key: KEY })).toMatchObject([
+    { kvs: [{ value: VALUE }] },
+  ]);
+});
+
+test("P9: an added member joins once, and not again after it has lost its files", async () => {
+  await using members = await EtcdMembers.create();
+  const url = members.clientUrl(0);
+  await members.start(0, [0]);
+  await post(url, "cluster/member/add", { peerURLs: [members.peerUrl(1)], isLearner: true });
+  const learner = await members.start(1, [0, 1], EXISTING);
+  learner.signal("SIGKILL");
+  await learner.ended;
+  await rm(join(members.directory, "m1.etcd"), { recursive: true });
+  expect(await members.launch(1, [0, 1], EXISTING).ended).toEqual({
+    code: 1,
+    output: expect.stringContaining("lost its files"),
+  });
+
+  await post(url, "cluster/member/remove", { ID: 2 });
+  await post(url, "cluster/member/add", { peerURLs: [members.peerUrl(1)] });
+  const voter = await members.start(1, [0, 1], EXISTING);
+  const [list] = await post(url, "cluster/member/list");
+  expect(list.members[1]).toEqual({
+    ID: "3",
+    name: "m1",
+    peerURLs: [members.peerUrl(1)],
+    clientURLs: [members.clientUrl(1)],
+  });
+  expect((await post(members.clientUrl(1), "maintenance/status"))[0]).not.toHaveProperty("isLearner");
+  await post(url, "cluster/member/remove", { ID: 3 });
+  expect(await voter.ended).toEqual({ code: 0, output: expect.stringContaining("has been removed") });
+});
+
+test.each([
+  [["--listen-client-urls=http://192.0.2.1:1"], "ETCD_INSECURE"],
+  [["--listen-client-urls=https://192.0.2.1:1", "--auto-tls"], "ETCD_INSECURE"],
+  [["--listen-peer-urls=http://192.0.2.1:1"], "ETCD_INSECURE"],
+  [["--data-dir=."], "has files of etcd"],
+])("a member refuses to start with %j", async (flags, text) => {
+  await using members = await EtcdMembers.create();
+  await mkdir(join(members.directory, "member"));
+  expect(await members.launch(0, [0], ...flags).ended).toEqual({
+    code: 1,
+    output: expect.stringContaining(text),
+  });
+});
