@@ -19,8 +19,9 @@ export const PHASE = "phase";
 
 export class Trace {
   readonly #onEvent: ((event: TraceEvent) => void) | null;
-  #high = 0x811c9dc5;
-  #low = 0x9e3779b9;
+  // Signed, because the engine computes with larger integers as floating-point numbers.
+  #high = 0x811c9dc5 | 0;
+  #low = 0x9e3779b9 | 0;
 
   /** Calls `onEvent` with every event as it happens. */
   constructor(onEvent: ((event: TraceEvent) => void) | null) {
@@ -38,15 +39,17 @@ export class Trace {
   /** Adds a number to the hash. */
   mix(value: number): void {
     const whole = Math.floor(value);
-    this.#high = Math.imul(this.#high ^ (whole & 0xffffffff), 0x01000193) >>> 0;
-    this.#low = Math.imul((this.#low << 5) ^ (this.#low >>> 27) ^ whole ^ this.#high, 0x85ebca6b) >>> 0;
+    this.#high = Math.imul(this.#high ^ (whole & 0xffffffff), 0x01000193);
+    this.#low = Math.imul((this.#low << 5) ^ (this.#low >>> 27) ^ whole ^ this.#high, 0x85ebca6b);
   }
 
   get hash(): string {
-    return [this.#high, this.#low].map((half) => half.toString(16).padStart(8, "0")).join("");
+    return [this.#high, this.#low].map((half) => (half >>> 0).toString(16).padStart(8, "0")).join("");
   }
 
   #mixText(text: string): void {
-    for (let i = 0; i < text.length; i += 1) this.mix(text.charCodeAt(i));
+    let sum = 0;
+    for (let i = 0; i < text.length; i += 1) sum = Math.imul(sum ^ text.charCodeAt(i), 0x01000193);
+    this.mix(sum);
   }
 }

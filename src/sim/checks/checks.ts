@@ -47,12 +47,9 @@ interface CheckOptions {
 
 export class Checks {
   readonly #committed = new CommittedLog();
-  readonly #disks = new Map<ServerId, ExpectedDisk>();
-  readonly diskOf = (id: ServerId): ExpectedDisk => {
-    const known = this.#disks.get(id) ?? new ExpectedDisk();
-    this.#disks.set(id, known);
-    return known;
-  };
+  /** By server id. */
+  readonly #disks: ExpectedDisk[] = [];
+  readonly diskOf = (id: ServerId): ExpectedDisk => (this.#disks[id] ??= new ExpectedDisk());
   /** The last status of each running server. */
   readonly #statuses = new Map<ServerId, RaftStatus>();
   readonly configurations: Configurations;
@@ -105,7 +102,7 @@ export class Checks {
     this.configurations.forget(id);
     this.elections.replaced(id, hardState);
     this.elections.joined(id, committed);
-    this.#disks.set(id, new ExpectedDisk(hardState));
+    this.#disks[id] = new ExpectedDisk(hardState);
   }
 
   /** Server `id` writes or installs a snapshot at this position, with these members. */

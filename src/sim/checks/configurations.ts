@@ -9,6 +9,8 @@ export interface PlacedConfiguration {
   readonly configuration: Configuration;
 }
 
+const NO_CONFIGURATION: PlacedConfiguration = { index: 0, configuration: [] };
+
 /** The configurations in the log of one server. */
 interface ServerView {
   /** The configuration that the server was created with. Entries up to `index` do not change it. */
@@ -18,6 +20,8 @@ interface ServerView {
   /** The last entry that was read. */
   scanned: SnapshotPosition;
   firstLogIndex: LogIndex;
+  /** The result of `latestOf`, which is needed after every event of a leader; null after a scan. */
+  latest: PlacedConfiguration | null;
 }
 
 /**
@@ -51,7 +55,13 @@ export class Configurations {
 
   /** Server `id` starts. It was created with the `initial` configuration. */
   started(id: ServerId, initial: PlacedConfiguration): void {
-    this.#views.set(id, { initial, changes: [], scanned: { index: 0, term: 0 }, firstLogIndex: 1 });
+    this.#views.set(id, {
+      initial,
+      changes: [],
+      scanned: { index: 0, term: 0 },
+      firstLogIndex: 1,
+      latest: null,
+    });
   }
 
   /** The files of server `id` are gone. */
@@ -65,6 +75,7 @@ export class Configurations {
     const view = this.#views.get(id);
     if (view === undefined) return;
     view.firstLogIndex = firstLogIndex;
+    view.latest = null;
     const { scanned } = view;
     const isIntact = scanned.index === 0 || node.termAt(scanned.index) === scanned.term;
     if (!isIntact) view.changes = [];
@@ -79,7 +90,9 @@ export class Configurations {
 
   /** Returns the latest configuration in the log of server `id`, committed or not. The server must use it. */
   latestOf(id: ServerId): PlacedConfiguration {
-    return this.#latestBefore(id, Infinity);
+    const view = this.#views.get(id);
+    if (view === undefined) return NO_CONFIGURATION;
+    return (view.latest ??= this.#latestBefore(id, Infinity));
   }
 
   /**
@@ -100,7 +113,7 @@ export class Configurations {
 
   #latestBefore(id: ServerId, end: LogIndex): PlacedConfiguration {
     const view = this.#views.get(id);
-    if (view === undefined) return { index: 0, configuration: [] };
+    if (view === undefined) return NO_CONFIGURATION;
     const { changes, firstLogIndex, initial } = view;
     const oldest = firstLogIndex === 1 ? initial.index + 1 : firstLogIndex;
     const latest = changes.findLast(({ index }) => index < end && index >= oldest);

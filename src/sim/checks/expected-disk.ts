@@ -2,6 +2,7 @@ import type { LogWrite, Persist } from "../../raft/batch.ts";
 import type { LogIndex, Term } from "../../raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../raft/hard-state.ts";
 import type { Recovered } from "../../storage/store.ts";
+import { entryKey } from "./log-matching.ts";
 import { check } from "./violation.ts";
 
 /** Which entries a disk holds. */
@@ -24,8 +25,8 @@ export class ExpectedDisk {
   #snapshotIndex: LogIndex = 0;
   /** The index of a snapshot that is being installed. The log after it may already be gone. */
   #installing: LogIndex | null = null;
-  /** "index/term" of every entry that was ever durable, also of entries truncated since. */
-  readonly #onceDurable = new Set<string>();
+  /** The entryKey of every entry that was ever durable, also of entries truncated since. */
+  readonly #onceDurable = new Set<number>();
   #hardState: HardState;
   /** The latest hard state that the store was asked to write. It may be on the disk without having been reported. */
   #requestedHardState: HardState;
@@ -79,7 +80,7 @@ export class ExpectedDisk {
 
   /** Returns whether the entry is durable, or was before it was truncated. */
   everHeld(index: LogIndex, term: Term): boolean {
-    return this.holds(index, term) || this.#onceDurable.has(`${index}/${term}`);
+    return this.holds(index, term) || this.#onceDurable.has(entryKey(index, term));
   }
 
   /** The store begins to write. From now on, entries that it truncates may be gone. */
@@ -131,7 +132,7 @@ export class ExpectedDisk {
   }
 
   #remember({ index, term }: { readonly index: LogIndex; readonly term: Term }): void {
-    if (this.#terms[index - 1] === term) this.#onceDurable.add(`${index}/${term}`);
+    if (this.#terms[index - 1] === term) this.#onceDurable.add(entryKey(index, term));
   }
 
   /**

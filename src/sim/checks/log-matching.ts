@@ -4,13 +4,13 @@
  */
 import { writesOf, type Command } from "../../kv/command.ts";
 import { isSameConfiguration } from "../../raft/configuration.ts";
-import type { Entry, Term } from "../../raft/entry.ts";
+import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
 import type { ObservedNode } from "./raft-invariants.ts";
 import { check } from "./violation.ts";
 
 export class LogMatching {
-  /** By "index/term". */
-  readonly #entries = new Map<string, { readonly entry: Entry; readonly previousTerm: Term }>();
+  /** By entryKey. */
+  readonly #entries = new Map<number, { readonly entry: Entry; readonly previousTerm: Term }>();
 
   /** A server begins to write `entry`, which it has appended to its log. */
   appending(entry: Entry, node: ObservedNode): void {
@@ -19,14 +19,22 @@ export class LogMatching {
     // The entry may have been truncated or discarded since. Other servers' copies are still compared.
     if (index < firstLogIndex || index > lastLogIndex || node.entryAt(index) !== entry) return;
     const previousTerm = node.termAt(index - 1) ?? 0;
-    const known = this.#entries.get(`${index}/${term}`);
+    const known = this.#entries.get(entryKey(index, term));
     if (known === undefined) {
-      this.#entries.set(`${index}/${term}`, { entry, previousTerm });
+      this.#entries.set(entryKey(index, term), { entry, previousTerm });
       return;
     }
     const matches = known.previousTerm === previousTerm && isSameEntry(known.entry, entry);
     check("Log Matching", matches, () => `two logs differ at or before entry ${index} of term ${term}`);
   }
+}
+
+/** No run writes nearly as many. */
+const MAX_ENTRIES = 2 ** 22;
+
+/** Returns a number that identifies an entry. */
+export function entryKey(index: LogIndex, term: Term): number {
+  return term * MAX_ENTRIES + index;
 }
 
 /** Returns whether two entries have the same content, whatever their index and term. */
@@ -40,10 +48,21 @@ export function isSameEntry({ payload: a }: Entry, { payload: b }: Entry): boole
 }
 
 export function isSameCommand(a: Command, b: Command): boolean {
-  return a === b || (a.kind === b.kind && describeCommand(a) === describeCommand(b));
+  const writes = writesOf(a);
+  const others = writesOf(b);
+  return (
+    a.kind === b.kind &&
+    a.request?.clientId === b.request?.clientId &&
+    a.request?.requestId === b.request?.requestId &&
+    a.routed?.routerId === b.routed?.routerId &&
+    a.routed?.routerCall === b.routed?.routerCall &&
+    a.routed?.pending === b.routed?.pending &&
+    writes.length === others.length &&
+    writes.every(({ key, value }, at) => key === others[at]?.key && value === others[at].value)
+  );
 }
 
-/** Returns the writes and all ids of a command. This is unique, as no simulated key or value contains a comma or "=". */
+/** Returns the writes and all ids of a command. */
 export function describeCommand(command: Command): string {
   const { request, routed } = command;
   return [

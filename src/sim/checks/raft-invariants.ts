@@ -49,9 +49,13 @@ export function stateViolations(
 export function stepViolations(before: RaftStatus, after: RaftStatus): readonly string[] {
   const sameTerm = before.currentTerm === after.currentTerm;
   const violations: string[] = [];
-  for (const name of ["currentTerm", "commitIndex", "snapshotIndex", "firstLogIndex"] as const) {
-    if (after[name] < before[name]) violations.push(`${name} fell from ${before[name]} to ${after[name]}`);
-  }
+  const mustNotFall = (name: string, from: number, to: number): void => {
+    if (to < from) violations.push(`${name} fell from ${from} to ${to}`);
+  };
+  mustNotFall("currentTerm", before.currentTerm, after.currentTerm);
+  mustNotFall("commitIndex", before.commitIndex, after.commitIndex);
+  mustNotFall("snapshotIndex", before.snapshotIndex, after.snapshotIndex);
+  mustNotFall("firstLogIndex", before.firstLogIndex, after.firstLogIndex);
   if (sameTerm && before.votedFor !== null && before.votedFor !== after.votedFor)
     violations.push(`vote in term ${after.currentTerm} changed from ${before.votedFor} to ${after.votedFor}`);
   if (after.lastLogIndex < before.commitIndex)

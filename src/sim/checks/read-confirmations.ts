@@ -29,7 +29,7 @@ export class ReadConfirmations {
       if (request.kind !== "appendEntries" || reply?.kind !== "appendEntriesReply") return;
       if (reply.term !== request.term) return;
       const replied = this.#replied.get(id) ?? new Map<ServerId, number>();
-      this.#replied.set(id, replied);
+      if (replied.size === 0) this.#replied.set(id, replied);
       replied.set(to, Math.max(place, replied.get(to) ?? 0));
     };
   }

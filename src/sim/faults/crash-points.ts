@@ -9,6 +9,7 @@ const EVENTS = ["becameCandidate", "becameLeader", "truncated", "compacted", "in
 /** Of the log and the state file. */
 const FILE_STEPS = ["openAppend", "append.append", "append.truncate", "rename", "removeFile"] as const;
 const SNAPSHOT_STEPS = ["append.append", "append.sync", "rename", "removeFile"] as const;
+const STEPS: ReadonlySet<string> = new Set([...FILE_STEPS, ...SNAPSHOT_STEPS]);
 
 export type CrashPoint =
   | "voted"
@@ -36,6 +37,7 @@ export function crashPointOfOperation({
   name,
   path,
 }: Pick<FileOperation, "name" | "path">): CrashPoint | null {
+  if (!STEPS.has(name)) return null;
   if (!path.includes("/snapshot-")) return FILE_STEPS.find((step) => step === name) ?? null;
   const step = SNAPSHOT_STEPS.find((each) => each === name);
   if (step === undefined) return null;

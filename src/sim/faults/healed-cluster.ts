@@ -132,12 +132,17 @@ export class HealedCluster {
 
   /** The leader of the highest term, or null. */
   get leader(): NodeOfServer | null {
-    return this.#running
-      .filter(({ node }) => node.status().role === "leader")
-      .reduce<NodeOfServer | null>((latest, each) => {
-        const isLater = latest === null || each.node.status().currentTerm > latest.node.status().currentTerm;
-        return isLater ? each : latest;
-      }, null);
+    let leader: NodeOfServer | null = null;
+    let term = 0;
+    for (const server of this.cluster.servers) {
+      const { node } = server;
+      if (node === null) continue;
+      const { role, currentTerm } = node.status();
+      if (role !== "leader" || currentTerm <= term) continue;
+      leader = { server, node };
+      term = currentTerm;
+    }
+    return leader;
   }
 
   /** The configuration of the leader; without one, the committed configuration. */

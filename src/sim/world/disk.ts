@@ -39,11 +39,10 @@ export class SimDisk {
 
   /** Returns the file system that `process` uses. Every operation takes time and ends with the process. */
   mount(process: SimProcess): FileSystem {
-    const delayed = <T>(operation: () => Promise<T>): Promise<T> => {
-      const { promise, resolve, reject } = Promise.withResolvers<T>();
-      process.input(this.#latencyUs(), () => void operation().then(resolve, reject));
-      return promise;
-    };
+    const delayed = <T>(operation: () => Promise<T>): Promise<T> =>
+      new Promise((resolve, reject) => {
+        process.input(this.#latencyUs(), () => void operation().then(resolve, reject));
+      });
     this.openFiles = 0;
     const onOpen = (): (() => void) => {
       this.openFiles += 1;

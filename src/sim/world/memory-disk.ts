@@ -23,11 +23,14 @@ export type Keep = (unsynced: Unsynced) => boolean;
 
 export type MemoryNode = MemoryFile | MemoryDirectory;
 
+const NO_BYTES = new Uint8Array(0);
+
 export class MemoryFile {
   readonly kind = "file";
-  #cached = new Uint8Array(0);
+  #cached = NO_BYTES;
   #size = 0;
-  #durable = new Uint8Array(0);
+  /** Begins with the durable bytes. Appending leaves those as they are, so this may be the same array as `cached`. */
+  #durable = NO_BYTES;
   #durableSize = 0;
   /** The first byte at which the page cache may differ from the disk. */
   #dirtyFrom = 0;
@@ -48,15 +51,14 @@ export class MemoryFile {
   }
 
   truncate(size: number): void {
-    this.#cached.fill(0, size, this.#size);
+    if (size === this.#size) return;
+    this.#cached = this.#cached.slice(0, size);
     this.#size = size;
     this.#dirtyFrom = Math.min(this.#dirtyFrom, size);
   }
 
   sync(): void {
-    this.#durable = grown(this.#durable, this.#size);
-    this.#durable.set(this.#cached.subarray(this.#dirtyFrom, this.#size), this.#dirtyFrom);
-    this.#durable.fill(0, this.#size);
+    this.#durable = this.#cached;
     this.#durableSize = this.#size;
     this.#dirtyFrom = this.#size;
   }
@@ -75,7 +77,8 @@ export class MemoryFile {
 
   /** Loses power. `path` is the name of the file for `keep`. */
   crash(path: string, keep: Keep): void {
-    const bytes = grown(this.#durable, this.#size);
+    if (!this.isDirty) return;
+    const bytes = grown(this.#durable.slice(0, this.#durableSize), this.#size);
     let unbroken = this.#dirtyFrom;
     for (let from = this.#dirtyFrom; from < this.#size;) {
       const sector = Math.floor(from / SECTOR_BYTES);
@@ -91,7 +94,6 @@ export class MemoryFile {
       sameLength || keep({ kind: "length", path }) ? this.#size : Math.max(this.#durableSize, unbroken);
     this.#cached = bytes.slice(0, size);
     this.#size = size;
-    this.#dirtyFrom = 0;
     this.sync();
   }
 }
@@ -144,11 +146,12 @@ export class MemoryDirectory {
       const node = this.#cached.get(name);
       if (node !== undefined && node !== this.#durable.get(name) && isNeeded(name)) return true;
     }
-    for (const [name, node] of this.#cached) {
-      const isDirty = node.kind === "file" ? node.isDirty : node.isDirty(isNeeded);
-      if (isDirty && isNeeded(name)) return true;
-    }
-    return false;
+    let isDirty = false;
+    // Runs after every write. Unlike a loop over the entries, forEach allocates nothing for each file.
+    this.#cached.forEach((node, name) => {
+      isDirty ||= (node.kind === "file" ? node.isDirty : node.isDirty(isNeeded)) && isNeeded(name);
+    });
+    return isDirty;
   }
 
   /** Returns a new directory with everything that is durable in this one. */

@@ -284,19 +284,19 @@ export class MemoryFileSystem implements FileSystem {
     throw ioError(path, "the process dies here");
   }
 
-  #find(path: string): MemoryNode | null {
+  /** Returns the node at `path`, or the one that is `levelsUp` above it. */
+  #find(path: string, levelsUp = 0): MemoryNode | null {
+    const parts = this.#partsOf(path);
     let node: MemoryNode | null = this.#root;
-    for (const name of this.#partsOf(path)) {
-      if (node === null) return null;
-      node = requireDirectory(path, node).get(name);
+    for (let at = 0; node !== null && at < parts.length - levelsUp; at += 1) {
+      node = requireDirectory(path, node).get(parts[at] ?? "");
     }
     return node;
   }
 
   #parentOf(path: string): { readonly directory: MemoryDirectory; readonly name: string } {
-    const parts = this.#partsOf(path);
-    const name = parts.at(-1) ?? "";
-    return { directory: requireDirectory(path, this.#find(parts.slice(0, -1).join("/"))), name };
+    const name = this.#partsOf(path).at(-1) ?? "";
+    return { directory: requireDirectory(path, this.#find(path, 1)), name };
   }
 
   /** Returns the names in a path. A process uses the same few paths again and again. */
@@ -320,7 +320,7 @@ export class MemoryFileSystem implements FileSystem {
 
   #append(path: string, file: MemoryFile, data: Uint8Array): void {
     const landed = Math.min(data.length, this.#disk.freeBytes);
-    file.append(data.subarray(0, landed));
+    file.append(landed < data.length ? data.subarray(0, landed) : data);
     if (landed < data.length) throw this.#fullError(path);
   }
 

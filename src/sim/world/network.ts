@@ -31,6 +31,8 @@ export class SimNetwork {
   readonly #endpointOf: (id: ServerId) => Endpoint | null;
   /** Links that are cut, as "from>to". */
   #cuts = new Set<string>();
+  /** The name of each link in the trace, by sender and receiver. */
+  readonly #linkNames: string[][] = [];
   /** Messages that wait at a cut link. */
   #held: (() => void)[] = [];
   /** Messages that were held back and have not arrived yet. */
@@ -102,9 +104,10 @@ export class SimNetwork {
     const settleOnce = (reply: PeerReply | null): void => {
       if (settled) return;
       settled = true;
+      timeout.cancel();
       settle(reply);
     };
-    process.setTimer(timeoutMs(request), () => settleOnce(null));
+    const timeout = process.setTimer(timeoutMs(request), () => settleOnce(null));
     this.send(from, to, request, () => {
       const endpoint = this.#endpointOf(to);
       if (endpoint === null) {
@@ -183,7 +186,9 @@ export class SimNetwork {
     what: string,
     latencyUs = 0,
   ): void {
-    if (message !== null) this.#environment.record({ subject: `${from} -> ${to}`, what, message, latencyUs });
+    if (message === null) return;
+    const subject = ((this.#linkNames[from] ??= [])[to] ??= `${from} -> ${to}`);
+    this.#environment.record({ subject, what, message, latencyUs });
   }
 }
 

@@ -34,12 +34,13 @@ export class SimProcess implements Clock {
   }
 
   setTimer(delayMs: number, action: () => void): Timer {
-    let cancelled = false;
-    const run = (): void => {
-      if (!cancelled) action();
-    };
-    this.#timeline.schedule((delayMs * 1000) / this.#rate, () => this.#enter(run, this.#queuedTimers));
-    return { cancel: () => (cancelled = true) };
+    let pending: (() => void) | null = action;
+    const run = (): void => pending?.();
+    this.#timeline.schedule((delayMs * 1000) / this.#rate, () => {
+      // Most timers are timeouts that were cancelled. Nothing runs in the process then, so nothing needs to be checked.
+      if (pending !== null) this.#enter(run, this.#queuedTimers);
+    });
+    return { cancel: () => (pending = null) };
   }
 
   defer(action: () => void): void {

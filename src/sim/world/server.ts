@@ -147,7 +147,7 @@ export class SimServer implements Endpoint {
    * accepted in the turn after it arrived. If leadership is lost before that, the read is treated as a follower's.
    */
   pendingClients(untilUs: number): number {
-    if (this.#state.kind !== "running") return 0;
+    if (this.#state.kind !== "running" || this.#state.pendingClients.size === 0) return 0;
     let count = 0;
     for (const { call, sinceUs } of this.#state.pendingClients) {
       if (call !== "get" || sinceUs + TURNS_US < untilUs) count += 1;
@@ -390,21 +390,17 @@ export class SimServer implements Endpoint {
 
   handle(request: PeerRequest, reply: (reply: PeerReply | null) => void): void {
     const { node } = this;
-    if (node === null) {
-      reply(null);
-      return;
-    }
+    if (node === null) return reply(null);
     const { checks } = this.#parts;
-    const before = node.status();
+    const before = request.kind === "timeoutNow" ? node.status() : null;
     const answered = node.handleRequest(request);
     const after = node.status();
-    if (request.kind === "timeoutNow") checks.transfer.askedToTakeOver(request, before, after);
+    if (request.kind === "timeoutNow" && before !== null)
+      checks.transfer.askedToTakeOver(request, before, after);
     if (!this.isStopping) checks.sawTerm(termOf(request), after);
     const hasVoted = checks.timeouts.handled(request, after) && request.kind === "requestVote";
     if (hasVoted) this.#atCrashPoint("voted");
-    const requests = this.#requests;
-    requests.set(request, this.#parts.timeline.nowUs);
-    void this.#answer(request, answered, reply).finally(() => requests.delete(request));
+    void this.#answer(request, answered, reply);
   }
 
   async #answer(
@@ -413,7 +409,9 @@ export class SimServer implements Endpoint {
     reply: (reply: PeerReply | null) => void,
   ): Promise<void> {
     const { checks, fail } = this.#parts;
-    const hasLed = this.#leads;
+    const requests = this.#requests;
+    requests.set(request, this.#parts.timeline.nowUs);
+    const hasLed = request.kind === "readIndex" && this.#leads;
     const { sent } = checks.reads;
     try {
       const answer = await answered;
@@ -427,6 +425,7 @@ export class SimServer implements Endpoint {
       if (error instanceof RaftKvError) reply(null);
       else fail(error);
     }
+    requests.delete(request);
   }
 
   /** Sends SIGTERM to a running server: it transfers leadership, finishes its writes and ends. It is restarted soon. */
