@@ -429,6 +429,7 @@ function restartOnSlowDisk(healed: HealedCluster): void {
 
 /**
  * Two calls reach the leader in the wrong order, and are repeated after others have taken their place in the retry window.
+ * They are repeated once more after a new call of their frontend, which changes its session.
  * The model in checks/applied-once.ts knows what must come of each.
  */
 function repeatForgottenCalls(healed: HealedCluster): void {
@@ -444,7 +445,7 @@ function repeatForgottenCalls(healed: HealedCluster): void {
   const [frontend, other] = LAST_ROUTER_IDS;
   for (const call of [2, 1]) put(frontend, call);
   for (const call of range(retryWindow)) put(other, call + 1);
-  for (const call of [2, 1]) put(frontend, call);
+  for (const call of [2, 1, 3, 2, 1]) put(frontend, call);
   healed.converge("after calls were repeated");
 }
 

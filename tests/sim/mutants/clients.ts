@@ -192,6 +192,14 @@ export const clientMutants: readonly Mutant[] = [
     focus: { ...FORGETFUL, frontends: 1, frontendRestart: 0, retryWindow: 2 },
   },
   {
+    name: "forgotten-number-reset",
+    rule: "C1",
+    what: "After a new call of a frontend, its forgotten calls can take effect again.",
+    file: "src/kv/sessions.ts",
+    find: "const { forgotten } = session;",
+    replace: "const forgotten = 0;",
+  },
+  {
     name: "given-up-puts-count",
     rule: "I3",
     what: "Puts that a deposed leader gave up take capacity until the next start.",
