@@ -5,7 +5,7 @@
  *   bun tests/conformance/etcd.ts                # all of them
  *   bun tests/conformance/etcd.ts etcdctl aetcd  # only these
  *
- * It needs Go and Rust, with which it fetches and builds these programs (a few minutes the first time), and .venv, as make
+ * It needs Go, Rust and Node.js, with which it fetches and builds these programs (a few minutes the first time), and .venv, as make
  * creates it.
  */
 import { existsSync } from "node:fs";
@@ -13,22 +13,25 @@ import { cp, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { $ } from "bun";
+import { splitAddress } from "../../src/grpc/client-socket.ts";
 import { Deployment, PATIENT } from "../cluster/deployment.ts";
 import { freePorts } from "../cluster/free-ports.ts";
 import { LoggedProcess } from "../cluster/processes.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { EtcdApi } from "../services/etcd-api.ts";
-import { finish, prepare, PYTHON, report, reportCase, run, TOOLS } from "./cases.ts";
+import { finish, prepare, PYTHON, report, reportCase, run, TOOLS, type RunOptions } from "./cases.ts";
 import { compareAnswers } from "./comparison.ts";
 import { Etcdctl } from "./etcdctl-cases.ts";
+import { testLogins } from "./logins.ts";
 
 const CONCURRENCY_CASES = ["mutex", "tryLock", "session", "election", "stm"];
 
 const AETCD = "1.0.0";
-const AETCD_TESTS = ["kv", "lease", "lock", "watch"];
+const AETCD_TESTS = ["kv", "lease", "lock", "watch", "auth"];
 const AETCD_NEEDS = ["pytest==9.0.3", "pytest-asyncio==1.3.0", "pytest-mock==3.15.1"];
 
 const ETCD_CLIENT = "0.21.1";
+const CARGO_FLAGS = ["--locked", "--features", "tls"];
 /** The others need a new server, the snapshots of etcd, or tokens that expire within seconds. */
 const ETCD_CLIENT_TESTS = [
   "put",
@@ -59,7 +62,7 @@ const ETCD_CLIENT_TESTS = [
 async function buildGoPrograms(): Promise<void> {
   const options = { env: { GOBIN: TOOLS } };
   const own = join(import.meta.dir, "go");
-  await prepare("etcdctl", [["go", "install", "-C", own, "./etcdctl", "./concurrency"]], options);
+  await prepare("etcdctl", [["go", "install", "-C", own, "./etcdctl", "./concurrency", "./login"]], options);
   const etcd = join(import.meta.dir, "../bench/compare/etcd");
   await prepare("etcd", [["go", "build", "-C", etcd, "-o", join(TOOLS, "etcd"), "."]]);
 }
@@ -147,6 +150,9 @@ async function testAetcd(address: string): Promise<void> {
     ]);
     await isReady.write("");
   }
+  // This test knows only one port.
+  const auth = Bun.file(join(directory, "tests/integration/test_auth.py"));
+  await auth.write((await auth.text()).replace(/Client\(.*/, `Client(port=${splitAddress(address).port},`));
   const env = { TEST_ETCD_HTTP_URL: `http://${address}`, PATH: `${TOOLS}:${process.env["PATH"]}` };
   for (const name of AETCD_TESTS) {
     const command = [python, "-m", "pytest", "-o", "addopts=", `tests/integration/test_${name}.py`];
@@ -162,8 +168,8 @@ async function addRoot(address: string): Promise<void> {
   api.close();
 }
 
-/** Runs the tests of the Rust crate etcd-client, which are in the crate. */
-async function testEtcdClient(address: string): Promise<void> {
+/** Fetches the Rust crate etcd-client, and returns how to run cargo in it. */
+async function fetchEtcdClient(): Promise<Required<RunOptions>> {
   const directory = join(TOOLS, "etcd-client");
   if (!existsSync(directory)) {
     const project = join(TOOLS, "etcd-client.fetch");
@@ -183,8 +189,23 @@ async function testEtcdClient(address: string): Promise<void> {
     await Bun.write(file, text.replace('"localhost:2379"', 'env!("ETCD_ENDPOINT")'));
   }
   const protoc = join(dirname(PYTHON), "python-grpc-tools-protoc");
-  const options = { cwd: directory, env: { ETCD_ENDPOINT: address, PROTOC: protoc } };
-  const test = ["cargo", "test", "--locked", "--test", "client"];
+  return { cwd: directory, env: { PROTOC: protoc, CARGO_PROFILE_DEV_DEBUG: "false" } };
+}
+
+/** Builds the program as an example of the crate, so that the dependencies are compiled once. */
+async function buildRustLogin(): Promise<void> {
+  const options = await fetchEtcdClient();
+  await cp(join(import.meta.dir, "login/login.rs"), join(options.cwd, "examples/login.rs"));
+  const manifest = Bun.file(join(options.cwd, "Cargo.toml"));
+  await manifest.write((await manifest.text()).replace("autoexamples = false", "autoexamples = true"));
+  await prepare("etcd-client", [["cargo", "build", ...CARGO_FLAGS, "--example", "login"]], options);
+}
+
+/** Runs the tests of the Rust crate etcd-client, which are in the crate. */
+async function testEtcdClient(address: string): Promise<void> {
+  const { cwd, env } = await fetchEtcdClient();
+  const options = { cwd, env: { ...env, ETCD_ENDPOINT: address } };
+  const test = ["cargo", "test", ...CARGO_FLAGS, "--test", "client"];
   await prepare("etcd-client", [[...test, "--no-run"]], options);
   await addRoot(address);
   for (const name of ETCD_CLIENT_TESTS) {
@@ -212,6 +233,7 @@ const PARTS: Readonly<Record<string, () => Promise<void>>> = {
   concurrency: () => withCluster(testConcurrency),
   "etcd-client": () => withCluster(testEtcdClient),
   aetcd: () => withCluster(testAetcd),
+  logins: () => buildRustLogin().then(testLogins),
 };
 
 const chosen = process.argv.slice(2);
