@@ -141,7 +141,7 @@ function contentOf(request: Buffer): WatchRequest | null {
 /** Returns the request with which another server continues a watch. */
 function continuation(id: number, { request, next }: RelayedWatch): Buffer {
   const cursor = new MessageCursor(request);
-  cursor.nextTag();
+  cursor.find(bytesTag(CREATE));
   // Of a field that comes twice, the last one counts.
   const changes = encodeMessage([
     [START_REVISION, next],

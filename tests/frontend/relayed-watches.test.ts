@@ -211,3 +211,13 @@ test("W1: a client gets each event once and in order, wherever its servers are l
   });
   fc.assert(property, { numRuns: 500 });
 });
+
+test("a watch whose request begins with an unknown field is continued like any other", () => {
+  const [unusual, usual] = [encodeMessage([[9, 100]]), Buffer.alloc(0)].map((start) => {
+    const watches = new RelayedWatches();
+    watches.requested(Buffer.concat([start, creation()]));
+    watches.responded(notice(5, { watchId: 0, created: true }));
+    return resumed(watches);
+  });
+  expect(unusual).toEqual(usual);
+});
