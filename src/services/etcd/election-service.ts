@@ -92,11 +92,14 @@ function observe(context: EtcdContext): Method {
       await context.access.ready(stream.call, needs);
       const holder = rights.check(stream.call, needs);
       const loss = Promise.withResolvers<never>();
+      const observer = new Observer(context, stream, range);
       const forget = rights.onChange(() => {
         const refusal = rights.refusalOf(holder, needs);
-        if (refusal !== null) loss.reject(refusal);
+        if (refusal === null) return;
+        // At once: the changes that were applied in the same turn come next.
+        observer.close();
+        loss.reject(refusal);
       });
-      const observer = new Observer(context, stream, range);
       observer.start();
       try {
         await Promise.race([stream.over(), lossOfLeader(context, stream.call), loss.promise]);
