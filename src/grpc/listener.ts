@@ -10,6 +10,8 @@ export class Listener {
   readonly #onConnection: (socket: ByteStream) => void;
   readonly #ports: TCPSocketListener[] = [];
   readonly #sockets = new Set<ByteStream>();
+  /** Connections that `#closeRefused` has not looked at, oldest first. */
+  readonly #unchecked = new Set<ByteStream>();
 
   /** Connections beyond `maxConnections` are closed at once: each takes a file descriptor, which files need, too. */
   constructor(maxConnections: number, tls: ServerTls | null, onConnection: (socket: ByteStream) => void) {
@@ -58,13 +60,31 @@ export class Listener {
   }
 
   #accept(socket: ByteStream): void {
-    if (this.#sockets.size >= this.#maxConnections) {
+    if (this.#sockets.size >= this.#maxConnections && !this.#closeRefused()) {
       socket.destroy();
       return;
     }
     this.#sockets.add(socket);
-    socket.once("close", () => this.#sockets.delete(socket));
+    this.#unchecked.add(socket);
+    socket.once("close", () => {
+      this.#sockets.delete(socket);
+      this.#unchecked.delete(socket);
+    });
     this.#onConnection(socket);
+  }
+
+  /**
+   * Closes the oldest connection that TLS has not admitted. Returns false if there is none. Otherwise clients without a certificate could
+   * take all connections, and keep the other servers out.
+   */
+  #closeRefused(): boolean {
+    for (const socket of this.#unchecked) {
+      this.#unchecked.delete(socket);
+      if ((socket.refusal ?? null) === null) continue;
+      socket.destroy();
+      return true;
+    }
+    return false;
   }
 }
 

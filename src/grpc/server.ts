@@ -106,7 +106,7 @@ export class GrpcServer {
       const refusal = socket.refusal ?? null;
       if (refusal !== null) this.#refused(socket, refusal);
       if (received.subarray(0, HTTP2_START.length).equals(HTTP2_START)) {
-        clearTimeout(timer);
+        if (refusal === null) clearTimeout(timer);
         this.#serveHttp2(socket, refusal).receive(received);
       } else if (received[0] === TLS_START) {
         this.#refused(socket, "the client uses TLS, but this port does not");

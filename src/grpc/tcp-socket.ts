@@ -139,7 +139,7 @@ export function connectTcp(host: string, port: number): ByteStream {
 export function listenTcp(
   host: string,
   port: number,
-  accept: (socket: ByteStream) => void,
+  accept: (socket: TcpSocket) => void,
   adapt: (handler: SocketHandler<TcpSocket>) => SocketHandler<TcpSocket> = (handler) => handler,
 ): TCPSocketListener {
   const handler: SocketHandler<TcpSocket> = {

@@ -24,7 +24,11 @@ export function listenTls(
   accept: (socket: ByteStream) => void,
   tls: ServerTls,
 ): TCPSocketListener {
-  return listenTcp(host, port, accept, (plain) => {
+  const acceptUnproven = (socket: TcpSocket): void => {
+    socket.refusal = "the TLS handshake is not complete";
+    accept(socket);
+  };
+  return listenTcp(host, port, acceptUnproven, (plain) => {
     const encrypted = tlsHandler(plain, tls);
     return {
       ...plain,
@@ -33,7 +37,7 @@ export function listenTls(
         if (connection.hasBegun) return void connection.emit("data", bytes);
         connection.hasBegun = true;
         if (bytes[0] === TLS_START) return startTls(socket, bytes, tls, encrypted);
-        if (!tls.allowsPlain) connection.refusal = "this port accepts only connections with TLS";
+        connection.refusal = tls.allowsPlain ? null : "this port accepts only connections with TLS";
         connection.emit("data", bytes);
       },
     };
@@ -51,7 +55,6 @@ function startTls(
   handler: SocketHandler<TcpSocket>,
 ): void {
   const { data: connection } = socket;
-  connection.refusal = "the TLS handshake is not complete";
   const tls = {
     secureContext: credentials.context.context,
     ALPNProtocols: PROTOCOLS,

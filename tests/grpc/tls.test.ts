@@ -1,12 +1,15 @@
 import { afterAll, afterEach, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { connect as connectTls, type SecureVersion } from "node:tls";
 
 import { Client, credentials } from "@grpc/grpc-js";
 import { createCa, createCertificate, type Certificate } from "../../src/cli/shared/certificates.ts";
 import { openPlain, openTls, type ClientTls } from "../../src/grpc/client-socket.ts";
+import { PREFACE } from "../../src/grpc/http2/connection.ts";
 import type { ByteStream } from "../../src/grpc/tcp-socket.ts";
 import { GrpcServer } from "../../src/grpc/server.ts";
 import { TlsCredentials } from "../../src/grpc/tls-credentials.ts";
@@ -178,6 +181,37 @@ test("while a cluster changes to TLS, clients and servers with and without it un
   // The first attempt shows that the server has no TLS.
   await call(newClient(plain.port, { open }), ECHO, "x");
   expect((await call(newClient(plain.port, { open }), ECHO, "x")).message).toBe("x");
+});
+
+test("connections without a certificate cannot keep out a client that has one", async () => {
+  const tls = { credentials: own, needsClientCertificate: true, allowsPlain: false };
+  const server = new GrpcServer({ ...serverOptions(), tls, maxConnections: 2 });
+  const port = await freePorts(1);
+  await server.listen(["127.0.0.1"], port);
+  onCleanUp(() => server.close(0));
+  const intruders = ["", PREFACE].map((start) => {
+    const socket = connect(port, "127.0.0.1").on("error", () => {});
+    return new Promise((resolve) => socket.on("connect", () => socket.write(start, resolve)));
+  });
+  await Promise.all(intruders);
+  expect([await echo(port, own), await echo(port, own)]).toEqual(["x", "x"]);
+  expect(await echo(port, own)).toStartWith("cannot reach");
+});
+
+test("TLS 1.2 is accepted, and older versions are not", async () => {
+  const { port } = await listen();
+  const handshake = (version: SecureVersion): Promise<unknown> => {
+    const socket = connectTls({
+      host: "127.0.0.1",
+      port,
+      ca: ca.cert,
+      minVersion: version,
+      maxVersion: version,
+    });
+    return once(socket, "secureConnect").finally(() => socket.destroy());
+  };
+  await handshake("TLSv1.2");
+  await expect(handshake("TLSv1.1")).rejects.toThrow(/protocol.version/i);
 });
 
 test("files that cannot be used are named", () => {
