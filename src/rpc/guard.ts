@@ -1,7 +1,14 @@
 import { defined } from "../base/assert.ts";
 import { textOf, type ByteString } from "../base/byte-string.ts";
 import { GrpcError, STATUS } from "../grpc/status.ts";
-import { identify, identityOf, isStranger, type CallOrigin, type Identity } from "./identity.ts";
+import {
+  clientAddressOf,
+  identify,
+  identityOf,
+  isStranger,
+  type CallOrigin,
+  type Identity,
+} from "./identity.ts";
 import { CALLS, KINDS, type Caller } from "./rights.ts";
 
 /** What the cluster knows of its users. */
@@ -86,7 +93,7 @@ export class Guard {
     const identity = identityOf(call);
     const who = identity.kind === "user" ? ` by the user ${textOf(identity.name)}` : "";
     const reason = `${call.header(":path")}${who}: ${error.message}`;
-    this.#options.onRefused?.(call.connection.remoteAddress ?? "", reason);
+    this.#options.onRefused?.(clientAddressOf(call), reason);
     return error;
   }
 

@@ -53,6 +53,8 @@ const SERVER: Identity = { kind: "server" };
 
 const AS = "raftkv-as";
 const PROOF = "raftkv-proof";
+const FROM = "raftkv-from";
+const AUTHENTICATE = "/etcdserverpb.Auth/Authenticate";
 const STRANGER = "stranger";
 const NOTHING: Metadata = [];
 const AS_USER = "user ";
@@ -112,23 +114,38 @@ export const serverCredentials: Credentials = (address) => claim(address, "serve
 
 /** Returns what a process of the cluster says of a client when it passes its call on. Without a proof, the client has no rights. */
 export function credentialsOf(call: CallOrigin): Credentials {
+  const credentials = identityCredentials(call);
+  if (call.header(":path") !== AUTHENTICATE) return credentials;
+  // Password guesses are limited for each address.
+  return (address) => [...credentials(address), [FROM, clientAddressOf(call)], ...proofMetadata(address)];
+}
+
+/** Returns the IP address of the client. For Authenticate, that is not the address of a frontend in between. */
+export function clientAddressOf(call: CallOrigin): string {
+  const from = call.header(FROM);
+  const client = clientOf(call.connection);
+  const isPassedOn = from !== null && (client.isServer || hasProof(call, client));
+  return isPassedOn ? from : (call.connection.remoteAddress ?? "");
+}
+
+function identityCredentials(call: CallOrigin): Credentials {
   const named = namedBy(call) ?? ANONYMOUS;
   if (named.kind === "server") return serverCredentials;
   const token = tokenOf(call);
   const tokens: Metadata = token === null ? NOTHING : [["token", token]];
   if (named.kind === "user") return (address) => [...claim(address, `${AS_USER}${named.name}`), ...tokens];
+  if (isStranger(call)) return () => [[AS, STRANGER], ...tokens];
   // Without TLS, the next process cannot take a certificate of this one for the client's.
   return connectsWithTls() ? () => [...unproven, ...tokens] : () => tokens;
 }
 
 function claim(address: string, who: string): Metadata {
+  return [[AS, who], ...proofMetadata(address)];
+}
+
+function proofMetadata(address: string): Metadata {
   const proof = proofFor(address);
-  return proof === null
-    ? [[AS, who]]
-    : [
-        [AS, who],
-        [PROOF, proof],
-      ];
+  return proof === null ? NOTHING : [[PROOF, proof]];
 }
 
 /** Returns whom the call names, besides its token; null: it cannot prove that. */

@@ -98,7 +98,11 @@ export class Rights {
   refusalOf(holder: Holder, needs: Needs): GrpcError | null {
     if (this.#permits(holder, needs)) return null;
     const { call, identity } = holder;
-    const error = refusal(call, identity);
+    return this.refused(call, refusal(call, identity));
+  }
+
+  /** Logs that a call is refused, and returns the error. */
+  refused(call: Caller, error: GrpcError): GrpcError {
     return isOfClient(call) ? this.#guard.refused(call, error) : error;
   }
 

@@ -8,6 +8,7 @@ import { ROOT } from "../../kv/auth/auth-state.ts";
 import { ACCESS, type Permission } from "../../kv/auth/permission.ts";
 import { isEmptyRange, onlyKeyOf } from "../../kv/key-range.ts";
 import { rangeOf } from "../../kv/transaction-codec.ts";
+import { clientAddressOf } from "../../rpc/identity.ts";
 import { NO_NEEDS, type Needs } from "../rights.ts";
 import { etcdError } from "./errors.ts";
 import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
@@ -25,6 +26,8 @@ export interface AuthContext extends EtcdContext {
 
 /** Names are in tokens, which are headers of calls. */
 const MAX_NAME_BYTES = 256;
+/** Logins wait in memory for seconds, and anybody can send them. */
+const MAX_PASSWORD_BYTES = 1024;
 
 /** The fields 1 to 3 of a request. In all requests they are strings, bytes or messages. */
 type Fields = readonly [ByteString, ByteString, ByteString];
@@ -99,12 +102,13 @@ export function authService(context: AuthContext): readonly EtcdMethod[] {
 
   const authenticate: Serve = async (_, request, call) => {
     const [user, password] = decoded(request, decodeFields);
+    if (request.length > 2 * MAX_PASSWORD_BYTES) throw etcdError("request is too large");
     await access.ready(call, NO_NEEDS);
     const { auth } = machine;
     if (!auth.isEnabled) throw etcdError("authentication is not enabled");
     const { passwordHash = null, passwordRevision = 0 } = auth.users.get(user) ?? {};
-    if (!(await context.passwords.isCorrect(user, password, passwordHash))) {
-      throw etcdError("authentication failed, invalid user ID or password");
+    if (!(await context.passwords.isCorrect(user, password, passwordHash, clientAddressOf(call)))) {
+      throw context.rights.refused(call, etcdError("authentication failed, invalid user ID or password"));
     }
     const token = context.tokens.issue(user, passwordRevision);
     return Buffer.concat([headers.field(machine.revision), encodeMessage([[2, token]])]);
@@ -142,6 +146,7 @@ export function authService(context: AuthContext): readonly EtcdMethod[] {
 
 /** Returns null for an empty password: the user cannot log in with one. */
 async function hashOf(password: ByteString, { passwords }: AuthContext): Promise<string | null> {
+  if (password.length > MAX_PASSWORD_BYTES) throw etcdError("request is too large");
   return password === "" ? null : passwords.hash(password);
 }
 

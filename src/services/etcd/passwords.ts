@@ -2,9 +2,9 @@
  * Hashes and checks passwords. That takes a processor core for some 30 ms, on purpose: so the hashes are worth little to a thief. One is
  * computed at a time, outside of the main thread, so that the server has time for other things.
  *
- * After a wrong password, the next attempt for the same user has to wait. That slows guesses down, and other users do not notice. A user
- * who has logged in before does not wait: a correct password is recognised by a fast hash, with a key that never leaves this process. So
- * neither guesses nor a thousand clients that connect at once keep anybody out.
+ * After a wrong password, the next attempt for the same user from the same address waits for a second. Addresses take turns at the slow
+ * hash. A password that was correct before is recognised by a fast hash, with a key that never leaves this process. So neither guesses
+ * from other addresses nor a thousand clients that connect at once keep a user out.
  */
 import { createHmac } from "node:crypto";
 import type { ByteString } from "../../base/byte-string.ts";
@@ -20,23 +20,60 @@ const NO_HASH =
 
 /** Between two attempts for a user, if the first one was wrong. */
 const PAUSE_MS = 1000;
-/** Together they take some 3 s, which clients wait. */
-const MAX_WAITING = 100;
-/** For one user, a pause apart. */
-const MAX_WAITING_OF_USER = 5;
+/** Slow hashes for one address. Together they take some 3 s, which clients wait. */
+const MAX_HASHES_OF_ADDRESS = 100;
+/** Addresses that wait for a slow hash. */
+const MAX_ADDRESSES = 100;
+/** For one user from one address, a pause apart. */
+const MAX_ATTEMPTS = 5;
+/** With attempts for a user from this many addresses, the fast hash is not used: one machine can have millions of addresses. */
+const MAX_GUESSING_ADDRESSES = 10;
 const MAX_KNOWN = 10_000;
 
-interface Attempts {
-  count: number;
-  last: Promise<void>;
+/** A bounded queue for each name. The tasks of a queue run one after the other. */
+class Queues {
+  readonly #capacity: number;
+  readonly #queues = new Map<string, { length: number; last: Promise<unknown> }>();
+
+  constructor(capacity: number) {
+    this.#capacity = capacity;
+  }
+
+  /** The number of queues that are not empty. */
+  get size(): number {
+    return this.#queues.size;
+  }
+
+  /** Throws GrpcError if the queue is full. */
+  checkRoom(name: string): void {
+    if (this.#queues.get(name)?.length === this.#capacity) throw etcdError("too many requests");
+  }
+
+  /** Rejects with GrpcError if the queue is full. */
+  async run<R>(name: string, task: () => Promise<R>): Promise<R> {
+    this.checkRoom(name);
+    const queue = this.#queues.get(name) ?? { length: 0, last: Promise.resolve() };
+    this.#queues.set(name, queue);
+    const result = queue.last.then(task, task);
+    queue.last = result;
+    queue.length += 1;
+    try {
+      return await result;
+    } finally {
+      queue.length -= 1;
+      if (queue.length === 0) this.#queues.delete(name);
+    }
+  }
 }
 
 export class Passwords {
   readonly #clock: Clock;
   readonly #processKey: string;
-  #waiting = 0;
-  #lastHash: Promise<unknown> = Promise.resolve();
-  readonly #attempts = new Map<ByteString, Attempts>();
+  /** By user, then by address. */
+  readonly #attempts = new Map<ByteString, Queues>();
+  readonly #hashesOfAddress = new Queues(MAX_HASHES_OF_ADDRESS);
+  /** One queue, with the next hash of each address. */
+  readonly #hashes = new Queues(MAX_ADDRESSES);
   /** Fast hashes of passwords that were correct, by the slow one. */
   readonly #known = new Map<string, string>();
   /** Checks that have not ended. Clients with the same password share one. */
@@ -50,17 +87,28 @@ export class Passwords {
 
   /** Rejects with GrpcError if too many others wait. */
   hash(password: ByteString): Promise<string> {
-    return this.#inTurn(() => Bun.password.hash(Buffer.from(password, "latin1"), ALGORITHM));
+    return this.#inTurn("", () => Bun.password.hash(Buffer.from(password, "latin1"), ALGORITHM));
   }
 
-  /** `hash` null: the user does not exist, or has no password. Rejects with GrpcError if too many others wait. */
-  async isCorrect(user: ByteString, password: ByteString, hash: string | null): Promise<boolean> {
+  /** `hash` null: the user does not exist, or has no password. `address` is that of the client. Rejects with GrpcError if too many others wait. */
+  async isCorrect(
+    user: ByteString,
+    password: ByteString,
+    hash: string | null,
+    address: string,
+  ): Promise<boolean> {
+    const attempts = this.#attempts.get(user);
+    // Before the fast hash: if only wrong passwords were refused, each refusal would answer a guess.
+    attempts?.checkRoom(address);
+    const mayBeFast = hash !== null && (attempts?.size ?? 0) < MAX_GUESSING_ADDRESSES;
     const fast = createHmac("sha256", this.#processKey).update(password, "latin1").digest("hex");
-    if (hash !== null && this.#known.get(hash) === fast) return true;
+    if (mayBeFast && this.#known.get(hash) === fast) return true;
     const name = `${fast} ${hash} ${user}`;
     let check = this.#checks.get(name);
     if (check === undefined) {
-      check = this.#check(user, password, hash).finally(() => this.#checks.delete(name));
+      check = this.#check(user, address, () => matches(password, hash)).finally(() =>
+        this.#checks.delete(name),
+      );
       this.#checks.set(name, check);
     }
     const isCorrect = await check;
@@ -72,38 +120,29 @@ export class Passwords {
   }
 
   /** Waits until the attempts before have ended, and for a pause after each wrong one. */
-  #check(user: ByteString, password: ByteString, hash: string | null): Promise<boolean> {
-    const attempts = this.#attempts.get(user) ?? { count: 0, last: Promise.resolve() };
-    if (attempts.count >= MAX_WAITING_OF_USER) return Promise.reject(etcdError("too many requests"));
+  #check(user: ByteString, address: string, verify: () => Promise<boolean>): Promise<boolean> {
+    const attempts = this.#attempts.get(user) ?? new Queues(MAX_ATTEMPTS);
     this.#attempts.set(user, attempts);
-    const check = attempts.last.then(() => this.#verify(password, hash));
-    attempts.count += 1;
-    const end = async (): Promise<void> => {
-      const isCorrect = await check.catch(() => false);
-      if (!isCorrect) await pause(this.#clock, PAUSE_MS);
-      attempts.count -= 1;
-      if (attempts.count === 0) this.#attempts.delete(user);
-    };
-    attempts.last = end();
-    return check;
+    return new Promise((resolve) => {
+      const attempt = async (): Promise<void> => {
+        const check = this.#inTurn(address, verify);
+        resolve(check);
+        if (!(await check.catch(() => false))) await pause(this.#clock, PAUSE_MS);
+      };
+      void attempts.run(address, attempt).finally(() => {
+        if (attempts.size === 0) this.#attempts.delete(user);
+      });
+    });
   }
 
-  async #verify(password: ByteString, hash: string | null): Promise<boolean> {
-    // Bun refuses an empty password. No user has one.
-    const given = Buffer.from(password === "" ? "\0" : password, "latin1");
-    const isSame = await this.#inTurn(() => Bun.password.verify(given, hash ?? NO_HASH));
-    return isSame && hash !== null && password !== "";
+  #inTurn<R>(address: string, hash: () => Promise<R>): Promise<R> {
+    return this.#hashesOfAddress.run(address, () => this.#hashes.run("", hash));
   }
+}
 
-  async #inTurn<R>(run: () => Promise<R>): Promise<R> {
-    if (this.#waiting >= MAX_WAITING) throw etcdError("too many requests");
-    this.#waiting += 1;
-    const result = this.#lastHash.then(run, run);
-    this.#lastHash = result;
-    try {
-      return await result;
-    } finally {
-      this.#waiting -= 1;
-    }
-  }
+async function matches(password: ByteString, hash: string | null): Promise<boolean> {
+  // Bun refuses an empty password. No user has one.
+  const given = Buffer.from(password === "" ? "\0" : password, "latin1");
+  const isSame = await Bun.password.verify(given, hash ?? NO_HASH);
+  return isSame && hash !== null && password !== "";
 }
