@@ -16,8 +16,8 @@ import { needsOfOperation, type Need } from "../rights.ts";
 import { etcdError } from "./errors.ts";
 import { encodeRange, inTurns } from "./long-range.ts";
 import { decoded, firstInteger, method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
-import { MAX_REQUEST_BYTES, REFUSALS } from "./store-access.ts";
-import { checkChanges, checkComparisons } from "./transaction-check.ts";
+import { REFUSALS } from "./store-access.ts";
+import { checkChanges, checkComparisons, comparesRanges } from "./transaction-check.ts";
 
 const TXN = "/etcdserverpb.KV/Txn";
 
@@ -52,13 +52,21 @@ function commandOf(operation: PutOperation): CommandContent {
 }
 
 /** A transaction that only reads is not written to the log. */
-const transaction: Serve = async ({ machine, access, headers }, request, call) => {
-  if (request.length > MAX_REQUEST_BYTES) throw etcdError("request is too large");
+const transaction: Serve = async ({ machine, access, headers, rights }, request, call) => {
   const operation = decoded(request, (cursor) => decodeTransaction(cursor));
   checkChanges(operation);
-  checkComparisons(machine, operation);
-  if (!isReadOnly(operation)) return access.write(call, TXN, request, { kind: "operation", operation });
   const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
+  if (comparesRanges(operation)) {
+    // The limit reveals how many keys a range has, and thereby their names. So the rights come first.
+    try {
+      rights.check(call, needs);
+    } catch {
+      // This server may not know yet that the right was granted.
+      await access.ready(call, needs);
+    }
+    checkComparisons(machine, operation);
+  }
+  if (!isReadOnly(operation)) return access.write(call, TXN, request, { kind: "operation", operation });
   await (isSerializable(operation) ? access.local(call, needs) : access.ready(call, needs));
   const outcome = machine.read(operation);
   if (outcome.kind === "refused") throw etcdError(REFUSALS[outcome.why]);

@@ -1,6 +1,6 @@
 /** What the services of etcd have in common: each method turns the bytes of a request into those of its response. */
 import { RaftKvError } from "../../base/errors.ts";
-import { integerTag, MessageCursor } from "../../base/message-cursor.ts";
+import { integerTag, type MessageCursor } from "../../base/message-cursor.ts";
 import { frameMessage, prefixOf } from "../../grpc/message.ts";
 import type { Method, ServerCall } from "../../grpc/server-call.ts";
 import { GrpcError, STATUS } from "../../grpc/status.ts";
@@ -14,6 +14,7 @@ import type { Rights } from "../rights.ts";
 import { argumentError } from "./errors.ts";
 import type { ResponseHeaders } from "./header.ts";
 import { checkLeader, type LeaderContext } from "./leader-requirement.ts";
+import { requestCursor } from "./request-cursor.ts";
 import type { StoreAccess } from "./store-access.ts";
 
 export interface EtcdContext extends LeaderContext {
@@ -120,7 +121,7 @@ export function answerInOrder(
 /** Throws GrpcError if the request is malformed or contradicts itself. */
 export function decoded<R>(request: Buffer, decode: (cursor: MessageCursor) => R): R {
   try {
-    return decode(new MessageCursor(request));
+    return decode(requestCursor(request));
   } catch (error) {
     if (error instanceof RaftKvError) throw argumentError(error.message);
     throw error;

@@ -20,9 +20,6 @@ import { ANSWER_LOST, etcdError, type EtcdErrorText } from "./errors.ts";
 import { revisionOf, type ResponseHeaders } from "./header.ts";
 import { CONNECTION_LOST, ROUTED_CALL, type Caller, type LeaderCalls } from "./leader-calls.ts";
 
-/** The limit of etcd. An entry of the log that does not fit into a message between servers holds up all later ones. */
-export const MAX_REQUEST_BYTES = 1.5 * 1024 * 1024;
-
 const MAX_WAIT_MS = 7000;
 const RETRY_MS = 20;
 /**
@@ -122,7 +119,6 @@ export class StoreAccess {
    * mean the same command. Rejects with GrpcError, also if the caller lacks a right.
    */
   async write(call: Caller, path: string, request: Buffer, content: CommandContent): Promise<Buffer> {
-    if (request.length > MAX_REQUEST_BYTES) throw etcdError("request is too large");
     const routed = routedCallOf(call);
     const command = { ...content, request: null, routed } as Command;
     const deadlineMs = this.#deadlineOf(call);

@@ -1,6 +1,7 @@
 import { unreachable } from "../../base/assert.ts";
+import { firstWhere } from "../../base/bisect.ts";
 import type { ByteString } from "../../base/byte-string.ts";
-import { isEmptyRange, isInRange, onlyKeyOf, type KeyRange } from "../../kv/key-range.ts";
+import { onlyKeyOf } from "../../kv/key-range.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
 import type { Comparison, Operation, Transaction } from "../../kv/transaction.ts";
 import { etcdError } from "./errors.ts";
@@ -16,8 +17,10 @@ export function checkChanges({ success, failure }: Transaction): void {
   if (countOf(success) + countOf(failure) > MAX_OPERATIONS) {
     throw etcdError("too many operations in txn request");
   }
-  changesOf(success);
-  changesOf(failure);
+  const keys = [...success, ...failure].flatMap(putKeysOf).toSorted();
+  const rankOf: RankOf = (key) => firstWhere(0, keys.length, (at) => (keys[at] ?? "") >= key);
+  changesOf(success, rankOf);
+  changesOf(failure, rankOf);
 }
 
 /** Refuses a transaction that compares too many keys. Throws GrpcError. */
@@ -30,6 +33,10 @@ export function checkComparisons({ store }: Pick<KvStateMachine, "store">, trans
       if (compared > MAX_COMPARED) throw etcdError("too many operations in txn request");
     });
   }
+}
+
+export function comparesRanges(transaction: Transaction): boolean {
+  return comparisonsOf(transaction).some(({ range }) => onlyKeyOf(range) === null);
 }
 
 function* comparisonsOf({ compare, success, failure }: Transaction): Generator<Comparison, void, undefined> {
@@ -47,37 +54,61 @@ function countOf(operations: readonly Operation[]): number {
   return count;
 }
 
-interface Changes {
-  readonly puts: readonly ByteString[];
-  readonly deletes: readonly KeyRange[];
+function putKeysOf(operation: Operation): readonly ByteString[] {
+  if (operation.kind === "transaction")
+    return [...operation.success, ...operation.failure].flatMap(putKeysOf);
+  return operation.kind === "put" ? [operation.key] : [];
 }
 
-function changesOf(operations: readonly Operation[]): Changes {
-  const puts = new Set<ByteString>();
-  const deletes: KeyRange[] = [];
+/**
+ * Returns how many keys that the transaction puts come before this one. Each put is compared with each deletion: with long keys
+ * instead of ranks, that stopped a server for half a second.
+ */
+type RankOf = (key: ByteString) => number;
+
+interface RankRange {
+  readonly start: number;
+  readonly end: number;
+}
+
+interface Changes {
+  readonly puts: readonly number[];
+  readonly deletes: readonly RankRange[];
+}
+
+function overlap(puts: Changes["puts"], deletes: Changes["deletes"]): boolean {
+  return deletes.some(({ start, end }) => puts.some((rank) => start <= rank && rank < end));
+}
+
+function changesOf(operations: readonly Operation[], rankOf: RankOf): Changes {
+  const puts: number[] = [];
+  const deletes: RankRange[] = [];
   for (const operation of operations) {
-    const changes = changesOfOne(operation);
+    const changes = changesOfOne(operation, rankOf);
     const isRepeated =
-      changes.puts.some((key) => puts.has(key) || deletes.some((range) => isInRange(key, range))) ||
-      changes.deletes.some((range) => puts.values().some((key) => isInRange(key, range)));
+      changes.puts.some((rank) => puts.includes(rank)) ||
+      overlap(changes.puts, deletes) ||
+      overlap(puts, changes.deletes);
     if (isRepeated) throw etcdError("duplicate key given in txn request");
-    for (const key of changes.puts) puts.add(key);
+    puts.push(...changes.puts);
     deletes.push(...changes.deletes);
   }
-  return { puts: [...puts], deletes };
+  return { puts, deletes };
 }
 
-function changesOfOne(operation: Operation): Changes {
+function changesOfOne(operation: Operation, rankOf: RankOf): Changes {
   switch (operation.kind) {
     case "put":
-      return { puts: [operation.key], deletes: [] };
-    case "delete":
-      return { puts: [], deletes: isEmptyRange(operation.range) ? [] : [operation.range] };
+      return { puts: [rankOf(operation.key)], deletes: [] };
+    case "delete": {
+      const { start, end } = operation.range;
+      return { puts: [], deletes: [{ start: rankOf(start), end: end === null ? Infinity : rankOf(end) }] };
+    }
     case "range":
       return { puts: [], deletes: [] };
     case "transaction": {
       // Only one of the branches is done, so that both may change a key.
-      const [success, failure] = [changesOf(operation.success), changesOf(operation.failure)];
+      const [success, failure] = [changesOf(operation.success, rankOf), changesOf(operation.failure, rankOf)];
       return {
         puts: [...success.puts, ...failure.puts],
         deletes: [...success.deletes, ...failure.deletes],

@@ -1,9 +1,10 @@
 /** Encodes and decodes the messages of etcd's service Watch (proto/etcd/rpc.proto). */
-import { bytesTag, integerTag, MessageCursor } from "../../base/message-cursor.ts";
+import { bytesTag, integerTag, type MessageCursor } from "../../base/message-cursor.ts";
 import { encodeMessage, MessageWriter, type Field } from "../../base/message-writer.ts";
 import type { KeyRange } from "../../kv/key-range.ts";
 import { isLive, type KeyVersion, type Revision } from "../../kv/key-version.ts";
 import { rangeOf, writeVersion } from "../../kv/transaction-codec.ts";
+import { requestCursor } from "./request-cursor.ts";
 
 export interface WatchCreation {
   readonly kind: "create";
@@ -27,7 +28,7 @@ const NO_DELETIONS = 1;
 
 /** Returns null for a request without content. Throws RaftKvError "invalidArgument". */
 export function decodeWatchRequest(bytes: Buffer): WatchRequest | null {
-  const cursor = new MessageCursor(bytes);
+  const cursor = requestCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(1)) return decodeCreation(cursor.message());
     if (tag === bytesTag(2)) return { kind: "cancel", watchId: decodeCancellation(cursor.message()) };
