@@ -10,7 +10,7 @@ export const systemClock: Clock = {
   setTimer(delayMs, action) {
     // The event loop ignores fractions of a millisecond. Without rounding up, a tick's timer would fire a little early, and
     // be set and fire again.
-    const timer = setTimeout(action, Math.min(Math.ceil(delayMs), MAX_DELAY_MS));
+    const timer = setTimeout(action, Math.min(Math.max(0, Math.ceil(delayMs)), MAX_DELAY_MS));
     return { cancel: () => clearTimeout(timer) };
   },
   defer(action) {
