@@ -15,7 +15,7 @@ BUILD := dist/.build
 REPORTS := dist/reports
 MODULES_STAMP := node_modules/.install.stamp
 VENV_STAMP := .venv/install.stamp
-SOURCES := $(shell find src proto -type f) package.json bun.lock Makefile
+SOURCES := $(shell find src proto -type f) $(wildcard tests/scenarios/*.txt) package.json bun.lock Makefile
 COMPILE := $(BUN) build src/main.ts --compile --production --minify --sourcemap \
 	--no-compile-autoload-dotenv --no-compile-autoload-bunfig --define BUILD_VERSION='"$(VERSION)"'
 

@@ -21,7 +21,7 @@ const MAY_IMPORT: Readonly<Record<string, readonly string[]>> = {
   // The driver says what a transport is; rpc/ is the one over gRPC.
   rpc: ["base", "grpc", "raft", "kv", "node"],
   // The pages. All of it but pages.ts runs in a browser.
-  web: ["base", "raft", "kv", "sim", "rpc"],
+  web: ["base", "raft", "kv", "scenario", "playback", "rpc"],
   // What clients can call.
   services: ["base", "observability", "grpc", "config", "raft", "kv", "storage", "node", "rpc"],
   server: ["base", "observability", "config", "raft", "kv", "storage", "node", "rpc", "services"],
@@ -48,6 +48,7 @@ const MAY_IMPORT: Readonly<Record<string, readonly string[]>> = {
   sim: ["base", "raft", "kv", "storage", "node"],
   // Of sim/ it uses only the invariants of a single server.
   scenario: ["base", "raft", "sim"],
+  playback: ["base", "raft", "kv", "node", "sim", "scenario"],
   bench: ["base", "kv", "rpc", "client"],
   cli: [
     "base",
@@ -64,6 +65,7 @@ const MAY_IMPORT: Readonly<Record<string, readonly string[]>> = {
     "frontend",
     "backup",
     "sim",
+    "playback",
     "web",
     "bench",
   ],

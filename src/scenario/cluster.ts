@@ -128,7 +128,12 @@ export class Cluster {
   }
 
   #canPass({ from, to }: Message): boolean {
-    return !this.#down.has(to) && !this.#cutLinks.has(`${from}>${to}`);
+    return !this.#down.has(to) && this.connects(from, to);
+  }
+
+  /** Returns whether the link works in this direction. */
+  connects(from: ServerId, to: ServerId): boolean {
+    return !this.#cutLinks.has(`${from}>${to}`);
   }
 
   #hand(server: ManualServer, raft: Raft, { call, reply }: Message): void {
@@ -285,6 +290,11 @@ export class Cluster {
   /** Cuts the link in one direction. */
   cut(from: ServerId, to: ServerId): void {
     this.#cutLinks.add(`${from}>${to}`);
+  }
+
+  /** Restores the link in one direction. */
+  healLink(from: ServerId, to: ServerId): void {
+    this.#cutLinks.delete(`${from}>${to}`);
   }
 
   isolate(id: ServerId): void {

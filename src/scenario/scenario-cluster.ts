@@ -12,8 +12,8 @@ import { messageText, replyText } from "./scenario-text.ts";
 const HAND: ServerId = -1;
 
 /** A follower that received a request from its leader less than this many ticks ago denies pre-votes. */
-const ELECTION_TIMEOUT_MIN_TICKS = 10;
-const ELECTION_TIMEOUT_MAX_TICKS = 20;
+export const ELECTION_TIMEOUT_MIN_TICKS = 10;
+export const ELECTION_TIMEOUT_MAX_TICKS = 20;
 
 /** The default election timeout. */
 export const DEFAULT_TIMEOUT_TICKS = 15;
@@ -28,10 +28,20 @@ export interface ScenarioSpec {
   readonly servers: readonly (Pick<ServerSpec, "base" | "log" | "term" | "votedFor"> | undefined)[];
 }
 
+/** Is called before each thing that happens in a cluster. It must not change the cluster. */
+export interface ScenarioObserver {
+  beforeCommand(): void;
+  beforeTick(): void;
+  /** The message is about to be lost, or to reach its server, which may be down. */
+  beforeMessageEnds(message: Message, isLost: boolean): void;
+}
+
 /** Election timers with timeouts that the scenario sets, instead of random ones. */
 class ElectionClocks {
   readonly #timeouts: number[];
   readonly #elapsed: number[];
+  /** The timeouts of the running timers. */
+  readonly #drawn: number[] = [];
   /** The server that resets its timer next. null while the servers are created, in the order of their ids. */
   acting: ServerId | null = null;
   #created = 0;
@@ -46,7 +56,12 @@ class ElectionClocks {
     const id = this.acting ?? this.#created;
     if (this.acting === null) this.#created += 1;
     this.#elapsed[id] = 0;
-    return defined(this.#timeouts[id], `a timeout of server ${id}`);
+    this.#drawn[id] = defined(this.#timeouts[id], `a timeout of server ${id}`);
+    return this.#drawn[id];
+  }
+
+  remaining(id: ServerId): number {
+    return Math.max(0, (this.#drawn[id] ?? 0) - this.elapsed(id));
   }
 
   /** Adds a timer for the server that is created next. */
@@ -94,6 +109,7 @@ export class ScenarioCluster extends Cluster {
   #handWritten: Message["call"][] = [];
   /** Whether to note every message that is sent. */
   tracing = false;
+  observer: ScenarioObserver | null = null;
   /** The current tick of the command `run`; null outside of it. */
   #runTick: number | null = null;
 
@@ -187,8 +203,26 @@ export class ScenarioCluster extends Cluster {
     this.#clocks.set(id, timeout);
   }
 
+  /** Returns the ticks until the election timer of a server runs out. */
+  ticksUntilTimeout(id: ServerId): number {
+    return this.#clocks.remaining(id);
+  }
+
+  override deliver(...messages: readonly Message[]): void {
+    for (const message of messages) {
+      this.observer?.beforeMessageEnds(message, !this.connects(message.from, message.to));
+    }
+    super.deliver(...messages);
+  }
+
+  override lose(message: Message): void {
+    this.observer?.beforeMessageEnds(message, true);
+    super.lose(message);
+  }
+
   override tick(id: ServerId, ticks = 1): void {
     for (let i = 0; i < ticks; i += 1) {
+      this.observer?.beforeTick();
       this.#clocks.tick(id);
       super.tick(id);
     }

@@ -25,6 +25,12 @@ export class ScenarioCommands {
   readonly #given: ScenarioSpec["servers"][number][] = [];
   #cluster: ScenarioCluster | null = null;
   readonly #entries = new EntryMaker();
+  readonly #onStart: (cluster: ScenarioCluster) => void;
+
+  /** Calls `onStart` with the cluster once it is set up. */
+  constructor(onStart: (cluster: ScenarioCluster) => void) {
+    this.#onStart = onStart;
+  }
 
   /** Runs the commands of one line, each with its name and arguments, and returns their output. */
   runLine(line: readonly (readonly string[])[]): readonly string[] {
@@ -37,6 +43,7 @@ export class ScenarioCommands {
     const before = statuses(cluster);
     const shown = commands.flatMap(({ name, args }) => {
       const command = COMMANDS[name] ?? fail(`there is no command "${name}"`);
+      cluster.observer?.beforeCommand();
       const lines = command(cluster, args, this.#entries) ?? [];
       args.end();
       return lines;
@@ -87,7 +94,10 @@ export class ScenarioCommands {
 
   #started(): ScenarioCluster {
     const spec = this.#spec ?? fail('the first command must be "cluster"');
-    this.#cluster ??= new ScenarioCluster({ ...spec, servers: this.#given });
+    if (this.#cluster === null) {
+      this.#cluster = new ScenarioCluster({ ...spec, servers: this.#given });
+      this.#onStart(this.#cluster);
+    }
     return this.#cluster;
   }
 }

@@ -18,7 +18,7 @@ function entryText({ term, payload }: Entry): string {
 }
 
 /** Returns `{0,1,(2)}`, with non-voters in parentheses. */
-function configurationText(configuration: Configuration): string {
+export function configurationText(configuration: Configuration): string {
   return `{${configuration.map(({ id, voter }) => (voter ? `${id}` : `(${id})`)).join(",")}}`;
 }
 

@@ -75,6 +75,7 @@
  *
  * After every command the checks of safety-checker.ts run on all servers. A violation fails the scenario.
  */
+import type { ScenarioCluster } from "./scenario-cluster.ts";
 import { ScenarioCommands } from "./scenario-commands.ts";
 
 const INDENT = "    ";
@@ -96,16 +97,22 @@ export function readScenario(text: string): Scenario {
 }
 
 /** Returns the scenario's text with its current output. */
-export function runScenario({ text }: Scenario): string {
-  const commands = new ScenarioCommands();
-  const lines: string[] = [];
+export function runScenario(scenario: Scenario): string {
+  return Array.from(runLines(scenario))
+    .flatMap(({ line, output }) => [line].concat((output ?? []).map((shown) => `${INDENT}${shown}`)))
+    .join("\n");
+}
+
+/** Runs one line after the other. Comments and empty lines have the output null. */
+export function* runLines(
+  { text }: Scenario,
+  onStart: (cluster: ScenarioCluster) => void = () => {},
+): Generator<{ readonly line: string; readonly output: readonly string[] | null }> {
+  const commands = new ScenarioCommands(onStart);
   for (const [i, line] of text.split("\n").entries()) {
     if (line.startsWith(INDENT)) continue;
-    lines.push(line);
-    if (line === "" || line.startsWith("#")) continue;
-    lines.push(...runLine(commands, line, i + 1).map((shown) => `${INDENT}${shown}`));
+    yield { line, output: line === "" || line.startsWith("#") ? null : runLine(commands, line, i + 1) };
   }
-  return lines.join("\n");
 }
 
 function runLine(commands: ScenarioCommands, line: string, lineNumber: number): readonly string[] {

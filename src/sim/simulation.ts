@@ -43,7 +43,7 @@ export interface SimulationOptions {
   readonly settings?: SimulationSettings;
   /** Called with every event as it happens. */
   readonly onTrace?: (event: TraceEvent) => void;
-  /** Called after every scheduled action, before the checks. It must not change the cluster. */
+  /** Called after every scheduled action and injected fault, before the checks. It must not change the cluster. */
   readonly onStep?: (cluster: SimCluster) => void;
 }
 
@@ -216,6 +216,8 @@ class Simulation {
 
   /** Runs events until `durationUs` have passed or `isDone` returns true. Returns whether it did. */
   #runUntil(durationUs: number, isDone: () => boolean): boolean {
+    // Targeted faults are injected between two calls, not by a scheduled action.
+    this.#onStep?.(this.#cluster);
     const endUs = this.#timeline.nowUs + durationUs;
     while (this.#timeline.nowUs < endUs) {
       const action = defined(this.#timeline.next(), "a cluster always has a timer");

@@ -4,11 +4,16 @@ import type { LogIndex } from "../raft/entry.ts";
 import type { TraceEvent } from "./trace.ts";
 
 /** Returns one line: the time in seconds, what the event happened to, and what happened. */
-export function describeEvent({ atUs, subject, what, detail, message }: TraceEvent): string {
-  const seconds = (atUs / 1_000_000).toFixed(6).padStart(11);
+export function describeEvent(event: TraceEvent): string {
+  const seconds = (event.atUs / 1_000_000).toFixed(6).padStart(11);
+  return `${seconds}  ${event.subject.padEnd(9)} ${describeWhat(event)}`;
+}
+
+/** Returns what happened, without the time and the subject. */
+export function describeWhat({ what, detail, message }: TraceEvent): string {
   const text = message === undefined ? `${what}${describeDetail(detail)}` : describeMessage(message);
   const fate = message === undefined || what === "arrives" ? "" : ` (${what})`;
-  return `${seconds}  ${subject.padEnd(9)} ${text}${fate}`;
+  return `${text}${fate}`;
 }
 
 /** Returns whether the event is routine: a heartbeat, a successful reply, or a chunk from the middle of a snapshot. */

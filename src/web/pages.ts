@@ -1,4 +1,4 @@
-/** Serves the web pages. This is the only file of web/ that does not run in a browser. */
+/** Serves the web pages. This is the only file of web/ that runs in a RaftKV process. */
 import { basename } from "node:path";
 import { defined } from "../base/assert.ts";
 import dashboard from "./dashboard/dashboard.html";

@@ -1,4 +1,8 @@
+import { Buffer } from "buffer/index.js";
 import { render } from "preact";
-import { Header } from "../shared/header.tsx";
+import { Playground } from "./playground.tsx";
 
-render(<Header current="Playground" />, document.body);
+// The commands in the log of raft/ are Buffers, which browsers lack. The import names a file: "buffer" is built into Bun.
+Object.assign(globalThis, { Buffer });
+
+render(<Playground />, document.body);

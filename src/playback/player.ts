@@ -1,0 +1,81 @@
+import type { LiveCluster } from "./live-cluster.ts";
+import type { Recording } from "./recording.ts";
+
+/** A step that spans many ticks is played faster, so that it takes no longer than this. */
+const MAX_STEP_SECONDS = 3;
+
+/** A position in a recording, and how it moves. At the end of a live cluster's recording, the cluster runs on. */
+export class Player {
+  readonly recording: Recording;
+  readonly #live: LiveCluster | null;
+  #at = 0;
+  /** Where the position moves to, and how fast; null while paused. */
+  #motion: { readonly until: number; readonly pace: number } | null = null;
+  speed = 1;
+
+  constructor(recording: Recording, live: LiveCluster | null = null) {
+    this.recording = recording;
+    this.#live = live;
+  }
+
+  get at(): number {
+    return this.#at;
+  }
+
+  get isPlaying(): boolean {
+    return this.#motion?.until === Infinity;
+  }
+
+  /** Whether it plays, or is within a step. */
+  get isMoving(): boolean {
+    return this.#motion !== null;
+  }
+
+  get hasEnded(): boolean {
+    return this.#live === null && this.#at === this.recording.end;
+  }
+
+  play(): void {
+    if (this.hasEnded) this.#at = this.recording.start;
+    this.#motion = { until: Infinity, pace: this.recording.pace };
+  }
+
+  /** Pauses at this time. */
+  seek(at: number): void {
+    this.#at = Math.max(this.recording.start, Math.min(at, this.recording.end));
+    this.#motion = null;
+  }
+
+  /** Jumps to the end of the recording. A player that plays goes on from there. */
+  jumpToEnd(): void {
+    this.finishStep();
+    this.#at = this.recording.end;
+  }
+
+  /** Starts to move to the next stop. */
+  step(): void {
+    this.finishStep();
+    const { recording } = this;
+    if ((recording.stops.at(-1) ?? 0) <= this.#at) this.#live?.runStep();
+    const until = recording.stops.find((at) => at > this.#at) ?? recording.end;
+    this.#motion = { until, pace: Math.max(recording.pace, (until - this.#at) / MAX_STEP_SECONDS) };
+  }
+
+  finishStep(): void {
+    if (this.#motion !== null && !this.isPlaying) this.seek(this.#motion.until);
+  }
+
+  stepBack(): void {
+    this.seek(this.recording.stops.findLast((at) => at < this.#at) ?? 0);
+  }
+
+  /** Moves on by so many seconds of real time. */
+  advance(seconds: number): void {
+    if (this.#motion === null) return;
+    const { until, pace } = this.#motion;
+    const at = Math.min(until, this.#at + seconds * pace * this.speed);
+    this.#live?.runUntil(at);
+    this.#at = Math.min(at, this.recording.end);
+    if (at === until || this.hasEnded) this.#motion = null;
+  }
+}

@@ -1,0 +1,50 @@
+import type { ComponentChildren } from "preact";
+import { useMemo } from "preact/hooks";
+import { summaryOf } from "../../playback/summary.ts";
+import { Diagram, type DiagramActions } from "./diagram.tsx";
+import { Logs } from "./logs.tsx";
+import { MessageLegend, MessageList } from "./messages.tsx";
+import { PlayerControls } from "./player-controls.tsx";
+import type { Playback } from "./use-playback.ts";
+
+interface BoardProps {
+  readonly playback: Playback;
+  /** The position of the player in words. */
+  readonly position: string;
+  readonly actions?: DiagramActions;
+  /** The card above the logs. */
+  readonly panel?: ComponentChildren;
+  /** The card below the logs. */
+  readonly children: ComponentChildren;
+}
+
+/** What all views show: the cluster, its logs and its messages. */
+export function Board({ playback, position, actions, panel, children }: BoardProps) {
+  const { moment, player } = playback;
+  const { servers } = moment;
+  // Few frames change a server.
+  const logs = useMemo(
+    () => <Logs recording={player.recording} servers={servers} />,
+    [servers.length, ...servers],
+  );
+  return (
+    <div class="board">
+      <div class="column">
+        <section class="card stack" aria-label="Cluster">
+          <p class="summary" role="status">
+            {summaryOf(moment)}
+          </p>
+          <Diagram moment={moment} places={player.recording.servers.length} actions={actions} />
+          <MessageLegend />
+          <PlayerControls playback={playback} position={position} />
+        </section>
+        <MessageList messages={moment.messages} />
+      </div>
+      <div class="column">
+        {panel}
+        {logs}
+        {children}
+      </div>
+    </div>
+  );
+}

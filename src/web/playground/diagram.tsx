@@ -1,0 +1,204 @@
+/** The servers on a circle, their links, and the messages on the links. */
+import { isCut, type Moment, type RecordedMessage, type ServerState } from "../../playback/recording.ts";
+import type { ServerId } from "../../raft/entry.ts";
+import { MessageMark } from "./messages.tsx";
+import { ROLE_NAMES, termClass } from "./names.ts";
+
+/** The space around the circle, for the servers and their labels. */
+const MARGIN = 75;
+const SERVER_RADIUS = 27;
+const TIMER_RADIUS = 33;
+/** Messages start and end this far from the centre of a server. */
+const EDGE = 44;
+/** Messages keep to the right of their link, so that the two directions do not overlap. */
+const LANE = 8;
+/** A simulated run can have hundreds of messages in flight. */
+const MAX_MESSAGES = 120;
+
+export interface DiagramActions {
+  readonly selected: ServerId;
+  readonly onSelect: (id: ServerId) => void;
+  readonly onLink: (a: ServerId, b: ServerId, works: boolean) => void;
+}
+
+interface DiagramProps {
+  readonly moment: Moment;
+  /** The number of servers, with those that join later. */
+  readonly places: number;
+  readonly actions: DiagramActions | undefined;
+}
+
+interface Point {
+  readonly x: number;
+  readonly y: number;
+}
+
+export function Diagram(props: DiagramProps) {
+  const { servers } = props.moment;
+  const half = circleRadius(props.places) + MARGIN;
+  const points = Array.from({ length: props.places }, (_, id) => placeOf(id, props.places));
+  const lowest = Math.max(0, ...points.map(({ y }) => y));
+  return (
+    <svg
+      class="diagram"
+      viewBox={`${-half} ${-half} ${2 * half} ${half + lowest + MARGIN}`}
+      role="group"
+      aria-label="Servers and links"
+    >
+      {points.map(({ x, y }, id) => (
+        <circle key={`place ${id}`} class="place" cx={x} cy={y} r={SERVER_RADIUS - 1} />
+      ))}
+      {servers.flatMap(({ id: a }, i) =>
+        servers.slice(i + 1).map(({ id: b }) => <Link key={`${a} ${b}`} {...props} a={a} b={b} />),
+      )}
+      {servers.map((server) => (
+        <Server key={server.id} {...props} server={server} />
+      ))}
+      <Messages {...props} />
+    </svg>
+  );
+}
+
+/** A large cluster needs a larger circle, or its messages would have no distance to travel. */
+function circleRadius(places: number): number {
+  return Math.max(158, 26 * places);
+}
+
+/** Requests that a scenario sends by hand come from the centre. */
+function placeOf(id: ServerId, places: number): Point {
+  if (id < 0) return { x: 0, y: 0 };
+  const angle = (2 * Math.PI * id) / places;
+  return { x: circleRadius(places) * Math.sin(angle), y: -circleRadius(places) * Math.cos(angle) };
+}
+
+/** Returns the distance between two servers, and coordinates in which the x axis leads from one to the other. */
+function wayOf(from: ServerId, to: ServerId, places: number) {
+  const [a, b] = [placeOf(from, places), placeOf(to, places)];
+  const degrees = (Math.atan2(b.y - a.y, b.x - a.x) * 180) / Math.PI;
+  return {
+    length: Math.hypot(b.x - a.x, b.y - a.y),
+    degrees,
+    transform: `translate(${a.x} ${a.y}) rotate(${degrees})`,
+  };
+}
+
+function Link({
+  moment,
+  places,
+  actions,
+  a,
+  b,
+}: DiagramProps & { readonly a: ServerId; readonly b: ServerId }) {
+  const [from, to] = isCut(moment, a, b) ? [a, b] : [b, a];
+  const works = !isCut(moment, from, to);
+  const isOneWay = !works && !isCut(moment, to, from);
+  const { length, transform } = wayOf(from, to, places);
+  const name = isOneWay ? `The link from S${from} to S${to}` : `The link between S${a} and S${b}`;
+  // With a keyboard, links are cut in the panel of the selected server.
+  return (
+    <g class={works ? "link" : "link cut"} transform={transform} role="img" aria-hidden={works}>
+      <title>{`${name} ${works ? "works" : "is cut"}`}</title>
+      <line x1={TIMER_RADIUS} x2={length - TIMER_RADIUS} />
+      {!works && (
+        <path
+          transform={`translate(${length / 2} 0)`}
+          d={isOneWay ? "M-9-5l6 5-6 5M2-7v14" : "M-3-7v14M3-7v14"}
+        />
+      )}
+      {actions && (
+        <rect
+          x={EDGE}
+          y={-11}
+          width={length - 2 * EDGE}
+          height={22}
+          onClick={() => actions.onLink(a, b, !works)}
+        />
+      )}
+    </g>
+  );
+}
+
+function Server({ moment, places, actions, server }: DiagramProps & { readonly server: ServerState }) {
+  const { id, role, term, timer } = server;
+  const { x, y } = placeOf(id, places);
+  const detail = server.remark ?? voteText(server, moment);
+  const isAbove = y < -1;
+  const button = actions && {
+    tabindex: 0,
+    "aria-pressed": actions.selected === id,
+    onClick: () => actions.onSelect(id),
+    onKeyDown: (event: KeyboardEvent) => {
+      if (event.key !== "Enter" && event.key !== " ") return;
+      event.preventDefault();
+      actions.onSelect(id);
+    },
+  };
+  return (
+    <g
+      class={`server ${role} ${termClass(term)}`}
+      transform={`translate(${x} ${y})`}
+      role={actions ? "button" : "img"}
+      aria-label={`S${id}, ${ROLE_NAMES[role]}, term ${term}${detail === null ? "" : `, ${detail}`}`}
+      {...button}
+    >
+      <circle class="halo" r={TIMER_RADIUS + 7} />
+      <circle class="body" r={role === "leader" ? TIMER_RADIUS : SERVER_RADIUS} />
+      {timer !== null && (
+        <circle
+          class="timer"
+          r={TIMER_RADIUS}
+          pathLength={1}
+          stroke-dasharray={`${timer} 1`}
+          transform="rotate(-90)"
+        />
+      )}
+      <text class="name" y={-1}>
+        S{id}
+      </text>
+      <text class="term" y={13}>
+        term {term}
+      </text>
+      <text class="label" y={isAbove ? -45 : 54}>
+        {ROLE_NAMES[role]}
+      </text>
+      <text class="label detail" y={isAbove ? -60 : 69}>
+        {detail}
+      </text>
+    </g>
+  );
+}
+
+/** Returns a server's part in an election that is not decided for it yet, or null. */
+function voteText(
+  { id, role, term, votedFor, leaderId, voters }: ServerState,
+  { servers }: Moment,
+): string | null {
+  if (role === "candidate") {
+    const votes = servers.filter((voter) => voter.term === term && voter.votedFor === id);
+    return `${votes.length} of ${voters.length} votes`;
+  }
+  return role === "follower" && leaderId === null && votedFor !== null ? `voted for S${votedFor}` : null;
+}
+
+function Messages({ moment, places }: DiagramProps) {
+  const together = Map.groupBy(
+    moment.messages.slice(0, MAX_MESSAGES),
+    ({ from, to, sentAt }) => `${from} ${to} ${sentAt}`,
+  );
+  const draw = (message: RecordedMessage, nth: number) => {
+    const { from, to, sentAt, endsAt, isLost, text } = message;
+    const { length, degrees, transform } = wayOf(from, to, places);
+    const share = ((moment.at - sentAt) / (endsAt - sentAt)) * (isLost ? 0.5 : 1);
+    const place = `translate(${EDGE + share * (length - 2 * EDGE)} ${LANE * (1 + 1.5 * Math.min(nth, 3))})`;
+    return (
+      <g transform={`${transform} ${place}`}>
+        <title>{text}</title>
+        <path class="direction" d="M9.5-3.5 14 0l-4.5 3.5z" />
+        <g transform={`rotate(${-degrees})`}>
+          <MessageMark {...message} />
+        </g>
+      </g>
+    );
+  };
+  return <g aria-hidden="true">{[...together.values()].flatMap((messages) => messages.map(draw))}</g>;
+}

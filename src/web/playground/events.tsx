@@ -1,0 +1,39 @@
+import { useMemo } from "preact/hooks";
+import type { Player } from "../../playback/player.ts";
+import { countUntil, type RecordedEvent, type Timed } from "../../playback/recording.ts";
+import { timeText } from "./names.ts";
+
+const MAX_LISTED = 60;
+
+interface EventsProps {
+  readonly events: readonly Timed<RecordedEvent>[];
+  readonly player: Player;
+}
+
+/** The events up to the player's position, newest first. A screen reader announces them while the user steps. */
+export function Events({ events, player }: EventsProps) {
+  const count = countUntil(events, player.at);
+  const newest = events[count - 1];
+  return useMemo(
+    () => (
+      <section class="card stack fills">
+        <h2 id="events">Events</h2>
+        <ul class="scroll lines" tabIndex={0} aria-labelledby="events">
+          {events
+            .slice(Math.max(0, count - MAX_LISTED), count)
+            .toReversed()
+            .map(({ at, value }) => (
+              <li key={value}>
+                <span class="muted time">{timeText(at)}</span>
+                <span>{value.text}</span>
+              </li>
+            ))}
+        </ul>
+        <p class="visually-hidden" aria-live="polite">
+          {!player.isPlaying && newest?.value.text}
+        </p>
+      </section>
+    ),
+    [events, newest, player.isPlaying],
+  );
+}

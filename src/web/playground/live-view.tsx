@@ -1,0 +1,196 @@
+import { useState } from "preact/hooks";
+import { LiveCluster } from "../../playback/live-cluster.ts";
+import { Player } from "../../playback/player.ts";
+import { isCut, leaderOf, type Moment, type ServerState } from "../../playback/recording.ts";
+import type { ServerId } from "../../raft/entry.ts";
+import { Board } from "./board.tsx";
+import { Events } from "./events.tsx";
+import { ROLE_NAMES, timeText } from "./names.ts";
+import { REDUCED_MOTION, usePlayback } from "./use-playback.ts";
+
+/** With this seed the first election comes soon and has a single candidate. */
+const FIRST_SEED = 26;
+
+interface ControlProps {
+  readonly live: LiveCluster;
+  readonly moment: Moment;
+  /** Changes the cluster. That always happens in the present, also if the user has rewound. */
+  readonly act: (action: () => void) => void;
+}
+
+function start(seed: number) {
+  const live = new LiveCluster(seed);
+  const player = new Player(live.recording, live);
+  if (!REDUCED_MOTION.matches) player.play();
+  return { seed, live, player };
+}
+
+export function LiveView() {
+  const [{ seed, live, player }, setRun] = useState(() => start(FIRST_SEED));
+  const [selected, onSelect] = useState(0);
+  const playback = usePlayback(player);
+  const { moment, update } = playback;
+  const act = (action: () => void): void =>
+    update(() => {
+      player.jumpToEnd();
+      action();
+    });
+  const onLink = (a: ServerId, b: ServerId, works: boolean): void => act(() => live.setLink(a, b, works));
+  const controls = { live, moment, act };
+  const leader = leaderOf(moment);
+  const minority = [0, 1].map((i) => ((leader?.id ?? 0) + i) % moment.servers.length);
+  const server = moment.servers[selected];
+  const panel = (
+    <section class="card stack" aria-label="Controls">
+      <WriteForm key={seed} {...controls} />
+      <div class="row">
+        <Action act={act} run={leader !== null && (() => live.setRunning(leader.id, false))}>
+          Stop the leader
+        </Action>
+        <Action act={act} run={() => live.partition(minority)}>
+          Split the network
+        </Action>
+        <Action act={act} run={() => live.repair()}>
+          Repair all
+        </Action>
+        <button onClick={() => setRun(start(seed + 1))}>Reset</button>
+      </div>
+      {server && <ServerControls {...controls} server={server} />}
+    </section>
+  );
+  return (
+    <Board
+      playback={playback}
+      position={timeText(moment.at)}
+      actions={{ selected, onSelect, onLink }}
+      panel={panel}
+    >
+      <Events events={live.recording.events} player={player} />
+    </Board>
+  );
+}
+
+interface ActionProps extends Pick<ControlProps, "act"> {
+  /** false: it is not possible now. */
+  readonly run: (() => void) | false;
+  readonly children: string;
+}
+
+/** With `disabled` instead of `aria-disabled`, the button would lose the focus. */
+function Action({ act, run, children }: ActionProps) {
+  return (
+    <button aria-disabled={run === false} onClick={() => run !== false && act(run)}>
+      {children}
+    </button>
+  );
+}
+
+function WriteForm({ live, moment, act }: ControlProps) {
+  const [key, setKey] = useState("x");
+  const [value, setValue] = useState("1");
+  const [to, setTo] = useState("leader");
+  const [refusal, setRefusal] = useState<string | null>(null);
+  const write = (): void => {
+    const why = live.write(to === "leader" ? null : Number(to), key, value);
+    setRefusal(why);
+    // Different values let the user tell the entries apart.
+    if (why === null && /^\d+$/.test(value)) setValue(`${Number(value) + 1}`);
+  };
+  const onSubmit = (event: Event): void => {
+    event.preventDefault();
+    act(write);
+  };
+  return (
+    <form class="row write" onSubmit={onSubmit}>
+      <input
+        aria-label="Key"
+        required
+        pattern="[^=]+"
+        title="A key without ="
+        maxLength={12}
+        value={key}
+        onInput={({ currentTarget }) => setKey(currentTarget.value)}
+      />
+      =
+      <input
+        aria-label="Value"
+        maxLength={12}
+        value={value}
+        onInput={({ currentTarget }) => setValue(currentTarget.value)}
+      />
+      <select aria-label="Receiver" onInput={({ currentTarget }) => setTo(currentTarget.value)}>
+        <option value="leader">to leader</option>
+        {moment.servers.map(({ id }) => (
+          <option key={id} value={`${id}`}>
+            to S{id}
+          </option>
+        ))}
+      </select>
+      <button class="primary">Write</button>
+      {refusal !== null && (
+        <p class="bad" role="alert">
+          Refused: {refusal}
+        </p>
+      )}
+    </form>
+  );
+}
+
+function ServerControls({ live, moment, act, server }: ControlProps & { readonly server: ServerState }) {
+  const { id, role, term, votedFor, commitIndex, baseIndex, timer } = server;
+  const isDown = role === "down";
+  const facts = {
+    Role: ROLE_NAMES[role],
+    Term: term,
+    Vote: votedFor === null ? "none" : `S${votedFor}`,
+    Commit: commitIndex,
+    Data: live.dataAt(commitIndex).join(" ") || "none",
+  };
+  return (
+    <div class="stack selected" role="group" aria-labelledby="selected">
+      <div class="row spread">
+        <h2 id="selected">Server S{id}</h2>
+        <p class="legend">Click a server to select it, or a link to cut it</p>
+      </div>
+      <dl>
+        {Object.entries(facts).map(([name, fact]) => (
+          <div key={name}>
+            <dt>{name}</dt>
+            <dd>{fact}</dd>
+          </div>
+        ))}
+      </dl>
+      <div class="row spread">
+        <div class="row">
+          <Action act={act} run={() => live.setRunning(id, isDown)}>
+            {isDown ? "Start" : "Stop"}
+          </Action>
+          <Action act={act} run={timer !== null && (() => live.timeOut(id))}>
+            Time out
+          </Action>
+          <Action act={act} run={commitIndex > baseIndex && (() => live.takeSnapshot(id))}>
+            Snapshot
+          </Action>
+        </div>
+        <div class="row">
+          <span class="muted">Links</span>
+          {moment.servers
+            .filter((peer) => peer !== server)
+            .map((peer) => (
+              <label key={peer.id} class="check">
+                <input
+                  type="checkbox"
+                  aria-label={`Link to S${peer.id}`}
+                  checked={!isCut(moment, id, peer.id)}
+                  onChange={({ currentTarget }) =>
+                    act(() => live.setLink(id, peer.id, currentTarget.checked))
+                  }
+                />
+                S{peer.id}
+              </label>
+            ))}
+        </div>
+      </div>
+    </div>
+  );
+}

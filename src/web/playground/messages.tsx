@@ -1,0 +1,79 @@
+import type { RecordedMessage } from "../../playback/recording.ts";
+
+const MAX_LISTED = 40;
+
+type Look = Pick<RecordedMessage, "topic" | "kind">;
+
+/** Messages differ in shape as well as in colour. */
+const SIGNS = {
+  vote: "M-2.5-2a2.5 2.5 0 1 1 3.5 2.2Q0 .7 0 1.6M0 4.2v.1",
+  heartbeat: "",
+  entries: "M-3.5-3h7m-7 3h7m-7 3h7",
+  other: "M-2.5-2.5h5v5h-5z",
+  accepted: "M-3 0l2 2.5 4-5",
+  refused: "M-2.5-2.5l5 5m0-5-5 5",
+};
+
+const LEGEND: Readonly<Record<string, Look>> = {
+  "vote request": { topic: "vote", kind: "request" },
+  entries: { topic: "entries", kind: "request" },
+  heartbeat: { topic: "heartbeat", kind: "request" },
+  "snapshot, other": { topic: "other", kind: "request" },
+  yes: { topic: "heartbeat", kind: "accepted" },
+  no: { topic: "heartbeat", kind: "refused" },
+};
+
+export function MessageMark({ topic, kind }: Look) {
+  const requestRadius = topic === "heartbeat" ? 4 : 8;
+  return (
+    <g class={`message ${topic} ${kind}`}>
+      <circle r={kind === "request" ? requestRadius : 6.5} />
+      <path d={SIGNS[kind === "request" ? topic : kind]} />
+    </g>
+  );
+}
+
+function MessageIcon(look: Look) {
+  return (
+    <svg class="icon" viewBox="-9 -9 18 18" aria-hidden="true">
+      <MessageMark {...look} />
+    </svg>
+  );
+}
+
+export function MessageLegend() {
+  return (
+    <p class="legend" aria-hidden="true">
+      {Object.entries(LEGEND).map(([name, look]) => (
+        <span key={name}>
+          <MessageIcon {...look} />
+          {name}
+        </span>
+      ))}
+    </p>
+  );
+}
+
+export function MessageList({ messages }: { readonly messages: readonly RecordedMessage[] }) {
+  return (
+    <section class="card stack fills last">
+      <div class="row spread">
+        <h2 id="messages">Messages in flight</h2>
+        <p class="legend">3(2): index 3, term 2 · 2:- is a no-op of term 2</p>
+      </div>
+      <ul class="scroll lines" tabIndex={0} aria-labelledby="messages">
+        {messages.slice(0, MAX_LISTED).map((message) => (
+          <li>
+            <MessageIcon {...message} />
+            <b>
+              {message.from < 0 ? "script" : `S${message.from}`} → S{message.to}
+            </b>
+            <span>{message.text}</span>
+          </li>
+        ))}
+        {messages.length === 0 && <li class="muted">None</li>}
+        {messages.length > MAX_LISTED && <li class="muted">and {messages.length - MAX_LISTED} more</li>}
+      </ul>
+    </section>
+  );
+}

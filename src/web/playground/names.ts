@@ -1,0 +1,21 @@
+import type { ServerState } from "../../playback/recording.ts";
+import type { Term } from "../../raft/entry.ts";
+
+const TERM_COLOURS = 6;
+
+export const ROLE_NAMES: Readonly<Record<ServerState["role"], string>> = {
+  follower: "follower",
+  preCandidate: "pre-candidate",
+  candidate: "candidate",
+  leader: "leader",
+  down: "down",
+};
+
+/** Returns the CSS class that gives servers and entries the colour of their term. */
+export function termClass(term: Term): string {
+  return `term-${term === 0 ? 0 : 1 + ((term - 1) % TERM_COLOURS)}`;
+}
+
+export function timeText(ms: number): string {
+  return `${(ms / 1000).toFixed(3)} s`;
+}

@@ -1,0 +1,88 @@
+import { useLayoutEffect } from "preact/hooks";
+import type { Playback } from "./use-playback.ts";
+
+const SPEEDS = [0.25, 0.5, 1, 2, 5, 25];
+const SLIDER_STEPS = 500;
+
+/** Elements that use these keys themselves. */
+const USES_ARROWS = "input, select, .scroll";
+const USES_SPACE = `${USES_ARROWS}, button, [role=button]`;
+
+export function PlayerControls({
+  playback,
+  position,
+}: {
+  readonly playback: Playback;
+  readonly position: string;
+}) {
+  const { player, update } = playback;
+  const { start, end } = player.recording;
+  const toggle = (): void => update(() => (player.isPlaying ? player.seek(player.at) : player.play()));
+  const step = (): void => update(() => player.step());
+  const back = (): void => update(() => player.stepBack());
+  useLayoutEffect(() => {
+    const onKey = (event: KeyboardEvent): void => {
+      const { key, target, altKey, ctrlKey, metaKey, shiftKey } = event;
+      const action = { " ": toggle, ArrowRight: step, ArrowLeft: back }[key];
+      if (action === undefined || altKey || ctrlKey || metaKey || shiftKey) return;
+      if (target instanceof Element && target.matches(key === " " ? USES_SPACE : USES_ARROWS)) return;
+      event.preventDefault();
+      action();
+    };
+    addEventListener("keydown", onKey);
+    return () => removeEventListener("keydown", onKey);
+  }, [player]);
+  return (
+    <div class="row player" role="group" aria-label="Player">
+      <button class="primary" title="Space" aria-keyshortcuts="Space" onClick={toggle}>
+        {player.isPlaying ? "Pause" : "Play"}
+      </button>
+      <button
+        title="Left arrow"
+        aria-keyshortcuts="ArrowLeft"
+        aria-disabled={player.at === start}
+        onClick={back}
+      >
+        Back
+      </button>
+      <button
+        title="Right arrow"
+        aria-keyshortcuts="ArrowRight"
+        aria-disabled={player.hasEnded}
+        onClick={step}
+      >
+        Step
+      </button>
+      <select
+        aria-label="Speed"
+
+        onInput={({ currentTarget }) => update(() => (player.speed = Number(currentTarget.value)))}
+      >
+        {SPEEDS.map((speed) => (
+          <option key={speed} value={`${speed}`} selected={speed === player.speed}>
+            {speed}×
+          </option>
+        ))}
+      </select>
+      <div class="slider">
+        <input
+          type="range"
+          aria-label="Position"
+          aria-valuetext={position}
+          max={SLIDER_STEPS}
+          value={
+            end - player.at < 1
+              ? SLIDER_STEPS
+              : Math.round((SLIDER_STEPS * (player.at - start)) / (end - start))
+          }
+          onInput={({ currentTarget }) =>
+            update(() => player.seek(start + (end - start) * (currentTarget.valueAsNumber / SLIDER_STEPS)))
+          }
+        />
+        <span class="muted" aria-hidden="true">
+          {position}
+        </span>
+      </div>
+    </div>
+  );
+}

@@ -1,0 +1,16 @@
+/** A macro: it runs while the page is bundled, and its result becomes part of the page. */
+import { readdirSync, readFileSync } from "node:fs";
+import { basename, join } from "node:path";
+
+const DIRECTORY = join(import.meta.dir, "../../../tests/scenarios");
+
+/** Returns the scenarios without their output, which the page computes. */
+export function scenarioFiles(): { name: string; text: string }[] {
+  return readdirSync(DIRECTORY)
+    .filter((file) => file.endsWith(".txt"))
+    .toSorted()
+    .map((file) => ({
+      name: basename(file, ".txt"),
+      text: readFileSync(join(DIRECTORY, file), "utf8").replaceAll(/^ .*\n/gm, ""),
+    }));
+}

@@ -1,0 +1,64 @@
+import { useLayoutEffect, useMemo, useRef } from "preact/hooks";
+import { Player } from "../../playback/player.ts";
+import { recordScenario } from "../../playback/record-scenario.ts";
+import type { Scenario } from "../../scenario/scenario.ts";
+import { Board } from "./board.tsx";
+import { usePlayback } from "./use-playback.ts";
+
+/** Runs a scenario, and shows its script beside the cluster. */
+export function ScenarioView({ scenario }: { readonly scenario: Scenario }) {
+  const { recording, script } = useMemo(() => recordScenario(scenario), [scenario]);
+  const playback = usePlayback(useMemo(() => new Player(recording), [recording]));
+  const { player, update } = playback;
+  const lastDone = script.findLastIndex(({ endsAt }) => endsAt <= player.at);
+  const done = script[lastDone];
+  const current = done?.endsAt === player.at ? lastDone : lastDone + 1;
+  // Each comment begins a section, and stays in sight while its commands run.
+  const sections = Map.groupBy(script.entries(), ([i]) =>
+    script.slice(0, i + 1).findLastIndex(({ comment }) => comment !== ""),
+  );
+  const list = useRef<HTMLOListElement>(null);
+  useLayoutEffect(() => {
+    // scrollIntoView would also scroll the page, and on a phone move the diagram out of sight.
+    const element = list.current;
+    const line = element?.querySelector<HTMLElement>("[aria-current]");
+    if (!element || !line) return;
+    const commentHeight = line.parentElement?.querySelector("p")?.offsetHeight ?? 0;
+    element.scrollTop = player.at === 0 ? 0 : line.offsetTop - commentHeight;
+  }, [current, lastDone]);
+  const card = (
+    <section class="card stack fills">
+      <div>
+        <h2>{scenario.title}</h2>
+        <p class="muted">Covers {scenario.covers}</p>
+      </div>
+      <ol class="scroll script" ref={list} aria-label="Script">
+        {Array.from(sections, ([first, lines]) => (
+          <li key={first}>
+            <p>{script[first]?.comment}</p>
+            {lines.map(([i, { commands, output, endsAt }]) => (
+              <div
+                key={i}
+                aria-current={i === current ? "step" : undefined}
+                class={i > current ? "muted" : ""}
+              >
+                <button class="mono" onClick={() => update(() => player.seek(endsAt))}>
+                  {commands}
+                </button>
+                {i <= lastDone && output.length > 0 && <pre>{output.join("\n")}</pre>}
+              </div>
+            ))}
+          </li>
+        ))}
+      </ol>
+      <p class="visually-hidden" aria-live="polite">
+        {!player.isPlaying && done && `${done.comment} ${[done.commands, ...done.output].join(". ")}`}
+      </p>
+    </section>
+  );
+  return (
+    <Board playback={playback} position={`${current + 1} of ${script.length}`}>
+      {card}
+    </Board>
+  );
+}

@@ -1,0 +1,36 @@
+import { useLayoutEffect, useState } from "preact/hooks";
+import type { Player } from "../../playback/player.ts";
+import { momentAt, type Moment } from "../../playback/recording.ts";
+
+/** A hidden tab gets no frames. Without a limit, its next frame would simulate all the time that has passed. */
+const MAX_FRAME_SECONDS = 0.25;
+
+export const REDUCED_MOTION = matchMedia("(prefers-reduced-motion: reduce)");
+
+export interface Playback {
+  readonly player: Player;
+  readonly moment: Moment;
+  /** Runs something that changes the player or its recording, and draws the result. */
+  readonly update: (change: () => void) => void;
+}
+
+/** Draws the component in every frame while the player moves. A paused page does no work. */
+export function usePlayback(player: Player): Playback {
+  const [, redraw] = useState({});
+  const update = (change: () => void): void => {
+    change();
+    if (REDUCED_MOTION.matches) player.finishStep();
+    redraw({});
+  };
+  useLayoutEffect(() => {
+    if (!player.isMoving) return undefined;
+    let lastMs = Infinity;
+    let frame = requestAnimationFrame(function onFrame(nowMs) {
+      update(() => player.advance(Math.max(0, Math.min((nowMs - lastMs) / 1000, MAX_FRAME_SECONDS))));
+      lastMs = nowMs;
+      frame = requestAnimationFrame(onFrame);
+    });
+    return () => cancelAnimationFrame(frame);
+  }, [player, player.isMoving]);
+  return { player, moment: momentAt(player.recording, player.at), update };
+}
