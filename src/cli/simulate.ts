@@ -7,6 +7,7 @@ import { settingsOf } from "../sim/settings.ts";
 import { command, flag, option } from "./shared/command.ts";
 import { UsageError, type Done } from "./shared/result.ts";
 import { freeText } from "./shared/values.ts";
+import { playbackService } from "./simulate-open.ts";
 import { parseSimulationSettings } from "./simulate-settings.ts";
 
 const seedNumber = integer(0, 999_999_999_999);
@@ -29,23 +30,26 @@ export const simulateCommand = command({
     replay: flag("Run every seed twice and fail if the two runs differ"),
     seed: option("SEED", seedNumber, "Run only this seed, and describe the run"),
     trace: flag("With --seed: print every event"),
+    open: flag("With --seed: play the run back in a browser, until Ctrl-C"),
     settings: option("JSON", freeText, "With --seed: settings that replace those that the seed draws"),
     minimise: flag("With --seed: if the run fails, look for a smaller run that also fails"),
   },
   examples: [
     "simulate --seeds 1000",
     "simulate --seed 42 --trace",
+    "simulate --seed 9 --open",
     `simulate --seed 42 --settings '{"servers":3,"faults":["kill"]}'`,
   ],
-  async run({ seeds, from, jobs, replay, seed, trace, settings, minimise }) {
+  async run({ seeds, from, jobs, replay, seed, trace, open, settings, minimise }) {
     if (seed === null) {
-      if (trace || minimise || settings !== null)
-        throw new UsageError("--trace, --settings and --minimise need --seed");
+      if (trace || open || minimise || settings !== null)
+        throw new UsageError("--trace, --open, --settings and --minimise need --seed");
       const campaign = { seeds, from, replay, jobs: jobs ?? availableParallelism() };
       return { kind: "job", run: async (signal) => resultOf(await runCampaign(campaign, signal)) };
     }
     const runSettings = settings === null ? settingsOf(seed) : parseSimulationSettings(seed, settings);
     const run = { seed, settings: runSettings, trace, replay, minimise };
+    if (open) return playbackService(run);
     return { kind: "job", run: async (signal) => resultOf(await runSingleSeed(run, signal)) };
   },
 });

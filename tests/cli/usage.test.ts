@@ -72,7 +72,7 @@ const WRONG: readonly (readonly [args: string, error: string])[] = [
   ["bench --reads 1.5", '--reads must be a number from 0 to 1, such as 0.9, not "1.5"'],
   ["bench --clients 0", "--clients must be an integer from 1 to 100000"],
   ["simulate --seeds 0", "--seeds must be an integer from 1 to"],
-  ["simulate --trace", "--trace, --settings and --minimise need --seed"],
+  ["simulate --trace", "--trace, --open, --settings and --minimise need --seed"],
   ["simulate --seed 1 --settings 3", "--settings must be a JSON object"],
   ['simulate --seed 1 --settings {"servers":0}', "--settings: servers: "],
   ['simulate --seed 1 --settings {"network":{"loss":2}}', "--settings: network.loss: "],

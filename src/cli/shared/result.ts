@@ -36,7 +36,7 @@ export interface Job {
 /** A process that serves until a signal arrives. */
 export interface Service {
   readonly kind: "service";
-  /** The name in its log lines: "frontend" or "server". */
+  /** The name in its log lines, such as "frontend". */
   readonly name: string;
   /** Resolves when it serves. Rejects with RaftKvError when it cannot, also soon after `stop` is aborted. */
   start(stop: AbortSignal): Promise<RunningService>;
