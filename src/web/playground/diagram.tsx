@@ -154,13 +154,13 @@ function Server({ moment, places, actions, server }: DiagramProps & { readonly s
       )}
       <text class="name" y={-1}>
         S{id}
-      </text>
-      <text class="term" y={13}>
-        term {term}
-      </text>
+      </text>{" "}
       <text class="label" y={isAbove ? -45 : 54}>
         {ROLE_NAMES[role]}
-      </text>
+      </text>{" "}
+      <text class="term" y={13}>
+        term {term}
+      </text>{" "}
       <text class="label detail" y={isAbove ? -60 : 69}>
         {detail}
       </text>
