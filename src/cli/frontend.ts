@@ -11,7 +11,7 @@ import { clusterSecretPath, useClusterSecret } from "../rpc/cluster-secret.ts";
 import { distrustClients } from "../rpc/identity.ts";
 import { command, option } from "./shared/command.ts";
 import { checkReach, configure } from "./shared/configuration.ts";
-import { DEFAULT_ADDRESS, INSECURE, SHARED_SECRET, TLS_DIRECTORY } from "./shared/options.ts";
+import { DEFAULT_ADDRESS, INSECURE, SHARED_SECRET, TLS_OPTIONS } from "./shared/options.ts";
 import { UsageError, type Output, type Service } from "./shared/result.ts";
 import { filePath, serverList } from "./shared/values.ts";
 import { VERSION } from "./version.ts";
@@ -38,14 +38,19 @@ export const frontendCommand = command({
       filePath,
       "Read the settings from this file instead of config.ini in the working directory",
     ),
-    tls: TLS_DIRECTORY,
+    ...TLS_OPTIONS,
+    "client-auth": option(
+      "BOOLEAN",
+      oneOf(["true", "false"]),
+      "Whether clients need a certificate. If not, those on other machines need a user",
+    ),
     secret: SHARED_SECRET,
     insecure: INSECURE,
   },
   examples: ["--start 3", "put greeting hello", "get greeting", "status"],
-  async run({ start, servers, config: configPath, tls, secret, insecure }) {
+  async run({ start, servers, secret, ...values }) {
     if (start !== null && servers !== null) throw new UsageError("--start and --servers exclude each other");
-    const config = await configure("frontend", { config: configPath, tls, insecure });
+    const config = await configure("frontend", values);
     const hosts = listenHosts(config.baseAddress);
     checkReach("frontend", config, hosts);
     const { clientAuth, isInsecure } = config.tls;
@@ -54,10 +59,11 @@ export const frontendCommand = command({
     useClusterSecret(secretPath);
     if (servers !== null) return routing(config, servers);
     // The servers must read the same files.
-    const files = Object.entries({ config: configPath, tls, secret: secretPath });
+    const names = ["config", ...Object.keys(TLS_OPTIONS)] as readonly ("config" | keyof typeof TLS_OPTIONS)[];
+    const files = [...names.map((name) => [name, values[name]] as const), ["secret", secretPath] as const];
     const args = [
       ...files.flatMap(([name, path]) => (path === null ? [] : [`--${name}`, resolve(path)])),
-      ...(insecure ? ["--insecure"] : []),
+      ...(values.insecure ? ["--insecure"] : []),
     ];
     return supervising(config, [...selfCommand(), ...args], start);
   },

@@ -15,7 +15,7 @@ import { SERVER_ENVIRONMENT } from "../supervisor/launcher.ts";
 import { processName } from "../supervisor/process-table.ts";
 import { command, flag, option } from "./shared/command.ts";
 import { checkReach, configure } from "./shared/configuration.ts";
-import { INSECURE, SHARED_SECRET, TLS_DIRECTORY } from "./shared/options.ts";
+import { INSECURE, SHARED_SECRET, TLS_OPTIONS } from "./shared/options.ts";
 import { UsageError, type Output } from "./shared/result.ts";
 import { addressList, clusterName, filePath, listenAddress, members, peerList } from "./shared/values.ts";
 import { VERSION } from "./version.ts";
@@ -65,7 +65,7 @@ export const serverCommand = command({
     ),
     "state-dir": option("DIRECTORY", filePath, "Keep the files here instead of where config.ini says"),
     config: option("FILE", filePath, "Read the settings from this file instead of ./config.ini"),
-    tls: TLS_DIRECTORY,
+    ...TLS_OPTIONS,
     secret: SHARED_SECRET,
     insecure: INSECURE,
   },

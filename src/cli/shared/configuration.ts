@@ -1,18 +1,21 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import { loadConfig, type Config } from "../../config/config.ts";
-import { withCertificatesIn } from "../../config/tls.ts";
+import { withCertificatesIn, type CertificateFiles, type TlsConfig } from "../../config/tls.ts";
 import { connectionLog } from "../../observability/connection-log.ts";
 import { configureLogging, createLogger } from "../../observability/logger.ts";
 import { acceptsOnlyTls, connectWithTls, listenWithTls } from "../../rpc/tls.ts";
+import type { ValuesOf } from "./command.ts";
+import type { TLS_OPTIONS } from "./options.ts";
+import { UsageError } from "./result.ts";
 
 type Role = "server" | "frontend";
 
-interface Options {
+interface Options extends ValuesOf<typeof TLS_OPTIONS> {
   /** The option --config. */
   readonly config: string | null;
-  /** The option --tls. */
-  readonly tls: string | null;
+  /** Only frontends have it. */
+  readonly "client-auth"?: "true" | "false" | null;
   /** The option --insecure. */
   readonly insecure: boolean;
 }
@@ -20,8 +23,7 @@ interface Options {
 /** Configures the logs and connections of a server or a frontend. Rejects with RaftKvError. */
 export async function configure(role: Role, options: Options): Promise<Config> {
   const loaded = await loadConfig(options.config);
-  const certificates = options.tls === null ? loaded.tls : withCertificatesIn(options.tls, loaded.tls);
-  const tls = { ...certificates, isInsecure: certificates.isInsecure || options.insecure };
+  const tls = withOptions(loaded.tls, options);
   configureLogging(loaded.logLevel);
   const log = createLogger(role, "tls");
   const tlsOptions = {
@@ -35,6 +37,27 @@ export async function configure(role: Role, options: Options): Promise<Config> {
     connectWithTls({ ...tlsOptions, files: tls.servers }, connectionLog(log, "connection failed"));
   }
   return { ...loaded, tls };
+}
+
+/** Options for single files win over --tls, and that wins over config.ini. */
+function withOptions(loaded: TlsConfig, options: Options): TlsConfig {
+  const tls = options.tls === null ? loaded : withCertificatesIn(options.tls, loaded);
+  const clients = filesOf(options, "") ?? tls.clients;
+  const hasPeerFiles = tls.servers !== tls.clients;
+  return {
+    ...tls,
+    clients,
+    servers: filesOf(options, "peer-") ?? (hasPeerFiles ? tls.servers : clients),
+    clientAuth: (options["client-auth"] ?? String(tls.clientAuth)) === "true",
+    isInsecure: tls.isInsecure || options.insecure,
+  };
+}
+
+function filesOf(options: Options, prefix: "" | "peer-"): CertificateFiles | null {
+  const [cert, key, ca] = [options[`${prefix}cert`], options[`${prefix}key`], options[`${prefix}ca`]];
+  if (cert !== null && key !== null && ca !== null) return { cert, key, ca };
+  if ((cert ?? key ?? ca) === null) return null;
+  throw new UsageError(`--${prefix}cert, --${prefix}key and --${prefix}ca belong together`);
 }
 
 /**

@@ -7,11 +7,23 @@ import { filePath } from "./values.ts";
 export const DEFAULT_ADDRESS = "127.0.0.1:8001";
 
 /** For servers and frontends. */
-export const TLS_DIRECTORY = option(
-  "DIRECTORY",
-  filePath,
-  "Use TLS for all connections, with the files ca.crt, tls.crt and tls.key in this directory",
-);
+export const TLS_OPTIONS = {
+  tls: option(
+    "DIRECTORY",
+    filePath,
+    "Use TLS for all connections, with the files ca.crt, tls.crt and tls.key in this directory",
+  ),
+  cert: option("FILE", filePath, "The certificate of this machine. Needs --key and --ca"),
+  key: option("FILE", filePath, "The key of --cert"),
+  ca: option("FILE", filePath, "The CAs that sign the certificates of others"),
+  "peer-cert": option(
+    "FILE",
+    filePath,
+    "Another certificate for the ports of servers and connections to them. Needs --peer-key and --peer-ca",
+  ),
+  "peer-key": option("FILE", filePath, "The key of --peer-cert"),
+  "peer-ca": option("FILE", filePath, "The CAs that sign the certificates of servers"),
+};
 
 /** For servers and frontends. */
 export const SHARED_SECRET = option(
