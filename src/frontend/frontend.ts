@@ -10,7 +10,7 @@ import { listenHosts } from "../config/peers.ts";
 import { connectionLog } from "../observability/connection-log.ts";
 import { createLogger } from "../observability/logger.ts";
 import { AuthState } from "../kv/auth/auth-state.ts";
-import { Guard } from "../rpc/guard.ts";
+import { forClients, Guard } from "../rpc/guard.ts";
 import { RpcServer, type CallContext } from "../rpc/rpc-server.ts";
 import { acceptsOnlyTls } from "../rpc/tls.ts";
 import type { CallerRights } from "../rpc/wire.ts";
@@ -200,7 +200,7 @@ async function serve(
     http,
     observe: (path, call) => calls.begin(path, call),
     onRefused: connectionLog(log, "connection refused"),
-    guard,
+    guard: config.tls.clients?.ca === config.tls.servers?.ca ? guard : forClients(guard),
   });
   const routes = etcdRoutes(router, current, rpcServer.queue);
   for (const [path] of routes) checkedLater.add(path);

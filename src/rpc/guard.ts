@@ -6,6 +6,7 @@ import {
   identify,
   identityOf,
   isStranger,
+  takeForClient,
   type CallOrigin,
   type Identity,
 } from "./identity.ts";
@@ -115,6 +116,16 @@ export class Guard {
     if (!isAllowed(needed, identity, authority)) throw refusal(path, needed, identity);
     return identity;
   }
+}
+
+/** The CA of the clients does not vouch for servers, and many of its certificates are issued for both uses. */
+export function forClients(guard: Guard): Pick<Guard, "check"> {
+  return {
+    check(call, path) {
+      takeForClient(call.connection);
+      guard.check(call, path);
+    },
+  };
 }
 
 function isAllowed(needed: Caller, identity: Identity, authority: Authority): boolean {

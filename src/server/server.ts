@@ -12,8 +12,7 @@ import { memberOf } from "../raft/configuration.ts";
 import type { ServerId } from "../raft/entry.ts";
 import type { RaftOptions } from "../raft/options.ts";
 import { clusterSecretPath, createClusterSecret, useClusterSecret } from "../rpc/cluster-secret.ts";
-import { Guard } from "../rpc/guard.ts";
-import { takeForClient } from "../rpc/identity.ts";
+import { forClients, Guard } from "../rpc/guard.ts";
 import { PeerTransport } from "../rpc/peer-transport.ts";
 import { RpcServer, type RpcServerOptions } from "../rpc/rpc-server.ts";
 import { acceptsOnlyCertificates, acceptsOnlyTls, incomingTls } from "../rpc/tls.ts";
@@ -271,16 +270,6 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       etcd.stop();
       await closePorts();
       failure.resolve();
-    },
-  };
-}
-
-/** The CA of the clients does not vouch for servers, and many of its certificates are issued for both uses. */
-function forClients(guard: Guard): Pick<Guard, "check"> {
-  return {
-    check(call, path) {
-      takeForClient(call.connection);
-      guard.check(call, path);
     },
   };
 }

@@ -108,14 +108,19 @@ export class Deployment {
 
   // The frontend
 
-  /** Starts the frontend, waits until it responds, and returns its pid. */
-  async startFrontend(...flags: readonly string[]): Promise<number> {
+  launchFrontend(...flags: readonly string[]): LoggedProcess {
     this.#frontendProcess = new LoggedProcess([EXECUTABLE, ...flags], {
       directory: this.directory,
       logPath: join(this.directory, "frontend.log"),
     });
+    return this.#frontendProcess;
+  }
+
+  /** Starts the frontend, waits until it responds without TLS, and returns its pid. */
+  async startFrontend(...flags: readonly string[]): Promise<number> {
+    const { pid } = this.launchFrontend(...flags);
     await waitFor("the frontend responds", () => this.frontend.call("Status", {}, 1000));
-    return this.#frontendProcess.pid;
+    return pid;
   }
 
   /** Signals the frontend, waits until it has ended, and returns its exit code. */

@@ -15,8 +15,7 @@ import { TlsCredentials } from "../../src/grpc/tls-credentials.ts";
 import { services } from "../../src/rpc/definition.ts";
 import type { ServerStatus } from "../../src/rpc/wire.ts";
 import { call } from "../grpc/serving.ts";
-import { Deployment, EXECUTABLE, leaderAmong } from "./deployment.ts";
-import { LoggedProcess } from "./processes.ts";
+import { Deployment, leaderAmong } from "./deployment.ts";
 import { waitFor } from "./waiting.ts";
 
 /** Stands for the frontend where the id of a server is expected. */
@@ -25,10 +24,10 @@ export const FRONTEND = -1;
 /** The password of the users root and alice. */
 export const PASSWORD = "correct-horse";
 
-const SERVER_HOSTS = ["localhost", "127.0.0.1"];
+export const SERVER_HOSTS = ["localhost", "127.0.0.1"];
 
 /** Writes the files that --tls needs into `directory`. */
-async function writeCertificate(
+export async function writeCertificate(
   directory: string,
   ca: Certificate,
   subject: Omit<Subject, "days">,
@@ -57,8 +56,7 @@ export class SecureCluster {
         hosts: name === "server" ? SERVER_HOSTS : [],
       });
     }
-    const options = { directory: cluster.deployment.directory, logPath: cluster.pathOf("frontend.log") };
-    const frontend = new LoggedProcess([EXECUTABLE, "--tls", "server"], options);
+    const frontend = cluster.deployment.launchFrontend("--tls", "server");
     await waitFor("the frontend serves", () => frontend.output().includes("the frontend listens on"));
     await waitFor("the cluster is created", async () => {
       return (await cluster.deployment.run("new-cluster", "3", "--erase", "--tls", "server")).code === 0;
@@ -131,7 +129,7 @@ export class SecureCluster {
 }
 
 /** Returns a client with the certificate in `directory`. */
-function tlsClient(address: string, directory: string): GrpcClient {
+export function tlsClient(address: string, directory: string): GrpcClient {
   const tls = { credentials: new TlsCredentials(clientFilesIn(directory), () => {}), allowsPlain: false };
   return new GrpcClient(address, { maxMessageBytes: Infinity, open: (to) => openTls(to, tls) });
 }

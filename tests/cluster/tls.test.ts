@@ -1,77 +1,128 @@
-/** A running cluster changes to TLS, and to another CA. */
+/** A running cluster changes to TLS, and then to other CAs, while a client writes. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
 import { createCa, createCertificate, type Certificate } from "../../src/cli/shared/certificates.ts";
+import type { GrpcClient } from "../../src/grpc/client.ts";
+import { STATUS } from "../../src/grpc/status.ts";
+import { call, closeAll, newClient, onCleanUp } from "../grpc/serving.ts";
 import { bootstrapFlags, Deployment, PATIENT, writeConfig } from "./deployment.ts";
-import { SteadyLoad } from "./steady-load.ts";
+import { messageOf, SERVER_HOSTS, tlsClient, writeCertificate } from "./secure-cluster.ts";
 import { waitFor } from "./waiting.ts";
 
 setDefaultTimeout(300_000);
 
 const TLS = ["--tls", "server"];
-const SERVER = { name: "server", hosts: ["127.0.0.1"], days: 1 };
+const SERVER = { name: "server", hosts: SERVER_HOSTS };
 const CLIENT = { name: "client", hosts: [], days: 1 };
 
 let cluster: Deployment;
-let clients: SteadyLoad;
 let oldCa: Certificate;
 let newCa: Certificate;
+let client: GrpcClient;
+let writer: Promise<void>;
+let writes = 0;
+const failures: string[] = [];
+const stop = new AbortController();
 
-/** Replaces the files that the frontend and the servers use. */
-async function install({ cert, key }: Certificate, trusted: string): Promise<void> {
-  const files = { "ca.crt": trusted, "tls.crt": cert, "tls.key": key };
-  for (const [name, text] of Object.entries(files)) {
-    await Bun.write(join(cluster.directory, "server", name), text);
+/** Writes until it is stopped. It retries only after UNAVAILABLE, which a restart of the frontend causes. */
+async function write(): Promise<void> {
+  while (!stop.signal.aborted) {
+    const { error } = await call(client, "/etcdserverpb.KV/Put", messageOf("key"), { timeoutMs: 60_000 });
+    if (error === null) writes += 1;
+    else if (error.status !== STATUS.unavailable) failures.push(error.message);
+    await Bun.sleep(20);
   }
 }
 
-/** Returns the frontend's answer to a client with this certificate. */
-async function health({ cert, key }: Certificate): Promise<number> {
-  const tls = { ca: oldCa.cert + newCa.cert, cert, key };
-  return (await fetch(`https://${cluster.frontendAddress}/health`, { tls, keepalive: false })).status;
+async function moreWrites(): Promise<void> {
+  const goal = writes + 2;
+  await waitFor("the client writes", () => writes >= goal);
+}
+
+function clientWith(certificate: string): GrpcClient {
+  const secure = tlsClient(cluster.frontendAddress, join(cluster.directory, certificate));
+  onCleanUp(() => secure.close());
+  return secure;
+}
+
+/** Replaces the files of the processes and of the client. */
+async function install(ca: Certificate, trusted: string): Promise<void> {
+  await writeCertificate(join(cluster.directory, "server"), ca, SERVER, trusted);
+  await writeCertificate(join(cluster.directory, "client"), ca, CLIENT, trusted);
+}
+
+/** Returns the HTTP status that a client with a certificate of this CA gets. */
+async function health(ca: Certificate, address = cluster.frontendAddress): Promise<number> {
+  const tls = { ca: oldCa.cert + newCa.cert, ...(await createCertificate(ca, CLIENT)) };
+  await Bun.sleep(100);
+  return (await fetch(`https://${address}/health`, { tls, keepalive: false })).status;
+}
+
+async function restartServer(id: number, ca: Certificate): Promise<void> {
+  await cluster.signal(id, "SIGTERM");
+  await moreWrites();
+  cluster.launch(id, TLS);
+  await waitFor(
+    `server ${id} has a leader`,
+    async () => (await health(ca, cluster.server(id).address)) === 200,
+  );
+}
+
+async function restartFrontend(...flags: readonly string[]): Promise<void> {
+  await cluster.stopFrontend("SIGTERM");
+  cluster.launchFrontend("--servers", cluster.server(0).address, ...flags);
 }
 
 beforeAll(async () => {
   [oldCa, newCa] = [await createCa(), await createCa()];
-  cluster = await Deployment.create(`${PATIENT}\n[TLS]\nmode = optional\n`);
-  await install(await createCertificate(oldCa, SERVER), oldCa.cert);
-  // Server 0 has no TLS yet.
-  await Promise.all(
-    [0, 1, 2].map((id) => cluster.launchAndWait(id, [...bootstrapFlags(3), ...(id === 0 ? [] : TLS)])),
-  );
-  await cluster.startFrontend("--servers", `127.0.0.1:${cluster.basePort}`, ...TLS);
-  clients = new SteadyLoad(cluster);
-  await clients.waitForMore(20);
+  cluster = await Deployment.create(PATIENT);
+  await install(oldCa, oldCa.cert);
+  await Promise.all([0, 1, 2].map((id) => cluster.launchAndWait(id, bootstrapFlags(3))));
+  await restartFrontend();
+  client = newClient(cluster.basePort - 1);
+  writer = write();
+  await moreWrites();
 });
 
 afterAll(async () => {
-  await clients.stop();
+  stop.abort();
+  await closeAll();
   await cluster.close();
 });
 
-test("a new CA and new certificates are used without a restart", async () => {
-  const old = await createCertificate(oldCa, CLIENT);
-  const renewed = await createCertificate(newCa, CLIENT);
-  expect([await health(old), await health(renewed)]).toEqual([200, 403]);
-  await install(await createCertificate(oldCa, SERVER), newCa.cert + oldCa.cert);
-  await waitFor("both CAs are trusted", async () => (await health(renewed)) === 200);
-  expect(await health(old)).toBe(200);
-  await install(await createCertificate(newCa, SERVER), newCa.cert);
-  await waitFor("the old CA is not trusted any more", async () => (await health(old)) === 403);
-  expect(await health(renewed)).toBe(200);
+test("no call fails while a cluster without TLS is restarted to accept TLS, and then to require it", async () => {
+  for (const mode of ["optional", "required"]) {
+    await writeConfig(cluster.directory, cluster.basePort - 1, `${PATIENT}\n[TLS]\nmode = ${mode}\n`);
+    for (const id of [0, 1, 2]) await restartServer(id, oldCa);
+    await restartFrontend(...TLS);
+    await moreWrites();
+    client = clientWith("client");
+  }
+  expect(failures).toEqual([]);
+  await expect(cluster.status(0)).rejects.toThrow("this port accepts only connections with TLS");
 });
 
-test("no call fails while servers are restarted to accept only TLS", async () => {
-  await writeConfig(cluster.directory, cluster.basePort - 1, PATIENT);
-  for (const id of [0, 1]) {
-    await cluster.signal(id, "SIGTERM");
-    cluster.launch(id, TLS);
-    await waitFor(`server ${id} follows a leader`, async () => {
-      const { members } = await cluster.frontend.call("Status", {}, 5000);
-      return (members.find((member) => member.id === id)?.server?.leaderId ?? null) !== null;
-    });
-  }
-  await clients.waitForMore(20);
-  expect(clients.failures).toEqual([]);
-  await expect(cluster.status(0)).rejects.toThrow("this port accepts only connections with TLS");
+test("a new CA and new certificates are used without a restart, and no call fails", async () => {
+  expect([await health(oldCa), await health(newCa)]).toEqual([200, 403]);
+  await install(oldCa, newCa.cert + oldCa.cert);
+  await waitFor("both CAs are trusted", async () => (await health(newCa)) === 200);
+  expect(await health(oldCa)).toBe(200);
+  await install(newCa, newCa.cert);
+  await waitFor("the old CA is not trusted any more", async () => (await health(oldCa)) === 403);
+  // New connections show that the other processes have the new files.
+  client = clientWith("client");
+  await restartServer(0, newCa);
+  stop.abort();
+  await writer;
+  expect(failures).toEqual([]);
+});
+
+test("a CA that is only for clients makes nobody a server", async () => {
+  await writeCertificate(join(cluster.directory, "public"), oldCa, SERVER);
+  const peer = ["--peer-cert=server/tls.crt", "--peer-key=server/tls.key", "--peer-ca=server/ca.crt"];
+  await restartFrontend("--tls", "public", ...peer);
+  await waitFor("the frontend serves", async () => (await health(oldCa)) === 200);
+  const metadata = [["raftkv-as", "server"]] as const;
+  const { error } = await call(clientWith("public"), "/etcdserverpb.Auth/UserList", "", { metadata });
+  expect(error?.message).toBe("etcdserver: user name is empty");
 });
