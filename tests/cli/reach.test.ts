@@ -56,20 +56,36 @@ test("with --insecure it does, and says so in the logs of all processes", async 
 });
 
 test("clients of other machines without a certificate get no keys before authentication is enabled", async () => {
-  const at = await openDirectory(
-    "[TLS]\nclient_auth = false\ncert = server/tls.crt\nkey = server/tls.key\nca = server/ca.crt\n",
-  );
+  const at = await openDirectory();
   const run = async (...args: readonly string[]): Promise<string> => {
     const { stdout, stderr } = await raftkv(args, { cwd: at.directory });
     return stdout + stderr;
   };
   await run("cert", "server", "127.0.0.1");
   await Bun.write(join(at.directory, "stranger/ca.crt"), Bun.file(join(at.directory, "server/ca.crt")));
-  await startFrontend(at);
+  expect(await run("--cert=server/tls.crt")).toContain("--cert, --key and --ca belong together");
+  await startFrontend(
+    at,
+    "--client-auth=false",
+    "--cert=server/tls.crt",
+    "--key=server/tls.key",
+    "--ca=server/ca.crt",
+  );
   const get = ["get", "k", "--address", `127.0.0.1:${at.frontendPort}`, "--tls"];
   expect(await run(...get, "stranger", "--secret", "./none")).toContain(
     "clients without a certificate need a user, but authentication is not enabled",
   );
   expect(await run(...get, "stranger")).toContain("no such key: k");
   expect(await run(...get, "server")).toContain("no such key: k");
+});
+
+test("--insecure is logged also when it admits clients with TLS but without a certificate", async () => {
+  const { directory, serverPort } = await openDirectory("[TLS]\nclient_auth = false\n");
+  await raftkv(["cert", "server", "127.0.0.1"], { cwd: directory });
+  const frontend = spawnRaftkv(["--servers", `127.0.0.1:${serverPort}`, "--tls", "server", "--insecure"], {
+    cwd: directory,
+  });
+  await frontend.stdout.getReader().read();
+  frontend.kill("SIGTERM");
+  expect(await frontend.stderr.text()).toContain("insecure: anybody who reaches this port");
 });

@@ -4,7 +4,7 @@ import { loadConfig, type Config } from "../../config/config.ts";
 import { withCertificatesIn, type CertificateFiles, type TlsConfig } from "../../config/tls.ts";
 import { connectionLog } from "../../observability/connection-log.ts";
 import { configureLogging, createLogger } from "../../observability/logger.ts";
-import { acceptsOnlyTls, connectWithTls, listenWithTls } from "../../rpc/tls.ts";
+import { acceptsOnlyCertificates, acceptsOnlyTls, connectWithTls, listenWithTls } from "../../rpc/tls.ts";
 import type { ValuesOf } from "./command.ts";
 import type { TLS_OPTIONS } from "./options.ts";
 import { UsageError } from "./result.ts";
@@ -66,7 +66,9 @@ function filesOf(options: Options, prefix: "" | "peer-"): CertificateFiles | nul
  */
 export function checkReach(role: Role, { tls }: Config, hosts: readonly string[]): boolean {
   const host = hosts.find((each) => !isLoopback(each));
-  if (host === undefined || acceptsOnlyTls()) return false;
+  // Without --insecure, a frontend that asks for no certificate serves only users.
+  const isClosed = tls.isInsecure ? acceptsOnlyCertificates() : acceptsOnlyTls();
+  if (host === undefined || isClosed) return false;
   if (!tls.isInsecure) {
     const how =
       'create certificates with "raftkv cert server", and start with --tls server; ' +
