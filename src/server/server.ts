@@ -168,11 +168,12 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const tokens = new Tokens(users, timeOfDay);
   const authority = authorityOf(users, (token) => tokens.userOf(token));
   const checkedLater = new Set(CHECKED_LATER);
+  const arePeersProven = acceptsOnlyCertificates() || (options.secretPath !== null && !options.isOpen);
   const guard = new Guard({
     // As in etcd, every admitted client may manage the cluster until authentication is enabled.
     isEncrypted: etcdMode === undefined && acceptsOnlyTls(),
     authority: () => authority,
-    arePeersProven: acceptsOnlyCertificates() || (options.secretPath !== null && !options.isOpen),
+    arePeersProven,
     checkedLater,
     onRefused: connectionLog(log, "call refused"),
   });
@@ -199,6 +200,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   };
   const rpcServer = newRpcServer(listening.hosts, { tls: incomingTls(), guard });
   const rights = new Rights(guard, node, machine, users);
+  if (!arePeersProven) warnOfUnprovenPeers(log, rights, users);
   const members = new Members(node, machine, addresses, etcdMode?.description ?? null);
   const snapshots = new OpenSnapshots(systemClock);
   rpcServer.add(
@@ -272,6 +274,19 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       failure.resolve();
     },
   };
+}
+
+/** Warns once, as soon as authentication is enabled: an operator then expects the cluster to be closed. */
+function warnOfUnprovenPeers(log: Logger, rights: Rights, users: KnownUsers): void {
+  const warn = (): void => {
+    if (!users.auth.isEnabled) return;
+    log.warn(
+      "insecure: any program that reaches the port of this server can pose as a server: use certificates between the servers",
+    );
+    forget();
+  };
+  const forget = rights.onChange(warn);
+  warn();
 }
 
 /** A server that cannot create the secret, because the disk is full for example, still serves. */
