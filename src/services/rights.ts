@@ -69,6 +69,7 @@ export class Rights {
   /** The users and roles that the listeners know. */
   #known: AuthState;
   readonly #listeners = new Set<() => void>();
+  #isCatchingUp: boolean;
 
   constructor(
     guard: Guard,
@@ -81,6 +82,7 @@ export class Rights {
     this.#machine = machine;
     this.#users = users;
     this.#known = users.auth;
+    this.#isCatchingUp = node.status().abstains;
   }
 
   /** Throws GrpcError if the caller lacks a right. */
@@ -112,6 +114,12 @@ export class Rights {
     return noopIndex !== null && this.#machine.appliedIndex < noopIndex;
   }
 
+  /** Whether this server has begun without data and is still behind. It may have keys from before authentication was enabled. */
+  get isCatchingUp(): boolean {
+    this.#noteProgress();
+    return this.#isCatchingUp;
+  }
+
   /** Checks a write if this server leads. Others pass it on to the leader. Throws GrpcError if the caller lacks a right. */
   checkWrite(call: Caller, content: CommandContent): void {
     if (this.#node.status().role !== "leader") return;
@@ -131,9 +139,16 @@ export class Rights {
 
   /** Called when entries were applied, before watches get their changes. */
   applied(): void {
+    this.#noteProgress();
     if (this.#known === this.#users.auth) return;
     this.#known = this.#users.auth;
     for (const listener of this.#listeners) listener();
+  }
+
+  #noteProgress(): void {
+    if (!this.#isCatchingUp) return;
+    const { abstains, commitIndex } = this.#node.status();
+    this.#isCatchingUp = abstains || this.#machine.appliedIndex < commitIndex;
   }
 
   #permits({ identity, passwordRevision }: Holder, needs: Needs): boolean {

@@ -78,6 +78,8 @@ test("only root may start servers and clusters, also when no process runs", asyn
   await expect(cluster.server(0).call("TakeSnapshot", {}, 60_000)).rejects.toMatchObject({
     message: refusal,
   });
+  // It was started without --secret.
+  expect(readFileSync(join(cluster.directory, "server_0.log"), "utf8")).toContain("can pose as a server");
   // The command finds the secret of the cluster in its working directory.
   for (const id of ["0", "1", "2"]) await succeeds("start-server", id);
   const { token } = await client.call("Auth/Authenticate", { name: "root", password: PASSWORD });
@@ -87,6 +89,16 @@ test("only root may start servers and clusters, also when no process runs", asyn
 
 test("a server is added while authentication is enabled", async () => {
   expect(await cluster.run("start-server", "3")).toMatchObject({ code: 0 });
+});
+
+test("a new server on another machine serves no local read before it knows the users", async () => {
+  const flags = ["--join", cluster.server(0).address, "--secret", join(cluster.stateDirectory, "secret")];
+  await cluster.launchAndWait(4, flags, join(cluster.directory, "elsewhere"));
+  const early = new EtcdApi(cluster.server(4).address);
+  const read = early.call("KV/Range", { key: encodeText(KEY), serializable: true }, { timeoutMs: 1000 });
+  expect(await failure(read)).toMatch(/timed out|deadline/i);
+  early.close();
+  await cluster.kill([4]);
 });
 
 test("StartRaft takes users and roles over, and the new cluster is never open", async () => {

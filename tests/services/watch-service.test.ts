@@ -39,7 +39,7 @@ beforeEach(async () => {
     hub,
     headers,
     clock,
-    access: { hasOwnWrites: () => Promise.resolve() },
+    access: { hasOwnWrites: () => Promise.resolve(), ready: () => Promise.resolve() },
     rights: EVERY_RIGHT,
     queue: new TurnQueue(),
     hasLeader: () => hasLeader,

@@ -80,6 +80,7 @@ export class StoreAccess {
 
   /** Resolves when this server has applied what its clients have written, or cannot. Rejects if the caller lacks a right. */
   async local(call: Caller, needs: Needs): Promise<void> {
+    if (this.#rights.isCatchingUp) return this.ready(call, needs);
     await this.hasOwnWrites();
     this.#rights.check(call, needs);
   }

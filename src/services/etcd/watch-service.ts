@@ -10,7 +10,7 @@ import type { KeyVersion, Revision } from "../../kv/key-version.ts";
 import type { Timer } from "../../node/clock.ts";
 import { RangeWatch, type WatchReceiver } from "../../node/range-watch.ts";
 import type { WatchHub } from "../../node/watch-hub.ts";
-import type { Holder, Need, Rights } from "../rights.ts";
+import { NO_NEEDS, type Holder, type Need, type Rights } from "../rights.ts";
 import { argumentError } from "./errors.ts";
 import { EventResponses } from "./event-responses.ts";
 import type { ResponseHeaders } from "./header.ts";
@@ -19,8 +19,8 @@ import type { StoreAccess } from "./store-access.ts";
 import { decodeWatchRequest, encodeNotice, type WatchCreation, type WatchNotice } from "./watch-messages.ts";
 
 export interface WatchContext extends LeaderContext {
-  readonly access: Pick<StoreAccess, "hasOwnWrites">;
-  readonly rights: Pick<Rights, "check" | "refusalOf" | "latest" | "onChange">;
+  readonly access: Pick<StoreAccess, "hasOwnWrites" | "ready">;
+  readonly rights: Pick<Rights, "check" | "refusalOf" | "latest" | "onChange" | "isCatchingUp">;
   readonly hub: WatchHub;
   readonly headers: ResponseHeaders;
   /** Watches that are behind wait here for their turn, so that they delay no heartbeat. */
@@ -69,6 +69,7 @@ class WatchStream implements Task {
 
   /** Resolves when the client is gone. Rejects with GrpcError. */
   async serve(): Promise<void> {
+    if (this.#context.rights.isCatchingUp) await this.#context.access.ready(this.#stream.call, NO_NEEDS);
     for await (const message of this.#stream) {
       // A watch that begins after a write never reports it.
       await this.#context.access.hasOwnWrites();

@@ -28,6 +28,7 @@ import type {
 import type { Identity } from "../../storage/store.ts";
 import { probe } from "../../rpc/probe.ts";
 import { isDescription, type Members } from "../members.ts";
+import { acceptsOnlyTls } from "../../rpc/tls.ts";
 import { reading, type Rights } from "../rights.ts";
 import type { Addresses } from "./addresses.ts";
 import { membershipHandlers } from "./membership-service.ts";
@@ -160,7 +161,8 @@ async function get(
   call: CallContext,
 ): Promise<Outgoing<KeyValue>> {
   const key = parseKey(request.arg, limits);
-  if (request.consistency === "LINEARIZABLE") {
+  // Without TLS, local reads always work, as clients of the original API expect.
+  if (request.consistency === "LINEARIZABLE" || (rights.isCatchingUp && acceptsOnlyTls())) {
     const refusal = readRefusal(await node.read());
     if (refusal !== null) return { key: request.arg, ...refusal };
   }
