@@ -3,6 +3,7 @@ import type { Socket, SocketHandler, TCPSocketListener, TLSOptions, TLSUpgradeOp
 import { socketProblem } from "./socket-problem.ts";
 import { listenTcp, raise, TcpSocket, type ByteStream } from "./tcp-socket.ts";
 import type { TlsCredentials } from "./tls-credentials.ts";
+import { TurnQueue } from "./turn-queue.ts";
 
 export interface ServerTls {
   readonly credentials: TlsCredentials;
@@ -16,6 +17,15 @@ export interface ServerTls {
 export const TLS_START = 0x16;
 
 const PROTOCOLS = Buffer.from("\x02h2\x08http/1.1", "latin1");
+
+/** A ClientHello takes about 2 KB, and its client then waits for the answer. */
+const MAX_HELLO_BYTES = 16_384;
+
+/** A thousand handshakes that arrived together delayed heartbeats by 160 ms, and beginning one needs no certificate. */
+const handshakes = new TurnQueue();
+
+/** The bytes of connections whose handshake is queued. */
+const hellos = new WeakMap<TcpSocket, Buffer>();
 
 /** Like `listenTcp`, but the connections use TLS, or are refused. */
 export function listenTls(
@@ -35,12 +45,30 @@ export function listenTls(
       data(socket, bytes) {
         const { data: connection } = socket;
         if (connection.hasBegun) return void connection.emit("data", bytes);
+        if (bytes[0] === TLS_START || hellos.has(connection)) {
+          return queueHandshake(connection, bytes, (hello) => startTls(socket, hello, tls, encrypted));
+        }
         connection.hasBegun = true;
-        if (bytes[0] === TLS_START) return startTls(socket, bytes, tls, encrypted);
         connection.refusal = tls.allowsPlain ? null : "this port accepts only connections with TLS";
         connection.emit("data", bytes);
       },
     };
+  });
+}
+
+/** Collects the first bytes of a connection, and calls `start` with them when it is the connection's turn. */
+function queueHandshake(connection: TcpSocket, bytes: Buffer, start: (hello: Buffer) => void): void {
+  const earlier = hellos.get(connection);
+  const hello = earlier === undefined ? bytes : Buffer.concat([earlier, bytes]);
+  if (hello.length > MAX_HELLO_BYTES) return connection.destroy();
+  hellos.set(connection, hello);
+  if (earlier !== undefined) return;
+  handshakes.add({
+    run() {
+      connection.hasBegun = true;
+      if (!connection.destroyed) start(hellos.get(connection) ?? hello);
+      hellos.delete(connection);
+    },
   });
 }
 

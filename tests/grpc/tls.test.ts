@@ -198,6 +198,22 @@ test("connections without a certificate cannot keep out a client that has one", 
   expect(await echo(port, own)).toStartWith("cannot reach");
 });
 
+test("handshakes that arrive together do not all run in one turn of the event loop", async () => {
+  const events: string[] = [];
+  const slow = {
+    get context() {
+      events.push("handshake");
+      setImmediate(() => events.push("turn"));
+      Bun.sleepSync(6);
+      return own.context;
+    },
+  };
+  const { port } = await listen({ credentials: slow as TlsCredentials });
+  const answers = await Promise.all(Array.from({ length: 8 }, () => echo(port, own)));
+  expect(answers.join("")).toBe("xxxxxxxx");
+  expect(events.join(" ")).not.toContain("handshake ".repeat(4));
+});
+
 test("TLS 1.2 is accepted, and older versions are not", async () => {
   const { port } = await listen();
   const handshake = (version: SecureVersion): Promise<unknown> => {
