@@ -16,7 +16,8 @@ REPORTS := dist/reports
 MODULES_STAMP := node_modules/.install.stamp
 VENV_STAMP := .venv/install.stamp
 SOURCES := $(shell find src proto -type f) $(wildcard tests/scenarios/*.txt) package.json bun.lock Makefile
-COMPILE := $(BUN) build src/main.ts --compile --production --minify --sourcemap \
+# With bytecode, a process does not parse the program when it starts.
+COMPILE := $(BUN) build src/main.ts --compile --production --minify --sourcemap --bytecode --format=esm \
 	--no-compile-autoload-dotenv --no-compile-autoload-bunfig --define BUILD_VERSION='"$(VERSION)"'
 
 PLATFORMS := linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl darwin-x64 darwin-arm64
