@@ -27,10 +27,14 @@ const ERROR_CODES: Readonly<Record<Exclude<WireCode, "OK">, ErrorCode>> = {
   PERMISSION_DENIED: "permissionDenied",
 };
 
-/** The RPCs of the service FrontEnd, as `@grpc/grpc-js` needs them. */
-const frontEnd = fromJSON(schema.toJSON(), { keepCase: true, longs: Number, enums: String, defaults: true })[
-  "raft.FrontEnd"
-] as ServiceDefinition;
+/** Loaded by the first call: that takes a quarter of the start of every process. */
+let definitions: ReturnType<typeof fromJSON> | null = null;
+
+/** Returns the RPCs of the service FrontEnd, as `@grpc/grpc-js` needs them. */
+function frontEnd(): ServiceDefinition {
+  definitions ??= fromJSON(schema.toJSON(), { keepCase: true, longs: Number, enums: String, defaults: true });
+  return definitions["raft.FrontEnd"] as ServiceDefinition;
+}
 
 /** Calls the service FrontEnd for a command. */
 export class FrontendClient implements Disposable {
@@ -47,7 +51,7 @@ export class FrontendClient implements Disposable {
     request: RequestOf<"FrontEnd", M>,
   ): Promise<ResponseOf<"FrontEnd", M>> {
     const reply = await this.#connection.call(
-      defined(frontEnd[method], `no RPC FrontEnd.${method}`),
+      defined(frontEnd()[method], `no RPC FrontEnd.${method}`),
       request,
     );
     checkReply(reply as CodedReply);
