@@ -1,6 +1,7 @@
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { readdir } from "node:fs/promises";
-import { resolve } from "node:path";
+import { version } from "../../package.json";
+import { EXECUTABLE } from "../cluster/deployment.ts";
 import { raftkv, spawnRaftkv } from "./raftkv-process.ts";
 import { workingDirectory } from "./working-directory.ts";
 
@@ -50,8 +51,7 @@ for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
 test("F4: a frontend that was started with nohup keeps running when its terminal closes", async () => {
   const { directory, remove } = await workingDirectory();
   cleanups.push(remove);
-  const main = resolve(import.meta.dir, "../../src/main.ts");
-  const frontend = Bun.spawn(["sh", "-c", 'trap "" HUP; exec "$@"', "sh", process.execPath, main], {
+  const frontend = Bun.spawn(["sh", "-c", 'trap "" HUP; exec "$@"', "sh", EXECUTABLE], {
     cwd: directory,
     stdin: "ignore",
     stdout: "pipe",
@@ -77,7 +77,7 @@ test("F2: a second frontend on the same port fails with an error that names the 
     await first.exited;
   });
   const output: unknown = JSON.parse(await readUntil(first.stdout, "\n"));
-  expect(output).toEqual({ version: "dev", address: `127.0.0.1:${frontendPort}`, pid: first.pid });
+  expect(output).toEqual({ version, address: `127.0.0.1:${frontendPort}`, pid: first.pid });
 
   const second = await raftkv([], { cwd: directory });
   expect([second.exitCode, second.stdout]).toEqual([1, ""]);

@@ -1,6 +1,4 @@
-import { resolve } from "node:path";
-
-export const MAIN = resolve(import.meta.dir, "../../src/main.ts");
+import { EXECUTABLE } from "../cluster/deployment.ts";
 
 export interface Finished {
   readonly exitCode: number;
@@ -10,14 +8,19 @@ export interface Finished {
 
 export interface RunOptions {
   readonly stdin?: string | Uint8Array;
+  /** The command that starts raftkv; by default, the executable. */
+  readonly program?: readonly string[];
   readonly cwd?: string;
   /** Added to the environment of this process. */
   readonly env?: Readonly<Record<string, string>>;
 }
 
-/** Starts raftkv from its source, with pipes for its streams. */
-export function spawnRaftkv(args: readonly string[], { stdin = "", cwd, env }: RunOptions = {}) {
-  return Bun.spawn([process.execPath, MAIN, ...args], {
+/** Starts raftkv, with pipes for its streams. */
+export function spawnRaftkv(
+  args: readonly string[],
+  { stdin = "", program = [EXECUTABLE], cwd, env }: RunOptions = {},
+) {
+  return Bun.spawn([...program, ...args], {
     stdin: new Blob([stdin]),
     stdout: "pipe",
     stderr: "pipe",

@@ -1,4 +1,4 @@
-import { MAIN } from "./raftkv-process.ts";
+import { EXECUTABLE } from "../cluster/deployment.ts";
 
 interface TerminalSession {
   readonly exitCode: number;
@@ -16,7 +16,7 @@ export async function raftkvAtTerminal(
   const chunks: Uint8Array[] = [];
   const text = (): string => Buffer.concat(chunks).toString().replaceAll("\r\n", "\n");
   const closed = Promise.withResolvers<void>();
-  const child = Bun.spawn([process.execPath, MAIN, ...args], {
+  const child = Bun.spawn([EXECUTABLE, ...args], {
     cwd,
     terminal: {
       data(terminal, chunk) {

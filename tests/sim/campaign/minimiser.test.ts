@@ -114,6 +114,7 @@ interface Failed {
 
 /** Every process of the campaign loads the planted bug, which violates a property within a simulated second. */
 const PLANTED: RunOptions = {
+  program: [process.execPath, fileURLToPath(new URL("../../../src/main.ts", import.meta.url))],
   env: {
     BUN_OPTIONS: `--preload ${fileURLToPath(new URL("../mutant-loader.ts", import.meta.url))}`,
     RAFTKV_MUTANT: "one-server-commits",
