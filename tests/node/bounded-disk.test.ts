@@ -9,8 +9,9 @@ import { createServerStore, openServerStore } from "../../src/storage/server-sto
 import { put } from "./node-cluster.ts";
 import { VirtualClock } from "./virtual-clock.ts";
 
-const MIB = 1024 * 1024;
-const SEGMENT_BYTES = 16 * MIB;
+/** Stands for 1 MiB: all sizes are a sixteenth of the real ones, which took gigabytes of copying. */
+const UNIT = 64 * 1024;
+const SEGMENT_BYTES = 16 * UNIT;
 
 interface Machine {
   readonly clock: VirtualClock;
@@ -18,7 +19,7 @@ interface Machine {
   readonly node: Node;
 }
 
-/** Starts a server with the defaults of the configuration. */
+/** Starts a server with the defaults of the configuration, to scale. */
 async function singleServer(): Promise<Machine> {
   const clock = new VirtualClock();
   const disk = new MemoryDisk();
@@ -29,7 +30,7 @@ async function singleServer(): Promise<Machine> {
     members: initialConfiguration([0]),
   });
   const diskSpace = new DiskSpace(clock);
-  const { store, recovered } = await openServerStore(fs, "state", 0, {});
+  const { store, recovered } = await openServerStore(fs, "state", 0, { maxSegmentBytes: SEGMENT_BYTES });
   const node = new Node({
     raftOptions: {
       id: 0,
@@ -37,21 +38,26 @@ async function singleServer(): Promise<Machine> {
       electionTimeoutMaxTicks: 30,
       heartbeatTicks: 5,
       maxBatchEntries: 4096,
-      maxBatchBytes: MIB,
+      maxBatchBytes: UNIT,
       maxInflight: 8,
       maxCommittedPerBatch: 2048,
       randomInt: (min) => min,
     },
     tickMs: 10,
-    limits: { maxPendingProposals: 1000, maxPendingBytes: 64 * MIB, maxPendingReads: 10, maxPendingRpcs: 10 },
+    limits: {
+      maxPendingProposals: 1000,
+      maxPendingBytes: 64 * UNIT,
+      maxPendingReads: 10,
+      maxPendingRpcs: 10,
+    },
     // The data are all that counts here.
     history: { revisions: 1, bytes: 1 },
     snapshots: {
       entries: 100_000,
-      bytes: 16 * MIB,
+      bytes: 16 * UNIT,
       keepEntries: 4096,
-      transferBytesPerSecond: 64 * MIB,
-      chunkBytes: 256 * 1024,
+      transferBytesPerSecond: 64 * UNIT,
+      chunkBytes: UNIT / 4,
     },
     clock,
     transport: { send: () => {}, setPeers: () => {}, close: () => {} },
@@ -86,14 +92,14 @@ async function peakBytes({ clock, disk, node }: Machine, keys: number, count: nu
 describe("disk usage", () => {
   // How many segments a snapshot frees depends on where in a segment it ends.
   test.each([0, 4, 8, 12])(
-    "S2: is at most three times the data plus two segments, with a snapshot after %d puts of 1 MiB",
+    "S2: is at most three times the data plus two segments, with a snapshot after %d large puts",
     async (first) => {
       const machine = await singleServer();
-      await peakBytes(machine, 4, first, MIB);
+      await peakBytes(machine, 4, first, UNIT);
       if (first > 0) void machine.node.takeSnapshot();
-      const peak = await peakBytes(machine, 4, 150, MIB);
+      const peak = await peakBytes(machine, 4, 150, UNIT);
       expect(machine.node.status().firstLogIndex).toBeGreaterThan(100);
-      expect(peak).toBeLessThan(3 * 4 * MIB + 2 * SEGMENT_BYTES);
+      expect(peak).toBeLessThan(3 * 4 * UNIT + 2 * SEGMENT_BYTES);
     },
     60_000,
   );
