@@ -1,5 +1,3 @@
-import type { ServiceDefinition } from "@grpc/grpc-js";
-import { fromJSON } from "@grpc/proto-loader";
 import { defined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { etcdSchema } from "../rpc/etcd-schema.ts";
@@ -75,13 +73,6 @@ export interface WatchResponse {
 
 const PACKAGES: Readonly<Record<string, string>> = { Lock: "v3lockpb" };
 
-/** Loaded by the first call: that takes longer than most commands. */
-let definitions: ReturnType<typeof fromJSON> | null = null;
-
-function loadDefinitions(): ReturnType<typeof fromJSON> {
-  return fromJSON(etcdSchema().toJSON(), { keepCase: true, longs: String, enums: String, defaults: true });
-}
-
 /** Calls the API of etcd at a frontend, for a command. */
 export class EtcdClient implements Disposable {
   readonly #connection: FrontendConnection;
@@ -121,10 +112,17 @@ export class EtcdClient implements Disposable {
   }
 }
 
-/** `name` is "Service/Method". */
+/** `name` is "Service/Method". proto-loader would describe all of etcd's messages first: a quarter of a command's time. */
 function definitionOf(name: string): RpcDefinition {
-  definitions ??= loadDefinitions();
   const [service = "", method = ""] = name.split("/");
-  const definition = definitions[`${PACKAGES[service] ?? "etcdserverpb"}.${service}`] as ServiceDefinition;
-  return defined(definition[method], `no RPC ${name}`);
+  const fullName = `${PACKAGES[service] ?? "etcdserverpb"}.${service}`;
+  const rpc = etcdSchema().lookupService(fullName).methods[method];
+  const request = defined(rpc?.resolvedRequestType, `no RPC ${name}`);
+  const response = defined(rpc?.resolvedResponseType, `no RPC ${name}`);
+  return {
+    path: `/${fullName}/${method}`,
+    requestSerialize: (message) => Buffer.from(request.encode(request.fromObject(message)).finish()),
+    responseDeserialize: (bytes) =>
+      response.toObject(response.decode(bytes), { longs: String, enums: String, defaults: true }),
+  };
 }

@@ -19,7 +19,10 @@ import { MAX_MESSAGE_BYTES } from "../rpc/definition.ts";
 import { ownCredentials } from "../rpc/identity.ts";
 import { outgoingContext } from "../rpc/tls.ts";
 
-export type RpcDefinition = ServiceDefinition[string];
+export type RpcDefinition = Pick<
+  ServiceDefinition[string],
+  "path" | "requestSerialize" | "responseDeserialize"
+>;
 
 /** What gRPC statuses mean, beside those that `#explained` explains. */
 const ERROR_CODES: Readonly<Partial<Record<status, ErrorCode>>> = {
