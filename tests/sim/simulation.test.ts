@@ -8,7 +8,8 @@ setDefaultTimeout(1_200_000);
 const SEEDS = 24;
 
 test(`${SEEDS} simulated clusters violate no property`, async () => {
-  const { exitCode, stdout, stderr } = await raftkv(["simulate", "--seeds", `${SEEDS}`]);
+  // Each worker would compile the same code again.
+  const { exitCode, stdout, stderr } = await raftkv(["simulate", "--seeds", `${SEEDS}`, "--jobs", "1"]);
   expect(`${stdout}${stderr}`).toContain(`seeds 1 to ${SEEDS}: every property held`);
   expect(exitCode).toBe(0);
 });
