@@ -76,6 +76,16 @@ test("keys are written and read with JSON", async () => {
   expect(await call("kv/range", { key })).toEqual([200, { header: HEADER }]);
 });
 
+test("names in camel case, base64 for URLs and numbers of 64 bits are understood", async () => {
+  const lease = "9007199254740993";
+  await call("lease/grant", `{"ID": ${lease}, "TTL": 600}`);
+  await call("kv/txn", { success: [{ requestPut: { key: "_-8", lease } }] });
+  expect(await call("../v3beta/kv/range", { key: "/w==", rangeEnd: "AA==" })).toMatchObject([
+    200,
+    { kvs: [{ key: "/+8=", lease }] },
+  ]);
+});
+
 test("errors have the code and the text of etcd", async () => {
   for (const [path, request, status, code, message] of [
     ["kv/put", {}, 400, 3, "etcdserver: key is not provided"],
@@ -97,10 +107,10 @@ test("errors have the code and the text of etcd", async () => {
 test.skipIf(IS_ETCD)("JSON that takes long to decode is refused", async () => {
   const compare = Array.from({ length: 10_000 }, () => ({}));
   for (const [path, request, message] of [
-    ["kv/range", '{"key":{"length":1}}', 'unknown field "length"'],
+    ["kv/range", '{"key":{"length":1}}', "key must be a single value"],
     ["kv/txn", { compare }, "too many elements"],
   ] as const) {
-    expect(await call(path, request)).toEqual([400, { code: 3, message, details: [] }]);
+    expect(await call(path, request)).toEqual([400, { code: 3, message }]);
   }
 });
 
@@ -108,7 +118,7 @@ test("requests that arrive together do not delay everything else until all are d
   const handle = jsonGateway(() => {});
   const { server: connection } = memoryConnection({});
   const compare = Array.from({ length: 9000 }, () => ({}));
-  const body = Buffer.from(JSON.stringify({ compare, length: 1 }));
+  const body = Buffer.from(JSON.stringify({ compare, success: 1 }));
   const request = { method: "POST", target: "/v3/kv/txn", header: () => null, body, connection };
   let turns = 0;
   const timer = setInterval(() => (turns += 1), 0);

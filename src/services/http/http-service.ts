@@ -43,7 +43,10 @@ export function httpService({
       }
       // With `serializable`, only this process counts.
       const isHealthy = query.get("serializable") === "true" || (await hasLeader());
-      return Response.json({ health: String(isHealthy) }, { status: isHealthy ? 200 : 503 });
+      return Response.json(
+        { health: String(isHealthy), reason: isHealthy ? "" : "RAFT NO LEADER" },
+        { status: isHealthy ? 200 : 503 },
+      );
     },
     "/livez": () => new Response("ok\n"),
     async "/readyz"() {
@@ -59,7 +62,7 @@ export function httpService({
     const refusal = otherSiteRefusal(request, hosts, isEncrypted);
     if (refusal !== null) return failure(new GrpcError(STATUS.permissionDenied, refusal));
     const { method, target } = request;
-    if (target.startsWith("/v3/")) return gateway(request);
+    if (/^\/v3(?:beta)?\//.test(target)) return gateway(request);
     const [path = "", query] = target.split("?", 2);
     const isRead = method === "GET" || method === "HEAD";
     // Every object has "constructor".

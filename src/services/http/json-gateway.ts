@@ -19,6 +19,7 @@ import type { ByteStream } from "../../grpc/tcp-socket.ts";
 import { TurnQueue } from "../../grpc/turn-queue.ts";
 import { schema } from "../../rpc/definition.ts";
 import { etcdSchema } from "../../rpc/etcd-schema.ts";
+import { encodeJson } from "./json-request.ts";
 
 const METHODS: Readonly<Record<string, string>> = {
   "/v3/kv/range": "etcdserverpb.KV/Range",
@@ -119,7 +120,7 @@ const RAFT_JSON_FORM: protobuf.IConversionOptions = { ...JSON_FORM, longs: Numbe
 /** `serve` serves a new connection with gRPC. */
 export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandler {
   return async (request) => {
-    const method = METHODS[request.target.replace(/\?.*/, "")];
+    const method = METHODS[request.target.replace(/\?.*/, "").replace("/v3beta/", "/v3/")];
     if (method === undefined) return new Response(null, { status: 404 });
     if (request.method !== "POST") return new Response(null, { status: 405, headers: { allow: "POST" } });
     try {
@@ -232,16 +233,10 @@ function encode(type: protobuf.Type, body: Buffer): Uint8Array {
   try {
     const text = body.toString() || "{}";
     if (text.split(/[,[{]/, MAX_ELEMENTS).length === MAX_ELEMENTS) throw new Error("too many elements");
-    return type.encode(type.fromObject(JSON.parse(text, checkName))).finish();
+    return encodeJson(type, text);
   } catch (error) {
     throw new GrpcError(STATUS.invalidArgument, error instanceof Error ? error.message : String(error));
   }
-}
-
-/** Protobufjs takes an object with a length for bytes, and would allocate that many. */
-function checkName(name: string, value: unknown): unknown {
-  if (name === "length") throw new Error('unknown field "length"');
-  return value;
 }
 
 /** Returns an error as JSON, with the HTTP status that fits it. */
@@ -251,5 +246,5 @@ export function failure(error: GrpcError): Response {
 }
 
 function errorText({ status, message }: GrpcError): string {
-  return JSON.stringify({ code: status, message, details: [] });
+  return JSON.stringify({ code: status, message });
 }
