@@ -31,6 +31,9 @@ export async function peerPort(flags: Flags, directory: string): Promise<Listeni
     );
   }
   checkReach(flags, "peer-", urls);
+  if (hasCa(flags, "") && !(isTls && hasCa(flags, "peer-"))) {
+    log.warn("the peer port serves the keys without a certificate: use https with --peer-trusted-ca-file");
+  }
   if (isTls) {
     const verifies = hasCa(flags, "peer-");
     if (!verifies && flags["peer-cert-file"] !== null)
