@@ -9,30 +9,29 @@
  * creates it.
  */
 import { existsSync } from "node:fs";
-import { cp, mkdtemp, rm } from "node:fs/promises";
-import { tmpdir } from "node:os";
+import { cp, rm } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { $ } from "bun";
 import { splitAddress } from "../../src/grpc/client-socket.ts";
 import { Deployment, PATIENT } from "../cluster/deployment.ts";
-import { freePorts } from "../cluster/free-ports.ts";
-import { LoggedProcess } from "../cluster/processes.ts";
+import { EtcdMembers } from "../cluster/etcd-members.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { EtcdApi } from "../services/etcd-api.ts";
 import { finish, prepare, PYTHON, report, reportCase, run, TOOLS, type RunOptions } from "./cases.ts";
 import { compareAnswers } from "./comparison.ts";
+import { testDropIn, testJson, underPifpaf } from "./drop-in.ts";
 import { Etcdctl } from "./etcdctl-cases.ts";
 import { testLogins } from "./logins.ts";
 
 const CONCURRENCY_CASES = ["mutex", "tryLock", "session", "election", "stm"];
 
 const AETCD = "1.0.0";
-const AETCD_TESTS = ["kv", "lease", "lock", "watch", "auth"];
+const AETCD_TESTS = ["kv", "lease", "lock", "watch", "maintenance", "auth"];
 const AETCD_NEEDS = ["pytest==9.0.3", "pytest-asyncio==1.3.0", "pytest-mock==3.15.1"];
 
 const ETCD_CLIENT = "0.21.1";
 const CARGO_FLAGS = ["--locked", "--features", "tls"];
-/** The others need a new server, the snapshots of etcd, or tokens that expire within seconds. */
+/** "cluster" and "move_leader" run after these. The others need tokens that expire within seconds. */
 const ETCD_CLIENT_TESTS = [
   "put",
   "get",
@@ -54,6 +53,7 @@ const ETCD_CLIENT_TESTS = [
   "defragment",
   "hash",
   "hash_kv",
+  "snapshot",
   "role",
   "user",
   "auth",
@@ -69,32 +69,10 @@ async function buildGoPrograms(): Promise<void> {
 
 /** Starts an empty etcd, runs `then` with a client of it, and ends it. */
 async function withEtcd(then: (etcd: EtcdApi) => Promise<void>): Promise<void> {
-  const directory = await mkdtemp(join(tmpdir(), "etcd-"));
-  const port = await freePorts(2);
-  const [client, peer] = [`http://127.0.0.1:${port}`, `http://127.0.0.1:${port + 1}`];
-  const flags = {
-    "data-dir": join(directory, "data"),
-    "listen-client-urls": client,
-    "advertise-client-urls": client,
-    "listen-peer-urls": peer,
-    "initial-advertise-peer-urls": peer,
-    "initial-cluster": `default=${peer}`,
-  };
-  const command = [
-    join(TOOLS, "etcd"),
-    ...Object.entries(flags).map(([name, value]) => `--${name}=${value}`),
-  ];
-  const etcd = new LoggedProcess(command, { directory, logPath: join(directory, "log") });
-  const api = new EtcdApi(`127.0.0.1:${port}`);
-  try {
-    await waitFor("etcd serves", () => api.call("Maintenance/Status"));
-    await then(api);
-  } finally {
-    api.close();
-    etcd.signal("SIGKILL");
-    await etcd.ended;
-    await rm(directory, { recursive: true });
-  }
+  await using members = await EtcdMembers.create("http", join(TOOLS, "etcd"));
+  await members.start(0, [0]);
+  const api = new EtcdApi(members.clientAddress(0));
+  await then(api).finally(() => api.close());
 }
 
 /** Starts three servers and a frontend, runs `then` with its address, and ends them. */
@@ -154,10 +132,26 @@ async function testAetcd(address: string): Promise<void> {
   const auth = Bun.file(join(directory, "tests/integration/test_auth.py"));
   await auth.write((await auth.text()).replace(/Client\(.*/, `Client(port=${splitAddress(address).port},`));
   const env = { TEST_ETCD_HTTP_URL: `http://${address}`, PATH: `${TOOLS}:${process.env["PATH"]}` };
+  // test_snapshot opens the file as a database of etcd.
+  const pytest = [python, "-m", "pytest", "-o", "addopts=", "-k", "not test_snapshot"];
   for (const name of AETCD_TESTS) {
-    const command = [python, "-m", "pytest", "-o", "addopts=", `tests/integration/test_${name}.py`];
-    report(`aetcd: ${name}`, await run(command, { cwd: directory, env }));
+    report(
+      `aetcd: ${name}`,
+      await run([...pytest, `tests/integration/test_${name}.py`], { cwd: directory, env }),
+    );
   }
+  // The tests call etcdctl with --endpoints, which it refuses beside the variable that pifpaf sets.
+  const args = [
+    "--cluster",
+    "--",
+    "env",
+    "-u",
+    "ETCDCTL_ENDPOINTS",
+    ...pytest,
+    "tests/integration/test_cluster.py",
+    "--with-cluster",
+  ];
+  report("aetcd: cluster", await underPifpaf("TEST_ETCD", args, { cwd: directory }));
 }
 
 /** Creates the user with whom the tests of etcd-client enable authentication. */
@@ -202,17 +196,34 @@ async function buildRustLogin(): Promise<void> {
 }
 
 /** Runs the tests of the Rust crate etcd-client, which are in the crate. */
-async function testEtcdClient(address: string): Promise<void> {
+async function testEtcdClient(address: string, cluster: Deployment): Promise<void> {
   const { cwd, env } = await fetchEtcdClient();
-  const options = { cwd, env: { ...env, ETCD_ENDPOINT: address } };
+  const options = {
+    cwd,
+    env: { ...env, ETCD_ENDPOINT: address, NODE4: `http://127.0.0.1:${cluster.basePort + 3}` },
+  };
+  const source = Bun.file(join(cwd, "tests/client.rs"));
+  await source.write((await source.text()).replace('"http://node4:2380"', 'env!("NODE4")'));
   const test = ["cargo", "test", ...CARGO_FLAGS, "--test", "client"];
   await prepare("etcd-client", [[...test, "--no-run"]], options);
   await addRoot(address);
-  for (const name of ETCD_CLIENT_TESTS) {
+  const runTest = async (name: string): Promise<void> => {
     // Those that need etcd 3.7 are ignored by default.
     const only = ["--include-ignored", "--exact", `test_${name}`];
     report(`etcd-client: ${name}`, await run([...test, "--", ...only], options));
-  }
+  };
+  for (const name of ETCD_CLIENT_TESTS) await runTest(name);
+  await Promise.all([runTest("cluster"), startWhenAdded(cluster, 3)]);
+  // With several members, this test expects a header that etcd does not send either.
+  await cluster.startRaft(1);
+  await runTest("move_leader");
+}
+
+async function startWhenAdded(cluster: Deployment, id: number): Promise<void> {
+  const api = new EtcdApi(cluster.frontendAddress);
+  await waitFor("a member is added", async () => (await api.call("Cluster/MemberList")).members.length > id);
+  api.close();
+  await cluster.launchAndWait(id, ["--join", `127.0.0.1:${cluster.basePort}`]);
 }
 
 async function testEtcdctl(address: string): Promise<void> {
@@ -229,6 +240,8 @@ async function testConcurrency(address: string): Promise<void> {
 
 const PARTS: Readonly<Record<string, () => Promise<void>>> = {
   comparison: compareWithEtcd,
+  json: testJson,
+  "drop-in": testDropIn,
   etcdctl: () => withCluster(testEtcdctl),
   concurrency: () => withCluster(testConcurrency),
   "etcd-client": () => withCluster(testEtcdClient),
