@@ -4,9 +4,11 @@ import { createLogger } from "../observability/logger.ts";
 import type { ServerId } from "../raft/entry.ts";
 import { services } from "../rpc/definition.ts";
 import { Guard, NO_USERS } from "../rpc/guard.ts";
+import { CALLS } from "../rpc/rights.ts";
 import { RpcServer, type Handlers } from "../rpc/rpc-server.ts";
 import { acceptsOnlyCertificates } from "../rpc/tls.ts";
 import type { FileSystem } from "../storage/file-system.ts";
+import { etcdError } from "../services/etcd/errors.ts";
 import type { Addresses } from "../services/raft/addresses.ts";
 
 /** A server whose files do not exist yet. */
@@ -40,10 +42,17 @@ export async function holdingPort<T>(
     guard: new Guard({ isEncrypted: acceptsOnlyCertificates(), authority: () => NO_USERS }),
   });
   rpcServer.add("KeyValueStore", { ...refusals, ...handlers } as Handlers<"KeyValueStore">);
+  const etcdPaths = [...CALLS.keys()].filter((path) => !path.startsWith("/raft."));
+  rpcServer.addMethods(etcdPaths.map((path) => [path, refuseWithoutLeader]));
   await rpcServer.listen(hosts, port);
   try {
     return await create();
   } finally {
     await rpcServer.close();
   }
+}
+
+/** Clients of etcd try again after this error. After UNIMPLEMENTED they would give up. */
+function refuseWithoutLeader(): never {
+  throw etcdError("no leader");
 }

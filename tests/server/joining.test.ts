@@ -7,6 +7,7 @@ import { createServer } from "../../src/server/creation.ts";
 import type { NewServer } from "../../src/server/new-server.ts";
 import { openServerStore } from "../../src/storage/server-store.ts";
 import { freePorts } from "../cluster/free-ports.ts";
+import { EtcdApi } from "../services/etcd-api.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
 
 setDefaultTimeout(300_000);
@@ -145,6 +146,10 @@ test("F7: a client call to a server that is being created can be sent to another
   const error = await client.call("Put", write, 5000).catch((reason: unknown) => reason);
   expect(putOutcome(error as RaftKvError)).toMatchObject({ kind: "unserved" });
   client.close();
+  const etcd = new EtcdApi(`127.0.0.1:${basePort + ID}`);
+  const refusal = await etcd.call("KV/Range", { key: write.key }).catch((reason: unknown) => reason);
+  expect(String(refusal)).toContain("etcdserver: no leader");
+  etcd.close();
   stop.abort();
   await joining;
 });
