@@ -28,8 +28,8 @@ export const MAX_BODY_BYTES = 4 * 1024 * 1024;
 export interface Http1Options {
   readonly memory: MemoryAccount;
   readonly handle: HttpHandler;
-  /** Called when the answer may take for ever. */
-  readonly onEndless: () => void;
+  /** Starts or stops the timeout that closes the connection. It does not run while the client waits for this side. */
+  readonly setTimed: (isTimed: boolean) => void;
 }
 
 /** Answers one request, whose first bytes are given, and closes the connection. */
@@ -96,12 +96,14 @@ function refuse(socket: ByteStream, status: number): void {
   socket.end();
 }
 
-async function answer(request: HttpRequest, { handle, onEndless }: Http1Options): Promise<void> {
+async function answer(request: HttpRequest, { handle, setTimed }: Http1Options): Promise<void> {
   const { connection: socket, method } = request;
   const hungUp = new Promise((resolve) => socket.once("end", resolve));
+  setTimed(false);
+  // A client that has closed its side may be gone, or may still read.
+  void hungUp.then(() => setTimed(true));
   const response = await handle(request);
   if (response.headers.has("transfer-encoding")) {
-    onEndless();
     // A watch without events writes nothing, and would never notice that its client is gone.
     void hungUp.then(() => socket.destroy());
     socket.write(headOf(response, []));
@@ -115,6 +117,7 @@ async function answer(request: HttpRequest, { handle, onEndless }: Http1Options)
     const head = headOf(response, [`content-length: ${body.length}`]);
     socket.write(method === "HEAD" ? head : Buffer.concat([head, body]));
   }
+  setTimed(true);
   socket.end();
 }
 

@@ -86,7 +86,11 @@ export class GrpcServer {
   /** Serves a connection that was accepted elsewhere, plain or TLS. */
   serve(socket: ByteStream): void {
     const giveUp = (): void => socket.destroy();
-    const timer = setTimeout(giveUp, HANDSHAKE_MS);
+    let timer = setTimeout(giveUp, HANDSHAKE_MS);
+    const setTimed = (isTimed: boolean): void => {
+      clearTimeout(timer);
+      if (isTimed && !socket.destroyed) timer = setTimeout(giveUp, HANDSHAKE_MS);
+    };
     socket.once("close", () => clearTimeout(timer));
     const failed = (error: Error): void => this.#refused(socket, socketProblem(error));
     socket.on("error", failed);
@@ -116,7 +120,7 @@ export class GrpcServer {
       } else {
         const memory = this.#memory.open(() => socket.destroy());
         const handle = this.#httpHandler(refusal);
-        serveHttp1(socket, received, { memory, handle, onEndless: () => clearTimeout(timer) });
+        serveHttp1(socket, received, { memory, handle, setTimed });
       }
     };
     socket.on("data", detectProtocol);

@@ -36,6 +36,14 @@ function exchange(port: number, parts: readonly string[]): Promise<string> {
   });
 }
 
+test("over HTTP/1, a handler may take longer than the ten seconds that a client has for its request", async () => {
+  const { port } = await startServer({}, { http: (request) => Bun.sleep(10_100).then(() => http(request)) });
+  const answers = await Promise.all(
+    ["GET / HTTP/1.1\r\n\r\n", "GET / HT"].map((text) => exchange(port, [text])),
+  );
+  expect(answers).toEqual([expect.stringContaining("200"), ""]);
+});
+
 test("HTTP/1 requests are answered", async () => {
   const { port } = await startServer({}, { http });
   const address = `http://127.0.0.1:${port}`;
