@@ -72,7 +72,8 @@ longTest("the requests of 24 hours do not grow the frontend or a server", async 
   }
   // The first hours compile code and size the heaps. The minimum leaves out garbage.
   const growth = Math.min(...hourly.slice(18)) - Math.min(...hourly.slice(6, 12));
-  expectBelow(10, growth, `growth in MB of ${hourly.join(", ")}`);
+  // Resident memory varies by 40 MB between collections. A leak of 1 kB for each request would exceed that.
+  expectBelow(40, growth, `growth in MB of ${hourly.join(", ")}`);
 });
 
 declare function passTime(polls: number): Promise<void>;
