@@ -16,10 +16,10 @@ function expectBelow(limit: number, value: number, what: string): void {
 
 longTest("the first paint takes less than 500 ms", async (page) => {
   await using site = await deploy(3);
-  // A route turns the cache off.
-  await page.route("/none", () => {});
+  const devTools = await page.context().newCDPSession(page);
   const times: number[] = [];
   for (let load = 0; load < 5; load++) {
+    await devTools.send("Network.clearBrowserCache");
     await page.goto(site.url);
     times.push(Math.round(await firstPaintMs(page)));
     await shows(page, "Healthy");
