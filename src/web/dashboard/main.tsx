@@ -27,7 +27,11 @@ function Dashboard() {
     () => call<ClusterStatus>("raftkv/Status", {}, STATUS_TIMEOUT_MS),
     recentChanges > 0 ? FAST_POLL_MS : POLL_MS,
   );
-  const { value: rights, refresh: refreshRights } = usePolling(fetchRights, RIGHTS_POLL_MS);
+  const {
+    value: rights,
+    error: rightsError,
+    refresh: refreshRights,
+  } = usePolling(fetchRights, RIGHTS_POLL_MS);
   const { value: traffic } = usePolling(fetchTraffic, POLL_MS);
   useEffect(() => {
     document.title = `${view} · RaftKV`;
@@ -54,7 +58,7 @@ function Dashboard() {
         {rights !== null && <Account rights={rights} onChange={refreshRights} />}
       </Header>
       <main class={error === null ? "" : "stale"}>
-        <Alert error={error} />
+        <Alert error={error ?? (rights === null ? rightsError : null)} />
         {content()}
       </main>
     </>
