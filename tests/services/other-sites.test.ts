@@ -16,3 +16,10 @@ test.each([
   const refusal = otherSiteRefusal({ header: (name) => (name === "host" ? host : origin) }, [listening]);
   expect(refusal === null ? "served" : "refused").toBe(outcome);
 });
+
+test("a port with TLS refuses a page that was loaded from its address without TLS", () => {
+  const refusals = ["https://kv:8001", "http://kv:8001"].map((origin) =>
+    otherSiteRefusal({ header: (name) => (name === "host" ? "kv:8001" : origin) }, ["kv"], true),
+  );
+  expect(refusals).toEqual([null, "this website may not call RaftKV"]);
+});

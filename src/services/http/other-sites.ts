@@ -18,8 +18,9 @@ export function otherSiteRefusal(
   isEncrypted = acceptsOnlyTls(),
 ): string | null {
   const [origin, host] = [header("origin"), header("host") ?? ""];
-  if (origin !== null && origin.replace(/^https?:\/\//, "") !== host)
-    return "this website may not call RaftKV";
+  // An attacker on the network can forge any page without TLS, and the browser would add its client certificate.
+  const scheme = isEncrypted ? /^https:\/\// : /^https?:\/\//;
+  if (origin !== null && origin.replace(scheme, "") !== host) return "this website may not call RaftKV";
   const name = host.replace(/:\d+$/, "").toLowerCase();
   if (isEncrypted || FIXED_HOST.test(name) || hosts.includes(name)) return null;
   // On a network, Prometheus and other programs use names that this process cannot know.
