@@ -44,3 +44,11 @@ export class TurnQueue {
     this.#tasks.splice(0, done);
   }
 }
+
+let lastTurn = Promise.resolve();
+
+/** Resolves for one caller in each turn of the event loop. It is for asynchronous work, whose time a TurnQueue cannot measure. */
+export function ownTurn(): Promise<void> {
+  lastTurn = lastTurn.then(() => new Promise((resolve) => setImmediate(resolve)));
+  return lastTurn;
+}

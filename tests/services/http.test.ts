@@ -139,3 +139,24 @@ test.skipIf(IS_ETCD)("a server without a majority is alive, but not ready", asyn
   expect([values.get("etcd_server_has_leader"), values.get("etcd_server_is_leader")]).toEqual([0, 0]);
   expect(values.get(peer)).toBeGreaterThan(0);
 });
+
+test("requests for metrics that arrive together are answered in separate turns of the event loop", async () => {
+  const events: string[] = [];
+  const metrics = (): [] => {
+    events.push("metrics");
+    setImmediate(() => events.push("turn"));
+    return [];
+  };
+  const handle = httpService({ version: "", hosts: [], hasLeader: () => true, metrics, serve: () => {} });
+  const { server: connection } = memoryConnection({});
+  const request = {
+    method: "GET",
+    target: "/metrics",
+    header: () => null,
+    body: bytes(""),
+    connection,
+    exchange: connection,
+  };
+  await Promise.all([handle(request), handle(request)]);
+  expect(events.slice(0, 3)).toEqual(["metrics", "turn", "metrics"]);
+});

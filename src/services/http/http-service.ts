@@ -3,6 +3,7 @@ import type { HttpHandler } from "../../grpc/http1.ts";
 import { metricsResponse, processMetrics, type Metric } from "../../observability/metrics.ts";
 import { GrpcError, STATUS } from "../../grpc/status.ts";
 import type { ByteStream } from "../../grpc/tcp-socket.ts";
+import { ownTurn } from "../../grpc/turn-queue.ts";
 import { ETCD_VERSION } from "../etcd/header.ts";
 import { failure, jsonGateway } from "./json-gateway.ts";
 import { otherSiteRefusal } from "./other-sites.ts";
@@ -67,6 +68,9 @@ export function httpService({
     const isRead = method === "GET" || method === "HEAD";
     // Every object has "constructor".
     const answer = isRead && Object.hasOwn(answers, path) ? answers[path] : undefined;
+    // A thousand requests for /metrics in one turn stopped a leader for 3 s.
+    if (answer === undefined || path === "/metrics") await ownTurn();
+    if (request.exchange.destroyed) return new Response(null, { status: 499 });
     if (answer !== undefined) return answer(new URLSearchParams(query));
     return (isRead ? await page?.(path) : null) ?? new Response(null, { status: 404 });
   };
