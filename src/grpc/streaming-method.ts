@@ -2,6 +2,10 @@ import { describeError } from "../base/errors.ts";
 import { MessageStream } from "./message-stream.ts";
 import type { CallHandler, Method, ServerCall } from "./server-call.ts";
 import { GrpcError, STATUS } from "./status.ts";
+import { TurnQueue } from "./turn-queue.ts";
+
+/** Streams wait here between two messages. Without it, 1.5 MB of empty messages stopped a server for seconds. */
+const turns = new TurnQueue();
 
 /**
  * Serves a call with any number of messages in both directions. The call succeeds when the promise resolves, and ends
@@ -52,6 +56,14 @@ export class ServerStream extends MessageStream implements CallHandler {
   /** Aborts when the client gives up, its deadline passes, or the connection is lost. */
   get signal(): AbortSignal {
     return this.#cancellation.signal;
+  }
+
+  override async *[Symbol.asyncIterator](): AsyncGenerator<Buffer> {
+    for await (const message of super[Symbol.asyncIterator]()) {
+      yield message;
+      if (!turns.hasTime) await new Promise<void>((run) => turns.add({ run }));
+      if (this.call.isOver) throw new GrpcError(STATUS.cancelled, "the call was cancelled");
+    }
   }
 
   /** Resolves when `signal` has aborted. */

@@ -2,6 +2,7 @@
 import { Duplex } from "node:stream";
 import { fileURLToPath } from "node:url";
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { ClientStream } from "../../src/grpc/client-stream.ts";
 import { PREFACE } from "../../src/grpc/http2/connection.ts";
 import { ERROR, FLAG, FRAME } from "../../src/grpc/http2/frame.ts";
 import { FrameWriter } from "../../src/grpc/http2/frame-writer.ts";
@@ -336,4 +337,21 @@ test("a flood of connections leaves file descriptors for files", async () => {
   const peers = Array.from({ length: 300 }, () => rawClient(port));
   await waitFor("some are refused", () => peers.some((peer) => peer.isClosed));
   expect((await openFiles()).message).toBe("x");
+});
+
+test("messages of a stream that arrive together are not all handled in one turn of the event loop", async () => {
+  const events: string[] = [];
+  const slow = streaming(async (stream) => {
+    for await (const message of stream) {
+      events.push(message.toString());
+      setImmediate(() => events.push("turn"));
+      Bun.sleepSync(6);
+    }
+  });
+  const { port } = await startServer({ [ECHO]: slow });
+  const stream = new ClientStream(newClient(port), ECHO, { timeoutMs: 60_000 });
+  stream.call.send(Buffer.concat(Array(8).fill(frameMessage(Buffer.from("message")))), true);
+  await Array.fromAsync(stream);
+  expect(events.filter((event) => event === "message")).toHaveLength(8);
+  expect(events.join(" ")).not.toContain("message ".repeat(4));
 });
