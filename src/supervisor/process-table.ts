@@ -1,12 +1,12 @@
 /**
  * Finds the server processes of one state directory and signals them.
  *
- * A process is recognised by its command line alone (F5): its name is `raftserver<id + 1>`, and its arguments are
+ * A process is recognised by its user and its command line (F5): its name is `raftserver<id + 1>`, and its arguments are
  * `--mode server --id <id> --state-dir <absolute path>`. A remembered pid proves nothing, because the system reuses
  * pids; neither does a port. This also finds servers that an earlier frontend started, that are paused (SIGSTOP), or
  * whose files were deleted.
  */
-import { readdir, readFile } from "node:fs/promises";
+import { readdir, readFile, stat } from "node:fs/promises";
 import { describeError, RaftKvError } from "../base/errors.ts";
 import type { ServerId } from "../raft/entry.ts";
 import { deadlineIn, waitUntil } from "../client/deadline.ts";
@@ -42,8 +42,13 @@ export class ProcessTable {
   /** Returns every running server of the state directory, ascending by id. Zombies do not run. */
   async find(): Promise<readonly ServerProcess[]> {
     const lines = isLinux ? await readProc() : await readPs("-axww");
-    return lines
-      .flatMap((line) => this.#recognise(line) ?? [])
+    const found = lines.flatMap((line) => this.#recognise(line) ?? []);
+    // Any user can start a process with such a command line, and would keep the real server from being started.
+    const owner = await stat(this.#stateDirectory).catch(() => null);
+    const trusted = new Set([0, process.getuid?.(), owner?.uid]);
+    const users = await Promise.all(found.map(({ pid }) => readUser(pid)));
+    return found
+      .filter((_, at) => trusted.has(users[at] ?? -1))
       .toSorted((left, right) => left.id - right.id || left.pid - right.pid);
   }
 
@@ -156,6 +161,13 @@ async function readState(pid: number): Promise<string | null> {
   const stat = await readFile(`/proc/${pid}/stat`, "utf8").catch(() => null);
   // The name before it may contain spaces and parentheses.
   return stat === null ? null : stat.charAt(stat.lastIndexOf(")") + 2);
+}
+
+/** Returns the real user id of a process; NaN if there is no such process. */
+async function readUser(pid: number): Promise<number> {
+  if (!isLinux) return Number.parseInt(await runPs("-p", String(pid), "-o", "ruid="), 10);
+  const status = await readFile(`/proc/${pid}/status`, "utf8").catch(() => "");
+  return Number(/\nUid:\s+(\d+)/.exec(status)?.[1]);
 }
 
 /** Runs `ps` for the processes that `selection` selects. */

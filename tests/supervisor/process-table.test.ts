@@ -84,3 +84,14 @@ test("F3: a zombie does not count as running", () => {
 test("the process of server i is called raftserver<i + 1>", () => {
   expect([0, 4].map(processName)).toEqual(["raftserver1", "raftserver5"]);
 });
+
+test.if(process.getuid?.() === 0)(
+  "F5: a process of another user is no server, whatever its command line",
+  async () => {
+    const options = { argv0: "raftserver1", uid: 65_534, cwd: "/", stdin: "pipe" } as const;
+    const impostor = Bun.spawn(["/bin/sh", "-c", "echo; read line", ...serverArguments(0)], options);
+    children.push(impostor);
+    await impostor.stdout.getReader().read();
+    expect(await table.find()).toEqual([]);
+  },
+);
