@@ -189,10 +189,17 @@ function clientOf(connection: ByteStream): ProvenClient {
   return client;
 }
 
-/** Returns whether a certificate is one of a server. Without the extension, it is for every use, and proves nothing. */
+let hasUnrestrictedServers = false;
+
+/** From now on, certificates without an extended key usage are those of servers, if `own` is such a certificate. */
+export function acceptServersLike(own: X509Certificate): void {
+  hasUnrestrictedServers = own.keyUsage === undefined;
+}
+
+/** Returns whether a certificate is one of a server. Without the extension, it is for every use, and by default proves nothing. */
 export function isForServers(certificate: X509Certificate): boolean {
   const uses: readonly string[] | undefined = certificate.keyUsage;
-  return uses?.includes(SERVER_AUTH) === true;
+  return uses?.includes(SERVER_AUTH) ?? hasUnrestrictedServers;
 }
 
 function readCertificate(certificate: X509Certificate | null): Pick<ProvenClient, "isServer" | "user"> {

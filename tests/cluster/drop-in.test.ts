@@ -80,3 +80,20 @@ test.each([
     output: expect.stringContaining(text),
   });
 });
+
+test.if(Bun.which("openssl") !== null)(
+  "members recognise each other by certificates without an extended key usage",
+  async () => {
+    await using members = await EtcdMembers.create("https");
+    const request =
+      "req -x509 -nodes -newkey rsa:2048 -keyout key -out cert -subj /CN=peer -addext subjectAltName=IP:127.0.0.1";
+    Bun.spawnSync(["openssl", ...request.split(" ")], { cwd: members.directory });
+    const flags = [
+      "--auto-tls",
+      "--peer-cert-file=cert",
+      "--peer-key-file=key",
+      "--peer-trusted-ca-file=cert",
+    ];
+    await Promise.all([0, 1].map((n) => members.start(n, [0, 1], ...flags)));
+  },
+);

@@ -1,10 +1,12 @@
 /** Turns etcd's URLs and TLS flags into ports. As in etcd, clients and members have certificates and CAs of their own. */
-import { existsSync } from "node:fs";
+import { X509Certificate } from "node:crypto";
+import { existsSync, readFileSync } from "node:fs";
 import { RaftKvError } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import { formatUrl, listenHosts, type ServerUrl } from "../../config/peers.ts";
 import { connectionLog } from "../../observability/connection-log.ts";
 import { createLogger } from "../../observability/logger.ts";
+import { acceptServersLike } from "../../rpc/identity.ts";
 import { connectWithTls, listenWithTls, serverTls, type TlsOptions } from "../../rpc/tls.ts";
 import type { ClientPort, Listening } from "../../server/server.ts";
 import { makeDirectoryDurably, replaceFile } from "../../storage/durable-files.ts";
@@ -40,6 +42,8 @@ export async function peerPort(flags: Flags, directory: string): Promise<Listeni
       throw new UsageError("--peer-cert-file needs --peer-trusted-ca-file");
     const options = await tlsOptions(flags, "peer-", directory);
     listenWithTls(options, verifies);
+    // etcd accepts certificates without an extended key usage, which openssl creates by default.
+    if (options.files.cert !== null) acceptServersLike(new X509Certificate(readFileSync(options.files.cert)));
     connectWithTls({ ...options, trustsAnyServer: !verifies }, connectionLog(log, "connection failed"));
   }
   return { hosts: hostsOf(urls), port, byDefault: false };
