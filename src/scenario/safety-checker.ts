@@ -78,13 +78,13 @@ export class SafetyChecker {
    * Log Matching, by induction: entries with the same index and term have the same command and the same previous term.
    */
   #checkLogMatching(server: ManualServer): void {
-    const { log, status } = server;
-    const seen = `${status.firstLogIndex} ${log.length} ${log.at(-1)?.term}`;
+    const { status } = server;
+    const seen = `${status.firstLogIndex} ${status.lastLogIndex} ${server.termAt(status.lastLogIndex)}`;
     if (this.#logsSeen.get(server.id) === seen) return;
     this.#logsSeen.set(server.id, seen);
     this.#checkChanges(server);
     let previousTerm = server.termAt(status.firstLogIndex - 1) ?? 0;
-    for (const entry of log) {
+    for (const entry of server.log) {
       const { index, term } = entry;
       const command = textOf(entry);
       const key = `${index} of term ${term}`;
@@ -157,17 +157,22 @@ export class SafetyChecker {
   }
 
   /** A leader whose no-op is committed has at most one uncommitted change (M1, M2). */
-  #checkUncommittedChanges({ id, status, log }: ManualServer): void {
+  #checkUncommittedChanges(server: ManualServer): void {
+    const { id, status } = server;
     const { role, commitIndex, noopIndex, configurationIndex } = status;
     if (role !== "leader" || commitIndex < (noopIndex ?? Infinity) || configurationIndex <= commitIndex)
       return;
-    const open = log.filter(({ index, payload }) => index > commitIndex && payload.kind === "configuration");
+    const open = server.log.filter(
+      ({ index, payload }) => index > commitIndex && payload.kind === "configuration",
+    );
     assert(open.length <= 1, `leader ${id} has ${open.length} uncommitted changes`);
   }
 
   /** Leader Completeness: entries committed in a term are in the logs of all later leaders. */
-  #checkLeaderCompleteness({ id, status, log }: ManualServer): void {
+  #checkLeaderCompleteness(server: ManualServer): void {
+    const { id, status } = server;
     if (status.role !== "leader") return;
+    const { log } = server;
     const { firstLogIndex, currentTerm } = status;
     for (const { entry, knownInTerm } of this.committed.slice(firstLogIndex - 1)) {
       const has = knownInTerm >= currentTerm || isSame(log[entry.index - firstLogIndex], entry);
@@ -182,5 +187,5 @@ function textOf({ payload }: Entry): string {
 }
 
 function isSame(a: Entry | null | undefined, b: Entry): boolean {
-  return a?.term === b.term && textOf(a) === textOf(b);
+  return a?.term === b.term && (a.payload === b.payload || textOf(a) === textOf(b));
 }
