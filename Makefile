@@ -43,6 +43,12 @@ run: build ## Start a cluster of three servers and a frontend on port 8001; Ctrl
 # Most tests wait for processes and timers, so more workers than cores are faster.
 WORKERS ?= 4
 
+# Most processes of the tests live for seconds, and spent a quarter of their CPU time in the JIT compiler. With these
+# thresholds it compiles only hot code. The long tests keep the defaults.
+test: export BUN_JSC_thresholdForJITAfterWarmUp := 3000
+test: export BUN_JSC_thresholdForOptimizeAfterWarmUp := 10000
+test: export BUN_JSC_thresholdForFTLOptimizeAfterWarmUp := 1000000
+
 # The two suites run side by side. The trap passes Ctrl-C on, which the shell hides from background processes.
 test: build $(VENV_STAMP) ## Run all tests, in less than five minutes; the last line counts them
 	@rm -rf $(REPORTS) && mkdir -p $(REPORTS)
