@@ -27,6 +27,14 @@ const handshakes = new TurnQueue();
 /** The bytes of connections whose handshake is queued. */
 const hellos = new WeakMap<TcpSocket, Buffer>();
 
+/** Enough for the headers of a first request, whose answer tells the client why it is refused. */
+const MAX_REFUSED_BYTES = 4096;
+
+const refused = new TurnQueue();
+
+/** How many bytes refused connections have sent. */
+const refusedBytes = new WeakMap<TcpSocket, number>();
+
 /** Like `listenTcp`, but the connections use TLS, or are refused. */
 export function listenTls(
   host: string,
@@ -44,15 +52,29 @@ export function listenTls(
       ...plain,
       data(socket, bytes) {
         const { data: connection } = socket;
-        if (connection.hasBegun) return void connection.emit("data", bytes);
+        if (connection.hasBegun) return deliver(connection, bytes);
         if (bytes[0] === TLS_START || hellos.has(connection)) {
           return queueHandshake(connection, bytes, (hello) => startTls(socket, hello, tls, encrypted));
         }
         connection.hasBegun = true;
         connection.refusal = tls.allowsPlain ? null : "this port accepts only connections with TLS";
-        connection.emit("data", bytes);
+        deliver(connection, bytes);
       },
     };
+  });
+}
+
+/** Passes received bytes on. Refused connections get few, and in turns: malformed frames on 200 of them stopped a leader for 3 s. */
+function deliver(connection: TcpSocket, bytes: Buffer): void {
+  if (connection.refusal === null) return void connection.emit("data", bytes);
+  const before = refusedBytes.get(connection) ?? 0;
+  if (before >= MAX_REFUSED_BYTES) return;
+  refusedBytes.set(connection, before + bytes.length);
+  const start = Buffer.from(bytes.subarray(0, MAX_REFUSED_BYTES - before));
+  refused.add({
+    run() {
+      if (!connection.destroyed) connection.emit("data", start);
+    },
   });
 }
 
@@ -104,6 +126,7 @@ function tlsHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHand
   return {
     ...plain,
     open() {},
+    data: ({ data }, bytes) => deliver(data, bytes),
     handshake(socket, isComplete, error) {
       const { data: connection } = socket;
       if (!isComplete) connection.emit("error", handshakeError(error));

@@ -13,7 +13,7 @@ import { PREFACE } from "../../src/grpc/http2/connection.ts";
 import type { ByteStream } from "../../src/grpc/tcp-socket.ts";
 import { GrpcServer } from "../../src/grpc/server.ts";
 import { TlsCredentials } from "../../src/grpc/tls-credentials.ts";
-import type { ServerTls } from "../../src/grpc/tls-port.ts";
+import { listenTls, type ServerTls } from "../../src/grpc/tls-port.ts";
 import { freePorts } from "../cluster/free-ports.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { call, closeAll, ECHO, newClient, onCleanUp, serverOptions } from "./serving.ts";
@@ -212,6 +212,26 @@ test("handshakes that arrive together do not all run in one turn of the event lo
   const answers = await Promise.all(Array.from({ length: 8 }, () => echo(port, own)));
   expect(answers.join("")).toBe("xxxxxxxx");
   expect(events.join(" ")).not.toContain("handshake ".repeat(4));
+});
+
+test("only the first 4 KiB of a refused connection are parsed", async () => {
+  const port = await freePorts(1);
+  const tls = { credentials: own, needsClientCertificate: true, allowsPlain: false };
+  for (const open of [
+    openPlain,
+    openerOf({ credentials: newCredentials("ca.crt", null), allowsPlain: false }),
+  ]) {
+    let parsed = 0;
+    const accept = (socket: ByteStream): void =>
+      void socket.on("data", (bytes: Buffer) => (parsed += bytes.length));
+    const listener = listenTls("127.0.0.1", port, accept, tls);
+    open(`127.0.0.1:${port}`)
+      .on("error", () => {})
+      .write(Buffer.alloc(100_000));
+    await waitFor("bytes arrive", () => parsed >= 4096);
+    listener.stop(true);
+    expect(parsed).toBe(4096);
+  }
 });
 
 test("TLS 1.2 is accepted, and older versions are not", async () => {
