@@ -349,6 +349,7 @@ export class Connection implements StreamOwner {
     // The new window applies to open streams, too (RFC 9113 §6.9.2).
     const growth = this.#peer.initialWindowBytes - windowBefore;
     if (growth !== 0) {
+      this.#flood.countVisits(this.#streams.size);
       for (const stream of this.#streams) {
         stream.sendWindowBytes = grownWindow(stream.sendWindowBytes, growth);
       }
@@ -382,9 +383,7 @@ export class Connection implements StreamOwner {
     if (increment < MIN_USEFUL_BYTES) this.#flood.count();
     if (streamId === 0) {
       if (increment === 0) throw new ConnectionError(ERROR.protocol, "WINDOW_UPDATE of 0");
-      this.#outbox.windowBytes = grownWindow(this.#outbox.windowBytes, increment);
-      this.#outbox.allReady(this.#streams);
-      return;
+      return this.#outbox.growWindow(increment, this.#streams);
     }
     const stream = this.#streams.get(streamId);
     // The peer may have sent it before it knew that the stream was over.

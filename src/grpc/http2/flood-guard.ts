@@ -10,6 +10,9 @@ const PER_SECOND = 10_000;
 /** Useless frames that one answer excuses. grpc-go sends a PING and a window update with most of what it receives. */
 const FORGIVEN = 4;
 
+/** Visiting this many streams takes about as long as handling a useless frame. */
+const VISITS_PER_FRAME = 16;
+
 /** A DATA frame or a window update for less than this is no progress, unless it completes a message. */
 export const MIN_USEFUL_BYTES = 1024;
 
@@ -28,14 +31,19 @@ export class FloodGuard {
     this.#countedAtMs = nowMs();
   }
 
-  /** Counts a useless frame. Throws ConnectionError if there were too many. */
-  count(): void {
-    this.#count += 1;
+  /** Counts useless frames. Throws ConnectionError if there were too many. */
+  count(frames = 1): void {
+    this.#count += frames;
     if (this.#count <= BURST) return;
     const nowMs = this.#nowMs();
     this.#count = Math.max(0, this.#count - ((nowMs - this.#countedAtMs) / 1000) * PER_SECOND);
     this.#countedAtMs = nowMs;
     if (this.#count > BURST) throw new ConnectionError(ERROR.enhanceYourCalm, "too many useless frames");
+  }
+
+  /** Counts the work of a frame that changes this many streams. Throws as `count`. */
+  countVisits(streams: number): void {
+    this.count(streams / VISITS_PER_FRAME);
   }
 
   /** Something useful was done, and excuses some useless frames. */

@@ -11,7 +11,7 @@ import { FrameWriter } from "./frame-writer.ts";
 import { HeaderEncoder, type FixedFields } from "./header-encoder.ts";
 import type { HeaderField } from "./header-table.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
-import { DEFAULT_WINDOW_BYTES, type PeerSettings } from "./settings.ts";
+import { DEFAULT_WINDOW_BYTES, grownWindow, type PeerSettings } from "./settings.ts";
 import type { OutgoingData, Stream } from "./stream.ts";
 
 /** Data for one write. More would only wait in memory for the socket, and delay other connections. */
@@ -41,8 +41,6 @@ export interface OutboxListener {
 export class Outbox {
   /** What leaves with the next write. Control frames are written here directly, followed by `flushSoon`. */
   readonly frames = new FrameWriter();
-  /** What all streams together may send. */
-  windowBytes = DEFAULT_WINDOW_BYTES;
 
   readonly #socket: ByteStream;
   readonly #peer: PeerSettings;
@@ -56,6 +54,8 @@ export class Outbox {
   /** Streams whose next answer is encoded later, because memory is short. Those in `#encoded` come first. */
   readonly #postponed: Stream[] = [];
   readonly #flush = (): void => this.#write();
+  /** What all streams together may send. */
+  #windowBytes = DEFAULT_WINDOW_BYTES;
   #isSending = false;
   #isFlushDue = false;
   /** The payload of the PING that is not answered yet. */
@@ -97,7 +97,14 @@ export class Outbox {
     this.send();
   }
 
-  /** The connection's window has grown: every stream may go on. */
+  /** Adds to the connection's window. Visiting 1,000 streams for each of 40,000 updates stopped a server for 3 s. */
+  growWindow(increment: number, streams: Iterable<Stream>): void {
+    const wasEmpty = this.#windowBytes === 0;
+    this.#windowBytes = grownWindow(this.#windowBytes, increment);
+    if (wasEmpty) this.allReady(streams);
+  }
+
+  /** A window has grown for every stream. */
   allReady(streams: Iterable<Stream>): void {
     for (const stream of streams) if (stream.queue.length > 0) this.#addReady(stream);
     this.send();
@@ -107,6 +114,8 @@ export class Outbox {
     remove(this.#ready, stream);
     remove(this.#postponed, stream);
     remove(this.#encoded, stream);
+    // Postponed streams may wait for the memory of this one.
+    if (this.#postponed.length > 0) this.flushSoon();
   }
 
   /** Gathers frames of the ready streams in turn, as much as one write may have. */
@@ -114,7 +123,7 @@ export class Outbox {
     // Listeners that add to a queue meanwhile need no second loop.
     if (this.#isSending) return;
     this.#isSending = true;
-    if (this.#postponed.length > 0) for (const stream of this.#postponed.splice(0)) this.#addReady(stream);
+    if (this.#postponed.length > 0 && this.#canEncode) this.#ready.push(...this.#postponed.splice(0));
     // A stream that could go on is added again, and so comes after the others.
     while (!this.#isFull) {
       const stream = this.#ready.shift();
@@ -156,9 +165,14 @@ export class Outbox {
     this.#socket.end();
   }
 
-  #addReady(stream: Stream): void {
-    if (!stream.isReady) this.#ready.push(stream);
+  #addReady(stream: Stream, list = this.#ready): void {
+    if (!stream.isReady) list.push(stream);
     stream.isReady = true;
+  }
+
+  /** One answer is always encoded: an answer that was sent frees memory, and nothing else may. */
+  get #canEncode(): boolean {
+    return this.#encoded.length === 0 || !this.#memory.isShort;
   }
 
   get #isFull(): boolean {
@@ -184,13 +198,12 @@ export class Outbox {
 
   /** Sends a DATA frame. Returns its size, or null if it has to wait for a window or for memory. */
   #sendData(stream: Stream, next: OutgoingData): number | null {
-    const windowBytes = Math.max(0, Math.min(stream.sendWindowBytes, this.windowBytes, MAX_TURN_BYTES));
+    const windowBytes = Math.max(0, Math.min(stream.sendWindowBytes, this.#windowBytes, MAX_TURN_BYTES));
     // An answer that is not encoded yet takes no memory while it waits. Data without content needs no window.
     if (windowBytes === 0 && (typeof next.content === "function" || next.content.length > 0)) return null;
     if (typeof next.content === "function") {
-      // One answer is always encoded: an answer that was sent frees memory, and nothing else may.
-      if (this.#memory.isShort && this.#encoded.length > 0) {
-        this.#postponed.push(stream);
+      if (!this.#canEncode) {
+        this.#addReady(stream, this.#postponed);
         return null;
       }
       next.content = next.content();
@@ -209,7 +222,7 @@ export class Outbox {
     next.sentBytes = end;
     if (stream.traffic !== null) stream.traffic.sentBytes += byteLength;
     stream.sendWindowBytes -= byteLength;
-    this.windowBytes -= byteLength;
+    this.#windowBytes -= byteLength;
     this.#writeBytes += byteLength;
     if (isComplete || byteLength >= MIN_USEFUL_BYTES) this.#listener.progressed();
     if (isComplete) {

@@ -73,7 +73,7 @@ export class Stream {
   receiveWindowBytes: number;
   /** Data and trailers that wait for windows or for the socket, in order. */
   readonly queue: (OutgoingData | OutgoingTrailers)[] = [];
-  /** The stream waits for its turn in the outbox. */
+  /** The stream waits in the outbox for its turn, or for memory. */
   isReady = false;
   /** We have sent the last frame. */
   isLocalEnded = false;
