@@ -14,7 +14,7 @@ import { raftkvBench } from "./raftkv-bench.ts";
 
 const ROUNDS = 3;
 const CONNECTIONS_PER_SECOND = 1000;
-const CONNECTION_SECONDS = 15;
+const CONNECTION_SECONDS = 10;
 
 async function callsPerSecond(at: Deployment, options: Parameters<typeof raftkvBench>[0]): Promise<number> {
   const servers = [0, 1, 2].map((id) => at.server(id).address).join(",");
