@@ -300,6 +300,8 @@ const OPERATIONS: readonly Operation[] = [
   put("k", null, { lease: null }),
   { kind: "delete", range: { start: "a", end: null }, wantsFormer: true },
   read("a", { revision: 5, limit: 3, order: "descending", sortBy: "createRevision", minModRevision: 2 }),
+  read("a", { serializable: true, keysOnly: true, countOnly: true }),
+  read("a", { maxModRevision: 3, minCreateRevision: 4, maxCreateRevision: 5 }),
   transaction(
     [
       { range: { start: "a", end: "b" }, field: "value", relation: "less", operand: "x" },
@@ -364,5 +366,25 @@ describe("a request that etcd refuses is refused with the same text:", () => {
     ],
   ] as const)("%s", (_, operation, text) => {
     expect(refusalOf(operation)).toBe(text);
+  });
+});
+
+test("a range with a sort target but no order is ascending by that target", () => {
+  const machine = new KvStateMachine();
+  apply(machine, transaction([], [put("a", "2"), put("b", "1")]));
+  const { versions } = found(machine, { ...EVERY_KEY, order: "none", sortBy: "value" });
+  expect(versions.map(({ key }) => key)).toEqual(["b", "a"]);
+});
+
+test("C1, S5: a refused call is refused again after a snapshot, although it would succeed by then", () => {
+  const machine = new KvStateMachine();
+  const routed = { routerId: 1, routerCall: 1, pending: 1 };
+  const command = { kind: "operation", operation: put("k", null), request: null, routed } as const;
+  const first = machine.apply(1, command);
+  apply(machine, put("k", "v"));
+  expect(first.kind).toBe("refused");
+  expect(machineFrom(sectionsOf(machine), 2).apply(3, command)).toEqual({
+    kind: "repeated",
+    answer: "keyNotFound",
   });
 });

@@ -1,10 +1,12 @@
-import { expect, test } from "bun:test";
+import { expect, mock, test } from "bun:test";
 import type { Command } from "../../src/kv/command.ts";
 import { KvStateMachine } from "../../src/kv/state-machine.ts";
 import { HistoryLimit } from "../../src/node/history-limit.ts";
 import type { HistoryOptions } from "../../src/node/node-parts.ts";
 import type { RaftStatus } from "../../src/raft/raft.ts";
 import { put, putMany } from "../kv/command-arbitrary.ts";
+import { applyAll, machineAfter } from "../kv/machines.ts";
+import { fill, ledByServer0 } from "./node-cluster.ts";
 
 /** A leader that applies each command in a turn of its own. Returns the length of its history after each. */
 async function lengthsAfter(
@@ -70,4 +72,23 @@ test("I3: the size stays near its limit when large values follow many small ones
     sizes.push(machine.store.history.byteLength);
   }
   expect(Math.max(...sizes)).toBeLessThan(8_000_000);
+});
+
+test("the leader proposes one compaction at a time, and none for a history that is exactly at its limits", () => {
+  const machine = machineAfter(puts.slice(0, 10));
+  const history = { revisions: 10, bytes: machine.store.history.byteLength };
+  const propose = mock(() => new Promise(() => {}));
+  const limit = new HistoryLimit({ machine, history }, propose);
+  for (const proposals of [0, 1, 1]) {
+    limit.update({ role: "leader" } as RaftStatus);
+    expect(propose).toHaveBeenCalledTimes(proposals);
+    applyAll(machine, [put("k", "v")]);
+  }
+});
+
+test("I3: a running leader compacts the history of its followers", async () => {
+  const cluster = await ledByServer0(3);
+  cluster.history.revisions = 5;
+  await fill(cluster, 0, 10);
+  await cluster.until(() => cluster.machines.get(1)?.store.compactedRevision !== 0, 100);
 });

@@ -35,6 +35,9 @@ export class NodeCluster {
   readonly nodes = new Map<ServerId, Node>();
   readonly stores = new Map<ServerId, FakeStore>();
   readonly events: { readonly id: ServerId; readonly event: NodeEvent }[] = [];
+  readonly history = { revisions: 1_000_000, bytes: 1_000_000_000 };
+  readonly machines = new Map<ServerId, KvStateMachine>();
+  readonly closedTransports = new Set<ServerId>();
   readonly failures: unknown[] = [];
   /** Returns the request that arrives instead of the sent one; null if it is lost. */
   intercept: (from: ServerId, to: ServerId, request: PeerRequest) => PeerRequest | null = (
@@ -68,6 +71,8 @@ export class NodeCluster {
     this.#processes.set(id, process);
     const diskSpace = new DiskSpace(this.clock);
     store.diskSpace = diskSpace;
+    const machine = new KvStateMachine();
+    this.machines.set(id, machine);
     const node = new Node({
       raftOptions: {
         id,
@@ -84,13 +89,13 @@ export class NodeCluster {
       tickMs: 10,
       limits: LIMITS,
       snapshots: this.#snapshots,
-      history: { revisions: 1_000_000, bytes: 1_000_000_000 },
+      history: this.history,
       clock: this.clock,
       transport: this.#transportOf(id, process),
       store,
       diskSpace,
       recovered: store.recovered(id, this.#created.get(id) ?? []),
-      machine: new KvStateMachine(),
+      machine,
       onEvent: (event) => !process.isDead && this.events.push({ id, event }),
       onFailure: (error) => !process.isDead && this.failures.push(error),
     });
@@ -221,7 +226,7 @@ export class NodeCluster {
             .then(answer, () => answer(null));
         });
       },
-      close: () => {},
+      close: () => void this.closedTransports.add(from),
     };
   }
 }

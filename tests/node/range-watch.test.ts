@@ -1,9 +1,10 @@
 import { fullGC, heapStats } from "bun:jsc";
-import { expect, test } from "bun:test";
-import { keysWithPrefix } from "../../src/kv/key-range.ts";
+import { expect, mock, test } from "bun:test";
+import { keysWithPrefix, singleKey } from "../../src/kv/key-range.ts";
 import { KvStateMachine } from "../../src/kv/state-machine.ts";
 import { RangeWatch, type WatchReceiver } from "../../src/node/range-watch.ts";
 import { WatchHub, type Watch } from "../../src/node/watch-hub.ts";
+import { loaded, sectionsOf } from "../kv/machines.ts";
 
 const NO_IDS = { request: null, routed: null };
 
@@ -151,4 +152,34 @@ test("I3: ranges that are not watched any more take no memory", () => {
   expect(countSets() - before).toBeLessThan(100);
   fixture.put("lock 1");
   expect(fixture.got).toEqual(Array.from({ length: 1000 }, () => "caught up"));
+});
+
+test("W1: the watch of a single key gets its changes when no range is watched", () => {
+  const fixture = new Fixture();
+  const changed = mock();
+  fixture.hub.add({ range: singleKey("a"), changed, fellBehind: () => {} });
+  fixture.put("a", "b");
+  expect(changed.mock.calls).toMatchObject([[[{ key: "a" }], 3]]);
+});
+
+test("W1: a watch that falls behind is not ended by the compaction of changes that did not concern it", () => {
+  const fixture = new Fixture();
+  const watch = fixture.watch("a", 0);
+  fixture.put("b1", "b2");
+  fixture.compact(3);
+  fixture.isDrained = false;
+  fixture.put("a1");
+  expect(watch.knows(4)).toBe(false);
+  fixture.drain();
+  expect([fixture.got, watch.knows(4)]).toEqual([["caught up", "a1@4", "caught up"], true]);
+});
+
+test("W1: a watch ends as compacted when a snapshot replaces changes that it has not got", () => {
+  const [leader, follower] = [new Fixture(), new Fixture()];
+  follower.watch("a", 0);
+  leader.put("a1", "a2");
+  leader.compact(3);
+  follower.machine.restore(loaded(sectionsOf(leader.machine), 3));
+  follower.hub.applied();
+  expect(follower.got).toEqual(["caught up", "compacted at 3"]);
 });

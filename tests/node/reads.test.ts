@@ -377,3 +377,23 @@ test("W5: a server that loses the leadership while it confirms it does not lead"
   expect(await cluster.finish(confirmed)).toBe(false);
   expect(former.status().leaderId).toBe(leader);
 });
+
+test("I3: answered reads of followers no longer count against the leader's limit", async () => {
+  const cluster = await ledByServer0(3);
+  const asked = Array.from({ length: 200 }, () => cluster.node(0).handleRequest({ kind: "readIndex" }));
+  await cluster.finish(Promise.all(asked));
+  await read(cluster, 0, "k");
+});
+
+test("I3: the limit of reads is the same after a confirmed read has failed with its leader", async () => {
+  const cluster = await ledByServer0(3);
+  cluster.intercept = (_from, to, request) => (to === 2 ? null : request);
+  await write(cluster, 0, "k", "v");
+  expect(await cluster.finish(cluster.node(2).read())).toMatchObject({ kind: "unavailable" });
+  cluster.intercept = (_from, _to, request) => request;
+  await cluster.until(() => cluster.node(2).get("k") === "v");
+  const outcomes = await cluster.finish(
+    Promise.all(Array.from({ length: 201 }, () => cluster.node(2).read())),
+  );
+  expect(outcomes.filter(({ kind }) => kind === "ready")).toHaveLength(200);
+});

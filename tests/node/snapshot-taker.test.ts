@@ -230,3 +230,20 @@ describe("a snapshot on demand", () => {
     expect(cluster.failures).toEqual([]);
   });
 });
+
+test("I3: a finished snapshot no longer keeps compacted history in memory", async () => {
+  const cluster = await singleServer({});
+  await fill(cluster, 0, 5);
+  await cluster.finish(cluster.node(0).takeSnapshot());
+  await cluster.finish(cluster.node(0).put({ kind: "compact", revision: 6, request: null, routed: null }));
+  await fill(cluster, 0, 1);
+  expect(cluster.machines.get(0)?.store.history.length).toBe(2);
+});
+
+test("P5: a disk error during a snapshot stops the server", async () => {
+  const cluster = await singleServer({ entries: 3 });
+  const error = new Error("EIO");
+  cluster.store(0).prepareSnapshot = () => Promise.reject(error);
+  await fill(cluster, 0, 3);
+  expect(cluster.failures).toEqual([error]);
+});

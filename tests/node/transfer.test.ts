@@ -169,3 +169,13 @@ describe("a leader that is stopped", () => {
     expect(cluster.failures).toEqual([]);
   });
 });
+
+test("an idle leader that stops begins the transfer at once, and closes its transport after it", async () => {
+  const cluster = await ledByServer0(3);
+  await cluster.clock.advance(70);
+  const stopped = cluster.node(0).stop();
+  await cluster.clock.advance(0);
+  expect(cluster.count("transferStarted")).toBe(1);
+  await cluster.finish(stopped);
+  expect([...cluster.closedTransports]).toEqual([0]);
+});

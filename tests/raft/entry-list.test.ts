@@ -42,3 +42,10 @@ test("a removed entry is gone, even if the last ones are packed", () => {
   expect(list.get(1500)).toEqual(entryOf(1500, 2));
   expect(() => list.get(1501)).toThrow("the entry is in the list");
 });
+
+test("I3: old entries that were removed are not kept in memory", () => {
+  const list = new EntryList();
+  for (let index = 1; index <= 10_000; index++) list.push(entryOf(index, 1));
+  list.removeBefore(9000);
+  expect(() => list.get(1)).toThrow();
+});

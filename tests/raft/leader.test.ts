@@ -304,3 +304,16 @@ describe("E8: check-quorum", () => {
     expect(leader.status.role).toBe("preCandidate");
   });
 });
+
+test("E11: a leader that was suspended sends heartbeats at once", () => {
+  const leader = new TestServer().lead();
+  leader.takeSent();
+  leader.turn((raft) => raft.stalled());
+  expect(leader.takeSent().map(({ to }) => to)).toEqual([1, 2]);
+});
+
+test("a leader reports the last entry that all its followers hold", () => {
+  const leader = new TestServer().lead();
+  leader.propose("x");
+  expect(leader.turn((raft) => raft.replicatedIndex)).toBe(1);
+});

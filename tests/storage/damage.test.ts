@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import { END } from "../../src/storage/log-record.ts";
 import { OsFileSystem } from "../../src/storage/os-file-system.ts";
-import { SECTOR_BYTES } from "../../src/storage/segment.ts";
+import { scanSegment, SECTOR_BYTES } from "../../src/storage/segment.ts";
 import { FORMAT } from "../../src/storage/server-files.ts";
 import { createServerStore, eraseServer, openServerStore } from "../../src/storage/server-store.ts";
 import { decodeStateFile, encodeStateFile } from "../../src/storage/state-file.ts";
@@ -33,6 +33,7 @@ import {
 import {
   encodeLogRecord,
   append,
+  compact,
   contents,
   group,
   IDENTITY,
@@ -45,6 +46,7 @@ import {
   term,
   writeServer,
 } from "./sample-log.ts";
+import { prepareSnapshot } from "./sample-snapshot.ts";
 import { leaderSnapshot } from "./sample-snapshot.ts";
 
 test("P7: a server without any files is refused; the error says what to do", async () => {
@@ -270,4 +272,29 @@ test("P10: a lock file that is missing or empty is created again; any other cont
   } finally {
     await rm(stateDir, { recursive: true, force: true });
   }
+});
+
+test("S2: a leftover segment that ends with the last entry of the snapshot is removed", async () => {
+  const fs = await server();
+  const segment = await read(fs, LAST);
+  const { store } = await openServerStore(fs, "raft_state", 1, OPTIONS);
+  await prepareSnapshot(store, { index: 10, term: 2 }, ENTRIES);
+  await store.persist(group(null, compact(10, 2)));
+  await store.close();
+  await fs.writeFile(FIRST, segment);
+  expect((await readServer(fs, "raft_state", OPTIONS)).repairs).toHaveLength(1);
+  expect(fs.exists(FIRST)).toBe(false);
+});
+
+test("P4: a snapshot that is deleted while the server runs is reported when it is opened", async () => {
+  const fs = await server();
+  const { store } = await openServerStore(fs, "raft_state", 1, OPTIONS);
+  await fs.removeFile(SNAPSHOT);
+  await expect(store.openSnapshot()).rejects.toThrow("the file is missing");
+});
+
+test("a scan of a segment finds the entries before a torn write", async () => {
+  const indexes: number[] = [];
+  scanSegment(LAST, (await read(await server(), LAST)).subarray(0, -5), ({ index }) => indexes.push(index));
+  expect(indexes).toEqual([8, 9]);
 });

@@ -1,6 +1,7 @@
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
+import { RaftKvError } from "../../src/base/errors.ts";
 import { MemoryDisk, type FaultPlan } from "../../src/sim/world/memory-file-system.ts";
-import { replaceFile } from "../../src/storage/durable-files.ts";
+import { makeDirectoryDurably, replaceFile } from "../../src/storage/durable-files.ts";
 
 const PATH = "/state.json";
 
@@ -20,4 +21,12 @@ test("P2: a power loss that leaves both names of a renamed file does not endange
   await expect(second).rejects.toThrow("EIO");
   disk.crash(() => true);
   expect(String(Buffer.from((await disk.mount().readFile(PATH)) ?? []))).toBe("one");
+});
+
+test("P5: creating a directory fails if the name of its parent cannot be synced", async () => {
+  const fs = new MemoryDisk().mount();
+  await fs.makeDirectory("/parent");
+  const error = new RaftKvError("io", "EIO");
+  spyOn(fs, "syncDirectory").mockImplementationOnce(() => Promise.reject(error));
+  await expect(makeDirectoryDurably(fs, "/parent/child")).rejects.toBe(error);
 });

@@ -12,6 +12,7 @@ import { createServerStore, eraseServer, openServerStore } from "../../src/stora
 import { onBothFileSystems } from "./both-file-systems.ts";
 import {
   append,
+  compact,
   contents,
   group,
   IDENTITY,
@@ -25,6 +26,7 @@ import {
   truncate,
   writeServer,
 } from "./sample-log.ts";
+import { prepareSnapshot } from "./sample-snapshot.ts";
 
 const SMALL = { maxSegmentBytes: 300 };
 
@@ -359,4 +361,49 @@ test("E1: an assertion fails on a changed vote, a lower term or a gap in the log
     for (const persist of groups) await store.persist(persist);
     await expect(store.persist(last)).rejects.toThrow(expect.objectContaining({ name: "AssertionError" }));
   }
+});
+
+test("P2: a server in directories that an operator has just created survives a power loss, and so does erasing it", async () => {
+  const disk = new MemoryDisk();
+  await disk.mount().makeDirectory("raft_state/server_1");
+  await createServerStore(disk.mount(), "raft_state", IDENTITY);
+  disk.crash(() => false);
+  expect((await readServer(disk.mount(), "raft_state")).identity).toEqual(IDENTITY);
+  await eraseServer(disk.mount(), "raft_state", 1);
+  disk.crash(() => false);
+  expect(await disk.mount().listDirectory("raft_state")).toEqual([]);
+});
+
+/** Returns a running server with one entry, which is killed after its next operation of this name on a path with this ending. */
+async function killedAfter(name: FileOperation["name"], path: string) {
+  const disk = new MemoryDisk();
+  await createServerStore(disk.mount(), "raft_state", IDENTITY);
+  let isArmed = false;
+  const mount = disk.mount((operation) =>
+    isArmed && operation.name === name && operation.path.endsWith(path)
+      ? { kind: "die", when: "after" }
+      : null,
+  );
+  const { store } = await openServerStore(mount, "raft_state", 1);
+  await store.persist(group(term(1), append(noop(1, 1))));
+  isArmed = true;
+  return { disk, mount, store };
+}
+
+test("E2, P2: a vote that a starting server has read survives a power loss", async () => {
+  const { disk, mount, store } = await killedAfter("rename", ".json.tmp");
+  await refusal(store.persist(group(term(2, 0))));
+  disk.kill(mount);
+  const { recovered } = await openServerStore(disk.mount(), "raft_state", 1);
+  expect(recovered.hardState).toEqual(term(2, 0));
+  disk.crash();
+  expect((await readServer(disk.mount(), "raft_state")).hardState).toEqual(term(2, 0));
+});
+
+test("S1: the log is durable up to a snapshot before the state file names the snapshot", async () => {
+  const { disk, store } = await killedAfter("syncDirectory", "raft_state");
+  await prepareSnapshot(store, { index: 2, term: 1 }, [noop(1, 1), noop(2, 1)]);
+  await refusal(store.persist(group(null, append(noop(2, 1)), compact(2, 1, 0))));
+  disk.crash();
+  expect((await readServer(disk.mount(), "raft_state")).log.entries).toHaveLength(2);
 });

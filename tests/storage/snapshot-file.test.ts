@@ -198,3 +198,23 @@ test("P5: a sync that fails is an io error, even if the error says that the disk
   );
   expect((await refusal(writeSnapshot(fs, "/snapshot"))).code).toBe("io");
 });
+
+test("S5: intact lines that are missing, repeated or swapped are refused", async () => {
+  const [header, a, b] = [encodeSnapshotHeader(HEADER), encodeSection("[1]"), encodeSection("[2]")];
+  const end = encodeEnd(2, crc32(Buffer.concat([header, a, b])));
+  for (const lines of [[a], [a, a, b], [b, a]]) {
+    await expect(decode(Buffer.concat([header, ...lines, end]))).rejects.toThrow(
+      "missing, repeated or swapped",
+    );
+  }
+});
+
+test("P4: a line is damaged if only the space after its checksum is", async () => {
+  const line = Buffer.from(encodeSection("[1]").toString().replace(" ", "!"));
+  await expect(decode(fileOf(encodeSnapshotHeader(HEADER), line))).rejects.toThrow("this line is damaged");
+});
+
+test("P4: a line without content, and one of more than 64 MiB, are refused", async () => {
+  await expect(decode(fileOf(encodeSnapshotHeader(HEADER), encodeTextRecord("")))).rejects.toThrow("damaged");
+  await expect(decode(Buffer.alloc(2 ** 26 + 1))).rejects.toThrow("this line has more than");
+});

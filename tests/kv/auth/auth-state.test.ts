@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { AuthChange } from "../../../src/kv/auth/auth-change.ts";
+import { AuthLoader } from "../../../src/kv/auth/auth-sections.ts";
 import { AuthState } from "../../../src/kv/auth/auth-state.ts";
 import { PermittedKeys } from "../../../src/kv/auth/permission.ts";
 import { decodeCommand, encodeCommand } from "../../../src/kv/command-codec.ts";
@@ -170,4 +171,24 @@ test("S5: users and roles are restored from a snapshot exactly, and go on in the
     }),
     { numRuns: 300 },
   );
+});
+
+test("permissions for ranges with only the same start, or only the same end, are all kept", () => {
+  const ranges = [
+    { start: "a", end: "c" },
+    { start: "a", end: "d" },
+    { start: "b", end: "d" },
+  ];
+  const grants = ranges.map((range): AuthChange => ({
+    kind: "grantPermission",
+    role: "r",
+    range,
+    access: "read",
+  }));
+  expect(stateAfter(addRole, ...grants).roles.get("r")).toHaveLength(3);
+});
+
+test.each([-1, 0.5, "1"])("S5: a snapshot with the password revision %p is refused", (revision) => {
+  const loader = new AuthLoader();
+  expect([loader.add("auth", [5, ""]), loader.add("users", ["u", "", revision])]).toEqual([true, false]);
 });
