@@ -25,7 +25,7 @@ ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help install build release run verify fix test soak torture chaos numbers compare conformance clean
+.PHONY: help install build release run verify fix test mutants soak torture chaos numbers compare conformance clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -68,6 +68,9 @@ verify: install ## Check types, format, lint and unused code; changes no files
 fix: install ## Format the code and fix lint errors where possible
 	$(BUN) fmt
 	node_modules/.bin/oxlint --fix
+
+mutants: install ## Change the engine in 500 places and count what the tests find; continues the last run
+	$(BUN) tests/mutation/mutants.ts
 
 soak: build ## Run all long tests, for two hours; do it after every change of the engine
 	$(BUN) tests/soak.ts

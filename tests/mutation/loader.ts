@@ -1,0 +1,53 @@
+/**
+ * Changes the engine while it is loaded: `bun --preload`. MUTATION is one mutation as JSON, which is applied. PROBES is a
+ * JSON file of mutations, which are not applied: the process counts how often it executes the code of each.
+ */
+import { afterAll } from "bun:test";
+import { readFileSync, writeFileSync } from "node:fs";
+import { configureGlobal } from "fast-check";
+import type { Mutation } from "./mutations.ts";
+
+const { MUTATION, PROBES } = Bun.env;
+
+// The same verdict in every run, and no time spent on shrinking a counterexample.
+configureGlobal({ seed: 1, endOnFailure: true });
+
+if (MUTATION !== undefined) {
+  const { file, start, end, text }: Mutation = JSON.parse(MUTATION);
+  rewrite(file, (source) => source.slice(0, start) + text + source.slice(end));
+}
+
+if (PROBES !== undefined) {
+  const mutations: Mutation[] = JSON.parse(readFileSync(PROBES, "utf8"));
+  const executions = mutations.map(() => 0);
+  Object.assign(globalThis, { executions });
+  const insertions = mutations.flatMap(({ file, kind, start, end }, index) => {
+    const count = `globalThis.executions[${index}]++`;
+    if (kind === "removed" || kind === "swapped") return [{ file, at: start, text: `${count};` }];
+    return [
+      { file, at: start, text: `(${count},` },
+      { file, at: end, text: ")" },
+    ];
+  });
+  for (const [file, inFile] of Map.groupBy(insertions, (each) => each.file)) {
+    const lastFirst = inFile.toSorted((a, b) => b.at - a.at);
+    rewrite(file, (source) =>
+      lastFirst.reduce((all, { at, text }) => all.slice(0, at) + text + all.slice(at), source),
+    );
+  }
+  const save = (): void => writeFileSync(`${PROBES}.executions`, JSON.stringify(executions));
+  // `bun test` emits no "exit".
+  if (Bun.env.NODE_ENV === "test") afterAll(save);
+  else process.on("exit", save);
+}
+
+function rewrite(file: string, change: (source: string) => string): void {
+  Bun.plugin({
+    name: file,
+    setup(build) {
+      build.onLoad({ filter: new RegExp(`/${file}$`) }, ({ path }) => {
+        return { contents: change(readFileSync(path, "utf8")), loader: "ts" };
+      });
+    },
+  });
+}

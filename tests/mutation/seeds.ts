@@ -1,0 +1,11 @@
+/** Simulates the seeds in its arguments, until one violates a property. Reports that as `bun test` does. */
+import { settingsOf } from "../../src/sim/settings.ts";
+import { simulate } from "../../src/sim/simulation.ts";
+
+for (const seed of process.argv.slice(2).map(Number)) {
+  const { violation } = simulate({ seed, settings: settingsOf(seed) });
+  process.stderr.write(
+    violation === null ? `(pass) seed ${seed}\n` : `(fail) seed ${seed}: ${violation.property}\n`,
+  );
+  if (violation !== null) process.exit(1);
+}
