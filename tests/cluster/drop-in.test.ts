@@ -3,6 +3,7 @@ import { expect, setDefaultTimeout, test } from "bun:test";
 import { mkdir, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { EtcdMembers } from "./etcd-members.ts";
+import { waitFor } from "./waiting.ts";
 
 setDefaultTimeout(300_000);
 
@@ -63,7 +64,11 @@ test("P9: an added member joins once, and not again after it has lost its files"
     clientURLs: [members.clientUrl(1)],
   });
   expect((await post(members.clientUrl(1), "maintenance/status"))[0]).not.toHaveProperty("isLearner");
-  await post(url, "cluster/member/remove", { ID: 3 });
+  // On a slow disk, the member is ready before its promotion is committed. Until then, other changes are refused.
+  await waitFor("the member is removed", async () => {
+    await post(url, "cluster/member/remove", { ID: 3 });
+    return (await post(url, "cluster/member/list"))[0].members.length === 1;
+  });
   expect(await voter.ended).toEqual({ code: 0, output: expect.stringContaining("has been removed") });
 });
 
