@@ -79,14 +79,14 @@ export class PeerTransport implements Transport {
     }
     switch (request.kind) {
       case "requestVote": {
-        const args = requestVoteToWire(request, this.#clusterId);
+        const args = { ...requestVoteToWire(request, this.#clusterId), to };
         peer.urgent.send("RequestVote", args, this.#electionTimeoutMs, (outcome) =>
           settle(readable(requestVoteReplyFromWire, outcome)),
         );
         return;
       }
       case "appendEntries": {
-        const args = appendEntriesToWire(request, this.#clusterId);
+        const args = { ...appendEntriesToWire(request, this.#clusterId), to };
         const connection = request.entries.length === 0 ? peer.urgent : peer.entries;
         connection.send("AppendEntries", args, this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS), (outcome) =>
           settle(readable(appendEntriesReplyFromWire, outcome)),
@@ -94,14 +94,14 @@ export class PeerTransport implements Transport {
         return;
       }
       case "snapshotChunk": {
-        const args = chunkToWire(request, this.#clusterId);
+        const args = { ...chunkToWire(request, this.#clusterId), to };
         peer.chunks.send("InstallSnapshot", args, chunkTimeoutMs(request), (outcome) =>
           settle(readable(chunkReplyFromWire, outcome)),
         );
         return;
       }
       case "timeoutNow": {
-        const args = timeoutNowToWire(request, this.#clusterId);
+        const args = { ...timeoutNowToWire(request, this.#clusterId), to };
         peer.urgent.send("TimeoutNow", args, this.#electionTimeoutMs, (outcome) =>
           settle(readable(timeoutNowReplyFromWire, outcome)),
         );

@@ -96,7 +96,13 @@ export interface WireMember {
   readonly voter: boolean;
 }
 
-export interface AppendEntriesArgs {
+/** The cluster and the server that a message is for. */
+export interface Recipient {
+  readonly clusterId: string;
+  readonly to?: number;
+}
+
+export interface AppendEntriesArgs extends Recipient {
   readonly term: number;
   readonly leaderId: number;
   readonly prevLogIndex: number;
@@ -104,7 +110,6 @@ export interface AppendEntriesArgs {
   /** Each is an encoded message LogEntry: see raft/entry-codec.ts. */
   readonly entries: readonly Buffer[];
   readonly leaderCommit: number;
-  readonly clusterId: string;
 }
 
 export interface WireAppendEntriesReply {
@@ -115,12 +120,11 @@ export interface WireAppendEntriesReply {
   readonly diskFull: boolean;
 }
 
-export interface RequestVoteArgs {
+export interface RequestVoteArgs extends Recipient {
   readonly term: number;
   readonly candidateId: number;
   readonly lastLogIndex: number;
   readonly lastLogTerm: number;
-  readonly clusterId: string;
   readonly preVote: boolean;
 }
 
@@ -129,7 +133,7 @@ export interface WireRequestVoteReply {
   readonly voteGranted: boolean;
 }
 
-export interface InstallSnapshotArgs {
+export interface InstallSnapshotArgs extends Recipient {
   readonly term: number;
   readonly leaderId: number;
   readonly lastIncludedIndex: number;
@@ -138,7 +142,6 @@ export interface InstallSnapshotArgs {
   readonly data: Uint8Array;
   readonly totalBytes: number;
   readonly checksum: string;
-  readonly clusterId: string;
 }
 
 export interface WireInstallSnapshotReply {
@@ -158,10 +161,9 @@ export interface WireReadIndexReply {
   readonly leaderId?: number;
 }
 
-export interface TimeoutNowArgs {
+export interface TimeoutNowArgs extends Recipient {
   readonly term: number;
   readonly leaderId: number;
-  readonly clusterId: string;
 }
 
 export interface WireTimeoutNowReply {

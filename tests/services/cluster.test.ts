@@ -1,5 +1,7 @@
 /** Members, leadership and hashes. With ETCD=host:port of a new etcd, the tests judge it instead of RaftKV. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import type { PeerRequest } from "../../src/node/peer-message.ts";
+import { PeerTransport } from "../../src/rpc/peer-transport.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { bytes, failure } from "./etcd-api.ts";
 import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
@@ -117,6 +119,41 @@ test("a member that has not started has peer URLs, which can change, but no name
     "9 etcdserver: can only promote a learner member which is in sync with leader",
   );
   await client.call("Cluster/MemberRemove", { ID });
+});
+
+test.skipIf(IS_ETCD)("a server at the address of two members answers only for itself", async () => {
+  // Requests of a past term are answered, and change nothing.
+  const [term, leaderId] = [1, 2];
+  await waitFor("term 1 is over", async () => {
+    const state = await cluster.deployment.server(1).call("GetState", {}, 60_000);
+    if (state.term > term) return true;
+    await cluster.client().call("Maintenance/MoveLeader", { targetID: state.isLeader ? 1 : 2 });
+    return false;
+  });
+  const info = { position: { index: 1, term }, totalBytes: 1, checksum: "00000000" };
+  const requests: readonly PeerRequest[] = [
+    { kind: "requestVote", term, candidateId: 2, lastLogIndex: 0, lastLogTerm: 0, preVote: true },
+    {
+      kind: "appendEntries",
+      term,
+      leaderId,
+      prevLogIndex: 0,
+      prevLogTerm: 0,
+      entries: [],
+      leaderCommit: 0,
+      round: 0,
+    },
+    { kind: "snapshotChunk", term, leaderId, info, offset: 0, data: bytes("") },
+    { kind: "timeoutNow", term, leaderId },
+  ];
+  const transport = new PeerTransport("", () => `127.0.0.1:${cluster.deployment.basePort + 1}`, 60_000);
+  transport.setPeers([0, 1].map((id) => ({ id, address: "", voter: true })));
+  for (const request of requests) {
+    const send = (to: number) => new Promise((settle) => transport.send(to, request, settle));
+    await waitFor(`server 1 answers ${request.kind}`, () => send(1));
+    expect(await send(0)).toBeNull();
+  }
+  transport.close();
 });
 
 test.skipIf(IS_ETCD)("a member cannot move to another name of another member's address", async () => {

@@ -127,8 +127,8 @@ async function record(
 }
 
 /**
- * Rejects if another server of the cluster has the address, also under another host name or as a removed member. The leader would
- * count its replies as those of server `id`.
+ * Rejects if another server of the cluster has the address, also under another host name or as a removed member. Server `id`
+ * would be unreachable there.
  */
 async function requireFreeAddress(
   { members, clusterId, clock }: ChangeContext,

@@ -21,6 +21,7 @@ import type {
   GenericResponse,
   KeyValue,
   Outgoing,
+  Recipient,
   ServerStatus,
   StringArg,
   Usage,
@@ -75,28 +76,28 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
     PutMany: (request, call) => put(node, rights, () => parsePutMany(request, limits), call),
 
     AppendEntries: async (args) => {
-      checkCluster(identity, args.clusterId);
+      checkRecipient(identity, args);
       const reply = await node.handleRequest(appendEntriesFromWire(args));
       if (reply.kind !== "appendEntriesReply") throw new TypeError(`AppendEntries answered by ${reply.kind}`);
       return appendEntriesReplyToWire(reply);
     },
 
     RequestVote: async (args) => {
-      checkCluster(identity, args.clusterId);
+      checkRecipient(identity, args);
       const reply = await node.handleRequest(requestVoteFromWire(args));
       if (reply.kind !== "requestVoteReply") throw new TypeError(`RequestVote answered by ${reply.kind}`);
       return { term: reply.term, voteGranted: reply.voteGranted };
     },
 
     ReadIndex: async (args) => {
-      checkCluster(identity, args.clusterId);
+      checkRecipient(identity, args);
       const reply = await node.handleRequest({ kind: "readIndex" });
       if (reply.kind !== "readIndexReply") throw new TypeError(`ReadIndex answered by ${reply.kind}`);
       return reply.readIndex === null ? notLeader(otherLeader(node)) : { index: reply.readIndex };
     },
 
     TimeoutNow: async (args) => {
-      checkCluster(identity, args.clusterId);
+      checkRecipient(identity, args);
       const reply = await node.handleRequest(timeoutNowFromWire(args));
       if (reply.kind !== "timeoutNowReply") throw new TypeError(`TimeoutNow answered by ${reply.kind}`);
       return timeoutNowReplyToWire(reply);
@@ -107,7 +108,7 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
     },
 
     Publish: async ({ clusterId, id, name, clientUrls }) => {
-      checkCluster(identity, clusterId);
+      checkRecipient(identity, { clusterId });
       if (!isDescription({ name, clientUrls })) throw invalid("the name or a client URL is not valid");
       await context.members.publish(id, { name, clientUrls });
       return {};
@@ -119,7 +120,7 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
 
     ...membershipHandlers({ ...context, probe }),
 
-    ...snapshotHandlers(node, context.snapshots, rights, (clusterId) => checkCluster(identity, clusterId)),
+    ...snapshotHandlers(node, context.snapshots, rights, (args) => checkRecipient(identity, args)),
   };
 }
 
@@ -215,11 +216,18 @@ function denialOf(check: () => void): Refusal | null {
   }
 }
 
-/** Refuses messages from another cluster. Clients that know only the original contract send no cluster id. */
-function checkCluster(identity: Identity, clusterId: string): void {
-  if (clusterId === "" || clusterId === identity.clusterId) return;
-  throw new RaftKvError(
-    "failedPrecondition",
-    `this server belongs to cluster ${identity.clusterId}, not ${clusterId}`,
-  );
+/**
+ * Refuses messages for another cluster or server. Two members may have two names of one address, and the sender would count this
+ * server twice for a majority. Clients that know only the original contract name no recipient.
+ */
+function checkRecipient(identity: Identity, { clusterId, to }: Recipient): void {
+  if (clusterId !== "" && clusterId !== identity.clusterId) {
+    throw new RaftKvError(
+      "failedPrecondition",
+      `this server belongs to cluster ${identity.clusterId}, not ${clusterId}`,
+    );
+  }
+  if (to !== undefined && to !== identity.serverId) {
+    throw new RaftKvError("failedPrecondition", `this is server ${identity.serverId}, not server ${to}`);
+  }
 }

@@ -10,7 +10,7 @@ import {
   snapshotInfoFromWire,
   snapshotInfoToWire,
 } from "../../rpc/snapshot-codec.ts";
-import type { SnapshotReply } from "../../rpc/wire.ts";
+import type { Recipient, SnapshotReply } from "../../rpc/wire.ts";
 import { NO_NEEDS, type Rights } from "../rights.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
 import { notLeader, otherLeader } from "./refusal.ts";
@@ -19,11 +19,11 @@ export function snapshotHandlers(
   node: Node,
   snapshots: OpenSnapshots,
   rights: Rights,
-  checkCluster: (clusterId: string) => void,
+  checkRecipient: (recipient: Recipient) => void,
 ): Pick<Handlers<"KeyValueStore">, "InstallSnapshot" | "TakeSnapshot" | "ReadSnapshot"> {
   return {
     InstallSnapshot: async (args) => {
-      checkCluster(args.clusterId);
+      checkRecipient(args);
       const reply = await node.handleRequest(chunkFromWire(args));
       if (reply.kind !== "snapshotChunkReply")
         throw new TypeError(`InstallSnapshot answered by ${reply.kind}`);
