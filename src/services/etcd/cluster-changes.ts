@@ -18,7 +18,9 @@ import { decoded, firstInteger, method, type EtcdMethod, type Serve } from "./me
 const MOVE_LEADER = "/etcdserverpb.Maintenance/MoveLeader";
 
 const TIMEOUT_MS = 7000;
-const PROBE_MS = 300;
+/** A busy server must not be taken for a free address. etcdctl waits five seconds for the whole change. */
+const PROBE_TIMEOUT_MS = 2000;
+const PROBE_PAUSE_MS = 300;
 /** A removed member needs about a second to notice its removal and stop. */
 const MAX_PROBES = 8;
 const MAX_PEER_URLS = 16;
@@ -138,9 +140,9 @@ async function requireFreeAddress(
   const isListed = members.list().some((member) => member.address === address);
   if (isListed) throw etcdError(REFUSALS.addressTaken);
   for (let probes = 0; probes < MAX_PROBES; probes++) {
-    const status = await askStatus(address, PROBE_MS);
+    const status = await askStatus(address, PROBE_TIMEOUT_MS);
     if (status instanceof RaftKvError || status.clusterId !== clusterId || status.id === id) return;
-    await pause(clock, PROBE_MS);
+    await pause(clock, PROBE_PAUSE_MS);
   }
   throw etcdError(REFUSALS.addressTaken);
 }
