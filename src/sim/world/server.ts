@@ -144,13 +144,15 @@ export class SimServer implements Endpoint {
 
   /**
    * Returns how many clients wait for an answer to a call that the server accepted as leader before `untilUs`. A read is
-   * accepted in the turn after it arrived. If leadership is lost before that, the read is treated as a follower's.
+   * accepted in the turn after it arrived. If leadership is lost before that, the read is treated as a follower's. A
+   * confirmed read rightly waits until the committed entries are applied, which can take many turns.
    */
   pendingClients(untilUs: number): number {
     if (this.#state.kind !== "running" || this.#state.pendingClients.size === 0) return 0;
+    const isApplying = this.node.appliedIndex < this.node.status().commitIndex;
     let count = 0;
     for (const { call, sinceUs } of this.#state.pendingClients) {
-      if (call !== "get" || sinceUs + TURNS_US < untilUs) count += 1;
+      if (call !== "get" || (!isApplying && sinceUs + TURNS_US < untilUs)) count += 1;
     }
     return count;
   }
