@@ -12,9 +12,10 @@
  * loss leaves either a file that ends within the record, or a sector that was never written and reads as NULs. Our records
  * never contain a NUL, and one flipped bit does not make a sector of them.
  *
- * One case cannot be told apart: the disk loses records at the very end of the last segment, although they were synced.
- * The server then starts, votes, and gets the entries again from the leader. No acknowledged write is lost if a majority
- * of the voters has the entries on disk without this server, and if none of them changed the members.
+ * One case cannot be told apart: the disk loses records at the very end of the last segment, although they were synced, or
+ * it damages both the content and the END of the last record. The server then starts, votes, and gets the entries again
+ * from the leader. No acknowledged write is lost if a majority of the voters has the entries on disk without this server,
+ * and if none of them changed the members.
  */
 import type { Entry, LogIndex, ServerId, Term } from "../raft/entry.ts";
 import { decodeLogRecord, END } from "./log-record.ts";

@@ -6,6 +6,7 @@ import type { Random } from "../../base/random.ts";
 import { votersOf, type Configuration } from "../../raft/configuration.ts";
 import type { ServerId } from "../../raft/entry.ts";
 import { majority } from "../../raft/quorum.ts";
+import { decodeLogRecord, END } from "../../storage/log-record.ts";
 import { SECTOR_BYTES } from "../../storage/segment.ts";
 import { serverFiles } from "../../storage/server-files.ts";
 import { readServer } from "../../storage/server-recovery.ts";
@@ -157,12 +158,14 @@ function pickFile(parts: DamageParts, isAllowed: (name: string) => boolean): str
 function changeFile(
   { disk }: DamageParts,
   path: string | null,
-  change: (bytes: Uint8Array) => FileChange,
+  change: (bytes: Uint8Array) => FileChange | null,
 ): string | null {
   const { files } = disk;
   const bytes = path === null ? null : runNow(() => files.readFile(path));
   if (path === null || bytes === null || bytes.length === 0) return null;
-  const { what, changed } = change(bytes);
+  const result = change(bytes);
+  if (result === null) return null;
+  const { what, changed } = result;
   disk.ignoringCapacity(() =>
     runNow(async () => {
       await files.writeFile(path, changed);
@@ -172,10 +175,23 @@ function changeFile(
   return `${path} ${what}`;
 }
 
-function withFlippedBit(bytes: Uint8Array, at: number, bit: number): FileChange {
+/** Returns null if no server could notice the flip. */
+function withFlippedBit(bytes: Uint8Array, at: number, bit: number): FileChange | null {
   const changed = bytes.slice();
   changed[at] = (bytes[at] ?? 0) ^ (1 << bit);
+  if (isTornByFlip(Buffer.from(bytes), at)) return null;
   return { what: `has a flipped bit at byte ${at}`, changed };
+}
+
+/**
+ * Returns whether a flip at `at` is the second one in the last record of a log file, and one of the two is in the record's END. That
+ * looks exactly like a torn write (storage/segment.ts), so it is a case of loseLogEnd.
+ */
+function isTornByFlip(bytes: Buffer, at: number): boolean {
+  const last = bytes.length - 1;
+  const start = Math.max(bytes.lastIndexOf(END, -2), bytes.indexOf(NEWLINE)) + 1;
+  const hasContent = decodeLogRecord(bytes, start, last) !== null;
+  return bytes[last] === END ? at === last && !hasContent : at >= start - 1 && at < last && hasContent;
 }
 
 /** Runs an operation on a disk without delays and returns its result: the operation waits only for microtasks. */
