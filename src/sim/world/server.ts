@@ -144,8 +144,7 @@ export class SimServer implements Endpoint {
 
   /**
    * Returns how many clients wait for an answer to a call that the server accepted as leader before `untilUs`. A read is
-   * accepted in the turn after it arrived. If leadership is lost before that, the read is treated as a follower's. A
-   * confirmed read rightly waits until the committed entries are applied, which can take many turns.
+   * accepted in the turn after it arrived, and may go on waiting while committed entries are applied.
    */
   pendingClients(untilUs: number): number {
     if (this.#state.kind !== "running" || this.#state.pendingClients.size === 0) return 0;
