@@ -18,6 +18,7 @@ const TYPES: ReadonlyMap<string, string> = new Map([
   ["LeaseKeepAlive", "bidi_stream"],
   ["Observe", "server_stream"],
   ["RangeStream", "server_stream"],
+  ["Snapshot", "server_stream"],
 ]);
 
 interface Calls {
