@@ -148,7 +148,7 @@ export class SimServer implements Endpoint {
    */
   pendingClients(untilUs: number): number {
     if (this.#state.kind !== "running" || this.#state.pendingClients.size === 0) return 0;
-    const isApplying = this.node.appliedIndex < this.node.status().commitIndex;
+    const isApplying = this.#state.node.appliedIndex < this.#state.node.status().commitIndex;
     let count = 0;
     for (const { call, sinceUs } of this.#state.pendingClients) {
       if (call !== "get" || (!isApplying && sinceUs + TURNS_US < untilUs)) count += 1;
