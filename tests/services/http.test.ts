@@ -43,6 +43,8 @@ async function metrics(id = 0): Promise<ReadonlyMap<string, number>> {
 test("etcd's dashboards and alerts find their metrics", async () => {
   const client = cluster.client();
   await client.call("KV/Put", { key: bytes("k") });
+  // A follower answers the put before it has applied it, but not this read.
+  await client.call("KV/Range", { key: bytes("k") });
   const values = await metrics();
   const call = 'grpc_type="unary",grpc_service="etcdserverpb.KV",grpc_method="Put"';
   const names = new Set(Array.from(values.keys(), (name) => name.replace(/\{.*/, "")));
@@ -66,7 +68,9 @@ test("etcd's dashboards and alerts find their metrics", async () => {
   for (const name of ["committed", "applied"]) {
     expect(values.get(`etcd_server_proposals_${name}_total`)).toBeGreaterThan(1);
   }
-  expect(values.get("etcd_disk_wal_fsync_duration_seconds_count")).toBeGreaterThan(0);
+  await waitFor("an fsync is counted", async () => {
+    return ((await metrics()).get("etcd_disk_wal_fsync_duration_seconds_count") ?? 0) > 0;
+  });
   if (IS_ETCD) return;
   expect(values.get(`grpc_server_started_total{${call}}`)).toBe(1);
   expect(values.get(`grpc_server_handled_total{${call},grpc_code="OK"}`)).toBe(1);
