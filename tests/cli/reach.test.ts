@@ -14,11 +14,11 @@ afterEach(async () => {
 
 /** Returns a directory whose config.ini lets RaftKV listen on all addresses. */
 async function openDirectory(settings = ""): Promise<WorkingDirectory> {
-  const at = await workingDirectory();
+  const at = await workingDirectory(settings);
   cleanups.push(at.remove);
   const path = join(at.directory, "config.ini");
   const text = (await Bun.file(path).text()).replace("127.0.0.1", "0.0.0.0");
-  await Bun.write(path, `${text}${settings}`);
+  await Bun.write(path, text);
   return at;
 }
 

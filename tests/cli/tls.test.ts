@@ -2,6 +2,7 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { stat } from "node:fs/promises";
 import { join } from "node:path";
+import { PATIENT } from "../cluster/deployment.ts";
 import { raftkv, spawnRaftkv } from "./raftkv-process.ts";
 import { workingDirectory, type WorkingDirectory } from "./working-directory.ts";
 
@@ -10,7 +11,7 @@ setDefaultTimeout(300_000);
 let at: WorkingDirectory;
 
 beforeAll(async () => {
-  at = await workingDirectory();
+  at = await workingDirectory(PATIENT);
 });
 
 afterAll(() => at.remove());

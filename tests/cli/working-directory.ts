@@ -1,9 +1,9 @@
 import { mkdtemp, realpath, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { freePort } from "./fake-frontend.ts";
+import { freePorts } from "../cluster/free-ports.ts";
 
-/** A temporary directory with a config.ini that gives the frontend and server 0 free ports. */
+/** A temporary directory with a config.ini that gives the frontend and servers 0 and 1 free ports. */
 export interface WorkingDirectory {
   /** Absolute, without symbolic links. */
   readonly directory: string;
@@ -12,10 +12,10 @@ export interface WorkingDirectory {
   remove(): Promise<void>;
 }
 
-export async function workingDirectory(): Promise<WorkingDirectory> {
+export async function workingDirectory(settings = ""): Promise<WorkingDirectory> {
   const directory = await realpath(await mkdtemp(join(tmpdir(), "raftkv-cli-")));
-  const frontendPort = await freePort();
-  const serverPort = await freePort();
+  const frontendPort = await freePorts(3);
+  const serverPort = frontendPort + 1;
   const config = `[Global]
 base_address = 127.0.0.1
 [Servers]
@@ -26,7 +26,7 @@ persistent_state_path = raft_state
 active = 0
 [FrontEnd]
 port = ${frontendPort}
-`;
+${settings}`;
   await Bun.write(join(directory, "config.ini"), config);
   return { directory, frontendPort, serverPort, remove: () => rm(directory, { recursive: true }) };
 }
