@@ -1,5 +1,5 @@
 /** Callers try to get more than their rights, at real processes with TLS and users. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { connect } from "node:tls";
 import { encodeMessage } from "../../src/base/message-writer.ts";
 import { splitAddress } from "../../src/grpc/client-socket.ts";
@@ -8,7 +8,6 @@ import { GrpcClient } from "../../src/grpc/client.ts";
 import { frameMessage } from "../../src/grpc/message.ts";
 import type { Metadata } from "../../src/grpc/metadata.ts";
 import { CALLS, KINDS, type Caller } from "../../src/rpc/rights.ts";
-import { PATIENT } from "./deployment.ts";
 import { FRONTEND, messageOf, SecureCluster } from "./secure-cluster.ts";
 import { waitFor } from "./waiting.ts";
 
@@ -17,11 +16,17 @@ setDefaultTimeout(300_000);
 const PUT = "/etcdserverpb.KV/Put";
 const TXN = "/etcdserverpb.KV/Txn";
 
+/** During an election, a call may fail before its rights are checked. No test here needs one. */
+const STABLE_LEADER = "[Raft]\nelection_timeout_min_ms = 2500\nelection_timeout_max_ms = 5000\n";
+
 let cluster: SecureCluster;
 let follower: number;
 
 beforeAll(async () => {
-  cluster = await SecureCluster.start(PATIENT);
+  cluster = await SecureCluster.start(STABLE_LEADER);
+});
+
+beforeEach(async () => {
   follower = (await cluster.leader()).id === 1 ? 2 : 1;
 });
 
@@ -93,6 +98,9 @@ test("a client without a certificate gets no rights when a follower passes its w
 
 test("with users, every call is served or refused as the table of rights says", async () => {
   await cluster.addUsers();
+  // A linearizable read waits until the server has applied these changes.
+  for (const id of [0, 1, 2])
+    await answerTo(cluster.client(id, "root"), "/etcdserverpb.KV/Range", messageOf("k"));
   expect(await wrongAnswers("authenticated")).toEqual([]);
 });
 

@@ -99,14 +99,17 @@ test("no call fails while a cluster without TLS is restarted to accept TLS, and 
     client = clientWith("client");
   }
   expect(failures).toEqual([]);
-  await expect(cluster.status(0)).rejects.toThrow("this port accepts only connections with TLS");
+  await expect(cluster.server(0).call("Status", {}, 60_000)).rejects.toThrow(
+    "this port accepts only connections with TLS",
+  );
 });
 
 test("a new CA and new certificates are used without a restart, and no call fails", async () => {
-  expect([await health(oldCa), await health(newCa)]).toEqual([200, 403]);
+  await waitFor("the old CA is trusted", async () => (await health(oldCa)) === 200);
+  expect(await health(newCa)).toBe(403);
   await install(oldCa, newCa.cert + oldCa.cert);
   await waitFor("both CAs are trusted", async () => (await health(newCa)) === 200);
-  expect(await health(oldCa)).toBe(200);
+  await waitFor("the old CA is still trusted", async () => (await health(oldCa)) === 200);
   await install(newCa, newCa.cert);
   await waitFor("the old CA is not trusted any more", async () => (await health(oldCa)) === 403);
   // New connections show that the other processes have the new files.

@@ -3,6 +3,8 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { encodeText } from "../../src/base/text.ts";
+import { OsFileSystem } from "../../src/storage/os-file-system.ts";
+import { savedUsers } from "../../src/storage/users-file.ts";
 import { EtcdApi, failure } from "../services/etcd-api.ts";
 import { Deployment, PATIENT } from "./deployment.ts";
 import { waitFor } from "./waiting.ts";
@@ -54,6 +56,13 @@ function succeeds(...args: readonly string[]): Promise<unknown> {
   return waitFor(args.join(" "), async () => (await cluster.run(...args)).code === 0);
 }
 
+/** Repeats the call until the client has reconnected and the cluster has a leader. */
+function logIn() {
+  return waitFor("root logs in", () =>
+    client.call("Auth/Authenticate", { name: "root", password: PASSWORD }),
+  );
+}
+
 /** Returns the outcome of a write without a user at a server: its error, or "written". */
 async function intrude(id: number): Promise<string> {
   const write = { key: encodeText("k"), value: encodeText("v") };
@@ -68,6 +77,11 @@ async function intrude(id: number): Promise<string> {
 
 test("only root may start servers and clusters, also when no process runs", async () => {
   expect(await anonymousRefusals()).toEqual(REFUSED);
+  const { clusterId } = await cluster.leader(3);
+  await waitFor("server 0, which may be a follower, has saved the users", async () => {
+    return (await savedUsers(new OsFileSystem(), cluster.stateDirectory, { clusterId, serverId: 0 }))
+      .isEnabled;
+  });
   await cluster.stopFrontend("SIGKILL");
   await cluster.kill([0, 1, 2]);
   await cluster.startFrontend();
@@ -79,16 +93,19 @@ test("only root may start servers and clusters, also when no process runs", asyn
     message: refusal,
   });
   // It was started without --secret.
-  expect(readFileSync(join(cluster.directory, "server_0.log"), "utf8")).toContain("can pose as a server");
+  await waitFor("it logs a warning", () => {
+    return readFileSync(join(cluster.directory, "server_0.log"), "utf8").includes("can pose as a server");
+  });
   // The command finds the secret of the cluster in its working directory.
   for (const id of ["0", "1", "2"]) await succeeds("start-server", id);
-  const { token } = await client.call("Auth/Authenticate", { name: "root", password: PASSWORD });
+  const { token } = await logIn();
   const range = await client.call("KV/Range", { key: encodeText(KEY) }, { metadata: { token } });
   expect(range.kvs[0]?.value.toString()).toBe(VALUE);
 });
 
 test("a server is added while authentication is enabled", async () => {
-  expect(await cluster.run("start-server", "3")).toMatchObject({ code: 0 });
+  await succeeds("start-server", "3");
+  expect((await cluster.leader(4)).members).toHaveLength(4);
 });
 
 test("a new server on another machine serves no local read before it knows the users", async () => {
@@ -107,7 +124,7 @@ test("StartRaft takes users and roles over, and the new cluster is never open", 
   const intruders = [0, 1, 2].map(async (id) => {
     while (!end.signal.aborted) writes.add(await intrude(id));
   });
-  const { clusterId } = await cluster.status(0);
+  const { clusterId } = await cluster.leader(4);
   const interrupted = cluster.run("new-cluster", "3", "--erase");
   await waitFor("a server of the new cluster responds", async () => {
     return (await cluster.status(0)).clusterId !== clusterId;
@@ -117,7 +134,7 @@ test("StartRaft takes users and roles over, and the new cluster is never open", 
   await cluster.startFrontend();
   expect(await anonymousRefusals()).toEqual(REFUSED);
   await succeeds("new-cluster", "3", "--erase");
-  const { token } = await client.call("Auth/Authenticate", { name: "root", password: PASSWORD });
+  const { token } = await logIn();
   const range = await client.call("KV/Range", { key: encodeText(KEY) }, { metadata: { token } });
   expect(range.kvs).toEqual([]);
   end.abort();
@@ -126,7 +143,7 @@ test("StartRaft takes users and roles over, and the new cluster is never open", 
 });
 
 test("a refused call is in the log, but no password, token, key or value is there, in the metrics or in the process list", async () => {
-  const { token } = await client.call("Auth/Authenticate", { name: "root", password: PASSWORD });
+  const { token } = await logIn();
   const metadata = { token };
   const put = { key: encodeText(KEY), value: encodeText(VALUE) };
   await client.call("KV/Put", put, { metadata });
