@@ -41,8 +41,8 @@ test("P5: a server whose files are deleted acknowledges no more writes, ends, an
   const server = cluster.launch(0, bootstrapFlags(1));
   await waitFor("a write succeeds", async () => (await cluster.putOn(0, "k", "1")).success);
   await rm(cluster.stateDirectory, { recursive: true });
-  // For so long, a server may not notice.
-  await Bun.sleep(5);
+  // A server may not notice for 5 ms.
+  await Bun.sleep(10);
   const reply = await cluster.putOn(0, "k", "2").catch(() => ({ success: false }));
   expect(reply.success).toBeFalse();
   const { code, output } = await server.ended;

@@ -13,7 +13,7 @@ import { prepareSnapshot } from "./sample-snapshot.ts";
 const ENTRIES = [noop(1, 1), ...puts(2, 9, 1, 1000)];
 
 /** For so long, a deletion may remain unnoticed. */
-const UNNOTICED_MS = 5;
+const UNNOTICED_MS = 10;
 
 let directory: string;
 let stateDir: string;

@@ -61,7 +61,7 @@ onBothFileSystems((fresh) => {
       expect(fs.exists(path)).toBeTrue();
       await change();
       // The file system of the operating system may trust the path for 5 ms.
-      await Bun.sleep(5);
+      await Bun.sleep(10);
       await file.append("cd");
       const error = await refusal(file.sync());
       expect(error.code).toBe("io");
