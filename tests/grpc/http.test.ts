@@ -127,6 +127,8 @@ test("an endless answer arrives in pieces, over HTTP/1 and HTTP/2, and ends with
   expect([text, received]).toEqual(["12", "12"]);
   const socket = connect(port, "127.0.0.1");
   onCleanUp(() => socket.destroy());
+  // The server answers the end with a reset.
+  socket.on("error", () => {});
   socket.on("data", () => socket.end());
   socket.write("GET / HTTP/1.1\r\n\r\n");
   await waitFor("all have ended", () => ended === 3);

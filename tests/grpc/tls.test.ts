@@ -270,7 +270,7 @@ test("damage within a connection closes it, and nothing else", async () => {
 
 /** Passes everything on to `port`, and on request bytes that are not from the client. */
 async function tamperingLink(port: number): Promise<{ readonly port: number; tamper(): void }> {
-  const upstream = connect(port, "127.0.0.1");
+  const upstream = connect(port, "127.0.0.1").on("error", () => {});
   const listener = Bun.listen({
     hostname: "127.0.0.1",
     port: 0,

@@ -227,7 +227,8 @@ test("a proof works only at one port, and only while the same process listens th
   expect(await vote(proof)).toBe(true);
   expect(await vote(serverCredentials(`127.0.0.1:${port + 1}`))).toBe(false);
   expect(serverCredentials(`10.0.0.1:${port}`)).toEqual([["raftkv-as", "server"]]);
-  await Bun.sleep(2);
+  // The server compares two clocks, one of which has whole milliseconds.
+  await Bun.sleep(20);
   // Another process may have listened there before, and got the proof.
   listensOn(port);
   expect(await vote(proof)).toBe(false);

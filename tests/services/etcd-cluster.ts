@@ -1,10 +1,18 @@
 import type { ServerStatus } from "../../src/rpc/wire.ts";
-import { bootstrapFlags, Deployment, PATIENT } from "../cluster/deployment.ts";
+import { bootstrapFlags, Deployment } from "../cluster/deployment.ts";
+import { waitFor } from "../cluster/waiting.ts";
 import { EtcdApi } from "./etcd-api.ts";
 
 /** Set it to "host:port" of an etcd, and the tests that need no other server judge etcd instead of RaftKV. */
 const ETCD = process.env["ETCD"];
 export const IS_ETCD = ETCD !== undefined;
+
+/** These tests do not repeat a call that an election has interrupted, so a busy machine must not cause one. */
+const STABLE_LEADER = `
+[Raft]
+election_timeout_min_ms = 1500
+election_timeout_max_ms = 2500
+`;
 
 /** Three servers without a frontend, and clients of them. */
 export class EtcdCluster {
@@ -17,9 +25,13 @@ export class EtcdCluster {
 
   static async start(): Promise<EtcdCluster> {
     if (ETCD !== undefined) return new EtcdCluster(null);
-    const deployment = await Deployment.create(PATIENT);
+    const deployment = await Deployment.create(STABLE_LEADER);
     await Promise.all([0, 1, 2].map((id) => deployment.launchAndWait(id, bootstrapFlags(3))));
-    await deployment.leader(3);
+    await waitFor("all servers know the leader", async () => {
+      const leader = await deployment.leader(3);
+      const all = await Promise.all([0, 1, 2].map((id) => deployment.status(id)));
+      return all.every(({ leaderId }) => leaderId === leader.id);
+    });
     return new EtcdCluster(deployment);
   }
 

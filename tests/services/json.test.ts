@@ -122,7 +122,7 @@ test("requests that arrive together do not delay everything else until all are d
   const request = { method: "POST", target: "/v3/kv/txn", header: () => null, body, connection };
   let turns = 0;
   const timer = setInterval(() => (turns += 1), 0);
-  await Promise.all(Array.from({ length: 100 }, () => handle({ ...request, exchange: connection })));
+  await Promise.all(Array.from({ length: 300 }, () => handle({ ...request, exchange: connection })));
   clearInterval(timer);
   expect(turns).toBeGreaterThan(5);
 });

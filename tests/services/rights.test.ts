@@ -78,8 +78,7 @@ const needs = () => [{ access: "read", range: RANGE } as const];
 
 test("a new leader writes nothing for a user whose right its predecessor has revoked", async () => {
   const { write, written } = serverAfter([], [REVOKED], "leader");
-  expect(write()).rejects.toThrow("permission denied");
-  await write().catch(() => {});
+  await expect(write()).rejects.toThrow("permission denied");
   expect(written).toEqual([]);
 });
 
@@ -93,7 +92,7 @@ test("a new leader knows the rights that its predecessor has granted", async () 
 test("a follower that is behind does not read for a user whose right was revoked", async () => {
   const { access } = serverAfter([], [REVOKED], "follower");
   await access.local(ANN, needs);
-  expect(access.ready(ANN, needs)).rejects.toThrow("permission denied");
+  await expect(access.ready(ANN, needs)).rejects.toThrow("permission denied");
 });
 
 test("a caller that was checked loses its right with its role, and with a new password", () => {
