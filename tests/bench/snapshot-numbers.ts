@@ -21,8 +21,8 @@ const CATCH_UP_MS = 60_000;
 /** A follower under load is always a little behind: this much counts as caught up. */
 const LAG_MS = 100;
 const LATENCY_MS = 10_000;
-/** An idle server takes a snapshot after ten seconds, and then frees its log. */
-const SETTLE_MS = 30_000;
+/** An idle server takes a snapshot after ten seconds, and collects its garbage some time after that. */
+const SETTLE_MS = 60_000;
 const SNAPSHOT_TIMEOUT_MS = 60_000;
 
 /** Writes a million puts over 100,000 keys while one server is down, and then starts that server. */
@@ -99,7 +99,7 @@ export async function measureMillionKeys(deployment: Deployment, table: NumberTa
     isMet: elections === 0,
   });
   table.add({
-    what: "memory of the largest server 30 s later",
+    what: "memory of the largest server a minute later",
     goal: "≤ 650 MB",
     measured: `${idle.toFixed(0)} MB (${busy.toFixed(0)} MB at the end of the import)`,
     isMet: idle <= 650,
