@@ -77,40 +77,46 @@ export class PeerTransport implements Transport {
       setImmediate(() => settle(null));
       return;
     }
+    const settleWith =
+      <W>(decode: (wire: W) => PeerReply) =>
+      (outcome: W | RaftKvError): void => {
+        if (outcome instanceof RaftKvError && outcome.code === "permissionDenied") this.#reconnect(to, peer);
+        settle(readable(decode, outcome));
+      };
     switch (request.kind) {
       case "requestVote": {
         const args = { ...requestVoteToWire(request, this.#clusterId), to };
-        peer.urgent.send("RequestVote", args, this.#electionTimeoutMs, (outcome) =>
-          settle(readable(requestVoteReplyFromWire, outcome)),
-        );
+        peer.urgent.send("RequestVote", args, this.#electionTimeoutMs, settleWith(requestVoteReplyFromWire));
         return;
       }
       case "appendEntries": {
         const args = { ...appendEntriesToWire(request, this.#clusterId), to };
         const connection = request.entries.length === 0 ? peer.urgent : peer.entries;
-        connection.send("AppendEntries", args, this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS), (outcome) =>
-          settle(readable(appendEntriesReplyFromWire, outcome)),
+        connection.send(
+          "AppendEntries",
+          args,
+          this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS),
+          settleWith(appendEntriesReplyFromWire),
         );
         return;
       }
       case "snapshotChunk": {
         const args = { ...chunkToWire(request, this.#clusterId), to };
-        peer.chunks.send("InstallSnapshot", args, chunkTimeoutMs(request), (outcome) =>
-          settle(readable(chunkReplyFromWire, outcome)),
-        );
+        peer.chunks.send("InstallSnapshot", args, chunkTimeoutMs(request), settleWith(chunkReplyFromWire));
         return;
       }
       case "timeoutNow": {
         const args = { ...timeoutNowToWire(request, this.#clusterId), to };
-        peer.urgent.send("TimeoutNow", args, this.#electionTimeoutMs, (outcome) =>
-          settle(readable(timeoutNowReplyFromWire, outcome)),
-        );
+        peer.urgent.send("TimeoutNow", args, this.#electionTimeoutMs, settleWith(timeoutNowReplyFromWire));
         return;
       }
       case "readIndex": {
         const args = { clusterId: this.#clusterId };
-        peer.urgent.send("ReadIndex", args, this.#atLeast(READ_INDEX_TIMEOUT_MS), (outcome) =>
-          settle(readable(readIndexReplyFromWire, outcome)),
+        peer.urgent.send(
+          "ReadIndex",
+          args,
+          this.#atLeast(READ_INDEX_TIMEOUT_MS),
+          settleWith(readIndexReplyFromWire),
         );
         return;
       }
@@ -125,6 +131,13 @@ export class PeerTransport implements Transport {
 
   #atLeast(timeoutMs: number): number {
     return Math.max(timeoutMs, this.#electionTimeoutMs);
+  }
+
+  /** A connection keeps its first proof of the secret. One from the moment in which the peer opened its port is never accepted. */
+  #reconnect(id: ServerId, peer: Peer): void {
+    if (this.#peers.get(id) !== peer) return;
+    this.#disconnect(id, peer);
+    this.#peers.set(id, connect(peer.urgent.address, this.#traffic));
   }
 
   /** Calls in flight still end, at their deadlines at the latest. */

@@ -1,7 +1,9 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
+import { GrpcError, STATUS } from "../../src/grpc/status.ts";
 import type { PeerReply } from "../../src/node/peer-message.ts";
 import type { Configuration } from "../../src/raft/configuration.ts";
 import { PeerTransport } from "../../src/rpc/peer-transport.ts";
+import { RpcServer } from "../../src/rpc/rpc-server.ts";
 import { freePorts } from "../cluster/free-ports.ts";
 import { FakeMember } from "../server/fake-member.ts";
 
@@ -73,4 +75,24 @@ test("E1: the deadline of a request is at least the election timeout", async () 
   transport = transportFor(60_000);
   transport.setPeers(at(""));
   expect(await ask(1)).toEqual({ kind: "readIndexReply", readIndex: 4 });
+});
+
+test("a peer that refuses the proof of the secret gets a new connection", async () => {
+  const connections = new Set<unknown>();
+  const peer = new RpcServer({
+    guard: {
+      check({ connection }) {
+        connections.add(connection);
+        throw new GrpcError(STATUS.permissionDenied, "the proof is too old");
+      },
+    },
+  });
+  peer.addMethods([["/raft.KeyValueStore/ReadIndex", () => expect.unreachable()]]);
+  await before.close();
+  await peer.listen(["127.0.0.1"], port);
+  transport.setPeers(at(""));
+  await ask(1);
+  await ask(1);
+  await peer.close();
+  expect(connections.size).toBe(2);
 });
