@@ -13,6 +13,7 @@ import {
   existsSync,
   fsyncSync,
   linkSync,
+  lstatSync,
   openSync,
   readFileSync,
   rmSync,
@@ -25,8 +26,8 @@ import { splitAddress } from "../grpc/client-socket.ts";
 /** In characters. An empty file, as a power failure may leave it, proves nothing. */
 const MIN_LENGTH = 32;
 
-/** By port, on the clock of `performance.now()`. */
-const listeningSinceMs = new Map<number, number>();
+/** By port: the values of `Date.now()` and `performance.now()`. */
+const listeningSince = new Map<number, { readonly dayMs: number; readonly steadyMs: number }>();
 
 let path: string | null = null;
 let secret: string | null = null;
@@ -43,12 +44,12 @@ export function useClusterSecret(file: string): void {
 }
 
 /** Creates the file, unless it exists. Throws RaftKvError "io". */
-export function createClusterSecret(file: string): void {
+export function createClusterSecret(file: string, text = `${randomBytes(32).toString("hex")}\n`): void {
   if (existsSync(file)) return;
   const temporary = `${file}.${process.pid}.tmp`;
   try {
     const descriptor = openSync(temporary, "wx", 0o600);
-    writeSync(descriptor, `${randomBytes(32).toString("hex")}\n`);
+    writeSync(descriptor, text);
     fsyncSync(descriptor);
     closeSync(descriptor);
     // Several servers may start at the same time. Only one of them creates the file, and the others never see a part of it.
@@ -61,6 +62,21 @@ export function createClusterSecret(file: string): void {
   }
 }
 
+/** Creates `file` as a copy of `source`, unless it exists. Throws if that fails. */
+export function copyClusterSecret(source: string, file: string): void {
+  // Another process names the source. An impostor would name a file whose content it knows.
+  const stats = lstatSync(source);
+  const isPrivate = stats.isFile() && stats.uid === process.getuid?.() && (stats.mode & 0o077) === 0;
+  const text = isPrivate && stats.size === 65 ? readFileSync(source, "utf8") : "";
+  if (!/^[0-9a-f]{64}\n$/.test(text)) {
+    throw new RaftKvError(
+      "failedPrecondition",
+      `${source} is not a secret that a server of this user has created`,
+    );
+  }
+  createClusterSecret(file, text);
+}
+
 /** Returns a proof for the process at `address`, "host:port"; null: there is no secret, or the address is on another machine. */
 export function proofFor(address: string): string | null {
   const { host, port } = splitAddress(address);
@@ -70,17 +86,19 @@ export function proofFor(address: string): string | null {
 
 /** Notes that this process has begun to listen on the port. */
 export function listensOn(port: number): void {
-  listeningSinceMs.set(port, performance.now());
+  listeningSince.set(port, { dayMs: Date.now(), steadyMs: performance.now() });
 }
 
 /** Checks a proof that came in at the port. */
 export function isProven(proof: string, port: number): boolean {
   const key = readSecret();
   const [time = ""] = proof.split(".", 1);
-  // The clock of the machine may have been set since then, but not the one of `performance.now()`.
-  const listeningMs = performance.now() - (listeningSinceMs.get(port) ?? Infinity);
-  const hasListened = Number(time) >= Math.floor(Date.now() - listeningMs);
-  if (key === null || !hasListened) return false;
+  const since = listeningSince.get(port);
+  if (key === null || since === undefined) return false;
+  // The clock of the machine may have been set since then, before or after the proof was made.
+  const sinceByPresentClockMs = Math.floor(Date.now() - (performance.now() - since.steadyMs));
+  const hasListened = Number(time) >= Math.min(since.dayMs, sinceByPresentClockMs);
+  if (!hasListened) return false;
   const [expected, given] = [Buffer.from(proofAt(key, port, Number(time))), Buffer.from(proof)];
   return expected.length === given.length && timingSafeEqual(expected, given);
 }

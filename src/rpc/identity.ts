@@ -109,6 +109,11 @@ export function identify(call: CallOrigin, userOf: ((token: string) => ByteStrin
   return identity;
 }
 
+/** Returns whether the call proves that it comes from a process of the cluster. */
+export function isFromServer(call: CallOrigin): boolean {
+  return namedBy(call)?.kind === "server";
+}
+
 /** With these, a process of the cluster calls for itself. */
 export const serverCredentials: Credentials = (address) => claim(address, "server");
 

@@ -44,6 +44,7 @@ const KIND_OF: Readonly<Record<string, Readonly<Record<string, Kind>>>> = {
     GetState: "open",
     Status: "open",
     WhoAmI: "open",
+    CheckPeer: "open",
     Get: "keys",
     Put: "keys",
     PutMany: "keys",

@@ -249,6 +249,11 @@ export interface BootstrapArgs {
   readonly peers: string;
 }
 
+export interface PeerCheck {
+  readonly secretPath: string;
+  readonly refusesCaller: boolean;
+}
+
 export interface MemberStatus {
   readonly id: number;
   readonly address: string;
@@ -320,6 +325,7 @@ export interface KeyValueStoreRpcs {
   readonly ReadIndex: Rpc<ReadIndexArgs, WireReadIndexReply>;
   readonly TimeoutNow: Rpc<TimeoutNowArgs, WireTimeoutNowReply>;
   readonly Publish: Rpc<PublishArgs, Empty>;
+  readonly CheckPeer: Rpc<Empty, PeerCheck>;
   readonly Bootstrap: Rpc<BootstrapArgs, GenericResponse>;
   readonly AddMember: Rpc<AddMemberArgs, GenericResponse>;
   readonly PromoteMember: Rpc<IntegerArg, GenericResponse>;

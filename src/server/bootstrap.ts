@@ -4,7 +4,7 @@
  *   1. A server without files listens on its port and waits.
  *   2. The server with the lowest id polls the others until all of them are waiting. Then it draws an id for the new
  *      cluster and sends it to each of them, once.
- *   3. A server that receives the id creates its files and starts.
+ *   3. A server that receives the id copies the secret of the sender (shared-secret.ts), creates its files and starts.
  *   4. The server with the lowest id creates its own files last, and starts.
  *
  * The servers are started with the same flags after every reboot. A server that has lost its disk must not come back
@@ -15,12 +15,14 @@
  * If all servers have lost their disks, the flags create another, empty cluster. It has a new id, so that servers that
  * joined the old cluster later do not mix with it (P10).
  */
+import { defined } from "../base/assert.ts";
 import { describeError, RaftKvError } from "../base/errors.ts";
 import { formatPeers } from "../config/peers.ts";
 import { pause } from "../node/clock.ts";
 import { createLogger, type Logger } from "../observability/logger.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { Member } from "../raft/entry.ts";
+import { createClusterSecret } from "../rpc/cluster-secret.ts";
 import { serverCredentials } from "../rpc/identity.ts";
 import { RpcClient } from "../rpc/rpc-client.ts";
 import type { Handlers } from "../rpc/rpc-server.ts";
@@ -34,6 +36,7 @@ import { askStatus } from "../rpc/probe.ts";
 import { REPLACE_WITH_ETCDCTL } from "./joining.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
+import { fetchSecret } from "./shared-secret.ts";
 import { randomId, systemClock } from "./system.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
@@ -157,6 +160,7 @@ class WaitingServer {
   }
 
   async #createCluster(others: Configuration): Promise<void> {
+    createClusterSecret(this.#server.secretPath);
     const clusterId = randomId();
     this.#log.info("creating the cluster", { clusterId, servers: this.#members.map(({ id }) => id) });
     await Promise.all(others.map((member) => this.#sendClusterId(member, clusterId)));
@@ -192,15 +196,19 @@ class WaitingServer {
   }
 
   #create(clusterId: string): Promise<void> {
-    const { fs, stateDirectory, id } = this.#server;
+    const { fs, stateDirectory, id, addresses } = this.#server;
+    const lowest = defined(this.#members[0], "a cluster has members");
     const identity = { clusterId, serverId: id, members: this.#members };
-    this.#creation = createServerStore(fs, stateDirectory, identity, this.#beginning);
+    this.#creation = fetchSecret(this.#server, addresses.reached(lowest)).then(() =>
+      createServerStore(fs, stateDirectory, identity, this.#beginning),
+    );
     return this.#creation;
   }
 
-  handlers(): Pick<Handlers<"KeyValueStore">, "Status" | "Bootstrap"> {
-    const { id } = this.#server;
+  handlers(): Pick<Handlers<"KeyValueStore">, "Status" | "CheckPeer" | "Bootstrap"> {
+    const { id, secretPath } = this.#server;
     return {
+      CheckPeer: async () => ({ secretPath }),
       Status: async () => ({ id, role: "waiting", peers: this.#peers, pid: process.pid }),
       Bootstrap: async ({ clusterId, peers }) => {
         if (this.#creation !== null || peers !== this.#peers) {

@@ -24,9 +24,11 @@ import { hardStateOfJoiner } from "../raft/hard-state.ts";
 import { serverCredentials } from "../rpc/identity.ts";
 import { RpcClient } from "../rpc/rpc-client.ts";
 import type { ServerStatus, WireMember } from "../rpc/wire.ts";
+import { HOW_TO_SHARE } from "../services/peer-check.ts";
 import { createServerStore } from "../storage/server-store.ts";
 import { askStatus } from "../rpc/probe.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
+import { fetchSecret } from "./shared-secret.ts";
 import { systemClock } from "./system.ts";
 
 /** Enough for an election, if a majority of the cluster is running. */
@@ -106,10 +108,8 @@ async function findLeader(
 }
 
 /** Returns why there is no confirmed leader, if there is none. */
-async function askOnce(
-  { id, addresses }: NewServer,
-  contacts: readonly string[],
-): Promise<ConfirmedLeader | string> {
+async function askOnce(server: NewServer, contacts: readonly string[]): Promise<ConfirmedLeader | string> {
+  const { id, addresses } = server;
   const answers = await Promise.all(contacts.map((contact) => askStatus(contact, ANSWER_TIMEOUT_MS)));
   // A contact may be a removed server: it knows no leader, but possibly a later term than the cluster.
   const [latest, ...others] = answers
@@ -122,6 +122,7 @@ async function askOnce(
   }
   const leader = leaderOf(latest);
   if (leader === null) return `cluster ${clusterId} has no leader: start a majority of its servers`;
+  await fetchSecret(server, addresses.reached(leader));
   return confirm(clusterId, leader.id, addresses.reached(leader));
 }
 
@@ -153,6 +154,7 @@ async function confirm(
     return { status, readIndex };
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
+    if (error.code === "permissionDenied") return `${leader} does not recognise this server: ${HOW_TO_SHARE}`;
     return `${leader} does not respond`;
   } finally {
     client.close();

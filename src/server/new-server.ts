@@ -15,6 +15,8 @@ import type { Addresses } from "../services/raft/addresses.ts";
 export interface NewServer {
   readonly fs: FileSystem;
   readonly stateDirectory: string;
+  /** Absolute. */
+  readonly secretPath: string;
   readonly id: ServerId;
   readonly addresses: Addresses;
   /** Where it will listen. */

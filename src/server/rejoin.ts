@@ -29,6 +29,7 @@ import type { ServerStatus } from "../rpc/wire.ts";
 import { createServerStore } from "../storage/server-store.ts";
 import { probe } from "../rpc/probe.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
+import { fetchSecret } from "./shared-secret.ts";
 
 /** With fewer voters, the others may not have every committed entry. */
 export const MIN_VOTERS = 3;
@@ -54,6 +55,7 @@ export async function rejoin(server: NewServer, { clusterId, members }: DamagedC
     const statuses = await Promise.all(others.map((member) => ask(server, clusterId, member)));
     const configuration = commonConfiguration(server, statuses);
     checkVoters(id, configuration, members);
+    for (const member of others) await fetchSecret(server, server.addresses.reached(member));
     const hardState = hardStateAfterLoss(Math.max(...statuses.map(({ term }) => term)), id);
     const membersFrom = Math.max(...statuses.map(({ configurationIndex }) => configurationIndex));
     const since = membersFrom === 0 ? {} : { membersFrom };

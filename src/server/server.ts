@@ -1,4 +1,5 @@
 /** Starts one Raft server: its files, its node, its connections to the others, and its service. */
+import { resolve } from "node:path";
 import { serverAddress, type Config } from "../config/config.ts";
 import type { PeerAddress } from "../config/peers.ts";
 import { KvStateMachine } from "../kv/state-machine.ts";
@@ -13,6 +14,7 @@ import type { ServerId } from "../raft/entry.ts";
 import type { RaftOptions } from "../raft/options.ts";
 import { clusterSecretPath, createClusterSecret, useClusterSecret } from "../rpc/cluster-secret.ts";
 import { forClients, Guard } from "../rpc/guard.ts";
+import { isFromServer } from "../rpc/identity.ts";
 import { PeerTransport } from "../rpc/peer-transport.ts";
 import { RpcServer, type RpcServerOptions } from "../rpc/rpc-server.ts";
 import { acceptsOnlyCertificates, acceptsOnlyTls, incomingTls } from "../rpc/tls.ts";
@@ -31,6 +33,7 @@ import { CHECKED_LATER, keyValueService } from "../services/raft/key-value-servi
 import { OpenSnapshots } from "../services/raft/open-snapshots.ts";
 import { KnownUsers } from "../services/known-users.ts";
 import { Members, type Description } from "../services/members.ts";
+import { checkPeers } from "../services/peer-check.ts";
 import { authorityOf, Rights } from "../services/rights.ts";
 import { createServer, type Creation } from "./creation.ts";
 import { publish, removal } from "./publishing.ts";
@@ -46,10 +49,7 @@ export interface ServerOptions {
   readonly listening: Listening;
   /** Servers that this one reaches at another address than the others do. */
   readonly via: readonly PeerAddress[];
-  /**
-   * The file with the secret that all servers of the cluster share. null: this server has one only for commands on its machine, and
-   * cannot tell without TLS who is another server.
-   */
+  /** The file with the secret that all servers of the cluster share. null: a copy in the state directory (shared-secret.ts). */
   readonly secretPath: string | null;
   /** Whether other machines can connect without TLS. Their servers have no way to prove that they are. */
   readonly isOpen: boolean;
@@ -110,11 +110,15 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const metrics = new ServerMetrics();
   const fs = new OsFileSystem((durationMs) => metrics.syncs.observe(durationMs));
   const addresses = new Addresses(config, options.via);
-  const secretPath = options.secretPath ?? clusterSecretPath(stateDirectory);
+  const secretPath = resolve(options.secretPath ?? clusterSecretPath(stateDirectory));
   // A server that joins must prove to the leader that it belongs to the cluster.
   useClusterSecret(secretPath);
   if (creation !== null) {
-    await createServer({ fs, stateDirectory, id, addresses, ...listening }, creation, options.stop);
+    await createServer(
+      { fs, stateDirectory, secretPath, id, addresses, ...listening },
+      creation,
+      options.stop,
+    );
   }
   const diskSpace = new DiskSpace(systemClock);
   const { store, recovered } = await openServerStore(fs, stateDirectory, id, {
@@ -168,7 +172,8 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const tokens = new Tokens(users, timeOfDay);
   const authority = authorityOf(users, (token) => tokens.userOf(token));
   const checkedLater = new Set(CHECKED_LATER);
-  const arePeersProven = acceptsOnlyCertificates() || (options.secretPath !== null && !options.isOpen);
+  const needsSecret = !acceptsOnlyCertificates() && !options.isOpen;
+  const arePeersProven = acceptsOnlyCertificates() || needsSecret;
   const guard = new Guard({
     // As in etcd, every admitted client may manage the cluster until authentication is enabled.
     isEncrypted: etcdMode === undefined && acceptsOnlyTls(),
@@ -217,6 +222,11 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       version,
       usage: usageMeter(serverFiles(stateDirectory, id).directory, systemClock),
       rightsOf: (call) => callerRights(call, guard, users.auth),
+      checkPeer: (call) => ({
+        secretPath: acceptsOnlyCertificates() ? "" : secretPath,
+        // A proof of the secret is for one port, so it does not pass a tunnel.
+        refusesCaller: needsSecret && (options.via.length > 0 || !isFromServer(call)),
+      }),
     }),
   );
   const etcd = new EtcdServices({
@@ -234,6 +244,12 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     tokens,
     newSecret,
     usersSaved: () => users.saved(),
+    checkPeers: async () => {
+      const { configuration } = node.status();
+      // This server calls itself, too: the others cannot prove the secret to an address that is not localhost.
+      if (configuration.length > 1 && !acceptsOnlyCertificates())
+        await checkPeers(configuration, addresses, needsSecret && options.secretPath === null);
+    },
   });
   for (const [path] of etcd.methods) checkedLater.add(path);
   rpcServer.addMethods(etcd.methods);
@@ -294,7 +310,7 @@ function createSecret(log: Logger, path: string): void {
   try {
     createClusterSecret(path);
   } catch (error) {
-    log.warn("commands on this machine cannot prove that they may act as root", { error });
+    log.warn("servers and commands on this machine cannot prove that they belong to the cluster", { error });
   }
 }
 

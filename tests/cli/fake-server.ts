@@ -28,6 +28,7 @@ export async function fakeServer(
     TimeoutNow: missing,
     WhoAmI: missing,
     Publish: missing,
+    CheckPeer: missing,
     Bootstrap: missing,
     AddMember: missing,
     PromoteMember: missing,

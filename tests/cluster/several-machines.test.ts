@@ -34,6 +34,8 @@ test("P9: a server that has lost its disk comes back only with --rejoin", async 
   cluster.start(lost, "--rejoin", "--cluster-id", clusterId, ...peers);
   await waitFor("the server votes again", async () => !(await cluster.status(lost)).abstains);
   expect(await cluster.get(lost, "k")).toBe("1");
+  const secrets = await Promise.all(IDS.map((id) => Bun.file(`${cluster.stateDirectory(id)}/secret`).text()));
+  expect(new Set(secrets).size).toBe(1);
 });
 
 /** Repeats a call to the leader until the voters are `expected`, because an election may interrupt it. */

@@ -93,9 +93,7 @@ test("only root may start servers and clusters, also when no process runs", asyn
     message: refusal,
   });
   // It was started without --secret.
-  await waitFor("it logs a warning", () => {
-    return readFileSync(join(cluster.directory, "server_0.log"), "utf8").includes("can pose as a server");
-  });
+  await expect(cluster.server(0).call("RequestVote", {}, 60_000)).rejects.toThrow("only for servers");
   // The command finds the secret of the cluster in its working directory.
   for (const id of ["0", "1", "2"]) await succeeds("start-server", id);
   const { token } = await logIn();
@@ -109,7 +107,7 @@ test("a server is added while authentication is enabled", async () => {
 });
 
 test("a new server on another machine serves no local read before it knows the users", async () => {
-  const flags = ["--join", cluster.server(0).address, "--secret", join(cluster.stateDirectory, "secret")];
+  const flags = ["--join", cluster.server(0).address];
   await cluster.launchAndWait(4, flags, join(cluster.directory, "elsewhere"));
   const early = new EtcdApi(cluster.server(4).address);
   const read = early.call("KV/Range", { key: encodeText(KEY), serializable: true }, { timeoutMs: 1000 });

@@ -64,6 +64,7 @@ export class FakeStore {
       TimeoutNow: never,
       WhoAmI: never,
       Publish: never,
+      CheckPeer: never,
       Bootstrap: never,
       AddMember: (args) => this.onAdd(args),
       PromoteMember: ({ arg }) => this.onPromote(arg),

@@ -61,6 +61,7 @@ export class FakeMember {
       TimeoutNow: refuse,
       WhoAmI: refuse,
       Publish: refuse,
+      CheckPeer: async () => ({}),
       AddMember: refuse,
       PromoteMember: refuse,
       RemoveMember: refuse,
@@ -90,5 +91,14 @@ active = 0
 /** A server without files, at the port that config.ini gives it. */
 export function newServer(basePort: number, id: number, fs = new MemoryDisk().mount()): NewServer {
   const addresses = addressesFrom(basePort);
-  return { fs, stateDirectory: STATE_DIR, id, addresses, hosts: ["127.0.0.1"], port: basePort + id };
+  // The secret is not kept in `fs`. With a path that exists, none is created.
+  return {
+    fs,
+    stateDirectory: STATE_DIR,
+    secretPath: "/dev/null",
+    id,
+    addresses,
+    hosts: ["127.0.0.1"],
+    port: basePort + id,
+  };
 }

@@ -132,6 +132,7 @@ async function serve(): Promise<void> {
     TimeoutNow: unused,
     WhoAmI: unused,
     Publish: unused,
+    CheckPeer: unused,
     Bootstrap: unused,
     PutMany: unused,
     GetState: async () => ({ term: 1, isLeader: id === 0 }),

@@ -29,7 +29,7 @@ export const TLS_OPTIONS = {
 export const SHARED_SECRET = option(
   "FILE",
   filePath,
-  "A secret that all servers of the cluster have, with which they recognise each other without TLS",
+  "The secret with which servers recognise each other without TLS, if it is not in the state directory",
 );
 
 /** For servers and frontends. */

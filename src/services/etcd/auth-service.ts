@@ -22,6 +22,8 @@ export interface AuthContext extends EtcdContext {
   readonly newSecret: () => string;
   /** Resolves when the users and roles that this server has applied are saved. */
   readonly usersSaved: () => Promise<void>;
+  /** Rejects with GrpcError if the servers could not recognise each other with authentication. */
+  readonly checkPeers: () => Promise<void>;
 }
 
 /** Names are in tokens, which are headers of calls. */
@@ -35,7 +37,10 @@ type Fields = readonly [ByteString, ByteString, ByteString];
 type ChangeOf = (fields: Fields, context: AuthContext) => AuthChange | Promise<AuthChange>;
 
 const CHANGES: Readonly<Record<string, ChangeOf>> = {
-  AuthEnable: (_, { newSecret }) => ({ kind: "enable", tokenKey: newSecret() }),
+  AuthEnable: async (_, { machine, checkPeers, newSecret }) => {
+    if (!machine.auth.isEnabled) await checkPeers();
+    return { kind: "enable", tokenKey: newSecret() };
+  },
   AuthDisable: () => ({ kind: "disable" }),
   UserAdd: async ([user, password, options], context) => {
     if (user === "") throw etcdError("user name is empty");

@@ -47,6 +47,8 @@ export interface EtcdServicesOptions {
   readonly newSecret: () => string;
   /** Resolves when the users and roles that this server has applied are saved. */
   readonly usersSaved: () => Promise<void>;
+  /** Rejects with GrpcError if the servers could not recognise each other with authentication. */
+  readonly checkPeers: () => Promise<void>;
 }
 
 export class EtcdServices {
@@ -71,6 +73,7 @@ export class EtcdServices {
     tokens,
     newSecret,
     usersSaved,
+    checkPeers,
   }: EtcdServicesOptions) {
     const headers = new ResponseHeaders(clusterId, id, () => node.status().currentTerm);
     const leader = new LeaderCalls((leaderId) => {
@@ -117,6 +120,7 @@ export class EtcdServices {
         tokens,
         newSecret,
         usersSaved,
+        checkPeers,
       }),
       ["/etcdserverpb.Watch/Watch", watchMethod(context)],
     ];

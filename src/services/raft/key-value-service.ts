@@ -22,6 +22,7 @@ import type {
   KeyValue,
   Outgoing,
   Recipient,
+  PeerCheck,
   ServerStatus,
   StringArg,
   Usage,
@@ -49,6 +50,7 @@ export interface ServiceContext {
   readonly version: string;
   readonly usage: () => Usage | null;
   readonly rightsOf: (call: CallContext) => CallerRights;
+  readonly checkPeer: (call: CallContext) => PeerCheck;
 }
 
 /** Calls that check the rights of their caller themselves, when this server knows the latest ones. */
@@ -117,6 +119,8 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
     Status: async () => status(context),
 
     WhoAmI: async (_, call) => context.rightsOf(call),
+
+    CheckPeer: async (_, call) => context.checkPeer(call),
 
     ...membershipHandlers({ ...context, probe }),
 

@@ -1,0 +1,34 @@
+/**
+ * How servers with separate state directories and without certificates get the same secret (rpc/cluster-secret.ts).
+ *
+ * A new server learns where a member keeps its secret, and copies that file. So the operating system decides who gets the secret,
+ * and a program of another user cannot fetch it while authentication is still disabled.
+ */
+import { isLoopback } from "../base/loopback.ts";
+import { parseHostAndPort } from "../config/peers.ts";
+import { createLogger } from "../observability/logger.ts";
+import { copyClusterSecret } from "../rpc/cluster-secret.ts";
+import { checkPeer, HOW_TO_SHARE } from "../services/peer-check.ts";
+import { makeDirectoryDurably } from "../storage/durable-files.ts";
+import type { NewServer } from "./new-server.ts";
+
+/** A joining server tries again many times per second. */
+let hasWarned = false;
+
+/** Copies the secret of the member at `address`, unless the new server has one. A failure is logged: it matters only with authentication. */
+export async function fetchSecret(
+  { fs, stateDirectory, id, secretPath }: NewServer,
+  address: string,
+): Promise<void> {
+  if (fs.exists(secretPath) || !isLoopback(parseHostAndPort(address)?.host ?? "")) return;
+  try {
+    const member = await checkPeer(address);
+    if (member.secretPath === "") return;
+    await makeDirectoryDurably(fs, stateDirectory);
+    copyClusterSecret(member.secretPath, secretPath);
+  } catch (error) {
+    const message = `the secret of the cluster was not copied. For authentication, ${HOW_TO_SHARE}`;
+    if (!hasWarned) createLogger("server", String(id)).warn(message, { error });
+    hasWarned = true;
+  }
+}
