@@ -22,7 +22,7 @@ import { OsFileSystem } from "../storage/os-file-system.ts";
 import { serverFiles } from "../storage/server-files.ts";
 import { openServerStore } from "../storage/server-store.ts";
 import type { Recovered } from "../storage/store.ts";
-import { savedUsers, saveUsers } from "../storage/users-file.ts";
+import { latestUsers, savedUsers, saveUsers } from "../storage/users-file.ts";
 import { callerRights } from "../services/caller-rights.ts";
 import { EtcdServices } from "../services/etcd/services.ts";
 import { Tokens } from "../services/etcd/tokens.ts";
@@ -125,7 +125,10 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     whenFull: (error) => diskSpace.whenFull(error),
   });
   const { identity } = recovered;
-  const saved = await savedUsers(fs, stateDirectory, identity);
+  // This server may have been down when authentication was enabled. A damaged file of another server must not stop it.
+  const saved = await latestUsers(fs, stateDirectory, identity.clusterId).catch(() =>
+    savedUsers(fs, stateDirectory, identity),
+  );
   logRecovered(log, recovered);
   createSecret(log, secretPath);
 

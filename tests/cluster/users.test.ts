@@ -3,8 +3,9 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { encodeText } from "../../src/base/text.ts";
+import { AuthState } from "../../src/kv/auth/auth-state.ts";
 import { OsFileSystem } from "../../src/storage/os-file-system.ts";
-import { savedUsers } from "../../src/storage/users-file.ts";
+import { savedUsers, saveUsers } from "../../src/storage/users-file.ts";
 import { EtcdApi, failure } from "../services/etcd-api.ts";
 import { Deployment, PATIENT } from "./deployment.ts";
 import { waitFor } from "./waiting.ts";
@@ -78,12 +79,14 @@ async function intrude(id: number): Promise<string> {
 test("only root may start servers and clusters, also when no process runs", async () => {
   expect(await anonymousRefusals()).toEqual(REFUSED);
   const { clusterId } = await cluster.leader(3);
-  await waitFor("server 0, which may be a follower, has saved the users", async () => {
-    return (await savedUsers(new OsFileSystem(), cluster.stateDirectory, { clusterId, serverId: 0 }))
+  await waitFor("server 1, which may be a follower, has saved the users", async () => {
+    return (await savedUsers(new OsFileSystem(), cluster.stateDirectory, { clusterId, serverId: 1 }))
       .isEnabled;
   });
   await cluster.stopFrontend("SIGKILL");
   await cluster.kill([0, 1, 2]);
+  // As if server 0 had been killed before it applied AuthEnable.
+  await saveUsers(new OsFileSystem(), cluster.stateDirectory, { clusterId, serverId: 0 }, new AuthState());
   await cluster.startFrontend();
   expect(await anonymousRefusals()).toEqual(REFUSED);
   // Alone, it cannot know that authentication was enabled: the others might have another log.
