@@ -26,6 +26,7 @@ export interface Config {
     readonly requestTimeoutMs: number;
   };
   readonly tls: TlsConfig;
+  readonly tokenLifetimeMs: number;
   readonly logLevel: LogLevel;
 }
 
@@ -125,7 +126,7 @@ function configOf(values: SettingValues, path: string): Config {
   checkPorts(values, path);
   checkTimes(values, path);
   checkLimits(values, path);
-  const { Global, Servers, FrontEnd, Raft, Limits, Snapshot, History, Log } = values;
+  const { Global, Servers, FrontEnd, Raft, Limits, Snapshot, History, Auth, Log } = values;
   return {
     baseAddress: Global.base_address,
     basePort: Servers.base_port,
@@ -152,6 +153,7 @@ function configOf(values: SettingValues, path: string): Config {
     history: History,
     frontEnd: { port: FrontEnd.port, requestTimeoutMs: FrontEnd.request_timeout_ms },
     tls: tlsConfigOf(values, path),
+    tokenLifetimeMs: Auth.token_lifetime_ms,
     logLevel: Log.level,
   };
 }

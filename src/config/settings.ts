@@ -69,6 +69,9 @@ export const SETTINGS = {
     mode: setting("required", oneOf(["required", "optional"])),
     insecure: setting("false", oneOf(["true", "false"])),
   },
+  Auth: {
+    token_lifetime_ms: setting("86400000", integer(1000, 31_536_000_000)),
+  },
   Log: {
     level: setting("info", oneOf(LOG_LEVELS)),
   },

@@ -179,7 +179,7 @@ async function serve(
   const checkedLater = new Set([...STARTING, ...PASSED_ON]);
   // No server may be running to ask. Their files tell who may start them.
   const users = { auth: new AuthState() };
-  const tokens = new Tokens(users, Date.now);
+  const tokens = new Tokens(users, Date.now, config.tokenLifetimeMs);
   const authority = authorityOf(users, (token) => tokens.userOf(token));
   const log = createLogger("frontend");
   const guard = new Guard({

@@ -172,7 +172,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     const own = memberOf(node.status().configuration, id);
     if (own !== null) checkAddress(log, addresses.advertised(own), serverAddress(config, id));
   }
-  const tokens = new Tokens(users, timeOfDay);
+  const tokens = new Tokens(users, timeOfDay, config.tokenLifetimeMs);
   const authority = authorityOf(users, (token) => tokens.userOf(token));
   const checkedLater = new Set(CHECKED_LATER);
   const needsSecret = !acceptsOnlyCertificates() && !options.isOpen;

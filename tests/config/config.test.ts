@@ -19,6 +19,7 @@ const DEFAULTS: Config = {
   },
   snapshot: { entries: 100_000, bytes: 16_777_216, keepEntries: 4096, transferBytesPerSecond: 67_108_864 },
   history: { revisions: 1_000_000, bytes: 268_435_456 },
+  tokenLifetimeMs: 86_400_000,
   frontEnd: { port: 8001, requestTimeoutMs: 5000 },
   tls: { clients: null, servers: null, clientAuth: true, isOptional: false, isInsecure: false },
   logLevel: "info",
@@ -81,6 +82,8 @@ describe("a valid file", () => {
       [FrontEnd]
       port = 65535
       request_timeout_ms = 1
+      [Auth]
+      token_lifetime_ms = 7000
       [History]
       revisions = 5
       bytes = 6
@@ -116,6 +119,7 @@ describe("a valid file", () => {
       },
       snapshot: { entries: 500, bytes: 65_536, keepEntries: 0, transferBytesPerSecond: 65_536 },
       history: { revisions: 5, bytes: 6 },
+      tokenLifetimeMs: 7000,
       frontEnd: { port: 65_535, requestTimeoutMs: 1 },
       tls: {
         clients: { cert: "a.crt", key: "a.key", ca: "/ca a.crt" },
@@ -279,7 +283,8 @@ describe("a bad value", () => {
       'some/config.ini: [Raft] tick = "1": expected one of the keys ' +
         "tick_ms, heartbeat_ms, election_timeout_min_ms, election_timeout_max_ms",
     );
-    const sections = "[Global], [Servers], [FrontEnd], [Raft], [Limits], [Snapshot], [History], [TLS], [Log]";
+    const sections =
+      "[Global], [Servers], [FrontEnd], [Raft], [Limits], [Snapshot], [History], [TLS], [Auth], [Log]";
     for (const [lines, place] of [
       ["[raft]\ntick_ms = 10", '[raft] tick_ms = "10"'],
       ["[Log.x]\nlevel = info", '[Log.x] level = "info"'],

@@ -31,7 +31,7 @@ const AETCD_NEEDS = ["pytest==9.0.3", "pytest-asyncio==1.3.0", "pytest-mock==3.1
 
 const ETCD_CLIENT = "0.21.1";
 const CARGO_FLAGS = ["--locked", "--features", "tls"];
-/** "cluster" and "move_leader" run after these. The others need tokens that expire within seconds. */
+/** "cluster" and "move_leader" run after these. */
 const ETCD_CLIENT_TESTS = [
   "put",
   "get",
@@ -57,7 +57,11 @@ const ETCD_CLIENT_TESTS = [
   "role",
   "user",
   "auth",
+  "auth_refresh_token",
+  "auth_refresh_token_once_for_concurrent_calls",
 ];
+/** The last two tests expect a token to expire within four seconds. */
+const SHORT_TOKENS = "[Auth]\ntoken_lifetime_ms = 3500\n";
 
 async function buildGoPrograms(): Promise<void> {
   const options = { env: { GOBIN: TOOLS } };
@@ -76,8 +80,11 @@ async function withEtcd(then: (etcd: EtcdApi) => Promise<void>): Promise<void> {
 }
 
 /** Starts three servers and a frontend, runs `then` with its address, and ends them. */
-async function withCluster(then: (address: string, cluster: Deployment) => Promise<void>): Promise<void> {
-  const cluster = await Deployment.create(PATIENT);
+async function withCluster(
+  then: (address: string, cluster: Deployment) => Promise<void>,
+  settings = "",
+): Promise<void> {
+  const cluster = await Deployment.create(`${PATIENT}\n${settings}`);
   try {
     await cluster.startFrontend();
     await cluster.startRaft(3);
@@ -244,7 +251,7 @@ const PARTS: Readonly<Record<string, () => Promise<void>>> = {
   "drop-in": testDropIn,
   etcdctl: () => withCluster(testEtcdctl),
   concurrency: () => withCluster(testConcurrency),
-  "etcd-client": () => withCluster(testEtcdClient),
+  "etcd-client": () => withCluster(testEtcdClient, SHORT_TOKENS),
   aetcd: () => withCluster(testAetcd),
   logins: () => buildRustLogin().then(testLogins),
 };

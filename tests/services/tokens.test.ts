@@ -18,7 +18,7 @@ function loggedIn() {
     [...ROOT_AND_ANN, { kind: "enable", tokenKey: "k" } as const].map(authCommand),
   );
   const time = { nowMs: 1_800_000_000_000 };
-  const tokens = new Tokens(machine, () => time.nowMs);
+  const tokens = new Tokens(machine, () => time.nowMs, DAY_MS);
   const token = tokens.issue("ann", machine.auth.users.get("ann")?.passwordRevision ?? 0);
   const change = (...changes: readonly AuthChange[]): void => applyAll(machine, changes.map(authCommand));
   return { machine, time, tokens, token, change };
@@ -26,7 +26,7 @@ function loggedIn() {
 
 test("every server knows the user of a token, also after a restart", () => {
   const { machine, time, tokens, token } = loggedIn();
-  const other = new Tokens(machineFrom(sectionsOf(machine), machine.appliedIndex), () => time.nowMs);
+  const other = new Tokens(machineFrom(sectionsOf(machine), machine.appliedIndex), () => time.nowMs, DAY_MS);
   expect([tokens.userOf(token), other.userOf(token)]).toEqual(["ann", "ann"]);
 });
 

@@ -24,8 +24,8 @@ import { filePath, reachableAddress, seconds, utf8Text } from "./values.ts";
 /** The default of --secret: where servers of this directory keep it. */
 const SECRET_PATH = clusterSecretPath(SETTINGS.Servers.persistent_state_path.default);
 
-/** A token is valid for a day. */
-const TOKEN_RENEWAL_MS = 3_600_000;
+/** Well below a usual token_lifetime_ms, which only the servers know. */
+const TOKEN_RENEWAL_MS = 300_000;
 
 function connectionOptions(timeoutSeconds: number) {
   return {

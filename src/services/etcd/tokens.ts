@@ -10,9 +10,6 @@ import { encodeMessage } from "../../base/message-writer.ts";
 import type { AuthState } from "../../kv/auth/auth-state.ts";
 import { etcdError } from "./errors.ts";
 
-/** Most clients log in again when a token has expired, but some do not. */
-const LIFETIME_MS = 24 * 3600 * 1000;
-
 /** Checking a signature takes 5 µs, and clients send the same token with each call. */
 const MAX_CHECKED = 1024;
 
@@ -25,14 +22,16 @@ interface Claim {
 export class Tokens {
   readonly #machine: { readonly auth: AuthState };
   readonly #nowMs: () => number;
+  readonly #lifetimeMs: number;
   /** Tokens that `#key` has signed. */
   readonly #checked = new Map<string, Claim>();
   #key: string | null = null;
 
   /** `nowMs` returns the time of day, which must be about the same on all servers. */
-  constructor(machine: { readonly auth: AuthState }, nowMs: () => number) {
+  constructor(machine: { readonly auth: AuthState }, nowMs: () => number, lifetimeMs: number) {
     this.#machine = machine;
     this.#nowMs = nowMs;
+    this.#lifetimeMs = lifetimeMs;
   }
 
   /** Returns a token for a user whose password, of this revision, was checked. Authentication must be enabled. */
@@ -40,7 +39,7 @@ export class Tokens {
     const claim = encodeMessage([
       [1, user],
       [2, passwordRevision],
-      [3, Math.round(this.#nowMs()) + LIFETIME_MS],
+      [3, Math.round(this.#nowMs()) + this.#lifetimeMs],
     ]).toString("base64url");
     return `${claim}.${signatureOf(claim, this.#machine.auth.tokenKey ?? "")}`;
   }
