@@ -1,6 +1,6 @@
 /**
  * Tests the API of etcd with programs that know nothing of RaftKV: etcd itself, etcdctl, the Go package concurrency, and the
- * tests of the clients for Rust and Python. Ends with status 1 if a case fails.
+ * tests of the clients for Rust, Python, Go and Node.js. Ends with status 1 if a case fails.
  *
  *   bun tests/conformance/etcd.ts                # all of them
  *   bun tests/conformance/etcd.ts etcdctl aetcd  # only these
@@ -17,6 +17,7 @@ import { Deployment, PATIENT } from "../cluster/deployment.ts";
 import { EtcdMembers } from "../cluster/etcd-members.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { EtcdApi } from "../services/etcd-api.ts";
+import { testGoAuth, testNodeAuth } from "./auth-suites.ts";
 import { finish, prepare, PYTHON, report, reportCase, run, TOOLS, type RunOptions } from "./cases.ts";
 import { compareAnswers } from "./comparison.ts";
 import { testDropIn, testJson, underPifpaf } from "./drop-in.ts";
@@ -253,6 +254,8 @@ const PARTS: Readonly<Record<string, () => Promise<void>>> = {
   concurrency: () => withCluster(testConcurrency),
   "etcd-client": () => withCluster(testEtcdClient, SHORT_TOKENS),
   aetcd: () => withCluster(testAetcd),
+  "go-auth": testGoAuth,
+  "node-auth": testNodeAuth,
   logins: () => buildRustLogin().then(testLogins),
 };
 
