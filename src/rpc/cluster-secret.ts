@@ -10,10 +10,11 @@
 import { createHmac, randomBytes, timingSafeEqual } from "node:crypto";
 import {
   closeSync,
+  constants,
   existsSync,
+  fstatSync,
   fsyncSync,
   linkSync,
-  lstatSync,
   openSync,
   readFileSync,
   rmSync,
@@ -64,10 +65,13 @@ export function createClusterSecret(file: string, text = `${randomBytes(32).toSt
 
 /** Creates `file` as a copy of `source`, unless it exists. Throws if that fails. */
 export function copyClusterSecret(source: string, file: string): void {
-  // Another process names the source. An impostor would name a file whose content it knows.
-  const stats = lstatSync(source);
+  // Another process names the source. An impostor would name a file whose content it knows, or a pipe that blocks.
+  const descriptor = openSync(source, constants.O_RDONLY | constants.O_NONBLOCK);
+  using cleanUp = new DisposableStack();
+  cleanUp.defer(() => closeSync(descriptor));
+  const stats = fstatSync(descriptor);
   const isPrivate = stats.isFile() && stats.uid === process.getuid?.() && (stats.mode & 0o077) === 0;
-  const text = isPrivate && stats.size === 65 ? readFileSync(source, "utf8") : "";
+  const text = isPrivate && stats.size === 65 ? readFileSync(descriptor, "utf8") : "";
   if (!/^[0-9a-f]{64}\n$/.test(text)) {
     throw new RaftKvError(
       "failedPrecondition",

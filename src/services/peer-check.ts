@@ -10,7 +10,7 @@ import type { Addresses } from "./raft/addresses.ts";
 const ANSWER_TIMEOUT_MS = 3000;
 
 export const HOW_TO_SHARE =
-  'use certificates between the servers, or run all on localhost with the same file "secret" in their state directories';
+  'use certificates between the servers, or run all on localhost, without --via, and with the same file "secret" in their state directories';
 
 /**
  * Rejects with GrpcError if authentication would cut one of the `members` off. `mustRespond`: nothing else shows that a voter has the
