@@ -17,18 +17,18 @@ export interface LauncherOptions {
  * Environment variables of a server process, unless they are set already. They are read at startup only.
  *
  * `smallHeapGrowthFactor`, and `heapGrowthMaxIncrease` on machines with more than 16 GB: the garbage collector lets the heap grow
- * by 60 %. By default, most of the memory of a busy server is garbage.
+ * by 40 %. By default, most of the memory of a busy server is garbage.
  *
  * `minEdenToOldGenerationRatio`: a full collection is due when only this share of the heap is left for new objects. With the
- * default of a third, that would be nearly always.
+ * default of a third, that would be nearly always. With a tenth, the heap grew to 2.7 times the live data.
  *
  * `MIMALLOC_PURGE_HOLES_MIN_INTERVAL`: how often the allocator returns the free parts of its pages to the system, in
  * milliseconds. With the default of 100, an idle server spends 0.18 % of a core on this instead of 0.05 %.
  */
 export const SERVER_ENVIRONMENT: Readonly<Record<string, string>> = {
-  BUN_JSC_smallHeapGrowthFactor: "1.6",
-  BUN_JSC_heapGrowthMaxIncrease: "0.6",
-  BUN_JSC_minEdenToOldGenerationRatio: "0.1",
+  BUN_JSC_smallHeapGrowthFactor: "1.4",
+  BUN_JSC_heapGrowthMaxIncrease: "0.4",
+  BUN_JSC_minEdenToOldGenerationRatio: "0.22",
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "1000",
 };
 
