@@ -50,7 +50,7 @@ export const SETTINGS = {
   },
   Snapshot: {
     entries: setting("100000", integer(1, 1_000_000_000)),
-    bytes: setting("16777216", integer(1, 1_099_511_627_776)),
+    bytes: setting("33554432", integer(1, 1_099_511_627_776)),
     keep_entries: setting("4096", integer(0, 1_000_000_000)),
     transfer_bytes_per_second: setting("67108864", integer(65_536, 1_099_511_627_776)),
   },

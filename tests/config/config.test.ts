@@ -17,7 +17,7 @@ const DEFAULTS: Config = {
     maxPendingProposals: 4096,
     maxPendingBytes: 67_108_864,
   },
-  snapshot: { entries: 100_000, bytes: 16_777_216, keepEntries: 4096, transferBytesPerSecond: 67_108_864 },
+  snapshot: { entries: 100_000, bytes: 33_554_432, keepEntries: 4096, transferBytesPerSecond: 67_108_864 },
   history: { revisions: 1_000_000, bytes: 268_435_456 },
   tokenLifetimeMs: 86_400_000,
   frontEnd: { port: 8001, requestTimeoutMs: 5000 },
