@@ -102,7 +102,8 @@ export class Guard {
     const { isEncrypted, arePeersProven = false } = this.#options;
     const authority = this.#options.authority();
     const { isEnabled } = authority;
-    if (!isEncrypted && !isEnabled) return identityOf(call);
+    // The frontend of a stranger may be on a network although this server is not.
+    if (!isEncrypted && !isEnabled && !isStranger(call)) return identityOf(call);
     const { authenticated, otherwise } = KINDS[defined(CALLS.get(path), `${path} is missing in rights.ts`)];
     const needed = isEnabled ? authenticated : otherwise;
     if (!isEnabled && authenticated !== "anybody" && isStranger(call)) {

@@ -162,6 +162,11 @@ test("without TLS and authentication, anybody may call everything", async () => 
   }
 });
 
+test("a frontend's strangers are refused also by a server that admits everybody else", async () => {
+  const client = clientOf(await serve({ isEncrypted: false }), null);
+  expect(await wrongAnswers(client, "anybody", [["raftkv-as", "stranger"]], "authenticated")).toEqual([]);
+});
+
 test("callers that are refused learn why, and so does the log of the server", async () => {
   const log: string[] = [];
   const onRefused = (client: string, reason: string): unknown => log.push(`${client} ${reason}`);
