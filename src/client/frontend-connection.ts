@@ -13,7 +13,7 @@ import {
 } from "@grpc/grpc-js";
 import { defined } from "../base/assert.ts";
 import { RaftKvError, type ErrorCode } from "../base/errors.ts";
-import { splitAddress } from "../grpc/client-socket.ts";
+import { pinnedAddress, splitAddress } from "../grpc/client-socket.ts";
 import { socketProblem } from "../grpc/socket-problem.ts";
 import { MAX_MESSAGE_BYTES } from "../rpc/definition.ts";
 import { ownCredentials } from "../rpc/identity.ts";
@@ -70,9 +70,10 @@ export class FrontendConnection implements Disposable {
   constructor(address: string, timeoutMs: number) {
     this.#address = address;
     const { host } = splitAddress(address);
-    this.#client = new Client(address, credentialsFor(host), {
+    const target = pinnedAddress(address);
+    this.#client = new Client(target, credentialsFor(host), {
       // The name that is sent to the server must not be an IP address. `credentialsFor` checks the address itself.
-      ...(isIP(host) === 0 ? {} : { "grpc.ssl_target_name_override": "localhost" }),
+      ...(isIP(splitAddress(target).host) === 0 ? {} : { "grpc.ssl_target_name_override": "localhost" }),
       "grpc.max_receive_message_length": MAX_MESSAGE_BYTES,
       "grpc.max_send_message_length": MAX_MESSAGE_BYTES,
       "grpc.enable_http_proxy": 0,

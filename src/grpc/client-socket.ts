@@ -22,7 +22,7 @@ const plainUntilMs = new Map<string, number>();
 
 /** Connects to "host:port"; the host may be an IPv6 address in brackets. */
 export function openPlain(address: string): ByteStream {
-  const { host, port } = splitAddress(address);
+  const { host, port } = splitAddress(pinnedAddress(address));
   return connectTcp(host, port);
 }
 
@@ -32,7 +32,9 @@ export function openTls(
   { credentials, allowsPlain, trustsAnyServer, onFailure }: ClientTls,
 ): ByteStream {
   if (allowsPlain && performance.now() < (plainUntilMs.get(address) ?? 0)) return openPlain(address);
-  const target = { ...splitAddress(address), noDelay: true };
+  const pinned = pinnedAddress(address);
+  const name = pinned === address ? {} : { servername: "localhost" };
+  const target = { ...splitAddress(pinned), ...name, noDelay: true };
   const socket = connectTls({
     ...target,
     secureContext: credentials.context,
@@ -49,6 +51,11 @@ export function openTls(
     }
   });
   return socket;
+}
+
+/** Replaces "localhost" by 127.0.0.1. If a server listens only there, another user of the machine can take its port on ::1. */
+export function pinnedAddress(address: string): string {
+  return address.replace(/^localhost:/, "127.0.0.1:");
 }
 
 /** Splits "host:port". The host may be an IPv6 address in brackets, which are left out. */

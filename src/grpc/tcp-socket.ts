@@ -10,6 +10,7 @@ import type { Socket, SocketHandler, TCPSocketListener } from "bun";
 export interface ByteStream extends EventEmitter {
   readonly destroyed: boolean;
   readonly remoteAddress?: string | undefined;
+  readonly localAddress?: string | undefined;
   readonly localPort?: number | undefined;
   /** Why no request is served on this connection; null or missing: requests are served. */
   readonly refusal?: string | null;
@@ -41,6 +42,10 @@ export class TcpSocket extends EventEmitter implements ByteStream {
 
   get remoteAddress(): string | undefined {
     return this.#socket?.remoteAddress;
+  }
+
+  get localAddress(): string | undefined {
+    return this.#socket?.localAddress;
   }
 
   get localPort(): number | undefined {

@@ -3,9 +3,9 @@
  * of somebody who can read it: that is how the first user is created, and how a cluster without a majority is restarted.
  *
  * The secret itself is never sent. While a server is down, another user of the machine could listen on its port, and would get
- * it. A proof is only for one port, and only for a server that has been listening since before the proof was made:
+ * it. A proof is only for one IP address and port, and only for a server that has been listening since before the proof was made:
  *
- *   <time in ms>.<HMAC-SHA256 of the port and the time>
+ *   <time in ms>.<HMAC-SHA256 of the address and the time>
  */
 import { createHmac, randomBytes, timingSafeEqual } from "node:crypto";
 import {
@@ -22,7 +22,7 @@ import {
 } from "node:fs";
 import { describeError, RaftKvError } from "../base/errors.ts";
 import { isLoopback } from "../base/loopback.ts";
-import { splitAddress } from "../grpc/client-socket.ts";
+import { pinnedAddress, splitAddress } from "../grpc/client-socket.ts";
 
 /** In characters. An empty file, as a power failure may leave it, proves nothing. */
 const MIN_LENGTH = 32;
@@ -83,9 +83,9 @@ export function copyClusterSecret(source: string, file: string): void {
 
 /** Returns a proof for the process at `address`, "host:port"; null: there is no secret, or the address is on another machine. */
 export function proofFor(address: string): string | null {
-  const { host, port } = splitAddress(address);
+  const { host, port } = splitAddress(pinnedAddress(address));
   const key = readSecret();
-  return key === null || !isLoopback(host) ? null : proofAt(key, port, Date.now());
+  return key === null || !isLoopback(host) ? null : proofAt(key, host, port, Date.now());
 }
 
 /** Notes that this process has begun to listen on the port. */
@@ -93,8 +93,8 @@ export function listensOn(port: number): void {
   listeningSince.set(port, { dayMs: Date.now(), steadyMs: performance.now() });
 }
 
-/** Checks a proof that came in at the port. */
-export function isProven(proof: string, port: number): boolean {
+/** Checks a proof that came in at this local address. */
+export function isProven(proof: string, ipAddress: string, port: number): boolean {
   const key = readSecret();
   const [time = ""] = proof.split(".", 1);
   const since = listeningSince.get(port);
@@ -103,12 +103,16 @@ export function isProven(proof: string, port: number): boolean {
   const sinceByPresentClockMs = Math.floor(Date.now() - (performance.now() - since.steadyMs));
   const hasListened = Number(time) >= Math.min(since.dayMs, sinceByPresentClockMs);
   if (!hasListened) return false;
-  const [expected, given] = [Buffer.from(proofAt(key, port, Number(time))), Buffer.from(proof)];
+  // A port on "::" reports IPv4 addresses in this form.
+  const host = ipAddress.replace(/^::ffff:/, "");
+  const [expected, given] = [Buffer.from(proofAt(key, host, port, Number(time))), Buffer.from(proof)];
   return expected.length === given.length && timingSafeEqual(expected, given);
 }
 
-function proofAt(key: string, port: number, timeMs: number): string {
-  return `${timeMs}.${createHmac("sha256", key).update(`${port} ${timeMs}`).digest("hex")}`;
+function proofAt(key: string, host: string, port: number, timeMs: number): string {
+  // Earlier versions name no host, and must be understood during an upgrade.
+  const address = host === "127.0.0.1" ? port : `${host} ${port}`;
+  return `${timeMs}.${createHmac("sha256", key).update(`${address} ${timeMs}`).digest("hex")}`;
 }
 
 /** Returns null if the file cannot be read, or has no secret. */

@@ -169,7 +169,8 @@ function hasProof(call: CallOrigin, client: ProvenClient): boolean {
   const proof = call.header(PROOF);
   if (proof === null) return false;
   if (proof !== client.proof) {
-    if (!isProven(proof, call.connection.localPort ?? 0)) return false;
+    const { localAddress = "", localPort = 0 } = call.connection;
+    if (!isProven(proof, localAddress, localPort)) return false;
     client.proof = proof;
   }
   return true;

@@ -26,7 +26,7 @@ test("a proof stays valid when the clock is set forward", () => {
   listensOn(1);
   const proof = proofFor("localhost:1") ?? "";
   setSystemTime(Date.now() + 3_600_000);
-  expect(isProven(proof, 1)).toBe(true);
+  expect(isProven(proof, "127.0.0.1", 1)).toBe(true);
 });
 
 test("a file that is no secret is not copied", () => {

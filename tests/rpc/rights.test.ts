@@ -223,7 +223,7 @@ test("a call that is passed on has the rights of its client, and no others", asy
   ]);
 });
 
-test("a proof works only at one port, and only while the same process listens there", async () => {
+test("a proof works only at one address, and only while the same process listens there", async () => {
   const port = await serve({ isEncrypted: false, authority: () => USERS });
   const vote = async (metadata: Metadata): Promise<boolean> => {
     return (await call(clientOf(port, null), VOTE, "", { metadata })).error === null;
@@ -231,6 +231,9 @@ test("a proof works only at one port, and only while the same process listens th
   const proof = serverCredentials(`127.0.0.1:${port}`);
   expect(await vote(proof)).toBe(true);
   expect(await vote(serverCredentials(`127.0.0.1:${port + 1}`))).toBe(false);
+  expect(await vote(serverCredentials(`127.0.0.2:${port}`))).toBe(false);
+  expect(await vote(serverCredentials(`[::1]:${port}`))).toBe(false);
+  expect(await vote(serverCredentials(`localhost:${port}`))).toBe(true);
   expect(serverCredentials(`10.0.0.1:${port}`)).toEqual([["raftkv-as", "server"]]);
   // The server compares two clocks, one of which has whole milliseconds.
   await Bun.sleep(20);
