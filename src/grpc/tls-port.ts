@@ -148,7 +148,11 @@ function handshakeError(error: Error | null): Error {
 
 /** Returns why a client is refused; null: it has shown a certificate of a trusted CA. */
 function certificateRefusal(socket: Socket<TcpSocket>): string | null {
-  if (socket.authorized) return null;
+  if (socket.authorized) {
+    // A resumed session keeps the verdict of its first handshake.
+    const hasExpired = Date.parse(socket.getPeerX509Certificate()?.validTo ?? "") < Date.now();
+    return hasExpired ? "this port needs a client certificate: certificate has expired" : null;
+  }
   const problem = socket.getPeerX509Certificate() === undefined ? null : socket.getAuthorizationError();
   return `this port needs a client certificate: ${problem === null ? "there was none" : socketProblem(problem)}`;
 }
