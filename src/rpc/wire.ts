@@ -252,6 +252,7 @@ export interface BootstrapArgs {
 export interface PeerCheck {
   readonly secretPath: string;
   readonly refusesCaller: boolean;
+  readonly users: string;
 }
 
 export interface MemberStatus {

@@ -27,6 +27,7 @@ import type { ServerStatus, WireMember } from "../rpc/wire.ts";
 import { HOW_TO_SHARE } from "../services/peer-check.ts";
 import { createServerStore } from "../storage/server-store.ts";
 import { askStatus } from "../rpc/probe.ts";
+import { fetchUsers } from "./first-users.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "./shared-secret.ts";
 import { systemClock } from "./system.ts";
@@ -40,6 +41,7 @@ export const REPLACE_WITH_ETCDCTL =
   'use "etcdctl member remove", "etcdctl member add" and --initial-cluster-state existing';
 
 interface ConfirmedLeader {
+  readonly address: string;
   readonly status: ServerStatus;
   /** The leader had committed the log up to here before it reported its status. */
   readonly readIndex: LogIndex;
@@ -53,12 +55,13 @@ interface ConfirmedLeader {
 export async function join(server: NewServer, contacts: readonly string[], stop: AbortSignal): Promise<void> {
   const { fs, stateDirectory, id } = server;
   await holdingPort(server, async () => {
-    const { status, readIndex } = await findLeader(server, contacts, stop);
+    const { address, status, readIndex } = await findLeader(server, contacts, stop);
     const { clusterId, members, unstarted, term } = status;
     if (memberOf(members, id) !== null && memberOf(unstarted, id) === null) {
       const how = `remove it first (raftkv member remove ${id}), or replace it (raftkv replace ${id})`;
       throw refusal(id, `cluster ${clusterId} has a member of this id, but its files are not here: ${how}`);
     }
+    await fetchUsers(server, clusterId, address);
     const identity = { clusterId, serverId: id, members: [] };
     const hardState = hardStateOfJoiner(term, id, readIndex);
     await createServerStore(fs, stateDirectory, identity, { hardState });
@@ -151,7 +154,7 @@ async function confirm(
     if (status.commitIndex < readIndex) return `${leader} has committed nothing in its term yet`;
     if (status.unstarted.length > 0 && status.lastApplied < readIndex) return `${leader} is applying its log`;
     if (status.configurationIndex > readIndex) return "another membership change is in progress";
-    return { status, readIndex };
+    return { address, status, readIndex };
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
     if (error.code === "permissionDenied") return `${leader} does not recognise this server: ${HOW_TO_SHARE}`;

@@ -21,6 +21,7 @@
  * Creating the state file is the last action of step 3, and atomic. A crash before it may leave a log without a state
  * file. No server starts with that; `raftkv replace` moves it aside and tries again.
  */
+import { defined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { isSameConfiguration, memberOf, type Configuration } from "../raft/configuration.ts";
 import type { Member, ServerId } from "../raft/entry.ts";
@@ -28,6 +29,7 @@ import { hardStateAfterLoss } from "../raft/hard-state.ts";
 import type { ServerStatus } from "../rpc/wire.ts";
 import { createServerStore } from "../storage/server-store.ts";
 import { probe } from "../rpc/probe.ts";
+import { fetchUsers } from "./first-users.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "./shared-secret.ts";
 
@@ -56,6 +58,9 @@ export async function rejoin(server: NewServer, { clusterId, members }: DamagedC
     const configuration = commonConfiguration(server, statuses);
     checkVoters(id, configuration, members);
     for (const member of others) await fetchSecret(server, server.addresses.reached(member));
+    const latest = statuses.reduce((a, b) => (b.lastApplied > a.lastApplied ? b : a));
+    const source = defined(memberOf(others, latest.id), "only members were asked");
+    await fetchUsers(server, clusterId, server.addresses.reached(source));
     const hardState = hardStateAfterLoss(Math.max(...statuses.map(({ term }) => term)), id);
     const membersFrom = Math.max(...statuses.map(({ configurationIndex }) => configurationIndex));
     const since = membersFrom === 0 ? {} : { membersFrom };

@@ -36,6 +36,7 @@ import { Members, type Description } from "../services/members.ts";
 import { checkPeers } from "../services/peer-check.ts";
 import { authorityOf, Rights } from "../services/rights.ts";
 import { createServer, type Creation } from "./creation.ts";
+import { encodeUsers } from "./first-users.ts";
 import { publish, removal } from "./publishing.ts";
 import { newSecret, randomInt, systemClock, timeOfDay } from "./system.ts";
 import { usageMeter } from "./usage-meter.ts";
@@ -229,6 +230,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
         secretPath: acceptsOnlyCertificates() ? "" : secretPath,
         // A proof of the secret is for one port, so it does not pass a tunnel.
         refusesCaller: needsSecret && (options.via.length > 0 || !isFromServer(call)),
+        users: isFromServer(call) ? encodeUsers(users.auth) : "",
       }),
     }),
   );

@@ -109,9 +109,11 @@ test("a server is added while authentication is enabled", async () => {
   expect((await cluster.leader(4)).members).toHaveLength(4);
 });
 
-test("a new server on another machine serves no local read before it knows the users", async () => {
+test("a new server with its own directory accepts no forged log, and serves no local read", async () => {
   const flags = ["--join", cluster.server(0).address];
   await cluster.launchAndWait(4, flags, join(cluster.directory, "elsewhere"));
+  await expect(cluster.server(4).call("AppendEntries", {}, 60_000)).rejects.toThrow("only for servers");
+  expect((await cluster.server(0).call("CheckPeer", {}, 60_000)).users).toBe("");
   const early = new EtcdApi(cluster.server(4).address);
   const read = early.call("KV/Range", { key: encodeText(KEY), serializable: true }, { timeoutMs: 1000 });
   expect(await failure(read)).toMatch(/timed out|deadline/i);

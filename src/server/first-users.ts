@@ -1,0 +1,36 @@
+/**
+ * Gives a new server the users and roles of its cluster before it serves. Otherwise it would be open until it has caught up. Without
+ * TLS, any program could send it a forged log with the right terms, which the leader would never replace.
+ */
+import { RaftKvError } from "../base/errors.ts";
+import { authItems, AuthLoader } from "../kv/auth/auth-sections.ts";
+import type { AuthState } from "../kv/auth/auth-state.ts";
+import { checkPeer } from "../services/peer-check.ts";
+import { makeDirectoryDurably } from "../storage/durable-files.ts";
+import { saveUsers } from "../storage/users-file.ts";
+import type { NewServer } from "./new-server.ts";
+
+/** Returns the field `users` of PeerCheck. */
+export function encodeUsers(auth: AuthState): string {
+  return auth.isEnabled ? JSON.stringify(authItems(auth)) : "";
+}
+
+/** Saves the users and roles of the member at `address`. Rejects with RaftKvError if it does not respond, or the file cannot be written. */
+export async function fetchUsers(
+  { fs, stateDirectory, id }: NewServer,
+  clusterId: string,
+  address: string,
+): Promise<void> {
+  const { users } = await checkPeer(address).catch((error: unknown) => {
+    // Earlier versions do not have the call.
+    if (error instanceof RaftKvError && error.code === "failedPrecondition") return { users: "" };
+    throw error;
+  });
+  if (users === "") return;
+  const loader = new AuthLoader();
+  const sections = JSON.parse(users) as ReturnType<typeof authItems>;
+  const auth = sections.every(([name, items]) => loader.add(name, items.flat())) ? loader.finish() : null;
+  if (auth === null) throw new RaftKvError("failedPrecondition", `${address} has sent invalid users`);
+  await makeDirectoryDurably(fs, stateDirectory);
+  await saveUsers(fs, stateDirectory, { clusterId, serverId: id }, auth);
+}
