@@ -253,6 +253,7 @@ export interface PeerCheck {
   readonly secretPath: string;
   readonly refusesCaller: boolean;
   readonly users: string;
+  readonly authEnabled: boolean;
 }
 
 export interface MemberStatus {

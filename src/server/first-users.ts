@@ -5,7 +5,7 @@
 import { RaftKvError } from "../base/errors.ts";
 import { authItems, AuthLoader } from "../kv/auth/auth-sections.ts";
 import type { AuthState } from "../kv/auth/auth-state.ts";
-import { checkPeer } from "../services/peer-check.ts";
+import { checkPeer, HOW_TO_SHARE } from "../services/peer-check.ts";
 import { makeDirectoryDurably } from "../storage/durable-files.ts";
 import { saveUsers } from "../storage/users-file.ts";
 import type { NewServer } from "./new-server.ts";
@@ -15,20 +15,26 @@ export function encodeUsers(auth: AuthState): string {
   return auth.isEnabled ? JSON.stringify(authItems(auth)) : "";
 }
 
-/** Saves the users and roles of the member at `address`. Rejects with RaftKvError if it does not respond, or the file cannot be written. */
+/**
+ * Saves the users and roles of the member at `address`. Rejects with RaftKvError if the member does not respond or refuses this server,
+ * or if the file cannot be written.
+ */
 export async function fetchUsers(
   { fs, stateDirectory, id }: NewServer,
   clusterId: string,
   address: string,
 ): Promise<void> {
-  const { users } = await checkPeer(address).catch((error: unknown) => {
+  const member = await checkPeer(address).catch((error: unknown) => {
     // Earlier versions do not have the call.
-    if (error instanceof RaftKvError && error.code === "failedPrecondition") return { users: "" };
+    if (error instanceof RaftKvError && error.code === "failedPrecondition") return null;
     throw error;
   });
-  if (users === "") return;
+  if (member?.authEnabled && member.refusesCaller) {
+    throw new RaftKvError("failedPrecondition", `${address} does not recognise this server: ${HOW_TO_SHARE}`);
+  }
+  if (member === null || member.users === "") return;
   const loader = new AuthLoader();
-  const sections = JSON.parse(users) as ReturnType<typeof authItems>;
+  const sections = JSON.parse(member.users) as ReturnType<typeof authItems>;
   const auth = sections.every(([name, items]) => loader.add(name, items.flat())) ? loader.finish() : null;
   if (auth === null) throw new RaftKvError("failedPrecondition", `${address} has sent invalid users`);
   await makeDirectoryDurably(fs, stateDirectory);

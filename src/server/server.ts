@@ -231,6 +231,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
         // A proof of the secret is for one port, so it does not pass a tunnel.
         refusesCaller: needsSecret && (options.via.length > 0 || !isFromServer(call)),
         users: isFromServer(call) ? encodeUsers(users.auth) : "",
+        authEnabled: users.auth.isEnabled,
       }),
     }),
   );

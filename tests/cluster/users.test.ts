@@ -8,6 +8,7 @@ import { OsFileSystem } from "../../src/storage/os-file-system.ts";
 import { savedUsers, saveUsers } from "../../src/storage/users-file.ts";
 import { EtcdApi, failure } from "../services/etcd-api.ts";
 import { Deployment, PATIENT } from "./deployment.ts";
+import { freePorts } from "./free-ports.ts";
 import { waitFor } from "./waiting.ts";
 
 setDefaultTimeout(300_000);
@@ -102,6 +103,19 @@ test("only root may start servers and clusters, also when no process runs", asyn
   const { token } = await logIn();
   const range = await client.call("KV/Range", { key: encodeText(KEY) }, { metadata: { token } });
   expect(range.kvs[0]?.value.toString()).toBe(VALUE);
+});
+
+test("a server with another secret cannot rejoin", async () => {
+  const { clusterId } = await cluster.leader(3);
+  const directory = join(cluster.directory, "replaced");
+  await Bun.write(join(directory, "secret"), "0".repeat(64));
+  const listen = `127.0.0.1:${await freePorts(1)}`;
+  const flags = ["--rejoin", "--cluster-id", clusterId, "--peers", "0,1,2", "--listen", listen];
+  const server = cluster.launch(2, flags, directory);
+  await waitFor("it is refused", () => server.output().includes("does not recognise this server")).finally(
+    () => server.signal("SIGKILL"),
+  );
+  await server.ended;
 });
 
 test("a server is added while authentication is enabled", async () => {
