@@ -200,3 +200,8 @@ test("an observer learns of each leader, and of each of its values", async () =>
   ]);
   observed.cancel();
 });
+
+test("a long name of bytes 0xff does not stop a server", async () => {
+  const name = Buffer.alloc(1_400_000, 0xff);
+  expect(await failure(client.call("Election/Leader", { name }))).toContain("election: no leader");
+});

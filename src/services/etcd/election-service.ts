@@ -6,7 +6,7 @@ import { frameMessage } from "../../grpc/message.ts";
 import type { Method } from "../../grpc/server-call.ts";
 import { GrpcError, STATUS } from "../../grpc/status.ts";
 import { streaming, type ServerStream } from "../../grpc/streaming-method.ts";
-import { keysWithPrefix, singleKey, type KeyRange } from "../../kv/key-range.ts";
+import { singleKey, type KeyRange } from "../../kv/key-range.ts";
 import {
   NO_LEASE,
   type KeyVersion,
@@ -20,7 +20,7 @@ import type { Need } from "../rights.ts";
 import { revisionOf } from "./header.ts";
 import { lossOfLeader } from "./leader-requirement.ts";
 import { decoded, type EtcdContext, type EtcdMethod } from "./method.ts";
-import { immediate, leaving, takeTurn, transact, waiting } from "./queue.ts";
+import { immediate, leaving, queueOf, takeTurn, transact, waiting } from "./queue.ts";
 
 interface LeaderKey {
   readonly key: ByteString;
@@ -66,7 +66,7 @@ export function electionService(context: EtcdContext): readonly EtcdMethod[] {
   });
 
   const leader = immediate(context, async (_, request, call) => {
-    const range = keysWithPrefix(`${decoded(request, firstBytes)}/`);
+    const range = queueOf(decoded(request, firstBytes));
     await access.ready(call, () => [{ access: "read", range }]);
     const found = leaderAt(context, range, machine.revision);
     if (found === null) throw electionError("no leader");
@@ -87,7 +87,7 @@ function observe(context: EtcdContext): Method {
   const { rights } = context;
   return streaming(async (stream) => {
     for await (const request of stream) {
-      const range = keysWithPrefix(`${decoded(request, firstBytes)}/`);
+      const range = queueOf(decoded(request, firstBytes));
       const needs = (): readonly Need[] => [{ access: "read", range }];
       await context.access.ready(stream.call, needs);
       const holder = rights.check(stream.call, needs);
