@@ -6,6 +6,9 @@
  *   3. Do them in their order. Ranges see the changes of the operations before them.
  */
 import { unreachable } from "../base/assert.ts";
+import { firstWhere } from "../base/bisect.ts";
+import type { ByteString } from "../base/byte-string.ts";
+import { singleKey } from "./key-range.ts";
 import { NO_LEASE, type LiveVersion } from "./key-version.ts";
 import { readRange, revisionRefusal } from "./range-read.ts";
 import type { RevisionStore } from "./revision-store.ts";
@@ -17,6 +20,7 @@ import type {
   OperationResult,
   PutOperation,
   PutResult,
+  RangeOperation,
   Transaction,
   TransactionRefusal,
   TransactionResult,
@@ -44,7 +48,7 @@ type DecidedOperation = Exclude<Operation, Transaction> | Decided;
 export function runTransaction(store: RevisionStore, transaction: Transaction): TransactionOutcome {
   const decided = decide(store, transaction);
   const why =
-    refusalOf(store, decided) ?? (sizeOf(store, decided, 0) > MAX_RESULT_BYTES ? "resultTooLarge" : null);
+    refusalOf(store, decided) ?? (sizeOf(store, decided) > MAX_RESULT_BYTES ? "resultTooLarge" : null);
   return why === null ? { kind: "done", result: run(store, decided) } : { kind: "refused", why };
 }
 
@@ -108,25 +112,51 @@ function refusalOfOperation(store: RevisionStore, operation: DecidedOperation): 
   }
 }
 
-/** Returns about how large the result is, or anything above the maximum. `size` is that of the operations before. */
-function sizeOf(store: RevisionStore, { operations }: Decided, size: number): number {
-  let sum = size;
+/** Returns about how large the result can be, or anything above the maximum. */
+function sizeOf(store: RevisionStore, decided: Decided): number {
+  const operations = flattened(decided);
+  const puts = operations.filter((each) => each.kind === "put").toSorted((a, b) => (a.key < b.key ? -1 : 1));
+  let sum = 0;
   for (const operation of operations) {
-    if (operation.kind === "decided") sum = sizeOf(store, operation, sum);
-    else if (operation.kind === "range" || (operation.kind === "delete" && operation.wantsFormer)) {
-      let values = operation.kind === "range" && operation.limit > 0 ? operation.limit : Infinity;
-      const revision = operation.kind === "range" && operation.revision > 0 ? operation.revision : Infinity;
-      for (const key of store.keys(operation.range)) {
-        const version = store.at(key, revision);
-        // Servers free deleted keys at different times, and must come to the same result.
-        if (version === null) continue;
-        sum += KEY_BYTES + (values > 0 ? version.value.length : 0);
-        values -= 1;
-        if (sum > MAX_RESULT_BYTES) return sum;
-      }
+    if (operation.kind === "range") sum += sizeOfRange(store, puts, operation);
+    else if (operation.wantsFormer) {
+      const range = operation.kind === "put" ? singleKey(operation.key) : operation.range;
+      sum += sizeOfRange(store, [], { range, revision: 0, limit: 0 });
     }
+    if (sum > MAX_RESULT_BYTES) break;
   }
   return sum;
+}
+
+function flattened({ operations }: Decided): readonly Exclude<Operation, Transaction>[] {
+  return operations.flatMap((operation) => (operation.kind === "decided" ? flattened(operation) : operation));
+}
+
+/** `puts` are those of the same transaction, sorted by key: the range may return their values, too. */
+function sizeOfRange(
+  store: RevisionStore,
+  puts: readonly PutOperation[],
+  { range, revision, limit }: Pick<RangeOperation, "range" | "revision" | "limit">,
+): number {
+  const rankOf = (key: ByteString): number =>
+    firstWhere(0, puts.length, (at) => (puts[at]?.key ?? "") >= key);
+  const sizes = puts
+    .slice(rankOf(range.start), range.end === null ? Infinity : rankOf(range.end))
+    .map(extraBytes);
+  for (const key of store.keys(range)) {
+    const version = store.at(key, revision > 0 ? revision : Infinity);
+    // Servers free deleted keys at different times, and must come to the same result.
+    if (version !== null) sizes.push(extraBytes(version));
+    if (sizes.length * KEY_BYTES > MAX_RESULT_BYTES) return Infinity;
+  }
+  // The order and the bounds of a range can select its largest keys.
+  const returned = limit > 0 ? sizes.toSorted((a, b) => b - a).slice(0, limit) : sizes;
+  return returned.reduce((sum, size) => sum + size, sizes.length * KEY_BYTES);
+}
+
+/** Returns what a key counts besides KEY_BYTES if it is in the result. */
+function extraBytes({ key, value }: PutOperation | LiveVersion): number {
+  return Math.max(0, key.length - KEY_BYTES) + (value?.length ?? 0);
 }
 
 function run(store: RevisionStore, { succeeded, operations }: Decided): TransactionResult {

@@ -20,6 +20,8 @@ import type {
 import { EVERY_KEY, put as putCommand, putMany } from "./command-arbitrary.ts";
 import { machineFrom, sectionsOf } from "./machines.ts";
 
+const MIB = "x".repeat(1024 * 1024);
+
 function put(key: string, value: string | null, more: Partial<PutOperation> = {}): PutOperation {
   return { kind: "put", key, value, lease: NO_LEASE, wantsFormer: false, ...more };
 }
@@ -137,7 +139,7 @@ describe("a transaction", () => {
 
   test("that would return too much changes nothing", () => {
     const machine = new KvStateMachine();
-    for (let at = 0; at < 17; at += 1) apply(machine, put(`large/${at}`, "x".repeat(1024 * 1024)));
+    for (let at = 0; at < 17; at += 1) apply(machine, put(`large/${at}`, MIB));
     const all = read("large/", { range: { start: "large/", end: null } });
     const some = { ...all, limit: 1 };
     const clear = { kind: "delete", range: all.range, wantsFormer: true } as const;
@@ -149,7 +151,7 @@ describe("a transaction", () => {
 
   test("T3: is refused for its result by all servers, or by none, whichever have freed the deleted keys", () => {
     const machine = new KvStateMachine();
-    for (let at = 0; at < 31; at += 1) apply(machine, put(`large/${at}`, "x".repeat(1024 * 1024)));
+    for (let at = 0; at < 31; at += 1) apply(machine, put(`large/${at}`, MIB));
     machine.apply(32, putMany(Array.from({ length: 5000 }, (_, at) => [`small/${at}`, ""])));
     const all = read("", { range: { start: "large/", end: null }, countOnly: true });
     apply(machine, { kind: "delete", range: { start: "small/", end: null }, wantsFormer: false });
@@ -163,9 +165,33 @@ describe("a transaction", () => {
     expect(results).toEqual(["applied", "applied"]);
   });
 
+  test("that would return too much of what it has put itself changes nothing", () => {
+    const machine = new KvStateMachine();
+    const puts = [put("c", ""), put("b", MIB), put("a", "")];
+    const reading = (key: string, times: number) =>
+      transaction([], [...puts, ...Array(times).fill(read(key))]);
+    expect([apply(machine, reading("b", 32)), machine.size]).toEqual(["resultTooLarge", 0]);
+    for (const allowed of [reading("b", 31), reading("a", 32), reading("c", 32)]) {
+      expect(apply(new KvStateMachine(), allowed)).toBe("applied");
+    }
+  });
+
+  test.each<[string, (key: string) => Operation]>([
+    ["former values of puts", (key) => put(key, "", { wantsFormer: true })],
+    ["the last key of a range", () => ({ ...EVERY_KEY, limit: 1, order: "descending" })],
+    ["a long key", () => ({ ...EVERY_KEY, range: { start: "b", end: "c" } })],
+  ])("that would return too much through %s is refused", (_, operationOn) => {
+    const machine = new KvStateMachine();
+    const keys = Array.from({ length: 33 }, (_, at) => `large/${at}`);
+    for (const key of ["a", `b${MIB}`]) apply(machine, put(key, ""));
+    for (const key of keys) apply(machine, put(key, MIB));
+    expect(apply(machine, transaction([], keys.map(operationOn)))).toBe("resultTooLarge");
+    expect(apply(machine, transaction([], keys.slice(2).map(operationOn)))).toBe("applied");
+  });
+
   test("that would return too much at an older revision changes nothing", () => {
     const machine = new KvStateMachine();
-    for (let at = 0; at < 17; at += 1) apply(machine, put(`large/${at}`, "x".repeat(1024 * 1024)));
+    for (let at = 0; at < 17; at += 1) apply(machine, put(`large/${at}`, MIB));
     const all = read("large/", { range: { start: "large/", end: null }, revision: machine.revision });
     apply(machine, { kind: "delete", range: all.range, wantsFormer: false });
     expect(apply(machine, transaction([], [put("a", "1"), all, all]))).toBe("resultTooLarge");
