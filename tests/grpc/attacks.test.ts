@@ -9,7 +9,7 @@ import { FrameWriter } from "../../src/grpc/http2/frame-writer.ts";
 import { HeaderEncoder } from "../../src/grpc/http2/header-encoder.ts";
 import { HeaderField } from "../../src/grpc/http2/header-table.ts";
 import { SETTING } from "../../src/grpc/http2/settings.ts";
-import { frameMessage } from "../../src/grpc/message.ts";
+import { frameMessage, prefixOf } from "../../src/grpc/message.ts";
 import type { ServerCall } from "../../src/grpc/server-call.ts";
 import { GrpcError, STATUS } from "../../src/grpc/status.ts";
 import { streaming } from "../../src/grpc/streaming-method.ts";
@@ -17,7 +17,7 @@ import { unary } from "../../src/grpc/unary-method.ts";
 import { freePorts } from "../cluster/free-ports.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { expectGoAway, rawClient, requestFields, type RawPeer } from "./raw-peer.ts";
-import { call, closeAll, ECHO, newClient, onCleanUp, startServer, type Answer } from "./serving.ts";
+import { call, CHAT, closeAll, ECHO, newClient, onCleanUp, startServer, type Answer } from "./serving.ts";
 
 setDefaultTimeout(300_000);
 
@@ -354,4 +354,23 @@ test("messages of a stream that arrive together are not all handled in one turn 
   await Array.fromAsync(stream);
   expect(events.filter((event) => event === "message")).toHaveLength(8);
   expect(events.join(" ")).not.toContain("message ".repeat(4));
+});
+
+test("a message that waits for a larger one arrives although its window has grown meanwhile", async () => {
+  const peer = rawClient((await startServer()).port, [[SETTING.initialWindowBytes, 1_000_000]]);
+  const send = (bytes: Buffer): void => {
+    for (let at = 0; at < bytes.length; at += 16_000) peer.data(3, bytes.subarray(at, at + 16_000));
+    peer.flush();
+  };
+  peer.out.windowUpdate(0, 1_000_000);
+  peer.headers(1, requestFields(CHAT));
+  peer.data(1, prefixOf(1024 * 1024));
+  peer.headers(3, requestFields(CHAT));
+  send(Buffer.concat([frameMessage(Buffer.alloc(40_000)), prefixOf(30_000)]));
+  await waitFor("the window has grown", () =>
+    peer.received.some(({ type, streamId }) => type === FRAME.windowUpdate && streamId === 3),
+  );
+  peer.out.resetStream(1, ERROR.cancel);
+  send(Buffer.alloc(30_000));
+  await waitFor("both messages are answered", () => peer.dataOf(3).length > 70_000);
 });

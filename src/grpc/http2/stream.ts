@@ -135,9 +135,9 @@ export class Stream {
     this.#owner.largeMessages.update(this, missingBytes);
   }
 
-  /** Lets the peer send `byteLength` bytes from now on. */
+  /** Lets the peer send at least `byteLength` bytes from now on. */
   openWindow(byteLength: number): void {
-    if (this.isRemoteEnded || this.isClosed) return;
+    if (this.isRemoteEnded || this.isClosed || byteLength <= this.receiveWindowBytes) return;
     this.#owner.updateWindow(this, byteLength - this.receiveWindowBytes);
     this.receiveWindowBytes = byteLength;
   }
