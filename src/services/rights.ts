@@ -211,7 +211,12 @@ function* needsOf(content: CommandContent, store: Store): Generator<Need, void, 
   }
 }
 
-export function* needsOfOperation(operation: Operation, store: Store): Generator<Need, void, undefined> {
+/** `checked` are the leases of earlier puts of the transaction. Checking 10,000 keys again for each of 600 puts took over 2 s. */
+export function* needsOfOperation(
+  operation: Operation,
+  store: Store,
+  checked?: Set<LeaseId>,
+): Generator<Need, void, undefined> {
   switch (operation.kind) {
     case "range":
       return yield { access: "read", range: operation.range };
@@ -219,8 +224,11 @@ export function* needsOfOperation(operation: Operation, store: Store): Generator
       const range = singleKey(operation.key);
       yield { access: "write", range };
       if (operation.wantsFormer) yield { access: "read", range };
+      const lease = operation.lease ?? NO_LEASE;
+      if (checked?.has(lease)) return;
+      checked?.add(lease);
       // Otherwise the user could not revoke the lease, or would delete the keys of others with it.
-      return yield* writingKeysOf(operation.lease ?? NO_LEASE, store);
+      return yield* writingKeysOf(lease, store);
     }
     case "delete": {
       const { range, wantsFormer } = operation;
@@ -230,7 +238,9 @@ export function* needsOfOperation(operation: Operation, store: Store): Generator
     }
     case "transaction": {
       for (const { range } of operation.compare) yield { access: "read", range };
-      for (const each of [...operation.success, ...operation.failure]) yield* needsOfOperation(each, store);
+      const leases = checked ?? new Set();
+      for (const each of [...operation.success, ...operation.failure])
+        yield* needsOfOperation(each, store, leases);
       return;
     }
     default:

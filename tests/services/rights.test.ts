@@ -2,12 +2,13 @@
 import { expect, test } from "bun:test";
 import type { AuthChange } from "../../src/kv/auth/auth-change.ts";
 import { singleKey } from "../../src/kv/key-range.ts";
+import { Leases } from "../../src/kv/leases.ts";
 import type { Node } from "../../src/node/node.ts";
 import type { Guard } from "../../src/rpc/guard.ts";
 import { ResponseHeaders } from "../../src/services/etcd/header.ts";
 import type { Caller, LeaderCalls } from "../../src/services/etcd/leader-calls.ts";
 import { StoreAccess } from "../../src/services/etcd/store-access.ts";
-import { Rights } from "../../src/services/rights.ts";
+import { needsOfOperation, Rights } from "../../src/services/rights.ts";
 import { authCommand } from "../kv/auth/auth-arbitrary.ts";
 import { applyAll, machineAfter } from "../kv/machines.ts";
 import { VirtualClock } from "../node/virtual-clock.ts";
@@ -112,4 +113,14 @@ test("a caller that was checked loses its right with its role, and with a new pa
     rights.applied();
     expect([rights.refusalOf(holder, needs), changes]).toEqual([null, 1]);
   }
+});
+
+test("I4: the keys of a lease are checked once, however many puts of a transaction name it", () => {
+  const leases = new Leases();
+  leases.grant(1n, 60);
+  leases.move("leased", 0n, 1n);
+  const put = { kind: "put", key: "k", value: "", lease: 1n, wantsFormer: false } as const;
+  const inner = { kind: "transaction", compare: [], success: [put], failure: [put] } as const;
+  const needs = [...needsOfOperation({ ...inner, success: [inner] }, { leases })];
+  expect(needs.filter((need) => need !== "root" && need.range.start === "leased")).toHaveLength(1);
 });
