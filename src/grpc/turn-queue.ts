@@ -29,6 +29,13 @@ export class TurnQueue {
     this.#turnEndsAtMs();
   }
 
+  /** Queues `work`, and settles with its outcome. */
+  run<R>(work: () => R): Promise<R> {
+    return new Promise((resolve, reject) => {
+      this.add({ run: () => void Promise.try(work).then(resolve, reject) });
+    });
+  }
+
   /** Starts a turn if there is none, so that tasks which do not run in this one run in the next. */
   #turnEndsAtMs(): number {
     if (this.#endsAtMs === null) {

@@ -46,17 +46,17 @@ const hashKv: Serve = async (context, request, call) => {
 };
 
 /** Resolves to the same number at all servers, also after a compaction. */
-async function hashAt(
+function hashAt(
   { machine: { store }, queue }: EtcdContext,
   revision: Revision,
   call: ServerCall,
 ): Promise<number> {
-  const refusal = revisionRefusal(store, revision);
-  if (refusal !== null) throw etcdError(REFUSALS[refusal]);
   return inTurns(queue, call, hashInSteps(store, revision));
 }
 
 function* hashInSteps(store: KvStateMachine["store"], revision: Revision): Generator<number, number, void> {
+  const refusal = revisionRefusal(store, revision);
+  if (refusal !== null) throw etcdError(REFUSALS[refusal]);
   let checksum = crc32(String(revision));
   let looked = 0;
   const release = store.hold();

@@ -11,15 +11,26 @@ import {
   decodeTransaction,
   writeResult,
 } from "../../kv/transaction-codec.ts";
-import type { PutOperation, Transaction } from "../../kv/transaction.ts";
+import type { PutOperation, RangeOperation, Transaction } from "../../kv/transaction.ts";
 import { needsOfOperation, type Need } from "../rights.ts";
 import { etcdError } from "./errors.ts";
-import { encodeRange, inTurns } from "./long-range.ts";
-import { decoded, firstInteger, method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
+import { encodeRange, inTurn, inTurns } from "./long-range.ts";
+import {
+  decoded,
+  firstInteger,
+  method,
+  type EtcdContext,
+  type EtcdMethod,
+  type LongResponse,
+  type Serve,
+} from "./method.ts";
 import { REFUSALS } from "./store-access.ts";
 import { checkChanges, checkComparisons, comparesRanges } from "./transaction-check.ts";
 
 const TXN = "/etcdserverpb.KV/Txn";
+
+/** Values up to this size are encoded without waiting for a turn. */
+const SMALL_VALUE_BYTES = 4096;
 
 export function kvService(context: EtcdContext): readonly EtcdMethod[] {
   return [
@@ -52,7 +63,7 @@ function commandOf(operation: PutOperation): CommandContent {
 }
 
 /** A transaction that only reads is not written to the log. */
-const transaction: Serve = async ({ machine, access, headers, rights }, request, call) => {
+const transaction: Serve = async ({ machine, access, headers, rights, queue }, request, call) => {
   const operation = decoded(request, (cursor) => decodeTransaction(cursor));
   checkChanges(operation);
   const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
@@ -68,9 +79,11 @@ const transaction: Serve = async ({ machine, access, headers, rights }, request,
   }
   if (!isReadOnly(operation)) return access.write(call, TXN, request, { kind: "operation", operation });
   await (isSerializable(operation) ? access.local(call, needs) : access.ready(call, needs));
-  const outcome = machine.read(operation);
-  if (outcome.kind === "refused") throw etcdError(REFUSALS[outcome.why]);
-  return headers.response(machine.revision, (out) => writeResult(out, outcome.result));
+  return inTurn(queue, call, () => {
+    const outcome = machine.read(operation);
+    if (outcome.kind === "refused") throw etcdError(REFUSALS[outcome.why]);
+    return headers.response(machine.revision, (out) => writeResult(out, outcome.result));
+  });
 };
 
 function isReadOnly({ success, failure }: Transaction): boolean {
@@ -79,21 +92,30 @@ function isReadOnly({ success, failure }: Transaction): boolean {
   });
 }
 
-const range: Serve = async ({ machine, access, headers, queue }, request, call) => {
+const range: Serve = async (context, request, call) => {
+  const { machine, access, headers, queue } = context;
   const operation = decoded(request, decodeRange);
   const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
   await (operation.serializable ? access.local(call, needs) : access.ready(call, needs));
   // Most ranges are one key, which would take 2 µs longer to read and encode in steps.
-  if (onlyKeyOf(operation.range) !== null) {
+  if (onlyKeyOf(operation.range) !== null && operation.revision === 0) {
     const found = machine.range(operation);
     if (typeof found === "string") throw etcdError(REFUSALS[found]);
-    return headers.response(found.revision, (out) => writeResult(out, found));
+    if ((found.versions[0]?.value.length ?? 0) <= SMALL_VALUE_BYTES)
+      return headers.response(found.revision, (out) => writeResult(out, found));
   }
+  return inTurns(queue, call, answerInSteps(context, operation));
+};
+
+function* answerInSteps(
+  { machine, headers }: EtcdContext,
+  operation: RangeOperation,
+): Generator<number, Buffer | LongResponse, void> {
   const reading = machine.rangeInSteps(operation);
   if (typeof reading === "string") throw etcdError(REFUSALS[reading]);
-  const result = await inTurns(queue, call, reading);
-  return inTurns(queue, call, encodeRange(headers.field(result.revision), result));
-};
+  const result = yield* reading;
+  return yield* encodeRange(headers.field(result.revision), result);
+}
 
 const writer = new MessageWriter();
 

@@ -14,25 +14,37 @@ const PIECE_BYTES = 1024 * 1024;
 /** What a version counts while it waits for the client: the reference to it. */
 const REFERENCE_BYTES = 8;
 
+const CANCELLED = new GrpcError(STATUS.cancelled, "context canceled");
+
 /**
  * Takes all steps, but not more in one turn of the event loop than other calls leave time for. They yield how many versions
  * they keep, which counts as memory of the call.
+ *
+ * The first step waits for its turn, too. One heartbeat confirms thousands of reads, and their answers would all be encoded before
+ * the memory budget can close a connection.
  */
 export async function inTurns<R>(
   queue: TurnQueue,
   call: ServerCall,
   steps: Generator<number, R, void>,
 ): Promise<R> {
+  // A client that has given up must not cost more.
+  const next = (): IteratorResult<number, R> => (call.isOver ? steps.throw(CANCELLED) : steps.next());
   for (let kept = 0; ;) {
-    // A client that has given up must not cost more.
-    const step = call.isOver
-      ? steps.throw(new GrpcError(STATUS.cancelled, "context canceled"))
-      : steps.next();
+    const step = queue.hasTime ? next() : await queue.run(next);
     if (step.done === true) return step.value;
     call.hold((step.value - kept) * REFERENCE_BYTES);
     kept = step.value;
-    if (!queue.hasTime) await new Promise<void>((resolve) => queue.add({ run: resolve }));
   }
+}
+
+/** Like `inTurns`, for a single step. */
+export async function inTurn<R>(queue: TurnQueue, call: ServerCall, step: () => R): Promise<R> {
+  const next = (): R => {
+    if (call.isOver) throw CANCELLED;
+    return step();
+  };
+  return queue.hasTime ? next() : queue.run(next);
 }
 
 /** Returns a RangeResponse, for `inTurns`. The pieces of a long one are encoded twice, because its size is sent first. */

@@ -140,7 +140,7 @@ async function call(
   const method = methodOf(name);
   const { requestStream, responseStream } = method;
   const requestType = defined(method.resolvedRequestType, `${name} has no request`);
-  const message = await inTurn(() => encode(requestType, request.body));
+  const message = await queue.run(() => encode(requestType, request.body));
   if (request.exchange.destroyed) throw new GrpcError(STATUS.cancelled, "the client has given up");
   const type = defined(method.resolvedResponseType, `${name} has no response`);
   const form = name.startsWith("raft.") ? RAFT_JSON_FORM : JSON_FORM;
@@ -167,7 +167,7 @@ async function call(
     try {
       const { done, value } = await messages.next();
       if (done !== true) {
-        return await inTurn(() => JSON.stringify(type.toObject(type.decode(value), form)));
+        return await queue.run(() => JSON.stringify(type.toObject(type.decode(value), form)));
       }
       close();
       return null;
@@ -222,10 +222,6 @@ function methodOf(name: string): protobuf.Method {
   const [service = "", method = ""] = name.split("/");
   const root = name.startsWith("raft.") ? schema : etcdSchema();
   return defined(root.lookupService(service).methods[method], `proto/ has no ${name}`);
-}
-
-function inTurn<R>(run: () => R): Promise<R> {
-  return new Promise((resolve) => queue.add({ run: () => resolve(Promise.try(run)) }));
 }
 
 /** Throws GrpcError if the body is not the request in JSON. */
