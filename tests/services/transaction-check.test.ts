@@ -3,7 +3,8 @@ import { singleKey } from "../../src/kv/key-range.ts";
 import { NO_LEASE } from "../../src/kv/key-version.ts";
 import { KvStateMachine } from "../../src/kv/state-machine.ts";
 import type { Operation, Transaction } from "../../src/kv/transaction.ts";
-import { checkChanges, checkComparisons } from "../../src/services/etcd/transaction-check.ts";
+import { checkChanges, checkComparisons, checkOverlap } from "../../src/services/etcd/transaction-check.ts";
+import { EVERY_KEY } from "../kv/command-arbitrary.ts";
 
 const put = (key: string): Operation => ({
   kind: "put",
@@ -82,4 +83,27 @@ test("I4: a transaction that compares many ranges of many keys is refused", () =
   };
   expect(() => checkComparisons(machine, comparing(50))).not.toThrow();
   expect(() => checkComparisons(machine, comparing(51))).toThrow("too many operations in txn request");
+});
+
+test.each<[string, Operation]>([
+  ["deletions", remove("b", "c")],
+  ["ranges", EVERY_KEY],
+  ["reads of an old version", { ...EVERY_KEY, range: singleKey("b"), revision: 2 }],
+  [
+    "comparisons",
+    {
+      ...transaction([]),
+      compare: [{ range: EVERY_KEY.range, field: "version", relation: "equal", operand: 0 }],
+    },
+  ],
+])("I4: a transaction may scan a key 32 times, but not more often: %s", (_, scan) => {
+  const most = transaction([...Array<Operation>(32).fill(scan), remove("z", "a")]);
+  expect(() => checkOverlap(most)).not.toThrow();
+  expect(() => checkOverlap(transaction([most], [scan]))).toThrow("too many operations in txn request");
+});
+
+test("adjacent ranges and single keys do not count as repeated scans", () => {
+  const operations = [remove("a", "b"), remove("b", "c"), remove("b")];
+  const all = operations.flatMap((operation) => Array<Operation>(32).fill(operation));
+  expect(() => checkOverlap(transaction(all))).not.toThrow();
 });

@@ -25,7 +25,7 @@ import {
   type Serve,
 } from "./method.ts";
 import { REFUSALS } from "./store-access.ts";
-import { checkChanges, checkComparisons, comparesRanges } from "./transaction-check.ts";
+import { checkChanges, checkComparisons, checkOverlap, comparesRanges } from "./transaction-check.ts";
 
 const TXN = "/etcdserverpb.KV/Txn";
 
@@ -75,8 +75,9 @@ const transaction: Serve = async ({ machine, access, headers, rights, queue }, r
       // This server may not know yet that the right was granted.
       await access.ready(call, needs);
     }
-    checkComparisons(machine, operation);
   }
+  checkOverlap(operation);
+  checkComparisons(machine, operation);
   if (!isReadOnly(operation)) return access.write(call, TXN, request, { kind: "operation", operation });
   await (isSerializable(operation) ? access.local(call, needs) : access.ready(call, needs));
   return inTurn(queue, call, () => {

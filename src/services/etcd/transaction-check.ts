@@ -1,7 +1,7 @@
 import { unreachable } from "../../base/assert.ts";
 import { firstWhere } from "../../base/bisect.ts";
 import type { ByteString } from "../../base/byte-string.ts";
-import { onlyKeyOf } from "../../kv/key-range.ts";
+import { isEmptyRange, onlyKeyOf, type KeyRange } from "../../kv/key-range.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
 import type { Comparison, Operation, Transaction } from "../../kv/transaction.ts";
 import { etcdError } from "./errors.ts";
@@ -11,6 +11,12 @@ const MAX_OPERATIONS = 4096;
 
 /** How many keys of ranges a transaction can compare. Servers do nothing else meanwhile, for some 100 ms. */
 const MAX_COMPARED = 100_000;
+
+/**
+ * How often a transaction can scan the same key. Deleted keys and old versions take time, but count for no other limit: 3,600
+ * deletions of the same 10,000 keys stopped a server for 2 s, and again at its next start.
+ */
+const MAX_SCANS = 32;
 
 /** Refuses a transaction that may change a key twice. Deleting it twice is no change. Throws GrpcError. */
 export function checkChanges({ success, failure }: Transaction): void {
@@ -33,6 +39,28 @@ export function checkComparisons({ store }: Pick<KvStateMachine, "store">, trans
       if (compared > MAX_COMPARED) throw etcdError("too many operations in txn request");
     });
   }
+}
+
+/** Refuses a transaction that may scan a key too often. Throws GrpcError. */
+export function checkOverlap(transaction: Transaction): void {
+  const ranges = scansOf(transaction).filter((range) => !isEmptyRange(range));
+  const starts = ranges.map(({ start }) => start).toSorted();
+  const ends = ranges.flatMap(({ end }) => end ?? []).toSorted();
+  for (const [at, start] of starts.entries()) {
+    const ended = firstWhere(0, ends.length, (end) => (ends[end] ?? "") > start);
+    if (at + 1 - ended > MAX_SCANS) throw etcdError("too many operations in txn request");
+  }
+}
+
+/** Returns the ranges that may have several keys, or are read at an older revision. */
+function scansOf(operation: Operation): readonly KeyRange[] {
+  if (operation.kind === "put") return [];
+  if (operation.kind === "transaction") {
+    const compared = operation.compare.map(({ range }) => range).filter((range) => onlyKeyOf(range) === null);
+    return [...compared, ...[...operation.success, ...operation.failure].flatMap(scansOf)];
+  }
+  const isOld = operation.kind === "range" && operation.revision > 0;
+  return isOld || onlyKeyOf(operation.range) === null ? [operation.range] : [];
 }
 
 export function comparesRanges(transaction: Transaction): boolean {
