@@ -213,6 +213,7 @@ function readCertificate(certificate: X509Certificate | null): Pick<ProvenClient
   const { CN: name } = certificate.toLegacyObject().subject as { readonly CN?: unknown };
   return {
     isServer: isForServers(certificate),
-    user: typeof name === "string" && name !== "" ? Buffer.from(name).toString("latin1") : null,
+    // The name is passed on in a header, which cannot have these characters.
+    user: typeof name === "string" && /^[^\0\r\n]+$/.test(name) ? Buffer.from(name).toString("latin1") : null,
   };
 }
