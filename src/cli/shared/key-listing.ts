@@ -71,7 +71,7 @@ async function* pagesOf(
       0,
     );
     pageKeys = Math.min(Math.ceil((response.kvs.length * PAGE_BYTES) / bytes), pageKeys * GROWTH);
-    ({ revision } = response.header);
+    if (revision === "0") ({ revision } = response.header);
   }
 }
 

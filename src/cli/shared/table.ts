@@ -4,12 +4,17 @@ import { styleText } from "node:util";
 export type Cell =
   string | number | null | { readonly text: string; readonly colour: "green" | "red" | "yellow" };
 
+/** Longer cells do not widen their column. One key of a megabyte would add as much to every line. */
+const MAX_WIDTH = 200;
+
 /** Returns a table for stdout, coloured if that is a terminal. */
 export function renderTable(headings: readonly string[], rows: readonly (readonly Cell[])[]): string {
   const columns = headings.map((heading, at) => {
     const cells = rows.map((row) => row[at] ?? null);
     return {
-      width: Math.max(heading.length, ...cells.map((cell) => plain(cell).length)),
+      width: cells
+        .map((cell) => plain(cell).length)
+        .reduce((width, length) => (length > MAX_WIDTH ? width : Math.max(width, length)), heading.length),
       isNumeric: cells.some((cell) => typeof cell === "number"),
     };
   });
