@@ -93,7 +93,7 @@ test("broken messages, and methods that do not exist, end in errors", async () =
     });
   for (const method of ["KV/Range", "KV/Put", "KV/Txn", "KV/Compact", "Lease/LeaseGrant"]) {
     // A field whose length goes beyond the message.
-    expect(await send(`/etcdserverpb.${method}`, Buffer.from([0x0a, 0x7f, 1]))).toBeOneOf([3, 13]);
+    expect(await send(`/etcdserverpb.${method}`, Buffer.from([0x0a, 0x7f, 1]))).toBe(13);
   }
   expect(await send("/etcdserverpb.KV/Unknown", Buffer.alloc(0))).toBe(12);
   expect(await send("/etcdserverpb.Unknown/Range", Buffer.alloc(0))).toBe(12);

@@ -63,5 +63,7 @@ export const ANSWER_LOST = etcdError("request timed out, possibly due to previou
 
 /** Returns the error for arguments that the codec refuses: its messages are texts of etcd. */
 export function argumentError(message: string): GrpcError {
-  return new GrpcError(STATUS.invalidArgument, `etcdserver: ${message}`);
+  // As grpc-go answers a broken protobuf.
+  const status = message.startsWith("a message is malformed") ? STATUS.internal : STATUS.invalidArgument;
+  return new GrpcError(status, `etcdserver: ${message}`);
 }
