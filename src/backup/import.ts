@@ -2,9 +2,9 @@ import { RaftKvError } from "../base/errors.ts";
 import { textOf } from "../base/byte-string.ts";
 import type { EtcdClient } from "../client/etcd-client.ts";
 import type { FrontendClient } from "../client/frontend-client.ts";
-import { refusedWrite } from "../rpc/arguments.ts";
+import { MAX_ETCD_REQUEST_BYTES, refusedWrite, type TextLimits } from "../rpc/arguments.ts";
 import { encodeWrite, splitWrite } from "../kv/write-codec.ts";
-import { LineError, readLines } from "./json-lines.ts";
+import { LineError, readLines, type Line } from "./json-lines.ts";
 
 export interface ImportTarget {
   readonly frontend: FrontendClient;
@@ -28,6 +28,9 @@ const MAX_BATCH_BYTES = 256 * 1024;
 const MAX_BATCH_LINES = 1024;
 /** The limit of etcd. */
 const MAX_OPERATIONS = 128;
+
+/** Of PutMany, as in config.ini. Only the servers know their own. */
+const DEFAULT_LIMITS: TextLimits = { maxKeyBytes: 4096, maxValueBytes: 1024 * 1024 };
 
 const MAX_IN_FLIGHT = 4;
 
@@ -79,8 +82,8 @@ async function* batchesOf(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Lin
   try {
     for await (const lines of readLines(chunks)) {
       for (const line of lines) {
-        const { key, value, ttl } = line;
-        const isPlain = ttl === null && textOf(key) !== null && textOf(value) !== null;
+        const { key, ttl } = line;
+        const isPlain = isForPutMany(line);
         const bytes = encodeWrite(line);
         if (batch !== null && !hasRoom(batch, { isPlain, ttl, key, bytes: bytes.length })) {
           yield batch;
@@ -98,6 +101,13 @@ async function* batchesOf(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Lin
     throw error;
   }
   if (batch !== null) yield batch;
+}
+
+function isForPutMany({ key, value, ttl }: Line): boolean {
+  if (ttl !== null || textOf(key) === null || textOf(value) === null) return false;
+  // Clients of etcd can exceed the default limits of PutMany. Raised limits can exceed that of etcd.
+  const fits = key.length <= DEFAULT_LIMITS.maxKeyBytes && value.length <= DEFAULT_LIMITS.maxValueBytes;
+  return fits || encodeWrite({ key, value }).length > MAX_ETCD_REQUEST_BYTES;
 }
 
 function hasRoom(
@@ -134,10 +144,12 @@ async function sendBatch(
     await frontend.call("PutMany", { writes });
     return;
   }
-  const lease = ttl === null ? "0" : (await etcd.call("Lease/LeaseGrant", { TTL: ttl })).ID;
-  await etcd.call("KV/Txn", {
-    success: writes.map((write) => ({ request_put: { ...splitWrite(write), lease } })),
-  });
+  const lease = ttl === null ? {} : { lease: (await etcd.call("Lease/LeaseGrant", { TTL: ttl })).ID };
+  const puts = writes.map((write) => ({ ...splitWrite(write), ...lease }));
+  const [first] = puts;
+  // The largest put does not fit into a transaction.
+  if (first !== undefined && puts.length === 1) await etcd.call("KV/Put", first);
+  else await etcd.call("KV/Txn", { success: puts.map((put) => ({ request_put: put })) });
 }
 
 /** The cluster names a bad write by its position in the batch. Returns an error that names its line instead. */

@@ -100,12 +100,14 @@ test("I3: a batch has at most 1,024 lines and 256 KiB, and a larger value is a b
 test("I1: unusual keys and values arrive exactly as they are, also from stdin", async () => {
   await using frontend = await storingFrontend();
   const texts = ["__proto__", "\0", "\n", '"', "\ud800", "🙂", "\u2028", "x".repeat(300_000)];
-  const stdin = texts.map((text) => `${JSON.stringify({ key: text, value: text })}\n`).join("");
+  const stdin = texts
+    .map((text) => `${JSON.stringify({ key: text.slice(0, 4096), value: text })}\n`)
+    .join("");
   const args = ["import", "-", "--address", frontend.address, "--json"];
   const { exitCode, stdout, stderr } = await raftkv(args, { stdin });
   expect([exitCode, stderr]).toEqual([0, ""]);
   expect(JSON.parse(stdout)).toMatchObject({ ok: true, file: "-", lines: texts.length });
-  expect(frontend.store).toEqual(new Map(texts.map((text) => [text, text])));
+  expect(frontend.store).toEqual(new Map(texts.map((text) => [text.slice(0, 4096), text])));
 });
 
 test("I2: a bad line ends the import after all lines before it, and the error names it", async () => {

@@ -55,6 +55,9 @@ test("I1: an export contains exactly the pairs that were imported", async () => 
   const lines = [
     ...ODD_PAIRS.map(([key, value]) => formatLine({ key: bytes(key), value: bytes(value), ttl: null })),
     ...ODD_BYTES.map(formatLine),
+    // Only the API of etcd accepts these. The second one is its largest request.
+    formatLine({ key: "k".repeat(5000), value: "", ttl: null }),
+    formatLine({ key: "L", value: "v".repeat(1.5 * 1024 * 1024 - 7), ttl: null }),
   ];
   const again = formatLine({ key: "binary", value: "\xff, replaced", ttl: null });
   await Bun.write(join(cluster.directory, "odd.jsonl"), [again, ...lines].join(""));

@@ -1,9 +1,7 @@
 /** Limits the work of decoding a request, which is done before the rights of its client are known. */
 import { MessageCursor } from "../../base/message-cursor.ts";
 import { invalid } from "../../base/received.ts";
-
-/** The limit of etcd. An entry of the log that does not fit into a message between servers holds up all later ones. */
-const MAX_REQUEST_BYTES = 1.5 * 1024 * 1024;
+import { MAX_ETCD_REQUEST_BYTES } from "../../rpc/arguments.ts";
 
 /**
  * Tags, lengths and numbers in one request: 24 for each operation of the largest transaction. A request with millions of tiny fields
@@ -13,7 +11,7 @@ const MAX_INTEGERS = 100_000;
 
 /** Returns a cursor at the start of a request. This function and the cursor throw RaftKvError "invalidArgument". */
 export function requestCursor(request: Buffer): MessageCursor {
-  if (request.length > MAX_REQUEST_BYTES) throw invalid("request is too large");
+  if (request.length > MAX_ETCD_REQUEST_BYTES) throw invalid("request is too large");
   const cursor = new MessageCursor(request);
   return request.length <= MAX_INTEGERS ? cursor : new CountingCursor(cursor, { integers: 0 });
 }
