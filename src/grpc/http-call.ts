@@ -10,6 +10,9 @@ import type { ByteStream } from "./tcp-socket.ts";
 
 const NO_FIELDS: FixedFields = [];
 
+/** What a chunk of the body takes in memory beside its bytes. */
+const CHUNK_BYTES = 128;
+
 /** Answers the request when all of it has arrived. */
 export class HttpCall extends EventEmitter implements StreamListener {
   readonly #connection: ByteStream;
@@ -39,7 +42,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
   data(bytes: Buffer, start: number, end: number, isLast: boolean): void {
     this.#bodyBytes += end - start;
     if (this.#bodyBytes <= MAX_BODY_BYTES) {
-      this.#stream.hold(end - start);
+      this.#stream.hold(end - start + CHUNK_BYTES);
       this.#body.push(Buffer.from(bytes.subarray(start, end)));
     }
     if (isLast) this.ended();

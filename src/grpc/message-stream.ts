@@ -29,11 +29,17 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
 
   /** Yields the peer's messages. Throws GrpcError if the call ends before the peer has sent its last one. */
   async *[Symbol.asyncIterator](): AsyncGenerator<Buffer> {
+    // Messages count until later ones are read. The variables of a waiting reader kept 1.4 MB for each idle stream.
+    let readBytes = 0;
     for (;;) {
       const messages = this.#messages;
       this.#messages = [];
+      if (messages.length > 0) {
+        this.call.hold(-readBytes);
+        readBytes = 0;
+      }
       for (const message of messages) {
-        this.call.hold(-message.length - MESSAGE_BYTES);
+        readBytes += message.length + MESSAGE_BYTES;
         yield message;
       }
       if (this.#messages.length > 0) continue;

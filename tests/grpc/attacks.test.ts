@@ -374,3 +374,14 @@ test("a message that waits for a larger one arrives although its window has grow
   send(Buffer.alloc(30_000));
   await waitFor("both messages are answered", () => peer.dataOf(3).length > 70_000);
 });
+
+test("a body in tiny frames counts with the memory that they take", async () => {
+  const { port, server } = await startServer();
+  const peer = rawClient(port);
+  peer.headers(1, { ...requestFields("/"), "content-type": "application/json" });
+  for (let n = 0; n < 1000; n += 1) peer.data(1, Buffer.alloc(5));
+  peer.call(3, ECHO);
+  peer.flush();
+  await waitFor("the later call is answered", () => peer.dataOf(3).length > 0);
+  expect(server.heldBytes).toBeGreaterThan(100_000);
+});
