@@ -26,6 +26,8 @@ export function relayStream(leaders: LeaderStreams, path: string, begin: () => R
     let hasEnded = false;
     const passRequests = async (): Promise<void> => {
       for await (const request of stream) {
+        // A request is kept until its answer is passed on, so a client that does not read cannot ask for more.
+        await stream.room();
         relayed.requested(request);
         server?.call.send(frameMessage(request));
         // Further requests wait at the client while there is no server.

@@ -1,0 +1,32 @@
+import { expect, test } from "bun:test";
+import type { LeaderStreams } from "../../src/frontend/leader-streams.ts";
+import { RelayedRenewals } from "../../src/frontend/relayed-renewals.ts";
+import { relayStream } from "../../src/frontend/stream-relay.ts";
+import type { ServerCall } from "../../src/grpc/server-call.ts";
+import { waitFor } from "../cluster/waiting.ts";
+
+test("I4: the frontend keeps no further requests of a client that does not read its answers", async () => {
+  const end = Promise.withResolvers<{ done: true }>();
+  const upstream = {
+    call: { send() {} },
+    room: async () => {},
+    [Symbol.asyncIterator]: () => ({ next: () => end.promise }),
+  };
+  const leaders = {
+    follow: (_client: object, _path: string, relay: (next: object) => Promise<void>) => relay(upstream),
+  };
+  const call = { isDrained: false, remainingMs: null, beginWork() {}, hold() {}, allowMore() {}, end() {} };
+  const renewals = new RelayedRenewals();
+  const handler = relayStream(
+    leaders as unknown as LeaderStreams,
+    "/",
+    () => renewals,
+  )(call as unknown as ServerCall);
+  for (let n = 0; n < 3; n += 1) handler.message(Buffer.alloc(0));
+  await new Promise((resolve) => setImmediate(resolve));
+  expect(renewals.resume()).toHaveLength(0);
+  call.isDrained = true;
+  handler.drained();
+  await waitFor("the requests are passed on", () => renewals.resume().length === 3);
+  end.resolve({ done: true });
+});
