@@ -1,4 +1,4 @@
-import { decodeText } from "./text.ts";
+import { decodeText, isText } from "./text.ts";
 
 /**
  * Bytes as a string with one character for each byte, from U+0000 to U+00FF. Unlike a buffer, it can be the key of a Map,
@@ -7,6 +7,12 @@ import { decodeText } from "./text.ts";
 export type ByteString = string;
 
 const NOT_ASCII = /[^\0-\x7f]/;
+
+/** Returns whether the bytes are valid UTF-8, without decoding them. */
+export function holdsText(bytes: ByteString): boolean {
+  const isAscii = Buffer.byteLength(bytes) === bytes.length;
+  return isAscii || isText(Buffer.from(bytes, "latin1"));
+}
 
 /** Returns null if the bytes are not valid UTF-8. */
 export function textOf(bytes: ByteString): string | null {

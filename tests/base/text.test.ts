@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { assert, integer, property, string, uint8Array } from "fast-check";
-import { decodeText, encodeText } from "../../src/base/text.ts";
+import { array, assert, constantFrom, integer, property, string, uint8Array } from "fast-check";
+import { decodeText, encodeText, isText } from "../../src/base/text.ts";
 
 describe("keys and values", () => {
   test("I1: every string is decoded exactly, also with lone surrogates", () => {
@@ -49,4 +49,15 @@ describe("keys and values", () => {
       { numRuns: 2000 },
     );
   });
+});
+
+test("I2: bytes are text exactly if they can be decoded", () => {
+  const parts = array(constantFrom("eda080", "edb080", "ed9fbf", "eda0", "ed", "80", "61"), { maxLength: 4 });
+  assert(
+    property(parts, (hex) => {
+      const bytes = Buffer.from(hex.join(""), "hex");
+      expect(isText(bytes)).toBe(decodeText(bytes) !== null);
+    }),
+    { numRuns: 2000, seed: 1 },
+  );
 });

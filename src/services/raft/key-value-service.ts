@@ -1,5 +1,5 @@
 /** The service KeyValueStore: calls from clients, frontends and the other servers of the cluster. */
-import { textOf } from "../../base/byte-string.ts";
+import { holdsText } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { invalid } from "../../base/received.ts";
 import type { Limits } from "../../config/config.ts";
@@ -174,7 +174,7 @@ async function get(
   const denial = denialOf(() => rights.check(call, () => reading([key])));
   if (denial !== null) return { key: request.arg, ...denial };
   const value = node.get(key);
-  if (value !== undefined && textOf(value) === null) {
+  if (value !== undefined && !holdsText(value)) {
     const error = "the value is not UTF-8 text; clients of etcd can read it";
     return { key: request.arg, error, code: "FAILED_PRECONDITION" };
   }
