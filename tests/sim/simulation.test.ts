@@ -13,3 +13,7 @@ test(`${SEEDS} simulated clusters violate no property`, async () => {
   expect(`${stdout}${stderr}`).toContain(`seeds 1 to ${SEEDS}: every property held`);
   expect(exitCode).toBe(0);
 });
+
+test("a slow election after the leadership transfer of a stopping leader is no violation", async () => {
+  expect((await raftkv(["simulate", "--seed", "550884"])).exitCode).toBe(0);
+});

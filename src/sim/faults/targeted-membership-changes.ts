@@ -96,10 +96,15 @@ function stopLeader(healed: HealedCluster): void {
   healed.beginPhase(`server ${id}, the leader, is stopped: it must transfer leadership first`);
   leader.server.stop();
   const others = voters.filter(({ server }) => server !== leader.server);
-  const hasNewLeader = healed.runUntil(CONVERGENCE_US, () =>
-    others.some(({ node }) => node.status().role === "leader"),
-  );
-  check("Leadership transfer", hasNewLeader && countCandidacies(healed) === candidacies, () => {
+  let isTransferred = false;
+  const hasNewLeader = healed.runUntil(CONVERGENCE_US, () => {
+    const isElected = others.some(({ node }) => node.status().role === "leader");
+    // The successor's election may time out after it has begun: a vote can wait behind a snapshot on a slow disk.
+    const hasBegun = isElected || leader.node.status().currentTerm > currentTerm;
+    isTransferred ||= hasBegun && countCandidacies(healed) === candidacies;
+    return isElected;
+  });
+  check("Leadership transfer", hasNewLeader && isTransferred, () => {
     return `server ${id} led term ${currentTerm} and stopped without a leadership transfer: ${healed.describe()}`;
   });
   healed.converge("after the leader stopped");
