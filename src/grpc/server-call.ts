@@ -187,14 +187,17 @@ export class ServerCall implements StreamListener {
 
   closed({ kind }: StreamEnd): void {
     if (kind === "complete" || this.#isOver) return;
+    const { onCancelled } = this;
     this.#over(STATUS.cancelled);
     this.#isLost = kind === "lost";
-    this.onCancelled?.();
+    onCancelled?.();
     this.#handler?.cancelled();
   }
 
   #over(status: number): void {
     this.#isOver = true;
+    // The handler may refer to the request, and the client may never read the answer.
+    this.onCancelled = null;
     this.onEnded?.(status);
   }
 

@@ -385,3 +385,19 @@ test("a body in tiny frames counts with the memory that they take", async () => 
   await waitFor("the later call is answered", () => peer.dataOf(3).length > 0);
   expect(server.heldBytes).toBeGreaterThan(100_000);
 });
+
+test("a call whose answer is not read does not keep its cancellation handler", async () => {
+  const kept = Promise.withResolvers<unknown>();
+  const { port } = await startServer({
+    [HOLD]: unary((request, each) => {
+      each.onCancelled = () => request;
+      each.send(frameMessage(Buffer.alloc(0)));
+      each.end();
+      kept.resolve(each.onCancelled);
+    }),
+  });
+  const peer = rawClient(port, [[SETTING.initialWindowBytes, 0]]);
+  peer.call(1, HOLD);
+  peer.flush();
+  expect(await kept.promise).toBeNull();
+});

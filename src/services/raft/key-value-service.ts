@@ -165,20 +165,21 @@ async function get(
   request: StringArg,
   call: CallContext,
 ): Promise<Outgoing<KeyValue>> {
+  // Answers have this copy. `request.arg` would keep the whole request until the client reads.
   const key = parseKey(request.arg, limits);
   // Without TLS, local reads always work, as clients of the original API expect.
   if (request.consistency === "LINEARIZABLE" || (rights.isCatchingUp && acceptsOnlyTls())) {
     const refusal = readRefusal(await node.read());
-    if (refusal !== null) return { key: request.arg, ...refusal };
+    if (refusal !== null) return { key, ...refusal };
   }
   const denial = denialOf(() => rights.check(call, () => reading([key])));
-  if (denial !== null) return { key: request.arg, ...denial };
+  if (denial !== null) return { key, ...denial };
   const value = node.get(key);
   if (value !== undefined && !holdsText(value)) {
     const error = "the value is not UTF-8 text; clients of etcd can read it";
-    return { key: request.arg, error, code: "FAILED_PRECONDITION" };
+    return { key, error, code: "FAILED_PRECONDITION" };
   }
-  return { key: request.arg, value: value ?? "", found: value !== undefined };
+  return { key, value: value ?? "", found: value !== undefined };
 }
 
 /** `parse` throws RaftKvError "invalidArgument" for an invalid request. */
