@@ -261,3 +261,48 @@ describe("E5: a higher term", () => {
     expect(server.status).toMatchObject({ currentTerm: 7, votedFor: null, leaderId: null });
   });
 });
+
+test("each change of role and leader is reported once", () => {
+  const server = new TestServer().lead();
+  for (let heartbeats = 0; heartbeats < 2; heartbeats++) server.answerTo(appendEntries(2, [0, 0]));
+  server.tick(10);
+  server.answerTo(appendEntries(2, [0, 0]));
+  expect(server.events).toEqual([
+    { kind: "becamePreCandidate", term: 0 },
+    { kind: "becameCandidate", term: 1 },
+    { kind: "becameLeader", term: 1 },
+    { kind: "becameFollower", term: 2, reason: "higherTerm" },
+    { kind: "leaderKnown", term: 2, leaderId: 1 },
+    { kind: "becamePreCandidate", term: 2 },
+    { kind: "becameFollower", term: 2, reason: "otherLeader" },
+    { kind: "leaderKnown", term: 2, leaderId: 1 },
+  ]);
+});
+
+test("a server that cannot stand for election needs one turn per election timeout", () => {
+  const server = new TestServer({ voters: [1, 2] });
+  const ticks = Array.from({ length: 25 }, (_, at) => at + 1);
+  expect(ticks.filter(() => server.turn((raft) => raft.tick()))).toEqual([10, 20]);
+});
+
+test("E6: a pre-vote for an earlier term does not count", () => {
+  const server = preCandidate({ term: 3 });
+  server.receive(1, requestVote(3, 0, [0, 0], { preVote: true }), voteReply(3, true));
+  expect(server.status.role).toBe("preCandidate");
+});
+
+test("E2: an earlier write does not let a candidate request votes, and its timer begins anew even if it never does", () => {
+  const server = new TestServer({ term: 1 });
+  server.ask(appendEntries(1, [0, 0], { terms: [1] }));
+  server.tick(19);
+  for (const { to, request } of server.takeSent()) server.receive(to, request, voteReply(2, true));
+  server.persist(1);
+  expect([server.status.role, server.outbox]).toEqual(["candidate", []]);
+  server.ask(requestVote(3, 1, [0, 0]));
+  server.tick(9);
+  expect(server.status.role).toBe("follower");
+});
+
+test("a server does not start if heartbeats are as rare as election timeouts", () => {
+  expect(() => new TestServer({ options: { heartbeatTicks: 10 } })).toThrow("more frequent");
+});

@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { encodeMessage } from "../../src/base/message-writer.ts";
 import { decodeEntry, encodeEntry } from "../../src/raft/entry-codec.ts";
 import type { Entry, Member } from "../../src/raft/entry.ts";
 import { configurationEntry } from "./raft-values.ts";
@@ -23,4 +24,24 @@ test.each<[string, readonly Member[]]>([
   ["invalid address", [voter(0, "h".repeat(301))]],
 ])("I2: an invalid configuration is refused: %s", (why, configuration) => {
   expect(() => decodeEntry(1, encodeEntry(configurationEntry(1, 1, configuration)))).toThrow(why);
+});
+
+test("unknown fields are skipped, the term may come last, and a negative one is refused", () => {
+  const member = encodeMessage([
+    [99, "\xff\xff"],
+    [3, 1],
+  ]);
+  const configuration = encodeMessage([
+    [99, "\xff\xff"],
+    [16, 2],
+    [19, member],
+    [1, 4],
+  ]);
+  expect(decodeEntry(1, configuration)).toEqual(configurationEntry(1, 4, [voter(0)]));
+  const command = encodeMessage([
+    [2, "k"],
+    [1, 4],
+  ]);
+  expect(decodeEntry(1, command)).toEqual({ index: 1, term: 4, payload: { kind: "command", command } });
+  expect(() => decodeEntry(1, encodeMessage([[1, -1]]))).toThrow("entry term");
 });

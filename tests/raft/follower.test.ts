@@ -178,3 +178,8 @@ describe("requests written by hand", () => {
     expect(server.log.slice(1)).toEqual([...entriesOf(1, 2, 2)]);
   });
 });
+
+test("a request of an earlier term is refused without an event", () => {
+  const server = new TestServer({ term: 2 });
+  expect([server.answerTo(appendEntries(1, [0, 0])), server.events]).toEqual([refused(2), []]);
+});

@@ -197,6 +197,7 @@ describe("late, repeated and unexpected replies", () => {
     expect(shapeOf(heartbeat)).toBe("3+0");
     leader.receive(1, heartbeat, refused(1, [2, 0]));
     expect(sentTo(leader, 1).map(shapeOf)).toEqual(["1+2"]);
+    expect(leader.events.at(-1)).toEqual({ kind: "followerLostEntries", followerId: 1, matchIndex: 1 });
     leader.receive(1, heartbeat, refused(1, [2, 0]));
     expect(sentTo(leader, 1).map(shapeOf)).toEqual([]);
   });

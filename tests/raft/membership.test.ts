@@ -1,5 +1,10 @@
 import { describe, expect, test } from "bun:test";
-import { MAX_MEMBERS, type ConfigurationChange } from "../../src/raft/configuration.ts";
+import {
+  initialConfiguration,
+  isSameConfiguration,
+  MAX_MEMBERS,
+  type ConfigurationChange,
+} from "../../src/raft/configuration.ts";
 import { TestServer } from "./harness.ts";
 import {
   accepted,
@@ -308,4 +313,77 @@ describe("removed servers", () => {
     expect(server.disk.hardState).toEqual({ currentTerm: 5, votedFor: null, abstainsUntil: null });
     expect(server.answerTo(requestVote(6, 1, [9, 3]))).toEqual(voteReply(6, true));
   });
+});
+
+test("configurations are in the order of their ids, and the same only if all members are", () => {
+  const leader = new TestServer({ voters: [4, 0, 2] }).lead();
+  commit(leader, add(1));
+  expect(leader.status.configuration.map(({ id }) => id)).toEqual([0, 1, 2, 4]);
+  const others = [
+    members([0, 1]),
+    members([0, 1, 2]),
+    members([0, 2]),
+    members([0], [1]),
+    initialConfiguration([0, 1], String),
+  ];
+  expect(others.map((other) => isSameConfiguration(members([0, 1]), other))).toEqual([
+    true,
+    false,
+    false,
+    false,
+    false,
+  ]);
+});
+
+test("the only voter can remove a non-voter, and a member can move to its own address", () => {
+  const leader = new TestServer({ voters: [0] }).elect();
+  for (const change of [add(1, "a:1"), { kind: "move", id: 1, address: "a:1" } as const, remove(1)])
+    commit(leader, change);
+});
+
+test("a follower does not move while the other one is unreachable", () => {
+  const leader = new TestServer().lead();
+  for (let ticks = 0; ticks < 20; ticks += 1) {
+    leader.tick();
+    leader.acceptAll(1);
+  }
+  expect(leader.change({ kind: "move", id: 1, address: "a:1" })).toMatchObject({ why: "noQuorum" });
+  expect(leader.change({ kind: "move", id: 2, address: "a:1" })).toMatchObject({ kind: "accepted" });
+});
+
+test("M5: a new member is probed at the end of the log, and no entries are kept for it before it replies", () => {
+  const leader = new TestServer().lead();
+  leader.change(add(3));
+  expect(appendsIn(leader.takeSent(), 3)).toMatchObject([{ prevLogIndex: 2, entries: [] }]);
+  expect(leader.turn((raft) => raft.replicatedIndex)).toBe(1);
+});
+
+test("M5: a non-voter gets the committed entries only, also when later ones would fit the batch", () => {
+  const leader = new TestServer({ configuration: members([0], [1]) });
+  leader.tick(10);
+  leader.persist();
+  leader.acceptAll();
+  for (const text of "ab") leader.propose(text);
+  leader.persist(1);
+  expect(appendsIn(leader.takeSent(), 1)).toMatchObject([{ entries: [{ index: 2 }] }]);
+});
+
+test.each([
+  ["at once if no follower has disk space", true, 0],
+  ["after an election timeout if its successor does not catch up", false, 20],
+])("M4: a removed leader steps down %s", (_, diskFull, ticks) => {
+  const leader = new TestServer().lead();
+  leader.change(remove(0));
+  const change = leader.takeSent();
+  leader.propose("never acknowledged");
+  leader.takeSent();
+  for (const { to, request } of change) leader.receive(to, request, { ...accepted(1), diskFull });
+  for (let tick = 0; tick < ticks; tick += 1) {
+    leader.acceptAll();
+    // After this, a heartbeat is due with the last tick.
+    if (tick === ticks - 3) leader.turn((raft) => raft.stalled());
+    leader.tick();
+  }
+  expect(leader.events.at(-1)).toEqual({ kind: "becameFollower", term: 1, reason: "removed" });
+  expect(leader.takeSent()).toEqual([]);
 });

@@ -219,3 +219,49 @@ describe("Raft figure 7", () => {
     });
   }
 });
+
+test.each([
+  ["after the leader's last entry of that term", [1, 1], "3+3"],
+  ["at the follower's first entry of a term that the leader lacks", [3, 2], "2+4"],
+  ["at the end of a shorter log", [5, 0], "4+2"],
+] as const)("R10: after a conflict the next probe begins %s", (_, conflict, shape) => {
+  const leader = new TestServer({ log: logOf(1, 1, 1, 3, 3) }).elect();
+  for (const probe of sentTo(leader, 1)) leader.receive(1, probe, refused(4, conflict));
+  expect(sentTo(leader, 1).map(shapeOf)).toEqual([shape]);
+});
+
+test("R5: the loss of a heartbeat, or of entries that have arrived since, does not slow replication down", () => {
+  const leader = new TestServer().lead();
+  leader.tick(3);
+  leader.propose("a");
+  const lost = sentTo(leader, 1);
+  leader.receive(1, appendEntries(1, [2, 1]), accepted(1));
+  for (const request of lost) leader.lose(1, request);
+  leader.receive(1, appendEntries(1, [2, 1]), refused(1));
+  for (const text of "bc") leader.propose(text);
+  expect(sentTo(leader, 1).map(shapeOf)).toEqual(["2+1", "3+1"]);
+});
+
+test("R5: a reply with an earlier term than its request counts for nothing", () => {
+  const leader = new TestServer({ term: 1 }).elect();
+  for (const probe of sentTo(leader, 1)) leader.receive(1, probe, accepted(1));
+  expect(leader.status.commitIndex).toBe(0);
+});
+
+test("an idle follower learns a new commit index at once, but with at most one message per tick", () => {
+  const leader = new TestServer().lead();
+  const told = () =>
+    appendsIn(leader.acceptAll(), 1)
+      .filter(({ entries }) => entries.length === 0)
+      .map(({ leaderCommit }) => leaderCommit);
+  leader.tick(3);
+  expect(told()).toEqual([1]);
+  leader.propose("a");
+  expect(told()).toEqual([2]);
+  leader.propose("b");
+  expect(told()).toEqual([]);
+  for (const expected of [[3], []]) {
+    leader.tick();
+    expect(told()).toEqual(expected);
+  }
+});

@@ -11,6 +11,7 @@ import {
   installReply,
   installSnapshot,
   logOf,
+  members,
   refused,
   requestVote,
   shapeOf,
@@ -360,4 +361,41 @@ describe("an AppendEntries that overlaps discarded entries", () => {
     expect(server.answerTo(appendEntries(3, [6, 3]))).toEqual(refused(3, [6, 2]));
     expect(server.answerTo(appendEntries(3, [9, 3]))).toEqual(refused(3, [7, 0]));
   });
+});
+
+test("S2: the log is kept for followers that can continue at its base, and not for those before it", () => {
+  const leader = new TestServer().lead();
+  for (const [through, replicated] of [
+    [1, 1],
+    [2, 3],
+  ] as const) {
+    leader.propose("a");
+    leader.persist();
+    leader.acceptAll(1);
+    leader.compact(through);
+    expect(leader.turn((raft) => raft.replicatedIndex)).toBe(replicated);
+  }
+});
+
+test.each([
+  [1, "leader"],
+  [0, "follower"],
+] as const)(
+  "E8: with nothing but a reply of term %d to its snapshot, the leader of term 1 is a %s",
+  (term, role) => {
+    const leader = leaderThatCompacted();
+    const request = takeSnapshotSent(leader);
+    leader.receive(2, request, installReply(term, true));
+    leader.tick(19);
+    expect(leader.status.role).toBe(role);
+  },
+);
+
+test("an installed snapshot is reported, and then its configuration", () => {
+  const server = new TestServer({ term: 1 });
+  server.answerTo(installSnapshot(1, [7, 1], 1, members([0, 1])));
+  expect(server.events.slice(1)).toMatchObject([
+    { kind: "installed", index: 7 },
+    { kind: "configurationChanged", index: 7 },
+  ]);
 });

@@ -148,3 +148,16 @@ describe("a follower that receives TimeoutNow", () => {
     }
   });
 });
+
+test("a repeated TimeoutNow is reported once, and a higher term in its reply deposes the leader", () => {
+  const leader = new TestServer().lead();
+  leader.transfer(1);
+  leader.tick(3);
+  for (const [to, request] of calls(leader.takeSent()))
+    leader.receive(to, request, { ...doesNotStand, term: 2 });
+  expect(leader.events.slice(-3).map(({ kind }) => kind)).toEqual([
+    "becameLeader",
+    "transferStarted",
+    "becameFollower",
+  ]);
+});

@@ -212,3 +212,22 @@ describe("pre-votes", () => {
     expect(server.disk.pendingCount).toBe(0);
   });
 });
+
+test("E1: a pre-vote for the current term follows the vote, and a repeated vote is not written again", () => {
+  const server = new TestServer({ term: 3, votedFor: 1 });
+  expect(server.answerTo(requestVote(3, 2, [0, 0], { preVote: true }))).toEqual(voteReply(3, false));
+  expect(server.replies.get(server.ask(requestVote(3, 1, [0, 0])))).toEqual(voteReply(3, true));
+});
+
+test("E7: a leader denies pre-votes however long its election took", () => {
+  const server = new TestServer({ options: { randomInt: (_, max) => max } });
+  server.tick(20);
+  for (const ticks of [15, 0]) {
+    for (const { to, request } of server.takeSent()) server.receive(to, request, voteReply(1, true));
+    server.persist();
+    server.tick(ticks);
+  }
+  expect(server.answerTo(requestVote(2, 2, [9, 1], { preVote: true }))).toEqual(voteReply(1, false));
+  expect(server.answerTo(requestVote(1, 2, [9, 1]))).toEqual(voteReply(1, false));
+  expect(server.status.role).toBe("leader");
+});
