@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { NO_SPACE, parseInfoChange, type InfoChange } from "../../src/kv/cluster-info.ts";
 import { decodeCommand, encodeCommand } from "../../src/kv/command-codec.ts";
-import type { Command } from "../../src/kv/command.ts";
+import { type Command, type CommandContent } from "../../src/kv/command.ts";
 import { put } from "./command-arbitrary.ts";
 import { machineAfter, machineFrom, sectionsOf } from "./machines.ts";
 
@@ -40,8 +40,35 @@ test.each([
   "{",
   '{"kind":"other","id":1,"attributes":{}}',
   '{"kind":"member","id":1}',
+  '{"kind":"member","id":0.5,"attributes":{}}',
+  '{"kind":"member","id":1,"attributes":{"name":1}}',
+  '{"kind":"member","id":1,"attributes":{"isLearner":1}}',
+  '{"kind":"alarm","alarm":{"member":1,"type":1},"isActive":true}',
+  '{"kind":"alarm","alarm":{"member":"1","type":"1"},"isActive":true}',
+  '{"kind":"alarm","alarm":{"member":"1","type":1}}',
   '{"kind":"member","id":1,"attributes":{"peerUrls":[1]}}',
   '{"kind":"alarm","alarm":{"member":"x","type":1},"isActive":true}',
 ])("I2: %s is no change of a member or an alarm", (text) => {
   expect(parseInfoChange(text)).toBeNull();
+});
+
+const PUT = { kind: "put", key: "k", value: "", lease: 0n, wantsFormer: false } as const;
+const DELETE = { kind: "delete", range: { start: "k", end: null }, wantsFormer: false } as const;
+const DELETING = { kind: "transaction", compare: [], success: [DELETE], failure: [] } as const;
+
+test.each<[string, "refused" | "applied", CommandContent]>([
+  ["a put", "refused", { kind: "operation", operation: PUT }],
+  ["a batch", "refused", { kind: "putMany", writes: [PUT] }],
+  ["a new lease", "refused", { kind: "grantLease", lease: 1n, ttlSeconds: 1 }],
+  [
+    "a transaction with a put in its other branch",
+    "refused",
+    { kind: "operation", operation: { ...DELETING, failure: [PUT] } },
+  ],
+  ["a transaction that deletes", "applied", { kind: "operation", operation: DELETING }],
+  ["a compaction", "applied", { kind: "compact", revision: 1 }],
+])("during an alarm for lack of space, %s is %s", (_, kind, content) => {
+  expect(machineAfter([alarm("0", true)]).apply(2, { ...content, request: null, routed: null }).kind).toBe(
+    kind,
+  );
 });

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { Command } from "../../src/kv/command.ts";
-import { SECTION_LENGTH } from "../../src/kv/kv-state.ts";
+import { SECTION_LENGTH, sectionsOf as sectionsOfState } from "../../src/kv/kv-state.ts";
 import { RETRY_WINDOW_CAPACITY } from "../../src/kv/retry-window.ts";
 import { KvStateMachine } from "../../src/kv/state-machine.ts";
 import { anyBytes, collidingLog, put } from "./command-arbitrary.ts";
@@ -182,4 +182,23 @@ test("S6: no section takes long, also when all keys have changed since the last 
   // They look at 3,000 keys and 3,001 changes.
   expect(sections.length).toBeGreaterThanOrEqual(5);
   expect(entriesOf(loaded(sectionsOf(machine), machine.appliedIndex))).toEqual(entriesOf(machine));
+});
+
+test("S5: a loaded state gives the same sections again, and reading them keeps no history in memory", () => {
+  const machine = machineAfter([put("k", "A"), put("k", "B")]);
+  const state = loaded(sectionsOf(machine), 2);
+  expect([...sectionsOfState(state)]).toEqual([...sectionsOf(machine)]);
+  const copy = new KvStateMachine();
+  copy.restore(state);
+  for (const each of [machine, copy]) {
+    each.apply(3, { kind: "compact", revision: 3, request: null, routed: null });
+    expect(each.store.history.length).toBe(1);
+  }
+});
+
+test("S6: a section ends after 1,024 keys that were created since the state was frozen", () => {
+  const machine = new KvStateMachine();
+  const frozen = machine.freeze();
+  for (let key = 0; key < 2048; key++) applyAll(machine, [put(`${key}`, "")]);
+  expect([...frozen.sections()].slice(2)).toEqual(['{"keys":[]}', '{"keys":[]}']);
 });

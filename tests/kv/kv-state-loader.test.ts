@@ -238,3 +238,51 @@ test("restored values take one byte of memory for each of their bytes", () => {
   expect(heapStats().extraMemorySize - before).toBeLessThan(1_500_000);
   expect(state.store.get("k7")?.value).toBe(`7\xff`.padEnd(1000, "\x80"));
 });
+
+test("S5: a section is refused if any one of its values has another type", () => {
+  const valid = Object.entries({
+    revisions: [1, 1],
+    leases: ["7", 60],
+    keys: ["k", "v", 1, 1, 1, "7"],
+    requests: ["1/1", FINGERPRINT, 100],
+    routedCalls: ["1/1", 100, 1, ""],
+    sessions: ["1", 1, 0],
+    clusterInfo: ['{"kind":"member","id":1,"attributes":{}}'],
+    auth: [5, ""],
+    roles: ["r"],
+    permissions: ["r", "a", "b", "read"],
+    users: ["u", "", 5, "v", "", 0],
+    userRoles: ["u", "r"],
+  } as Record<string, unknown[]>);
+  const before = [FIRST];
+  for (const [name, values] of valid) {
+    for (const [at, value] of values.entries()) {
+      for (const wrong of [[value], -1, 0.5]) {
+        const section = JSON.stringify({ [name]: values.with(at, wrong) });
+        expect(refusal([...before, section]), section).toBe(`section "${name}" has invalid content`);
+      }
+    }
+    before.push(JSON.stringify({ [name]: values }));
+  }
+  expect(refusal(before)).toBeNull();
+});
+
+test.each([
+  ["revision 0", ['{"revisions":[0,0]}']],
+  ["a third revision", ['{"revisions":[1,0,0]}']],
+  ["a compaction in the future", ['{"revisions":[1,2]}']],
+  ["a second section of revisions", [REVISIONS, REVISIONS]],
+  ["an unknown refusal", ['{"routedCalls":["1/1",1,0,"why"]}']],
+  ["a history that begins too early", [REVISIONS, changes([3, "a"])]],
+  ["users that never changed", ['{"auth":[1,""]}']],
+  [
+    "a permission that occurs twice",
+    ['{"auth":[5,""]}', '{"roles":["r"]}', '{"permissions":["r","a","b","read","r","a","b","write"]}'],
+  ],
+])("S5: a state with %s is refused", (_, sections) => {
+  expect(refusal([FIRST, ...sections])).toContain("invalid content");
+});
+
+test("S5: a history that ends before the present revision is incomplete", () => {
+  expect(refusal([FIRST, REVISIONS, changes([4, "a"], [5, "b"])])).toBe("sections are missing");
+});

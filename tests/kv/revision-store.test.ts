@@ -211,3 +211,74 @@ test("the size in bytes counts the present keys and values besides the history",
   store.commit();
   expect(store.byteLength - store.history.byteLength).toBe("kept".length + "new".length);
 });
+
+test("W3: compacted changes stay until the last reader releases them, however often another one does", () => {
+  const store = new RevisionStore();
+  for (const value of "12") change(store, ["a", value]);
+  const [first, second] = [store.hold(), store.hold()];
+  store.compact(3);
+  const lengths = [first, first, second].map((release) => {
+    release();
+    store.commit();
+    return store.history.length;
+  });
+  expect(lengths).toEqual([2, 2, 1]);
+});
+
+test("I3: a deleted key is forgotten with its last change, and readers skip changes that were dropped", () => {
+  const store = new RevisionStore();
+  change(store, ["a", "1"], ["b", "1"]);
+  change(store, ["a", null]);
+  change(store, ["c", "1"]);
+  const changes = store.history.from(2);
+  store.compact(3);
+  store.commit();
+  expect([...changes]).toMatchObject([
+    { key: "a", value: null, createRevision: 0, version: 0 },
+    { key: "c" },
+  ]);
+  store.compact(4);
+  store.commit();
+  expect([...store.keys(ALL)]).toEqual(["b", "c"]);
+  expect([0, 1].map((count) => store.history.revisionAfter(count))).toEqual([4, null]);
+});
+
+test("I4: a transaction frees 64 changes and twice its own, and up to 2,048 for a large value", () => {
+  const store = new RevisionStore();
+  for (let n = 0; n < 3000; n += 1) change(store, ["a", "1"]);
+  store.compact(store.revision);
+  const freed = ["x".repeat(100_000), "1", "1"].map((value) => {
+    const before = store.history.length;
+    change(store, ["a", value]);
+    return before + 1 - store.history.length;
+  });
+  expect(freed).toEqual([66, 2048, 66]);
+});
+
+test("the history counts the bytes of each change, and stores a long value that stays only with every 32nd version", () => {
+  const store = new RevisionStore();
+  const sizes = Array.from({ length: 34 }, () => {
+    const before = store.history.byteLength;
+    change(store, ["a", "x".repeat(64)]);
+    return store.history.byteLength - before;
+  });
+  expect(sizes).toEqual([16, ...Array<number>(31).fill(19), 19 + 65, 19]);
+  expect(at(store, 2)).toBe(`a${"x".repeat(64)}`);
+});
+
+test("I4: the changes of a range are looked up by key, unless that takes more than 1,000 steps", () => {
+  const store = new RevisionStore();
+  change(store, ["other", ""]);
+  const readsAll = (key: string): boolean => [...store.changesOf(singleKey(key), 2)][0]?.key === "other";
+  for (let n = 0; n < 999; n += 1) change(store, ["a", ""]);
+  expect([readsAll("a"), readsAll("missing")]).toEqual([false, false]);
+  change(store, ["a", ""]);
+  expect(readsAll("a")).toBe(true);
+});
+
+test("S6: the history is encoded in parts of 48 KiB, wherever its blocks end", () => {
+  const store = new RevisionStore();
+  // Each change takes 1 KiB.
+  for (let n = 0; n < 100; n += 1) change(store, [`${n}`.padEnd(1020), ""]);
+  expect(Array.from(store.freeze().changes, ({ length }) => length / 1024)).toEqual([48, 48, 4]);
+});

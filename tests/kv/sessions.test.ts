@@ -130,3 +130,10 @@ test("C1: a call is pending until it and all calls before it are answered", () =
   for (const number of [5, 4, 3]) numbers.finished(number);
   expect(numbers.next()).toEqual({ number: 6, pending: 6 });
 });
+
+test("C3: a call can be dropped after its session", () => {
+  const sessions = new Sessions(1);
+  sessions.restoreCall({ routerId: 4, routerCall: 1, index: 1, answer: null });
+  admit(sessions, 2, routedCall(5, 1));
+  expect([...sessions.sessions()]).toEqual([["5", { pending: 1, forgotten: 0 }]]);
+});

@@ -47,3 +47,10 @@ test("a range yields each key that stays once, while blocks are divided and remo
   }
   expect(found).toEqual([...staying]);
 });
+
+test("deleting a missing key changes nothing", () => {
+  const map = new SortedMap<number>();
+  map.set("b", 1);
+  map.delete("a");
+  expect([...map.keys("", null)]).toEqual(["b"]);
+});

@@ -159,3 +159,15 @@ describe("the digest", () => {
     expect(digestOf([])).toBe(0n);
   });
 });
+
+test("C3: the digest follows leases, and a lease without an id gets the first free one from its index on", () => {
+  const ids = { request: null, routed: null };
+  const grant = (lease: bigint): Command => ({ kind: "grantLease", lease, ttlSeconds: 9, ...ids });
+  const log: Command[] = [grant(3n), grant(4n), grant(0n), { kind: "revokeLease", lease: 3n, ...ids }];
+  const machine = new KvStateMachine(2);
+  machine.digest();
+  applyAll(machine, log);
+  expect(Array.from(machine.store.leases.all(), ({ id }) => id)).toEqual([4n, 5n]);
+  expect(machine.digest()).toBe(digestAfter(...log));
+  expect(machine.digest()).not.toBe(digestAfter(null, null, null, null));
+});

@@ -414,3 +414,50 @@ test("C1, S5: a refused call is refused again after a snapshot, although it woul
     answer: "keyNotFound",
   });
 });
+
+test.each([
+  ["equal", [2]],
+  ["notEqual", [1, 3]],
+  ["greater", [1]],
+  ["less", [3]],
+] as const)("revision 2 is %s for the operands %j", (relation, operands) => {
+  const machine = new KvStateMachine();
+  apply(machine, put("k", ""));
+  const holds = (operand: number): boolean => {
+    const outcome = machine.read(
+      transaction([{ range: singleKey("k"), field: "modRevision", relation, operand }], []),
+    );
+    return outcome.kind === "done" && outcome.result.succeeded;
+  };
+  expect([1, 2, 3].filter(holds)).toEqual([...operands]);
+});
+
+test("a result may have exactly 32 MiB, of the values that it returns and 256 bytes for each key", () => {
+  const store = new RevisionStore();
+  store.put("a", "x".repeat(2 ** 19 - 512), NO_LEASE);
+  store.put("b", "beyond the limit", NO_LEASE);
+  store.commit();
+  const full = Array.from({ length: 64 }, () => ({ ...EVERY_KEY, limit: 1 }));
+  const deletion = { kind: "delete", range: singleKey("b"), wantsFormer: false } as const;
+  const outcomeOf = (...operations: Operation[]) => runTransaction(store, transaction([], operations)).kind;
+  expect(outcomeOf(...full.slice(1), EVERY_KEY)).toBe("refused");
+  expect(outcomeOf(...full, read("b"))).toBe("refused");
+  expect(outcomeOf(...full, deletion, put("c", "", { wantsFormer: true }))).toBe("done");
+});
+
+test.each([
+  [1024, true],
+  [1025, false],
+])("C1: an answer of %d bytes is remembered for a retry: %p", (bytes, isRemembered) => {
+  const machine = new KvStateMachine();
+  apply(machine, put("k", "x".repeat(bytes - 15)));
+  const routed = { routerId: 1, routerCall: 1, pending: 1 };
+  const command = {
+    kind: "operation",
+    operation: put("k", "", { wantsFormer: true }),
+    request: null,
+    routed,
+  } as const;
+  expect(machine.apply(2, command)).toHaveProperty("answer.response.length", bytes);
+  expect(machine.apply(3, command)).toMatchObject({ answer: isRemembered ? { revision: 3 } : null });
+});

@@ -193,3 +193,57 @@ test.each([-1, 0.5, "1"])("S5: a snapshot with the password revision %p is refus
   const loader = new AuthLoader();
   expect([loader.add("auth", [5, ""]), loader.add("users", ["u", "", revision])]).toEqual([true, false]);
 });
+
+test("a change that changes nothing keeps the revision, and a password gets the revision of its change", () => {
+  expect(stateAfter({ kind: "disable" }).isInitial).toBe(true);
+  const grant = { kind: "grantRole", user: "u", role: "root" } as const;
+  expect(stateAfter(addUser).users.get("u")?.passwordRevision).toBe(2);
+  const state = stateAfter(addUser, grant, grant, { kind: "setPassword", user: "u", passwordHash: "h" });
+  expect([state.revision, state.users.get("u")]).toEqual([
+    4,
+    { passwordHash: "h", passwordRevision: 4, roles: ["root"] },
+  ]);
+});
+
+test("while authentication is enabled, everything can be removed but root and its role", () => {
+  const given = [...ENABLED, addUser, addRole, { kind: "grantRole", user: "root", role: "r" }] as const;
+  for (const removal of [
+    { kind: "revokeRole", user: "root", role: "r" },
+    { kind: "deleteRole", role: "r" },
+  ] as const) {
+    const state = stateAfter(...given, { kind: "grantRole", user: "root", role: "root" }, removal, {
+      kind: "deleteUser",
+      user: "u",
+    });
+    expect([...state.users]).toMatchObject([["root", { roles: ["root"] }]]);
+  }
+});
+
+test("S5: permissions are in the order of their ranges, also after one is revoked and after a snapshot", () => {
+  const ranges = [
+    { start: "a", end: "b" },
+    { start: "a", end: "c" },
+    { start: "a", end: null },
+    { start: "b", end: "c" },
+  ];
+  const grants = [range, ...ranges.toReversed()].map((range): AuthChange => ({
+    kind: "grantPermission",
+    role: "r",
+    range,
+    access: "read",
+  }));
+  const changes: AuthChange[] = [
+    ...ENABLED,
+    addRole,
+    ...grants,
+    { kind: "revokePermission", role: "r", range },
+  ];
+  const machine = machineAfter(changes.map(authCommand));
+  const { auth } = machineFrom(sectionsOf(machine), changes.length);
+  expect([auth.tokenKey, auth.roles.get("r")?.map((each) => each.range)]).toEqual(["k", ranges]);
+  expect(auth.digest()).not.toBe(new AuthState().digest());
+  expect(machine.apply(changes.length + 1, authCommand(addRole))).toEqual({
+    kind: "refused",
+    why: "roleExists",
+  });
+});
