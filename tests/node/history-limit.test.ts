@@ -92,3 +92,31 @@ test("I3: a running leader compacts the history of its followers", async () => {
   await fill(cluster, 0, 10);
   await cluster.until(() => cluster.machines.get(1)?.store.compactedRevision !== 0, 100);
 });
+
+/** Returns the revisions to which a server with this state proposes to compact in one turn. */
+function proposed(machine: KvStateMachine, limits: Partial<HistoryOptions>, role = "leader"): number[] {
+  const revisions: number[] = [];
+  const history = { revisions: Infinity, bytes: Infinity, ...limits };
+  new HistoryLimit({ machine, history }, async ({ revision }) => revisions.push(revision)).update({
+    role,
+  } as RaftStatus);
+  return revisions;
+}
+
+test("only a leader compacts: a 32nd of the history, or the share that exceeds the limit of bytes", () => {
+  const machine = machineAfter(puts.slice(0, 64));
+  expect(proposed(machine, { revisions: 63 }, "follower")).toEqual([]);
+  expect(proposed(machine, { revisions: 63 })).toEqual([4]);
+  expect(proposed(machine, { bytes: machine.store.history.byteLength / 2 })).toEqual([34]);
+});
+
+test("a compaction waits for a later revision, and until the memory of the last one is free", () => {
+  const compact = { kind: "compact", request: null, routed: null } as const;
+  const machine = machineAfter([putMany([..."abc"].map((key) => [key, ""])), { ...compact, revision: 2 }]);
+  expect(proposed(machine, { revisions: 1 })).toEqual([]);
+  applyAll(machine, [put("a", "")]);
+  expect(proposed(machine, { revisions: 1 })).toEqual([3]);
+  machine.store.hold();
+  applyAll(machine, [{ ...compact, revision: 3 }, put("a", "")]);
+  expect(proposed(machine, { revisions: 1 })).toEqual([]);
+});

@@ -13,12 +13,13 @@ class Leader {
   readonly clock = new VirtualClock();
   readonly machine = new KvStateMachine();
   losesCommands = false;
+  role = "leader";
   term = 1;
   readonly leases: LeaseClock;
 
   constructor() {
     const node = {
-      status: () => ({ role: "leader", currentTerm: this.term }),
+      status: () => ({ role: this.role, currentTerm: this.term }),
       put: (command: Command) => Promise.resolve(this.put(command)),
     };
     this.leases = new LeaseClock(node as unknown as Node, this.machine, this.clock);
@@ -102,4 +103,34 @@ test("I3: leases that end together leave room for the writes of clients", async 
     await clock.advance(500);
   }
   expect(machine.store.leases.size).toBe(0);
+});
+
+test("W6: a lease ends exactly after its time, and a missing one has no time", async () => {
+  const leader = new Leader();
+  for (const id of [7n, 8n]) leader.grant(id, 2);
+  leader.leases.renew(7n);
+  await leader.clock.advance(100);
+  leader.leases.renew(8n);
+  expect([7n, 8n, 9n].map((id) => leader.leases.remainingSeconds(id))).toEqual([1, 2, 0]);
+  await leader.clock.advance(2000);
+  expect([leader.leaseCount, leader.leases.renew(7n), leader.leases.renew(8n)]).toEqual([1, 0, 0]);
+});
+
+test("W5: a new leader counts from the beginning even before its first check", async () => {
+  const leader = new Leader();
+  leader.grant(7n, 4);
+  await leader.clock.advance(3000);
+  leader.term += 1;
+  expect(leader.leases.remainingSeconds(7n)).toBe(4);
+});
+
+test("W5: neither a follower nor a stopped server revokes leases", async () => {
+  const [follower, stopped] = [new Leader(), new Leader()];
+  follower.role = "follower";
+  stopped.leases.stop();
+  for (const server of [follower, stopped]) {
+    server.grant(7n, 1);
+    await server.clock.advance(3000);
+    expect(server.leaseCount).toBe(1);
+  }
 });

@@ -39,6 +39,7 @@ export class NodeCluster {
   readonly machines = new Map<ServerId, KvStateMachine>();
   readonly closedTransports = new Set<ServerId>();
   readonly failures: unknown[] = [];
+  onApplied: (id: ServerId) => void = () => {};
   /** Returns the request that arrives instead of the sent one; null if it is lost. */
   intercept: (from: ServerId, to: ServerId, request: PeerRequest) => PeerRequest | null = (
     _from,
@@ -97,6 +98,7 @@ export class NodeCluster {
       recovered: store.recovered(id, this.#created.get(id) ?? []),
       machine,
       onEvent: (event) => !process.isDead && this.events.push({ id, event }),
+      onApplied: () => this.onApplied(id),
       onFailure: (error) => !process.isDead && this.failures.push(error),
     });
     this.nodes.set(id, node);

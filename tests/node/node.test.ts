@@ -1,6 +1,10 @@
-import { describe, expect, test } from "bun:test";
+import { describe, expect, spyOn, test } from "bun:test";
+import { RaftKvError } from "../../src/base/errors.ts";
+import { pause } from "../../src/node/clock.ts";
+import type { Node } from "../../src/node/node.ts";
 import type { PutOutcome } from "../../src/node/pending-proposals.ts";
-import { NodeCluster, put } from "./node-cluster.ts";
+import { appendEntries } from "../raft/raft-values.ts";
+import { fill, ledByServer0, NodeCluster, put } from "./node-cluster.ts";
 
 const ELECTION_MS = 400;
 
@@ -158,4 +162,109 @@ describe("the driver", () => {
     }
     expect(cluster.node(1).appliedIndex).toBe(451);
   });
+});
+
+test.each<[string, (node: Node) => unknown]>([
+  ["a put", (node) => node.put(put("k", "v"))],
+  ["a read", (node) => node.read()],
+  ["a change of the members", (node) => node.changeConfiguration({ kind: "remove", id: 2 })],
+  ["a transfer", (node) => node.transferLeadership(1)],
+])("%s does not wait for the next tick", async (_, call) => {
+  const cluster = await withLeader(3);
+  await cluster.clock.advance(15);
+  const arrived = spyOn(cluster, "intercept");
+  call(cluster.node(0));
+  await cluster.clock.advance(1);
+  expect(arrived).toHaveBeenCalled();
+});
+
+test("all inputs before a turn share it, and committed entries beyond one batch do not wait for a tick", async () => {
+  const cluster = await withLeader(1);
+  const { timerCount } = cluster.clock;
+  for (let count = 0; count < 150; count++) void cluster.node(0).put(put("k", "v"));
+  expect([cluster.clock.timerCount, cluster.node(0).proposals.pending]).toEqual([timerCount + 1, 150]);
+  await cluster.clock.advance(1);
+  expect(cluster.node(0).proposals).toEqual({ pending: 0, failed: 0 });
+});
+
+test("W1: watches learn of changes once per turn, and also before a compaction", async () => {
+  const cluster = await withLeader(1);
+  const told: number[] = [];
+  cluster.onApplied = () => told.push(cluster.node(0).appliedIndex);
+  const compact = { kind: "compact", revision: 3, request: null, routed: null } as const;
+  for (const command of [put("a", ""), put("b", ""), compact, put("c", "")])
+    void cluster.node(0).put(command);
+  await cluster.clock.advance(50);
+  expect(told).toEqual([3, 5]);
+});
+
+test("W5: only the leader confirms its leadership, and a follower asks no other server", async () => {
+  const cluster = await withLeader(3);
+  expect(await cluster.finish(cluster.node(0).confirmLeadership())).toBe(true);
+  const requests = cluster.record("readIndex");
+  expect([await cluster.finish(cluster.node(1).confirmLeadership()), requests]).toEqual([false, []]);
+});
+
+test("C5: a put and a change that wait together both end when the leader steps down", async () => {
+  const cluster = await withLeader(3);
+  const node = cluster.node(0);
+  cluster.isolate(0);
+  const outcomes = Promise.all([
+    node.put(put("k", "v")),
+    node.changeConfiguration({ kind: "remove", id: 2 }),
+  ]);
+  expect(await cluster.finish(outcomes, 600)).toMatchObject([{ kind: "unknown" }, { kind: "unknown" }]);
+});
+
+test("entries without a command count for the next snapshot", async () => {
+  const cluster = await ledByServer0(1, { bytes: 64 });
+  await cluster.until(() => cluster.count("snapshotTaken") === 1, 100);
+});
+
+describe("a server that stops", () => {
+  test("closes its store after the last write, applies nothing more, and refuses requests", async () => {
+    const cluster = await withLeader(1);
+    const [node, store] = [cluster.node(0), cluster.store(0)];
+    const entriesAtClose: number[] = [];
+    store.close = async () => void entriesAtClose.push(store.entries.length);
+    store.delayMs = 50;
+    void node.put(put("k", "v"));
+    await cluster.finish(pause(cluster.clock, 1));
+    await cluster.finish(node.stop());
+    expect([entriesAtClose, node.status().commitIndex, cluster.clock.timerCount]).toEqual([[2], 1, 0]);
+    const refused = node.handleRequest(appendEntries(2, [0, 0])).catch((error: unknown) => error);
+    expect(await refused).toMatchObject({ code: "unavailable" });
+  });
+
+  test("leaves no timer for a write that waited for disk space", async () => {
+    const cluster = await withLeader(1);
+    cluster.store(0).full = true;
+    await cluster.finish(cluster.node(0).put(put("k", "v")));
+    expect(cluster.events.at(-1)?.event.kind).toBe("diskFull");
+    await cluster.finish(cluster.node(0).stop());
+    expect(cluster.clock.timerCount).toBe(0);
+  });
+
+  test("P5: reports it if its last write fails", async () => {
+    const cluster = await withLeader(1);
+    Object.assign(cluster.store(0), { delayMs: 50, fails: true });
+    void cluster.node(0).put(put("k", "v"));
+    await cluster.clock.advance(1);
+    await cluster.finish(cluster.node(0).stop());
+    expect(cluster.failures).toMatchObject([{ code: "io" }]);
+  });
+});
+
+test("P5: a server halts before it reports a failure, and reports only the first one", async () => {
+  const cluster = await ledByServer0(1, { entries: 2 });
+  const store = cluster.store(0);
+  store.prepareSnapshot = () => pause(cluster.clock, 20).then(() => Promise.reject(new Error("EIO")));
+  await fill(cluster, 0, 1);
+  const error = new RaftKvError("diskFull", "the store does not wait");
+  store.persist = () => Promise.reject(error);
+  const reported: unknown[] = [];
+  cluster.failures.push = (failure) => reported.push([failure, cluster.closedTransports.has(0)]);
+  await cluster.finish(cluster.node(0).put(put("k", "v")));
+  await cluster.finish(cluster.node(0).stop());
+  expect(reported).toEqual([[error, true]]);
 });

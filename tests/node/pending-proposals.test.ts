@@ -24,3 +24,10 @@ test("I3: proposals count against the limit of bytes until they are applied or g
   add(3, 10);
   expect([isLeft(90), pending.unknownCount]).toEqual([true, 1]);
 });
+
+test("an earlier entry answers no proposal", () => {
+  const pending = new PendingProposals<null>(10, 100);
+  pending.add({ index: 5, term: 1, bytes: 1, settle: () => {} });
+  pending.applied(4, 1, null);
+  expect(pending.count).toBe(1);
+});

@@ -1,8 +1,8 @@
-import { expect, test } from "bun:test";
+import { expect, mock, test } from "bun:test";
 import { Persister } from "../../src/node/persister.ts";
 import type { LogWrite, Persist } from "../../src/raft/batch.ts";
 import type { Store } from "../../src/storage/store.ts";
-import { append, puts } from "../storage/sample-log.ts";
+import { append, puts, term } from "../storage/sample-log.ts";
 
 /** Returns a persister, and records its callbacks. */
 function persisterOf(store: Store) {
@@ -32,4 +32,23 @@ test("P1: successive appends are joined to one write; other writes keep their pl
     [append(...first)],
     [append(...second, ...third), { kind: "truncate", from: 6 }, append(...fourth)],
   ]);
+});
+
+test("E2: of the groups that share a write, the last term and vote are saved", async () => {
+  const persist = mock<Store["persist"]>(async () => {});
+  const { persister } = persisterOf({ persist } as unknown as Store);
+  for (const [at, hardState] of [null, term(1), term(2, 0), null].entries())
+    persister.add({ sequence: at + 1, hardState, writes: [] });
+  await persister.idle();
+  expect(persist.mock.calls.map(([{ hardState }]) => hardState)).toEqual([null, term(2, 0)]);
+});
+
+test("P5: after a failed write, neither waiting groups nor later ones are written", async () => {
+  const persist = mock(() => Promise.reject(new Error("EIO")));
+  const { persister, persisted, failures } = persisterOf({ persist } as unknown as Store);
+  for (const sequences of [[1, 2], [3]]) {
+    for (const sequence of sequences) persister.add({ sequence, hardState: term(sequence), writes: [] });
+    await persister.idle();
+  }
+  expect([persist.mock.calls.length, persisted, failures.length]).toEqual([1, [], 1]);
 });

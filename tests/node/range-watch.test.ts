@@ -4,20 +4,25 @@ import { keysWithPrefix, singleKey } from "../../src/kv/key-range.ts";
 import { KvStateMachine } from "../../src/kv/state-machine.ts";
 import { RangeWatch, type WatchReceiver } from "../../src/node/range-watch.ts";
 import { WatchHub, type Watch } from "../../src/node/watch-hub.ts";
-import { loaded, sectionsOf } from "../kv/machines.ts";
+import { putMany } from "../kv/command-arbitrary.ts";
+import { applyAll, loaded, sectionsOf } from "../kv/machines.ts";
 
 const NO_IDS = { request: null, routed: null };
 
 /** A store that puts "a1", "a2" …, and a client that notes what it gets. */
 class Fixture {
   readonly machine = new KvStateMachine();
-  readonly hub = new WatchHub(this.machine);
+  readonly hub: WatchHub;
   readonly got: string[] = [];
   #wake = (): void => {};
   isDrained = true;
   value = "";
   /** How often a watch has waited before it read a part of the history. */
   parts = 0;
+
+  constructor(maxSliceBytes?: number) {
+    this.hub = new WatchHub(this.machine, maxSliceBytes);
+  }
 
   put(...keys: readonly string[]): void {
     for (const key of keys) {
@@ -182,4 +187,87 @@ test("W1: a watch ends as compacted when a snapshot replaces changes that it has
   follower.machine.restore(loaded(sectionsOf(leader.machine), 3));
   follower.hub.applied();
   expect(follower.got).toEqual(["caught up", "compacted at 3"]);
+});
+
+test("a watch without a start begins after the present revision, and knows no revision before its start", () => {
+  const fixture = new Fixture();
+  fixture.put("a1");
+  const [now, later] = [fixture.watch("a", 0), fixture.watch("b", 4)];
+  expect([now.knows(2), later.knows(2), later.knows(3)]).toEqual([true, false, true]);
+  fixture.put("a2");
+  expect([fixture.got, fixture.hub.revision]).toEqual([["caught up", "caught up", "a2@3"], 3]);
+});
+
+test("a closed watch gets nothing more, in step or behind, and others of the same range go on", () => {
+  const fixture = new Fixture();
+  const [first, second] = [fixture.watch("a", 0), fixture.watch("a", 0)];
+  first.close();
+  fixture.put("a1");
+  fixture.isDrained = false;
+  fixture.put("a2");
+  second.close();
+  fixture.drain();
+  expect([fixture.got, first.knows(3)]).toEqual([["caught up", "caught up", "a1@2"], false]);
+});
+
+test("W3: a slow watch ends when its next change is compacted while it waits", () => {
+  const fixture = new Fixture();
+  fixture.isDrained = false;
+  fixture.put("a1", "a2");
+  fixture.watch("a", 2);
+  fixture.compact(3);
+  fixture.drain();
+  expect(fixture.got).toEqual(["compacted at 3"]);
+});
+
+test("W2: a part of the history ends with the revision that exceeds the limit", () => {
+  const fixture = new Fixture(4);
+  fixture.value = "xx";
+  fixture.put("a1");
+  applyAll(fixture.machine, [putMany(["a2", "a3"].map((key) => [key, ""]))]);
+  fixture.put("a4");
+  fixture.watch("a", 2);
+  expect(fixture.got).toEqual(["a1@2,a2@3,a3@3", "a4@4", "caught up"]);
+});
+
+test("new changes whose values are exactly at the limit come in one message", () => {
+  const fixture = new Fixture(3);
+  fixture.value = "x";
+  fixture.watch("a", 0);
+  fixture.put("a1", "a2", "a3");
+  expect(fixture.got).toEqual(["caught up", "a1@2,a2@3,a3@4"]);
+});
+
+test.each([
+  [3, ["a2@3"]],
+  [4, ["compacted at 4"]],
+])("W1: a watch that knows revision 2 meets a snapshot that is compacted at %d", (revision, got) => {
+  const [leader, follower] = [new Fixture(), new Fixture()];
+  const single = { range: singleKey("b"), changed: mock(), fellBehind: mock() };
+  follower.hub.add(single);
+  follower.watch("a", 0);
+  follower.put("a1");
+  leader.put("a1", "a2", "c");
+  leader.compact(revision);
+  follower.machine.restore(loaded(sectionsOf(leader.machine), 4));
+  follower.hub.applied();
+  follower.put("a3", "b");
+  const isInStep = revision === 3;
+  expect(follower.got.slice(2)).toEqual(isInStep ? [...got, "a3@5"] : got);
+  expect(single.changed).toHaveBeenCalledTimes(Number(isInStep));
+  expect(single.fellBehind).toHaveBeenCalledTimes(Number(!isInStep));
+});
+
+test("W1: ranges with the same start and different ends get their own changes", () => {
+  const fixture = new Fixture();
+  const counts: number[] = [];
+  for (const end of ["b", "c", null]) {
+    fixture.hub.add({
+      range: { start: "a", end },
+      changed: ({ length }) => counts.push(length),
+      fellBehind: () => {},
+    });
+  }
+  fixture.put("a", "b", "c");
+  expect(counts).toEqual([1, 2, 3]);
 });

@@ -99,3 +99,11 @@ test("S4: a leader does not send its older snapshot while the newer one is not d
   await cluster.clock.advance(500);
   expect(cluster.count("snapshotSending")).toBe(0);
 });
+
+test("W1: watches learn of an installed snapshot", async () => {
+  const { cluster, whole } = await beforeTransfer();
+  const told: number[] = [];
+  cluster.onApplied = (id) => id === 2 && told.push(cluster.node(2).keyCount);
+  await cluster.finish(cluster.node(2).handleRequest(whole));
+  expect(told).toEqual([20]);
+});

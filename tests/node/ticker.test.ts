@@ -77,3 +77,23 @@ describe("ticker", () => {
     expect(ticks()).toBe(0);
   });
 });
+
+test("ticks count from the start, and keep their rhythm after a late timer", async () => {
+  const { clock, ticker, ticks, stalls } = started();
+  ticker.stop();
+  await clock.advance(1003);
+  ticker.start();
+  clock.stall(14);
+  await clock.advance(5);
+  expect(ticks()).toBe(1);
+  await clock.advance(1);
+  expect([ticks(), stalls()]).toEqual([2, 0]);
+});
+
+test("E11: a stall after regular ticks does not count either", async () => {
+  const { clock, ticks } = started();
+  await clock.advance(TICK_MS);
+  clock.stall(100);
+  await clock.advance(0);
+  expect(ticks()).toBe(1);
+});

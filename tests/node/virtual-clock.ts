@@ -12,6 +12,10 @@ export class VirtualClock implements Clock {
   #order = 0;
   #due: Due[] = [];
 
+  get timerCount(): number {
+    return this.#due.length;
+  }
+
   nowMs(): number {
     return this.#nowMs;
   }
