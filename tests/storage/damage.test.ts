@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import { END } from "../../src/storage/log-record.ts";
 import { OsFileSystem } from "../../src/storage/os-file-system.ts";
-import { scanSegment, SECTOR_BYTES } from "../../src/storage/segment.ts";
+import { encodeSegmentHeader, scanSegment, SECTOR_BYTES } from "../../src/storage/segment.ts";
 import { FORMAT } from "../../src/storage/server-files.ts";
 import { createServerStore, eraseServer, openServerStore } from "../../src/storage/server-store.ts";
 import { decodeStateFile, encodeStateFile } from "../../src/storage/state-file.ts";
@@ -297,4 +297,29 @@ test("a scan of a segment finds the entries before a torn write", async () => {
   const indexes: number[] = [];
   scanSegment(LAST, (await read(await server(), LAST)).subarray(0, -5), ({ index }) => indexes.push(index));
   expect(indexes).toEqual([8, 9]);
+});
+
+test("P4: a segment is refused if its header alone is wrong, or if it is not the last and ends with a torn write", async () => {
+  await expectRefused(
+    await serverWith(LAST, () => encodeSegmentHeader(IDENTITY, 9, 1)),
+    "corruption",
+    "begins with entry 9",
+  );
+  const middle = await read(await server(), MIDDLE);
+  await expectRefused(await serverWith(FIRST, () => middle), "corruption", FIRST);
+  await expectRefused(
+    await serverWith(MIDDLE, () => Buffer.concat([middle, Buffer.of(1)])),
+    "corruption",
+    MIDDLE,
+    "cut short",
+  );
+});
+
+test("P4: a snapshot of a term that the state file has not seen is refused", async () => {
+  const { bytes } = await leaderSnapshot({ index: 3, term: 3 });
+  await expectRefused(await serverWith(SNAPSHOT, () => bytes), "corruption", SNAPSHOT, "only seen term 2");
+});
+
+test("P7: an empty state file is reported as empty", async () => {
+  await expectRefused(await serverWith(STATE, () => ""), "corruption", "the file is empty");
 });

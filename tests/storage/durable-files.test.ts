@@ -30,3 +30,14 @@ test("P5: creating a directory fails if the name of its parent cannot be synced"
   spyOn(fs, "syncDirectory").mockImplementationOnce(() => Promise.reject(error));
   await expect(makeDirectoryDurably(fs, "/parent/child")).rejects.toBe(error);
 });
+
+test("a directory can be created below one that this process may not open", async () => {
+  const fs = new MemoryDisk().mount();
+  await fs.makeDirectory("/parent");
+  const cause = Object.assign(new Error(), { code: "EACCES" });
+  spyOn(fs, "syncDirectory").mockImplementationOnce(() =>
+    Promise.reject(new RaftKvError("io", "", { cause })),
+  );
+  await makeDirectoryDurably(fs, "/parent/child");
+  expect(await fs.listDirectory("/parent")).toEqual(["child"]);
+});

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
 import * as fc from "fast-check";
 import type { Entry } from "../../src/raft/entry.ts";
-import { decodeLogRecord, END } from "../../src/storage/log-record.ts";
+import { decodeLogRecord, END, LogRecords } from "../../src/storage/log-record.ts";
 import { configuration, encodeLogRecord, noop, put, putMany, SPREAD } from "./sample-log.ts";
 
 function entryOf(command: Uint8Array): Entry {
@@ -66,4 +66,19 @@ test("P4: one flipped bit anywhere in a record makes it unreadable", () => {
       }
     }
   }
+});
+
+test("records stay intact while their buffer grows, and a large buffer is not kept", () => {
+  const records = new LogRecords();
+  const entries = [1, 2, 3, 4, 5].map((index) => put(index, 1, "k", "\0".padEnd(20_000, "v")));
+  for (const entry of entries) records.add({ entry, followsSync: false });
+  expect(records.bytes.equals(Buffer.concat(entries.map((entry) => encode(entry))))).toBe(true);
+  records.clear();
+  expect([records.size, records.bytes.buffer.byteLength]).toEqual([0, 64 * 1024]);
+});
+
+test("P4: a record with nothing but a correct checksum is unreadable", () => {
+  const record = Buffer.of(0, 0, 0, 0, END);
+  record.writeUInt32LE(crc32(record));
+  expect(decodeLogRecord(record, 0, 4)).toBeNull();
 });

@@ -1,6 +1,6 @@
-import { afterAll, beforeAll, expect, test } from "bun:test";
-import { existsSync } from "node:fs";
-import { mkdtemp, rm, stat } from "node:fs/promises";
+import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
+import * as nodeFs from "node:fs";
+import * as promises from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
@@ -13,10 +13,10 @@ const fs = new OsFileSystem();
 let directory = "";
 
 beforeAll(async () => {
-  directory = await mkdtemp(join(tmpdir(), "raftkv-os-"));
+  directory = await promises.mkdtemp(join(tmpdir(), "raftkv-os-"));
 });
 
-afterAll(() => rm(directory, { recursive: true, force: true }));
+afterAll(() => promises.rm(directory, { recursive: true, force: true }));
 
 /** Starts a process that opens server 1, persists three entries, prints "ready" and keeps running. */
 function otherProcess(stateDir: string) {
@@ -66,7 +66,7 @@ test("only the owner can read the state directory and its files", async () => {
     "server_1/log-0000000000000001.bin",
   ]);
   for (const path of ["", ...paths]) {
-    const { mode } = await stat(join(stateDir, path));
+    const { mode } = await promises.stat(join(stateDir, path));
     expect([path, (mode & 0o077).toString(8)]).toEqual([path, "0"]);
   }
 });
@@ -76,7 +76,7 @@ test("locking a file with foreign content is an io error", async () => {
   expect((await refusal(fs.lock(`${directory}/not-a-lock`))).code).toBe("io");
 });
 
-test.if(existsSync("/dev/full"))(
+test.if(nodeFs.existsSync("/dev/full"))(
   "P6: writing to a full disk fails with diskFull and the reason",
   async () => {
     const file = await fs.openAppend("/dev/full");
@@ -155,4 +155,79 @@ test("each sync of a growing file reports its duration", async () => {
   await file.sync();
   expect(durations[0]).toBeWithin(0, performance.now() - startMs);
   await file.close();
+});
+
+/** Lets `onOpen` see each file that is opened, until the result is disposed. */
+function watchingOpen(onOpen: (handle: promises.FileHandle) => unknown): Disposable {
+  const { open } = promises;
+  return spyOn(promises, "open").mockImplementation(async (...args) => {
+    const handle = await open(...args);
+    onOpen(handle);
+    return handle;
+  });
+}
+
+test("I3: no call leaves a file open, not even one that refuses a directory or a device", async () => {
+  const handles: promises.FileHandle[] = [];
+  using _ = watchingOpen((handle) => handles.push(handle));
+  const path = `${directory}/closed`;
+  await (await fs.openAppend(path)).close();
+  await (await fs.openRead(path))?.close();
+  await fs.readFile(path);
+  await fs.syncFile(path);
+  expect((await refusal(fs.openRead(directory))).message).toContain("EISDIR");
+  expect((await refusal(fs.openRead("/dev/null"))).message).toContain("no regular file");
+  expect(handles.map(({ fd }) => fd)).toEqual(Array(6).fill(-1));
+});
+
+function noSpace(): never {
+  throw Object.assign(new Error("ENOSPC"), { code: "ENOSPC" });
+}
+
+test("P5: every sync reaches the operating system, and its failure is an io error even for lack of space", async () => {
+  using _ = watchingOpen((handle) => Object.assign(handle, { sync: noSpace, datasync: noSpace }));
+  const path = `${directory}/unsynced`;
+  const file = await fs.openAppend(path);
+  for (const sync of [() => file.sync(), () => fs.syncFile(path), () => fs.syncDirectory(directory)]) {
+    expect(await refusal(sync())).toMatchObject({ code: "io", cause: { code: "ENOSPC" } });
+  }
+  await file.close();
+});
+
+test("P5: after a quick sync the next one runs on the event loop, and the path is checked every 5 ms", async () => {
+  using now = spyOn(performance, "now").mockReturnValue(1000);
+  using blocking = spyOn(nodeFs, "fdatasyncSync");
+  const file = await fs.openAppend(`${directory}/quick`);
+  await file.sync();
+  await fs.removeFile(`${directory}/quick`);
+  await file.sync();
+  expect(blocking).toHaveBeenCalledTimes(1);
+  now.mockReturnValue(1005);
+  expect((await refusal(file.sync())).message).toContain("was deleted");
+  await file.close();
+});
+
+test("appends and reads are complete although the operating system transfers three bytes at a time", async () => {
+  type Part = [bytes: Uint8Array, at: number, length: number, position: number];
+  const { writeSync } = nodeFs;
+  const write = (fd: number, ...[bytes, at, length]: Part) => writeSync(fd, bytes, at, Math.min(length, 3));
+  using writes = spyOn(nodeFs, "writeSync").mockImplementation(write as typeof writeSync);
+  using _ = watchingOpen((handle) => {
+    const read = (...[bytes, at, length, position]: Part) => ({
+      bytesRead: nodeFs.readSync(handle.fd, bytes, at, Math.min(length, 3), position),
+    });
+    Object.assign(handle, { read });
+  });
+  const writer = await fs.openAppend(`${directory}/parts`);
+  await writer.append("0123456789");
+  expect(writes).toHaveBeenCalledTimes(4);
+  const reader = await fs.openRead(`${directory}/parts`);
+  expect([writer.size, await reader?.read(1, 8)]).toEqual([10, new TextEncoder().encode("12345678")]);
+  await Promise.all([writer.close(), reader?.close()]);
+});
+
+test("P10: a lock does not count if its file is replaced meanwhile", async () => {
+  let ino = 0;
+  using _ = spyOn(promises, "stat").mockImplementation((async () => ({ ino: ino++ })) as never);
+  expect((await refusal(fs.lock(`${directory}/replaced`))).message).toContain("keeps replacing");
 });

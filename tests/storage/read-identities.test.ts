@@ -69,3 +69,9 @@ test("P7: a state file that is empty or garbage is an error", async () => {
     await expect(readIdentities(fs, STATE_DIR)).rejects.toMatchObject(error);
   }
 });
+
+test("a server that is erased while the directory is read is left out", async () => {
+  const fs = await directory();
+  fs.listDirectory = async () => ["server_0.json"];
+  expect(await readIdentities(fs, STATE_DIR)).toEqual([]);
+});

@@ -218,3 +218,25 @@ test("P4: a line without content, and one of more than 64 MiB, are refused", asy
   await expect(decode(fileOf(encodeSnapshotHeader(HEADER), encodeTextRecord("")))).rejects.toThrow("damaged");
   await expect(decode(Buffer.alloc(2 ** 26 + 1))).rejects.toThrow("this line has more than");
 });
+
+test("S5: a header is refused if it is not JSON, or if its members are not in ascending order", async () => {
+  const headers = [
+    [1, 1],
+    [0, 2, 1],
+  ].map((ids) =>
+    encodeSnapshotHeader({ ...HEADER, configuration: ids.map((id) => ({ id, address: "", voter: true })) }),
+  );
+  for (const header of [encodeTextRecord("{"), ...headers])
+    await expect(decode(fileOf(header))).rejects.toThrow("not the header");
+});
+
+test("S5: a complete state is refused with a wrong section after it, or without the last line", async () => {
+  const fs = new MemoryDisk().mount();
+  const lines = [
+    encodeSnapshotHeader(HEADER),
+    ...Array.from(sampleMachine().freeze().sections(), encodeSection),
+  ];
+  await fs.writeFile("/snapshot", fileOf(...lines, encodeSection("[]")));
+  await expect(readSnapshotFile(fs, "/snapshot")).rejects.toThrow("not a section");
+  await expect(decode(Buffer.concat(lines))).rejects.toThrow("cut short");
+});

@@ -53,3 +53,12 @@ test("a damaged file is named, and never used", async () => {
     await expect(savedUsers(fs, "/state", server(0))).rejects.toMatchObject(damage);
   }
 });
+
+test("a server uses its own file even if another one is later, and files with other names do not count", async () => {
+  const fs = new MemoryDisk().mount();
+  await fs.makeDirectory("/state");
+  await fs.writeFile("/state/users_2.jsonl.tmp", Buffer.of());
+  for (const id of [0, 1]) await saveUsers(fs, "/state", server(id), usersAfter(id + 1));
+  expect((await savedUsers(fs, "/state", server(0))).roles.size).toBe(1);
+  expect((await latestUsers(fs, "/state")).roles.size).toBe(2);
+});
