@@ -2,7 +2,7 @@
 import { hash } from "node:crypto";
 import { basename } from "node:path";
 import type { Mutation } from "./mutations.ts";
-import { trial } from "./trial.ts";
+import { trial, type Judges } from "./trial.ts";
 
 const CACHE = "dist/mutants";
 const PROBES = `${CACHE}/probes.json`;
@@ -10,12 +10,12 @@ const PROBES = `${CACHE}/probes.json`;
 /** Randomised or exhaustive tests that take longer than all others of their folder together. */
 const SLOW = /\/(schedule|partition|bounded-disk|crash)\.test\.ts$/;
 
-const CANDIDATE_SEEDS = 24;
-const FOCUSED_SEEDS = 5;
+const SEEDS = Array.from({ length: 300 }, (_, at) => at + 1);
 
 /** A run of one test file or seed without a mutation. */
-export interface Baseline {
+interface Baseline {
   readonly judge: string | number;
+  /** Of the whole process, which all seeds share. */
   readonly cpuSeconds: number;
   /** By index in the sample. */
   readonly executions: readonly number[];
@@ -31,43 +31,56 @@ export class Coverage {
   }
 
   /** Returns the fast test files of the mutation's folder: first the one named after its file, then the quickest. */
-  async testsOf(mutation: Mutation): Promise<readonly Baseline[]> {
+  async testsOf(mutation: Mutation): Promise<Judges> {
     const [, folder] = mutation.file.split("/");
     const glob = new Bun.Glob(`tests/${folder === "raft" ? "{raft,scenarios}" : folder}/**/*.test.ts`);
     const files = [...glob.scanSync()].filter((file) => !SLOW.test(file));
     const own = `/${basename(mutation.file, ".ts")}.test.ts`;
-    const rank = ({ judge, cpuSeconds }: Baseline): number => (String(judge).endsWith(own) ? 0 : cpuSeconds);
-    return (await this.#executing(mutation, files)).toSorted((a, b) => rank(a) - rank(b));
-  }
-
-  /** Returns the seeds that execute the mutation's code most often. */
-  async seedsOf(mutation: Mutation): Promise<readonly Baseline[]> {
-    const seeds = Array.from({ length: CANDIDATE_SEEDS }, (_, at) => at + 1);
-    const count = ({ executions }: Baseline): number => executions[this.#sample.indexOf(mutation)] ?? 0;
-    return (await this.#executing(mutation, seeds))
-      .toSorted((a, b) => count(b) - count(a))
-      .slice(0, FOCUSED_SEEDS);
-  }
-
-  async #executing(mutation: Mutation, judges: readonly (string | number)[]): Promise<readonly Baseline[]> {
     const baselines = [];
-    for (const judge of judges) baselines.push(await this.#baseline(judge));
-    return baselines.filter(({ executions }) => executions[this.#sample.indexOf(mutation)] !== 0);
+    for (const file of files) baselines.push(...(await this.#measure([file], await Bun.file(file).text())));
+    return this.#executing(mutation, baselines, ({ judge, cpuSeconds }) =>
+      String(judge).endsWith(own) ? 0 : cpuSeconds,
+    );
   }
 
-  /** Rejects if the test file or seed fails: it would then seem to find every mutant. */
-  async #baseline(judge: string | number): Promise<Baseline> {
-    const version = typeof judge === "string" ? await Bun.file(judge).text() : judge;
+  /** Returns the seeds that execute the mutation's code, those first that do so most often. */
+  async seedsOf(mutation: Mutation): Promise<Judges> {
+    const at = this.#sample.indexOf(mutation);
+    return this.#executing(
+      mutation,
+      await this.#measure(SEEDS, ""),
+      ({ executions }) => -(executions[at] ?? 0),
+    );
+  }
+
+  #executing(
+    mutation: Mutation,
+    baselines: readonly Baseline[],
+    rank: (baseline: Baseline) => number,
+  ): Judges {
+    return baselines
+      .filter(({ executions }) => executions[this.#sample.indexOf(mutation)] !== 0)
+      .toSorted((a, b) => rank(a) - rank(b))
+      .map(({ judge }) => judge);
+  }
+
+  /** Runs one test file or all seeds, once for each `version`. Rejects if they fail: they would seem to find every mutant. */
+  async #measure(judges: Judges, version: string): Promise<readonly Baseline[]> {
     const path = `${CACHE}/${hash("sha1", this.#probes + version)}.json`;
     if (await Bun.file(path).exists()) return Bun.file(path).json();
-    process.stdout.write(
-      `measuring the coverage of ${typeof judge === "string" ? judge : `seed ${judge}`}\n`,
-    );
+    process.stdout.write(`measuring the coverage of ${judges === SEEDS ? "the seeds" : judges[0]}\n`);
     await Bun.write(PROBES, this.#probes);
-    const { failure, cpuSeconds } = await trial([judge], { PROBES });
-    if (failure !== null) throw new Error(`${judge} fails without a mutation: ${failure}`);
-    const baseline = { judge, cpuSeconds, executions: await Bun.file(`${PROBES}.executions`).json() };
-    await Bun.write(path, JSON.stringify(baseline));
-    return baseline;
+    await Bun.write(`${PROBES}.executions`, "");
+    const { failure, cpuSeconds } = await trial(judges, { PROBES });
+    if (failure !== null) throw new Error(`without a mutation: ${failure}`);
+    // A trial that was repeated has left more lines.
+    const lines = (await Bun.file(`${PROBES}.executions`).text()).trimEnd().split("\n").slice(-judges.length);
+    const baselines = judges.map((judge, at) => ({
+      judge,
+      cpuSeconds,
+      executions: JSON.parse(lines[at] ?? ""),
+    }));
+    await Bun.write(path, JSON.stringify(baselines));
+    return baselines;
   }
 }

@@ -3,11 +3,13 @@
  * JSON file of mutations, which are not applied: the process counts how often it executes the code of each.
  */
 import { afterAll } from "bun:test";
-import { readFileSync, writeFileSync } from "node:fs";
+import { appendFileSync, readFileSync } from "node:fs";
 import { configureGlobal } from "fast-check";
 import type { Mutation } from "./mutations.ts";
 
 const { MUTATION, PROBES } = Bun.env;
+const probed: Mutation[] = PROBES === undefined ? [] : JSON.parse(readFileSync(PROBES, "utf8"));
+export const executions = probed.map(() => 0);
 
 // The same verdict in every run, and no time spent on shrinking a counterexample.
 configureGlobal({ seed: 1, endOnFailure: true });
@@ -18,10 +20,8 @@ if (MUTATION !== undefined) {
 }
 
 if (PROBES !== undefined) {
-  const mutations: Mutation[] = JSON.parse(readFileSync(PROBES, "utf8"));
-  const executions = mutations.map(() => 0);
   Object.assign(globalThis, { executions });
-  const insertions = mutations.flatMap(({ file, kind, start, end }, index) => {
+  const insertions = probed.flatMap(({ file, kind, start, end }, index) => {
     const count = `globalThis.executions[${index}]++`;
     if (kind === "removed" || kind === "swapped") return [{ file, at: start, text: `${count};` }];
     return [
@@ -35,10 +35,12 @@ if (PROBES !== undefined) {
       lastFirst.reduce((all, { at, text }) => all.slice(0, at) + text + all.slice(at), source),
     );
   }
-  const save = (): void => writeFileSync(`${PROBES}.executions`, JSON.stringify(executions));
-  // `bun test` emits no "exit".
-  if (Bun.env.NODE_ENV === "test") afterAll(save);
-  else process.on("exit", save);
+  if (Bun.env.NODE_ENV === "test") afterAll(saveExecutions);
+}
+
+/** Adds a line with the counts of a test file or seed. */
+export function saveExecutions(): void {
+  if (PROBES !== undefined) appendFileSync(`${PROBES}.executions`, `${JSON.stringify(executions)}\n`);
 }
 
 function rewrite(file: string, change: (source: string) => string): void {

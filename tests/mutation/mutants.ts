@@ -1,21 +1,24 @@
 /**
  * Changes the engine in one place at a time, and counts how many of these mutants the tests find.
  *
- *   bun tests/mutation/mutants.ts [tests [COUNT]]      unit tests for the first COUNT mutants, then focused seeds for survivors
- *   bun tests/mutation/mutants.ts simulation [SEEDS]   the simulator alone
+ *   bun tests/mutation/mutants.ts              both of the following
+ *   bun tests/mutation/mutants.ts simulation   one sample by the simulator alone
+ *   bun tests/mutation/mutants.ts tests        another sample by unit tests, and its survivors by focused seeds
  *
  * Each verdict is saved in results.jsonl, and a run continues from there. Delete that file to judge all mutants again.
  * The exit code is 1 while a survivor has neither a new test nor a reason in survivors.txt.
  */
 import { existsSync, readFileSync, renameSync, writeFileSync } from "node:fs";
-import { Coverage, type Baseline } from "./coverage.ts";
+import { Coverage } from "./coverage.ts";
 import { engineMutations, type Mutation } from "./mutations.ts";
-import { trial } from "./trial.ts";
+import { trial, type Judges } from "./trial.ts";
 
-const SAMPLE = 500;
-const SIMULATED_SAMPLE = 100;
+/** Places in the random order of all mutants. Once tests were written for a sample, only the next one gives a fair estimate. */
+const TESTED_SAMPLE = [500, 1000] as const;
+const SIMULATED_SAMPLE = [0, 100] as const;
+const FOCUSED_SEEDS = 10;
 /** All mutants get a few seeds before any gets many, so that an interrupted run has a result. */
-const SEED_ROUNDS = [3, 10, 30, 100, 300];
+const SEED_ROUNDS = [20, 300];
 const RESULTS = "tests/mutation/results.jsonl";
 
 /** `newTests` is a later run of the unit tests, for a mutant that survived `tests` and `seeds`. */
@@ -25,68 +28,76 @@ type Stage = "tests" | "seeds" | "newTests" | "simulation";
 interface Result extends Partial<Record<Stage, string | null>> {
   readonly id: string;
   readonly file: string;
+  /** How many seeds execute its code, and how many of them it was given. */
+  executingSeeds?: number;
   simulatedSeeds?: number;
+}
+
+interface Mutant {
+  readonly mutation: Mutation;
+  readonly result: Result;
 }
 
 process.chdir(`${import.meta.dir}/../..`);
 const all = engineMutations();
-const sample = all.slice(0, SAMPLE);
-const coverage = new Coverage(sample);
 const saved = linesOf(RESULTS).map((line): Result => JSON.parse(line));
-const mutants = sample.map((mutation) => {
-  const { id, file } = mutation;
-  const result: Result = saved.find((each) => each.id === id) ?? { id, file };
-  return { mutation, result };
-});
-type Mutant = (typeof mutants)[number];
-const explained = new Set(linesOf("tests/mutation/survivors.txt").map((line) => line.split(" ")[0]));
+const simulated = all.slice(...SIMULATED_SAMPLE).map(withResult);
+const tested = all.slice(...TESTED_SAMPLE).map(withResult);
+const mutants = [...simulated, ...tested];
+const coverage = new Coverage(mutants.map(({ mutation }) => mutation));
+const explained = idsIn("tests/mutation/survivors.txt");
+const harmless = idsIn("tests/mutation/harmless.txt");
 
-const [mode = "tests", most = Infinity] = process.argv.slice(2);
-if (mode === "tests") await judgeByTests(Number(most));
-else if (mode === "simulation") await judgeBySimulation(Number(most));
-else throw new Error(`unknown mode ${mode}: there are "tests" and "simulation"`);
+for (const mode of process.argv.length > 2 ? process.argv.slice(2) : ["simulation", "tests"]) {
+  if (mode === "tests") await judgeByTests();
+  else if (mode === "simulation") await judgeBySimulation();
+  else throw new Error(`unknown mode ${mode}: there are "tests" and "simulation"`);
+}
 
-async function judgeByTests(count: number): Promise<void> {
-  await judge("newTests", mutants.filter(isOpen), byTests);
-  const untested = mutants.slice(0, count).filter(({ result }) => result.tests === undefined);
+async function judgeByTests(): Promise<void> {
+  await judge("newTests", tested.filter(isOpen), byTests);
+  const untested = tested.filter(({ result }) => result.tests === undefined);
   await judge("tests", untested, byTests);
-  const survivors = mutants.filter(
+  const survivors = tested.filter(
     ({ result }) => result.tests === null && result.seeds === undefined && !explained.has(result.id),
   );
   await judge("seeds", survivors, bySeeds);
 
-  const open = mutants.filter(isOpen);
+  const open = tested.filter(isOpen);
   for (const { mutation } of open) {
     const { id, file, line, start, end, text } = mutation;
     print(`\n${id} ${file}:${line}\n- ${readFileSync(file, "utf8").slice(start, end)}\n+ ${text}`);
   }
-  const judged = mutants.filter(({ result }) => result.tests !== undefined).length;
   const [tests, seeds, newTests] = [foundBy("tests"), foundBy("seeds"), foundBy("newTests")];
   print(
-    `\n${judged} of ${all.length} mutants: unit tests found ${tests}, focused seeds ${seeds}, new tests ${newTests}`,
+    `\n${tested.length} of ${all.length} mutants: unit tests found ${tests}, focused seeds ${seeds}, new tests ${newTests}`,
   );
   print(
-    `${judged - tests - seeds - newTests} survive, ${open.length} of them without a reason in survivors.txt`,
+    `${tested.length - tests - seeds - newTests} survive, ${open.length} of them without a reason in survivors.txt`,
   );
   process.exitCode = open.length === 0 ? 0 : 1;
 }
 
-async function judgeBySimulation(maxSeeds: number): Promise<void> {
-  const simulated = mutants.slice(0, SIMULATED_SAMPLE).filter(({ result }) => !explained.has(result.id));
-  for (const last of SEED_ROUNDS.filter((seeds) => seeds <= maxSeeds)) {
-    const due = simulated.filter(({ result }) => !result.simulation && (result.simulatedSeeds ?? 0) < last);
-    if (due.length === 0) continue;
-    const seeds = Array.from({ length: last }, (_, at) => at + 1);
-    const baseline = await trial(seeds, {});
-    if (baseline.failure !== null) throw new Error(`without a mutation: ${baseline.failure}`);
+async function judgeBySimulation(): Promise<void> {
+  const harmful = simulated.filter(({ result }) => !harmless.has(result.id));
+  for (const last of SEED_ROUNDS) {
+    const due = harmful.filter(({ result: { simulation, simulatedSeeds = 0, executingSeeds = last } }) => {
+      return !simulation && simulatedSeeds < Math.min(last, executingSeeds);
+    });
     await judge("simulation", due, async ({ mutation, result }) => {
-      const variables = { MUTATION: JSON.stringify(mutation) };
-      const { failure } = await trial(seeds.slice(result.simulatedSeeds), variables);
-      result.simulatedSeeds = last;
+      const seeds = await coverage.seedsOf(mutation);
+      const failure = await tryWith(mutation, seeds.slice(result.simulatedSeeds, last));
+      result.executingSeeds = seeds.length;
+      result.simulatedSeeds = Math.min(last, seeds.length);
       return failure;
     });
   }
-  print(`the simulator found ${foundBy("simulation")} of ${simulated.length} mutants that change behaviour`);
+  const found = foundBy("simulation");
+  const unreached = harmful.filter(({ result }) => result.executingSeeds === 0).length;
+  print(
+    `${simulated.length} mutants, of which ${harmful.length} break a promise: the simulator found ${found}`,
+  );
+  print(`${harmful.length - found} survive, ${unreached} of them in code that no seed executes`);
 }
 
 async function judge(
@@ -109,12 +120,16 @@ async function byTests({ mutation }: Mutant): Promise<string | null> {
 }
 
 async function bySeeds({ mutation }: Mutant): Promise<string | null> {
-  return tryWith(mutation, await coverage.seedsOf(mutation));
+  return tryWith(mutation, (await coverage.seedsOf(mutation)).slice(0, FOCUSED_SEEDS));
 }
 
-async function tryWith(mutation: Mutation, baselines: readonly Baseline[]): Promise<string | null> {
-  const judges = baselines.map((baseline) => baseline.judge);
+async function tryWith(mutation: Mutation, judges: Judges): Promise<string | null> {
   return (await trial(judges, { MUTATION: JSON.stringify(mutation) })).failure;
+}
+
+function withResult(mutation: Mutation): Mutant {
+  const { id, file } = mutation;
+  return { mutation, result: saved.find((each) => each.id === id) ?? { id, file } };
 }
 
 function isOpen({ result }: Mutant): boolean {
@@ -123,6 +138,10 @@ function isOpen({ result }: Mutant): boolean {
 
 function foundBy(stage: Stage): number {
   return mutants.filter(({ result }) => result[stage]).length;
+}
+
+function idsIn(path: string): ReadonlySet<string> {
+  return new Set(linesOf(path).flatMap((line) => line.split(" ", 1)));
 }
 
 function linesOf(path: string): readonly string[] {
