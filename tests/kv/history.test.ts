@@ -1,6 +1,7 @@
 /** Histories of several blocks. store-double.test.ts compares shorter ones with a second implementation. */
 import { expect, test } from "bun:test";
 import { Random } from "../../src/base/random.ts";
+import { HistoryBlock } from "../../src/kv/history-block.ts";
 import { singleKey } from "../../src/kv/key-range.ts";
 import { KvStateMachine } from "../../src/kv/state-machine.ts";
 import { applyAll, machineFrom, sectionsOf } from "./machines.ts";
@@ -63,4 +64,21 @@ test("W3: a key that got the same value many thousands of times can be read at e
   const read = machine.range({ ...EVERY_KEY, revision: 2 });
   expect(read).toMatchObject({ versions: [{ key: "alive", value: "yes", modRevision: 2 }] });
   expect([...machine.store.history.from(2)]).toHaveLength(writes);
+});
+
+test("I3: a block takes 1,024 small changes, wherever in the history it begins", () => {
+  const block = new HistoryBlock(5000, 1);
+  while (block.hasRoomFor(1)) block.add(Buffer.of(1), 0, 1, 0);
+  expect(block.end).toBe(6024);
+});
+
+test("W3: the oldest change that a compaction has left knows the version before it", () => {
+  const machine = new KvStateMachine();
+  applyAll(machine, [
+    put("k", "old"),
+    put("k", "new"),
+    { kind: "compact", revision: 3, request: null, routed: null },
+  ]);
+  const { history } = machine.store;
+  expect(Array.from(history.from(0), (change) => history.formerOf(change)?.value)).toEqual(["old"]);
 });

@@ -271,3 +271,18 @@ test("W1: ranges with the same start and different ends get their own changes", 
   fixture.put("a", "b", "c");
   expect(counts).toEqual([1, 2, 3]);
 });
+
+test("a watch that is closed as soon as it has caught up gets no change", () => {
+  const fixture = new Fixture();
+  const receiver = {
+    isDrained: true,
+    whenDrained: mock(),
+    send: mock(),
+    compacted: mock(),
+    caughtUp: () => watch.close(),
+  };
+  const watch: RangeWatch = new RangeWatch(fixture.hub, singleKey("a"), 0, receiver);
+  watch.start();
+  fixture.put("a");
+  expect(receiver.send).not.toHaveBeenCalled();
+});

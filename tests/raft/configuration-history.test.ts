@@ -98,3 +98,7 @@ describe("the configuration history", () => {
     );
   });
 });
+
+test("S5: the last entry of a snapshot can be that of its configuration", () => {
+  expect(historyOf([configurationEntry(1, 1, CREATED)], { index: 1, term: 1 }).latestIndex).toBe(1);
+});

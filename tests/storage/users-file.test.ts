@@ -62,3 +62,17 @@ test("a server uses its own file even if another one is later, and files with ot
   expect((await savedUsers(fs, "/state", server(0))).roles.size).toBe(1);
   expect((await latestUsers(fs, "/state")).roles.size).toBe(2);
 });
+
+test("of two files with the same revision, the first one counts", async () => {
+  const fs = new MemoryDisk().mount();
+  await fs.makeDirectory("/state");
+  for (const [id, role] of ["first", "second"].entries()) {
+    await saveUsers(
+      fs,
+      "/state",
+      server(id, role),
+      machineAfter([authCommand({ kind: "addRole", role })]).auth,
+    );
+  }
+  expect([...(await latestUsers(fs, "/state")).roles.keys()]).toEqual(["first"]);
+});
