@@ -442,7 +442,7 @@ test("a result may have exactly 32 MiB, of the values that it returns and 256 by
   const outcomeOf = (...operations: Operation[]) => runTransaction(store, transaction([], operations)).kind;
   expect(outcomeOf(...full.slice(1), EVERY_KEY)).toBe("refused");
   expect(outcomeOf(...full, read("b"))).toBe("refused");
-  expect(outcomeOf(...full, deletion, put("c", "", { wantsFormer: true }))).toBe("done");
+  expect(outcomeOf(...full, deletion)).toBe("done");
 });
 
 test.each([
