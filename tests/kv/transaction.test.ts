@@ -461,3 +461,15 @@ test.each([
   expect(machine.apply(2, command)).toHaveProperty("answer.response.length", bytes);
   expect(machine.apply(3, command)).toMatchObject({ answer: isRemembered ? { revision: 3 } : null });
 });
+
+test.each([..."abc"])(
+  "a large put of %s counts only for the reads of that key, among other puts",
+  (large) => {
+    const puts = [..."bca"].map((key) => put(key, key === large ? "x".repeat(2 ** 20) : ""));
+    const isRefused = (key: string): boolean => {
+      const reads = Array.from({ length: 32 }, () => read(key));
+      return runTransaction(new RevisionStore(), transaction([], [...puts, ...reads])).kind === "refused";
+    };
+    expect([..."abc"].filter(isRefused)).toEqual([large]);
+  },
+);
