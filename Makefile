@@ -69,7 +69,7 @@ fix: install ## Format the code and fix lint errors where possible
 	$(BUN) fmt
 	node_modules/.bin/oxlint --fix
 
-mutants: install ## Change the engine in 500 places and count what the tests find; continues the last run
+mutants: install ## Change the engine in 600 places and count what the tests find; continues the last run
 	$(BUN) tests/mutation/mutants.ts
 
 soak: build ## Run all long tests, for two hours; do it after every change of the engine

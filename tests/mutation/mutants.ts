@@ -2,7 +2,7 @@
  * Changes the engine in one place at a time, and counts how many of these mutants the tests find.
  *
  *   bun tests/mutation/mutants.ts              both of the following
- *   bun tests/mutation/mutants.ts simulation   one sample by the simulator alone
+ *   bun tests/mutation/mutants.ts simulation   one sample by the simulator alone, and its survivors by unit tests
  *   bun tests/mutation/mutants.ts tests        another sample by unit tests, and its survivors by focused seeds
  *
  * Each verdict is saved in results.jsonl, and a run continues from there. Delete that file to judge all mutants again.
@@ -92,12 +92,16 @@ async function judgeBySimulation(): Promise<void> {
       return failure;
     });
   }
-  const found = foundBy("simulation");
+  const untested = harmful.filter(({ result }) => !result.simulation && !result.tests);
+  await judge("tests", untested, byTests);
+  const found = foundBy("simulation", harmful);
   const unreached = harmful.filter(({ result }) => result.executingSeeds === 0).length;
   print(
     `${simulated.length} mutants, of which ${harmful.length} break a promise: the simulator found ${found}`,
   );
-  print(`${harmful.length - found} survive, ${unreached} of them in code that no seed executes`);
+  print(
+    `${harmful.length - found} survive, ${unreached} of them in code that no seed executes; unit tests found ${foundBy("tests", harmful)}`,
+  );
 }
 
 async function judge(
@@ -136,8 +140,8 @@ function isOpen({ result }: Mutant): boolean {
   return result.seeds === null && !result.newTests && !explained.has(result.id);
 }
 
-function foundBy(stage: Stage): number {
-  return mutants.filter(({ result }) => result[stage]).length;
+function foundBy(stage: Stage, sample = tested): number {
+  return sample.filter(({ result }) => result[stage]).length;
 }
 
 function idsIn(path: string): ReadonlySet<string> {
