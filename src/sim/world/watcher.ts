@@ -2,7 +2,7 @@
  * A client that watches a key or all keys. Its connection breaks again and again. Then it continues at another server, after
  * the last revision that it has got. Everything that it gets is compared with the committed log.
  */
-import { keysWithPrefix, singleKey, type KeyRange } from "../../kv/key-range.ts";
+import { isInRange, keysWithPrefix, singleKey, type KeyRange } from "../../kv/key-range.ts";
 import type { KeyVersion, Revision } from "../../kv/key-version.ts";
 import { RangeWatch, type WatchReceiver } from "../../node/range-watch.ts";
 import type { WatchHub } from "../../node/watch-hub.ts";
@@ -112,6 +112,7 @@ class Connection implements WatchReceiver {
   /** Messages on their way to the client. */
   readonly #unread: (() => void)[] = [];
   #wake = (): void => {};
+  #sentRevision: Revision = 0;
   /** The store of which the client has every change; null: it may miss some. A snapshot from the leader is another store. */
   #knownStore: WatchHub["store"] | null = null;
 
@@ -140,7 +141,20 @@ class Connection implements WatchReceiver {
     this.#send(() => created(firstRevision));
     watch.start();
     // The server notices later that the client is gone.
-    process.setTimer(MAX_CONNECTION_US / 1000, () => watch.close());
+    process.setTimer(MAX_CONNECTION_US / 1000, () => {
+      if (watch.knows(hub.revision)) this.#checkAllSent(hub, firstRevision);
+      watch.close();
+    });
+  }
+
+  /** The client would not notice a watch that falls silent: its next connection reads the missing changes from the history. */
+  #checkAllSent({ store }: WatchHub, firstRevision: Revision): void {
+    const from = Math.max(firstRevision, this.#sentRevision + 1, store.compactedRevision);
+    for (const { key, modRevision } of store.changesOf(this.#range, from)) {
+      check("Watches", !isInRange(key, this.#range), () => {
+        return `server ${this.#server.id} has not sent ${key}@${modRevision} to a watch that has caught up`;
+      });
+    }
   }
 
   get isDrained(): boolean {
@@ -158,6 +172,7 @@ class Connection implements WatchReceiver {
   }
 
   send(changes: readonly KeyVersion[]): void {
+    this.#sentRevision = changes.at(-1)?.modRevision ?? this.#sentRevision;
     this.#send(() => this.#client.changed(changes));
   }
 
