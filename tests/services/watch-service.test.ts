@@ -117,7 +117,8 @@ test("a client that does not read costs little memory, delays nobody, and misses
     const creation = encodeMessage([
       [1, "a"],
       [2, "b"],
-      [3, id % 2 === 0 ? 2 : 0],
+      // Not 0, for "from now on": the server may create a watch after the next change.
+      [3, id % 2 === 0 ? 2 : 3],
     ]);
     slow.call.send(frameMessage(encodeMessage([[1, creation]])));
   }
