@@ -9,7 +9,7 @@ import type { Random } from "../../src/base/random.ts";
 import { bootstrapFlags, Deployment } from "../cluster/deployment.ts";
 import { hasEnded } from "../cluster/processes.ts";
 import { waitFor } from "../cluster/waiting.ts";
-import { TortureRun, type TortureTest } from "./torture-run.ts";
+import { SHORT_HISTORY, TortureRun, type TortureTest } from "./torture-run.ts";
 
 const FILE_KINDS = ["log", "snapshot", "temporary"] as const;
 type FileKind = (typeof FILE_KINDS)[number];
@@ -23,7 +23,7 @@ const LARGE_VALUE_BYTES = 100_000;
 const LARGE_VALUES = 0.05;
 
 export const crashPoints: TortureTest = async (rounds, random, onRound) => {
-  const deployment = await Deployment.create(SNAPSHOTS);
+  const deployment = await Deployment.create(SNAPSHOTS + SHORT_HISTORY);
   const run = new TortureRun(deployment, [0], random);
   const kills = { log: 0, snapshot: 0, temporary: 0 };
   const valueBytes = (): number => (random.chance(LARGE_VALUES) ? LARGE_VALUE_BYTES : 100);

@@ -8,7 +8,7 @@ import type { Random } from "../../src/base/random.ts";
 import { bootstrapFlags, Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../cluster/deployment.ts";
 import type { ProcessEnd } from "../cluster/processes.ts";
 import { Reader } from "./reader.ts";
-import { TortureRun, type TortureTest } from "./torture-run.ts";
+import { SHORT_HISTORY, TortureRun, type TortureTest } from "./torture-run.ts";
 
 const SERVERS = [0, 1, 2] as const;
 const LOAD = { clients: 4, usesFrontend: false, keys: 64, valueBytes: () => 100, pauseMs: 5 };
@@ -17,7 +17,7 @@ const STOPPED_CLEANLY = 0.3;
 const MAX_ZEROED_BYTES = 4096;
 
 export const damageFiles: TortureTest = async (rounds, random, onRound) => {
-  const deployment = await Deployment.create(PATIENT + FREQUENT_SNAPSHOTS);
+  const deployment = await Deployment.create(PATIENT + FREQUENT_SNAPSHOTS + SHORT_HISTORY);
   const run = new TortureRun(deployment, SERVERS, random);
   const readers: Reader[] = [];
   let refused = 0;

@@ -5,7 +5,7 @@
 import type { Random } from "../../src/base/random.ts";
 import { Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../cluster/deployment.ts";
 import { waitFor } from "../cluster/waiting.ts";
-import { TortureRun, type TortureTest } from "./torture-run.ts";
+import { SHORT_HISTORY, TortureRun, type TortureTest } from "./torture-run.ts";
 
 const SERVERS = [0, 1, 2] as const;
 const LOAD = { clients: 16, usesFrontend: true, keys: 256, valueBytes: () => 100, pauseMs: 2 };
@@ -14,7 +14,7 @@ const MAX_WRITES_PER_ROUND = 1000;
 const KILLED_DURING_START = 0.15;
 
 export const killAll: TortureTest = async (rounds, random, onRound) => {
-  const deployment = await Deployment.create(PATIENT + FREQUENT_SNAPSHOTS);
+  const deployment = await Deployment.create(PATIENT + FREQUENT_SNAPSHOTS + SHORT_HISTORY);
   const run = new TortureRun(deployment, SERVERS, random);
   const { ledger, auditor } = run;
   const killOnce = async (): Promise<void> => {

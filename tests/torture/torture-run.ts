@@ -6,6 +6,9 @@ import { Auditor } from "./auditor.ts";
 import { Ledger } from "./ledger.ts";
 import { Writers, type WriterOptions } from "./writers.ts";
 
+/** With a long history, each round would have larger snapshots than the one before, and fewer of them. */
+export const SHORT_HISTORY = "[History]\nrevisions = 2000\nbytes = 2097152\n";
+
 /** Does something bad to a cluster this many times. Ends early after an error. */
 export type TortureTest = (rounds: number, random: Random, onRound?: () => void) => Promise<TortureResult>;
 
