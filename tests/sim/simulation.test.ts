@@ -17,3 +17,7 @@ test(`${SEEDS} simulated clusters violate no property`, async () => {
 test("a slow election after the leadership transfer of a stopping leader is no violation", async () => {
   expect((await raftkv(["simulate", "--seed", "550884"])).exitCode).toBe(0);
 });
+
+test("an election after a leadership transfer that timed out is no violation", async () => {
+  expect((await raftkv(["simulate", "--seed", "753579"])).exitCode).toBe(0);
+});

@@ -52,9 +52,11 @@ function transferLeadership(healed: HealedCluster): void {
   const { currentTerm } = leader.node.status();
   const [from, to] = [leader.server.id, follower.server.id];
   healed.beginPhase(`server ${from} transfers leadership to server ${to}`);
-  const candidacies = countCandidacies(healed);
+  let candidacies = 0;
   let outcome: string | null = null;
   for (let attempt = 0; attempt < MAX_ATTEMPTS && outcome !== "done"; attempt += 1) {
+    // An attempt that times out just after its TimeoutNow may cost an election: the leader accepts writes again.
+    candidacies = countCandidacies(healed);
     outcome = healed.outcomeOf(leader.node.transferLeadership(to))?.kind ?? null;
   }
   const isLeader = follower.node.status().role === "leader";
