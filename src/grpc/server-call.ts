@@ -8,6 +8,7 @@ import { metadataFields, metadataOf, type Metadata } from "./metadata.ts";
 import { encodeStatusMessage, GrpcError, STATUS } from "./status.ts";
 import type { ByteStream } from "./tcp-socket.ts";
 import { parseTimeout } from "./timeout.ts";
+import { TurnQueue } from "./turn-queue.ts";
 
 /**
  * Serves a call that has just begun, and returns what handles the client's messages. Once `ServerCall.beginWork` was
@@ -31,6 +32,12 @@ const RESPONSE: FixedFields = [
 ];
 const SUCCESS: FixedFields = [new HeaderField("grpc-status", "0")];
 const ACCEPT_ENCODING = new HeaderField("grpc-accept-encoding", "identity");
+
+/**
+ * A call whose error waits here still counts against the limit of its connection. Without that, 141 KB of calls of an unknown
+ * method stopped a leader for seconds.
+ */
+const errors = new TurnQueue();
 
 export class ServerCall implements StreamListener {
   /** Called when the client gives up, or the connection is lost. */
@@ -201,9 +208,15 @@ export class ServerCall implements StreamListener {
     this.onEnded?.(status);
   }
 
-  #finish({ status, message, trailers }: GrpcError): void {
+  #finish(error: GrpcError): void {
     if (this.#isOver) return;
-    this.#over(status);
+    this.#over(error.status);
+    if (errors.hasTime) this.#sendError(error);
+    else errors.add({ run: () => this.#sendError(error) });
+  }
+
+  #sendError({ status, message, trailers }: GrpcError): void {
+    if (this.#stream.isClosed) return;
     const fields = [
       new HeaderField("grpc-status", String(status)),
       ...(message === "" ? [] : [new HeaderField("grpc-message", encodeStatusMessage(message))]),
