@@ -96,8 +96,14 @@ function refuse(socket: ByteStream, status: number): void {
   socket.end();
 }
 
-async function answer(request: HttpRequest, { handle, setTimed }: Http1Options): Promise<void> {
+async function answer(request: HttpRequest, { memory, handle, setTimed }: Http1Options): Promise<void> {
   const { connection: socket, method } = request;
+  const write = (bytes: Buffer): boolean => {
+    if (socket.write(bytes)) return true;
+    memory.add(bytes.length);
+    socket.once("drain", () => memory.add(-bytes.length));
+    return false;
+  };
   const hungUp = new Promise((resolve) => socket.once("end", resolve));
   setTimed(false);
   // A client that has closed its side may be gone, or may still read.
@@ -109,13 +115,13 @@ async function answer(request: HttpRequest, { handle, setTimed }: Http1Options):
     socket.write(headOf(response, []));
     await sendPieces(response, socket, (piece) => {
       const size = Buffer.from(`${piece.length.toString(16)}\r\n`);
-      return socket.write(Buffer.concat([size, piece, Buffer.from("\r\n")]));
+      return write(Buffer.concat([size, piece, Buffer.from("\r\n")]));
     });
     socket.write(Buffer.from("0\r\n\r\n"));
   } else {
     const body = Buffer.from(await response.arrayBuffer());
     const head = headOf(response, [`content-length: ${body.length}`]);
-    socket.write(method === "HEAD" ? head : Buffer.concat([head, body]));
+    write(method === "HEAD" ? head : Buffer.concat([head, body]));
   }
   setTimed(true);
   socket.end();

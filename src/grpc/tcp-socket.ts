@@ -98,7 +98,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
     this.#unsent = null;
     if (!this.write(unsent)) return;
     if (this.#isEnding) this.#socket?.shutdown();
-    else this.emit("drain");
+    this.emit("drain");
   }
 
   /** The connection cannot be made. */

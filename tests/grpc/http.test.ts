@@ -203,3 +203,16 @@ test("a body that is shorter than announced resets the stream", async () => {
   peer.flush();
   await expectReset(peer, 1, ERROR.protocol);
 });
+
+for (const headers of [{}, { "transfer-encoding": "chunked" }]) {
+  test(`an answer over HTTP/1 counts as held until it is read, with headers ${JSON.stringify(headers)}`, async () => {
+    const body = Buffer.alloc(20_000_000);
+    const { port, server } = await startServer({}, { http: () => new Response(body, { headers }) });
+    const socket = connect({ port, host: "127.0.0.1", allowHalfOpen: true }).pause();
+    onCleanUp(() => socket.destroy());
+    socket.write("GET / HTTP/1.1\r\n\r\n");
+    await waitFor("the answer is held", () => server.heldBytes > 1_000_000);
+    socket.resume();
+    await waitFor("the answer has left", () => server.heldBytes < 1000);
+  });
+}
