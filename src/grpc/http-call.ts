@@ -1,6 +1,6 @@
 /** A request over HTTP/2 that is not gRPC, from a browser or a health check, for example. */
 import { EventEmitter } from "node:events";
-import { MAX_BODY_BYTES, sendPieces, type HttpHandler } from "./http1.ts";
+import { CHUNK_BYTES, MAX_BODY_BYTES, sendPieces, type HttpHandler } from "./http1.ts";
 import { ERROR, StreamError } from "./http2/frame.ts";
 import type { FixedFields } from "./http2/header-encoder.ts";
 import { HeaderField } from "./http2/header-table.ts";
@@ -9,9 +9,6 @@ import type { Stream, StreamListener } from "./http2/stream.ts";
 import type { ByteStream } from "./tcp-socket.ts";
 
 const NO_FIELDS: FixedFields = [];
-
-/** What a chunk of the body takes in memory beside its bytes. */
-const CHUNK_BYTES = 128;
 
 /** Answers the request when all of it has arrived. */
 export class HttpCall extends EventEmitter implements StreamListener {

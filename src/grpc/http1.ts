@@ -25,6 +25,9 @@ const MAX_HEAD_BYTES = 8192;
 /** Enough for the largest request to etcd in base64. */
 export const MAX_BODY_BYTES = 4 * 1024 * 1024;
 
+/** What a chunk of the body takes in memory beside its bytes. */
+export const CHUNK_BYTES = 128;
+
 export interface Http1Options {
   readonly memory: MemoryAccount;
   readonly handle: HttpHandler;
@@ -41,11 +44,12 @@ export function serveHttp1(socket: ByteStream, firstBytes: Buffer, options: Http
   socket.once("close", () => memory.close());
   const read = (bytes: Buffer): void => {
     received.push(bytes);
-    memory.add(bytes.length);
+    memory.add(bytes.length + CHUNK_BYTES);
     if (head === null) {
-      const start = Buffer.concat(received);
+      const start = Buffer.concat(received.splice(0));
       const end = start.indexOf("\r\n\r\n");
       if (end === -1) {
+        received.push(start);
         if (start.length > MAX_HEAD_BYTES) socket.destroy();
         return;
       }
@@ -55,7 +59,7 @@ export function serveHttp1(socket: ByteStream, firstBytes: Buffer, options: Http
       const length = Number(head.header("content-length") ?? 0);
       if (head.header("transfer-encoding") !== null || !(length >= 0)) return stop(() => refuse(socket, 411));
       if (length > MAX_BODY_BYTES) return stop(() => refuse(socket, 413));
-      received.splice(0, received.length, start.subarray(end + 4));
+      received.push(start.subarray(end + 4));
       missingBytes = length - (start.length - end - 4);
       if (missingBytes > 0 && head.header("expect") === "100-continue") {
         socket.write(Buffer.from("HTTP/1.1 100 Continue\r\n\r\n"));

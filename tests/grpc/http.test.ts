@@ -3,6 +3,7 @@ import { connect } from "node:net";
 import { connect as connectHttp2 } from "node:http2";
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import type { HttpHandler } from "../../src/grpc/http1.ts";
+import { memoryConnection } from "../../src/grpc/memory-socket.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { ERROR } from "../../src/grpc/http2/frame.ts";
 import { expectReset, rawClient } from "./raw-peer.ts";
@@ -216,3 +217,13 @@ for (const headers of [{}, { "transfer-encoding": "chunked" }]) {
     await waitFor("the answer has left", () => server.heldBytes < 1000);
   });
 }
+
+test("a body over HTTP/1 in single bytes counts with the memory that they take", async () => {
+  const { server } = await startServer();
+  const { server: socket } = memoryConnection({});
+  onCleanUp(() => socket.destroy());
+  server.serve(socket);
+  socket.emit("data", Buffer.from("POST / HTTP/1.1\r\ncontent-length: 2000\r\n\r\n"));
+  for (let n = 0; n < 1000; n += 1) socket.emit("data", Buffer.from("x"));
+  expect(server.heldBytes).toBeGreaterThan(100_000);
+});
