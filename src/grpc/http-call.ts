@@ -79,6 +79,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
       body: Buffer.concat(this.#body),
       connection: this.#connection,
       exchange: this,
+      hold: (bytes: number) => this.#stream.hold(bytes),
     };
     const isTooLarge = this.#bodyBytes > MAX_BODY_BYTES;
     const response = isTooLarge ? new Response(null, { status: 413 }) : await this.#handle(request);

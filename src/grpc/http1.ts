@@ -14,6 +14,8 @@ export interface HttpRequest {
   readonly connection: ByteStream;
   /** Emits "close" when the client gives up, or has got the answer. */
   readonly exchange: Receiver;
+  /** Counts bytes that are kept for this request; negative when they are not kept any more. */
+  readonly hold: (bytes: number) => void;
 }
 
 /** The promise must not reject. With the header `transfer-encoding`, each piece of the body is sent at once, and the last one may take for ever. */
@@ -69,7 +71,7 @@ export function serveHttp1(socket: ByteStream, firstBytes: Buffer, options: Http
     }
     if (missingBytes > 0) return;
     const request = { ...head, body: Buffer.concat(received), connection: socket, exchange: socket };
-    stop(() => void answer(request, options));
+    stop(() => void answer({ ...request, hold: (held) => memory.add(held) }, options));
   };
   const stop = (then: () => void): void => {
     socket.off("data", read);

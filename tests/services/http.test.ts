@@ -124,7 +124,7 @@ test("properties that every object has are not paths", async () => {
   const { server: connection } = memoryConnection({});
   for (const target of ["constructor", "toString", "__proto__"]) {
     const [body, exchange] = [Buffer.alloc(0), connection];
-    const request = { method: "GET", target, header: () => null, body, connection, exchange };
+    const request = { method: "GET", target, header: () => null, body, connection, exchange, hold() {} };
     expect([target, (await handle(request)).status]).toEqual([target, 404]);
   }
 });
@@ -160,6 +160,7 @@ test("requests for metrics that arrive together are answered in separate turns o
     body: bytes(""),
     connection,
     exchange: connection,
+    hold() {},
   };
   await Promise.all([handle(request), handle(request)]);
   expect(events.slice(0, 3)).toEqual(["metrics", "turn", "metrics"]);

@@ -1,9 +1,14 @@
 /** The API of etcd with JSON. With ETCD=host:port of a new etcd, the tests judge it instead of RaftKV. */
 import { connect } from "node:http2";
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { encodeMessage } from "../../src/base/message-writer.ts";
 import { memoryConnection } from "../../src/grpc/memory-socket.ts";
+import { frameMessage } from "../../src/grpc/message.ts";
+import { GrpcServer } from "../../src/grpc/server.ts";
+import { unary } from "../../src/grpc/unary-method.ts";
 import { jsonGateway } from "../../src/services/http/json-gateway.ts";
 import { waitFor } from "../cluster/waiting.ts";
+import { serverOptions } from "../grpc/serving.ts";
 import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
 
 setDefaultTimeout(300_000);
@@ -122,7 +127,9 @@ test("requests that arrive together do not delay everything else until all are d
   const request = { method: "POST", target: "/v3/kv/txn", header: () => null, body, connection };
   let turns = 0;
   const timer = setInterval(() => (turns += 1), 0);
-  await Promise.all(Array.from({ length: 300 }, () => handle({ ...request, exchange: connection })));
+  await Promise.all(
+    Array.from({ length: 300 }, () => handle({ ...request, exchange: connection, hold() {} })),
+  );
   clearInterval(timer);
   expect(turns).toBeGreaterThan(5);
 });
@@ -205,4 +212,19 @@ test.skipIf(IS_ETCD)("a website that somebody visits cannot call this machine", 
   ] as const) {
     expect([headers, (await post("kv/range", { key: "YQ==" }, headers)).status]).toEqual([headers, status]);
   }
+});
+
+test("a response counts as held by its client until it is encoded", async () => {
+  const response = encodeMessage([[2, encodeMessage([[5, "x".repeat(10_000)]])]]);
+  const range = unary((_, each) => {
+    each.send(frameMessage(response));
+    each.end();
+  });
+  const server = new GrpcServer(serverOptions({ "/etcdserverpb.KV/Range": range }));
+  const handle = jsonGateway((connection) => server.serve(connection));
+  const { server: connection } = memoryConnection({});
+  const request = { method: "POST", target: "/v3/kv/range", header: () => null, body: Buffer.alloc(0) };
+  const held: number[] = [];
+  await handle({ ...request, connection, exchange: connection, hold: (bytes) => held.push(bytes) });
+  expect(held).toEqual([response.length, -response.length]);
 });

@@ -141,7 +141,7 @@ async function call(
   const { requestStream, responseStream } = method;
   const requestType = defined(method.resolvedRequestType, `${name} has no request`);
   const message = await queue.run(() => encode(requestType, request.body));
-  if (request.exchange.destroyed) throw new GrpcError(STATUS.cancelled, "the client has given up");
+  checkWaiting(request);
   const type = defined(method.resolvedResponseType, `${name} has no response`);
   const form = name.startsWith("raft.") ? RAFT_JSON_FORM : JSON_FORM;
   const client = new GrpcClient("", {
@@ -167,7 +167,9 @@ async function call(
     try {
       const { done, value } = await messages.next();
       if (done !== true) {
-        return await queue.run(() => JSON.stringify(type.toObject(type.decode(value), form)));
+        return await inTurn(request, value.length, () =>
+          JSON.stringify(type.toObject(type.decode(value), form)),
+        );
       }
       close();
       return null;
@@ -185,6 +187,20 @@ async function call(
   }
   close();
   return new Response(first, { headers });
+}
+
+/** Queues work on `bytes`, which count as held by the client until then. Rejects with GrpcError if the client is gone by then. */
+function inTurn(request: HttpRequest, bytes: number, work: () => string): Promise<string> {
+  request.hold(bytes);
+  return queue.run(() => {
+    request.hold(-bytes);
+    checkWaiting(request);
+    return work();
+  });
+}
+
+function checkWaiting({ exchange }: HttpRequest): void {
+  if (exchange.destroyed) throw new GrpcError(STATUS.cancelled, "the client has given up");
 }
 
 /** The responses of a stream, one on each line. */
