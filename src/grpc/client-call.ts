@@ -181,7 +181,8 @@ export class ClientCall implements StreamListener {
 
   #handleTrailers(fields: readonly HeaderField[]): void {
     this.#trailers = fields;
-    this.#end({ error: errorOf(fields), isUnseen: false });
+    const isCut = (this.#reader?.partialBytes ?? 0) > 0;
+    this.#end({ error: errorOf(fields) ?? (isCut ? CUT_ANSWER : null), isUnseen: false });
     // The server has answered before it had everything.
     if (this.#stream?.isLocalEnded === false) this.#stream.reset(ERROR.none, "answered");
   }
@@ -200,6 +201,7 @@ export class ClientCall implements StreamListener {
 }
 
 const NO_CONTENT = Buffer.alloc(0);
+const CUT_ANSWER = new GrpcError(STATUS.internal, "the answer ended within a message");
 
 /** Returns null if the trailers report success. */
 function errorOf(trailers: readonly HeaderField[]): GrpcError | null {

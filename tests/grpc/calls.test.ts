@@ -325,3 +325,11 @@ test("a minor garbage collection frees the calls that have ended", async () => {
   // Each of the 2000 calls had one.
   expect(heapStats().objectTypeCounts["Timeout"] ?? 0).toBeLessThan(1000);
 });
+
+test("an answer that ends within a message is no success", async () => {
+  const { port } = await startServer({
+    [CHAT]: streaming((stream) => stream.send(text("long").subarray(0, -1))),
+  });
+  const stream = new ClientStream(newClient(port), CHAT, { timeoutMs: 60_000 });
+  expect(await Array.fromAsync(stream).catch(String)).toContain("within a message");
+});
