@@ -3,9 +3,13 @@ import { describeError, RaftKvError } from "../base/errors.ts";
 import { listenTcp, type ByteStream } from "./tcp-socket.ts";
 import { listenTls, type ServerTls } from "./tls-port.ts";
 
+/** These get equal parts of half of the file descriptors of the process. The other half is for files. */
+const listening = new Set<Listener>();
+
 /** The ports of a server, and the connections that came in there. */
 export class Listener {
   readonly #maxConnections: number;
+  readonly #maxOpenFiles = maxOpenFiles();
   readonly #tls: ServerTls | null;
   readonly #onConnection: (socket: ByteStream) => void;
   readonly #ports: TCPSocketListener[] = [];
@@ -13,7 +17,7 @@ export class Listener {
   /** Connections that `#closeRefused` has not looked at, oldest first. */
   readonly #unchecked = new Set<ByteStream>();
 
-  /** Connections beyond `maxConnections` are closed at once: each takes a file descriptor, which files need, too. */
+  /** Connections beyond `maxConnections` are closed at once. */
   constructor(maxConnections: number, tls: ServerTls | null, onConnection: (socket: ByteStream) => void) {
     this.#maxConnections = maxConnections;
     this.#tls = tls;
@@ -25,6 +29,7 @@ export class Listener {
    * IPv6. Rejects with RaftKvError "io" when the port is taken, and listens nowhere then.
    */
   async listen(hosts: readonly string[], port: number): Promise<void> {
+    listening.add(this);
     for (const [position, host] of hosts.entries()) {
       try {
         this.#ports.push(this.#open(host, port));
@@ -42,6 +47,7 @@ export class Listener {
 
   /** Accepts no new connections. Open ones stay. */
   close(): void {
+    listening.delete(this);
     for (const listener of this.#ports.splice(0)) listener.stop();
   }
 
@@ -60,7 +66,8 @@ export class Listener {
   }
 
   #accept(socket: ByteStream): void {
-    if (this.#sockets.size >= this.#maxConnections && !this.#closeRefused()) {
+    const maxConnections = Math.min(this.#maxConnections, this.#maxOpenFiles / 2 / listening.size);
+    if (this.#sockets.size >= maxConnections && !this.#closeRefused()) {
       socket.destroy();
       return;
     }
@@ -90,4 +97,11 @@ export class Listener {
 
 function closed(socket: ByteStream): Promise<void> {
   return new Promise((resolve) => socket.once("close", () => resolve()));
+}
+
+function maxOpenFiles(): number {
+  const { userLimits } = process.report.getReport() as {
+    userLimits: { open_files: { soft: number | "unlimited" } };
+  };
+  return Number(userLimits.open_files.soft) || Infinity;
 }

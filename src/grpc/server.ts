@@ -33,10 +33,7 @@ export interface GrpcServerOptions {
   readonly tls?: ServerTls | null;
   /** Called when a client could not connect because of TLS. */
   readonly onRefused?: (clientAddress: string, reason: string) => void;
-  /**
-   * Further connections are closed at once: each takes a file descriptor, which files need, too. Default: 10,000, or half
-   * of what the process may open if that is less.
-   */
+  /** Further connections are closed at once. Default: 10,000. With few file descriptors it is less: see listener.ts. */
   readonly maxConnections?: number;
   /**
    * What connections may make the server hold, all together: partial requests, and answers that are not read. Above
@@ -69,7 +66,7 @@ export class GrpcServer {
   constructor(options: GrpcServerOptions) {
     this.#options = options;
     this.#memory = new MemoryBudget(options.maxHeldBytes ?? 128 * 1024 * 1024);
-    const maxConnections = options.maxConnections ?? defaultMaxConnections();
+    const maxConnections = options.maxConnections ?? MAX_CONNECTIONS;
     this.#listener = new Listener(maxConnections, options.tls ?? null, (socket) => this.serve(socket));
   }
 
@@ -191,15 +188,6 @@ export class GrpcServer {
     this.#options.authorize?.(call, path);
     return method;
   }
-}
-
-function defaultMaxConnections(): number {
-  const { userLimits } = process.report.getReport() as {
-    userLimits: { open_files: { soft: number | string } };
-  };
-  const maxOpenFiles = Number(userLimits.open_files.soft);
-  // Not a number: "unlimited".
-  return Number.isNaN(maxOpenFiles) ? MAX_CONNECTIONS : Math.min(MAX_CONNECTIONS, maxOpenFiles / 2);
 }
 
 /** "application/grpc", also with a suffix such as "+proto", but not "application/grpc-web". */

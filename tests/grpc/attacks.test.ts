@@ -325,7 +325,7 @@ test("an idle connection does not keep the bytes that it has received", async ()
 });
 
 test("a flood of connections leaves file descriptors for files", async () => {
-  const port = await freePorts(1);
+  const port = await freePorts(2);
   const script = fileURLToPath(import.meta.resolve("./few-descriptors.ts"));
   const command = ["sh", "-c", 'ulimit -n 200 && exec "$0" "$@"', process.execPath, script, String(port)];
   const child = Bun.spawn(command, { stdin: "pipe", stdout: "pipe" });
@@ -334,8 +334,10 @@ test("a flood of connections leaves file descriptors for files", async () => {
   const client = newClient(port);
   const openFiles = (): Promise<Answer> => call(client, "/test.Service/Open", "x");
   expect((await openFiles()).message).toBe("x");
-  const peers = Array.from({ length: 300 }, () => rawClient(port));
-  await waitFor("some are refused", () => peers.some((peer) => peer.isClosed));
+  for (const each of [port, port + 1]) {
+    const peers = Array.from({ length: 150 }, () => rawClient(each));
+    await waitFor("some are refused", () => peers.some((peer) => peer.isClosed));
+  }
   expect((await openFiles()).message).toBe("x");
 });
 

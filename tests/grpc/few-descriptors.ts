@@ -1,6 +1,6 @@
 /**
- * attacks.test.ts starts this script with a low limit of open files. It serves a method that opens 50 files, and ends
- * with its standard input.
+ * attacks.test.ts starts this script with a low limit of open files. Two servers have a method that opens 50 files. It
+ * ends with its standard input.
  */
 import { closeSync, openSync } from "node:fs";
 import { GrpcServer } from "../../src/grpc/server.ts";
@@ -13,13 +13,15 @@ const openFiles = unary((request, call) => {
   call.send(frameMessage(request));
   call.end();
 });
-const server = new GrpcServer({
-  methods: new Map([["/test.Service/Open", openFiles]]),
-  http: () => new Response("not gRPC"),
-  maxMessageBytes: 1000,
-});
 const port = Number(process.argv[2]);
-await server.listen(["127.0.0.1"], port);
+for (const each of [port, port + 1]) {
+  const server = new GrpcServer({
+    methods: new Map([["/test.Service/Open", openFiles]]),
+    http: () => new Response("not gRPC"),
+    maxMessageBytes: 1000,
+  });
+  await server.listen(["127.0.0.1"], each);
+}
 await Bun.write(Bun.stdout, "ready");
 await Bun.stdin.text();
 process.exit();
