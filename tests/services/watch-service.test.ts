@@ -137,5 +137,6 @@ test("a client that does not read costs little memory, delays nobody, and misses
     events += Math.floor(response.length / value.length);
     if (events === watches * changes - watches / 2) break;
   }
+  expect(events).toBe(watches * changes - watches / 2);
   slow.call.cancel();
 });
