@@ -1,5 +1,5 @@
 /** The service Lease. With ETCD=host:port, the tests judge a real etcd. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, onTestFinished, setDefaultTimeout, test } from "bun:test";
 import { bytes, failure, prefix, type EtcdApi, type Response } from "./etcd-api.ts";
 import { EtcdCluster } from "./etcd-cluster.ts";
 
@@ -106,17 +106,19 @@ test("W4: a revoked lease deletes its keys in one revision", async () => {
 });
 
 test("W4, W6: a lease that nobody renews ends, and deletes its keys in one revision", async () => {
-  const renewed = await grant(2);
-  const ended = await grant(2);
+  const renewed = await grant(5);
+  const ended = await grant(5);
+  const kept = new Set([renewed, ended]);
+  const renewing = setInterval(() => void keepAlive(...kept).catch(() => {}), 200);
+  onTestFinished(() => clearInterval(renewing));
   await client.put("ended/renewed", "", { lease: renewed });
   const watch = client.watch();
   await watch.create("ended/", { range_end: prefix("ended/").range_end });
   await client.put("ended/b", "", { lease: ended });
   const revision = await client.put("ended/a", "", { lease: ended });
   await watch.events(2);
-  const renewing = setInterval(() => void keepAlive(renewed), 200);
+  kept.delete(ended);
   expect(await watch.next()).toBe(`0: delete ended/a @${revision + 1}, delete ended/b @${revision + 1}`);
-  clearInterval(renewing);
   watch.cancel();
   expect((await client.call("KV/Range", { key: bytes("ended/renewed") })).kvs).toHaveLength(1);
   expect(await timeToLive(ended)).toEqual([-1, "0", []]);
