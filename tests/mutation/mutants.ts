@@ -5,7 +5,7 @@
  *   bun tests/mutation/mutants.ts simulation   one sample by the simulator alone, and its survivors by unit tests
  *   bun tests/mutation/mutants.ts tests        another sample by unit tests, and its survivors by focused seeds
  *
- * Each verdict is saved in results.jsonl, and a run continues from there. Delete that file to judge all mutants again.
+ * Each verdict is saved in results.jsonl, and a run continues from there. Delete it and dist/mutants to judge all again.
  * The exit code is 1 while a survivor has neither a new test nor a reason in survivors.txt.
  */
 import { existsSync, readFileSync, renameSync, writeFileSync } from "node:fs";
@@ -75,7 +75,7 @@ async function judgeByTests(): Promise<void> {
   print(
     `${tested.length - tests - seeds - newTests} survive, ${open.length} of them without a reason in survivors.txt`,
   );
-  process.exitCode = open.length === 0 ? 0 : 1;
+  if (open.length > 0) process.exitCode = 1;
 }
 
 async function judgeBySimulation(): Promise<void> {
@@ -94,6 +94,7 @@ async function judgeBySimulation(): Promise<void> {
   }
   const untested = harmful.filter(({ result }) => !result.simulation && !result.tests);
   await judge("tests", untested, byTests);
+  if (untested.some(({ result }) => !result.tests)) process.exitCode = 1;
   const found = foundBy("simulation", harmful);
   const unreached = harmful.filter(({ result }) => result.executingSeeds === 0).length;
   print(
