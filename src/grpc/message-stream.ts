@@ -50,13 +50,13 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
     }
   }
 
-  /** Sends a framed message (message.ts). Resolves when there is room for another one; rejects when the call is over. */
+  /** Sends a framed message (message.ts). Resolves when there is room for another one; rejects when the call has failed. */
   async send(message: Content): Promise<void> {
     this.call.send(message);
     await this.room();
   }
 
-  /** Resolves when there is room for a message; rejects when the call is over. */
+  /** Resolves when there is room for a message; rejects when the call has failed. */
   async room(): Promise<void> {
     for (;;) {
       if (this.#end !== null && this.#end !== "complete") throw this.#end;
