@@ -55,6 +55,9 @@ export class ServerCall implements StreamListener {
   #hasSentHeaders = false;
   #isOver = false;
   #isLost = false;
+  /** While one of these is true, the call counts as one of its connection, also after a reset. */
+  #isWorking = false;
+  #isErrorQueued = false;
 
   /** `fields` are the headers of the request. */
   constructor(connection: ByteStream, stream: Stream, fields: readonly HeaderField[]) {
@@ -118,6 +121,7 @@ export class ServerCall implements StreamListener {
 
   /** Announces work for this call: `end` or `fail` must follow. */
   beginWork(): void {
+    this.#isWorking = true;
     this.#stream.beginWork();
   }
 
@@ -147,13 +151,13 @@ export class ServerCall implements StreamListener {
       this.#over(STATUS.ok);
       this.#stream.sendTrailers(SUCCESS, metadataFields(trailers));
     }
-    this.#stream.finishWork();
+    this.#finishWork();
   }
 
   /** Ends the call with an error. */
   fail(error: GrpcError): void {
     this.#finish(error);
-    this.#stream.finishWork();
+    this.#finishWork();
   }
 
   /** Answers that the deadline has passed, while the call's handler may still work. */
@@ -211,8 +215,21 @@ export class ServerCall implements StreamListener {
   #finish(error: GrpcError): void {
     if (this.#isOver) return;
     this.#over(error.status);
-    if (errors.hasTime) this.#sendError(error);
-    else errors.add({ run: () => this.#sendError(error) });
+    if (errors.hasTime) return this.#sendError(error);
+    this.#isErrorQueued = true;
+    this.#stream.beginWork();
+    errors.add({
+      run: () => {
+        this.#sendError(error);
+        this.#isErrorQueued = false;
+        if (!this.#isWorking) this.#stream.finishWork();
+      },
+    });
+  }
+
+  #finishWork(): void {
+    this.#isWorking = false;
+    if (!this.#isErrorQueued) this.#stream.finishWork();
   }
 
   #sendError({ status, message, trailers }: GrpcError): void {

@@ -404,25 +404,31 @@ test("a call whose answer is not read does not keep its cancellation handler", a
   expect(await kept.promise).toBeNull();
 });
 
-test("calls that fail at once count against the limit of calls when they take too long", async () => {
-  let started = 0;
-  const { server } = await startServer({
-    [HOLD]: () => {
-      started += 1;
-      if (started === 2) Bun.sleepSync(6);
-      throw new GrpcError(STATUS.permissionDenied, "");
-    },
-  });
-  const socket = new Duplex({ read() {}, write: (_chunk, _encoding, done) => done() });
-  onCleanUp(() => socket.destroy());
-  server.serve(socket);
-  const fields = Object.entries(requestFields(HOLD)).map(([name, value]) => new HeaderField(name, value));
-  const block = new HeaderEncoder().encode([], fields);
-  deliver(socket, (out) => {
-    out.raw(PREFACE);
-    out.settings([]);
-    for (let id = 1; id < 2000; id += 2) out.headers(id, block, true, 16_384);
-  });
-  expect(started).toBeWithin(256, 258);
-  await waitFor("all are answered", () => server.heldBytes === 0);
-});
+test.each(["left open", "reset"])(
+  "a flood of calls that fail and are %s meets the limit of calls",
+  async (then) => {
+    let started = 0;
+    const { server } = await startServer({
+      [HOLD]: () => {
+        started += 1;
+        if (started === 2) Bun.sleepSync(6);
+        throw new GrpcError(STATUS.permissionDenied, "");
+      },
+    });
+    const socket = new Duplex({ read() {}, write: (_chunk, _encoding, done) => done() });
+    onCleanUp(() => socket.destroy());
+    server.serve(socket);
+    const fields = Object.entries(requestFields(HOLD)).map(([name, value]) => new HeaderField(name, value));
+    const block = new HeaderEncoder().encode([], fields);
+    deliver(socket, (out) => {
+      out.raw(PREFACE);
+      out.settings([]);
+      for (let id = 1; id < 2000; id += 2) {
+        out.headers(id, block, true, 16_384);
+        if (then === "reset") out.resetStream(id, ERROR.cancel);
+      }
+    });
+    expect(started).toBeWithin(256, 258);
+    await waitFor("all are answered", () => server.heldBytes === 0);
+  },
+);
