@@ -14,10 +14,10 @@ test(`${SEEDS} simulated clusters violate no property`, async () => {
   expect(exitCode).toBe(0);
 });
 
-test("a slow election after the leadership transfer of a stopping leader is no violation", async () => {
-  expect((await raftkv(["simulate", "--seed", "550884"])).exitCode).toBe(0);
-});
-
-test("an election after a leadership transfer that timed out is no violation", async () => {
-  expect((await raftkv(["simulate", "--seed", "753579"])).exitCode).toBe(0);
+test.each([
+  ["a slow election after the leadership transfer of a stopping leader", "550884"],
+  ["an election after a leadership transfer that timed out", "753579"],
+  ["a server that was added although the outcome was unknown", "802441"],
+])("%s is no violation", async (_, seed) => {
+  expect((await raftkv(["simulate", "--seed", seed])).exitCode).toBe(0);
 });

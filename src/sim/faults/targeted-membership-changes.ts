@@ -218,12 +218,17 @@ function change(healed: HealedCluster, leader: NodeOfServer, wanted: Configurati
   const { id } = leader.server;
   healed.beginPhase(`server ${id} must ${wanted.kind} server ${wanted.id}`);
   let outcome: ChangeOutcome | null = null;
+  let wasUnknown = false;
   for (let attempt = 0; attempt < MAX_ATTEMPTS && outcome?.kind !== "done"; attempt += 1) {
     // The followers may not know the commit index yet, and a new server may not have caught up.
     if (attempt > 0) healed.run(WAIT_US);
     outcome = healed.change(leader, wanted);
+    wasUnknown ||= outcome?.kind === "unknown";
   }
-  check("Membership", outcome?.kind === "done", () => {
+  // A server that is added with a later term deposes the leader, and the next leader may commit the change.
+  const { committed } = healed.cluster.checks.configurations;
+  const isAdded = wasUnknown && wanted.kind === "add" && memberOf(committed, wanted.id) !== null;
+  check("Membership", outcome?.kind === "done" || isAdded, () => {
     return `server ${id} does not ${wanted.kind} server ${wanted.id}: ${JSON.stringify(outcome)}: ${healed.describe()}`;
   });
 }
