@@ -2,7 +2,8 @@
 import { RaftKvError } from "../base/errors.ts";
 import type { CallEnd } from "../grpc/client-call.ts";
 import { STATUS, type GrpcError } from "../grpc/status.ts";
-import { ANSWER_LOST } from "../services/etcd/errors.ts";
+import { ANSWER_LOST, etcdError } from "../services/etcd/errors.ts";
+import { REFUSALS } from "../services/etcd/store-access.ts";
 import type { GenericResponse, KeyValue, WireCode } from "../rpc/wire.ts";
 import { failedReply, OK_REPLY, type FrontendReply } from "./frontend-reply.ts";
 
@@ -36,16 +37,38 @@ export function getOutcome(result: KeyValue | RaftKvError): AttemptOutcome {
 }
 
 /**
- * Returns what the answer to a call of an etcd client means. An error that is certain holds for earlier attempts, too: they had
- * the same ids. Only a server that refuses the call before it looks at them knows nothing of the others.
+ * Returns what the answer to a call of an etcd client means. An error has the code OK if the client may get it even
+ * after a doubtful attempt.
  */
-export function passedOutcome(answer: Buffer | null, { error, isUnseen }: CallEnd): AttemptOutcome {
+export function passedOutcome(
+  answer: Buffer | null,
+  { error, isUnseen }: CallEnd,
+  isWrite: boolean,
+): AttemptOutcome {
   if (answer !== null) return { kind: "answered", reply: { ...OK_REPLY, value: answer } };
   if (isUnseen) return NOT_DONE;
   if (error === null || isUncertain(error)) return MAYBE_DONE;
-  const code = error.status === STATUS.resourceExhausted ? "OVERLOADED" : "OK";
+  const code = !isWrite || coversEarlierAttempts(error) ? "OK" : "FAILED_PRECONDITION";
   return { kind: "answered", reply: { code, status: error } };
 }
+
+/**
+ * Returns whether the error is a verdict of the state machine, which recognises a repeated write. Any other refusal says nothing
+ * of earlier attempts, and may even be their effect (C8).
+ */
+export function coversEarlierAttempts({ message }: GrpcError): boolean {
+  return VERDICTS.has(message);
+}
+
+const VERDICTS: ReadonlySet<string> = new Set([
+  ...Object.values(REFUSALS)
+    .map((text) => etcdError(text).message)
+    // A server also gives these before it proposes a write.
+    .filter((message) => !/space exceeded|too large|corrupt/.test(message)),
+  "election: not leader",
+  "election: session is expired",
+  "mutex: session is expired",
+]);
 
 /** Returns whether a call that has ended so is sent again. */
 export function isUncertain({ status, message }: GrpcError): boolean {

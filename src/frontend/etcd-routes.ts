@@ -13,14 +13,14 @@ import { streaming, type ServerStream } from "../grpc/streaming-method.ts";
 import type { TurnQueue } from "../grpc/turn-queue.ts";
 import { unary } from "../grpc/unary-method.ts";
 import { ANSWER_LOST, etcdError } from "../services/etcd/errors.ts";
-import { answer, decoded, type EtcdMethod } from "../services/etcd/method.ts";
+import { answer, decoded, firstInteger, type EtcdMethod } from "../services/etcd/method.ts";
 import { SNAPSHOT } from "../services/etcd/snapshot-service.ts";
 import type { CurrentCluster } from "./current-cluster.ts";
 import type { FrontendReply } from "./frontend-reply.ts";
 import { ignoreGrpcError, LeaderStreams, type Relay } from "./leader-streams.ts";
 import { RelayedRenewals } from "./relayed-renewals.ts";
 import { RelayedWatches } from "./relayed-watches.ts";
-import type { PassedKind, Router } from "./router.ts";
+import { isWrite, type PassedKind, type Router } from "./router.ts";
 import { relayStream } from "./stream-relay.ts";
 import { relayQueued, relayWaiting } from "./waiting-calls.ts";
 
@@ -56,7 +56,6 @@ const WRITES = [
 const READS = [
   "/etcdserverpb.Lease/LeaseTimeToLive",
   "/etcdserverpb.Lease/LeaseLeases",
-  "/etcdserverpb.Maintenance/Alarm",
   "/v3electionpb.Election/Leader",
   "/etcdserverpb.Auth/AuthStatus",
   "/etcdserverpb.Auth/Authenticate",
@@ -110,6 +109,10 @@ export function etcdRoutes(router: Router, current: CurrentCluster, queue: TurnQ
     ...LOCAL_READS.map(([path, isLocal]) => {
       return route(path, (request) => (decoded(request, isLocal) ? "localRead" : "read"));
     }),
+    // The action 0 lists the alarms.
+    route("/etcdserverpb.Maintenance/Alarm", (request) =>
+      decoded(request, firstInteger) === 0 ? "read" : "writeWithoutIds",
+    ),
     queued("/v3lockpb.Lock/Lock"),
     queued("/v3electionpb.Election/Campaign"),
     [OBSERVE, relayWaiting(leaders, OBSERVE)],
@@ -137,7 +140,7 @@ async function relaySnapshot(leaders: LeaderStreams, stream: ServerStream): Prom
 function failure({ code }: FrontendReply, kind: PassedKind): GrpcError {
   if (code === "NO_CLUSTER") return etcdError("no leader");
   if (code === "OVERLOADED") return etcdError("too many requests");
-  if (kind !== "write") return etcdError("request timed out");
+  if (!isWrite(kind)) return etcdError("request timed out");
   if (code === "UNKNOWN_OUTCOME") return ANSWER_LOST;
   return new GrpcError(STATUS.deadlineExceeded, "context deadline exceeded");
 }

@@ -70,7 +70,7 @@ export class Membership {
 
   /**
    * Makes a running server a voter, whatever it is now. This process does it for itself: the caller has been checked. One server at a time. Rejects with RaftKvError:
-   * "failedPrecondition" if the leader refuses, or "unavailable".
+   * "failedPrecondition" if the leader refuses, "unknownOutcome" if it does after a doubtful attempt, or "unavailable".
    */
   admit(id: ServerId, deadline: Deadline): Promise<void> {
     const connecting = this.#current.connect(deadline);
@@ -82,6 +82,7 @@ export class Membership {
   async #admit(id: ServerId, cluster: ClusterConnection | null, deadline: Deadline): Promise<void> {
     if (cluster === null) throw errorOf(this.#current.absenceReply(remainingMs(deadline)));
     let refusals = 0;
+    let isDoubtful = false;
     for (;;) {
       await cluster.statuses(STATUS_TIMEOUT_MS);
       if (cluster.closed) throw new RaftKvError("unavailable", "the cluster was replaced or stopped");
@@ -96,6 +97,13 @@ export class Membership {
       // A member that cannot be promoted yet is only behind.
       if (member === null && reply.code === "FAILED_PRECONDITION") refusals += 1;
       const isFinal = refusals === MAX_REFUSALS || reply.code === "INVALID_ARGUMENT";
+      isDoubtful ||= reply.code === "UNKNOWN_OUTCOME";
+      if (isFinal && isDoubtful) {
+        throw new RaftKvError(
+          "unknownOutcome",
+          `outcome unknown: ${reply.error}; an earlier attempt may still take effect`,
+        );
+      }
       if (isFinal || remainingMs(deadline) <= PAUSE_MS) throw errorOf(reply);
       await Bun.sleep(PAUSE_MS);
     }

@@ -51,7 +51,11 @@ export const MAX_CALLS = 10_000;
 const LEADER_MS = 500;
 
 /** What a call of an etcd client needs. A local read may return an old state, as those with consistency LOCAL. */
-export type PassedKind = "write" | "read" | "localRead";
+export type PassedKind = "write" | "writeWithoutIds" | "read" | "localRead";
+
+export function isWrite(kind: PassedKind): boolean {
+  return kind === "write" || kind === "writeWithoutIds";
+}
 
 /** The client does not wait any more, which says nothing about the leader. */
 const GIVEN_UP: AttemptOutcome = { kind: "answered", reply: {} };
@@ -157,12 +161,13 @@ export class Router {
         if (caller.isOver) return done(GIVEN_UP);
         const options = { timeoutMs, metadata: [...metadata, ...credentialsOf(caller)(client.address)] };
         const call = callUnary(client.grpc, path, message, options, (answer, end) => {
-          done(caller.isOver ? GIVEN_UP : passedOutcome(answer, end));
+          done(caller.isOver ? GIVEN_UP : passedOutcome(answer, end, isWrite(kind)));
         });
         caller.onCancelled = () => call.cancel();
       };
     if (kind === "read") return this.#read(request.length, callerMs, sendWith([]));
     if (kind === "localRead") return this.#readAnywhere(request.length, callerMs, sendWith([]));
+    if (kind === "writeWithoutIds") return this.#write(request.length, callerMs, () => sendWith([]));
     return this.#write(request.length, callerMs, ({ routerId, routerCall, routerPending }) => {
       return sendWith([[ROUTED_CALL, `${routerId}/${routerCall}/${routerPending}`]]);
     });

@@ -6,10 +6,13 @@ import { bytesTag, integerTag, MessageCursor } from "../base/message-cursor.ts";
 import { encodeMessage } from "../base/message-writer.ts";
 import { frameMessage } from "../grpc/message.ts";
 import type { Method, ServerCall } from "../grpc/server-call.ts";
+import { GrpcError } from "../grpc/status.ts";
 import { streaming } from "../grpc/streaming-method.ts";
 import { NO_LEASE, type LeaseId } from "../kv/key-version.ts";
+import { ANSWER_LOST } from "../services/etcd/errors.ts";
 import { decoded } from "../services/etcd/method.ts";
 import { NEW_LEASE_SECONDS } from "../services/etcd/queue.ts";
+import { coversEarlierAttempts, isUncertain } from "./attempt-outcome.ts";
 import { ignoreGrpcError, type LeaderStreams } from "./leader-streams.ts";
 
 /** Sends a LeaseGrantRequest. */
@@ -31,17 +34,19 @@ export function relayQueued(leaders: LeaderStreams, path: string, grant: GrantLe
   });
 }
 
-/** Relays a call with one request. `prepare` returns the request that every leader gets. */
+/** Relays a call with one request. A call that writes has `prepare`, which returns the request that every leader gets. */
 export function relayWaiting(
   leaders: LeaderStreams,
   path: string,
-  prepare: (request: Buffer, call: ServerCall) => Promise<Buffer> = (request) => Promise.resolve(request),
+  prepare?: (request: Buffer, call: ServerCall) => Promise<Buffer>,
 ): Method {
   return streaming(async (stream) => {
     for await (const message of stream) {
-      const request = frameMessage(await prepare(message, stream.call));
+      const request = frameMessage((await prepare?.(message, stream.call)) ?? message);
       let last: Buffer | null = null;
-      await leaders.follow(stream, path, async (upstream) => {
+      let attempts = 0;
+      const relayed = leaders.follow(stream, path, async (upstream) => {
+        attempts += 1;
         upstream.call.send(request, true);
         for await (const response of upstream) {
           // The next leader begins with what the client of Observe knows already.
@@ -50,6 +55,12 @@ export function relayWaiting(
           if (last?.equals(content) !== true) await stream.send(frameMessage(response));
           last = content;
         }
+      });
+      await relayed.catch((error: unknown) => {
+        // An earlier attempt may have given the client a place (C8).
+        const isDoubtful = prepare !== undefined && attempts > 1;
+        const isRefusal = error instanceof GrpcError && !isUncertain(error);
+        throw isDoubtful && isRefusal && !coversEarlierAttempts(error) ? ANSWER_LOST : error;
       });
       if (!stream.signal.aborted) return;
       // The client has given up while there was no leader. The next one frees its place, because this call is cancelled, too.

@@ -13,6 +13,7 @@ import { unary } from "../../src/grpc/unary-method.ts";
 import { MAX_MESSAGE_BYTES } from "../../src/rpc/definition.ts";
 import { MAX_CALLS_PER_CONNECTION, RpcServer } from "../../src/rpc/rpc-server.ts";
 import { etcdError } from "../../src/services/etcd/errors.ts";
+import { LeaderCalls } from "../../src/services/etcd/leader-calls.ts";
 import { answer } from "../../src/services/etcd/method.ts";
 import { freePorts } from "../cluster/free-ports.ts";
 import { waitFor } from "../cluster/waiting.ts";
@@ -146,6 +147,41 @@ test("C2: a write that the next leader does not look at may have taken effect", 
   expect(await failure(client.put("k"))).toContain("possibly due to previous leader failure");
   calls = 1;
   expect(await failure(client.put("k"))).toContain("8 etcdserver: too many requests");
+});
+
+test.each([
+  ["KV/Put", {}, "permission denied"],
+  ["KV/Txn", {}, "invalid auth token"],
+  ["KV/Put", {}, "mvcc: database space exceeded"],
+  ["Auth/AuthEnable", {}, "user name is empty"],
+  ["Cluster/MemberRemove", {}, "member not found"],
+  ["Cluster/MemberAdd", {}, "Peer URLs already exists"],
+  ["Maintenance/Alarm", { action: 1 }, "permission denied"],
+  ["Lock/Lock", { lease: 7 }, "permission denied"],
+] as const)("C8: %s %j is not refused with '%s' after a doubtful attempt", async (name, request, refusal) => {
+  let calls = 0;
+  serve(0, name === "Lock/Lock" ? LOCK : `/etcdserverpb.${name}`, (call) => {
+    calls += 1;
+    call.fail(etcdError(calls === 1 ? "request timed out" : refusal));
+  });
+  expect(await failure(client.call(name, request))).toContain("14 etcdserver: request timed out");
+  expect(calls).toBe(2);
+  expect(await failure(client.call(name, request))).toContain(refusal);
+});
+
+test("a read gets its refusal also after a lost attempt", async () => {
+  let calls = 0;
+  serve(0, RANGE, (call) => call.fail(etcdError(++calls === 1 ? "request timed out" : "permission denied")));
+  expect(await failure(client.call("KV/Range"))).toContain("permission denied");
+});
+
+test("C7: a follower does not relay the 'leader changed' of an earlier release", async () => {
+  serve(0, PUT, (call) => call.fail(etcdError("leader changed")));
+  const leader = new LeaderCalls((id) => current.connection?.client(id)?.address ?? null);
+  const caller = { connection: null, header: () => null, remainingMs: null };
+  const error = await leader.pass(caller, 0, PUT, Buffer.alloc(0)).catch((thrown: unknown) => thrown);
+  leader.close();
+  expect(error).toMatchObject({ status: 14, message: "etcdserver: request timed out" });
 });
 
 test("I4: hundreds of watches on one connection, and more than fit on one, do not delay a put", async () => {

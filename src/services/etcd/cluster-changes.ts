@@ -44,7 +44,7 @@ export function clusterChanges(context: ClusterContext): readonly EtcdMethod[] {
   const change = (name: string, make: Change): EtcdMethod => {
     const path = `/etcdserverpb.Cluster/${name}`;
     const serve: Serve = async (_, request, call) => {
-      const response = await access.atLeader(call, path, request, NO_NEEDS);
+      const response = await access.atLeader(call, path, request, NO_NEEDS, { once: true });
       if (response !== null) return response;
       const deadlineMs = clock.nowMs() + Math.min(TIMEOUT_MS, call.remainingMs ?? TIMEOUT_MS);
       const fields = previous.then(() => {
@@ -59,7 +59,7 @@ export function clusterChanges(context: ClusterContext): readonly EtcdMethod[] {
 
   const moveLeader: Serve = async (_, request, call) => {
     const to = serverIdOf(decoded(request, firstInteger));
-    const response = await access.atLeader(call, MOVE_LEADER, request, NO_NEEDS);
+    const response = await access.atLeader(call, MOVE_LEADER, request, NO_NEEDS, { once: true });
     if (response !== null) return response;
     const outcome = await node.transferLeadership(to);
     if (outcome.kind === "done" || (outcome.kind === "refused" && outcome.why === "self")) return NO_FIELDS;

@@ -17,6 +17,7 @@ export const ROUTED_CALL = "raftkv-call";
 const PASSED = "raftkv-passed";
 const TIMEOUT_MS = 7000;
 
+const LEADER_CHANGED = etcdError("leader changed");
 const NOT_LEADER = etcdError("not leader");
 /** The leader may have done what the client wants, or may still do it. */
 export const CONNECTION_LOST = etcdError("request timed out, possibly due to connection lost");
@@ -48,12 +49,12 @@ export class LeaderCalls {
       ...(write === null ? [] : [[ROUTED_CALL, write] as const]),
       ...credentialsFor(call)(address),
     ];
-    const options = { timeoutMs: call.remainingMs ?? TIMEOUT_MS, metadata };
+    const options = { timeoutMs: Math.min(TIMEOUT_MS, call.remainingMs ?? TIMEOUT_MS), metadata };
     const message = frameMessage(request);
     return new Promise((resolve, reject) => {
       callUnary(this.#clientOf(address), path, message, options, (answer, { error, isUnseen }) => {
         if (answer !== null || isUnseen || error?.message === NOT_LEADER.message) resolve(answer);
-        else reject(error === null || isOfConnection(error) ? CONNECTION_LOST : error);
+        else reject(error === null || isOfConnection(error) ? CONNECTION_LOST : relayed(error));
       });
     });
   }
@@ -76,6 +77,12 @@ function credentialsFor(caller: Caller): Credentials {
   const { connection } = caller;
   if (connection === null) return serverCredentials;
   return credentialsOf({ connection, header: (name) => caller.header(name) });
+}
+
+/** Leaders of earlier releases say "leader changed" of a write that may still commit, and clients would send it again (C7). */
+function relayed(error: GrpcError): GrpcError {
+  const isOpen = error.message === LEADER_CHANGED.message || error.status === STATUS.deadlineExceeded;
+  return isOpen ? etcdError("request timed out") : error;
 }
 
 /** Errors of servers have texts of etcd. */

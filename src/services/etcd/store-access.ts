@@ -92,9 +92,16 @@ export class StoreAccess {
 
   /**
    * Resolves to null if this server leads, and has just confirmed it. Otherwise the leader gets the request, more than once
-   * if a connection is lost, and this resolves to its response. Rejects with GrpcError, also if the caller lacks a right.
+   * if a connection is lost, and this resolves to its response. A change is sent `once`: a second attempt could be refused
+   * because the first has taken effect (C8). Rejects with GrpcError, also if the caller lacks a right.
    */
-  async atLeader(call: Caller, path: string, request: Buffer, needs: Needs): Promise<Buffer | null> {
+  async atLeader(
+    call: Caller,
+    path: string,
+    request: Buffer,
+    needs: Needs,
+    { once = false } = {},
+  ): Promise<Buffer | null> {
     const deadlineMs = this.#deadlineOf(call);
     for (;;) {
       const { role, leaderId } = this.#node.status();
@@ -105,7 +112,7 @@ export class StoreAccess {
         }
       } else {
         const response = await this.#leader.pass(call, leaderId, path, request).catch((error: unknown) => {
-          if (error !== CONNECTION_LOST) throw error;
+          if (once || error !== CONNECTION_LOST) throw error;
           return null;
         });
         if (response !== null) return response;
@@ -148,7 +155,8 @@ export class StoreAccess {
         case "stopping":
           throw etcdError("server stopped");
         case "unknown":
-          throw etcdError("leader changed");
+          // Not ANSWER_LOST: a frontend can still learn the outcome, by sending the same ids again.
+          throw etcdError("request timed out");
         default:
           return unreachable(outcome);
       }
