@@ -9,6 +9,7 @@
 import { RaftKvError } from "../base/errors.ts";
 import { bytesFromJson, bytesToJson } from "../base/json-bytes.ts";
 import type { Write } from "../kv/command.ts";
+import { wrongFormat } from "../storage/refusal.ts";
 
 export interface LineContent extends Write {
   /** null: the key has no lease. */
@@ -33,6 +34,8 @@ export class LineError extends RaftKvError {
 /** Room for the largest key and value that can be configured, even if every byte is escaped. */
 const MAX_LINE_BYTES = 32 * 1024 * 1024;
 const NEWLINE = 0x0a;
+/** Lines of this format do not name it. A later one must, in the field "format" of its first line. */
+const FORMAT = 1;
 
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
@@ -89,6 +92,8 @@ function parseLine(bytes: Buffer): LineContent | string | null {
     ttl = null,
     ...others
   } = Object(parsed) as Readonly<Record<string, unknown>>;
+  const { format } = others;
+  if (typeof format === "number" && format > FORMAT) return `it ${wrongFormat(format, FORMAT)}`;
   const [key, value] = [bytesFromJson(name), bytesFromJson(content)];
   const isTtl = ttl === null || (Number.isSafeInteger(ttl) && Number(ttl) > 0);
   if (key === null || value === null || !isTtl || Object.keys(others).length > 0) {

@@ -3,7 +3,9 @@ import { basename, resolve } from "node:path";
 import { unreachable } from "../base/assert.ts";
 import { inspectLog, inspectSnapshot } from "../storage/inspection.ts";
 import type { FileContent, ServerInspection, StartOutcome } from "../storage/inspection.ts";
+import { isFormat1Segment } from "../storage/legacy/format1-names.ts";
 import { OsFileSystem } from "../storage/os-file-system.ts";
+import { isAboutNewerFormat } from "../storage/refusal.ts";
 import { isSegment } from "../storage/server-files.ts";
 import { inspectStateDirectory, type DirectoryInspection } from "../supervisor/inspection.ts";
 import { ProcessTable } from "../supervisor/process-table.ts";
@@ -32,10 +34,10 @@ export const inspectCommand = command({
       const directory = await inspectStateDirectory(fs, path, new Set(running.map(({ id }) => id)));
       return verdict(directory.sound, describeDirectory(directory), directory);
     }
-    if (isSegment(basename(path))) {
+    if (isSegment(basename(path)) || isFormat1Segment(basename(path))) {
       const log = await inspectLog(fs, path);
       const lines = log.entries.map((entry) => JSON.stringify(entry)).join("\n");
-      const stderr = log.damage === null ? null : `damaged: ${log.damage}`;
+      const stderr = log.damage === null ? null : faultLine(log.damage);
       return {
         kind: "done",
         exitCode: stderr === null ? 0 : 1,
@@ -44,10 +46,19 @@ export const inspectCommand = command({
     }
     const snapshot = await inspectSnapshot(fs, path);
     const { content, damage } = snapshot;
-    const text = content === null ? `damaged: ${damage}` : `${path}: ${contentText(content)}; not damaged`;
+    const text =
+      content === null ? faultLine(damage ?? path) : `${path}: ${contentText(content)}; not damaged`;
     return verdict(content !== null, text, snapshot);
   },
 });
+
+function faultKind(message: string): string {
+  return isAboutNewerFormat(message) ? "newer" : "damaged";
+}
+
+function faultLine(message: string): string {
+  return `${faultKind(message)}: ${message}`;
+}
 
 function verdict(isSound: boolean, stdout: string, json: object): Done {
   return { kind: "done", exitCode: isSound ? 0 : 1, output: { stdout, stderr: null, json } };
@@ -57,29 +68,36 @@ function describeDirectory({ stateDir, cluster, faults, servers, sound }: Direct
   const ids = cluster?.members.map(({ id }) => id).join(", ");
   const record =
     cluster === null ? "no readable record of a cluster" : `cluster ${cluster.clusterId}, servers ${ids}`;
+  const refusals = servers.flatMap(({ start }) => (start.kind === "refuses" ? [start.why] : []));
+  const damages = servers.flatMap(({ files }) => files.flatMap(({ damage }) => damage ?? []));
+  const isNewer = [...faults, ...refusals, ...damages].every(isAboutNewerFormat);
   const isIncomplete = cluster !== null && cluster.state !== "started";
   return [
     [
       `${stateDir}: ${record}${isIncomplete ? " (its creation was interrupted)" : ""}`,
-      ...faults.map((fault) => `damaged: ${fault}`),
+      ...faults.map(faultLine),
     ],
     ...servers.map((server) => serverLines(server, stateDir)),
-    [sound ? "nothing is damaged" : "there is damage: see above"],
+    [
+      sound
+        ? "nothing is damaged"
+        : `${isNewer ? "there are files of a newer raftkv" : "there is damage"}: see above`,
+    ],
   ]
     .map((lines) => lines.join("\n"))
     .join("\n\n");
 }
 
 function serverLines({ serverId, files, start }: ServerInspection, stateDir: string): readonly string[] {
-  const rows = files.map(({ path, content }): readonly Cell[] => {
+  const rows = files.map(({ path, content, damage }): readonly Cell[] => {
     const name = path.slice(stateDir.length + 1);
     return content === null
-      ? [name, null, { text: "damaged", colour: "red" }]
+      ? [name, null, { text: faultKind(damage ?? ""), colour: "red" }]
       : [name, contentText(content), "ok"];
   });
   const details = [
     ...(rows.length === 0 ? [] : renderTable(["FILE", "CONTENT", "CHECK"], rows).split("\n")),
-    ...files.flatMap(({ damage }) => (damage === null ? [] : [`damaged: ${damage}`])),
+    ...files.flatMap(({ damage }) => (damage === null ? [] : [faultLine(damage)])),
     ...(start.kind === "starts" ? start.repairs.map((repair) => `would repair: ${repair}`) : []),
   ];
   return [`server ${serverId}: ${startText(start)}`, ...details.map((line) => `  ${line}`)];

@@ -3,6 +3,7 @@ import { unreachable } from "../base/assert.ts";
 import { encodeMessage } from "../base/message-writer.ts";
 import type {
   AuthCommand,
+  BaseWritesCommand,
   ClusterInfoCommand,
   Command,
   CommandRefusal,
@@ -25,7 +26,10 @@ const EMPTY = encodeMessage([]);
 /** `index` is the log index of the command. The caller must `commit` the store. */
 export function change(
   store: RevisionStore,
-  command: Exclude<Command, PutCommand | PutManyCommand | AuthCommand | ClusterInfoCommand>,
+  command: Exclude<
+    Command,
+    PutCommand | PutManyCommand | BaseWritesCommand | AuthCommand | ClusterInfoCommand
+  >,
   index: number,
 ): ChangeOutcome {
   switch (command.kind) {

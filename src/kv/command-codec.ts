@@ -11,6 +11,7 @@ import { decodeAuthChange, encodeAuthChange, type AuthChange } from "./auth/auth
 import { parseInfoChange, type InfoChange } from "./cluster-info.ts";
 import type { Command, Write } from "./command.ts";
 import { NO_LEASE } from "./key-version.ts";
+import { isFingerprint } from "./retry-window.ts";
 import { decodeOperation, encodeOperation } from "./transaction-codec.ts";
 import type { Operation } from "./transaction.ts";
 import { decodeWriteList, encodeWriteList } from "./write-codec.ts";
@@ -32,6 +33,7 @@ const TTL_SECONDS = 25;
 const REVISION = 26;
 const AUTH_CHANGE = 27;
 const INFO_CHANGE = 28;
+const FINGERPRINT = 40;
 
 /** The values of the field `kind`. */
 const PUT = 0;
@@ -42,6 +44,7 @@ const REVOKE_LEASE = 6;
 const COMPACT = 7;
 const AUTH = 8;
 const CLUSTER_INFO = 9;
+const BASE_WRITES = 15;
 
 export function encodeCommand(command: Command): Buffer {
   const fields = contentFields(command);
@@ -65,6 +68,12 @@ function contentFields(command: Command): Field[] {
       return [
         [KIND, PUT_MANY],
         [BATCH, encodeWriteList(command.writes)],
+      ];
+    case "baseWrites":
+      return [
+        [KIND, BASE_WRITES],
+        [BATCH, encodeWriteList(command.writes)],
+        [FINGERPRINT, command.fingerprint],
       ];
     case "operation":
       return [
@@ -122,6 +131,7 @@ function read(bytes: Buffer, readString: (cursor: MessageCursor) => ByteString):
   let [key, value, kind] = ["", "", PUT];
   let [clientId, requestId, routerId, routerCall, routerPending] = [0, 0, 0, 0, 0];
   let writes: readonly Write[] = [];
+  let fingerprint = "";
   let operation: Operation | null = null;
   let change: AuthChange | null = null;
   let infoChange: InfoChange | null = null;
@@ -143,6 +153,7 @@ function read(bytes: Buffer, readString: (cursor: MessageCursor) => ByteString):
     else if (tag === integerTag(REVISION)) revision = cursor.integer();
     else if (tag === bytesTag(AUTH_CHANGE)) change = decodeAuthChange(cursor.message());
     else if (tag === bytesTag(INFO_CHANGE)) infoChange = parseInfoChange(cursor.byteString());
+    else if (tag === bytesTag(FINGERPRINT)) fingerprint = cursor.byteString();
     else cursor.skip(tag & 7);
   }
   const request = parseRequestId({ clientId, requestId });
@@ -154,6 +165,9 @@ function read(bytes: Buffer, readString: (cursor: MessageCursor) => ByteString):
     case PUT_MANY:
       if (writes.length === 0) throw invalid("the batch of an entry is empty");
       return { kind: "putMany", writes, ...ids };
+    case BASE_WRITES:
+      if (request !== null && !isFingerprint(fingerprint)) throw invalid("an entry has no fingerprint");
+      return { kind: "baseWrites", writes, fingerprint, ...ids };
     case OPERATION_KIND:
       if (operation === null || operation.kind === "range") throw invalid("an entry has no operation");
       return { kind: "operation", operation, ...ids };

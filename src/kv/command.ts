@@ -15,6 +15,7 @@ import type {
 export type Command =
   | PutCommand
   | PutManyCommand
+  | BaseWritesCommand
   | OperationCommand
   | GrantLeaseCommand
   | RevokeLeaseCommand
@@ -32,6 +33,17 @@ export interface PutManyCommand extends WriteIds {
   readonly kind: "putMany";
   /** At least one. They take effect in this order, so that the last write to a key wins. */
   readonly writes: readonly Write[];
+}
+
+/**
+ * A write of the release that had no revisions (storage/legacy/). It sets its keys at revision 1, and is known not to be a
+ * repeat. Nobody proposes one, so they come before all other commands.
+ */
+export interface BaseWritesCommand extends WriteIds {
+  readonly kind: "baseWrites";
+  readonly writes: readonly Write[];
+  /** What `request` is remembered with; "" without one. */
+  readonly fingerprint: string;
 }
 
 export interface Write {

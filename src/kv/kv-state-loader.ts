@@ -5,7 +5,7 @@ import { ClusterInfo, parseInfoChange } from "./cluster-info.ts";
 import type { CommandRefusal } from "./command.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "./key-version.ts";
 import type { KvState } from "./kv-state.ts";
-import { RetryWindow } from "./retry-window.ts";
+import { isFingerprint, RetryWindow } from "./retry-window.ts";
 import { RevisionStore } from "./revision-store.ts";
 
 /** The sections after the first one, in their order. */
@@ -27,9 +27,6 @@ type Kind = (typeof KINDS)[number];
 const ID = "(?:0|-?[1-9][0-9]{0,18})";
 const ONE_ID = new RegExp(`^${ID}$`);
 const TWO_IDS = new RegExp(`^${ID}/${ID}$`);
-
-/** A SHA-256 in base64url. */
-const FINGERPRINT = /^[A-Za-z0-9_-]{43}$/;
 
 /**
  * Restores a state from its sections (kv-state.ts). Refuses what no server would have written, because a snapshot can
@@ -111,7 +108,7 @@ export class KvStateLoader {
         return this.#addChanges(values);
       case "requests":
         return groupsOf(3, values).every(([name, fingerprint, index]) => {
-          if (!isMatch(TWO_IDS, name) || !isMatch(FINGERPRINT, fingerprint)) return false;
+          if (!isMatch(TWO_IDS, name) || !isFingerprint(fingerprint)) return false;
           return this.#isNext(index) && retries.restoreRequest(name, { fingerprint, index });
         });
       case "routedCalls":

@@ -22,6 +22,7 @@
  * This follows from the log alone, so it is the same on every server (C3), as long as all have the same capacity.
  */
 import { hash } from "node:crypto";
+import { textOf } from "../base/byte-string.ts";
 import { writesOf, type Command, type RequestId } from "./command.ts";
 import { FifoMap } from "./fifo-map.ts";
 import { Sessions, type FrozenSessions } from "./sessions.ts";
@@ -59,6 +60,7 @@ export class RetryWindow {
     const name = nameOf(request);
     const fingerprint = fingerprintOf(write);
     if (this.#requests.get(name)?.fingerprint === fingerprint) return true;
+    if (this.#repeatsText(name, write)) return true;
     this.#requests.set(name, { fingerprint, index });
     return false;
   }
@@ -66,7 +68,17 @@ export class RetryWindow {
   /** Returns the same as `repeatsRequest`, but remembers nothing. */
   hasRequest(write: Command): boolean {
     const { request } = write;
-    return request !== null && this.#requests.get(nameOf(request))?.fingerprint === fingerprintOf(write);
+    if (request === null) return false;
+    const name = nameOf(request);
+    return this.#requests.get(name)?.fingerprint === fingerprintOf(write) || this.#repeatsText(name, write);
+  }
+
+  /** Returns whether the write repeats one from the release whose keys and values were text. */
+  #repeatsText(name: string, write: Command): boolean {
+    const known = this.#requests.get(name)?.fingerprint;
+    if (known?.startsWith(TEXT_MARK) !== true) return false;
+    const pairs = writesOf(write).map(({ key, value }) => [textOf(key), textOf(value)]);
+    return known === textFingerprint(write.kind === "put" ? pairs[0] : pairs);
   }
 
   /** The remembered requests, oldest first. */
@@ -95,6 +107,20 @@ export interface FrozenRetries extends FrozenSessions {
   readonly requests: Iterable<readonly [name: string, last: RememberedRequest]>;
 }
 
+/** Begins a fingerprint of text instead of bytes. Those in old snapshots cannot be computed again: the writes are gone. */
+export const TEXT_MARK = "text:";
+
+const FINGERPRINT = new RegExp(`^(${TEXT_MARK})?[A-Za-z0-9_-]{43}$`);
+
+export function isFingerprint(value: unknown): value is string {
+  return typeof value === "string" && FINGERPRINT.test(value);
+}
+
+/** `content`: as `contentOf`, but of text. */
+export function textFingerprint(content: unknown): string {
+  return TEXT_MARK + hash("sha256", JSON.stringify(content), "base64url");
+}
+
 function nameOf({ clientId, requestId }: RequestId): string {
   return `${clientId}/${requestId}`;
 }
@@ -104,6 +130,7 @@ function nameOf({ clientId, requestId }: RequestId): string {
  * and escapes lone surrogates, which are all the same character in UTF-8.
  */
 function fingerprintOf(write: Command): string {
+  if (write.kind === "baseWrites") return write.fingerprint;
   return hash("sha256", JSON.stringify(contentOf(write)), "base64url");
 }
 

@@ -158,6 +158,13 @@ export class RevisionStore {
     this.#change(this.#latest.get(key) ?? null, key, value, lease, this.#revision + 1);
   }
 
+  /** Sets a key at revision 1, without history: frozen content sees it, too. As `put` once there are later revisions. */
+  putBase(key: ByteString, value: ByteString): void {
+    if (this.reachedRevision > 1) return this.put(key, value, NO_LEASE);
+    const version = { key, value, createRevision: 1, modRevision: 1, version: 1, lease: NO_LEASE, change: 0 };
+    this.#set(version, this.get(key));
+  }
+
   /** Deletes a key in the next revision, as `put`. */
   delete(key: ByteString): void {
     const former = this.get(key);

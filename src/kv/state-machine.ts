@@ -213,6 +213,9 @@ export class KvStateMachine {
       case "putMany":
         for (const [key, value] of lastWrites(command.writes)) this.#store.put(key, value, NO_LEASE);
         return this.#applied("");
+      case "baseWrites":
+        for (const [key, value] of lastWrites(command.writes)) this.#store.putBase(key, value);
+        return this.#applied("");
       case "auth":
         return this.#changeAuth(command.change);
       case "clusterInfo":

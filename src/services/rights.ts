@@ -194,6 +194,7 @@ function* needsOf(content: CommandContent, store: Store): Generator<Need, void, 
     case "put":
       return yield { access: "write", range: singleKey(content.key) };
     case "putMany":
+    case "baseWrites":
       for (const { key } of content.writes) yield { access: "write", range: singleKey(key) };
       return;
     case "operation":

@@ -6,6 +6,7 @@ import { createHash } from "node:crypto";
 import { ClusterInfo } from "../kv/cluster-info.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { FileSystem } from "./file-system.ts";
+import { isFormat1Snapshot, readFormat1Snapshot } from "./legacy/format1-snapshot.ts";
 import { corrupted } from "./refusal.ts";
 import type { Beginning } from "./server-store.ts";
 import { chunksOf, loadSnapshot } from "./snapshot-file.ts";
@@ -44,7 +45,8 @@ export async function* withTrailer(chunks: AsyncIterable<Uint8Array>): AsyncGene
 }
 
 /** Reads and checks a backup, with or without a trailer. Rejects as readSnapshotFile. */
-export function readBackupFile(fs: FileSystem, path: string): Promise<SnapshotContent> {
+export async function readBackupFile(fs: FileSystem, path: string): Promise<SnapshotContent> {
+  if (await isFormat1Snapshot(fs, path)) return (await readFormat1Snapshot(fs, path)).content;
   return loadSnapshot(path, withoutTrailer(path, chunksOf(fs, path)));
 }
 

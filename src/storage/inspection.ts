@@ -2,6 +2,7 @@
  * Checks the files of a server without changing anything: no lock is taken, and no file is opened for writing. So it
  * also works while the server runs.
  */
+import { basename } from "node:path";
 import { unreachable } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { decodeCommand } from "../kv/command-codec.ts";
@@ -11,6 +12,11 @@ import type { Entry, LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import { readBackupFile } from "./backup-file.ts";
 import type { FileSystem } from "./file-system.ts";
+import { convertEntry } from "./legacy/format1-entry.ts";
+import { format1FilesInUse, isFormat1Segment } from "./legacy/format1-names.ts";
+import { isUnfinished, scanFormat1Segment } from "./legacy/format1-segment.ts";
+import { readFormat1Server } from "./legacy/format1-server.ts";
+import { decodeFormat1State } from "./legacy/format1-state.ts";
 import { readSegment, scanSegment } from "./segment.ts";
 import { serverFiles, stateFileServer } from "./server-files.ts";
 import { readNamed, readServer } from "./server-recovery.ts";
@@ -107,7 +113,12 @@ export async function inspectSnapshot(fs: FileSystem, path: string): Promise<Fil
 export async function inspectLog(fs: FileSystem, path: string): Promise<LogInspection> {
   const entries: InspectedEntry[] = [];
   try {
-    scanSegment(path, await readNamed(fs, path), (entry) => entries.push(inspectEntry(entry)));
+    const bytes = await readNamed(fs, path);
+    const add = (entry: Entry): number => entries.push(inspectEntry(entry));
+    // One file does not tell which writes were repeats, so all are shown.
+    if (isFormat1Segment(basename(path)))
+      scanFormat1Segment(path, bytes, (entry) => add(convertEntry(entry, { admit: () => true })));
+    else scanSegment(path, bytes, add);
     return { entries, damage: null };
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
@@ -146,8 +157,13 @@ async function inspectFiles(
   const { stateFile, directory } = serverFiles(stateDir, serverId);
   if (!fs.exists(stateFile)) return [];
   const first = await inspectFile(stateFile, async () => {
-    const state = decodeStateFile(stateFile, await readNamed(fs, stateFile));
-    return { kind: "state", state };
+    const bytes = await readNamed(fs, stateFile);
+    const old = decodeFormat1State(stateFile, bytes);
+    if (old === null) return { kind: "state", state: decodeStateFile(stateFile, bytes) };
+    return {
+      kind: "state",
+      state: { ...old, ...format1FilesInUse((await fs.listDirectory(directory)) ?? []) },
+    };
   });
   if (first.content?.kind !== "state") return [first];
   const { identity, snapshot, log } = first.content.state;
@@ -157,6 +173,7 @@ async function inspectFiles(
     const path = `${directory}/${name}`;
     files.push(
       await inspectFile(path, async () => {
+        if (isFormat1Segment(name)) return inspectFormat1Segment(path, await readNamed(fs, path));
         const { header, entries } = readSegment(path, await readNamed(fs, path), identity);
         const { firstIndex } = header;
         return { kind: "log", firstIndex, lastIndex: firstIndex + entries.length - 1 };
@@ -164,6 +181,13 @@ async function inspectFiles(
     );
   }
   return files;
+}
+
+function inspectFormat1Segment(path: string, bytes: Buffer): FileContent {
+  // Whether a crash can have left it so is for predictStart to say.
+  if (isUnfinished(bytes)) return { kind: "log", firstIndex: 1, lastIndex: 0 };
+  const { header, last } = scanFormat1Segment(path, bytes, () => {});
+  return { kind: "log", firstIndex: header.firstIndex, lastIndex: last.index };
 }
 
 async function inspectFile(path: string, read: () => Promise<FileContent>): Promise<FileInspection> {
@@ -177,7 +201,9 @@ async function inspectFile(path: string, read: () => Promise<FileContent>): Prom
 
 async function predictStart(fs: FileSystem, stateDir: string, serverId: ServerId): Promise<StartOutcome> {
   try {
-    const { repairs } = await readServer(fs, serverFiles(stateDir, serverId), serverId);
+    const files = serverFiles(stateDir, serverId);
+    const { repairs } =
+      (await readFormat1Server(fs, files, serverId)) ?? (await readServer(fs, files, serverId));
     return { kind: "starts", repairs };
   } catch (error) {
     if (error instanceof RaftKvError) return { kind: "refuses", why: error.message };

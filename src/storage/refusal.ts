@@ -15,6 +15,13 @@ export function unusable(path: string, what: string): RaftKvError {
   return new RaftKvError("failedPrecondition", `${path}: ${what}`);
 }
 
+const NEWER = ". A newer raftkv wrote it: use that version or a later one";
+
+/** Returns whether the message of an error is about a file of a newer format. */
+export function isAboutNewerFormat(message: string): boolean {
+  return message.endsWith(NEWER);
+}
+
 export function wrongFormat(found: number, known: number): string {
-  return `has format ${found}; this version of raftkv reads format ${known}`;
+  return `has format ${found}; this version of raftkv reads format ${known}${found > known ? NEWER : ""}`;
 }

@@ -160,7 +160,7 @@ function wasSynced(bytes: Buffer, offset: number): boolean {
  * Returns whether a sector between `start` and `end` consists of NULs. If it contains `start`, only the part from there
  * on counts: it may also hold records that were written before.
  */
-function holdsUnwrittenSector(bytes: Buffer, start: number, end: number): boolean {
+export function holdsUnwrittenSector(bytes: Buffer, start: number, end: number): boolean {
   for (let from = start; from < end;) {
     const sectorEnd = (Math.floor(from / SECTOR_BYTES) + 1) * SECTOR_BYTES;
     if (bytes.subarray(from, sectorEnd).every((byte) => byte === NUL)) return true;

@@ -1,6 +1,7 @@
 /** The names of a server's files. server-store.ts describes their content. */
 import type { LogIndex, ServerId } from "../raft/entry.ts";
 import { temporaryPath } from "./durable-files.ts";
+import { isFormat1Data } from "./legacy/format1-names.ts";
 
 /** The version of all file formats. Change it with each of them: a server refuses files of another version. */
 export const FORMAT = 4;
@@ -55,7 +56,7 @@ export function receivedSnapshotName(index: LogIndex): string {
 
 /** Returns whether a name in the server's directory is that of a log or snapshot file, finished or not. */
 export function isServerData(name: string): boolean {
-  return isSegment(name) || SNAPSHOT_NAME.test(name);
+  return isSegment(name) || SNAPSHOT_NAME.test(name) || isFormat1Data(name);
 }
 
 /** Returns whether a name in the server's directory is that of a log file. */

@@ -166,7 +166,7 @@ function readLastEntry(path: string, bytes: Buffer, identity: Identity): Entry |
 }
 
 /** Refuses a file that is newer than the state file. */
-function requireKnownTerm(path: string, { term }: SnapshotPosition, currentTerm: Term): void {
+export function requireKnownTerm(path: string, { term }: SnapshotPosition, currentTerm: Term): void {
   if (term <= currentTerm) return;
   throw corrupted(path, null, `contains term ${term}, but the state file has only seen term ${currentTerm}`);
 }

@@ -33,6 +33,7 @@
  *   a log that ends before the snapshot            refuse: it has lost its end
  *   a term that is later than currentTerm          refuse: the state file is older than the rest
  *   a log that goes on in files without a name     refuse: the state file is an older copy
+ *   files of format 1                              convert them (legacy/format1-migration.ts)
  *   a file of another server, cluster or format    refuse
  *   a lock held by another process                 refuse
  *   files with other names                         leave them alone
@@ -47,6 +48,8 @@ import { INITIAL_HARD_STATE, type HardState } from "../raft/hard-state.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import { makeDirectoryDurably, replaceFile } from "./durable-files.ts";
 import type { FileSystem, Lock } from "./file-system.ts";
+import { migrateFormat1 } from "./legacy/format1-migration.ts";
+import { FORMAT_1_RESERVE } from "./legacy/format1-names.ts";
 import { patientFileSystem, type WhenFull } from "./patient-file-system.ts";
 import { unusable } from "./refusal.ts";
 import { RunningStore } from "./running-store.ts";
@@ -115,6 +118,7 @@ export async function openServerStore(
   await requireServer(fs, files, serverId);
   const lock = await takeLock(fs, files, serverId);
   try {
+    const converted = await migrateFormat1(fs, files, serverId);
     const { state, snapshot, log: found, leftOvers, repairs } = await readServer(fs, files, serverId);
     const { identity, hardState } = state;
     // A start does not wait for disk space: the caller learns of it.
@@ -141,7 +145,13 @@ export async function openServerStore(
     const { base, entries } = found;
     return {
       store: new RunningStore(parts),
-      recovered: { identity, hardState, snapshot, log: { base, entries }, repairs },
+      recovered: {
+        identity,
+        hardState,
+        snapshot,
+        log: { base, entries },
+        repairs: [...converted, ...repairs],
+      },
     };
   } catch (error) {
     await lock.release();
@@ -160,6 +170,7 @@ export async function eraseServer(fs: FileSystem, stateDir: string, serverId: Se
   const lock = await takeLock(fs, files, serverId);
   try {
     await removeState(fs, files);
+    if (names.includes(FORMAT_1_RESERVE)) await fs.removeFile(`${files.directory}/${FORMAT_1_RESERVE}`);
     for (const name of names.filter(isServerData)) await fs.removeFile(`${files.directory}/${name}`);
     await fs.syncDirectory(files.directory);
     await fs.removeFile(files.lock);

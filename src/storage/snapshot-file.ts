@@ -177,7 +177,7 @@ function parseJson(text: string): unknown {
 }
 
 /** Yields each line with its newline, and where it starts. */
-async function* readLines(
+export async function* readLines(
   path: string,
   chunks: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<{ readonly offset: number; readonly line: Buffer }> {

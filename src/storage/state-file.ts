@@ -25,6 +25,7 @@ import { crc32 } from "node:zlib";
 import type { HardState } from "../raft/hard-state.ts";
 import { replaceFile } from "./durable-files.ts";
 import type { FileSystem } from "./file-system.ts";
+import { decodeFormat1State } from "./legacy/format1-state.ts";
 import { checksumText } from "./text-record.ts";
 import { corrupted, unusable, wrongFormat } from "./refusal.ts";
 import { FORMAT, serverFiles, stateFileServer } from "./server-files.ts";
@@ -94,7 +95,7 @@ export async function readIdentities(fs: FileSystem, stateDir: string): Promise<
     const path = serverFiles(stateDir, serverId).stateFile;
     const bytes = await fs.readFile(path);
     if (bytes === null) continue;
-    const { identity } = decodeStateFile(path, bytes);
+    const { identity } = decodeFormat1State(path, bytes) ?? decodeStateFile(path, bytes);
     if (identity.serverId !== serverId) {
       throw unusable(path, `belongs to server ${identity.serverId}, not to server ${serverId}`);
     }

@@ -19,6 +19,8 @@ import { RaftKvError } from "../base/errors.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import { temporaryPath } from "../storage/durable-files.ts";
 import type { FileSystem } from "../storage/file-system.ts";
+import { withListedMembers } from "../storage/legacy/format1-cluster-record.ts";
+import { unusable, wrongFormat } from "../storage/refusal.ts";
 
 export interface ClusterRecord {
   readonly state: "starting" | "started";
@@ -48,7 +50,7 @@ function clusterRecordPath(stateDirectory: string): string {
 
 /**
  * Returns null if there is no record. Throws RaftKvError "corruption" for a file that is not a record: it may stand for
- * a cluster, which a new one would erase.
+ * a cluster, which a new one would erase. Throws "failedPrecondition" for a record of a newer format.
  */
 export async function readClusterRecord(
   fs: FileSystem,
@@ -57,7 +59,10 @@ export async function readClusterRecord(
   const path = clusterRecordPath(stateDirectory);
   const bytes = await fs.readFile(path);
   if (bytes === null) return null;
-  const parsed = recordShape.safeParse(parseJson(Buffer.from(bytes).toString("utf8")));
+  const record = parseJson(Buffer.from(bytes).toString("utf8"));
+  const format = z.object({ format: z.int() }).safeParse(record).data?.format ?? FORMAT;
+  if (format > FORMAT) throw unusable(path, wrongFormat(format, FORMAT));
+  const parsed = recordShape.safeParse(withListedMembers(record));
   if (parsed.success) {
     const { state, clusterId, members } = parsed.data;
     return { state, clusterId, members };

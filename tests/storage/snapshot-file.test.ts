@@ -90,7 +90,7 @@ onBothFileSystems((fresh) => {
     await fs.writeFile(path, Buffer.from(encodeTextRecord('{"format":9}')));
     expect(await refusal(readSnapshotFile(fs, path))).toMatchObject({
       code: "failedPrecondition",
-      message: `${path}: has format 9; this version of raftkv reads format ${FORMAT}`,
+      message: `${path}: has format 9; this version of raftkv reads format ${FORMAT}. A newer raftkv wrote it: use that version or a later one`,
     });
     expect((await refusal(readSnapshotFile(fs, directory))).code).toBe("io");
   });

@@ -82,7 +82,7 @@ test("P10: a state file of another format is refused", () => {
     const error = refused(Buffer.from(JSON.stringify({ format, somethingElse: true })));
     expect(error?.code).toBe("failedPrecondition");
     expect(error?.message).toBe(
-      `${PATH}: has format ${format}; this version of raftkv reads format ${FORMAT}`,
+      `${PATH}: has format ${format}; this version of raftkv reads format ${FORMAT}${format > FORMAT ? ". A newer raftkv wrote it: use that version or a later one" : ""}`,
     );
   }
 });

@@ -34,7 +34,6 @@ test.each([
   ["garbage", "\0\0\0"],
   ["JSON of another shape", "[]"],
   ["a torn record", '{"format":1,"state":"started","clus'],
-  ["a newer format", JSON.stringify({ ...FILE, format: 2 })],
   ["an unknown field", JSON.stringify({ ...FILE, more: true })],
   ["a record without members", JSON.stringify({ ...FILE, members: [] })],
   ["a record with a duplicate member", JSON.stringify({ ...FILE, members: [MEMBER, MEMBER] })],
@@ -42,4 +41,12 @@ test.each([
   const error: unknown = await recordOf(text).catch((reason: unknown) => reason);
   expect(error).toMatchObject({ code: "corruption" });
   expect(String(error)).toMatch(/^RaftKvError: \/state\/cluster\.json is not a record of a cluster[^\n]*$/);
+});
+
+test("P10: a record of a newer format is refused as newer", async () => {
+  const error: unknown = await recordOf(JSON.stringify({ format: 2 })).catch((reason: unknown) => reason);
+  expect(error).toMatchObject({
+    code: "failedPrecondition",
+    message: expect.stringContaining("newer raftkv"),
+  });
 });

@@ -1,0 +1,25 @@
+/** The names of the files of format 1 in a server's directory. No later format uses them. */
+
+/** Keeps disk space for elections, and has no content. */
+export const FORMAT_1_RESERVE = "reserve";
+
+export function isFormat1Segment(name: string): boolean {
+  return /^log-[0-9]{16}\.jsonl$/.test(name);
+}
+
+/** Returns whether the name is that of a log or snapshot file, finished or not. */
+export function isFormat1Data(name: string): boolean {
+  return isFormat1Segment(name) || /^snapshot-[1-9][0-9]*\.json(\.tmp|\.part)?$/.test(name);
+}
+
+/** Returns the files that count among the sorted names of a directory: the newest snapshot, and the log in order. */
+export function format1FilesInUse(names: readonly string[]): {
+  readonly snapshot: string | null;
+  readonly log: readonly string[];
+} {
+  const newest = Math.max(
+    0,
+    ...names.map((name) => Number(/^snapshot-([1-9][0-9]*)\.json$/.exec(name)?.[1] ?? 0)),
+  );
+  return { snapshot: newest === 0 ? null : `snapshot-${newest}.json`, log: names.filter(isFormat1Segment) };
+}

@@ -1,0 +1,83 @@
+/**
+ * Decides which writes in a log of format 1 take effect, by the rules of the release that wrote it. They differ from those
+ * of kv/sessions.ts, and must never change.
+ */
+import { FifoMap } from "../../kv/fifo-map.ts";
+import type { Format1Ids } from "./format1-segment.ts";
+
+interface Session {
+  /** No lower call is sent again. */
+  readonly pending: number;
+  /** Lower calls have been dropped. It follows `pending`, by at most MAX_RELEASED for each call. */
+  readonly released: number;
+  /** The highest call that was dropped while it was pending. */
+  forgotten: number;
+  /** The call that opened the session, if any session had expired by then; otherwise 0. */
+  readonly opener: number;
+}
+
+const MAX_RELEASED = 256;
+
+export class Format1Retries {
+  /** Fingerprints by "clientId/requestId". */
+  readonly requests: FifoMap<string>;
+  /** "routerId/routerCall", each under its own name. */
+  readonly calls: FifoMap<string>;
+  /** By "routerId". */
+  readonly sessions: FifoMap<Session>;
+  #hasExpired: boolean;
+
+  constructor(retryCapacity = 65_536, sessionCapacity = 1024, expiredSessions = 0) {
+    this.requests = new FifoMap(retryCapacity);
+    this.calls = new FifoMap(retryCapacity);
+    this.sessions = new FifoMap(sessionCapacity);
+    this.#hasExpired = expiredSessions > 0;
+  }
+
+  /** Returns whether the next write of the log takes effect, and remembers it. */
+  admit(ids: Format1Ids, fingerprint: string): boolean {
+    if (ids.routerId !== undefined && !this.#admitCall(ids)) return false;
+    if (ids.clientId === undefined) return true;
+    const name = `${ids.clientId}/${ids.requestId}`;
+    if (this.requests.get(name) === fingerprint) return false;
+    this.requests.set(name, fingerprint);
+    return true;
+  }
+
+  #admitCall(ids: Format1Ids): boolean {
+    const name = `${ids.routerId}/${ids.routerCall}`;
+    if (this.calls.has(name) || !this.#admitToSession(ids)) return false;
+    const dropped = this.calls.set(name, name);
+    if (dropped === null) return true;
+    const [routerId = "", call] = dropped.split("/");
+    const session = this.sessions.get(routerId);
+    if (session !== undefined && Number(call) >= Math.max(session.pending, session.forgotten)) {
+      session.forgotten = Number(call);
+    }
+    return true;
+  }
+
+  #admitToSession({
+    routerId,
+    routerCall = 0,
+    routerPending = 0,
+    routerRetried = false,
+  }: Format1Ids): boolean {
+    if (routerPending === 0) return true;
+    const session = this.sessions.get(`${routerId}`);
+    if (session === undefined) {
+      if (routerRetried && this.#hasExpired) return false;
+      const opener = this.#hasExpired ? routerCall : 0;
+      const opened = { pending: routerPending, released: routerPending, forgotten: 0, opener };
+      if (this.sessions.set(`${routerId}`, opened) !== null) this.#hasExpired = true;
+      return true;
+    }
+    if (routerCall < session.pending || routerCall <= session.forgotten) return false;
+    if (routerRetried && routerPending <= session.opener) return false;
+    const pending = Math.max(session.pending, routerPending);
+    const released = Math.min(pending, session.released + MAX_RELEASED);
+    for (let call = session.released; call < released; call++) this.calls.delete(`${routerId}/${call}`);
+    this.sessions.set(`${routerId}`, { ...session, pending, released });
+    return true;
+  }
+}

@@ -1,0 +1,161 @@
+/** Reads the files of a server in format 1, decides whether it can start with them, and converts them in memory. */
+import type { Entry, ServerId } from "../../raft/entry.ts";
+import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { FileSystem } from "../file-system.ts";
+import { corrupted, unusable } from "../refusal.ts";
+import type { ServerFiles } from "../server-files.ts";
+import { readNamed, requireKnownTerm } from "../server-recovery.ts";
+import type { SnapshotContent } from "../store.ts";
+import { convertEntry } from "./format1-entry.ts";
+import { format1FilesInUse } from "./format1-names.ts";
+import { Format1Retries } from "./format1-retries.ts";
+import {
+  isUnfinished,
+  scanFormat1Segment,
+  type Format1Entry,
+  type Format1Segment,
+} from "./format1-segment.ts";
+import { readFormat1Snapshot } from "./format1-snapshot.ts";
+import { decodeFormat1State, type Format1State } from "./format1-state.ts";
+
+export interface Format1Server {
+  readonly state: Format1State;
+  readonly snapshot: SnapshotContent | null;
+  /** All after the snapshot, committed or not. What earlier ones did can no longer be told. */
+  readonly entries: readonly Entry[];
+  /** What a start changes, one line for each change. */
+  readonly repairs: readonly string[];
+}
+
+interface Segment extends Format1Segment {
+  readonly path: string;
+  readonly entries: readonly Format1Entry[];
+}
+
+/** Resolves to null unless the server has a state file of format 1. */
+export async function readFormat1State(
+  fs: FileSystem,
+  { stateFile }: ServerFiles,
+): Promise<Format1State | null> {
+  const bytes = await fs.readFile(stateFile);
+  return bytes === null ? null : decodeFormat1State(stateFile, bytes);
+}
+
+/** Changes nothing. Resolves to null as readFormat1State, and rejects as readServer. */
+export async function readFormat1Server(
+  fs: FileSystem,
+  files: ServerFiles,
+  serverId: ServerId,
+): Promise<Format1Server | null> {
+  const state = await readFormat1State(fs, files);
+  if (state === null) return null;
+  const { stateFile, directory } = files;
+  requireOwner(stateFile, "server", state.identity.serverId, serverId);
+  const names = format1FilesInUse((await fs.listDirectory(directory)) ?? []);
+  const { content: snapshot, retries } =
+    names.snapshot === null
+      ? { content: null, retries: new Format1Retries() }
+      : await readSnapshot(fs, `${directory}/${names.snapshot}`, state);
+  const segments = await readSegments(fs, directory, names.log, state);
+  const entries = entriesAfter(snapshot?.info.position ?? ORIGIN, directory, segments, state);
+  const repairs = segments
+    .filter(({ tornBytes }) => tornBytes > 0)
+    .map(({ path, end, tornBytes }) => `${path}: byte ${end}: cut off a torn write of ${tornBytes} bytes`);
+  repairs.push(`${directory}: converted from format 1; the release that wrote it cannot read the result`);
+  return { state, snapshot, entries: entries.map((entry) => convertEntry(entry, retries)), repairs };
+}
+
+async function readSnapshot(
+  fs: FileSystem,
+  path: string,
+  { identity, hardState }: Format1State,
+): ReturnType<typeof readFormat1Snapshot> {
+  const snapshot = await readFormat1Snapshot(fs, path);
+  requireOwner(path, "cluster", snapshot.content.clusterId, identity.clusterId);
+  requireKnownTerm(path, snapshot.content.info.position, hardState.currentTerm);
+  return snapshot;
+}
+
+async function readSegments(
+  fs: FileSystem,
+  directory: string,
+  names: readonly string[],
+  { identity, hardState }: Format1State,
+): Promise<readonly Segment[]> {
+  const segments: Segment[] = [];
+  for (const name of names) {
+    const path = `${directory}/${name}`;
+    const bytes = await readNamed(fs, path);
+    const before = segments.at(-1);
+    if (name === names.at(-1) && before?.isSealed === false && before.tornBytes === 0 && isUnfinished(bytes))
+      break;
+    const entries: Format1Entry[] = [];
+    const segment = scanFormat1Segment(path, bytes, (entry) => entries.push(entry));
+    requireOwner(path, "cluster", segment.header.clusterId, identity.clusterId);
+    requireOwner(path, "server", segment.header.serverId, identity.serverId);
+    requireKnownTerm(path, segment.last, hardState.currentTerm);
+    segments.push({ ...segment, path, entries });
+  }
+  return segments;
+}
+
+/** Throws RaftKvError "corruption" if anything that was durable is missing. */
+function entriesAfter(
+  snapshot: SnapshotPosition,
+  directory: string,
+  segments: readonly Segment[],
+  { installing, logReaches }: Format1State,
+): readonly Format1Entry[] {
+  const [first, last] = [segments[0], segments.at(-1)];
+  if (first === undefined || last === undefined) throw corrupted(directory, null, "the log is missing");
+  if (last.isSealed) throw corrupted(last.path, null, "the log file after this one is missing");
+  const base = baseOf(first);
+  if (base.index > snapshot.index) {
+    throw corrupted(
+      first.path,
+      null,
+      `entries ${snapshot.index + 1} to ${base.index} are missing before this file`,
+    );
+  }
+  const entries = segments.flatMap((segment) => segment.entries);
+  const isInstalled = isSame(snapshot, installing);
+  // An installation empties the old log, begins the new one, and then deletes the old one.
+  if (isInstalled && entries.length === 0 && isSame(snapshot, last.last)) return [];
+  requireNoGap(segments);
+  const reaches = (position: SnapshotPosition): boolean =>
+    position.index < base.index || isSame(position, entries[position.index - base.index - 1] ?? base);
+  if (isInstalled && !reaches(snapshot)) return [];
+  const lost = [snapshot, isInstalled ? snapshot : (logReaches ?? snapshot)].find(
+    (position) => !reaches(position),
+  );
+  if (lost === undefined) return entries.slice(snapshot.index - base.index);
+  throw corrupted(
+    last.path,
+    last.end,
+    `the log lacks entry ${lost.index} of term ${lost.term}, which was durable`,
+  );
+}
+
+function requireNoGap(segments: readonly Segment[]): void {
+  for (const [at, segment] of segments.entries()) {
+    const before = segments[at - 1];
+    if (before === undefined || isSame(before.last, baseOf(segment))) continue;
+    throw corrupted(
+      segment.path,
+      0,
+      `does not continue the log, which ends with entry ${before.last.index} of term ${before.last.term}`,
+    );
+  }
+}
+
+function baseOf({ header }: Segment): SnapshotPosition {
+  return { index: header.firstIndex - 1, term: header.previousTerm };
+}
+
+function isSame(left: SnapshotPosition, right: SnapshotPosition | null): boolean {
+  return left.index === right?.index && left.term === right.term;
+}
+
+function requireOwner(path: string, kind: string, found: string | number, expected: string | number): void {
+  if (found !== expected) throw unusable(path, `belongs to ${kind} ${found}, not to ${kind} ${expected}`);
+}

@@ -1,0 +1,153 @@
+/**
+ * A snapshot or backup of format 1 is a JSON array with one element on each line:
+ *
+ *   [["<crc>",{"snapshot":1,"clusterId":"…","index":812,"term":7,"servers":[0,1,2]}]
+ *   ,["<crc>",{"retryCapacity":65536,"sessionCapacity":1024,"expiredSessions":0}]
+ *   ,["<crc>",{"data":["k1","v1"]}]
+ *   ,["<crc>",{"requests":["1/9","<fingerprint>",44]}]
+ *   ,["<crc>",{"routedCalls":["4/7",45]}]
+ *   ,["<crc>",{"sessions":["4",7,7,0,0,45]}]        pending, released, forgotten, opener, log index
+ *   ,["<crc>",{"end":{"sections":5,"checksum":"<CRC-32 of all lines before this one>"}}]
+ *   ]
+ *
+ * It is converted to sections of format 4, with every key at revision 1. Routed calls and sessions only decide what the log
+ * after it means: the frontends that they belong to have stopped.
+ */
+import { crc32 } from "node:zlib";
+import { z } from "zod";
+import { KvStateLoader } from "../../kv/kv-state-loader.ts";
+import { TEXT_MARK } from "../../kv/retry-window.ts";
+import type { FileSystem } from "../file-system.ts";
+import { corrupted, unusable, wrongFormat } from "../refusal.ts";
+import { FORMAT } from "../server-files.ts";
+import { chunksOf, readLines } from "../snapshot-file.ts";
+import type { SnapshotContent } from "../store.ts";
+import { checksumText } from "../text-record.ts";
+import { bytesOf, rowsOf } from "./format1-entry.ts";
+import { Format1Retries } from "./format1-retries.ts";
+import { membersOf, parseFields } from "./format1-state.ts";
+
+const OPENING = '[["';
+const PREFIX_BYTES = ',["00000000",'.length;
+const CLOSING = "]\n";
+
+const headerShape = z.object({
+  clusterId: z.string(),
+  index: z.int().min(1),
+  term: z.int().min(1),
+  servers: z.array(z.int()).optional(),
+  members: z.array(z.object({ id: z.int(), address: z.string(), voter: z.boolean() })).optional(),
+});
+const scalars = z.array(z.union([z.string(), z.int()]));
+const sectionShape = z
+  .strictObject({
+    retryCapacity: z.int().min(1),
+    sessionCapacity: z.int().min(1),
+    expiredSessions: z.int(),
+    data: z.array(z.string()).refine(({ length }) => length % 2 === 0),
+    requests: scalars,
+    routedCalls: scalars,
+    sessions: scalars,
+  })
+  .partial();
+
+export async function isFormat1Snapshot(fs: FileSystem, path: string): Promise<boolean> {
+  for await (const chunk of chunksOf(fs, path))
+    return Buffer.from(chunk.subarray(0, OPENING.length)).toString() === OPENING;
+  return false;
+}
+
+/** Reads and checks the whole file. Rejects as readSnapshotFile. */
+export async function readFormat1Snapshot(
+  fs: FileSystem,
+  path: string,
+): Promise<{ readonly content: SnapshotContent; readonly retries: Format1Retries }> {
+  let begun = null as { readonly header: z.infer<typeof headerShape>; readonly loader: KvStateLoader } | null;
+  let retries = new Format1Retries();
+  const file = await readElements(fs, path, (fields, offset) => {
+    if (begun === null) {
+      const header = decodeHeader(path, fields);
+      begun = { header, loader: new KvStateLoader(header.index) };
+      return;
+    }
+    const section = sectionShape.safeParse(fields).data;
+    if (section === undefined) throw corrupted(path, offset, "not a section of a state");
+    const { retryCapacity, sessionCapacity, expiredSessions } = section;
+    if (retryCapacity !== undefined)
+      retries = new Format1Retries(retryCapacity, sessionCapacity, expiredSessions);
+    recall(retries, section);
+    for (const converted of convertSection(section)) {
+      const wrong = begun.loader.add(JSON.stringify(converted));
+      if (wrong !== null) throw corrupted(path, offset, wrong);
+    }
+  });
+  const state = begun?.loader.finish() ?? null;
+  if (begun === null || state === null) throw corrupted(path, null, "the state is not complete");
+  const { clusterId, index, term } = begun.header;
+  const info = { position: { index, term }, ...file };
+  return { content: { clusterId, info, configuration: membersOf(begun.header), state }, retries };
+}
+
+function decodeHeader(path: string, fields: object): z.infer<typeof headerShape> {
+  const format = z.object({ snapshot: z.int() }).safeParse(fields).data?.snapshot ?? 1;
+  if (format !== 1) throw unusable(path, wrongFormat(format, FORMAT));
+  const header = headerShape.safeParse(fields).data;
+  if (header === undefined) throw corrupted(path, 0, "this is not the header of a snapshot");
+  return header;
+}
+
+function* convertSection({ retryCapacity, data, requests }: z.infer<typeof sectionShape>): Generator<object> {
+  if (retryCapacity !== undefined) yield* [{ retryCapacity }, { revisions: [1, 0] }];
+  if (data !== undefined)
+    yield {
+      keys: rowsOf(2, data).flatMap(([key = "", value = ""]) => [bytesOf(key), bytesOf(value), 1, 1, 1, 0]),
+    };
+  if (requests !== undefined)
+    yield { requests: requests.map((value, at) => (at % 3 === 1 ? `${TEXT_MARK}${value}` : value)) };
+}
+
+function recall(
+  retries: Format1Retries,
+  { requests = [], routedCalls = [], sessions = [] }: z.infer<typeof sectionShape>,
+): void {
+  for (const [name, fingerprint] of rowsOf(3, requests))
+    retries.requests.set(`${name}`, `${TEXT_MARK}${fingerprint}`);
+  for (const [name] of rowsOf(2, routedCalls)) retries.calls.set(`${name}`, `${name}`);
+  for (const [name, ...numbers] of rowsOf(6, sessions)) {
+    const [pending = 0, released = 0, forgotten = 0, opener = 0] = numbers.map(Number);
+    retries.sessions.set(`${name}`, { pending, released, forgotten, opener });
+  }
+}
+
+/** Calls `onElement` for the header and each section. */
+async function readElements(
+  fs: FileSystem,
+  path: string,
+  onElement: (fields: object, offset: number) => void,
+): Promise<{ readonly totalBytes: number; readonly checksum: string }> {
+  let [elements, checksum, totalBytes] = [0, 0, 0];
+  let expected: "element" | "closing" | "nothing" = "element";
+  for await (const { offset, line } of readLines(path, chunksOf(fs, path))) {
+    if (expected === "element") {
+      const json = decodeLine(path, line, offset);
+      const end = { sections: elements - 1, checksum: checksumText(checksum) };
+      if (!json.startsWith('{"end":')) onElement(parseFields(json), offset);
+      else if (json === JSON.stringify({ end })) expected = "closing";
+      else throw corrupted(path, offset, "lines before this one are missing, repeated or swapped");
+      elements += 1;
+    } else if (expected === "closing" && line.toString() === CLOSING) expected = "nothing";
+    else throw corrupted(path, offset, "the file should end here");
+    checksum = crc32(line, checksum);
+    totalBytes += line.length;
+  }
+  if (expected !== "nothing") throw corrupted(path, null, "the file is empty or cut short");
+  return { totalBytes, checksum: checksumText(checksum) };
+}
+
+function decodeLine(path: string, line: Buffer, offset: number): string {
+  const json = line.subarray(PREFIX_BYTES, -CLOSING.length);
+  const frame = line.toString("latin1", 0, PREFIX_BYTES) + line.subarray(-CLOSING.length).toString();
+  if (frame === `${offset === 0 ? OPENING : ',["'}${checksumText(crc32(json))}",${CLOSING}`)
+    return json.toString();
+  throw corrupted(path, offset, "this line is damaged");
+}

@@ -1,0 +1,83 @@
+/**
+ * The state file of format 1. It names no files: every log and snapshot file in the server's directory counts. Its
+ * checksum is the CRC-32 of the other fields as compact JSON.
+ */
+import { crc32 } from "node:zlib";
+import { initialConfiguration, type Configuration } from "../../raft/configuration.ts";
+import type { LogIndex, ServerId, Term } from "../../raft/entry.ts";
+import type { HardState } from "../../raft/hard-state.ts";
+import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { corrupted } from "../refusal.ts";
+import type { Identity } from "../store.ts";
+import { checksumText } from "../text-record.ts";
+
+export interface Format1State {
+  readonly identity: Identity;
+  readonly hardState: HardState;
+  /** An entry that was durable. */
+  readonly logReaches: SnapshotPosition | null;
+  /** A leader's snapshot, for which the log was being given up. */
+  readonly installing: SnapshotPosition | null;
+}
+
+/** One of the two: `servers` are voters at the addresses of config.ini. */
+interface MemberFields {
+  readonly servers?: readonly ServerId[] | undefined;
+  readonly members?: Configuration | undefined;
+}
+
+interface Fields extends MemberFields {
+  readonly format: number;
+  readonly clusterId: string;
+  readonly serverId: ServerId;
+  readonly membersFrom?: LogIndex;
+  readonly currentTerm: Term;
+  readonly votedFor: ServerId | null;
+  /** The server does not vote before it has an entry of a later term. */
+  readonly abstainsThrough?: Term;
+  /** The server does not vote before it has this entry. */
+  readonly abstainsTo?: LogIndex;
+  readonly logReaches?: SnapshotPosition;
+  readonly installing?: SnapshotPosition;
+  readonly checksum: string;
+}
+
+/** Returns null if the file does not say that it has format 1. Throws RaftKvError "corruption". */
+export function decodeFormat1State(path: string, bytes: Uint8Array): Format1State | null {
+  const { checksum, ...fields } = parseFields(Buffer.from(bytes).toString()) as Fields;
+  if (fields.format !== 1) return null;
+  if (checksum !== checksumText(crc32(JSON.stringify(fields)))) {
+    throw corrupted(path, null, "the checksum does not match");
+  }
+  const {
+    clusterId,
+    serverId,
+    membersFrom,
+    currentTerm,
+    votedFor,
+    abstainsThrough = 0,
+    abstainsTo = 0,
+  } = fields;
+  const abstains = abstainsThrough > 0 || abstainsTo > 0;
+  const abstainsUntil = abstains ? { index: Math.max(1, abstainsTo), term: abstainsThrough + 1 } : null;
+  const since = membersFrom === undefined ? {} : { membersFrom };
+  return {
+    identity: { clusterId, serverId, members: membersOf(fields), ...since },
+    hardState: { currentTerm, votedFor, abstainsUntil },
+    logReaches: fields.logReaches ?? null,
+    installing: fields.installing ?? null,
+  };
+}
+
+export function membersOf({ servers = [], members }: MemberFields): Configuration {
+  return members ?? initialConfiguration(servers);
+}
+
+/** Returns an object without fields for text that is not JSON. */
+export function parseFields(json: string): object {
+  try {
+    return Object(JSON.parse(json));
+  } catch {
+    return {};
+  }
+}
