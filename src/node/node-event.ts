@@ -17,6 +17,9 @@ export type NodeEvent =
   | { readonly kind: "snapshotReceiving"; readonly from: ServerId; readonly index: LogIndex }
   /** A received snapshot was dropped: it is damaged, or the disk is full. */
   | { readonly kind: "snapshotRefused"; readonly from: ServerId; readonly why: string }
+  /** A write hangs until `diskResponds`. */
+  | { readonly kind: "diskStalled" }
+  | { readonly kind: "diskResponds" }
   /** Writes wait for free disk space until `diskHasSpace`. */
   | { readonly kind: "diskFull"; readonly why: string }
   | { readonly kind: "diskHasSpace" };

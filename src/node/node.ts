@@ -22,6 +22,7 @@ import type { Reply, Request } from "../raft/message.ts";
 import { Raft, type RaftStatus } from "../raft/raft.ts";
 import { ORIGIN, type SnapshotPosition } from "../raft/snapshot-position.ts";
 import type { Recovered, SnapshotInfo, SnapshotSource } from "../storage/store.ts";
+import { DiskStall } from "./disk-stall.ts";
 import { HistoryLimit } from "./history-limit.ts";
 import { LinearizableReads, requireReady, type Readiness } from "./linearizable-reads.ts";
 import type { NodeContext, NodeParts } from "./node-parts.ts";
@@ -39,6 +40,11 @@ import { Ticker } from "./ticker.ts";
 const TRANSFER_ELECTION_TIMEOUTS = 4;
 /** How long a leader that stops waits for its successor. */
 const STOPPING_TRANSFER_MS = 500;
+/** How long a caller waits for its write to be committed, as at etcd. */
+const COMMIT_TIMEOUT_MS = 7000;
+
+/** What hangs: this server's disk, or a write of this leader that no majority saves. */
+export type Stall = "disk" | "commit";
 
 export class Node {
   readonly #context: NodeContext;
@@ -46,6 +52,7 @@ export class Node {
   readonly #onFailure: (error: unknown) => void;
   readonly #ticker: Ticker;
   readonly #persister: Persister;
+  readonly #diskStall: DiskStall;
   readonly #puts: PendingProposals<CommandResult>;
   readonly #changes = new PendingProposals<null>(Infinity, Infinity);
   readonly #reads: LinearizableReads;
@@ -79,10 +86,16 @@ export class Node {
     });
     this.#transfers = new PendingTransfers(this.#raft, clock);
     this.#rpcs = new PendingRpcs(limits.maxPendingRpcs);
+    this.#diskStall = new DiskStall(tickMs, (isStalled) => {
+      this.#input((raft) => raft.setDiskStalled(isStalled));
+      parts.onEvent({ kind: isStalled ? "diskStalled" : "diskResponds" });
+    });
     this.#ticker = new Ticker(
       clock,
       tickMs,
       () => {
+        this.#diskStall.tick(this.#persister.isBusy && !diskSpace.isFull);
+        this.#puts.tick(COMMIT_TIMEOUT_MS / tickMs);
         if (this.#raft.tick()) this.#wake();
       },
       () => this.#input((raft) => raft.stalled()),
@@ -136,6 +149,11 @@ export class Node {
 
   get appliedIndex(): LogIndex {
     return this.#context.machine.appliedIndex;
+  }
+
+  get stall(): Stall | null {
+    if (this.#raft.status().diskStalled) return "disk";
+    return this.#puts.hasOverdue ? "commit" : null;
   }
 
   get keyCount(): number {
@@ -330,6 +348,7 @@ export class Node {
 
   #persisted(sequence: number): void {
     this.#context.diskSpace.written();
+    this.#diskStall.written();
     this.#snapshotTaker.persisted();
     this.#input((raft) => raft.persisted(sequence));
   }

@@ -10,6 +10,7 @@ export type PutOutcome =
   | { readonly kind: "notLeader"; readonly leaderId: ServerId | null }
   | { readonly kind: "overloaded" }
   | { readonly kind: "diskFull" }
+  | { readonly kind: "diskStalled" }
   | { readonly kind: "stopping" }
   /** This server is transferring leadership to `to`. */
   | { readonly kind: "transferring"; readonly to: ServerId }
@@ -46,6 +47,10 @@ export class PendingProposals<R> {
   readonly #maxBytes: number;
   #bytes = 0;
   #unknownCount = 0;
+  /** The last pending index at each of the latest ticks, oldest first. */
+  readonly #tickIndexes: LogIndex[] = [];
+  /** So many of the first proposals were answered by `tick`. They still count against the limits: their entries take memory. */
+  #overdueCount = 0;
 
   constructor(maxCount: number, maxBytes: number) {
     this.#maxCount = maxCount;
@@ -59,6 +64,24 @@ export class PendingProposals<R> {
   /** How many callers got the answer "unknown". */
   get unknownCount(): number {
     return this.#unknownCount;
+  }
+
+  get hasOverdue(): boolean {
+    return this.#overdueCount > 0;
+  }
+
+  /** Called at every tick. Answers "unknown" to callers that have waited for `maxTicks`. */
+  tick(maxTicks: number): void {
+    this.#tickIndexes.push(this.#pending.at(-1)?.index ?? 0);
+    if (this.#tickIndexes.length <= maxTicks) return;
+    const overdueIndex = this.#tickIndexes.shift() ?? 0;
+    for (;;) {
+      const proposal = this.#pending[this.#overdueCount];
+      if (proposal === undefined || proposal.index > overdueIndex) return;
+      this.#overdueCount += 1;
+      this.#unknownCount += 1;
+      proposal.settle({ kind: "unknown", why: "it was not committed in time" });
+    }
   }
 
   hasCapacityFor(bytes: number): boolean {
@@ -77,6 +100,10 @@ export class PendingProposals<R> {
     if (proposal?.index !== index) return;
     this.#pending.shift();
     this.#bytes -= proposal.bytes;
+    if (this.#overdueCount > 0) {
+      this.#overdueCount -= 1;
+      return;
+    }
     // In one turn, a leader may be deposed and also learn which entries replace its own.
     if (proposal.term === term) {
       proposal.settle({ kind: "done", result });
@@ -88,7 +115,9 @@ export class PendingProposals<R> {
 
   /** Answers "unknown" to all callers. */
   giveUp(why: string): void {
-    const all = this.#pending.splice(0);
+    const all = this.#pending.splice(0).slice(this.#overdueCount);
+    this.#overdueCount = 0;
+    this.#tickIndexes.length = 0;
     this.#bytes = 0;
     this.#unknownCount += all.length;
     for (const proposal of all) proposal.settle({ kind: "unknown", why });

@@ -27,6 +27,10 @@ export class Persister {
     this.#onFailure = onFailure;
   }
 
+  get isBusy(): boolean {
+    return this.#running !== null;
+  }
+
   add(group: Group): void {
     if (this.#hasFailed) return;
     this.#waiting.push(group);

@@ -70,6 +70,8 @@ export type ProposeResult =
   | { readonly kind: "notLeader"; readonly leaderId: ServerId | null }
   /** This server leads, but has no free disk space. */
   | { readonly kind: "diskFull" }
+  /** This server leads, but its disk hangs. */
+  | { readonly kind: "diskStalled" }
   /** This server is transferring leadership to `to`. Nothing was appended. */
   | { readonly kind: "transferring"; readonly to: ServerId };
 
@@ -93,6 +95,7 @@ export interface RaftStatus {
   /** The position of the newest snapshot; 0 if there is none. */
   readonly snapshotIndex: LogIndex;
   readonly diskFull: boolean;
+  readonly diskStalled: boolean;
   /** It started with an empty disk and takes no part in elections until it has caught up. */
   readonly abstains: boolean;
   /** The latest configuration in the log, committed or not. Empty: the server waits to be added to a cluster. */
@@ -107,6 +110,7 @@ export class Raft {
   readonly #state: RaftState;
   /** Committed entries up to here were returned in a batch, or are part of a snapshot that was. */
   #returnedIndex: LogIndex;
+  readonly #disk = { isFull: false, isStalled: false };
 
   /** Starts a server with what it recovered from disk. Its state machine must hold the state of the snapshot. */
   constructor(options: RaftOptions, recovered: PersistentState) {
@@ -176,6 +180,7 @@ export class Raft {
   propose(command: Payload & { readonly kind: "command" }): ProposeResult {
     const state = this.#state;
     if (state.role.kind !== "leader") return { kind: "notLeader", leaderId: state.leaderId };
+    if (this.#disk.isStalled) return { kind: "diskStalled" };
     if (state.diskFull) return { kind: "diskFull" };
     if (state.role.transfer !== null) return { kind: "transferring", to: state.role.transfer.to };
     state.append(command);
@@ -236,7 +241,18 @@ export class Raft {
    * that has space.
    */
   setDiskFull(full: boolean): void {
-    this.#state.diskFull = full;
+    this.#disk.isFull = full;
+    this.#diskChanged();
+  }
+
+  /** Reports that a write hangs, or no longer does. For the protocol, that is a full disk: nothing can be saved for now. */
+  setDiskStalled(stalled: boolean): void {
+    this.#disk.isStalled = stalled;
+    this.#diskChanged();
+  }
+
+  #diskChanged(): void {
+    this.#state.diskFull = this.#disk.isFull || this.#disk.isStalled;
     this.#state.releaseReplies();
   }
 
@@ -290,7 +306,7 @@ export class Raft {
 
   status(): RaftStatus {
     const { id, role, currentTerm, votedFor, leaderId, commitIndex, log, durability } = this.#state;
-    const { snapshot, diskFull, abstains, configurations } = this.#state;
+    const { snapshot, abstains, configurations } = this.#state;
     return {
       id,
       role: role.kind,
@@ -303,7 +319,8 @@ export class Raft {
       durableIndex: durability.durableIndex,
       noopIndex: role.kind === "leader" ? role.noopIndex : null,
       snapshotIndex: snapshot.index,
-      diskFull,
+      diskFull: this.#disk.isFull,
+      diskStalled: this.#disk.isStalled,
       abstains,
       configuration: configurations.latest,
       configurationIndex: configurations.latestIndex,

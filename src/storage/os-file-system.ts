@@ -1,7 +1,7 @@
 /** The file system of the operating system. The only module of storage that calls the operating system. */
 import { dlopen } from "bun:ffi";
 import { Database, SQLiteError } from "bun:sqlite";
-import { constants, existsSync, fdatasyncSync, statSync, writeSync } from "node:fs";
+import { constants, existsSync, statSync, writeSync } from "node:fs";
 import { mkdir, open, readdir, rename, rm, rmdir, stat, type FileHandle } from "node:fs/promises";
 
 import { describeError, RaftKvError } from "../base/errors.ts";
@@ -12,12 +12,6 @@ const MAX_LOCK_ATTEMPTS = 10;
 
 /** Errors that may be over a moment later: no free space, quota exceeded, no free descriptor in this process or system. */
 const TEMPORARY: ReadonlySet<string> = new Set(["ENOSPC", "EDQUOT", "EMFILE", "ENFILE"]);
-
-/**
- * As long as syncs of a file are quicker than this, the event loop waits for them. Another thread takes 0.1 ms just to
- * begin, which is most of a sync on a disk with a protected cache. Without it, a single client gets 1.3 times as many puts.
- */
-const FAST_SYNC_MS = 0.2;
 
 /**
  * How often syncs check that the path still leads to the file. A check takes 3 µs: with one for every sync, that was 3 % of a
@@ -130,7 +124,6 @@ class OsAppendFile implements AppendFile {
   readonly #handle: FileHandle;
   readonly #inode: number;
   #size: number;
-  #lastSyncMs = Infinity;
   /** When the path was checked last. */
   #checkedMs = -Infinity;
   readonly #onSync: (durationMs: number) => void;
@@ -169,21 +162,16 @@ class OsAppendFile implements AppendFile {
 
   async sync(): Promise<void> {
     const startMs = performance.now();
-    await attempt(`cannot sync ${this.#path}`, async () => this.#datasync(), ioError);
+    // Never on the event loop, although that is quicker: a disk that hangs would freeze the whole process (P11).
+    await attempt(`cannot sync ${this.#path}`, () => this.#handle.datasync(), ioError);
     flushDriveCache(this.#handle, this.#path);
     const endMs = performance.now();
-    this.#lastSyncMs = endMs - startMs;
-    this.#onSync(this.#lastSyncMs);
+    this.#onSync(endMs - startMs);
     if (endMs - this.#checkedMs < CHECK_PATH_MS) return;
     if (statSync(this.#path, { throwIfNoEntry: false })?.ino !== this.#inode) {
       throw new RaftKvError("io", `${this.#path} was deleted, moved or replaced while it was open`);
     }
     this.#checkedMs = endMs;
-  }
-
-  #datasync(): Promise<void> | void {
-    if (this.#lastSyncMs >= FAST_SYNC_MS) return this.#handle.datasync();
-    fdatasyncSync(this.#handle.fd);
   }
 
   async truncate(size: number): Promise<void> {

@@ -194,14 +194,14 @@ test("P5: every sync reaches the operating system, and its failure is an io erro
   await file.close();
 });
 
-test("P5: after a quick sync the next one runs on the event loop, and the path is checked every 5 ms", async () => {
+test("P5, P11: not even a quick sync runs on the event loop, and the path is checked every 5 ms", async () => {
   using now = spyOn(performance, "now").mockReturnValue(1000);
   using blocking = spyOn(nodeFs, "fdatasyncSync");
   const file = await fs.openAppend(`${directory}/quick`);
   await file.sync();
   await fs.removeFile(`${directory}/quick`);
   await file.sync();
-  expect(blocking).toHaveBeenCalledTimes(1);
+  expect(blocking).not.toHaveBeenCalled();
   now.mockReturnValue(1005);
   expect((await refusal(file.sync())).message).toContain("was deleted");
   await file.close();

@@ -80,7 +80,7 @@ export function authService(context: AuthContext): readonly EtcdMethod[] {
       const content = { kind: "auth", change: await changeOf(fields, context) } as const;
       const response = await access.write(call, path, request, content);
       // Otherwise a power failure now could let anybody call StartRaft, although authentication was enabled.
-      await context.usersSaved();
+      await access.saved(context.usersSaved());
       return response;
     };
     return [path, method(context, serve)];

@@ -22,6 +22,7 @@ import { CONNECTION_LOST, ROUTED_CALL, type Caller, type LeaderCalls } from "./l
 
 const MAX_WAIT_MS = 7000;
 const RETRY_MS = 20;
+const STALL_RETRY_MS = 100;
 /**
  * How long renewals of leases wait for others, so that one round of heartbeats confirms the leadership for all. A client that sends
  * one after the other would wait in vain.
@@ -150,6 +151,10 @@ export class StoreAccess {
         }
         case "overloaded":
           throw etcdError("too many requests");
+        case "diskStalled":
+          if (this.#clock.nowMs() >= deadlineMs) throw etcdError("request timed out");
+          await pause(this.#clock, STALL_RETRY_MS);
+          continue;
         case "diskFull":
           throw etcdError("mvcc: database space exceeded");
         case "stopping":
@@ -165,6 +170,13 @@ export class StoreAccess {
       }
       await pause(this.#clock, RETRY_MS);
     }
+  }
+
+  /** Resolves when `saving` does. Rejects with GrpcError if the disk takes longer than a call may wait. */
+  async saved(saving: Promise<void>): Promise<void> {
+    const late = Promise.withResolvers<never>();
+    const timer = this.#clock.setTimer(MAX_WAIT_MS, () => late.reject(etcdError("request timed out")));
+    await Promise.race([saving, late.promise]).finally(() => timer.cancel());
   }
 
   #confirmLeadership(): Promise<boolean> {

@@ -67,6 +67,8 @@ export function putRefusal(outcome: PutOutcome): Refusal | null {
       return notLeader(outcome.leaderId);
     case "overloaded":
       return { error: "overloaded: too many writes are pending; retry later", code: "OVERLOADED" };
+    case "diskStalled":
+      return { error: "the leader's disk hangs; nothing was written", code: "UNAVAILABLE" };
     case "diskFull":
       return { error: "the leader's disk is full; nothing was written", code: "UNAVAILABLE" };
     case "stopping":
@@ -100,7 +102,7 @@ export function changeRefusal(id: ServerId, outcome: ChangeOutcome): Refusal | n
     case "notLeader":
       return notLeader(outcome.leaderId);
     case "diskFull":
-      return { error: "the leader's disk is full; nothing was changed", code: "UNAVAILABLE" };
+      return { error: "the leader's disk is full or hangs; nothing was changed", code: "UNAVAILABLE" };
     case "stopping":
       return STOPPING;
     case "unknown":

@@ -117,6 +117,7 @@ export class Timeouts {
     const mayStartElection =
       status.role === "follower" &&
       !status.diskFull &&
+      !status.diskStalled &&
       !abstains &&
       isVoter(status) &&
       !server.receivesSnapshot;

@@ -32,6 +32,7 @@ import type { SimServer } from "../world/server.ts";
 import { flipBitAtLogEnd, loseDisk, loseLogEnd, restoreOldState } from "./file-damage.ts";
 import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "./healed-cluster.ts";
 import { checkIdleServers } from "./idle-servers.ts";
+import { stallDisk } from "./stalled-disk.ts";
 import { makeTargetedMembershipChanges } from "./targeted-membership-changes.ts";
 
 /** Several election timeouts: how long a fault lasts, and how long it may show an effect afterwards. */
@@ -67,6 +68,7 @@ const LAST_ROUTER_IDS = [1_000_001, 1_000_002] as const;
 const SLOW_DISK_US = 100_000;
 /** The share of the runs in which a follower loses its disk or files. It may take long to send it everything. */
 const LOST_DISKS = 0.2;
+const STALLED_DISKS = 0.1;
 /** The share of the runs in which a follower that is behind has a full disk. */
 const FULL_FOLLOWERS = 0.3;
 /** The share of the runs in which two leaders are lost. */
@@ -98,6 +100,7 @@ export function injectTargetedFaults(healed: HealedCluster): void {
   restartOnSlowDisk(healed);
   repeatForgottenCalls(healed);
   checkIdleServers(healed);
+  if (healed.cluster.random.chance(STALLED_DISKS)) stallDisk(healed);
 }
 
 function followerFaults(healed: HealedCluster): readonly FollowerFault[] {

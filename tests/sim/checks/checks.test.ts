@@ -49,6 +49,7 @@ function leader(id: number, log: Log, configuration: Configuration): ObservedNod
     noopIndex: entries.findIndex(({ term }) => term === currentTerm) + 1,
     snapshotIndex: 0,
     diskFull: false,
+    diskStalled: false,
     abstains: false,
     configuration,
     configurationIndex: 0,
@@ -245,6 +246,7 @@ test("L1, L3: a leader confirms a read index when a majority has replied to mess
     success: true,
     conflict: null,
     diskFull: false,
+    diskStalled: false,
   } as const;
   const onEarlierReply = checks.reads.sending(0, 1, request);
   const { sent } = checks.reads;

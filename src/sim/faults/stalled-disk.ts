@@ -1,0 +1,31 @@
+import { check } from "../checks/violation.ts";
+import type { HealedCluster } from "./healed-cluster.ts";
+
+/** Seven seconds by the slowest clock, and time to react. */
+const STALL_US = 8_500_000;
+
+/** P11: a server whose disk hangs says so, keeps no client waiting, and leaves the leadership to a healthy majority. */
+export function stallDisk(healed: HealedCluster): void {
+  const { leader, voters } = healed;
+  if (leader === null || voters.length === 0) return;
+  const { server, node } = healed.cluster.random.pick([leader, ...voters]);
+  const canSpareOne = healed.pickFollower() !== null;
+  healed.beginPhase(`the disk of server ${server.id} hangs: it must say so, and writes must end`);
+  const { settings } = server.disk;
+  server.disk.settings = { ...settings, latencyMinUs: STALL_US, latencyMaxUs: STALL_US };
+  let outcome = "no answer";
+  const put = leader.node.put({ kind: "put", key: "end", value: "stall", request: null, routed: null });
+  put.then(({ kind }) => (outcome = kind), healed.cluster.fail);
+  const isHandled = healed.runUntil(STALL_US, () => {
+    if (!node.status().diskStalled) return false;
+    if (!canSpareOne) return outcome === "unknown";
+    return outcome === "done" && (healed.leader?.server ?? server) !== server;
+  });
+  check("Pending requests are answered", isHandled, () => {
+    return `the disk of server ${server.id} hangs, and a write has got "${outcome}": ${healed.describe()}`;
+  });
+  server.disk.settings = settings;
+  const hasRecovered = healed.runUntil(2 * STALL_US, () => !node.status().diskStalled);
+  check("Convergence", hasRecovered, () => `server ${server.id} still reports that its disk hangs`);
+  healed.converge(`after the disk of server ${server.id} hung`);
+}
