@@ -1,5 +1,6 @@
 import { NO_CLUSTER_MESSAGE, type Cluster } from "../client/cluster.ts";
 import { deadlineIn, remainingMs, type Deadline } from "../client/deadline.ts";
+import type { Stall } from "../node/node.ts";
 import type { WireCode } from "../rpc/wire.ts";
 import { ClusterConnection, type ClusterConnectionOptions } from "./cluster-connection.ts";
 import { failedReply, type FrontendReply } from "./frontend-reply.ts";
@@ -66,6 +67,14 @@ export class CurrentCluster {
       code,
       `${error}, and was not ready within ${Math.round(budgetMs)} ms: nothing was done`,
     );
+  }
+
+  /** Asks the leader what hangs there. */
+  async stall(): Promise<Stall | null> {
+    const connection = this.#connection;
+    const leader = (await connection?.waitForLeader(deadlineIn(STATUS_TIMEOUT_MS))) ?? null;
+    const stall = leader === null ? "" : (await connection?.status(leader.id, STATUS_TIMEOUT_MS))?.stall;
+    return stall === "disk" || stall === "commit" ? stall : null;
   }
 
   /** Asks the server that is known to lead whether it still does. */

@@ -172,6 +172,7 @@ async function serve(
     version,
     hosts,
     hasLeader: () => current.hasLeader(),
+    stall: () => current.stall(),
     metrics: () => calls.read(),
     serve: (connection) => rpcServer.serve(connection),
     page: pageResponse,

@@ -223,6 +223,7 @@ export interface ServerStatus {
   readonly snapshotIndex: number;
   readonly firstLogIndex: number;
   readonly diskFull: boolean;
+  readonly stall?: string;
   readonly abstains: boolean;
   readonly members: readonly WireMember[];
   readonly configurationIndex: number;

@@ -199,6 +199,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
         isEncrypted: port.tls?.allowsPlain === false,
         hasLeader: () => node.status().leaderId !== null,
         isOutOfSpace: () => machine.clusterInfo.isOutOfSpace,
+        stall: () => node.stall,
         metrics: () => metrics.read(node, machine),
         serve: (connection) => server.serve(connection),
       }),
@@ -362,6 +363,7 @@ function logEvent(log: Logger, event: NodeEvent): void {
   switch (kind) {
     case "refused":
     case "diskFull":
+    case "diskStalled":
     case "followerLostEntries":
       return log.error(kind, fields);
     case "snapshotFailed":

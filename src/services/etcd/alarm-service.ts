@@ -5,6 +5,7 @@ import { invalid } from "../../base/received.ts";
 import { isSameAlarm, NO_SPACE, type Alarm } from "../../kv/cluster-info.ts";
 import type { Node } from "../../node/node.ts";
 import { NO_NEEDS } from "../rights.ts";
+import { etcdError } from "./errors.ts";
 import { memberIdOf } from "./header.ts";
 import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
 
@@ -19,7 +20,7 @@ const TYPES = ["NONE", "NOSPACE", "CORRUPT"];
 const NONE = 0;
 
 export interface AlarmContext extends EtcdContext {
-  readonly node: Pick<Node, "status">;
+  readonly node: Pick<Node, "status" | "stall">;
 }
 
 export function alarmMethod(context: AlarmContext): EtcdMethod {
@@ -41,6 +42,8 @@ export function alarmMethod(context: AlarmContext): EtcdMethod {
       return respond([alarm]);
     }
     rights.check(call, NO_NEEDS);
+    // "etcdctl endpoint health" relies on this call, which at etcd needs a write.
+    if (node.stall !== null) throw etcdError("request timed out");
     // Lists the full disk of this server, or else that of the leader, which stops all writes.
     const { id, diskFull } = node.status();
     const response = diskFull ? null : await access.atLeader(call, ALARM, request, NO_NEEDS);

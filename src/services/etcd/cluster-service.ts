@@ -10,6 +10,7 @@ import { method, type EtcdContext, type EtcdMethod, type Serve } from "./method.
 
 /** ServingStatus of grpc.health.v1. */
 const SERVING = 1;
+const NOT_SERVING = 2;
 
 export interface ClusterContext extends EtcdContext {
   readonly node: Node;
@@ -41,6 +42,7 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
       [6, currentTerm],
       [7, machine.appliedIndex],
       ...(leaderId === null ? [[8, "etcdserver: no leader"] as const] : []),
+      ...(node.stall === "disk" ? [[8, "the disk hangs"] as const] : []),
       ...(diskFull ? [[8, "the disk is full"] as const] : []),
       ...machine.clusterInfo.alarms.map((alarm) => [8, alarmText(alarm)] as const),
       [9, sizeBytes],
@@ -59,7 +61,10 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
     ["/etcdserverpb.Maintenance/Status", method(context, status)],
     // Memory and files need no help. etcd answers this one without a header.
     ["/etcdserverpb.Maintenance/Defragment", method(context, defragment)],
-    ["/grpc.health.v1.Health/Check", method(context, async () => encodeMessage([[1, SERVING]]))],
+    [
+      "/grpc.health.v1.Health/Check",
+      method(context, async () => encodeMessage([[1, node.stall === null ? SERVING : NOT_SERVING]])),
+    ],
   ];
 }
 

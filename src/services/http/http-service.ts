@@ -4,6 +4,7 @@ import { metricsResponse, processMetrics, type Metric } from "../../observabilit
 import { GrpcError, STATUS } from "../../grpc/status.ts";
 import type { ByteStream } from "../../grpc/tcp-socket.ts";
 import { ownTurn } from "../../grpc/turn-queue.ts";
+import type { Stall } from "../../node/node.ts";
 import { ETCD_VERSION } from "../etcd/header.ts";
 import { failure, jsonGateway } from "./json-gateway.ts";
 import { otherSiteRefusal } from "./other-sites.ts";
@@ -17,6 +18,7 @@ export interface HttpServiceOptions {
   readonly hasLeader: () => boolean | Promise<boolean>;
   /** Returns whether a client has activated the alarm NOSPACE. */
   readonly isOutOfSpace?: () => boolean;
+  readonly stall?: () => Stall | null | Promise<Stall | null>;
   /** Besides those that every process has. */
   readonly metrics: () => readonly Metric[];
   /** Serves a connection with gRPC. */
@@ -24,6 +26,11 @@ export interface HttpServiceOptions {
   /** Returns the web page at a path, or null if there is none. */
   readonly page?: (path: string) => Promise<Response | null>;
 }
+
+const STALLS: Readonly<Record<Stall, string>> = {
+  disk: "a write to the disk hangs",
+  commit: "no majority saves the writes",
+};
 
 type Answer = (query: URLSearchParams) => Response | Promise<Response>;
 
@@ -33,6 +40,7 @@ export function httpService({
   isEncrypted,
   hasLeader,
   isOutOfSpace,
+  stall,
   metrics,
   serve,
   page,
@@ -42,8 +50,12 @@ export function httpService({
       if (isOutOfSpace?.() === true && !query.getAll("exclude").includes("NOSPACE")) {
         return Response.json({ health: "false", reason: "ALARM NOSPACE" }, { status: 503 });
       }
-      // With `serializable`, only this process counts.
-      const isHealthy = query.get("serializable") === "true" || (await hasLeader());
+      // With `serializable`, the process only has to answer.
+      const [isHealthy, stalled] =
+        query.get("serializable") === "true" ? [true, null] : await Promise.all([hasLeader(), stall?.()]);
+      if (stalled) {
+        return Response.json({ health: "false", reason: `STALLED: ${STALLS[stalled]}` }, { status: 503 });
+      }
       return Response.json(
         { health: String(isHealthy), reason: isHealthy ? "" : "RAFT NO LEADER" },
         { status: isHealthy ? 200 : 503 },
@@ -51,7 +63,9 @@ export function httpService({
     },
     "/livez": () => new Response("ok\n"),
     async "/readyz"() {
-      return (await hasLeader())
+      const [isReady, stalled] = await Promise.all([hasLeader(), stall?.()]);
+      if (stalled) return new Response(`[-]write failed: ${STALLS[stalled]}\n`, { status: 503 });
+      return isReady
         ? new Response("ok\n")
         : new Response("[-]linearizable_read failed: there is no leader\n", { status: 503 });
     },

@@ -65,6 +65,7 @@ export class ServerMetrics {
       gauge("etcd_debugging_mvcc_compact_revision", "The last compacted revision.", store.compactedRevision),
       counter("etcd_network_peer_sent_bytes_total", "Bytes to other servers.", sentBytes),
       counter("etcd_network_peer_received_bytes_total", "Bytes from other servers.", receivedBytes),
+      gauge("raftkv_disk_stalled", "Whether a write to the disk hangs.", node.stall === "disk"),
       gauge("raftkv_disk_full", "Whether writes wait for free disk space.", diskFull),
       {
         name: "etcd_disk_wal_fsync_duration_seconds",

@@ -152,6 +152,7 @@ function status({
     snapshotIndex: more.snapshotIndex,
     firstLogIndex: more.firstLogIndex,
     diskFull: more.diskFull,
+    ...(node.stall === null ? {} : { stall: node.stall }),
     abstains: more.abstains,
     members: more.configuration.map((member) => ({ ...member, address: addresses.advertised(member) })),
     configurationIndex: more.configurationIndex,

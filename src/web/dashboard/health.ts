@@ -27,6 +27,7 @@ export function healthOf(members: readonly MemberStatus[]): readonly [Tone, labe
       ? `The cluster survives the loss of ${spare} ${spare === 1 ? "server" : "servers"}`
       : "The next failure stops the cluster";
   const detail = `Server ${leaderId} leads. ${tolerance}.`;
+  if (members.some(({ server }) => server?.stall === "disk")) return ["bad", "Disk hangs", detail];
   if (members.some(({ server }) => server?.diskFull)) return ["bad", "Disk full", detail];
   const isComplete = members.every(({ server }) => server?.leaderId === leaderId && !server.abstains);
   return isComplete ? ["good", "Healthy", detail] : ["warning", "Degraded", detail];
