@@ -103,9 +103,12 @@ dist/raftkv: $(SOURCES) $(MODULES_STAMP)
 	$(COMPILE) --outfile $(BUILD)/raftkv
 	@mv $(BUILD)/raftkv $@ && rm -rf $(BUILD)
 
+# An archive carries the manual and the files that it links to.
+MANUAL := LICENSE README.md config.ini src/README.md src/web/README.md tests/README.md $(wildcard docs/* proto/*)
+
 # Bun downloads its runtime for another platform from npm.
 $(ARCHIVES): FOLDER = $(@:.tar.gz=)
-$(ARCHIVES): dist/release/raftkv-$(VERSION)-%.tar.gz: dist/raftkv LICENSE README.md config.ini
+$(ARCHIVES): dist/release/raftkv-$(VERSION)-%.tar.gz: dist/raftkv $(MANUAL)
 	@rm -rf $(FOLDER) && mkdir -p $(FOLDER)/completions
 	$(COMPILE) --target=bun-$* --metafile=$(FOLDER).json --outfile $(FOLDER)/raftkv
 	@rm -f $(FOLDER)/*.map
@@ -113,7 +116,7 @@ $(ARCHIVES): dist/release/raftkv-$(VERSION)-%.tar.gz: dist/raftkv LICENSE README
 	@dist/raftkv completion bash >$(FOLDER)/completions/raftkv
 	@dist/raftkv completion zsh >$(FOLDER)/completions/_raftkv
 	@dist/raftkv completion fish >$(FOLDER)/completions/raftkv.fish
-	@cp LICENSE README.md config.ini $(FOLDER) && cp src/release/README.md $(FOLDER)/INSTALL.md
+	@tar -cf - $(MANUAL) | tar -xf - -C $(FOLDER)
 	@$(if $(filter linux-%64,$*),cp src/release/raftkv@.service src/release/Containerfile $(FOLDER))
 	tar --owner=0 --group=0 -czf $@ -C $(@D) $(notdir $(FOLDER))
 	@rm -r $(FOLDER) $(FOLDER).json

@@ -1,5 +1,5 @@
 /**
- * Who may call what. The check of every call (guard.ts), the table in proto/README.md and the test of all rights are made from this.
+ * Who may call what. The check of every call (guard.ts), the table in docs/security.md and the test of all rights are made from this.
  *
  * All of it applies once a port uses TLS or authentication is enabled. Until then, anybody may call everything.
  */

@@ -271,7 +271,7 @@ test("every call of the published services has its place in rights.ts", () => {
   expect(paths.filter((path) => !CALLS.has(path))).toEqual([]);
 });
 
-/** Returns the table of proto/README.md. */
+/** Returns the table of docs/security.md. */
 function table(): string {
   const who: Readonly<Record<Caller, string>> = {
     anybody: "anybody",
@@ -292,8 +292,8 @@ function table(): string {
   return ["| with authentication | with TLS alone | calls |", ...rows].join("\n");
 }
 
-test("proto/README.md says who may make each call", () => {
-  const readme = readFileSync(join(import.meta.dir, "../../proto/README.md"), "utf8");
+test("docs/security.md says who may make each call", () => {
+  const readme = readFileSync(join(import.meta.dir, "../../docs/security.md"), "utf8");
   const shown = readme.replaceAll(/ +\|/g, " |").replaceAll(/^\|[ |-]+\|\n/gm, "");
   expect(shown).toContain(table());
 });
