@@ -1,6 +1,7 @@
 import { NO_CLUSTER_MESSAGE, type Cluster } from "../client/cluster.ts";
 import { deadlineIn, remainingMs, type Deadline } from "../client/deadline.ts";
 import type { Stall } from "../node/node.ts";
+import type { ServerStatus } from "../rpc/wire.ts";
 import type { WireCode } from "../rpc/wire.ts";
 import { ClusterConnection, type ClusterConnectionOptions } from "./cluster-connection.ts";
 import { failedReply, type FrontendReply } from "./frontend-reply.ts";
@@ -71,18 +72,26 @@ export class CurrentCluster {
 
   /** Asks the leader what hangs there. */
   async stall(): Promise<Stall | null> {
-    const connection = this.#connection;
-    const leader = (await connection?.waitForLeader(deadlineIn(STATUS_TIMEOUT_MS))) ?? null;
-    const stall = leader === null ? "" : (await connection?.status(leader.id, STATUS_TIMEOUT_MS))?.stall;
+    const stall = (await this.#leaderStatus())?.stall;
     return stall === "disk" || stall === "commit" ? stall : null;
   }
 
-  /** Asks the server that is known to lead whether it still does. */
   async hasLeader(): Promise<boolean> {
+    return (await this.#leaderStatus()) !== null;
+  }
+
+  /** Asks the server that is known to lead. If it no longer does, asks its successor. */
+  async #leaderStatus(): Promise<ServerStatus | null> {
     const connection = this.#connection;
-    const leader = (await connection?.waitForLeader(deadlineIn(STATUS_TIMEOUT_MS))) ?? null;
-    if (connection === null || leader === null) return false;
-    return (await connection.status(leader.id, STATUS_TIMEOUT_MS))?.role === "leader";
+    if (connection === null) return null;
+    for (let attempts = 0; attempts < 2; attempts++) {
+      const leader = await connection.waitForLeader(deadlineIn(STATUS_TIMEOUT_MS));
+      if (leader === null) break;
+      const status = await connection.status(leader.id, STATUS_TIMEOUT_MS);
+      if (status?.role === "leader") return status;
+      connection.forget(leader);
+    }
+    return null;
   }
 
   /** Asks the servers for the cluster's members, and records what has changed. */

@@ -184,6 +184,13 @@ test("C7: a follower does not relay the 'leader changed' of an earlier release",
   expect(error).toMatchObject({ status: 14, message: "etcdserver: request timed out" });
 });
 
+test("an idle frontend stays healthy when another server takes the leadership", async () => {
+  expect(await current.hasLeader()).toBe(true);
+  fakes.store(0).role = "follower";
+  fakes.store(1).lead(2);
+  await waitFor("the frontend finds the next leader", () => current.hasLeader());
+});
+
 test("I4: hundreds of watches on one connection, and more than fit on one, do not delay a put", async () => {
   serveStream(0, WATCH, async (stream) => {
     for await (const _ of stream) await stream.send(frameMessage(Buffer.from([24, 1])));

@@ -113,6 +113,29 @@ test("a server that probes ask is alive, ready, and says its version", async () 
   expect((await get("/v2/keys"))[0]).toBe(404);
 });
 
+test("P11: a server whose disk hangs is alive, but neither healthy nor ready", async () => {
+  const handle = httpService({
+    version: "",
+    hosts: [],
+    hasLeader: () => true,
+    stall: () => "disk",
+    metrics: () => [],
+    serve: () => {},
+  });
+  const { server: connection } = memoryConnection({});
+  const request = {
+    method: "GET",
+    header: () => null,
+    body: bytes(""),
+    connection,
+    exchange: connection,
+    hold() {},
+  };
+  const targets = ["/health", "/readyz", "/livez", "/health?serializable=true"];
+  const responses = await Promise.all(targets.map(async (target) => handle({ ...request, target })));
+  expect(responses.map(({ status }) => status)).toEqual([503, 503, 200, 200]);
+});
+
 test("properties that every object has are not paths", async () => {
   const handle = httpService({
     version: "",
