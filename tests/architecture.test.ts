@@ -78,7 +78,10 @@ const IMPURE =
   /\bDate\b|\bperformance\b|\bMath\.random\b|\bset(?:Timeout|Interval|Immediate)\b|\bqueueMicrotask\b|\bBun\b|\bprocess\b|\bconsole\b|\bfetch\b|\basync\b|\bawait\b|\bPromise\b|\bimport\(/;
 
 /** The modules from outside that the core may use. */
-const PURE_MODULES: Readonly<Record<string, readonly string[]>> = { raft: [], kv: ["node:crypto"] };
+const PURE_MODULES: Readonly<Record<string, readonly string[]>> = {
+  raft: [],
+  kv: ["node:crypto", "node:zlib"],
+};
 
 /** Everything that reads the time or random numbers. Code without it can be simulated. */
 const TIME_OR_CHANCE =

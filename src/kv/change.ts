@@ -36,13 +36,13 @@ export function change(
     case "operation": {
       const { operation } = command;
       if (operation.kind === "transaction") {
-        const outcome = runTransaction(store, operation);
+        const outcome = runTransaction(store, operation, command.maxResultBytes);
         return outcome.kind === "refused"
           ? outcome
           : { kind: "done", response: encodeResult(outcome.result) };
       }
       const single = { kind: "transaction", compare: [], success: [operation], failure: [] } as const;
-      const outcome = runTransaction(store, single);
+      const outcome = runTransaction(store, single, command.maxResultBytes);
       if (outcome.kind === "refused") return outcome;
       const [result = outcome.result] = outcome.result.results;
       return { kind: "done", response: encodeResult(result) };

@@ -33,6 +33,7 @@ const TTL_SECONDS = 25;
 const REVISION = 26;
 const AUTH_CHANGE = 27;
 const INFO_CHANGE = 28;
+const MAX_RESULT_BYTES = 32;
 const FINGERPRINT = 40;
 
 /** The values of the field `kind`. */
@@ -79,6 +80,7 @@ function contentFields(command: Command): Field[] {
       return [
         [KIND, OPERATION_KIND],
         [OPERATION, encodeOperation(command.operation)],
+        [MAX_RESULT_BYTES, command.maxResultBytes ?? 0],
       ];
     case "grantLease":
       return [
@@ -136,6 +138,7 @@ function read(bytes: Buffer, readString: (cursor: MessageCursor) => ByteString):
   let change: AuthChange | null = null;
   let infoChange: InfoChange | null = null;
   let [lease, ttlSeconds, revision] = [NO_LEASE, 0, 0];
+  let maxResultBytes = 0;
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(KEY)) key = readString(cursor);
@@ -147,7 +150,8 @@ function read(bytes: Buffer, readString: (cursor: MessageCursor) => ByteString):
     else if (tag === integerTag(ROUTER_CALL)) routerCall = cursor.integer();
     else if (tag === integerTag(ROUTER_PENDING)) routerPending = cursor.integer();
     else if (tag === bytesTag(BATCH)) writes = decodeWriteList(cursor.view());
-    else if (tag === bytesTag(OPERATION)) operation = decodeOperation(cursor.message());
+    else if (tag === bytesTag(OPERATION)) operation = decodeOperation(cursor.message(), Infinity);
+    else if (tag === integerTag(MAX_RESULT_BYTES)) maxResultBytes = cursor.integer();
     else if (tag === integerTag(LEASE)) lease = cursor.bigInteger();
     else if (tag === integerTag(TTL_SECONDS)) ttlSeconds = cursor.integer();
     else if (tag === integerTag(REVISION)) revision = cursor.integer();
@@ -170,6 +174,7 @@ function read(bytes: Buffer, readString: (cursor: MessageCursor) => ByteString):
       return { kind: "baseWrites", writes, fingerprint, ...ids };
     case OPERATION_KIND:
       if (operation === null || operation.kind === "range") throw invalid("an entry has no operation");
+      if (maxResultBytes > 0) return { kind: "operation", operation, maxResultBytes, ...ids };
       return { kind: "operation", operation, ...ids };
     case GRANT_LEASE:
       return { kind: "grantLease", lease, ttlSeconds, ...ids };

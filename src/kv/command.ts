@@ -55,6 +55,8 @@ export interface Write {
 export interface OperationCommand extends WriteIds {
   readonly kind: "operation";
   readonly operation: PutOperation | DeleteOperation | Transaction;
+  /** It is refused if its result can be larger. Above 0. Absent: IMPLIED_MAX_RESULT_BYTES. */
+  readonly maxResultBytes?: number;
 }
 
 export interface GrantLeaseCommand extends WriteIds {

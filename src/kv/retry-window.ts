@@ -27,9 +27,6 @@ import { writesOf, type Command, type RequestId } from "./command.ts";
 import { FifoMap } from "./fifo-map.ts";
 import { Sessions, type FrozenSessions } from "./sessions.ts";
 
-/** How many requests are remembered, and how many routed calls. */
-export const RETRY_WINDOW_CAPACITY = 65_536;
-
 /** The last write that took effect under a pair. */
 export interface RememberedRequest {
   /** The SHA-256 of its keys and values. */

@@ -25,14 +25,7 @@ import type { ByteString } from "../base/byte-string.ts";
 import type { CommandRefusal, RoutedCall } from "./command.ts";
 import { FifoMap } from "./fifo-map.ts";
 import type { Revision } from "./key-version.ts";
-
-export const SESSION_CAPACITY = 1024;
-
-/**
- * One call drops at most this many answered ones, so that no call takes long to apply. What is left is dropped when
- * its place is needed.
- */
-const MAX_RELEASED = 1024;
+import { MAX_RELEASED, SESSION_CAPACITY } from "./log-rules.ts";
 
 /** A call that was new. */
 export interface RememberedCall {

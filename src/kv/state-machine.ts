@@ -1,5 +1,6 @@
 import { assert } from "../base/assert.ts";
 import type { ByteString } from "../base/byte-string.ts";
+import { MAX_RESULT_BYTES } from "./admission.ts";
 import type { AuthChange } from "./auth/auth-change.ts";
 import { AuthState } from "./auth/auth-state.ts";
 import { change } from "./change.ts";
@@ -7,10 +8,12 @@ import { ClusterInfo } from "./cluster-info.ts";
 import { needsSpace, type Command, type CommandRefusal, type Write } from "./command.ts";
 import { NO_LEASE, type Revision } from "./key-version.ts";
 import { encodeSections, type KvState } from "./kv-state.ts";
+import { MAX_ANSWER_BYTES, RETRY_WINDOW_CAPACITY } from "./log-rules.ts";
 import { readInSteps, readRange, revisionRefusal } from "./range-read.ts";
-import { RETRY_WINDOW_CAPACITY, RetryWindow } from "./retry-window.ts";
+import { RetryWindow } from "./retry-window.ts";
 import { RevisionStore } from "./revision-store.ts";
 import type { Answer, RememberedCall } from "./sessions.ts";
+import { StateHash } from "./state-hash.ts";
 import { runTransaction, type TransactionOutcome } from "./transaction-run.ts";
 import type { RangeOperation, RangeResult, Transaction } from "./transaction.ts";
 
@@ -27,9 +30,6 @@ export type CommandResult =
 
 const REPEATED: CommandResult = { kind: "repeated", answer: null };
 const EXPIRED: CommandResult = { kind: "expired" };
-
-/** Longer answers are not remembered: all servers would keep many of them. Those of locks and elections are shorter. */
-const MAX_ANSWER_BYTES = 1024;
 
 /** The state at one moment, to be written to a snapshot while the state machine continues. */
 export interface FrozenState {
@@ -121,7 +121,7 @@ export class KvStateMachine {
 
   /** Runs a transaction that has only ranges. */
   read(transaction: Transaction): TransactionOutcome {
-    return runTransaction(this.#store, transaction);
+    return runTransaction(this.#store, transaction, MAX_RESULT_BYTES);
   }
 
   /** Applies the entry at `index`, which must be the next one. */
@@ -167,6 +167,11 @@ export class KvStateMachine {
         released = true;
       },
     };
+  }
+
+  /** Begins to hash the present state. This takes as long as `freeze`. */
+  hash(): StateHash {
+    return new StateHash({ store: this.#store.freeze(), auth: this.#auth, ...this.#retries.freeze() });
   }
 
   /** Replaces the state by that of a snapshot, which must not be older (S3). The caller must not use `state` again. */

@@ -10,8 +10,10 @@ import type { ByteString } from "../base/byte-string.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../base/message-cursor.ts";
 import { MessageWriter } from "../base/message-writer.ts";
 import { invalid } from "../base/received.ts";
+import { MAX_OPERATIONS } from "./admission.ts";
 import { onlyKeyOf, singleKey, type KeyRange } from "./key-range.ts";
 import { NO_LEASE, type LiveVersion } from "./key-version.ts";
+import { MAX_NESTING } from "./log-rules.ts";
 import type {
   Comparison,
   DeleteOperation,
@@ -35,9 +37,6 @@ const COMPARED = ["version", "createRevision", "modRevision", "value", "lease"] 
 /** The operand of a Compare is in this field, or one after it: one for each of COMPARED. */
 const OPERAND = 4;
 
-/** A server does nothing else while it runs a transaction. */
-const MAX_OPERATIONS = 128;
-
 /** As the end of a range: all keys from its start on. */
 const TO_THE_END = "\0";
 
@@ -49,14 +48,18 @@ export function rangeOf(key: ByteString, rangeEnd: ByteString): KeyRange {
 }
 
 /** Decodes a RequestOp. Throws RaftKvError "invalidArgument", also if it is empty. */
-export function decodeOperation(cursor: MessageCursor, maxOperations = MAX_OPERATIONS): Operation {
+export function decodeOperation(
+  cursor: MessageCursor,
+  maxOperations = MAX_OPERATIONS,
+  nesting = 0,
+): Operation {
   let operation: Operation | null = null;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(OPERATION.range)) operation = decodeRange(cursor.message());
     else if (tag === bytesTag(OPERATION.put)) operation = decodePut(cursor.message());
     else if (tag === bytesTag(OPERATION.delete)) operation = decodeDelete(cursor.message());
     else if (tag === bytesTag(OPERATION.transaction))
-      operation = decodeTransaction(cursor.message(), maxOperations);
+      operation = decodeTransaction(cursor.message(), maxOperations, nesting);
     else cursor.skip(tag & 7);
   }
   if (operation === null) throw invalid("key not found");
@@ -143,7 +146,11 @@ export function decodeDelete(cursor: MessageCursor): DeleteOperation {
  * Decodes a TxnRequest. A transaction within another one may have as many operations as its parent leaves, which also limits
  * how deep they can be.
  */
-export function decodeTransaction(cursor: MessageCursor, maxOperations = MAX_OPERATIONS): Transaction {
+export function decodeTransaction(
+  cursor: MessageCursor,
+  maxOperations = MAX_OPERATIONS,
+  nesting = 0,
+): Transaction {
   const compare: MessageCursor[] = [];
   const success: MessageCursor[] = [];
   const failure: MessageCursor[] = [];
@@ -154,12 +161,12 @@ export function decodeTransaction(cursor: MessageCursor, maxOperations = MAX_OPE
     else cursor.skip(tag & 7);
   }
   const left = maxOperations - Math.max(compare.length, success.length, failure.length);
-  if (left < 0) throw invalid("too many operations in txn request");
+  if (left < 0 || nesting > MAX_NESTING) throw invalid("too many operations in txn request");
   return {
     kind: "transaction",
     compare: compare.map(decodeComparison),
-    success: success.map((operation) => decodeOperation(operation, left)),
-    failure: failure.map((operation) => decodeOperation(operation, left)),
+    success: success.map((operation) => decodeOperation(operation, left, nesting + 1)),
+    failure: failure.map((operation) => decodeOperation(operation, left, nesting + 1)),
   };
 }
 

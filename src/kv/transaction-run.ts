@@ -10,6 +10,7 @@ import { firstWhere } from "../base/bisect.ts";
 import type { ByteString } from "../base/byte-string.ts";
 import { singleKey } from "./key-range.ts";
 import { NO_LEASE, type LiveVersion } from "./key-version.ts";
+import { IMPLIED_MAX_RESULT_BYTES, KEY_BYTES } from "./log-rules.ts";
 import { readRange, revisionRefusal } from "./range-read.ts";
 import type { RevisionStore } from "./revision-store.ts";
 import type {
@@ -30,11 +31,6 @@ export type TransactionOutcome =
   | { readonly kind: "done"; readonly result: TransactionResult }
   | { readonly kind: "refused"; readonly why: TransactionRefusal };
 
-/** Every server computes the result of a transaction, and does nothing else meanwhile. */
-const MAX_RESULT_BYTES = 32 * 1024 * 1024;
-/** What each key of a range counts besides its value: it takes time to find. */
-const KEY_BYTES = 256;
-
 /** A transaction of which only the operations of one branch are left. */
 interface Decided {
   readonly kind: "decided";
@@ -45,10 +41,15 @@ interface Decided {
 type DecidedOperation = Exclude<Operation, Transaction> | Decided;
 
 /** The changes belong to the next revision. The caller must `commit` them. */
-export function runTransaction(store: RevisionStore, transaction: Transaction): TransactionOutcome {
+export function runTransaction(
+  store: RevisionStore,
+  transaction: Transaction,
+  maxResultBytes: number = IMPLIED_MAX_RESULT_BYTES,
+): TransactionOutcome {
   const decided = decide(store, transaction);
   const why =
-    refusalOf(store, decided) ?? (sizeOf(store, decided) > MAX_RESULT_BYTES ? "resultTooLarge" : null);
+    refusalOf(store, decided) ??
+    (sizeOf(store, decided, maxResultBytes) > maxResultBytes ? "resultTooLarge" : null);
   return why === null ? { kind: "done", result: run(store, decided) } : { kind: "refused", why };
 }
 
@@ -113,17 +114,17 @@ function refusalOfOperation(store: RevisionStore, operation: DecidedOperation): 
 }
 
 /** Returns about how large the result can be, or anything above the maximum. */
-function sizeOf(store: RevisionStore, decided: Decided): number {
+function sizeOf(store: RevisionStore, decided: Decided, maxResultBytes: number): number {
   const operations = flattened(decided);
   const puts = operations.filter((each) => each.kind === "put").toSorted((a, b) => (a.key < b.key ? -1 : 1));
   let sum = 0;
   for (const operation of operations) {
-    if (operation.kind === "range") sum += sizeOfRange(store, puts, operation);
+    if (operation.kind === "range") sum += sizeOfRange(store, puts, operation, maxResultBytes);
     else if (operation.wantsFormer) {
       const range = operation.kind === "put" ? singleKey(operation.key) : operation.range;
-      sum += sizeOfRange(store, [], { range, revision: 0, limit: 0 });
+      sum += sizeOfRange(store, [], { range, revision: 0, limit: 0 }, maxResultBytes);
     }
-    if (sum > MAX_RESULT_BYTES) break;
+    if (sum > maxResultBytes) break;
   }
   return sum;
 }
@@ -137,6 +138,7 @@ function sizeOfRange(
   store: RevisionStore,
   puts: readonly PutOperation[],
   { range, revision, limit }: Pick<RangeOperation, "range" | "revision" | "limit">,
+  maxResultBytes: number,
 ): number {
   const rankOf = (key: ByteString): number =>
     firstWhere(0, puts.length, (at) => (puts[at]?.key ?? "") >= key);
@@ -147,7 +149,7 @@ function sizeOfRange(
     const version = store.at(key, revision > 0 ? revision : Infinity);
     // Servers free deleted keys at different times, and must come to the same result.
     if (version !== null) sizes.push(extraBytes(version));
-    if (sizes.length * KEY_BYTES > MAX_RESULT_BYTES) return Infinity;
+    if (sizes.length * KEY_BYTES > maxResultBytes) return Infinity;
   }
   // The order and the bounds of a range can select its largest keys.
   const returned = limit > 0 ? sizes.toSorted((a, b) => b - a).slice(0, limit) : sizes;

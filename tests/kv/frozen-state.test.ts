@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { Command } from "../../src/kv/command.ts";
 import { SECTION_LENGTH, sectionsOf as sectionsOfState } from "../../src/kv/kv-state.ts";
-import { RETRY_WINDOW_CAPACITY } from "../../src/kv/retry-window.ts";
+import { RETRY_WINDOW_CAPACITY } from "../../src/kv/log-rules.ts";
 import { KvStateMachine } from "../../src/kv/state-machine.ts";
 import { anyBytes, collidingLog, put } from "./command-arbitrary.ts";
 import { applyAll, entriesOf, loaded, machineAfter, machineFrom, sectionsOf, inOrder } from "./machines.ts";

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { FifoMap } from "../../src/kv/fifo-map.ts";
-import { RETRY_WINDOW_CAPACITY } from "../../src/kv/retry-window.ts";
+import { RETRY_WINDOW_CAPACITY } from "../../src/kv/log-rules.ts";
 import { KvStateMachine } from "../../src/kv/state-machine.ts";
 import { put } from "./command-arbitrary.ts";
 

@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { CallNumbers, SESSION_CAPACITY, Sessions, type Admission } from "../../src/kv/sessions.ts";
+import { SESSION_CAPACITY } from "../../src/kv/log-rules.ts";
+import { CallNumbers, Sessions, type Admission } from "../../src/kv/sessions.ts";
 import { routedCall } from "./command-arbitrary.ts";
 import { admit } from "./machines.ts";
 

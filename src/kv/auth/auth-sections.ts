@@ -8,7 +8,8 @@
  *   {"userRoles":["ann","reader"]}                 user and role
  */
 import type { ByteString } from "../../base/byte-string.ts";
-import { AuthState, ROOT, type User } from "./auth-state.ts";
+import { ROOT } from "../log-rules.ts";
+import { AuthState, type User } from "./auth-state.ts";
 import { ACCESS, byRange, type Permission } from "./permission.ts";
 
 export const AUTH_SECTIONS = ["auth", "roles", "permissions", "users", "userRoles"] as const;

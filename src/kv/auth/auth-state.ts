@@ -1,6 +1,7 @@
 import { unreachable } from "../../base/assert.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
+import { ROOT } from "../log-rules.ts";
 import { digestOf } from "../running-digest.ts";
 import type { AuthChange } from "./auth-change.ts";
 import { byRange, PermittedKeys, type Permission } from "./permission.ts";
@@ -26,9 +27,6 @@ export type AuthRefusal =
   | "rootRoleMissing"
   /** The user root, the role root or the bond between them would be removed while authentication is enabled. */
   | "rootNeeded";
-
-/** The user without whom authentication cannot be enabled, and the role that may do everything. */
-export const ROOT = "root";
 
 interface Content {
   /** Grows with each change, from 1 on. */

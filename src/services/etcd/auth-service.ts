@@ -4,7 +4,7 @@ import { bytesTag, integerTag, type MessageCursor } from "../../base/message-cur
 import { encodeMessage, type Field } from "../../base/message-writer.ts";
 import { invalid } from "../../base/received.ts";
 import type { AuthChange } from "../../kv/auth/auth-change.ts";
-import { ROOT } from "../../kv/auth/auth-state.ts";
+import { ROOT } from "../../kv/log-rules.ts";
 import { ACCESS, type Permission } from "../../kv/auth/permission.ts";
 import { isEmptyRange, onlyKeyOf } from "../../kv/key-range.ts";
 import { rangeOf } from "../../kv/transaction-codec.ts";
