@@ -67,12 +67,17 @@ async function startMember(flags: Flags, stop: AbortSignal): Promise<RunningServ
   });
 }
 
-function configOf({ "election-timeout": timeoutMs, "snapshot-count": entries }: Flags): Config {
+function configOf({
+  "election-timeout": timeoutMs,
+  "snapshot-count": entries,
+  "corrupt-check-time": checkMs,
+}: Flags): Config {
   const { raft, snapshot, ...config } = defaultConfig();
   const minMs = Math.ceil((timeoutMs ?? 0) / raft.tickMs) * raft.tickMs;
   const slower = { ...raft, electionTimeoutMinMs: minMs, electionTimeoutMaxMs: 2 * minMs };
   return {
     ...config,
+    corruptCheckMs: checkMs ?? config.corruptCheckMs,
     raft: minMs > raft.electionTimeoutMinMs ? slower : raft,
     snapshot: { ...snapshot, entries: entries ?? snapshot.entries },
   };

@@ -26,6 +26,8 @@ export interface Config {
     readonly requestTimeoutMs: number;
   };
   readonly tls: TlsConfig;
+  /** How often the members compare their states; 0: never. */
+  readonly corruptCheckMs: number;
   readonly tokenLifetimeMs: number;
   readonly logLevel: LogLevel;
 }
@@ -153,6 +155,7 @@ function configOf(values: SettingValues, path: string): Config {
     history: History,
     frontEnd: { port: FrontEnd.port, requestTimeoutMs: FrontEnd.request_timeout_ms },
     tls: tlsConfigOf(values, path),
+    corruptCheckMs: Raft.corrupt_check_ms,
     tokenLifetimeMs: Auth.token_lifetime_ms,
     logLevel: Log.level,
   };

@@ -41,6 +41,7 @@ export const SETTINGS = {
     heartbeat_ms: setting("100", integer(1, 100)),
     election_timeout_min_ms: setting("200", integer(1, 60_000)),
     election_timeout_max_ms: setting("300", integer(1, 60_000)),
+    corrupt_check_ms: setting("300000", integer(0, 31_536_000_000)),
   },
   Limits: {
     max_key_bytes: setting("4096", integer(1, 65_536)),

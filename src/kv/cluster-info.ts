@@ -16,10 +16,20 @@ export interface Alarm {
   readonly member: string;
   /** A value of etcd's AlarmType. */
   readonly type: number;
+  /** The comparison of states has raised it, and will end it. */
+  readonly isAutomatic?: boolean;
+  /** The hash of the majority's state at a log index. The member had another one. */
+  readonly majority?: { readonly index: number; readonly hash: string };
 }
 
 /** The type of alarm that refuses puts and new leases. */
 export const NO_SPACE = 1;
+
+/** The type of alarm for data that may be wrong. */
+export const CORRUPT = 2;
+
+/** As the member of an alarm: it is not known which one is at fault. */
+export const WHOLE_CLUSTER = "0";
 
 /** Changes are rare, so the log and snapshots have them as JSON. */
 export type InfoChange =
@@ -33,11 +43,19 @@ export class ClusterInfo {
   readonly members: ReadonlyMap<number, Partial<MemberAttributes>>;
   readonly alarms: readonly Alarm[];
   readonly isOutOfSpace: boolean;
+  /** Whether an alarm CORRUPT refuses all changes of keys and leases (D4). Entries of version 1 take effect in spite of it. */
+  readonly isCorrupt: boolean;
 
   constructor(members: ClusterInfo["members"] = new Map(), alarms: readonly Alarm[] = []) {
     this.members = members;
     this.alarms = alarms;
     this.isOutOfSpace = alarms.some(({ type }) => type === NO_SPACE);
+    this.isCorrupt = this.version >= 2 && alarms.some(putsAllDataInDoubt);
+  }
+
+  /** The cluster version. No entry raises it yet. */
+  get version(): number {
+    return 1;
   }
 
   after(change: InfoChange): ClusterInfo {
@@ -61,6 +79,11 @@ export class ClusterInfo {
   digest(): bigint {
     return digestOf(this.changes().map((change) => [change.kind, change]));
   }
+}
+
+/** A member that is known to differ from the majority stops, and the others go on. */
+function putsAllDataInDoubt({ type, member, isAutomatic }: Alarm): boolean {
+  return type === CORRUPT && (isAutomatic !== true || member === WHOLE_CLUSTER);
 }
 
 export function isSameAlarm(left: Alarm, right: Alarm): boolean {

@@ -95,7 +95,7 @@ export type CommandContent = WithoutIds<Command>;
 type WithoutIds<C> = C extends unknown ? Omit<C, keyof WriteIds> : never;
 
 /** Why a command was refused. Then it has changed nothing. */
-export type CommandRefusal = TransactionRefusal | AuthRefusal | "leaseExists" | "noSpace";
+export type CommandRefusal = TransactionRefusal | AuthRefusal | "leaseExists" | "noSpace" | "corrupt";
 
 /** Identifies a write, so that it is applied once however often it is sent (retry-window.ts). */
 export interface WriteIds {
@@ -128,6 +128,11 @@ export interface RoutedCall {
 export function writesOf(command: Command): readonly Write[] {
   if (command.kind === "put") return [command];
   return command.kind === "putMany" ? command.writes : [];
+}
+
+/** Returns whether a command may change keys, their history or leases. */
+export function changesStore({ kind }: Command): boolean {
+  return kind !== "auth" && kind !== "clusterInfo";
 }
 
 /** Returns whether a command may add data. Both branches of a transaction count, as in etcd. */

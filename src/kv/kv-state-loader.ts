@@ -180,6 +180,7 @@ const REFUSALS: Readonly<Record<CommandRefusal, true>> = {
   leaseNotFound: true,
   leaseExists: true,
   noSpace: true,
+  corrupt: true,
   keyNotFound: true,
   compacted: true,
   futureRevision: true,

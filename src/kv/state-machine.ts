@@ -5,7 +5,7 @@ import type { AuthChange } from "./auth/auth-change.ts";
 import { AuthState } from "./auth/auth-state.ts";
 import { change } from "./change.ts";
 import { ClusterInfo } from "./cluster-info.ts";
-import { needsSpace, type Command, type CommandRefusal, type Write } from "./command.ts";
+import { changesStore, needsSpace, type Command, type CommandRefusal, type Write } from "./command.ts";
 import { NO_LEASE, type Revision } from "./key-version.ts";
 import { encodeSections, type KvState } from "./kv-state.ts";
 import { MAX_ANSWER_BYTES, RETRY_WINDOW_CAPACITY } from "./log-rules.ts";
@@ -203,9 +203,12 @@ export class KvStateMachine {
   }
 
   #runOnce(index: number, command: Command): CommandResult {
-    if (this.#clusterInfo.isOutOfSpace && needsSpace(command)) {
+    const isCorrupt = this.#clusterInfo.isCorrupt && changesStore(command);
+    if (isCorrupt || (this.#clusterInfo.isOutOfSpace && needsSpace(command))) {
       // A refused request is not remembered: its retry must take effect when the alarm has ended.
-      return this.#retries.hasRequest(command) ? REPEATED : { kind: "refused", why: "noSpace" };
+      return this.#retries.hasRequest(command)
+        ? REPEATED
+        : { kind: "refused", why: isCorrupt ? "corrupt" : "noSpace" };
     }
     return this.#retries.repeatsRequest(index, command) ? REPEATED : this.#run(command);
   }

@@ -27,7 +27,7 @@ export class HistoryLimit {
     const { machine, history: limits } = this.#node;
     const { history, revision: latest, compactedRevision } = machine.store;
     const isFull = history.length > limits.revisions || history.byteLength > limits.bytes;
-    if (!isFull || role !== "leader" || this.#isCompacting) return;
+    if (!isFull || role !== "leader" || this.#isCompacting || machine.clusterInfo.isCorrupt) return;
     // The memory of the last compaction is not free yet.
     if ((history.revisionAfter(0) ?? latest) < compactedRevision) return;
     // The oldest changes may be smaller than those that came since the last compaction.

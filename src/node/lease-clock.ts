@@ -18,7 +18,7 @@ const MAX_REVOKING = 1000;
  */
 export class LeaseClock {
   readonly #node: Pick<Node, "status" | "put">;
-  readonly #machine: Pick<KvStateMachine, "store">;
+  readonly #machine: Pick<KvStateMachine, "store" | "clusterInfo">;
   readonly #clock: Clock;
   /** A lease that is granted again with the same id is another object. */
   #endsAtMs = new WeakMap<Lease, number>();
@@ -28,7 +28,11 @@ export class LeaseClock {
   readonly #revoking = new Set<LeaseId>();
   #timer: Timer | null = null;
 
-  constructor(node: Pick<Node, "status" | "put">, machine: Pick<KvStateMachine, "store">, clock: Clock) {
+  constructor(
+    node: Pick<Node, "status" | "put">,
+    machine: Pick<KvStateMachine, "store" | "clusterInfo">,
+    clock: Clock,
+  ) {
     this.#node = node;
     this.#machine = machine;
     this.#clock = clock;
@@ -63,7 +67,7 @@ export class LeaseClock {
   }
 
   #revokeEnded(): void {
-    if (this.#node.status().role !== "leader") return;
+    if (this.#node.status().role !== "leader" || this.#machine.clusterInfo.isCorrupt) return;
     const nowMs = this.#clock.nowMs();
     this.#enterTerm();
     for (const lease of this.#machine.store.leases.all()) {

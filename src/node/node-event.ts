@@ -20,6 +20,12 @@ export type NodeEvent =
   /** A write hangs until `diskResponds`. */
   | { readonly kind: "diskStalled" }
   | { readonly kind: "diskResponds" }
+  /** This leader has compared the states at `index`. `hashes` has "id=hash" for each member that answered. */
+  | {
+      readonly kind: "statesEqual" | "statesDiffer";
+      readonly index: LogIndex;
+      readonly hashes: readonly string[];
+    }
   /** Writes wait for free disk space until `diskHasSpace`. */
   | { readonly kind: "diskFull"; readonly why: string }
   | { readonly kind: "diskHasSpace" };

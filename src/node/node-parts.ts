@@ -52,6 +52,8 @@ export interface NodeParts {
   readonly limits: NodeLimits;
   readonly snapshots: SnapshotOptions;
   readonly history: HistoryOptions;
+  /** How often a leader compares the states of the members. 0 or absent: never. */
+  readonly corruptCheckMs?: number;
   readonly clock: Clock;
   readonly transport: Transport;
   readonly store: Store;

@@ -12,6 +12,7 @@
  */
 import { assert } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
+import { withResultLimit } from "../kv/admission.ts";
 import { decodeCommand, encodeCommand } from "../kv/command-codec.ts";
 import type { Command } from "../kv/command.ts";
 import type { CommandResult } from "../kv/state-machine.ts";
@@ -21,7 +22,9 @@ import type { Entry, LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type { Reply, Request } from "../raft/message.ts";
 import { Raft, type RaftStatus } from "../raft/raft.ts";
 import { ORIGIN, type SnapshotPosition } from "../raft/snapshot-position.ts";
+import { CorruptStateError } from "../storage/corrupt-mark.ts";
 import type { Recovered, SnapshotInfo, SnapshotSource } from "../storage/store.ts";
+import { CorruptionCheck } from "./corruption-check.ts";
 import { DiskStall } from "./disk-stall.ts";
 import { HistoryLimit } from "./history-limit.ts";
 import { LinearizableReads, requireReady, type Readiness } from "./linearizable-reads.ts";
@@ -34,6 +37,7 @@ import { Persister } from "./persister.ts";
 import { SnapshotReceiver } from "./snapshot-receiver.ts";
 import { SnapshotSender } from "./snapshot-sender.ts";
 import { SnapshotTaker } from "./snapshot-taker.ts";
+import { StateHasher } from "./state-hasher.ts";
 import { Ticker } from "./ticker.ts";
 
 /** The core gives up a transfer after one election timeout. The election that follows it takes a few more. */
@@ -62,6 +66,8 @@ export class Node {
   readonly #snapshotReceiver: SnapshotReceiver;
   readonly #snapshotTaker: SnapshotTaker;
   readonly #historyLimit: HistoryLimit;
+  readonly #hasher: StateHasher;
+  readonly #corruptionCheck: CorruptionCheck;
   #isTurnRequested = false;
   #state: "running" | "stopping" | "failed" = "running";
   #stopped: Promise<void> | null = null;
@@ -111,12 +117,15 @@ export class Node {
     );
     this.#snapshotTaker = new SnapshotTaker(this.#context);
     this.#historyLimit = new HistoryLimit(this.#context, (command) => this.put(command));
+    this.#hasher = new StateHasher(this.#context);
+    this.#corruptionCheck = new CorruptionCheck(this.#context, this.#hasher, (command) => this.put(command));
     diskSpace.watch((isFull, why) => this.#diskChanged(isFull, why));
   }
 
   start(): void {
     this.#updatePeers();
     this.#ticker.start();
+    this.#corruptionCheck.start();
   }
 
   /**
@@ -183,7 +192,7 @@ export class Node {
   /** Resolves when the command is applied on this server, or when its outcome cannot be known any more. */
   put(command: Command): Promise<PutOutcome> {
     if (this.#state !== "running") return Promise.resolve({ kind: "stopping" });
-    const bytes = encodeCommand(command);
+    const bytes = encodeCommand(withResultLimit(command, this.#context.machine.clusterInfo.version));
     if (!this.#puts.hasCapacityFor(bytes.length)) return Promise.resolve({ kind: "overloaded" });
     const proposed = this.#raft.propose({ kind: "command", command: bytes });
     if (proposed.kind !== "accepted") return Promise.resolve(proposed);
@@ -228,6 +237,7 @@ export class Node {
     }
     if (request.kind === "snapshotChunk") return this.#snapshotReceiver.handle(request);
     if (request.kind === "readIndex") return this.#reads.handle();
+    if (request.kind === "hashState") return Promise.resolve(this.#hasher.handle(request));
     return this.#rpcs
       .askBounded((rpc) => this.#input((raft) => raft.handleRequest(rpc, request)))
       .then(asPeerReply);
@@ -272,6 +282,8 @@ export class Node {
     this.#send(batch);
     if (batch.install !== null) this.#install(batch.install);
     this.#apply(batch.committed);
+    if (this.#hasher.isProvenWrong())
+      return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
     if (batch.install !== null || batch.committed.length > 0) this.#context.onApplied?.();
     for (const event of batch.events) this.#context.onEvent(event);
     this.#giveUpWithoutLeadership();
@@ -309,7 +321,9 @@ export class Node {
         raft.handleLost(to, request);
       } else {
         assert(
-          reply.kind !== "snapshotChunkReply" && reply.kind !== "readIndexReply",
+          reply.kind !== "snapshotChunkReply" &&
+            reply.kind !== "readIndexReply" &&
+            reply.kind !== "hashStateReply",
           "a reply of another kind",
         );
         raft.handleReply(to, request, reply);
@@ -320,6 +334,7 @@ export class Node {
   #install(position: SnapshotPosition): void {
     const state = this.#snapshotReceiver.takeState(position);
     this.#snapshotTaker.interrupt();
+    this.#hasher.cancel();
     this.#context.machine.restore(state);
   }
 
@@ -337,6 +352,7 @@ export class Node {
         this.#changes.applied(index, term, null);
         this.#snapshotTaker.applied(0);
       }
+      this.#hasher.applied(index);
     }
   }
 
@@ -363,11 +379,11 @@ export class Node {
     this.#context.onEvent(isFull ? { kind: "diskFull", why } : { kind: "diskHasSpace" });
   }
 
-  #fail(error: unknown): void {
+  #fail(error: unknown, why = "the server's disk failed"): void {
     // A write that waited for disk space fails when the server stops. That is no failure of the disk.
     const isGivenUp = error instanceof RaftKvError && error.code === "diskFull";
     if (this.#state === "failed" || (this.#state === "stopping" && isGivenUp)) return;
-    this.#halt("failed", "the server's disk failed");
+    this.#halt("failed", why);
     this.#onFailure(error);
   }
 
@@ -375,6 +391,8 @@ export class Node {
     const { transport, diskSpace } = this.#context;
     this.#state = state;
     this.#ticker.stop();
+    this.#corruptionCheck.stop();
+    this.#hasher.cancel();
     transport.close();
     diskSpace.close();
     this.#stopSnapshots().catch((error: unknown) => this.#fail(error));

@@ -52,6 +52,27 @@ export interface ReadIndexReply {
   readonly readIndex: LogIndex | null;
 }
 
-export type PeerRequest = RequestVote | AppendEntries | SnapshotChunk | TimeoutNow | ReadIndex;
+/** Asks a member for the hash of its state after the entry at `index` (corruption-check.ts). From cluster version 2 on. */
+export interface HashState {
+  readonly kind: "hashState";
+  readonly index: LogIndex;
+  /** In another round, the same index is hashed again. */
+  readonly round: number;
+}
+
+export interface HashStateReply {
+  readonly kind: "hashStateReply";
+  /** "": not known yet. */
+  readonly hash: string;
+  /** The member had applied later entries already, so there will be no hash. */
+  readonly isPast: boolean;
+}
+
+export type PeerRequest = RequestVote | AppendEntries | SnapshotChunk | TimeoutNow | ReadIndex | HashState;
 export type PeerReply =
-  RequestVoteReply | AppendEntriesReply | SnapshotChunkReply | TimeoutNowReply | ReadIndexReply;
+  | RequestVoteReply
+  | AppendEntriesReply
+  | SnapshotChunkReply
+  | TimeoutNowReply
+  | ReadIndexReply
+  | HashStateReply;

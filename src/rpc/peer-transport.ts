@@ -17,6 +17,7 @@ import {
 import { serverCredentials } from "./identity.ts";
 import { RpcClient } from "./rpc-client.ts";
 import { chunkReplyFromWire, chunkToWire } from "./snapshot-codec.ts";
+import type { WireHashStateReply } from "./wire.ts";
 
 /** Enough for a full batch on a busy machine. After that the leader sends the entries again. */
 const APPEND_ENTRIES_TIMEOUT_MS = 1000;
@@ -120,6 +121,16 @@ export class PeerTransport implements Transport {
         );
         return;
       }
+      case "hashState": {
+        const args = { index: request.index, round: request.round, clusterId: this.#clusterId, to };
+        peer.urgent.send(
+          "HashState",
+          args,
+          this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS),
+          settleWith(hashReplyFromWire),
+        );
+        return;
+      }
       default:
         unreachable(request);
     }
@@ -150,6 +161,10 @@ export class PeerTransport implements Transport {
 function connect(address: string, traffic?: Traffic): Peer {
   const newClient = () => new RpcClient("KeyValueStore", address, serverCredentials, traffic);
   return { urgent: newClient(), entries: newClient(), chunks: newClient() };
+}
+
+function hashReplyFromWire({ hash, isPast }: WireHashStateReply): PeerReply {
+  return { kind: "hashStateReply", hash, isPast };
 }
 
 function chunkTimeoutMs({ offset, data, info }: SnapshotChunk): number {

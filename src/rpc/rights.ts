@@ -59,6 +59,7 @@ const KIND_OF: Readonly<Record<string, Readonly<Record<string, Kind>>>> = {
     InstallSnapshot: "raft",
     ReadIndex: "raft",
     TimeoutNow: "raft",
+    HashState: "raft",
     Bootstrap: "raft",
     Publish: "raft",
   },

@@ -38,6 +38,7 @@ export const PEER_METHODS: ReadonlySet<string> = new Set([
   "InstallSnapshot",
   "ReadIndex",
   "TimeoutNow",
+  "HashState",
 ]);
 
 /**

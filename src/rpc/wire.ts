@@ -150,6 +150,16 @@ export interface WireInstallSnapshotReply {
   readonly installed: boolean;
 }
 
+interface HashStateArgs extends Recipient {
+  readonly index: number;
+  readonly round: number;
+}
+
+export interface WireHashStateReply {
+  readonly hash: string;
+  readonly isPast: boolean;
+}
+
 export interface ReadIndexArgs {
   readonly clusterId: string;
 }
@@ -327,6 +337,7 @@ export interface KeyValueStoreRpcs {
   readonly ReadSnapshot: Rpc<ReadSnapshotArgs, SnapshotData>;
   readonly ReadIndex: Rpc<ReadIndexArgs, WireReadIndexReply>;
   readonly TimeoutNow: Rpc<TimeoutNowArgs, WireTimeoutNowReply>;
+  readonly HashState: Rpc<HashStateArgs, WireHashStateReply>;
   readonly Publish: Rpc<PublishArgs, Empty>;
   readonly CheckPeer: Rpc<Empty, PeerCheck>;
   readonly Bootstrap: Rpc<BootstrapArgs, GenericResponse>;

@@ -18,6 +18,7 @@ import { isFromServer } from "../rpc/identity.ts";
 import { PeerTransport } from "../rpc/peer-transport.ts";
 import { RpcServer, type RpcServerOptions } from "../rpc/rpc-server.ts";
 import { acceptsOnlyCertificates, acceptsOnlyTls, incomingTls } from "../rpc/tls.ts";
+import { CorruptStateError, markCorrupt } from "../storage/corrupt-mark.ts";
 import { OsFileSystem } from "../storage/os-file-system.ts";
 import { serverFiles } from "../storage/server-files.ts";
 import { openServerStore } from "../storage/server-store.ts";
@@ -134,6 +135,13 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   createSecret(log, secretPath);
 
   const failure = Promise.withResolvers<void>();
+  const endCorrupt = async (reason: CorruptStateError): Promise<void> => {
+    void closePorts();
+    await markCorrupt(fs, serverFiles(stateDirectory, id)).catch((error: unknown) =>
+      log.error("the files were not marked as corrupt: do not start this server again", { error }),
+    );
+    failure.reject(reason);
+  };
   const machine = new KvStateMachine();
   const users = new KnownUsers(machine, saved, (auth) =>
     saveUsers(fs, stateDirectory, identity, auth).catch((error: unknown) =>
@@ -145,6 +153,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     tickMs: config.raft.tickMs,
     limits: { ...config.limits, maxPendingRpcs: MAX_PENDING_RPCS, maxPendingReads: MAX_PENDING_READS },
     history: config.history,
+    corruptCheckMs: config.corruptCheckMs,
     snapshots: { ...config.snapshot, chunkBytes: MAX_CHUNK_BYTES },
     clock: systemClock,
     transport: metrics.measured(
@@ -167,7 +176,8 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       metrics.happened(event);
       logEvent(log, event);
     },
-    onFailure: (error) => failure.reject(error),
+    onFailure: (error) =>
+      error instanceof CorruptStateError ? void endCorrupt(error) : failure.reject(error),
   });
   if (listening.byDefault) {
     const own = memberOf(node.status().configuration, id);
@@ -199,6 +209,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
         isEncrypted: port.tls?.allowsPlain === false,
         hasLeader: () => node.status().leaderId !== null,
         isOutOfSpace: () => machine.clusterInfo.isOutOfSpace,
+        isCorrupt: () => machine.clusterInfo.isCorrupt,
         stall: () => node.stall,
         metrics: () => metrics.read(node, machine),
         serve: (connection) => server.serve(connection),
@@ -361,6 +372,11 @@ function logRecovered(log: Logger, { identity, hardState, snapshot, log: found, 
 function logEvent(log: Logger, event: NodeEvent): void {
   const { kind, ...fields } = event;
   switch (kind) {
+    case "statesDiffer":
+      return log.error(
+        "alarm CORRUPT: the data of the members differs. Replace those that differ from the majority. Without a majority, writes are refused: start all members, or restore a backup",
+        fields,
+      );
     case "refused":
     case "diskFull":
     case "diskStalled":

@@ -71,6 +71,10 @@ function describeMessage(message: PeerRequest | PeerReply): string {
       return `asks for a takeover of leadership, term ${message.term}`;
     case "timeoutNowReply":
       return `${message.success ? "accepts" : "refuses"} the takeover, term ${message.term}`;
+    case "hashState":
+      return `asks for the hash of the state after entry ${message.index}`;
+    case "hashStateReply":
+      return message.hash === "" ? "returns no hash" : `returns the hash ${message.hash}`;
     case "readIndex":
       return "asks for a read index";
     case "readIndexReply":

@@ -54,9 +54,12 @@ export function receivedSnapshotName(index: LogIndex): string {
   return `${snapshotName(index)}.part`;
 }
 
-/** Returns whether a name in the server's directory is that of a log or snapshot file, finished or not. */
+/** See corrupt-mark.ts. */
+export const CORRUPT_MARK = "corrupt";
+
+/** Returns whether a name in the server's directory is that of a log or snapshot file, finished or not, or CORRUPT_MARK. */
 export function isServerData(name: string): boolean {
-  return isSegment(name) || SNAPSHOT_NAME.test(name) || isFormat1Data(name);
+  return isSegment(name) || SNAPSHOT_NAME.test(name) || name === CORRUPT_MARK || isFormat1Data(name);
 }
 
 /** Returns whether a name in the server's directory is that of a log file. */

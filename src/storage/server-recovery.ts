@@ -2,6 +2,7 @@
 import { RaftKvError } from "../base/errors.ts";
 import type { Entry, ServerId, Term } from "../raft/entry.ts";
 import { ORIGIN, type SnapshotPosition } from "../raft/snapshot-position.ts";
+import { refuseCorrupt } from "./corrupt-mark.ts";
 import type { FileSystem } from "./file-system.ts";
 import { ADVICE, corrupted, unusable } from "./refusal.ts";
 import { readSegment } from "./segment.ts";
@@ -32,6 +33,7 @@ export async function readServer(
   serverId: ServerId,
 ): Promise<ServerContent> {
   await requireServer(fs, files, serverId);
+  refuseCorrupt(fs, files, serverId);
   const state = await readState(fs, files, serverId);
   const snapshot = await readSnapshot(fs, files, state);
   const log = await readLog(fs, files, state, snapshot?.info.position ?? ORIGIN);

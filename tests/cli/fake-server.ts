@@ -25,6 +25,7 @@ export async function fakeServer(
     TakeSnapshot: missing,
     ReadSnapshot: missing,
     ReadIndex: missing,
+    HashState: missing,
     TimeoutNow: missing,
     WhoAmI: missing,
     Publish: missing,

@@ -19,6 +19,7 @@ const DEFAULTS: Config = {
   },
   snapshot: { entries: 100_000, bytes: 33_554_432, keepEntries: 4096, transferBytesPerSecond: 67_108_864 },
   history: { revisions: 1_000_000, bytes: 268_435_456 },
+  corruptCheckMs: 300_000,
   tokenLifetimeMs: 86_400_000,
   frontEnd: { port: 8001, requestTimeoutMs: 5000 },
   tls: { clients: null, servers: null, clientAuth: true, isOptional: false, isInsecure: false },
@@ -119,6 +120,7 @@ describe("a valid file", () => {
       },
       snapshot: { entries: 500, bytes: 65_536, keepEntries: 0, transferBytesPerSecond: 65_536 },
       history: { revisions: 5, bytes: 6 },
+      corruptCheckMs: 300_000,
       tokenLifetimeMs: 7000,
       frontEnd: { port: 65_535, requestTimeoutMs: 1 },
       tls: {
@@ -281,7 +283,7 @@ describe("a bad value", () => {
   test("an unknown key or section is refused", () => {
     expect(refusal(file({}, "[Raft]\ntick = 1"))).toBe(
       'some/config.ini: [Raft] tick = "1": expected one of the keys ' +
-        "tick_ms, heartbeat_ms, election_timeout_min_ms, election_timeout_max_ms",
+        "tick_ms, heartbeat_ms, election_timeout_min_ms, election_timeout_max_ms, corrupt_check_ms",
     );
     const sections =
       "[Global], [Servers], [FrontEnd], [Raft], [Limits], [Snapshot], [History], [TLS], [Auth], [Log]";

@@ -61,6 +61,7 @@ export class FakeStore {
       TakeSnapshot: never,
       ReadSnapshot: never,
       ReadIndex: never,
+      HashState: never,
       TimeoutNow: never,
       WhoAmI: never,
       Publish: never,

@@ -36,6 +36,8 @@ export class NodeCluster {
   readonly stores = new Map<ServerId, FakeStore>();
   readonly events: { readonly id: ServerId; readonly event: NodeEvent }[] = [];
   readonly history = { revisions: 1_000_000, bytes: 1_000_000_000 };
+  /** For servers that start from now on. */
+  corruptCheckMs = 0;
   readonly machines = new Map<ServerId, KvStateMachine>();
   readonly closedTransports = new Set<ServerId>();
   readonly failures: unknown[] = [];
@@ -91,6 +93,7 @@ export class NodeCluster {
       limits: LIMITS,
       snapshots: this.#snapshots,
       history: this.history,
+      corruptCheckMs: this.corruptCheckMs,
       clock: this.clock,
       transport: this.#transportOf(id, process),
       store,

@@ -59,6 +59,7 @@ export class FakeMember {
       TakeSnapshot: refuse,
       ReadSnapshot: refuse,
       TimeoutNow: refuse,
+      HashState: refuse,
       WhoAmI: refuse,
       Publish: refuse,
       CheckPeer: async () => ({}),

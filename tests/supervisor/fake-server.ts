@@ -129,6 +129,7 @@ async function serve(): Promise<void> {
     RemoveMember: async ({ arg }) => change(configuration.filter((member) => member.id !== arg)),
     TransferLeadership: async () => ({ success: true, leaderId: 0 }),
     ReadIndex: unused,
+    HashState: unused,
     TimeoutNow: unused,
     WhoAmI: unused,
     Publish: unused,

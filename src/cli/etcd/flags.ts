@@ -81,6 +81,11 @@ export const FLAGS = {
     "How often idle watches are notified",
     "10m",
   ),
+  "corrupt-check-time": option(
+    "DURATION",
+    goDurationMs,
+    "How often members compare their data, if not every 5m; 0s: never",
+  ),
   "log-level": option("LEVEL", oneOf([...LOG_LEVELS, "panic", "fatal"]), "Log from this level on", "info"),
   "cert-file": option("FILE", filePath, "The certificate for client URLs with https"),
   "key-file": option("FILE", filePath, "The key of --cert-file"),
@@ -101,7 +106,7 @@ export type Flags = ValuesOf<typeof FLAGS>;
 
 /** These tune parts that RaftKV lacks or tunes itself. They have a value. */
 const IGNORED =
-  /^(?:auth-token(?:-ttl)?|auto-compaction-.+|backend-.+|bcrypt-cost|compact.+|corrupt-check-time|feature-gates|grpc-keepalive-.+|heartbeat-interval|log-(?:format|outputs)|logger|max-.+|metrics|quota-backend-bytes|snapshot-catchup-entries|v2-deprecation|warning-.+)$/;
+  /^(?:auth-token(?:-ttl)?|auto-compaction-.+|backend-.+|bcrypt-cost|compact.+|feature-gates|grpc-keepalive-.+|heartbeat-interval|log-(?:format|outputs)|logger|max-.+|metrics|quota-backend-bytes|snapshot-catchup-entries|v2-deprecation|warning-.+)$/;
 
 /** Like IGNORED, but without a value. */
 const IGNORED_SWITCHES =

@@ -33,6 +33,7 @@ const STATUS_OF = {
   "invalid auth token": STATUS.unauthenticated,
   "mvcc: database space exceeded": STATUS.resourceExhausted,
   "too many requests": STATUS.resourceExhausted,
+  "corrupt cluster": STATUS.dataLoss,
   "member not found": STATUS.notFound,
   "member ID already exist": STATUS.failedPrecondition,
   "Peer URLs already exists": STATUS.failedPrecondition,

@@ -215,6 +215,7 @@ function answerOf(result: CommandResult): Answer {
 export const REFUSALS: Readonly<Record<CommandRefusal, EtcdErrorText>> = {
   leaseNotFound: "requested lease not found",
   leaseExists: "lease already exists",
+  corrupt: "corrupt cluster",
   noSpace: "mvcc: database space exceeded",
   keyNotFound: "key not found",
   compacted: "mvcc: required revision has been compacted",

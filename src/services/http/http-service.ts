@@ -19,6 +19,8 @@ export interface HttpServiceOptions {
   /** Returns whether a client has activated the alarm NOSPACE. */
   readonly isOutOfSpace?: () => boolean;
   readonly stall?: () => Stall | null | Promise<Stall | null>;
+  /** Returns whether the alarm CORRUPT refuses writes. */
+  readonly isCorrupt?: () => boolean;
   /** Besides those that every process has. */
   readonly metrics: () => readonly Metric[];
   /** Serves a connection with gRPC. */
@@ -40,6 +42,7 @@ export function httpService({
   isEncrypted,
   hasLeader,
   isOutOfSpace,
+  isCorrupt,
   stall,
   metrics,
   serve,
@@ -47,6 +50,9 @@ export function httpService({
 }: HttpServiceOptions): HttpHandler {
   const answers: Readonly<Record<string, Answer>> = {
     async "/health"(query) {
+      if (isCorrupt?.() === true && !query.getAll("exclude").includes("CORRUPT")) {
+        return Response.json({ health: "false", reason: "ALARM CORRUPT" }, { status: 503 });
+      }
       if (isOutOfSpace?.() === true && !query.getAll("exclude").includes("NOSPACE")) {
         return Response.json({ health: "false", reason: "ALARM NOSPACE" }, { status: 503 });
       }
@@ -62,7 +68,10 @@ export function httpService({
       );
     },
     "/livez": () => new Response("ok\n"),
-    async "/readyz"() {
+    async "/readyz"(query) {
+      if (isCorrupt?.() === true && !query.getAll("exclude").includes("data_corruption")) {
+        return new Response("[-]data_corruption failed: alarm activated: CORRUPT\n", { status: 503 });
+      }
       const [isReady, stalled] = await Promise.all([hasLeader(), stall?.()]);
       if (stalled) return new Response(`[-]write failed: ${STALLS[stalled]}\n`, { status: 503 });
       return isReady

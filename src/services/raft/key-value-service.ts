@@ -105,6 +105,13 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
       return timeoutNowReplyToWire(reply);
     },
 
+    HashState: async (args) => {
+      checkRecipient(identity, args);
+      const reply = await node.handleRequest({ kind: "hashState", index: args.index, round: args.round });
+      if (reply.kind !== "hashStateReply") throw new TypeError(`HashState answered by ${reply.kind}`);
+      return { hash: reply.hash, isPast: reply.isPast };
+    },
+
     Bootstrap: async () => {
       throw new RaftKvError("failedPrecondition", `this server belongs to cluster ${identity.clusterId}`);
     },

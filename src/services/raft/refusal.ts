@@ -18,11 +18,6 @@ export interface Refusal {
 
 const STOPPING: Refusal = { error: "the server is stopping", code: "UNAVAILABLE" };
 
-const ALARM: Refusal = {
-  error: "the alarm NOSPACE is active (etcdctl alarm disarm); nothing was written",
-  code: "FAILED_PRECONDITION",
-};
-
 /** `leaderId` null: unknown. */
 export function notLeader(leaderId: ServerId | null): Refusal {
   if (leaderId === null) return { error: "not the leader; no leader is known", code: "NOT_LEADER" };
@@ -57,8 +52,7 @@ export function readRefusal(outcome: Readiness): Refusal | null {
 export function putRefusal(outcome: PutOutcome): Refusal | null {
   switch (outcome.kind) {
     case "done":
-      if (isRefused(outcome.result)) return ALARM;
-      if (outcome.result.kind !== "expired") return null;
+      if (outcome.result.kind !== "expired") return alarmRefusal(outcome.result);
       return {
         error: "outcome unknown: the retry came too late to tell whether the write has taken effect",
         code: "UNKNOWN_OUTCOME",
@@ -90,8 +84,14 @@ export function putRefusal(outcome: PutOutcome): Refusal | null {
 }
 
 /** Only an alarm makes the state machine refuse a put. */
-function isRefused(result: CommandResult): boolean {
-  return result.kind === "refused" || (result.kind === "repeated" && typeof result.answer === "string");
+function alarmRefusal(result: Exclude<CommandResult, { kind: "expired" }>): Refusal | null {
+  const why = result.kind === "refused" ? result.why : result.answer;
+  if (typeof why !== "string") return null;
+  const alarm = why === "corrupt" ? "CORRUPT" : "NOSPACE";
+  return {
+    error: `the alarm ${alarm} is active (etcdctl alarm disarm); nothing was written`,
+    code: "FAILED_PRECONDITION",
+  };
 }
 
 /** Returns null if the membership change to server `id` is done. */

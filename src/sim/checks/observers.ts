@@ -1,4 +1,5 @@
 /** Wrappers for the state machine, the store and the transport of a server. They pass every call on, and report it. */
+import { CORRUPT } from "../../kv/cluster-info.ts";
 import { KvStateLoader } from "../../kv/kv-state-loader.ts";
 import type { Command, PutManyCommand } from "../../kv/command.ts";
 import type { KvState } from "../../kv/kv-state.ts";
@@ -26,6 +27,12 @@ export class ObservedMachine extends KvStateMachine {
 
   override apply(index: LogIndex, command: Command): CommandResult {
     const result = super.apply(index, command);
+    const alarm = this.clusterInfo.alarms.find(({ type }) => type === CORRUPT);
+    check(
+      "Equal hashes",
+      alarm === undefined,
+      () => `entry ${index} raises the alarm CORRUPT for member ${alarm?.member}`,
+    );
     this.#checks.applied(this.#id, index, command, result);
     if (command.kind === "putMany" && result.kind === "applied") this.#checkBatch(index, command);
     return result;
@@ -173,7 +180,7 @@ export function observeTransport(
       transport.send(to, request, (reply) => {
         onOutcome();
         onReply(reply);
-        if (reply !== null) checks.timeouts.responded(id, to);
+        if (reply !== null && reply.kind !== "hashStateReply") checks.timeouts.responded(id, to);
         settle(reply);
         if (server.node !== null && !server.isStopping) checks.sawTerm(termOf(reply), server.node.status());
       });

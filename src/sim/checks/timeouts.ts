@@ -224,6 +224,7 @@ function resetsElectionTimer(request: PeerRequest, { currentTerm, votedFor, lead
       return request.term === currentTerm && request.leaderId === leaderId;
     case "timeoutNow":
     case "readIndex":
+    case "hashState":
       return false;
     default:
       return unreachable(request);

@@ -23,6 +23,7 @@ export type Property =
   | "Linearizable reads"
   | "Linearizability"
   | "Revisions"
+  | "Equal hashes"
   | "Watches"
   | "Leases"
   | "Leader without a majority steps down"

@@ -211,6 +211,7 @@ function timeoutMs(request: PeerRequest): number {
     case "requestVote":
       return REQUEST_VOTE_TIMEOUT_MS;
     case "appendEntries":
+    case "hashState":
       return APPEND_ENTRIES_TIMEOUT_MS;
     case "snapshotChunk": {
       const { offset, data, info } = request;

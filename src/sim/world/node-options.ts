@@ -23,7 +23,7 @@ export function nodeOptions(
   id: ServerId,
   { maxBatchEntries, maxInflight, snapshot, history }: SimulationSettings,
   random: Random,
-): Pick<NodeParts, "raftOptions" | "tickMs" | "limits" | "snapshots" | "history"> {
+): Pick<NodeParts, "raftOptions" | "tickMs" | "limits" | "snapshots" | "history" | "corruptCheckMs"> {
   return {
     tickMs: 50,
     raftOptions: {
@@ -39,6 +39,7 @@ export function nodeOptions(
     },
     limits: LIMITS,
     history,
+    corruptCheckMs: 2000,
     snapshots: {
       entries: snapshot.everyEntries || Infinity,
       bytes: Infinity,

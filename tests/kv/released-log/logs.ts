@@ -31,6 +31,7 @@ const all = (...success: Operation[]): Transaction => ({
 });
 const run = (operation: PutOperation | Transaction): Command => ({ kind: "operation", operation, ...IDS });
 const nested = (depth: number): Transaction => (depth === 0 ? all() : all(nested(depth - 1)));
+const compact = (revision: number): Command => ({ kind: "compact", revision, ...IDS });
 const grant = (lease: bigint): Command => ({ kind: "grantLease", lease, ttlSeconds: 1, ...IDS });
 const auth = (change: AuthChange): Command => ({ kind: "auth", change, ...IDS });
 const alarm = (type: number, isActive: boolean): Command => ({
@@ -66,7 +67,8 @@ export const LOGS: Readonly<Record<string, readonly (Command | number)[]>> = {
   "keys and values beyond the default limits": [put("k".repeat(4097), 1_048_577)],
   "the size of a remembered answer": [1009, 1010].flatMap((length) => [
     put("a", length),
-    ...times(2, () => call(1, length, 1, run(set("a")))),
+    call(1, length, 1, run(set("a"))),
+    call(1, length, 1, run(set("a"))),
   ]),
   "the number of sessions": [
     call(1, 2, 2),
@@ -103,7 +105,7 @@ export const LOGS: Readonly<Record<string, readonly (Command | number)[]>> = {
     run(set("c", 4n)),
     { kind: "revokeLease", lease: 2n, ...IDS },
     { kind: "putMany", writes: times(3, (at) => ({ key: `k${at % 2}`, value: `${at}` })), ...IDS },
-    ...[3, 3, 6].map((revision): Command => ({ kind: "compact", revision, ...IDS })),
+    ...[3, 3, 6].map(compact),
     ...[2, 3, 5, 6].map((revision) => run(all({ ...ALL_KEYS, revision }))),
   ],
   "users and roles": [

@@ -16,7 +16,6 @@ try {
       typeof each === "number" ? each : encodeCommand(each).toString("base64"),
     );
     const outcome = replay(new KvStateMachine(), decodeCommand, log);
-    console.log(`${name}, the last results:`, outcome.results.slice(-6));
     return { name, log, outcome };
   });
   await Bun.write(FIXTURE, brotliCompressSync(JSON.stringify(recordings)));
