@@ -36,12 +36,12 @@ export const inspectCommand = command({
     }
     if (isSegment(basename(path)) || isFormat1Segment(basename(path))) {
       const log = await inspectLog(fs, path);
-      const lines = log.entries.map((entry) => JSON.stringify(entry)).join("\n");
+      const lines = log.entries.map((entry) => exactJson(entry)).join("\n");
       const stderr = log.damage === null ? null : faultLine(log.damage);
       return {
         kind: "done",
         exitCode: stderr === null ? 0 : 1,
-        output: { stdout: lines, stderr, json: log },
+        output: { stdout: lines, stderr, json: JSON.parse(exactJson(log)) },
       };
     }
     const snapshot = await inspectSnapshot(fs, path);
@@ -51,6 +51,11 @@ export const inspectCommand = command({
     return verdict(content !== null, text, snapshot);
   },
 });
+
+/** Lease ids have 64 bits, and become text. */
+function exactJson(value: object): string {
+  return JSON.stringify(value, (_, field: unknown) => (typeof field === "bigint" ? `${field}` : field));
+}
 
 function faultKind(message: string): string {
   return isAboutNewerFormat(message) ? "newer" : "damaged";
