@@ -25,7 +25,7 @@ ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help install build release run verify fix test mutants soak torture chaos numbers compare conformance clean
+.PHONY: help install build release run verify fix test mutants soak torture chaos upgrade numbers compare conformance clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -81,6 +81,9 @@ torture: build ## Kill real servers, damage their files and fill their disks, fo
 chaos: build ## Run real clusters under faults and check what clients saw, for an hour
 	$(BUN) tests/chaos/chaos.ts
 
+upgrade: build dist/raftkv-08cada9 ## Upgrade clusters of the last release under load, for a minute; needs the git history
+	$(BUN) tests/upgrade/upgrade.ts dist/raftkv-08cada9
+
 numbers: build ## Measure failover, restart and other numbers, for twenty minutes
 	$(BUN) tests/bench/numbers.ts
 
@@ -102,6 +105,14 @@ dist/raftkv: $(SOURCES) $(MODULES_STAMP)
 	@rm -rf $(BUILD) && mkdir -p $(BUILD)
 	$(COMPILE) --outfile $(BUILD)/raftkv
 	@mv $(BUILD)/raftkv $@ && rm -rf $(BUILD)
+
+# An earlier release, built by its own Makefile with its own dependencies.
+dist/raftkv-%: | $(BUN_STAMP)
+	@git cat-file -e '$*^{commit}' || { echo "commit $* is missing: this needs a clone with the whole history" >&2; exit 1; }
+	@rm -rf $@.source && mkdir -p $@.source
+	git archive $* | tar -xf - -C $@.source
+	PATH="$(abspath $(dir $(BUN))):$$PATH" $(MAKE) -C $@.source build
+	@mv $@.source/dist/raftkv $@ && rm -rf $@.source
 
 # An archive carries the manual and the files that it links to.
 MANUAL := LICENSE README.md config.ini src/README.md src/web/README.md tests/README.md $(wildcard docs/* proto/*)

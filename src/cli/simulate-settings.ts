@@ -53,6 +53,7 @@ const SETTINGS = z.strictObject({
   administrators: z.int().min(0).max(100),
   frontends: positive(100),
   frontendRestart: probability,
+  upgradeAtUs: z.int().min(0),
   retryWindow: positive(65_536),
 }) satisfies z.ZodType<SimulationSettings>;
 

@@ -1,4 +1,5 @@
 import { FrontendClient } from "../client/frontend-client.ts";
+import { reportedVersion } from "../kv/cluster-version.ts";
 import { leaderOf } from "../rpc/leader-of.ts";
 import type { MemberStatus } from "../rpc/wire.ts";
 import { clientCommand } from "./shared/client-command.ts";
@@ -12,7 +13,7 @@ export const statusCommand = clientCommand({
   summary: "Show the servers of the cluster and which of them is the leader",
   details:
     "COMMIT and APPLIED are the index of the last log entry that is committed and applied on the server, SNAPSHOT that " +
-    "of its newest snapshot. A star marks the leader.",
+    "of its newest snapshot. A star marks the leader. The first line names servers that support another version than the cluster has.",
   timeoutSeconds: 5,
   async run({ address, timeout }) {
     using frontend = new FrontendClient(address, timeout);
@@ -20,9 +21,26 @@ export const statusCommand = clientCommand({
     const leaderId = leaderOf({ members });
     const rows = members.map((member) => memberRow(member, leaderId));
     const heading = `cluster ${clusterId}, ${leaderId === null ? "no leader" : `leader ${leaderId}`}`;
-    return done(`${heading}\n\n${renderTable(HEADINGS, rows)}`, { clusterId, leaderId, version, members });
+    const servers = members.flatMap(({ server }) => server ?? []);
+    const versions = servers.map((server) => reportedVersion(server.clusterVersion));
+    const clusterVersion = versions.length === 0 ? null : Math.max(...versions);
+    return done(`${heading}, ${versionText(clusterVersion, members)}\n\n${renderTable(HEADINGS, rows)}`, {
+      clusterId,
+      leaderId,
+      version,
+      clusterVersion,
+      members,
+    });
   },
 });
+
+function versionText(version: number | null, members: readonly MemberStatus[]): string {
+  const others = members.flatMap(({ id, server }) => {
+    const supported = reportedVersion(server?.supportedVersion);
+    return server === null || supported === version ? [] : [`server ${id} supports ${supported}`];
+  });
+  return `cluster version ${version ?? "unknown"}${others.length === 0 ? "" : ` (${others.join(", ")})`}`;
+}
 
 function memberRow(member: MemberStatus, leaderId: number | null): readonly Cell[] {
   const { id, address, server } = member;

@@ -1,5 +1,6 @@
-/** What etcd's clients know of a cluster beyond Raft's configuration: the names and URLs of members, and alarms. */
+/** What is known of a cluster beyond Raft's configuration: the names and URLs of members, alarms, and its version. */
 import type { ByteString } from "../base/byte-string.ts";
+import { FIRST_VERSION } from "./cluster-version.ts";
 import { digestOf } from "./running-digest.ts";
 
 export interface MemberAttributes {
@@ -35,41 +36,48 @@ export const WHOLE_CLUSTER = "0";
 export type InfoChange =
   /** Sets some attributes of server `id`, and keeps the others. */
   | { readonly kind: "member"; readonly id: number; readonly attributes: Partial<MemberAttributes> }
-  | { readonly kind: "alarm"; readonly alarm: Alarm; readonly isActive: boolean };
+  | { readonly kind: "alarm"; readonly alarm: Alarm; readonly isActive: boolean }
+  | { readonly kind: "version"; readonly version: number };
 
 /** Immutable, so a snapshot needs no copy. */
 export class ClusterInfo {
   /** By server id. Removed members stay, so that no new member gets their id. */
   readonly members: ReadonlyMap<number, Partial<MemberAttributes>>;
   readonly alarms: readonly Alarm[];
+  /** See cluster-version.ts. */
+  readonly version: number;
   readonly isOutOfSpace: boolean;
   /** Whether an alarm CORRUPT refuses all changes of keys and leases (D4). Entries of version 1 take effect in spite of it. */
   readonly isCorrupt: boolean;
 
-  constructor(members: ClusterInfo["members"] = new Map(), alarms: readonly Alarm[] = []) {
+  constructor(
+    members: ClusterInfo["members"] = new Map(),
+    alarms: readonly Alarm[] = [],
+    version: number = FIRST_VERSION,
+  ) {
+    this.version = version;
     this.members = members;
     this.alarms = alarms;
     this.isOutOfSpace = alarms.some(({ type }) => type === NO_SPACE);
     this.isCorrupt = this.version >= 2 && alarms.some(putsAllDataInDoubt);
   }
 
-  /** The cluster version. No entry raises it yet. */
-  get version(): number {
-    return 1;
-  }
-
   after(change: InfoChange): ClusterInfo {
+    if (change.kind === "version") {
+      return new ClusterInfo(this.members, this.alarms, Math.max(this.version, change.version));
+    }
     if (change.kind === "member") {
       const attributes = { ...this.members.get(change.id), ...change.attributes };
-      return new ClusterInfo(new Map(this.members).set(change.id, attributes), this.alarms);
+      return new ClusterInfo(new Map(this.members).set(change.id, attributes), this.alarms, this.version);
     }
     const others = this.alarms.filter((alarm) => !isSameAlarm(alarm, change.alarm));
-    return new ClusterInfo(this.members, change.isActive ? [...others, change.alarm] : others);
+    return new ClusterInfo(this.members, change.isActive ? [...others, change.alarm] : others, this.version);
   }
 
   /** Returns changes that lead from an empty ClusterInfo to this one. */
   changes(): readonly InfoChange[] {
     return [
+      ...(this.version > FIRST_VERSION ? [{ kind: "version", version: this.version } as const] : []),
       ...Array.from(this.members, ([id, attributes]) => ({ kind: "member", id, attributes }) as const),
       ...this.alarms.map((alarm) => ({ kind: "alarm", alarm, isActive: true }) as const),
     ];
@@ -102,6 +110,8 @@ export function parseInfoChange(text: string): InfoChange | null {
 
 /** Throws TypeError if an object is missing. */
 function isValid(change: InfoChange): boolean {
+  if (change.kind === "version")
+    return Number.isSafeInteger(change.version) && change.version > FIRST_VERSION;
   if (change.kind === "alarm") {
     const { member, type } = change.alarm;
     const isMember = typeof member === "string" && /^\d{1,20}$/.test(member);

@@ -11,7 +11,7 @@
  *                                            response of their answer, oldest first. 0 and a text: why they were
  *                                            refused; 0 and "": no answer is known
  *   {"sessions":["4",7,0]}                   each frontend's `pending` and `forgotten`, least recently used first
- *   {"clusterInfo":["<JSON>"]}               attributes of members, and alarms, if there are any: see cluster-info.ts
+ *   {"clusterInfo":["<JSON>"]}               cluster version, attributes of members and alarms, if any: see cluster-info.ts
  *   {"auth":[9,"<key>"]}                     users and roles, if there ever were any: see auth/auth-sections.ts
  *
  * A section is about SECTION_LENGTH characters long. There are any number of sections of each kind from the third on, in

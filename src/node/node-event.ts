@@ -17,6 +17,7 @@ export type NodeEvent =
   | { readonly kind: "snapshotReceiving"; readonly from: ServerId; readonly index: LogIndex }
   /** A received snapshot was dropped: it is damaged, or the disk is full. */
   | { readonly kind: "snapshotRefused"; readonly from: ServerId; readonly why: string }
+  | { readonly kind: "clusterVersionRaised"; readonly version: number }
   /** A write hangs until `diskResponds`. */
   | { readonly kind: "diskStalled" }
   | { readonly kind: "diskResponds" }

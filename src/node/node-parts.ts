@@ -54,6 +54,8 @@ export interface NodeParts {
   readonly history: HistoryOptions;
   /** How often a leader compares the states of the members. 0 or absent: never. */
   readonly corruptCheckMs?: number;
+  /** Lets a simulated node play another release. Absent: SUPPORTED_VERSION. */
+  readonly supportedVersion?: () => number;
   readonly clock: Clock;
   readonly transport: Transport;
   readonly store: Store;

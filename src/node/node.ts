@@ -39,6 +39,7 @@ import { SnapshotSender } from "./snapshot-sender.ts";
 import { SnapshotTaker } from "./snapshot-taker.ts";
 import { StateHasher } from "./state-hasher.ts";
 import { Ticker } from "./ticker.ts";
+import { VersionCheck } from "./version-check.ts";
 
 /** The core gives up a transfer after one election timeout. The election that follows it takes a few more. */
 const TRANSFER_ELECTION_TIMEOUTS = 4;
@@ -68,6 +69,7 @@ export class Node {
   readonly #historyLimit: HistoryLimit;
   readonly #hasher: StateHasher;
   readonly #corruptionCheck: CorruptionCheck;
+  readonly #versionCheck: VersionCheck;
   #isTurnRequested = false;
   #state: "running" | "stopping" | "failed" = "running";
   #stopped: Promise<void> | null = null;
@@ -119,6 +121,7 @@ export class Node {
     this.#historyLimit = new HistoryLimit(this.#context, (command) => this.put(command));
     this.#hasher = new StateHasher(this.#context);
     this.#corruptionCheck = new CorruptionCheck(this.#context, this.#hasher, (command) => this.put(command));
+    this.#versionCheck = new VersionCheck(this.#context, (command) => this.put(command));
     diskSpace.watch((isFull, why) => this.#diskChanged(isFull, why));
   }
 
@@ -160,6 +163,10 @@ export class Node {
     return this.#context.machine.appliedIndex;
   }
 
+  get clusterVersion(): number {
+    return this.#context.machine.clusterInfo.version;
+  }
+
   get stall(): Stall | null {
     if (this.#raft.status().diskStalled) return "disk";
     return this.#puts.hasOverdue ? "commit" : null;
@@ -192,7 +199,7 @@ export class Node {
   /** Resolves when the command is applied on this server, or when its outcome cannot be known any more. */
   put(command: Command): Promise<PutOutcome> {
     if (this.#state !== "running") return Promise.resolve({ kind: "stopping" });
-    const bytes = encodeCommand(withResultLimit(command, this.#context.machine.clusterInfo.version));
+    const bytes = encodeCommand(withResultLimit(command, this.clusterVersion));
     if (!this.#puts.hasCapacityFor(bytes.length)) return Promise.resolve({ kind: "overloaded" });
     const proposed = this.#raft.propose({ kind: "command", command: bytes });
     if (proposed.kind !== "accepted") return Promise.resolve(proposed);
@@ -237,6 +244,7 @@ export class Node {
     }
     if (request.kind === "snapshotChunk") return this.#snapshotReceiver.handle(request);
     if (request.kind === "readIndex") return this.#reads.handle();
+    if (request.kind === "versions") return Promise.resolve(this.#versionCheck.reply());
     if (request.kind === "hashState") return Promise.resolve(this.#hasher.handle(request));
     return this.#rpcs
       .askBounded((rpc) => this.#input((raft) => raft.handleRequest(rpc, request)))
@@ -282,6 +290,7 @@ export class Node {
     this.#send(batch);
     if (batch.install !== null) this.#install(batch.install);
     this.#apply(batch.committed);
+    if (this.#state === "failed") return;
     if (this.#hasher.isProvenWrong())
       return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
     if (batch.install !== null || batch.committed.length > 0) this.#context.onApplied?.();
@@ -292,6 +301,7 @@ export class Node {
     this.#snapshotTaker.update(status);
     this.#snapshotReceiver.update();
     this.#historyLimit.update(status);
+    this.#versionCheck.update(status);
     if (this.#raft.hasMore) this.#wake();
   }
 
@@ -323,7 +333,8 @@ export class Node {
         assert(
           reply.kind !== "snapshotChunkReply" &&
             reply.kind !== "readIndexReply" &&
-            reply.kind !== "hashStateReply",
+            reply.kind !== "hashStateReply" &&
+            reply.kind !== "versionsReply",
           "a reply of another kind",
         );
         raft.handleReply(to, request, reply);
@@ -347,6 +358,7 @@ export class Node {
         if (command.kind === "compact") this.#context.onApplied?.();
         this.#puts.applied(index, term, machine.apply(index, command));
         this.#snapshotTaker.applied(payload.command.length);
+        if (command.kind === "clusterInfo" && this.#versionCheck.stopsAt(this.clusterVersion)) return;
       } else {
         machine.skip(index);
         this.#changes.applied(index, term, null);

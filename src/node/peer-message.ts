@@ -68,11 +68,27 @@ export interface HashStateReply {
   readonly isPast: boolean;
 }
 
-export type PeerRequest = RequestVote | AppendEntries | SnapshotChunk | TimeoutNow | ReadIndex | HashState;
+/** Asks a member what version-check.ts needs. It travels as the call Status, which every release answers. */
+interface Versions {
+  readonly kind: "versions";
+}
+
+export interface VersionsReply {
+  readonly kind: "versionsReply";
+  /** The cluster version at `appliedIndex`. */
+  readonly cluster: number;
+  /** The highest one that the member's program supports. */
+  readonly supported: number;
+  readonly appliedIndex: LogIndex;
+}
+
+export type PeerRequest =
+  RequestVote | AppendEntries | SnapshotChunk | TimeoutNow | ReadIndex | HashState | Versions;
 export type PeerReply =
   | RequestVoteReply
   | AppendEntriesReply
   | SnapshotChunkReply
   | TimeoutNowReply
   | ReadIndexReply
-  | HashStateReply;
+  | HashStateReply
+  | VersionsReply;

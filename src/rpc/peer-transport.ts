@@ -1,6 +1,7 @@
 import { unreachable } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import type { Traffic } from "../grpc/http2/stream.ts";
+import { reportedVersion, SUPPORTED_VERSION } from "../kv/cluster-version.ts";
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../node/peer-message.ts";
 import type { Transport } from "../node/transport.ts";
 import type { Configuration } from "../raft/configuration.ts";
@@ -17,7 +18,7 @@ import {
 import { serverCredentials } from "./identity.ts";
 import { RpcClient } from "./rpc-client.ts";
 import { chunkReplyFromWire, chunkToWire } from "./snapshot-codec.ts";
-import type { WireHashStateReply } from "./wire.ts";
+import type { ServerStatus, WireHashStateReply } from "./wire.ts";
 
 /** Enough for a full batch on a busy machine. After that the leader sends the entries again. */
 const APPEND_ENTRIES_TIMEOUT_MS = 1000;
@@ -112,7 +113,7 @@ export class PeerTransport implements Transport {
         return;
       }
       case "readIndex": {
-        const args = { clusterId: this.#clusterId };
+        const args = { clusterId: this.#clusterId, supportedVersion: SUPPORTED_VERSION };
         peer.urgent.send(
           "ReadIndex",
           args,
@@ -129,6 +130,11 @@ export class PeerTransport implements Transport {
           this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS),
           settleWith(hashReplyFromWire),
         );
+        return;
+      }
+      case "versions": {
+        const decode = (status: ServerStatus): PeerReply => versionsFromWire(status, to, this.#clusterId);
+        peer.urgent.send("Status", {}, this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS), settleWith(decode));
         return;
       }
       default:
@@ -165,6 +171,18 @@ function connect(address: string, traffic?: Traffic): Peer {
 
 function hashReplyFromWire({ hash, isPast }: WireHashStateReply): PeerReply {
   return { kind: "hashStateReply", hash, isPast };
+}
+
+function versionsFromWire(status: ServerStatus, id: ServerId, clusterId: string): PeerReply {
+  if (status.id !== id || status.clusterId !== clusterId) {
+    throw new RaftKvError("failedPrecondition", "another server has answered");
+  }
+  return {
+    kind: "versionsReply",
+    cluster: reportedVersion(status.clusterVersion),
+    supported: reportedVersion(status.supportedVersion),
+    appliedIndex: status.lastApplied,
+  };
 }
 
 function chunkTimeoutMs({ offset, data, info }: SnapshotChunk): number {

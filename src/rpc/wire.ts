@@ -162,6 +162,7 @@ export interface WireHashStateReply {
 
 export interface ReadIndexArgs {
   readonly clusterId: string;
+  readonly supportedVersion?: number;
 }
 
 export interface WireReadIndexReply {
@@ -234,6 +235,8 @@ export interface ServerStatus {
   readonly firstLogIndex: number;
   readonly diskFull: boolean;
   readonly stall?: string;
+  readonly clusterVersion?: number;
+  readonly supportedVersion?: number;
   readonly abstains: boolean;
   readonly members: readonly WireMember[];
   readonly configurationIndex: number;

@@ -17,6 +17,7 @@
  * It gets no vote: when this server's own log reaches J, it denies its vote to shorter logs (Raft §5.4.1).
  */
 import { RaftKvError } from "../base/errors.ts";
+import { reportedVersion, SUPPORTED_VERSION, tooOld } from "../kv/cluster-version.ts";
 import { pause } from "../node/clock.ts";
 import { memberOf } from "../raft/configuration.ts";
 import type { LogIndex, ServerId } from "../raft/entry.ts";
@@ -123,6 +124,8 @@ async function askOnce(server: NewServer, contacts: readonly string[]): Promise<
   if (others.some((other) => other.clusterId !== clusterId)) {
     throw refusal(id, `the servers at ${contacts.join(", ")} belong to different clusters`);
   }
+  const unsupported = tooOld(reportedVersion(latest.clusterVersion));
+  if (unsupported !== null) throw refusal(id, unsupported.message);
   const leader = leaderOf(latest);
   if (leader === null) return `cluster ${clusterId} has no leader: start a majority of its servers`;
   await fetchSecret(server, addresses.reached(leader));
@@ -146,7 +149,11 @@ async function confirm(
   const client = new RpcClient("KeyValueStore", address, serverCredentials);
   const leader = `the leader, server ${leaderId} at ${address},`;
   try {
-    const { code, index: readIndex } = await client.call("ReadIndex", { clusterId }, ANSWER_TIMEOUT_MS);
+    const { code, index: readIndex } = await client.call(
+      "ReadIndex",
+      { clusterId, supportedVersion: SUPPORTED_VERSION },
+      ANSWER_TIMEOUT_MS,
+    );
     const status = await client.call("Status", {}, ANSWER_TIMEOUT_MS);
     if (code !== "OK" || status.id !== leaderId || status.role !== "leader") {
       return `${leader} cannot confirm that it leads`;

@@ -23,6 +23,7 @@
  */
 import { defined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
+import { reportedVersion, tooOld } from "../kv/cluster-version.ts";
 import { isSameConfiguration, memberOf, type Configuration } from "../raft/configuration.ts";
 import type { Member, ServerId } from "../raft/entry.ts";
 import { hardStateAfterLoss } from "../raft/hard-state.ts";
@@ -55,6 +56,8 @@ export async function rejoin(server: NewServer, { clusterId, members }: DamagedC
   await holdingPort(server, async () => {
     const others = members.filter((member) => member.id !== id);
     const statuses = await Promise.all(others.map((member) => ask(server, clusterId, member)));
+    const unsupported = tooOld(Math.max(...statuses.map((status) => reportedVersion(status.clusterVersion))));
+    if (unsupported !== null) throw refusal(id, unsupported.message);
     const configuration = commonConfiguration(server, statuses);
     checkVoters(id, configuration, members);
     for (const member of others) await fetchSecret(server, server.addresses.reached(member));

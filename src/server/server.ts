@@ -14,7 +14,7 @@ import type { ServerId } from "../raft/entry.ts";
 import type { RaftOptions } from "../raft/options.ts";
 import { clusterSecretPath, createClusterSecret, useClusterSecret } from "../rpc/cluster-secret.ts";
 import { forClients, Guard } from "../rpc/guard.ts";
-import { isFromServer } from "../rpc/identity.ts";
+import { clientAddressOf, isFromServer } from "../rpc/identity.ts";
 import { PeerTransport } from "../rpc/peer-transport.ts";
 import { RpcServer, type RpcServerOptions } from "../rpc/rpc-server.ts";
 import { acceptsOnlyCertificates, acceptsOnlyTls, incomingTls } from "../rpc/tls.ts";
@@ -196,6 +196,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     checkedLater,
     onRefused: connectionLog(log, "call refused"),
   });
+  const onServerRefused = connectionLog(log, "server refused");
   const onRefused = connectionLog(log, "connection refused");
   const newRpcServer = (
     hosts: readonly string[],
@@ -238,6 +239,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       version,
       usage: usageMeter(serverFiles(stateDirectory, id).directory, systemClock),
       rightsOf: (call) => callerRights(call, guard, users.auth),
+      onTooOld: (call, why) => onServerRefused(clientAddressOf(call), why),
       checkPeer: (call) => ({
         secretPath: acceptsOnlyCertificates() ? "" : secretPath,
         // A proof of the secret is for one port, so it does not pass a tunnel.

@@ -57,6 +57,8 @@ export interface SimulationSettings {
   readonly frontendRestart: number;
   /** How many requests, and how many calls of frontends, the servers remember to recognise retries. */
   readonly retryWindow: number;
+  /** Until then the servers support only cluster version 1. */
+  readonly upgradeAtUs: number;
 }
 
 export interface NetworkSettings {
@@ -152,6 +154,7 @@ export function settingsOf(seed: number): SimulationSettings {
     historians: random.pick([0, 0, 1]),
     administrators: random.pick([0, 0, 0, 1]),
     touchShare: random.pick([0, 0.2]),
+    upgradeAtUs: random.pick([0, 0, 2_000_000, 5_000_000]),
   };
 }
 

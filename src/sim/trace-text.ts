@@ -71,6 +71,10 @@ function describeMessage(message: PeerRequest | PeerReply): string {
       return `asks for a takeover of leadership, term ${message.term}`;
     case "timeoutNowReply":
       return `${message.success ? "accepts" : "refuses"} the takeover, term ${message.term}`;
+    case "versions":
+      return "asks for the versions";
+    case "versionsReply":
+      return `has cluster version ${message.cluster}, and supports ${message.supported}`;
     case "hashState":
       return `asks for the hash of the state after entry ${message.index}`;
     case "hashStateReply":

@@ -1,4 +1,5 @@
 import { RaftKvError } from "../base/errors.ts";
+import { FIRST_VERSION } from "../kv/cluster-version.ts";
 import { DraftFile } from "./draft-file.ts";
 import type { FileSystem } from "./file-system.ts";
 import { readSnapshotFile } from "./snapshot-file.ts";
@@ -7,6 +8,8 @@ import { isSameSnapshot, type SnapshotContent, type SnapshotInfo, type IncomingS
 /** Collects a snapshot file that a leader sends. */
 export class IncomingSnapshotFile implements IncomingSnapshot {
   readonly info: SnapshotInfo;
+  /** Whether the finished snapshot has a cluster version above the first. */
+  isRaised = false;
   readonly #fs: FileSystem;
   readonly #clusterId: string;
   readonly #file: DraftFile;
@@ -50,6 +53,7 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
       const [received, announced] = [content.info, this.info].map((info) => JSON.stringify(info));
       throw new RaftKvError("corruption", `${this.path}: received ${received} instead of ${announced}`);
     }
+    this.isRaised = content.state.clusterInfo.version > FIRST_VERSION;
     return content;
   }
 

@@ -6,6 +6,7 @@ import type { LogIndex } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import type { FileSystem, Lock } from "./file-system.ts";
+import { raisedAtAfter } from "./raised-format.ts";
 import { corrupted } from "./refusal.ts";
 import type { SegmentedLog } from "./segmented-log.ts";
 import { preparedSnapshotName, receivedSnapshotName, snapshotName } from "./server-files.ts";
@@ -62,7 +63,13 @@ export class RunningStore implements Store {
     const { fs, directory, stateFile } = this.#parts;
     const { clusterId } = stateFile.current.identity;
     const path = `${directory}/${preparedSnapshotName(position.index)}`;
-    this.#prepared = await SnapshotFileWriter.create(fs, path, { clusterId, position, configuration });
+    const isRaised = position.index >= (stateFile.current.raisedAt ?? Infinity);
+    this.#prepared = await SnapshotFileWriter.create(fs, path, {
+      clusterId,
+      position,
+      configuration,
+      isRaised,
+    });
     return this.#prepared;
   }
 
@@ -112,6 +119,8 @@ export class RunningStore implements Store {
     switch (write.kind) {
       case "append": {
         const { log, stateFile } = this.#parts;
+        const raisedAt = raisedAtAfter(stateFile.current.raisedAt, write.entries);
+        if (raisedAt !== stateFile.current.raisedAt) await stateFile.save({ raisedAt });
         await log.append(write.entries);
         assert(
           log.lastTerm <= stateFile.current.hardState.currentTerm,
@@ -142,8 +151,9 @@ export class RunningStore implements Store {
 
   async #install(snapshot: SnapshotPosition): Promise<void> {
     const { log, stateFile } = this.#parts;
+    const raisedAt = this.#received?.isRaised === true ? snapshot.index : undefined;
     await this.#useSnapshot(this.#received, snapshot, (name) =>
-      log.replace(snapshot, (names) => stateFile.save({ snapshot: name, log: names })),
+      log.replace(snapshot, (names) => stateFile.save({ snapshot: name, log: names, raisedAt })),
     );
   }
 

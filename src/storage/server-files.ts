@@ -3,8 +3,11 @@ import type { LogIndex, ServerId } from "../raft/entry.ts";
 import { temporaryPath } from "./durable-files.ts";
 import { isFormat1Data } from "./legacy/format1-names.ts";
 
-/** The version of all file formats. Change it with each of them: a server refuses files of another version. */
+/** The format of all files at cluster version 1. A server refuses files of a format that it does not know. */
 export const FORMAT = 4;
+
+/** The format of the state file and of snapshots from cluster version 2 on (raised-format.ts). */
+export const RAISED_FORMAT = 5;
 
 export interface ServerFiles {
   readonly stateDir: string;

@@ -15,13 +15,14 @@ import { crc32 } from "node:zlib";
 import { z } from "zod";
 
 import { defined } from "../base/assert.ts";
+import { tooOld } from "../kv/cluster-version.ts";
 import { KvStateLoader } from "../kv/kv-state-loader.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import type { FileSystem } from "./file-system.ts";
 import { checksumText, decodeTextRecord, encodeTextRecord } from "./text-record.ts";
 import { corrupted, unusable, wrongFormat } from "./refusal.ts";
-import { FORMAT } from "./server-files.ts";
+import { FORMAT, RAISED_FORMAT } from "./server-files.ts";
 import type { SnapshotContent } from "./store.ts";
 
 export interface SnapshotHeader {
@@ -30,6 +31,8 @@ export interface SnapshotHeader {
   readonly position: SnapshotPosition;
   /** The members at that position. */
   readonly configuration: Configuration;
+  /** For writing: the state has a cluster version above the first. */
+  readonly isRaised?: boolean;
 }
 
 const formatShape = z.object({ format: z.int() });
@@ -52,8 +55,14 @@ const CHUNK_BYTES = 256 * 1024;
 const NEWLINE = 0x0a;
 const END = '{"end":';
 
-export function encodeSnapshotHeader({ clusterId, position, configuration }: SnapshotHeader): Buffer {
-  return encodeTextRecord(JSON.stringify({ format: FORMAT, clusterId, position, configuration }));
+export function encodeSnapshotHeader({
+  clusterId,
+  position,
+  configuration,
+  isRaised,
+}: SnapshotHeader): Buffer {
+  const format = isRaised === true ? RAISED_FORMAT : FORMAT;
+  return encodeTextRecord(JSON.stringify({ format, clusterId, position, configuration }));
 }
 
 export function encodeSection(section: string): Buffer {
@@ -116,6 +125,8 @@ export async function loadSnapshot(
   const { clusterId, position, configuration } = defined(header, "a complete snapshot has a header");
   const state = loader?.finish() ?? null;
   if (state === null) throw corrupted(path, null, "the state is not complete");
+  const unsupported = tooOld(state.clusterInfo.version);
+  if (unsupported !== null) throw unusable(path, unsupported.message);
   return {
     clusterId,
     info: { position, totalBytes, checksum: checksumText(checksum) },
@@ -162,7 +173,7 @@ export async function* decodeSnapshot(
 function decodeHeader(path: string, json: string): SnapshotHeader {
   const value = parseJson(json);
   const format = formatShape.safeParse(value).data?.format ?? FORMAT;
-  if (format !== FORMAT) throw unusable(path, wrongFormat(format, FORMAT));
+  if (format !== FORMAT && format !== RAISED_FORMAT) throw unusable(path, wrongFormat(format, RAISED_FORMAT));
   const header = headerShape.safeParse(value);
   if (!header.success) throw corrupted(path, 0, "this is not the header of a snapshot");
   return header.data;

@@ -11,6 +11,7 @@
  *     "hardState": { "currentTerm": 7, "votedFor": null, "abstainsUntil": null },
  *     "snapshot": "snapshot-812.jsonl",         null if there is none
  *     "log": ["log-0000000000000801.bin"],    in order
+ *     "raisedAt": 2,                            only in format 5 (raised-format.ts)
  *     "checksum": "5f6c2c1e"                    CRC-32 of the other fields as compact JSON, in this order
  *   }
  *
@@ -22,13 +23,14 @@
  */
 import { crc32 } from "node:zlib";
 
+import type { LogIndex } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
 import { replaceFile } from "./durable-files.ts";
 import type { FileSystem } from "./file-system.ts";
 import { decodeFormat1State } from "./legacy/format1-state.ts";
 import { checksumText } from "./text-record.ts";
 import { corrupted, unusable, wrongFormat } from "./refusal.ts";
-import { FORMAT, serverFiles, stateFileServer } from "./server-files.ts";
+import { FORMAT, RAISED_FORMAT, serverFiles, stateFileServer } from "./server-files.ts";
 import type { Identity } from "./store.ts";
 
 export interface ServerState {
@@ -38,6 +40,8 @@ export interface ServerState {
   readonly snapshot: string | null;
   /** The names of the files that make up the log, in order. */
   readonly log: readonly string[];
+  /** The first entry, or the snapshot, with a cluster version above the first. Absent: there is none. */
+  readonly raisedAt?: LogIndex | undefined;
 }
 
 /** The state file of a running server. One call at a time. */
@@ -66,8 +70,9 @@ export class StateFile {
 }
 
 /** Returns the file's whole content. */
-export function encodeStateFile({ identity, hardState, snapshot, log }: ServerState): Uint8Array {
-  const fields = { format: FORMAT, identity, hardState, snapshot, log };
+export function encodeStateFile({ identity, hardState, snapshot, log, raisedAt }: ServerState): Uint8Array {
+  const format = raisedAt === undefined ? FORMAT : RAISED_FORMAT;
+  const fields = { format, identity, hardState, snapshot, log, raisedAt };
   return Buffer.from(`${JSON.stringify({ ...fields, checksum: checksumOf(fields) }, null, 2)}\n`);
 }
 
@@ -76,10 +81,11 @@ export function decodeStateFile(path: string, bytes: Uint8Array): ServerState {
   if (bytes.length === 0) throw corrupted(path, 0, "the file is empty");
   const { checksum, ...fields } = parseObject(path, bytes);
   const { format } = fields;
-  if (Number.isInteger(format) && format !== FORMAT) throw unusable(path, wrongFormat(format, FORMAT));
+  if (Number.isInteger(format) && format !== FORMAT && format !== RAISED_FORMAT)
+    throw unusable(path, wrongFormat(format, RAISED_FORMAT));
   if (checksum !== checksumOf(fields)) throw corrupted(path, null, "the checksum does not match");
-  const { identity, hardState, snapshot, log } = fields;
-  return { identity, hardState, snapshot, log };
+  const { identity, hardState, snapshot, log, raisedAt } = fields;
+  return { identity, hardState, snapshot, log, ...(raisedAt === undefined ? {} : { raisedAt }) };
 }
 
 /**

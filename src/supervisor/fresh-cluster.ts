@@ -111,7 +111,12 @@ async function createCluster(
     const isLed = await waitUntil(deadline, async () => {
       signal.throwIfAborted();
       await Promise.all(launched.map((server) => server.checkRunning()));
-      return hasOneLeader(await clients.statuses(STATUS_TIMEOUT_MS));
+      const answers = await clients.statuses(STATUS_TIMEOUT_MS);
+      // The first write of a client comes after the entry that raises the cluster version.
+      return (
+        hasOneLeader(answers) &&
+        answers.some(({ status }) => status?.clusterVersion === status?.supportedVersion)
+      );
     });
     if (!isLed) {
       const roles = describeRoles(await clients.statuses(STATUS_TIMEOUT_MS));

@@ -79,7 +79,7 @@ test("put sends exactly the key and the value, also if they start with a dash", 
 test("status shows the leader of the highest term, and which servers are unreachable, full or catching up", async () => {
   await using frontend = await fakeFrontend({ Status: async () => CLUSTER });
   const { stdout } = await raftkv(["status", "--address", frontend.address]);
-  expect(stdout).toBe(`cluster c1, leader 1
+  expect(stdout).toBe(`cluster c1, leader 1, cluster version 1
 
 ID  ADDRESS         ROLE                              TERM  COMMIT  APPLIED  SNAPSHOT  KEYS   PID
  0  127.0.0.1:9001  leader, disk full                    2       5        5         -     3  4000
@@ -89,6 +89,7 @@ ID  ADDRESS         ROLE                              TERM  COMMIT  APPLIED  SNA
 `);
   expect((await succeed(frontend, "status")).json).toMatchObject({
     clusterId: "c1",
+    clusterVersion: 1,
     leaderId: 1,
     members: [
       { id: 0, reachable: true, server: { role: "leader", term: 2, diskFull: true } },

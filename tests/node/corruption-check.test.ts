@@ -1,20 +1,17 @@
-import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import { defined } from "../../src/base/assert.ts";
-import { ClusterInfo, CORRUPT, type Alarm } from "../../src/kv/cluster-info.ts";
+import { CORRUPT, type Alarm } from "../../src/kv/cluster-info.ts";
 import { KvStateMachine } from "../../src/kv/state-machine.ts";
 import { simulate } from "../../src/sim/simulation.ts";
 import { CorruptStateError } from "../../src/storage/corrupt-mark.ts";
 import { machineAfter, loaded, sectionsOf } from "../kv/machines.ts";
 import { NodeCluster, put } from "./node-cluster.ts";
 
-const VERSION = defined(Object.getOwnPropertyDescriptor(ClusterInfo.prototype, "version"), "a getter");
-beforeAll(() => void Object.defineProperty(ClusterInfo.prototype, "version", { get: () => 2 }));
-afterAll(() => void Object.defineProperty(ClusterInfo.prototype, "version", VERSION));
-
 /** The `damaged` members have a wrong value in memory, each another one. */
 async function clusterWith(damaged: readonly number[]): Promise<NodeCluster> {
   const cluster = new NodeCluster(3);
   cluster.corruptCheckMs = 500;
+  for (const id of [0, 1, 2]) cluster.versions.set(id, 2);
   for (const id of [0, 1, 2]) cluster.killAndStart(id);
   await cluster.until(() => cluster.isReady(0));
   await cluster.finish(cluster.node(0).put(put("a", "right")));

@@ -1,3 +1,4 @@
+import { FIRST_VERSION } from "../../src/kv/cluster-version.ts";
 import type { Command } from "../../src/kv/command.ts";
 import { KvStateMachine } from "../../src/kv/state-machine.ts";
 import { DiskSpace } from "../../src/node/disk-space.ts";
@@ -38,6 +39,8 @@ export class NodeCluster {
   readonly history = { revisions: 1_000_000, bytes: 1_000_000_000 };
   /** For servers that start from now on. */
   corruptCheckMs = 0;
+  /** What the programs support, if not the first cluster version. */
+  readonly versions = new Map<ServerId, number>();
   readonly machines = new Map<ServerId, KvStateMachine>();
   readonly closedTransports = new Set<ServerId>();
   readonly failures: unknown[] = [];
@@ -94,6 +97,7 @@ export class NodeCluster {
       snapshots: this.#snapshots,
       history: this.history,
       corruptCheckMs: this.corruptCheckMs,
+      supportedVersion: () => this.versions.get(id) ?? FIRST_VERSION,
       clock: this.clock,
       transport: this.#transportOf(id, process),
       store,

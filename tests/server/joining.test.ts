@@ -68,6 +68,15 @@ test("M5, P9: a joining server starts without members, has voted for itself and 
   });
 });
 
+test("V4: a program that is too old for the cluster does not join", async () => {
+  follower.status = { ...follower.status, clusterVersion: 99 };
+  const server = newServer(basePort, ID);
+  expect(String(await join(server))).toContain(
+    "this raftkv is too old for its cluster: the cluster version is 99",
+  );
+  expect(await server.fs.listDirectory(STATE_DIR)).toBeNull();
+});
+
 test("P9: a member that has lost its files cannot come back by joining", async () => {
   const server = newServer(basePort, 2);
   expect(await join(server)).toMatchObject({

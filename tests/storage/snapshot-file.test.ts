@@ -5,7 +5,7 @@ import * as fc from "fast-check";
 
 import { KvStateMachine } from "../../src/kv/state-machine.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
-import { FORMAT } from "../../src/storage/server-files.ts";
+import { RAISED_FORMAT } from "../../src/storage/server-files.ts";
 import { encodeTextRecord } from "../../src/storage/text-record.ts";
 import {
   decodeSnapshot,
@@ -90,7 +90,7 @@ onBothFileSystems((fresh) => {
     await fs.writeFile(path, Buffer.from(encodeTextRecord('{"format":9}')));
     expect(await refusal(readSnapshotFile(fs, path))).toMatchObject({
       code: "failedPrecondition",
-      message: `${path}: has format 9; this version of raftkv reads format ${FORMAT}. A newer raftkv wrote it: use that version or a later one`,
+      message: `${path}: has format 9; this version of raftkv reads format ${RAISED_FORMAT}. A newer raftkv wrote it: use that version or a later one`,
     });
     expect((await refusal(readSnapshotFile(fs, directory))).code).toBe("io");
   });

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 
 import { RaftKvError } from "../../src/base/errors.ts";
-import { FORMAT } from "../../src/storage/server-files.ts";
+import { FORMAT, RAISED_FORMAT } from "../../src/storage/server-files.ts";
 import { decodeStateFile, encodeStateFile, type ServerState } from "../../src/storage/state-file.ts";
 import { IDENTITY, SPREAD, term } from "./sample-log.ts";
 
@@ -78,11 +78,11 @@ test("P7: an empty, cut, edited or garbage state file is corruption, with the fi
 });
 
 test("P10: a state file of another format is refused", () => {
-  for (const format of [FORMAT - 1, FORMAT + 1]) {
+  for (const format of [FORMAT - 1, RAISED_FORMAT + 1]) {
     const error = refused(Buffer.from(JSON.stringify({ format, somethingElse: true })));
     expect(error?.code).toBe("failedPrecondition");
     expect(error?.message).toBe(
-      `${PATH}: has format ${format}; this version of raftkv reads format ${FORMAT}${format > FORMAT ? ". A newer raftkv wrote it: use that version or a later one" : ""}`,
+      `${PATH}: has format ${format}; this version of raftkv reads format ${RAISED_FORMAT}${format > FORMAT ? ". A newer raftkv wrote it: use that version or a later one" : ""}`,
     );
   }
 });

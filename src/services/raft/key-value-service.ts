@@ -4,6 +4,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { invalid } from "../../base/received.ts";
 import type { Limits } from "../../config/config.ts";
 import { GrpcError } from "../../grpc/status.ts";
+import { reportedVersion, SUPPORTED_VERSION, tooOld } from "../../kv/cluster-version.ts";
 import type { Command } from "../../kv/command.ts";
 import type { Clock } from "../../node/clock.ts";
 import type { Node } from "../../node/node.ts";
@@ -50,6 +51,7 @@ export interface ServiceContext {
   readonly version: string;
   readonly usage: () => Usage | null;
   readonly rightsOf: (call: CallContext) => CallerRights;
+  readonly onTooOld: (call: CallContext, why: string) => void;
   readonly checkPeer: (call: CallContext) => PeerCheck;
 }
 
@@ -91,8 +93,17 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
       return { term: reply.term, voteGranted: reply.voteGranted };
     },
 
-    ReadIndex: async (args) => {
+    ReadIndex: async (args, call) => {
       checkRecipient(identity, args);
+      // Servers name their cluster. 08cada9 checks no version when it joins, but it cannot join without this call.
+      const refusal =
+        args.clusterId === ""
+          ? null
+          : tooOld(node.clusterVersion, reportedVersion(args.supportedVersion), "a server");
+      if (refusal !== null) {
+        context.onTooOld(call, refusal.message);
+        return { error: refusal.message, code: "FAILED_PRECONDITION" };
+      }
       const reply = await node.handleRequest({ kind: "readIndex" });
       if (reply.kind !== "readIndexReply") throw new TypeError(`ReadIndex answered by ${reply.kind}`);
       return reply.readIndex === null ? notLeader(otherLeader(node)) : { index: reply.readIndex };
@@ -156,6 +167,8 @@ function status({
     keys: node.keyCount,
     pid: process.pid,
     version,
+    clusterVersion: node.clusterVersion,
+    supportedVersion: SUPPORTED_VERSION,
     snapshotIndex: more.snapshotIndex,
     firstLogIndex: more.firstLogIndex,
     diskFull: more.diskFull,

@@ -10,6 +10,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { ADDRESS_EXPECTED, parseAddress } from "../../config/peers.ts";
 import { MAX_SERVER_ID } from "../../config/value-reader.ts";
+import { reportedVersion, tooOld } from "../../kv/cluster-version.ts";
 import { pause, type Clock } from "../../node/clock.ts";
 import type { Node } from "../../node/node.ts";
 import { MAX_MEMBERS, memberOf, type ConfigurationChange } from "../../raft/configuration.ts";
@@ -24,7 +25,7 @@ import type { Addresses } from "./addresses.ts";
 import { changeRefusal, notLeader, refusedChange, transferRefusal, type Refusal } from "./refusal.ts";
 
 export interface MembershipContext {
-  readonly node: Pick<Node, "status" | "changeConfiguration" | "transferLeadership">;
+  readonly node: Pick<Node, "status" | "clusterVersion" | "changeConfiguration" | "transferLeadership">;
   readonly identity: Identity;
   readonly addresses: Addresses;
   readonly clock: Clock;
@@ -118,7 +119,7 @@ function checkMember({ node, addresses }: MembershipContext, added: NewMember): 
 
 /** Returns why the server at the member's address cannot be added; null if it can. */
 async function checkServer(
-  { identity: { clusterId }, addresses, clock, probe: probeServer }: MembershipContext,
+  { node, identity: { clusterId }, addresses, clock, probe: probeServer }: MembershipContext,
   member: NewMember,
   deadlineMs: number,
 ): Promise<Refusal | null> {
@@ -126,7 +127,14 @@ async function checkServer(
   const address = addresses.reached(member);
   const timeoutMs = Math.min(PROBE_TIMEOUT_MS, Math.max(1, deadlineMs - clock.nowMs()));
   const found = await probeServer(address, id, clusterId, timeoutMs);
-  if (found.kind === "answered") return null;
+  if (found.kind === "answered") {
+    const refusal = tooOld(
+      node.clusterVersion,
+      reportedVersion(found.status.supportedVersion),
+      `server ${id}`,
+    );
+    return refusal === null ? null : { error: refusal.message, code: "FAILED_PRECONDITION" };
+  }
   const error =
     found.kind === "other"
       ? `${found.server} runs at ${address}, not server ${id} of cluster ${clusterId}`

@@ -180,7 +180,8 @@ export function observeTransport(
       transport.send(to, request, (reply) => {
         onOutcome();
         onReply(reply);
-        if (reply !== null && reply.kind !== "hashStateReply") checks.timeouts.responded(id, to);
+        if (reply !== null && reply.kind !== "hashStateReply" && reply.kind !== "versionsReply")
+          checks.timeouts.responded(id, to);
         settle(reply);
         if (server.node !== null && !server.isStopping) checks.sawTerm(termOf(reply), server.node.status());
       });

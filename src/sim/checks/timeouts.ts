@@ -225,6 +225,7 @@ function resetsElectionTimer(request: PeerRequest, { currentTerm, votedFor, lead
     case "timeoutNow":
     case "readIndex":
     case "hashState":
+    case "versions":
       return false;
     default:
       return unreachable(request);

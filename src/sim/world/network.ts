@@ -212,6 +212,7 @@ function timeoutMs(request: PeerRequest): number {
       return REQUEST_VOTE_TIMEOUT_MS;
     case "appendEntries":
     case "hashState":
+    case "versions":
       return APPEND_ENTRIES_TIMEOUT_MS;
     case "snapshotChunk": {
       const { offset, data, info } = request;

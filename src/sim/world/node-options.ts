@@ -1,8 +1,8 @@
-import type { Random } from "../../base/random.ts";
+import { FIRST_VERSION, SUPPORTED_VERSION } from "../../kv/cluster-version.ts";
 import { SECTION_LENGTH } from "../../kv/kv-state.ts";
 import type { NodeLimits, NodeParts } from "../../node/node-parts.ts";
 import type { ServerId } from "../../raft/entry.ts";
-import type { SimulationSettings } from "../settings.ts";
+import type { Environment } from "../environment.ts";
 
 /** Fast enough that the pauses between the chunks of a snapshot hardly matter. */
 const TRANSFER_BYTES_PER_SECOND = 1_000_000;
@@ -21,9 +21,12 @@ export const LIMITS: NodeLimits = {
 /** Returns the options of a node: those of a real server, but for the ones that the settings vary. */
 export function nodeOptions(
   id: ServerId,
-  { maxBatchEntries, maxInflight, snapshot, history }: SimulationSettings,
-  random: Random,
-): Pick<NodeParts, "raftOptions" | "tickMs" | "limits" | "snapshots" | "history" | "corruptCheckMs"> {
+  { settings, random, timeline }: Environment,
+): Pick<
+  NodeParts,
+  "raftOptions" | "tickMs" | "limits" | "snapshots" | "history" | "corruptCheckMs" | "supportedVersion"
+> {
+  const { maxBatchEntries, maxInflight, snapshot, history, upgradeAtUs } = settings;
   return {
     tickMs: 50,
     raftOptions: {
@@ -40,6 +43,7 @@ export function nodeOptions(
     limits: LIMITS,
     history,
     corruptCheckMs: 2000,
+    supportedVersion: () => (timeline.nowUs < upgradeAtUs ? FIRST_VERSION : SUPPORTED_VERSION),
     snapshots: {
       entries: snapshot.everyEntries || Infinity,
       bytes: Infinity,

@@ -246,14 +246,14 @@ export class SimServer implements Endpoint {
   }
 
   #run(process: SimProcess, diskSpace: DiskSpace, store: Store, recovered: Recovered): void {
-    const { checks, network, settings, random } = this.#parts;
+    const { checks, network, settings } = this.#parts;
     this.#recordRecovery(recovered);
     checks.started(this.id, recovered, this.isDamaged);
     this.isDamaged = false;
     const queues = new BoundedQueues(this.id, settings);
     const machine = new ObservedMachine(this.id, checks, settings.retryWindow);
     const node: Node = new Node({
-      ...nodeOptions(this.id, settings, random),
+      ...nodeOptions(this.id, this.#parts),
       clock: process,
       transport: observeTransport(network.transport(this.id, process), this, checks, queues),
       store: observeStore(store, {

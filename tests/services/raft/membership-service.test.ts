@@ -75,6 +75,16 @@ test("M5: an added server catches up as a non-voter and is then promoted", async
   expect(service.cluster.node(3).keyCount).toBe(20);
 });
 
+test("V4: a server that is too old for the cluster is not added", async () => {
+  const service = await Service.start();
+  const { cluster } = service;
+  for (const id of [0, 1, 2, 3]) cluster.versions.set(id, 2);
+  await cluster.until(() => cluster.node(0).clusterVersion === 2);
+  expect((await service.add(3)).error).toStartWith("server 3 is too old for its cluster");
+  service.answer = { kind: "answered", status: { supportedVersion: 2 } as ServerStatus };
+  expect(await service.add(3)).toEqual({ success: true });
+});
+
 test("M5: a server that is added as a non-voter stays one until PromoteMember", async () => {
   const service = await Service.start();
   expect(await service.add(3, "10.0.0.4:9001", true)).toEqual({ success: true });

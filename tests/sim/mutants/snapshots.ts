@@ -316,8 +316,8 @@ export const snapshotMutants: readonly Mutant[] = [
     rule: "S1",
     what: "The state file names a received snapshot before it gives up the log, which ends before that snapshot.",
     file: "src/storage/running-store.ts",
-    find: "stateFile.save({ snapshot: name, log: names })",
-    replace: "stateFile.save({ snapshot: name }).then(() => stateFile.save({ log: names }))",
+    find: "stateFile.save({ snapshot: name, log: names, raisedAt })",
+    replace: "stateFile.save({ snapshot: name, raisedAt }).then(() => stateFile.save({ log: names }))",
     focus: LEFT_BEHIND,
   },
   {

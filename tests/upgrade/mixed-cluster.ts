@@ -1,0 +1,117 @@
+import assert from "node:assert/strict";
+import { rmSync, symlinkSync } from "node:fs";
+import { join } from "node:path";
+import { defined } from "../../src/base/assert.ts";
+import { RaftKvError } from "../../src/base/errors.ts";
+import { askStatus } from "../../src/rpc/probe.ts";
+import type { ServerStatus } from "../../src/rpc/wire.ts";
+import type { EtcdMembers } from "../cluster/etcd-members.ts";
+import type { LoggedProcess } from "../cluster/processes.ts";
+import { waitFor } from "../cluster/waiting.ts";
+import { EtcdApi, type Response } from "../services/etcd-api.ts";
+
+export const MEMBERS: readonly number[] = [0, 1, 2];
+const TIMEOUT_MS = 5000;
+
+export interface Program {
+  readonly path: string;
+  readonly flags: readonly string[];
+}
+
+/** Members with etcd's flags, each of which runs the program that it was last started with. */
+export class MixedCluster {
+  readonly members: EtcdMembers;
+  readonly #processes = new Map<number, LoggedProcess>();
+  readonly #apis = new Map<number, EtcdApi>();
+  /** Of the user root. */
+  token = "";
+
+  constructor(members: EtcdMembers) {
+    this.members = members;
+  }
+
+  launch(n: number, { path, flags }: Program): LoggedProcess {
+    const link = join(this.members.directory, "etcd");
+    rmSync(link);
+    symlinkSync(path, link);
+    const state = `--initial-cluster-state=${MEMBERS.includes(n) ? "new" : "existing"}`;
+    const member = this.members.launch(
+      n,
+      [...new Set([...MEMBERS, n])],
+      state,
+      "--snapshot-count=500",
+      ...flags,
+    );
+    this.#processes.set(n, member);
+    return member;
+  }
+
+  async start(n: number, program: Program): Promise<void> {
+    this.launch(n, program);
+    await this.logs(n, /ready to serve client requests/);
+    // A new client does not wait out the pause between its attempts to connect.
+    this.#apis.get(n)?.close();
+    this.#apis.set(n, new EtcdApi(this.members.clientAddress(n)));
+  }
+
+  async stop(n: number, signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
+    const member = this.#process(n);
+    member.signal(signal);
+    const { code, output } = await member.ended;
+    assert.equal(code, signal === "SIGTERM" ? 0 : null, output);
+    assert.doesNotMatch(output, /CORRUPT|snapshotRefused/);
+  }
+
+  /** Returns what the member has logged since it was last started. */
+  output(n: number): string {
+    return this.#process(n).output();
+  }
+
+  /** Waits for a line of the member's log, after the first `from` characters. */
+  async logs(n: number, line: RegExp, from: number = 0): Promise<void> {
+    await waitFor(`m${n} logs ${line}`, () => {
+      if (line.test(this.output(n).slice(from))) return true;
+      throw new Error(this.output(n).slice(-2000));
+    });
+  }
+
+  api(n: number): EtcdApi {
+    return defined(this.#apis.get(n), `m${n} has started`);
+  }
+
+  call(n: number, method: string, request: object = {}, token: string = this.token): Promise<Response> {
+    return this.api(n).call(method, request, {
+      timeoutMs: TIMEOUT_MS,
+      metadata: token === "" ? {} : { token },
+    });
+  }
+
+  /** As `call`, but repeats it until it succeeds. */
+  insist(n: number, method: string, request: object = {}): Promise<Response> {
+    return waitFor(`${method} at m${n}`, () => this.call(n, method, request));
+  }
+
+  status(n: number): Promise<ServerStatus> {
+    return waitFor(`the status of m${n}`, async () => {
+      const status = await askStatus(new URL(this.members.peerUrl(n)).host, TIMEOUT_MS);
+      if (status instanceof RaftKvError) throw status;
+      return status;
+    });
+  }
+
+  async lead(n: number): Promise<void> {
+    await waitFor(`m${n} leads`, async () => {
+      const { id, role } = await this.status(n);
+      if (role !== "leader") await this.call(n, "Maintenance/MoveLeader", { targetID: id + 1 });
+      return role === "leader";
+    });
+  }
+
+  #process(n: number): LoggedProcess {
+    return defined(this.#processes.get(n), `m${n} was launched`);
+  }
+
+  [Symbol.dispose](): void {
+    for (const api of this.#apis.values()) api.close();
+  }
+}
