@@ -33,6 +33,20 @@ export function benchJson(result: BenchResult): object {
     cpuShare,
     puts: latencyJson(puts),
     gets: latencyJson(gets),
+    // The names of release d319305.
+    operations: {
+      answered: result.all.count,
+      failed: [...errors.values()].reduce((sum, { count }) => sum + count, 0),
+      puts: puts.count,
+      gets: gets.count,
+    },
+    answeredMeanwhile: answered,
+    generatorCpuShare: cpuShare,
+    latency: {
+      all: latencyJson(result.all, "Us"),
+      puts: latencyJson(puts, "Us"),
+      gets: latencyJson(gets, "Us"),
+    },
   };
 }
 
@@ -52,11 +66,12 @@ function latencyRow(label: string, cells: readonly string[]): string {
 }
 
 /** null: nothing was measured. Times are in microseconds. */
-function latencyJson(histogram: RecordableHistogram): object | null {
+function latencyJson(histogram: RecordableHistogram, suffix = ""): object | null {
   if (histogram.count === 0) return null;
   const { count, mean, max } = histogram;
   const [p50, p90, p99, p999] = PERCENTILES.map((percentile) => histogram.percentile(percentile));
-  return { count, mean, p50, p90, p99, p999, max };
+  const times = Object.entries({ mean, p50, p90, p99, p999, max });
+  return { count, ...Object.fromEntries(times.map(([name, us]) => [name + suffix, us])) };
 }
 
 function milliseconds(us: number): string {

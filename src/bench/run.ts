@@ -16,6 +16,8 @@ export interface BenchOptions extends WorkloadOptions {
   /** Load before the measurement, in which the servers compile their code. */
   readonly warmUpMs: number;
   readonly durationMs: number;
+  /** The measurement also ends after this many calls. */
+  readonly count?: number | null;
 }
 
 export interface BenchResult {
@@ -26,6 +28,7 @@ export interface BenchResult {
   /** Latencies, in microseconds, of the successful calls that were due in this time. */
   readonly puts: RecordableHistogram;
   readonly gets: RecordableHistogram;
+  readonly all: RecordableHistogram;
   /** Failed calls that were due in this time, by error code. */
   readonly errors: ReadonlyMap<string, ErrorCount>;
   /** Elections since the load began; null when no server answers any more. */
@@ -101,8 +104,9 @@ class Load {
   /** … and ends here. */
   #untilMs: number;
   #sent = 0;
+  #measured = 0;
   #answered = 0;
-  readonly #latencies = { put: createHistogram(), get: createHistogram() };
+  readonly #latencies = { put: createHistogram(), get: createHistogram(), all: createHistogram() };
   readonly #errors = new Map<string, ErrorCount>();
 
   constructor(target: BenchTarget, options: BenchOptions, workload: Workload) {
@@ -134,6 +138,7 @@ class Load {
       answered: this.#answered,
       puts: this.#latencies.put,
       gets: this.#latencies.get,
+      all: this.#latencies.all,
       errors: this.#errors,
     };
   }
@@ -144,23 +149,29 @@ class Load {
       const nowMs = performance.now();
       const dueMs = ratePerSecond === null ? nowMs : this.#startMs + (this.#sent / ratePerSecond) * 1000;
       if (dueMs >= this.#untilMs) return;
+      const isMeasured = dueMs >= this.#fromMs;
+      if (isMeasured && this.#measured === this.#options.count) return;
+      if (isMeasured) this.#measured += 1;
       this.#sent += 1;
       // Timers count whole milliseconds: call up to 1 ms too early rather than too late.
       if (dueMs - nowMs > 1) await Bun.sleep(Math.floor(dueMs - nowMs));
       const operation = this.#workload.next();
       const fromMs = Math.min(dueMs, performance.now());
       const result = await this.#target.call(operation);
-      this.#record(operation, result, fromMs);
+      this.#record(operation, result, fromMs, isMeasured);
       if (result.code !== "OK" && ratePerSecond === null) await Bun.sleep(PAUSE_AFTER_FAILURE_MS);
     }
   }
 
-  #record({ kind }: LoadOperation, { code, error }: BenchReply, fromMs: number): void {
+  #record({ kind }: LoadOperation, { code, error }: BenchReply, fromMs: number, isMeasured: boolean): void {
     const nowMs = performance.now();
-    if (code === "OK" && nowMs >= this.#fromMs && nowMs < this.#untilMs) this.#answered += 1;
-    if (fromMs < this.#fromMs) return;
+    const counts = this.#options.count ? isMeasured : nowMs >= this.#fromMs && nowMs < this.#untilMs;
+    if (code === "OK" && counts) this.#answered += 1;
+    if (!isMeasured) return;
     if (code === "OK") {
-      this.#latencies[kind].record(Math.max(1, Math.round((nowMs - fromMs) * 1000)));
+      const us = Math.max(1, Math.round((nowMs - fromMs) * 1000));
+      this.#latencies[kind].record(us);
+      this.#latencies.all.record(us);
       return;
     }
     const known = this.#errors.get(code);

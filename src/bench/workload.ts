@@ -6,6 +6,7 @@ export interface WorkloadOptions {
   /** Operations use the keys bench/0 to bench/<keys - 1>, each as often as any other. */
   readonly keys: number;
   readonly valueBytes: number;
+  readonly seed?: number;
 }
 
 export type LoadOperation =
@@ -16,14 +17,15 @@ export type LoadOperation =
 const DIFFERENT_VALUES = 65_536;
 const LETTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
-/** Draws the operations of a benchmark. They are the same in every run. */
+/** Draws the operations of a benchmark. They are the same for the same seed. */
 export class Workload {
   readonly #options: WorkloadOptions;
-  readonly #random = new Random(1);
+  readonly #random: Random;
   readonly #text: Buffer;
 
   constructor(options: WorkloadOptions) {
     this.#options = options;
+    this.#random = new Random(options.seed ?? 1);
     const length = options.valueBytes + DIFFERENT_VALUES;
     this.#text = Buffer.from(Array.from({ length }, () => LETTERS.charCodeAt(this.#random.int(0, 63))));
   }

@@ -1,11 +1,13 @@
 import { benchJson, benchText } from "../bench/report.ts";
 import { runBench } from "../bench/run.ts";
 import { FrontendTarget, ServersTarget } from "../bench/target.ts";
+import { askSeeds, seedAddresses, type Seed } from "../client/seed-search.ts";
 import { integer, oneOf } from "../config/value-reader.ts";
+import { OLD_BENCH_OPTIONS } from "./legacy/spellings.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { option } from "./shared/command.ts";
 import { LiveLine } from "./shared/live-line.ts";
-import { addressList, seconds, share } from "./shared/values.ts";
+import { seconds, serverList, share } from "./shared/values.ts";
 
 /** A server accepts this many calls at once on one connection. */
 const CLIENTS_PER_CONNECTION = 256;
@@ -28,9 +30,10 @@ export const benchCommand = clientCommand({
     "warm-up": option("SECONDS", seconds, "How long to load the cluster before the measurement", "2"),
     servers: option(
       "ADDRESSES",
-      addressList,
-      "Call the servers at these addresses, all that there are, and no frontend",
+      serverList,
+      "Call the cluster that has servers at these addresses, and no frontend",
     ),
+    ...OLD_BENCH_OPTIONS,
   },
   timeoutSeconds: 5,
   examples: [
@@ -41,10 +44,13 @@ export const benchCommand = clientCommand({
   run: async ({ address, servers, consistency, timeout, reads, clients, keys, ...values }) => ({
     kind: "job",
     async run(signal) {
-      const connections = Math.ceil(clients / CLIENTS_PER_CONNECTION);
+      const { count, seed, jobs } = values;
+      const connections = values.connections ?? Math.max(jobs, Math.ceil(clients / CLIENTS_PER_CONNECTION));
       const calls = { consistency, timeoutMs: timeout, connections };
       using target =
-        servers === null ? new FrontendTarget(address, calls) : new ServersTarget(servers, calls);
+        servers === null
+          ? new FrontendTarget(address, calls)
+          : new ServersTarget(await allServers(servers, timeout), calls);
       using progress = new LiveLine();
       const load = {
         reads,
@@ -52,12 +58,33 @@ export const benchCommand = clientCommand({
         keys,
         ratePerSecond: values.rate,
         valueBytes: values["value-size"],
-        durationMs: values.duration,
+        count,
+        seed,
+        durationMs: count === null ? values.duration : Infinity,
         warmUpMs: values["warm-up"],
       };
       const result = await runBench(target, load, signal, (text) => progress.show(text));
-      const output = { stdout: benchText(result), stderr: null, json: benchJson(result) };
+      const workload = ["put", "get"][reads] ?? "mixed";
+      const settings = {
+        ...(servers === null ? { address } : { servers }),
+        ...load,
+        ...calls,
+        workload,
+        jobs: 1,
+      };
+      const json = { ...benchJson(result), settings, interrupted: signal.aborted };
+      const stderr =
+        jobs > 1 ? "--jobs: one process made the load; for more, run several benchmarks at once" : null;
+      const output = { stdout: benchText(result), stderr, json };
       return { kind: "done", exitCode: result.answered > 0 ? 0 : 1, output };
     },
   }),
 });
+
+/** Returns the addresses of the seeds or, if their cluster has more servers, of all of them. */
+async function allServers(seeds: readonly Seed[], timeoutMs: number): Promise<readonly string[]> {
+  const cluster = await askSeeds(seeds, timeoutMs);
+  if (cluster instanceof Error || cluster.members.length <= seeds.length)
+    return seeds.map(({ address }) => address);
+  return cluster.members.map(({ id, address }) => seedAddresses(seeds).get(id) ?? address);
+}

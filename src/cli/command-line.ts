@@ -9,6 +9,8 @@ import { frontendCommand } from "./frontend.ts";
 import { getCommand } from "./get.ts";
 import { importCommand } from "./import.ts";
 import { inspectCommand } from "./inspect.ts";
+import { withOldFields } from "./legacy/json-fields.ts";
+import { currentSpelling } from "./legacy/spellings.ts";
 import { listCommand } from "./list.ts";
 import { lockCommand } from "./lock.ts";
 import { memberAddCommand, memberListCommand, memberPromoteCommand, memberRemoveCommand } from "./member.ts";
@@ -101,21 +103,23 @@ const COMMANDS: CommandGroups = {
 const ALL_COMMANDS: readonly CliCommand[] = [...Object.values(COMMANDS).flat(), simulateWorkerCommand];
 
 /** Runs what the arguments of the process ask for. Rejects with UsageError, and as the command does. */
-export async function runCommandLine(args: readonly string[]): Promise<CommandResult> {
+export async function runCommandLine(typed: readonly string[]): Promise<CommandResult> {
+  const args = currentSpelling(typed);
   const [first = ""] = args;
   if (first === "help") return runCommandLine([...args.slice(1), "--help"]);
   if (first === "--version") return runCommandLine(["version", ...args.slice(1)]);
   const wantsHelp = hasOption(args, "--help", "-h");
   if (first === "" || first.startsWith("-")) {
+    if (hasOption(args, "--version")) return versionCommand.run([]);
     const command = isServer(args) ? serverCommand : frontendCommand;
     if (!wantsHelp) return command.run(args);
     return helpResult(command === serverCommand ? commandHelp(command) : programHelp(command, COMMANDS));
   }
   const command = ALL_COMMANDS.find(({ name }) => name === args.slice(0, name.split(" ").length).join(" "));
   if (command !== undefined) {
-    return wantsHelp
-      ? helpResult(commandHelp(command))
-      : command.run(args.slice(command.name.split(" ").length));
+    if (wantsHelp) return helpResult(commandHelp(command));
+    const result = await command.run(args.slice(command.name.split(" ").length));
+    return hasOption(args, "--json") ? withOldFields(command.name, result) : result;
   }
   // Such as "member" for "member list" and "member add".
   const group = ALL_COMMANDS.filter(({ name }) => name.startsWith(`${first} `));
@@ -138,5 +142,5 @@ function isServer(args: readonly string[]): boolean {
 }
 
 function helpResult(help: string): CommandResult {
-  return done(help, { help });
+  return done(help, { help, usage: help });
 }

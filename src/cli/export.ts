@@ -27,11 +27,18 @@ export const exportCommand = clientCommand({
       using frontend = new FrontendClient(address, timeout);
       using snapshot = await takeLeaderSnapshot(frontend, timeout);
       const { position, totalBytes } = snapshot.info;
-      const lines = exportLines(showingBytes(snapshot.chunks(signal), totalBytes));
+      let entries = 0;
+      const lines = exportLines(showingBytes(snapshot.chunks(signal), totalBytes), () => (entries += 1));
       const text = `exported the state at entry ${position.index}`;
       if (file !== "-") {
         await writeOutputFile(new OsFileSystem(), file, lines);
-        return done(`${text} to ${file}`, { ok: true, file, index: position.index });
+        return done(`${text} to ${file}`, {
+          ok: true,
+          file,
+          index: position.index,
+          entries,
+          leaderId: snapshot.serverId,
+        });
       }
       for await (const some of lines) await Bun.write(Bun.stdout, some);
       return { kind: "done", exitCode: 0, output: { stdout: null, stderr: text, json: null } };

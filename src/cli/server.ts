@@ -13,6 +13,7 @@ import type { Creation } from "../server/creation.ts";
 import { startServer, type Listening } from "../server/server.ts";
 import { SERVER_ENVIRONMENT } from "../supervisor/launcher.ts";
 import { processName } from "../supervisor/process-table.ts";
+import { OLD_SERVER_OPTIONS } from "./legacy/spellings.ts";
 import { command, flag, option } from "./shared/command.ts";
 import { checkReach, configure } from "./shared/configuration.ts";
 import { INSECURE, SHARED_SECRET, TLS_OPTIONS } from "./shared/options.ts";
@@ -68,6 +69,7 @@ export const serverCommand = command({
     ...TLS_OPTIONS,
     secret: SHARED_SECRET,
     insecure: INSECURE,
+    ...OLD_SERVER_OPTIONS,
   },
   examples: [
     "--mode server --id 0 --tls server --bootstrap --peers 0=db1:9001,1=db2:9001,2=db3:9001",
@@ -99,7 +101,9 @@ export const serverCommand = command({
           stop,
         };
         const server = await startServer(options);
-        const announcement = server.isJoining() ? waitingAnnouncement(id, config, values.listen) : null;
+        const announcement = server.isJoining()
+          ? waitingAnnouncement(id, config, values.listen, values.advertise)
+          : null;
         return { announcement, stopped: server.stopped, stop: () => server.stop() };
       },
     };
@@ -113,10 +117,19 @@ interface CreationValues {
   readonly join: readonly string[] | null;
   readonly peers: readonly PeerAddress[] | null;
   readonly clusterId: string | null;
+  readonly "new-cluster-id": string | null;
 }
 
 /** Returns how the server gets its files; null when it must have them already. */
-function creationOf({ id, bootstrap, rejoin, join, peers, clusterId }: CreationValues): Creation | null {
+function creationOf({
+  id,
+  bootstrap,
+  rejoin,
+  join,
+  peers,
+  clusterId,
+  "new-cluster-id": name,
+}: CreationValues): Creation | null {
   if ([bootstrap, rejoin, join !== null].filter((isGiven) => isGiven).length > 1) {
     throw new UsageError("--bootstrap, --rejoin and --join exclude each other");
   }
@@ -127,7 +140,7 @@ function creationOf({ id, bootstrap, rejoin, join, peers, clusterId }: CreationV
   const voters = peers.map((peer) => ({ ...peer, voter: true }));
   if (bootstrap) {
     if (clusterId !== null) throw new UsageError("--cluster-id is for --rejoin: a new cluster draws its id");
-    return { kind: "bootstrap", members: voters };
+    return { kind: "bootstrap", members: voters, ...(name === null ? {} : { clusterId: name }) };
   }
   if (clusterId === null) throw new UsageError("--rejoin needs --cluster-id");
   return { kind: "rejoin", clusterId, members: voters };
@@ -149,9 +162,14 @@ function listeningOf(id: number, config: Config, address: HostAndPort | null): L
 }
 
 /** Tells how to add a server that waits for it. */
-function waitingAnnouncement(id: number, config: Config, listen: HostAndPort | null): Output {
+function waitingAnnouncement(
+  id: number,
+  config: Config,
+  listen: HostAndPort | null,
+  advertise: string | null,
+): Output {
   const isSpecific = listen !== null && !SEVERAL_HOSTS.has(listen.host);
-  const address = isSpecific ? formatAddress(listen) : serverAddress(config, id);
+  const address = advertise ?? (isSpecific ? formatAddress(listen) : serverAddress(config, id));
   const stdout = `server ${id} waits to be added to the cluster: raftkv member add ${id} --at ${address}`;
   return { stdout, stderr: null, json: { ok: true, id, waits: true, address } };
 }

@@ -5,6 +5,7 @@ import { restoreCluster } from "../backup/restore.ts";
 import { FrontendClient } from "../client/frontend-client.ts";
 import { integer } from "../config/value-reader.ts";
 import { MAX_MEMBERS } from "../raft/configuration.ts";
+import { readBackupFile } from "../storage/backup-file.ts";
 import { OsFileSystem } from "../storage/os-file-system.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument, command, option } from "./shared/command.ts";
@@ -21,15 +22,26 @@ export const snapshotSaveCommand = clientCommand({
   arguments: { file: argument(filePath, "The file to write") },
   timeoutSeconds: 30,
   examples: ["snapshot save backup.json"],
-  run: async ({ file, address, timeout }) => ({
+  run: async ({ file, address, timeout, json }) => ({
     kind: "job",
     async run(signal) {
       using frontend = new FrontendClient(address, timeout);
       using snapshot = await takeLeaderSnapshot(frontend, timeout);
-      const { position, totalBytes } = snapshot.info;
+      const { position, totalBytes, checksum } = snapshot.info;
       await writeOutputFile(new OsFileSystem(), file, showingBytes(snapshot.chunks(signal), totalBytes));
       const text = `saved the state at entry ${position.index} to ${file}, ${totalBytes} bytes`;
-      return done(text, { ok: true, file, ...position, bytes: totalBytes });
+      // Counting the keys loads the whole file, so only --json does it.
+      const saved = json ? await readBackupFile(new OsFileSystem(), file) : null;
+      return done(text, {
+        ok: true,
+        file,
+        ...position,
+        bytes: totalBytes,
+        checksum,
+        leaderId: snapshot.serverId,
+        clusterId: saved?.clusterId,
+        keys: saved?.state.store.size,
+      });
     },
   }),
 });

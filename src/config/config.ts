@@ -3,7 +3,7 @@ import { readFile } from "node:fs/promises";
 import { isIPv6 } from "node:net";
 import { describeError, RaftKvError } from "../base/errors.ts";
 import type { LogLevel } from "../observability/log-line.ts";
-import { badSetting } from "./ini-file.ts";
+import { badSetting, readIni } from "./ini-file.ts";
 import { readSettings, type SettingValues } from "./settings.ts";
 import { tlsConfigOf, type TlsConfig } from "./tls.ts";
 
@@ -99,7 +99,23 @@ export function defaultConfig(): Config {
  * @throws RaftKvError "invalidArgument": one line with the file, section, key, value and what was expected.
  */
 export function parseConfig(text: string, path: string): Config {
-  return configOf(readSettings(text, path), path);
+  const values = readSettings(text, path);
+  const given = new Set(readIni(text, path).flatMap(({ section, key }) => (section === "Raft" ? [key] : [])));
+  const defaults = Object.entries(OLD_TIMES).filter(([key]) => !given.has(key));
+  const old = { ...values, Raft: { ...values.Raft, ...Object.fromEntries(defaults) } };
+  return configOf([values, old].find(hasFittingTimes) ?? values, path);
+}
+
+/** The defaults of release d319305. They apply to a file whose times do not fit today's defaults. */
+const OLD_TIMES = { tick_ms: 10, heartbeat_ms: 50, election_timeout_min_ms: 150 };
+
+function hasFittingTimes(values: SettingValues): boolean {
+  try {
+    checkTimes(values, "");
+    return true;
+  } catch {
+    return false;
+  }
 }
 
 /** Returns where server `id` is reached, as gRPC writes it: "127.0.0.1:9001", "[::1]:9001". */

@@ -62,12 +62,13 @@ export async function bootstrap(
   members: Configuration,
   stop: AbortSignal,
   origin?: Origin,
+  clusterId: string = randomId(),
 ): Promise<void> {
   await checkDisk(server);
   const path = origin?.backupPath ?? null;
   const backup = path === null ? null : await readBackupFile(server.fs, path);
   const waiting = new WaitingServer(server, members, origin?.token ?? null, backup);
-  await holdingPort(server, () => waiting.untilCreated(stop), waiting.handlers());
+  await holdingPort(server, () => waiting.untilCreated(stop, clusterId), waiting.handlers());
 }
 
 /** A server that cannot write must fail now: once the others have created the cluster, it could not join them. */
@@ -108,7 +109,7 @@ class WaitingServer {
     this.#log = createLogger("server", String(server.id));
   }
 
-  async untilCreated(stop: AbortSignal): Promise<void> {
+  async untilCreated(stop: AbortSignal, clusterId: string): Promise<void> {
     const { id, addresses } = this.#server;
     const isLowest = this.#members[0]?.id === id;
     // When the server with the lowest id runs the cluster, it has sent the id to all others. The others prove nothing:
@@ -123,7 +124,7 @@ class WaitingServer {
       );
       if (this.#creation !== null) return this.#creation;
       const missing = answers.filter(({ member, status }) => !this.#isWaiting(member, status));
-      if (isLowest && missing.length === 0) return this.#createCluster(polled);
+      if (isLowest && missing.length === 0) return this.#createCluster(polled, clusterId);
       if (stop.aborted) throw new RaftKvError("unavailable", "stopped before the cluster was created");
       if (systemClock.nowMs() >= logAtMs) {
         const servers = (isLowest ? missing : answers).map(({ member }) => member.id);
@@ -159,9 +160,8 @@ class WaitingServer {
     ].join("; ");
   }
 
-  async #createCluster(others: Configuration): Promise<void> {
+  async #createCluster(others: Configuration, clusterId: string): Promise<void> {
     createClusterSecret(this.#server.secretPath);
-    const clusterId = randomId();
     this.#log.info("creating the cluster", { clusterId, servers: this.#members.map(({ id }) => id) });
     await Promise.all(others.map((member) => this.#sendClusterId(member, clusterId)));
     return this.#create(clusterId);

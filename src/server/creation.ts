@@ -8,7 +8,12 @@ import { rejoin } from "./rejoin.ts";
 /** How a server gets its files. */
 export type Creation =
   /** As one of the first `members` of a cluster, which is created when all of them are running. */
-  | { readonly kind: "bootstrap"; readonly members: Configuration; readonly origin?: Origin }
+  | {
+      readonly kind: "bootstrap";
+      readonly members: Configuration;
+      readonly origin?: Origin;
+      readonly clusterId?: string;
+    }
   /** As a replacement for a member that has lost its disk. `members` are all voters. */
   | { readonly kind: "rejoin"; readonly clusterId: string; readonly members: Configuration }
   /** To be added to the cluster that has servers at the `contacts`, "host:port". */
@@ -24,7 +29,7 @@ export async function createServer(server: NewServer, creation: Creation, stop: 
     case "bootstrap":
       return (await hasFiles(server))
         ? undefined
-        : bootstrap(server, creation.members, stop, creation.origin);
+        : bootstrap(server, creation.members, stop, creation.origin, creation.clusterId);
     case "rejoin":
       return rejoin(server, creation);
     case "join":

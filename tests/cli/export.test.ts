@@ -22,7 +22,7 @@ test("I1, S5: an export has every key and value of the leader's snapshot", async
   const file = join(directory.path, "data.jsonl");
   const { exitCode, output } = await runCommand(["export", file, "--address", cluster.address]);
   expect([exitCode, output.stdout]).toEqual([0, `exported the state at entry 5 to ${file}`]);
-  expect(output.json).toEqual({ ok: true, file, index: 5 });
+  expect(output.json).toEqual({ ok: true, file, index: 5, entries: 3, leaderId: 1 });
   expect(await Bun.file(file).text()).toBe(LINES);
   expect(await readdir(directory.path)).toEqual(["data.jsonl"]);
 });

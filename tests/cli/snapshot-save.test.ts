@@ -22,7 +22,15 @@ test("S5: a saved snapshot is the leader's, byte for byte, and replaces an older
   const { exitCode, output } = await runCommand(["snapshot", "save", file, "--address", cluster.address]);
   expect(exitCode).toBe(0);
   expect(output.stdout).toBe(`saved the state at entry 5 to ${file}, ${BYTES.length} bytes`);
-  expect(output.json).toEqual({ ok: true, file, index: 5, term: 2, bytes: BYTES.length });
+  expect(output.json).toEqual({
+    ok: true,
+    file,
+    index: 5,
+    term: 2,
+    bytes: BYTES.length,
+    leaderId: 1,
+    checksum: Bun.hash.crc32(BYTES).toString(16).padStart(8, "0"),
+  });
   expect(Buffer.compare(await Bun.file(file).bytes(), BYTES)).toBe(0);
   expect(await readdir(directory.path)).toEqual(["backup"]);
 });

@@ -9,6 +9,7 @@ import { UsageError, type CommandResult } from "./result.ts";
 /** An option, or an argument that is recognised by its position. */
 export interface Parameter<T> {
   readonly help: string;
+  readonly isHidden?: true;
   /** What --help calls the value, such as "SECONDS"; null for an option without a value. */
   readonly placeholder: string | null;
   /** The value of an option that is not given, as it would be typed; null: there is none. */
@@ -86,6 +87,7 @@ export function command<
   return {
     ...definition,
     ...parameters,
+    options: Object.fromEntries(Object.entries(parameters.options).filter(([, { isHidden }]) => !isHidden)),
     async run(args) {
       const values = parse({ ...definition, ...parameters }, args);
       return definition.run(values as Values<Arguments, Options, SharedOptions>);
@@ -128,6 +130,11 @@ export function option<T>(
 /** Declares an option without a value, which is false when it is not given. */
 export function flag(help: string): Parameter<boolean> {
   return { help, placeholder: null, default: null, read: (text) => text !== null };
+}
+
+/** Keeps an option out of --help and completion. */
+export function hidden<T>(parameter: Parameter<T>): Parameter<T> {
+  return { ...parameter, isHidden: true };
 }
 
 /** Returns how the command is called, without its options. */

@@ -1,0 +1,82 @@
+/** Command lines of release d319305. They keep working, but --help and completion do not show them. */
+import { integer, oneOf } from "../../config/value-reader.ts";
+import { MAX_MEMBERS } from "../../raft/configuration.ts";
+import { hidden, option } from "../shared/command.ts";
+import { UsageError } from "../shared/result.ts";
+import { clusterName, reachableAddress } from "../shared/values.ts";
+import { settingsOfSwarm } from "./swarm.ts";
+
+export const OLD_SERVER_OPTIONS = {
+  advertise: hidden(option("HOST:PORT", reachableAddress, "The address that a joining server announces")),
+  "new-cluster-id": hidden(option("NAME", clusterName, "Stands for --cluster-id after --bootstrap N")),
+};
+
+export const OLD_BENCH_OPTIONS = {
+  connections: hidden(option("N", integer(1, 100_000), "Number of connections")),
+  count: hidden(option("N", integer(1, 1_000_000_000), "Measure this many calls instead of a duration")),
+  jobs: hidden(option("N", integer(1, 256), "The least number of connections", "1")),
+  seed: hidden(option("SEED", integer(0, 999_999_999_999), "Draws keys and values", "1")),
+};
+
+const READS = { put: "0", get: "1", mixed: "0.5" } as const;
+
+/** Returns the arguments with today's spellings in place of old ones. Throws UsageError. */
+export function currentSpelling(args: readonly string[]): readonly string[] {
+  const end = args.includes("--") ? args.indexOf("--") : args.length;
+  const head = args.slice(0, end);
+  const tail = args.slice(end);
+  const [first = "", second] = head;
+  const name = first === "snapshot" ? `snapshot ${second}` : first;
+  if (name === "start") head.splice(0, 1, "new-cluster", "--erase");
+  if (name === "transfer") head[0] = "transfer-leadership";
+  if (name === "bench") respellBench(head);
+  if (name.startsWith("-")) respellServer(head);
+  if (name === "snapshot restore") {
+    const directory = take(head, "--dir");
+    if (directory !== null) tail.push(...(tail.length === 0 ? ["--"] : []), directory);
+  }
+  if (name === "simulate") {
+    const swarm = take(head, "--swarm");
+    if (swarm !== null) head.push("--settings", settingsOfSwarm(swarm));
+  }
+  const replacesFiles = name === "export" || name === "snapshot save";
+  return [...head.filter((arg) => !(replacesFiles && arg === "--force")), ...tail];
+}
+
+function respellBench(args: string[]): void {
+  const workload = option("", oneOf(["put", "get", "mixed"]), "").read(
+    take(args, "--workload"),
+    "--workload",
+  );
+  if (workload === null) return;
+  const reads = take(args, "--reads");
+  if (reads !== null && workload !== "mixed") throw new UsageError("--reads is for --workload mixed only");
+  args.push("--reads", reads?.replace(/\.0+$/, "") ?? READS[workload]);
+}
+
+function respellServer(args: string[]): void {
+  for (const name of ["--bootstrap", "--rejoin"]) {
+    if (!/^\d+$/.test(take([...args], name) ?? "")) continue;
+    const count = option("", integer(1, MAX_MEMBERS), "", "").read(take(args, name), name);
+    const peers = take(args, "--peers") ?? [...Array(count).keys()].join(",");
+    const { length } = peers.split(",");
+    if (length !== count) throw new UsageError(`${name} ${count} does not fit --peers, which has ${length}`);
+    const clusterId = name === "--bootstrap" ? take(args, "--cluster-id") : null;
+    args.push(name, "--peers", peers, ...(clusterId === null ? [] : [`--new-cluster-id=${clusterId}`]));
+  }
+}
+
+/** Removes an option with its value from `args`. Returns the value; null if the option is absent or has none. */
+function take(args: string[], name: string): string | null {
+  const at = args.findIndex((arg) => arg === name || arg.startsWith(`${name}=`));
+  if (at === -1) return null;
+  if (args[at] !== name)
+    return args
+      .splice(at, 1)
+      .join("")
+      .slice(name.length + 1);
+  const value = args[at + 1];
+  if (value === undefined || value.startsWith("--")) return null;
+  args.splice(at, 2);
+  return value;
+}
