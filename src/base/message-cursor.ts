@@ -66,7 +66,7 @@ export class MessageCursor {
     }
     const sign = this.#byte();
     if (sign > 1) throw malformed("an integer has more than 64 bits");
-    return sign === 0 ? value : -complement - 1;
+    return sign === 0 ? Math.min(value, MAX_INTEGER) : -complement - 1;
   }
 
   /** Reads a string. */
@@ -98,6 +98,15 @@ export class MessageCursor {
       if (byte < 0x80) return BigInt.asIntN(64, value);
     }
     throw malformed("an integer has more than 64 bits");
+  }
+
+  /** As `bigInteger`, but returns a number, which is faster, whenever that is exact. So equal integers are `===`. */
+  exactInteger(): number | bigint {
+    const start = this.at;
+    const value = this.integer();
+    if (Number.isSafeInteger(value)) return value;
+    this.at = start;
+    return this.bigInteger();
   }
 
   /** Reads a string, bytes or a message, as a view if it is long. */

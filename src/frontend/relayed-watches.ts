@@ -2,7 +2,7 @@ import { bytesTag, integerTag, MessageCursor } from "../base/message-cursor.ts";
 import { encodeMessage } from "../base/message-writer.ts";
 import { RaftKvError } from "../base/errors.ts";
 import type { Revision } from "../kv/key-version.ts";
-import { decodeWatchRequest, type WatchRequest } from "../services/etcd/watch-messages.ts";
+import { decodeWatchRequest, type WatchId, type WatchRequest } from "../services/etcd/watch-messages.ts";
 import type { RelayedStream } from "./stream-relay.ts";
 
 /** Fields of WatchRequest, WatchCreateRequest and WatchResponse. */
@@ -19,7 +19,7 @@ interface RelayedWatch {
   readonly request: Buffer;
   readonly startRevision: Revision;
   /** The id that the client has chosen; 0: none. */
-  readonly chosenId: number;
+  readonly chosenId: WatchId;
   /** The client has all events before this revision. */
   next: Revision;
   /** How many events of `next` the client has, too: a response that is split can end within a revision. */
@@ -39,9 +39,9 @@ export class RelayedWatches implements RelayedStream {
   readonly reminder = PROGRESS_REQUEST;
   /** Servers create watches in the order in which the client asks for them. */
   readonly #asked: RelayedWatch[] = [];
-  readonly #created = new Map<number, RelayedWatch>();
+  readonly #created = new Map<WatchId, RelayedWatch>();
   /** The ids of the watches that this server still has to create, and the client knows already. */
-  #resuming: number[] = [];
+  #resuming: WatchId[] = [];
   #isProgressWanted = false;
 
   /** Notes a request of the client. */
@@ -139,7 +139,7 @@ function contentOf(request: Buffer): WatchRequest | null {
 }
 
 /** Returns the request with which another server continues a watch. */
-function continuation(id: number, { request, next }: RelayedWatch): Buffer {
+function continuation(id: WatchId, { request, next }: RelayedWatch): Buffer {
   const cursor = new MessageCursor(request);
   cursor.find(bytesTag(CREATE));
   // Of a field that comes twice, the last one counts.
@@ -151,7 +151,7 @@ function continuation(id: number, { request, next }: RelayedWatch): Buffer {
 }
 
 /** Returns what tells the client that a watch which it knows has ended. `response` refuses to create it again. */
-function cancellation(response: Buffer, id: number): Buffer {
+function cancellation(response: Buffer, id: WatchId): Buffer {
   // Of a field that comes twice, the last one counts. These are `watch_id` and `created`.
   return Buffer.concat([
     response,
@@ -173,7 +173,7 @@ function newEvents(watch: RelayedWatch, response: Buffer, summary: Summary): Buf
 }
 
 interface Summary {
-  readonly id: number;
+  readonly id: WatchId;
   readonly isCreated: boolean;
   readonly isCanceled: boolean;
   /** More of the same response follows. */
@@ -188,12 +188,13 @@ interface Summary {
 }
 
 function summaryOf(response: Buffer): Summary {
-  let [id, isCreated, isCanceled, isPart, revision] = [0, false, false, false, 0];
+  let id: WatchId = 0;
+  let [isCreated, isCanceled, isPart, revision] = [false, false, false, 0];
   let [events, lastRevision, eventsOfLast] = [0, 0, 0];
   const cursor = new MessageCursor(response);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(1)) revision = revisionIn(cursor.message());
-    else if (tag === integerTag(2)) id = cursor.integer();
+    else if (tag === integerTag(2)) id = cursor.exactInteger();
     else if (tag === integerTag(3)) isCreated = cursor.integer() !== 0;
     else if (tag === integerTag(4)) isCanceled = cursor.integer() !== 0;
     else if (tag === integerTag(7)) isPart = cursor.integer() !== 0;

@@ -13,7 +13,7 @@ import {
 
 const PROGRESS = Buffer.from([bytesTag(3), 0]);
 
-function creation(fields: { start?: number; id?: number } = {}): Buffer {
+function creation(fields: { start?: number; id?: number | bigint } = {}): Buffer {
   const { start = 0, id = 0 } = fields;
   return encodeMessage([
     [
@@ -220,4 +220,14 @@ test("a watch whose request begins with an unknown field is continued like any o
     return resumed(watches);
   });
   expect(unusual).toEqual(usual);
+});
+
+test("I5: watches continue under their own ids, also if a double cannot tell them apart", () => {
+  const ids = [2n ** 53n, 2n ** 53n + 1n, 2n ** 63n - 1n, 1n - 2n ** 63n];
+  const watches = new RelayedWatches();
+  for (const id of ids) {
+    watches.requested(creation({ id }));
+    watches.responded(notice(5, { watchId: id, created: true }));
+  }
+  expect(resumed(watches)).toEqual(ids.map((id) => `${id} from 6`));
 });

@@ -3,7 +3,7 @@ import { frameMessage, PREFIX_BYTES } from "../../grpc/message.ts";
 import { isLive, type KeyVersion, type Revision } from "../../kv/key-version.ts";
 import type { WatchHub } from "../../node/watch-hub.ts";
 import type { ResponseHeaders } from "./header.ts";
-import { encodeEvent, encodeEvents, type WatchCreation } from "./watch-messages.ts";
+import { encodeEvent, encodeEvents, type WatchCreation, type WatchId } from "./watch-messages.ts";
 
 /** The size at which a response is split, if the client allows that. */
 const MAX_FRAGMENT_BYTES = 512 * 1024;
@@ -27,7 +27,7 @@ export class EventResponses {
   /** Returns framed messages with the events that a watch wants. `changes` must stay as it is. */
   of(
     creation: WatchCreation,
-    watchId: number,
+    watchId: WatchId,
     changes: readonly KeyVersion[],
     revision: Revision,
   ): readonly Buffer[] {
@@ -62,7 +62,7 @@ export class EventResponses {
       });
   }
 
-  #parts(watchId: number, events: readonly Buffer[], revision: Revision): readonly Buffer[] {
+  #parts(watchId: WatchId, events: readonly Buffer[], revision: Revision): readonly Buffer[] {
     const responses: Buffer[] = [];
     let part: Buffer[] = [];
     let bytes = 0;
@@ -77,7 +77,7 @@ export class EventResponses {
     return [...responses, this.#response(watchId, part, revision, false)];
   }
 
-  #response(watchId: number, events: readonly Buffer[], revision: Revision, isFragment: boolean): Buffer {
+  #response(watchId: WatchId, events: readonly Buffer[], revision: Revision, isFragment: boolean): Buffer {
     return frameMessage(encodeEvents(this.#headers.field(revision), watchId, events, isFragment));
   }
 }

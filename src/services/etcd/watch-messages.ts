@@ -6,6 +6,9 @@ import { isLive, type KeyVersion, type Revision } from "../../kv/key-version.ts"
 import { rangeOf, writeVersion } from "../../kv/transaction-codec.ts";
 import { requestCursor } from "./request-cursor.ts";
 
+/** Clients may choose any int64. It is a bigint only where a number would be rounded. */
+export type WatchId = number | bigint;
+
 export interface WatchCreation {
   readonly kind: "create";
   readonly range: KeyRange;
@@ -16,12 +19,12 @@ export interface WatchCreation {
   readonly wantsDeletions: boolean;
   readonly wantsFormer: boolean;
   /** 0: the server chooses one. */
-  readonly watchId: number;
+  readonly watchId: WatchId;
   readonly mayBeSplit: boolean;
 }
 
 export type WatchRequest =
-  WatchCreation | { readonly kind: "cancel"; readonly watchId: number } | { readonly kind: "progress" };
+  WatchCreation | { readonly kind: "cancel"; readonly watchId: WatchId } | { readonly kind: "progress" };
 
 const NO_PUTS = 0;
 const NO_DELETIONS = 1;
@@ -39,7 +42,8 @@ export function decodeWatchRequest(bytes: Buffer): WatchRequest | null {
 }
 
 function decodeCreation(cursor: MessageCursor): WatchCreation {
-  let [key, rangeEnd, startRevision, watchId] = ["", "", 0, 0];
+  let [key, rangeEnd, startRevision] = ["", "", 0];
+  let watchId: WatchId = 0;
   let [wantsProgress, wantsFormer, mayBeSplit] = [false, false, false];
   const filters = new Set<number>();
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
@@ -51,7 +55,7 @@ function decodeCreation(cursor: MessageCursor): WatchCreation {
     else if (tag === bytesTag(5)) {
       for (const packed = cursor.message(); packed.at < packed.end;) filters.add(packed.integer());
     } else if (tag === integerTag(6)) wantsFormer = cursor.integer() !== 0;
-    else if (tag === integerTag(7)) watchId = cursor.integer();
+    else if (tag === integerTag(7)) watchId = cursor.exactInteger();
     else if (tag === integerTag(8)) mayBeSplit = cursor.integer() !== 0;
     else cursor.skip(tag & 7);
   }
@@ -69,12 +73,12 @@ function decodeCreation(cursor: MessageCursor): WatchCreation {
   };
 }
 
-function decodeCancellation(cursor: MessageCursor): number {
-  return cursor.find(integerTag(1)) ? cursor.integer() : 0;
+function decodeCancellation(cursor: MessageCursor): WatchId {
+  return cursor.find(integerTag(1)) ? cursor.exactInteger() : 0;
 }
 
 export interface WatchNotice {
-  readonly watchId: number;
+  readonly watchId: WatchId;
   readonly created?: boolean;
   readonly canceled?: boolean;
   readonly compactRevision?: Revision;
@@ -97,7 +101,7 @@ export function encodeNotice(header: Buffer, notice: WatchNotice): Buffer {
 /** Returns a WatchResponse with events that `encodeEvent` has returned. */
 export function encodeEvents(
   header: Buffer,
-  watchId: number,
+  watchId: WatchId,
   events: readonly Buffer[],
   isFragment: boolean,
 ): Buffer {

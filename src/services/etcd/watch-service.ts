@@ -16,7 +16,13 @@ import { EventResponses } from "./event-responses.ts";
 import type { ResponseHeaders } from "./header.ts";
 import { lossOfLeader, type LeaderContext } from "./leader-requirement.ts";
 import type { StoreAccess } from "./store-access.ts";
-import { decodeWatchRequest, encodeNotice, type WatchCreation, type WatchNotice } from "./watch-messages.ts";
+import {
+  decodeWatchRequest,
+  encodeNotice,
+  type WatchCreation,
+  type WatchId,
+  type WatchNotice,
+} from "./watch-messages.ts";
 
 export interface WatchContext extends LeaderContext {
   readonly access: Pick<StoreAccess, "hasOwnWrites" | "ready">;
@@ -50,7 +56,7 @@ class WatchStream implements Task {
   readonly #context: WatchContext;
   readonly #responses: EventResponses;
   readonly #stream: ServerStream;
-  readonly #watches = new Map<number, StreamWatch>();
+  readonly #watches = new Map<WatchId, StreamWatch>();
   /** The lowest id that a watch may get if its client has chosen none. */
   #nextId = 0;
   /** What watches that are behind do next. */
@@ -116,7 +122,7 @@ class WatchStream implements Task {
   }
 
   /** The watch has ended because the changes that it needs next were compacted. */
-  compacted(watchId: number, compactRevision: Revision): void {
+  compacted(watchId: WatchId, compactRevision: Revision): void {
     this.#watches.delete(watchId);
     this.#notify({ watchId, canceled: true, compactRevision });
   }
@@ -181,7 +187,7 @@ class WatchStream implements Task {
     }
   }
 
-  #cancel(watchId: number): void {
+  #cancel(watchId: WatchId): void {
     const watch = this.#watches.get(watchId);
     if (watch === undefined) return;
     watch.close();
@@ -241,7 +247,7 @@ function decoded(message: Buffer): ReturnType<typeof decodeWatchRequest> {
 class StreamWatch implements WatchReceiver {
   readonly #responses: EventResponses;
   readonly #stream: WatchStream;
-  readonly #id: number;
+  readonly #id: WatchId;
   readonly #creation: WatchCreation;
   readonly #watch: RangeWatch;
   /** Since the last time that progress was due. */
@@ -251,7 +257,7 @@ class StreamWatch implements WatchReceiver {
     hub: WatchHub,
     responses: EventResponses,
     stream: WatchStream,
-    id: number,
+    id: WatchId,
     creation: WatchCreation,
   ) {
     this.#responses = responses;
