@@ -91,6 +91,36 @@ test("names in camel case, base64 for URLs and numbers of 64 bits are understood
   ]);
 });
 
+test("I5: a put with a lease that is no number writes nothing", async () => {
+  const key = base64("json/zz");
+  expect(await call("kv/put", { key, lease: "zz" })).toMatchObject([400, { code: 3 }]);
+  expect(await call("kv/range", { key })).toEqual([200, { header: HEADER }]);
+});
+
+test("I5: operands at the ends of int64 keep their meaning in the log", async () => {
+  const key = base64("json/ends");
+  const compare = [
+    { key, result: "LESS", version: "9223372036854775807" },
+    { key, result: "GREATER", version: "-9223372036854775808" },
+  ];
+  expect(await call("kv/txn", { compare, success: [{ request_put: { key } }] })).toMatchObject([
+    200,
+    { succeeded: true },
+  ]);
+});
+
+test("the deepest transaction is answered", async () => {
+  let txn: object = { success: [{ request_range: { key: "YQ==" } }] };
+  for (let depth = 1; depth < 128; depth++) txn = { success: [{ request_txn: txn }] };
+  const response = await post("kv/txn", txn);
+  expect((await response.text()).match(/succeeded/g)).toHaveLength(128);
+});
+
+test.skipIf(IS_ETCD)("a second request is not dropped in silence", async () => {
+  const message = "Put takes one request, but the body has 2";
+  expect(await call("kv/put", '{"key":"YQ=="}{"key":"Yg=="}')).toEqual([400, { code: 3, message }]);
+});
+
 test("errors have the code and the text of etcd", async () => {
   for (const [path, request, status, code, message] of [
     ["kv/put", {}, 400, 3, "etcdserver: key is not provided"],
@@ -170,6 +200,27 @@ test("a watch reports each change on a line, until the client goes", async () =>
     const metrics = await (await fetch(`http://${cluster.addressOf(0)}/metrics`)).text();
     return /^grpc_server_handled_total\{.*"Watch",grpc_code="Canceled"\} 1$/m.test(metrics);
   });
+});
+
+test("I5: a stream takes several requests, and the ids of watches are exact", async () => {
+  const [first, second] = ["9223372036854775807", "9223372036854775806"];
+  const creations = [first, second].map((id) => `{"create_request":{"key":"YQ==","watch_id":${id}}}`);
+  const { body } = await post("watch", `${creations.join("")}\n{"cancel_request":{"watch_id":${first}}}`);
+  let text = "";
+  for await (const piece of body ?? []) {
+    text += Buffer.from(piece).toString();
+    if (text.split("\n").length > 3) break;
+  }
+  expect(
+    text
+      .trim()
+      .split("\n")
+      .map((line) => JSON.parse(line).result),
+  ).toEqual([
+    { header: HEADER, watch_id: first, created: true },
+    { header: HEADER, watch_id: second, created: true },
+    { header: HEADER, watch_id: first, canceled: true },
+  ]);
 });
 
 test.skipIf(IS_ETCD)("a client that gives up over HTTP/2 does not get the lock", async () => {

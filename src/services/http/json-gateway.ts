@@ -7,8 +7,9 @@
  * Each request becomes a call of this process to itself, so that it has the same rights and errors. Keys and values are in base64,
  * integers of 64 bits are texts, and default values are left out.
  */
-import type protobuf from "protobufjs";
+import protobuf from "protobufjs";
 import { defined } from "../../base/assert.ts";
+import { RaftKvError } from "../../base/errors.ts";
 import { ClientStream } from "../../grpc/client-stream.ts";
 import { GrpcClient } from "../../grpc/client.ts";
 import type { HttpHandler, HttpRequest } from "../../grpc/http1.ts";
@@ -20,6 +21,7 @@ import { TurnQueue } from "../../grpc/turn-queue.ts";
 import { schema } from "../../rpc/definition.ts";
 import { etcdSchema } from "../../rpc/etcd-schema.ts";
 import { encodeJson } from "./json-request.ts";
+import { MAX_DEPTH } from "./json-text.ts";
 
 const METHODS: Readonly<Record<string, string>> = {
   "/v3/kv/range": "etcdserverpb.KV/Range",
@@ -99,12 +101,6 @@ const HTTP_STATUS: ReadonlyMap<number, number> = new Map([
 ]);
 
 /**
- * Enough for transactions with 2000 operations, and decoded within 20 ms. JSON of 4 MB with nothing but small objects would take more than a
- * second, before it is known whether the client has any rights.
- */
-const MAX_ELEMENTS = 10_000;
-
-/**
  * Larger messages take longer to encode than followers wait for a heartbeat, and during that time the process does nothing else. The
  * largest value has 4 MiB.
  */
@@ -112,6 +108,10 @@ const MAX_RESPONSE_BYTES = 5 * 1024 * 1024;
 
 /** JSON is decoded and encoded here. Sixteen large requests that arrived together would otherwise delay heartbeats until an election. */
 const queue = new TurnQueue();
+
+// Protobufjs throws at 100 levels, which the response to nested transactions can have.
+protobuf.util.recursionLimit = MAX_DEPTH;
+protobuf.Reader.recursionLimit = MAX_DEPTH;
 
 const JSON_FORM: protobuf.IConversionOptions = { longs: String, enums: String, bytes: String };
 /** The messages of raft.proto look as in rpc/wire.ts. */
@@ -139,8 +139,7 @@ async function call(
 ): Promise<Response> {
   const method = methodOf(name);
   const { requestStream, responseStream } = method;
-  const requestType = defined(method.resolvedRequestType, `${name} has no request`);
-  const message = await queue.run(() => encode(requestType, request.body));
+  const requests = await queue.run(() => encode(method, request.body));
   checkWaiting(request);
   const type = defined(method.resolvedResponseType, `${name} has no response`);
   const form = name.startsWith("raft.") ? RAFT_JSON_FORM : JSON_FORM;
@@ -161,7 +160,7 @@ async function call(
     client.close();
   };
   request.exchange.once("close", close);
-  responses.call.send(frameMessage(message), true);
+  responses.call.send(requests, true);
   const messages = responses[Symbol.asyncIterator]();
   const next = async (): Promise<string | null> => {
     try {
@@ -240,14 +239,19 @@ function methodOf(name: string): protobuf.Method {
   return defined(root.lookupService(service).methods[method], `proto/ has no ${name}`);
 }
 
-/** Throws GrpcError if the body is not the request in JSON. */
-function encode(type: protobuf.Type, body: Buffer): Uint8Array {
+/** Returns the requests of a body, each with its prefix. Throws GrpcError if one of them is invalid. */
+function encode({ name, resolvedRequestType, requestStream }: protobuf.Method, body: Buffer): Buffer {
   try {
-    const text = body.toString() || "{}";
-    if (text.split(/[,[{]/, MAX_ELEMENTS).length === MAX_ELEMENTS) throw new Error("too many elements");
-    return encodeJson(type, text);
+    const messages = encodeJson(defined(resolvedRequestType, `${name} has no request`), body);
+    if (messages.length > 1 && requestStream !== true)
+      throw new GrpcError(
+        STATUS.invalidArgument,
+        `${name} takes one request, but the body has ${messages.length}`,
+      );
+    return Buffer.concat(messages.map((message) => frameMessage(message)));
   } catch (error) {
-    throw new GrpcError(STATUS.invalidArgument, error instanceof Error ? error.message : String(error));
+    if (error instanceof RaftKvError) throw new GrpcError(STATUS.invalidArgument, error.message);
+    throw error;
   }
 }
 

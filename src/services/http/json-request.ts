@@ -1,52 +1,150 @@
-/** Parses requests in the JSON form of protobuf, of which protobufjs knows only a part. */
+/**
+ * Encodes requests that are in the JSON form of protobuf (https://protobuf.dev/programming-guides/json/). As in etcd, unknown names of
+ * fields and of enum values are ignored. `fromObject` of protobufjs is of no use here: it takes "zz" for 0, and "false" for true.
+ */
+import { isUtf8 } from "node:buffer";
 import protobuf from "protobufjs";
+import { defined } from "../../base/assert.ts";
+import { integerTag } from "../../base/message-cursor.ts";
+import { MessageWriter } from "../../base/message-writer.ts";
+import { invalid } from "../../base/received.ts";
+import { parseJson, type Json } from "./json-text.ts";
+
+/** The types of numbers that proto/ uses. */
+const RANGES: Readonly<Record<string, readonly [min: bigint, max: bigint]>> = {
+  int32: [-(2n ** 31n), 2n ** 31n - 1n],
+  uint32: [0n, 2n ** 32n - 1n],
+  int64: [-(2n ** 63n), 2n ** 63n - 1n],
+  uint64: [0n, 2n ** 64n - 1n],
+};
+
+/** Of 2^64. */
+const MAX_DIGITS = 20;
+/** Leaves room for zeros and an exponent, and bounds the work. */
+const MAX_NUMBER_LENGTH = 100;
+const NUMBER = /^(-?(?:0|[1-9]\d*))(?:\.(\d+))?(?:[eE]([+-]?\d+))?$/;
 
 const fieldsByName = new Map<protobuf.Type, Map<string, protobuf.Field>>();
 
-/** Returns the encoded message. Throws if the text is not one of this type. */
-export function encodeJson(type: protobuf.Type, text: string): Uint8Array {
-  return type.encode(type.fromObject(messageOf(type, JSON.parse(text, revive)))).finish();
+const writer = new MessageWriter();
+
+/** Returns the encoded messages of a body. An empty body is one empty message. Throws RaftKvError "invalidArgument". */
+export function encodeJson(type: protobuf.Type, body: Buffer): readonly Buffer[] {
+  if (!isUtf8(body)) throw invalid("the request is not valid UTF-8");
+  const values = parseJson(body.toString());
+  if (values.length === 0) return [Buffer.alloc(0)];
+  return values.map((json) => {
+    writer.clear();
+    writeMessage(type, json, "");
+    return writer.toBuffer(0);
+  });
 }
 
-function revive(_name: string, value: unknown, context?: { readonly source?: string }): unknown {
-  // A number would round the id of a lease.
-  const isLong =
-    typeof value === "number" && !Number.isSafeInteger(value) && /^-?\d{1,20}$/.test(context?.source ?? "");
-  return isLong ? context?.source : value;
+/** `path` names the value in errors: "success[0].request_put". They never quote it: it may be a password. */
+function writeMessage(type: protobuf.Type, json: Json, path: string): void {
+  if (json.kind !== "object") throw invalid(`${path || "the request"} must be an object`);
+  const seen = new Set<protobuf.Field>();
+  const chosen = new Map<protobuf.OneOf, string>();
+  for (const [name, value] of json.members.toReversed()) {
+    const field = fieldOf(type, name);
+    if (field === undefined) continue;
+    const fieldPath = path === "" ? name : `${path}.${name}`;
+    if (seen.has(field)) throw invalid(`${fieldPath} is given twice`);
+    seen.add(field);
+    if (value.kind === "null") continue;
+    if (field.partOf !== null) {
+      const other = chosen.get(field.partOf);
+      if (other !== undefined) throw invalid(`${fieldPath} cannot be given together with ${other}`);
+      chosen.set(field.partOf, name);
+    }
+    if (field.repeated) writeList(field, value, fieldPath);
+    else writeValue(field, value, fieldPath);
+  }
 }
 
 /** Accepts both names of each field: "range_end" and "rangeEnd". */
-function messageOf(type: protobuf.Type, json: unknown): Record<string, unknown> {
-  if (typeof json !== "object" || json === null || Array.isArray(json))
-    throw new Error(`${type.name} must be an object`);
-  const message: Record<string, unknown> = {};
-  for (const [name, value] of Object.entries(json)) {
-    const field = fieldOf(type, name);
-    if (field === undefined || value === null) continue;
-    message[field.name] =
-      field.repeated && Array.isArray(value)
-        ? value.map((each) => valueOf(field, each))
-        : valueOf(field, value);
-  }
-  return message;
-}
-
 function fieldOf(type: protobuf.Type, name: string): protobuf.Field | undefined {
   let fields = fieldsByName.get(type);
   if (fields === undefined) {
     fields = new Map();
     for (const field of type.fieldsArray)
-      fields.set(field.name, field).set(protobuf.util.camelCase(field.name), field);
+      fields.set(field.name, field.resolve()).set(protobuf.util.camelCase(field.name), field);
     fieldsByName.set(type, fields);
   }
   return fields.get(name);
 }
 
-function valueOf({ name, type, resolvedType }: protobuf.Field, value: unknown): unknown {
-  if (resolvedType instanceof protobuf.Type) return messageOf(resolvedType, value);
-  // Protobufjs takes an object with a length for bytes, and would allocate that many.
-  if (typeof value === "object") throw new Error(`${name} must be a single value`);
-  if (type !== "bytes") return value;
-  if (typeof value !== "string") throw new Error(`${name} must be base64`);
-  return Uint8Array.fromBase64(value, { alphabet: /[-_]/.test(value) ? "base64url" : "base64" });
+function writeList(field: protobuf.Field, json: Json, path: string): void {
+  if (json.kind !== "array") throw invalid(`${path} must be an array`);
+  for (const [at, item] of [...json.items.entries()].toReversed()) writeValue(field, item, `${path}[${at}]`);
+}
+
+function writeValue(field: protobuf.Field, json: Json, path: string): void {
+  const { id, type, resolvedType } = field;
+  if (resolvedType instanceof protobuf.Type)
+    return writer.messageField(id, () => writeMessage(resolvedType, json, path));
+  if (json.kind === "object" || json.kind === "array") throw invalid(`${path} must be a single value`);
+  if (resolvedType instanceof protobuf.Enum) {
+    if (json.kind === "number") return writeInteger(field, integerOf("int32", json, path));
+    if (json.kind !== "string")
+      throw invalid(`${path} must be one of ${Object.keys(resolvedType.values).join(", ")}`);
+    const value = resolvedType.values[json.text];
+    if (typeof value === "number") writeInteger(field, BigInt(value));
+    return;
+  }
+  switch (type) {
+    case "bytes":
+      return writer.field(id, bytesOf(json, path));
+    case "string":
+      if (json.kind !== "string") throw invalid(`${path} must be a string`);
+      return writer.field(id, Buffer.from(json.text));
+    case "bool":
+      if (json.kind !== "true" && json.kind !== "false")
+        throw invalid(`${path} must be true or false, without quotes`);
+      return writeInteger(field, BigInt(json.kind === "true"));
+    default:
+      return writeInteger(field, integerOf(type, json, path));
+  }
+}
+
+function writeInteger({ id, repeated, partOf }: protobuf.Field, value: bigint): void {
+  // An optional field is part of a oneof, too.
+  if (value === 0n && !repeated && partOf === null) return;
+  writer.bigInteger(value);
+  writer.integer(integerTag(id));
+}
+
+/** Accepts line breaks, which the command `base64` writes. A space is more likely a "+" that was taken for part of a URL. */
+function bytesOf(json: Json, path: string): Uint8Array {
+  const problem = `${path} must be base64`;
+  if (json.kind !== "string") throw invalid(problem);
+  const has = (character: string): boolean => json.text.includes(character);
+  if ([" ", "\t", "\f"].some(has)) throw invalid(problem);
+  try {
+    return Uint8Array.fromBase64(json.text, { alphabet: ["-", "_"].some(has) ? "base64url" : "base64" });
+  } catch {
+    throw invalid(problem);
+  }
+}
+
+function integerOf(type: string, json: Json, path: string): bigint {
+  const [min, max] = defined(RANGES[type], `JSON for the type ${type} is not implemented`);
+  const value = "text" in json ? wholeNumber(json.text) : null;
+  if (value === null || value < min || value > max)
+    throw invalid(`${path} must be a whole number from ${min} to ${max}`);
+  return value;
+}
+
+/** Reads "150", "150.0" or "1.5e2" without rounding. Returns null for anything that is no whole number, or far too large. */
+function wholeNumber(text: string): bigint | null {
+  const parts = text.length > MAX_NUMBER_LENGTH ? null : NUMBER.exec(text);
+  if (parts === null) return null;
+  const [, whole = "", fraction = "", exponent = "0"] = parts;
+  const digits = BigInt(whole + fraction);
+  const shift = Number(exponent) - fraction.length;
+  if (digits === 0n || shift === 0) return digits;
+  if (shift > MAX_DIGITS || -shift > text.length) return null;
+  const scale = 10n ** BigInt(Math.abs(shift));
+  if (shift > 0) return digits * scale;
+  return digits % scale === 0n ? digits / scale : null;
 }
