@@ -1,6 +1,6 @@
 /** I5: requests in JSON are read as they were meant, or refused. */
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { schema } from "../../src/rpc/definition.ts";
 import { etcdSchema } from "../../src/rpc/etcd-schema.ts";
 import { encodeJson } from "../../src/services/http/json-request.ts";
