@@ -80,9 +80,15 @@ export class LinearizableReads {
   #confirmed: ConfirmedGroup[] = [];
   #nextId: ReadId = 1;
   #pending = 0;
+  #firstReadIndex: LogIndex | null = null;
 
   constructor(parts: ReadsParts) {
     this.#parts = parts;
+  }
+
+  /** The first one that a leader has confirmed to this process; null before that. */
+  get firstReadIndex(): LogIndex | null {
+    return this.#firstReadIndex;
   }
 
   /** Implements Node.read while the server runs. */
@@ -178,6 +184,7 @@ export class LinearizableReads {
   }
 
   #confirm(group: AskedGroup, readIndex: LogIndex): void {
+    this.#firstReadIndex ??= readIndex;
     this.#answerRemote(group.remoteReaders, readIndex);
     this.#confirmed.push({ ...group, readIndex, confirmedMs: this.#parts.clock.nowMs() });
   }

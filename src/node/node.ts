@@ -34,6 +34,7 @@ import { PendingProposals, type ChangeOutcome, type PutOutcome } from "./pending
 import { PendingRpcs } from "./pending-rpcs.ts";
 import { PendingTransfers, type TransferOutcome } from "./pending-transfers.ts";
 import { Persister } from "./persister.ts";
+import { Resumption } from "./resumption.ts";
 import { SnapshotReceiver } from "./snapshot-receiver.ts";
 import { SnapshotSender } from "./snapshot-sender.ts";
 import { SnapshotTaker } from "./snapshot-taker.ts";
@@ -61,6 +62,7 @@ export class Node {
   readonly #puts: PendingProposals<CommandResult>;
   readonly #changes = new PendingProposals<null>(Infinity, Infinity);
   readonly #reads: LinearizableReads;
+  readonly #resumption: Resumption;
   readonly #transfers: PendingTransfers;
   readonly #rpcs: PendingRpcs;
   readonly #snapshotSender: SnapshotSender;
@@ -92,6 +94,7 @@ export class Node {
       maxPending: limits.maxPendingReads,
       wake,
     });
+    this.#resumption = new Resumption(this.#context, this.#reads, recovered);
     this.#transfers = new PendingTransfers(this.#raft, clock);
     this.#rpcs = new PendingRpcs(limits.maxPendingRpcs);
     this.#diskStall = new DiskStall(tickMs, (isStalled) => {
@@ -123,6 +126,17 @@ export class Node {
     this.#corruptionCheck = new CorruptionCheck(this.#context, this.#hasher, (command) => this.put(command));
     this.#versionCheck = new VersionCheck(this.#context, (command) => this.put(command));
     diskSpace.watch((isFull, why) => this.#diskChanged(isFull, why));
+  }
+
+  /** Resolves when this server has applied what its files show to be committed. Needs no `start`, and no other server. */
+  replay(): Promise<void> {
+    this.#wake();
+    return this.#resumption.replayed;
+  }
+
+  /** Whether the applied state is at least as new as any that this server has served before its start (P12). */
+  get hasResumed(): boolean {
+    return this.#resumption.hasResumed;
   }
 
   start(): void {
@@ -297,6 +311,7 @@ export class Node {
     for (const event of batch.events) this.#context.onEvent(event);
     this.#giveUpWithoutLeadership();
     this.#reads.settle(batch.reads, status);
+    this.#resumption.update(status);
     this.#transfers.update(status);
     this.#snapshotTaker.update(status);
     this.#snapshotReceiver.update();
@@ -411,6 +426,7 @@ export class Node {
     this.#giveUp(why);
     this.#reads.stop();
     this.#transfers.cancel();
+    this.#resumption.halt();
   }
 
   #giveUp(why: string): void {
@@ -427,6 +443,7 @@ export class Node {
     // The disk may have failed in the meantime.
     if (this.#state === "running") this.#halt("stopping", "the server is stopping");
     await Promise.all([this.#persister.idle(), this.#stopSnapshots()]);
+    if (this.#state === "stopping") await this.#resumption.saveStop().catch(this.#context.fail);
     await this.#context.store.close();
   }
 
@@ -447,6 +464,7 @@ function recoveredRaft({ raftOptions }: Pick<NodeParts, "raftOptions">, recovere
     snapshot: snapshot?.info.position ?? ORIGIN,
     configuration: snapshot?.configuration ?? identity.members,
     configurationFrom: identity.membersFrom ?? 0,
+    commitIndex: recovered.committed?.index ?? 0,
   });
 }
 

@@ -21,4 +21,6 @@ export interface PersistentState {
    * server whose disk was replaced is created with today's configuration, but then receives the log from the beginning.
    */
   readonly configurationFrom?: LogIndex;
+  /** An entry of the log that is known to be committed. */
+  readonly commitIndex?: LogIndex;
 }

@@ -75,6 +75,7 @@ export class RaftState {
       this.log.termAt(snapshot.index) === snapshot.term,
       "the log does not hold the entry of its snapshot",
     );
+    this.commitTo(recovered.commitIndex ?? 0);
     this.resetElectionTimer();
   }
 

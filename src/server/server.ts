@@ -209,6 +209,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
         hosts,
         isEncrypted: port.tls?.allowsPlain === false,
         hasLeader: () => node.status().leaderId !== null,
+        isBehind: () => !node.hasResumed,
         isOutOfSpace: () => machine.clusterInfo.isOutOfSpace,
         isCorrupt: () => machine.clusterInfo.isCorrupt,
         stall: () => node.stall,
@@ -276,6 +277,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const rpcServers = [rpcServer];
   const closePorts = () => Promise.all(rpcServers.map((server) => server.close()));
   try {
+    await Promise.race([failure.promise, node.replay()]);
     await rpcServer.listen(listening.hosts, listening.port);
     for (const { hosts, port, tls, servesApi } of etcdMode?.clientPorts ?? []) {
       const server = newRpcServer(hosts, { tls, guard: forClients(guard) });

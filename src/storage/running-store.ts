@@ -5,6 +5,7 @@ import type { Configuration } from "../raft/configuration.ts";
 import type { LogIndex } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
+import type { CommitFiles } from "./commit-files.ts";
 import type { FileSystem, Lock } from "./file-system.ts";
 import { raisedAtAfter } from "./raised-format.ts";
 import { corrupted } from "./refusal.ts";
@@ -24,6 +25,7 @@ export interface StoreParts {
   readonly directory: string;
   readonly stateFile: StateFile;
   readonly log: SegmentedLog;
+  readonly commitFiles: CommitFiles;
   /** The snapshot in use. */
   readonly snapshot: SnapshotInfo | null;
   readonly lock: Lock;
@@ -57,6 +59,10 @@ export class RunningStore implements Store {
     await this.#parts.log.sync();
     this.#requireNextFile();
     this.#isBusy = false;
+  }
+
+  saveCommitted(position: SnapshotPosition, coversServed: boolean): Promise<void> {
+    return this.#parts.commitFiles.save(position, coversServed);
   }
 
   async prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter> {

@@ -3,6 +3,7 @@ import { RaftKvError } from "../base/errors.ts";
 import type { Entry, ServerId, Term } from "../raft/entry.ts";
 import { ORIGIN, type SnapshotPosition } from "../raft/snapshot-position.ts";
 import { refuseCorrupt } from "./corrupt-mark.ts";
+import { STOP_MARK } from "./commit-files.ts";
 import type { FileSystem } from "./file-system.ts";
 import { ADVICE, corrupted, unusable } from "./refusal.ts";
 import { readSegment } from "./segment.ts";
@@ -37,7 +38,7 @@ export async function readServer(
   const state = await readState(fs, files, serverId);
   const snapshot = await readSnapshot(fs, files, state);
   const log = await readLog(fs, files, state, snapshot?.info.position ?? ORIGIN);
-  const used = new Set([state.snapshot, ...state.log]);
+  const used = new Set([state.snapshot, ...state.log, STOP_MARK]);
   const names = (await fs.listDirectory(files.directory)) ?? [];
   const unused = names.filter((name) => isServerData(name) && !used.has(name));
   await requireLatestState(fs, files, state, log, unused.filter(isSegment));

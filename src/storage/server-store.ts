@@ -8,6 +8,7 @@
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl                the state after that entry (snapshot-file.ts)
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl.tmp            a snapshot of the server's own state, being written
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl.part           a snapshot from a leader, being received
+ *   <stateDir>/server_<i>/commit-hint         with the stop mark beside it: what is known to be committed (commit-files.ts)
  *
  * One rule makes every change safe: a log or snapshot file counts only while the state file names it. So a file is
  * complete and durable before it is named, and it is deleted after it is named no longer. The state file itself is
@@ -46,6 +47,7 @@ import type { Configuration } from "../raft/configuration.ts";
 import type { ServerId } from "../raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../raft/hard-state.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
+import { COMMIT_HINT, CommitFiles } from "./commit-files.ts";
 import { makeDirectoryDurably, replaceFile } from "./durable-files.ts";
 import type { FileSystem, Lock } from "./file-system.ts";
 import { migrateFormat1 } from "./legacy/format1-migration.ts";
@@ -96,6 +98,10 @@ export async function createServerStore(
   await makeDirectoryDurably(fs, files.directory);
   const lock = await takeLock(fs, files, serverId);
   try {
+    if (names.includes(COMMIT_HINT)) {
+      await fs.removeFile(`${files.directory}/${COMMIT_HINT}`);
+      await fs.syncDirectory(files.directory);
+    }
     const name = snapshot === undefined ? null : await writeFirstSnapshot(fs, files, identity, snapshot);
     const state = { identity, hardState, snapshot: name, log: [] };
     await replaceFile(fs, files.stateFile, encodeStateFile(state));
@@ -132,7 +138,10 @@ export async function openServerStore(
     await fs.syncDirectory(stateDir);
     const { directory } = files;
     for (const path of leftOvers) await fs.removeFile(path);
-    if (leftOvers.length > 0) await fs.syncDirectory(directory);
+    const commitFiles = new CommitFiles(fs, directory, identity.clusterId);
+    const known = await commitFiles.take(found);
+    // Always: the previous process may have been killed right after it deleted the stop mark.
+    await fs.syncDirectory(directory);
     const stateFile = new StateFile(patientFs, files.stateFile, state);
     const saveNames = (log: readonly string[]): Promise<void> => stateFile.save({ log });
     const log = await SegmentedLog.open(
@@ -144,13 +153,14 @@ export async function openServerStore(
     const parts = { fs, patientFs, directory, stateFile, log, snapshot: snapshot?.info ?? null, lock };
     const { base, entries } = found;
     return {
-      store: new RunningStore(parts),
+      store: new RunningStore({ ...parts, commitFiles }),
       recovered: {
         identity,
         hardState,
         snapshot,
         log: { base, entries },
         repairs: [...converted, ...repairs],
+        ...known,
       },
     };
   } catch (error) {
@@ -171,6 +181,7 @@ export async function eraseServer(fs: FileSystem, stateDir: string, serverId: Se
   try {
     await removeState(fs, files);
     if (names.includes(FORMAT_1_RESERVE)) await fs.removeFile(`${files.directory}/${FORMAT_1_RESERVE}`);
+    if (names.includes(COMMIT_HINT)) await fs.removeFile(`${files.directory}/${COMMIT_HINT}`);
     for (const name of names.filter(isServerData)) await fs.removeFile(`${files.directory}/${name}`);
     await fs.syncDirectory(files.directory);
     await fs.removeFile(files.lock);

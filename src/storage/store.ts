@@ -28,6 +28,8 @@ export interface Recovered {
     readonly base: SnapshotPosition;
     readonly entries: readonly Entry[];
   };
+  /** What `saveCommitted` has left, if the log has that entry. */
+  readonly committed?: { readonly index: LogIndex; readonly coversServed: boolean };
   /** What the start has changed, for example a torn write that it cut off; one line each. */
   readonly repairs: readonly string[];
 }
@@ -59,6 +61,11 @@ export interface Store {
    * The write "compact" uses the snapshot that was prepared last, "install" the one that was received last.
    */
   persist(persist: Persist): Promise<void>;
+  /**
+   * Tells the next start that an entry is committed, if the disk has room. One call at a time, beside `persist`. `coversServed`: the
+   * server stops, and has never served a later state. Only then is anything synced, which may reject as `persist` does.
+   */
+  saveCommitted(position: SnapshotPosition, coversServed: boolean): Promise<void>;
   /** The snapshot in use; null if there is none. */
   readonly snapshotInfo: SnapshotInfo | null;
   /** Begins a snapshot of this server's own state, one at a time. The write "compact" puts it to use. */

@@ -75,6 +75,8 @@ export class FakeStore implements Store {
       snapshot: snapshot === null ? null : load(snapshot),
       log: { base, entries: [...entries] },
       repairs: [],
+      // A new server has served nothing, so it asks for no read index besides those of the test.
+      committed: { index: 0, coversServed: hardState.currentTerm === 0 },
     };
   }
 
@@ -89,6 +91,8 @@ export class FakeStore implements Store {
     this.hardState = persist.hardState ?? this.hardState;
     for (const write of persist.writes) this.#write(write);
   }
+
+  async saveCommitted(): Promise<void> {}
 
   async prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter> {
     assert(this.prepared === null, "one at a time");

@@ -17,9 +17,9 @@ async function clientOf(diskFull: boolean, leadersAnswer: Buffer | null): Promis
   const context: Partial<Record<keyof AlarmContext, unknown>> = {
     headers: new ResponseHeaders("cluster", 1, () => 1),
     machine: new KvStateMachine(),
-    node: { status: () => ({ id: 1, diskFull }) },
+    node: { status: () => ({ id: 1, diskFull }), stall: null },
     rights: EVERY_RIGHT,
-    access: { atLeader: async () => leadersAnswer },
+    access: { resumed: async () => {}, atLeader: async () => leadersAnswer },
     hasLeader: () => true,
     queue: new TurnQueue(),
   };

@@ -39,7 +39,11 @@ beforeEach(async () => {
     hub,
     headers,
     clock,
-    access: { hasOwnWrites: () => Promise.resolve(), ready: () => Promise.resolve() },
+    access: {
+      resumed: async () => {},
+      hasOwnWrites: () => Promise.resolve(),
+      ready: () => Promise.resolve(),
+    },
     rights: EVERY_RIGHT,
     queue: new TurnQueue(),
     hasLeader: () => hasLeader,

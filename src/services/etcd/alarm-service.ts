@@ -46,6 +46,7 @@ export function alarmMethod(context: AlarmContext): EtcdMethod {
     if (node.stall !== null) throw etcdError("request timed out");
     // Lists the full disk of this server, or else that of the leader, which stops all writes.
     const { id, diskFull } = node.status();
+    if (diskFull) await access.resumed(call);
     const response = diskFull ? null : await access.atLeader(call, ALARM, request, NO_NEEDS);
     const ofDisk = { member: String(memberIdOf(id)), type: NO_SPACE };
     const { alarms } = diskFull

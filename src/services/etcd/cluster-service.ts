@@ -25,11 +25,13 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
   const memberList: Serve = async (_, request, call) => {
     // The field `linearizable`.
     if (request.length > 0) await access.ready(call, NO_NEEDS);
-    else rights.check(call, NO_NEEDS);
+    else await access.resumed(call);
+    rights.check(call, NO_NEEDS);
     return Buffer.concat([headers.field(0), encodeMessage(memberFields(2, members.list()))]);
   };
 
   const status: Serve = async (_context, _request, call) => {
+    await access.resumed(call);
     rights.check(call, NO_NEEDS);
     const { leaderId, currentTerm, lastLogIndex, configuration, id, diskFull } = node.status();
     const sizeBytes = Math.max(1, machine.store.byteLength);

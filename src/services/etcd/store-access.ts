@@ -19,6 +19,7 @@ import { NO_NEEDS, type Needs, type Rights } from "../rights.ts";
 import { ANSWER_LOST, etcdError, type EtcdErrorText } from "./errors.ts";
 import { revisionOf, type ResponseHeaders } from "./header.ts";
 import { CONNECTION_LOST, ROUTED_CALL, type Caller, type LeaderCalls } from "./leader-calls.ts";
+import { untilResumed } from "./resumed.ts";
 
 const MAX_WAIT_MS = 7000;
 const RETRY_MS = 20;
@@ -82,8 +83,14 @@ export class StoreAccess {
   /** Resolves when this server has applied what its clients have written, or cannot. Rejects if the caller lacks a right. */
   async local(call: Caller, needs: Needs): Promise<void> {
     if (this.#rights.isCatchingUp) return this.ready(call, needs);
+    if (!this.#node.hasResumed) await this.resumed(call);
     await this.hasOwnWrites();
     this.#rights.check(call, needs);
+  }
+
+  /** Resolves when this server has every state that it has served before its start. Rejects with GrpcError. */
+  resumed(call: Caller): Promise<void> {
+    return untilResumed(this.#node, this.#clock, call);
   }
 
   /** As `local`, for callers that check the rights themselves. */

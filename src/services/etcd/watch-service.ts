@@ -25,7 +25,7 @@ import {
 } from "./watch-messages.ts";
 
 export interface WatchContext extends LeaderContext {
-  readonly access: Pick<StoreAccess, "hasOwnWrites" | "ready">;
+  readonly access: Pick<StoreAccess, "hasOwnWrites" | "ready" | "resumed">;
   readonly rights: Pick<Rights, "check" | "refusalOf" | "latest" | "onChange" | "isCatchingUp">;
   readonly hub: WatchHub;
   readonly headers: ResponseHeaders;
@@ -75,6 +75,7 @@ class WatchStream implements Task {
 
   /** Resolves when the client is gone. Rejects with GrpcError. */
   async serve(): Promise<void> {
+    await this.#context.access.resumed(this.#stream.call);
     if (this.#context.rights.isCatchingUp) await this.#context.access.ready(this.#stream.call, NO_NEEDS);
     for await (const message of this.#stream) {
       // A watch that begins after a write never reports it.

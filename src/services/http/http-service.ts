@@ -16,6 +16,8 @@ export interface HttpServiceOptions {
   /** Whether the port serves only clients with TLS. Default: as the process has configured it. */
   readonly isEncrypted?: boolean;
   readonly hasLeader: () => boolean | Promise<boolean>;
+  /** Returns whether the server has not caught up since its start. */
+  readonly isBehind?: () => boolean;
   /** Returns whether a client has activated the alarm NOSPACE. */
   readonly isOutOfSpace?: () => boolean;
   readonly stall?: () => Stall | null | Promise<Stall | null>;
@@ -34,6 +36,8 @@ const STALLS: Readonly<Record<Stall, string>> = {
   commit: "no majority saves the writes",
 };
 
+const BEHIND = "this member has not caught up since its start";
+
 type Answer = (query: URLSearchParams) => Response | Promise<Response>;
 
 export function httpService({
@@ -41,6 +45,7 @@ export function httpService({
   hosts,
   isEncrypted,
   hasLeader,
+  isBehind,
   isOutOfSpace,
   isCorrupt,
   stall,
@@ -62,6 +67,9 @@ export function httpService({
       if (stalled) {
         return Response.json({ health: "false", reason: `STALLED: ${STALLS[stalled]}` }, { status: 503 });
       }
+      if (isHealthy && query.get("serializable") !== "true" && isBehind?.() === true) {
+        return Response.json({ health: "false", reason: `BEHIND: ${BEHIND}` }, { status: 503 });
+      }
       return Response.json(
         { health: String(isHealthy), reason: isHealthy ? "" : "RAFT NO LEADER" },
         { status: isHealthy ? 200 : 503 },
@@ -74,6 +82,9 @@ export function httpService({
       }
       const [isReady, stalled] = await Promise.all([hasLeader(), stall?.()]);
       if (stalled) return new Response(`[-]write failed: ${STALLS[stalled]}\n`, { status: 503 });
+      if (isReady && isBehind?.() === true) {
+        return new Response(`[-]serializable_read failed: ${BEHIND}\n`, { status: 503 });
+      }
       return isReady
         ? new Response("ok\n")
         : new Response("[-]linearizable_read failed: there is no leader\n", { status: 503 });

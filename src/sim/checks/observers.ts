@@ -4,7 +4,7 @@ import { KvStateLoader } from "../../kv/kv-state-loader.ts";
 import type { Command, PutManyCommand } from "../../kv/command.ts";
 import type { KvState } from "../../kv/kv-state.ts";
 import { KvStateMachine, type CommandResult } from "../../kv/state-machine.ts";
-import type { PeerReply } from "../../node/peer-message.ts";
+import type { PeerReply, PeerRequest } from "../../node/peer-message.ts";
 import type { Transport } from "../../node/transport.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, ServerId, Term } from "../../raft/entry.ts";
@@ -98,6 +98,7 @@ export function observeStore(store: Store, { id, checks, node, onPersisted }: St
       observeIncoming(await store.receiveSnapshot(info), (configuration) =>
         checks.snapshotContains(id, info.position, configuration),
       ),
+    saveCommitted: (position, coversServed) => store.saveCommitted(position, coversServed),
     openSnapshot: () => store.openSnapshot(),
     close: () => store.close(),
   };
@@ -205,6 +206,19 @@ function termOf(reply: PeerReply | null): Term {
       return reply.voteGranted ? 0 : reply.term;
     default:
       // The core gets the reply to a snapshot chunk a little later.
+      return 0;
+  }
+}
+
+/** Returns the term that a server must enter when it handles the request, or 0. */
+export function termOfRequest(request: PeerRequest): Term {
+  switch (request.kind) {
+    case "appendEntries":
+    case "timeoutNow":
+      return request.term;
+    case "requestVote":
+      return request.preVote ? 0 : request.term;
+    default:
       return 0;
   }
 }

@@ -258,6 +258,7 @@ export class HealedCluster {
         status.currentTerm === currentTerm &&
         !cluster.checks.elections.abstains(id) &&
         !status.diskFull &&
+        node.hasResumed &&
         status.lastLogIndex === lastLogIndex &&
         // After a full disk, a server may still be writing for a while, and does not answer heartbeats.
         status.durableIndex === lastLogIndex &&

@@ -168,7 +168,7 @@ export class SimDisk {
 
 /** Returns whether a start may need the file. It never needs the lock, or a file that was still being written. */
 function isNeeded(name: string): boolean {
-  return !/^lock$|\.tmp$|\.part$/.test(name);
+  return !/^lock$|^commit-hint$|\.tmp$|\.part$/.test(name);
 }
 
 type Delay = <T>(operation: () => Promise<T>) => Promise<T>;

@@ -24,7 +24,8 @@ import { createServerStore, eraseServer, openServerStore } from "../../storage/s
 import type { Identity, Recovered, Store } from "../../storage/store.ts";
 import { BoundedQueues } from "../checks/bounded-queues.ts";
 import type { Checks } from "../checks/checks.ts";
-import { ObservedMachine, observeStore, observeTransport } from "../checks/observers.ts";
+import { ObservedMachine, observeStore, observeTransport, termOfRequest } from "../checks/observers.ts";
+import { ServedStates } from "../checks/served-states.ts";
 import { Violation } from "../checks/violation.ts";
 import type { Environment } from "../environment.ts";
 import { crashPointOfEvent, crashPointOfOperation, type CrashPoint } from "../faults/crash-points.ts";
@@ -87,6 +88,7 @@ export class SimServer implements Endpoint {
   readonly disk: SimDisk;
   readonly #parts: ServerParts;
   readonly #clockRate: number;
+  readonly #served = new ServedStates();
   #state: ServerState = { kind: "empty" };
   /** The files were damaged since the server last ran, so it may refuse to start. */
   isDamaged = false;
@@ -234,7 +236,10 @@ export class SimServer implements Endpoint {
   /** Starts the process, if the server is down. */
   start(): void {
     if (this.#state.kind !== "down") return;
-    const process = new SimProcess(this.#parts.timeline, this.#clockRate, () => this.#parts.onRan(this));
+    const process = new SimProcess(this.#parts.timeline, this.#clockRate, () => {
+      this.#parts.onRan(this);
+      this.#served.stepped(this.node);
+    });
     this.#state = { kind: "starting", process };
     this.#record("starts");
     const diskSpace = new DiskSpace(process);
@@ -285,6 +290,7 @@ export class SimServer implements Endpoint {
     };
     checks.timeouts.started(this.id);
     this.#requests = new Map();
+    void node.replay();
     node.start();
     if (settings.leaseholders > 0) leaseClock.start();
   }
@@ -398,7 +404,7 @@ export class SimServer implements Endpoint {
     const after = node.status();
     if (request.kind === "timeoutNow" && before !== null)
       checks.transfer.askedToTakeOver(request, before, after);
-    if (!this.isStopping) checks.sawTerm(termOf(request), after);
+    if (!this.isStopping) checks.sawTerm(termOfRequest(request), after);
     const hasVoted = checks.timeouts.handled(request, after) && request.kind === "requestVote";
     if (hasVoted) this.#atCrashPoint("voted");
     void this.#answer(request, answered, reply);
@@ -483,18 +489,5 @@ export class SimServer implements Endpoint {
 
   #record(what: string, detail?: unknown): void {
     this.#parts.record({ subject: `server ${this.id}`, what, detail });
-  }
-}
-
-/** Returns the term that a server must enter when it handles the request, or 0. */
-function termOf(request: PeerRequest): Term {
-  switch (request.kind) {
-    case "appendEntries":
-    case "timeoutNow":
-      return request.term;
-    case "requestVote":
-      return request.preVote ? 0 : request.term;
-    default:
-      return 0;
   }
 }

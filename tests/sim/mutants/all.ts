@@ -7,6 +7,7 @@ import type { Mutant } from "./mutant.ts";
 import { readMutants } from "./reads.ts";
 import { rejoinMutants } from "./replaced-servers.ts";
 import { replicationMutants } from "./replication.ts";
+import { restartMutants } from "./restarts.ts";
 import { snapshotMutants } from "./snapshots.ts";
 import { storeMutants } from "./store.ts";
 import { transferMutants } from "./transfer.ts";
@@ -19,6 +20,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...rejoinMutants,
   ...snapshotMutants,
   ...readMutants,
+  ...restartMutants,
   ...membershipMutants,
   ...transferMutants,
   ...clientMutants,

@@ -1,0 +1,124 @@
+/**
+ * Finds out when a server that has started has again every state that it may have served before (P12). That takes a bound: an
+ * index that none of its earlier processes has served beyond. The end of its log is none, because a server applies committed
+ * entries before they are on its own disk. These are:
+ *
+ *   - the index that a clean stop has saved
+ *   - the end of the log of the only voter, without whose disk nothing is committed
+ *   - any read index since the start, which covers everything that was committed before
+ */
+import { votersOf } from "../raft/configuration.ts";
+import type { LogIndex } from "../raft/entry.ts";
+import type { RaftStatus } from "../raft/raft.ts";
+import type { Recovered } from "../storage/store.ts";
+import type { Timer } from "./clock.ts";
+import type { LinearizableReads } from "./linearizable-reads.ts";
+import type { NodeContext } from "./node-parts.ts";
+
+/** How far the commit hint may be behind. */
+const HINT_MS = 100;
+/** Between two requests for a read index. */
+const RETRY_MS = 50;
+
+export class Resumption {
+  readonly #context: NodeContext;
+  readonly #reads: LinearizableReads;
+  /** Infinity: the files give none. */
+  readonly #boundOfFiles: LogIndex;
+  readonly #commitIndexAtStart: LogIndex;
+  readonly #replayed = Promise.withResolvers<void>();
+  #isReplaying = true;
+  #nextRequestMs = -Infinity;
+  #hintedIndex: LogIndex;
+  /** Set until the hint is written. */
+  #hintTimer: Timer | null = null;
+  #hinting = Promise.resolve();
+  #isHalted = false;
+
+  constructor(context: NodeContext, reads: LinearizableReads, { committed }: Recovered) {
+    const status = context.raft.status();
+    this.#context = context;
+    this.#reads = reads;
+    this.#commitIndexAtStart = status.commitIndex;
+    this.#hintedIndex = status.commitIndex;
+    if (committed?.coversServed === true) this.#boundOfFiles = committed.index;
+    else this.#boundOfFiles = isOnlyVoter(status) ? status.lastLogIndex : Infinity;
+  }
+
+  /** Once true, it stays so. */
+  get hasResumed(): boolean {
+    return this.#context.machine.appliedIndex >= this.#bound;
+  }
+
+  /** Resolves when everything is applied that was known to be committed at the start, or when the node halts. */
+  get replayed(): Promise<void> {
+    return this.#replayed.promise;
+  }
+
+  /** Called in every turn, after entries are applied. */
+  update(status: RaftStatus): void {
+    if (this.#isReplaying && this.#context.machine.appliedIndex >= this.#commitIndexAtStart) {
+      this.#isReplaying = false;
+      this.#replayed.resolve();
+    }
+    if (this.#bound === Infinity && status.leaderId !== null) this.#requestReadIndex();
+    this.#planHint(status);
+  }
+
+  halt(): void {
+    this.#isHalted = true;
+    this.#hintTimer?.cancel();
+    this.#replayed.resolve();
+  }
+
+  /** Called at a clean stop, when nothing is applied any more and the log is written. */
+  async saveStop(): Promise<void> {
+    const { machine, raft } = this.#context;
+    await this.#hinting;
+    // A clean stop does not make up for a crash before it.
+    const coversServed = this.#bound <= raft.status().commitIndex;
+    const index = Math.max(machine.appliedIndex, this.#hintedIndex, coversServed ? this.#bound : 0);
+    await this.#save(index, coversServed);
+  }
+
+  get #bound(): LogIndex {
+    return Math.min(this.#boundOfFiles, this.#reads.firstReadIndex ?? Infinity);
+  }
+
+  #requestReadIndex(): void {
+    const { clock } = this.#context;
+    if (clock.nowMs() < this.#nextRequestMs) return;
+    this.#nextRequestMs = Infinity;
+    void this.#reads.read().then(() => (this.#nextRequestMs = clock.nowMs() + RETRY_MS));
+  }
+
+  #planHint(status: RaftStatus): void {
+    if (this.#hintTimer !== null || this.#isHalted || hintOf(status) <= this.#hintedIndex) return;
+    this.#hintTimer = this.#context.clock.setTimer(HINT_MS, () => {
+      this.#hinting = this.#writeHint().catch(this.#context.fail);
+    });
+  }
+
+  async #writeHint(): Promise<void> {
+    const { raft } = this.#context;
+    this.#hintedIndex = hintOf(raft.status());
+    await this.#save(this.#hintedIndex, false);
+    this.#hintTimer = null;
+    this.#planHint(raft.status());
+  }
+
+  async #save(index: LogIndex, coversServed: boolean): Promise<void> {
+    const term = this.#context.raft.termAt(index);
+    // null: a leader's snapshot is just replacing the log.
+    if (term !== null) await this.#context.store.saveCommitted({ index, term }, coversServed);
+  }
+}
+
+function hintOf({ commitIndex, durableIndex }: RaftStatus): LogIndex {
+  return Math.min(commitIndex, durableIndex);
+}
+
+function isOnlyVoter({ id, abstains, configuration, configurationIndex, commitIndex }: RaftStatus): boolean {
+  const voters = votersOf(configuration);
+  return !abstains && configurationIndex <= commitIndex && voters.length === 1 && voters[0] === id;
+}

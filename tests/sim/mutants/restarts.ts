@@ -1,0 +1,24 @@
+import { CRASHES, POWER_LOSSES } from "./focus.ts";
+import type { Mutant } from "./mutant.ts";
+
+/** Rule P12: what a server serves after a start. */
+export const restartMutants: readonly Mutant[] = [
+  {
+    name: "hint-taken-for-stop-mark",
+    rule: "P12",
+    what: "After a crash, a server serves as soon as it has applied its commit hint.",
+    file: "src/storage/commit-files.ts",
+    find: "coversServed: marked !== null",
+    replace: "coversServed: true",
+    focus: CRASHES,
+  },
+  {
+    name: "resumes-at-log-end",
+    rule: "P12",
+    what: "After a crash, a server serves as soon as it has applied its own log.",
+    file: "src/node/resumption.ts",
+    find: "isOnlyVoter(status) ? status.lastLogIndex : Infinity",
+    replace: "status.lastLogIndex",
+    focus: POWER_LOSSES,
+  },
+];
