@@ -1,6 +1,5 @@
 import { NO_CLUSTER_MESSAGE, type Cluster } from "../client/cluster.ts";
 import { deadlineIn, remainingMs, type Deadline } from "../client/deadline.ts";
-import type { Stall } from "../node/node.ts";
 import type { ServerStatus } from "../rpc/wire.ts";
 import type { WireCode } from "../rpc/wire.ts";
 import { ClusterConnection, type ClusterConnectionOptions } from "./cluster-connection.ts";
@@ -71,7 +70,7 @@ export class CurrentCluster {
   }
 
   /** Asks the leader what hangs there. */
-  async stall(): Promise<Stall | null> {
+  async stall(): Promise<"disk" | "commit" | null> {
     const stall = (await this.#leaderStatus())?.stall;
     return stall === "disk" || stall === "commit" ? stall : null;
   }

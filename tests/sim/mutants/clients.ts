@@ -204,7 +204,7 @@ export const clientMutants: readonly Mutant[] = [
     rule: "I3",
     what: "Puts that a deposed leader gave up take capacity until the next start.",
     file: "src/node/pending-proposals.ts",
-    find: "    const all = this.#pending.splice(0);\n    this.#bytes = 0;\n",
-    replace: "    const all = this.#pending.splice(0);\n",
+    find: "    this.#tickIndexes.length = 0;\n    this.#bytes = 0;\n",
+    replace: "    this.#tickIndexes.length = 0;\n",
   },
 ];
