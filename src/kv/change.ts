@@ -68,7 +68,7 @@ export function change(
   }
 }
 
-/** Without an id, the lease gets the first free one from its log index on. */
+/** Entries of 08cada9 can lack an id. Then the lease gets the first free one from its log index on. */
 function grantLease(
   store: RevisionStore,
   { lease, ttlSeconds }: GrantLeaseCommand,

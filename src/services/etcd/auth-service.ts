@@ -18,8 +18,6 @@ import type { Tokens } from "./tokens.ts";
 export interface AuthContext extends EtcdContext {
   readonly passwords: Passwords;
   readonly tokens: Tokens;
-  /** Returns a random text that nobody can guess. */
-  readonly newSecret: () => string;
   /** Resolves when the users and roles that this server has applied are saved. */
   readonly usersSaved: () => Promise<void>;
   /** Rejects with GrpcError if the servers could not recognise each other with authentication. */

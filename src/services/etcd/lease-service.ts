@@ -7,9 +7,9 @@ import { NO_LEASE, type LeaseId } from "../../kv/key-version.ts";
 import { reading, writingKeysOf, type Need } from "../rights.ts";
 import { etcdError } from "./errors.ts";
 import { lossOfLeader } from "./leader-requirement.ts";
+import { GRANT, grantLease } from "./lease-grant.ts";
 import { answerInOrder, decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
 
-const GRANT = "/etcdserverpb.Lease/LeaseGrant";
 const REVOKE = "/etcdserverpb.Lease/LeaseRevoke";
 const KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive";
 const TIME_TO_LIVE = "/etcdserverpb.Lease/LeaseTimeToLive";
@@ -29,11 +29,10 @@ export function leaseService(context: EtcdContext): readonly EtcdMethod[] {
   ];
 }
 
-const grant: Serve = async ({ access }, request, call) => {
+const grant: Serve = async (context, request, call) => {
   const { ttl, id } = decoded(request, decodeGrant);
   if (ttl > MAX_TTL_SECONDS) throw etcdError("too large lease TTL");
-  const ttlSeconds = Math.max(ttl, MIN_TTL_SECONDS);
-  return access.write(call, GRANT, request, { kind: "grantLease", lease: id, ttlSeconds });
+  return grantLease(context, call, Math.max(ttl, MIN_TTL_SECONDS), id);
 };
 
 const revoke: Serve = async ({ access }, request, call) => {

@@ -18,6 +18,8 @@ import { requestCursor } from "./request-cursor.ts";
 import type { StoreAccess } from "./store-access.ts";
 
 export interface EtcdContext extends LeaderContext {
+  /** Returns a random text that nobody can guess. */
+  readonly newSecret: () => string;
   /** For reading only. */
   readonly machine: KvStateMachine;
   readonly access: StoreAccess;

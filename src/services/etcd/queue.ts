@@ -16,6 +16,7 @@ import type { Watch } from "../../node/watch-hub.ts";
 import { NO_NEEDS } from "../rights.ts";
 import { ROUTED_CALL, type Caller } from "./leader-calls.ts";
 import { lossOfLeader } from "./leader-requirement.ts";
+import { grantLease } from "./lease-grant.ts";
 import { decoded, method, type EtcdContext, type Serve } from "./method.ts";
 
 const TXN = "/etcdserverpb.KV/Txn";
@@ -95,7 +96,7 @@ export async function takeTurn(
 ): Promise<Place | null> {
   const { machine, access, rights } = context;
   const caller = withoutDeadline(stream);
-  const lease = givenLease === NO_LEASE ? await grantLease(context, caller) : givenLease;
+  const lease = givenLease === NO_LEASE ? await newLease(context, caller) : givenLease;
   const key = `${name}/${BigInt.asUintN(64, lease).toString(16)}`;
   await transact(context, caller, entering(key, value, lease));
   let createRevision: Revision | undefined;
@@ -192,11 +193,7 @@ function changeOf(
   });
 }
 
-async function grantLease({ access }: EtcdContext, caller: Caller): Promise<LeaseId> {
-  const request = Buffer.from([integerTag(1), NEW_LEASE_SECONDS]);
-  const command = { kind: "grantLease", lease: NO_LEASE, ttlSeconds: NEW_LEASE_SECONDS } as const;
-  const cursor = new MessageCursor(
-    await access.write(caller, "/etcdserverpb.Lease/LeaseGrant", request, command),
-  );
+async function newLease(context: EtcdContext, caller: Caller): Promise<LeaseId> {
+  const cursor = new MessageCursor(await grantLease(context, caller, NEW_LEASE_SECONDS));
   return cursor.find(integerTag(2)) ? cursor.bigInteger() : NO_LEASE;
 }

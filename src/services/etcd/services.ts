@@ -85,6 +85,7 @@ export class EtcdServices {
     const access = new StoreAccess(node, machine, leader, headers, clock, rights);
     const hasLeader = (): boolean => node.status().leaderId !== null;
     const context = {
+      newSecret,
       hasLeader,
       node,
       machine,
@@ -118,7 +119,6 @@ export class EtcdServices {
         ...context,
         passwords: new Passwords(clock, newSecret()),
         tokens,
-        newSecret,
         usersSaved,
         checkPeers,
       }),
