@@ -15,9 +15,9 @@ import { randomUUID } from "node:crypto";
 import { RaftKvError } from "../base/errors.ts";
 import { initialConfiguration } from "../raft/configuration.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
-import { readBackupFile, restoredBeginning } from "../storage/backup-file.ts";
 import { temporaryPath } from "../storage/durable-files.ts";
 import type { FileSystem } from "../storage/file-system.ts";
+import { readBumpedBackup, restoredBeginning } from "../storage/restored-state.ts";
 import { createServerStore } from "../storage/server-store.ts";
 import type { SnapshotContent } from "../storage/store.ts";
 import { saveUsers, usersPath } from "../storage/users-file.ts";
@@ -29,26 +29,30 @@ export interface RestoredCluster {
   readonly clusterId: string;
   readonly position: SnapshotPosition;
   readonly keys: number;
+  readonly revision: number;
 }
 
 /**
  * Restores `file` to `stateDir`. Rejects with RaftKvError: "corruption" for a damaged file; "failedPrecondition" when
  * the file is not a snapshot or the directory is not empty; "io" and "diskFull". Then there is no new cluster.
+ * For `bump`, see readBumpedBackup.
  */
 export async function restoreCluster(
   fs: FileSystem,
   file: string,
   stateDir: string,
   servers: number,
+  bump: number = 0,
 ): Promise<RestoredCluster> {
   await requireEmpty(fs, stateDir);
-  const content = await readBackupFile(fs, file);
+  const content = await readBumpedBackup(fs, file, bump);
   const lock = new FrontendLock(fs, stateDir);
   await lock.take();
   try {
     await requireEmpty(fs, stateDir);
     const clusterId = await createCluster(fs, content, stateDir, servers);
-    return { clusterId, position: content.info.position, keys: content.state.store.size };
+    const { size: keys, revision } = content.state.store;
+    return { clusterId, position: content.info.position, keys, revision };
   } finally {
     await lock.release();
   }
@@ -71,8 +75,8 @@ async function createCluster(
 ): Promise<string> {
   const clusterId = randomUUID();
   const members = initialConfiguration([...Array(servers).keys()]);
-  const beginning = restoredBeginning(backup, members);
-  const { auth } = backup.state;
+  const beginning = restoredBeginning(backup, { clusterId, members });
+  const { auth } = beginning.snapshot.state;
   try {
     await writeClusterRecord(fs, stateDir, { state: "starting", clusterId, members });
     for (const { id: serverId } of members) {

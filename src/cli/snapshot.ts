@@ -7,10 +7,12 @@ import { integer } from "../config/value-reader.ts";
 import { MAX_MEMBERS } from "../raft/configuration.ts";
 import { readBackupFile } from "../storage/backup-file.ts";
 import { OsFileSystem } from "../storage/os-file-system.ts";
+import { UNBUMPED_RISK } from "../storage/restored-state.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument, command, option } from "./shared/command.ts";
 import { showingBytes } from "./shared/live-line.ts";
 import { done } from "./shared/result.ts";
+import { BUMP_OPTIONS, bumpOf } from "./shared/revision-bump.ts";
 import { filePath } from "./shared/values.ts";
 
 export const snapshotSaveCommand = clientCommand({
@@ -56,11 +58,24 @@ export const snapshotRestoreCommand = command({
     file: argument(filePath, 'A file that "raftkv snapshot save" has written'),
     directory: argument(filePath, "The state directory of the new cluster. It must be empty or missing"),
   },
-  options: { servers: option("N", integer(1, MAX_MEMBERS), "Number of servers of the new cluster", "3") },
-  examples: ["snapshot restore backup.json raft_state"],
-  async run({ file, directory, servers }) {
-    const { clusterId, position, keys } = await restoreCluster(new OsFileSystem(), file, directory, servers);
+  options: {
+    servers: option("N", integer(1, MAX_MEMBERS), "Number of servers of the new cluster", "3"),
+    ...BUMP_OPTIONS,
+  },
+  examples: ["snapshot restore backup.json raft_state --bump-revision 1000000000 --mark-compacted"],
+  async run({ file, directory, servers, ...flags }) {
+    const bump = bumpOf(flags);
+    const { clusterId, position, keys, revision } = await restoreCluster(
+      new OsFileSystem(),
+      file,
+      directory,
+      servers,
+      bump,
+    );
     const text = `created a cluster of ${servers} with ${keys} keys in ${directory}: start it with raftkv --start ${servers}`;
-    return done(text, { ok: true, file, directory, clusterId, servers, ...position, keys });
+    const warning = bump === 0 ? UNBUMPED_RISK : null;
+    const json = { ok: true, file, directory, clusterId, servers, ...position, keys, revision, warning };
+    const stderr = warning === null ? null : `warning: ${warning}`;
+    return { kind: "done", exitCode: 0, output: { stdout: text, stderr, json } };
   },
 });

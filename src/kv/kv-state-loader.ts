@@ -2,6 +2,7 @@ import { RaftKvError } from "../base/errors.ts";
 import { MessageCursor } from "../base/message-cursor.ts";
 import { AUTH_SECTIONS, AuthLoader } from "./auth/auth-sections.ts";
 import { ClusterInfo, parseInfoChange } from "./cluster-info.ts";
+import { BUMP_VERSION } from "./cluster-version.ts";
 import type { CommandRefusal } from "./command.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "./key-version.ts";
 import type { KvState } from "./kv-state.ts";
@@ -39,7 +40,7 @@ export class KvStateLoader {
   #clusterInfo = new ClusterInfo();
   #revision: Revision = 0;
   #compactedRevision: Revision = 0;
-  /** Of the last change. Each revision has one, from the compacted one on. */
+  /** Of the last change. Each revision has one, after the compacted one. */
   #changedAt: Revision = 0;
   /** null before the first section. */
   #retries: RetryWindow | null = null;
@@ -73,6 +74,7 @@ export class KvStateLoader {
   /** Returns null if a section is missing. */
   finish(): KvState | null {
     if (this.#retries === null || this.#revision === 0 || this.#changedAt !== this.#revision) return null;
+    if (this.#lacksCompactedChange() && this.#clusterInfo.version < BUMP_VERSION) return null;
     const auth = this.#auth.finish();
     if (auth === null) return null;
     this.#store.restoreRevisions(this.#revision, this.#compactedRevision);
@@ -85,6 +87,10 @@ export class KvStateLoader {
     };
   }
 
+  #lacksCompactedChange(): boolean {
+    return this.#compactedRevision > 1 && this.#store.history.revisionAfter(0) !== this.#compactedRevision;
+  }
+
   #addContent(kind: Kind, values: readonly unknown[], retries: RetryWindow): boolean {
     switch (kind) {
       case "revisions": {
@@ -92,8 +98,7 @@ export class KvStateLoader {
         if (values.length !== 2 || this.#revision !== 0 || !isCount(revision) || revision === 0) return false;
         if (!isCount(compacted) || compacted > revision) return false;
         [this.#revision, this.#compactedRevision] = [revision, compacted];
-        // The changes begin with the compacted revision, or with revision 2.
-        this.#changedAt = Math.max(1, compacted - 1);
+        this.#changedAt = Math.max(1, compacted);
         return true;
       }
       case "leases":
@@ -156,7 +161,7 @@ export class KvStateLoader {
       while (cursor.at < cursor.end) {
         const revision = this.#store.restoreChange(cursor);
         if (revision === null) return false;
-        const isSame = revision === this.#changedAt && this.#store.history.length > 1;
+        const isSame = revision === this.#changedAt && revision > 1;
         if (!isSame && revision !== this.#changedAt + 1) return false;
         this.#changedAt = revision;
       }

@@ -27,10 +27,10 @@ import { serverCredentials } from "../rpc/identity.ts";
 import { RpcClient } from "../rpc/rpc-client.ts";
 import type { Handlers } from "../rpc/rpc-server.ts";
 import type { ServerStatus } from "../rpc/wire.ts";
-import { readBackupFile, restoredBeginning } from "../storage/backup-file.ts";
 import { makeDirectoryDurably } from "../storage/durable-files.ts";
+import { readBumpedBackup, restoredBeginning, UNBUMPED_RISK } from "../storage/restored-state.ts";
 import { serverFiles } from "../storage/server-files.ts";
-import { createServerStore, type Beginning } from "../storage/server-store.ts";
+import { createServerStore } from "../storage/server-store.ts";
 import type { SnapshotContent } from "../storage/store.ts";
 import { askStatus } from "../rpc/probe.ts";
 import { REPLACE_WITH_ETCDCTL } from "./joining.ts";
@@ -49,6 +49,8 @@ export interface Origin {
   readonly token: string;
   /** The backup whose data the cluster begins with; null: it is empty. */
   readonly backupPath: string | null;
+  /** What is added to the revision of the backup. */
+  readonly bump: number;
 }
 
 /**
@@ -66,9 +68,15 @@ export async function bootstrap(
 ): Promise<void> {
   await checkDisk(server);
   const path = origin?.backupPath ?? null;
-  const backup = path === null ? null : await readBackupFile(server.fs, path);
-  const waiting = new WaitingServer(server, members, origin?.token ?? null, backup);
+  const bump = origin?.bump ?? 0;
+  const backup = path === null ? null : await readBumpedBackup(server.fs, path, bump);
+  const waiting = new WaitingServer(server, members, origin?.token ?? null, backup, bump);
   await holdingPort(server, () => waiting.untilCreated(stop, clusterId), waiting.handlers());
+  if (backup === null) return;
+  const log = createLogger("server", String(server.id));
+  const { size: keys, revision } = backup.state.store;
+  log.info("restored a backup", { path, keys, revision });
+  if (bump === 0) log.warn(UNBUMPED_RISK);
 }
 
 /** A server that cannot write must fail now: once the others have created the cluster, it could not join them. */
@@ -84,7 +92,7 @@ class WaitingServer {
   readonly #server: NewServer;
   readonly #members: Configuration;
   readonly #hasEtcdFlags: boolean;
-  readonly #beginning: Beginning;
+  readonly #backup: SnapshotContent | null;
   /** The flag --peers, or the flags of etcd that take its place. */
   readonly #peers: string;
   readonly #log: Logger;
@@ -96,6 +104,7 @@ class WaitingServer {
     members: Configuration,
     token: string | null,
     backup: SnapshotContent | null,
+    bump: number,
   ) {
     this.#server = server;
     this.#members = members;
@@ -103,9 +112,12 @@ class WaitingServer {
       formatPeers(members),
       ...(token === null ? [] : [`token ${token}`]),
       ...(backup === null ? [] : [`snapshot ${backup.info.position.index}/${backup.info.checksum}`]),
+      ...(bump === 0 ? [] : [`--bump-revision ${bump}`]),
+      // 08cada9 keeps the key of the backup, so it would begin with another state.
+      ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
     ].join(", ");
     this.#hasEtcdFlags = token !== null;
-    this.#beginning = backup === null ? {} : restoredBeginning(backup, members);
+    this.#backup = backup;
     this.#log = createLogger("server", String(server.id));
   }
 
@@ -199,8 +211,9 @@ class WaitingServer {
     const { fs, stateDirectory, id, addresses } = this.#server;
     const lowest = defined(this.#members[0], "a cluster has members");
     const identity = { clusterId, serverId: id, members: this.#members };
+    const beginning = this.#backup === null ? {} : restoredBeginning(this.#backup, identity);
     this.#creation = fetchSecret(this.#server, addresses.reached(lowest)).then(() =>
-      createServerStore(fs, stateDirectory, identity, this.#beginning),
+      createServerStore(fs, stateDirectory, identity, beginning),
     );
     return this.#creation;
   }

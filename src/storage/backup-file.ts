@@ -3,12 +3,9 @@
  * zero bytes, up to a multiple of 512, and then the SHA-256 of everything before. A snapshot is text, and has no zero byte itself.
  */
 import { createHash } from "node:crypto";
-import { ClusterInfo } from "../kv/cluster-info.ts";
-import type { Configuration } from "../raft/configuration.ts";
 import type { FileSystem } from "./file-system.ts";
 import { isFormat1Snapshot, readFormat1Snapshot } from "./legacy/format1-snapshot.ts";
 import { corrupted } from "./refusal.ts";
-import type { Beginning } from "./server-store.ts";
 import { chunksOf, loadSnapshot } from "./snapshot-file.ts";
 import type { SnapshotContent } from "./store.ts";
 
@@ -64,15 +61,4 @@ async function* withoutTrailer(path: string, chunks: AsyncIterable<Uint8Array>):
   if (found.length > 0 && !found.equals(Buffer.concat(expected.finish()))) {
     throw corrupted(path, expected.snapshotBytes, "this is not a snapshot of RaftKV, or it is damaged");
   }
-}
-
-/** Returns what each server of a restored cluster starts with. The old cluster's member attributes and alarms are left out. */
-export function restoredBeginning(
-  { info: { position }, state }: SnapshotContent,
-  configuration: Configuration,
-): Beginning {
-  return {
-    hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },
-    snapshot: { position, configuration, state: { ...state, clusterInfo: new ClusterInfo() } },
-  };
 }

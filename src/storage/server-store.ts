@@ -42,6 +42,7 @@
  * A start that refuses changes nothing, and names the file.
  */
 import { assert } from "../base/assert.ts";
+import { FIRST_VERSION } from "../kv/cluster-version.ts";
 import { sectionsOf, type KvState } from "../kv/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { ServerId } from "../raft/entry.ts";
@@ -103,7 +104,9 @@ export async function createServerStore(
       await fs.syncDirectory(files.directory);
     }
     const name = snapshot === undefined ? null : await writeFirstSnapshot(fs, files, identity, snapshot);
-    const state = { identity, hardState, snapshot: name, log: [] };
+    const isRaised = snapshot !== undefined && snapshot.state.clusterInfo.version > FIRST_VERSION;
+    const raisedAt = isRaised ? snapshot.position.index : undefined;
+    const state = { identity, hardState, snapshot: name, log: [], raisedAt };
     await replaceFile(fs, files.stateFile, encodeStateFile(state));
   } finally {
     await lock.release();

@@ -2,6 +2,7 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { mkdir, rm } from "node:fs/promises";
 import { join } from "node:path";
+import { snapshotBytes } from "../storage/sample-snapshot.ts";
 import { EtcdMembers } from "./etcd-members.ts";
 import { waitFor } from "./waiting.ts";
 
@@ -33,10 +34,42 @@ test("a member keeps its data over a restart, and its snapshot bootstraps anothe
     join(members.directory, "backup"),
     Buffer.concat(chunks.map(({ result }) => Buffer.from(result.blob, "base64"))),
   );
-  await members.start(1, [1], "--restore=backup");
-  expect(await post(members.clientUrl(1), "kv/range", { key: KEY })).toMatchObject([
-    { kvs: [{ value: VALUE }] },
+  const restore = ["--restore=backup", "--bump-revision=5000000000", "--mark-compacted"];
+  const restored = await members.start(1, [1], ...restore);
+  const url = members.clientUrl(1);
+  expect(await post(url, "kv/range", { key: KEY })).toMatchObject([
+    { header: { revision: "5000000002" }, kvs: [{ value: VALUE, mod_revision: "2" }] },
   ]);
+
+  // B1: ids that follow from the log would be the same in both clusters, or close to each other.
+  const grants = await Promise.all(
+    [0, 1].map((n) => post(members.clientUrl(n), "lease/grant", { TTL: 600 })),
+  );
+  const [old, fresh] = grants.map(([{ ID }]) => ID);
+  expect(Math.abs(old - fresh)).toBeGreaterThan(1000);
+  expect(await post(url, "lease/timetolive", { ID: old })).toMatchObject([{ TTL: "-1" }]);
+  const [lock] = await post(url, "lock/lock", { name: btoa("job") });
+  expect(atob(lock.key)).toMatch(/^job\/[0-9a-f]{4,16}$/);
+
+  // B4: the same flags neither restore nor bump again.
+  restored.signal("SIGTERM");
+  await restored.ended;
+  const again = await members.start(1, [1], ...restore);
+  expect(await post(url, "kv/range", { key: KEY })).toMatchObject([{ header: { revision: "5000000003" } }]);
+  again.signal("SIGTERM");
+  expect((await again.ended).output).toMatch(/nothing was restored: .* already has data/);
+});
+
+test("B2: members with different bumps form no cluster", async () => {
+  await using members = await EtcdMembers.create();
+  await Bun.write(join(members.directory, "backup"), await snapshotBytes());
+  const launched = [0, 1].map((n) =>
+    members.launch(n, [0, 1], "--restore=backup", `--bump-revision=${n + 1}`, "--mark-compacted"),
+  );
+  expect(await Promise.race(launched.map(({ ended }) => ended))).toEqual({
+    code: 1,
+    output: expect.stringMatching(/other flags: .*--bump-revision/),
+  });
 });
 
 test("P9: an added member joins once, and not again after it has lost its files", async () => {

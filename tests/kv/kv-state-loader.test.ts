@@ -95,7 +95,7 @@ test.each([
     "a change out of order, or outside of the revisions",
     [
       changes([3, "a"]),
-      changes([5, "a"]),
+      changes([6, "a"]),
       changes([4, "a"], [6, "a"]),
       changes([4, "a"], [5, "a"], [4, "a"]),
     ],
@@ -191,6 +191,12 @@ test("S5: authentication is not enabled without a root user", () => {
   const start = [FIRST, '{"revisions":[1,0]}', '{"auth":[5,"key"]}'];
   const root = ['{"users":["root","",2]}', '{"userRoles":["root","root"]}'];
   expect([refusal(start), refusal([...start, ...root])]).toEqual(["sections are missing", null]);
+});
+
+test("B2: the compacted revision may lack a change only from cluster version 2 on", () => {
+  const bumped = [FIRST, REVISIONS, changes([5, "a"], [6, "b"])];
+  const raised = JSON.stringify({ clusterInfo: ['{"kind":"version","version":2}'] });
+  expect([refusal(bumped), refusal([...bumped, raised])]).toEqual(["sections are missing", null]);
 });
 
 test("S5: the first section must be a valid capacity", () => {

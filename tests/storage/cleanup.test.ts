@@ -1,7 +1,7 @@
 /** What stays behind when an operation on the files of a server ends or fails. */
 import { expect, test } from "bun:test";
 import { MemoryDisk, type FaultPlan } from "../../src/sim/world/memory-file-system.ts";
-import { restoredBeginning } from "../../src/storage/backup-file.ts";
+import { restoredBeginning } from "../../src/storage/restored-state.ts";
 import { DraftFile } from "../../src/storage/draft-file.ts";
 import { createServerStore, eraseServer, openServerStore } from "../../src/storage/server-store.ts";
 import { readSnapshotFile } from "../../src/storage/snapshot-file.ts";
@@ -36,7 +36,10 @@ function failing(operation: string, message = "EIO"): FaultPlan {
 async function beginningFromBackup() {
   const fs = new MemoryDisk().mount();
   await writeSnapshot(fs, "/backup");
-  return restoredBeginning(await readSnapshotFile(fs, "/backup"), MEMBERS);
+  return restoredBeginning(await readSnapshotFile(fs, "/backup"), {
+    clusterId: "restored",
+    members: MEMBERS,
+  });
 }
 
 test("P5: whichever operation fails, every file is closed and the lock is released", async () => {

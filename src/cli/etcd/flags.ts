@@ -4,6 +4,7 @@ import { integer, oneOf, type ValueReader } from "../../config/value-reader.ts";
 import { LOG_LEVELS } from "../../observability/log-line.ts";
 import { flag, option, type Parameters, type ValuesOf } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
+import { BUMP_OPTIONS } from "../shared/revision-bump.ts";
 import { filePath } from "../shared/values.ts";
 
 function listOf<T>(expected: string, parse: (text: string) => T | null): ValueReader<readonly [T, ...T[]]> {
@@ -99,6 +100,7 @@ export const FLAGS = {
   "peer-auto-tls": flag("Create a certificate if there is no --peer-cert-file, and verify no member"),
   insecure: flag("Not in etcd: let other machines connect without a certificate"),
   restore: option("FILE", filePath, "Not in etcd: bootstrap the cluster with the data of this snapshot"),
+  ...BUMP_OPTIONS,
   version: flag("Print the version of etcd whose API this is"),
 } satisfies Parameters;
 

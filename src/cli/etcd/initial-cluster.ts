@@ -1,6 +1,7 @@
 /** Finds out which server a member of etcd's command line is. As in etcd, the --initial flags count only until it has files. */
 import { RaftKvError } from "../../base/errors.ts";
 import { formatAddress } from "../../config/peers.ts";
+import { createLogger } from "../../observability/logger.ts";
 import { MAX_MEMBERS } from "../../raft/configuration.ts";
 import type { ServerId } from "../../raft/entry.ts";
 import type { Creation } from "../../server/creation.ts";
@@ -8,6 +9,7 @@ import { findAddedId } from "../../server/joining.ts";
 import { OsFileSystem } from "../../storage/os-file-system.ts";
 import { readIdentities } from "../../storage/state-file.ts";
 import { UsageError } from "../shared/result.ts";
+import { bumpOf } from "../shared/revision-bump.ts";
 import type { Flags, NamedUrl } from "./flags.ts";
 
 /** Returns the member's id, and how it gets its files. Rejects with UsageError and RaftKvError. */
@@ -16,8 +18,15 @@ export async function locateMember(
   directory: string,
   stop: AbortSignal,
 ): Promise<{ readonly id: ServerId; readonly creation: Creation | null }> {
+  const bump = bumpOf(flags);
   const existing = await serverIn(directory);
-  if (existing !== null) return { id: existing, creation: null };
+  if (existing !== null) {
+    warnNotRestored(
+      flags,
+      `${directory} already has data, which is served. A restore needs an empty --data-dir`,
+    );
+    return { id: existing, creation: null };
+  }
   const urls = initialUrls(flags);
   const own = urls.filter(({ name }) => name === flags.name).map(formatAddress);
   if (own.length === 0) throw new UsageError(`--initial-cluster has no member ${JSON.stringify(flags.name)}`);
@@ -27,9 +36,11 @@ export async function locateMember(
     );
   }
   if (flags["initial-cluster-state"] === "existing") {
+    warnNotRestored(flags, "with --initial-cluster-state existing, the data comes from the other members");
     const contacts = urls.filter(({ name }) => name !== flags.name).map(formatAddress);
     return { id: await findAddedId(own, contacts, stop), creation: { kind: "join", contacts } };
   }
+  if (bump > 0 && flags.restore === null) throw new UsageError("--bump-revision needs --restore");
   // Sorted, so that the members agree on their ids in whichever order their flags list them.
   const named = urls
     .filter((url) => url === urls.find(({ name }) => name === url.name))
@@ -38,11 +49,17 @@ export async function locateMember(
     throw new UsageError(`--initial-cluster must have at most ${MAX_MEMBERS} members, with distinct URLs`);
   }
   const members = named.map((url, id) => ({ id, address: formatAddress(url), voter: true }));
-  const origin = { token: flags["initial-cluster-token"], backupPath: flags.restore };
+  const origin = { token: flags["initial-cluster-token"], backupPath: flags.restore, bump };
   return {
     id: named.findIndex(({ name }) => name === flags.name),
     creation: { kind: "bootstrap", members, origin },
   };
+}
+
+/** Not an error: a service manager starts a member with the same flags every time (B4). */
+function warnNotRestored({ restore, "bump-revision": bump }: Flags, why: string): void {
+  if (restore !== null || bump > 0)
+    createLogger("server").warn(`nothing was restored: ${why}`, { restore, bump });
 }
 
 function initialUrls(flags: Flags): readonly NamedUrl[] {

@@ -1,0 +1,20 @@
+/** The flags of `etcdutl snapshot restore` that every command has which restores. */
+import { integer } from "../../config/value-reader.ts";
+import { MAX_BUMPED_REVISION } from "../../storage/restored-state.ts";
+import { flag, option, type Parameters, type ValuesOf } from "./command.ts";
+import { UsageError } from "./result.ts";
+
+export const BUMP_OPTIONS = {
+  "bump-revision": option("N", integer(0, MAX_BUMPED_REVISION), "Add N to the restored revision", "0"),
+  "mark-compacted": flag("With --bump-revision: tell older watchers to read again"),
+} satisfies Parameters;
+
+/** Returns what to add to the revision. Throws UsageError for one flag without the other, as etcdutl does. */
+export function bumpOf({
+  "bump-revision": bump,
+  "mark-compacted": isCompacted,
+}: ValuesOf<typeof BUMP_OPTIONS>): number {
+  if (bump > 0 && !isCompacted) throw new UsageError("--bump-revision needs --mark-compacted");
+  if (bump === 0 && isCompacted) throw new UsageError("--mark-compacted needs a --bump-revision above 0");
+  return bump;
+}
