@@ -41,6 +41,7 @@ function serverAfter(
   const written: unknown[] = [];
   const node = {
     status: () => ({ role, noopIndex, currentTerm: 1 }),
+    hasResumed: true,
     read: async () => {
       applyAll(machine, missing.map(authCommand));
       return { kind: "ready" };

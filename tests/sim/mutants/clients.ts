@@ -160,8 +160,8 @@ export const clientMutants: readonly Mutant[] = [
     rule: "P8",
     what: "Only the first write of a batch takes effect.",
     file: "src/kv/state-machine.ts",
-    find: "of lastWrites(command.writes)) this",
-    replace: "of lastWrites(command.writes.slice(0, 1))) this",
+    find: "of lastWrites(command.writes)) this.#store.put(",
+    replace: "of lastWrites(command.writes.slice(0, 1))) this.#store.put(",
     focus: BATCHES,
   },
   {
@@ -169,8 +169,8 @@ export const clientMutants: readonly Mutant[] = [
     rule: "P8",
     what: "When a batch writes a key twice, the first value remains.",
     file: "src/kv/state-machine.ts",
-    find: "of lastWrites(command.writes)) this",
-    replace: "of lastWrites(command.writes.toReversed())) this",
+    find: "of lastWrites(command.writes)) this.#store.put(",
+    replace: "of lastWrites(command.writes.toReversed())) this.#store.put(",
     focus: BATCHES,
   },
   {
