@@ -92,7 +92,7 @@ compare: build ## Measure RaftKV beside etcd, for ten minutes; needs Go, and roo
 
 conformance: build $(VENV_STAMP) ## Test gRPC, the API of etcd and the web pages; needs Go, Rust and Chromium
 	RAFTKV_LONG_TESTS=1 $(BUN) test tests/web; web=$$?; \
-	$(BUN) tests/grpc/conformance.ts; grpc=$$?; $(BUN) tests/conformance/etcd.ts && exit $$((web || grpc))
+	$(BUN) tests/net/grpc/conformance.ts; grpc=$$?; $(BUN) tests/conformance/etcd.ts && exit $$((web || grpc))
 
 install: $(MODULES_STAMP) ## Install the dependencies; the other targets do it when needed
 

@@ -5,7 +5,7 @@ import { basename } from "node:path";
 import { hasOption, runCommandLine } from "./cli/command-line.ts";
 import { failed, type Job, type Service } from "./cli/shared/result.ts";
 import { print } from "./cli/shared/terminal.ts";
-import { createLogger } from "./observability/logger.ts";
+import { createLogger } from "./base/observability/logger.ts";
 
 // A function, because a compiled executable may not be able to await at the top level of a module.
 void main();

@@ -35,7 +35,7 @@ const PARTS: Readonly<Record<string, Part>> = {
   "crash-points": {
     what: "crashes of a server at every operation on its disk",
     minutes: 2,
-    command: ["env", "SOAK=1", BUN, "test", "--timeout", "1800000", "tests/storage/crash.test.ts"],
+    command: ["env", "SOAK=1", BUN, "test", "--timeout", "1800000", "tests/engine/storage/crash.test.ts"],
   },
   torture: {
     what: "killed servers, damaged files and full disks",

@@ -1,5 +1,5 @@
 /** `raftkv auth …`: whether clients need a user. */
-import { EtcdClient } from "../client/etcd-client.ts";
+import { EtcdClient } from "./client/etcd-client.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { done } from "./shared/result.ts";
 

@@ -1,8 +1,8 @@
-import { benchJson, benchText } from "../bench/report.ts";
-import { runBench } from "../bench/run.ts";
-import { FrontendTarget, ServersTarget } from "../bench/target.ts";
-import { askSeeds, seedAddresses, type Seed } from "../client/seed-search.ts";
-import { integer, oneOf } from "../config/value-reader.ts";
+import { benchJson, benchText } from "./bench/report.ts";
+import { runBench } from "./bench/run.ts";
+import { FrontendTarget, ServersTarget } from "./bench/target.ts";
+import { askSeeds, seedAddresses, type Seed } from "../frontend/seed-search.ts";
+import { integer, oneOf } from "../base/config/value-reader.ts";
 import { OLD_BENCH_OPTIONS } from "./legacy/spellings.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { option } from "./shared/command.ts";

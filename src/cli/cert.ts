@@ -1,10 +1,10 @@
 /** `raftkv cert …`: certificates for TLS. */
 import { join } from "node:path";
 import { RaftKvError } from "../base/errors.ts";
-import { writeOutputFile } from "../backup/output-file.ts";
-import { integer } from "../config/value-reader.ts";
-import { makeDirectoryDurably } from "../storage/durable-files.ts";
-import { OsFileSystem } from "../storage/os-file-system.ts";
+import { writeOutputFile } from "./backup/output-file.ts";
+import { integer } from "../base/config/value-reader.ts";
+import { makeDirectoryDurably } from "../engine/storage/durable-files.ts";
+import { OsFileSystem } from "../engine/storage/os-file-system.ts";
 import { createCa, createCertificate, type Certificate, type Subject } from "./shared/certificates.ts";
 import { argument, command, option } from "./shared/command.ts";
 import { done, type CommandResult } from "./shared/result.ts";

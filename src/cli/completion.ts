@@ -1,5 +1,5 @@
 /** `raftkv completion`: scripts that complete commands and options, generated from their definitions. */
-import { oneOf } from "../config/value-reader.ts";
+import { oneOf } from "../base/config/value-reader.ts";
 import { argument, command, type CliCommand } from "./shared/command.ts";
 import { done } from "./shared/result.ts";
 

@@ -1,4 +1,4 @@
-import { EtcdClient } from "../client/etcd-client.ts";
+import { EtcdClient } from "./client/etcd-client.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument, flag } from "./shared/command.ts";
 import { argumentBytes, BASE64_OPTION, rangeFields } from "./shared/keys.ts";

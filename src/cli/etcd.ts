@@ -1,13 +1,13 @@
 /** `raftkv etcd`, or a link named etcd: one server with the command line and the ports of etcd. */
 import { resolve } from "node:path";
 import { selfCommand } from "../base/self-command.ts";
-import { defaultConfig, type Config } from "../config/config.ts";
-import { formatUrl } from "../config/peers.ts";
-import { LOG_LEVELS } from "../observability/log-line.ts";
-import { configureLogging, createLogger } from "../observability/logger.ts";
+import { defaultConfig, type Config } from "../base/config/config.ts";
+import { formatUrl } from "../base/config/peers.ts";
+import { LOG_LEVELS } from "../base/observability/log-line.ts";
+import { configureLogging, createLogger } from "../base/observability/logger.ts";
 import { startServer, type RunningServer } from "../server/server.ts";
-import { ETCD_VERSION } from "../services/etcd/header.ts";
-import { SERVER_ENVIRONMENT } from "../supervisor/launcher.ts";
+import { ETCD_VERSION } from "../api/etcd/header.ts";
+import { SERVER_ENVIRONMENT } from "../frontend/supervisor/launcher.ts";
 import { FLAGS, readFlags, type Flags } from "./etcd/flags.ts";
 import { locateMember } from "./etcd/initial-cluster.ts";
 import { clientPorts, peerPort } from "./etcd/ports.ts";

@@ -1,8 +1,8 @@
-import { exportLines } from "../backup/export.ts";
-import { takeLeaderSnapshot } from "../backup/leader-snapshot.ts";
-import { writeOutputFile } from "../backup/output-file.ts";
-import { FrontendClient } from "../client/frontend-client.ts";
-import { OsFileSystem } from "../storage/os-file-system.ts";
+import { exportLines } from "./backup/export.ts";
+import { takeLeaderSnapshot } from "./backup/leader-snapshot.ts";
+import { writeOutputFile } from "./backup/output-file.ts";
+import { FrontendClient } from "./client/frontend-client.ts";
+import { OsFileSystem } from "../engine/storage/os-file-system.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument } from "./shared/command.ts";
 import { showingBytes } from "./shared/live-line.ts";

@@ -1,5 +1,5 @@
-import { EtcdClient } from "../client/etcd-client.ts";
-import { oneOf } from "../config/value-reader.ts";
+import { EtcdClient } from "./client/etcd-client.ts";
+import { oneOf } from "../base/config/value-reader.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument, flag, option } from "./shared/command.ts";
 import { printKeys } from "./shared/key-listing.ts";

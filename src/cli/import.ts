@@ -1,8 +1,8 @@
 import { RaftKvError } from "../base/errors.ts";
-import { importLines } from "../backup/import.ts";
-import { LineError } from "../backup/json-lines.ts";
-import { EtcdClient } from "../client/etcd-client.ts";
-import { FrontendClient } from "../client/frontend-client.ts";
+import { importLines } from "./backup/import.ts";
+import { LineError } from "./backup/json-lines.ts";
+import { EtcdClient } from "./client/etcd-client.ts";
+import { FrontendClient } from "./client/frontend-client.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument } from "./shared/command.ts";
 import { LiveLine } from "./shared/live-line.ts";

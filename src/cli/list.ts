@@ -1,5 +1,5 @@
-import { EtcdClient } from "../client/etcd-client.ts";
-import { integer } from "../config/value-reader.ts";
+import { EtcdClient } from "./client/etcd-client.ts";
+import { integer } from "../base/config/value-reader.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { flag, option } from "./shared/command.ts";
 import { printKeys } from "./shared/key-listing.ts";

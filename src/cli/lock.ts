@@ -1,6 +1,6 @@
 import { describeError, RaftKvError } from "../base/errors.ts";
-import { EtcdClient } from "../client/etcd-client.ts";
-import { HeldLease } from "../client/held-lease.ts";
+import { EtcdClient } from "./client/etcd-client.ts";
+import { HeldLease } from "./client/held-lease.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument, option } from "./shared/command.ts";
 import { LiveLine } from "./shared/live-line.ts";

@@ -1,7 +1,7 @@
 /** `raftkv member …`: which servers belong to the cluster. */
-import { FrontendClient } from "../client/frontend-client.ts";
-import { leaderOf } from "../rpc/leader-of.ts";
-import type { MemberStatus } from "../rpc/wire.ts";
+import { FrontendClient } from "./client/frontend-client.ts";
+import { leaderOf } from "../net/wire/leader-of.ts";
+import type { MemberStatus } from "../net/wire/wire.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { flag, option } from "./shared/command.ts";
 import { SERVER_ID } from "./shared/options.ts";

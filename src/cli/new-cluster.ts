@@ -1,7 +1,7 @@
 import { RaftKvError } from "../base/errors.ts";
-import { FrontendClient } from "../client/frontend-client.ts";
-import { integer } from "../config/value-reader.ts";
-import { MAX_MEMBERS } from "../raft/configuration.ts";
+import { FrontendClient } from "./client/frontend-client.ts";
+import { integer } from "../base/config/value-reader.ts";
+import { MAX_MEMBERS } from "../engine/raft/configuration.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument, flag } from "./shared/command.ts";
 import { done } from "./shared/result.ts";

@@ -1,8 +1,8 @@
 import { isUtf8 } from "node:buffer";
 import { RaftKvError } from "../base/errors.ts";
-import { EtcdClient } from "../client/etcd-client.ts";
-import { FrontendClient } from "../client/frontend-client.ts";
-import { MAX_MESSAGE_BYTES } from "../rpc/definition.ts";
+import { EtcdClient } from "./client/etcd-client.ts";
+import { FrontendClient } from "./client/frontend-client.ts";
+import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument, option } from "./shared/command.ts";
 import { done } from "./shared/result.ts";

@@ -1,4 +1,4 @@
-import { FrontendClient } from "../client/frontend-client.ts";
+import { FrontendClient } from "./client/frontend-client.ts";
 import { decodeText } from "../base/text.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { SERVER_ID } from "./shared/options.ts";

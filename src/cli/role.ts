@@ -1,7 +1,7 @@
 /** `raftkv role …`: manages roles and their permissions. */
-import { EtcdClient, type EtcdPermission } from "../client/etcd-client.ts";
-import { oneOf } from "../config/value-reader.ts";
-import { keysWithPrefix } from "../kv/key-range.ts";
+import { EtcdClient, type EtcdPermission } from "./client/etcd-client.ts";
+import { oneOf } from "../base/config/value-reader.ts";
+import { keysWithPrefix } from "../engine/kv/key-range.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument, flag, option } from "./shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText, rangeFields } from "./shared/keys.ts";

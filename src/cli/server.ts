@@ -1,18 +1,18 @@
 import { resolve } from "node:path";
 import { selfCommand } from "../base/self-command.ts";
-import { serverAddress, serverPort, type Config } from "../config/config.ts";
+import { serverAddress, serverPort, type Config } from "../base/config/config.ts";
 import {
   formatAddress,
   listenHosts,
   parseHostAndPort,
   type HostAndPort,
   type PeerAddress,
-} from "../config/peers.ts";
-import { oneOf, serverId } from "../config/value-reader.ts";
+} from "../base/config/peers.ts";
+import { oneOf, serverId } from "../base/config/value-reader.ts";
 import type { Creation } from "../server/creation.ts";
 import { startServer, type Listening } from "../server/server.ts";
-import { SERVER_ENVIRONMENT } from "../supervisor/launcher.ts";
-import { processName } from "../supervisor/process-table.ts";
+import { SERVER_ENVIRONMENT } from "../frontend/supervisor/launcher.ts";
+import { processName } from "../frontend/supervisor/process-table.ts";
 import { OLD_SERVER_OPTIONS } from "./legacy/spellings.ts";
 import { command, flag, option } from "./shared/command.ts";
 import { checkReach, configure } from "./shared/configuration.ts";

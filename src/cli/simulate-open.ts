@@ -1,6 +1,6 @@
 /** `raftkv simulate --seed N --open`: serves the playground with a recording of the run. */
-import { recordSimulation } from "../playback/record-simulation.ts";
-import { SIMULATION_PATH } from "../playback/recording.ts";
+import { recordSimulation } from "../sim/playback/record-simulation.ts";
+import { SIMULATION_PATH } from "../sim/playback/recording.ts";
 import { runSingleSeed, type SingleRunOptions } from "../sim/campaign/single-run.ts";
 import { pageResponse } from "../web/pages.ts";
 import type { Service } from "./shared/result.ts";

@@ -1,4 +1,4 @@
-import { integer } from "../config/value-reader.ts";
+import { integer } from "../base/config/value-reader.ts";
 import { linesOf, SIMULATE_WORKER_COMMAND } from "../sim/campaign/workers.ts";
 import { seedReport } from "../sim/campaign/tally.ts";
 import { simulate } from "../sim/simulation.ts";

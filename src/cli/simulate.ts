@@ -1,5 +1,5 @@
 import { availableParallelism } from "node:os";
-import { integer, type ValueReader } from "../config/value-reader.ts";
+import { integer, type ValueReader } from "../base/config/value-reader.ts";
 import { runCampaign } from "../sim/campaign/campaign.ts";
 import type { SimulationReport } from "../sim/campaign/report.ts";
 import { runSingleSeed } from "../sim/campaign/single-run.ts";

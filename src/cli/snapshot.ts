@@ -1,13 +1,13 @@
 /** `raftkv snapshot …`: backups of a whole cluster. */
-import { takeLeaderSnapshot } from "../backup/leader-snapshot.ts";
-import { writeOutputFile } from "../backup/output-file.ts";
-import { restoreCluster } from "../backup/restore.ts";
-import { FrontendClient } from "../client/frontend-client.ts";
-import { integer } from "../config/value-reader.ts";
-import { MAX_MEMBERS } from "../raft/configuration.ts";
-import { readBackupFile } from "../storage/backup-file.ts";
-import { OsFileSystem } from "../storage/os-file-system.ts";
-import { UNBUMPED_RISK } from "../storage/restored-state.ts";
+import { takeLeaderSnapshot } from "./backup/leader-snapshot.ts";
+import { writeOutputFile } from "./backup/output-file.ts";
+import { restoreCluster } from "./backup/restore.ts";
+import { FrontendClient } from "./client/frontend-client.ts";
+import { integer } from "../base/config/value-reader.ts";
+import { MAX_MEMBERS } from "../engine/raft/configuration.ts";
+import { readBackupFile } from "../engine/storage/backup-file.ts";
+import { OsFileSystem } from "../engine/storage/os-file-system.ts";
+import { UNBUMPED_RISK } from "../engine/storage/restored-state.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument, command, option } from "./shared/command.ts";
 import { showingBytes } from "./shared/live-line.ts";

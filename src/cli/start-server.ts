@@ -1,4 +1,4 @@
-import { FrontendClient } from "../client/frontend-client.ts";
+import { FrontendClient } from "./client/frontend-client.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { SERVER_ID } from "./shared/options.ts";
 import { done } from "./shared/result.ts";

@@ -1,7 +1,7 @@
-import { FrontendClient } from "../client/frontend-client.ts";
-import { reportedVersion } from "../kv/cluster-version.ts";
-import { leaderOf } from "../rpc/leader-of.ts";
-import type { MemberStatus } from "../rpc/wire.ts";
+import { FrontendClient } from "./client/frontend-client.ts";
+import { reportedVersion } from "../engine/kv/cluster-version.ts";
+import { leaderOf } from "../net/wire/leader-of.ts";
+import type { MemberStatus } from "../net/wire/wire.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { done } from "./shared/result.ts";
 import { renderTable, type Cell } from "./shared/table.ts";

@@ -1,6 +1,6 @@
 import { RaftKvError } from "../base/errors.ts";
-import { FrontendClient } from "../client/frontend-client.ts";
-import { serverId } from "../config/value-reader.ts";
+import { FrontendClient } from "./client/frontend-client.ts";
+import { serverId } from "../base/config/value-reader.ts";
 import { decodeText } from "../base/text.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { option } from "./shared/command.ts";

@@ -1,6 +1,6 @@
 /** `raftkv user …`: manages users. */
 import { RaftKvError } from "../base/errors.ts";
-import { EtcdClient } from "../client/etcd-client.ts";
+import { EtcdClient } from "./client/etcd-client.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument, flag, option } from "./shared/command.ts";
 import { askPassword, passwordIn } from "./shared/password.ts";

@@ -1,6 +1,6 @@
 import { RaftKvError } from "../base/errors.ts";
-import { EtcdClient, type EtcdEvent, type WatchResponse } from "../client/etcd-client.ts";
-import { integer } from "../config/value-reader.ts";
+import { EtcdClient, type EtcdEvent, type WatchResponse } from "./client/etcd-client.ts";
+import { integer } from "../base/config/value-reader.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument, flag, option } from "./shared/command.ts";
 import {

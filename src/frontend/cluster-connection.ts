@@ -1,14 +1,14 @@
 import { RaftKvError } from "../base/errors.ts";
-import type { ServerId, Term } from "../raft/entry.ts";
-import type { ServerStatus } from "../rpc/wire.ts";
-import type { AddressOverrides, Cluster } from "../client/cluster.ts";
-import { remainingMs, type Deadline } from "../client/deadline.ts";
+import type { ServerId, Term } from "../engine/raft/entry.ts";
+import type { ServerStatus } from "../net/wire/wire.ts";
+import type { AddressOverrides, Cluster } from "./cluster.ts";
+import { remainingMs, type Deadline } from "../base/deadline.ts";
 import {
   ServerClients,
   type StatusAnswer,
   type ServerClient,
   type ServerConnection,
-} from "../client/server-clients.ts";
+} from "./server-clients.ts";
 import { ClusterEvents, type ObservedMember } from "./cluster-events.ts";
 import { KnownMembers } from "./known-members.ts";
 

@@ -6,15 +6,15 @@
  *   a stream            continues at the next leader where the client has left off (stream-relay.ts).
  */
 import { integerTag, type MessageCursor } from "../base/message-cursor.ts";
-import { frameMessage } from "../grpc/message.ts";
-import type { ServerCall } from "../grpc/server-call.ts";
-import { GrpcError, STATUS } from "../grpc/status.ts";
-import { streaming, type ServerStream } from "../grpc/streaming-method.ts";
-import type { TurnQueue } from "../grpc/turn-queue.ts";
-import { unary } from "../grpc/unary-method.ts";
-import { ANSWER_LOST, etcdError } from "../services/etcd/errors.ts";
-import { answer, decoded, firstInteger, type EtcdMethod } from "../services/etcd/method.ts";
-import { SNAPSHOT } from "../services/etcd/snapshot-service.ts";
+import { frameMessage } from "../net/grpc/message.ts";
+import type { ServerCall } from "../net/grpc/server-call.ts";
+import { GrpcError, STATUS } from "../net/grpc/status.ts";
+import { streaming, type ServerStream } from "../net/grpc/streaming-method.ts";
+import type { TurnQueue } from "../net/grpc/turn-queue.ts";
+import { unary } from "../net/grpc/unary-method.ts";
+import { ANSWER_LOST, etcdError } from "../net/wire/etcd-errors.ts";
+import { answer, decoded, firstInteger, type EtcdMethod } from "../api/etcd/method.ts";
+import { SNAPSHOT } from "../api/etcd/snapshot-service.ts";
 import type { CurrentCluster } from "./current-cluster.ts";
 import type { FrontendReply } from "./frontend-reply.ts";
 import { ignoreGrpcError, LeaderStreams, type Relay } from "./leader-streams.ts";

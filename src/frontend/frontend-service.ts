@@ -1,11 +1,11 @@
 import { describeError, RaftKvError } from "../base/errors.ts";
-import { budgetFromNow, type Deadline } from "../client/deadline.ts";
-import { memberOf } from "../raft/configuration.ts";
-import type { Member, ServerId } from "../raft/entry.ts";
-import { credentialsOf } from "../rpc/identity.ts";
-import type { CallContext, Handlers } from "../rpc/rpc-server.ts";
+import { budgetFromNow, type Deadline } from "../base/deadline.ts";
+import { memberOf } from "../engine/raft/configuration.ts";
+import type { Member, ServerId } from "../engine/raft/entry.ts";
+import { credentialsOf } from "../auth/identity.ts";
+import type { CallContext, Handlers } from "../api/rpc-server.ts";
 import { encodeText } from "../base/text.ts";
-import type { CallerRights, ClusterStatus, MemberStatus, WireReply } from "../rpc/wire.ts";
+import type { CallerRights, ClusterStatus, MemberStatus, WireReply } from "../net/wire/wire.ts";
 import type { CurrentCluster } from "./current-cluster.ts";
 import { failedStartReply, OK_REPLY, type FrontendReply } from "./frontend-reply.ts";
 import type { Membership } from "./membership.ts";

@@ -1,7 +1,7 @@
-import { isSameConfiguration } from "../raft/configuration.ts";
-import type { LogIndex, Member, Term } from "../raft/entry.ts";
-import type { ServerStatus } from "../rpc/wire.ts";
-import type { AddressOverrides, Cluster } from "../client/cluster.ts";
+import { isSameConfiguration } from "../engine/raft/configuration.ts";
+import type { LogIndex, Member, Term } from "../engine/raft/entry.ts";
+import type { ServerStatus } from "../net/wire/wire.ts";
+import type { AddressOverrides, Cluster } from "./cluster.ts";
 
 type ReportedMembers = Pick<ServerStatus, "role" | "term" | "members" | "configurationIndex">;
 

@@ -1,14 +1,14 @@
-import { deadlineIn } from "../client/deadline.ts";
-import type { GrpcClient } from "../grpc/client.ts";
-import { ClientStream } from "../grpc/client-stream.ts";
-import type { Metadata } from "../grpc/metadata.ts";
-import { GrpcError } from "../grpc/status.ts";
-import type { ServerStream } from "../grpc/streaming-method.ts";
-import { credentialsOf } from "../rpc/identity.ts";
-import { MAX_CALLS_PER_CONNECTION } from "../rpc/rpc-server.ts";
-import { newGrpcClient } from "../rpc/tls.ts";
-import { etcdError } from "../services/etcd/errors.ts";
-import { CALLS_AGAIN } from "../services/etcd/queue.ts";
+import { deadlineIn } from "../base/deadline.ts";
+import type { GrpcClient } from "../net/grpc/client.ts";
+import { ClientStream } from "../net/grpc/client-stream.ts";
+import type { Metadata } from "../net/grpc/metadata.ts";
+import { GrpcError } from "../net/grpc/status.ts";
+import type { ServerStream } from "../net/grpc/streaming-method.ts";
+import { credentialsOf } from "../auth/identity.ts";
+import { MAX_CALLS_PER_CONNECTION } from "../api/rpc-server.ts";
+import { newGrpcClient } from "../net/tls.ts";
+import { etcdError } from "../net/wire/etcd-errors.ts";
+import { CALLS_AGAIN } from "../api/etcd/queue.ts";
 import { isUncertain } from "./attempt-outcome.ts";
 import type { CurrentCluster } from "./current-cluster.ts";
 

@@ -1,6 +1,6 @@
-import { remainingMs, type CallBudget, type Deadline } from "../client/deadline.ts";
-import type { ServerClient } from "../client/server-clients.ts";
-import type { ServerId } from "../raft/entry.ts";
+import { remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
+import type { ServerClient } from "./server-clients.ts";
+import type { ServerId } from "../engine/raft/entry.ts";
 import type { AttemptOutcome } from "./attempt-outcome.ts";
 import type { ClusterConnection } from "./cluster-connection.ts";
 import type { CallResult, SendAttempt } from "./leader-call.ts";

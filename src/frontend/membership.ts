@@ -5,18 +5,12 @@
  * has made already. If the outcome is unknown, the reply says so, and the caller can look at the members.
  */
 import { RaftKvError } from "../base/errors.ts";
-import {
-  budgetFromNow,
-  deadlineIn,
-  remainingMs,
-  type CallBudget,
-  type Deadline,
-} from "../client/deadline.ts";
-import { memberOf } from "../raft/configuration.ts";
-import type { ServerId } from "../raft/entry.ts";
+import { budgetFromNow, deadlineIn, remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
+import { memberOf } from "../engine/raft/configuration.ts";
+import type { ServerId } from "../engine/raft/entry.ts";
 import { encodeText } from "../base/text.ts";
-import { NO_CREDENTIALS, serverCredentials, type Credentials } from "../rpc/identity.ts";
-import type { AddMemberArgs, GenericResponse } from "../rpc/wire.ts";
+import { NO_CREDENTIALS, serverCredentials, type Credentials } from "../auth/identity.ts";
+import type { AddMemberArgs, GenericResponse } from "../net/wire/wire.ts";
 import { MAYBE_DONE, putOutcome, type AttemptOutcome } from "./attempt-outcome.ts";
 import type { ClusterConnection } from "./cluster-connection.ts";
 import type { CurrentCluster } from "./current-cluster.ts";

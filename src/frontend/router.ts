@@ -7,17 +7,17 @@
  */
 import { randomBytes } from "node:crypto";
 import { RaftKvError } from "../base/errors.ts";
-import { budgetFromNow, deadlineIn, type CallBudget } from "../client/deadline.ts";
-import { frameMessage } from "../grpc/message.ts";
-import type { Metadata } from "../grpc/metadata.ts";
-import type { ServerCall } from "../grpc/server-call.ts";
-import { callUnary } from "../grpc/unary-call.ts";
-import { CallNumbers } from "../kv/sessions.ts";
-import { ROUTED_CALL } from "../services/etcd/leader-calls.ts";
-import { parseRequestId } from "../kv/write-ids.ts";
-import { checkPut, checkPutMany, parseKey, type TextLimits } from "../rpc/arguments.ts";
-import { credentialsOf, NO_CREDENTIALS } from "../rpc/identity.ts";
-import type { GenericResponse, GetKey, KeyValue, PutManyArgs } from "../rpc/wire.ts";
+import { budgetFromNow, deadlineIn, type CallBudget } from "../base/deadline.ts";
+import { frameMessage } from "../net/grpc/message.ts";
+import type { Metadata } from "../net/grpc/metadata.ts";
+import type { ServerCall } from "../net/grpc/server-call.ts";
+import { callUnary } from "../net/grpc/unary-call.ts";
+import { CallNumbers } from "../engine/kv/sessions.ts";
+import { ROUTED_CALL } from "../api/etcd/leader-calls.ts";
+import { parseRequestId } from "../engine/kv/write-ids.ts";
+import { checkPut, checkPutMany, parseKey, type TextLimits } from "../net/wire/arguments.ts";
+import { credentialsOf, NO_CREDENTIALS } from "../auth/identity.ts";
+import type { GenericResponse, GetKey, KeyValue, PutManyArgs } from "../net/wire/wire.ts";
 import {
   getOutcome,
   MAYBE_DONE,

@@ -4,14 +4,14 @@
  */
 import { bytesTag, integerTag, MessageCursor } from "../base/message-cursor.ts";
 import { encodeMessage } from "../base/message-writer.ts";
-import { frameMessage } from "../grpc/message.ts";
-import type { Method, ServerCall } from "../grpc/server-call.ts";
-import { GrpcError } from "../grpc/status.ts";
-import { streaming } from "../grpc/streaming-method.ts";
-import { NO_LEASE, type LeaseId } from "../kv/key-version.ts";
-import { ANSWER_LOST } from "../services/etcd/errors.ts";
-import { decoded } from "../services/etcd/method.ts";
-import { NEW_LEASE_SECONDS } from "../services/etcd/queue.ts";
+import { frameMessage } from "../net/grpc/message.ts";
+import type { Method, ServerCall } from "../net/grpc/server-call.ts";
+import { GrpcError } from "../net/grpc/status.ts";
+import { streaming } from "../net/grpc/streaming-method.ts";
+import { NO_LEASE, type LeaseId } from "../engine/kv/key-version.ts";
+import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
+import { decoded } from "../api/etcd/method.ts";
+import { NEW_LEASE_SECONDS } from "../api/etcd/queue.ts";
 import { coversEarlierAttempts, isUncertain } from "./attempt-outcome.ts";
 import { ignoreGrpcError, type LeaderStreams } from "./leader-streams.ts";
 

@@ -1,5 +1,5 @@
-import type { Configuration } from "../raft/configuration.ts";
-import { serverFiles } from "../storage/server-files.ts";
+import type { Configuration } from "../engine/raft/configuration.ts";
+import { serverFiles } from "../engine/storage/server-files.ts";
 import { bootstrap, type Origin } from "./bootstrap.ts";
 import { join } from "./joining.ts";
 import type { NewServer } from "./new-server.ts";

@@ -3,11 +3,11 @@
  * TLS, any program could send it a forged log with the right terms, which the leader would never replace.
  */
 import { RaftKvError } from "../base/errors.ts";
-import { authItems, AuthLoader } from "../kv/auth/auth-sections.ts";
-import type { AuthState } from "../kv/auth/auth-state.ts";
-import { checkPeer, HOW_TO_SHARE } from "../services/peer-check.ts";
-import { makeDirectoryDurably } from "../storage/durable-files.ts";
-import { saveUsers } from "../storage/users-file.ts";
+import { authItems, AuthLoader } from "../engine/kv/auth/auth-sections.ts";
+import type { AuthState } from "../engine/kv/auth/auth-state.ts";
+import { checkPeer, HOW_TO_SHARE } from "../api/peer-check.ts";
+import { makeDirectoryDurably } from "../engine/storage/durable-files.ts";
+import { saveUsers } from "../engine/storage/users-file.ts";
 import type { NewServer } from "./new-server.ts";
 
 /** Returns the field `users` of PeerCheck. */

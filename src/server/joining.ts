@@ -7,7 +7,7 @@
  *   1. Listen on the server's port: its old process has ended, and no other one can start.
  *   2. Find the leader. With a majority it confirms that it leads, and up to which index J the log is committed
  *      (ReadIndex). Then it reports its term T and its configuration, which must be committed up to J and must not
- *      contain this id, except as a non-voter that has never started (services/members.ts).
+ *      contain this id, except as a non-voter that has never started (api/members.ts).
  *   3. Create the files with no members, currentTerm = T and votedFor = itself. The server abstains until its log
  *      reaches J (HardState).
  *
@@ -17,17 +17,17 @@
  * It gets no vote: when this server's own log reaches J, it denies its vote to shorter logs (Raft §5.4.1).
  */
 import { RaftKvError } from "../base/errors.ts";
-import { reportedVersion, SUPPORTED_VERSION, tooOld } from "../kv/cluster-version.ts";
-import { pause } from "../node/clock.ts";
-import { memberOf } from "../raft/configuration.ts";
-import type { LogIndex, ServerId } from "../raft/entry.ts";
-import { hardStateOfJoiner } from "../raft/hard-state.ts";
-import { serverCredentials } from "../rpc/identity.ts";
-import { RpcClient } from "../rpc/rpc-client.ts";
-import type { ServerStatus, WireMember } from "../rpc/wire.ts";
-import { HOW_TO_SHARE } from "../services/peer-check.ts";
-import { createServerStore } from "../storage/server-store.ts";
-import { askStatus } from "../rpc/probe.ts";
+import { reportedVersion, SUPPORTED_VERSION, tooOld } from "../engine/kv/cluster-version.ts";
+import { pause } from "../engine/node/clock.ts";
+import { memberOf } from "../engine/raft/configuration.ts";
+import type { LogIndex, ServerId } from "../engine/raft/entry.ts";
+import { hardStateOfJoiner } from "../engine/raft/hard-state.ts";
+import { serverCredentials } from "../auth/identity.ts";
+import { RpcClient } from "../net/rpc-client.ts";
+import type { ServerStatus, WireMember } from "../net/wire/wire.ts";
+import { HOW_TO_SHARE } from "../api/peer-check.ts";
+import { createServerStore } from "../engine/storage/server-store.ts";
+import { askStatus } from "../net/probe.ts";
 import { fetchUsers } from "./first-users.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "./shared-secret.ts";

@@ -1,15 +1,15 @@
 import { RaftKvError } from "../base/errors.ts";
-import { connectionLog } from "../observability/connection-log.ts";
-import { createLogger } from "../observability/logger.ts";
-import type { ServerId } from "../raft/entry.ts";
-import { services } from "../rpc/definition.ts";
-import { Guard, NO_USERS } from "../rpc/guard.ts";
-import { CALLS } from "../rpc/rights.ts";
-import { RpcServer, type Handlers } from "../rpc/rpc-server.ts";
-import { acceptsOnlyCertificates } from "../rpc/tls.ts";
-import type { FileSystem } from "../storage/file-system.ts";
-import { etcdError } from "../services/etcd/errors.ts";
-import type { Addresses } from "../services/raft/addresses.ts";
+import { connectionLog } from "../base/observability/connection-log.ts";
+import { createLogger } from "../base/observability/logger.ts";
+import type { ServerId } from "../engine/raft/entry.ts";
+import { services } from "../net/wire/definition.ts";
+import { Guard, NO_USERS } from "../auth/guard.ts";
+import { CALLS } from "../auth/call-rights.ts";
+import { RpcServer, type Handlers } from "../api/rpc-server.ts";
+import { acceptsOnlyCertificates } from "../net/tls.ts";
+import type { FileSystem } from "../engine/storage/file-system.ts";
+import { etcdError } from "../net/wire/etcd-errors.ts";
+import type { Addresses } from "../api/raft/addresses.ts";
 
 /** A server whose files do not exist yet. */
 export interface NewServer {

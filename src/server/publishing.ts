@@ -1,14 +1,14 @@
-/** Publishes a server's name and client URLs (services/members.ts), and notices when the server has been removed. */
+/** Publishes a server's name and client URLs (api/members.ts), and notices when the server has been removed. */
 import { RaftKvError } from "../base/errors.ts";
-import { pause } from "../node/clock.ts";
-import type { Node } from "../node/node.ts";
-import type { Logger } from "../observability/logger.ts";
-import { memberOf } from "../raft/configuration.ts";
-import { serverCredentials } from "../rpc/identity.ts";
-import { probe } from "../rpc/probe.ts";
-import { RpcClient } from "../rpc/rpc-client.ts";
-import type { Members } from "../services/members.ts";
-import type { Addresses } from "../services/raft/addresses.ts";
+import { pause } from "../engine/node/clock.ts";
+import type { Node } from "../engine/node/node.ts";
+import type { Logger } from "../base/observability/logger.ts";
+import { memberOf } from "../engine/raft/configuration.ts";
+import { serverCredentials } from "../auth/identity.ts";
+import { probe } from "../net/probe.ts";
+import { RpcClient } from "../net/rpc-client.ts";
+import type { Members } from "../api/members.ts";
+import type { Addresses } from "../api/raft/addresses.ts";
 import { systemClock } from "./system.ts";
 
 const RETRY_MS = 50;

@@ -23,13 +23,13 @@
  */
 import { defined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
-import { reportedVersion, tooOld } from "../kv/cluster-version.ts";
-import { isSameConfiguration, memberOf, type Configuration } from "../raft/configuration.ts";
-import type { Member, ServerId } from "../raft/entry.ts";
-import { hardStateAfterLoss } from "../raft/hard-state.ts";
-import type { ServerStatus } from "../rpc/wire.ts";
-import { createServerStore } from "../storage/server-store.ts";
-import { probe } from "../rpc/probe.ts";
+import { reportedVersion, tooOld } from "../engine/kv/cluster-version.ts";
+import { isSameConfiguration, memberOf, type Configuration } from "../engine/raft/configuration.ts";
+import type { Member, ServerId } from "../engine/raft/entry.ts";
+import { hardStateAfterLoss } from "../engine/raft/hard-state.ts";
+import type { ServerStatus } from "../net/wire/wire.ts";
+import { createServerStore } from "../engine/storage/server-store.ts";
+import { probe } from "../net/probe.ts";
 import { fetchUsers } from "./first-users.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "./shared-secret.ts";

@@ -1,15 +1,15 @@
 /**
- * How servers with separate state directories and without certificates get the same secret (rpc/cluster-secret.ts).
+ * How servers with separate state directories and without certificates get the same secret (auth/cluster-secret.ts).
  *
  * A new server learns where a member keeps its secret, and copies that file. So the operating system decides who gets the secret,
  * and a program of another user cannot fetch it while authentication is still disabled.
  */
 import { isLoopback } from "../base/loopback.ts";
-import { parseHostAndPort } from "../config/peers.ts";
-import { createLogger } from "../observability/logger.ts";
-import { copyClusterSecret } from "../rpc/cluster-secret.ts";
-import { checkPeer, HOW_TO_SHARE } from "../services/peer-check.ts";
-import { makeDirectoryDurably } from "../storage/durable-files.ts";
+import { parseHostAndPort } from "../base/config/peers.ts";
+import { createLogger } from "../base/observability/logger.ts";
+import { copyClusterSecret } from "../auth/cluster-secret.ts";
+import { checkPeer, HOW_TO_SHARE } from "../api/peer-check.ts";
+import { makeDirectoryDurably } from "../engine/storage/durable-files.ts";
 import type { NewServer } from "./new-server.ts";
 
 /** A joining server tries again many times per second. */

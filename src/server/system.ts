@@ -1,6 +1,6 @@
 /** The clock, timers and random numbers of a real server. Everything else in server/ takes them from here. */
 import { randomBytes, randomUUID } from "node:crypto";
-import type { Clock } from "../node/clock.ts";
+import type { Clock } from "../engine/node/clock.ts";
 
 /** About 25 days. The event loop runs a timer with a longer delay at once. */
 const MAX_DELAY_MS = 2 ** 31 - 1;

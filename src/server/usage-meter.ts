@@ -1,6 +1,6 @@
 import { readdir, stat, statfs } from "node:fs/promises";
-import type { Clock } from "../node/clock.ts";
-import type { Usage } from "../rpc/wire.ts";
+import type { Clock } from "../engine/node/clock.ts";
+import type { Usage } from "../net/wire/wire.ts";
 
 const MAX_AGE_MS = 5000;
 

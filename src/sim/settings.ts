@@ -3,7 +3,7 @@
  * bugs never show while another fault is active ("swarm testing", Groce et al., 2012).
  */
 import { Random } from "../base/random.ts";
-import type { HistoryOptions } from "../node/node-parts.ts";
+import type { HistoryOptions } from "../engine/node/node-parts.ts";
 import {
   FAULT_KINDS,
   PARTITIONS,

@@ -1,6 +1,6 @@
 /** Trace events in words, for a person who looks for the cause of a violation. */
-import type { PeerReply, PeerRequest, SnapshotChunk } from "../node/peer-message.ts";
-import type { LogIndex } from "../raft/entry.ts";
+import type { PeerReply, PeerRequest, SnapshotChunk } from "../engine/node/peer-message.ts";
+import type { LogIndex } from "../engine/raft/entry.ts";
 import type { TraceEvent } from "./trace.ts";
 
 /** Returns one line: the time in seconds, what the event happened to, and what happened. */

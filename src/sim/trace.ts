@@ -1,5 +1,5 @@
 /** The events of a run, and a hash of all of them: two runs with the same hash did the same. */
-import type { PeerReply, PeerRequest } from "../node/peer-message.ts";
+import type { PeerReply, PeerRequest } from "../engine/node/peer-message.ts";
 
 export interface TraceEvent {
   readonly atUs: number;

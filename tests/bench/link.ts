@@ -1,5 +1,5 @@
 import { Client, credentials, Metadata } from "@grpc/grpc-js";
-import { MAX_MESSAGE_BYTES } from "../../src/rpc/definition.ts";
+import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
 import type { Target, Turn } from "./target.ts";
 
 const METADATA = new Metadata();

@@ -1,7 +1,7 @@
 /** A load of clients that each send the next call when the one before has ended. */
 import { defined } from "../../src/base/assert.ts";
 import { encodeText } from "../../src/base/text.ts";
-import type { WireConsistency } from "../../src/rpc/wire.ts";
+import type { WireConsistency } from "../../src/net/wire/wire.ts";
 import { Link } from "./link.ts";
 import { frontendPuts, serverGets, serverPuts, type Target } from "./target.ts";
 

@@ -1,7 +1,7 @@
 /** The calls that a load can consist of. */
 import { defined } from "../../src/base/assert.ts";
-import { services, type RpcDefinition, type ServiceName } from "../../src/rpc/definition.ts";
-import type { GenericResponse, KeyValue, WireConsistency, WireReply } from "../../src/rpc/wire.ts";
+import { services, type RpcDefinition, type ServiceName } from "../../src/net/wire/definition.ts";
+import type { GenericResponse, KeyValue, WireConsistency, WireReply } from "../../src/net/wire/wire.ts";
 
 /** The arguments of one call. No other call has the same ids. */
 export interface Turn {

@@ -5,10 +5,10 @@
  *   bun tests/bench/watch-load.ts 127.0.0.1:2379 200    200 changes per second
  */
 import { encodeMessage } from "../../src/base/message-writer.ts";
-import { ClientStream } from "../../src/grpc/client-stream.ts";
-import { GrpcClient } from "../../src/grpc/client.ts";
-import { frameMessage } from "../../src/grpc/message.ts";
-import { callUnary } from "../../src/grpc/unary-call.ts";
+import { ClientStream } from "../../src/net/grpc/client-stream.ts";
+import { GrpcClient } from "../../src/net/grpc/client.ts";
+import { frameMessage } from "../../src/net/grpc/message.ts";
+import { callUnary } from "../../src/net/grpc/unary-call.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { percentile } from "./load.ts";
 import { formatMs } from "./number-table.ts";

@@ -1,5 +1,5 @@
 import type { Random } from "../../src/base/random.ts";
-import type { ServerId } from "../../src/raft/entry.ts";
+import type { ServerId } from "../../src/engine/raft/entry.ts";
 import type { ChaosCluster } from "./cluster.ts";
 import { PASS, type Treatment } from "./link-proxy.ts";
 import { ChaosMembership } from "./membership.ts";

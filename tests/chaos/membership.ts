@@ -1,8 +1,8 @@
 import { RaftKvError } from "../../src/base/errors.ts";
 import type { Random } from "../../src/base/random.ts";
-import type { ServerId } from "../../src/raft/entry.ts";
-import { RpcClient } from "../../src/rpc/rpc-client.ts";
-import type { AddMemberArgs, TransferArgs, WireCode } from "../../src/rpc/wire.ts";
+import type { ServerId } from "../../src/engine/raft/entry.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
+import type { AddMemberArgs, TransferArgs, WireCode } from "../../src/net/wire/wire.ts";
 import type { ChaosCluster } from "./cluster.ts";
 
 const TIMEOUT_MS = 6000;

@@ -1,5 +1,5 @@
-import { formatPeers } from "../../src/config/peers.ts";
-import type { ServerId } from "../../src/raft/entry.ts";
+import { formatPeers } from "../../src/base/config/peers.ts";
+import type { ServerId } from "../../src/engine/raft/entry.ts";
 import { LinkProxy, PASS, type Treatment } from "./link-proxy.ts";
 
 /**

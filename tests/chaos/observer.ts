@@ -1,4 +1,4 @@
-import type { ServerId } from "../../src/raft/entry.ts";
+import type { ServerId } from "../../src/engine/raft/entry.ts";
 import { decodeText, encodeText } from "../../src/base/text.ts";
 import type { Value } from "../../src/sim/linearizability/history.ts";
 import { readEnd, type GetEnd } from "../cluster/kv-client.ts";

@@ -1,4 +1,4 @@
-import type { ServerId } from "../../src/raft/entry.ts";
+import type { ServerId } from "../../src/engine/raft/entry.ts";
 import { describeValue, type Operation, type Value } from "../../src/sim/linearizability/history.ts";
 import { checkLinearizability } from "../../src/sim/linearizability/linearizability.ts";
 

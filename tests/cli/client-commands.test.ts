@@ -1,6 +1,6 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { encodeText } from "../../src/base/text.ts";
-import type { ClusterStatus, KeyValue } from "../../src/rpc/wire.ts";
+import type { ClusterStatus, KeyValue } from "../../src/net/wire/wire.ts";
 import { failureLine, runCommand } from "./command-answer.ts";
 import { fakeFrontend, freePort } from "./fake-frontend.ts";
 import { serverStatus } from "./fake-server.ts";

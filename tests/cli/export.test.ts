@@ -1,9 +1,9 @@
-import { entriesOf } from "../kv/machines.ts";
+import { entriesOf } from "../engine/kv/machines.ts";
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
-import { formatLine } from "../../src/backup/json-lines.ts";
-import { sampleMachine, snapshotBytes } from "../storage/sample-snapshot.ts";
+import { formatLine } from "../../src/cli/backup/json-lines.ts";
+import { sampleMachine, snapshotBytes } from "../engine/storage/sample-snapshot.ts";
 import { failureLine, runCommand } from "./command-answer.ts";
 import { fakeCluster, leaderWith } from "./fake-cluster.ts";
 import { raftkv } from "./raftkv-process.ts";

@@ -1,6 +1,6 @@
 import { crc32 } from "node:zlib";
-import type { Handlers } from "../../src/rpc/rpc-server.ts";
-import type { ClusterStatus, SnapshotReply } from "../../src/rpc/wire.ts";
+import type { Handlers } from "../../src/api/rpc-server.ts";
+import type { ClusterStatus, SnapshotReply } from "../../src/net/wire/wire.ts";
 import { fakeFrontend } from "./fake-frontend.ts";
 import { fakeServer, serverStatus } from "./fake-server.ts";
 

@@ -1,5 +1,5 @@
 import { createServer } from "node:net";
-import { RpcServer, type Handlers } from "../../src/rpc/rpc-server.ts";
+import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
 
 export interface FakeFrontend extends AsyncDisposable {
   readonly address: string;

@@ -1,5 +1,5 @@
-import { RpcServer, type Handlers } from "../../src/rpc/rpc-server.ts";
-import type { ServerStatus } from "../../src/rpc/wire.ts";
+import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
+import type { ServerStatus } from "../../src/net/wire/wire.ts";
 import { freePort } from "./fake-frontend.ts";
 
 export interface FakeServer extends AsyncDisposable {

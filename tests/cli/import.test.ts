@@ -1,9 +1,9 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
-import { formatLine } from "../../src/backup/json-lines.ts";
-import type { PutManyArgs, WireReply } from "../../src/rpc/wire.ts";
+import { formatLine } from "../../src/cli/backup/json-lines.ts";
+import type { PutManyArgs, WireReply } from "../../src/net/wire/wire.ts";
 import { decodeText } from "../../src/base/text.ts";
-import { splitWrite } from "../../src/kv/write-codec.ts";
+import { splitWrite } from "../../src/engine/kv/write-codec.ts";
 import { failureLine, runCommand } from "./command-answer.ts";
 import { fakeFrontend, freePort } from "./fake-frontend.ts";
 import { fakeServer } from "./fake-server.ts";

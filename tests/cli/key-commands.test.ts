@@ -1,6 +1,6 @@
 /** The commands for keys and values, with a real cluster. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { EtcdClient } from "../../src/client/etcd-client.ts";
+import { EtcdClient } from "../../src/cli/client/etcd-client.ts";
 import { Deployment, EXECUTABLE, PATIENT } from "../cluster/deployment.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { failureLine, runCommand } from "./command-answer.ts";

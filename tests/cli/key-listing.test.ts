@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { printKeys } from "../../src/cli/shared/key-listing.ts";
-import type { EtcdClient } from "../../src/client/etcd-client.ts";
+import type { EtcdClient } from "../../src/cli/client/etcd-client.ts";
 
 /** Lists keys that come one on each page, from a store that changes after each page. */
 async function listed(...keys: string[]) {

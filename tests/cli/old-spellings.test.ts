@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { currentSpelling } from "../../src/cli/legacy/spellings.ts";
-import { parseConfig } from "../../src/config/config.ts";
+import { parseConfig } from "../../src/base/config/config.ts";
 import { runCommand } from "./command-answer.ts";
 
 test.each([

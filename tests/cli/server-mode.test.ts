@@ -1,6 +1,6 @@
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
-import { SERVER_ENVIRONMENT } from "../../src/supervisor/launcher.ts";
-import { RpcClient } from "../../src/rpc/rpc-client.ts";
+import { SERVER_ENVIRONMENT } from "../../src/frontend/supervisor/launcher.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
 import { raftkv, spawnRaftkv } from "./raftkv-process.ts";
 import { workingDirectory } from "./working-directory.ts";
 

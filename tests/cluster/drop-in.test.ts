@@ -2,7 +2,7 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { mkdir, rm } from "node:fs/promises";
 import { join } from "node:path";
-import { snapshotBytes } from "../storage/sample-snapshot.ts";
+import { snapshotBytes } from "../engine/storage/sample-snapshot.ts";
 import { EtcdMembers } from "./etcd-members.ts";
 import { waitFor } from "./waiting.ts";
 

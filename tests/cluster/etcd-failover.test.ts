@@ -8,7 +8,7 @@ import {
   type Response,
   type Stream,
   type WatchStream,
-} from "../services/etcd-api.ts";
+} from "../api/etcd-api.ts";
 import { Deployment, PATIENT } from "./deployment.ts";
 import { waitFor } from "./waiting.ts";
 

@@ -2,12 +2,12 @@
 import { afterAll, beforeAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { connect } from "node:tls";
 import { encodeMessage } from "../../src/base/message-writer.ts";
-import { splitAddress } from "../../src/grpc/client-socket.ts";
-import { ClientStream } from "../../src/grpc/client-stream.ts";
-import { GrpcClient } from "../../src/grpc/client.ts";
-import { frameMessage } from "../../src/grpc/message.ts";
-import type { Metadata } from "../../src/grpc/metadata.ts";
-import { CALLS, KINDS, type Caller } from "../../src/rpc/rights.ts";
+import { splitAddress } from "../../src/net/grpc/client-socket.ts";
+import { ClientStream } from "../../src/net/grpc/client-stream.ts";
+import { GrpcClient } from "../../src/net/grpc/client.ts";
+import { frameMessage } from "../../src/net/grpc/message.ts";
+import type { Metadata } from "../../src/net/grpc/metadata.ts";
+import { CALLS, KINDS, type Caller } from "../../src/auth/call-rights.ts";
 import { FRONTEND, messageOf, SecureCluster } from "./secure-cluster.ts";
 import { waitFor } from "./waiting.ts";
 

@@ -4,10 +4,10 @@
  */
 import { RaftKvError } from "../../src/base/errors.ts";
 import type { Random } from "../../src/base/random.ts";
-import type { ServerId } from "../../src/raft/entry.ts";
-import { RpcClient } from "../../src/rpc/rpc-client.ts";
+import type { ServerId } from "../../src/engine/raft/entry.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
 import { decodeText, encodeText } from "../../src/base/text.ts";
-import type { WireCode } from "../../src/rpc/wire.ts";
+import type { WireCode } from "../../src/net/wire/wire.ts";
 
 const DEADLINE_MS = 2000;
 /** After this time the next server is tried. */

@@ -1,6 +1,6 @@
 /** What a restarted member answers before it has heard a leader. */
 import { expect, test } from "bun:test";
-import { bytes, EtcdApi, failure } from "../services/etcd-api.ts";
+import { bytes, EtcdApi, failure } from "../api/etcd-api.ts";
 import { bootstrapFlags, Deployment } from "./deployment.ts";
 import { waitFor } from "./waiting.ts";
 

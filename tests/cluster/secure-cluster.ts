@@ -8,13 +8,13 @@ import {
   type Certificate,
   type Subject,
 } from "../../src/cli/shared/certificates.ts";
-import { clientFilesIn } from "../../src/config/tls.ts";
-import { openTls } from "../../src/grpc/client-socket.ts";
-import { GrpcClient } from "../../src/grpc/client.ts";
-import { TlsCredentials } from "../../src/grpc/tls-credentials.ts";
-import { services } from "../../src/rpc/definition.ts";
-import type { ServerStatus } from "../../src/rpc/wire.ts";
-import { call } from "../grpc/serving.ts";
+import { clientFilesIn } from "../../src/base/config/tls.ts";
+import { openTls } from "../../src/net/grpc/client-socket.ts";
+import { GrpcClient } from "../../src/net/grpc/client.ts";
+import { TlsCredentials } from "../../src/net/grpc/tls-credentials.ts";
+import { services } from "../../src/net/wire/definition.ts";
+import type { ServerStatus } from "../../src/net/wire/wire.ts";
+import { call } from "../net/grpc/serving.ts";
 import { Deployment, leaderAmong } from "./deployment.ts";
 import { waitFor } from "./waiting.ts";
 

@@ -2,8 +2,8 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { copyFile } from "node:fs/promises";
 import { join } from "node:path";
-import { RpcClient } from "../../src/rpc/rpc-client.ts";
-import { EtcdApi, failure } from "../services/etcd-api.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
+import { EtcdApi, failure } from "../api/etcd-api.ts";
 import { EtcdMembers } from "./etcd-members.ts";
 import { waitFor } from "./waiting.ts";
 

@@ -2,9 +2,9 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
 import { createCa, createCertificate, type Certificate } from "../../src/cli/shared/certificates.ts";
-import type { GrpcClient } from "../../src/grpc/client.ts";
-import { STATUS } from "../../src/grpc/status.ts";
-import { call, closeAll, newClient, onCleanUp } from "../grpc/serving.ts";
+import type { GrpcClient } from "../../src/net/grpc/client.ts";
+import { STATUS } from "../../src/net/grpc/status.ts";
+import { call, closeAll, newClient, onCleanUp } from "../net/grpc/serving.ts";
 import { bootstrapFlags, Deployment, PATIENT, writeConfig } from "./deployment.ts";
 import { messageOf, SERVER_HOSTS, tlsClient, writeCertificate } from "./secure-cluster.ts";
 import { waitFor } from "./waiting.ts";

@@ -1,7 +1,7 @@
 /** Sends the same random calls to etcd and to RaftKV, whose answers must be the same. */
 import { inspect } from "node:util";
 import { Random } from "../../src/base/random.ts";
-import { bytes, type EtcdApi } from "../services/etcd-api.ts";
+import { bytes, type EtcdApi } from "../api/etcd-api.ts";
 import { RandomCalls } from "./random-calls.ts";
 
 const SEED = 1;

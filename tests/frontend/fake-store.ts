@@ -1,6 +1,6 @@
-import { newCluster, type Cluster } from "../../src/client/cluster.ts";
-import type { Configuration } from "../../src/raft/configuration.ts";
-import { RpcServer } from "../../src/rpc/rpc-server.ts";
+import { newCluster, type Cluster } from "../../src/frontend/cluster.ts";
+import type { Configuration } from "../../src/engine/raft/configuration.ts";
+import { RpcServer } from "../../src/api/rpc-server.ts";
 import type {
   AddMemberArgs,
   GenericResponse,
@@ -9,8 +9,8 @@ import type {
   ServerStatus,
   StringArg,
   TransferArgs,
-} from "../../src/rpc/wire.ts";
-import type { EtcdMethod } from "../../src/services/etcd/method.ts";
+} from "../../src/net/wire/wire.ts";
+import type { EtcdMethod } from "../../src/api/etcd/method.ts";
 import { freePorts } from "../cluster/free-ports.ts";
 
 /** The answer of a paused process. */

@@ -4,7 +4,7 @@ import { CurrentCluster } from "../../src/frontend/current-cluster.ts";
 import { frontEndService, NO_SERVER_MANAGER } from "../../src/frontend/frontend-service.ts";
 import { Membership } from "../../src/frontend/membership.ts";
 import { Router } from "../../src/frontend/router.ts";
-import { anonymousCall } from "../rpc/call-context.ts";
+import { anonymousCall } from "../api/call-context.ts";
 import { FakeCluster } from "./fake-store.ts";
 
 const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: 1 << 20 };

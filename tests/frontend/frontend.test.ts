@@ -2,12 +2,12 @@ import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test
 import { rm } from "node:fs/promises";
 import { connect, createServer } from "node:net";
 import { join } from "node:path";
-import { parseConfig, type Config } from "../../src/config/config.ts";
+import { parseConfig, type Config } from "../../src/base/config/config.ts";
 import { startFrontend, type Frontend } from "../../src/frontend/frontend.ts";
-import { RpcClient } from "../../src/rpc/rpc-client.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
 import { freePorts } from "../cluster/free-ports.ts";
 import { waitFor } from "../cluster/waiting.ts";
-import { FAKE_COMMAND, Supervised } from "../supervisor/supervised.ts";
+import { FAKE_COMMAND, Supervised } from "./supervisor/supervised.ts";
 
 setDefaultTimeout(300_000);
 

@@ -1,11 +1,11 @@
 import { describe, expect, setDefaultTimeout, test } from "bun:test";
-import type { Cluster } from "../../src/client/cluster.ts";
-import { deadlineIn } from "../../src/client/deadline.ts";
+import type { Cluster } from "../../src/frontend/cluster.ts";
+import { deadlineIn } from "../../src/base/deadline.ts";
 import { CurrentCluster } from "../../src/frontend/current-cluster.ts";
 import type { FrontendReply } from "../../src/frontend/frontend-reply.ts";
 import { Membership } from "../../src/frontend/membership.ts";
-import type { Member } from "../../src/raft/entry.ts";
-import type { GenericResponse } from "../../src/rpc/wire.ts";
+import type { Member } from "../../src/engine/raft/entry.ts";
+import type { GenericResponse } from "../../src/net/wire/wire.ts";
 import { FakeCluster, never, type FakeStore } from "./fake-store.ts";
 
 setDefaultTimeout(300_000);

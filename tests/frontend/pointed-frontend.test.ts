@@ -1,10 +1,10 @@
 /** A frontend that only routes (raftkv --servers). */
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import type { RaftKvError } from "../../src/base/errors.ts";
-import { parseConfig, type Config } from "../../src/config/config.ts";
+import { parseConfig, type Config } from "../../src/base/config/config.ts";
 import { startPointedFrontend, type Frontend } from "../../src/frontend/frontend.ts";
-import type { Seed } from "../../src/client/seed-search.ts";
-import { RpcClient } from "../../src/rpc/rpc-client.ts";
+import type { Seed } from "../../src/frontend/seed-search.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
 import { freePorts } from "../cluster/free-ports.ts";
 import { FakeCluster } from "./fake-store.ts";
 

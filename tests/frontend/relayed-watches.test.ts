@@ -9,7 +9,7 @@ import {
   encodeEvents,
   encodeNotice,
   type WatchNotice,
-} from "../../src/services/etcd/watch-messages.ts";
+} from "../../src/api/etcd/watch-messages.ts";
 
 const PROGRESS = Buffer.from([bytesTag(3), 0]);
 

@@ -2,9 +2,9 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { CurrentCluster } from "../../src/frontend/current-cluster.ts";
 import { Router } from "../../src/frontend/router.ts";
-import { MAX_MESSAGE_BYTES } from "../../src/rpc/definition.ts";
-import type { PutManyArgs } from "../../src/rpc/wire.ts";
-import { encodeWrite } from "../../src/kv/write-codec.ts";
+import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
+import type { PutManyArgs } from "../../src/net/wire/wire.ts";
+import { encodeWrite } from "../../src/engine/kv/write-codec.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { FakeCluster, never } from "./fake-store.ts";
 

@@ -1,10 +1,10 @@
 import { describe, expect, setDefaultTimeout, test } from "bun:test";
-import { budgetMs } from "../../src/client/deadline.ts";
-import type { Cluster } from "../../src/client/cluster.ts";
+import { budgetMs } from "../../src/base/deadline.ts";
+import type { Cluster } from "../../src/frontend/cluster.ts";
 import { CurrentCluster } from "../../src/frontend/current-cluster.ts";
 import { MAX_CALLS, Router } from "../../src/frontend/router.ts";
 import type { FrontendReply } from "../../src/frontend/frontend-reply.ts";
-import type { GetKey, KeyValue } from "../../src/rpc/wire.ts";
+import type { GetKey, KeyValue } from "../../src/net/wire/wire.ts";
 import { freePorts } from "../cluster/free-ports.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { FakeCluster, never } from "./fake-store.ts";

@@ -32,8 +32,10 @@ export class Coverage {
 
   /** Returns the fast test files of the mutation's folder: first the one named after its file, then the quickest. */
   async testsOf(mutation: Mutation): Promise<Judges> {
-    const [, folder] = mutation.file.split("/");
-    const glob = new Bun.Glob(`tests/${folder === "raft" ? "{raft,scenarios}" : folder}/**/*.test.ts`);
+    const [, , folder] = mutation.file.split("/");
+    const glob = new Bun.Glob(
+      `tests/${folder === "raft" ? "{engine/raft,scenarios}" : `engine/${folder}`}/**/*.test.ts`,
+    );
     const files = [...glob.scanSync()].filter((file) => !SLOW.test(file));
     const own = `/${basename(mutation.file, ".ts")}.test.ts`;
     const baselines = [];

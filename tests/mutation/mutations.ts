@@ -30,10 +30,10 @@ const OPERATORS: Readonly<Record<string, string>> = {
 
 /** Returns all mutations of the engine, ordered by hash. So the first n are a random sample. */
 export function engineMutations(): readonly Mutation[] {
-  const files = [...new Bun.Glob("src/{raft,kv,node,storage}/**/*.ts").scanSync()];
+  const files = [...new Bun.Glob("src/engine/**/*.ts").scanSync()];
   // `raftkv inspect` only reads: durability does not depend on it.
   return files
-    .filter((file) => file !== "src/storage/inspection.ts")
+    .filter((file) => file !== "src/engine/storage/inspection.ts")
     .flatMap((file) => mutationsOf(file, readFileSync(file, "utf8")))
     .toSorted((a, b) => (a.id < b.id ? -1 : 1));
 }

@@ -1,6 +1,6 @@
 """What config.ini says, and what happens when it is wrong.
 
-tests/config/ checks every wrong value; here a few show what an operator gets to see.
+tests/base/config/ checks every wrong value; here a few show what an operator gets to see.
 """
 
 from __future__ import annotations

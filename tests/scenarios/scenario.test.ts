@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { readScenario, runScenario } from "../../src/scenario/scenario.ts";
+import { readScenario, runScenario } from "../../src/sim/scenario/scenario.ts";
 
 const HEADER = "# A title.\n# Covers: E1; Raft §5.2\n\n";
 

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { readScenario, runScenario } from "../../src/scenario/scenario.ts";
+import { readScenario, runScenario } from "../../src/sim/scenario/scenario.ts";
 
 const mayUpdate = process.env["UPDATE_SCENARIOS"] === "1";
 

@@ -1,13 +1,13 @@
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { RaftKvError } from "../../src/base/errors.ts";
-import { formatPeers } from "../../src/config/peers.ts";
-import { initialConfiguration, type Configuration } from "../../src/raft/configuration.ts";
-import { RpcClient } from "../../src/rpc/rpc-client.ts";
-import type { ServerStatus } from "../../src/rpc/wire.ts";
+import { formatPeers } from "../../src/base/config/peers.ts";
+import { initialConfiguration, type Configuration } from "../../src/engine/raft/configuration.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
+import type { ServerStatus } from "../../src/net/wire/wire.ts";
 import { createServer } from "../../src/server/creation.ts";
 import type { NewServer } from "../../src/server/new-server.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
-import { openServerStore } from "../../src/storage/server-store.ts";
+import { openServerStore } from "../../src/engine/storage/server-store.ts";
 import { freePorts } from "../cluster/free-ports.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";

@@ -1,9 +1,9 @@
-import { parseConfig } from "../../src/config/config.ts";
-import type { PeerAddress } from "../../src/config/peers.ts";
+import { parseConfig } from "../../src/base/config/config.ts";
+import type { PeerAddress } from "../../src/base/config/peers.ts";
 import { RaftKvError } from "../../src/base/errors.ts";
-import { RpcServer, type Handlers } from "../../src/rpc/rpc-server.ts";
-import type { BootstrapArgs, ServerStatus, WireCode } from "../../src/rpc/wire.ts";
-import { Addresses } from "../../src/services/raft/addresses.ts";
+import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
+import type { BootstrapArgs, ServerStatus, WireCode } from "../../src/net/wire/wire.ts";
+import { Addresses } from "../../src/api/raft/addresses.ts";
 import type { NewServer } from "../../src/server/new-server.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 

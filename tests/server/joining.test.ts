@@ -1,13 +1,13 @@
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import type { RaftKvError } from "../../src/base/errors.ts";
 import { putOutcome } from "../../src/frontend/attempt-outcome.ts";
-import { initialConfiguration } from "../../src/raft/configuration.ts";
-import { RpcClient } from "../../src/rpc/rpc-client.ts";
+import { initialConfiguration } from "../../src/engine/raft/configuration.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
 import { createServer } from "../../src/server/creation.ts";
 import type { NewServer } from "../../src/server/new-server.ts";
-import { openServerStore } from "../../src/storage/server-store.ts";
+import { openServerStore } from "../../src/engine/storage/server-store.ts";
 import { freePorts } from "../cluster/free-ports.ts";
-import { EtcdApi } from "../services/etcd-api.ts";
+import { EtcdApi } from "../api/etcd-api.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
 
 setDefaultTimeout(300_000);

@@ -1,10 +1,10 @@
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { createServer } from "node:net";
-import { initialConfiguration } from "../../src/raft/configuration.ts";
+import { initialConfiguration } from "../../src/engine/raft/configuration.ts";
 import type { NewServer } from "../../src/server/new-server.ts";
 import { rejoin } from "../../src/server/rejoin.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
-import { createServerStore, eraseServer, openServerStore } from "../../src/storage/server-store.ts";
+import { createServerStore, eraseServer, openServerStore } from "../../src/engine/storage/server-store.ts";
 import { freePorts } from "../cluster/free-ports.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
 

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { pause } from "../../src/node/clock.ts";
+import { pause } from "../../src/engine/node/clock.ts";
 import { systemClock } from "../../src/server/system.ts";
 
 test("a timer with a delay of more than 25 days does not fire at once", async () => {

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import type { PeerReply, PeerRequest } from "../../src/node/peer-message.ts";
+import type { PeerReply, PeerRequest } from "../../src/engine/node/peer-message.ts";
 import type { TraceEvent } from "../../src/sim/trace.ts";
 import { describeEvent, isRoutine } from "../../src/sim/trace-text.ts";
 

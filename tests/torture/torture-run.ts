@@ -1,5 +1,5 @@
 import type { Random } from "../../src/base/random.ts";
-import type { ServerId } from "../../src/raft/entry.ts";
+import type { ServerId } from "../../src/engine/raft/entry.ts";
 import type { Deployment } from "../cluster/deployment.ts";
 import { frontendClient, serversClient } from "../cluster/kv-client.ts";
 import { Auditor } from "./auditor.ts";

@@ -3,7 +3,7 @@ import { expect, setDefaultTimeout, test } from "bun:test";
 import { truncate } from "node:fs/promises";
 import { join } from "node:path";
 import { Random } from "../../src/base/random.ts";
-import { END } from "../../src/storage/log-record.ts";
+import { END } from "../../src/engine/storage/log-record.ts";
 import { Deployment, PATIENT } from "../cluster/deployment.ts";
 import { frontendClient } from "../cluster/kv-client.ts";
 import { Auditor } from "./auditor.ts";

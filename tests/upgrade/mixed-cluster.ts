@@ -3,12 +3,12 @@ import { rmSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 import { defined } from "../../src/base/assert.ts";
 import { RaftKvError } from "../../src/base/errors.ts";
-import { askStatus } from "../../src/rpc/probe.ts";
-import type { ServerStatus } from "../../src/rpc/wire.ts";
+import { askStatus } from "../../src/net/probe.ts";
+import type { ServerStatus } from "../../src/net/wire/wire.ts";
 import type { EtcdMembers } from "../cluster/etcd-members.ts";
 import type { LoggedProcess } from "../cluster/processes.ts";
 import { waitFor } from "../cluster/waiting.ts";
-import { EtcdApi, type Response } from "../services/etcd-api.ts";
+import { EtcdApi, type Response } from "../api/etcd-api.ts";
 
 export const MEMBERS: readonly number[] = [0, 1, 2];
 const TIMEOUT_MS = 5000;

@@ -2,11 +2,11 @@
 import assert from "node:assert/strict";
 import { resolve } from "node:path";
 import { defined } from "../../src/base/assert.ts";
-import { FIRST_VERSION, reportedVersion, SUPPORTED_VERSION } from "../../src/kv/cluster-version.ts";
+import { FIRST_VERSION, reportedVersion, SUPPORTED_VERSION } from "../../src/engine/kv/cluster-version.ts";
 import { EXECUTABLE } from "../cluster/deployment.ts";
 import { EtcdMembers } from "../cluster/etcd-members.ts";
 import { waitFor } from "../cluster/waiting.ts";
-import { bytes } from "../services/etcd-api.ts";
+import { bytes } from "../api/etcd-api.ts";
 import { MEMBERS, MixedCluster, type Program } from "./mixed-cluster.ts";
 import { Workload } from "./workload.ts";
 

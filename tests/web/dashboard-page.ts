@@ -2,7 +2,7 @@ import { expect } from "bun:test";
 import type { Locator, Page } from "playwright-core";
 import { Deployment, PATIENT } from "../cluster/deployment.ts";
 import { waitFor } from "../cluster/waiting.ts";
-import { EtcdApi } from "../services/etcd-api.ts";
+import { EtcdApi } from "../api/etcd-api.ts";
 import { saveScreenshots } from "./browser.ts";
 
 /** Starts a frontend, and a cluster unless `servers` is 0. */

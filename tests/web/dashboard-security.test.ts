@@ -5,7 +5,7 @@ import { createCa, createCertificate } from "../../src/cli/shared/certificates.t
 import { EXECUTABLE, PATIENT, writeConfig } from "../cluster/deployment.ts";
 import { LoggedProcess } from "../cluster/processes.ts";
 import { waitFor } from "../cluster/waiting.ts";
-import { prefix } from "../services/etcd-api.ts";
+import { prefix } from "../api/etcd-api.ts";
 import { browserTests } from "./browser.ts";
 import { button, deploy, forgetFailedRequests, inspect, region, shows } from "./dashboard-page.ts";
 

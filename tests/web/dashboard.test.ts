@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import { waitFor } from "../cluster/waiting.ts";
-import { bytes } from "../services/etcd-api.ts";
+import { bytes } from "../api/etcd-api.ts";
 import { browserTests, saveScreenshots } from "./browser.ts";
 import {
   button,

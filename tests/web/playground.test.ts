@@ -1,6 +1,6 @@
 import { afterAll, expect } from "bun:test";
 import type { Page } from "playwright-core";
-import { SIMULATION_PATH } from "../../src/playback/recording.ts";
+import { SIMULATION_PATH } from "../../src/sim/playback/recording.ts";
 import { scenarioFiles } from "../../src/web/playground/scenario-files.ts";
 import { Deployment, EXECUTABLE } from "../cluster/deployment.ts";
 import { browserTests, firstPaintMs } from "./browser.ts";

@@ -1,7 +1,7 @@
 /** Reads flags as etcd does: with one dash or two, and from environment variables such as ETCD_DATA_DIR. */
-import { parseUrl, type ServerUrl } from "../../config/peers.ts";
-import { integer, oneOf, type ValueReader } from "../../config/value-reader.ts";
-import { LOG_LEVELS } from "../../observability/log-line.ts";
+import { parseUrl, type ServerUrl } from "../../base/config/peers.ts";
+import { integer, oneOf, type ValueReader } from "../../base/config/value-reader.ts";
+import { LOG_LEVELS } from "../../base/observability/log-line.ts";
 import { flag, option, type Parameters, type ValuesOf } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
 import { BUMP_OPTIONS } from "../shared/revision-bump.ts";

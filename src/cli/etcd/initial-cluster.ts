@@ -1,13 +1,13 @@
 /** Finds out which server a member of etcd's command line is. As in etcd, the --initial flags count only until it has files. */
 import { RaftKvError } from "../../base/errors.ts";
-import { formatAddress } from "../../config/peers.ts";
-import { createLogger } from "../../observability/logger.ts";
-import { MAX_MEMBERS } from "../../raft/configuration.ts";
-import type { ServerId } from "../../raft/entry.ts";
+import { formatAddress } from "../../base/config/peers.ts";
+import { createLogger } from "../../base/observability/logger.ts";
+import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Creation } from "../../server/creation.ts";
 import { findAddedId } from "../../server/joining.ts";
-import { OsFileSystem } from "../../storage/os-file-system.ts";
-import { readIdentities } from "../../storage/state-file.ts";
+import { OsFileSystem } from "../../engine/storage/os-file-system.ts";
+import { readIdentities } from "../../engine/storage/state-file.ts";
 import { UsageError } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
 import type { Flags, NamedUrl } from "./flags.ts";

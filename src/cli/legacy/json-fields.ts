@@ -1,8 +1,8 @@
 /** Fields that --json had in release d319305, and that follow from today's fields. */
-import type { ClusterStatus } from "../../rpc/wire.ts";
+import type { ClusterStatus } from "../../net/wire/wire.ts";
 import type { SimulationSettings } from "../../sim/settings.ts";
-import type { FileInspection } from "../../storage/inspection.ts";
-import type { DirectoryInspection } from "../../supervisor/inspection.ts";
+import type { FileInspection } from "../../engine/storage/inspection.ts";
+import type { DirectoryInspection } from "../../frontend/supervisor/inspection.ts";
 import type { CommandResult, Done } from "../shared/result.ts";
 import { swarmOf } from "./swarm.ts";
 

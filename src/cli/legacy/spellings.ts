@@ -1,6 +1,6 @@
 /** Command lines of release d319305. They keep working, but --help and completion do not show them. */
-import { integer, oneOf } from "../../config/value-reader.ts";
-import { MAX_MEMBERS } from "../../raft/configuration.ts";
+import { integer, oneOf } from "../../base/config/value-reader.ts";
+import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import { hidden, option } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
 import { clusterName, reachableAddress } from "../shared/values.ts";

@@ -2,12 +2,12 @@
 import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { RaftKvError } from "../../base/errors.ts";
-import { EtcdClient } from "../../client/etcd-client.ts";
-import { SETTINGS } from "../../config/settings.ts";
-import { clientFilesIn } from "../../config/tls.ts";
-import { clusterSecretPath, proofFor, useClusterSecret } from "../../rpc/cluster-secret.ts";
-import { callWith, isForServers, serverCredentials } from "../../rpc/identity.ts";
-import { connectWithTls } from "../../rpc/tls.ts";
+import { EtcdClient } from "../client/etcd-client.ts";
+import { SETTINGS } from "../../base/config/settings.ts";
+import { clientFilesIn } from "../../base/config/tls.ts";
+import { clusterSecretPath, proofFor, useClusterSecret } from "../../auth/cluster-secret.ts";
+import { callWith, isForServers, serverCredentials } from "../../auth/identity.ts";
+import { connectWithTls } from "../../net/tls.ts";
 import {
   command,
   option,

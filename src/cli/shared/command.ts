@@ -3,7 +3,7 @@
  * cli/command-line.ts. Every command has --json and --help without declaring them.
  */
 import { parseArgs } from "citty";
-import type { ValueReader } from "../../config/value-reader.ts";
+import type { ValueReader } from "../../base/config/value-reader.ts";
 import { UsageError, type CommandResult } from "./result.ts";
 
 /** An option, or an argument that is recognised by its position. */

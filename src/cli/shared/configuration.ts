@@ -1,10 +1,10 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
-import { loadConfig, type Config } from "../../config/config.ts";
-import { withCertificatesIn, type CertificateFiles, type TlsConfig } from "../../config/tls.ts";
-import { connectionLog } from "../../observability/connection-log.ts";
-import { configureLogging, createLogger } from "../../observability/logger.ts";
-import { acceptsOnlyCertificates, acceptsOnlyTls, connectWithTls, listenWithTls } from "../../rpc/tls.ts";
+import { loadConfig, type Config } from "../../base/config/config.ts";
+import { withCertificatesIn, type CertificateFiles, type TlsConfig } from "../../base/config/tls.ts";
+import { connectionLog } from "../../base/observability/connection-log.ts";
+import { configureLogging, createLogger } from "../../base/observability/logger.ts";
+import { acceptsOnlyCertificates, acceptsOnlyTls, connectWithTls, listenWithTls } from "../../net/tls.ts";
 import type { ValuesOf } from "./command.ts";
 import type { TLS_OPTIONS } from "./options.ts";
 import { UsageError } from "./result.ts";

@@ -1,6 +1,6 @@
 /** Keys and values in arguments and in what commands print. */
 import { bytesFromBase64, bytesToJson, type JsonBytes } from "../../base/json-bytes.ts";
-import { keysWithPrefix } from "../../kv/key-range.ts";
+import { keysWithPrefix } from "../../engine/kv/key-range.ts";
 import { flag } from "./command.ts";
 import { UsageError } from "./result.ts";
 

@@ -1,5 +1,5 @@
 /** Options and arguments that several commands have. */
-import { serverId } from "../../config/value-reader.ts";
+import { serverId } from "../../base/config/value-reader.ts";
 import { argument, flag, option } from "./command.ts";
 import { filePath } from "./values.ts";
 

@@ -1,6 +1,6 @@
 /** Values of options and arguments, beside those in config/value-reader.ts. */
 import { isIP } from "node:net";
-import type { Seed } from "../../client/seed-search.ts";
+import type { Seed } from "../../frontend/seed-search.ts";
 import {
   ADDRESS_EXPECTED,
   parseAddress,
@@ -11,8 +11,8 @@ import {
   PEERS_EXPECTED,
   type HostAndPort,
   type PeerAddress,
-} from "../../config/peers.ts";
-import type { ValueReader } from "../../config/value-reader.ts";
+} from "../../base/config/peers.ts";
+import type { ValueReader } from "../../base/config/value-reader.ts";
 
 const MAX_SECONDS = 3600;
 

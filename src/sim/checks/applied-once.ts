@@ -3,9 +3,9 @@
  * a repeated write must have no effect, and "expired" is allowed only when a server may have forgotten the call. Unlike
  * the servers, this model forgets nothing.
  */
-import { writesOf, type Command, type RoutedCall } from "../../kv/command.ts";
-import type { CommandResult } from "../../kv/state-machine.ts";
-import type { LogIndex } from "../../raft/entry.ts";
+import { writesOf, type Command, type RoutedCall } from "../../engine/kv/command.ts";
+import type { CommandResult } from "../../engine/kv/state-machine.ts";
+import type { LogIndex } from "../../engine/raft/entry.ts";
 import { describeCommand } from "./log-matching.ts";
 import { check } from "./violation.ts";
 

@@ -1,7 +1,7 @@
 /** The limits on what one server sends to another: the size of a message, and the number of messages in flight (I4). */
-import type { PeerRequest } from "../../node/peer-message.ts";
-import { memberOf, type Configuration } from "../../raft/configuration.ts";
-import type { ServerId, Term } from "../../raft/entry.ts";
+import type { PeerRequest } from "../../engine/node/peer-message.ts";
+import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
+import type { ServerId, Term } from "../../engine/raft/entry.ts";
 import type { SimulationSettings } from "../settings.ts";
 import { check } from "./violation.ts";
 

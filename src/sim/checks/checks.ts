@@ -3,16 +3,16 @@
  * the servers do. The checks see all servers at once, and keep their own records of what was voted, written, committed and
  * applied, instead of trusting what the servers report.
  */
-import type { Command } from "../../kv/command.ts";
-import type { CommandResult } from "../../kv/state-machine.ts";
-import type { PeerReply, PeerRequest } from "../../node/peer-message.ts";
-import type { Persist } from "../../raft/batch.ts";
-import type { Configuration } from "../../raft/configuration.ts";
-import type { Entry, LogIndex, ServerId, Term } from "../../raft/entry.ts";
-import type { HardState } from "../../raft/hard-state.ts";
-import type { RaftStatus } from "../../raft/raft.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
-import type { Recovered } from "../../storage/store.ts";
+import type { Command } from "../../engine/kv/command.ts";
+import type { CommandResult } from "../../engine/kv/state-machine.ts";
+import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
+import type { Persist } from "../../engine/raft/batch.ts";
+import type { Configuration } from "../../engine/raft/configuration.ts";
+import type { Entry, LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
+import type { HardState } from "../../engine/raft/hard-state.ts";
+import type { RaftStatus } from "../../engine/raft/raft.ts";
+import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import type { Recovered } from "../../engine/storage/store.ts";
 import type { Timeline } from "../world/timeline.ts";
 import { AppliedOnce } from "./applied-once.ts";
 import { ClientAnswers } from "./client-answers.ts";

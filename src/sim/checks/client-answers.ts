@@ -1,7 +1,7 @@
 /** What servers answer to clients: a write only when it is committed, a read only with everything acknowledged before. */
-import { writesOf, type Command } from "../../kv/command.ts";
-import type { CommandResult } from "../../kv/state-machine.ts";
-import type { LogIndex, ServerId } from "../../raft/entry.ts";
+import { writesOf, type Command } from "../../engine/kv/command.ts";
+import type { CommandResult } from "../../engine/kv/state-machine.ts";
+import type { LogIndex, ServerId } from "../../engine/raft/entry.ts";
 import type { AppliedOnce } from "./applied-once.ts";
 import { check } from "./violation.ts";
 

@@ -1,4 +1,4 @@
-import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
+import type { Entry, LogIndex, Term } from "../../engine/raft/entry.ts";
 
 /** Every entry that some server has committed, in log order, also those that all servers have discarded since. */
 export class CommittedLog {

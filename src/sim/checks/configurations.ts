@@ -1,6 +1,6 @@
-import { votersOf, memberOf, type Configuration } from "../../raft/configuration.ts";
-import type { Entry, LogIndex, ServerId } from "../../raft/entry.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { votersOf, memberOf, type Configuration } from "../../engine/raft/configuration.ts";
+import type { Entry, LogIndex, ServerId } from "../../engine/raft/entry.ts";
+import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { ObservedNode } from "./raft-invariants.ts";
 
 /** A configuration and the index of its entry; 0: servers were created with it. */

@@ -1,7 +1,7 @@
 /** What a server acknowledges is durable there (R9), and what a leader commits is durable on a majority. */
-import type { Entry, ServerId } from "../../raft/entry.ts";
-import { hasMajority } from "../../raft/quorum.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { Entry, ServerId } from "../../engine/raft/entry.ts";
+import { hasMajority } from "../../engine/raft/quorum.ts";
+import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { CommittedLog } from "./committed-log.ts";
 import type { ExpectedDisk } from "./expected-disk.ts";
 import { check } from "./violation.ts";

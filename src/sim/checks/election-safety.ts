@@ -3,11 +3,11 @@
  * and all of it is checked here: a server votes once per term, its vote is durable before it is sent, and a server that
  * lost its disk takes part in no election until it has caught up (P9).
  */
-import type { LogIndex, ServerId, Term } from "../../raft/entry.ts";
-import type { HardState } from "../../raft/hard-state.ts";
-import type { RequestVote } from "../../raft/message.ts";
-import { hasMajority } from "../../raft/quorum.ts";
-import type { RaftStatus } from "../../raft/raft.ts";
+import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
+import type { HardState } from "../../engine/raft/hard-state.ts";
+import type { RequestVote } from "../../engine/raft/message.ts";
+import { hasMajority } from "../../engine/raft/quorum.ts";
+import type { RaftStatus } from "../../engine/raft/raft.ts";
 import type { CommittedLog } from "./committed-log.ts";
 import type { Configurations } from "./configurations.ts";
 import type { ExpectedDisk } from "./expected-disk.ts";

@@ -1,7 +1,7 @@
-import type { LogWrite, Persist } from "../../raft/batch.ts";
-import type { LogIndex, Term } from "../../raft/entry.ts";
-import { INITIAL_HARD_STATE, type HardState } from "../../raft/hard-state.ts";
-import type { Recovered } from "../../storage/store.ts";
+import type { LogWrite, Persist } from "../../engine/raft/batch.ts";
+import type { LogIndex, Term } from "../../engine/raft/entry.ts";
+import { INITIAL_HARD_STATE, type HardState } from "../../engine/raft/hard-state.ts";
+import type { Recovered } from "../../engine/storage/store.ts";
 import { entryKey } from "./log-matching.ts";
 import { check } from "./violation.ts";
 

@@ -1,5 +1,5 @@
 /** Leader Completeness (Raft §5.4): a leader has every entry that was committed in earlier terms. */
-import type { RaftStatus } from "../../raft/raft.ts";
+import type { RaftStatus } from "../../engine/raft/raft.ts";
 import type { CommittedLog } from "./committed-log.ts";
 import type { ObservedNode } from "./raft-invariants.ts";
 import { check } from "./violation.ts";

@@ -1,9 +1,9 @@
 /**
  * Leadership transfer (dissertation §3.10). That a transfer ends in time is checked in timeouts.ts.
  */
-import type { ServerId } from "../../raft/entry.ts";
-import type { TimeoutNow } from "../../raft/message.ts";
-import type { RaftStatus } from "../../raft/raft.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import type { TimeoutNow } from "../../engine/raft/message.ts";
+import type { RaftStatus } from "../../engine/raft/raft.ts";
 import type { ExpectedDisk } from "./expected-disk.ts";
 import type { ObservedNode } from "./raft-invariants.ts";
 import { check } from "./violation.ts";

@@ -1,6 +1,6 @@
 /** A lease lives as long as its client was promised, whatever happens to the leader. */
-import type { Command } from "../../kv/command.ts";
-import type { LeaseId } from "../../kv/key-version.ts";
+import type { Command } from "../../engine/kv/command.ts";
+import type { LeaseId } from "../../engine/kv/key-version.ts";
 import type { Timeline } from "../world/timeline.ts";
 import { check } from "./violation.ts";
 

@@ -2,9 +2,9 @@
  * Log Matching (Raft §5.3): logs that have an entry with the same index and term are identical up to that entry. It is
  * enough to compare each entry and the term of the one before it: the rest follows by induction.
  */
-import { writesOf, type Command } from "../../kv/command.ts";
-import { isSameConfiguration } from "../../raft/configuration.ts";
-import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
+import { writesOf, type Command } from "../../engine/kv/command.ts";
+import { isSameConfiguration } from "../../engine/raft/configuration.ts";
+import type { Entry, LogIndex, Term } from "../../engine/raft/entry.ts";
 import type { ObservedNode } from "./raft-invariants.ts";
 import { check } from "./violation.ts";
 

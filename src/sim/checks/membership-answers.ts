@@ -2,17 +2,17 @@
  * What operators are told about a membership change. "Done": the change is committed, so it stays until a later committed
  * change replaces it. Any other answer except "unknown": nothing was changed.
  */
-import type { ChangeOutcome } from "../../node/pending-proposals.ts";
+import type { ChangeOutcome } from "../../engine/node/pending-proposals.ts";
 import {
   memberOf,
   votersOf,
   type ChangeRefusal,
   type Configuration,
   type ConfigurationChange,
-} from "../../raft/configuration.ts";
-import type { LogIndex, ServerId } from "../../raft/entry.ts";
-import type { RaftStatus } from "../../raft/raft.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+} from "../../engine/raft/configuration.ts";
+import type { LogIndex, ServerId } from "../../engine/raft/entry.ts";
+import type { RaftStatus } from "../../engine/raft/raft.ts";
+import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { CommittedLog } from "./committed-log.ts";
 import { describeConfiguration, type Configurations } from "./configurations.ts";
 import { check } from "./violation.ts";

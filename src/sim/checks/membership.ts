@@ -1,7 +1,12 @@
 /** The rules for membership changes (dissertation chapter 4), checked after every step of a server. */
-import { isSameConfiguration, memberOf, votersOf, type Configuration } from "../../raft/configuration.ts";
-import type { LogIndex, Member, ServerId } from "../../raft/entry.ts";
-import type { RaftStatus } from "../../raft/raft.ts";
+import {
+  isSameConfiguration,
+  memberOf,
+  votersOf,
+  type Configuration,
+} from "../../engine/raft/configuration.ts";
+import type { LogIndex, Member, ServerId } from "../../engine/raft/entry.ts";
+import type { RaftStatus } from "../../engine/raft/raft.ts";
 import { describeConfiguration, type Configurations } from "./configurations.ts";
 import type { ExpectedDisk } from "./expected-disk.ts";
 import type { Timeouts } from "./timeouts.ts";

@@ -1,15 +1,15 @@
 /** Wrappers for the state machine, the store and the transport of a server. They pass every call on, and report it. */
-import { CORRUPT } from "../../kv/cluster-info.ts";
-import { KvStateLoader } from "../../kv/kv-state-loader.ts";
-import type { Command, PutManyCommand } from "../../kv/command.ts";
-import type { KvState } from "../../kv/kv-state.ts";
-import { KvStateMachine, type CommandResult } from "../../kv/state-machine.ts";
-import type { PeerReply, PeerRequest } from "../../node/peer-message.ts";
-import type { Transport } from "../../node/transport.ts";
-import type { Configuration } from "../../raft/configuration.ts";
-import type { LogIndex, ServerId, Term } from "../../raft/entry.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
-import type { IncomingSnapshot, SnapshotWriter, Store } from "../../storage/store.ts";
+import { CORRUPT } from "../../engine/kv/cluster-info.ts";
+import { KvStateLoader } from "../../engine/kv/kv-state-loader.ts";
+import type { Command, PutManyCommand } from "../../engine/kv/command.ts";
+import type { KvState } from "../../engine/kv/kv-state.ts";
+import { KvStateMachine, type CommandResult } from "../../engine/kv/state-machine.ts";
+import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
+import type { Transport } from "../../engine/node/transport.ts";
+import type { Configuration } from "../../engine/raft/configuration.ts";
+import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
+import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import type { IncomingSnapshot, SnapshotWriter, Store } from "../../engine/storage/store.ts";
 import type { BoundedQueues } from "./bounded-queues.ts";
 import type { Checks } from "./checks.ts";
 import type { ObservedNode } from "./raft-invariants.ts";

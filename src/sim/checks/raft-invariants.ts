@@ -2,8 +2,8 @@
  * What must hold for a single server at any time, and between two of its states. The simulator and the tests of the core
  * call these functions after every step. Each returns one sentence per violation.
  */
-import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
-import type { RaftStatus } from "../../raft/raft.ts";
+import type { Entry, LogIndex, Term } from "../../engine/raft/entry.ts";
+import type { RaftStatus } from "../../engine/raft/raft.ts";
 
 /** What the checks read from a running server. `Node` implements it. */
 export interface ObservedNode {

@@ -3,11 +3,11 @@
  * that it sent after the request arrived. Replies to earlier messages do not count, however late they come: a later leader
  * may have been elected and may have committed writes since (L3).
  */
-import type { PeerReply, PeerRequest } from "../../node/peer-message.ts";
-import { votersOf } from "../../raft/configuration.ts";
-import type { ServerId } from "../../raft/entry.ts";
-import { hasMajority } from "../../raft/quorum.ts";
-import type { RaftStatus } from "../../raft/raft.ts";
+import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
+import { votersOf } from "../../engine/raft/configuration.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import { hasMajority } from "../../engine/raft/quorum.ts";
+import type { RaftStatus } from "../../engine/raft/raft.ts";
 import { check } from "./violation.ts";
 
 export class ReadConfirmations {

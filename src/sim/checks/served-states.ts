@@ -1,5 +1,5 @@
-import type { Node } from "../../node/node.ts";
-import type { LogIndex } from "../../raft/entry.ts";
+import type { Node } from "../../engine/node/node.ts";
+import type { LogIndex } from "../../engine/raft/entry.ts";
 import { check } from "./violation.ts";
 
 /** One server never offers a state older than one that it has offered before, in any process and with any disk (P12). */

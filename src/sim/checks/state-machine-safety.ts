@@ -3,10 +3,10 @@
  * it, and have the same state afterwards. A state machine of our own applies every entry once and keeps the digest of each
  * state, so that every snapshot can be compared.
  */
-import type { Command } from "../../kv/command.ts";
-import { KvStateMachine, type CommandResult } from "../../kv/state-machine.ts";
-import type { Entry, LogIndex, ServerId } from "../../raft/entry.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { Command } from "../../engine/kv/command.ts";
+import { KvStateMachine, type CommandResult } from "../../engine/kv/state-machine.ts";
+import type { Entry, LogIndex, ServerId } from "../../engine/raft/entry.ts";
+import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { CommittedLog } from "./committed-log.ts";
 import { isSameCommand, isSameEntry } from "./log-matching.ts";
 import { StoreChanges } from "./store-changes.ts";

@@ -3,11 +3,11 @@
  * and what a key was at any revision.
  */
 import type { ByteString } from "../../base/byte-string.ts";
-import { writesOf, type Command } from "../../kv/command.ts";
-import { isInRange, type KeyRange } from "../../kv/key-range.ts";
-import { NO_LEASE, type KeyVersion, type LeaseId, type Revision } from "../../kv/key-version.ts";
-import type { KvStateMachine } from "../../kv/state-machine.ts";
-import type { PutOperation } from "../../kv/transaction.ts";
+import { writesOf, type Command } from "../../engine/kv/command.ts";
+import { isInRange, type KeyRange } from "../../engine/kv/key-range.ts";
+import { NO_LEASE, type KeyVersion, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
+import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
+import type { PutOperation } from "../../engine/kv/transaction.ts";
 import { check } from "./violation.ts";
 
 export class StoreChanges {

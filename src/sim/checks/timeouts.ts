@@ -1,10 +1,10 @@
 /** What a server must do in time, by the slowest clock: see the methods that begin with "check". */
 import { unreachable } from "../../base/assert.ts";
-import type { PeerRequest } from "../../node/peer-message.ts";
-import { memberOf } from "../../raft/configuration.ts";
-import type { ServerId, Term } from "../../raft/entry.ts";
-import { majority } from "../../raft/quorum.ts";
-import type { RaftStatus } from "../../raft/raft.ts";
+import type { PeerRequest } from "../../engine/node/peer-message.ts";
+import { memberOf } from "../../engine/raft/configuration.ts";
+import type { ServerId, Term } from "../../engine/raft/entry.ts";
+import { majority } from "../../engine/raft/quorum.ts";
+import type { RaftStatus } from "../../engine/raft/raft.ts";
 import type { Timeline } from "../world/timeline.ts";
 import { describeConfiguration, type Configurations } from "./configurations.ts";
 import { check } from "./violation.ts";

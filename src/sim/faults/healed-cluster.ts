@@ -1,7 +1,7 @@
-import type { Node } from "../../node/node.ts";
-import type { ChangeOutcome } from "../../node/pending-proposals.ts";
-import { votersOf, type Configuration, type ConfigurationChange } from "../../raft/configuration.ts";
-import { majority } from "../../raft/quorum.ts";
+import type { Node } from "../../engine/node/node.ts";
+import type { ChangeOutcome } from "../../engine/node/pending-proposals.ts";
+import { votersOf, type Configuration, type ConfigurationChange } from "../../engine/raft/configuration.ts";
+import { majority } from "../../engine/raft/quorum.ts";
 import { describeConfiguration } from "../checks/configurations.ts";
 import { check } from "../checks/violation.ts";
 import type { DiskSettings, NetworkSettings } from "../settings.ts";

@@ -8,12 +8,12 @@
  *   it takes a snapshot whenever it is asked for one
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { encodeCommand } from "../../kv/command-codec.ts";
-import type { PutCommand } from "../../kv/command.ts";
-import type { SnapshotChunk } from "../../node/peer-message.ts";
-import { MAX_WAITING_CHUNKS } from "../../node/snapshot-receiver.ts";
-import { serverFiles } from "../../storage/server-files.ts";
-import { readServer } from "../../storage/server-recovery.ts";
+import { encodeCommand } from "../../engine/kv/command-codec.ts";
+import type { PutCommand } from "../../engine/kv/command.ts";
+import type { SnapshotChunk } from "../../engine/node/peer-message.ts";
+import { MAX_WAITING_CHUNKS } from "../../engine/node/snapshot-receiver.ts";
+import { serverFiles } from "../../engine/storage/server-files.ts";
+import { readServer } from "../../engine/storage/server-recovery.ts";
 import { check } from "../checks/violation.ts";
 import { STATE_DIRECTORY } from "../world/disk.ts";
 import { LIMITS } from "../world/node-options.ts";

@@ -1,4 +1,4 @@
-import type { Node } from "../../node/node.ts";
+import type { Node } from "../../engine/node/node.ts";
 import type { SimCluster } from "../world/cluster.ts";
 import type { SimServer } from "../world/server.ts";
 

@@ -6,16 +6,16 @@
  *   a server is removed while it is down, or soon after it was replaced
  *   a leader is lost during a change, and the next leader makes another one
  */
-import type { Node } from "../../node/node.ts";
-import type { ChangeOutcome } from "../../node/pending-proposals.ts";
+import type { Node } from "../../engine/node/node.ts";
+import type { ChangeOutcome } from "../../engine/node/pending-proposals.ts";
 import {
   memberOf,
   type ChangeRefusal,
   type Configuration,
   type ConfigurationChange,
-} from "../../raft/configuration.ts";
-import type { ServerId } from "../../raft/entry.ts";
-import { hardStateOfJoiner, type HardState } from "../../raft/hard-state.ts";
+} from "../../engine/raft/configuration.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import { hardStateOfJoiner, type HardState } from "../../engine/raft/hard-state.ts";
 import type { SimCluster } from "../world/cluster.ts";
 import { spareAddress } from "../world/network.ts";
 import type { SimServer } from "../world/server.ts";

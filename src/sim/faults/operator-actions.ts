@@ -3,9 +3,9 @@
  * Each request goes to a server that claims to lead, takes its time on the network, and may fail.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { isSameConfiguration, memberOf, votersOf } from "../../raft/configuration.ts";
-import type { ServerId } from "../../raft/entry.ts";
-import type { RaftStatus } from "../../raft/raft.ts";
+import { isSameConfiguration, memberOf, votersOf } from "../../engine/raft/configuration.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import type { RaftStatus } from "../../engine/raft/raft.ts";
 import { MIN_SERVERS_TO_REPLACE_ONE } from "../settings.ts";
 import { check } from "../checks/violation.ts";
 import type { SimCluster } from "../world/cluster.ts";

@@ -1,6 +1,6 @@
 /** Injects faults into servers and links at random times, while clients work. */
-import { votersOf } from "../../raft/configuration.ts";
-import { hasMajority } from "../../raft/quorum.ts";
+import { votersOf } from "../../engine/raft/configuration.ts";
+import { hasMajority } from "../../engine/raft/quorum.ts";
 import type { SimCluster } from "../world/cluster.ts";
 import type { SimServer } from "../world/server.ts";
 import { CRASH_POINTS, type CrashPoint } from "./crash-points.ts";

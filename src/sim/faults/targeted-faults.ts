@@ -23,8 +23,8 @@
  *   a frontend repeats calls that the servers have forgotten    they do not take effect again (C1)
  *   nothing                                                     see idle-servers.ts
  */
-import { votersOf } from "../../raft/configuration.ts";
-import { majority } from "../../raft/quorum.ts";
+import { votersOf } from "../../engine/raft/configuration.ts";
+import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
 import { MIN_SERVERS_TO_REPLACE_ONE, UNLIMITED_RETRY_WINDOW } from "../settings.ts";
 import { range } from "../world/cluster.ts";

@@ -10,9 +10,9 @@
  *   the leader is removed                  another server leads (M4), and the removed one can be added again
  *   a new server is added                  it soon votes (M5)
  */
-import type { ChangeOutcome } from "../../node/pending-proposals.ts";
-import { memberOf, votersOf, type ConfigurationChange } from "../../raft/configuration.ts";
-import { majority } from "../../raft/quorum.ts";
+import type { ChangeOutcome } from "../../engine/node/pending-proposals.ts";
+import { memberOf, votersOf, type ConfigurationChange } from "../../engine/raft/configuration.ts";
+import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
 import { spareAddress } from "../world/network.ts";
 import type { SimServer } from "../world/server.ts";

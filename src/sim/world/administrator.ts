@@ -1,6 +1,6 @@
-import type { AuthChange } from "../../kv/auth/auth-change.ts";
-import { ACCESS } from "../../kv/auth/permission.ts";
-import { keysWithPrefix } from "../../kv/key-range.ts";
+import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
+import { ACCESS } from "../../engine/kv/auth/permission.ts";
+import { keysWithPrefix } from "../../engine/kv/key-range.ts";
 import type { DirectClient } from "./direct-client.ts";
 
 const MAX_PAUSE_US = 400_000;

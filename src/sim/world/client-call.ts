@@ -1,8 +1,8 @@
 /** The calls of clients, and how a server answers them. */
 import { unreachable } from "../../base/assert.ts";
-import type { Command } from "../../kv/command.ts";
-import type { Node } from "../../node/node.ts";
-import type { ServerId } from "../../raft/entry.ts";
+import type { Command } from "../../engine/kv/command.ts";
+import type { Node } from "../../engine/node/node.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Checks } from "../checks/checks.ts";
 import type { SimServer } from "./server.ts";
 

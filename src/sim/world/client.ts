@@ -2,9 +2,9 @@
  * A client. It gets keys, and puts single keys and batches. It finds the leader by trying, gives up an attempt that takes
  * too long, and retries. Its operations and their outcomes are the history that is checked for linearizability.
  */
-import type { Command, OperationCommand, WriteIds, RequestId, Write } from "../../kv/command.ts";
-import { singleKey } from "../../kv/key-range.ts";
-import type { ServerId } from "../../raft/entry.ts";
+import type { Command, OperationCommand, WriteIds, RequestId, Write } from "../../engine/kv/command.ts";
+import { singleKey } from "../../engine/kv/key-range.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
 import type { History, PutObservation, Value } from "../linearizability/history.ts";
 import { answerCall, REFUSED, type ClientAnswer, type SimCall } from "./client-call.ts";
 import type { SimCluster } from "./cluster.ts";

@@ -1,5 +1,5 @@
-import { initialConfiguration } from "../../raft/configuration.ts";
-import type { ServerId } from "../../raft/entry.ts";
+import { initialConfiguration } from "../../engine/raft/configuration.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
 import { Checks } from "../checks/checks.ts";
 import type { Environment } from "../environment.ts";
 import { SimNetwork } from "./network.ts";

@@ -1,4 +1,4 @@
-import type { Command } from "../../kv/command.ts";
+import type { Command } from "../../engine/kv/command.ts";
 import type { SimCluster } from "./cluster.ts";
 import type { RunningServer, SimServer } from "./server.ts";
 

@@ -1,6 +1,6 @@
 import type { Random } from "../../base/random.ts";
-import type { RoutedCall, WriteIds } from "../../kv/command.ts";
-import { CallNumbers } from "../../kv/sessions.ts";
+import type { RoutedCall, WriteIds } from "../../engine/kv/command.ts";
+import { CallNumbers } from "../../engine/kv/sessions.ts";
 import type { SimCall } from "./client-call.ts";
 
 export interface NumberedCall {

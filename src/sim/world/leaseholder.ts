@@ -1,5 +1,5 @@
-import { NO_LEASE, type LeaseId } from "../../kv/key-version.ts";
-import type { PutOperation } from "../../kv/transaction.ts";
+import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
+import type { PutOperation } from "../../engine/kv/transaction.ts";
 import type { DirectClient } from "./direct-client.ts";
 
 const MAX_TTL_SECONDS = 2;

@@ -1,7 +1,7 @@
-import type { PeerReply, PeerRequest } from "../../node/peer-message.ts";
-import type { Transport } from "../../node/transport.ts";
-import { memberOf, type Configuration } from "../../raft/configuration.ts";
-import type { Member, ServerId } from "../../raft/entry.ts";
+import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
+import type { Transport } from "../../engine/node/transport.ts";
+import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
+import type { Member, ServerId } from "../../engine/raft/entry.ts";
 import type { Environment } from "../environment.ts";
 import type { NetworkSettings } from "../settings.ts";
 import type { SimProcess } from "./process.ts";

@@ -1,7 +1,7 @@
-import { FIRST_VERSION, SUPPORTED_VERSION } from "../../kv/cluster-version.ts";
-import { SECTION_LENGTH } from "../../kv/kv-state.ts";
-import type { NodeLimits, NodeParts } from "../../node/node-parts.ts";
-import type { ServerId } from "../../raft/entry.ts";
+import { FIRST_VERSION, SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
+import { SECTION_LENGTH } from "../../engine/kv/kv-state.ts";
+import type { NodeLimits, NodeParts } from "../../engine/node/node-parts.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Environment } from "../environment.ts";
 
 /** Fast enough that the pauses between the chunks of a snapshot hardly matter. */

@@ -1,8 +1,8 @@
 /** Transactions of the simulated clients, as those of etcd's clients usually are: compare, then put, else get. */
 import { bytesTag, integerTag, MessageCursor } from "../../base/message-cursor.ts";
-import { singleKey } from "../../kv/key-range.ts";
-import { NO_LEASE } from "../../kv/key-version.ts";
-import type { Comparison, RangeOperation, Transaction } from "../../kv/transaction.ts";
+import { singleKey } from "../../engine/kv/key-range.ts";
+import { NO_LEASE } from "../../engine/kv/key-version.ts";
+import type { Comparison, RangeOperation, Transaction } from "../../engine/kv/transaction.ts";
 import type { Value } from "../linearizability/history.ts";
 
 /** Returns a transaction that sets the key to `value` if it has the value `expected`, and otherwise reads it. */

@@ -2,10 +2,10 @@
  * A client that watches a key or all keys. Its connection breaks again and again. Then it continues at another server, after
  * the last revision that it has got. Everything that it gets is compared with the committed log.
  */
-import { isInRange, keysWithPrefix, singleKey, type KeyRange } from "../../kv/key-range.ts";
-import type { KeyVersion, Revision } from "../../kv/key-version.ts";
-import { RangeWatch, type WatchReceiver } from "../../node/range-watch.ts";
-import type { WatchHub } from "../../node/watch-hub.ts";
+import { isInRange, keysWithPrefix, singleKey, type KeyRange } from "../../engine/kv/key-range.ts";
+import type { KeyVersion, Revision } from "../../engine/kv/key-version.ts";
+import { RangeWatch, type WatchReceiver } from "../../engine/watch/range-watch.ts";
+import type { WatchHub } from "../../engine/watch/watch-hub.ts";
 import type { ExpectedChanges } from "../checks/store-changes.ts";
 import { check } from "../checks/violation.ts";
 import type { SimCluster } from "./cluster.ts";

@@ -1,6 +1,6 @@
 /** Calls the JSON gateway of the frontend that has served the page. */
-import type { Permission } from "../../kv/auth/permission.ts";
-import type { CallerRights, FrontEndRpcs, WireReply } from "../../rpc/wire.ts";
+import type { Permission } from "../../engine/kv/auth/permission.ts";
+import type { CallerRights, FrontEndRpcs, WireReply } from "../../net/wire/wire.ts";
 
 /** The token of a login lasts as long as the tab. A cookie would also be sent to all other ports of the host. */
 const TOKEN = "raftkv-token";

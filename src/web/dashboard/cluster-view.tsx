@@ -1,4 +1,4 @@
-import type { ClusterEvent } from "../../rpc/wire.ts";
+import type { ClusterEvent } from "../../net/wire/wire.ts";
 import { Chart, type Series } from "./chart.tsx";
 import { formatMoment } from "./format.ts";
 import { healthOf, type Tone } from "./health.ts";

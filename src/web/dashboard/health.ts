@@ -1,6 +1,6 @@
-import { majority } from "../../raft/quorum.ts";
-import { leaderOf } from "../../rpc/leader-of.ts";
-import type { MemberStatus } from "../../rpc/wire.ts";
+import { majority } from "../../engine/raft/quorum.ts";
+import { leaderOf } from "../../net/wire/leader-of.ts";
+import type { MemberStatus } from "../../net/wire/wire.ts";
 
 /** A class of the stylesheet. */
 export type Tone = "good" | "warning" | "bad" | "accent" | "muted";

@@ -1,7 +1,7 @@
 import { useState } from "preact/hooks";
 import type { ByteString } from "../../base/byte-string.ts";
-import { PermittedKeys } from "../../kv/auth/permission.ts";
-import { isInRange, keysWithPrefix, onlyKeyOf, singleKey, type KeyRange } from "../../kv/key-range.ts";
+import { PermittedKeys } from "../../engine/kv/auth/permission.ts";
+import { isInRange, keysWithPrefix, onlyKeyOf, singleKey, type KeyRange } from "../../engine/kv/key-range.ts";
 import { Alert } from "./alert.tsx";
 import type { Rights } from "./api.ts";
 import { formatCount, formatKeyCount, readable, utf8Of } from "./format.ts";

@@ -1,5 +1,5 @@
 import { useEffect, useState } from "preact/hooks";
-import { isEmptyRange, type KeyRange } from "../../kv/key-range.ts";
+import { isEmptyRange, type KeyRange } from "../../engine/kv/key-range.ts";
 import { messageOf, preview } from "./format.ts";
 import { listKeys, watchKeys, withChange, type Listing, type Version } from "./store.ts";
 

@@ -1,6 +1,6 @@
 import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
-import type { ClusterStatus } from "../../rpc/wire.ts";
+import type { ClusterStatus } from "../../net/wire/wire.ts";
 import { Header } from "../shared/header.tsx";
 import { Account } from "./account.tsx";
 import { Alert } from "./alert.tsx";

@@ -1,4 +1,4 @@
-import type { ClusterStatus } from "../../rpc/wire.ts";
+import type { ClusterStatus } from "../../net/wire/wire.ts";
 import { Alert } from "./alert.tsx";
 import { call, manage } from "./api.ts";
 import { useAction } from "./hooks.ts";

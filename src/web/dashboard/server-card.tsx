@@ -1,5 +1,5 @@
-import { leaderOf } from "../../rpc/leader-of.ts";
-import type { ClusterStatus, MemberStatus, ServerStatus } from "../../rpc/wire.ts";
+import { leaderOf } from "../../net/wire/leader-of.ts";
+import type { ClusterStatus, MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
 import { Alert } from "./alert.tsx";
 import { manage } from "./api.ts";
 import { formatCount, formatSize } from "./format.ts";

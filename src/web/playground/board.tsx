@@ -1,6 +1,6 @@
 import type { ComponentChildren } from "preact";
 import { useMemo } from "preact/hooks";
-import { summaryOf } from "../../playback/summary.ts";
+import { summaryOf } from "../../sim/playback/summary.ts";
 import { Diagram, type DiagramActions } from "./diagram.tsx";
 import { Logs } from "./logs.tsx";
 import { MessageLegend, MessageList } from "./messages.tsx";

@@ -1,6 +1,6 @@
 /** The servers on a circle, their links, and the messages on the links. */
-import { isCut, type Moment, type RecordedMessage, type ServerState } from "../../playback/recording.ts";
-import type { ServerId } from "../../raft/entry.ts";
+import { isCut, type Moment, type RecordedMessage, type ServerState } from "../../sim/playback/recording.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
 import { MessageMark } from "./messages.tsx";
 import { ROLE_NAMES, termClass } from "./names.ts";
 

@@ -1,6 +1,6 @@
 import { useMemo } from "preact/hooks";
-import type { Player } from "../../playback/player.ts";
-import { countUntil, type RecordedEvent, type Timed } from "../../playback/recording.ts";
+import type { Player } from "../../sim/playback/player.ts";
+import { countUntil, type RecordedEvent, type Timed } from "../../sim/playback/recording.ts";
 import { timeText } from "./names.ts";
 
 const MAX_LISTED = 60;

@@ -1,8 +1,8 @@
 import { useState } from "preact/hooks";
-import { LiveCluster } from "../../playback/live-cluster.ts";
-import { Player } from "../../playback/player.ts";
-import { isCut, leaderOf, type Moment, type ServerState } from "../../playback/recording.ts";
-import type { ServerId } from "../../raft/entry.ts";
+import { LiveCluster } from "../../sim/playback/live-cluster.ts";
+import { Player } from "../../sim/playback/player.ts";
+import { isCut, leaderOf, type Moment, type ServerState } from "../../sim/playback/recording.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
 import { Board } from "./board.tsx";
 import { Events } from "./events.tsx";
 import { ROLE_NAMES, timeText } from "./names.ts";

@@ -1,6 +1,6 @@
 import { useLayoutEffect, useRef } from "preact/hooks";
-import { logOf, type RecordedEntry, type Recording, type ServerState } from "../../playback/recording.ts";
-import type { LogIndex } from "../../raft/entry.ts";
+import { logOf, type RecordedEntry, type Recording, type ServerState } from "../../sim/playback/recording.ts";
+import type { LogIndex } from "../../engine/raft/entry.ts";
 import { termClass } from "./names.ts";
 
 const MIN_COLUMNS = 8;

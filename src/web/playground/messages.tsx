@@ -1,4 +1,4 @@
-import type { RecordedMessage } from "../../playback/recording.ts";
+import type { RecordedMessage } from "../../sim/playback/recording.ts";
 
 const MAX_LISTED = 40;
 

@@ -1,5 +1,5 @@
-import type { ServerState } from "../../playback/recording.ts";
-import type { Term } from "../../raft/entry.ts";
+import type { ServerState } from "../../sim/playback/recording.ts";
+import type { Term } from "../../engine/raft/entry.ts";
 
 const TERM_COLOURS = 6;
 

@@ -1,5 +1,5 @@
 import { useEffect, useState } from "preact/hooks";
-import { readScenario } from "../../scenario/scenario.ts";
+import { readScenario } from "../../sim/scenario/scenario.ts";
 import { Header } from "../shared/header.tsx";
 import { Guide } from "./guide.tsx";
 import { LiveView } from "./live-view.tsx";

@@ -1,7 +1,7 @@
 import { useLayoutEffect, useMemo, useRef } from "preact/hooks";
-import { Player } from "../../playback/player.ts";
-import { recordScenario } from "../../playback/record-scenario.ts";
-import type { Scenario } from "../../scenario/scenario.ts";
+import { Player } from "../../sim/playback/player.ts";
+import { recordScenario } from "../../sim/playback/record-scenario.ts";
+import type { Scenario } from "../../sim/scenario/scenario.ts";
 import { Board } from "./board.tsx";
 import { usePlayback } from "./use-playback.ts";
 

@@ -1,6 +1,6 @@
 import { useEffect, useMemo, useState } from "preact/hooks";
-import { Player } from "../../playback/player.ts";
-import { SIMULATION_PATH, type Recording, type SimulationRecording } from "../../playback/recording.ts";
+import { Player } from "../../sim/playback/player.ts";
+import { SIMULATION_PATH, type Recording, type SimulationRecording } from "../../sim/playback/recording.ts";
 import { Board } from "./board.tsx";
 import { Events } from "./events.tsx";
 import { termClass, timeText } from "./names.ts";

@@ -1,6 +1,6 @@
 import { useLayoutEffect, useState } from "preact/hooks";
-import type { Player } from "../../playback/player.ts";
-import { momentAt, type Moment } from "../../playback/recording.ts";
+import type { Player } from "../../sim/playback/player.ts";
+import { momentAt, type Moment } from "../../sim/playback/recording.ts";
 
 /** A hidden tab gets no frames. Without a limit, its next frame would simulate all the time that has passed. */
 const MAX_FRAME_SECONDS = 0.25;

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import type { PutCommand } from "../../../src/kv/command.ts";
-import type { CommandResult } from "../../../src/kv/state-machine.ts";
+import type { PutCommand } from "../../../src/engine/kv/command.ts";
+import type { CommandResult } from "../../../src/engine/kv/state-machine.ts";
 import { AppliedOnce } from "../../../src/sim/checks/applied-once.ts";
 
 const LARGE = 1000;

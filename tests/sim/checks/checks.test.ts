@@ -1,14 +1,14 @@
 import { expect, test } from "bun:test";
-import { KvStateMachine } from "../../../src/kv/state-machine.ts";
-import { initialConfiguration, type Configuration } from "../../../src/raft/configuration.ts";
-import type { Entry } from "../../../src/raft/entry.ts";
-import { INITIAL_HARD_STATE } from "../../../src/raft/hard-state.ts";
-import type { RaftStatus } from "../../../src/raft/raft.ts";
-import { ORIGIN } from "../../../src/raft/snapshot-position.ts";
+import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
+import { initialConfiguration, type Configuration } from "../../../src/engine/raft/configuration.ts";
+import type { Entry } from "../../../src/engine/raft/entry.ts";
+import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
+import type { RaftStatus } from "../../../src/engine/raft/raft.ts";
+import { ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
 import { Checks } from "../../../src/sim/checks/checks.ts";
 import type { ObservedNode } from "../../../src/sim/checks/raft-invariants.ts";
 import { Timeline } from "../../../src/sim/world/timeline.ts";
-import type { Recovered } from "../../../src/storage/store.ts";
+import type { Recovered } from "../../../src/engine/storage/store.ts";
 
 function newChecks(initial: Configuration): Checks {
   return new Checks({ timeline: new Timeline(), initial, retryWindow: 9 });

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import type { ChangeOutcome } from "../../../src/node/pending-proposals.ts";
-import { initialConfiguration, type Configuration } from "../../../src/raft/configuration.ts";
+import type { ChangeOutcome } from "../../../src/engine/node/pending-proposals.ts";
+import { initialConfiguration, type Configuration } from "../../../src/engine/raft/configuration.ts";
 import { CommittedLog } from "../../../src/sim/checks/committed-log.ts";
 import { Configurations } from "../../../src/sim/checks/configurations.ts";
 import { MembershipAnswers } from "../../../src/sim/checks/membership-answers.ts";

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import { keysWithPrefix } from "../../../src/kv/key-range.ts";
-import type { KeyVersion } from "../../../src/kv/key-version.ts";
-import { KvStateMachine } from "../../../src/kv/state-machine.ts";
+import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
+import type { KeyVersion } from "../../../src/engine/kv/key-version.ts";
+import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { StoreChanges } from "../../../src/sim/checks/store-changes.ts";
 
 const NO_IDS = { request: null, routed: null };

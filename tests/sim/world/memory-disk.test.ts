@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 
-import { replaceFile } from "../../../src/storage/durable-files.ts";
+import { replaceFile } from "../../../src/engine/storage/durable-files.ts";
 import type { Keep } from "../../../src/sim/world/memory-disk.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
-import { refusal } from "../../storage/sample-log.ts";
+import { refusal } from "../../engine/storage/sample-log.ts";
 
 const all = () => true;
 

@@ -1,0 +1,41 @@
+import { pause, type Clock } from "../engine/node/clock.ts";
+import type { Node } from "../engine/node/node.ts";
+import type { ChangeOutcome } from "../engine/node/pending-proposals.ts";
+import type { ConfigurationChange } from "../engine/raft/configuration.ts";
+
+interface ChangeContext {
+  readonly node: Pick<Node, "changeConfiguration">;
+  readonly clock: Clock;
+}
+
+const POLL_MS = 20;
+
+/** Makes the change. Retries until the deadline while the leader is too new for it. */
+export async function commitChange(
+  context: ChangeContext,
+  wanted: ConfigurationChange,
+  deadlineMs: number,
+): Promise<ChangeOutcome> {
+  for (;;) {
+    const outcome = await tryChange(context, wanted, deadlineMs);
+    const isTooEarly = outcome.kind === "refused" && outcome.why === "notReady";
+    if (!isTooEarly || context.clock.nowMs() + POLL_MS >= deadlineMs) return outcome;
+    await pause(context.clock, POLL_MS);
+  }
+}
+
+async function tryChange(
+  { node, clock }: ChangeContext,
+  wanted: ConfigurationChange,
+  deadlineMs: number,
+): Promise<ChangeOutcome> {
+  const late = Promise.withResolvers<ChangeOutcome>();
+  const timer = clock.setTimer(Math.max(0, deadlineMs - clock.nowMs()), () =>
+    late.resolve({ kind: "unknown", why: "it was not committed in time" }),
+  );
+  try {
+    return await Promise.race([node.changeConfiguration(wanted), late.promise]);
+  } finally {
+    timer.cancel();
+  }
+}

@@ -1,0 +1,83 @@
+/** Alarms that clients activate are replicated. A full disk is listed as an alarm, too, and ends by itself. */
+import { integerTag, type MessageCursor } from "../../base/message-cursor.ts";
+import { encodeMessage, type Field } from "../../base/message-writer.ts";
+import { invalid } from "../../base/received.ts";
+import { isSameAlarm, NO_SPACE, type Alarm } from "../../engine/kv/cluster-info.ts";
+import type { Node } from "../../engine/node/node.ts";
+import { NO_NEEDS } from "../../auth/rights.ts";
+import { etcdError } from "../../net/wire/etcd-errors.ts";
+import { memberIdOf } from "./header.ts";
+import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
+
+const ALARM = "/etcdserverpb.Maintenance/Alarm";
+
+/** Values of AlarmAction. */
+const ACTIVATE = 1;
+const DEACTIVATE = 2;
+
+/** The names of the values of AlarmType. */
+const TYPES = ["NONE", "NOSPACE", "CORRUPT"];
+const NONE = 0;
+
+export interface AlarmContext extends EtcdContext {
+  readonly node: Pick<Node, "status" | "stall">;
+}
+
+export function alarmMethod(context: AlarmContext): EtcdMethod {
+  const { headers, node, machine, access, rights } = context;
+  const respond = (alarms: readonly Alarm[]): Buffer =>
+    Buffer.concat([headers.field(machine.revision), encodeMessage(alarms.map(alarmField))]);
+
+  const serve: Serve = async (_, request, call) => {
+    const { action, alarm } = decoded(request, decodeRequest);
+    const isActive = action === ACTIVATE;
+    if (isActive || action === DEACTIVATE) {
+      await access.ready(call, () => ["root"]);
+      const wasActive = machine.clusterInfo.alarms.some((each) => isSameAlarm(each, alarm));
+      if (alarm.type === NONE || (!isActive && !wasActive)) return respond([]);
+      await access.write(call, ALARM, request, {
+        kind: "clusterInfo",
+        change: { kind: "alarm", alarm, isActive },
+      });
+      return respond([alarm]);
+    }
+    rights.check(call, NO_NEEDS);
+    // "etcdctl endpoint health" relies on this call, which at etcd needs a write.
+    if (node.stall !== null) throw etcdError("request timed out");
+    // Lists the full disk of this server, or else that of the leader, which stops all writes.
+    const { id, diskFull } = node.status();
+    if (diskFull) await access.resumed(call);
+    const response = diskFull ? null : await access.atLeader(call, ALARM, request, NO_NEEDS);
+    const ofDisk = { member: String(memberIdOf(id)), type: NO_SPACE };
+    const { alarms } = diskFull
+      ? machine.clusterInfo.after({ kind: "alarm", alarm: ofDisk, isActive: true })
+      : machine.clusterInfo;
+    return response ?? respond(alarms.filter(({ type }) => alarm.type === NONE || type === alarm.type));
+  };
+  return [ALARM, method(context, serve)];
+}
+
+/** Returns an alarm as etcd lists it among the errors of Status. */
+export function alarmText({ member, type }: Alarm): string {
+  return `${member === "0" ? "" : `memberID:${member} `}alarm:${TYPES[type] ?? type}`;
+}
+
+function alarmField({ member, type }: Alarm): Field {
+  const fields: readonly Field[] = [
+    [1, BigInt(member)],
+    [2, type],
+  ];
+  return [2, encodeMessage(fields)];
+}
+
+function decodeRequest(cursor: MessageCursor): { readonly action: number; readonly alarm: Alarm } {
+  let [action, member, type] = [0, 0n, NONE];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === integerTag(1)) action = cursor.integer();
+    else if (tag === integerTag(2)) member = BigInt.asUintN(64, cursor.bigInteger());
+    else if (tag === integerTag(3)) type = cursor.integer();
+    else cursor.skip(tag & 7);
+  }
+  if (TYPES[type] === undefined) throw invalid("unknown alarm type");
+  return { action, alarm: { member: String(member), type } };
+}

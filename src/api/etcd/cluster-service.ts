@@ -1,0 +1,85 @@
+/** What etcd's clients ask about the cluster: its members, the state of one, and whether it serves. */
+import { encodeMessage, type Field } from "../../base/message-writer.ts";
+import type { Clock } from "../../engine/node/clock.ts";
+import type { Node } from "../../engine/node/node.ts";
+import type { Members } from "../members.ts";
+import { NO_NEEDS } from "../../auth/rights.ts";
+import { alarmText } from "./alarm-service.ts";
+import { ETCD_VERSION, memberIdOf } from "./header.ts";
+import { method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
+
+/** ServingStatus of grpc.health.v1. */
+const SERVING = 1;
+const NOT_SERVING = 2;
+
+export interface ClusterContext extends EtcdContext {
+  readonly node: Node;
+  readonly clock: Clock;
+  readonly members: Members;
+  readonly clusterId: string;
+}
+
+export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
+  const { headers, node, machine, access, rights, members } = context;
+
+  const memberList: Serve = async (_, request, call) => {
+    // The field `linearizable`.
+    if (request.length > 0) await access.ready(call, NO_NEEDS);
+    else await access.resumed(call);
+    rights.check(call, NO_NEEDS);
+    return Buffer.concat([headers.field(0), encodeMessage(memberFields(2, members.list()))]);
+  };
+
+  const status: Serve = async (_context, _request, call) => {
+    await access.resumed(call);
+    rights.check(call, NO_NEEDS);
+    const { leaderId, currentTerm, lastLogIndex, configuration, id, diskFull } = node.status();
+    const sizeBytes = Math.max(1, machine.store.byteLength);
+    const isLearner = configuration.some((member) => member.id === id && !member.voter);
+    const fields: readonly Field[] = [
+      [2, ETCD_VERSION],
+      [3, sizeBytes],
+      [4, leaderId === null ? 0 : memberIdOf(leaderId)],
+      [5, lastLogIndex],
+      [6, currentTerm],
+      [7, machine.appliedIndex],
+      ...(leaderId === null ? [[8, "etcdserver: no leader"] as const] : []),
+      ...(node.stall === "disk" ? [[8, "the disk hangs"] as const] : []),
+      ...(diskFull ? [[8, "the disk is full"] as const] : []),
+      ...machine.clusterInfo.alarms.map((alarm) => [8, alarmText(alarm)] as const),
+      [9, sizeBytes],
+      [10, Number(isLearner)],
+    ];
+    return Buffer.concat([headers.field(machine.revision), encodeMessage(fields)]);
+  };
+
+  const defragment: Serve = async (_context, _request, call) => {
+    rights.check(call, NO_NEEDS);
+    return Buffer.alloc(0);
+  };
+
+  return [
+    ["/etcdserverpb.Cluster/MemberList", method(context, memberList)],
+    ["/etcdserverpb.Maintenance/Status", method(context, status)],
+    // Memory and files need no help. etcd answers this one without a header.
+    ["/etcdserverpb.Maintenance/Defragment", method(context, defragment)],
+    [
+      "/grpc.health.v1.Health/Check",
+      method(context, async () => encodeMessage([[1, node.stall === null ? SERVING : NOT_SERVING]])),
+    ],
+  ];
+}
+
+/** Returns members as the field `number` of a response. */
+export function memberFields(number: number, members: ReturnType<Members["list"]>): readonly Field[] {
+  return members.map(({ id, name, peerUrls, clientUrls, isLearner }) => {
+    const fields: readonly Field[] = [
+      [1, memberIdOf(id)],
+      [2, name],
+      ...peerUrls.map((url) => [3, url] as const),
+      ...clientUrls.map((url) => [4, url] as const),
+      [5, Number(isLearner)],
+    ];
+    return [number, encodeMessage(fields)];
+  });
+}

@@ -1,0 +1,234 @@
+/** The service Election of etcd. */
+import type { ByteString } from "../../base/byte-string.ts";
+import { bytesTag, integerTag, type MessageCursor } from "../../base/message-cursor.ts";
+import { encodeMessage } from "../../base/message-writer.ts";
+import { frameMessage } from "../../net/grpc/message.ts";
+import type { Method } from "../../net/grpc/server-call.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { streaming, type ServerStream } from "../../net/grpc/streaming-method.ts";
+import { singleKey, type KeyRange } from "../../engine/kv/key-range.ts";
+import {
+  NO_LEASE,
+  type KeyVersion,
+  type LeaseId,
+  type LiveVersion,
+  type Revision,
+} from "../../engine/kv/key-version.ts";
+import { encodeVersion } from "../../engine/kv/transaction-codec.ts";
+import { RangeWatch, type WatchReceiver } from "../../engine/watch/range-watch.ts";
+import type { Need } from "../../auth/rights.ts";
+import { revisionOf } from "./header.ts";
+import { lossOfLeader } from "./leader-requirement.ts";
+import { decoded, type EtcdContext, type EtcdMethod } from "./method.ts";
+import { immediate, leaving, queueOf, takeTurn, transact, waiting } from "./queue.ts";
+
+interface LeaderKey {
+  readonly key: ByteString;
+  readonly revision: number;
+  readonly lease: LeaseId;
+}
+
+export function electionService(context: EtcdContext): readonly EtcdMethod[] {
+  const { headers, machine, access } = context;
+
+  const campaign = waiting(context, async (stream, request) => {
+    const { name, lease, value } = decoded(request, decodeCampaign);
+    const place = await takeTurn(context, stream, name, lease, value);
+    if (place === null) throw electionError("session is expired");
+    const leader = encodeMessage([
+      [1, name],
+      [2, place.key],
+      [3, place.createRevision],
+      [4, place.lease],
+    ]);
+    return Buffer.concat([headers.field(machine.revision), encodeMessage([[2, leader]])]);
+  });
+
+  const proclaim = immediate(context, async (_, request, call) => {
+    const { leader, value } = decoded(request, decodeLeaderRequest);
+    const { key, revision, lease } = required(leader);
+    const isLeader = {
+      range: singleKey(key),
+      field: "createRevision",
+      relation: "equal",
+      operand: revision,
+    } as const;
+    const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
+    const transaction = { kind: "transaction", compare: [isLeader], success: [put], failure: [] } as const;
+    const response = await transact(context, call, transaction);
+    if (!succeeded(response)) throw electionError("not leader");
+    return headers.field(revisionOf(response));
+  });
+
+  const resign = immediate(context, async (_, request, call) => {
+    const { key, revision } = required(decoded(request, decodeLeaderRequest).leader);
+    return headers.field(revisionOf(await transact(context, call, leaving(key, revision))));
+  });
+
+  const leader = immediate(context, async (_, request, call) => {
+    const range = queueOf(decoded(request, firstBytes));
+    await access.ready(call, () => [{ access: "read", range }]);
+    const found = leaderAt(context, range, machine.revision);
+    if (found === null) throw electionError("no leader");
+    return Buffer.concat([headers.field(machine.revision), encodeVersion(2, found)]);
+  });
+
+  return [
+    ["/v3electionpb.Election/Campaign", campaign],
+    ["/v3electionpb.Election/Proclaim", proclaim],
+    ["/v3electionpb.Election/Leader", leader],
+    ["/v3electionpb.Election/Observe", observe(context)],
+    ["/v3electionpb.Election/Resign", resign],
+  ];
+}
+
+/** Sends each leader, and each of its values. */
+function observe(context: EtcdContext): Method {
+  const { rights } = context;
+  return streaming(async (stream) => {
+    for await (const request of stream) {
+      const range = queueOf(decoded(request, firstBytes));
+      const needs = (): readonly Need[] => [{ access: "read", range }];
+      await context.access.ready(stream.call, needs);
+      const holder = rights.check(stream.call, needs);
+      const loss = Promise.withResolvers<never>();
+      const observer = new Observer(context, stream, range);
+      const forget = rights.onChange(() => {
+        const refusal = rights.refusalOf(holder, needs);
+        if (refusal === null) return;
+        // At once: the changes that were applied in the same turn come next.
+        observer.close();
+        loss.reject(refusal);
+      });
+      observer.start();
+      try {
+        await Promise.race([stream.over(), lossOfLeader(context, stream.call), loss.promise]);
+      } finally {
+        forget();
+        observer.close();
+      }
+      return;
+    }
+  });
+}
+
+class Observer implements WatchReceiver {
+  readonly #context: EtcdContext;
+  readonly #stream: ServerStream;
+  readonly #range: KeyRange;
+  #watch: RangeWatch | null = null;
+  /** What the client knows. */
+  #leader: LiveVersion | null = null;
+
+  constructor(context: EtcdContext, stream: ServerStream, range: KeyRange) {
+    this.#context = context;
+    this.#stream = stream;
+    this.#range = range;
+  }
+
+  /** Begins with the present leader. */
+  start(): void {
+    const { hub } = this.#context;
+    this.#tell(hub.revision);
+    this.#watch = new RangeWatch(hub, this.#range, hub.revision + 1, this);
+    this.#watch.start();
+  }
+
+  close(): void {
+    this.#watch?.close();
+  }
+
+  get isDrained(): boolean {
+    return this.#stream.call.isDrained;
+  }
+
+  whenDrained(action: () => void): void {
+    // When the client is gone, the watch is closed.
+    this.#stream.room().then(
+      () => this.#context.queue.add({ run: action }),
+      () => {},
+    );
+  }
+
+  send(changes: readonly KeyVersion[]): void {
+    for (const revision of new Set(changes.map(({ modRevision }) => modRevision))) this.#tell(revision);
+  }
+
+  caughtUp(): void {}
+
+  /** The client reads so slowly that leaders were forgotten. It continues with the present one. */
+  compacted(): void {
+    this.start();
+  }
+
+  #tell(revision: Revision): void {
+    const leader = leaderAt(this.#context, this.#range, revision);
+    if (leader === null) return;
+    const { key, modRevision } = leader;
+    if (key === this.#leader?.key && modRevision === this.#leader.modRevision) return;
+    this.#leader = leader;
+    const response = Buffer.concat([this.#context.headers.field(revision), encodeVersion(2, leader)]);
+    this.#stream.call.send(frameMessage(response));
+  }
+}
+
+/** Returns the oldest key of the range; null: there is none. */
+function leaderAt({ machine }: EtcdContext, range: KeyRange, revision: Revision): LiveVersion | null {
+  let oldest: LiveVersion | null = null;
+  machine.store.scan(range, revision, (version) => {
+    if (oldest === null || version.createRevision < oldest.createRevision) oldest = version;
+  });
+  return oldest;
+}
+
+function required(leader: LeaderKey | null): LeaderKey {
+  if (leader === null) throw new GrpcError(STATUS.unknown, '"leader" field must be provided');
+  return leader;
+}
+
+function electionError(why: string): GrpcError {
+  return new GrpcError(STATUS.unknown, `election: ${why}`);
+}
+
+/** Returns the field `succeeded` of a TxnResponse. */
+function succeeded(response: Buffer): boolean {
+  return decoded(response, (cursor) => cursor.find(integerTag(2)) && cursor.integer() !== 0);
+}
+
+function decodeCampaign(cursor: MessageCursor): { name: ByteString; lease: LeaseId; value: ByteString } {
+  let [name, lease, value] = ["", NO_LEASE, ""];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(1)) name = cursor.byteString();
+    else if (tag === integerTag(2)) lease = cursor.bigInteger();
+    else if (tag === bytesTag(3)) value = cursor.byteString();
+    else cursor.skip(tag & 7);
+  }
+  return { name, lease, value };
+}
+
+/** Decodes a ProclaimRequest or a ResignRequest. */
+function decodeLeaderRequest(cursor: MessageCursor): { leader: LeaderKey | null; value: ByteString } {
+  let [leader, value]: [LeaderKey | null, ByteString] = [null, ""];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(1)) leader = decodeLeaderKey(cursor.message());
+    else if (tag === bytesTag(2)) value = cursor.byteString();
+    else cursor.skip(tag & 7);
+  }
+  return { leader, value };
+}
+
+function decodeLeaderKey(cursor: MessageCursor): LeaderKey {
+  let [key, revision, lease] = ["", 0, NO_LEASE];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(2)) key = cursor.byteString();
+    else if (tag === integerTag(3)) revision = cursor.integer();
+    else if (tag === integerTag(4)) lease = cursor.bigInteger();
+    else cursor.skip(tag & 7);
+  }
+  return { key, revision, lease };
+}
+
+/** Returns field 1 of a message. */
+function firstBytes(cursor: MessageCursor): ByteString {
+  return cursor.find(bytesTag(1)) ? cursor.byteString() : "";
+}

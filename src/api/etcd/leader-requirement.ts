@@ -1,0 +1,40 @@
+/** Clients can ask with the metadata "hasleader: true" not to be served by a server that knows no leader. */
+import type { ServerCall } from "../../net/grpc/server-call.ts";
+import type { Clock } from "../../engine/node/clock.ts";
+import { etcdError } from "../../net/wire/etcd-errors.ts";
+
+export interface LeaderContext {
+  readonly clock: Clock;
+  readonly hasLeader: () => boolean;
+}
+
+/** About an election timeout. */
+const CHECK_MS = 300;
+const MAX_CHECKS_WITHOUT_LEADER = 3;
+
+/** Throws GrpcError if the client requires a leader and there is none. */
+export function checkLeader({ hasLeader }: Pick<LeaderContext, "hasLeader">, call: ServerCall): void {
+  if (requiresLeader(call) && !hasLeader()) throw etcdError("no leader");
+}
+
+/**
+ * For calls that last. Rejects with GrpcError if the client requires a leader and there is none, now or later for three
+ * election timeouts.
+ */
+export async function lossOfLeader(context: LeaderContext, call: ServerCall): Promise<never> {
+  checkLeader(context, call);
+  return new Promise((_, reject) => {
+    let checksWithout = 0;
+    const check = (): void => {
+      if (call.isOver || !requiresLeader(call)) return;
+      checksWithout = context.hasLeader() ? 0 : checksWithout + 1;
+      if (checksWithout > MAX_CHECKS_WITHOUT_LEADER) reject(etcdError("no leader"));
+      else context.clock.setTimer(CHECK_MS, check);
+    };
+    check();
+  });
+}
+
+function requiresLeader(call: ServerCall): boolean {
+  return call.header("hasleader") === "true";
+}

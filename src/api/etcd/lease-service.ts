@@ -1,0 +1,116 @@
+/** The service Lease of etcd. The leader renews leases, so that other servers pass such calls on. */
+import { integerTag, type MessageCursor } from "../../base/message-cursor.ts";
+import { encodeMessage, type Field } from "../../base/message-writer.ts";
+import type { Method, ServerCall } from "../../net/grpc/server-call.ts";
+import { streaming } from "../../net/grpc/streaming-method.ts";
+import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
+import { reading, writingKeysOf, type Need } from "../../auth/rights.ts";
+import { etcdError } from "../../net/wire/etcd-errors.ts";
+import { lossOfLeader } from "./leader-requirement.ts";
+import { GRANT, grantLease } from "./lease-grant.ts";
+import { answerInOrder, decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
+
+const REVOKE = "/etcdserverpb.Lease/LeaseRevoke";
+const KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive";
+const TIME_TO_LIVE = "/etcdserverpb.Lease/LeaseTimeToLive";
+const LEASES = "/etcdserverpb.Lease/LeaseLeases";
+
+/** A shorter TTL is raised: the lease must outlive an election. */
+const MIN_TTL_SECONDS = 2;
+const MAX_TTL_SECONDS = 9_000_000_000;
+
+export function leaseService(context: EtcdContext): readonly EtcdMethod[] {
+  return [
+    [GRANT, method(context, grant)],
+    [REVOKE, method(context, revoke)],
+    [KEEP_ALIVE, keepAlive(context)],
+    [TIME_TO_LIVE, method(context, timeToLive)],
+    [LEASES, method(context, leases)],
+  ];
+}
+
+const grant: Serve = async (context, request, call) => {
+  const { ttl, id } = decoded(request, decodeGrant);
+  if (ttl > MAX_TTL_SECONDS) throw etcdError("too large lease TTL");
+  return grantLease(context, call, Math.max(ttl, MIN_TTL_SECONDS), id);
+};
+
+const revoke: Serve = async ({ access }, request, call) => {
+  return access.write(call, REVOKE, request, { kind: "revokeLease", lease: decoded(request, decodeId) });
+};
+
+const timeToLive: Serve = async (context, request, call) => {
+  const { machine, headers, access, leaseClock } = context;
+  const id = decoded(request, decodeId);
+  const hasKeys = decoded(request, wantsKeys);
+  const needs = (): Iterable<Need> => (hasKeys ? reading(machine.store.leases.get(id)?.keys ?? []) : []);
+  const passed = await access.atLeader(call, TIME_TO_LIVE, request, needs);
+  if (passed !== null) return passed;
+  const lease = machine.store.leases.get(id);
+  const header = headers.field(machine.revision);
+  if (lease === null)
+    return Buffer.concat([
+      header,
+      encodeMessage([
+        [2, id],
+        [3, -1],
+      ]),
+    ]);
+  const keys = hasKeys ? [...lease.keys].toSorted() : [];
+  const fields: readonly Field[] = [
+    [2, id],
+    [3, leaseClock.remainingSeconds(id)],
+    [4, lease.ttlSeconds],
+    ...keys.map((key): Field => [5, Buffer.from(key, "latin1")]),
+  ];
+  return Buffer.concat([header, encodeMessage(fields)]);
+};
+
+const leases: Serve = async ({ machine, headers, access }, _, call) => {
+  await access.ready(call, () =>
+    reading([...machine.store.leases.all()].flatMap(({ keys }) => Array.from(keys))),
+  );
+  const fields = [...machine.store.leases.all()].map(({ id }): Field => [2, encodeMessage([[1, id]])]);
+  return Buffer.concat([headers.field(machine.revision), encodeMessage(fields)]);
+};
+
+function keepAlive(context: EtcdContext): Method {
+  return streaming((stream) => {
+    const renewals = answerInOrder(stream, (request) => renew(context, request, stream.call));
+    return Promise.race([renewals, lossOfLeader(context, stream.call)]);
+  });
+}
+
+async function renew(context: EtcdContext, request: Buffer, call: ServerCall): Promise<Buffer> {
+  const { access, machine, headers, leaseClock } = context;
+  const id = decoded(request, decodeId);
+  const needs = (): Iterable<Need> => writingKeysOf(id, machine.store);
+  const passed = await access.atLeader(call, KEEP_ALIVE, request, needs);
+  if (passed !== null) return passed;
+  const ttl = leaseClock.renew(id);
+  return Buffer.concat([
+    headers.field(machine.revision),
+    encodeMessage([
+      [2, id],
+      [3, ttl],
+    ]),
+  ]);
+}
+
+function decodeGrant(cursor: MessageCursor): { readonly ttl: number; readonly id: LeaseId } {
+  let [ttl, id] = [0, NO_LEASE];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === integerTag(1)) ttl = cursor.integer();
+    else if (tag === integerTag(2)) id = cursor.bigInteger();
+    else cursor.skip(tag & 7);
+  }
+  return { ttl, id };
+}
+
+function decodeId(cursor: MessageCursor): LeaseId {
+  return cursor.find(integerTag(1)) ? cursor.bigInteger() : NO_LEASE;
+}
+
+function wantsKeys(cursor: MessageCursor): boolean {
+  return cursor.find(integerTag(2)) && cursor.integer() !== 0;
+}

@@ -1,0 +1,23 @@
+/** Holds back calls that a server answers from its own state, while that may be older than one it has served (P12). */
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { pause, type Clock } from "../../engine/node/clock.ts";
+import type { Node } from "../../engine/node/node.ts";
+import type { Caller } from "./leader-calls.ts";
+
+/** Enough for an election. */
+const MAX_WAIT_MS = 3000;
+const POLL_MS = 20;
+
+/** Rejects with GrpcError early enough for the client to learn the reason, and to ask another member. */
+export async function untilResumed(node: Node, clock: Clock, { remainingMs }: Caller): Promise<void> {
+  const deadlineMs = clock.nowMs() + Math.min(MAX_WAIT_MS, (remainingMs ?? Infinity) / 2);
+  while (!node.hasResumed) {
+    if (clock.nowMs() >= deadlineMs) {
+      const { leaderId, diskFull } = node.status();
+      const ofLeader = leaderId === null ? "there is no leader" : "it is behind the leader";
+      const why = diskFull ? "its disk is full" : ofLeader;
+      throw new GrpcError(STATUS.unavailable, `this member has not caught up since its start: ${why}`);
+    }
+    await pause(clock, POLL_MS);
+  }
+}

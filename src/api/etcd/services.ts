@@ -1,0 +1,143 @@
+/** Everything that a server serves to etcd's clients. Every server answers every call. */
+import type { TurnQueue } from "../../net/grpc/turn-queue.ts";
+import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
+import type { Clock } from "../../engine/node/clock.ts";
+import { LeaseClock } from "../../engine/lease/lease-clock.ts";
+import type { Node } from "../../engine/node/node.ts";
+import { WatchHub } from "../../engine/watch/watch-hub.ts";
+import { memberOf } from "../../engine/raft/configuration.ts";
+import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import type { Members } from "../members.ts";
+import type { OpenSnapshots } from "../raft/open-snapshots.ts";
+import type { Rights } from "../../auth/rights.ts";
+import { alarmMethod } from "./alarm-service.ts";
+import { authService } from "./auth-service.ts";
+import { clusterChanges } from "./cluster-changes.ts";
+import { clusterService } from "./cluster-service.ts";
+import { electionService } from "./election-service.ts";
+import { hashService } from "./hash-service.ts";
+import { ResponseHeaders } from "./header.ts";
+import { kvService } from "./kv-service.ts";
+import { LeaderCalls } from "./leader-calls.ts";
+import { leaseService } from "./lease-service.ts";
+import { lockService } from "./lock-service.ts";
+import type { EtcdMethod } from "./method.ts";
+import { Passwords } from "../../auth/passwords.ts";
+import { snapshotMethod } from "./snapshot-service.ts";
+import { StoreAccess } from "./store-access.ts";
+import type { Tokens } from "../../auth/tokens.ts";
+import { watchMethod } from "./watch-service.ts";
+
+export interface EtcdServicesOptions {
+  readonly node: Node;
+  readonly machine: KvStateMachine;
+  readonly clusterId: string;
+  readonly id: ServerId;
+  readonly members: Members;
+  readonly snapshots: OpenSnapshots;
+  /** See WatchContext. */
+  readonly progressMs: number | undefined;
+  /** Returns the "host:port" at which this server reaches another one. */
+  readonly reachedAddressOf: (member: Member) => string;
+  readonly clock: Clock;
+  readonly queue: TurnQueue;
+  readonly rights: Rights;
+  readonly tokens: Tokens;
+  /** Returns a random text that nobody can guess. */
+  readonly newSecret: () => string;
+  /** Resolves when the users and roles that this server has applied are saved. */
+  readonly usersSaved: () => Promise<void>;
+  /** Rejects with GrpcError if the servers could not recognise each other with authentication. */
+  readonly checkPeers: () => Promise<void>;
+}
+
+export class EtcdServices {
+  readonly methods: readonly EtcdMethod[];
+  readonly #hub: WatchHub;
+  readonly #rights: Rights;
+  readonly #leaseClock: LeaseClock;
+  readonly #leader: LeaderCalls;
+
+  constructor({
+    node,
+    machine,
+    clusterId,
+    id,
+    members,
+    snapshots,
+    progressMs,
+    reachedAddressOf,
+    clock,
+    queue,
+    rights,
+    tokens,
+    newSecret,
+    usersSaved,
+    checkPeers,
+  }: EtcdServicesOptions) {
+    const headers = new ResponseHeaders(clusterId, id, () => node.status().currentTerm);
+    const leader = new LeaderCalls((leaderId) => {
+      const member = memberOf(node.status().configuration, leaderId);
+      return member === null ? null : reachedAddressOf(member);
+    });
+    const hub = new WatchHub(machine);
+    const leaseClock = new LeaseClock(node, machine, clock);
+    const access = new StoreAccess(node, machine, leader, headers, clock, rights);
+    const hasLeader = (): boolean => node.status().leaderId !== null;
+    const context = {
+      newSecret,
+      hasLeader,
+      node,
+      machine,
+      access,
+      rights,
+      headers,
+      hub,
+      leaseClock,
+      queue,
+      members,
+      snapshots,
+      progressMs,
+      clusterId,
+      clock,
+    };
+    this.#rights = rights;
+    this.#hub = hub;
+    this.#leaseClock = leaseClock;
+    this.#leader = leader;
+    this.methods = [
+      ...kvService(context),
+      ...leaseService(context),
+      ...lockService(context),
+      ...electionService(context),
+      ...clusterService(context),
+      ...clusterChanges(context),
+      alarmMethod(context),
+      snapshotMethod(context),
+      ...hashService(context),
+      ...authService({
+        ...context,
+        passwords: new Passwords(clock, newSecret()),
+        tokens,
+        usersSaved,
+        checkPeers,
+      }),
+      ["/etcdserverpb.Watch/Watch", watchMethod(context)],
+    ];
+  }
+
+  start(): void {
+    this.#leaseClock.start();
+  }
+
+  stop(): void {
+    this.#leaseClock.stop();
+    this.#leader.close();
+  }
+
+  /** Called when entries were applied. */
+  applied(): void {
+    this.#rights.applied();
+    this.#hub.applied();
+  }
+}

@@ -1,0 +1,134 @@
+/**
+ * The members as etcd's clients see them: Raft's configuration, with the attributes of kv/cluster-info.ts.
+ *
+ * With etcd's API a member is added first, and started later:
+ *   1. MemberAdd records its peer URLs under an unused id, and adds it as a non-voter.
+ *   2. The server joins (server/joining.ts), and publishes its name and client URLs (server/publishing.ts).
+ *   3. The leader promotes it when it has caught up, unless it was added as a learner.
+ * So a member that never starts does not endanger the majority (M5).
+ */
+import { formatAddress, parseUrl } from "../base/config/peers.ts";
+import type { InfoChange, MemberAttributes } from "../engine/kv/cluster-info.ts";
+import type { KvStateMachine } from "../engine/kv/state-machine.ts";
+import type { Node } from "../engine/node/node.ts";
+import { memberOf } from "../engine/raft/configuration.ts";
+import type { Member, ServerId } from "../engine/raft/entry.ts";
+import { incomingTls } from "../net/tls.ts";
+import type { Addresses } from "./raft/addresses.ts";
+
+/** The attributes that a server chooses itself. */
+export type Description = Pick<MemberAttributes, "name" | "clientUrls">;
+
+export const UNSTARTED: Description = { name: "", clientUrls: [] };
+
+export class Members {
+  readonly #node: Node;
+  readonly #machine: Pick<KvStateMachine, "clusterInfo">;
+  readonly #addresses: Addresses;
+  readonly #own: Description | null;
+
+  /** `own` null: servers are named after their ids, and clients use the same port as peers. */
+  constructor(
+    node: Node,
+    machine: Pick<KvStateMachine, "clusterInfo">,
+    addresses: Addresses,
+    own: Description | null,
+  ) {
+    this.#node = node;
+    this.#machine = machine;
+    this.#addresses = addresses;
+    this.#own = own;
+  }
+
+  /** Returns all members. This server describes itself correctly before it has published anything. */
+  list(): readonly (Member & MemberAttributes)[] {
+    const { id, configuration } = this.#node.status();
+    const describe = (member: Member) => ({
+      ...member,
+      address: this.#addresses.advertised(member),
+      ...this.#recorded(member),
+      ...(member.id === id ? this.#ownDescription(member) : {}),
+    });
+    return configuration.map(describe);
+  }
+
+  /** Returns the members that were added and have never started. */
+  unstarted(): readonly Member[] {
+    const { members } = this.#machine.clusterInfo;
+    return this.#node
+      .status()
+      .configuration.filter(({ id, voter }) => !voter && members.get(id)?.name === "");
+  }
+
+  /** Returns an id above those of all members, and of all former members with attributes. */
+  unusedId(): ServerId {
+    const ids = this.#node.status().configuration.map(({ id }) => id);
+    return Math.max(...ids, ...this.#machine.clusterInfo.members.keys()) + 1;
+  }
+
+  /** Returns what this server still has to pass to the leader's `publish`; null: nothing. */
+  unpublished(self: Member): Description | null {
+    const own = this.#ownDescription(self);
+    return this.#isRecorded(self, own) && !this.#awaitsVote(self) ? null : own;
+  }
+
+  /** Makes steps 2 and 3 at the leader, as far as they are possible now. The member repeats the call until it sees the result. */
+  async publish(id: ServerId, description: Description): Promise<void> {
+    const member = memberOf(this.#node.status().configuration, id);
+    if (member === null) return;
+    if (!this.#isRecorded(member, description)) {
+      const change: InfoChange = { kind: "member", id, attributes: description };
+      await this.#node.put({ kind: "clusterInfo", change, request: null, routed: null });
+    } else if (this.#awaitsVote(member)) {
+      await this.#node.changeConfiguration({ kind: "promote", id });
+    }
+  }
+
+  #recorded(member: Member): MemberAttributes {
+    const {
+      peerUrls = [],
+      isLearner = true,
+      ...published
+    } = this.#machine.clusterInfo.members.get(member.id) ?? {};
+    // The address and the URLs change in two entries, and a leader can fail between them.
+    const areCurrent = peerAddressOf(peerUrls) === this.#addresses.advertised(member);
+    return {
+      ...(this.#own === null ? this.#defaultDescription(member) : UNSTARTED),
+      ...published,
+      peerUrls: areCurrent ? peerUrls : [this.#urlOf(member)],
+      isLearner: isLearner && !member.voter,
+    };
+  }
+
+  #isRecorded(member: Member, { name, clientUrls }: Description): boolean {
+    const recorded = this.#recorded(member);
+    return recorded.name === name && recorded.clientUrls.join() === clientUrls.join();
+  }
+
+  #awaitsVote(member: Member): boolean {
+    return !member.voter && !this.#recorded(member).isLearner;
+  }
+
+  #ownDescription(self: Member): Description {
+    return this.#own ?? this.#defaultDescription(self);
+  }
+
+  #defaultDescription(member: Member): Description {
+    return { name: `server-${member.id}`, clientUrls: [this.#urlOf(member)] };
+  }
+
+  #urlOf(member: Member): string {
+    return `${incomingTls() === null ? "http" : "https"}://${this.#addresses.advertised(member)}`;
+  }
+}
+
+/** Returns the "host:port" at which the other servers call a member: that of its first URL. null: a URL is not valid. */
+export function peerAddressOf(peerUrls: readonly string[]): string | null {
+  const [first = null, ...others] = peerUrls.map(parseUrl);
+  return first === null || others.includes(null) ? null : formatAddress(first);
+}
+
+/** Returns whether a description fits into the log, which has one byte for each character. */
+export function isDescription({ name, clientUrls }: Description): boolean {
+  return /^[ -\xff]{1,1000}$/.test(name) && clientUrls.every((url) => parseUrl(url) !== null);
+}

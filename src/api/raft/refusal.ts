@@ -1,0 +1,190 @@
+/** The error codes and messages that clients get when a server refuses a call. */
+import { unreachable } from "../../base/assert.ts";
+import type { CommandResult } from "../../engine/kv/state-machine.ts";
+import type { TransferOutcome } from "../../engine/node/pending-transfers.ts";
+import type { Node } from "../../engine/node/node.ts";
+import type { Readiness } from "../../engine/node/linearizable-reads.ts";
+import type { ChangeOutcome, PutOutcome } from "../../engine/node/pending-proposals.ts";
+import { MAX_MEMBERS, type ChangeRefusal } from "../../engine/raft/configuration.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import type { TransferRefusal } from "../../engine/raft/transfer.ts";
+import type { WireCode } from "../../net/wire/wire.ts";
+
+export interface Refusal {
+  readonly error: string;
+  readonly code: WireCode;
+  readonly leaderId?: number;
+}
+
+const STOPPING: Refusal = { error: "the server is stopping", code: "UNAVAILABLE" };
+
+/** `leaderId` null: unknown. */
+export function notLeader(leaderId: ServerId | null): Refusal {
+  if (leaderId === null) return { error: "not the leader; no leader is known", code: "NOT_LEADER" };
+  return { error: `not the leader; server ${leaderId} leads`, code: "NOT_LEADER", leaderId };
+}
+
+/** Returns the leader that a server knows; null if that is the server itself, which could not confirm that it leads. */
+export function otherLeader(node: Pick<Node, "status">): ServerId | null {
+  const { id, leaderId } = node.status();
+  return leaderId === id ? null : leaderId;
+}
+
+/** Returns null if the read can be answered. */
+export function readRefusal(outcome: Readiness): Refusal | null {
+  switch (outcome.kind) {
+    case "ready":
+      return null;
+    case "notLeader":
+      return notLeader(outcome.leaderId);
+    case "overloaded":
+      return { error: "overloaded: too many reads are pending; retry later", code: "OVERLOADED" };
+    case "stopping":
+      return STOPPING;
+    case "unavailable":
+      return { error: `the leader did not confirm the read: ${outcome.why}; retry`, code: "UNAVAILABLE" };
+    default:
+      return unreachable(outcome);
+  }
+}
+
+/** Returns null if the write took effect. */
+export function putRefusal(outcome: PutOutcome): Refusal | null {
+  switch (outcome.kind) {
+    case "done":
+      if (outcome.result.kind !== "expired") return alarmRefusal(outcome.result);
+      return {
+        error: "outcome unknown: the retry came too late to tell whether the write has taken effect",
+        code: "UNKNOWN_OUTCOME",
+      };
+    case "notLeader":
+      return notLeader(outcome.leaderId);
+    case "overloaded":
+      return { error: "overloaded: too many writes are pending; retry later", code: "OVERLOADED" };
+    case "diskStalled":
+      return { error: "the leader's disk hangs; nothing was written", code: "UNAVAILABLE" };
+    case "diskFull":
+      return { error: "the leader's disk is full; nothing was written", code: "UNAVAILABLE" };
+    case "stopping":
+      return STOPPING;
+    case "transferring":
+      return {
+        error: `leadership is being transferred to server ${outcome.to}; retry there`,
+        code: "NOT_LEADER",
+        leaderId: outcome.to,
+      };
+    case "unknown":
+      return {
+        error: `outcome unknown: ${outcome.why}; the write may still take effect`,
+        code: "UNKNOWN_OUTCOME",
+      };
+    default:
+      return unreachable(outcome);
+  }
+}
+
+/** Only an alarm makes the state machine refuse a put. */
+function alarmRefusal(result: Exclude<CommandResult, { kind: "expired" }>): Refusal | null {
+  const why = result.kind === "refused" ? result.why : result.answer;
+  if (typeof why !== "string") return null;
+  const alarm = why === "corrupt" ? "CORRUPT" : "NOSPACE";
+  return {
+    error: `the alarm ${alarm} is active (etcdctl alarm disarm); nothing was written`,
+    code: "FAILED_PRECONDITION",
+  };
+}
+
+/** Returns null if the membership change to server `id` is done. */
+export function changeRefusal(id: ServerId, outcome: ChangeOutcome): Refusal | null {
+  switch (outcome.kind) {
+    case "done":
+      return null;
+    case "notLeader":
+      return notLeader(outcome.leaderId);
+    case "diskFull":
+      return { error: "the leader's disk is full or hangs; nothing was changed", code: "UNAVAILABLE" };
+    case "stopping":
+      return STOPPING;
+    case "unknown":
+      return {
+        error: `outcome unknown: ${outcome.why}; the change may still take effect`,
+        code: "UNKNOWN_OUTCOME",
+      };
+    case "refused":
+      return refusedChange(id, outcome.why);
+    default:
+      return unreachable(outcome);
+  }
+}
+
+export function refusedChange(id: ServerId, why: ChangeRefusal): Refusal {
+  const code = why === "notReady" || why === "transferring" ? "UNAVAILABLE" : "FAILED_PRECONDITION";
+  return { error: changeRefusalText(id, why), code };
+}
+
+function changeRefusalText(id: ServerId, why: ChangeRefusal): string {
+  switch (why) {
+    case "notReady":
+      return "the leader has just been elected; retry";
+    case "inProgress":
+      return "another membership change is in progress; retry later";
+    case "transferring":
+      return "leadership is being transferred; retry";
+    case "member":
+      return `server ${id} is a member already`;
+    case "addressTaken":
+      return `another member has the address of server ${id}`;
+    case "tooMany":
+      return `the cluster already has ${MAX_MEMBERS} servers, which is the maximum`;
+    case "unknownMember":
+      return `server ${id} is not a member`;
+    case "voter":
+      return `server ${id} is a voter already`;
+    case "notCaughtUp":
+      return `server ${id} has not caught up yet; retry later`;
+    case "lastVoter":
+      return `server ${id} is the only voter`;
+    case "noQuorum":
+      return "too few of the remaining voters respond: the cluster would lose its majority";
+    default:
+      return unreachable(why);
+  }
+}
+
+/** Returns null if leadership was transferred. `to` null: to any voter. */
+export function transferRefusal(to: ServerId | null, outcome: TransferOutcome): Refusal | null {
+  switch (outcome.kind) {
+    case "done":
+      return null;
+    case "notLeader":
+      return notLeader(outcome.leaderId);
+    case "failed":
+      return {
+        error: "no other server became the leader in time; see who leads (raftkv status), then retry",
+        code: "UNAVAILABLE",
+      };
+    case "refused":
+      return { error: transferRefusalText(to, outcome.why), code: "FAILED_PRECONDITION" };
+    default:
+      return unreachable(outcome);
+  }
+}
+
+function transferRefusalText(to: ServerId | null, why: TransferRefusal): string {
+  switch (why) {
+    case "unknownMember":
+      return `server ${to} is not a member`;
+    case "notVoter":
+      return `server ${to} is not a voter: promote it first`;
+    case "self":
+      return `server ${to} leads already`;
+    case "unreachable":
+      return `server ${to} does not respond`;
+    case "inProgress":
+      return "leadership is being transferred to another server; retry";
+    case "noSuccessor":
+      return "no other voter responds";
+    default:
+      return unreachable(why);
+  }
+}

@@ -1,0 +1,66 @@
+/** The RPCs with which a leader sends its snapshot to this server, and a client downloads one. */
+import { describeError, RaftKvError } from "../../base/errors.ts";
+import type { Node } from "../../engine/node/node.ts";
+import { MAX_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
+import { counter, invalid } from "../../base/received.ts";
+import type { Handlers } from "../rpc-server.ts";
+import {
+  chunkFromWire,
+  chunkReplyToWire,
+  snapshotInfoFromWire,
+  snapshotInfoToWire,
+} from "../../net/wire/snapshot-codec.ts";
+import type { Recipient, SnapshotReply } from "../../net/wire/wire.ts";
+import { NO_NEEDS, type Rights } from "../../auth/rights.ts";
+import type { OpenSnapshots } from "./open-snapshots.ts";
+import { notLeader, otherLeader } from "./refusal.ts";
+
+export function snapshotHandlers(
+  node: Node,
+  snapshots: OpenSnapshots,
+  rights: Rights,
+  checkRecipient: (recipient: Recipient) => void,
+): Pick<Handlers<"KeyValueStore">, "InstallSnapshot" | "TakeSnapshot" | "ReadSnapshot"> {
+  return {
+    InstallSnapshot: async (args) => {
+      checkRecipient(args);
+      const reply = await node.handleRequest(chunkFromWire(args));
+      if (reply.kind !== "snapshotChunkReply")
+        throw new TypeError(`InstallSnapshot answered by ${reply.kind}`);
+      return chunkReplyToWire(reply);
+    },
+
+    TakeSnapshot: async (_, call) => {
+      const reply = await takeSnapshot(node, snapshots);
+      // The caller was checked before this server knew the latest rights.
+      rights.check(call, NO_NEEDS);
+      return reply;
+    },
+
+    ReadSnapshot: async (args) => {
+      const info = snapshotInfoFromWire(args);
+      const offset = counter("offset", args.offset);
+      if (offset > info.totalBytes) {
+        throw invalid(`offset is ${offset}, but the snapshot has ${info.totalBytes} bytes`);
+      }
+      return { data: await snapshots.read(info, offset, MAX_CHUNK_BYTES) };
+    },
+  };
+}
+
+/** Takes a snapshot that contains every write acknowledged before the call. */
+async function takeSnapshot(node: Node, snapshots: OpenSnapshots): Promise<Partial<SnapshotReply>> {
+  const { role, leaderId } = node.status();
+  if (role !== "leader") return notLeader(leaderId);
+  try {
+    await node.takeSnapshot();
+    const source = await node.openSnapshot();
+    if (source === null) return { error: "the snapshot was replaced; retry", code: "UNAVAILABLE" };
+    snapshots.add(source);
+    return snapshotInfoToWire(source.info);
+  } catch (error) {
+    if (!(error instanceof RaftKvError)) throw error;
+    if (error.code === "notLeader") return notLeader(otherLeader(node));
+    return { error: describeError(error), code: "UNAVAILABLE" };
+  }
+}

@@ -1,0 +1,185 @@
+import { assert, defined } from "../base/assert.ts";
+import { describeError, RaftKvError, type ErrorCode } from "../base/errors.ts";
+import type { HttpHandler } from "../net/grpc/http1.ts";
+import type { Method, ServerCall } from "../net/grpc/server-call.ts";
+import { GrpcServer } from "../net/grpc/server.ts";
+import { GrpcError, STATUS } from "../net/grpc/status.ts";
+import type { ByteStream } from "../net/grpc/tcp-socket.ts";
+import type { ServerTls } from "../net/grpc/tls-port.ts";
+import { TurnQueue } from "../net/grpc/turn-queue.ts";
+import { unary } from "../net/grpc/unary-method.ts";
+import { listensOn } from "../auth/cluster-secret.ts";
+import { MAX_MESSAGE_BYTES, services, type RpcDefinition, type ServiceName } from "../net/wire/definition.ts";
+import type { Guard } from "../auth/guard.ts";
+import type { CallOrigin } from "../auth/identity.ts";
+import { CALLS } from "../auth/call-rights.ts";
+import { incomingTls } from "../net/tls.ts";
+import type { Outgoing, Rpc, ServiceRpcs } from "../net/wire/wire.ts";
+
+/** What a handler knows about its call besides the request. */
+export interface CallContext extends CallOrigin {
+  /** Milliseconds until the client gives up; null: it has no deadline. */
+  readonly remainingMs: number | null;
+}
+
+/** One function per RPC. A RaftKvError becomes a gRPC status, and a GrpcError stays one; any other error is a bug, and ends the process. */
+export type Handlers<S extends ServiceName> = {
+  readonly [M in keyof ServiceRpcs[S]]: ServiceRpcs[S][M] extends Rpc<infer Request, infer Response>
+    ? (request: Request, context: CallContext) => Promise<Outgoing<Response>>
+    : never;
+};
+
+type UnaryHandler = (request: unknown, context: CallContext) => Promise<object>;
+
+/** Calls between servers, served at once. Clients' calls wait for their turn, so that a flood of them delays no heartbeat. */
+export const PEER_METHODS: ReadonlySet<string> = new Set([
+  "AppendEntries",
+  "RequestVote",
+  "InstallSnapshot",
+  "ReadIndex",
+  "TimeoutNow",
+  "HashState",
+]);
+
+/**
+ * Calls that a connection may have open. Some clients use one connection for all their watches, and could not put any more when
+ * these have taken every call. Puts of a single connection must not be more than a leader accepts (max_pending_proposals).
+ */
+export const MAX_CALLS_PER_CONNECTION = 1000;
+
+/** How long calls in flight may take to end when the server closes. */
+const CLOSE_GRACE_MS = 500;
+
+export interface RpcServerOptions {
+  /** Answers requests that are not gRPC. */
+  readonly http?: HttpHandler;
+  readonly onRefused?: (client: string, reason: string) => void;
+  readonly guard?: Pick<Guard, "check"> | null;
+  /** Default: as the process has configured it (tls.ts). */
+  readonly tls?: ServerTls | null;
+  /** See GrpcServerOptions. */
+  readonly observe?: (path: string, call: ServerCall) => (status: number) => void;
+}
+
+/** Serves RPCs of raft.proto on a set of addresses, and other HTTP requests on the same port. */
+export class RpcServer {
+  readonly #methods = new Map<string, Method>();
+  /** Where clients' calls wait for their turn. */
+  readonly queue = new TurnQueue();
+  readonly #server: GrpcServer;
+
+  /**
+   * `onRefused` gets the address of a client that could not connect because of TLS, and the reason. Without a guard, anybody may
+   * call everything.
+   */
+  constructor({ http, onRefused, guard = null, tls = incomingTls(), observe }: RpcServerOptions = {}) {
+    this.#server = new GrpcServer({
+      tls,
+      ...(onRefused === undefined ? {} : { onRefused }),
+      ...(guard === null ? {} : { authorize: (call, path) => guard.check(call, path) }),
+      ...(observe === undefined ? {} : { observe }),
+      methods: this.#methods,
+      http: http ?? (() => new Response(null, { status: 404 })),
+      maxMessageBytes: MAX_MESSAGE_BYTES,
+      maxCallsPerConnection: MAX_CALLS_PER_CONNECTION,
+    });
+  }
+
+  add<S extends ServiceName>(name: S, handlers: Handlers<S>): void {
+    for (const [method, handler] of Object.entries(handlers)) {
+      const definition = defined(services[name][method], `no RPC ${name}.${method}`);
+      const queue = PEER_METHODS.has(method) ? null : this.queue;
+      this.addMethods([[definition.path, methodOf(definition, handler as UnaryHandler, queue)]]);
+    }
+  }
+
+  /** Serves methods that are not in raft.proto. */
+  addMethods(methods: Iterable<readonly [path: string, method: Method]>): void {
+    for (const [path, method] of methods) {
+      assert(CALLS.has(path), `rights.ts does not say who may call ${path}`);
+      this.#methods.set(path, method);
+    }
+  }
+
+  /** Serves a connection that was made in another way than to the port. */
+  serve(connection: ByteStream): void {
+    this.#server.serve(connection);
+  }
+
+  /** See `Listener.listen`. */
+  async listen(hosts: readonly string[], port: number): Promise<void> {
+    await this.#server.listen(hosts, port);
+    listensOn(port);
+  }
+
+  /** Refuses new calls, lets calls in flight end for a moment, then cuts them off. */
+  close(): Promise<void> {
+    return this.#server.close(CLOSE_GRACE_MS);
+  }
+}
+
+function methodOf(
+  { requestDeserialize, frameResponse }: RpcDefinition,
+  handler: UnaryHandler,
+  queue: TurnQueue | null,
+): Method {
+  return unary((bytes, call) => {
+    let request: unknown;
+    try {
+      request = requestDeserialize(bytes);
+    } catch (error) {
+      throw new GrpcError(STATUS.internal, `the request cannot be decoded: ${describeError(error)}`);
+    }
+    void handler(request, call).then(
+      (response) => succeed(call, response, frameResponse),
+      (error: unknown) => fail(call, error),
+    );
+  }, queue);
+}
+
+/**
+ * The answer is encoded when the client has room for it. Its buffers take memory until then, and count as held by the client:
+ * values that a frontend has received, and chunks of snapshots. Strings are shared with the state machine.
+ */
+function succeed(call: ServerCall, response: object, frame: RpcDefinition["frameResponse"]): void {
+  const heldBytes = bufferBytes(response);
+  call.hold(heldBytes);
+  call.send(() => {
+    call.hold(-heldBytes);
+    return frame(response);
+  });
+  call.end();
+}
+
+function bufferBytes(response: object): number {
+  let bytes = 0;
+  for (const value of Object.values(response)) if (value instanceof Uint8Array) bytes += value.length;
+  return bytes;
+}
+
+function fail(call: ServerCall, error: unknown): void {
+  if (error instanceof GrpcError) return call.fail(error);
+  const status = error instanceof RaftKvError ? STATUS_OF[error.code] : STATUS.internal;
+  call.fail(new GrpcError(status, describeError(error)));
+  // A bug must end the process, not hide behind one failed call.
+  if (!(error instanceof RaftKvError)) setImmediate(() => raise(error));
+}
+
+function raise(error: unknown): never {
+  throw error;
+}
+
+const STATUS_OF: Readonly<Record<ErrorCode, number>> = {
+  invalidArgument: STATUS.invalidArgument,
+  overloaded: STATUS.resourceExhausted,
+  notLeader: STATUS.failedPrecondition,
+  noCluster: STATUS.failedPrecondition,
+  failedPrecondition: STATUS.failedPrecondition,
+  unavailable: STATUS.unavailable,
+  diskFull: STATUS.unavailable,
+  unknownOutcome: STATUS.deadlineExceeded,
+  corruption: STATUS.internal,
+  io: STATUS.internal,
+  internal: STATUS.internal,
+  permissionDenied: STATUS.permissionDenied,
+};

@@ -1,0 +1,132 @@
+/**
+ * A secret file in the state directory, with which processes on one machine prove that they belong to the cluster. So do commands
+ * of somebody who can read it: that is how the first user is created, and how a cluster without a majority is restarted.
+ *
+ * The secret itself is never sent. While a server is down, another user of the machine could listen on its port, and would get
+ * it. A proof is only for one IP address and port, and only for a server that has been listening since before the proof was made:
+ *
+ *   <time in ms>.<HMAC-SHA256 of the address and the time>
+ */
+import { createHmac, randomBytes, timingSafeEqual } from "node:crypto";
+import {
+  closeSync,
+  constants,
+  existsSync,
+  fstatSync,
+  fsyncSync,
+  linkSync,
+  openSync,
+  readFileSync,
+  rmSync,
+  writeSync,
+} from "node:fs";
+import { describeError, RaftKvError } from "../base/errors.ts";
+import { isLoopback } from "../base/loopback.ts";
+import { pinnedAddress, splitAddress } from "../net/grpc/client-socket.ts";
+
+/** In characters. An empty file, as a power failure may leave it, proves nothing. */
+const MIN_LENGTH = 32;
+
+/** By port: the values of `Date.now()` and `performance.now()`. */
+const listeningSince = new Map<number, { readonly dayMs: number; readonly steadyMs: number }>();
+
+let path: string | null = null;
+let secret: string | null = null;
+
+/** Returns where the secret is, if nobody says otherwise. */
+export function clusterSecretPath(stateDirectory: string): string {
+  return `${stateDirectory}/secret`;
+}
+
+/** Uses the secret in this file from now on. The file may be created later. */
+export function useClusterSecret(file: string): void {
+  path = file;
+  secret = null;
+}
+
+/** Creates the file, unless it exists. Throws RaftKvError "io". */
+export function createClusterSecret(file: string, text = `${randomBytes(32).toString("hex")}\n`): void {
+  if (existsSync(file)) return;
+  const temporary = `${file}.${process.pid}.tmp`;
+  try {
+    const descriptor = openSync(temporary, "wx", 0o600);
+    writeSync(descriptor, text);
+    fsyncSync(descriptor);
+    closeSync(descriptor);
+    // Several servers may start at the same time. Only one of them creates the file, and the others never see a part of it.
+    linkSync(temporary, file);
+  } catch (error) {
+    if (!hasCode(error, "EEXIST"))
+      throw new RaftKvError("io", `cannot create ${file}: ${describeError(error)}`);
+  } finally {
+    rmSync(temporary, { force: true });
+  }
+}
+
+/** Creates `file` as a copy of `source`, unless it exists. Throws if that fails. */
+export function copyClusterSecret(source: string, file: string): void {
+  // Another process names the source. An impostor would name a file whose content it knows, or a pipe that blocks.
+  const descriptor = openSync(source, constants.O_RDONLY | constants.O_NONBLOCK);
+  using cleanUp = new DisposableStack();
+  cleanUp.defer(() => closeSync(descriptor));
+  const stats = fstatSync(descriptor);
+  const isPrivate = stats.isFile() && stats.uid === process.getuid?.() && (stats.mode & 0o077) === 0;
+  const text = isPrivate && stats.size === 65 ? readFileSync(descriptor, "utf8") : "";
+  if (!/^[0-9a-f]{64}\n$/.test(text)) {
+    throw new RaftKvError(
+      "failedPrecondition",
+      `${source} is not a secret that a server of this user has created`,
+    );
+  }
+  createClusterSecret(file, text);
+}
+
+/** Returns a proof for the process at `address`, "host:port"; null: there is no secret, or the address is on another machine. */
+export function proofFor(address: string): string | null {
+  const { host, port } = splitAddress(pinnedAddress(address));
+  const key = readSecret();
+  return key === null || !isLoopback(host) ? null : proofAt(key, host, port, Date.now());
+}
+
+/** Notes that this process has begun to listen on the port. */
+export function listensOn(port: number): void {
+  listeningSince.set(port, { dayMs: Date.now(), steadyMs: performance.now() });
+}
+
+/** Checks a proof that came in at this local address. */
+export function isProven(proof: string, ipAddress: string, port: number): boolean {
+  const key = readSecret();
+  const [time = ""] = proof.split(".", 1);
+  const since = listeningSince.get(port);
+  if (key === null || since === undefined) return false;
+  // The clock of the machine may have been set since then, before or after the proof was made.
+  const sinceByPresentClockMs = Math.floor(Date.now() - (performance.now() - since.steadyMs));
+  const hasListened = Number(time) >= Math.min(since.dayMs, sinceByPresentClockMs);
+  if (!hasListened) return false;
+  // A port on "::" reports IPv4 addresses in this form.
+  const host = ipAddress.replace(/^::ffff:/, "");
+  const [expected, given] = [Buffer.from(proofAt(key, host, port, Number(time))), Buffer.from(proof)];
+  return expected.length === given.length && timingSafeEqual(expected, given);
+}
+
+function proofAt(key: string, host: string, port: number, timeMs: number): string {
+  // Earlier versions name no host, and must be understood during an upgrade.
+  const address = host === "127.0.0.1" ? port : `${host} ${port}`;
+  return `${timeMs}.${createHmac("sha256", key).update(`${address} ${timeMs}`).digest("hex")}`;
+}
+
+/** Returns null if the file cannot be read, or has no secret. */
+function readSecret(): string | null {
+  if (secret !== null || path === null) return secret;
+  try {
+    const text = readFileSync(path, "utf8").trim();
+    if (text.length >= MIN_LENGTH) secret = text;
+  } catch {
+    // A command of another user may not read it, and a frontend may be there before its servers.
+  }
+  return secret;
+}
+
+function hasCode(error: unknown, code: string): boolean {
+  return error instanceof Error && "code" in error && error.code === code;
+}

@@ -1,0 +1,148 @@
+import { defined } from "../base/assert.ts";
+import { textOf, type ByteString } from "../base/byte-string.ts";
+import { GrpcError, STATUS } from "../net/grpc/status.ts";
+import {
+  clientAddressOf,
+  identify,
+  identityOf,
+  isStranger,
+  takeForClient,
+  type CallOrigin,
+  type Identity,
+} from "./identity.ts";
+import { CALLS, KINDS, type Caller } from "./call-rights.ts";
+
+/** What the cluster knows of its users. */
+export interface Authority {
+  /** Whether authentication is enabled. */
+  readonly isEnabled: boolean;
+  /** Returns whether a user has the role root. */
+  isRoot(user: ByteString): boolean;
+  /** Returns the user of a token. Throws GrpcError for one that is not valid. */
+  userOf(token: string): ByteString;
+}
+
+/** Of a process that belongs to no cluster yet, or has no users. */
+export const NO_USERS: Authority = {
+  isEnabled: false,
+  isRoot: () => false,
+  userOf: () => "",
+};
+
+export interface GuardOptions {
+  /** Whether this process serves only clients with TLS. */
+  readonly isEncrypted: boolean;
+  /** Whether the other servers have the same secret. With TLS, they have certificates, and this does not matter. */
+  readonly arePeersProven?: boolean;
+  readonly authority: () => Authority;
+  /**
+   * Calls that are checked later, with `authorize`: by the servers to which this process passes them on, with `credentialsOf`, or when
+   * this server knows the latest rights.
+   */
+  readonly checkedLater?: ReadonlySet<string>;
+  /** Gets the address of a client whose call was refused, and the reason. */
+  readonly onRefused?: (client: string, reason: string) => void;
+}
+
+/** The user without whom authentication cannot be enabled. A certificate can name it, too. */
+const ROOT = "root";
+
+const WHO: Readonly<Record<Caller, string>> = {
+  anybody: "is for anybody",
+  user: "needs a user: log in with --user NAME",
+  root:
+    'needs the user root: log in with --user root, use a certificate of "raftkv cert client root", or run the command where the ' +
+    "secret of the cluster is (raft_state/secret)",
+  server: "is only for servers of the cluster",
+};
+
+/** Checks whether callers have the right to what they call (rights.ts), before any handler runs. */
+export class Guard {
+  readonly #options: GuardOptions;
+
+  constructor(options: GuardOptions) {
+    this.#options = options;
+  }
+
+  /** Called before a method begins. Throws GrpcError if the caller may not call `path`. */
+  check(call: CallOrigin, path: string): void {
+    if (this.#options.checkedLater?.has(path) !== true) this.authorize(call, path);
+  }
+
+  /** Returns who makes the call, as far as that matters. Throws GrpcError if the caller may not call `path`. */
+  authorize(call: CallOrigin, path = call.header(":path") ?? ""): Identity {
+    try {
+      return this.#identify(call, path);
+    } catch (error) {
+      throw error instanceof GrpcError ? this.refused(call, error) : error;
+    }
+  }
+
+  /** Returns whether the caller could call `path`. Reports no refusal. */
+  allows(call: CallOrigin, path: string): boolean {
+    try {
+      this.#identify(call, path);
+      return true;
+    } catch (error) {
+      if (error instanceof GrpcError) return false;
+      throw error;
+    }
+  }
+
+  /** Reports that a call is refused, or ends because a right was revoked. Returns the error. */
+  refused(call: CallOrigin, error: GrpcError): GrpcError {
+    const identity = identityOf(call);
+    const who = identity.kind === "user" ? ` by the user ${textOf(identity.name)}` : "";
+    const reason = `${call.header(":path")}${who}: ${error.message}`;
+    this.#options.onRefused?.(clientAddressOf(call), reason);
+    return error;
+  }
+
+  #identify(call: CallOrigin, path: string): Identity {
+    const { isEncrypted, arePeersProven = false } = this.#options;
+    const authority = this.#options.authority();
+    const { isEnabled } = authority;
+    // The frontend of a stranger may be on a network although this server is not.
+    if (!isEncrypted && !isEnabled && !isStranger(call)) return identityOf(call);
+    const { authenticated, otherwise } = KINDS[defined(CALLS.get(path), `${path} is missing in rights.ts`)];
+    const needed = isEnabled ? authenticated : otherwise;
+    if (!isEnabled && authenticated !== "anybody" && isStranger(call)) {
+      const what = "clients without a certificate need a user, but authentication is not enabled";
+      throw new GrpcError(STATUS.permissionDenied, `${what}: see "raftkv auth enable --help"`);
+    }
+    if (needed === "anybody" || (needed === "server" && !isEncrypted && !arePeersProven)) {
+      return identityOf(call);
+    }
+    const identity = identify(call, isEnabled ? (token) => authority.userOf(token) : null);
+    if (!isAllowed(needed, identity, authority)) throw refusal(path, needed, identity);
+    return identity;
+  }
+}
+
+/** The CA of the clients does not vouch for servers, and many of its certificates are issued for both uses. */
+export function forClients(guard: Guard): Pick<Guard, "check"> {
+  return {
+    check(call, path) {
+      takeForClient(call.connection);
+      guard.check(call, path);
+    },
+  };
+}
+
+function isAllowed(needed: Caller, identity: Identity, authority: Authority): boolean {
+  if (identity.kind === "server") return true;
+  if (identity.kind === "anonymous" || needed === "server") return false;
+  return (
+    needed === "user" || (authority.isEnabled ? authority.isRoot(identity.name) : identity.name === ROOT)
+  );
+}
+
+function refusal(path: string, needed: Caller, { kind }: Identity): GrpcError {
+  const [, service = "", method = ""] = path.split("/");
+  if (!service.startsWith("raft.")) {
+    return kind === "anonymous"
+      ? new GrpcError(STATUS.invalidArgument, "etcdserver: user name is empty")
+      : new GrpcError(STATUS.permissionDenied, "etcdserver: permission denied");
+  }
+  return new GrpcError(STATUS.permissionDenied, `${method} ${WHO[needed]}`);
+}

@@ -1,0 +1,219 @@
+/**
+ * Who makes a call, and how a call proves it.
+ *
+ * A client is the user that its token or its certificate names. Processes of the cluster also make calls for clients, so they say for
+ * whom each call is, in the metadata `raftkv-as`:
+ *
+ *   server       for the process itself, which may do everything.
+ *   user NAME    for a client with a certificate. Tokens of clients are passed on as they are.
+ *   anonymous    for any other client. This needs no proof.
+ *   stranger     for such a client that may be on another machine. It gets no keys before authentication is enabled.
+ *
+ * The proof is a certificate for servers, or `raftkv-proof` (cluster-secret.ts). A call that says nothing is never one of a server,
+ * whatever its connection could prove: a frontend that forgets to name its client must not lend its own rights to it.
+ */
+import type { X509Certificate } from "node:crypto";
+import type { ByteString } from "../base/byte-string.ts";
+import type { Metadata } from "../net/grpc/metadata.ts";
+import type { ServerCall } from "../net/grpc/server-call.ts";
+import { GrpcError, STATUS } from "../net/grpc/status.ts";
+import type { ByteStream } from "../net/grpc/tcp-socket.ts";
+import { isProven, proofFor } from "./cluster-secret.ts";
+import { connectsWithTls } from "../net/tls.ts";
+
+/** Who makes a call. */
+export type Identity =
+  | { readonly kind: "anonymous" }
+  /** Proven by a token or a client certificate. */
+  | { readonly kind: "user"; readonly name: ByteString }
+  /** A process of the cluster, or somebody who can read its secret file. It may do everything. */
+  | { readonly kind: "server" };
+
+/** Returns the metadata with which an address is called for a client. */
+export type Credentials = (address: string) => Metadata;
+
+/** Of a client without any rights. */
+export const NO_CREDENTIALS: Credentials = () => NOTHING;
+
+let own: Credentials = NO_CREDENTIALS;
+
+/** With these, a command calls for the one who runs it. */
+export const ownCredentials: Credentials = (address) => own(address);
+
+/** Sets `ownCredentials`. */
+export function callWith(credentials: Credentials): void {
+  own = credentials;
+}
+
+/** What a call says about who makes it. */
+export type CallOrigin = Pick<ServerCall, "header" | "connection">;
+
+const ANONYMOUS: Identity = { kind: "anonymous" };
+const SERVER: Identity = { kind: "server" };
+
+const AS = "raftkv-as";
+const PROOF = "raftkv-proof";
+const FROM = "raftkv-from";
+const AUTHENTICATE = "/etcdserverpb.Auth/Authenticate";
+const STRANGER = "stranger";
+const NOTHING: Metadata = [];
+const AS_USER = "user ";
+
+/** What this process says of clients that have proven nothing. */
+let unproven: Metadata = [[AS, "anonymous"]];
+
+/** From now on, clients of this process that have proven nothing are strangers. */
+export function distrustClients(): void {
+  unproven = [[AS, STRANGER]];
+}
+
+export function isStranger(call: CallOrigin): boolean {
+  return call.header(AS) === STRANGER;
+}
+
+/** The extended key usage of certificates for servers. */
+const SERVER_AUTH = "1.3.6.1.5.5.7.3.1";
+
+/** What the client of a connection has proven. */
+interface ProvenClient {
+  /** Whether its certificate is for servers. */
+  isServer: boolean;
+  /** The user that its certificate names; null: none. */
+  readonly user: ByteString | null;
+  /** The last valid proof, because it takes 8 µs to check one. */
+  proof: string | null;
+}
+
+const clients = new WeakMap<ByteStream, ProvenClient>();
+const identities = new WeakMap<CallOrigin, Identity>();
+
+/** Returns who makes the call. Until `identify` was called, the caller is anonymous. */
+export function identityOf(call: CallOrigin): Identity {
+  return identities.get(call) ?? ANONYMOUS;
+}
+
+/**
+ * Finds out who makes a call. `userOf` returns the user of a token, or throws GrpcError; null: tokens do not count. Throws GrpcError if the
+ * caller says that it is a server, and cannot prove it.
+ */
+export function identify(call: CallOrigin, userOf: ((token: string) => ByteString) | null): Identity {
+  const named = namedBy(call);
+  if (named === null) {
+    const what = "it has neither a certificate for servers nor the secret of the cluster";
+    throw new GrpcError(STATUS.permissionDenied, `the caller is no process of this cluster: ${what}`);
+  }
+  const token = named.kind === "server" ? null : tokenOf(call);
+  const identity: Identity =
+    token === null || userOf === null ? named : { kind: "user", name: userOf(token) };
+  identities.set(call, identity);
+  return identity;
+}
+
+/** Returns whether the call proves that it comes from a process of the cluster. */
+export function isFromServer(call: CallOrigin): boolean {
+  return namedBy(call)?.kind === "server";
+}
+
+/** With these, a process of the cluster calls for itself. */
+export const serverCredentials: Credentials = (address) => claim(address, "server");
+
+/** Returns what a process of the cluster says of a client when it passes its call on. Without a proof, the client has no rights. */
+export function credentialsOf(call: CallOrigin): Credentials {
+  const credentials = identityCredentials(call);
+  if (call.header(":path") !== AUTHENTICATE) return credentials;
+  // Password guesses are limited for each address.
+  return (address) => [...credentials(address), [FROM, clientAddressOf(call)], ...proofMetadata(address)];
+}
+
+/** Returns the IP address of the client. For Authenticate, that is not the address of a frontend in between. */
+export function clientAddressOf(call: CallOrigin): string {
+  const from = call.header(FROM);
+  const client = clientOf(call.connection);
+  const isPassedOn = from !== null && (client.isServer || hasProof(call, client));
+  return isPassedOn ? from : (call.connection.remoteAddress ?? "");
+}
+
+function identityCredentials(call: CallOrigin): Credentials {
+  const named = namedBy(call) ?? ANONYMOUS;
+  if (named.kind === "server") return serverCredentials;
+  const token = tokenOf(call);
+  const tokens: Metadata = token === null ? NOTHING : [["token", token]];
+  if (named.kind === "user") return (address) => [...claim(address, `${AS_USER}${named.name}`), ...tokens];
+  if (isStranger(call)) return () => [[AS, STRANGER], ...tokens];
+  // Without TLS, the next process cannot take a certificate of this one for the client's.
+  return connectsWithTls() ? () => [...unproven, ...tokens] : () => tokens;
+}
+
+function claim(address: string, who: string): Metadata {
+  return [[AS, who], ...proofMetadata(address)];
+}
+
+function proofMetadata(address: string): Metadata {
+  const proof = proofFor(address);
+  return proof === null ? NOTHING : [[PROOF, proof]];
+}
+
+/** Returns whom the call names, besides its token; null: it cannot prove that. */
+function namedBy(call: CallOrigin): Identity | null {
+  const who = call.header(AS);
+  if (who === "anonymous" || who === STRANGER) return ANONYMOUS;
+  const client = clientOf(call.connection);
+  if (who === null)
+    return client.isServer || client.user === null ? ANONYMOUS : { kind: "user", name: client.user };
+  if (!client.isServer && !hasProof(call, client)) return null;
+  if (who === "server") return SERVER;
+  return who.startsWith(AS_USER) ? { kind: "user", name: who.slice(AS_USER.length) } : null;
+}
+
+function hasProof(call: CallOrigin, client: ProvenClient): boolean {
+  const proof = call.header(PROOF);
+  if (proof === null) return false;
+  if (proof !== client.proof) {
+    const { localAddress = "", localPort = 0 } = call.connection;
+    if (!isProven(proof, localAddress, localPort)) return false;
+    client.proof = proof;
+  }
+  return true;
+}
+
+/** Returns the token that Authenticate has given to the client. Some clients send it as `authorization`. */
+function tokenOf(call: CallOrigin): string | null {
+  return call.header("token") ?? call.header("authorization")?.replace(/^Bearer /, "") ?? null;
+}
+
+/** Makes the certificate of a connection name a user, even if it is also for servers. */
+export function takeForClient(connection: ByteStream): void {
+  clientOf(connection).isServer = false;
+}
+
+function clientOf(connection: ByteStream): ProvenClient {
+  let client = clients.get(connection);
+  if (client === undefined) {
+    client = { ...readCertificate(connection.certificate ?? null), proof: null };
+    clients.set(connection, client);
+  }
+  return client;
+}
+
+let hasUnrestrictedServers = false;
+
+/** From now on, certificates without an extended key usage are those of servers, if `own` is such a certificate. */
+export function acceptServersLike(own: X509Certificate): void {
+  hasUnrestrictedServers = own.keyUsage === undefined;
+}
+
+/** Returns whether a certificate is one of a server. Without the extension, it is for every use, and by default proves nothing. */
+export function isForServers(certificate: X509Certificate): boolean {
+  const uses: readonly string[] | undefined = certificate.keyUsage;
+  return uses?.includes(SERVER_AUTH) ?? hasUnrestrictedServers;
+}
+
+function readCertificate(certificate: X509Certificate | null): Pick<ProvenClient, "isServer" | "user"> {
+  if (certificate === null) return { isServer: false, user: null };
+  const { CN: name } = certificate.toLegacyObject().subject as { readonly CN?: unknown };
+  return {
+    isServer: isForServers(certificate),
+    // The name is passed on in a header, which cannot have these characters.
+    user: typeof name === "string" && /^[^\0\r\n]+$/.test(name) ? Buffer.from(name).toString("latin1") : null,
+  };
+}

@@ -1,0 +1,42 @@
+import type { AuthState } from "../engine/kv/auth/auth-state.ts";
+import type { KvStateMachine } from "../engine/kv/state-machine.ts";
+
+/**
+ * The latest users and roles that a server knows. After a restart, those that it has saved are ahead of its state machine until the
+ * entries of its log are known to be committed. Without them, it would serve anybody meanwhile.
+ */
+export class KnownUsers {
+  readonly #machine: Pick<KvStateMachine, "auth">;
+  readonly #save: (auth: AuthState) => Promise<void>;
+  #saved: AuthState;
+  #saving = Promise.resolve();
+
+  /** `saved` are the users from before the restart. `save` replaces them durably, and never rejects. */
+  constructor(
+    machine: Pick<KvStateMachine, "auth">,
+    saved: AuthState,
+    save: (auth: AuthState) => Promise<void>,
+  ) {
+    this.#machine = machine;
+    this.#saved = saved;
+    this.#save = save;
+  }
+
+  get auth(): AuthState {
+    const { auth } = this.#machine;
+    return auth.revision < this.#saved.revision ? this.#saved : auth;
+  }
+
+  /** Called when entries were applied. */
+  applied(): void {
+    const { auth } = this.#machine;
+    if (auth.revision <= this.#saved.revision) return;
+    this.#saved = auth;
+    this.#saving = this.#saving.then(() => this.#save(auth));
+  }
+
+  /** Resolves when all changes that this server has applied are saved. */
+  saved(): Promise<void> {
+    return this.#saving;
+  }
+}

@@ -1,0 +1,148 @@
+/**
+ * Hashes and checks passwords. That takes a processor core for some 30 ms, on purpose: so the hashes are worth little to a thief. One is
+ * computed at a time, outside of the main thread, so that the server has time for other things.
+ *
+ * After a wrong password, the next attempt for the same user from the same address waits for a second. Addresses take turns at the slow
+ * hash. A password that was correct before is recognised by a fast hash, with a key that never leaves this process. So neither guesses
+ * from other addresses nor a thousand clients that connect at once keep a user out.
+ */
+import { createHmac } from "node:crypto";
+import type { ByteString } from "../base/byte-string.ts";
+import { pause, type Clock } from "../engine/node/clock.ts";
+import { etcdError } from "../net/wire/etcd-errors.ts";
+
+/** As OWASP recommends. */
+const ALGORITHM = { algorithm: "argon2id", memoryCost: 19_456, timeCost: 2 } as const;
+
+/** For users that do not exist: their passwords are wrong after the same time as others. */
+const NO_HASH =
+  "$argon2id$v=19$m=19456,t=2,p=1$GC07ocmromHjOeeN6M3J2zIQOdqt30VYpdDd3LaFeIw$Lj45lgwW/smzWE9ZrBg9JkJ1dzgPw6+apunNHoyhYaw";
+
+/** Between two attempts for a user, if the first one was wrong. */
+const PAUSE_MS = 1000;
+/** Slow hashes for one address. Together they take some 3 s, which clients wait. */
+const MAX_HASHES_OF_ADDRESS = 100;
+/** Addresses that wait for a slow hash. */
+const MAX_ADDRESSES = 100;
+/** For one user from one address, a pause apart. */
+const MAX_ATTEMPTS = 5;
+/** With attempts for a user from this many addresses, the fast hash is not used: one machine can have millions of addresses. */
+const MAX_GUESSING_ADDRESSES = 10;
+const MAX_KNOWN = 10_000;
+
+/** A bounded queue for each name. The tasks of a queue run one after the other. */
+class Queues {
+  readonly #capacity: number;
+  readonly #queues = new Map<string, { length: number; last: Promise<unknown> }>();
+
+  constructor(capacity: number) {
+    this.#capacity = capacity;
+  }
+
+  /** The number of queues that are not empty. */
+  get size(): number {
+    return this.#queues.size;
+  }
+
+  /** Throws GrpcError if the queue is full. */
+  checkRoom(name: string): void {
+    if (this.#queues.get(name)?.length === this.#capacity) throw etcdError("too many requests");
+  }
+
+  /** Rejects with GrpcError if the queue is full. */
+  async run<R>(name: string, task: () => Promise<R>): Promise<R> {
+    this.checkRoom(name);
+    const queue = this.#queues.get(name) ?? { length: 0, last: Promise.resolve() };
+    this.#queues.set(name, queue);
+    const result = queue.last.then(task, task);
+    queue.last = result;
+    queue.length += 1;
+    try {
+      return await result;
+    } finally {
+      queue.length -= 1;
+      if (queue.length === 0) this.#queues.delete(name);
+    }
+  }
+}
+
+export class Passwords {
+  readonly #clock: Clock;
+  readonly #processKey: string;
+  /** By user, then by address. */
+  readonly #attempts = new Map<ByteString, Queues>();
+  readonly #hashesOfAddress = new Queues(MAX_HASHES_OF_ADDRESS);
+  /** One queue, with the next hash of each address. */
+  readonly #hashes = new Queues(MAX_ADDRESSES);
+  /** Fast hashes of passwords that were correct, by the slow one. */
+  readonly #known = new Map<string, string>();
+  /** Checks that have not ended. Clients with the same password share one. */
+  readonly #checks = new Map<string, Promise<boolean>>();
+
+  /** `processKey` is random. */
+  constructor(clock: Clock, processKey: string) {
+    this.#clock = clock;
+    this.#processKey = processKey;
+  }
+
+  /** Rejects with GrpcError if too many others wait. */
+  hash(password: ByteString): Promise<string> {
+    return this.#inTurn("", () => Bun.password.hash(Buffer.from(password, "latin1"), ALGORITHM));
+  }
+
+  /** `hash` null: the user does not exist, or has no password. `address` is that of the client. Rejects with GrpcError if too many others wait. */
+  async isCorrect(
+    user: ByteString,
+    password: ByteString,
+    hash: string | null,
+    address: string,
+  ): Promise<boolean> {
+    const attempts = this.#attempts.get(user);
+    // Before the fast hash: if only wrong passwords were refused, each refusal would answer a guess.
+    attempts?.checkRoom(address);
+    const mayBeFast = hash !== null && (attempts?.size ?? 0) < MAX_GUESSING_ADDRESSES;
+    const fast = createHmac("sha256", this.#processKey).update(password, "latin1").digest("hex");
+    if (mayBeFast && this.#known.get(hash) === fast) return true;
+    const name = `${fast} ${hash} ${user}`;
+    let check = this.#checks.get(name);
+    if (check === undefined) {
+      check = this.#check(user, address, () => matches(password, hash)).finally(() =>
+        this.#checks.delete(name),
+      );
+      this.#checks.set(name, check);
+    }
+    const isCorrect = await check;
+    if (isCorrect && hash !== null) {
+      if (this.#known.size >= MAX_KNOWN) this.#known.clear();
+      this.#known.set(hash, fast);
+    }
+    return isCorrect;
+  }
+
+  /** Waits until the attempts before have ended, and for a pause after each wrong one. */
+  #check(user: ByteString, address: string, verify: () => Promise<boolean>): Promise<boolean> {
+    const attempts = this.#attempts.get(user) ?? new Queues(MAX_ATTEMPTS);
+    this.#attempts.set(user, attempts);
+    return new Promise((resolve) => {
+      const attempt = async (): Promise<void> => {
+        const check = this.#inTurn(address, verify);
+        resolve(check);
+        if (!(await check.catch(() => false))) await pause(this.#clock, PAUSE_MS);
+      };
+      void attempts.run(address, attempt).finally(() => {
+        if (attempts.size === 0) this.#attempts.delete(user);
+      });
+    });
+  }
+
+  #inTurn<R>(address: string, hash: () => Promise<R>): Promise<R> {
+    return this.#hashesOfAddress.run(address, () => this.#hashes.run("", hash));
+  }
+}
+
+async function matches(password: ByteString, hash: string | null): Promise<boolean> {
+  // Bun refuses an empty password. No user has one.
+  const given = Buffer.from(password === "" ? "\0" : password, "latin1");
+  const isSame = await Bun.password.verify(given, hash ?? NO_HASH);
+  return isSame && hash !== null && password !== "";
+}

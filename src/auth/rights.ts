@@ -1,0 +1,255 @@
+/**
+ * What callers may do with keys, users and roles.
+ *
+ * Rights must be as fresh as the data: one that was revoked before a call began must not help it, and one that was granted must count.
+ * So a call is checked late:
+ *
+ *   a read    when the server has applied everything that was acknowledged before, and before the answer leaves.
+ *   a write   at the leader, just before it enters the log. A new leader first applies what was acknowledged before its term.
+ *   a watch   when it begins, and again after every change of users and roles.
+ */
+import { unreachable } from "../base/assert.ts";
+import { textOf, type ByteString } from "../base/byte-string.ts";
+import { GrpcError, STATUS } from "../net/grpc/status.ts";
+import type { AuthState } from "../engine/kv/auth/auth-state.ts";
+import type { CommandContent } from "../engine/kv/command.ts";
+import { singleKey, type KeyRange } from "../engine/kv/key-range.ts";
+import { NO_LEASE, type LeaseId } from "../engine/kv/key-version.ts";
+import type { KvStateMachine } from "../engine/kv/state-machine.ts";
+import type { Operation } from "../engine/kv/transaction.ts";
+import type { Node } from "../engine/node/node.ts";
+import type { Authority, Guard } from "./guard.ts";
+import type { CallOrigin, Identity } from "./identity.ts";
+
+/** A right that a call needs besides those in auth/call-rights.ts. "root": the caller must have the role root. */
+export type Need = { readonly access: "read" | "write"; readonly range: KeyRange } | "root";
+
+/** Returns what a call of this user needs. It is called when the store has its latest state. */
+export type Needs = (user: ByteString) => Iterable<Need>;
+
+export const NO_NEEDS: Needs = () => [];
+
+/** `connection` null: the server calls for itself. */
+export type Caller = Pick<CallOrigin, "header"> & { readonly connection: CallOrigin["connection"] | null };
+
+/** Who has made a call, for those that last. */
+export interface Holder {
+  readonly call: Caller;
+  readonly identity: Identity;
+  /** null: no user. */
+  readonly passwordRevision: number | null;
+}
+
+const ITSELF: Identity = { kind: "server" };
+
+/** The latest users and roles that a process knows. */
+export interface Users {
+  readonly auth: AuthState;
+}
+
+/** Returns what the cluster knows of its users. */
+export function authorityOf(users: Users, userOf: (token: string) => ByteString): Authority {
+  return {
+    get isEnabled() {
+      return users.auth.isEnabled;
+    },
+    isRoot: (user) => users.auth.isRoot(user),
+    userOf,
+  };
+}
+
+/** Of a caller without a name. No user has it. */
+const NOBODY = "";
+
+export class Rights {
+  readonly #guard: Guard;
+  readonly #node: Pick<Node, "status" | "read">;
+  readonly #machine: Pick<KvStateMachine, "appliedIndex" | "store">;
+  readonly #users: Users;
+  /** The users and roles that the listeners know. */
+  #known: AuthState;
+  readonly #listeners = new Set<() => void>();
+  #isCatchingUp: boolean;
+
+  constructor(
+    guard: Guard,
+    node: Pick<Node, "status" | "read">,
+    machine: Pick<KvStateMachine, "appliedIndex" | "store">,
+    users: Users,
+  ) {
+    this.#guard = guard;
+    this.#node = node;
+    this.#machine = machine;
+    this.#users = users;
+    this.#known = users.auth;
+    this.#isCatchingUp = node.status().abstains;
+  }
+
+  /** Throws GrpcError if the caller lacks a right. */
+  check(call: Caller, needs: Needs): Holder {
+    const identity = isOfClient(call) ? this.#guard.authorize(call) : ITSELF;
+    const holder = { call, identity, passwordRevision: this.#passwordRevisionOf(identity) };
+    const refusal = this.refusalOf(holder, needs);
+    if (refusal !== null) throw refusal;
+    return holder;
+  }
+
+  /**
+   * Returns why a caller that was checked before may not go on; null: it may. A new password ends what clients with the old one do.
+   */
+  refusalOf(holder: Holder, needs: Needs): GrpcError | null {
+    if (this.#permits(holder, needs)) return null;
+    const { call, identity } = holder;
+    return this.refused(call, refusal(call, identity));
+  }
+
+  /** Logs that a call is refused, and returns the error. */
+  refused(call: Caller, error: GrpcError): GrpcError {
+    return isOfClient(call) ? this.#guard.refused(call, error) : error;
+  }
+
+  /** Whether this server has just been elected, and may not know all rights yet. `node.read` waits until it does. */
+  get isNewLeader(): boolean {
+    const { noopIndex } = this.#node.status();
+    return noopIndex !== null && this.#machine.appliedIndex < noopIndex;
+  }
+
+  /** Whether this server has begun without data and is still behind. It may have keys from before authentication was enabled. */
+  get isCatchingUp(): boolean {
+    this.#noteProgress();
+    return this.#isCatchingUp;
+  }
+
+  /** Checks a write if this server leads. Others pass it on to the leader. Throws GrpcError if the caller lacks a right. */
+  checkWrite(call: Caller, content: CommandContent): void {
+    if (this.#node.status().role !== "leader") return;
+    this.check(call, () => needsOf(content, this.#machine.store));
+  }
+
+  /** Resolves when this server knows the latest rights, or cannot. */
+  async latest(): Promise<void> {
+    if (this.#users.auth.isEnabled) await this.#node.read();
+  }
+
+  /** Calls `listener` after each change of users and roles. Returns a function that ends that. */
+  onChange(listener: () => void): () => void {
+    this.#listeners.add(listener);
+    return () => this.#listeners.delete(listener);
+  }
+
+  /** Called when entries were applied, before watches get their changes. */
+  applied(): void {
+    this.#noteProgress();
+    if (this.#known === this.#users.auth) return;
+    this.#known = this.#users.auth;
+    for (const listener of this.#listeners) listener();
+  }
+
+  #noteProgress(): void {
+    if (!this.#isCatchingUp) return;
+    const { abstains, commitIndex } = this.#node.status();
+    this.#isCatchingUp = abstains || this.#machine.appliedIndex < commitIndex;
+  }
+
+  #permits({ identity, passwordRevision }: Holder, needs: Needs): boolean {
+    const { auth } = this.#users;
+    if (!auth.isEnabled || identity.kind === "server") return true;
+    if (passwordRevision !== this.#passwordRevisionOf(identity)) return false;
+    const user = identity.kind === "user" ? identity.name : NOBODY;
+    if (auth.isRoot(user)) return true;
+    for (const need of needs(user)) {
+      if (need === "root" || !auth.permits(user, need.access, need.range)) return false;
+    }
+    return true;
+  }
+
+  #passwordRevisionOf(identity: Identity): number | null {
+    if (identity.kind !== "user") return null;
+    return this.#users.auth.users.get(identity.name)?.passwordRevision ?? null;
+  }
+}
+
+function isOfClient(call: Caller): call is CallOrigin {
+  return call.connection !== null;
+}
+
+function refusal(call: Caller, identity: Identity): GrpcError {
+  if (call.header(":path")?.startsWith("/raft.") !== true) {
+    return new GrpcError(STATUS.permissionDenied, "etcdserver: permission denied");
+  }
+  const who = identity.kind === "user" ? `the user ${textOf(identity.name)}` : "the caller";
+  return new GrpcError(STATUS.permissionDenied, `no role of ${who} permits this`);
+}
+
+/** Returns what a user needs to read these keys. */
+export function* reading(keys: Iterable<ByteString>): Generator<Need, void, undefined> {
+  for (const key of keys) yield { access: "read", range: singleKey(key) };
+}
+
+type Store = Pick<KvStateMachine["store"], "leases">;
+
+/** Returns what a user needs for a command. auth/call-rights.ts says who may compact, and who may change users and roles. */
+function* needsOf(content: CommandContent, store: Store): Generator<Need, void, undefined> {
+  switch (content.kind) {
+    case "put":
+      return yield { access: "write", range: singleKey(content.key) };
+    case "putMany":
+    case "baseWrites":
+      for (const { key } of content.writes) yield { access: "write", range: singleKey(key) };
+      return;
+    case "operation":
+      return yield* needsOfOperation(content.operation, store);
+    case "revokeLease":
+      return yield* writingKeysOf(content.lease, store);
+    case "clusterInfo":
+      return yield "root";
+    case "grantLease":
+    case "compact":
+    case "auth":
+      return;
+    default:
+      return unreachable(content);
+  }
+}
+
+/** `checked` are the leases of earlier puts of the transaction. Checking 10,000 keys again for each of 600 puts took over 2 s. */
+export function* needsOfOperation(
+  operation: Operation,
+  store: Store,
+  checked?: Set<LeaseId>,
+): Generator<Need, void, undefined> {
+  switch (operation.kind) {
+    case "range":
+      return yield { access: "read", range: operation.range };
+    case "put": {
+      const range = singleKey(operation.key);
+      yield { access: "write", range };
+      if (operation.wantsFormer) yield { access: "read", range };
+      const lease = operation.lease ?? NO_LEASE;
+      if (checked?.has(lease)) return;
+      checked?.add(lease);
+      // Otherwise the user could not revoke the lease, or would delete the keys of others with it.
+      return yield* writingKeysOf(lease, store);
+    }
+    case "delete": {
+      const { range, wantsFormer } = operation;
+      yield { access: "write", range };
+      if (wantsFormer) yield { access: "read", range };
+      return;
+    }
+    case "transaction": {
+      for (const { range } of operation.compare) yield { access: "read", range };
+      const leases = checked ?? new Set();
+      for (const each of [...operation.success, ...operation.failure])
+        yield* needsOfOperation(each, store, leases);
+      return;
+    }
+    default:
+      return unreachable(operation);
+  }
+}
+
+/** Returns what a user needs to delete the keys of a lease, or to keep them. */
+export function* writingKeysOf(lease: LeaseId, { leases }: Store): Generator<Need, void, undefined> {
+  for (const key of leases.get(lease)?.keys ?? []) yield { access: "write", range: singleKey(key) };
+}

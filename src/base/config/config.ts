@@ -1,0 +1,231 @@
+/** The configuration of a process, from config.ini. */
+import { readFile } from "node:fs/promises";
+import { isIPv6 } from "node:net";
+import { describeError, RaftKvError } from "../errors.ts";
+import type { LogLevel } from "../observability/log-line.ts";
+import { badSetting, readIni } from "./ini-file.ts";
+import { readSettings, type SettingValues } from "./settings.ts";
+import { tlsConfigOf, type TlsConfig } from "./tls.ts";
+
+export interface Config {
+  /** Where servers are reached: an IP address or "localhost". */
+  readonly baseAddress: string;
+  /** The port of server 0. Server i has `basePort + i`. */
+  readonly basePort: number;
+  /** Relative to the working directory, or absolute. */
+  readonly stateDirectory: string;
+  /** The ids that a frontend looks for when it finds no record of a cluster on disk. */
+  readonly active: readonly number[];
+  readonly raft: RaftTimes;
+  readonly limits: Limits;
+  readonly snapshot: SnapshotSettings;
+  readonly history: HistorySettings;
+  readonly frontEnd: {
+    readonly port: number;
+    /** The time limit of a call whose caller set no deadline. */
+    readonly requestTimeoutMs: number;
+  };
+  readonly tls: TlsConfig;
+  /** How often the members compare their states; 0: never. */
+  readonly corruptCheckMs: number;
+  readonly tokenLifetimeMs: number;
+  readonly logLevel: LogLevel;
+}
+
+/** heartbeat + tick < electionTimeoutMin < electionTimeoutMax, and all are multiples of the tick. */
+interface RaftTimes {
+  readonly tickMs: number;
+  readonly heartbeatMs: number;
+  readonly electionTimeoutMinMs: number;
+  readonly electionTimeoutMaxMs: number;
+}
+
+export interface Limits {
+  readonly maxKeyBytes: number;
+  readonly maxValueBytes: number;
+  /** Writes that a leader accepts before they are committed, by number and by size. */
+  readonly maxPendingProposals: number;
+  readonly maxPendingBytes: number;
+}
+
+/** Beyond these, the leader lets all servers forget the oldest changes. */
+export interface HistorySettings {
+  readonly revisions: number;
+  readonly bytes: number;
+}
+
+export interface SnapshotSettings {
+  /** A snapshot is due after this many log entries, or half the number of keys if that is more. */
+  readonly entries: number;
+  /** A snapshot is also due after this many bytes of log, or half the last snapshot's size if that is more. */
+  readonly bytes: number;
+  /** Entries that stay in the log behind a snapshot, so that a slow follower needs no snapshot. */
+  readonly keepEntries: number;
+  /** The limit for sending snapshots, to all followers together. */
+  readonly transferBytesPerSecond: number;
+}
+
+const DEFAULT_PATH = "config.ini";
+
+/** The room that a queued write needs beside its key and value, rounded up generously. */
+const PENDING_OVERHEAD_BYTES = 1024;
+
+/**
+ * Reads the file at `path`. null: config.ini in the working directory, or the defaults when there is no such file.
+ *
+ * @throws RaftKvError "io" when the file cannot be read, and as parseConfig.
+ */
+export async function loadConfig(path: string | null): Promise<Config> {
+  const name = path ?? DEFAULT_PATH;
+  let bytes: Uint8Array;
+  try {
+    bytes = await readFile(name);
+  } catch (cause) {
+    const isAbsent = cause instanceof Error && "code" in cause && cause.code === "ENOENT";
+    if (isAbsent && path === null) return defaultConfig();
+    const what = isAbsent ? "there is no such file" : `cannot be read: ${describeError(cause)}`;
+    throw new RaftKvError("io", `${name}: ${what}`, { cause });
+  }
+  return parseConfig(decodeText(bytes, name), name);
+}
+
+export function defaultConfig(): Config {
+  return configOf(readSettings(null, DEFAULT_PATH), DEFAULT_PATH);
+}
+
+/**
+ * Returns the configuration that the text of a config.ini describes. `path` is only named in errors.
+ *
+ * @throws RaftKvError "invalidArgument": one line with the file, section, key, value and what was expected.
+ */
+export function parseConfig(text: string, path: string): Config {
+  const values = readSettings(text, path);
+  const given = new Set(readIni(text, path).flatMap(({ section, key }) => (section === "Raft" ? [key] : [])));
+  const defaults = Object.entries(OLD_TIMES).filter(([key]) => !given.has(key));
+  const old = { ...values, Raft: { ...values.Raft, ...Object.fromEntries(defaults) } };
+  return configOf([values, old].find(hasFittingTimes) ?? values, path);
+}
+
+/** The defaults of release d319305. They apply to a file whose times do not fit today's defaults. */
+const OLD_TIMES = { tick_ms: 10, heartbeat_ms: 50, election_timeout_min_ms: 150 };
+
+function hasFittingTimes(values: SettingValues): boolean {
+  try {
+    checkTimes(values, "");
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+/** Returns where server `id` is reached, as gRPC writes it: "127.0.0.1:9001", "[::1]:9001". */
+export function serverAddress(config: Config, id: number): string {
+  const host = LOCAL_HOSTS[config.baseAddress] ?? config.baseAddress;
+  return `${isIPv6(host) ? `[${host}]` : host}:${serverPort(config, id)}`;
+}
+
+/** How to reach a server that listens on every address. No certificate is for 0.0.0.0. */
+const LOCAL_HOSTS: Readonly<Record<string, string>> = { "0.0.0.0": "127.0.0.1", "::": "::1" };
+
+/** Returns the port of server `id`, which is above 65,535 for ids that are too high for `basePort`. */
+export function serverPort(config: Config, id: number): number {
+  return config.basePort + id;
+}
+
+function decodeText(bytes: Uint8Array, path: string): string {
+  try {
+    return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
+  } catch (cause) {
+    throw new RaftKvError("invalidArgument", `${path}: is not UTF-8 text`, { cause });
+  }
+}
+
+function configOf(values: SettingValues, path: string): Config {
+  checkPorts(values, path);
+  checkTimes(values, path);
+  checkLimits(values, path);
+  const { Global, Servers, FrontEnd, Raft, Limits, Snapshot, History, Auth, Log } = values;
+  return {
+    baseAddress: Global.base_address,
+    basePort: Servers.base_port,
+    stateDirectory: Servers.persistent_state_path,
+    active: Servers.active,
+    raft: {
+      tickMs: Raft.tick_ms,
+      heartbeatMs: Raft.heartbeat_ms,
+      electionTimeoutMinMs: Raft.election_timeout_min_ms,
+      electionTimeoutMaxMs: Raft.election_timeout_max_ms,
+    },
+    limits: {
+      maxKeyBytes: Limits.max_key_bytes,
+      maxValueBytes: Limits.max_value_bytes,
+      maxPendingProposals: Limits.max_pending_proposals,
+      maxPendingBytes: Limits.max_pending_bytes,
+    },
+    snapshot: {
+      entries: Snapshot.entries,
+      bytes: Snapshot.bytes,
+      keepEntries: Snapshot.keep_entries,
+      transferBytesPerSecond: Snapshot.transfer_bytes_per_second,
+    },
+    history: History,
+    frontEnd: { port: FrontEnd.port, requestTimeoutMs: FrontEnd.request_timeout_ms },
+    tls: tlsConfigOf(values, path),
+    corruptCheckMs: Raft.corrupt_check_ms,
+    tokenLifetimeMs: Auth.token_lifetime_ms,
+    logLevel: Log.level,
+  };
+}
+
+/** Checks that every active server has a port, and that no port is used twice. */
+function checkPorts({ Servers, FrontEnd }: SettingValues, path: string): void {
+  const { base_port: basePort, base_source_port: sourcePort, active } = Servers;
+  const refuse = (key: string, value: number, expected: string): never => {
+    throw badSetting(path, { section: "Servers", key, value: String(value) }, expected);
+  };
+  const highest = 65_535 - Math.max(...active);
+  if (basePort > highest) {
+    refuse(
+      "base_port",
+      basePort,
+      `at most ${highest}, so that every id in active (${active.join(",")}) has a port`,
+    );
+  }
+  const serverPorts = new Set([basePort, ...active.map((id) => basePort + id)]);
+  if (serverPorts.has(FrontEnd.port)) {
+    refuse(
+      "base_port",
+      basePort,
+      `a port that leaves ${FrontEnd.port} to the frontend: server i has base_port + i`,
+    );
+  }
+  if (serverPorts.has(sourcePort) || sourcePort === FrontEnd.port) {
+    refuse("base_source_port", sourcePort, "a port that neither the frontend nor an active server has");
+  }
+}
+
+function checkTimes({ Raft }: SettingValues, path: string): void {
+  const check = (fits: boolean, key: keyof typeof Raft, expected: string): void => {
+    if (!fits) throw badSetting(path, { section: "Raft", key, value: String(Raft[key]) }, expected);
+  };
+  for (const key of ["heartbeat_ms", "election_timeout_min_ms", "election_timeout_max_ms"] as const) {
+    check(Raft[key] % Raft.tick_ms === 0, key, `a multiple of tick_ms, ${Raft.tick_ms}`);
+  }
+  const { election_timeout_min_ms: min, election_timeout_max_ms: max } = Raft;
+  // An election timer may end up to one tick early, because its first tick is only the rest of the current one.
+  const shortest = Raft.heartbeat_ms + Raft.tick_ms;
+  check(min > shortest, "election_timeout_min_ms", `more than heartbeat_ms + tick_ms, ${shortest}`);
+  check(min < max, "election_timeout_min_ms", `less than election_timeout_max_ms, ${max}`);
+}
+
+/** Checks that the largest write fits into an empty queue: otherwise it could never be served. */
+function checkLimits({ Limits }: SettingValues, path: string): void {
+  const least = Limits.max_key_bytes + Limits.max_value_bytes + PENDING_OVERHEAD_BYTES;
+  if (Limits.max_pending_bytes >= least) return;
+  const setting = { section: "Limits", key: "max_pending_bytes", value: String(Limits.max_pending_bytes) };
+  throw badSetting(
+    path,
+    setting,
+    `at least ${least}: max_key_bytes + max_value_bytes + ${PENDING_OVERHEAD_BYTES}`,
+  );
+}

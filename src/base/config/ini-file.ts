@@ -1,0 +1,78 @@
+/**
+ * The form of config.ini. Each line is one of
+ *
+ *   [Section]
+ *   key = value        ; a comment
+ *   ; a comment, or # a comment
+ */
+import { RaftKvError } from "../errors.ts";
+
+export interface IniSetting {
+  /** "" before the first section. */
+  readonly section: string;
+  readonly key: string;
+  readonly value: string;
+}
+
+const BLANK = /^\s*(?:[;#]|$)/;
+const SECTION = /^\s*\[([^[\]]*)\]\s*(?:[;#].*)?$/;
+const SETTING = /^\s*([^=]*[^=\s])\s*=\s*(.*?)\s*$/;
+const COMMENT_AFTER_VALUE = /(?:^|\s+)[;#].*$/;
+const MAX_SHOWN_LENGTH = 100;
+
+/**
+ * Returns the settings in the order of the file. `path` is only named in errors.
+ *
+ * @throws RaftKvError "invalidArgument" for a line of another form and for a key that a section holds twice.
+ */
+export function readIni(text: string, path: string): readonly IniSetting[] {
+  const settings: IniSetting[] = [];
+  let section = "";
+  for (const line of text.replace(/^\uFEFF/, "").split(/\r\n|\n|\r/)) {
+    if (BLANK.test(line)) continue;
+    const header = SECTION.exec(line)?.[1];
+    if (header !== undefined) {
+      section = header.trim();
+      continue;
+    }
+    const [, key, value] = SETTING.exec(line) ?? [];
+    if (key === undefined || value === undefined) {
+      throw badLine(path, placeOf(section, shown(line.trim())), '"key = value" or "[Section]"');
+    }
+    const setting = { section, key, value: value.replace(COMMENT_AFTER_VALUE, "") };
+    if (findSetting(settings, section, key) !== null) throw badSetting(path, setting, "every key once");
+    settings.push(setting);
+  }
+  return settings;
+}
+
+export function findSetting(
+  settings: readonly IniSetting[],
+  section: string,
+  key: string,
+): IniSetting | null {
+  return settings.find((setting) => setting.section === section && setting.key === key) ?? null;
+}
+
+/** Returns the error for a bad value: one line with the file, section, key, value and what was expected. */
+export function badSetting(path: string, { section, key, value }: IniSetting, expected: string): RaftKvError {
+  return badLine(path, `${placeOf(section, key)} = ${shown(value)}`, expected);
+}
+
+/** Returns the error for a required key that the file does not have. */
+export function missingSetting(path: string, section: string, key: string, expected: string): RaftKvError {
+  return badLine(path, `${placeOf(section, key)} is missing`, expected);
+}
+
+function badLine(path: string, what: string, expected: string): RaftKvError {
+  const line = `${path}: ${what}: expected ${expected}`;
+  return new RaftKvError("invalidArgument", line.replaceAll(/[\p{Cc}\u2028\u2029]/gu, " "));
+}
+
+function placeOf(section: string, key: string): string {
+  return section === "" ? key : `[${section}] ${key}`;
+}
+
+function shown(value: string): string {
+  return JSON.stringify(value.length > MAX_SHOWN_LENGTH ? `${value.slice(0, MAX_SHOWN_LENGTH)}…` : value);
+}

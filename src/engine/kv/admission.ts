@@ -1,0 +1,20 @@
+/**
+ * Limits for new transactions. Like [Limits] of config.ini and api/etcd/transaction-check.ts, they play no part in decoding or
+ * applying an entry, so they may differ between members and versions. But at cluster version 1, a member may be one that cannot
+ * decode more than 128 operations.
+ */
+import type { Command } from "./command.ts";
+
+/** A server does nothing else while it runs a transaction. */
+export const MAX_OPERATIONS = 128;
+
+/** Every server computes the result of a transaction, and does nothing else meanwhile. */
+export const MAX_RESULT_BYTES = 32 * 1024 * 1024;
+
+/** Returns the command with the limit that all members will apply to it. Members of version 1 would ignore the limit. */
+export function withResultLimit(command: Command, clusterVersion: number): Command {
+  if (command.kind !== "operation" || clusterVersion < 2) return command;
+  const { operation } = command;
+  const returnsKeys = operation.kind === "transaction" || operation.wantsFormer;
+  return returnsKeys ? { maxResultBytes: MAX_RESULT_BYTES, ...command } : command;
+}

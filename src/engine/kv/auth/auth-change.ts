@@ -1,0 +1,117 @@
+/** Changes of users and roles, and how the log encodes them. */
+import { unreachable } from "../../../base/assert.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
+import { bytesTag, integerTag, type MessageCursor } from "../../../base/message-cursor.ts";
+import { encodeMessage } from "../../../base/message-writer.ts";
+import { invalid } from "../../../base/received.ts";
+import type { KeyRange } from "../key-range.ts";
+import { ACCESS, type Access } from "./permission.ts";
+
+export type AuthChange =
+  /** From now on, clients need rights. `tokenKey` signs their tokens: random text that the leader has chosen. */
+  | { readonly kind: "enable"; readonly tokenKey: string }
+  | { readonly kind: "disable" }
+  /** `passwordHash` null: the user cannot log in with a password, but with a certificate. */
+  | { readonly kind: "addUser"; readonly user: ByteString; readonly passwordHash: string | null }
+  | { readonly kind: "setPassword"; readonly user: ByteString; readonly passwordHash: string | null }
+  | { readonly kind: "deleteUser"; readonly user: ByteString }
+  | { readonly kind: "grantRole"; readonly user: ByteString; readonly role: ByteString }
+  | { readonly kind: "revokeRole"; readonly user: ByteString; readonly role: ByteString }
+  | { readonly kind: "addRole"; readonly role: ByteString }
+  | { readonly kind: "deleteRole"; readonly role: ByteString }
+  | {
+      readonly kind: "grantPermission";
+      readonly role: ByteString;
+      readonly range: KeyRange;
+      readonly access: Access;
+    }
+  | { readonly kind: "revokePermission"; readonly role: ByteString; readonly range: KeyRange };
+
+/** In the log, a kind is its place in this list. Kinds may be added at the end, but never changed. */
+const KINDS = [
+  "enable",
+  "disable",
+  "addUser",
+  "setPassword",
+  "deleteUser",
+  "grantRole",
+  "revokeRole",
+  "addRole",
+  "deleteRole",
+  "grantPermission",
+  "revokePermission",
+] as const satisfies readonly AuthChange["kind"][];
+
+/** The numbers of the fields. */
+const KIND = 1;
+const USER = 2;
+const ROLE = 3;
+const SECRET = 4;
+const START = 5;
+const END = 6;
+const HAS_NO_END = 7;
+const GRANTED = 8;
+
+export function encodeAuthChange(change: AuthChange): Buffer {
+  const { range = null } = "range" in change ? change : {};
+  return encodeMessage([
+    [KIND, KINDS.indexOf(change.kind)],
+    [USER, "user" in change ? change.user : ""],
+    [ROLE, "role" in change ? change.role : ""],
+    [SECRET, secretOf(change)],
+    [START, range?.start ?? ""],
+    [END, range?.end ?? ""],
+    [HAS_NO_END, Number(range?.end === null)],
+    [GRANTED, "access" in change ? ACCESS.indexOf(change.access) : 0],
+  ]);
+}
+
+function secretOf(change: AuthChange): string {
+  if (change.kind === "enable") return change.tokenKey;
+  return "passwordHash" in change ? (change.passwordHash ?? "") : "";
+}
+
+/** Throws RaftKvError "invalidArgument". */
+export function decodeAuthChange(cursor: MessageCursor): AuthChange {
+  let [kindAt, user, role, secret] = [0, "", "", ""];
+  let [start, end, hasNoEnd, accessAt] = ["", "", false, 0];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === integerTag(KIND)) kindAt = cursor.integer();
+    else if (tag === bytesTag(USER)) user = cursor.byteString();
+    else if (tag === bytesTag(ROLE)) role = cursor.byteString();
+    else if (tag === bytesTag(SECRET)) secret = cursor.byteString();
+    else if (tag === bytesTag(START)) start = cursor.byteString();
+    else if (tag === bytesTag(END)) end = cursor.byteString();
+    else if (tag === integerTag(HAS_NO_END)) hasNoEnd = cursor.integer() !== 0;
+    else if (tag === integerTag(GRANTED)) accessAt = cursor.integer();
+    else cursor.skip(tag & 7);
+  }
+  const [kind, access] = [KINDS[kindAt], ACCESS[accessAt]];
+  if (kind === undefined) throw invalid(`change ${kindAt} of users and roles is not known to this version`);
+  const range = { start, end: hasNoEnd ? null : end };
+  const passwordHash = secret === "" ? null : secret;
+  switch (kind) {
+    case "enable":
+      return { kind, tokenKey: secret };
+    case "disable":
+      return { kind };
+    case "addUser":
+    case "setPassword":
+      return { kind, user, passwordHash };
+    case "deleteUser":
+      return { kind, user };
+    case "grantRole":
+    case "revokeRole":
+      return { kind, user, role };
+    case "addRole":
+    case "deleteRole":
+      return { kind, role };
+    case "grantPermission":
+      if (access === undefined) throw invalid(`access ${accessAt} is not known to this version`);
+      return { kind, role, range, access };
+    case "revokePermission":
+      return { kind, role, range };
+    default:
+      return unreachable(kind);
+  }
+}

@@ -1,0 +1,128 @@
+/**
+ * Users and roles in snapshots (kv-state.ts). There are no such sections before the first change.
+ *
+ *   {"auth":[9,"<key>"]}                           the revision, and the key that signs tokens; "": not enabled
+ *   {"roles":["reader"]}                           their names
+ *   {"permissions":["reader","a","b","read"]}      role, start and end of the range, access; null: there is no end
+ *   {"users":["ann","<hash>",7]}                   name, hash of the password or "", and the revision when it was set
+ *   {"userRoles":["ann","reader"]}                 user and role
+ */
+import type { ByteString } from "../../../base/byte-string.ts";
+import { ROOT } from "../log-rules.ts";
+import { AuthState, type User } from "./auth-state.ts";
+import { ACCESS, byRange, type Permission } from "./permission.ts";
+
+export const AUTH_SECTIONS = ["auth", "roles", "permissions", "users", "userRoles"] as const;
+
+export type AuthSection = (typeof AUTH_SECTIONS)[number];
+
+type Item = readonly (string | number | null)[];
+
+/** How many values an item of a section has. */
+const WIDTHS: Readonly<Record<AuthSection, number>> = {
+  auth: 2,
+  roles: 1,
+  permissions: 4,
+  users: 3,
+  userRoles: 2,
+};
+
+/** Returns the items of each section. */
+export function authItems(state: AuthState): readonly (readonly [AuthSection, readonly Item[]])[] {
+  const { revision, tokenKey, users, roles } = state;
+  if (state.isInitial) return [];
+  return [
+    ["auth", [[revision, tokenKey ?? ""]]],
+    ["roles", Array.from(roles.keys(), (name) => [name])],
+    [
+      "permissions",
+      Array.from(roles).flatMap(([name, permissions]) => {
+        return permissions.map(({ range, access }) => [name, range.start, range.end, access]);
+      }),
+    ],
+    [
+      "users",
+      Array.from(users, ([name, { passwordHash, passwordRevision }]) => {
+        return [name, passwordHash ?? "", passwordRevision];
+      }),
+    ],
+    ["userRoles", Array.from(users).flatMap(([name, user]) => user.roles.map((role) => [name, role]))],
+  ];
+}
+
+/** Restores users and roles. Refuses what no server would have written. */
+export class AuthLoader {
+  #revision = new AuthState().revision;
+  #tokenKey: string | null = null;
+  readonly #users = new Map<ByteString, User & { readonly roles: ByteString[] }>();
+  readonly #roles = new Map<ByteString, Permission[]>();
+
+  /** Adds the content of the next section. Returns false if it is refused. */
+  add(section: AuthSection, values: readonly unknown[]): boolean {
+    const width = WIDTHS[section];
+    if (values.length % width !== 0) return false;
+    for (let at = 0; at < values.length; at += width) {
+      if (!this.#addItem(section, values.slice(at, at + width))) return false;
+    }
+    return true;
+  }
+
+  /** Returns null if something is missing. */
+  finish(): AuthState | null {
+    const [revision, tokenKey, users, roles] = [this.#revision, this.#tokenKey, this.#users, this.#roles];
+    const state = new AuthState({ revision, tokenKey, users, roles });
+    return state.isEnabled && !state.isRoot(ROOT) ? null : state;
+  }
+
+  #addItem(section: AuthSection, [first, second, third, fourth]: readonly unknown[]): boolean {
+    if (section === "auth") {
+      if (this.#revision !== new AuthState().revision || typeof second !== "string") return false;
+      if (!isCount(first) || first <= this.#revision) return false;
+      [this.#revision, this.#tokenKey] = [first, second === "" ? null : second];
+      return true;
+    }
+    // The revision comes first, and counts every change.
+    if (typeof first !== "string" || first === "" || this.#revision === new AuthState().revision)
+      return false;
+    switch (section) {
+      case "roles":
+        if (this.#roles.has(first)) return false;
+        this.#roles.set(first, []);
+        return true;
+      case "permissions":
+        return this.#addPermission(first, second, third, fourth);
+      case "users":
+        if (this.#users.has(first) || typeof second !== "string") return false;
+        if (!isCount(third) || third > this.#revision) return false;
+        this.#users.set(first, {
+          passwordHash: second === "" ? null : second,
+          passwordRevision: third,
+          roles: [],
+        });
+        return true;
+      case "userRoles": {
+        const roles = this.#users.get(first)?.roles;
+        if (roles === undefined || typeof second !== "string" || second <= (roles.at(-1) ?? "")) return false;
+        if (second !== ROOT && !this.#roles.has(second)) return false;
+        roles.push(second);
+        return true;
+      }
+    }
+  }
+
+  #addPermission(role: ByteString, start: unknown, end: unknown, granted: unknown): boolean {
+    const permissions = this.#roles.get(role);
+    const access = ACCESS.find((each) => each === granted);
+    if (permissions === undefined || access === undefined) return false;
+    if (typeof start !== "string" || (typeof end !== "string" && end !== null)) return false;
+    const permission = { range: { start, end }, access };
+    const last = permissions.at(-1);
+    if (last !== undefined && byRange(last, permission) >= 0) return false;
+    permissions.push(permission);
+    return true;
+  }
+}
+
+function isCount(value: unknown): value is number {
+  return Number.isSafeInteger(value) && Number(value) >= 0;
+}

@@ -1,0 +1,220 @@
+import { unreachable } from "../../../base/assert.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
+import type { KeyRange } from "../key-range.ts";
+import { ROOT } from "../log-rules.ts";
+import { digestOf } from "../running-digest.ts";
+import type { AuthChange } from "./auth-change.ts";
+import { byRange, PermittedKeys, type Permission } from "./permission.ts";
+
+export interface User {
+  /** null: the user cannot log in with a password. */
+  readonly passwordHash: string | null;
+  /** The revision of the users and roles with which the password was set. It ends the tokens from before. */
+  readonly passwordRevision: number;
+  /** In order. */
+  readonly roles: readonly ByteString[];
+}
+
+/** Why a change of users and roles was refused. */
+export type AuthRefusal =
+  | "userExists"
+  | "userNotFound"
+  | "roleExists"
+  | "roleNotFound"
+  | "roleNotGranted"
+  | "permissionNotGranted"
+  | "rootUserMissing"
+  | "rootRoleMissing"
+  /** The user root, the role root or the bond between them would be removed while authentication is enabled. */
+  | "rootNeeded";
+
+interface Content {
+  /** Grows with each change, from 1 on. */
+  readonly revision: number;
+  /** Signs the tokens of users. null: authentication is not enabled. */
+  readonly tokenKey: string | null;
+  /** By name. */
+  readonly users: ReadonlyMap<ByteString, User>;
+  readonly roles: ReadonlyMap<ByteString, readonly Permission[]>;
+}
+
+interface Rights {
+  readonly isRoot: boolean;
+  readonly read: PermittedKeys;
+  readonly write: PermittedKeys;
+}
+
+const NOTHING: Content = { revision: 1, tokenKey: null, users: new Map(), roles: new Map() };
+
+/** Users, roles, and whether they count. Immutable: a change makes a new state, so that a snapshot can keep the old one. */
+export class AuthState implements Content {
+  readonly revision: number;
+  readonly tokenKey: string | null;
+  readonly users: ReadonlyMap<ByteString, User>;
+  readonly roles: ReadonlyMap<ByteString, readonly Permission[]>;
+  /** By user, filled when they are needed. */
+  readonly #rights = new Map<ByteString, Rights>();
+  #digest: bigint | null = null;
+
+  constructor({ revision, tokenKey, users, roles }: Content = NOTHING) {
+    this.revision = revision;
+    this.tokenKey = tokenKey;
+    this.users = users;
+    this.roles = roles;
+  }
+
+  /** Whether there has never been a change. */
+  get isInitial(): boolean {
+    return this.revision === NOTHING.revision;
+  }
+
+  get isEnabled(): boolean {
+    return this.tokenKey !== null;
+  }
+
+  /** Returns whether the user may do everything. */
+  isRoot(user: ByteString): boolean {
+    return this.#rightsOf(user).isRoot;
+  }
+
+  /** Returns whether the user may read, or write, every key of the range. */
+  permits(user: ByteString, access: "read" | "write", range: KeyRange): boolean {
+    const rights = this.#rightsOf(user);
+    return rights.isRoot || rights[access].include(range);
+  }
+
+  /** Returns the state after a change, or why the change is refused. */
+  after(change: AuthChange): AuthState | AuthRefusal {
+    switch (change.kind) {
+      case "enable":
+        if (this.isEnabled) return this;
+        if (!this.users.has(ROOT)) return "rootUserMissing";
+        return this.isRoot(ROOT) ? this.#with({ tokenKey: change.tokenKey }) : "rootRoleMissing";
+      case "disable":
+        return this.isEnabled ? this.#with({ tokenKey: null }) : this;
+      case "addRole":
+        return this.roles.has(change.role) ? "roleExists" : this.#withRole(change.role, []);
+      case "deleteRole":
+        return this.#withoutRole(change.role);
+      case "grantPermission":
+      case "revokePermission": {
+        const permissions = this.roles.get(change.role);
+        if (permissions === undefined) return "roleNotFound";
+        const others = permissions.filter(({ range }) => !isSame(range, change.range));
+        if (change.kind === "grantPermission") {
+          const { range, access } = change;
+          return this.#withRole(change.role, [...others, { range, access }].toSorted(byRange));
+        }
+        const isMissing = others.length === permissions.length;
+        return isMissing ? "permissionNotGranted" : this.#withRole(change.role, others);
+      }
+      default:
+        return this.#afterChangeOfUser(change);
+    }
+  }
+
+  #afterChangeOfUser(change: Extract<AuthChange, { readonly user: ByteString }>): AuthState | AuthRefusal {
+    const { kind, user: name } = change;
+    const user = this.users.get(name);
+    if (kind === "addUser") {
+      if (user !== undefined) return "userExists";
+      const { passwordHash } = change;
+      return this.#withUser(name, { passwordHash, passwordRevision: this.revision + 1, roles: [] });
+    }
+    const isRootNeeded = this.isEnabled && name === ROOT;
+    if (isRootNeeded && (kind === "deleteUser" || (kind === "revokeRole" && change.role === ROOT))) {
+      return "rootNeeded";
+    }
+    if (user === undefined) return "userNotFound";
+    switch (kind) {
+      case "setPassword": {
+        const { passwordHash } = change;
+        return this.#withUser(name, { ...user, passwordHash, passwordRevision: this.revision + 1 });
+      }
+      case "deleteUser":
+        return this.#with({ users: without(this.users, name) });
+      case "grantRole": {
+        const { role } = change;
+        if (role !== ROOT && !this.roles.has(role)) return "roleNotFound";
+        if (user.roles.includes(role)) return this;
+        return this.#withUser(name, { ...user, roles: [...user.roles, role].toSorted() });
+      }
+      case "revokeRole": {
+        const roles = user.roles.filter((role) => role !== change.role);
+        return roles.length === user.roles.length
+          ? "roleNotGranted"
+          : this.#withUser(name, { ...user, roles });
+      }
+      default:
+        return unreachable(kind);
+    }
+  }
+
+  /** Takes the role from its users, too. */
+  #withoutRole(name: ByteString): AuthState | AuthRefusal {
+    if (this.isEnabled && name === ROOT) return "rootNeeded";
+    if (!this.roles.has(name)) return "roleNotFound";
+    const users = new Map(
+      Array.from(this.users, ([user, { roles, ...rest }]) => {
+        return [user, { ...rest, roles: roles.filter((role) => role !== name) }] as const;
+      }),
+    );
+    return this.#with({ users, roles: without(this.roles, name) });
+  }
+
+  #withUser(name: ByteString, user: User): AuthState {
+    return this.#with({ users: new Map(this.users).set(name, user) });
+  }
+
+  #withRole(name: ByteString, permissions: readonly Permission[]): AuthState {
+    return this.#with({ roles: new Map(this.roles).set(name, permissions) });
+  }
+
+  #with(changed: Partial<Content>): AuthState {
+    const { revision, tokenKey, users, roles } = this;
+    return new AuthState({ tokenKey, users, roles, ...changed, revision: revision + 1 });
+  }
+
+  #rightsOf(user: ByteString): Rights {
+    let rights = this.#rights.get(user);
+    if (rights === undefined) {
+      const roles = this.users.get(user)?.roles ?? [];
+      const permissions = roles.flatMap((role) => this.roles.get(role) ?? []);
+      rights = {
+        isRoot: roles.includes(ROOT),
+        read: new PermittedKeys(permissions, "read"),
+        write: new PermittedKeys(permissions, "write"),
+      };
+      // Anybody can ask for the rights of users that do not exist.
+      if (this.users.has(user)) this.#rights.set(user, rights);
+    }
+    return rights;
+  }
+
+  /** For tests: see RunningDigest. */
+  digest(): bigint {
+    this.#digest ??= digestOf([
+      ["state", [this.revision, this.tokenKey]],
+      ...Array.from(this.users, ([name, { passwordHash, passwordRevision, roles }]) => {
+        return [`user ${name}`, [passwordHash, passwordRevision, roles]] as const;
+      }),
+      ...Array.from(this.roles, ([name, permissions]) => {
+        return [
+          `role ${name}`,
+          permissions.map(({ range, access }) => [range.start, range.end, access]),
+        ] as const;
+      }),
+    ]);
+    return this.#digest;
+  }
+}
+
+function isSame(a: KeyRange, b: KeyRange): boolean {
+  return a.start === b.start && a.end === b.end;
+}
+
+function without<K, V>(map: ReadonlyMap<K, V>, key: K): ReadonlyMap<K, V> {
+  const rest = new Map(map);
+  rest.delete(key);
+  return rest;
+}

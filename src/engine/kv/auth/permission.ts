@@ -1,0 +1,44 @@
+import type { ByteString } from "../../../base/byte-string.ts";
+import { isInRange, type KeyRange } from "../key-range.ts";
+
+export const ACCESS = ["read", "write", "readWrite"] as const;
+
+export type Access = (typeof ACCESS)[number];
+
+/** What a role may do with the keys of a range. */
+export interface Permission {
+  readonly range: KeyRange;
+  readonly access: Access;
+}
+
+/** The ranges that permissions cover together. They are in order, and do not touch each other. */
+export class PermittedKeys {
+  readonly #ranges: readonly KeyRange[];
+
+  constructor(permissions: readonly Permission[], access: "read" | "write") {
+    const ranges: { start: ByteString; end: ByteString | null }[] = [];
+    for (const { range, access: granted } of permissions.toSorted(byRange)) {
+      if (granted !== access && granted !== "readWrite") continue;
+      const last = ranges.at(-1);
+      if (last === undefined || isBefore(last.end, range.start)) ranges.push({ ...range });
+      else if (isBefore(last.end, range.end)) last.end = range.end;
+    }
+    this.#ranges = ranges;
+  }
+
+  /** Returns whether every key of the range is covered. An empty range needs a right to its first key, too. */
+  include({ start, end }: KeyRange): boolean {
+    return this.#ranges.some((range) => isInRange(start, range) && !isBefore(range.end, end));
+  }
+}
+
+/** Compares ends of ranges, or an end with a key. null: there is no end. */
+function isBefore(end: ByteString | null, other: ByteString | null): boolean {
+  return end !== null && (other === null || end < other);
+}
+
+/** Orders permissions by the start of their ranges, then by the end. */
+export function byRange({ range: a }: Permission, { range: b }: Permission): number {
+  if (a.start !== b.start) return a.start < b.start ? -1 : 1;
+  return Number(isBefore(b.end, a.end)) - Number(isBefore(a.end, b.end));
+}

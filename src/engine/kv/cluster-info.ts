@@ -1,0 +1,127 @@
+/** What is known of a cluster beyond Raft's configuration: the names and URLs of members, alarms, and its version. */
+import type { ByteString } from "../../base/byte-string.ts";
+import { FIRST_VERSION } from "./cluster-version.ts";
+import { digestOf } from "./running-digest.ts";
+
+export interface MemberAttributes {
+  /** "": the member was added, and has not started yet. */
+  readonly name: ByteString;
+  readonly peerUrls: readonly ByteString[];
+  readonly clientUrls: readonly ByteString[];
+  /** Whether the member stays a non-voter after it has caught up. */
+  readonly isLearner: boolean;
+}
+
+export interface Alarm {
+  /** Any member id of etcd's API, in decimal: it has 64 bits. */
+  readonly member: string;
+  /** A value of etcd's AlarmType. */
+  readonly type: number;
+  /** The comparison of states has raised it, and will end it. */
+  readonly isAutomatic?: boolean;
+  /** The hash of the majority's state at a log index. The member had another one. */
+  readonly majority?: { readonly index: number; readonly hash: string };
+}
+
+/** The type of alarm that refuses puts and new leases. */
+export const NO_SPACE = 1;
+
+/** The type of alarm for data that may be wrong. */
+export const CORRUPT = 2;
+
+/** As the member of an alarm: it is not known which one is at fault. */
+export const WHOLE_CLUSTER = "0";
+
+/** Changes are rare, so the log and snapshots have them as JSON. */
+export type InfoChange =
+  /** Sets some attributes of server `id`, and keeps the others. */
+  | { readonly kind: "member"; readonly id: number; readonly attributes: Partial<MemberAttributes> }
+  | { readonly kind: "alarm"; readonly alarm: Alarm; readonly isActive: boolean }
+  | { readonly kind: "version"; readonly version: number };
+
+/** Immutable, so a snapshot needs no copy. */
+export class ClusterInfo {
+  /** By server id. Removed members stay, so that no new member gets their id. */
+  readonly members: ReadonlyMap<number, Partial<MemberAttributes>>;
+  readonly alarms: readonly Alarm[];
+  /** See cluster-version.ts. */
+  readonly version: number;
+  readonly isOutOfSpace: boolean;
+  /** Whether an alarm CORRUPT refuses all changes of keys and leases (D4). Entries of version 1 take effect in spite of it. */
+  readonly isCorrupt: boolean;
+
+  constructor(
+    members: ClusterInfo["members"] = new Map(),
+    alarms: readonly Alarm[] = [],
+    version: number = FIRST_VERSION,
+  ) {
+    this.version = version;
+    this.members = members;
+    this.alarms = alarms;
+    this.isOutOfSpace = alarms.some(({ type }) => type === NO_SPACE);
+    this.isCorrupt = this.version >= 2 && alarms.some(putsAllDataInDoubt);
+  }
+
+  after(change: InfoChange): ClusterInfo {
+    if (change.kind === "version") {
+      return new ClusterInfo(this.members, this.alarms, Math.max(this.version, change.version));
+    }
+    if (change.kind === "member") {
+      const attributes = { ...this.members.get(change.id), ...change.attributes };
+      return new ClusterInfo(new Map(this.members).set(change.id, attributes), this.alarms, this.version);
+    }
+    const others = this.alarms.filter((alarm) => !isSameAlarm(alarm, change.alarm));
+    return new ClusterInfo(this.members, change.isActive ? [...others, change.alarm] : others, this.version);
+  }
+
+  /** Returns changes that lead from an empty ClusterInfo to this one. */
+  changes(): readonly InfoChange[] {
+    return [
+      ...(this.version > FIRST_VERSION ? [{ kind: "version", version: this.version } as const] : []),
+      ...Array.from(this.members, ([id, attributes]) => ({ kind: "member", id, attributes }) as const),
+      ...this.alarms.map((alarm) => ({ kind: "alarm", alarm, isActive: true }) as const),
+    ];
+  }
+
+  /** For tests: see RunningDigest. */
+  digest(): bigint {
+    return digestOf(this.changes().map((change) => [change.kind, change]));
+  }
+}
+
+/** A member that is known to differ from the majority stops, and the others go on. */
+function putsAllDataInDoubt({ type, member, isAutomatic }: Alarm): boolean {
+  return type === CORRUPT && (isAutomatic !== true || member === WHOLE_CLUSTER);
+}
+
+export function isSameAlarm(left: Alarm, right: Alarm): boolean {
+  return left.member === right.member && left.type === right.type;
+}
+
+/** Returns null if the text is not an InfoChange in JSON. */
+export function parseInfoChange(text: string): InfoChange | null {
+  try {
+    const change: InfoChange = JSON.parse(text);
+    return isValid(change) ? change : null;
+  } catch {
+    return null;
+  }
+}
+
+/** Throws TypeError if an object is missing. */
+function isValid(change: InfoChange): boolean {
+  if (change.kind === "version")
+    return Number.isSafeInteger(change.version) && change.version > FIRST_VERSION;
+  if (change.kind === "alarm") {
+    const { member, type } = change.alarm;
+    const isMember = typeof member === "string" && /^\d{1,20}$/.test(member);
+    return isMember && Number.isSafeInteger(type) && typeof change.isActive === "boolean";
+  }
+  const { name = "", peerUrls = [], clientUrls = [], isLearner = false } = change.attributes;
+  const hasTexts = [[name], peerUrls, clientUrls].every(
+    (texts) => Array.isArray(texts) && texts.every((text) => typeof text === "string"),
+  );
+  return (
+    change.kind === "member" && Number.isSafeInteger(change.id) && hasTexts && typeof isLearner === "boolean"
+  );
+}

@@ -1,0 +1,34 @@
+/**
+ * The cluster version says which entries, messages and files every member understands. An entry in the log raises it, and it
+ * never falls. Whatever an earlier release would refuse or read differently waits for `ClusterInfo.version` (V1).
+ *
+ *   1   08cada9
+ *   2   entries carry their result limit, members compare their states, and the alarm CORRUPT refuses writes; snapshots can
+ *       have a bumped revision
+ */
+import { RaftKvError } from "../../base/errors.ts";
+
+/** Of a cluster whose log names no version, and of a program that reports none. */
+export const FIRST_VERSION = 1;
+
+/** From here on, the compacted revision of a snapshot may have no change, because a restore has bumped it. */
+export const BUMP_VERSION = 2;
+
+/** The highest cluster version that this program understands. */
+export const SUPPORTED_VERSION = 2;
+
+/** Returns the version in a field of a message, which 08cada9 leaves out. */
+export function reportedVersion(field: number | undefined): number {
+  return field ?? FIRST_VERSION;
+}
+
+/** Returns the error for a `program` that must not take part in the cluster (V4); null if it may. */
+export function tooOld(
+  clusterVersion: number,
+  supported: number = SUPPORTED_VERSION,
+  program: string = "this raftkv",
+): RaftKvError | null {
+  if (clusterVersion <= supported) return null;
+  const why = `the cluster version is ${clusterVersion}, and it supports up to ${supported}`;
+  return new RaftKvError("failedPrecondition", `${program} is too old for its cluster: ${why}. Upgrade it`);
+}

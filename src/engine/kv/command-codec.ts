@@ -1,0 +1,194 @@
+/**
+ * Encodes a command as fields of the message LogEntry in raft.proto. Everything between the call of a client and the state
+ * machine handles a command as these bytes: the consensus core, the log on disk and the messages between servers.
+ */
+import { unreachable } from "../../base/assert.ts";
+import type { ByteString } from "../../base/byte-string.ts";
+import { bytesTag, integerTag, MessageCursor } from "../../base/message-cursor.ts";
+import { encodeMessage, type Field } from "../../base/message-writer.ts";
+import { invalid } from "../../base/received.ts";
+import { decodeAuthChange, encodeAuthChange, type AuthChange } from "./auth/auth-change.ts";
+import { parseInfoChange, type InfoChange } from "./cluster-info.ts";
+import type { Command, Write } from "./command.ts";
+import { NO_LEASE } from "./key-version.ts";
+import { isFingerprint } from "./retry-window.ts";
+import { decodeOperation, encodeOperation } from "./transaction-codec.ts";
+import type { Operation } from "./transaction.ts";
+import { decodeWriteList, encodeWriteList } from "./write-codec.ts";
+import { parseRequestId, parseRoutedCall } from "./write-ids.ts";
+
+/** The numbers of the fields. */
+const KEY = 2;
+const VALUE = 3;
+const CLIENT_ID = 4;
+const REQUEST_ID = 5;
+const KIND = 16;
+const ROUTER_ID = 17;
+const ROUTER_CALL = 18;
+const ROUTER_PENDING = 20;
+const BATCH = 21;
+const OPERATION = 23;
+const LEASE = 24;
+const TTL_SECONDS = 25;
+const REVISION = 26;
+const AUTH_CHANGE = 27;
+const INFO_CHANGE = 28;
+const MAX_RESULT_BYTES = 32;
+const FINGERPRINT = 40;
+
+/** The values of the field `kind`. */
+const PUT = 0;
+const PUT_MANY = 3;
+const OPERATION_KIND = 4;
+const GRANT_LEASE = 5;
+const REVOKE_LEASE = 6;
+const COMPACT = 7;
+const AUTH = 8;
+const CLUSTER_INFO = 9;
+const BASE_WRITES = 15;
+
+export function encodeCommand(command: Command): Buffer {
+  const fields = contentFields(command);
+  const { request, routed } = command;
+  if (request !== null) fields.push([CLIENT_ID, request.clientId], [REQUEST_ID, request.requestId]);
+  if (routed !== null) {
+    const { routerId, routerCall, pending } = routed;
+    fields.push([ROUTER_ID, routerId], [ROUTER_CALL, routerCall], [ROUTER_PENDING, pending]);
+  }
+  return encodeMessage(fields);
+}
+
+function contentFields(command: Command): Field[] {
+  switch (command.kind) {
+    case "put":
+      return [
+        [KEY, command.key],
+        [VALUE, command.value],
+      ];
+    case "putMany":
+      return [
+        [KIND, PUT_MANY],
+        [BATCH, encodeWriteList(command.writes)],
+      ];
+    case "baseWrites":
+      return [
+        [KIND, BASE_WRITES],
+        [BATCH, encodeWriteList(command.writes)],
+        [FINGERPRINT, command.fingerprint],
+      ];
+    case "operation":
+      return [
+        [KIND, OPERATION_KIND],
+        [OPERATION, encodeOperation(command.operation)],
+        [MAX_RESULT_BYTES, command.maxResultBytes ?? 0],
+      ];
+    case "grantLease":
+      return [
+        [KIND, GRANT_LEASE],
+        [LEASE, command.lease],
+        [TTL_SECONDS, command.ttlSeconds],
+      ];
+    case "revokeLease":
+      return [
+        [KIND, REVOKE_LEASE],
+        [LEASE, command.lease],
+      ];
+    case "compact":
+      return [
+        [KIND, COMPACT],
+        [REVISION, command.revision],
+      ];
+    case "auth":
+      return [
+        [KIND, AUTH],
+        [AUTH_CHANGE, encodeAuthChange(command.change)],
+      ];
+    case "clusterInfo":
+      return [
+        [KIND, CLUSTER_INFO],
+        [INFO_CHANGE, JSON.stringify(command.change)],
+      ];
+    default:
+      return unreachable(command);
+  }
+}
+
+/**
+ * Ignores fields that it does not know. Throws RaftKvError "invalidArgument" if the bytes are not a command. Does not check
+ * sizes: the leader has done so, and its limits may be higher than those of this server.
+ */
+export function decodeCommand(bytes: Buffer): Command {
+  return read(bytes, (cursor) => cursor.byteString());
+}
+
+/** Throws as `decodeCommand` does, but creates no strings for the key and the value of a put. */
+export function checkCommand(bytes: Buffer): void {
+  read(bytes, (cursor) => {
+    cursor.advance(cursor.integer());
+    return "";
+  });
+}
+
+function read(bytes: Buffer, readString: (cursor: MessageCursor) => ByteString): Command {
+  let [key, value, kind] = ["", "", PUT];
+  let [clientId, requestId, routerId, routerCall, routerPending] = [0, 0, 0, 0, 0];
+  let writes: readonly Write[] = [];
+  let fingerprint = "";
+  let operation: Operation | null = null;
+  let change: AuthChange | null = null;
+  let infoChange: InfoChange | null = null;
+  let [lease, ttlSeconds, revision] = [NO_LEASE, 0, 0];
+  let maxResultBytes = 0;
+  const cursor = new MessageCursor(bytes);
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(KEY)) key = readString(cursor);
+    else if (tag === bytesTag(VALUE)) value = readString(cursor);
+    else if (tag === integerTag(CLIENT_ID)) clientId = cursor.integer();
+    else if (tag === integerTag(REQUEST_ID)) requestId = cursor.integer();
+    else if (tag === integerTag(KIND)) kind = cursor.integer();
+    else if (tag === integerTag(ROUTER_ID)) routerId = cursor.integer();
+    else if (tag === integerTag(ROUTER_CALL)) routerCall = cursor.integer();
+    else if (tag === integerTag(ROUTER_PENDING)) routerPending = cursor.integer();
+    else if (tag === bytesTag(BATCH)) writes = decodeWriteList(cursor.view());
+    else if (tag === bytesTag(OPERATION)) operation = decodeOperation(cursor.message(), Infinity);
+    else if (tag === integerTag(MAX_RESULT_BYTES)) maxResultBytes = cursor.integer();
+    else if (tag === integerTag(LEASE)) lease = cursor.bigInteger();
+    else if (tag === integerTag(TTL_SECONDS)) ttlSeconds = cursor.integer();
+    else if (tag === integerTag(REVISION)) revision = cursor.integer();
+    else if (tag === bytesTag(AUTH_CHANGE)) change = decodeAuthChange(cursor.message());
+    else if (tag === bytesTag(INFO_CHANGE)) infoChange = parseInfoChange(cursor.byteString());
+    else if (tag === bytesTag(FINGERPRINT)) fingerprint = cursor.byteString();
+    else cursor.skip(tag & 7);
+  }
+  const request = parseRequestId({ clientId, requestId });
+  const routed = parseRoutedCall({ routerId, routerCall, routerPending });
+  const ids = { request, routed };
+  switch (kind) {
+    case PUT:
+      return { kind: "put", key, value, request, routed };
+    case PUT_MANY:
+      if (writes.length === 0) throw invalid("the batch of an entry is empty");
+      return { kind: "putMany", writes, ...ids };
+    case BASE_WRITES:
+      if (request !== null && !isFingerprint(fingerprint)) throw invalid("an entry has no fingerprint");
+      return { kind: "baseWrites", writes, fingerprint, ...ids };
+    case OPERATION_KIND:
+      if (operation === null || operation.kind === "range") throw invalid("an entry has no operation");
+      if (maxResultBytes > 0) return { kind: "operation", operation, maxResultBytes, ...ids };
+      return { kind: "operation", operation, ...ids };
+    case GRANT_LEASE:
+      return { kind: "grantLease", lease, ttlSeconds, ...ids };
+    case REVOKE_LEASE:
+      return { kind: "revokeLease", lease, ...ids };
+    case COMPACT:
+      return { kind: "compact", revision, ...ids };
+    case AUTH:
+      if (change === null) throw invalid("an entry has no change of users or roles");
+      return { kind: "auth", change, ...ids };
+    case CLUSTER_INFO:
+      if (infoChange === null) throw invalid("an entry has no change of a member or an alarm");
+      return { kind: "clusterInfo", change: infoChange, ...ids };
+    default:
+      throw invalid(`entry kind ${kind} is not known to this version`);
+  }
+}

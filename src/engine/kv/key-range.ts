@@ -1,0 +1,33 @@
+import type { ByteString } from "../../base/byte-string.ts";
+
+/** The keys from `start` on, in the order of their bytes, up to `end`, which is not included. */
+export interface KeyRange {
+  readonly start: ByteString;
+  /** null: there is no end. */
+  readonly end: ByteString | null;
+}
+
+export function singleKey(key: ByteString): KeyRange {
+  return { start: key, end: `${key}\0` };
+}
+
+export function keysWithPrefix(prefix: ByteString): KeyRange {
+  // The highest byte cannot be raised, so it takes the one before it.
+  const kept = prefix.replace(/\xff+$/, "");
+  if (kept === "") return { start: prefix, end: null };
+  const last = kept.charCodeAt(kept.length - 1);
+  return { start: prefix, end: kept.slice(0, -1) + String.fromCharCode(last + 1) };
+}
+
+/** Returns the only key of the range; null if it may contain several. */
+export function onlyKeyOf({ start, end }: KeyRange): ByteString | null {
+  return end?.length === start.length + 1 && end.endsWith("\0") && end.startsWith(start) ? start : null;
+}
+
+export function isInRange(key: ByteString, { start, end }: KeyRange): boolean {
+  return key >= start && (end === null || key < end);
+}
+
+export function isEmptyRange({ start, end }: KeyRange): boolean {
+  return end !== null && end <= start;
+}

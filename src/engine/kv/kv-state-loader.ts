@@ -1,0 +1,242 @@
+import { RaftKvError } from "../../base/errors.ts";
+import { MessageCursor } from "../../base/message-cursor.ts";
+import { AUTH_SECTIONS, AuthLoader } from "./auth/auth-sections.ts";
+import { ClusterInfo, parseInfoChange } from "./cluster-info.ts";
+import { BUMP_VERSION } from "./cluster-version.ts";
+import type { CommandRefusal } from "./command.ts";
+import { NO_LEASE, type LeaseId, type Revision } from "./key-version.ts";
+import type { KvState } from "./kv-state.ts";
+import { isFingerprint, RetryWindow } from "./retry-window.ts";
+import { RevisionStore } from "./revision-store.ts";
+
+/** The sections after the first one, in their order. */
+const KINDS = [
+  "revisions",
+  "leases",
+  "keys",
+  "changes",
+  "requests",
+  "routedCalls",
+  "sessions",
+  "clusterInfo",
+  ...AUTH_SECTIONS,
+] as const;
+
+type Kind = (typeof KINDS)[number];
+
+/** An integer of 64 bits as JavaScript writes it. */
+const ID = "(?:0|-?[1-9][0-9]{0,18})";
+const ONE_ID = new RegExp(`^${ID}$`);
+const TWO_IDS = new RegExp(`^${ID}/${ID}$`);
+
+/**
+ * Restores a state from its sections (kv-state.ts). Refuses what no server would have written, because a snapshot can
+ * come from any client that knows the protocol. `add` the sections in order, then call `finish`.
+ */
+export class KvStateLoader {
+  readonly #appliedIndex: number;
+  readonly #store = new RevisionStore();
+  readonly #auth = new AuthLoader();
+  #clusterInfo = new ClusterInfo();
+  #revision: Revision = 0;
+  #compactedRevision: Revision = 0;
+  /** Of the last change. Each revision has one, after the compacted one. */
+  #changedAt: Revision = 0;
+  /** null before the first section. */
+  #retries: RetryWindow | null = null;
+  #kind: Kind = "revisions";
+  /** The last log index in the sections of the present kind. */
+  #lastIndex = 0;
+
+  /** `appliedIndex`: the log index of the last entry that the state contains. */
+  constructor(appliedIndex: number) {
+    this.#appliedIndex = appliedIndex;
+  }
+
+  /** Returns why the section is refused; null if it is not. After a refusal the loader must not be used again. */
+  add(section: string): string | null {
+    const [name, content] = parseSection(section);
+    if (this.#retries === null) {
+      if (name !== "retryCapacity" || !isCount(content) || content === 0) return "the first section is wrong";
+      this.#retries = new RetryWindow(content);
+      return null;
+    }
+    const kind = KINDS.find((each) => each === name);
+    if (kind === undefined || !Array.isArray(content)) return "not a section of a state";
+    if (KINDS.indexOf(kind) < KINDS.indexOf(this.#kind)) return `section "${kind}" is out of order`;
+    if (kind !== this.#kind) this.#lastIndex = 0;
+    this.#kind = kind;
+    const isAscii = Buffer.byteLength(section) === section.length;
+    const values = isAscii ? content : content.map(withOneByteEach);
+    return this.#addContent(kind, values, this.#retries) ? null : `section "${kind}" has invalid content`;
+  }
+
+  /** Returns null if a section is missing. */
+  finish(): KvState | null {
+    if (this.#retries === null || this.#revision === 0 || this.#changedAt !== this.#revision) return null;
+    if (this.#lacksCompactedChange() && this.#clusterInfo.version < BUMP_VERSION) return null;
+    const auth = this.#auth.finish();
+    if (auth === null) return null;
+    this.#store.restoreRevisions(this.#revision, this.#compactedRevision);
+    return {
+      appliedIndex: this.#appliedIndex,
+      store: this.#store,
+      retries: this.#retries,
+      auth,
+      clusterInfo: this.#clusterInfo,
+    };
+  }
+
+  #lacksCompactedChange(): boolean {
+    return this.#compactedRevision > 1 && this.#store.history.revisionAfter(0) !== this.#compactedRevision;
+  }
+
+  #addContent(kind: Kind, values: readonly unknown[], retries: RetryWindow): boolean {
+    switch (kind) {
+      case "revisions": {
+        const [revision, compacted] = values;
+        if (values.length !== 2 || this.#revision !== 0 || !isCount(revision) || revision === 0) return false;
+        if (!isCount(compacted) || compacted > revision) return false;
+        [this.#revision, this.#compactedRevision] = [revision, compacted];
+        this.#changedAt = Math.max(1, compacted);
+        return true;
+      }
+      case "leases":
+        return groupsOf(2, values).every(([id, ttlSeconds]) => {
+          return (
+            isMatch(ONE_ID, id) && isCount(ttlSeconds) && this.#store.leases.grant(BigInt(id), ttlSeconds)
+          );
+        });
+      case "keys":
+        return this.#addKeys(values);
+      case "changes":
+        return this.#addChanges(values);
+      case "requests":
+        return groupsOf(3, values).every(([name, fingerprint, index]) => {
+          if (!isMatch(TWO_IDS, name) || !isFingerprint(fingerprint)) return false;
+          return this.#isNext(index) && retries.restoreRequest(name, { fingerprint, index });
+        });
+      case "routedCalls":
+        return groupsOf(4, values).every(([name, index, revision, response]) => {
+          if (!isMatch(TWO_IDS, name) || !isCount(revision) || typeof response !== "string") return false;
+          const [routerId = 0, routerCall = 0] = name.split("/").map(Number);
+          const answer = revision > 0 ? { revision, response } : response === "" ? null : refusalOf(response);
+          if (answer === undefined) return false;
+          return this.#isNext(index) && retries.sessions.restoreCall({ routerId, routerCall, index, answer });
+        });
+      case "sessions":
+        return groupsOf(3, values).every(([id, pending, forgotten]) => {
+          if (!isMatch(ONE_ID, id) || !isCount(pending) || !isCount(forgotten)) return false;
+          return retries.sessions.restoreSession(Number(id), { pending, forgotten });
+        });
+      case "clusterInfo":
+        return values.every((text) => {
+          const change = typeof text === "string" ? parseInfoChange(text) : null;
+          if (change !== null) this.#clusterInfo = this.#clusterInfo.after(change);
+          return change !== null;
+        });
+      default:
+        return this.#auth.add(kind, values);
+    }
+  }
+
+  /** Not by groupsOf: there can be millions of keys. */
+  #addKeys(values: readonly unknown[]): boolean {
+    for (let at = 0; at < values.length; at += 6) {
+      const [key, value, lease] = [values[at], values[at + 1], leaseOf(values[at + 5])];
+      const [createRevision, modRevision, version] = [values[at + 2], values[at + 3], values[at + 4]];
+      if (typeof key !== "string" || typeof value !== "string" || lease === null) return false;
+      if (!isCount(createRevision) || !isCount(modRevision) || !isCount(version)) return false;
+      if (modRevision > this.#revision) return false;
+      const isNew = this.#store.restoreVersion({ key, value, createRevision, modRevision, version, lease });
+      if (!isNew) return false;
+    }
+    return true;
+  }
+
+  #addChanges([changes]: readonly unknown[]): boolean {
+    if (typeof changes !== "string") return false;
+    const cursor = new MessageCursor(Buffer.from(changes, "base64"));
+    try {
+      while (cursor.at < cursor.end) {
+        const revision = this.#store.restoreChange(cursor);
+        if (revision === null) return false;
+        const isSame = revision === this.#changedAt && revision > 1;
+        if (!isSame && revision !== this.#changedAt + 1) return false;
+        this.#changedAt = revision;
+      }
+      return this.#changedAt <= this.#revision;
+    } catch (error) {
+      if (error instanceof RaftKvError) return false;
+      throw error;
+    }
+  }
+
+  /** Each log entry adds at most one id of a kind, and they are in the order of the log. */
+  #isNext(index: unknown): index is number {
+    if (!isCount(index) || index <= this.#lastIndex || index > this.#appliedIndex) return false;
+    this.#lastIndex = index;
+    return true;
+  }
+}
+
+/** An object, so that none can be missing. */
+const REFUSALS: Readonly<Record<CommandRefusal, true>> = {
+  leaseNotFound: true,
+  leaseExists: true,
+  noSpace: true,
+  corrupt: true,
+  keyNotFound: true,
+  compacted: true,
+  futureRevision: true,
+  resultTooLarge: true,
+  userExists: true,
+  userNotFound: true,
+  roleExists: true,
+  roleNotFound: true,
+  roleNotGranted: true,
+  permissionNotGranted: true,
+  rootUserMissing: true,
+  rootRoleMissing: true,
+  rootNeeded: true,
+};
+
+function refusalOf(text: string): CommandRefusal | undefined {
+  return Object.hasOwn(REFUSALS, text) ? (text as CommandRefusal) : undefined;
+}
+
+/** Returns the only field of a JSON object, or nothing. */
+function parseSection(section: string): readonly unknown[] {
+  try {
+    const parsed: unknown = JSON.parse(section);
+    const fields = typeof parsed === "object" && parsed !== null ? Object.entries(parsed) : [];
+    return fields.length === 1 ? (fields[0] ?? []) : [];
+  } catch {
+    return [];
+  }
+}
+
+/** Strings that were parsed from text with other characters than ASCII take two bytes for each character. */
+function withOneByteEach(value: unknown): unknown {
+  return typeof value === "string" ? Buffer.from(value, "latin1").toString("latin1") : value;
+}
+
+function groupsOf(size: number, values: readonly unknown[]): readonly (readonly unknown[])[] {
+  return Array.from({ length: Math.ceil(values.length / size) }, (_, n) =>
+    values.slice(n * size, (n + 1) * size),
+  );
+}
+
+/** Returns null if it is none. */
+function leaseOf(value: unknown): LeaseId | null {
+  if (value === 0) return NO_LEASE;
+  return isMatch(ONE_ID, value) ? BigInt(value) : null;
+}
+
+function isMatch(pattern: RegExp, value: unknown): value is string {
+  return typeof value === "string" && pattern.test(value);
+}
+
+function isCount(value: unknown): value is number {
+  return Number.isSafeInteger(value) && Number(value) >= 0;
+}

@@ -1,0 +1,273 @@
+/**
+ * Linearizable reads (dissertation §6.4). Reads that arrive in the same turn form a group:
+ *
+ *   1. At the end of the turn, ask for a read index: the core of this server if it leads, otherwise the leader (ReadIndex).
+ *   2. The leader confirms its leadership with a majority, and replies with its commit index.
+ *   3. When this server has applied the log up to there, the reads are ready (L4).
+ *
+ * The read index covers everything that was acknowledged before step 1. So a read never joins a group that has asked
+ * already, and while a ReadIndex request is in flight, new reads wait for the next one.
+ *
+ * When the leader is lost, the reads of its groups fail at once (C5). Only those whose read index is committed on this
+ * server go on waiting, because the entries are about to be applied.
+ */
+import { unreachable } from "../../base/assert.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import type { ReadId, ReadOutcome } from "../raft/batch.ts";
+import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
+import type { Raft, RaftStatus } from "../raft/raft.ts";
+import type { Clock } from "./clock.ts";
+import type { PeerReply, ReadIndexReply } from "./peer-message.ts";
+import type { Transport } from "./transport.ts";
+
+/** Whether the state machine can be read now. In all cases but "ready", the caller may try again. */
+export type Readiness =
+  /** It contains everything that was acknowledged before the call. It must be read at once. */
+  | { readonly kind: "ready" }
+  /** This server knows no leader, or has just lost its leadership. */
+  | { readonly kind: "notLeader"; readonly leaderId: ServerId | null }
+  | { readonly kind: "overloaded" }
+  | { readonly kind: "stopping" }
+  /** The leader does not reply, or this server is too far behind it. */
+  | { readonly kind: "unavailable"; readonly why: string };
+
+/** How long a read waits for the log to be applied. Longer than that usually takes, but shorter than callers wait. */
+const MAX_BEHIND_MS = 2000;
+
+export interface ReadsParts {
+  readonly clock: Pick<Clock, "nowMs">;
+  readonly raft: Pick<Raft, "read" | "status">;
+  readonly transport: Transport;
+  readonly appliedIndex: () => LogIndex;
+  /** The limit for this server's reads and the ReadIndex requests of other servers together. */
+  readonly maxPending: number;
+  /** Requests a turn of the driver loop. */
+  readonly wake: () => void;
+}
+
+/** Answers a ReadIndex request of another server. null: this server could not confirm that it leads. */
+type RemoteReader = (readIndex: LogIndex | null) => void;
+
+interface Group {
+  /** How many reads of this server wait for `readiness`. */
+  readers: number;
+  readonly readiness: PromiseWithResolvers<Readiness>;
+  readonly remoteReaders: RemoteReader[];
+}
+
+/** A group after step 1. */
+interface AskedGroup extends Group {
+  readonly leaderId: ServerId;
+  /** The term in which that server leads. */
+  readonly term: Term;
+}
+
+/** A group after step 2. */
+interface ConfirmedGroup extends AskedGroup {
+  readonly readIndex: LogIndex;
+  readonly confirmedMs: number;
+}
+
+export class LinearizableReads {
+  readonly #parts: ReadsParts;
+  /** The reads since the last step 1. */
+  #next = emptyGroup();
+  /** The groups that have asked the core of this server. */
+  readonly #asked = new Map<ReadId, AskedGroup>();
+  /** The group that has asked the leader, one at a time. */
+  #inFlight: AskedGroup | null = null;
+  /** In the order in which they were confirmed. */
+  #confirmed: ConfirmedGroup[] = [];
+  #nextId: ReadId = 1;
+  #pending = 0;
+  #firstReadIndex: LogIndex | null = null;
+
+  constructor(parts: ReadsParts) {
+    this.#parts = parts;
+  }
+
+  /** The first one that a leader has confirmed to this process; null before that. */
+  get firstReadIndex(): LogIndex | null {
+    return this.#firstReadIndex;
+  }
+
+  /** Implements Node.read while the server runs. */
+  read(): Promise<Readiness> {
+    if (this.#isFull) return Promise.resolve({ kind: "overloaded" });
+    const group = this.#join();
+    group.readers += 1;
+    return group.readiness.promise;
+  }
+
+  /** Handles a ReadIndex request of another server. Rejects with RaftKvError "overloaded". */
+  async handle(): Promise<ReadIndexReply> {
+    if (this.#isFull) throw new RaftKvError("overloaded", "too many reads wait for this server");
+    const { remoteReaders } = this.#join();
+    const readIndex = await new Promise<LogIndex | null>((settle) => remoteReaders.push(settle));
+    return { kind: "readIndexReply", readIndex };
+  }
+
+  /** Does step 1. Called in every turn, before the core's batch is taken, so that the batch contains the request. */
+  ask(): void {
+    const { readers, remoteReaders } = this.#next;
+    if (readers === 0 && remoteReaders.length === 0) return;
+    const { id, currentTerm: term } = this.#parts.raft.status();
+    const read = this.#parts.raft.read(this.#nextId);
+    if (read.kind === "accepted") {
+      this.#asked.set(this.#nextId, { ...this.#takeNext(), leaderId: id, term });
+      this.#nextId += 1;
+    } else if (read.leaderId === null) {
+      this.#fail(this.#takeNext(), read);
+    } else {
+      this.#answerRemote(remoteReaders, null);
+      if (this.#inFlight === null && readers > 0) this.#askLeader(read.leaderId, term);
+    }
+  }
+
+  /** Does steps 2 and 3. Called in every turn, after the entries of the batch are applied. */
+  settle(outcomes: readonly ReadOutcome[], status: RaftStatus): void {
+    for (const { read, readIndex } of outcomes) {
+      const group = this.#asked.get(read);
+      this.#asked.delete(read);
+      if (group === undefined) continue;
+      if (readIndex === null) this.#fail(group, { kind: "notLeader", leaderId: status.leaderId });
+      else this.#confirm(group, readIndex);
+    }
+    this.#answerReady();
+    this.#failWithoutLeader(status);
+    this.#failLate();
+  }
+
+  /** Answers "stopping" to all readers. */
+  stop(): void {
+    const inFlight = this.#inFlight === null ? [] : [this.#inFlight];
+    const all = [this.#takeNext(), ...inFlight, ...this.#asked.values(), ...this.#confirmed];
+    this.#inFlight = null;
+    this.#asked.clear();
+    this.#confirmed = [];
+    for (const group of all) this.#fail(group, { kind: "stopping" });
+  }
+
+  get #isFull(): boolean {
+    return this.#pending >= this.#parts.maxPending;
+  }
+
+  #join(): Group {
+    this.#pending += 1;
+    this.#parts.wake();
+    return this.#next;
+  }
+
+  #takeNext(): Group {
+    const group = this.#next;
+    this.#next = emptyGroup();
+    return group;
+  }
+
+  #askLeader(leaderId: ServerId, term: Term): void {
+    const { transport, wake } = this.#parts;
+    const group = { ...this.#takeNext(), leaderId, term };
+    this.#inFlight = group;
+    transport.send(leaderId, { kind: "readIndex" }, (reply) => {
+      if (this.#inFlight !== group) return;
+      this.#inFlight = null;
+      this.#handleReply(group, reply);
+      wake();
+    });
+  }
+
+  #handleReply(group: AskedGroup, reply: PeerReply | null): void {
+    const readIndex = reply?.kind === "readIndexReply" ? reply.readIndex : null;
+    if (readIndex !== null) this.#confirm(group, readIndex);
+    else if (reply === null) this.#fail(group, unavailable(group, "did not answer"));
+    else this.#fail(group, unavailable(group, "does not lead any more"));
+  }
+
+  #confirm(group: AskedGroup, readIndex: LogIndex): void {
+    this.#firstReadIndex ??= readIndex;
+    this.#answerRemote(group.remoteReaders, readIndex);
+    this.#confirmed.push({ ...group, readIndex, confirmedMs: this.#parts.clock.nowMs() });
+  }
+
+  #answerReady(): void {
+    if (this.#confirmed.length === 0) return;
+    const appliedIndex = this.#parts.appliedIndex();
+    const ready = this.#confirmed.filter(({ readIndex }) => readIndex <= appliedIndex);
+    this.#confirmed = this.#confirmed.filter(({ readIndex }) => readIndex > appliedIndex);
+    for (const group of ready) this.#answer(group, { kind: "ready" });
+  }
+
+  /** Fails the groups whose leader does not lead any more, unless their read index is committed on this server. */
+  #failWithoutLeader({ id, currentTerm, leaderId, commitIndex }: RaftStatus): void {
+    if (this.#confirmed.length === 0 && this.#inFlight === null) return;
+    const hasLostLeader = (group: AskedGroup): boolean =>
+      group.term !== currentTerm || group.leaderId !== leaderId;
+    const isLost = (group: ConfirmedGroup): boolean => group.readIndex > commitIndex && hasLostLeader(group);
+    const lost: AskedGroup[] = this.#confirmed.filter(isLost);
+    if (lost.length > 0) this.#confirmed = this.#confirmed.filter((group) => !isLost(group));
+    if (this.#inFlight !== null && hasLostLeader(this.#inFlight)) {
+      lost.push(this.#inFlight);
+      this.#inFlight = null;
+      // The next group can ask now.
+      this.#parts.wake();
+    }
+    for (const group of lost) {
+      const wasLeader = group.leaderId === id;
+      this.#fail(
+        group,
+        wasLeader ? { kind: "notLeader", leaderId } : unavailable(group, "does not lead any more"),
+      );
+    }
+  }
+
+  #failLate(): void {
+    const oldestMs = this.#parts.clock.nowMs() - MAX_BEHIND_MS;
+    for (let group = this.#confirmed[0]; group !== undefined; group = this.#confirmed[0]) {
+      if (group.confirmedMs > oldestMs) return;
+      this.#confirmed.shift();
+      this.#fail(group, { kind: "unavailable", why: "this server is behind the leader" });
+    }
+  }
+
+  #fail(group: Group, readiness: Readiness): void {
+    this.#answerRemote(group.remoteReaders, null);
+    this.#answer(group, readiness);
+  }
+
+  #answer(group: Group, readiness: Readiness): void {
+    this.#pending -= group.readers;
+    group.readiness.resolve(readiness);
+  }
+
+  /** Empties the list, because a group may be answered twice: when it is confirmed, and when it fails after that. */
+  #answerRemote(remoteReaders: RemoteReader[], readIndex: LogIndex | null): void {
+    this.#pending -= remoteReaders.length;
+    for (const settle of remoteReaders.splice(0)) settle(readIndex);
+  }
+}
+
+function emptyGroup(): Group {
+  return { readers: 0, readiness: Promise.withResolvers(), remoteReaders: [] };
+}
+
+function unavailable({ leaderId }: AskedGroup, why: string): Readiness {
+  return { kind: "unavailable", why: `server ${leaderId} ${why}` };
+}
+
+/** Throws RaftKvError "notLeader", "overloaded" or "unavailable" unless the state machine is ready. */
+export function requireReady(readiness: Readiness): void {
+  switch (readiness.kind) {
+    case "ready":
+      return;
+    case "notLeader":
+      throw new RaftKvError("notLeader", "leadership was lost meanwhile; retry at the leader");
+    case "overloaded":
+      throw new RaftKvError("overloaded", "too many reads wait; retry later");
+    case "stopping":
+      throw new RaftKvError("unavailable", "the server is stopping");
+    case "unavailable":
+      throw new RaftKvError("unavailable", `${readiness.why}; retry later`);
+    default:
+      unreachable(readiness);
+  }
+}

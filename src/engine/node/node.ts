@@ -1,0 +1,474 @@
+/**
+ * The driver of the core. Every input to the core (a message, a tick, a proposal …) requests a turn, which runs when the
+ * event loop has read everything that is ready. Each turn takes one batch of effects from the core and does this:
+ *
+ *   1. Write: hand entries, term and vote to the persister, which starts one fsync for everything that waits.
+ *   2. Send requests and replies, in parallel with that fsync. The core only includes what does not depend on it.
+ *   3. Apply: take over a snapshot from the leader, or apply committed entries, and answer the callers that wait for them.
+ *   4. Answer reads, and begin a snapshot if one is due.
+ *
+ * When the fsync is done, the persister reports it to the core. A later turn sends the votes and append replies that had
+ * to wait for it.
+ */
+import { assert } from "../../base/assert.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import { withResultLimit } from "../kv/admission.ts";
+import { decodeCommand, encodeCommand } from "../kv/command-codec.ts";
+import type { Command } from "../kv/command.ts";
+import type { CommandResult } from "../kv/state-machine.ts";
+import type { Batch } from "../raft/batch.ts";
+import type { Configuration, ConfigurationChange } from "../raft/configuration.ts";
+import type { Entry, LogIndex, ServerId, Term } from "../raft/entry.ts";
+import type { Reply, Request } from "../raft/message.ts";
+import { Raft, type RaftStatus } from "../raft/raft.ts";
+import { ORIGIN, type SnapshotPosition } from "../raft/snapshot-position.ts";
+import { CorruptStateError } from "../storage/corrupt-mark.ts";
+import type { Recovered, SnapshotInfo, SnapshotSource } from "../storage/store.ts";
+import { CorruptionCheck } from "./corruption-check.ts";
+import { DiskStall } from "./disk-stall.ts";
+import { HistoryLimit } from "./history-limit.ts";
+import { LinearizableReads, requireReady, type Readiness } from "./linearizable-reads.ts";
+import type { NodeContext, NodeParts } from "./node-parts.ts";
+import type { PeerReply, PeerRequest } from "./peer-message.ts";
+import { PendingProposals, type ChangeOutcome, type PutOutcome } from "./pending-proposals.ts";
+import { PendingRpcs } from "./pending-rpcs.ts";
+import { PendingTransfers, type TransferOutcome } from "./pending-transfers.ts";
+import { Persister } from "./persister.ts";
+import { Resumption } from "./resumption.ts";
+import { SnapshotReceiver } from "./snapshot-receiver.ts";
+import { SnapshotSender } from "./snapshot-sender.ts";
+import { SnapshotTaker } from "./snapshot-taker.ts";
+import { StateHasher } from "./state-hasher.ts";
+import { Ticker } from "./ticker.ts";
+import { VersionCheck } from "./version-check.ts";
+
+/** The core gives up a transfer after one election timeout. The election that follows it takes a few more. */
+const TRANSFER_ELECTION_TIMEOUTS = 4;
+/** How long a leader that stops waits for its successor. */
+const STOPPING_TRANSFER_MS = 500;
+/** How long a caller waits for its write to be committed, as at etcd. */
+const COMMIT_TIMEOUT_MS = 7000;
+
+/** What hangs: this server's disk, or a write of this leader that no majority saves. */
+export type Stall = "disk" | "commit";
+
+export class Node {
+  readonly #context: NodeContext;
+  readonly #raft: Raft;
+  readonly #onFailure: (error: unknown) => void;
+  readonly #ticker: Ticker;
+  readonly #persister: Persister;
+  readonly #diskStall: DiskStall;
+  readonly #puts: PendingProposals<CommandResult>;
+  readonly #changes = new PendingProposals<null>(Infinity, Infinity);
+  readonly #reads: LinearizableReads;
+  readonly #resumption: Resumption;
+  readonly #transfers: PendingTransfers;
+  readonly #rpcs: PendingRpcs;
+  readonly #snapshotSender: SnapshotSender;
+  readonly #snapshotReceiver: SnapshotReceiver;
+  readonly #snapshotTaker: SnapshotTaker;
+  readonly #historyLimit: HistoryLimit;
+  readonly #hasher: StateHasher;
+  readonly #corruptionCheck: CorruptionCheck;
+  readonly #versionCheck: VersionCheck;
+  #isTurnRequested = false;
+  #state: "running" | "stopping" | "failed" = "running";
+  #stopped: Promise<void> | null = null;
+  /** The configuration that the transport uses. */
+  #configuration: Configuration | null = null;
+
+  constructor({ recovered, onFailure, ...parts }: NodeParts) {
+    const { limits, clock, tickMs, store, machine, diskSpace, transport } = parts;
+    this.#raft = recoveredRaft(parts, recovered);
+    if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
+    this.#onFailure = onFailure;
+    const wake = (): void => this.#wake();
+    this.#context = { ...parts, raft: this.#raft, wake, fail: (error) => this.#fail(error) };
+    this.#puts = new PendingProposals(limits.maxPendingProposals, limits.maxPendingBytes);
+    this.#reads = new LinearizableReads({
+      clock,
+      raft: this.#raft,
+      transport,
+      appliedIndex: () => machine.appliedIndex,
+      maxPending: limits.maxPendingReads,
+      wake,
+    });
+    this.#resumption = new Resumption(this.#context, this.#reads, recovered);
+    this.#transfers = new PendingTransfers(this.#raft, clock);
+    this.#rpcs = new PendingRpcs(limits.maxPendingRpcs);
+    this.#diskStall = new DiskStall(tickMs, (isStalled) => {
+      this.#input((raft) => raft.setDiskStalled(isStalled));
+      parts.onEvent({ kind: isStalled ? "diskStalled" : "diskResponds" });
+    });
+    this.#ticker = new Ticker(
+      clock,
+      tickMs,
+      () => {
+        this.#diskStall.tick(this.#persister.isBusy && !diskSpace.isFull);
+        this.#puts.tick(COMMIT_TIMEOUT_MS / tickMs);
+        if (this.#raft.tick()) this.#wake();
+      },
+      () => this.#input((raft) => raft.stalled()),
+    );
+    this.#persister = new Persister(
+      store,
+      (sequence) => this.#persisted(sequence),
+      (error) => this.#fail(error),
+    );
+    this.#snapshotSender = new SnapshotSender(this.#context);
+    this.#snapshotReceiver = new SnapshotReceiver(this.#context, (request) =>
+      this.#rpcs.ask((rpc) => this.#input((raft) => raft.handleRequest(rpc, request))),
+    );
+    this.#snapshotTaker = new SnapshotTaker(this.#context);
+    this.#historyLimit = new HistoryLimit(this.#context, (command) => this.put(command));
+    this.#hasher = new StateHasher(this.#context);
+    this.#corruptionCheck = new CorruptionCheck(this.#context, this.#hasher, (command) => this.put(command));
+    this.#versionCheck = new VersionCheck(this.#context, (command) => this.put(command));
+    diskSpace.watch((isFull, why) => this.#diskChanged(isFull, why));
+  }
+
+  /** Resolves when this server has applied what its files show to be committed. Needs no `start`, and no other server. */
+  replay(): Promise<void> {
+    this.#wake();
+    return this.#resumption.replayed;
+  }
+
+  /** Whether the applied state is at least as new as any that this server has served before its start (P12). */
+  get hasResumed(): boolean {
+    return this.#resumption.hasResumed;
+  }
+
+  start(): void {
+    this.#updatePeers();
+    this.#ticker.start();
+    this.#corruptionCheck.start();
+  }
+
+  /**
+   * A leader first transfers its leadership, for up to half a second. Then the pending writes are finished, unless they
+   * wait for disk space, and the store is closed. Callers whose entries are not applied by then get the outcome "unknown".
+   */
+  stop(): Promise<void> {
+    this.#stopped ??= this.#stop();
+    return this.#stopped;
+  }
+
+  status(): RaftStatus {
+    return this.#raft.status();
+  }
+
+  /** Returns an entry from firstLogIndex to lastLogIndex. Only for checks and reports. */
+  entryAt(index: LogIndex): Entry {
+    return this.#raft.entryAt(index);
+  }
+
+  /** Returns null for discarded entries and after the last one. Only for checks and reports. */
+  termAt(index: LogIndex): Term | null {
+    return this.#raft.termAt(index);
+  }
+
+  /** Returns the value in this server's applied state, whatever its role; undefined if there is none. */
+  get(key: string): string | undefined {
+    return this.#context.machine.get(key);
+  }
+
+  get appliedIndex(): LogIndex {
+    return this.#context.machine.appliedIndex;
+  }
+
+  get clusterVersion(): number {
+    return this.#context.machine.clusterInfo.version;
+  }
+
+  get stall(): Stall | null {
+    if (this.#raft.status().diskStalled) return "disk";
+    return this.#puts.hasOverdue ? "commit" : null;
+  }
+
+  get keyCount(): number {
+    return this.#context.machine.size;
+  }
+
+  /** Writes of clients: how many wait to be committed, and how many have ended with an unknown outcome. */
+  get proposals(): { readonly pending: number; readonly failed: number } {
+    return { pending: this.#puts.count, failed: this.#puts.unknownCount };
+  }
+
+  /**
+   * Resolves to "ready" when this server, whatever its role, has applied everything that was acknowledged anywhere before
+   * the call. Then `get` reads linearizably (dissertation §6.4).
+   */
+  read(): Promise<Readiness> {
+    return this.#state === "running" ? this.#reads.read() : Promise.resolve({ kind: "stopping" });
+  }
+
+  /** Resolves to whether this server leads, and has applied everything that was acknowledged before the call. */
+  async confirmLeadership(): Promise<boolean> {
+    if (this.#raft.status().role !== "leader") return false;
+    // A server that loses the leadership meanwhile is ready when it has asked the next leader.
+    return (await this.read()).kind === "ready" && this.#raft.status().role === "leader";
+  }
+
+  /** Resolves when the command is applied on this server, or when its outcome cannot be known any more. */
+  put(command: Command): Promise<PutOutcome> {
+    if (this.#state !== "running") return Promise.resolve({ kind: "stopping" });
+    const bytes = encodeCommand(withResultLimit(command, this.clusterVersion));
+    if (!this.#puts.hasCapacityFor(bytes.length)) return Promise.resolve({ kind: "overloaded" });
+    const proposed = this.#raft.propose({ kind: "command", command: bytes });
+    if (proposed.kind !== "accepted") return Promise.resolve(proposed);
+    const { index, term } = proposed;
+    return new Promise((settle) => {
+      this.#puts.add({ index, term, bytes: bytes.length, settle });
+      this.#wake();
+    });
+  }
+
+  /** Resolves when the change is committed, or when its outcome cannot be known any more. */
+  changeConfiguration(change: ConfigurationChange): Promise<ChangeOutcome> {
+    if (this.#state !== "running") return Promise.resolve({ kind: "stopping" });
+    const changed = this.#raft.changeConfiguration(change);
+    if (changed.kind !== "accepted") return Promise.resolve(changed);
+    const { index, term } = changed;
+    return new Promise((settle) => {
+      this.#changes.add({
+        index,
+        term,
+        bytes: 0,
+        settle: (outcome) => settle(outcome.kind === "done" ? { kind: "done" } : outcome),
+      });
+      this.#wake();
+    });
+  }
+
+  /** Transfers leadership to `to`; null: to the follower with the longest log. Resolves when the new leader is known. */
+  transferLeadership(to: ServerId | null): Promise<TransferOutcome> {
+    if (this.#state !== "running") return Promise.resolve({ kind: "notLeader", leaderId: null });
+    const { tickMs, raftOptions } = this.#context;
+    const electionTimeoutMs = raftOptions.electionTimeoutMaxTicks * tickMs;
+    const outcome = this.#transfers.begin(to, TRANSFER_ELECTION_TIMEOUTS * electionTimeoutMs);
+    this.#wake();
+    return outcome;
+  }
+
+  /** Handles a request of another server. Rejects with RaftKvError "overloaded", "diskFull" or "unavailable". */
+  handleRequest(request: PeerRequest): Promise<PeerReply> {
+    if (this.#state !== "running") {
+      return Promise.reject(new RaftKvError("unavailable", "the server is stopping"));
+    }
+    if (request.kind === "snapshotChunk") return this.#snapshotReceiver.handle(request);
+    if (request.kind === "readIndex") return this.#reads.handle();
+    if (request.kind === "versions") return Promise.resolve(this.#versionCheck.reply());
+    if (request.kind === "hashState") return Promise.resolve(this.#hasher.handle(request));
+    return this.#rpcs
+      .askBounded((rpc) => this.#input((raft) => raft.handleRequest(rpc, request)))
+      .then(asPeerReply);
+  }
+
+  /**
+   * Takes a snapshot now. Resolves when it is in use. It covers everything that this server had applied before the call;
+   * on the leader, everything that was acknowledged anywhere. Rejects with RaftKvError "notLeader" when the leadership is
+   * lost before that can be confirmed, and with "unavailable", "diskFull" or "overloaded".
+   */
+  async takeSnapshot(): Promise<SnapshotInfo> {
+    if (this.#raft.status().role === "leader") requireReady(await this.read());
+    return this.#snapshotTaker.takeNow();
+  }
+
+  /** Opens the snapshot in use; null if there is none. Close it before the node stops. */
+  openSnapshot(): Promise<SnapshotSource | null> {
+    return this.#context.store.openSnapshot();
+  }
+
+  #input(feed: (raft: Raft) => void): void {
+    if (this.#state !== "running") return;
+    feed(this.#raft);
+    this.#wake();
+  }
+
+  #wake(): void {
+    if (this.#isTurnRequested) return;
+    this.#isTurnRequested = true;
+    this.#context.clock.defer(() => {
+      this.#isTurnRequested = false;
+      if (this.#state === "running") this.#turn();
+    });
+  }
+
+  #turn(): void {
+    // First, so that the batch contains the requests that the reads need.
+    this.#reads.ask();
+    const batch = this.#raft.takeBatch();
+    const status = this.#updatePeers();
+    if (batch.persist !== null) this.#persister.add(batch.persist);
+    this.#send(batch);
+    if (batch.install !== null) this.#install(batch.install);
+    this.#apply(batch.committed);
+    if (this.#state === "failed") return;
+    if (this.#hasher.isProvenWrong())
+      return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
+    if (batch.install !== null || batch.committed.length > 0) this.#context.onApplied?.();
+    for (const event of batch.events) this.#context.onEvent(event);
+    this.#giveUpWithoutLeadership();
+    this.#reads.settle(batch.reads, status);
+    this.#resumption.update(status);
+    this.#transfers.update(status);
+    this.#snapshotTaker.update(status);
+    this.#snapshotReceiver.update();
+    this.#historyLimit.update(status);
+    this.#versionCheck.update(status);
+    if (this.#raft.hasMore) this.#wake();
+  }
+
+  /** Passes the members of the latest configuration to the transport. */
+  #updatePeers(): RaftStatus {
+    const status = this.#raft.status();
+    const { id, configuration } = status;
+    if (configuration !== this.#configuration) {
+      this.#configuration = configuration;
+      this.#context.transport.setPeers(configuration.filter((member) => member.id !== id));
+    }
+    return status;
+  }
+
+  #send({ requests, replies }: Batch): void {
+    for (const { to, request } of requests) {
+      const settle = (reply: PeerReply | Reply | null): void => this.#settled(to, request, reply);
+      if (request.kind === "installSnapshot") this.#snapshotSender.send(to, request, settle);
+      else this.#context.transport.send(to, request, settle);
+    }
+    for (const { rpc, reply } of replies) this.#rpcs.answer(rpc, reply);
+  }
+
+  #settled(to: ServerId, request: Request, reply: PeerReply | Reply | null): void {
+    this.#input((raft) => {
+      if (reply === null) {
+        raft.handleLost(to, request);
+      } else {
+        assert(
+          reply.kind !== "snapshotChunkReply" &&
+            reply.kind !== "readIndexReply" &&
+            reply.kind !== "hashStateReply" &&
+            reply.kind !== "versionsReply",
+          "a reply of another kind",
+        );
+        raft.handleReply(to, request, reply);
+      }
+    });
+  }
+
+  #install(position: SnapshotPosition): void {
+    const state = this.#snapshotReceiver.takeState(position);
+    this.#snapshotTaker.interrupt();
+    this.#hasher.cancel();
+    this.#context.machine.restore(state);
+  }
+
+  #apply(committed: readonly Entry[]): void {
+    const { machine } = this.#context;
+    for (const { index, term, payload } of committed) {
+      if (payload.kind === "command") {
+        const command = decodeCommand(payload.command);
+        // Watches get the changes so far before they are compacted.
+        if (command.kind === "compact") this.#context.onApplied?.();
+        this.#puts.applied(index, term, machine.apply(index, command));
+        this.#snapshotTaker.applied(payload.command.length);
+        if (command.kind === "clusterInfo" && this.#versionCheck.stopsAt(this.clusterVersion)) return;
+      } else {
+        machine.skip(index);
+        this.#changes.applied(index, term, null);
+        this.#snapshotTaker.applied(0);
+      }
+      this.#hasher.applied(index);
+    }
+  }
+
+  /** Callers wait only while this server leads in the term in which it accepted their entries (C5). */
+  #giveUpWithoutLeadership(): void {
+    if (this.#puts.count + this.#changes.count === 0) return;
+    if (this.#raft.status().role !== "leader") this.#giveUp("leadership was lost before it was committed");
+  }
+
+  #persisted(sequence: number): void {
+    this.#context.diskSpace.written();
+    this.#diskStall.written();
+    this.#snapshotTaker.persisted();
+    this.#input((raft) => raft.persisted(sequence));
+  }
+
+  /** Callers do not wait for disk space, which may take for ever. Reads continue (P6). */
+  #diskChanged(isFull: boolean, why: string): void {
+    this.#input((raft) => raft.setDiskFull(isFull));
+    if (isFull) {
+      this.#giveUp("the disk is full");
+      this.#snapshotTaker.diskFull();
+    }
+    this.#context.onEvent(isFull ? { kind: "diskFull", why } : { kind: "diskHasSpace" });
+  }
+
+  #fail(error: unknown, why = "the server's disk failed"): void {
+    // A write that waited for disk space fails when the server stops. That is no failure of the disk.
+    const isGivenUp = error instanceof RaftKvError && error.code === "diskFull";
+    if (this.#state === "failed" || (this.#state === "stopping" && isGivenUp)) return;
+    this.#halt("failed", why);
+    this.#onFailure(error);
+  }
+
+  #halt(state: "stopping" | "failed", why: string): void {
+    const { transport, diskSpace } = this.#context;
+    this.#state = state;
+    this.#ticker.stop();
+    this.#corruptionCheck.stop();
+    this.#hasher.cancel();
+    transport.close();
+    diskSpace.close();
+    this.#stopSnapshots().catch((error: unknown) => this.#fail(error));
+    this.#giveUp(why);
+    this.#reads.stop();
+    this.#transfers.cancel();
+    this.#resumption.halt();
+  }
+
+  #giveUp(why: string): void {
+    this.#puts.giveUp(why);
+    this.#changes.giveUp(why);
+  }
+
+  async #stop(): Promise<void> {
+    if (this.#state === "running") {
+      const transferred = this.#transfers.begin(null, STOPPING_TRANSFER_MS);
+      this.#wake();
+      await transferred;
+    }
+    // The disk may have failed in the meantime.
+    if (this.#state === "running") this.#halt("stopping", "the server is stopping");
+    await Promise.all([this.#persister.idle(), this.#stopSnapshots()]);
+    if (this.#state === "stopping") await this.#resumption.saveStop().catch(this.#context.fail);
+    await this.#context.store.close();
+  }
+
+  async #stopSnapshots(): Promise<void> {
+    await Promise.all([
+      this.#snapshotTaker.stop(),
+      this.#snapshotSender.stop(),
+      this.#snapshotReceiver.stop(),
+    ]);
+  }
+}
+
+function recoveredRaft({ raftOptions }: Pick<NodeParts, "raftOptions">, recovered: Recovered): Raft {
+  const { identity, hardState, log, snapshot } = recovered;
+  return new Raft(raftOptions, {
+    hardState,
+    log,
+    snapshot: snapshot?.info.position ?? ORIGIN,
+    configuration: snapshot?.configuration ?? identity.members,
+    configurationFrom: identity.membersFrom ?? 0,
+    commitIndex: recovered.committed?.index ?? 0,
+  });
+}
+
+function asPeerReply(reply: Reply): PeerReply {
+  assert(reply.kind !== "installSnapshotReply", "a reply of another kind");
+  return reply;
+}

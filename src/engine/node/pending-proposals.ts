@@ -1,0 +1,125 @@
+import { assert } from "../../base/assert.ts";
+import type { CommandResult } from "../kv/state-machine.ts";
+import type { ChangeRefusal } from "../raft/configuration.ts";
+import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
+
+/** The outcome of a write. In all cases but "done" and "unknown", nothing was written. */
+export type PutOutcome =
+  /** Committed, and applied on this server: now, or when the same request was made before. */
+  | { readonly kind: "done"; readonly result: CommandResult }
+  | { readonly kind: "notLeader"; readonly leaderId: ServerId | null }
+  | { readonly kind: "overloaded" }
+  | { readonly kind: "diskFull" }
+  | { readonly kind: "diskStalled" }
+  | { readonly kind: "stopping" }
+  /** This server is transferring leadership to `to`. */
+  | { readonly kind: "transferring"; readonly to: ServerId }
+  | Unknown;
+
+/** The outcome of a configuration change. In all cases but "done" and "unknown", nothing was changed. */
+export type ChangeOutcome =
+  /** Committed. */
+  | { readonly kind: "done" }
+  | { readonly kind: "refused"; readonly why: ChangeRefusal }
+  | { readonly kind: "notLeader"; readonly leaderId: ServerId | null }
+  | { readonly kind: "diskFull" }
+  | { readonly kind: "stopping" }
+  | Unknown;
+
+/** The entry is in a log. It may be committed later, or never. */
+interface Unknown {
+  readonly kind: "unknown";
+  readonly why: string;
+}
+
+interface PendingProposal<R> {
+  readonly index: LogIndex;
+  readonly term: Term;
+  readonly bytes: number;
+  readonly settle: (outcome: { readonly kind: "done"; readonly result: R } | Unknown) => void;
+}
+
+/** The callers whose entries are in this leader's log, and not applied yet. `R` is the result of applying an entry. */
+export class PendingProposals<R> {
+  /** In the order of the log. */
+  readonly #pending: PendingProposal<R>[] = [];
+  readonly #maxCount: number;
+  readonly #maxBytes: number;
+  #bytes = 0;
+  #unknownCount = 0;
+  /** The last pending index at each of the latest ticks, oldest first. */
+  readonly #tickIndexes: LogIndex[] = [];
+  /** So many of the first proposals were answered by `tick`. They still count against the limits: their entries take memory. */
+  #overdueCount = 0;
+
+  constructor(maxCount: number, maxBytes: number) {
+    this.#maxCount = maxCount;
+    this.#maxBytes = maxBytes;
+  }
+
+  get count(): number {
+    return this.#pending.length;
+  }
+
+  /** How many callers got the answer "unknown". */
+  get unknownCount(): number {
+    return this.#unknownCount;
+  }
+
+  get hasOverdue(): boolean {
+    return this.#overdueCount > 0;
+  }
+
+  /** Called at every tick. Answers "unknown" to callers that have waited for `maxTicks`. */
+  tick(maxTicks: number): void {
+    this.#tickIndexes.push(this.#pending.at(-1)?.index ?? 0);
+    if (this.#tickIndexes.length <= maxTicks) return;
+    const overdueIndex = this.#tickIndexes.shift() ?? 0;
+    for (;;) {
+      const proposal = this.#pending[this.#overdueCount];
+      if (proposal === undefined || proposal.index > overdueIndex) return;
+      this.#overdueCount += 1;
+      this.#unknownCount += 1;
+      proposal.settle({ kind: "unknown", why: "it was not committed in time" });
+    }
+  }
+
+  hasCapacityFor(bytes: number): boolean {
+    return this.count < this.#maxCount && (this.count === 0 || this.#bytes + bytes <= this.#maxBytes);
+  }
+
+  add(proposal: PendingProposal<R>): void {
+    assert(proposal.index > (this.#pending.at(-1)?.index ?? 0), "proposals come in the order of the log");
+    this.#pending.push(proposal);
+    this.#bytes += proposal.bytes;
+  }
+
+  /** Called for every entry that was applied. */
+  applied(index: LogIndex, term: Term, result: R): void {
+    const proposal = this.#pending[0];
+    if (proposal?.index !== index) return;
+    this.#pending.shift();
+    this.#bytes -= proposal.bytes;
+    if (this.#overdueCount > 0) {
+      this.#overdueCount -= 1;
+      return;
+    }
+    // In one turn, a leader may be deposed and also learn which entries replace its own.
+    if (proposal.term === term) {
+      proposal.settle({ kind: "done", result });
+    } else {
+      this.#unknownCount += 1;
+      proposal.settle({ kind: "unknown", why: "another leader's entry has replaced it" });
+    }
+  }
+
+  /** Answers "unknown" to all callers. */
+  giveUp(why: string): void {
+    const all = this.#pending.splice(0).slice(this.#overdueCount);
+    this.#overdueCount = 0;
+    this.#tickIndexes.length = 0;
+    this.#bytes = 0;
+    this.#unknownCount += all.length;
+    for (const proposal of all) proposal.settle({ kind: "unknown", why });
+  }
+}

@@ -1,0 +1,43 @@
+import { RaftKvError } from "../../base/errors.ts";
+import { remove } from "../../base/remove.ts";
+import type { RpcId } from "../raft/batch.ts";
+import type { Reply } from "../raft/message.ts";
+
+interface PendingRpc {
+  readonly rpc: RpcId;
+  readonly resolve: (reply: Reply) => void;
+}
+
+/** Requests for which the core has no reply yet. Most of them wait for an fsync. */
+export class PendingRpcs {
+  readonly #pending: PendingRpc[] = [];
+  readonly #maxCount: number;
+  #next: RpcId = 1;
+
+  constructor(maxCount: number) {
+    this.#maxCount = maxCount;
+  }
+
+  /** Calls `feed` with a new id, and resolves to the reply for this id. */
+  ask(feed: (rpc: RpcId) => void): Promise<Reply> {
+    return new Promise((resolve) => {
+      const rpc = this.#next;
+      this.#next += 1;
+      this.#pending.push({ rpc, resolve });
+      feed(rpc);
+    });
+  }
+
+  /** Like `ask`, but rejects with RaftKvError "overloaded" when too many requests are pending. */
+  askBounded(feed: (rpc: RpcId) => void): Promise<Reply> {
+    if (this.#pending.length < this.#maxCount) return this.ask(feed);
+    return Promise.reject(new RaftKvError("overloaded", "too many requests wait for this server's disk"));
+  }
+
+  answer(rpc: RpcId, reply: Reply): void {
+    const pending = this.#pending.find((each) => each.rpc === rpc);
+    if (pending === undefined) return;
+    remove(this.#pending, pending);
+    pending.resolve(reply);
+  }
+}

@@ -1,0 +1,93 @@
+import { assert, defined } from "../../base/assert.ts";
+import { type Configuration, votersOf } from "./configuration.ts";
+import type { Entry, LogIndex, ServerId } from "./entry.ts";
+import type { PersistentState } from "./persistent-state.ts";
+
+/** A configuration and the entry from which on it is in effect. */
+interface Version {
+  readonly index: LogIndex;
+  readonly configuration: Configuration;
+  readonly voters: readonly ServerId[];
+}
+
+/**
+ * All configurations in one server's log, starting with the one of its snapshot. The latest is in effect, committed or
+ * not (dissertation §4.1). When its entry is truncated, the previous one is in effect again (M3).
+ */
+export class ConfigurationHistory {
+  /** Ascending by index; never empty. */
+  #versions: Version[];
+
+  /**
+   * The recovered configuration belongs to the last configuration entry up to the snapshot. If the log no longer holds
+   * that entry, it was at or before the log's base.
+   */
+  constructor({ log, snapshot, configuration, configurationFrom = 0 }: PersistentState) {
+    const entry = log.entries.findLast(
+      ({ index, payload }) => index <= snapshot.index && payload.kind === "configuration",
+    );
+    const latestPossible = snapshot.index === 0 ? configurationFrom : log.base.index;
+    this.#versions = [versionOf(entry?.index ?? latestPossible, configuration)];
+    this.append(log.entries.filter(({ index }) => index > snapshot.index));
+  }
+
+  get #first(): Version {
+    return defined(this.#versions[0], "a configuration");
+  }
+
+  get #latest(): Version {
+    return defined(this.#versions.at(-1), "a configuration");
+  }
+
+  get latest(): Configuration {
+    return this.#latest.configuration;
+  }
+
+  /**
+   * The index of the latest configuration's entry. 0: the server was created with it. After a snapshot the entry may
+   * have been before that index.
+   */
+  get latestIndex(): LogIndex {
+    return this.#latest.index;
+  }
+
+  /** The voters of the latest configuration, ascending. */
+  get voters(): readonly ServerId[] {
+    return this.#latest.voters;
+  }
+
+  /** Returns the configuration in effect at `index`, or an empty one where it is not known. */
+  at(index: LogIndex): Configuration {
+    return this.#versions.findLast((version) => version.index <= index)?.configuration ?? [];
+  }
+
+  /** Adds the configurations among entries that were appended to the log. */
+  append(entries: readonly Entry[]): void {
+    for (const { index, payload } of entries) {
+      // A server whose disk was replaced starts with a later configuration than those at the beginning of the log.
+      if (payload.kind !== "configuration" || index <= this.#first.index) continue;
+      assert(index > this.latestIndex, `configuration ${index} after ${this.latestIndex}`);
+      this.#versions.push(versionOf(index, payload.configuration));
+    }
+  }
+
+  /** Removes the configurations at `from` and after it, as the log does. */
+  truncate(from: LogIndex): void {
+    this.#versions = this.#versions.filter((version) => version === this.#first || version.index < from);
+  }
+
+  /** Forgets the configurations that were replaced before `index`, the position of a snapshot. */
+  compact(index: LogIndex): void {
+    const inEffect = this.#versions.findLastIndex((version) => version.index <= index);
+    this.#versions = this.#versions.slice(Math.max(0, inEffect));
+  }
+
+  /** Replaces everything by the configuration of a leader's snapshot at `index`. */
+  reset(index: LogIndex, configuration: Configuration): void {
+    this.#versions = [versionOf(index, configuration)];
+  }
+}
+
+function versionOf(index: LogIndex, configuration: Configuration): Version {
+  return { index, configuration, voters: votersOf(configuration) };
+}

@@ -1,0 +1,125 @@
+import { assert } from "../../base/assert.ts";
+import type { LogWrite, Persist } from "./batch.ts";
+import type { Entry, LogIndex } from "./entry.ts";
+import type { HardState } from "./hard-state.ts";
+import type { SnapshotPosition } from "./snapshot-position.ts";
+
+/** How far the log will be durable once the group `sequence` is. */
+interface Mark {
+  readonly sequence: number;
+  lastIndex: LogIndex;
+}
+
+/**
+ * Tracks which part of the hard state and the log is durable. Writes are collected into a group. `take` gives the group
+ * the next sequence number and hands it to the driver. Groups become durable in that order.
+ */
+export class Durability {
+  /** The group that is being collected. */
+  #hardState: HardState | null = null;
+  #writes: LogWrite[] = [];
+  #takenSequence = 0;
+  #persistedSequence = 0;
+  /** The group with the latest hard state. */
+  #hardStateSequence = 0;
+  #durableIndex: LogIndex;
+  /** Ascending; one for each group that extends the log and is not durable yet. */
+  #marks: Mark[] = [];
+
+  /** `durableIndex` is the end of the recovered log. */
+  constructor(durableIndex: LogIndex) {
+    this.#durableIndex = durableIndex;
+  }
+
+  /** Up to here the log on disk is the same as the log in memory. */
+  get durableIndex(): LogIndex {
+    return this.#durableIndex;
+  }
+
+  get hardStateIsDurable(): boolean {
+    return this.isPersisted(this.#hardStateSequence);
+  }
+
+  saveHardState(hardState: HardState): void {
+    this.#hardState = hardState;
+    this.#hardStateSequence = this.#nextSequence;
+  }
+
+  append(entries: readonly Entry[]): void {
+    this.#writes.push({ kind: "append", entries });
+    this.#mark(entries.at(-1)?.index ?? 0);
+  }
+
+  truncate(from: LogIndex): void {
+    this.#writes.push({ kind: "truncate", from });
+    this.#forgetFrom(from);
+  }
+
+  compact(snapshot: SnapshotPosition, through: LogIndex): void {
+    this.#writes.push({ kind: "compact", snapshot, through });
+  }
+
+  /**
+   * Replaces the log by a snapshot. Entries up to `commitIndex` are part of the snapshot, so they stay durable while it
+   * is installed. Later entries may differ from it.
+   */
+  install(snapshot: SnapshotPosition, commitIndex: LogIndex): void {
+    this.#writes.push({ kind: "install", snapshot });
+    this.#forgetFrom(commitIndex + 1);
+    this.#mark(snapshot.index);
+  }
+
+  /** The sequence number that the group being collected will get. */
+  get #nextSequence(): number {
+    return this.#takenSequence + 1;
+  }
+
+  /** Records that the log will be durable up to `lastIndex` with the group being collected. */
+  #mark(lastIndex: LogIndex): void {
+    const mark = this.#marks.at(-1);
+    if (mark?.sequence === this.#nextSequence) mark.lastIndex = lastIndex;
+    else this.#marks.push({ sequence: this.#nextSequence, lastIndex });
+  }
+
+  /**
+   * Forgets marks for removed entries. Example: entries 5 to 7 are being written when a new leader replaces them. The
+   * fsync that ends then says nothing about the new entries 5 to 7 (R8).
+   */
+  #forgetFrom(from: LogIndex): void {
+    this.#durableIndex = Math.min(this.#durableIndex, from - 1);
+    for (const mark of this.#marks) mark.lastIndex = Math.min(mark.lastIndex, from - 1);
+  }
+
+  /** Returns the group after which both the hard state and the log up to `index` are durable. */
+  sequenceFor(index: LogIndex): number {
+    if (index <= this.#durableIndex) return this.#hardStateSequence;
+    const mark = this.#marks.find(({ lastIndex }) => lastIndex >= index);
+    assert(mark !== undefined, `entry ${index} was never written`);
+    return Math.max(this.#hardStateSequence, mark.sequence);
+  }
+
+  isPersisted(sequence: number): boolean {
+    return sequence <= this.#persistedSequence;
+  }
+
+  /** Returns what was collected since the last call, or null if there is nothing to write. */
+  take(): (Persist & { readonly sequence: number }) | null {
+    const [hardState, writes] = [this.#hardState, this.#writes];
+    if (hardState === null && writes.length === 0) return null;
+    this.#hardState = null;
+    this.#writes = [];
+    this.#takenSequence += 1;
+    return { sequence: this.#takenSequence, hardState, writes };
+  }
+
+  /** Records that all groups up to `sequence` are durable. */
+  persisted(sequence: number): void {
+    assert(sequence <= this.#takenSequence, `group ${sequence} was never taken`);
+    assert(sequence > this.#persistedSequence, `group ${sequence} was persisted before`);
+    this.#persistedSequence = sequence;
+    while (this.#marks[0] !== undefined && this.#marks[0].sequence <= sequence) {
+      this.#durableIndex = Math.max(this.#durableIndex, this.#marks[0].lastIndex);
+      this.#marks.shift();
+    }
+  }
+}

@@ -1,0 +1,120 @@
+/**
+ * Encodes entries as messages LogEntry of raft.proto, for the log on disk and for other servers. The command of an entry is
+ * a part of that message already: it follows the term as it is.
+ */
+import { unreachable } from "../../base/assert.ts";
+import { bytesTag, integerTag, MessageCursor } from "../../base/message-cursor.ts";
+import { encodeMessage, MessageWriter } from "../../base/message-writer.ts";
+import { counter, invalid } from "../../base/received.ts";
+import type { Configuration } from "./configuration.ts";
+import type { Entry, LogIndex, Member, Payload } from "./entry.ts";
+
+/** The numbers of the fields. */
+const TERM = 1;
+const KIND = 16;
+const MEMBERS = 19;
+
+/** The values of the field `kind` for entries without a command. */
+const NOOP = 1;
+const CONFIGURATION = 2;
+
+const MEMBER_ID = 1;
+const MEMBER_ADDRESS = 2;
+const MEMBER_VOTER = 3;
+
+/** A host name has at most 253 characters. */
+const MAX_ADDRESS_LENGTH = 300;
+
+const ADDRESS = /^[\x21-\x7e]*$/;
+
+const writer = new MessageWriter();
+
+export function encodeEntry(entry: Entry): Buffer {
+  writer.clear();
+  writeEntry(writer, entry);
+  return writer.toBuffer(0);
+}
+
+export function writeEntry(writer: MessageWriter, { term, payload }: Entry): void {
+  writer.bytes(payloadFields(payload));
+  writer.field(TERM, term);
+}
+
+function payloadFields(payload: Payload): Buffer {
+  switch (payload.kind) {
+    case "noop":
+      return encodeMessage([[KIND, NOOP]]);
+    case "configuration":
+      return encodeMessage([
+        [KIND, CONFIGURATION],
+        ...payload.configuration.map((member) => [MEMBERS, encodeMember(member)] as const),
+      ]);
+    case "command":
+      return payload.command;
+    default:
+      return unreachable(payload);
+  }
+}
+
+/**
+ * Decodes the entry at `index`, which does not refer to the bytes afterwards. Throws RaftKvError "invalidArgument" if the
+ * bytes are no entry. The command is not checked.
+ */
+export function decodeEntry(index: LogIndex, bytes: Buffer): Entry {
+  let [term, kind] = [0, 0];
+  let commandStart = 0;
+  const members: Member[] = [];
+  const cursor = new MessageCursor(bytes);
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === integerTag(TERM)) {
+      const isFirst = cursor.at === 1;
+      term = cursor.integer();
+      // Further on, it is ignored as a part of the command.
+      if (isFirst) commandStart = cursor.at;
+    } else if (tag === integerTag(KIND)) kind = cursor.integer();
+    else if (tag === bytesTag(MEMBERS)) members.push(decodeMember(cursor.view()));
+    else cursor.skip(tag & 7);
+  }
+  counter("entry term", term);
+  if (kind === NOOP) return { index, term, payload: { kind: "noop" } };
+  if (kind === CONFIGURATION) {
+    return { index, term, payload: { kind: "configuration", configuration: checked(members) } };
+  }
+  const command = Buffer.allocUnsafe(bytes.length - commandStart);
+  bytes.copy(command, 0, commandStart);
+  return { index, term, payload: { kind: "command", command } };
+}
+
+function encodeMember({ id, address, voter }: Member): Buffer {
+  return encodeMessage([
+    [MEMBER_ID, id],
+    [MEMBER_ADDRESS, address],
+    [MEMBER_VOTER, voter ? 1 : 0],
+  ]);
+}
+
+function decodeMember(bytes: Buffer): Member {
+  let [id, address, voter] = [0, "", false];
+  const cursor = new MessageCursor(bytes);
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === integerTag(MEMBER_ID)) id = cursor.integer();
+    else if (tag === bytesTag(MEMBER_ADDRESS)) address = cursor.text();
+    else if (tag === integerTag(MEMBER_VOTER)) voter = cursor.integer() !== 0;
+    else cursor.skip(tag & 7);
+  }
+  return { id, address, voter };
+}
+
+function checked(configuration: Configuration): Configuration {
+  if (!configuration.some(({ voter }) => voter)) throw invalid("a configuration has no voters");
+  for (const [position, { id, address }] of configuration.entries()) {
+    counter("member id", id);
+    const before = configuration[position - 1];
+    if (before !== undefined && before.id >= id)
+      throw invalid("the ids in a configuration are not ascending");
+    if (address.length > MAX_ADDRESS_LENGTH || !ADDRESS.test(address)) {
+      throw invalid(`member ${id} has an invalid address`);
+    }
+  }
+  return configuration;
+}

@@ -1,0 +1,60 @@
+import { unreachable } from "../../base/assert.ts";
+
+/** Identifies a server of the cluster: 0, 1, 2, … "No server" is null, never a number. */
+export type ServerId = number;
+/** Raft's logical clock (§5.1): 0 before the first election; it only grows. */
+export type Term = number;
+/** The place of an entry in the log. The first entry has index 1; 0 means "before the first entry". */
+export type LogIndex = number;
+
+/** A member of the cluster, as a configuration entry describes it (configuration.ts). */
+export interface Member {
+  readonly id: ServerId;
+  /**
+   * The "host:port" where the others reach it, or "" for the address in the configuration file. The core never uses it.
+   */
+  readonly address: string;
+  /** Whether it counts in elections and commits. A non-voter only receives the log (dissertation §4.2.1). */
+  readonly voter: boolean;
+}
+
+/**
+ * What an entry contains. The core never looks inside a command, only at its size.
+ */
+export type Payload =
+  /** A new leader's first entry (Raft §8). It changes nothing; once it is committed, so is everything before it. */
+  | { readonly kind: "noop" }
+  /** The members of the cluster from here on. The state machine skips it. */
+  | { readonly kind: "configuration"; readonly configuration: readonly Member[] }
+  | { readonly kind: "command"; readonly command: Buffer };
+
+/** One entry of the replicated log (Raft figure 2). It never changes. */
+export interface Entry {
+  readonly index: LogIndex;
+  readonly term: Term;
+  readonly payload: Payload;
+}
+
+/** Approximate size of an id, a vote and an address. */
+const MEMBER_BYTES = 64;
+
+/** Approximate size of what surrounds a command: terms, ids and framing. */
+const ENTRY_OVERHEAD_BYTES = 32;
+
+/** Returns the approximate size of the entry in a message, in bytes. */
+export function entryByteLength(entry: Entry): number {
+  return ENTRY_OVERHEAD_BYTES + payloadByteLength(entry.payload);
+}
+
+function payloadByteLength(payload: Payload): number {
+  switch (payload.kind) {
+    case "noop":
+      return 0;
+    case "configuration":
+      return payload.configuration.length * MEMBER_BYTES;
+    case "command":
+      return payload.command.length;
+    default:
+      return unreachable(payload);
+  }
+}

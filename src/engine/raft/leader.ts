@@ -1,0 +1,216 @@
+/**
+ * What a leader does (Raft figure 2, "Rules for Servers", "Leaders"): it replicates its log, advances commitIndex,
+ * sends heartbeats, and steps down when it cannot reach a majority.
+ */
+import { assert, defined } from "../../base/assert.ts";
+import type { LogIndex, ServerId } from "./entry.ts";
+import type { AppendEntries, AppendEntriesReply } from "./message.ts";
+import { Progress } from "./progress.ts";
+import { majority, reachedByMajority } from "./quorum.ts";
+import { quickestVoters, reachesMajority } from "./reachability.ts";
+import { ReadRounds } from "./read-rounds.ts";
+import type { Leader } from "./role.ts";
+import { needsSnapshot, recordMatch, sendSnapshot } from "./snapshots.ts";
+import type { RaftState } from "./state.ts";
+import { tickTransfer } from "./transfer.ts";
+
+/** Makes the winner of an election the leader. Its first entry is a no-op of its own term (Raft §8). */
+export function becomeLeader(state: RaftState): void {
+  assert(state.role.kind === "candidate", `a ${state.role.kind} cannot become leader`);
+  const nextIndex = state.log.lastIndex + 1;
+  state.role = {
+    kind: "leader",
+    noopIndex: nextIndex,
+    progress: new Map(state.peers.map((peer) => [peer, new Progress(nextIndex, state.nowTick)])),
+    heartbeatElapsedTicks: 0,
+    reads: new ReadRounds(),
+    transfer: null,
+  };
+  state.events.push({ kind: "becameLeader", term: state.currentTerm });
+  state.append({ kind: "noop" });
+}
+
+export function tickLeader(state: RaftState, leader: Leader): void {
+  // Without this, a leader that is cut off would keep its clients waiting (dissertation §6.2).
+  if (!reachesMajority(state, leader)) {
+    state.stepDown(state.currentTerm, "noQuorum");
+    return;
+  }
+  tickTransfer(state, leader);
+  if (state.role !== leader) return;
+  leader.heartbeatElapsedTicks += 1;
+  if (leader.heartbeatElapsedTicks < state.options.heartbeatTicks) return;
+  for (const progress of leader.progress.values()) progress.paused = false;
+  sendHeartbeats(state, leader);
+}
+
+/** Sends a heartbeat to every follower. */
+export function sendHeartbeats(state: RaftState, leader: Leader): void {
+  leader.heartbeatElapsedTicks = 0;
+  leader.reads.begin();
+  if (leader.transfer !== null) leader.transfer.isDue = true;
+  for (const [peer, progress] of leader.progress) {
+    progress.lastHeartbeat = heartbeat(state, leader, progress);
+    sendAppendEntries(state, peer, progress, progress.lastHeartbeat);
+  }
+}
+
+/** Begins a read round: asks as many voters as a majority needs, this leader included, whether it still leads. */
+export function sendReadRound(state: RaftState, leader: Leader): void {
+  const { voters } = state.configurations;
+  const count = majority(voters.length) - Number(voters.includes(state.id));
+  for (const [voter, progress] of quickestVoters(state, leader).slice(0, count)) {
+    sendAppendEntries(state, voter, progress, heartbeat(state, leader, progress));
+  }
+}
+
+/** Returns an AppendEntries without entries, after an entry that is known to match, so that the follower accepts it. */
+function heartbeat(state: RaftState, leader: Leader, progress: Progress): AppendEntries {
+  return appendEntries(state, leader, heartbeatIndex(state, progress), 0);
+}
+
+/** Returns matchIndex. If the leader has discarded that entry it returns 0, where all logs match. */
+function heartbeatIndex(state: RaftState, { matchIndex }: Progress): LogIndex {
+  return matchIndex < state.log.base.index ? 0 : matchIndex;
+}
+
+/** Returns an AppendEntries with at most `maxEntries` entries after `prevLogIndex`. */
+function appendEntries(
+  state: RaftState,
+  leader: Leader,
+  prevLogIndex: LogIndex,
+  maxEntries: number,
+): AppendEntries {
+  return {
+    kind: "appendEntries",
+    term: state.currentTerm,
+    leaderId: state.id,
+    prevLogIndex,
+    prevLogTerm: defined(state.log.termAt(prevLogIndex), `a leader has no entry ${prevLogIndex}`),
+    entries:
+      maxEntries === 0 ? [] : state.log.slice(prevLogIndex + 1, maxEntries, state.options.maxBatchBytes),
+    leaderCommit: state.commitIndex,
+    round: leader.reads.latest,
+  };
+}
+
+function sendAppendEntries(
+  state: RaftState,
+  peer: ServerId,
+  progress: Progress,
+  request: AppendEntries,
+): void {
+  progress.sentCommit = Math.max(progress.sentCommit, Math.min(request.leaderCommit, lastIndexOf(request)));
+  state.send(peer, request);
+}
+
+/** Returns up to where the follower's log equals the leader's if it accepts the request. */
+function lastIndexOf(request: AppendEntries): LogIndex {
+  return request.prevLogIndex + request.entries.length;
+}
+
+/**
+ * Sends every follower the entries that it lacks, as far as its window allows. Called once per turn.
+ *
+ * Non-voters get committed entries only. If one held an entry that the voters lack, and the leader was lost, the non-voter
+ * would deny them its vote. But a voter that knows it as a voter, from a promotion that is not committed, may need that.
+ */
+export function replicate(state: RaftState, leader: Leader): void {
+  const { maxBatchEntries, maxInflight } = state.options;
+  const { voters } = state.configurations;
+  for (const [peer, progress] of leader.progress) {
+    const lastIndex = voters.includes(peer) ? state.log.lastIndex : state.commitIndex;
+    while (progress.canSend(maxInflight)) {
+      if (needsSnapshot(state, progress)) {
+        sendSnapshot(state, peer, progress);
+        break;
+      }
+      // A probe is sent even without entries: it finds out whether the logs match.
+      if (progress.state !== "probe" && progress.nextIndex > lastIndex) break;
+      const count = Math.max(0, Math.min(maxBatchEntries, lastIndex - progress.nextIndex + 1));
+      const request = appendEntries(state, leader, progress.nextIndex - 1, count);
+      progress.sent(request);
+      sendAppendEntries(state, peer, progress, request);
+    }
+    // An idle follower learns the new commitIndex at once, but only once per tick: while a client writes one value after
+    // the other, the next entries bring it, and a message after every write would be half of all messages.
+    const isIdle = !progress.paused && progress.inflight === 0 && progress.commitSentTick < state.nowTick;
+    if (isIdle && progress.sentCommit < Math.min(state.commitIndex, heartbeatIndex(state, progress))) {
+      progress.commitSentTick = state.nowTick;
+      sendAppendEntries(state, peer, progress, heartbeat(state, leader, progress));
+    }
+  }
+}
+
+export function handleAppendEntriesReply(
+  state: RaftState,
+  from: ServerId,
+  request: AppendEntries,
+  reply: AppendEntriesReply,
+): void {
+  const progress = state.progressAfter(from, request.term, reply.term);
+  if (progress === null) return;
+  const finished = progress.finish(request);
+  if (reply.term < state.currentTerm) return;
+  progress.lastContactTick = state.nowTick;
+  if (state.role.kind === "leader") state.role.reads.replied(progress, request.round);
+  progress.hasDiskSpace = !reply.diskFull;
+  // A follower that cannot store anything, or refused a snapshot, is tried again only with the next heartbeat.
+  if (progress.hasDiskSpace && !needsSnapshot(state, progress)) progress.paused = false;
+  const firstLost = reply.success ? null : progress.firstLostEntry(request, reply);
+  if (firstLost !== null) {
+    progress.lostEntries(firstLost - 1);
+    state.events.push({ kind: "followerLostEntries", followerId: from, matchIndex: firstLost - 1 });
+  } else if (reply.success) {
+    recordMatch(state, progress, lastIndexOf(request));
+    advanceCommitIndex(state);
+  } else if (
+    finished === "probe" ||
+    (progress.state === "replicate" && lastIndexOf(request) > progress.matchIndex)
+  ) {
+    // A late refusal is ignored if all entries of the request have arrived with another one since.
+    progress.backOff(nextIndexAfterRefusal(state, request, reply));
+  }
+}
+
+/** The follower was not reached, or did not reply in time. */
+export function handleAppendEntriesLost(state: RaftState, to: ServerId, request: AppendEntries): void {
+  const progress = state.progressOf(to, request.term);
+  if (progress === null) return;
+  const finished = progress.finish(request);
+  if (finished === "other" || (finished === "inflight" && lastIndexOf(request) <= progress.matchIndex))
+    return;
+  // Earlier requests may have arrived, so go back no further than this one.
+  progress.backOff(Math.min(progress.nextIndex, request.prevLogIndex + 1));
+  progress.paused = true;
+}
+
+/**
+ * Returns where to probe next. With a conflict, the leader steps back by a whole term instead of by one entry (Raft
+ * §5.3, end). A follower that only lacks disk space is sent the same entries again.
+ */
+function nextIndexAfterRefusal(
+  state: RaftState,
+  request: AppendEntries,
+  reply: AppendEntriesReply,
+): LogIndex {
+  if (reply.conflict === null) return request.prevLogIndex + (reply.diskFull ? 1 : 0);
+  const { index, term } = reply.conflict;
+  const afterTerm = state.log.firstIndexOfTerm(term + 1);
+  const leaderHasTerm = term > 0 && state.log.termAt(afterTerm - 1) === term;
+  return Math.max(1, Math.min(request.prevLogIndex, leaderHasTerm ? afterTerm : index));
+}
+
+/**
+ * Commits what a majority holds durably (Raft §5.3, §5.4.2). Only an entry of the leader's own term is committed by
+ * counting; earlier entries are committed with it. Raft figure 8 shows how an earlier entry on a majority can still be
+ * overwritten. The leader counts itself only as far as its own disk has written (R9).
+ */
+export function advanceCommitIndex(state: RaftState): void {
+  if (state.role.kind !== "leader" || state.commitIndex === state.log.lastIndex) return;
+  const { progress } = state.role;
+  const reached = reachedByMajority(state.configurations.voters, (voter) =>
+    voter === state.id ? state.durability.durableIndex : (progress.get(voter)?.matchIndex ?? 0),
+  );
+  if (reached > state.commitIndex && state.log.termAt(reached) === state.currentTerm) state.commitTo(reached);
+}

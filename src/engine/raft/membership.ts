@@ -1,0 +1,133 @@
+/**
+ * Membership changes, one server at a time (dissertation chapter 4). A leader refuses a change until
+ *
+ *   M1  its no-op is committed. Otherwise an earlier leader's uncommitted change could come back beside this one, and
+ *       the two majorities might not overlap (Ongaro, "bug in single-server membership changes", raft-dev, July 2015).
+ *   M2  the previous change is committed, so that configurations differ by one server at most.
+ *
+ * A configuration is in effect as soon as it is in the log, and final when it is committed. A new server starts as a
+ * non-voter and is promoted once it has caught up (M5). A leader that removes itself continues until that is committed,
+ * without counting itself, and then transfers leadership to another server (M4).
+ */
+import { unreachable } from "../../base/assert.ts";
+import {
+  type ChangeRefusal,
+  type Configuration,
+  type ConfigurationChange,
+  MAX_MEMBERS,
+  memberOf,
+  votersOf,
+} from "./configuration.ts";
+import type { LogIndex, ServerId, Term } from "./entry.ts";
+import { Progress } from "./progress.ts";
+import { hasMajority } from "./quorum.ts";
+import { isHeldByMajority, isReachable, reachesMajority } from "./reachability.ts";
+import type { Leader } from "./role.ts";
+import type { RaftState } from "./state.ts";
+
+/** "accepted" means in effect. The change is final when its entry comes back in `committed`. */
+export type ChangeResult =
+  | { readonly kind: "accepted"; readonly index: LogIndex; readonly term: Term }
+  | { readonly kind: "notLeader"; readonly leaderId: ServerId | null }
+  | { readonly kind: "diskFull" }
+  | { readonly kind: "refused"; readonly why: ChangeRefusal };
+
+/** Implements Raft.changeConfiguration. */
+export function changeConfiguration(state: RaftState, change: ConfigurationChange): ChangeResult {
+  const { role: leader } = state;
+  if (leader.kind !== "leader") return { kind: "notLeader", leaderId: state.leaderId };
+  if (state.diskFull) return { kind: "diskFull" };
+  const why = refusalOfAny(state, leader) ?? refusalOf(state, leader, change);
+  if (why !== null) return { kind: "refused", why };
+  const configuration = changed(state.configurations.latest, change);
+  const voters = votersOf(configuration);
+  if (!reachesMajority(state, leader, voters)) return { kind: "refused", why: "noQuorum" };
+  if (change.kind === "move" && !commitsWithout(state, leader, change.id))
+    return { kind: "refused", why: "noQuorum" };
+  if (!isHeldByMajority(state, leader, voters)) return { kind: "refused", why: "notReady" };
+  state.append({ kind: "configuration", configuration });
+  trackMembers(state, leader);
+  return { kind: "accepted", index: state.log.lastIndex, term: state.currentTerm };
+}
+
+/**
+ * Returns whether the leader reaches a majority without calling server `id`. A new address is used at once. If it were wrong, and
+ * the majority depended on it, no change could correct it.
+ */
+function commitsWithout(state: RaftState, { progress }: Leader, id: ServerId): boolean {
+  const others = [...progress].filter(([peer, each]) => peer !== id && isReachable(state, each));
+  return hasMajority(state.configurations.voters, new Set([state.id, ...others.map(([peer]) => peer)]));
+}
+
+/** Returns why no change at all is possible now, or null. */
+function refusalOfAny({ commitIndex, configurations }: RaftState, leader: Leader): ChangeRefusal | null {
+  if (commitIndex < leader.noopIndex) return "notReady";
+  if (configurations.latestIndex > commitIndex) return "inProgress";
+  return leader.transfer === null ? null : "transferring";
+}
+
+/** Returns why this change is not possible, or null. */
+function refusalOf(state: RaftState, leader: Leader, change: ConfigurationChange): ChangeRefusal | null {
+  const { latest, voters } = state.configurations;
+  const member = memberOf(latest, change.id);
+  switch (change.kind) {
+    case "add": {
+      if (member !== null) return "member";
+      const isTaken = change.address !== "" && latest.some(({ address }) => address === change.address);
+      if (isTaken) return "addressTaken";
+      return latest.length < MAX_MEMBERS ? null : "tooMany";
+    }
+    case "promote":
+      if (member === null) return "unknownMember";
+      if (member.voter) return "voter";
+      return isCaughtUp(state, leader.progress.get(change.id)) ? null : "notCaughtUp";
+    case "move":
+      if (member === null) return "unknownMember";
+      return latest.some((other) => other !== member && other.address === change.address)
+        ? "addressTaken"
+        : null;
+    case "remove":
+      if (member === null) return "unknownMember";
+      return member.voter && voters.length === 1 ? "lastVoter" : null;
+    default:
+      return unreachable(change);
+  }
+}
+
+/** Returns whether a follower responds and would keep up as a voter (catch-up.ts). */
+function isCaughtUp(state: RaftState, progress: Progress | undefined): boolean {
+  if (progress === undefined || !isReachable(state, progress)) return false;
+  return progress.catchUp.isWithin(state.options.electionTimeoutMinTicks, state.nowTick);
+}
+
+function changed(configuration: Configuration, change: ConfigurationChange): Configuration {
+  const { id } = change;
+  switch (change.kind) {
+    case "add":
+      return [...configuration, { id, address: change.address, voter: false }].toSorted(
+        (a, b) => a.id - b.id,
+      );
+    case "promote":
+      return configuration.map((member) => (member.id === id ? { ...member, voter: true } : member));
+    case "move":
+      return configuration.map((member) =>
+        member.id === id ? { ...member, address: change.address } : member,
+      );
+    case "remove":
+      return configuration.filter((member) => member.id !== id);
+    default:
+      return unreachable(change);
+  }
+}
+
+/** Keeps one Progress for every other member. A new member counts as unreachable until it replies. */
+function trackMembers(state: RaftState, { progress }: Leader): void {
+  const { peers } = state;
+  for (const peer of progress.keys()) if (!peers.includes(peer)) progress.delete(peer);
+  for (const peer of peers) {
+    if (progress.has(peer)) continue;
+    const added = new Progress(state.log.lastIndex + 1, state.nowTick);
+    added.lastContactTick = -Infinity;
+    progress.set(peer, added);
+  }
+}

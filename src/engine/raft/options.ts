@@ -1,0 +1,32 @@
+import { assert } from "../../base/assert.ts";
+import type { ServerId } from "./entry.ts";
+
+/** Settings of one server's core. Times are in ticks; the driver decides how long a tick lasts. */
+export interface RaftOptions {
+  readonly id: ServerId;
+  /** Election timeouts are drawn at random from min to max, both included (Raft §5.2, §9.3). */
+  readonly electionTimeoutMinTicks: number;
+  readonly electionTimeoutMaxTicks: number;
+  readonly heartbeatTicks: number;
+  /** Limits of one AppendEntries. An entry larger than maxBatchBytes is sent alone. */
+  readonly maxBatchEntries: number;
+  /** Also limits the committed entries of one batch, since a single entry may hold thousands of writes. */
+  readonly maxBatchBytes: number;
+  /** How many AppendEntries with entries may be outstanding to one follower. */
+  readonly maxInflight: number;
+  /** How many committed entries one batch returns. Applying a long log in one go would delay heartbeats. */
+  readonly maxCommittedPerBatch: number;
+  /** Returns a random whole number from min to max, both included. */
+  readonly randomInt: (min: number, max: number) => number;
+}
+
+export function checkOptions(options: RaftOptions): void {
+  const { electionTimeoutMinTicks: min, electionTimeoutMaxTicks: max } = options;
+  assert(
+    options.heartbeatTicks >= 1 && options.heartbeatTicks < min,
+    "heartbeats must be more frequent than election timeouts",
+  );
+  assert(min < max, "election timeouts must vary");
+  assert(options.maxBatchEntries >= 1 && options.maxInflight >= 1, "batches and windows hold at least one");
+  assert(options.maxCommittedPerBatch >= 1, "a batch applies at least one entry");
+}

@@ -1,0 +1,147 @@
+import { assert } from "../../base/assert.ts";
+import { remove } from "../../base/remove.ts";
+import { CatchUp } from "./catch-up.ts";
+import type { LogIndex } from "./entry.ts";
+import type { AppendEntries, AppendEntriesReply, InstallSnapshot } from "./message.ts";
+
+/**
+ * What a leader knows about one follower: nextIndex and matchIndex of Raft figure 2, and how to send it the log.
+ *
+ * - `probe`: it is not known where the logs differ. The leader sends one AppendEntries at a time, at nextIndex.
+ * - `replicate`: the logs match. nextIndex runs ahead of the replies, and several AppendEntries are outstanding.
+ * - `snapshot`: the follower needs entries that the leader has discarded. One InstallSnapshot is outstanding.
+ *
+ *   probe      accepted up to nextIndex - 1 ------------> replicate
+ *   replicate  an AppendEntries was refused or lost ----> probe
+ *   snapshot   installed -------------------------------> replicate
+ *   snapshot   refused or lost -------------------------> probe
+ */
+export class Progress {
+  /** The follower durably holds the log up to here. It only grows, except in `lostEntries`. 0: nothing is known. */
+  matchIndex: LogIndex = 0;
+  /** The next entry to send, always after matchIndex. */
+  nextIndex: LogIndex;
+  state: "probe" | "replicate" | "snapshot" = "probe";
+  /** Outstanding AppendEntries with entries. */
+  readonly #inflight: AppendEntries[] = [];
+  /** The outstanding AppendEntries of state `probe`, or null. */
+  probe: AppendEntries | null = null;
+  lastHeartbeat: AppendEntries | null = null;
+  /** The outstanding InstallSnapshot of state `snapshot`, or null. */
+  #snapshot: InstallSnapshot | null = null;
+  /**
+   * Send only heartbeats until the next one is due. So a follower that is down, or refuses everything, costs little.
+   */
+  paused = false;
+  /** The largest commit index that the follower can have learned from what it was sent. */
+  sentCommit: LogIndex = 0;
+  /** When it was last sent a message only to report the commit index; -Infinity: never. */
+  commitSentTick = -Infinity;
+  /**
+   * When it last replied in this term, at first when the term began. -Infinity: a new member that has never replied.
+   */
+  lastContactTick: number;
+  /** The latest read round (read-rounds.ts) that it has replied to in this term; -1: it has not replied yet. */
+  confirmedRound = -1;
+  /** Orders the replies to a read round by arrival: lower is earlier. */
+  confirmedOrder = 0;
+  readonly catchUp: CatchUp;
+  /** Whether it had free disk space when it last replied; false before the first reply. */
+  hasDiskSpace = false;
+
+  constructor(nextIndex: LogIndex, nowTick: number) {
+    this.nextIndex = nextIndex;
+    this.lastContactTick = nowTick;
+    this.catchUp = new CatchUp(nextIndex - 1, nowTick);
+  }
+
+  /** How many AppendEntries with entries are outstanding. */
+  get inflight(): number {
+    return this.#inflight.length;
+  }
+
+  /** The last entry that the follower holds durably, or will hold after the outstanding snapshot. */
+  get promisedIndex(): LogIndex {
+    return Math.max(this.matchIndex, this.#snapshot?.snapshot.index ?? 0);
+  }
+
+  /** Returns whether another AppendEntries may be sent now, heartbeats apart. */
+  canSend(maxInflight: number): boolean {
+    if (this.paused || this.state === "snapshot") return false;
+    return this.state === "probe" ? this.probe === null : this.inflight < maxInflight;
+  }
+
+  sent(request: AppendEntries): void {
+    if (request.entries.length > 0) this.#inflight.push(request);
+    if (this.state === "probe") this.probe = request;
+    else this.nextIndex = request.prevLogIndex + request.entries.length + 1;
+  }
+
+  sentSnapshot(request: InstallSnapshot): void {
+    this.#enter("snapshot");
+    this.#snapshot = request;
+  }
+
+  /** Records that a snapshot was answered or lost. Returns false if it was no longer outstanding. */
+  finishSnapshot(request: InstallSnapshot): boolean {
+    if (this.#snapshot !== request) return false;
+    this.#enter("probe");
+    return true;
+  }
+
+  /**
+   * Records that a request was answered or lost, and returns what it was. "other" is a heartbeat, a second reply to the
+   * same request, or a request from before a snapshot: it shows only that the follower responds.
+   */
+  finish(request: AppendEntries): "probe" | "inflight" | "other" {
+    const wasInflight = remove(this.#inflight, request);
+    if (this.state === "snapshot") return "other";
+    if (this.probe !== request) return wasInflight ? "inflight" : "other";
+    this.probe = null;
+    return "probe";
+  }
+
+  /**
+   * Returns the first entry that the follower had acknowledged and no longer has, if its refusal proves that, or null.
+   * Only a refusal of the last heartbeat does: an older request may have been sent before those entries matched (R5).
+   */
+  firstLostEntry(request: AppendEntries, { conflict }: AppendEntriesReply): LogIndex | null {
+    if (request !== this.lastHeartbeat || conflict === null) return null;
+    return conflict.index <= this.matchIndex ? conflict.index : null;
+  }
+
+  /** Records that the follower durably holds the log up to `index`. */
+  matched(index: LogIndex): void {
+    this.matchIndex = Math.max(this.matchIndex, index);
+    this.nextIndex = Math.max(this.nextIndex, this.matchIndex + 1);
+    if (this.state === "snapshot") return;
+    // The success of a heartbeat does not answer the question of an outstanding probe after it.
+    const isBeforeProbe = this.probe !== null && index <= this.probe.prevLogIndex;
+    if (!isBeforeProbe && this.matchIndex + 1 === this.nextIndex) this.#enter("replicate");
+  }
+
+  /**
+   * Probes again from `nextIndex`, or from the first entry that is not known to match. If that is where the last probe
+   * was, the next one waits for a heartbeat: a follower that refuses everything would be asked without pause.
+   */
+  backOff(nextIndex: LogIndex): void {
+    const previous = this.nextIndex;
+    this.nextIndex = Math.max(nextIndex, this.matchIndex + 1);
+    if (this.nextIndex === previous) this.paused = true;
+    this.#enter("probe");
+  }
+
+  /** Records that the follower has lost acknowledged entries, and holds the log only up to `matchIndex`. */
+  lostEntries(matchIndex: LogIndex): void {
+    assert(matchIndex < this.matchIndex, "entries are lost only where they matched");
+    this.matchIndex = matchIndex;
+    this.nextIndex = matchIndex + 1;
+    this.#enter("probe");
+  }
+
+  #enter(state: "probe" | "replicate" | "snapshot"): void {
+    this.state = state;
+    this.probe = null;
+    this.#snapshot = null;
+  }
+}

@@ -1,0 +1,337 @@
+/**
+ * The consensus core: one server's side of Raft. It has no I/O, clock or randomness of its own, so equal inputs give
+ * equal outputs. In each turn of the event loop the driver (src/engine/node/) passes all new inputs to the methods of `Raft`,
+ * then takes one batch of effects. batch.ts says in which order the driver must carry them out.
+ *
+ *   requests, replies, proposals, ticks, "persisted"  -->  Raft  -->  messages, writes, committed entries
+ *
+ * Where to find the parts of the paper:
+ *
+ *   state of a server (figure 2)                     state.ts, log.ts, role.ts
+ *   nextIndex, matchIndex                            progress.ts
+ *   elections, RequestVote                           election.ts
+ *   AppendEntries: the leader, commitIndex           leader.ts
+ *   AppendEntries: the receiver                      follower.ts
+ *   log compaction, InstallSnapshot                  snapshots.ts
+ *   cluster membership changes                       membership.ts, configuration.ts
+ *   linearizable reads                               reads.ts, read-rounds.ts
+ *   leadership transfer, TimeoutNow                  transfer.ts
+ *   "durable before a message that depends on it"    durability.ts
+ *
+ * Comments cite "Raft", the extended version of Ongaro and Ousterhout, "In Search of an Understandable Consensus
+ * Algorithm", and "dissertation", Ongaro, "Consensus: Bridging Theory and Practice". Codes such as E2 stand for the
+ * correctness rules in src/README.md.
+ */
+import { assert, unreachable } from "../../base/assert.ts";
+import type { Batch, ReadId, RpcId } from "./batch.ts";
+import type { Configuration, ConfigurationChange } from "./configuration.ts";
+import {
+  announceCandidacy,
+  handleRequestVote,
+  handleRequestVoteReply,
+  handleTimeoutNow,
+  tickElection,
+} from "./election.ts";
+import type { Entry, LogIndex, Payload, ServerId, Term } from "./entry.ts";
+import { handleAppendEntries } from "./follower.ts";
+import {
+  advanceCommitIndex,
+  handleAppendEntriesLost,
+  handleAppendEntriesReply,
+  replicate,
+  sendHeartbeats,
+  tickLeader,
+} from "./leader.ts";
+import { changeConfiguration, type ChangeResult } from "./membership.ts";
+import type { Reply, Request } from "./message.ts";
+import { checkOptions, type RaftOptions } from "./options.ts";
+import type { PersistentState } from "./persistent-state.ts";
+import { replicatedIndex } from "./reachability.ts";
+import { read, type ReadResult, serveReads } from "./reads.ts";
+import type { Leader, Role } from "./role.ts";
+import type { SnapshotPosition } from "./snapshot-position.ts";
+import {
+  compact,
+  handleInstallSnapshot,
+  handleInstallSnapshotLost,
+  handleInstallSnapshotReply,
+} from "./snapshots.ts";
+import { RaftState } from "./state.ts";
+import {
+  continueTransfer,
+  handleTimeoutNowReply,
+  transferLeadership,
+  type TransferResult,
+} from "./transfer.ts";
+
+/** "accepted" means appended to the leader's log. The proposal is committed when it comes back in `committed`. */
+export type ProposeResult =
+  | { readonly kind: "accepted"; readonly index: LogIndex; readonly term: Term }
+  | { readonly kind: "notLeader"; readonly leaderId: ServerId | null }
+  /** This server leads, but has no free disk space. */
+  | { readonly kind: "diskFull" }
+  /** This server leads, but its disk hangs. */
+  | { readonly kind: "diskStalled" }
+  /** This server is transferring leadership to `to`. Nothing was appended. */
+  | { readonly kind: "transferring"; readonly to: ServerId };
+
+/** A server's state at one moment. */
+export interface RaftStatus {
+  readonly id: ServerId;
+  readonly role: Role["kind"];
+  readonly currentTerm: Term;
+  readonly votedFor: ServerId | null;
+  readonly leaderId: ServerId | null;
+  readonly commitIndex: LogIndex;
+  /** The first entry that the log still holds. Earlier ones were discarded, because the snapshot replaces them. */
+  readonly firstLogIndex: LogIndex;
+  readonly lastLogIndex: LogIndex;
+  /** Up to here the log is durable on this server. */
+  readonly durableIndex: LogIndex;
+  /**
+   * On a leader, the index of its no-op, otherwise null. A leader that has applied it has the latest committed state.
+   */
+  readonly noopIndex: LogIndex | null;
+  /** The position of the newest snapshot; 0 if there is none. */
+  readonly snapshotIndex: LogIndex;
+  readonly diskFull: boolean;
+  readonly diskStalled: boolean;
+  /** It started with an empty disk and takes no part in elections until it has caught up. */
+  readonly abstains: boolean;
+  /** The latest configuration in the log, committed or not. Empty: the server waits to be added to a cluster. */
+  readonly configuration: Configuration;
+  /** The index of that configuration's entry; 0 if the server was created with it. */
+  readonly configurationIndex: LogIndex;
+  /** The server to which this leader is transferring leadership, or null. */
+  readonly transferTo: ServerId | null;
+}
+
+export class Raft {
+  readonly #state: RaftState;
+  /** Committed entries up to here were returned in a batch, or are part of a snapshot that was. */
+  #returnedIndex: LogIndex;
+  readonly #disk = { isFull: false, isStalled: false };
+
+  /** Starts a server with what it recovered from disk. Its state machine must hold the state of the snapshot. */
+  constructor(options: RaftOptions, recovered: PersistentState) {
+    checkOptions(options);
+    this.#state = new RaftState(options, recovered);
+    this.#returnedIndex = recovered.snapshot.index;
+  }
+
+  /**
+   * Advances the time by one tick. Returns false if the next turn has nothing to do because of it: on most ticks of a
+   * follower, only its election timer advances.
+   */
+  tick(): boolean {
+    const state = this.#state;
+    state.nowTick += 1;
+    if (state.role.kind !== "leader") return tickElection(state);
+    tickLeader(state, state.role);
+    return true;
+  }
+
+  /**
+   * Call this instead of `tick` after the process has been suspended. The missed ticks do not count, because messages
+   * may have arrived meanwhile that were not read yet (E11). A leader sends the heartbeats that are overdue.
+   */
+  stalled(): void {
+    if (this.#state.role.kind === "leader") sendHeartbeats(this.#state, this.#state.role);
+  }
+
+  /** Handles a request from a peer. The reply comes in this batch or a later one, with the same `rpc`. */
+  handleRequest(rpc: RpcId, request: Request): void {
+    switch (request.kind) {
+      case "requestVote":
+        return handleRequestVote(this.#state, rpc, request);
+      case "appendEntries":
+        return handleAppendEntries(this.#state, rpc, request);
+      case "installSnapshot":
+        return handleInstallSnapshot(this.#state, rpc, request);
+      case "timeoutNow":
+        return handleTimeoutNow(this.#state, rpc, request);
+      default:
+        return unreachable(request);
+    }
+  }
+
+  /** Handles the reply of `from` to `request`, which must be the same object that a batch contained. */
+  handleReply(from: ServerId, request: Request, reply: Reply): void {
+    if (request.kind === "requestVote" && reply.kind === "requestVoteReply") {
+      handleRequestVoteReply(this.#state, from, request, reply);
+    } else if (request.kind === "appendEntries" && reply.kind === "appendEntriesReply") {
+      handleAppendEntriesReply(this.#state, from, request, reply);
+    } else if (request.kind === "timeoutNow" && reply.kind === "timeoutNowReply") {
+      handleTimeoutNowReply(this.#state, from, request, reply);
+    } else {
+      const matching = request.kind === "installSnapshot" && reply.kind === "installSnapshotReply";
+      assert(matching, "a reply of another kind");
+      handleInstallSnapshotReply(this.#state, from, request, reply);
+    }
+  }
+
+  /** Reports that `request` will get no reply. For every request the driver calls either this or handleReply. */
+  handleLost(to: ServerId, request: Request): void {
+    if (request.kind === "appendEntries") handleAppendEntriesLost(this.#state, to, request);
+    else if (request.kind === "installSnapshot") handleInstallSnapshotLost(this.#state, to, request);
+  }
+
+  /** Appends a command to the leader's log. */
+  propose(command: Payload & { readonly kind: "command" }): ProposeResult {
+    const state = this.#state;
+    if (state.role.kind !== "leader") return { kind: "notLeader", leaderId: state.leaderId };
+    if (this.#disk.isStalled) return { kind: "diskStalled" };
+    if (state.diskFull) return { kind: "diskFull" };
+    if (state.role.transfer !== null) return { kind: "transferring", to: state.role.transfer.to };
+    state.append(command);
+    return { kind: "accepted", index: state.log.lastIndex, term: state.currentTerm };
+  }
+
+  /** Adds, promotes or removes a member (membership.ts). */
+  changeConfiguration(change: ConfigurationChange): ChangeResult {
+    return changeConfiguration(this.#state, change);
+  }
+
+  /**
+   * Requests the index that a server must have applied to answer a linearizable read (reads.ts). The outcome comes in
+   * `reads` of the next batch or a later one.
+   */
+  read(id: ReadId): ReadResult {
+    return read(this.#state, id);
+  }
+
+  /** Transfers leadership to `to`, or, if that is null, to the follower with the longest log (transfer.ts). */
+  transferLeadership(to: ServerId | null): TransferResult {
+    return transferLeadership(this.#state, to);
+  }
+
+  /** Reports that all writes up to `sequence` are durable. */
+  persisted(sequence: number): void {
+    this.#state.durability.persisted(sequence);
+    this.#state.releaseReplies();
+    announceCandidacy(this.#state);
+    advanceCommitIndex(this.#state);
+  }
+
+  /**
+   * Reports that a snapshot of the applied state after the entry at `snapshot` is complete, under a temporary name. The
+   * core discards entries up to `through`, at most snapshot.index, and a write "compact" gives the snapshot its final
+   * name. Returns false if there is a snapshot at least as new. Then the driver must delete this one.
+   */
+  compact(snapshot: SnapshotPosition, through: LogIndex): boolean {
+    assert(
+      snapshot.index <= this.#returnedIndex,
+      `a snapshot at ${snapshot.index}, which has not been applied`,
+    );
+    return compact(this.#state, snapshot, through);
+  }
+
+  /**
+   * On a leader, the last entry that all reachable followers hold, or will hold after the snapshot that they are being sent.
+   * Infinity if there are none.
+   */
+  get replicatedIndex(): LogIndex {
+    const { role } = this.#state;
+    return role.kind === "leader" ? replicatedIndex(this.#state, role) : Infinity;
+  }
+
+  /**
+   * Reports that writes wait for free disk space, or no longer do. While they wait, this server accepts no proposals,
+   * refuses at once what it cannot save, and takes no part in elections. A leader transfers leadership to a follower
+   * that has space.
+   */
+  setDiskFull(full: boolean): void {
+    this.#disk.isFull = full;
+    this.#diskChanged();
+  }
+
+  /** Reports that a write hangs, or no longer does. For the protocol, that is a full disk: nothing can be saved for now. */
+  setDiskStalled(stalled: boolean): void {
+    this.#disk.isStalled = stalled;
+    this.#diskChanged();
+  }
+
+  #diskChanged(): void {
+    this.#state.diskFull = this.#disk.isFull || this.#disk.isStalled;
+    this.#state.releaseReplies();
+  }
+
+  /** Returns the effects of all inputs since the last call. */
+  takeBatch(): Batch {
+    const state = this.#state;
+    if (state.role.kind === "leader") lead(state, state.role);
+    state.endAbstention();
+    const { requests, replies, reads, events, toInstall: install } = state;
+    state.requests = [];
+    state.replies = [];
+    state.reads = [];
+    state.events = [];
+    state.toInstall = null;
+    if (install !== null) this.#returnedIndex = install.index;
+    const persist = state.durability.take();
+    return { requests, replies, events, persist, install, reads, committed: this.#takeCommitted() };
+  }
+
+  #takeCommitted(): readonly Entry[] {
+    const { log, commitIndex, options } = this.#state;
+    const count = Math.min(commitIndex - this.#returnedIndex, options.maxCommittedPerBatch);
+    if (count === 0) return [];
+    const entries = log.slice(this.#returnedIndex + 1, count, options.maxBatchBytes);
+    this.#returnedIndex += entries.length;
+    return entries;
+  }
+
+  /** Whether there are committed entries that did not fit into the last batch. */
+  get hasMore(): boolean {
+    return this.#returnedIndex < this.#state.commitIndex;
+  }
+
+  /** Returns the term at `index`; 0 at index 0; null for discarded entries and after the last one. */
+  termAt(index: LogIndex): Term | null {
+    return this.#state.log.termAt(index);
+  }
+
+  /** Returns an entry from firstLogIndex to lastLogIndex. Only for checks and reports. */
+  entryAt(index: LogIndex): Entry {
+    return this.#state.log.entryAt(index);
+  }
+
+  /**
+   * Returns the configuration as of the entry at `index`, which is not before the newest snapshot. Empty if it is not
+   * known.
+   */
+  configurationAt(index: LogIndex): Configuration {
+    return this.#state.configurations.at(index);
+  }
+
+  status(): RaftStatus {
+    const { id, role, currentTerm, votedFor, leaderId, commitIndex, log, durability } = this.#state;
+    const { snapshot, abstains, configurations } = this.#state;
+    return {
+      id,
+      role: role.kind,
+      currentTerm,
+      votedFor,
+      leaderId,
+      commitIndex,
+      firstLogIndex: log.base.index + 1,
+      lastLogIndex: log.lastIndex,
+      durableIndex: durability.durableIndex,
+      noopIndex: role.kind === "leader" ? role.noopIndex : null,
+      snapshotIndex: snapshot.index,
+      diskFull: this.#disk.isFull,
+      diskStalled: this.#disk.isStalled,
+      abstains,
+      configuration: configurations.latest,
+      configurationIndex: configurations.latestIndex,
+      transferTo: role.kind === "leader" ? (role.transfer?.to ?? null) : null,
+    };
+  }
+}
+
+/** Does what a leader does once per turn. */
+function lead(state: RaftState, leader: Leader): void {
+  serveReads(state, leader);
+  replicate(state, leader);
+  continueTransfer(state, leader);
+}

@@ -1,0 +1,87 @@
+/**
+ * Snapshots (Raft §7 and figure 13). A server discards log entries that a snapshot of its own state replaces. A
+ * follower that needs one of the discarded entries gets the leader's newest snapshot instead:
+ *
+ *   1. The leader sends InstallSnapshot when the entry before nextIndex is gone from its log.
+ *   2. The follower ignores a snapshot of which it has committed everything. If its log already holds the snapshot's
+ *      last entry, it only advances its commitIndex. Otherwise the snapshot replaces its state and its whole log.
+ *   3. Once that is durable, the follower replies, and the leader continues with AppendEntries after the snapshot. If
+ *      the follower refuses or does not reply, the leader tries again with the next heartbeat.
+ *
+ * The driver transfers the data (see InstallSnapshot in message.ts).
+ */
+import { assert } from "../../base/assert.ts";
+import type { RpcId } from "./batch.ts";
+import type { LogIndex, ServerId } from "./entry.ts";
+import { acceptLeader } from "./follower.ts";
+import type { InstallSnapshot, InstallSnapshotReply } from "./message.ts";
+import type { Progress } from "./progress.ts";
+import type { SnapshotPosition } from "./snapshot-position.ts";
+import type { RaftState } from "./state.ts";
+
+/** Implements Raft.compact. */
+export function compact(state: RaftState, snapshot: SnapshotPosition, through: LogIndex): boolean {
+  if (snapshot.index <= state.snapshot.index) return false;
+  assert(state.log.termAt(snapshot.index) === snapshot.term, `snapshot ${snapshot.index} of another history`);
+  assert(
+    through <= snapshot.index,
+    `entries up to ${through} cannot go with a snapshot at ${snapshot.index}`,
+  );
+  state.compact(snapshot, Math.max(through, state.log.base.index));
+  return true;
+}
+
+/** Returns whether the entry before nextIndex was discarded, so that AppendEntries cannot name its term. */
+export function needsSnapshot(state: RaftState, { nextIndex }: Progress): boolean {
+  return nextIndex <= state.log.base.index;
+}
+
+export function sendSnapshot(state: RaftState, to: ServerId, progress: Progress): void {
+  const { currentTerm: term, id: leaderId, snapshot } = state;
+  const configuration = state.configurations.at(snapshot.index);
+  const request: InstallSnapshot = { kind: "installSnapshot", term, leaderId, snapshot, configuration };
+  progress.sentSnapshot(request);
+  state.send(to, request);
+}
+
+export function handleInstallSnapshot(state: RaftState, rpc: RpcId, request: InstallSnapshot): void {
+  const { snapshot } = request;
+  const success = acceptLeader(state, request, [snapshot]);
+  const reply = { kind: "installSnapshotReply", term: state.currentTerm, success } as const;
+  if (!success) {
+    state.replyWhenDurable(rpc, reply);
+    return;
+  }
+  if (snapshot.index > state.commitIndex) {
+    if (state.log.matches(snapshot)) state.commitTo(snapshot.index);
+    else state.install(snapshot, request.configuration);
+  }
+  state.replyWhenDurable(rpc, reply, snapshot.index);
+}
+
+export function handleInstallSnapshotReply(
+  state: RaftState,
+  from: ServerId,
+  request: InstallSnapshot,
+  reply: InstallSnapshotReply,
+): void {
+  const progress = state.progressAfter(from, request.term, reply.term);
+  if (progress === null) return;
+  const wasOutstanding = progress.finishSnapshot(request);
+  if (reply.term < state.currentTerm) return;
+  progress.lastContactTick = state.nowTick;
+  if (reply.success) recordMatch(state, progress, request.snapshot.index);
+  else if (wasOutstanding) progress.paused = true;
+}
+
+/** Records that a follower durably holds the log up to `index`. */
+export function recordMatch(state: RaftState, progress: Progress, index: LogIndex): void {
+  progress.matched(index);
+  progress.catchUp.advance(progress.matchIndex, state.log.lastIndex, state.nowTick);
+}
+
+/** The follower was not reached, or did not reply in time. */
+export function handleInstallSnapshotLost(state: RaftState, to: ServerId, request: InstallSnapshot): void {
+  const progress = state.progressOf(to, request.term);
+  if (progress?.finishSnapshot(request) === true) progress.paused = true;
+}

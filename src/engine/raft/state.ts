@@ -1,0 +1,297 @@
+import { assert, unreachable } from "../../base/assert.ts";
+import type { OutgoingReply, OutgoingRequest, ReadOutcome, RpcId } from "./batch.ts";
+import type { Configuration } from "./configuration.ts";
+import { ConfigurationHistory } from "./configuration-history.ts";
+import { Durability } from "./durability.ts";
+import type { Entry, LogIndex, Payload, ServerId, Term } from "./entry.ts";
+import type { RaftEvent, StepDownReason } from "./event.ts";
+import { Log } from "./log.ts";
+import type { Reply, Request } from "./message.ts";
+import type { RaftOptions } from "./options.ts";
+import type { PersistentState } from "./persistent-state.ts";
+import type { Progress } from "./progress.ts";
+import type { Role } from "./role.ts";
+import type { SnapshotPosition } from "./snapshot-position.ts";
+
+/**
+ * How much one message can raise currentTerm. Elections never get this far, but a mistyped request may carry the
+ * largest possible number, after which there would be no term left for another election. Any term that fits the int32
+ * of the original contract is adopted at once.
+ */
+const MAX_TERM_INCREASE = 2 ** 31;
+
+/** A reply that waits until the group `afterSequence` is durable. */
+interface PendingReply extends OutgoingReply {
+  readonly afterSequence: number;
+}
+
+/**
+ * The state of one server (Raft figure 2), and the operations that keep its parts consistent: term and vote are saved
+ * whenever they change, the log on disk follows the log in memory, and a reply leaves only when what it claims is
+ * durable. The rules of Raft are in the files for elections, replication and so on, which use these operations.
+ */
+export class RaftState {
+  readonly options: RaftOptions;
+  readonly log: Log;
+  readonly durability: Durability;
+  readonly configurations: ConfigurationHistory;
+
+  #currentTerm: Term;
+  #votedFor: ServerId | null;
+  #abstainsUntil: SnapshotPosition | null;
+  #snapshot: SnapshotPosition;
+  #commitIndex: LogIndex;
+  #electionTimeoutTicks = 0;
+
+  role: Role = { kind: "follower", leaderId: null };
+  /** Ticks since the server started. */
+  nowTick = 0;
+  electionElapsedTicks = 0;
+  /** Nothing more becomes durable here until there is free disk space again. */
+  diskFull = false;
+
+  /** The contents of the next batch (batch.ts). */
+  requests: OutgoingRequest[] = [];
+  replies: OutgoingReply[] = [];
+  reads: ReadOutcome[] = [];
+  events: RaftEvent[] = [];
+  toInstall: SnapshotPosition | null = null;
+  #pendingReplies: PendingReply[] = [];
+
+  constructor(options: RaftOptions, recovered: PersistentState) {
+    const { hardState, log, snapshot } = recovered;
+    this.options = options;
+    this.log = new Log(log.base, log.entries);
+    this.durability = new Durability(this.log.lastIndex);
+    this.configurations = new ConfigurationHistory(recovered);
+    this.#currentTerm = hardState.currentTerm;
+    this.#votedFor = hardState.votedFor;
+    this.#abstainsUntil = hardState.abstainsUntil;
+    this.#snapshot = snapshot;
+    this.#commitIndex = snapshot.index;
+    assert(this.log.lastTerm <= this.#currentTerm, "the log is ahead of the saved term");
+    assert(this.log.base.index <= snapshot.index, "entries are missing between the snapshot and the log");
+    assert(
+      this.log.termAt(snapshot.index) === snapshot.term,
+      "the log does not hold the entry of its snapshot",
+    );
+    this.commitTo(recovered.commitIndex ?? 0);
+    this.resetElectionTimer();
+  }
+
+  get id(): ServerId {
+    return this.options.id;
+  }
+  /** All other members of the latest configuration. */
+  get peers(): readonly ServerId[] {
+    return this.configurations.latest.map(({ id }) => id).filter((id) => id !== this.id);
+  }
+  /** Whether this server is a voter of the latest configuration. */
+  get isVoter(): boolean {
+    return this.configurations.voters.includes(this.id);
+  }
+  get currentTerm(): Term {
+    return this.#currentTerm;
+  }
+  get votedFor(): ServerId | null {
+    return this.#votedFor;
+  }
+  get commitIndex(): LogIndex {
+    return this.#commitIndex;
+  }
+  /** The newest snapshot, or ORIGIN. It is not before the log's base and not after commitIndex. */
+  get snapshot(): SnapshotPosition {
+    return this.#snapshot;
+  }
+  /** Whether this server takes no part in elections, because it has not caught up yet (HardState.abstainsUntil). */
+  get abstains(): boolean {
+    return this.#abstainsUntil !== null;
+  }
+  get leaderId(): ServerId | null {
+    if (this.role.kind === "leader") return this.id;
+    return this.role.kind === "follower" ? this.role.leaderId : null;
+  }
+  get electionTimedOut(): boolean {
+    return this.electionElapsedTicks >= this.#electionTimeoutTicks;
+  }
+
+  /** Returns the progress of `peer` if this server still leads `term` and `peer` is a member, or null. */
+  progressOf(peer: ServerId, term: Term): Progress | null {
+    if (this.role.kind !== "leader" || term !== this.#currentTerm) return null;
+    return this.role.progress.get(peer) ?? null;
+  }
+
+  /**
+   * Handles the term of a reply to a request that this server sent as leader of `term`. Returns the progress of `peer`,
+   * or null if the reply no longer matters or its higher term made this server step down.
+   */
+  progressAfter(peer: ServerId, term: Term, replyTerm: Term): Progress | null {
+    if (replyTerm <= this.#currentTerm) return this.progressOf(peer, term);
+    this.stepDown(replyTerm, "higherTerm");
+    return null;
+  }
+
+  /** Restarts the timer with a new random timeout, so that split votes do not repeat (Raft §5.2). */
+  resetElectionTimer(): void {
+    const { electionTimeoutMinTicks, electionTimeoutMaxTicks, randomInt } = this.options;
+    this.electionElapsedTicks = 0;
+    this.#electionTimeoutTicks = randomInt(electionTimeoutMinTicks, electionTimeoutMaxTicks);
+  }
+
+  /** Enters a higher term, in which this server has not voted. */
+  enterTerm(term: Term): void {
+    assert(term > this.#currentTerm, `term ${term} after ${this.#currentTerm}`);
+    this.#currentTerm = term;
+    this.#votedFor = null;
+    this.#saveHardState();
+  }
+
+  vote(candidate: ServerId): void {
+    assert(this.#votedFor === null || this.#votedFor === candidate, "a second vote in one term");
+    if (this.#votedFor === candidate) return;
+    this.#votedFor = candidate;
+    this.#saveHardState();
+  }
+
+  /** Takes part in elections again once the durable log is long enough (HardState.abstainsUntil). */
+  endAbstention(): void {
+    if (this.#abstainsUntil === null) return;
+    const { durableIndex } = this.durability;
+    const { index, term } = this.#abstainsUntil;
+    if (durableIndex < index || (this.log.termAt(durableIndex) ?? 0) < term) return;
+    this.#abstainsUntil = null;
+    this.#saveHardState();
+    this.events.push({ kind: "votesAgain", term: this.#currentTerm });
+  }
+
+  #saveHardState(): void {
+    this.durability.saveHardState({
+      currentTerm: this.#currentTerm,
+      votedFor: this.#votedFor,
+      abstainsUntil: this.#abstainsUntil,
+    });
+  }
+
+  /**
+   * Becomes a follower, in `term` if that is higher. "If RPC request or response contains term T > currentTerm: set
+   * currentTerm = T, convert to follower."
+   *
+   * A term that is far ahead is approached in steps of MAX_TERM_INCREASE. While it is still ahead, the caller must not
+   * grant or accept anything. Ignoring such a term instead would be wrong: servers whose terms were driven apart would
+   * ignore each other for ever.
+   */
+  stepDown(term: Term, reason: StepDownReason): void {
+    if (term > this.#currentTerm) this.enterTerm(Math.min(term, this.#currentTerm + MAX_TERM_INCREASE));
+    // A leader's election timer does not run. Otherwise it continues: a higher term is no sign of a live leader (E4).
+    if (this.role.kind === "leader") {
+      this.resetElectionTimer();
+      this.reads.push(...this.role.reads.abandon());
+    }
+    this.role = { kind: "follower", leaderId: null };
+    this.events.push({ kind: "becameFollower", term: this.#currentTerm, reason });
+  }
+
+  /** Appends a new entry of the current term. */
+  append(payload: Payload): void {
+    this.appendEntries([{ index: this.log.lastIndex + 1, term: this.#currentTerm, payload }]);
+  }
+
+  appendEntries(entries: readonly Entry[]): void {
+    if (entries.length === 0) return;
+    this.log.append(entries);
+    this.durability.append(entries);
+    this.#changeConfiguration(() => this.configurations.append(entries));
+  }
+
+  /** Removes the entry at `from` and all after it, which must be uncommitted. */
+  truncate(from: LogIndex): void {
+    assert(from > this.#commitIndex, `entry ${from} is committed (${this.#commitIndex})`);
+    assert(this.role.kind !== "leader", "a leader never removes entries");
+    this.events.push({ kind: "truncated", from, lastIndex: this.log.lastIndex });
+    this.log.truncate(from);
+    this.durability.truncate(from);
+    this.#changeConfiguration(() => this.configurations.truncate(from));
+  }
+
+  /** Advances commitIndex to `index`; it never goes back. */
+  commitTo(index: LogIndex): void {
+    assert(index <= this.log.lastIndex, `commit index ${index} is past the log's end`);
+    this.#commitIndex = Math.max(this.#commitIndex, index);
+  }
+
+  /** Records a newer snapshot of this server's own state, and discards entries up to `through`. */
+  compact(snapshot: SnapshotPosition, through: LogIndex): void {
+    this.#snapshot = snapshot;
+    this.log.compact(through);
+    this.durability.compact(snapshot, through);
+    this.configurations.compact(snapshot.index);
+    this.events.push({ kind: "compacted", through, snapshotIndex: snapshot.index });
+  }
+
+  /** Replaces the state and the whole log by a leader's snapshot. */
+  install(snapshot: SnapshotPosition, configuration: Configuration): void {
+    assert(
+      snapshot.index > this.#commitIndex,
+      `snapshot ${snapshot.index} is not after commit index ${this.#commitIndex}`,
+    );
+    assert(this.role.kind === "follower", `a ${this.role.kind} installs nothing`);
+    this.durability.install(snapshot, this.#commitIndex);
+    this.log.reset(snapshot);
+    this.#snapshot = snapshot;
+    this.#commitIndex = snapshot.index;
+    this.toInstall = snapshot;
+    this.events.push({ kind: "installed", ...snapshot });
+    this.#changeConfiguration(() => this.configurations.reset(snapshot.index, configuration));
+  }
+
+  #changeConfiguration(change: () => void): void {
+    const before = this.configurations.latest;
+    change();
+    const { latest: configuration, latestIndex: index } = this.configurations;
+    if (configuration !== before) this.events.push({ kind: "configurationChanged", index, configuration });
+  }
+
+  send(to: ServerId, request: Request): void {
+    this.requests.push({ to, request });
+  }
+
+  /** Sends the reply once the term, the vote and the log up to `logIndex` are durable. */
+  replyWhenDurable(rpc: RpcId, reply: Reply, logIndex: LogIndex = 0): void {
+    this.#replyOrWait({ rpc, reply, afterSequence: this.durability.sequenceFor(logIndex) });
+  }
+
+  /** Sends the pending replies that need not wait any longer. */
+  releaseReplies(): void {
+    const pending = this.#pendingReplies;
+    this.#pendingReplies = [];
+    for (const reply of pending) this.#replyOrWait(reply);
+  }
+
+  /**
+   * A reply of an earlier term becomes a refusal, because the entries that it would acknowledge may have been truncated
+   * since. While the disk is full, so does every reply that would have to wait. A refusal claims nothing, so it can
+   * leave at once: the leader still gets answers to its heartbeats, and its retries do not pile up here.
+   */
+  #replyOrWait(pending: PendingReply): void {
+    const { rpc, reply, afterSequence } = pending;
+    if (reply.term !== this.#currentTerm) this.replyWhenDurable(rpc, this.#refusal(reply));
+    else if (this.durability.isPersisted(afterSequence)) this.replies.push({ rpc, reply });
+    else if (this.diskFull) this.replies.push({ rpc, reply: this.#refusal(reply) });
+    else this.#pendingReplies.push(pending);
+  }
+
+  #refusal({ kind }: Reply): Reply {
+    const term = this.#currentTerm;
+    switch (kind) {
+      case "requestVoteReply":
+        return { kind, term, voteGranted: false };
+      case "appendEntriesReply":
+        return { kind, term, success: false, conflict: null, diskFull: this.diskFull };
+      case "installSnapshotReply":
+      case "timeoutNowReply":
+        return { kind, term, success: false };
+      default:
+        return unreachable(kind);
+    }
+  }
+}

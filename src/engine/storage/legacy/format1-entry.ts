@@ -1,0 +1,38 @@
+/**
+ * Converts the entries of format 1. Whether a write repeats an earlier one follows from the log before it, so every server
+ * that has an entry converts it to the same bytes, wherever its snapshot is and whether the entry is committed or not.
+ */
+import type { ByteString } from "../../../base/byte-string.ts";
+import { encodeText } from "../../../base/text.ts";
+import { encodeCommand } from "../../kv/command-codec.ts";
+import { textFingerprint } from "../../kv/retry-window.ts";
+import type { Entry } from "../../raft/entry.ts";
+import type { Format1Retries } from "./format1-retries.ts";
+import type { Format1Entry } from "./format1-segment.ts";
+
+/** `retries` has seen the log before the entry. A write that had no effect becomes a no-op. */
+export function convertEntry(entry: Format1Entry, retries: Pick<Format1Retries, "admit">): Entry {
+  const { index, term, clientId, requestId = 0 } = entry;
+  const noop: Entry = { index, term, payload: { kind: "noop" } };
+  if (entry.kind === "noop") return noop;
+  if (entry.kind === "configuration") {
+    return { index, term, payload: { kind: "configuration", configuration: entry.members } };
+  }
+  const pairs = entry.kind === "put" ? [[entry.key, entry.value]] : rowsOf(2, entry.writes);
+  const request = clientId === undefined ? null : { clientId, requestId };
+  const fingerprint = request === null ? "" : textFingerprint(entry.kind === "put" ? pairs[0] : pairs);
+  if (!retries.admit(entry, fingerprint)) return noop;
+  const writes = pairs.map(([key = "", value = ""]) => ({ key: bytesOf(key), value: bytesOf(value) }));
+  const command = encodeCommand({ kind: "baseWrites", writes, fingerprint, request, routed: null });
+  return { index, term, payload: { kind: "command", command } };
+}
+
+export function bytesOf(text: string): ByteString {
+  return Buffer.byteLength(text) === text.length ? text : encodeText(text).toString("latin1");
+}
+
+export function rowsOf<T>(width: number, values: readonly T[]): readonly (readonly T[])[] {
+  return Array.from({ length: Math.ceil(values.length / width) }, (_, row) =>
+    values.slice(row * width, (row + 1) * width),
+  );
+}

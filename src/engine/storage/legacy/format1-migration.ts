@@ -1,0 +1,105 @@
+/**
+ * Converts the files of a server from format 1. Each step is durable before the next one begins:
+ *
+ *   1. Write the snapshot and the log under their new names, beside the old files.
+ *   2. Replace the state file.
+ *   3. The start goes on as always, and deletes the files that the state file does not name: the old ones.
+ *
+ * Before step 2 the old release can still run with the directory, and the next conversion begins anew.
+ */
+import { RaftKvError } from "../../../base/errors.ts";
+import { sectionsOf } from "../../kv/kv-state.ts";
+import type { ServerId } from "../../raft/entry.ts";
+import { ORIGIN } from "../../raft/snapshot-position.ts";
+import { replaceFile } from "../durable-files.ts";
+import type { FileSystem } from "../file-system.ts";
+import { LogRecords } from "../log-record.ts";
+import { encodeSegmentHeader } from "../segment.ts";
+import { isServerData, segmentName, snapshotName, type ServerFiles } from "../server-files.ts";
+import { SnapshotFileWriter } from "../snapshot-writer.ts";
+import { encodeStateFile } from "../state-file.ts";
+import { FORMAT_1_RESERVE, isFormat1Data } from "./format1-names.ts";
+import { readFormat1Server, readFormat1State, type Format1Server } from "./format1-server.ts";
+
+/**
+ * Does nothing to files of another format. The caller holds the server's lock. Resolves to one line for each change. Rejects
+ * as readServer, and with RaftKvError "diskFull" or "io".
+ */
+export async function migrateFormat1(
+  fs: FileSystem,
+  files: ServerFiles,
+  serverId: ServerId,
+): Promise<readonly string[]> {
+  const server = await readFormat1Server(fs, files, serverId);
+  if (server === null) return [];
+  const { directory } = files;
+  const { identity, hardState } = server.state;
+  try {
+    await removeAttempt(fs, files);
+    await fs.removeFile(`${directory}/${FORMAT_1_RESERVE}`);
+    const snapshot = await writeSnapshot(fs, directory, server);
+    const log = await writeLog(fs, directory, server);
+    await fs.syncDirectory(directory);
+    await replaceFile(fs, files.stateFile, encodeStateFile({ identity, hardState, snapshot, log }));
+    return server.repairs;
+  } catch (error) {
+    if (!(error instanceof RaftKvError) || error.code !== "diskFull") throw error;
+    // The error may have come after the rename. Then the new files are the ones that count.
+    if ((await readFormat1State(fs, files)) === null) throw error;
+    await removeAttempt(fs, files);
+    const advice = "The old files are unchanged: make room for a second copy of them, and start again";
+    throw new RaftKvError(
+      "diskFull",
+      `cannot convert ${directory} from format 1: ${error.message}. ${advice}`,
+      { cause: error },
+    );
+  }
+}
+
+async function removeAttempt(fs: FileSystem, { directory, stateFileTemporary }: ServerFiles): Promise<void> {
+  await fs.removeFile(stateFileTemporary);
+  for (const name of (await fs.listDirectory(directory)) ?? []) {
+    if (isServerData(name) && !isFormat1Data(name)) await fs.removeFile(`${directory}/${name}`);
+  }
+}
+
+/** Resolves to the name of the file. */
+async function writeSnapshot(
+  fs: FileSystem,
+  directory: string,
+  { snapshot }: Format1Server,
+): Promise<string | null> {
+  if (snapshot === null) return null;
+  const { position } = snapshot.info;
+  const name = snapshotName(position.index);
+  const writer = await SnapshotFileWriter.create(fs, `${directory}/${name}`, { ...snapshot, position });
+  try {
+    for (const section of sectionsOf(snapshot.state)) await writer.append(section);
+    await writer.finish();
+  } catch (error) {
+    await writer.abandon().catch(() => {});
+    throw error;
+  }
+  return name;
+}
+
+/** Resolves to the names of the files. */
+async function writeLog(
+  fs: FileSystem,
+  directory: string,
+  { state, snapshot, entries }: Format1Server,
+): Promise<readonly string[]> {
+  if (entries.length === 0) return [];
+  const { index, term } = snapshot?.info.position ?? ORIGIN;
+  const records = new LogRecords();
+  // The whole file is durable before it counts, so no damage in it is a torn write.
+  for (const entry of entries) records.add({ entry, followsSync: true });
+  const name = segmentName(index + 1);
+  const path = `${directory}/${name}`;
+  await fs.writeFile(
+    path,
+    Buffer.concat([encodeSegmentHeader(state.identity, index + 1, term), records.bytes]),
+  );
+  await fs.syncFile(path);
+  return [name];
+}

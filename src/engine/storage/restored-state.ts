@@ -1,0 +1,62 @@
+/** How the first state of a restored cluster differs from its backup. Every way of restoring uses this. */
+import { createHmac } from "node:crypto";
+import { RaftKvError } from "../../base/errors.ts";
+import { AuthState } from "../kv/auth/auth-state.ts";
+import { ClusterInfo } from "../kv/cluster-info.ts";
+import { BUMP_VERSION, FIRST_VERSION } from "../kv/cluster-version.ts";
+import type { RevisionStore } from "../kv/revision-store.ts";
+import { readBackupFile } from "./backup-file.ts";
+import type { FileSystem } from "./file-system.ts";
+import type { Beginning } from "./server-store.ts";
+import type { Identity, SnapshotContent } from "./store.ts";
+
+/** Revisions are exact up to 2^53. The other half is left for writes. */
+export const MAX_BUMPED_REVISION = 2 ** 52;
+
+export const UNBUMPED_RISK =
+  "the revision goes back to that of the backup. Watchers and caches that know a later one, such as those of Kubernetes, miss " +
+  "changes without an error. Restart all clients, or restore with --bump-revision 1000000000 --mark-compacted";
+
+/**
+ * Reads a backup. Unless `bump` is 0, adds it to the revision, and compacts all revisions before that (B2). Rejects as
+ * readBackupFile, and with RaftKvError "invalidArgument" if the revision gets too high.
+ */
+export async function readBumpedBackup(fs: FileSystem, path: string, bump: number): Promise<SnapshotContent> {
+  const backup = await readBackupFile(fs, path);
+  if (bump === 0) return backup;
+  const { store } = backup.state;
+  const revision = store.revision + bump;
+  if (revision > MAX_BUMPED_REVISION) {
+    const why = `the backup has revision ${store.revision}, and the sum must be at most ${MAX_BUMPED_REVISION}`;
+    throw new RaftKvError("invalidArgument", `--bump-revision ${bump} is too large: ${why}`);
+  }
+  store.restoreRevisions(revision, revision);
+  return backup;
+}
+
+/** Returns what each server of a restored cluster starts with. The old cluster's member attributes and alarms are left out. */
+export function restoredBeginning(
+  { info: { position }, state }: SnapshotContent,
+  { clusterId, members }: Pick<Identity, "clusterId" | "members">,
+): Required<Beginning> {
+  const auth = withOwnTokenKey(state.auth, clusterId);
+  const clusterInfo = new ClusterInfo(new Map(), [], isBumped(state.store) ? BUMP_VERSION : FIRST_VERSION);
+  return {
+    hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },
+    snapshot: { position, configuration: members, state: { ...state, auth, clusterInfo } },
+  };
+}
+
+/** Whether the compacted revision has no change. It may be an earlier restore that has bumped it. */
+function isBumped({ history, compactedRevision }: RevisionStore): boolean {
+  const [first] = history.from(compactedRevision);
+  return compactedRevision > 1 && first?.modRevision !== compactedRevision;
+}
+
+/** Revisions of passwords repeat after a restore, so an old token could pass for another password (B3). All members derive the same key. */
+function withOwnTokenKey(auth: AuthState, clusterId: string): AuthState {
+  if (auth.tokenKey === null) return auth;
+  const { revision, users, roles } = auth;
+  const tokenKey = createHmac("sha256", auth.tokenKey).update(`cluster ${clusterId}`).digest("base64url");
+  return new AuthState({ revision, tokenKey, users, roles });
+}

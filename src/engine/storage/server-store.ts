@@ -1,0 +1,232 @@
+/**
+ * The files of a server, from creation to deletion.
+ *
+ *   <stateDir>/server_<i>.json                identity, term, vote, and which of the other files are in use (state-file.ts)
+ *   <stateDir>/server_<i>.json.tmp            its next version, being written
+ *   <stateDir>/server_<i>/lock                locked by the process that runs the server
+ *   <stateDir>/server_<i>/log-<first index, 16 digits>.bin      a part of the log (segment.ts)
+ *   <stateDir>/server_<i>/snapshot-<index>.jsonl                the state after that entry (snapshot-file.ts)
+ *   <stateDir>/server_<i>/snapshot-<index>.jsonl.tmp            a snapshot of the server's own state, being written
+ *   <stateDir>/server_<i>/snapshot-<index>.jsonl.part           a snapshot from a leader, being received
+ *   <stateDir>/server_<i>/commit-hint         with the stop mark beside it: what is known to be committed (commit-files.ts)
+ *
+ * One rule makes every change safe: a log or snapshot file counts only while the state file names it. So a file is
+ * complete and durable before it is named, and it is deleted after it is named no longer. The state file itself is
+ * replaced as a whole.
+ *
+ * Order of writes:
+ *   create     the directories, the snapshot if there is one, the state file
+ *   persist    term and vote, then the changes of the log in order, then one sync. Nothing is acknowledged before that.
+ *     append, truncate    see segmented-log.ts
+ *     compact             sync the log, rename the snapshot, name it, delete the one before it; then the log's old segments
+ *     install             rename the snapshot, name it and no log, delete the one before it and the whole log
+ *   erase      the state file, then everything else
+ *
+ * What a crash leaves, and what the next start does:
+ *   server_<i>.json.tmp                            ignore it: the next change replaces it
+ *   files that the state file does not name        delete them
+ *   a torn write at the end of the last log file   cut it off: it was not acknowledged
+ *   a server without a state file                  refuse: it was being created or erased
+ *
+ * What else a start may find:
+ *   a file that the state file names is missing    refuse
+ *   damage in the state file, the snapshot or the log, except for a torn write at its end    refuse
+ *   a log that ends before the snapshot            refuse: it has lost its end
+ *   a term that is later than currentTerm          refuse: the state file is older than the rest
+ *   a log that goes on in files without a name     refuse: the state file is an older copy
+ *   files of format 1                              convert them (legacy/format1-migration.ts)
+ *   a file of another server, cluster or format    refuse
+ *   a lock held by another process                 refuse
+ *   files with other names                         leave them alone
+ *
+ * A start that refuses changes nothing, and names the file.
+ */
+import { assert } from "../../base/assert.ts";
+import { FIRST_VERSION } from "../kv/cluster-version.ts";
+import { sectionsOf, type KvState } from "../kv/kv-state.ts";
+import type { Configuration } from "../raft/configuration.ts";
+import type { ServerId } from "../raft/entry.ts";
+import { INITIAL_HARD_STATE, type HardState } from "../raft/hard-state.ts";
+import type { SnapshotPosition } from "../raft/snapshot-position.ts";
+import { COMMIT_HINT, CommitFiles } from "./commit-files.ts";
+import { makeDirectoryDurably, replaceFile } from "./durable-files.ts";
+import type { FileSystem, Lock } from "./file-system.ts";
+import { migrateFormat1 } from "./legacy/format1-migration.ts";
+import { FORMAT_1_RESERVE } from "./legacy/format1-names.ts";
+import { patientFileSystem, type WhenFull } from "./patient-file-system.ts";
+import { unusable } from "./refusal.ts";
+import { RunningStore } from "./running-store.ts";
+import { SegmentedLog, type LogOptions } from "./segmented-log.ts";
+import { isServerData, serverFiles, snapshotName, type ServerFiles } from "./server-files.ts";
+import { readServer, requireServer } from "./server-recovery.ts";
+import { SnapshotFileWriter } from "./snapshot-writer.ts";
+import { encodeStateFile, StateFile } from "./state-file.ts";
+import type { Identity, Recovered, Store } from "./store.ts";
+
+/** What a new server starts with. By default it has never taken part in anything, and its state is empty. */
+export interface Beginning {
+  readonly hardState?: HardState;
+  /** Its term is at most `currentTerm`. */
+  readonly snapshot?: {
+    readonly position: SnapshotPosition;
+    readonly configuration: Configuration;
+    readonly state: KvState;
+  };
+}
+
+export interface OpenOptions extends LogOptions {
+  /** Called when the disk is full. Without it, a write fails with that error. */
+  readonly whenFull?: WhenFull;
+}
+
+/**
+ * Creates the files of a new server. Rejects with RaftKvError "failedPrecondition" if the server has any files: erase
+ * them first. After any other error, erase what was created.
+ */
+export async function createServerStore(
+  fs: FileSystem,
+  stateDir: string,
+  identity: Identity,
+  { hardState = INITIAL_HARD_STATE, snapshot }: Beginning = {},
+): Promise<void> {
+  const { serverId } = identity;
+  const files = serverFiles(stateDir, serverId);
+  const names = (await fs.listDirectory(files.directory)) ?? [];
+  if (fs.exists(files.stateFile) || names.some(isServerData)) {
+    throw unusable(files.directory, `server ${serverId} already exists; erase it first`);
+  }
+  await makeDirectoryDurably(fs, stateDir);
+  await makeDirectoryDurably(fs, files.directory);
+  const lock = await takeLock(fs, files, serverId);
+  try {
+    if (names.includes(COMMIT_HINT)) {
+      await fs.removeFile(`${files.directory}/${COMMIT_HINT}`);
+      await fs.syncDirectory(files.directory);
+    }
+    const name = snapshot === undefined ? null : await writeFirstSnapshot(fs, files, identity, snapshot);
+    const isRaised = snapshot !== undefined && snapshot.state.clusterInfo.version > FIRST_VERSION;
+    const raisedAt = isRaised ? snapshot.position.index : undefined;
+    const state = { identity, hardState, snapshot: name, log: [], raisedAt };
+    await replaceFile(fs, files.stateFile, encodeStateFile(state));
+  } finally {
+    await lock.release();
+  }
+}
+
+/**
+ * Opens a server's files, and keeps their lock until the store is closed. Rejects with RaftKvError "failedPrecondition"
+ * or "corruption" as the table above says.
+ */
+export async function openServerStore(
+  fs: FileSystem,
+  stateDir: string,
+  serverId: ServerId,
+  options: OpenOptions = {},
+): Promise<{ readonly store: Store; readonly recovered: Recovered }> {
+  const files = serverFiles(stateDir, serverId);
+  await requireServer(fs, files, serverId);
+  const lock = await takeLock(fs, files, serverId);
+  try {
+    const converted = await migrateFormat1(fs, files, serverId);
+    const { state, snapshot, log: found, leftOvers, repairs } = await readServer(fs, files, serverId);
+    const { identity, hardState } = state;
+    // A start does not wait for disk space: the caller learns of it.
+    const { whenFull } = options;
+    let isOpen = false;
+    const patientFs = patientFileSystem(fs, async (error) => {
+      if (!isOpen || whenFull === undefined) throw error;
+      await whenFull(error);
+    });
+    // The previous process may have been killed between replacing the state file and making its name durable.
+    await fs.syncDirectory(stateDir);
+    const { directory } = files;
+    for (const path of leftOvers) await fs.removeFile(path);
+    const commitFiles = new CommitFiles(fs, directory, identity.clusterId);
+    const known = await commitFiles.take(found);
+    // Always: the previous process may have been killed right after it deleted the stop mark.
+    await fs.syncDirectory(directory);
+    const stateFile = new StateFile(patientFs, files.stateFile, state);
+    const saveNames = (log: readonly string[]): Promise<void> => stateFile.save({ log });
+    const log = await SegmentedLog.open(
+      { fs: patientFs, directory, owner: identity, saveNames },
+      found,
+      options,
+    );
+    isOpen = true;
+    const parts = { fs, patientFs, directory, stateFile, log, snapshot: snapshot?.info ?? null, lock };
+    const { base, entries } = found;
+    return {
+      store: new RunningStore({ ...parts, commitFiles }),
+      recovered: {
+        identity,
+        hardState,
+        snapshot,
+        log: { base, entries },
+        repairs: [...converted, ...repairs],
+        ...known,
+      },
+    };
+  } catch (error) {
+    await lock.release();
+    throw error;
+  }
+}
+
+/**
+ * Deletes the files of a server. Files that no server has created stay, and so does a directory that contains any.
+ * Rejects with RaftKvError "failedPrecondition" while the server is running.
+ */
+export async function eraseServer(fs: FileSystem, stateDir: string, serverId: ServerId): Promise<void> {
+  const files = serverFiles(stateDir, serverId);
+  const names = await fs.listDirectory(files.directory);
+  if (names === null) return removeState(fs, files);
+  const lock = await takeLock(fs, files, serverId);
+  try {
+    await removeState(fs, files);
+    if (names.includes(FORMAT_1_RESERVE)) await fs.removeFile(`${files.directory}/${FORMAT_1_RESERVE}`);
+    if (names.includes(COMMIT_HINT)) await fs.removeFile(`${files.directory}/${COMMIT_HINT}`);
+    for (const name of names.filter(isServerData)) await fs.removeFile(`${files.directory}/${name}`);
+    await fs.syncDirectory(files.directory);
+    await fs.removeFile(files.lock);
+    await fs.removeDirectory(files.directory);
+    await fs.syncDirectory(stateDir);
+  } finally {
+    await lock.release();
+  }
+}
+
+/** Resolves to the name of the snapshot, which is durable. */
+async function writeFirstSnapshot(
+  fs: FileSystem,
+  { directory }: ServerFiles,
+  { clusterId }: Identity,
+  { position, configuration, state }: NonNullable<Beginning["snapshot"]>,
+): Promise<string> {
+  assert(state.appliedIndex === position.index, "a snapshot is the state at its position");
+  const name = snapshotName(position.index);
+  const header = { clusterId, position, configuration };
+  const writer = await SnapshotFileWriter.create(fs, `${directory}/${name}`, header);
+  try {
+    for (const section of sectionsOf(state)) await writer.append(section);
+    await writer.finish();
+  } catch (error) {
+    await writer.abandon().catch(() => {});
+    throw error;
+  }
+  await fs.syncDirectory(directory);
+  return name;
+}
+
+async function takeLock(fs: FileSystem, files: ServerFiles, serverId: ServerId): Promise<Lock> {
+  const lock = await fs.lock(files.lock);
+  if (lock !== null) return lock;
+  throw unusable(files.directory, `another process has locked it; stop server ${serverId} first`);
+}
+
+/** Deletes the state file, durably. From then on there is no server. */
+async function removeState(fs: FileSystem, files: ServerFiles): Promise<void> {
+  if ((await fs.listDirectory(files.stateDir)) === null) return;
+  await fs.removeFile(files.stateFileTemporary);
+  await fs.removeFile(files.stateFile);
+  await fs.syncDirectory(files.stateDir);
+}

@@ -1,0 +1,94 @@
+/**
+ * `<stateDir>/users_<i>.jsonl`: the users and roles that server i has applied last. StartRaft does not erase these files. They tell who
+ * has which rights while the log cannot:
+ *
+ *   - StartRaft creates the next cluster with them.
+ *   - While no server runs, the frontend checks with them who may start servers.
+ *   - A server that was restarted does not know yet which entries of its log are committed.
+ *
+ * A file is one text record, with the sections of auth-sections.ts:
+ *
+ *   <crc> {"clusterId":"…","users":[["auth",[9,"<key>"]],["users",["root","<hash>",2]],…]}
+ */
+import { RaftKvError } from "../../base/errors.ts";
+import { authItems, AuthLoader, type AuthSection } from "../kv/auth/auth-sections.ts";
+import { AuthState } from "../kv/auth/auth-state.ts";
+import { replaceFile } from "./durable-files.ts";
+import type { FileSystem } from "./file-system.ts";
+import type { Identity } from "./store.ts";
+import { decodeTextRecord, encodeTextRecord } from "./text-record.ts";
+
+/** Whose users they are. */
+type Owner = Pick<Identity, "clusterId" | "serverId">;
+
+interface Content {
+  readonly clusterId: string;
+  readonly users: readonly (readonly [AuthSection, readonly unknown[]])[];
+}
+
+const FILE_NAME = /^users_(?:0|[1-9][0-9]{0,8})\.jsonl$/;
+
+/** Replaces the users and roles of a server. They are durable when this resolves. */
+export async function saveUsers(
+  fs: FileSystem,
+  stateDir: string,
+  { clusterId, serverId }: Owner,
+  auth: AuthState,
+): Promise<void> {
+  const users = authItems(auth).map(([section, items]) => [section, items.flat()] as const);
+  const content: Content = { clusterId, users };
+  await replaceFile(fs, usersPath(stateDir, serverId), encodeTextRecord(JSON.stringify(content)));
+}
+
+/**
+ * Returns what a server has saved in its present cluster. What it has saved in another one may be later, but does not count. A server that
+ * has saved nothing gets what others in the directory have saved: it would serve anybody until it has received the log. Rejects with
+ * RaftKvError "corruption" for a damaged file.
+ */
+export async function savedUsers(
+  fs: FileSystem,
+  stateDir: string,
+  { clusterId, serverId }: Owner,
+): Promise<AuthState> {
+  const saved = await read(fs, usersPath(stateDir, serverId));
+  return saved?.clusterId === clusterId ? saved.auth : latestUsers(fs, stateDir, clusterId);
+}
+
+/**
+ * Returns the latest users and roles that the servers of a directory have saved. A cluster continues the revisions of the one before, so
+ * the highest is the latest. With `clusterId`, only this cluster counts. Rejects as `savedUsers`.
+ */
+export async function latestUsers(
+  fs: FileSystem,
+  stateDir: string,
+  clusterId: string | null = null,
+): Promise<AuthState> {
+  let latest = new AuthState();
+  for (const name of (await fs.listDirectory(stateDir)) ?? []) {
+    const saved = FILE_NAME.test(name) ? await read(fs, `${stateDir}/${name}`) : null;
+    if (saved === null || (clusterId !== null && saved.clusterId !== clusterId)) continue;
+    if (saved.auth.revision > latest.revision) latest = saved.auth;
+  }
+  return latest;
+}
+
+export function usersPath(stateDir: string, serverId: number): string {
+  return `${stateDir}/users_${serverId}.jsonl`;
+}
+
+async function read(
+  fs: FileSystem,
+  path: string,
+): Promise<{ readonly clusterId: string; readonly auth: AuthState } | null> {
+  const bytes = await fs.readFile(path);
+  if (bytes === null) return null;
+  const json = decodeTextRecord(Buffer.from(bytes), 0, bytes.length - 1);
+  if (json === null) {
+    throw new RaftKvError("corruption", `${path} is damaged: delete it if another server has the same users`);
+  }
+  // The checksum is right, so a raftkv has written this.
+  const { clusterId, users } = JSON.parse(json) as Content;
+  const loader = new AuthLoader();
+  for (const [section, values] of users) loader.add(section, values);
+  return { clusterId, auth: loader.finish() ?? new AuthState() };
+}

@@ -1,0 +1,82 @@
+/** Finds a cluster through the addresses of some of its servers. */
+import { RaftKvError } from "../base/errors.ts";
+import type { Logger } from "../base/observability/logger.ts";
+import type { ServerId } from "../engine/raft/entry.ts";
+import { RpcClient } from "../net/rpc-client.ts";
+import type { ServerStatus } from "../net/wire/wire.ts";
+import type { AddressOverrides, Cluster } from "./cluster.ts";
+
+/** An address at which to look for a server of the cluster. */
+export interface Seed {
+  /** null: any server of the cluster. */
+  readonly id: ServerId | null;
+  /** "host:port". */
+  readonly address: string;
+}
+
+const STATUS_TIMEOUT_MS = 1000;
+/** Between two rounds. */
+const PAUSE_MS = 100;
+
+/** Returns the addresses of the seeds that name their server. They override those in the cluster's configuration. */
+export function seedAddresses(seeds: readonly Seed[]): AddressOverrides {
+  return new Map(seeds.flatMap(({ id, address }) => (id === null ? [] : [[id, address] as const])));
+}
+
+/**
+ * Asks the servers at the seeds until one describes its cluster. Resolves to null once `signal` is aborted. Logs why no
+ * cluster is found, whenever the reason changes.
+ */
+export async function findCluster(
+  seeds: readonly Seed[],
+  logger: Logger,
+  signal: AbortSignal,
+): Promise<Cluster | null> {
+  let reason = "";
+  while (!signal.aborted) {
+    const found = await askSeeds(seeds, STATUS_TIMEOUT_MS);
+    if (!(found instanceof RaftKvError)) return found;
+    if (found.message !== reason) logger.warn("no cluster found yet", { reason: found.message });
+    reason = found.message;
+    await Bun.sleep(PAUSE_MS);
+  }
+  return null;
+}
+
+/**
+ * Asks the servers at the seeds once. Resolves to their cluster, with the members that the most recent answer has, or to
+ * the reason why there is none: "unavailable" if no server answers.
+ */
+export async function askSeeds(seeds: readonly Seed[], timeoutMs: number): Promise<Cluster | RaftKvError> {
+  const answers = await Promise.all(seeds.map((seed) => askSeed(seed, timeoutMs)));
+  const statuses = answers.flatMap((answer) => (answer instanceof RaftKvError ? [] : [answer]));
+  const clusterIds = new Set(statuses.map(({ clusterId }) => clusterId));
+  if (clusterIds.size > 1) {
+    const what = `the servers belong to different clusters: ${[...clusterIds].join(", ")}`;
+    return new RaftKvError("failedPrecondition", what);
+  }
+  const [latest] = statuses.toSorted(
+    (a, b) => b.term - a.term || b.configurationIndex - a.configurationIndex,
+  );
+  if (latest !== undefined) return { clusterId: latest.clusterId, members: latest.members };
+  const refusal = answers.find((answer) => answer instanceof RaftKvError);
+  return refusal ?? new RaftKvError("unavailable", "no server answers");
+}
+
+async function askSeed({ id, address }: Seed, timeoutMs: number): Promise<ServerStatus | RaftKvError> {
+  const client = new RpcClient("KeyValueStore", address);
+  try {
+    const status = await client.call("Status", {}, timeoutMs);
+    if (id !== null && status.id !== id) {
+      const what = `the server at ${address} is server ${status.id}, not server ${id}`;
+      return new RaftKvError("failedPrecondition", what);
+    }
+    if (status.members.length > 0) return status;
+    return new RaftKvError("unavailable", `server ${status.id} at ${address} belongs to no cluster yet`);
+  } catch (error) {
+    if (error instanceof RaftKvError) return error;
+    throw error;
+  } finally {
+    client.close();
+  }
+}

@@ -1,0 +1,118 @@
+/**
+ * The frontend's record of its cluster, `<state directory>/cluster.json`:
+ *
+ *   {
+ *     "format": 1,
+ *     "state": "started",
+ *     "clusterId": "…",
+ *     "members": [{ "id": 0, "address": "", "voter": true }, { "id": 4, "address": "10.0.0.5:9001", "voter": false }]
+ *   }
+ *
+ * Members ascend by id. An empty address stands for the one that config.ini gives. The record tells the next frontend
+ * where to look for the leader; the servers' logs decide who the members are.
+ *
+ * The file is replaced as a whole. Its state is "starting" from before StartRaft erases the old cluster until the new one
+ * has a leader. A frontend that dies in between leaves no cluster: the next StartRaft removes what is left.
+ */
+import { z } from "zod";
+import { RaftKvError } from "../../base/errors.ts";
+import type { Configuration } from "../../engine/raft/configuration.ts";
+import { temporaryPath } from "../../engine/storage/durable-files.ts";
+import type { FileSystem } from "../../engine/storage/file-system.ts";
+import { withListedMembers } from "../../engine/storage/legacy/format1-cluster-record.ts";
+import { unusable, wrongFormat } from "../../engine/storage/refusal.ts";
+
+export interface ClusterRecord {
+  readonly state: "starting" | "started";
+  readonly clusterId: string;
+  readonly members: Configuration;
+}
+
+const FORMAT = 1;
+
+const membersShape = z
+  .array(z.strictObject({ id: z.int().min(0), address: z.string(), voter: z.boolean() }))
+  .min(1)
+  .refine((members) => members.every(({ id }, at) => at === 0 || id > (members[at - 1]?.id ?? id)), {
+    message: "the ids do not ascend",
+  });
+
+const recordShape = z.strictObject({
+  format: z.literal(FORMAT),
+  state: z.enum(["starting", "started"]),
+  clusterId: z.string().min(1),
+  members: membersShape,
+});
+
+function clusterRecordPath(stateDirectory: string): string {
+  return `${stateDirectory}/cluster.json`;
+}
+
+/**
+ * Returns null if there is no record. Throws RaftKvError "corruption" for a file that is not a record: it may stand for
+ * a cluster, which a new one would erase. Throws "failedPrecondition" for a record of a newer format.
+ */
+export async function readClusterRecord(
+  fs: FileSystem,
+  stateDirectory: string,
+): Promise<ClusterRecord | null> {
+  const path = clusterRecordPath(stateDirectory);
+  const bytes = await fs.readFile(path);
+  if (bytes === null) return null;
+  const record = parseJson(Buffer.from(bytes).toString("utf8"));
+  const format = z.object({ format: z.int() }).safeParse(record).data?.format ?? FORMAT;
+  if (format > FORMAT) throw unusable(path, wrongFormat(format, FORMAT));
+  const parsed = recordShape.safeParse(withListedMembers(record));
+  if (parsed.success) {
+    const { state, clusterId, members } = parsed.data;
+    return { state, clusterId, members };
+  }
+  const [issue] = parsed.error.issues;
+  const where = issue === undefined ? "" : ` (${[...issue.path, issue.message].join(": ")})`;
+  const advice = "restore it, or remove it to find the cluster by the servers' state files";
+  throw new RaftKvError("corruption", `${path} is not a record of a cluster${where}: ${advice}`);
+}
+
+/** Replaces the record. The new one is durable when this resolves. */
+export async function writeClusterRecord(
+  fs: FileSystem,
+  stateDirectory: string,
+  record: ClusterRecord,
+): Promise<void> {
+  const commit = await prepareClusterRecord(fs, stateDirectory, record);
+  await commit();
+}
+
+/**
+ * Writes the next record next to the current one, which stays in force. Resolves to a function that replaces it. So a
+ * full disk is noticed before StartRaft stops any server.
+ */
+export async function prepareClusterRecord(
+  fs: FileSystem,
+  stateDirectory: string,
+  { state, clusterId, members }: ClusterRecord,
+): Promise<() => Promise<void>> {
+  const path = clusterRecordPath(stateDirectory);
+  const temporary = temporaryPath(path);
+  const fields = members.map(({ id, address, voter }) => ({ id, address, voter }));
+  const text = JSON.stringify({ format: FORMAT, state, clusterId, members: fields }, null, 2);
+  try {
+    await fs.writeFile(temporary, Buffer.from(`${text}\n`));
+    await fs.syncFile(temporary);
+  } catch (error) {
+    await fs.removeFile(temporary).catch(() => {});
+    throw error;
+  }
+  return async () => {
+    await fs.rename(temporary, path);
+    await fs.syncDirectory(stateDirectory);
+  };
+}
+
+function parseJson(text: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return undefined;
+  }
+}

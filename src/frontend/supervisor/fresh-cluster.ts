@@ -1,0 +1,153 @@
+/**
+ * StartRaft replaces the cluster by a fresh one, which keeps only the users and roles:
+ *
+ *   1. Check that the new servers' ports are free, and write the next record beside the current one.
+ *      On failure nothing has changed.
+ *   2. Kill every server.
+ *   3. Put the next record in place, in state "starting". On failure so far, the old servers are started again.
+ *   4. Erase the old servers' files, create those of the new servers, start them, and wait until all serve and one leads.
+ *   5. Write the record in state "started". On failure since step 3 there is no cluster.
+ */
+import { RaftKvError } from "../../base/errors.ts";
+import { withoutAddresses, type Cluster } from "../cluster.ts";
+import { waitUntil, type Deadline } from "../../base/deadline.ts";
+import { ServerClients } from "../server-clients.ts";
+import type { AuthState } from "../../engine/kv/auth/auth-state.ts";
+import { ClusterInfo } from "../../engine/kv/cluster-info.ts";
+import { RETRY_WINDOW_CAPACITY } from "../../engine/kv/log-rules.ts";
+import { RetryWindow } from "../../engine/kv/retry-window.ts";
+import { RevisionStore } from "../../engine/kv/revision-store.ts";
+import type { Configuration } from "../../engine/raft/configuration.ts";
+import { createServerStore, type Beginning } from "../../engine/storage/server-store.ts";
+import { latestUsers } from "../../engine/storage/users-file.ts";
+import type { LaunchedServer } from "./launcher.ts";
+import type { LocalServers } from "./local-servers.ts";
+import type { ServerProcess } from "./process-table.ts";
+import { eraseServers } from "./stopped-servers.ts";
+import { describeRoles, hasOneLeader } from "./server-statuses.ts";
+
+const STATUS_TIMEOUT_MS = 500;
+
+export interface ClusterReplacement {
+  /** null: there is no cluster yet. */
+  readonly old: Cluster | null;
+  readonly next: Cluster;
+  readonly deadline: Deadline;
+  /** Cancels the start with its reason. */
+  readonly signal: AbortSignal;
+  /** Called with "changing" before the first server is stopped, and with the cluster that there is in the end. */
+  readonly onCluster: (cluster: Cluster | "changing" | null) => void;
+}
+
+/** Rejects with RaftKvError. Code "noCluster" means that the old cluster was erased; otherwise it goes on. */
+export async function replaceCluster(
+  local: LocalServers,
+  { old, next, deadline, signal, onCluster }: ClusterReplacement,
+): Promise<void> {
+  const running = await local.processes.find();
+  const vacant = next.members.filter(({ id }) => !running.some((server) => server.id === id));
+  await Promise.all(vacant.map(({ id }) => local.waitForPort(id)));
+  const commitRecord = await local.prepareRecord(next, "starting");
+  onCluster("changing");
+  let users: AuthState;
+  try {
+    // Without a grace period: their files are erased next.
+    await local.processes.endAll(0);
+    // After the last server that could have changed them has ended.
+    users = await latestUsers(local.fs, local.stateDirectory);
+    await commitRecord();
+  } catch (error) {
+    await restart(local, running);
+    // The next record may be in place already, if only syncing the directory has failed.
+    if (old !== null) {
+      await local.record(old).catch((reason: unknown) => {
+        local.logger.error("the old cluster was not recorded again", { error: reason });
+      });
+    }
+    onCluster(old);
+    throw error;
+  }
+  try {
+    await createCluster(local, next, users, deadline, signal);
+    onCluster(next);
+  } catch (error) {
+    onCluster(null);
+    if (old === null || !(error instanceof RaftKvError)) throw error;
+    const what = `${error.message}; the old cluster was erased before: call StartRaft again`;
+    throw new RaftKvError("noCluster", what, { cause: error });
+  }
+}
+
+/** Starts servers again without waiting until they serve. */
+async function restart(local: LocalServers, stopped: readonly ServerProcess[]): Promise<void> {
+  const running = await local.processes.find();
+  for (const { id } of stopped) {
+    if (running.some((server) => server.id === id)) continue;
+    await local.launch(id).catch((error: unknown) => {
+      local.logger.error("a server that StartRaft has stopped does not start again", { id, error });
+    });
+  }
+}
+
+/** Steps 4 and 5. */
+async function createCluster(
+  local: LocalServers,
+  cluster: Cluster,
+  users: AuthState,
+  deadline: Deadline,
+  signal: AbortSignal,
+): Promise<void> {
+  const { clusterId } = cluster;
+  const members = withoutAddresses(cluster.members, local.addressOf);
+  const clients = new ServerClients(cluster);
+  const launched: LaunchedServer[] = [];
+  try {
+    await eraseServers(local.fs, local.stateDirectory);
+    for (const { id } of members) {
+      const identity = { clusterId, serverId: id, members };
+      await createServerStore(local.fs, local.stateDirectory, identity, beginningWith(users, members));
+      launched.push(await local.launch(id));
+    }
+    const isLed = await waitUntil(deadline, async () => {
+      signal.throwIfAborted();
+      await Promise.all(launched.map((server) => server.checkRunning()));
+      const answers = await clients.statuses(STATUS_TIMEOUT_MS);
+      // The first write of a client comes after the entry that raises the cluster version.
+      return (
+        hasOneLeader(answers) &&
+        answers.some(({ status }) => status?.clusterVersion === status?.supportedVersion)
+      );
+    });
+    if (!isLed) {
+      const roles = describeRoles(await clients.statuses(STATUS_TIMEOUT_MS));
+      throw new RaftKvError("unavailable", `no leader was elected in time: ${roles}`);
+    }
+    await local.record(cluster);
+  } catch (error) {
+    await Promise.allSettled(launched.map((server) => local.processes.end(server, 0)));
+    throw error;
+  } finally {
+    clients.close();
+  }
+}
+
+/**
+ * Returns what the servers of a new cluster start with. Users and roles are in a snapshot, so that each server knows them before it
+ * serves its first call.
+ */
+function beginningWith(auth: AuthState, configuration: Configuration): Beginning {
+  if (auth.isInitial) return {};
+  const position = { index: 1, term: 1 };
+  const store = new RevisionStore();
+  const state = {
+    appliedIndex: position.index,
+    store,
+    retries: new RetryWindow(RETRY_WINDOW_CAPACITY),
+    auth,
+    clusterInfo: new ClusterInfo(),
+  };
+  return {
+    hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },
+    snapshot: { position, configuration, state },
+  };
+}

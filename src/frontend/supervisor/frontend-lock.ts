@@ -1,0 +1,45 @@
+import { RaftKvError } from "../../base/errors.ts";
+import { makeDirectoryDurably } from "../../engine/storage/durable-files.ts";
+import type { FileSystem, Lock } from "../../engine/storage/file-system.ts";
+
+/**
+ * `<state directory>/frontend.lock`, locked while a frontend supervises the servers of that directory. It keeps two
+ * frontends from undoing each other's work. The file is empty.
+ *
+ * An operator may delete the directory under a running frontend. The lock then guards a file without a name, and another
+ * frontend can lock a new one. So the lock is taken again before each operation.
+ */
+export class FrontendLock {
+  readonly #fs: FileSystem;
+  readonly #stateDirectory: string;
+  #lock: Lock | null = null;
+
+  constructor(fs: FileSystem, stateDirectory: string) {
+    this.#fs = fs;
+    this.#stateDirectory = stateDirectory;
+  }
+
+  /** Whether the last `take` succeeded. */
+  get isHeld(): boolean {
+    return this.#lock !== null;
+  }
+
+  /**
+   * Creates the directory if it is missing, and locks it. One call at a time. Rejects with RaftKvError
+   * "failedPrecondition" if another frontend has locked it, or "io".
+   */
+  async take(): Promise<void> {
+    await makeDirectoryDurably(this.#fs, this.#stateDirectory);
+    await this.release();
+    this.#lock = await this.#fs.lock(`${this.#stateDirectory}/frontend.lock`);
+    if (this.#lock !== null) return;
+    const what = `${this.#stateDirectory}: another frontend supervises the servers there`;
+    throw new RaftKvError("failedPrecondition", `${what}; stop it, or change persistent_state_path`);
+  }
+
+  async release(): Promise<void> {
+    const lock = this.#lock;
+    this.#lock = null;
+    await lock?.release();
+  }
+}

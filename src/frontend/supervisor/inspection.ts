@@ -1,0 +1,77 @@
+import { describeError, RaftKvError } from "../../base/errors.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import type { FileSystem } from "../../engine/storage/file-system.ts";
+import {
+  inspectServer,
+  isSound,
+  listServers,
+  type ServerInspection,
+} from "../../engine/storage/inspection.ts";
+import { readClusterRecord, type ClusterRecord } from "./cluster-record.ts";
+
+/** What a state directory holds: the frontend's record of the cluster, and the files of servers. */
+export interface DirectoryInspection {
+  readonly stateDir: string;
+  /** null when cluster.json is missing or unreadable. */
+  readonly cluster: ClusterRecord | null;
+  /** One line for each fault that is not in the files of one server. */
+  readonly faults: readonly string[];
+  readonly servers: readonly ServerInspection[];
+  /** Whether nothing is damaged, and every server would start. */
+  readonly sound: boolean;
+}
+
+/**
+ * Checks every file and changes nothing. `running` are the servers whose processes are running. Rejects with RaftKvError
+ * "failedPrecondition" when the directory has no files of a cluster, and "io" when it cannot be read.
+ */
+export async function inspectStateDirectory(
+  fs: FileSystem,
+  stateDir: string,
+  running: ReadonlySet<ServerId>,
+): Promise<DirectoryInspection> {
+  const record = await readClusterRecord(fs, stateDir).catch((error: unknown) => {
+    if (error instanceof RaftKvError) return error;
+    throw error;
+  });
+  const cluster = record instanceof RaftKvError ? null : record;
+  const ids = new Set([...localServers(cluster), ...(await listServers(fs, stateDir))]);
+  if (ids.size === 0 && record === null) {
+    const advice = "name a state directory, such as raft_state, or a snapshot file";
+    throw new RaftKvError(
+      "failedPrecondition",
+      `${stateDir}: there are no files of a cluster here: ${advice}`,
+    );
+  }
+  const servers: ServerInspection[] = [];
+  for (const id of [...ids].toSorted((left, right) => left - right)) {
+    servers.push(await inspectServer(fs, stateDir, id, running.has(id)));
+  }
+  const faults = [
+    ...(record instanceof RaftKvError ? [describeError(record)] : []),
+    ...clusterMismatches(servers, cluster),
+  ];
+  return { stateDir, cluster, faults, servers, sound: faults.length === 0 && servers.every(isSound) };
+}
+
+/** Returns the servers that must have files here. One with an address of its own may be on another machine. */
+function localServers(cluster: ClusterRecord | null): readonly ServerId[] {
+  if (cluster?.state !== "started") return [];
+  return cluster.members.filter(({ address }) => address === "").map(({ id }) => id);
+}
+
+/** Finds servers of another cluster than the one in cluster.json or, without that file, than the first server's. */
+function clusterMismatches(
+  servers: readonly ServerInspection[],
+  cluster: ClusterRecord | null,
+): readonly string[] {
+  const stateFiles = servers.flatMap(({ files }) =>
+    files.flatMap(({ path, content }) =>
+      content?.kind === "state" ? [{ path, clusterId: content.state.identity.clusterId }] : [],
+    ),
+  );
+  const expected = cluster?.clusterId ?? stateFiles[0]?.clusterId;
+  return stateFiles
+    .filter(({ clusterId }) => clusterId !== expected)
+    .map(({ path, clusterId }) => `${path}: belongs to cluster ${clusterId}, not to ${expected}`);
+}

@@ -1,0 +1,131 @@
+/** Starts server processes. */
+import { closeSync, fstatSync, openSync } from "node:fs";
+import { describeError, RaftKvError } from "../../base/errors.ts";
+import type { Logger } from "../../base/observability/logger.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import { processName } from "./process-table.ts";
+
+export interface LauncherOptions {
+  /** Runs this program: see selfCommand. */
+  readonly command: readonly string[];
+  /** Absolute. Must exist. */
+  readonly stateDirectory: string;
+  readonly logger: Logger;
+}
+
+/**
+ * Environment variables of a server process, unless they are set already. They are read at startup only.
+ *
+ * `smallHeapGrowthFactor`, and `heapGrowthMaxIncrease` on machines with more than 16 GB: the garbage collector lets the heap grow
+ * by 40 %. By default, most of the memory of a busy server is garbage.
+ *
+ * `minEdenToOldGenerationRatio`: a full collection is due when only this share of the heap is left for new objects. With the
+ * default of a third, that would be nearly always. With a tenth, the heap grew to 2.7 times the live data.
+ *
+ * `MIMALLOC_PURGE_HOLES_MIN_INTERVAL`: how often the allocator returns the free parts of its pages to the system, in
+ * milliseconds. With the default of 100, an idle server spends 0.18 % of a core on this instead of 0.05 %.
+ */
+export const SERVER_ENVIRONMENT: Readonly<Record<string, string>> = {
+  BUN_JSC_smallHeapGrowthFactor: "1.4",
+  BUN_JSC_heapGrowthMaxIncrease: "0.4",
+  BUN_JSC_minEdenToOldGenerationRatio: "0.22",
+  MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "1000",
+};
+
+/** How much of the end of a log to search for an error, and how much of the error to quote. */
+const MAX_TAIL_BYTES = 16_384;
+const MAX_QUOTE_CHARACTERS = 500;
+
+/** A server process that this process has started. */
+export class LaunchedServer {
+  readonly id: ServerId;
+  readonly #child: Bun.Subprocess;
+  readonly #logPath: string;
+  /** The size of the log before the start. */
+  readonly #logStartBytes: number;
+
+  constructor(id: ServerId, child: Bun.Subprocess, logPath: string, logStartBytes: number) {
+    this.id = id;
+    this.#child = child;
+    this.#logPath = logPath;
+    this.#logStartBytes = logStartBytes;
+  }
+
+  get pid(): number {
+    return this.#child.pid;
+  }
+
+  get hasEnded(): boolean {
+    return this.#child.exitCode !== null || this.#child.signalCode !== null;
+  }
+
+  /** Rejects with RaftKvError "failedPrecondition" if the process has ended. The message quotes its last error. */
+  async checkRunning(): Promise<void> {
+    if (!this.hasEnded) return;
+    const { exitCode, signalCode } = this.#child;
+    const how = signalCode === null ? `ended with code ${exitCode}` : `was ended by ${signalCode}`;
+    const reason = (await this.#lastError()) ?? `see ${this.#logPath}`;
+    throw new RaftKvError("failedPrecondition", `server ${this.id} ${how}: ${reason}`);
+  }
+
+  /** Log entries are JSON. The error that ends a process is the last line that is not. */
+  async #lastError(): Promise<string | null> {
+    const log = Bun.file(this.#logPath);
+    const start = Math.max(this.#logStartBytes, log.size - MAX_TAIL_BYTES);
+    const text = await log
+      .slice(start)
+      .text()
+      .catch(() => "");
+    const error = text.split("\n").findLast((line) => line.trim() !== "" && !line.startsWith("{"));
+    return error?.replace(/^raftkv: /, "").slice(0, MAX_QUOTE_CHARACTERS) ?? null;
+  }
+}
+
+export function serverLogPath(stateDirectory: string, id: ServerId): string {
+  return `${stateDirectory}/server_${id}.log`;
+}
+
+/**
+ * Starts the process of server `id`. It does not serve yet when this returns. `creation` are the arguments that let a
+ * server without files create them; empty: it continues with those that it has. Throws RaftKvError "io" if the process
+ * cannot be started.
+ */
+export function launchServer(
+  { command, stateDirectory, logger }: LauncherOptions,
+  id: ServerId,
+  creation: readonly string[],
+): LaunchedServer {
+  const name = processName(id);
+  const identity = ["--mode", "server", "--id", String(id), "--state-dir", stateDirectory];
+  const logPath = serverLogPath(stateDirectory, id);
+  const { BUN_BE_BUN: _, ...environment } = process.env;
+  let log: number | null = null;
+  try {
+    log = openSync(logPath, "a");
+    const logStartBytes = fstatSync(log).size;
+    const child = Bun.spawn([...command, ...identity, ...creation], {
+      argv0: name,
+      env: { ...SERVER_ENVIRONMENT, ...environment },
+      // Ctrl-C in a terminal signals the frontend only, which then stops its servers in order.
+      detached: true,
+      stdin: "ignore",
+      stdout: log,
+      stderr: log,
+    });
+    child.unref();
+    logger.info("server started", { id, pid: child.pid, creation });
+    void logEnd(child, id, logger);
+    return new LaunchedServer(id, child, logPath, logStartBytes);
+  } catch (error) {
+    const what = `cannot start ${name} with its log in ${logPath}: ${describeError(error)}`;
+    throw new RaftKvError("io", what, { cause: error });
+  } finally {
+    if (log !== null) closeSync(log);
+  }
+}
+
+async function logEnd(child: Bun.Subprocess, id: ServerId, logger: Logger): Promise<void> {
+  await child.exited;
+  const { pid, exitCode, signalCode: signal } = child;
+  logger.info("server ended", { id, pid, exitCode, signal });
+}

@@ -1,0 +1,88 @@
+import { resolve } from "node:path";
+import { RaftKvError } from "../../base/errors.ts";
+import { withoutAddresses, type Cluster } from "../cluster.ts";
+import { deadlineIn, waitUntil } from "../../base/deadline.ts";
+import { serverAddress, serverPort, type Config } from "../../base/config/config.ts";
+import { listenHosts } from "../../base/config/peers.ts";
+import type { Logger } from "../../base/observability/logger.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import type { FileSystem } from "../../engine/storage/file-system.ts";
+import { prepareClusterRecord, type ClusterRecord } from "./cluster-record.ts";
+import { launchServer, type LaunchedServer } from "./launcher.ts";
+import { isPortTaken } from "./port-check.ts";
+import { ProcessTable } from "./process-table.ts";
+
+/** How long the process table may take to show a new process. */
+const LISTED_MS = 1000;
+
+export interface LocalServersOptions {
+  readonly config: Config;
+  readonly fs: FileSystem;
+  /** Runs this program: see selfCommand. */
+  readonly command: readonly string[];
+  readonly logger: Logger;
+  /** How long the port of a server may stay in use after the server was killed, in milliseconds. */
+  readonly portMs: number;
+}
+
+/** The servers of this machine: their addresses, ports, processes and files. */
+export class LocalServers {
+  readonly fs: FileSystem;
+  readonly logger: Logger;
+  /** Absolute. */
+  readonly stateDirectory: string;
+  readonly processes: ProcessTable;
+  readonly #options: LocalServersOptions;
+
+  constructor(options: LocalServersOptions) {
+    this.fs = options.fs;
+    this.logger = options.logger;
+    this.stateDirectory = resolve(options.config.stateDirectory);
+    this.processes = new ProcessTable(this.stateDirectory);
+    this.#options = options;
+  }
+
+  /** Returns where server `id` listens if it runs on this machine. */
+  readonly addressOf = (id: ServerId): string => serverAddress(this.#options.config, id);
+
+  /** Throws RaftKvError "invalidArgument" if server `id` cannot have a port. */
+  checkPort(id: ServerId): void {
+    const { config } = this.#options;
+    const port = serverPort(config, id);
+    if (port <= 65_535 && port !== config.frontEnd.port) return;
+    const why = port === config.frontEnd.port ? "is the frontend's own" : "does not exist";
+    throw new RaftKvError("invalidArgument", `port ${port} of server ${id} ${why}: change base_port`);
+  }
+
+  /** Waits until the port is free. Rejects with RaftKvError "failedPrecondition" if another process keeps it. */
+  async waitForPort(id: ServerId): Promise<void> {
+    const { config, portMs } = this.#options;
+    const port = serverPort(config, id);
+    const hosts = listenHosts(config.baseAddress);
+    if (await waitUntil(deadlineIn(portMs), async () => !(await isPortTaken(hosts, port)))) return;
+    const what = `port ${port} of server ${id} is in use: free it, or change base_port`;
+    throw new RaftKvError("failedPrecondition", what);
+  }
+
+  /** Starts a server as launchServer does, and waits until the process table shows it. */
+  async launch(id: ServerId, ...creation: readonly string[]): Promise<LaunchedServer> {
+    const { command } = this.#options;
+    const { logger, stateDirectory, processes } = this;
+    const server = launchServer({ command, logger, stateDirectory }, id, creation);
+    const isListed = async (): Promise<boolean> => server.hasEnded || processes.isRunning(server);
+    await waitUntil(deadlineIn(LISTED_MS), isListed);
+    return server;
+  }
+
+  /** Records the cluster as started. Durable when this resolves. */
+  async record(cluster: Cluster): Promise<void> {
+    const commit = await this.prepareRecord(cluster, "started");
+    await commit();
+  }
+
+  /** Writes the cluster's next record: see prepareClusterRecord. */
+  prepareRecord(cluster: Cluster, state: ClusterRecord["state"]): Promise<() => Promise<void>> {
+    const members = withoutAddresses(cluster.members, this.addressOf);
+    return prepareClusterRecord(this.fs, this.stateDirectory, { ...cluster, members, state });
+  }
+}

@@ -1,0 +1,50 @@
+import { RaftKvError } from "../../base/errors.ts";
+import type { Cluster } from "../cluster.ts";
+import { askSeeds, type Seed } from "../seed-search.ts";
+import type { Logger } from "../../base/observability/logger.ts";
+import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import type { FileSystem } from "../../engine/storage/file-system.ts";
+import { readIdentities } from "../../engine/storage/state-file.ts";
+
+/** Long, so that a busy server is not taken for an absent one. A port without a listener refuses at once. */
+const STATUS_TIMEOUT_MS = 5000;
+
+/**
+ * Finds the cluster of a state directory that has no cluster.json: by the servers' state files, or else by the servers
+ * that answer at the seeds. Otherwise `raftkv --start` would create an empty cluster over its data. Returns null if there
+ * is none. The members may be out of date, and empty addresses stand for those of config.ini.
+ *
+ * Rejects with RaftKvError "failedPrecondition" if the state files belong to different clusters, and as readIdentities
+ * if one of them cannot be read.
+ */
+export async function findUnrecordedCluster(
+  fs: FileSystem,
+  stateDirectory: string,
+  seeds: readonly Seed[],
+  logger: Logger,
+): Promise<Cluster | null> {
+  return (await findByStateFiles(fs, stateDirectory)) ?? (await findByServers(seeds, logger));
+}
+
+/** The members are the servers that have a state file and those that were members when one of these was created. */
+async function findByStateFiles(fs: FileSystem, stateDirectory: string): Promise<Cluster | null> {
+  const identities = await readIdentities(fs, stateDirectory);
+  const [clusterId, ...others] = new Set(identities.map((identity) => identity.clusterId));
+  if (clusterId === undefined) return null;
+  if (others.length > 0) {
+    const what = `${stateDirectory}: the server_<i>.json files belong to different clusters`;
+    const advice = "restore cluster.json, or remove the files of the other clusters";
+    throw new RaftKvError("failedPrecondition", `${what}: ${advice}`);
+  }
+  const members = new Map<ServerId, Member>();
+  for (const { serverId: id } of identities) members.set(id, { id, address: "", voter: true });
+  for (const member of identities.flatMap((identity) => identity.members)) members.set(member.id, member);
+  return { clusterId, members: [...members.values()].toSorted((a, b) => a.id - b.id) };
+}
+
+async function findByServers(seeds: readonly Seed[], logger: Logger): Promise<Cluster | null> {
+  const found = await askSeeds(seeds, STATUS_TIMEOUT_MS);
+  if (!(found instanceof RaftKvError)) return found;
+  if (found.code !== "unavailable") logger.warn("no cluster is taken over", { reason: found.message });
+  return null;
+}

@@ -1,0 +1,189 @@
+/**
+ * Finds the server processes of one state directory and signals them.
+ *
+ * A process is recognised by its user and its command line (F5): its name is `raftserver<id + 1>`, and its arguments are
+ * `--mode server --id <id> --state-dir <absolute path>`. A remembered pid proves nothing, because the system reuses
+ * pids; neither does a port. This also finds servers that an earlier frontend started, that are paused (SIGSTOP), or
+ * whose files were deleted.
+ */
+import { readdir, readFile, stat } from "node:fs/promises";
+import { describeError, RaftKvError } from "../../base/errors.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import { deadlineIn, waitUntil } from "../../base/deadline.ts";
+
+/** How long a process may take to end after SIGKILL. */
+const KILL_MS = 3000;
+
+const isLinux = process.platform === "linux";
+
+/** Between the arguments in a CommandLine: /proc keeps arguments with spaces apart, `ps` does not. */
+const SEPARATOR = isLinux ? "\0" : " ";
+
+/** A server process at the time when the table was read. */
+export interface ServerProcess {
+  readonly pid: number;
+  readonly id: ServerId;
+}
+
+interface CommandLine {
+  readonly pid: number;
+  /** Name and arguments, each followed by SEPARATOR. */
+  readonly command: string;
+}
+
+export class ProcessTable {
+  readonly #stateDirectory: string;
+
+  /** `stateDirectory` is absolute. */
+  constructor(stateDirectory: string) {
+    this.#stateDirectory = stateDirectory;
+  }
+
+  /** Returns every running server of the state directory, ascending by id. Zombies do not run. */
+  async find(): Promise<readonly ServerProcess[]> {
+    const lines = isLinux ? await readProc() : await readPs("-axww");
+    const found = lines.flatMap((line) => this.#recognise(line) ?? []);
+    // Any user can start a process with such a command line, and would keep the real server from being started.
+    const owner = await stat(this.#stateDirectory).catch(() => null);
+    const trusted = new Set([0, process.getuid?.(), owner?.uid]);
+    const users = await Promise.all(found.map(({ pid }) => readUser(pid)));
+    return found
+      .filter((_, at) => trusted.has(users[at] ?? -1))
+      .toSorted((left, right) => left.id - right.id || left.pid - right.pid);
+  }
+
+  /** Returns whether the process still exists and still is that server. */
+  async isRunning({ pid, id }: ServerProcess): Promise<boolean> {
+    const line = await readOne(pid);
+    return line !== undefined && this.#recognise(line)?.id === id;
+  }
+
+  /** Returns whether the process is paused by SIGSTOP: it holds its port and answers nothing. */
+  async isPaused({ pid }: ServerProcess): Promise<boolean> {
+    const state = isLinux ? await readState(pid) : await runPs("-p", String(pid), "-o", "stat=");
+    return state?.startsWith("T") === true;
+  }
+
+  /** Returns whether the process has ended and released its files, locks and ports. */
+  async isGone({ pid, id }: ServerProcess): Promise<boolean> {
+    const line = await readOne(pid);
+    if (line !== undefined) return this.#recognise(line)?.id !== id;
+    return !isLinux || (await hasReleasedFiles(pid));
+  }
+
+  /**
+   * Sends the signal if the process still is that server. Returns false if it is not.
+   * Throws RaftKvError "io" if the system refuses.
+   */
+  async signal(server: ServerProcess, signal: "SIGTERM" | "SIGKILL"): Promise<boolean> {
+    if (!(await this.isRunning(server))) return false;
+    try {
+      process.kill(server.pid, signal);
+      return true;
+    } catch (error) {
+      if (error instanceof Error && "code" in error && error.code === "ESRCH") return false;
+      const what = `cannot stop server ${server.id} (process ${server.pid}): ${describeError(error)}`;
+      throw new RaftKvError("io", what, { cause: error });
+    }
+  }
+
+  /**
+   * Ends the process and waits until it is gone. Sends SIGTERM first, and SIGKILL after `graceMs`; 0: SIGKILL at once.
+   * Throws RaftKvError "io" if it does not end.
+   */
+  async end(server: ServerProcess, graceMs: number): Promise<void> {
+    const isGone = (): Promise<boolean> => this.isGone(server);
+    if (graceMs > 0 && (await this.signal(server, "SIGTERM"))) {
+      if (await waitUntil(deadlineIn(graceMs), isGone)) return;
+    }
+    await this.signal(server, "SIGKILL");
+    if (await waitUntil(deadlineIn(KILL_MS), isGone)) return;
+    throw new RaftKvError("io", `server ${server.id} (process ${server.pid}) does not end after SIGKILL`);
+  }
+
+  /** Ends every running server of the state directory. */
+  async endAll(graceMs: number): Promise<void> {
+    const running = await this.find();
+    await Promise.all(running.map((server) => this.end(server, graceMs)));
+  }
+
+  #recognise({ pid, command }: CommandLine): ServerProcess | null {
+    const [name = ""] = command.split(SEPARATOR, 1);
+    const digits = /^raftserver([1-9][0-9]{0,8})$/.exec(name)?.[1];
+    if (digits === undefined) return null;
+    const id = Number(digits) - 1;
+    const expected = ["", "--mode", "server", "--id", id, "--state-dir", this.#stateDirectory, ""];
+    return command.includes(expected.join(SEPARATOR)) ? { pid, id } : null;
+  }
+}
+
+/** Returns the name under which `ps` shows a server. */
+export function processName(id: ServerId): string {
+  return `raftserver${id + 1}`;
+}
+
+/** Returns undefined if the process does not exist or is a zombie. */
+async function readOne(pid: number): Promise<CommandLine | undefined> {
+  return isLinux ? readProcEntry(pid) : (await readPs("-ww", "-p", String(pid)))[0];
+}
+
+/** Reads /proc: minimal containers have no `ps`. */
+async function readProc(): Promise<readonly CommandLine[]> {
+  const pids = (await readdir("/proc")).filter((name) => /^[0-9]+$/.test(name));
+  const lines = await Promise.all(pids.map((pid) => readProcEntry(Number(pid))));
+  return lines.filter((line) => line !== undefined);
+}
+
+/** The command line of a zombie is empty. */
+async function readProcEntry(pid: number): Promise<CommandLine | undefined> {
+  try {
+    const command = await readFile(`/proc/${pid}/cmdline`, "utf8");
+    return command === "" ? undefined : { pid, command };
+  } catch {
+    return undefined;
+  }
+}
+
+/**
+ * Returns whether a process without a command line has released everything. An ending process loses its command line
+ * before its files, and its first thread may be a zombie while others still hold them.
+ */
+async function hasReleasedFiles(pid: number): Promise<boolean> {
+  const state = await readState(pid);
+  if (state === null) return true;
+  if (state !== "Z" && state !== "X") return false;
+  const threads = await readdir(`/proc/${pid}/task`).catch(() => []);
+  return threads.length <= 1;
+}
+
+/** Returns the state letter in /proc/<pid>/stat, "T" for a paused process; null if there is no such process. */
+async function readState(pid: number): Promise<string | null> {
+  const stat = await readFile(`/proc/${pid}/stat`, "utf8").catch(() => null);
+  // The name before it may contain spaces and parentheses.
+  return stat === null ? null : stat.charAt(stat.lastIndexOf(")") + 2);
+}
+
+/** Returns the real user id of a process; NaN if there is no such process. */
+async function readUser(pid: number): Promise<number> {
+  if (!isLinux) return Number.parseInt(await runPs("-p", String(pid), "-o", "ruid="), 10);
+  const status = await readFile(`/proc/${pid}/status`, "utf8").catch(() => "");
+  return Number(/\nUid:\s+(\d+)/.exec(status)?.[1]);
+}
+
+/** Runs `ps` for the processes that `selection` selects. */
+async function readPs(...selection: readonly string[]): Promise<readonly CommandLine[]> {
+  return parsePs(await runPs(...selection, "-o", "pid=,stat=,command="));
+}
+
+function runPs(...args: readonly string[]): Promise<string> {
+  return new Response(Bun.spawn(["ps", ...args], { stderr: "ignore" }).stdout).text();
+}
+
+/** Parses the output of `ps -o pid=,stat=,command=` and leaves out zombies. */
+export function parsePs(output: string): readonly CommandLine[] {
+  return output.split("\n").flatMap((line) => {
+    const [, pid, stat, command] = /^\s*([0-9]+)\s+(\S+)\s+(.*)$/.exec(line) ?? [];
+    if (pid === undefined || stat === undefined || command === undefined || stat.startsWith("Z")) return [];
+    return [{ pid: Number(pid), command: `${command} ` }];
+  });
+}

@@ -1,0 +1,52 @@
+/** What the servers' answers to Status mean for StartRaft and ReplaceServer. */
+import { RaftKvError } from "../../base/errors.ts";
+import type { Cluster } from "../cluster.ts";
+import type { StatusAnswer } from "../server-clients.ts";
+import { votersOf } from "../../engine/raft/configuration.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+
+/** With fewer voters, a majority may consist of servers that have lost their disks. */
+const MIN_VOTERS = 3;
+
+/** Returns whether all servers answer and are in one term, and one of them leads. */
+export function hasOneLeader(answers: readonly StatusAnswer[]): boolean {
+  const statuses = answers.flatMap(({ status }) => status ?? []);
+  const terms = new Set(statuses.map(({ term }) => term));
+  const leaders = statuses.filter(({ role }) => role === "leader");
+  return statuses.length === answers.length && terms.size === 1 && leaders.length === 1;
+}
+
+/** Returns "server 0 does not answer, server 1 is follower in term 3". */
+export function describeRoles(answers: readonly StatusAnswer[]): string {
+  const roles = answers.map(({ id, status }) =>
+    status === null
+      ? `server ${id} does not answer`
+      : `server ${id} is ${status.role} in term ${status.term}`,
+  );
+  return roles.join(", ");
+}
+
+/**
+ * Throws RaftKvError "failedPrecondition" unless the other voters can stand in for what server `id` has lost. The server
+ * checks the same when it starts with --rejoin; this check comes before its old files are set aside.
+ */
+export function checkWitnesses({ members }: Cluster, id: ServerId, answers: readonly StatusAnswer[]): void {
+  const refuse = (why: string): never => {
+    throw new RaftKvError("failedPrecondition", `server ${id} cannot be replaced: ${why}`);
+  };
+  const voters = votersOf(members);
+  if (voters.length < MIN_VOTERS) {
+    refuse(`in a cluster of ${voters.length}, no other server is sure to have its data`);
+  }
+  for (const { id: other, status } of answers) {
+    if (other === id || !voters.includes(other)) continue;
+    if (status === null) refuse(`every other server must run, and server ${other} does not answer`);
+    // Without a vote of server `id`, there may be no leader for the other one to catch up with.
+    if (status?.abstains === true) {
+      refuse(
+        `server ${other} was replaced and has not caught up yet: wait, then try again; ` +
+          `if there is no leader, start server ${id} with its old files first`,
+      );
+    }
+  }
+}

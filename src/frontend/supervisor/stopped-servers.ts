@@ -1,0 +1,68 @@
+/** What the frontend does with servers' files while no server uses them. */
+import { RaftKvError } from "../../base/errors.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import type { FileSystem } from "../../engine/storage/file-system.ts";
+import { serverFiles, stateFileServer } from "../../engine/storage/server-files.ts";
+import { eraseServer } from "../../engine/storage/server-store.ts";
+import { serverLogPath } from "./launcher.ts";
+
+/** All names of server files. Nothing else in the state directory is touched. */
+const SERVER_FILE = /^server_(0|[1-9][0-9]{0,8})(?:\.json|\.json\.tmp|\.log)?$/;
+
+/** Erases the files of every server in the state directory, logs included. No server may be running. */
+export async function eraseServers(fs: FileSystem, stateDirectory: string): Promise<void> {
+  const names = (await fs.listDirectory(stateDirectory)) ?? [];
+  const ids = names.flatMap((name) => SERVER_FILE.exec(name)?.[1] ?? []).map(Number);
+  for (const id of new Set(ids)) {
+    await eraseServer(fs, stateDirectory, id);
+    await fs.removeFile(serverLogPath(stateDirectory, id));
+  }
+  await fs.syncDirectory(stateDirectory);
+}
+
+/** Returns whether there is a state file, without which a server does not start. */
+export async function hasStateFile(fs: FileSystem, stateDirectory: string, id: ServerId): Promise<boolean> {
+  return ((await fs.listDirectory(stateDirectory)) ?? []).some((name) => stateFileServer(name) === id);
+}
+
+/**
+ * Moves a server's files to a new directory, where nothing looks for them, and from where an operator may restore them.
+ * Moving works on a full disk, too.
+ *
+ *   <stateDir>/server_<i>.replaced-<time>/server_<i>.json    first: without it there is no such server
+ *   <stateDir>/server_<i>.replaced-<time>/server_<i>/        its log and snapshots
+ *
+ * A crash in between leaves a log without a state file. No server starts with that, and it can be set aside again.
+ * Resolves to the new directory, or to null if there were no files. Rejects with RaftKvError "failedPrecondition" while a
+ * process has the files locked, or "io".
+ */
+export async function setServerAside(
+  fs: FileSystem,
+  stateDirectory: string,
+  id: ServerId,
+  now: Date,
+): Promise<string | null> {
+  const { directory, stateFile, stateFileTemporary, lock: lockPath } = serverFiles(stateDirectory, id);
+  const names = (await fs.listDirectory(stateDirectory)) ?? [];
+  const present = new Set(names.map((name) => `${stateDirectory}/${name}`));
+  const files = [stateFileTemporary, stateFile, directory].filter((path) => present.has(path));
+  if (files.length === 0) return null;
+  const aside = `${directory}.replaced-${now.toISOString().replaceAll(":", "-")}`;
+  const lock = present.has(directory) ? await fs.lock(lockPath) : { release: async () => {} };
+  if (lock === null) {
+    const what = `${lockPath}: another process holds it; stop server ${id} first`;
+    throw new RaftKvError("failedPrecondition", what);
+  }
+  try {
+    await fs.makeDirectory(aside);
+    for (const path of files) {
+      await fs.rename(path, `${aside}${path.slice(stateDirectory.length)}`);
+      // The new name becomes durable before the old one goes.
+      await fs.syncDirectory(aside);
+      await fs.syncDirectory(stateDirectory);
+    }
+  } finally {
+    await lock.release();
+  }
+  return aside;
+}

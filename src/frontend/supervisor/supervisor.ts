@@ -1,0 +1,335 @@
+import { randomUUID } from "node:crypto";
+import { RaftKvError } from "../../base/errors.ts";
+import { describeMembers, newCluster, NO_CLUSTER_MESSAGE, withAddresses, type Cluster } from "../cluster.ts";
+import { deadlineIn, remainingMs, waitUntil, type Deadline } from "../../base/deadline.ts";
+import { ServerClients } from "../server-clients.ts";
+import { formatPeers } from "../../base/config/peers.ts";
+import { MAX_MEMBERS, memberOf } from "../../engine/raft/configuration.ts";
+import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import { readClusterRecord } from "./cluster-record.ts";
+import { replaceCluster } from "./fresh-cluster.ts";
+import { FrontendLock } from "./frontend-lock.ts";
+import { LaunchedServer } from "./launcher.ts";
+import { LocalServers, type LocalServersOptions } from "./local-servers.ts";
+import { findUnrecordedCluster } from "./lost-record.ts";
+import type { ServerProcess } from "./process-table.ts";
+import { hasStateFile, setServerAside } from "./stopped-servers.ts";
+import { checkWitnesses } from "./server-statuses.ts";
+
+/** In milliseconds. */
+export interface SupervisorTimings {
+  /** How long StartRaft may take. The contract allows 15 s. */
+  readonly startRaftMs: number;
+  /** How long a server may take to end after SIGTERM, before SIGKILL. */
+  readonly graceMs: number;
+  /** How long the port of a server may stay in use after the server was killed. */
+  readonly portMs: number;
+}
+
+const TIMINGS: SupervisorTimings = { startRaftMs: 14_000, graceMs: 3000, portMs: 3000 };
+
+const STATUS_TIMEOUT_MS = 500;
+/** How long the other servers may take to answer when one is to be replaced. */
+const WITNESS_TIMEOUT_MS = 3000;
+/** How long a killed process may remain in the process table. */
+const ENDING_MS = 1000;
+
+export interface SupervisorOptions extends Omit<LocalServersOptions, "portMs"> {
+  /** Called when calls should go to another cluster: null if there is none, "changing" while StartRaft replaces it. */
+  readonly onCluster: (cluster: Cluster | "changing" | null) => void;
+  readonly timings?: Partial<SupervisorTimings>;
+}
+
+/**
+ * Starts, adopts and stops the server processes of one state directory.
+ *
+ * Operations run one after the other, so that no id ever gets two processes (F1). Only the wait for a started server
+ * happens outside of that queue: servers read their logs at the same time. A server that dies stays dead until
+ * StartServer.
+ */
+export class Supervisor {
+  readonly #options: SupervisorOptions;
+  readonly #timings: SupervisorTimings;
+  readonly #local: LocalServers;
+  readonly #lock: FrontendLock;
+  readonly #stop = new AbortController();
+  /** With the members that its leader last described. */
+  #cluster: Cluster | null = null;
+  /** Settles when the last operation in the queue has ended. */
+  #last: Promise<unknown> = Promise.resolve();
+
+  constructor(options: SupervisorOptions) {
+    this.#options = options;
+    this.#timings = { ...TIMINGS, ...options.timings };
+    this.#local = new LocalServers({ ...options, portMs: this.#timings.portMs });
+    this.#lock = new FrontendLock(options.fs, this.#local.stateDirectory);
+  }
+
+  /**
+   * Takes over the cluster of an earlier frontend, and resolves to it; null if there is none. Rejects with RaftKvError
+   * if another frontend supervises the directory or the record cannot be read, and as findUnrecordedCluster.
+   */
+  adopt(): Promise<Cluster | null> {
+    return this.#inTurn(async () => {
+      const { config, fs, logger } = this.#options;
+      const { stateDirectory, addressOf } = this.#local;
+      await this.#lock.take();
+      const record = await readClusterRecord(fs, stateDirectory);
+      if (record?.state === "starting") {
+        logger.warn("an earlier StartRaft did not finish: call it again", { ...record });
+        return null;
+      }
+      const seeds = config.active.map((id) => ({ id, address: addressOf(id) }));
+      const found = record ?? (await findUnrecordedCluster(fs, stateDirectory, seeds, logger));
+      if (found === null) return null;
+      const cluster = { clusterId: found.clusterId, members: withAddresses(found.members, addressOf) };
+      if (record === null) await this.#local.record(cluster);
+      logger.info("cluster taken over", { ...cluster });
+      this.#setCluster(cluster);
+      return cluster;
+    });
+  }
+
+  /**
+   * Replaces any cluster by a fresh one of servers 0 to `servers - 1`. Resolves when all of them serve and one leads.
+   * Rejects as replaceCluster.
+   */
+  startRaft(servers: number): Promise<void> {
+    const deadline = deadlineIn(this.#timings.startRaftMs);
+    return this.#inTurn(async () => {
+      if (!Number.isSafeInteger(servers) || servers < 1 || servers > MAX_MEMBERS) {
+        const what = `a cluster has 1 to ${MAX_MEMBERS} servers, not ${servers}`;
+        throw new RaftKvError("invalidArgument", what);
+      }
+      const next = newCluster(randomUUID(), servers, this.#local.addressOf);
+      for (const { id } of next.members) this.#local.checkPort(id);
+      if (remainingMs(deadline) < this.#timings.startRaftMs / 2) {
+        throw new RaftKvError("unavailable", "another operation took too long: try again");
+      }
+      await this.#lock.take();
+      await replaceCluster(this.#local, {
+        old: this.#cluster,
+        next,
+        deadline,
+        signal: this.#stop.signal,
+        onCluster: (cluster) => this.#setCluster(cluster),
+      });
+    });
+  }
+
+  /**
+   * Starts server `id` with the files that it left, unless it runs, and resolves when it serves. A server that was never
+   * in the cluster is started with --join, and has to be added then. Resolves to whether a process was started. Rejects
+   * with RaftKvError; a server that does not serve before the deadline keeps running.
+   */
+  startServer(id: ServerId, deadline: Deadline): Promise<boolean> {
+    return this.#waitUntilServing(id, null, deadline);
+  }
+
+  /** Stops server `id` if it runs. `kill`: at once, with SIGKILL. Rejects with RaftKvError. */
+  stopServer(id: ServerId, kill: boolean): Promise<void> {
+    return this.#inTurn(async () => {
+      const cluster = this.#clusterFor(id);
+      await this.#lock.take();
+      const server = await this.#find(id);
+      if (server !== undefined) {
+        this.#options.logger.info("server is stopped on request", { id, kill });
+        await this.#local.processes.end(server, kill ? 0 : this.#timings.graceMs);
+        return;
+      }
+      const clients = new ServerClients(cluster);
+      if ((await clients.status(id, STATUS_TIMEOUT_MS).finally(() => clients.close())) === null) return;
+      throw new RaftKvError(
+        "failedPrecondition",
+        `no frontend has started server ${id}: end its process yourself`,
+      );
+    });
+  }
+
+  /** Returns whether the member runs on this machine. */
+  supervises({ id, address }: Member): boolean {
+    return address === this.#local.addressOf(id);
+  }
+
+  /** Starts all members of the cluster that run on this machine. Logs those that fail. */
+  async startMembers(deadline: Deadline): Promise<void> {
+    const members = this.#cluster?.members ?? [];
+    const here = members.filter((member) => this.supervises(member));
+    const start = ({ id }: Member): Promise<unknown> =>
+      this.startServer(id, deadline).catch((error: unknown) =>
+        this.#options.logger.error("a server of the cluster does not start", { id, error }),
+      );
+    await Promise.all(here.map(start));
+  }
+
+  /**
+   * Starts a stopped server without the files that it left, which are set aside. Resolves when it serves, to the
+   * directory with its old files; null if it had none. It then gets its data from the others, and votes once it has
+   * caught up (src/server/rejoin.ts). Rejects with RaftKvError, "failedPrecondition" if the server runs or another one
+   * does not.
+   */
+  async replaceServer(id: ServerId, deadline: Deadline): Promise<string | null> {
+    const { fs, stateDirectory } = this.#local;
+    let aside: string | null = null;
+    try {
+      const launched = await this.#inTurn(async () => {
+        const { clusterId, members } = await this.#checkReplaceable(id);
+        aside = await setServerAside(fs, stateDirectory, id, new Date());
+        this.#options.logger.info("server is replaced", { id, oldFiles: aside });
+        const voters = members.filter((member) => member.voter || member.id === id);
+        const cluster = ["--cluster-id", clusterId, "--peers", formatPeers(voters)];
+        return this.#local.launch(id, "--rejoin", ...cluster);
+      });
+      await this.#waitUntilServing(id, launched, deadline);
+    } catch (error) {
+      if (aside === null || !(error instanceof RaftKvError)) throw error;
+      throw new RaftKvError(error.code, `${error.message}; its old files are in ${aside}`, { cause: error });
+    }
+    return aside;
+  }
+
+  /** Stops a server that was removed from the cluster, if it runs here. Its files stay. */
+  retire(id: ServerId): Promise<void> {
+    return this.#inTurn(async () => {
+      const server = this.#lock.isHeld ? await this.#find(id) : undefined;
+      if (server !== undefined) await this.#local.processes.end(server, this.#timings.graceMs);
+    });
+  }
+
+  /** Records the members that the leader describes. */
+  follow(cluster: Cluster): void {
+    const { logger } = this.#options;
+    this.#inTurn(async () => {
+      if (this.#cluster?.clusterId !== cluster.clusterId) return;
+      this.#cluster = cluster;
+      logger.info("the cluster's members have changed", { members: describeMembers(cluster) });
+      if (this.#lock.isHeld) await this.#local.record(cluster);
+    }).catch((error: unknown) => logger.warn("the cluster's members were not recorded", { error }));
+  }
+
+  /** Stops all servers, unless another frontend supervises them. Nothing can be started afterwards. */
+  stopAll(): Promise<void> {
+    this.#stop.abort(new RaftKvError("unavailable", "the frontend is stopping"));
+    return this.#enqueue(async () => {
+      this.#setCluster(null);
+      if (this.#lock.isHeld) await this.#local.processes.endAll(this.#timings.graceMs);
+    });
+  }
+
+  /** Lets another frontend supervise the servers. */
+  release(): Promise<void> {
+    return this.#lock.release();
+  }
+
+  /** Runs an operation after all earlier ones, unless the supervisor is stopping. */
+  #inTurn<T>(run: () => Promise<T>): Promise<T> {
+    return this.#enqueue(() => {
+      this.#stop.signal.throwIfAborted();
+      return run();
+    });
+  }
+
+  #enqueue<T>(run: () => Promise<T>): Promise<T> {
+    const turn = this.#last.then(run);
+    this.#last = turn.catch(() => {});
+    return turn;
+  }
+
+  #setCluster(cluster: Cluster | "changing" | null): void {
+    if (cluster !== "changing") this.#cluster = cluster;
+    this.#options.onCluster(cluster);
+  }
+
+  async #find(id: ServerId): Promise<ServerProcess | undefined> {
+    return (await this.#local.processes.find()).find((server) => server.id === id);
+  }
+
+  /**
+   * Resolves when server `id` serves. Starts it unless it runs or is the one `launched`, and resolves to whether it did.
+   * A paused server counts as running.
+   */
+  async #waitUntilServing(
+    id: ServerId,
+    launched: LaunchedServer | null,
+    deadline: Deadline,
+  ): Promise<boolean> {
+    const { clusterId } = await this.#inTurn(async () => this.#clusterFor(id));
+    const address = this.#local.addressOf(id);
+    const clients = new ServerClients({ clusterId, members: [{ id, address, voter: false }] });
+    let server = launched;
+    try {
+      const isServing = await waitUntil(deadline, async () => {
+        this.#stop.signal.throwIfAborted();
+        await server?.checkRunning();
+        if ((await clients.status(id, STATUS_TIMEOUT_MS)) !== null) return true;
+        if (server !== null) return false;
+        const found = await this.#inTurn(() => this.#findOrLaunch(id, clusterId));
+        if (!(found instanceof LaunchedServer)) return this.#local.processes.isPaused(found);
+        server = found;
+        return false;
+      });
+      if (isServing) return server !== null;
+      const what = `server ${id} runs, but does not serve ${address} yet`;
+      throw new RaftKvError("unavailable", `${what}: call StartServer again to wait for it`);
+    } finally {
+      clients.close();
+    }
+  }
+
+  async #findOrLaunch(id: ServerId, clusterId: string): Promise<ServerProcess | LaunchedServer> {
+    const { fs, stateDirectory } = this.#local;
+    const cluster = this.#clusterFor(id);
+    if (cluster.clusterId !== clusterId) {
+      throw new RaftKvError("unavailable", "StartRaft has replaced the cluster");
+    }
+    const running = await this.#find(id);
+    if (running !== undefined) return running;
+    const { members } = cluster;
+    const isMember = memberOf(members, id) !== null;
+    if (!isMember && members.length >= MAX_MEMBERS) {
+      const what = `the cluster has ${members.length} servers already: remove one before server ${id} is added`;
+      throw new RaftKvError("failedPrecondition", what);
+    }
+    await this.#lock.take();
+    await this.#local.waitForPort(id);
+    if (isMember || (await hasStateFile(fs, stateDirectory, id))) return this.#local.launch(id);
+    // A start that was interrupted may have left a log without a state file.
+    await setServerAside(fs, stateDirectory, id, new Date());
+    return this.#local.launch(id, "--join", members.map(({ address }) => address).join(","));
+  }
+
+  /** Returns the cluster if server `id`, a member or not, can run on this machine. Throws RaftKvError otherwise. */
+  #clusterFor(id: ServerId): Cluster {
+    if (!Number.isSafeInteger(id) || id < 0) {
+      throw new RaftKvError("invalidArgument", `a server's id is 0 or more, not ${id}`);
+    }
+    if (this.#cluster === null) throw new RaftKvError("noCluster", NO_CLUSTER_MESSAGE);
+    this.#local.checkPort(id);
+    const here = this.#local.addressOf(id);
+    const address = memberOf(this.#cluster.members, id)?.address ?? here;
+    if (address === here) return this.#cluster;
+    const what = `server ${id} is at ${address}, not at ${here}: start it there`;
+    throw new RaftKvError("failedPrecondition", what);
+  }
+
+  /** Returns the cluster if server `id` can be replaced now. Throws RaftKvError otherwise. */
+  async #checkReplaceable(id: ServerId): Promise<Cluster> {
+    const cluster = this.#clusterFor(id);
+    if (memberOf(cluster.members, id) === null) {
+      const what = `server ${id} is not in the cluster (${describeMembers(cluster)})`;
+      throw new RaftKvError("failedPrecondition", `${what}: start it (raftkv start-server ${id}) to add it`);
+    }
+    await this.#lock.take();
+    const clients = new ServerClients(cluster);
+    const statuses = await clients.statuses(WITNESS_TIMEOUT_MS).finally(() => clients.close());
+    const isAnswering = statuses.some((answer) => answer.id === id && answer.status !== null);
+    const hasEnded = async (): Promise<boolean> => (await this.#find(id)) === undefined;
+    if (isAnswering || !(await waitUntil(deadlineIn(ENDING_MS), hasEnded))) {
+      const what = `server ${id} is running: end its process first (raftkv status shows the PID)`;
+      throw new RaftKvError("failedPrecondition", what);
+    }
+    await this.#local.waitForPort(id);
+    checkWitnesses(cluster, id, statuses);
+    return cluster;
+  }
+}

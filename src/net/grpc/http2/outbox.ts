@@ -1,0 +1,255 @@
+/**
+ * The sending half of a connection. Frames are gathered and leave in one write per turn of the event loop: a write and
+ * the wake-up of the peer cost more than the bytes. Data and trailers wait in the queue of their stream until the
+ * peer's windows (RFC 9113 §5.2) and the socket have room for them.
+ */
+import { remove } from "../../../base/remove.ts";
+import type { ByteStream } from "../tcp-socket.ts";
+import { FLAG, FRAME } from "./frame.ts";
+import { MIN_USEFUL_BYTES } from "./flood-guard.ts";
+import { FrameWriter } from "./frame-writer.ts";
+import { HeaderEncoder, type FixedFields } from "./header-encoder.ts";
+import type { HeaderField } from "./header-table.ts";
+import type { MemoryAccount } from "./memory-budget.ts";
+import { DEFAULT_WINDOW_BYTES, grownWindow, type PeerSettings } from "./settings.ts";
+import type { OutgoingData, Stream } from "./stream.ts";
+
+/** Data for one write. More would only wait in memory for the socket, and delay other connections. */
+const MAX_WRITE_BYTES = 256 * 1024;
+
+/** What one stream may send before it is another stream's turn: small answers do not wait for large ones to end. */
+const MAX_TURN_BYTES = 64 * 1024;
+
+/** How long an answer to a PING waits. Clients that check whether a connection is alive wait for seconds. */
+const PING_DELAY_MS = 25;
+
+/**
+ * Frames other than data that may wait for a peer that does not read. They are small, and a peer causes few of them
+ * unless it means to (CVE-2019-9512).
+ */
+const MAX_UNREAD_BYTES = 256 * 1024;
+
+export interface OutboxListener {
+  /** The last frame of the stream has been written. */
+  ended(stream: Stream): void;
+  /** A whole message, or a good part of a large one, was sent. */
+  progressed(): void;
+  /** The peer makes us answer, but does not read the answers. */
+  overflowed(): void;
+}
+
+export class Outbox {
+  /** What leaves with the next write. Control frames are written here directly, followed by `flushSoon`. */
+  readonly frames = new FrameWriter();
+
+  readonly #socket: ByteStream;
+  readonly #peer: PeerSettings;
+  readonly #memory: MemoryAccount;
+  readonly #listener: OutboxListener;
+  readonly #encoder = new HeaderEncoder();
+  /** Streams whose queues may have something that can be sent. */
+  readonly #ready: Stream[] = [];
+  /** Streams with an answer that was encoded and is not sent completely. */
+  readonly #encoded: Stream[] = [];
+  /** Streams whose next answer is encoded later, because memory is short. Those in `#encoded` come first. */
+  readonly #postponed: Stream[] = [];
+  readonly #flush = (): void => this.#write();
+  /** What all streams together may send. */
+  #windowBytes = DEFAULT_WINDOW_BYTES;
+  #isSending = false;
+  #isFlushDue = false;
+  /** The payload of the PING that is not answered yet. */
+  #ping: Buffer | null = null;
+  /** Data that was encoded or sent since the last write. */
+  #writeBytes = 0;
+  /** Size of the last write if the socket could not take all of it at once; 0: the socket takes more. */
+  #congestedBytes = 0;
+  #isClosed = false;
+
+  constructor(socket: ByteStream, peer: PeerSettings, memory: MemoryAccount, listener: OutboxListener) {
+    this.#socket = socket;
+    this.#peer = peer;
+    this.#memory = memory;
+    this.#listener = listener;
+    socket.on("drain", () => {
+      this.#memory.add(-this.#congestedBytes);
+      this.#congestedBytes = 0;
+      this.flushSoon();
+      this.send();
+    });
+  }
+
+  /** Applies new settings of the peer. */
+  settingsChanged(): void {
+    this.#encoder.resizeTable(this.#peer.headerTableBytes);
+  }
+
+  headers(stream: Stream, fixed: FixedFields, others: readonly HeaderField[], isLast: boolean): void {
+    const block = this.#encoder.encode(fixed, others);
+    this.frames.headers(stream.id, block, isLast, this.#peer.maxFrameBytes);
+    this.flushSoon();
+    if (isLast) this.#listener.ended(stream);
+  }
+
+  /** The stream has a new entry in its queue, or a larger window. */
+  ready(stream: Stream): void {
+    this.#addReady(stream);
+    this.send();
+  }
+
+  /** Adds to the connection's window. Visiting 1,000 streams for each of 40,000 updates stopped a server for 3 s. */
+  growWindow(increment: number, streams: Iterable<Stream>): void {
+    const wasEmpty = this.#windowBytes === 0;
+    this.#windowBytes = grownWindow(this.#windowBytes, increment);
+    if (wasEmpty) this.allReady(streams);
+  }
+
+  /** A window has grown for every stream. */
+  allReady(streams: Iterable<Stream>): void {
+    for (const stream of streams) if (stream.queue.length > 0) this.#addReady(stream);
+    this.send();
+  }
+
+  forget(stream: Stream): void {
+    remove(this.#ready, stream);
+    remove(this.#postponed, stream);
+    remove(this.#encoded, stream);
+    // Postponed streams may wait for the memory of this one.
+    if (this.#postponed.length > 0) this.flushSoon();
+  }
+
+  /** Gathers frames of the ready streams in turn, as much as one write may have. */
+  send(): void {
+    // Listeners that add to a queue meanwhile need no second loop.
+    if (this.#isSending) return;
+    this.#isSending = true;
+    if (this.#postponed.length > 0 && this.#canEncode) this.#ready.push(...this.#postponed.splice(0));
+    // A stream that could go on is added again, and so comes after the others.
+    while (!this.#isFull) {
+      const stream = this.#ready.shift();
+      if (stream === undefined) break;
+      stream.isReady = false;
+      if (this.#sendSome(stream)) this.#addReady(stream);
+    }
+    this.#isSending = false;
+  }
+
+  /** Writes what was gathered at the end of this turn of the event loop. */
+  flushSoon(): void {
+    if (this.#isFlushDue) return;
+    this.#isFlushDue = true;
+    setImmediate(this.#flush);
+  }
+
+  /**
+   * Answers a PING after a pause, or when the next one arrives. To measure the bandwidth, grpc-go sends a PING whenever it
+   * gets data and its last PING was answered. With prompt answers, that is a second write and read for every call.
+   */
+  answerPing(payload: Uint8Array): void {
+    if (this.#ping === null) setTimeout(() => this.#acknowledgePing(), PING_DELAY_MS);
+    else this.#acknowledgePing();
+    this.#ping = Buffer.from(payload);
+  }
+
+  #acknowledgePing(): void {
+    if (this.#ping !== null) this.frames.frame(FRAME.ping, FLAG.ack, 0, this.#ping);
+    this.#ping = null;
+    this.flushSoon();
+  }
+
+  /** Writes what was gathered, and ends the socket. */
+  close(): void {
+    this.#isClosed = true;
+    if (this.#socket.destroyed) return;
+    if (this.frames.length > 0) this.#socket.write(this.frames.take());
+    this.#socket.end();
+  }
+
+  #addReady(stream: Stream, list = this.#ready): void {
+    if (!stream.isReady) list.push(stream);
+    stream.isReady = true;
+  }
+
+  /** One answer is always encoded: an answer that was sent frees memory, and nothing else may. */
+  get #canEncode(): boolean {
+    return this.#encoded.length === 0 || !this.#memory.isShort;
+  }
+
+  get #isFull(): boolean {
+    return this.#congestedBytes > 0 || this.#writeBytes >= MAX_WRITE_BYTES || this.#isClosed;
+  }
+
+  /** Lets a stream have its turn. Returns false if it has nothing more to send, or waits for a window. */
+  #sendSome(stream: Stream): boolean {
+    for (let turnBytes = 0; turnBytes < MAX_TURN_BYTES;) {
+      const next = stream.queue[0];
+      if (next === undefined) return false;
+      if (next.kind === "trailers") {
+        stream.queue.shift();
+        this.headers(stream, next.fixed, next.others, true);
+        return false;
+      }
+      const sentBytes = this.#sendData(stream, next);
+      if (sentBytes === null) return false;
+      turnBytes += sentBytes;
+    }
+    return true;
+  }
+
+  /** Sends a DATA frame. Returns its size, or null if it has to wait for a window or for memory. */
+  #sendData(stream: Stream, next: OutgoingData): number | null {
+    const windowBytes = Math.max(0, Math.min(stream.sendWindowBytes, this.#windowBytes, MAX_TURN_BYTES));
+    // An answer that is not encoded yet takes no memory while it waits. Data without content needs no window.
+    if (windowBytes === 0 && (typeof next.content === "function" || next.content.length > 0)) return null;
+    if (typeof next.content === "function") {
+      if (!this.#canEncode) {
+        this.#addReady(stream, this.#postponed);
+        return null;
+      }
+      next.content = next.content();
+      this.#encoded.push(stream);
+      stream.hold(next.content.length);
+      this.#writeBytes += next.content.length;
+    }
+    const { content, sentBytes } = next;
+    const end = Math.min(content.length, sentBytes + Math.min(windowBytes, this.#peer.maxFrameBytes));
+    const isComplete = end === content.length;
+    const isLast = isComplete && next.isLast;
+    const part = sentBytes === 0 && isComplete ? content : content.subarray(sentBytes, end);
+    this.frames.frame(FRAME.data, isLast ? FLAG.endStream : 0, stream.id, part);
+    this.flushSoon();
+    const byteLength = end - sentBytes;
+    next.sentBytes = end;
+    if (stream.traffic !== null) stream.traffic.sentBytes += byteLength;
+    stream.sendWindowBytes -= byteLength;
+    this.#windowBytes -= byteLength;
+    this.#writeBytes += byteLength;
+    if (isComplete || byteLength >= MIN_USEFUL_BYTES) this.#listener.progressed();
+    if (isComplete) {
+      stream.queue.shift();
+      remove(this.#encoded, stream);
+      stream.hold(-content.length);
+      if (isLast) this.#listener.ended(stream);
+      else if (stream.queue.length === 0) stream.listener?.drained();
+    }
+    return byteLength;
+  }
+
+  #write(): void {
+    this.#isFlushDue = false;
+    this.#writeBytes = 0;
+    if (this.#isClosed || this.#socket.destroyed) return;
+    if (this.#congestedBytes > 0) {
+      if (this.frames.length > MAX_UNREAD_BYTES) this.#listener.overflowed();
+      return;
+    }
+    if (this.frames.length > 0) {
+      const bytes = this.frames.take();
+      if (!this.#socket.write(bytes)) {
+        this.#congestedBytes = bytes.length;
+        this.#memory.add(bytes.length);
+      }
+    }
+    this.send();
+  }
+}

@@ -1,0 +1,98 @@
+import { firstWhere } from "../../../base/bisect.ts";
+import { remove } from "../../../base/remove.ts";
+import { ConnectionError, ERROR } from "./frame.ts";
+import type { Stream } from "./stream.ts";
+
+/** Ids have 31 bits. The client replaces a connection that has used them up, which takes a billion calls. */
+const MAX_STREAM_ID = 2 ** 31 - 1;
+
+/**
+ * The streams of a connection. Each side numbers the streams that it opens upwards: the client with odd ids, the
+ * server, which opens none here, with even ones (RFC 9113 §5.1.1).
+ */
+export class StreamTable {
+  /** In the order of their ids. */
+  readonly #open: Stream[] = [];
+  readonly #isClient: boolean;
+  #nextLocalId = 1;
+  #lastPeerId = 0;
+  /** Streams that are closed although their handlers still work. */
+  #abandoned = 0;
+
+  constructor(isClient: boolean) {
+    this.#isClient = isClient;
+  }
+
+  /** Streams that are open or still cause work. */
+  get size(): number {
+    return this.#open.length + this.#abandoned;
+  }
+
+  get isEmpty(): boolean {
+    return this.#open.length === 0;
+  }
+
+  /** The highest stream id that the peer has used. */
+  get lastPeerId(): number {
+    return this.#lastPeerId;
+  }
+
+  get hasUnusedIds(): boolean {
+    return this.#nextLocalId <= MAX_STREAM_ID;
+  }
+
+  get(id: number): Stream | undefined {
+    const open = this.#open;
+    // Most frames open a stream, or belong to the newest one.
+    let stream = open.at(-1);
+    if (stream !== undefined && stream.id > id) {
+      stream = open[firstWhere(0, open.length, (at) => (open[at]?.id ?? 0) >= id)];
+    }
+    return stream?.id === id ? stream : undefined;
+  }
+
+  /** Streams may be closed meanwhile. */
+  [Symbol.iterator](): IterableIterator<Stream> {
+    return this.#open.slice().values();
+  }
+
+  /** Returns the id for a new stream of a client. */
+  takeLocalId(): number {
+    const id = this.#nextLocalId;
+    this.#nextLocalId += 2;
+    return id;
+  }
+
+  /** Notes that the peer opens a stream. Throws ConnectionError if it may not use this id. */
+  takePeerId(id: number): void {
+    if (this.#isClient || id % 2 === 0) throw new ConnectionError(ERROR.protocol, `HEADERS for stream ${id}`);
+    if (id === this.#lastPeerId) {
+      throw new ConnectionError(ERROR.streamClosed, `HEADERS for stream ${id}, which is closed`);
+    }
+    if (id < this.#lastPeerId) {
+      throw new ConnectionError(ERROR.protocol, `stream ${id} after ${this.#lastPeerId}`);
+    }
+    this.#lastPeerId = id;
+  }
+
+  add(stream: Stream): void {
+    this.#open.push(stream);
+  }
+
+  /** Removes a stream that is closed. If its handler still works, `forgetAbandoned` must follow. */
+  remove(stream: Stream): void {
+    remove(this.#open, stream);
+    if (stream.isBusy) this.#abandoned += 1;
+  }
+
+  forgetAbandoned(): void {
+    this.#abandoned -= 1;
+  }
+
+  /** Throws ConnectionError if no side has used the stream yet: the peer cannot send anything for it but HEADERS. */
+  checkUsed(id: number): void {
+    const isUsed = id % 2 === 1 && (this.#isClient ? id < this.#nextLocalId : id <= this.#lastPeerId);
+    if (!isUsed)
+      throw new ConnectionError(ERROR.protocol, `a frame for stream ${id}, which was never opened`);
+  }
+}

@@ -1,0 +1,46 @@
+/**
+ * Metadata: what callers and handlers send beside messages, as headers. Values are ASCII text, or, when the name ends
+ * with "-bin", any bytes, which travel as base64.
+ */
+import { assert } from "../../base/assert.ts";
+import { HeaderField } from "./http2/header-table.ts";
+
+export type MetadataValue = string | Uint8Array;
+
+/** Names are in lower case, and may repeat. */
+export type Metadata = readonly (readonly [name: string, value: MetadataValue])[];
+
+/** Headers that belong to the protocol, not to the caller. */
+const PROTOCOL_HEADERS: ReadonlySet<string> = new Set([
+  "te",
+  "content-type",
+  "grpc-timeout",
+  "grpc-encoding",
+  "grpc-accept-encoding",
+  "grpc-status",
+  "grpc-message",
+]);
+
+const NO_FIELDS: readonly HeaderField[] = [];
+
+/** Throws AssertionError for names and values that headers cannot have. */
+export function metadataFields(metadata: Metadata): readonly HeaderField[] {
+  if (metadata.length === 0) return NO_FIELDS;
+  return metadata.map(([name, value]) => {
+    const text = typeof value === "string" ? value : Buffer.from(value).toString("base64");
+    const field = new HeaderField(name, text);
+    assert(field.isValid && !field.isPseudo && !PROTOCOL_HEADERS.has(name), `invalid metadata "${name}"`);
+    return field;
+  });
+}
+
+/** Several values of one binary name may come as one field, separated by commas. */
+export function metadataOf(fields: readonly HeaderField[]): Metadata {
+  return fields
+    .filter(({ name, isPseudo }) => !isPseudo && !PROTOCOL_HEADERS.has(name))
+    .flatMap(({ name, value }): Metadata =>
+      name.endsWith("-bin")
+        ? value.split(",").map((part) => [name, Buffer.from(part, "base64")] as const)
+        : [[name, value]],
+    );
+}

@@ -1,0 +1,201 @@
+import { unreachable } from "../base/assert.ts";
+import { RaftKvError } from "../base/errors.ts";
+import type { Traffic } from "./grpc/http2/stream.ts";
+import { reportedVersion, SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
+import type { PeerReply, PeerRequest, SnapshotChunk } from "../engine/node/peer-message.ts";
+import type { Transport } from "../engine/node/transport.ts";
+import type { Configuration } from "../engine/raft/configuration.ts";
+import type { Member, ServerId } from "../engine/raft/entry.ts";
+import {
+  appendEntriesReplyFromWire,
+  appendEntriesToWire,
+  readIndexReplyFromWire,
+  requestVoteReplyFromWire,
+  requestVoteToWire,
+  timeoutNowReplyFromWire,
+  timeoutNowToWire,
+} from "./wire/codec.ts";
+import { serverCredentials } from "../auth/identity.ts";
+import { RpcClient } from "./rpc-client.ts";
+import { chunkReplyFromWire, chunkToWire } from "./wire/snapshot-codec.ts";
+import type { ServerStatus, WireHashStateReply } from "./wire/wire.ts";
+
+/** Enough for a full batch on a busy machine. After that the leader sends the entries again. */
+const APPEND_ENTRIES_TIMEOUT_MS = 1000;
+/** A leader confirms that it leads within a round trip, or loses leadership soon. */
+const READ_INDEX_TIMEOUT_MS = 500;
+/** A slower transfer is given up. While it lasts, the leader cannot delete the log behind the snapshot. */
+const CHUNK_TIMEOUT_MS = 5000;
+/** The receiver checks and installs the whole snapshot before it answers the last chunk. */
+const LAST_CHUNK_TIMEOUT_MS = 60_000;
+
+/**
+ * Three connections to each server, so that heartbeats, votes and reads do not wait behind entries, nor entries behind
+ * chunks of a snapshot.
+ */
+interface Peer {
+  readonly urgent: RpcClient<"KeyValueStore">;
+  readonly entries: RpcClient<"KeyValueStore">;
+  readonly chunks: RpcClient<"KeyValueStore">;
+}
+
+/** Sends the requests of a node to the other servers over gRPC, each with a deadline. */
+export class PeerTransport implements Transport {
+  readonly #clusterId: string;
+  readonly #addressOf: (member: Member) => string;
+  readonly #electionTimeoutMs: number;
+  readonly #traffic: Traffic | undefined;
+  readonly #peers = new Map<ServerId, Peer>();
+
+  /**
+   * `addressOf` returns a member's "host:port". `electionTimeoutMs` is the maximum election timeout. Votes have this
+   * deadline, and entries and reads at least this one, because it is raised for slow disks and networks.
+   */
+  constructor(
+    clusterId: string,
+    addressOf: (member: Member) => string,
+    electionTimeoutMs: number,
+    traffic?: Traffic,
+  ) {
+    this.#traffic = traffic;
+    this.#clusterId = clusterId;
+    this.#addressOf = addressOf;
+    this.#electionTimeoutMs = electionTimeoutMs;
+  }
+
+  setPeers(peers: Configuration): void {
+    const addresses = new Map(peers.map((member) => [member.id, this.#addressOf(member)]));
+    for (const [id, peer] of this.#peers) {
+      if (peer.urgent.address !== addresses.get(id)) this.#disconnect(id, peer);
+    }
+    for (const [id, address] of addresses) {
+      if (!this.#peers.has(id)) this.#peers.set(id, connect(address, this.#traffic));
+    }
+  }
+
+  send(to: ServerId, request: PeerRequest, settle: (reply: PeerReply | null) => void): void {
+    const peer = this.#peers.get(to);
+    if (peer === undefined) {
+      setImmediate(() => settle(null));
+      return;
+    }
+    const settleWith =
+      <W>(decode: (wire: W) => PeerReply) =>
+      (outcome: W | RaftKvError): void => {
+        if (outcome instanceof RaftKvError && outcome.code === "permissionDenied") this.#reconnect(to, peer);
+        settle(readable(decode, outcome));
+      };
+    switch (request.kind) {
+      case "requestVote": {
+        const args = { ...requestVoteToWire(request, this.#clusterId), to };
+        peer.urgent.send("RequestVote", args, this.#electionTimeoutMs, settleWith(requestVoteReplyFromWire));
+        return;
+      }
+      case "appendEntries": {
+        const args = { ...appendEntriesToWire(request, this.#clusterId), to };
+        const connection = request.entries.length === 0 ? peer.urgent : peer.entries;
+        connection.send(
+          "AppendEntries",
+          args,
+          this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS),
+          settleWith(appendEntriesReplyFromWire),
+        );
+        return;
+      }
+      case "snapshotChunk": {
+        const args = { ...chunkToWire(request, this.#clusterId), to };
+        peer.chunks.send("InstallSnapshot", args, chunkTimeoutMs(request), settleWith(chunkReplyFromWire));
+        return;
+      }
+      case "timeoutNow": {
+        const args = { ...timeoutNowToWire(request, this.#clusterId), to };
+        peer.urgent.send("TimeoutNow", args, this.#electionTimeoutMs, settleWith(timeoutNowReplyFromWire));
+        return;
+      }
+      case "readIndex": {
+        const args = { clusterId: this.#clusterId, supportedVersion: SUPPORTED_VERSION };
+        peer.urgent.send(
+          "ReadIndex",
+          args,
+          this.#atLeast(READ_INDEX_TIMEOUT_MS),
+          settleWith(readIndexReplyFromWire),
+        );
+        return;
+      }
+      case "hashState": {
+        const args = { index: request.index, round: request.round, clusterId: this.#clusterId, to };
+        peer.urgent.send(
+          "HashState",
+          args,
+          this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS),
+          settleWith(hashReplyFromWire),
+        );
+        return;
+      }
+      case "versions": {
+        const decode = (status: ServerStatus): PeerReply => versionsFromWire(status, to, this.#clusterId);
+        peer.urgent.send("Status", {}, this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS), settleWith(decode));
+        return;
+      }
+      default:
+        unreachable(request);
+    }
+  }
+
+  close(): void {
+    for (const [id, peer] of this.#peers) this.#disconnect(id, peer);
+  }
+
+  #atLeast(timeoutMs: number): number {
+    return Math.max(timeoutMs, this.#electionTimeoutMs);
+  }
+
+  /** A connection keeps its first proof of the secret. One from the moment in which the peer opened its port is never accepted. */
+  #reconnect(id: ServerId, peer: Peer): void {
+    if (this.#peers.get(id) !== peer) return;
+    this.#disconnect(id, peer);
+    this.#peers.set(id, connect(peer.urgent.address, this.#traffic));
+  }
+
+  /** Calls in flight still end, at their deadlines at the latest. */
+  #disconnect(id: ServerId, { urgent, entries, chunks }: Peer): void {
+    this.#peers.delete(id);
+    for (const connection of [urgent, entries, chunks]) connection.close();
+  }
+}
+
+function connect(address: string, traffic?: Traffic): Peer {
+  const newClient = () => new RpcClient("KeyValueStore", address, serverCredentials, traffic);
+  return { urgent: newClient(), entries: newClient(), chunks: newClient() };
+}
+
+function hashReplyFromWire({ hash, isPast }: WireHashStateReply): PeerReply {
+  return { kind: "hashStateReply", hash, isPast };
+}
+
+function versionsFromWire(status: ServerStatus, id: ServerId, clusterId: string): PeerReply {
+  if (status.id !== id || status.clusterId !== clusterId) {
+    throw new RaftKvError("failedPrecondition", "another server has answered");
+  }
+  return {
+    kind: "versionsReply",
+    cluster: reportedVersion(status.clusterVersion),
+    supported: reportedVersion(status.supportedVersion),
+    appliedIndex: status.lastApplied,
+  };
+}
+
+function chunkTimeoutMs({ offset, data, info }: SnapshotChunk): number {
+  return offset + data.length === info.totalBytes ? LAST_CHUNK_TIMEOUT_MS : CHUNK_TIMEOUT_MS;
+}
+
+/** Returns null if there was no reply, or an invalid one. */
+function readable<W, R>(decode: (wire: W) => R, outcome: W | RaftKvError): R | null {
+  if (outcome instanceof RaftKvError) return null;
+  try {
+    return decode(outcome);
+  } catch (error) {
+    if (error instanceof RaftKvError) return null;
+    throw error;
+  }
+}

@@ -1,0 +1,37 @@
+import { RaftKvError } from "../base/errors.ts";
+import type { ServerId } from "../engine/raft/entry.ts";
+import { RpcClient } from "./rpc-client.ts";
+import type { ServerStatus } from "./wire/wire.ts";
+
+export type Probe =
+  | { readonly kind: "answered"; readonly status: ServerStatus }
+  /** Another server answered, or one of another cluster. `server` names it for an error message. */
+  | { readonly kind: "other"; readonly server: string }
+  | { readonly kind: "silent"; readonly error: RaftKvError };
+
+/** Checks whether server `id` of the cluster runs at `address`. */
+export async function probe(
+  address: string,
+  id: ServerId,
+  clusterId: string,
+  timeoutMs: number,
+): Promise<Probe> {
+  const status = await askStatus(address, timeoutMs);
+  if (status instanceof RaftKvError) return { kind: "silent", error: status };
+  if (status.id === id && status.clusterId === clusterId) return { kind: "answered", status };
+  const cluster = status.clusterId === "" ? "a new cluster" : `cluster ${status.clusterId}`;
+  return { kind: "other", server: `server ${status.id} of ${cluster}` };
+}
+
+/** Returns the status of the server at `address`, or why there is no answer. */
+export async function askStatus(address: string, timeoutMs: number): Promise<ServerStatus | RaftKvError> {
+  const client = new RpcClient("KeyValueStore", address);
+  try {
+    return await client.call("Status", {}, timeoutMs);
+  } catch (error) {
+    if (error instanceof RaftKvError) return error;
+    throw error;
+  } finally {
+    client.close();
+  }
+}

@@ -1,0 +1,126 @@
+import { defined } from "../base/assert.ts";
+import { RaftKvError, type ErrorCode } from "../base/errors.ts";
+import type { CallEnd } from "./grpc/client-call.ts";
+import type { GrpcClient } from "./grpc/client.ts";
+import type { Traffic } from "./grpc/http2/stream.ts";
+import type { Metadata } from "./grpc/metadata.ts";
+import { STATUS, type GrpcError } from "./grpc/status.ts";
+import { callUnary } from "./grpc/unary-call.ts";
+import { services, type ServiceName } from "./wire/definition.ts";
+import { NO_CREDENTIALS } from "../auth/identity.ts";
+import { newGrpcClient } from "./tls.ts";
+import type { Rpc, ServiceRpcs } from "./wire/wire.ts";
+
+export type RequestOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
+  ServiceRpcs[S][M] extends Rpc<infer Request, unknown> ? Partial<Request> : never;
+export type ResponseOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
+  ServiceRpcs[S][M] extends Rpc<unknown, infer Response> ? Response : never;
+
+/** Calls one service of one process. It connects with the first call, and again when the connection is lost. */
+export class RpcClient<S extends ServiceName> {
+  /** "host:port". */
+  readonly address: string;
+  readonly #service: S;
+  /** For calls of other services. */
+  readonly grpc: GrpcClient;
+  readonly #traffic: Traffic;
+
+  /** `credentials` are for all calls. Without any, a call has only those that it is given. */
+  constructor(
+    service: S,
+    address: string,
+    credentials = NO_CREDENTIALS,
+    traffic: Traffic = { sentBytes: 0, receivedBytes: 0 },
+  ) {
+    this.#traffic = traffic;
+    this.address = address;
+    this.#service = service;
+    this.grpc = newGrpcClient(address, {
+      // The answer to a range may have any size.
+      maxMessageBytes: Infinity,
+      metadata: () => credentials(address),
+    });
+  }
+
+  /**
+   * Makes one call. Rejects with RaftKvError: "unavailable" when the other process has certainly not processed it,
+   * "unknownOutcome" when it may have, "invalidArgument" when the arguments were refused, "failedPrecondition" when the
+   * call is unknown there or contradicts the state, "internal" otherwise.
+   */
+  call<M extends keyof ServiceRpcs[S] & string>(
+    method: M,
+    request: RequestOf<S, M>,
+    timeoutMs: number,
+  ): Promise<ResponseOf<S, M>> {
+    return new Promise((resolve, reject) => {
+      this.send(method, request, timeoutMs, (outcome) => {
+        if (outcome instanceof RaftKvError) reject(outcome);
+        else resolve(outcome);
+      });
+    });
+  }
+
+  /**
+   * Makes one call without a promise: `done` gets the response, or the error that `call` would reject with. `credentials`: see
+   * `credentialsOf`.
+   */
+  send<M extends keyof ServiceRpcs[S] & string>(
+    method: M,
+    request: RequestOf<S, M>,
+    timeoutMs: number,
+    done: (outcome: ResponseOf<S, M> | RaftKvError) => void,
+    credentials: Metadata = [],
+  ): void {
+    const definition = defined(services[this.#service][method], `no RPC ${this.#service}.${method}`);
+    const message = definition.frameRequest(request);
+    this.#traffic.sentBytes += message.length;
+    callUnary(this.grpc, definition.path, message, { timeoutMs, metadata: credentials }, (answer, end) => {
+      this.#traffic.receivedBytes += answer?.length ?? 0;
+      done(answer === null ? this.#errorOf(end) : this.#decoded(answer, definition.responseDeserialize));
+    });
+  }
+
+  /** Calls in flight still end. */
+  close(): void {
+    this.grpc.close();
+  }
+
+  #decoded<R>(answer: Buffer, deserialize: (bytes: Buffer) => unknown): R | RaftKvError {
+    try {
+      return deserialize(answer) as R;
+    } catch (error) {
+      return new RaftKvError("unknownOutcome", `${this.address}: invalid response`, { cause: error });
+    }
+  }
+
+  #errorOf({ error, isUnseen }: CallEnd): RaftKvError {
+    const cause = defined(error, "a call without answer has an error");
+    return new RaftKvError(codeOf(cause, isUnseen), `${this.address}: ${cause.message}`, { cause });
+  }
+}
+
+/** What etcd's clients get for a token that is not valid any more. */
+const INVALID_TOKEN = "etcdserver: invalid auth token";
+
+function codeOf({ status, message }: GrpcError, isUnseen: boolean): ErrorCode {
+  if (isUnseen) return "unavailable";
+  switch (status) {
+    case STATUS.unauthenticated:
+      // Otherwise the other process refuses the connection, whatever the call is.
+      return message === INVALID_TOKEN ? "permissionDenied" : "unavailable";
+    case STATUS.unavailable:
+    case STATUS.deadlineExceeded:
+    case STATUS.cancelled:
+      return "unknownOutcome";
+    case STATUS.permissionDenied:
+      return "permissionDenied";
+    case STATUS.invalidArgument:
+    case STATUS.resourceExhausted:
+      return "invalidArgument";
+    case STATUS.failedPrecondition:
+    case STATUS.unimplemented:
+      return "failedPrecondition";
+    default:
+      return "internal";
+  }
+}

@@ -1,0 +1,97 @@
+/** Checks what clients send, and turns it into the types that the rest of the program uses. */
+import type { ByteString } from "../../base/byte-string.ts";
+import { describeError } from "../../base/errors.ts";
+import type { PutCommand, PutManyCommand, Write } from "../../engine/kv/command.ts";
+import { invalid } from "../../base/received.ts";
+import { isText } from "../../base/text.ts";
+import type { KeyValue, PutManyArgs } from "./wire.ts";
+import { splitWrite, type EncodedWrite } from "../../engine/kv/write-codec.ts";
+import { parseRequestId, parseRoutedCall } from "../../engine/kv/write-ids.ts";
+
+/** The maximum number of writes in a PutMany. A server does nothing else while it applies them. */
+export const MAX_WRITES = 4096;
+
+/** The limit of etcd. An entry of the log that does not fit into a message between servers holds up all later ones. */
+export const MAX_ETCD_REQUEST_BYTES = 1.5 * 1024 * 1024;
+
+/** The maximum size of a PutMany, unless the largest possible Put is larger. */
+const MAX_BATCH_BYTES = 1024 * 1024;
+/** What the encoding of a write adds to its key and value, at most. */
+const MAX_FRAMING_BYTES = 16;
+
+/** In bytes of UTF-8. */
+export interface TextLimits {
+  readonly maxKeyBytes: number;
+  readonly maxValueBytes: number;
+}
+
+/** Throws RaftKvError "invalidArgument" for a key that is empty, too long or not UTF-8. */
+export function parseKey(key: Buffer, limits: TextLimits): ByteString {
+  if (key.length === 0) throw invalid("the key is empty");
+  return parseText("key", key, limits.maxKeyBytes);
+}
+
+/** Throws RaftKvError "invalidArgument". */
+export function parsePut(message: KeyValue, limits: TextLimits): PutCommand {
+  const write = parseWrite(message, limits);
+  return { kind: "put", ...write, request: parseRequestId(message), routed: parseRoutedCall(message) };
+}
+
+/**
+ * Checks a write that a frontend forwards. The leader checks whether the value is valid text; decoding it here, too, took
+ * 1 µs. The ids of frontends are not checked: this frontend replaces them. Throws RaftKvError "invalidArgument".
+ */
+export function checkPut(message: KeyValue, limits: TextLimits): void {
+  parseKey(message.key, limits);
+  checkSize("value", message.value, limits.maxValueBytes);
+  parseRequestId(message);
+}
+
+/** Throws RaftKvError "invalidArgument", which names the first invalid write. */
+export function parsePutMany(message: PutManyArgs, limits: TextLimits): PutManyCommand {
+  const request = parseRequestId(message);
+  const routed = parseRoutedCall(message);
+  checkPutMany(message, limits);
+  const writes = message.writes.map((bytes, position) => {
+    try {
+      return parseWrite(splitWrite(bytes), limits);
+    } catch (error) {
+      throw invalid(`write ${position + 1} of the batch: ${describeError(error)}`);
+    }
+  });
+  return { kind: "putMany", writes, request, routed };
+}
+
+/**
+ * Checks the number and the size of the writes, which is all that a frontend checks before it forwards them. Returns the
+ * size in bytes. Throws RaftKvError "invalidArgument".
+ */
+export function checkPutMany({ writes }: PutManyArgs, limits: TextLimits): number {
+  if (writes.length === 0) throw invalid("the batch is empty");
+  if (writes.length > MAX_WRITES) throw invalid(`the batch has more than ${MAX_WRITES} writes`);
+  const maxBytes = Math.max(MAX_BATCH_BYTES, limits.maxKeyBytes + limits.maxValueBytes + MAX_FRAMING_BYTES);
+  const bytes = writes.reduce((sum, write) => sum + write.length, 0);
+  if (bytes > maxBytes) throw invalid(`the batch has ${bytes} bytes; the maximum is ${maxBytes}`);
+  return bytes;
+}
+
+/** Returns which write of a PutMany, from 1 on, the error message is about; null if it names none. */
+export function refusedWrite(message: string): number | null {
+  const digits = /\bwrite (\d+) of the batch: /.exec(message)?.[1];
+  return digits === undefined ? null : Number(digits);
+}
+
+function parseWrite({ key, value }: EncodedWrite, limits: TextLimits): Write {
+  return { key: parseKey(key, limits), value: parseText("value", value, limits.maxValueBytes) };
+}
+
+function parseText(name: string, bytes: Buffer, maxBytes: number): ByteString {
+  checkSize(name, bytes, maxBytes);
+  if (!isText(bytes)) throw invalid(`the ${name} is not valid UTF-8`);
+  return bytes.toString("latin1");
+}
+
+function checkSize(name: string, bytes: Buffer, maxBytes: number): void {
+  if (bytes.length <= maxBytes) return;
+  throw invalid(`the ${name} has ${bytes.length} bytes; the maximum is ${maxBytes}`);
+}

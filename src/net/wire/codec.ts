@@ -1,0 +1,112 @@
+/**
+ * Converts the messages between servers, except snapshots, between the core's types and the wire types. Incoming
+ * requests are checked here, so that the core can rely on them: an impossible number or entry is refused with RaftKvError
+ * "invalidArgument".
+ */
+import { checkCommand } from "../../engine/kv/command-codec.ts";
+import type { ReadIndexReply } from "../../engine/node/peer-message.ts";
+import { decodeEntry, encodeEntry } from "../../engine/raft/entry-codec.ts";
+import type { Entry, LogIndex } from "../../engine/raft/entry.ts";
+import type {
+  AppendEntries,
+  AppendEntriesReply,
+  RequestVote,
+  RequestVoteReply,
+  TimeoutNow,
+  TimeoutNowReply,
+} from "../../engine/raft/message.ts";
+import { counter } from "../../base/received.ts";
+import type {
+  AppendEntriesArgs,
+  RequestVoteArgs,
+  TimeoutNowArgs,
+  WireAppendEntriesReply,
+  WireReadIndexReply,
+  WireRequestVoteReply,
+  WireTimeoutNowReply,
+} from "./wire.ts";
+
+export function requestVoteToWire(request: RequestVote, clusterId: string): RequestVoteArgs {
+  const { term, candidateId, lastLogIndex, lastLogTerm, preVote } = request;
+  return { term, candidateId, lastLogIndex, lastLogTerm, preVote, clusterId };
+}
+
+export function requestVoteFromWire(args: RequestVoteArgs): RequestVote {
+  return {
+    kind: "requestVote",
+    term: counter("term", args.term),
+    candidateId: counter("candidateId", args.candidateId),
+    lastLogIndex: counter("lastLogIndex", args.lastLogIndex),
+    lastLogTerm: counter("lastLogTerm", args.lastLogTerm),
+    preVote: args.preVote,
+  };
+}
+
+export function requestVoteReplyFromWire(reply: WireRequestVoteReply): RequestVoteReply {
+  return { kind: "requestVoteReply", term: counter("term", reply.term), voteGranted: reply.voteGranted };
+}
+
+export function appendEntriesToWire(request: AppendEntries, clusterId: string): AppendEntriesArgs {
+  const { term, leaderId, prevLogIndex, prevLogTerm, leaderCommit } = request;
+  const entries = request.entries.map(encodeEntry);
+  return { term, leaderId, prevLogIndex, prevLogTerm, entries, leaderCommit, clusterId };
+}
+
+export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
+  const prevLogIndex = counter("prevLogIndex", args.prevLogIndex);
+  return {
+    kind: "appendEntries",
+    term: counter("term", args.term),
+    leaderId: counter("leaderId", args.leaderId),
+    prevLogIndex,
+    prevLogTerm: counter("prevLogTerm", args.prevLogTerm),
+    entries: args.entries.map((bytes, position) => entryFromWire(prevLogIndex + 1 + position, bytes)),
+    leaderCommit: counter("leaderCommit", args.leaderCommit),
+    // Only the sender uses the round, so it is not transmitted.
+    round: 0,
+  };
+}
+
+export function appendEntriesReplyToWire(reply: AppendEntriesReply): Partial<WireAppendEntriesReply> {
+  const { term, success, conflict, diskFull } = reply;
+  if (conflict === null) return { term, success, diskFull };
+  return { term, success, conflictIndex: conflict.index, conflictTerm: conflict.term, diskFull };
+}
+
+export function appendEntriesReplyFromWire(reply: WireAppendEntriesReply): AppendEntriesReply {
+  const index = counter("conflictIndex", reply.conflictIndex);
+  return {
+    kind: "appendEntriesReply",
+    term: counter("term", reply.term),
+    success: reply.success,
+    conflict: index === 0 ? null : { index, term: counter("conflictTerm", reply.conflictTerm) },
+    diskFull: reply.diskFull,
+  };
+}
+
+export function timeoutNowToWire({ term, leaderId }: TimeoutNow, clusterId: string): TimeoutNowArgs {
+  return { term, leaderId, clusterId };
+}
+
+export function timeoutNowFromWire({ term, leaderId }: TimeoutNowArgs): TimeoutNow {
+  return { kind: "timeoutNow", term: counter("term", term), leaderId: counter("leaderId", leaderId) };
+}
+
+export function timeoutNowReplyToWire({ term, success }: TimeoutNowReply): WireTimeoutNowReply {
+  return { term, success };
+}
+
+export function timeoutNowReplyFromWire({ term, success }: WireTimeoutNowReply): TimeoutNowReply {
+  return { kind: "timeoutNowReply", term: counter("term", term), success };
+}
+
+export function readIndexReplyFromWire({ index, code }: WireReadIndexReply): ReadIndexReply {
+  return { kind: "readIndexReply", readIndex: code === "OK" ? counter("read index", index) : null };
+}
+
+/** Also checks the command, which nobody does afterwards. */
+function entryFromWire(index: LogIndex, bytes: Buffer): Entry {
+  const entry = decodeEntry(index, bytes);
+  if (entry.payload.kind === "command") checkCommand(entry.payload.command);
+  return entry;
+}

@@ -1,0 +1,100 @@
+/**
+ * Converts snapshot messages between the node's types and the wire types, and checks incoming ones as codec.ts does. The
+ * content of a snapshot is checked later, with its checksums.
+ */
+import {
+  MAX_CHUNK_BYTES,
+  type SnapshotChunk,
+  type SnapshotChunkReply,
+} from "../../engine/node/peer-message.ts";
+import { counter, invalid } from "../../base/received.ts";
+import type { InstallSnapshotArgs, WireInstallSnapshotReply, WireSnapshotInfo } from "./wire.ts";
+
+type SnapshotInfo = SnapshotChunk["info"];
+
+/** Larger sizes are errors. */
+const MAX_SNAPSHOT_BYTES = 2 ** 40;
+
+const CHECKSUM = /^[0-9a-f]{8}$/;
+
+export function chunkToWire(chunk: SnapshotChunk, clusterId: string): InstallSnapshotArgs {
+  const { term, leaderId, info, offset, data } = chunk;
+  const { position, totalBytes, checksum } = info;
+  return {
+    term,
+    leaderId,
+    lastIncludedIndex: position.index,
+    lastIncludedTerm: position.term,
+    offset,
+    data,
+    totalBytes,
+    checksum,
+    clusterId,
+  };
+}
+
+/** Throws RaftKvError "invalidArgument". */
+export function chunkFromWire(args: InstallSnapshotArgs): SnapshotChunk {
+  const { lastIncludedIndex, lastIncludedTerm, totalBytes, checksum, data } = args;
+  const term = counter("term", args.term);
+  const info = snapshotInfoFromWire({
+    index: lastIncludedIndex,
+    term: lastIncludedTerm,
+    totalBytes,
+    checksum,
+  });
+  const offset = counter("offset", args.offset);
+  if (info.position.term > term) {
+    throw invalid(`lastIncludedTerm is ${lastIncludedTerm}, above the leader's term, which is ${term}`);
+  }
+  if (data.length > MAX_CHUNK_BYTES) {
+    throw invalid(`the chunk has ${data.length} bytes; the maximum is ${MAX_CHUNK_BYTES}`);
+  }
+  if (offset + data.length > totalBytes) {
+    throw invalid(`the chunk ends at byte ${offset + data.length}, but the snapshot has ${totalBytes}`);
+  }
+  // Copy the data: the decoder returns a view of the message buffer.
+  const own = Uint8Array.from(data);
+  return {
+    kind: "snapshotChunk",
+    term,
+    leaderId: counter("leaderId", args.leaderId),
+    info,
+    offset,
+    data: own,
+  };
+}
+
+export function chunkReplyToWire({
+  term,
+  nextOffset,
+  installed,
+}: SnapshotChunkReply): WireInstallSnapshotReply {
+  return { term, nextOffset, installed };
+}
+
+/** Throws RaftKvError "invalidArgument". */
+export function chunkReplyFromWire(reply: WireInstallSnapshotReply): SnapshotChunkReply {
+  return {
+    kind: "snapshotChunkReply",
+    term: counter("term", reply.term),
+    nextOffset: counter("nextOffset", reply.nextOffset),
+    installed: reply.installed,
+  };
+}
+
+export function snapshotInfoToWire({ position, totalBytes, checksum }: SnapshotInfo): WireSnapshotInfo {
+  return { index: position.index, term: position.term, totalBytes, checksum };
+}
+
+/** Throws RaftKvError "invalidArgument". */
+export function snapshotInfoFromWire({ index, term, totalBytes, checksum }: WireSnapshotInfo): SnapshotInfo {
+  const position = { index: counter("snapshot index", index), term: counter("snapshot term", term) };
+  if (position.index === 0 || position.term === 0)
+    throw invalid("the index and term of a snapshot must be at least 1");
+  if (counter("totalBytes", totalBytes) < 1 || totalBytes > MAX_SNAPSHOT_BYTES) {
+    throw invalid(`totalBytes is ${totalBytes}; it must be from 1 to ${MAX_SNAPSHOT_BYTES}`);
+  }
+  if (!CHECKSUM.test(checksum)) throw invalid("the checksum must be 8 lowercase hex digits");
+  return { position, totalBytes, checksum };
+}

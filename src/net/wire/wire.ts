@@ -1,0 +1,356 @@
+/**
+ * The types of the messages in raft.proto, which documents the fields. A received message has all fields, with proto3
+ * defaults. In a message to be sent, any field can be left out. Keys and values are buffers that refer to the received
+ * message: convert them to strings with base/text.ts before keeping them.
+ */
+
+import type { ByteString } from "../../base/byte-string.ts";
+import type { Access } from "../../engine/kv/auth/permission.ts";
+
+export type WireCode =
+  | "OK"
+  | "INVALID_ARGUMENT"
+  | "NOT_LEADER"
+  | "OVERLOADED"
+  | "UNKNOWN_OUTCOME"
+  | "UNAVAILABLE"
+  | "NO_CLUSTER"
+  | "FAILED_PRECONDITION"
+  | "INTERNAL"
+  | "PERMISSION_DENIED";
+
+export type WireConsistency = "DEFAULT" | "LINEARIZABLE" | "LOCAL";
+
+/** A message to be sent. In place of a buffer, it can have a ByteString. */
+export type Outgoing<Message> = {
+  readonly [Field in keyof Message]?: Message[Field] extends Buffer ? Buffer | ByteString : Message[Field];
+};
+
+export type Empty = Readonly<Record<never, never>>;
+
+export interface IntegerArg {
+  readonly arg: number;
+}
+
+export interface StringArg {
+  readonly arg: Buffer;
+  readonly consistency: WireConsistency;
+}
+
+export interface GenericResponse {
+  readonly success: boolean;
+  readonly error: string;
+  readonly code: WireCode;
+  readonly leaderId?: number;
+}
+
+export interface KeyValue {
+  readonly key: Buffer;
+  readonly value: Buffer;
+  readonly clientId: number;
+  readonly requestId: number;
+  readonly routerId: number;
+  readonly routerCall: number;
+  readonly routerPending: number;
+  readonly found: boolean;
+  readonly error: string;
+  readonly code: WireCode;
+  readonly leaderId?: number;
+}
+
+export interface PutManyArgs {
+  /** Each is an encoded message Write: see kv/write-codec.ts. */
+  readonly writes: readonly Buffer[];
+  readonly clientId: number;
+  readonly requestId: number;
+  readonly routerId: number;
+  readonly routerCall: number;
+  readonly routerPending: number;
+}
+
+export interface GetKey {
+  readonly key: Buffer;
+  readonly clientId: number;
+  readonly requestId: number;
+  readonly consistency: WireConsistency;
+}
+
+export interface WireReply {
+  readonly wrongLeader: boolean;
+  readonly error: string;
+  readonly value: Buffer;
+  readonly code: WireCode;
+  readonly found: boolean;
+}
+
+export interface State {
+  readonly term: number;
+  readonly isLeader: boolean;
+  readonly commitIndex: number;
+  readonly lastApplied: number;
+}
+
+export interface WireMember {
+  readonly id: number;
+  readonly address: string;
+  readonly voter: boolean;
+}
+
+/** The cluster and the server that a message is for. */
+export interface Recipient {
+  readonly clusterId: string;
+  readonly to?: number;
+}
+
+export interface AppendEntriesArgs extends Recipient {
+  readonly term: number;
+  readonly leaderId: number;
+  readonly prevLogIndex: number;
+  readonly prevLogTerm: number;
+  /** Each is an encoded message LogEntry: see raft/entry-codec.ts. */
+  readonly entries: readonly Buffer[];
+  readonly leaderCommit: number;
+}
+
+export interface WireAppendEntriesReply {
+  readonly term: number;
+  readonly success: boolean;
+  readonly conflictIndex: number;
+  readonly conflictTerm: number;
+  readonly diskFull: boolean;
+}
+
+export interface RequestVoteArgs extends Recipient {
+  readonly term: number;
+  readonly candidateId: number;
+  readonly lastLogIndex: number;
+  readonly lastLogTerm: number;
+  readonly preVote: boolean;
+}
+
+export interface WireRequestVoteReply {
+  readonly term: number;
+  readonly voteGranted: boolean;
+}
+
+export interface InstallSnapshotArgs extends Recipient {
+  readonly term: number;
+  readonly leaderId: number;
+  readonly lastIncludedIndex: number;
+  readonly lastIncludedTerm: number;
+  readonly offset: number;
+  readonly data: Uint8Array;
+  readonly totalBytes: number;
+  readonly checksum: string;
+}
+
+export interface WireInstallSnapshotReply {
+  readonly term: number;
+  readonly nextOffset: number;
+  readonly installed: boolean;
+}
+
+interface HashStateArgs extends Recipient {
+  readonly index: number;
+  readonly round: number;
+}
+
+export interface WireHashStateReply {
+  readonly hash: string;
+  readonly isPast: boolean;
+}
+
+export interface ReadIndexArgs {
+  readonly clusterId: string;
+  readonly supportedVersion?: number;
+}
+
+export interface WireReadIndexReply {
+  readonly index: number;
+  readonly error: string;
+  readonly code: WireCode;
+  readonly leaderId?: number;
+}
+
+export interface TimeoutNowArgs extends Recipient {
+  readonly term: number;
+  readonly leaderId: number;
+}
+
+export interface WireTimeoutNowReply {
+  readonly term: number;
+  readonly success: boolean;
+}
+
+export interface AddMemberArgs {
+  readonly id: number;
+  readonly address: string;
+  readonly nonVoter: boolean;
+}
+
+export interface StopServerArgs {
+  readonly id: number;
+  readonly kill: boolean;
+}
+
+export interface TransferArgs {
+  readonly to?: number;
+}
+
+/** Identifies a snapshot file. */
+export interface WireSnapshotInfo {
+  readonly index: number;
+  readonly term: number;
+  readonly totalBytes: number;
+  readonly checksum: string;
+}
+
+export interface SnapshotReply extends WireSnapshotInfo {
+  readonly error: string;
+  readonly code: WireCode;
+  readonly leaderId?: number;
+}
+
+export interface ReadSnapshotArgs extends WireSnapshotInfo {
+  readonly offset: number;
+}
+
+export interface SnapshotData {
+  readonly data: Uint8Array;
+}
+
+export interface ServerStatus {
+  readonly id: number;
+  readonly clusterId: string;
+  readonly role: string;
+  readonly term: number;
+  readonly leaderId?: number;
+  readonly commitIndex: number;
+  readonly lastApplied: number;
+  readonly lastLogIndex: number;
+  readonly keys: number;
+  readonly pid: number;
+  readonly version: string;
+  readonly snapshotIndex: number;
+  readonly firstLogIndex: number;
+  readonly diskFull: boolean;
+  readonly stall?: string;
+  readonly clusterVersion?: number;
+  readonly supportedVersion?: number;
+  readonly abstains: boolean;
+  readonly members: readonly WireMember[];
+  readonly configurationIndex: number;
+  readonly peers: string;
+  readonly usage: Usage | null;
+  readonly unstarted: readonly WireMember[];
+}
+
+export interface Usage {
+  readonly memoryBytes: number;
+  readonly diskBytes: number;
+  readonly freeDiskBytes: number;
+}
+
+interface PublishArgs {
+  readonly clusterId: string;
+  readonly id: number;
+  readonly name: string;
+  readonly clientUrls: readonly string[];
+}
+
+export interface BootstrapArgs {
+  readonly clusterId: string;
+  readonly peers: string;
+}
+
+export interface PeerCheck {
+  readonly secretPath: string;
+  readonly refusesCaller: boolean;
+  readonly users: string;
+  readonly authEnabled: boolean;
+}
+
+export interface MemberStatus {
+  readonly id: number;
+  readonly address: string;
+  readonly reachable: boolean;
+  /** null if the server does not respond. */
+  readonly server: ServerStatus | null;
+  readonly voter: boolean;
+  readonly supervised: boolean;
+}
+
+export interface ClusterEvent {
+  readonly timeMs: number;
+  readonly kind: "elected" | "unreachable" | "reachable" | "restarted" | "added" | "promoted" | "removed";
+  readonly id: number;
+  readonly term: number;
+}
+
+export interface ClusterStatus {
+  readonly clusterId: string;
+  readonly members: readonly MemberStatus[];
+  readonly version: string;
+  readonly error: string;
+  readonly code: WireCode;
+  readonly events: readonly ClusterEvent[];
+}
+
+/** In JSON, bytes are strings in base64. */
+export interface CallerRights<Bytes = Buffer> {
+  readonly authEnabled: boolean;
+  readonly user: string;
+  readonly mayManage: boolean;
+  readonly permissions: readonly { readonly start: Bytes; readonly end: Bytes; readonly access: Access }[];
+}
+
+export interface Rpc<Request, Response> {
+  readonly request: Request;
+  readonly response: Response;
+}
+
+export interface FrontEndRpcs {
+  readonly StartRaft: Rpc<IntegerArg, WireReply>;
+  readonly StartServer: Rpc<IntegerArg, WireReply>;
+  readonly StopServer: Rpc<StopServerArgs, WireReply>;
+  readonly Get: Rpc<GetKey, WireReply>;
+  readonly Put: Rpc<KeyValue, WireReply>;
+  readonly PutMany: Rpc<PutManyArgs, WireReply>;
+  readonly Status: Rpc<Empty, ClusterStatus>;
+  readonly WhoAmI: Rpc<Empty, CallerRights>;
+  readonly ReplaceServer: Rpc<IntegerArg, WireReply>;
+  readonly AddMember: Rpc<AddMemberArgs, WireReply>;
+  readonly PromoteMember: Rpc<IntegerArg, WireReply>;
+  readonly RemoveMember: Rpc<IntegerArg, WireReply>;
+  readonly TransferLeadership: Rpc<TransferArgs, WireReply>;
+}
+
+export interface KeyValueStoreRpcs {
+  readonly ping: Rpc<Empty, GenericResponse>;
+  readonly GetState: Rpc<Empty, State>;
+  readonly Get: Rpc<StringArg, KeyValue>;
+  readonly Put: Rpc<KeyValue, GenericResponse>;
+  readonly PutMany: Rpc<PutManyArgs, GenericResponse>;
+  readonly AppendEntries: Rpc<AppendEntriesArgs, WireAppendEntriesReply>;
+  readonly RequestVote: Rpc<RequestVoteArgs, WireRequestVoteReply>;
+  readonly InstallSnapshot: Rpc<InstallSnapshotArgs, WireInstallSnapshotReply>;
+  readonly Status: Rpc<Empty, ServerStatus>;
+  readonly WhoAmI: Rpc<Empty, CallerRights>;
+  readonly TakeSnapshot: Rpc<Empty, SnapshotReply>;
+  readonly ReadSnapshot: Rpc<ReadSnapshotArgs, SnapshotData>;
+  readonly ReadIndex: Rpc<ReadIndexArgs, WireReadIndexReply>;
+  readonly TimeoutNow: Rpc<TimeoutNowArgs, WireTimeoutNowReply>;
+  readonly HashState: Rpc<HashStateArgs, WireHashStateReply>;
+  readonly Publish: Rpc<PublishArgs, Empty>;
+  readonly CheckPeer: Rpc<Empty, PeerCheck>;
+  readonly Bootstrap: Rpc<BootstrapArgs, GenericResponse>;
+  readonly AddMember: Rpc<AddMemberArgs, GenericResponse>;
+  readonly PromoteMember: Rpc<IntegerArg, GenericResponse>;
+  readonly RemoveMember: Rpc<IntegerArg, GenericResponse>;
+  readonly TransferLeadership: Rpc<TransferArgs, GenericResponse>;
+}
+
+export interface ServiceRpcs {
+  readonly FrontEnd: FrontEndRpcs;
+  readonly KeyValueStore: KeyValueStoreRpcs;
+}

@@ -1,0 +1,176 @@
+import { Random } from "../../base/random.ts";
+import type { LogIndex, ServerId } from "../../engine/raft/entry.ts";
+import {
+  ELECTION_TIMEOUT_MAX_TICKS,
+  ELECTION_TIMEOUT_MIN_TICKS,
+  ScenarioCluster,
+} from "../scenario/scenario-cluster.ts";
+import { commandText } from "../scenario/text-command.ts";
+import { ClusterRecorder, LATENCY_MS } from "./cluster-recorder.ts";
+import type { Recording, ServerState } from "./recording.ts";
+
+const SIZE = 5;
+/** Gives the election timeouts of the Raft paper, 150 to 300 ms. */
+const TICK_MS = 15;
+const HEARTBEAT_TICKS = 5;
+/** How far the user can rewind: five minutes at normal speed. */
+const KEPT_MS = 12_000;
+
+/** Five consensus cores that run in virtual time and obey the user. The safety checks of the scenarios run on them. */
+export class LiveCluster {
+  readonly recording: Recording;
+  readonly #random: Random;
+  readonly #cluster: ScenarioCluster;
+  readonly #recorder: ClusterRecorder;
+
+  constructor(seed: number) {
+    this.#random = new Random(seed);
+    const timeouts = Array.from({ length: SIZE }, () => this.#randomTimeout());
+    const options = { heartbeatTicks: HEARTBEAT_TICKS };
+    this.#cluster = new ScenarioCluster({ size: SIZE, timeouts, options, servers: [] });
+    this.#recorder = new ClusterRecorder(this.#cluster);
+    this.recording = this.#recorder.recording;
+    this.#recorder.addEvent("Five servers start as followers, each with a random election timeout.");
+  }
+
+  runUntil(at: number): void {
+    while (this.recording.end < at) this.#runMillisecond();
+  }
+
+  /** Runs until a message arrives or an event happens. If all servers are down, it gives up after an election timeout. */
+  runStep(): void {
+    const { recording } = this;
+    const latest = recording.end + ELECTION_TIMEOUT_MAX_TICKS * TICK_MS;
+    do this.#runMillisecond();
+    while (recording.stops.at(-1) !== recording.end && recording.end < latest);
+  }
+
+  /** Sends a write to a server, or to the leader if `to` is null. Returns null, or why the write was refused. */
+  write(to: ServerId | null, key: string, value: string): string | null {
+    const id = to ?? this.#cluster.leader?.id;
+    if (id === undefined) return "There is no leader. Try again after the election.";
+    if (!this.#cluster.isUp(id)) return `S${id} is down.`;
+    const isAccepted = this.#cluster.propose(id, `${key}=${value}`);
+    const { leaderId, lastLogIndex } = this.#cluster.server(id).status;
+    if (!isAccepted) return `S${id} is not the leader${leaderId === null ? "" : `; S${leaderId} is`}.`;
+    this.#record(`S${id} appends ${key}=${value} as entry ${lastLogIndex}. The client waits for the commit.`);
+    return null;
+  }
+
+  setRunning(id: ServerId, isRunning: boolean): void {
+    if (this.#cluster.isUp(id) === isRunning) return;
+    if (isRunning) this.#cluster.restart(id);
+    else this.#cluster.crashKeeping(id, 0);
+    this.#record(isRunning ? `S${id} restarts with the term, vote and log on its disk.` : `S${id} stops.`);
+  }
+
+  /** Cuts or restores a link in both directions. */
+  setLink(a: ServerId, b: ServerId, works: boolean): void {
+    for (const [from, to] of [
+      [a, b],
+      [b, a],
+    ] as const) {
+      if (works) this.#cluster.healLink(from, to);
+      else this.#cluster.cut(from, to);
+    }
+    this.#record(`The link between S${a} and S${b} ${works ? "works again" : "is cut"}.`);
+  }
+
+  /** Cuts all links between these servers and the rest. */
+  partition(side: readonly ServerId[]): void {
+    this.#cluster.partition(side);
+    this.#record(`The network separates ${side.map((id) => `S${id}`).join(" and ")} from the other servers.`);
+  }
+
+  /** Restores all links and starts all servers. */
+  repair(): void {
+    this.#cluster.healLinks();
+    this.#record("All links work.");
+    for (const { id } of this.#cluster.down) this.setRunning(id, true);
+  }
+
+  /** Lets the election timer of a server run out now. */
+  timeOut(id: ServerId): void {
+    if (!this.#cluster.isUp(id) || this.#cluster.server(id).status.role === "leader") return;
+    this.#cluster.tick(id, this.#cluster.ticksUntilTimeout(id));
+    this.#record();
+  }
+
+  takeSnapshot(id: ServerId): void {
+    if (!this.#cluster.isUp(id)) return;
+    this.#cluster.compact(id, this.#cluster.server(id).appliedIndex);
+    this.#record();
+  }
+
+  /** Returns the data of a server that has applied the log up to `index`, as "key=value". */
+  dataAt(index: LogIndex): readonly string[] {
+    const applied = this.#cluster.checker.committed.slice(0, index);
+    const writes = applied.flatMap(({ entry }) => commandText(entry.payload) ?? []);
+    return [...new Map(writes.map((write) => [write.split("=", 1)[0], write])).values()];
+  }
+
+  #randomTimeout(): number {
+    return this.#random.int(ELECTION_TIMEOUT_MIN_TICKS, ELECTION_TIMEOUT_MAX_TICKS);
+  }
+
+  #runMillisecond(): void {
+    const now = (this.recording.end += 1);
+    if (this.#endMessages(now)) {
+      this.#record();
+      this.#recorder.addStop();
+    }
+    if (now % TICK_MS !== 0) return;
+    for (const { id } of this.#cluster.up) {
+      this.#cluster.setElectionTimeout(id, this.#randomTimeout());
+      this.#cluster.tick(id);
+    }
+    this.#record();
+    if (now - this.recording.start > 1.1 * KEPT_MS) this.#recorder.discardBefore(now - KEPT_MS);
+  }
+
+  /** Delivers the messages that are due, and loses those that have reached a cut. Returns whether there were any. */
+  #endMessages(now: number): boolean {
+    let hasEnded = false;
+    for (const message of this.#cluster.messages.slice()) {
+      const isLost = !this.#cluster.connects(message.from, message.to);
+      if (now < this.#recorder.recorded(message).sentAt + (isLost ? LATENCY_MS / 2 : LATENCY_MS)) continue;
+      this.#recorder.endMessage(message, isLost);
+      this.#cluster.deliver(message);
+      hasEnded = true;
+    }
+    return hasEnded;
+  }
+
+  /** Records what the user did, if anything, and what has changed. */
+  #record(action?: string): void {
+    const recorder = this.#recorder;
+    const before = this.#cluster.servers.map(({ id }) => recorder.lastState(id));
+    recorder.addChanges();
+    if (action !== undefined) recorder.addEvent(action);
+    for (const note of this.#cluster.takeNotes()) recorder.addEvent(`S${note}.`);
+    for (const server of this.#cluster.servers) {
+      const [was, is] = [before[server.id], recorder.lastState(server.id)];
+      const text = was && is && describeChange(was, is);
+      if (text) recorder.addEvent(`S${server.id} ${text}.`);
+      // A server keeps these lists for tests, and they would grow for as long as the page is open.
+      server.batches.length = 0;
+      server.events.length = 0;
+    }
+  }
+}
+
+function describeChange(
+  before: ServerState,
+  { id, role, term, votedFor, commitIndex }: ServerState,
+): string | null {
+  if (role !== before.role) {
+    if (role === "preCandidate") return "times out and asks whether it could win an election (pre-vote)";
+    if (role === "candidate") return `starts term ${term}, votes for itself and requests votes`;
+    if (role === "leader") return `wins a majority, leads term ${term} and appends a no-op`;
+  }
+  if (votedFor !== null && votedFor !== id && (votedFor !== before.votedFor || term !== before.term)) {
+    return `votes for S${votedFor} in term ${term}`;
+  }
+  if (role !== "leader" || commitIndex === before.commitIndex) return null;
+  return `commits the log up to entry ${commitIndex}, because a majority has saved it`;
+}

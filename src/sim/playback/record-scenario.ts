@@ -1,0 +1,81 @@
+/** A scenario has an order, but no clock. Its recording gives every command, tick and message the time to be seen. */
+import { defined } from "../../base/assert.ts";
+import type { Message } from "../scenario/cluster.ts";
+import type { ScenarioCluster, ScenarioObserver } from "../scenario/scenario-cluster.ts";
+import { runLines, type Scenario } from "../scenario/scenario.ts";
+import { ClusterRecorder, LATENCY_MS } from "./cluster-recorder.ts";
+import type { Recording } from "./recording.ts";
+
+const COMMAND_MS = 16;
+const TICK_MS = 1;
+/** Lets new messages leave their server before a step ends. */
+const AFTER_LINE_MS = 8;
+/** The title and the rules that the scenario covers. */
+const HEADER_LINES = 2;
+
+/** A line with commands. */
+export interface ScriptLine {
+  /** The comments since the last line with commands. */
+  readonly comment: string;
+  readonly commands: string;
+  readonly output: readonly string[];
+  readonly endsAt: number;
+}
+
+export interface ScenarioRecording {
+  readonly recording: Recording;
+  readonly script: readonly ScriptLine[];
+}
+
+export function recordScenario(scenario: Scenario): ScenarioRecording {
+  let recorder = null as ScenarioRecorder | null;
+  const onStart = (cluster: ScenarioCluster): void => {
+    recorder = new ScenarioRecorder(cluster);
+    cluster.observer = recorder;
+  };
+  const script: ScriptLine[] = [];
+  const comments: string[] = [];
+  for (const { line, output } of runLines(scenario, onStart)) {
+    if (output === null) {
+      comments.push(line.slice("# ".length));
+      continue;
+    }
+    const comment = comments
+      .splice(0)
+      .slice(script.length === 0 ? HEADER_LINES : 0)
+      .join(" ")
+      .trim();
+    script.push({ comment, commands: line, output, endsAt: recorder?.endLine() ?? 0 });
+  }
+  return { recording: defined(recorder, "a scenario has commands").recording, script };
+}
+
+class ScenarioRecorder extends ClusterRecorder implements ScenarioObserver {
+  beforeCommand(): void {
+    this.#pass(COMMAND_MS);
+  }
+
+  beforeTick(): void {
+    this.#pass(TICK_MS);
+  }
+
+  beforeMessageEnds(message: Message, isLost: boolean): void {
+    this.#pass(Math.max(0, this.recorded(message).sentAt + LATENCY_MS - this.recording.end));
+    this.endMessage(message, isLost);
+  }
+
+  /** Ends a step, and returns its time. */
+  endLine(): number {
+    this.#pass(AFTER_LINE_MS);
+    this.addStop();
+    // These messages may never be delivered.
+    for (const message of this.cluster.messages)
+      this.recorded(message).endsAt = this.recording.end + LATENCY_MS;
+    return this.recording.end;
+  }
+
+  #pass(ms: number): void {
+    this.addChanges();
+    this.recording.end += ms;
+  }
+}

@@ -1,0 +1,83 @@
+/** The simulator needs Bun, so this file does not run in a browser. */
+import { decodeCommand } from "../../engine/kv/command-codec.ts";
+import type { Command } from "../../engine/kv/command.ts";
+import type { SimulationSettings } from "../settings.ts";
+import { simulate } from "../simulation.ts";
+import { describeWhat } from "../trace-text.ts";
+import { PHASE, type TraceEvent } from "../trace.ts";
+import type { SimCluster } from "../world/cluster.ts";
+import { kindOf, Recorder, stateOf, topicOf } from "./recorder.ts";
+import type { SimulationRecording } from "./recording.ts";
+
+const PACE = 20;
+/** How long a message is shown that was lost at once, or had been held back. */
+const SHORT_FLIGHT_US = 2000;
+const MAX_ENTRY_CHARACTERS = 40;
+
+const NOTABLE_SUBJECT = /^(?:server|network|operator|phase)/;
+const ROUTINE_EVENTS: ReadonlySet<string> = new Set(["snapshotTaken", "compacted"]);
+
+/** Runs a seed and records it. */
+export function recordSimulation(seed: number, settings: SimulationSettings): SimulationRecording {
+  const recorder = new Recorder(PACE, ({ command }) =>
+    describeCommand(decodeCommand(command)).slice(0, MAX_ENTRY_CHARACTERS),
+  );
+  const { violation } = simulate({
+    seed,
+    settings,
+    onTrace: (event) => addTraceEvent(recorder, event),
+    onStep: (cluster) => addCluster(recorder, cluster),
+  });
+  return {
+    seed,
+    violation: violation && `${violation.property}: ${violation.message}`,
+    recording: recorder.recording,
+  };
+}
+
+function addCluster(recorder: Recorder, { timeline, servers, network }: SimCluster): void {
+  recorder.recording.end = timeline.nowUs / 1000;
+  for (const { id, node, isPaused } of servers) {
+    if (node === null) {
+      recorder.addDown(id);
+      continue;
+    }
+    const state = stateOf(node.status());
+    recorder.addServer(isPaused ? { ...state, remark: "paused" } : state, (index) => node.entryAt(index));
+  }
+  recorder.addCuts((from, to) => network.connects(from, to));
+}
+
+function addTraceEvent(recorder: Recorder, event: TraceEvent): void {
+  const { atUs, subject, what, message, latencyUs } = event;
+  const text = describeWhat(event);
+  recorder.recording.end = atUs / 1000;
+  if (message === undefined) {
+    const isRoutine = !NOTABLE_SUBJECT.test(subject) || ROUTINE_EVENTS.has(what);
+    recorder.addEvent(
+      `${subject}${subject === PHASE || subject === "network" ? ":" : ""} ${text}`,
+      isRoutine,
+    );
+    return;
+  }
+  const [from = 0, to = 0] = subject.split(" -> ").map(Number);
+  const flightUs = latencyUs || SHORT_FLIGHT_US;
+  // The trace reports a message at its end, but a random loss when the message is sent.
+  const sentUs = what === "is lost" ? atUs : atUs - flightUs;
+  recorder.recording.messages.push({
+    from,
+    to,
+    topic: topicOf(message),
+    kind: kindOf(message),
+    text,
+    sentAt: sentUs / 1000,
+    endsAt: (sentUs + flightUs) / 1000,
+    isLost: !what.startsWith("arrives"),
+  });
+  recorder.addStop();
+}
+
+function describeCommand(command: Command): string {
+  if (command.kind === "put") return `${command.key}=${command.value}`;
+  return command.kind === "operation" ? command.operation.kind : command.kind;
+}

@@ -1,0 +1,163 @@
+import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
+import { memberOf, votersOf } from "../../engine/raft/configuration.ts";
+import type { Entry, LogIndex, Payload, ServerId } from "../../engine/raft/entry.ts";
+import type { Reply, Request } from "../../engine/raft/message.ts";
+import type { RaftStatus } from "../../engine/raft/raft.ts";
+import { configurationText } from "../scenario/scenario-text.ts";
+import {
+  countUntil,
+  type Link,
+  type RecordedMessage,
+  type Recording,
+  type ServerState,
+  type Timed,
+} from "./recording.ts";
+
+type StateWithoutLog = Omit<ServerState, "lastEntry">;
+type CommandText = (payload: Payload & { readonly kind: "command" }) => string;
+
+/** Writes a recording. Everything is recorded at the time `recording.end`, and only if it has changed. */
+export class Recorder {
+  readonly recording: Recording;
+  readonly #commandText: CommandText;
+
+  constructor(pace: number, commandText: CommandText) {
+    this.recording = {
+      pace,
+      start: 0,
+      end: 0,
+      servers: [],
+      cuts: [],
+      entries: [],
+      messages: [],
+      events: [],
+      stops: [],
+    };
+    this.#commandText = commandText;
+  }
+
+  addServer(state: StateWithoutLog, entryAt: (index: LogIndex) => Entry): void {
+    this.#addState({ ...state, lastEntry: this.#addLog(state, entryAt) });
+  }
+
+  /** Records that a server is down. It keeps the log that it had last. */
+  addDown(id: ServerId): void {
+    const last = this.lastState(id);
+    if (last !== null) this.#addState({ ...last, ...DOWN });
+  }
+
+  lastState(id: ServerId): ServerState | null {
+    return this.recording.servers[id]?.at(-1)?.value ?? null;
+  }
+
+  addCuts(connects: (from: ServerId, to: ServerId) => boolean): void {
+    const { servers, cuts } = this.recording;
+    const links: Link[] = [];
+    for (const from of servers.keys()) {
+      for (const to of servers.keys()) if (from !== to && !connects(from, to)) links.push([from, to]);
+    }
+    this.#addChange(cuts, links);
+  }
+
+  addEvent(text: string, isRoutine = false): void {
+    this.recording.events.push({ at: this.recording.end, value: { text, isRoutine } });
+    this.addStop();
+  }
+
+  addStop(): void {
+    const { stops, end } = this.recording;
+    if (stops.at(-1) !== end) stops.push(end);
+  }
+
+  /** Discards what is only needed to show times before `start`. */
+  discardBefore(start: number): void {
+    const { recording } = this;
+    recording.start = start;
+    for (const list of [...recording.servers, recording.cuts, recording.events]) {
+      list.splice(0, countUntil(list, start) - 1);
+    }
+    recording.messages = recording.messages.filter(({ endsAt }) => endsAt > start);
+    recording.stops = recording.stops.filter((at) => at > start);
+  }
+
+  #addState(state: ServerState): void {
+    const { servers } = this.recording;
+    while (servers.length <= state.id) servers.push([]);
+    this.#addChange(servers[state.id] ?? [], state);
+  }
+
+  #addChange<T>(list: Timed<T>[], value: T): void {
+    if (JSON.stringify(list.at(-1)?.value) !== JSON.stringify(value))
+      list.push({ at: this.recording.end, value });
+  }
+
+  /** Adds the entries that the server's last state lacks, and returns the position of its last entry. */
+  #addLog({ id, baseIndex, lastIndex }: StateWithoutLog, entryAt: (index: LogIndex) => Entry): number | null {
+    const { entries } = this.recording;
+    const before = this.lastState(id);
+    // After a restart, a log may begin earlier than it did.
+    let last = before !== null && before.baseIndex <= baseIndex ? before.lastEntry : null;
+    let kept = entries[last ?? -1];
+    // Two logs are equal up to an entry with the same index and term (Raft §5.3).
+    while (kept !== undefined && kept.index > baseIndex) {
+      if (kept.index <= lastIndex && entryAt(kept.index).term === kept.term) break;
+      last = kept.previous;
+      kept = entries[last ?? -1];
+    }
+    for (let index = Math.max(baseIndex, kept?.index ?? 0) + 1; index <= lastIndex; index += 1) {
+      const { term, payload } = entryAt(index);
+      last = entries.push({ index, term, text: this.#payloadText(payload), previous: last }) - 1;
+    }
+    return last;
+  }
+
+  #payloadText(payload: Payload): string {
+    if (payload.kind === "command") return this.#commandText(payload);
+    return payload.kind === "noop" ? "no-op" : configurationText(payload.configuration);
+  }
+}
+
+/** What a server loses with its process. */
+export const DOWN = { role: "down", leaderId: null, commitIndex: 0, timer: null, remark: null } as const;
+
+export function stateOf(status: RaftStatus): StateWithoutLog {
+  const { id, role, votedFor, leaderId, durableIndex, commitIndex } = status;
+  return {
+    id,
+    role,
+    term: status.currentTerm,
+    votedFor,
+    leaderId,
+    voters: votersOf(status.configuration),
+    baseIndex: status.firstLogIndex - 1,
+    lastIndex: status.lastLogIndex,
+    durableIndex,
+    commitIndex,
+    timer: null,
+    remark: remarkOf(status),
+  };
+}
+
+function remarkOf({ id, diskFull, abstains, configuration, transferTo }: RaftStatus): string | null {
+  const member = memberOf(configuration, id);
+  if (diskFull) return "disk full";
+  if (member === null) return "not a member";
+  if (!member.voter) return "non-voter";
+  if (abstains) return "abstains";
+  return transferTo === null ? null : `transfers to S${transferTo}`;
+}
+
+type AnyMessage = Request | Reply | PeerRequest | PeerReply;
+
+export function topicOf(message: AnyMessage): RecordedMessage["topic"] {
+  if (message.kind === "requestVote" || message.kind === "requestVoteReply") return "vote";
+  if (message.kind === "appendEntries") return message.entries.length === 0 ? "heartbeat" : "entries";
+  // A reply does not say whether its request had entries.
+  return message.kind === "appendEntriesReply" ? "heartbeat" : "other";
+}
+
+export function kindOf(message: AnyMessage): RecordedMessage["kind"] {
+  if ("voteGranted" in message) return message.voteGranted ? "accepted" : "refused";
+  if ("success" in message) return message.success ? "accepted" : "refused";
+  return message.kind.endsWith("Reply") ? "accepted" : "request";
+}

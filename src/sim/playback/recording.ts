@@ -1,0 +1,130 @@
+/**
+ * What the playground shows: a cluster over time, as plain JSON. A live cluster, a scenario and a simulated run all
+ * produce a recording, so one player can show each of them at any moment. Times are virtual milliseconds.
+ */
+import { firstWhere } from "../../base/bisect.ts";
+import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
+import type { Role } from "../../engine/raft/role.ts";
+
+export interface Recording {
+  /** The virtual milliseconds per second at which the eye can follow a message. */
+  readonly pace: number;
+  start: number;
+  end: number;
+  /** The changes of each server, by id. */
+  readonly servers: Timed<ServerState>[][];
+  readonly cuts: Timed<readonly Link[]>[];
+  readonly entries: RecordedEntry[];
+  messages: RecordedMessage[];
+  readonly events: Timed<RecordedEvent>[];
+  /** The times at which a step ends, in ascending order. */
+  stops: number[];
+}
+
+/** Lists of timed values are ordered by time. */
+export interface Timed<T> {
+  readonly at: number;
+  readonly value: T;
+}
+
+export type Link = readonly [from: ServerId, to: ServerId];
+
+export interface ServerState {
+  readonly id: ServerId;
+  readonly role: Role["kind"] | "down";
+  readonly term: Term;
+  readonly votedFor: ServerId | null;
+  readonly leaderId: ServerId | null;
+  readonly voters: readonly ServerId[];
+  /** A snapshot has replaced the entries up to here. */
+  readonly baseIndex: LogIndex;
+  readonly lastIndex: LogIndex;
+  readonly durableIndex: LogIndex;
+  readonly commitIndex: LogIndex;
+  /** The position of its last entry in `entries`, or null. */
+  readonly lastEntry: number | null;
+  /** What remains of its election timeout, as a share of the longest one. null: there is none, or it is not known. */
+  readonly timer: number | null;
+  /** What is unusual about the server, such as "disk full"; or null. */
+  readonly remark: string | null;
+}
+
+/** Each entry points to the one before it, so that a state needs only one number for a whole log. */
+export interface RecordedEntry {
+  readonly index: LogIndex;
+  readonly term: Term;
+  readonly text: string;
+  readonly previous: number | null;
+}
+
+export interface RecordedMessage {
+  /** Not the id of a server if a scenario has sent the request by hand. */
+  readonly from: ServerId;
+  readonly to: ServerId;
+  readonly topic: "vote" | "heartbeat" | "entries" | "other";
+  readonly kind: "request" | "accepted" | "refused";
+  readonly text: string;
+  readonly sentAt: number;
+  endsAt: number;
+  /** It gets only halfway. */
+  isLost: boolean;
+}
+
+export interface RecordedEvent {
+  readonly text: string;
+  /** It happens so often that it would hide the other events. */
+  readonly isRoutine: boolean;
+}
+
+/** A recording of `raftkv simulate --seed N`. */
+export interface SimulationRecording {
+  readonly seed: number;
+  /** The violation that ended the run, or null. */
+  readonly violation: string | null;
+  readonly recording: Recording;
+}
+
+/** Where `raftkv simulate --open` serves its SimulationRecording. */
+export const SIMULATION_PATH = "/simulation.json";
+
+/** The cluster at one time. */
+export interface Moment {
+  readonly at: number;
+  readonly servers: readonly ServerState[];
+  readonly cuts: readonly Link[];
+  readonly messages: readonly RecordedMessage[];
+}
+
+export function momentAt({ servers, cuts, messages }: Recording, at: number): Moment {
+  return {
+    at,
+    servers: servers.flatMap((states) => states[countUntil(states, at) - 1]?.value ?? []),
+    cuts: cuts[countUntil(cuts, at) - 1]?.value ?? [],
+    messages: messages.filter(({ sentAt, endsAt }) => sentAt <= at && at < endsAt),
+  };
+}
+
+/** Returns how many values have the time `at` or an earlier one. */
+export function countUntil(list: readonly Timed<unknown>[], at: number): number {
+  return firstWhere(0, list.length, (i) => (list[i]?.at ?? Infinity) > at);
+}
+
+export function isCut({ cuts }: Moment, from: ServerId, to: ServerId): boolean {
+  return cuts.some((link) => link[0] === from && link[1] === to);
+}
+
+/** Returns the leader with the highest term, or null. */
+export function leaderOf({ servers }: Moment): ServerState | null {
+  return servers.filter(({ role }) => role === "leader").toSorted((a, b) => b.term - a.term)[0] ?? null;
+}
+
+/** Returns the entries of a server's log from index `from` on. */
+export function logOf({ entries }: Recording, server: ServerState, from = 1): readonly RecordedEntry[] {
+  const log: RecordedEntry[] = [];
+  let entry = entries[server.lastEntry ?? -1];
+  while (entry !== undefined && entry.index >= from && entry.index > server.baseIndex) {
+    log.push(entry);
+    entry = entries[entry.previous ?? -1];
+  }
+  return log.toReversed();
+}

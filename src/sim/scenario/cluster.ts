@@ -1,0 +1,357 @@
+/**
+ * Several cores with their disks and the messages between them. The caller decides when a message is delivered, a write
+ * becomes durable or time passes. Each call has one outcome at its sender, a reply or a loss, but the request may still
+ * arrive later, or twice. After every step all safety checks run.
+ */
+import { assert, defined } from "../../base/assert.ts";
+import type { ReadId, RpcId } from "../../engine/raft/batch.ts";
+import {
+  type Configuration,
+  type ConfigurationChange,
+  isSameConfiguration,
+  memberOf,
+} from "../../engine/raft/configuration.ts";
+import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
+import { hardStateAfterLoss, hardStateOfJoiner } from "../../engine/raft/hard-state.ts";
+import type { ChangeResult } from "../../engine/raft/membership.ts";
+import type { Reply, Request } from "../../engine/raft/message.ts";
+import type { RaftOptions } from "../../engine/raft/options.ts";
+import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import type { Raft } from "../../engine/raft/raft.ts";
+import type { TransferResult } from "../../engine/raft/transfer.ts";
+import { type ServerSpec, ManualServer } from "./manual-server.ts";
+import { Random } from "../../base/random.ts";
+import { SafetyChecker } from "./safety-checker.ts";
+
+interface Call {
+  readonly from: ServerId;
+  readonly to: ServerId;
+  readonly request: Request;
+  /** The sender has got the outcome, or has crashed. */
+  settled: boolean;
+}
+
+/** A message in flight: a request, or, if `reply` is set, the reply to it. */
+export interface Message {
+  readonly call: Call;
+  readonly from: ServerId;
+  readonly to: ServerId;
+  readonly reply: Reply | null;
+}
+
+interface ClusterSpec {
+  readonly size: number;
+  readonly seed?: number;
+  readonly options?: Partial<RaftOptions>;
+  /** Server i's log, term and vote. */
+  readonly servers?: readonly Pick<ServerSpec, "base" | "log" | "term" | "votedFor">[];
+}
+
+export class Cluster {
+  readonly servers: ManualServer[];
+  readonly checker = new SafetyChecker();
+  readonly random: Random;
+  /** In flight, oldest first. */
+  messages: Message[] = [];
+  readonly #down = new Set<ServerId>();
+  readonly #cutLinks = new Set<string>();
+  /** The requests that each server has received and not answered yet. */
+  readonly #asked: Map<RpcId, Call>[];
+  readonly #options: Partial<RaftOptions>;
+
+  constructor({ size, seed = 1, options = {}, servers = [] }: ClusterSpec) {
+    this.random = new Random(seed);
+    const voters = Array.from({ length: size }, (_, id) => id);
+    const randomInt = (min: number, max: number) => this.random.int(min, max);
+    this.#options = { randomInt, ...options };
+    this.servers = voters.map(
+      (id) => new ManualServer({ id, voters, ...servers[id], options: this.#options }),
+    );
+    this.#asked = voters.map(() => new Map());
+  }
+
+  get up(): readonly ManualServer[] {
+    return this.servers.filter(({ id }) => !this.#down.has(id));
+  }
+
+  get down(): readonly ManualServer[] {
+    return this.servers.filter(({ id }) => this.#down.has(id));
+  }
+
+  /** The running leader with the highest term, or null. */
+  get leader(): ManualServer | null {
+    const leaders = this.up.filter(({ status }) => status.role === "leader");
+    return leaders.toSorted((a, b) => b.status.currentTerm - a.status.currentTerm)[0] ?? null;
+  }
+
+  server(id: ServerId): ManualServer {
+    return defined(this.servers[id], `server ${id}`);
+  }
+
+  /** Runs `action` on a server, collects the messages that it sends, and checks everything. */
+  act(id: ServerId, action: (server: ManualServer) => void): void {
+    assert(!this.#down.has(id), `server ${id} is down`);
+    const server = this.server(id);
+    action(server);
+    for (const { to, request } of server.takeSent()) {
+      const call = { from: id, to, request, settled: false };
+      this.messages.push({ call, from: id, to, reply: null });
+    }
+    for (const [rpc, reply] of server.replies) {
+      const call = this.#askedOf(id).get(rpc);
+      this.#askedOf(id).delete(rpc);
+      if (call !== undefined && !call.settled) {
+        this.messages.push({ call, from: id, to: call.from, reply });
+      }
+    }
+    server.replies.clear();
+    this.checker.check(server, this.servers);
+  }
+
+  #askedOf(id: ServerId): Map<RpcId, Call> {
+    return defined(this.#asked[id], `server ${id}`);
+  }
+
+  /** Delivers messages to one server in one turn. Messages on a cut link or to a crashed server are lost. */
+  deliver(...messages: readonly Message[]): void {
+    this.messages = this.messages.filter((message) => !messages.includes(message));
+    const arriving = messages.filter((message) => this.#canPass(message));
+    const [to] = arriving.map((message) => message.to);
+    if (to !== undefined) {
+      this.act(to, (server) =>
+        server.turn((raft) => {
+          for (const message of arriving) this.#hand(server, raft, message);
+        }),
+      );
+    }
+    for (const message of messages) if (!arriving.includes(message)) this.#giveUp(message.call);
+  }
+
+  #canPass({ from, to }: Message): boolean {
+    return !this.#down.has(to) && this.connects(from, to);
+  }
+
+  /** Returns whether the link works in this direction. */
+  connects(from: ServerId, to: ServerId): boolean {
+    return !this.#cutLinks.has(`${from}>${to}`);
+  }
+
+  #hand(server: ManualServer, raft: Raft, { call, reply }: Message): void {
+    if (reply === null) {
+      this.#askedOf(server.id).set(server.feed(raft, call.request), call);
+    } else if (!call.settled) {
+      call.settled = true;
+      raft.handleReply(call.to, call.request, reply);
+    }
+  }
+
+  lose(message: Message): void {
+    this.messages = this.messages.filter((other) => other !== message);
+    this.#giveUp(message.call);
+  }
+
+  /** Lets a request arrive once more. Its second reply is ignored. */
+  duplicate(message: Message): void {
+    if (message.reply !== null) return;
+    this.messages.push({ ...message, call: { ...message.call, settled: true } });
+  }
+
+  /** Reports a message as lost to its sender, but still delivers it later. */
+  expire(message: Message): void {
+    this.#giveUp(message.call);
+  }
+
+  #giveUp(call: Call): void {
+    if (call.settled) return;
+    call.settled = true;
+    this.act(call.from, (server) => server.lose(call.to, call.request));
+  }
+
+  tick(id: ServerId, ticks = 1): void {
+    this.act(id, (server) => server.tick(ticks));
+  }
+
+  /** See ManualServer.propose. */
+  propose(id: ServerId, ...commands: readonly string[]): boolean {
+    let accepted = false;
+    this.act(id, (server) => void (accepted = server.propose(...commands)));
+    return accepted;
+  }
+
+  change(id: ServerId, change: ConfigurationChange): ChangeResult {
+    let result: ChangeResult = { kind: "notLeader", leaderId: null };
+    this.act(id, (server) => void (result = server.change(change)));
+    return result;
+  }
+
+  transfer(id: ServerId, to: ServerId | null = null): TransferResult {
+    let result: TransferResult = { kind: "notLeader", leaderId: null };
+    this.act(id, (server) => void (result = server.transfer(to)));
+    return result;
+  }
+
+  /** Starts a read that must see everything that any server has applied so far. See ManualServer.read. */
+  read(id: ServerId): ReadId | null {
+    let read: ReadId | null = null;
+    const floor = this.checker.committed.length;
+    this.act(id, (server) => void (read = server.read(floor)));
+    return read;
+  }
+
+  persist(id: ServerId, count?: number): void {
+    this.act(id, (server) => server.persist(count));
+  }
+
+  /** See ManualServer.compact. */
+  compact(id: ServerId, through: LogIndex, index?: LogIndex): boolean {
+    let done = false;
+    this.act(id, (server) => void (done = server.compact(through, index)));
+    return done;
+  }
+
+  fillDisk(id: ServerId): void {
+    this.act(id, (server) => server.fillDisk());
+  }
+
+  freeDiskSpace(id: ServerId): void {
+    this.act(id, (server) => server.freeDiskSpace());
+  }
+
+  /**
+   * Gives a crashed server an empty disk, and returns until when it abstains from elections. All other members must
+   * have the same configuration, so that it cannot be undone any more.
+   */
+  replaceDisk(id: ServerId): SnapshotPosition | null {
+    assert(this.#down.has(id), `server ${id} is up`);
+    const configuration = defined(this.configurationWithout(id), "one configuration on all others");
+    const hardState = hardStateAfterLoss(this.#highestTerm(id), id);
+    this.server(id).disk.replace(hardState, configuration);
+    return hardState.abstainsUntil;
+  }
+
+  /** Returns the configuration that contains `id` and that all its other members have, or null. */
+  configurationWithout(id: ServerId): Configuration | null {
+    const others = this.servers.filter((server) => server.id !== id);
+    for (const { status } of others) {
+      const { configuration } = status;
+      const has = (server: ManualServer): boolean => memberOf(configuration, server.id) !== null;
+      const agree = others
+        .filter(has)
+        .every((other) => isSameConfiguration(other.status.configuration, configuration));
+      if (agree && memberOf(configuration, id) !== null && configuration.length > 1) return configuration;
+    }
+    return null;
+  }
+
+  /**
+   * Starts a server that waits to be added to the cluster of `leader`: a new one, or a removed one with an empty disk.
+   */
+  join(id: ServerId, leader: ManualServer): void {
+    const { currentTerm: term, commitIndex, noopIndex } = leader.status;
+    const hardState = hardStateOfJoiner(term, id, Math.max(commitIndex, noopIndex ?? 0));
+    this.checker.joined(id, term);
+    if (id < this.servers.length) {
+      if (!this.#down.has(id)) this.crash(id);
+      this.server(id).disk.replace(hardState, []);
+      this.restart(id);
+      return;
+    }
+    assert(id === this.servers.length, `the next new server is ${this.servers.length}`);
+    this.servers.push(new ManualServer({ id, configuration: [], hardState, options: this.#options }));
+    this.#asked.push(new Map());
+  }
+
+  /** Returns the highest term of all servers except `id`. */
+  #highestTerm(id: ServerId): Term {
+    const terms = this.servers
+      .filter((server) => server.id !== id)
+      .map(({ status, disk }) => Math.max(status.currentTerm, disk.hardState.currentTerm));
+    return Math.max(...terms);
+  }
+
+  crash(id: ServerId): void {
+    this.#down.add(id);
+    for (const { call } of this.messages) if (call.from === id) call.settled = true;
+    for (const asked of this.#asked) {
+      for (const call of asked.values()) if (call.from === id) call.settled = true;
+    }
+    const unanswered = [...this.#askedOf(id).values()];
+    this.#askedOf(id).clear();
+    for (const call of unanswered) this.#giveUp(call);
+  }
+
+  /** Restarts a crashed server. Some of its pending writes may have become durable. */
+  restart(id: ServerId): void {
+    this.#down.delete(id);
+    this.checker.restarted(id);
+    this.act(id, (server) => server.restart(this.random));
+  }
+
+  /** Cuts the link in one direction. */
+  cut(from: ServerId, to: ServerId): void {
+    this.#cutLinks.add(`${from}>${to}`);
+  }
+
+  /** Restores the link in one direction. */
+  healLink(from: ServerId, to: ServerId): void {
+    this.#cutLinks.delete(`${from}>${to}`);
+  }
+
+  isolate(id: ServerId): void {
+    this.partition([id]);
+  }
+
+  /** Cuts all links between `side` and the other servers, in both directions. */
+  partition(side: readonly ServerId[]): void {
+    for (const a of side) {
+      for (const { id: b } of this.servers) {
+        if (side.includes(b)) continue;
+        this.cut(a, b);
+        this.cut(b, a);
+      }
+    }
+  }
+
+  healLinks(): void {
+    this.#cutLinks.clear();
+  }
+
+  /** Delivers all messages and completes all writes until there are no more. */
+  settle(): void {
+    for (let round = 0; round < 1000; round += 1) {
+      for (const { id, disk } of this.up) if (disk.canComplete) this.persist(id);
+      const [next] = this.messages;
+      if (next === undefined && this.up.every(({ disk }) => !disk.canComplete)) return;
+      for (const message of this.messages) this.deliver(message);
+    }
+    assert(false, "the servers keep sending messages without any time passing");
+  }
+
+  /** Advances the time of all servers. Messages and writes take no time. */
+  run(ticks: number): void {
+    for (let i = 0; i < ticks; i += 1) {
+      for (const { id } of this.up) this.tick(id);
+      this.settle();
+    }
+  }
+
+  /** Runs until the condition holds, and returns how many ticks that took. */
+  runUntil(condition: () => boolean, maxTicks: number): number {
+    for (let ticks = 0; ticks < maxTicks; ticks += 1) {
+      if (condition()) return ticks;
+      this.run(1);
+    }
+    assert(condition(), `the condition does not hold after ${maxTicks} ticks`);
+    return maxTicks;
+  }
+
+  /** Runs until there is a leader whose no-op is committed. */
+  elect(): ManualServer {
+    const ready = (): boolean => {
+      const { leader } = this;
+      return leader !== null && leader.status.commitIndex >= (leader.status.noopIndex ?? Infinity);
+    };
+    this.runUntil(ready, 400);
+    return defined(this.leader, "a leader");
+  }
+}

@@ -1,0 +1,172 @@
+import { assert, defined } from "../../base/assert.ts";
+import type { LogWrite, Persist } from "../../engine/raft/batch.ts";
+import type { Configuration } from "../../engine/raft/configuration.ts";
+import type { Entry, LogIndex, Term } from "../../engine/raft/entry.ts";
+import type { HardState } from "../../engine/raft/hard-state.ts";
+import type { PersistentState } from "../../engine/raft/persistent-state.ts";
+import { ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import type { Random } from "../../base/random.ts";
+
+type Group = Persist & { readonly sequence: number };
+
+/** A server's disk. Groups become durable in order, and only when `complete` is called. */
+export class ManualDisk {
+  hardState: HardState;
+  /** The position before the first one of `entries`. */
+  base: SnapshotPosition;
+  entries: Entry[];
+  snapshot: SnapshotPosition;
+  /** The configuration at the snapshot. */
+  configuration: Configuration;
+  /** The configurations of the snapshots that were received, by index. */
+  readonly received = new Map<LogIndex, Configuration>();
+  /** While it is full, nothing becomes durable. */
+  full = false;
+  /** Not durable yet, oldest first. */
+  #pending: Group[] = [];
+
+  constructor({ hardState, log, snapshot, configuration }: PersistentState) {
+    this.hardState = hardState;
+    this.base = log.base;
+    this.entries = [...log.entries];
+    this.snapshot = snapshot;
+    this.configuration = configuration;
+  }
+
+  get pendingCount(): number {
+    return this.#pending.length;
+  }
+
+  /** Whether there are writes that can become durable. */
+  get canComplete(): boolean {
+    return !this.full && this.pendingCount > 0;
+  }
+
+  get lastIndex(): LogIndex {
+    return this.base.index + this.entries.length;
+  }
+
+  /** What a starting server recovers. */
+  get recovered(): PersistentState {
+    const { hardState, base, entries, snapshot, configuration } = this;
+    return { hardState, log: { base, entries }, snapshot, configuration };
+  }
+
+  /** Returns the entry at `index`, or null. */
+  entryAt(index: LogIndex): Entry | null {
+    return this.entries[index - this.base.index - 1] ?? null;
+  }
+
+  /** Returns whether the entry is durable, in the log or as part of the snapshot. */
+  holds({ index, term }: { readonly index: LogIndex; readonly term: Term }): boolean {
+    return index <= this.snapshot.index || this.entryAt(index)?.term === term;
+  }
+
+  write(group: Group): void {
+    const last = this.#pending.at(-1)?.sequence;
+    assert(last === undefined || group.sequence === last + 1, `group ${group.sequence} after ${last}`);
+    this.#pending.push(group);
+  }
+
+  /** Makes the `count` oldest groups durable, and returns the sequence number of the last one. */
+  complete(count: number): number {
+    const done = this.#pending.splice(0, count);
+    for (const step of done.flatMap((group) => this.#stepsOf(group))) step();
+    return defined(done.at(-1), "a pending group").sequence;
+  }
+
+  /**
+   * Drops the pending writes. With `random`, the first few steps of them, down to single entries, are still written.
+   */
+  crash(random?: Random): void {
+    const steps = this.#pending.flatMap((group) => this.#stepsOf(group));
+    for (const step of steps.slice(0, random?.int(0, steps.length) ?? 0)) step();
+    this.#pending = [];
+    // The next start finishes an install that was interrupted between its two steps.
+    if (!this.#logReachesSnapshot) this.#reset(this.snapshot);
+  }
+
+  /** Replaces the disk by an empty one with this hard state and configuration. */
+  replace(hardState: HardState, configuration: Configuration): void {
+    this.hardState = hardState;
+    this.configuration = configuration;
+    this.snapshot = ORIGIN;
+    this.#reset(ORIGIN);
+    this.#pending = [];
+    this.full = false;
+  }
+
+  get #logReachesSnapshot(): boolean {
+    const { index, term } = this.snapshot;
+    return index === this.base.index || this.entryAt(index)?.term === term;
+  }
+
+  /** Returns the steps of a group in the order that batch.ts requires: the hard state, then the writes. */
+  #stepsOf({ hardState, writes }: Group): readonly (() => void)[] {
+    const steps = writes.flatMap((write) => this.#stepsOfWrite(write));
+    return hardState === null ? steps : [() => void (this.hardState = hardState), ...steps];
+  }
+
+  #stepsOfWrite(write: LogWrite): readonly (() => void)[] {
+    switch (write.kind) {
+      case "append":
+        return write.entries.map((entry) => () => this.#append(entry));
+      case "truncate":
+        return [() => this.#truncate(write.from)];
+      case "compact":
+        return [
+          () => this.#publish(write.snapshot, this.#configurationAt(write.snapshot.index)),
+          () => this.#compact(write.through),
+        ];
+      case "install":
+        return [
+          () => this.#publish(write.snapshot, this.#receivedAt(write.snapshot.index)),
+          () => this.#reset(write.snapshot),
+        ];
+    }
+  }
+
+  #append(entry: Entry): void {
+    const expected = this.lastIndex + 1;
+    assert(entry.index === expected, `entry ${entry.index} is written where ${expected} belongs`);
+    this.entries.push(entry);
+  }
+
+  #truncate(from: LogIndex): void {
+    assert(from > this.base.index && from <= this.lastIndex, `truncates ${from} of ${this.lastIndex}`);
+    this.entries.length = from - this.base.index - 1;
+  }
+
+  #configurationAt(index: LogIndex): Configuration {
+    const changes = this.entries.filter((entry) => entry.index > this.snapshot.index && entry.index <= index);
+    const payload = changes.findLast((entry) => entry.payload.kind === "configuration")?.payload;
+    return payload?.kind === "configuration" ? payload.configuration : this.configuration;
+  }
+
+  #receivedAt(index: LogIndex): Configuration {
+    return defined(this.received.get(index), `a snapshot at ${index} that was sent here`);
+  }
+
+  #publish(snapshot: SnapshotPosition, configuration: Configuration): void {
+    assert(snapshot.index > this.snapshot.index, `snapshot ${snapshot.index} after ${this.snapshot.index}`);
+    this.snapshot = snapshot;
+    this.configuration = configuration;
+  }
+
+  #compact(through: LogIndex): void {
+    assert(this.#logReachesSnapshot, `the log does not hold the snapshot at ${this.snapshot.index}`);
+    assert(
+      through <= this.snapshot.index,
+      `a gap: ${through} goes, the snapshot is at ${this.snapshot.index}`,
+    );
+    const last = this.entryAt(through);
+    if (last === null) return;
+    this.entries = this.entries.filter(({ index }) => index > through);
+    this.base = { index: through, term: last.term };
+  }
+
+  #reset(base: SnapshotPosition): void {
+    this.base = base;
+    this.entries = [];
+  }
+}

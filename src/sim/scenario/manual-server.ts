@@ -1,0 +1,316 @@
+/**
+ * A single core that is driven by hand. Every call is one turn: it passes its inputs to the core and carries out
+ * the batch. Writes become durable only with `persist`. After each turn the invariants of one server are checked, and
+ * that no message claims something that is not durable.
+ */
+import { assert, defined, unreachable } from "../../base/assert.ts";
+import type { Batch, OutgoingReply, OutgoingRequest, ReadId, RpcId } from "../../engine/raft/batch.ts";
+import {
+  type Configuration,
+  type ConfigurationChange,
+  initialConfiguration,
+} from "../../engine/raft/configuration.ts";
+import type { Entry, LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
+import type { RaftEvent } from "../../engine/raft/event.ts";
+import type { HardState } from "../../engine/raft/hard-state.ts";
+import { stateViolations, stepViolations } from "../checks/raft-invariants.ts";
+import type { ChangeResult } from "../../engine/raft/membership.ts";
+import type { Reply, Request } from "../../engine/raft/message.ts";
+import type { RaftOptions } from "../../engine/raft/options.ts";
+import { Raft, type RaftStatus } from "../../engine/raft/raft.ts";
+import { ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import type { TransferResult } from "../../engine/raft/transfer.ts";
+import { command } from "./text-command.ts";
+import type { Random } from "../../base/random.ts";
+import { ManualDisk } from "./manual-disk.ts";
+
+/** By default server 0 of {0, 1, 2}, with an empty log, in the last term of its log, without a vote. */
+export interface ServerSpec {
+  readonly id?: ServerId;
+  readonly voters?: readonly ServerId[];
+  /** The configuration at `base`. Replaces `voters`. */
+  readonly configuration?: Configuration;
+  /** The position of its snapshot. `log` continues after it. */
+  readonly base?: SnapshotPosition;
+  readonly log?: readonly Entry[];
+  readonly term?: Term;
+  readonly votedFor?: ServerId;
+  /** Replaces `term` and `votedFor`. */
+  readonly hardState?: HardState;
+  readonly options?: Partial<RaftOptions>;
+}
+
+/** Election timeouts of 10 to 20 ticks, heartbeats every 3 ticks, and limits that are reached only on purpose. */
+function defaultOptions(id: ServerId): RaftOptions {
+  return {
+    id,
+    electionTimeoutMinTicks: 10,
+    electionTimeoutMaxTicks: 20,
+    heartbeatTicks: 3,
+    maxBatchEntries: 100,
+    maxBatchBytes: 1_000_000,
+    maxInflight: 8,
+    maxCommittedPerBatch: 1000,
+    randomInt: (min) => min,
+  };
+}
+
+export class ManualServer {
+  readonly id: ServerId;
+  readonly disk: ManualDisk;
+  /** Requests that it has sent and that `takeSent` has not returned yet, oldest first. */
+  outbox: OutgoingRequest[] = [];
+  readonly replies = new Map<RpcId, Reply>();
+  readonly events: RaftEvent[] = [];
+  /** The last entry that its state machine has applied, or that the installed snapshot contains. */
+  appliedIndex: LogIndex;
+  /** All entries that batches returned as committed since the server started. */
+  committed: Entry[] = [];
+  batches: Batch[] = [];
+  /** The outcomes of its reads. */
+  readonly readIndices = new Map<ReadId, LogIndex | null>();
+  /** How often its disk became full while it was the leader. */
+  timesFullAsLeader = 0;
+
+  readonly #options: RaftOptions;
+  #raft: Raft;
+  #requests = new Map<RpcId, Request>();
+  #nextRpc = 1;
+  /** Pending reads, and the entry that each must see at least. */
+  #reads = new Map<ReadId, LogIndex>();
+  #nextRead = 1;
+
+  constructor(spec: ServerSpec = {}) {
+    const { id = 0, voters = [0, 1, 2], log = [], votedFor = null, base = ORIGIN } = spec;
+    this.id = id;
+    this.#options = { ...defaultOptions(id), ...spec.options };
+    const currentTerm = spec.term ?? log.at(-1)?.term ?? base.term;
+    const hardState = spec.hardState ?? { currentTerm, votedFor, abstainsUntil: null };
+    const configuration = spec.configuration ?? initialConfiguration(voters);
+    this.disk = new ManualDisk({ hardState, log: { base, entries: log }, snapshot: base, configuration });
+    this.appliedIndex = base.index;
+    this.#raft = this.#start();
+  }
+
+  get status(): RaftStatus {
+    return this.#raft.status();
+  }
+
+  /** The entries that were not discarded. */
+  get log(): readonly Entry[] {
+    const { firstLogIndex, lastLogIndex } = this.status;
+    const length = lastLogIndex - firstLogIndex + 1;
+    return Array.from({ length }, (_, i) => this.#raft.entryAt(firstLogIndex + i));
+  }
+
+  /** The terms of the log entries, as in the figures of the paper. */
+  get terms(): readonly Term[] {
+    return this.log.map(({ term }) => term);
+  }
+
+  /** See Raft.termAt. */
+  termAt(index: LogIndex): Term | null {
+    return this.#raft.termAt(index);
+  }
+
+  entryAt(index: LogIndex): Entry {
+    return this.#raft.entryAt(index);
+  }
+
+  /** Runs one turn: `inputs` calls the core, then the batch is carried out. */
+  turn<T>(inputs: (raft: Raft) => T): T {
+    const before = this.status;
+    const result = inputs(this.#raft);
+    do {
+      this.#obey(this.#raft.takeBatch());
+    } while (this.#raft.hasMore);
+    const after = this.status;
+    const [violation] = [
+      ...stateViolations(after, (index) => this.#raft.termAt(index)),
+      ...stepViolations(before, after),
+    ];
+    assert(violation === undefined, `server ${this.id}: ${violation}`);
+    const answered = after.role === "leader" || this.#reads.size === 0;
+    assert(answered, `server ${this.id}: a ${after.role} keeps reads waiting`);
+    return result;
+  }
+
+  tick(ticks = 1): void {
+    for (let i = 0; i < ticks; i += 1) this.turn((raft) => raft.tick());
+  }
+
+  /** Hands a request to the core within a turn, and returns its key in `replies`. */
+  feed(raft: Raft, request: Request): RpcId {
+    const rpc = this.#nextRpc;
+    this.#nextRpc += 1;
+    this.#requests.set(rpc, request);
+    if (request.kind === "installSnapshot") {
+      this.disk.received.set(request.snapshot.index, request.configuration);
+    }
+    raft.handleRequest(rpc, request);
+    return rpc;
+  }
+
+  lose(to: ServerId, request: Request): void {
+    this.turn((raft) => raft.handleLost(to, request));
+  }
+
+  /** Proposes commands in one turn. Returns false if one is not accepted. */
+  propose(...commands: readonly string[]): boolean {
+    return this.turn((raft) => commands.every((text) => raft.propose(command(text)).kind === "accepted"));
+  }
+
+  change(change: ConfigurationChange): ChangeResult {
+    return this.turn((raft) => raft.changeConfiguration(change));
+  }
+
+  transfer(to: ServerId | null = null): TransferResult {
+    return this.turn((raft) => raft.transferLeadership(to));
+  }
+
+  /**
+   * Starts a read that must see the log at least up to `floor`, by default this server's commitIndex. Returns its key
+   * in readIndices, or null if the server is not the leader.
+   */
+  read(floor: LogIndex = this.status.commitIndex): ReadId | null {
+    const read = this.#nextRead;
+    this.#nextRead += 1;
+    return this.turn((raft) => {
+      if (raft.read(read).kind !== "accepted") return null;
+      this.#reads.set(read, floor);
+      return read;
+    });
+  }
+
+  /** Completes a snapshot of the state at `index`, by default the current one, and discards entries up to `through`. */
+  compact(through: LogIndex, index: LogIndex = this.appliedIndex): boolean {
+    // The core rejects a snapshot at a discarded entry without looking at its term.
+    const term = this.termAt(index) ?? 1;
+    return this.turn((raft) => raft.compact({ index, term }, through));
+  }
+
+  /** Lets all writes wait from now on, and reports a full disk to the core. */
+  fillDisk(): void {
+    this.disk.full = true;
+    if (this.status.role === "leader") this.timesFullAsLeader += 1;
+    this.turn((raft) => raft.setDiskFull(true));
+  }
+
+  /** Makes the pending writes durable, then reports free disk space to the core. */
+  freeDiskSpace(): void {
+    this.disk.full = false;
+    this.persist();
+    this.turn((raft) => raft.setDiskFull(false));
+  }
+
+  /** Makes the `count` oldest groups durable. By default all groups, and those that result from them. */
+  persist(count?: number): void {
+    while (this.disk.canComplete) {
+      const sequence = this.disk.complete(count ?? this.disk.pendingCount);
+      this.turn((raft) => raft.persisted(sequence));
+      if (count !== undefined) return;
+    }
+  }
+
+  /** Empties the outbox and returns its contents. */
+  takeSent(): readonly OutgoingRequest[] {
+    return this.outbox.splice(0);
+  }
+
+  /** Kills and restarts the server. With `random`, some of the pending writes may have become durable. */
+  restart(random?: Random): void {
+    this.disk.crash(random);
+    this.disk.full = false;
+    this.outbox = [];
+    this.committed = [];
+    this.appliedIndex = this.disk.snapshot.index;
+    this.#requests = new Map();
+    this.#reads = new Map();
+    this.#raft = this.#start();
+  }
+
+  #start(): Raft {
+    return new Raft(this.#options, this.disk.recovered);
+  }
+
+  #obey(batch: Batch): void {
+    this.batches.push(batch);
+    this.events.push(...batch.events);
+    for (const outgoing of batch.requests) {
+      this.#checkRequest(outgoing);
+      this.outbox.push(outgoing);
+    }
+    for (const outgoing of batch.replies) {
+      this.#checkReply(outgoing);
+      this.replies.set(outgoing.rpc, outgoing.reply);
+    }
+    for (const { read, readIndex } of batch.reads) {
+      const floor = defined(this.#reads.get(read), `read ${read}, which is not pending`);
+      this.#reads.delete(read);
+      this.readIndices.set(read, readIndex);
+      const fresh = readIndex === null || readIndex >= floor;
+      assert(fresh, `server ${this.id}: a stale read at ${readIndex}, after ${floor} was committed`);
+    }
+    if (batch.persist !== null) this.disk.write(batch.persist);
+    if (batch.install !== null) {
+      assert(batch.install.index > this.appliedIndex, `snapshot ${batch.install.index} is not newer`);
+      this.appliedIndex = batch.install.index;
+    }
+    for (const entry of batch.committed) {
+      assert(entry.index === this.appliedIndex + 1, `entry ${entry.index} is committed out of order`);
+      this.committed.push(entry);
+      this.appliedIndex = entry.index;
+    }
+  }
+
+  /** Raft figure 2: a vote and its term are durable before any message mentions them. */
+  #checkVote(term: Term, candidate: ServerId): void {
+    const { currentTerm, votedFor } = this.disk.hardState;
+    const durable = currentTerm === term && votedFor === candidate;
+    assert(durable, `server ${this.id}: vote for ${candidate} in ${term} left before it was durable`);
+  }
+
+  #checkRequest({ request }: OutgoingRequest): void {
+    if (request.kind === "requestVote" && !request.preVote) this.#checkVote(request.term, this.id);
+  }
+
+  #checkReply({ rpc, reply }: OutgoingReply): void {
+    const request = defined(this.#requests.get(rpc), `a reply to the unknown rpc ${rpc}`);
+    this.#requests.delete(rpc);
+    if (request.kind === "requestVote" && request.preVote) return;
+    // On a full disk, refusals leave in a term that could not be saved. They claim nothing.
+    const termIsDurable =
+      reply.term <= this.disk.hardState.currentTerm || (this.disk.full && isRefusal(reply));
+    assert(termIsDurable, `server ${this.id}: it answered in term ${reply.term} before that was durable`);
+    if (request.kind === "requestVote") {
+      assert(reply.kind === "requestVoteReply", "answers match");
+      if (reply.voteGranted) this.#checkVote(request.term, request.candidateId);
+      return;
+    }
+    if (request.kind === "timeoutNow") return;
+    assert(reply.kind === `${request.kind}Reply` && reply.kind !== "requestVoteReply", "answers match");
+    if (!reply.success) return;
+    for (const position of claimedBy(request)) {
+      const durable = position.index === 0 || this.disk.holds(position);
+      assert(durable, `server ${this.id}: entry ${position.index} was acknowledged before it was durable`);
+    }
+  }
+}
+
+function isRefusal(reply: Reply): boolean {
+  return reply.kind === "requestVoteReply" ? !reply.voteGranted : !reply.success;
+}
+
+/** Returns the positions that a successful reply claims to be durable. */
+function claimedBy(
+  request: Exclude<Request, { kind: "requestVote" | "timeoutNow" }>,
+): readonly SnapshotPosition[] {
+  switch (request.kind) {
+    case "appendEntries":
+      return [{ index: request.prevLogIndex, term: request.prevLogTerm }, ...request.entries];
+    case "installSnapshot":
+      return [request.snapshot];
+    default:
+      return unreachable(request);
+  }
+}

@@ -1,0 +1,191 @@
+import { assert } from "../../base/assert.ts";
+import type { Entry, ServerId, Term } from "../../engine/raft/entry.ts";
+import { votersOf } from "../../engine/raft/configuration.ts";
+import { majority } from "../../engine/raft/quorum.ts";
+import type { ManualServer } from "./manual-server.ts";
+import { commandText } from "./text-command.ts";
+
+/** What all logs with the same index and term must have in common. */
+interface Known {
+  readonly command: string;
+  readonly previousTerm: Term;
+}
+
+interface Committed {
+  readonly entry: Entry;
+  /** A term in which some server knew the entry to be committed. All leaders of later terms must have it. */
+  readonly knownInTerm: Term;
+}
+
+/**
+ * Checks the safety properties of Raft (figure 3) between all servers, after each step. It remembers all entries, votes
+ * and leaders, so it also notices a violation by a server that has crashed since.
+ */
+export class SafetyChecker {
+  readonly committed: Committed[] = [];
+  readonly #leaders = new Map<Term, ServerId>();
+  readonly #known = new Map<string, Known>();
+  readonly #votes = new Map<string, ServerId>();
+  readonly #logsSeen = new Map<ServerId, string>();
+  readonly #appliedCount = new Map<ServerId, number>();
+
+  /** The number of terms that had a leader. */
+  get leaderCount(): number {
+    return this.#leaders.size;
+  }
+
+  /** Checks everything after a step of `changed`. `servers` includes crashed ones. */
+  check(changed: ManualServer, servers: readonly ManualServer[]): void {
+    this.#checkElectionSafety(changed);
+    this.#checkVote(changed);
+    this.#checkLogMatching(changed);
+    this.#checkStateMachineSafety(changed, servers);
+    this.#checkUncommittedChanges(changed);
+    for (const server of servers) this.#checkLeaderCompleteness(server);
+  }
+
+  /** A server has restarted, so it applies the log again from its snapshot on. */
+  restarted(id: ServerId): void {
+    this.#appliedCount.delete(id);
+    this.#logsSeen.delete(id);
+  }
+
+  /** A new server has joined under the id of a removed one, and may vote differently. */
+  joined(id: ServerId, term: Term): void {
+    this.restarted(id);
+    this.#votes.delete(`${id} in ${term}`);
+  }
+
+  /** Election Safety: at most one leader can be elected in a given term. */
+  #checkElectionSafety({ id, status }: ManualServer): void {
+    if (status.role !== "leader") return;
+    const leader = this.#leaders.get(status.currentTerm) ?? id;
+    assert(leader === id, `${leader} and ${id} both lead term ${status.currentTerm}`);
+    this.#leaders.set(status.currentTerm, id);
+  }
+
+  /** A server has at most one durable vote per term, also across restarts. */
+  #checkVote({ id, disk }: ManualServer): void {
+    const { currentTerm, votedFor } = disk.hardState;
+    if (votedFor === null) return;
+    const key = `${id} in ${currentTerm}`;
+    const before = this.#votes.get(key) ?? votedFor;
+    assert(before === votedFor, `server ${key} voted for ${before} and for ${votedFor}`);
+    this.#votes.set(key, votedFor);
+  }
+
+  /**
+   * Log Matching, by induction: entries with the same index and term have the same command and the same previous term.
+   */
+  #checkLogMatching(server: ManualServer): void {
+    const { status } = server;
+    const seen = `${status.firstLogIndex} ${status.lastLogIndex} ${server.termAt(status.lastLogIndex)}`;
+    if (this.#logsSeen.get(server.id) === seen) return;
+    this.#logsSeen.set(server.id, seen);
+    this.#checkChanges(server);
+    let previousTerm = server.termAt(status.firstLogIndex - 1) ?? 0;
+    for (const entry of server.log) {
+      const { index, term } = entry;
+      const command = textOf(entry);
+      const key = `${index} of term ${term}`;
+      const known = this.#known.get(key);
+      const agrees =
+        known === undefined || (known.command === command && known.previousTerm === previousTerm);
+      assert(agrees, `server ${server.id} has another entry ${key}, or another one before it`);
+      if (known === undefined) this.#known.set(key, { command, previousTerm });
+      previousTerm = term;
+    }
+  }
+
+  /** State Machine Safety: no two servers apply different entries at the same index. */
+  #checkStateMachineSafety(server: ManualServer, servers: readonly ManualServer[]): void {
+    const from = this.#appliedCount.get(server.id) ?? 0;
+    for (const entry of server.committed.slice(from)) {
+      const known = this.committed[entry.index - 1];
+      if (known === undefined) this.#commit(entry, server, servers);
+      else assert(isSame(known.entry, entry), `server ${server.id} applies another entry ${entry.index}`);
+    }
+    this.#appliedCount.set(server.id, server.committed.length);
+    this.#checkSnapshot(server);
+  }
+
+  /** A snapshot contains only committed entries. */
+  #checkSnapshot(server: ManualServer): void {
+    const { id, status, appliedIndex } = server;
+    const { snapshotIndex } = status;
+    assert(snapshotIndex <= appliedIndex, `server ${id} has a snapshot of what it has not applied`);
+    const term = this.committed[snapshotIndex - 1]?.entry.term ?? 0;
+    const known = server.termAt(snapshotIndex);
+    assert(known === term, `server ${id} has a snapshot at ${snapshotIndex} of term ${known}, not ${term}`);
+  }
+
+  #commit(entry: Entry, server: ManualServer, servers: readonly ManualServer[]): void {
+    assert(entry.index === this.committed.length + 1, `entry ${entry.index} is committed out of order`);
+    // A server with a replaced disk counts: it had the entry, and abstains from elections until it has it again.
+    const voters = votersOf(server.status.configuration);
+    const durable = servers.filter(
+      ({ id, disk }) =>
+        voters.includes(id) &&
+        (disk.hardState.abstainsUntil !== null ||
+          entry.index <= disk.snapshot.index ||
+          isSame(disk.entryAt(entry.index), entry)),
+    );
+    assert(
+      durable.length >= majority(voters.length),
+      `server ${server.id} commits entry ${entry.index}, which is durable on ${durable.length} servers`,
+    );
+    this.committed.push({ entry, knownInTerm: server.status.currentTerm });
+  }
+
+  /** Consecutive configurations differ by at most one voter (dissertation §4.1). */
+  #checkChanges({ id, log }: ManualServer): void {
+    let before: readonly ServerId[] | null = null;
+    for (const { index, payload } of log) {
+      if (payload.kind !== "configuration") continue;
+      const voters = votersOf(payload.configuration);
+      const known = before ?? voters;
+      const differing = [
+        ...voters.filter((voter) => !known.includes(voter)),
+        ...known.filter((voter) => !voters.includes(voter)),
+      ];
+      assert(
+        differing.length <= 1,
+        `configuration ${index} of server ${id} changes ${differing.length} votes`,
+      );
+      before = voters;
+    }
+  }
+
+  /** A leader whose no-op is committed has at most one uncommitted change (M1, M2). */
+  #checkUncommittedChanges(server: ManualServer): void {
+    const { id, status } = server;
+    const { role, commitIndex, noopIndex, configurationIndex } = status;
+    if (role !== "leader" || commitIndex < (noopIndex ?? Infinity) || configurationIndex <= commitIndex)
+      return;
+    const open = server.log.filter(
+      ({ index, payload }) => index > commitIndex && payload.kind === "configuration",
+    );
+    assert(open.length <= 1, `leader ${id} has ${open.length} uncommitted changes`);
+  }
+
+  /** Leader Completeness: entries committed in a term are in the logs of all later leaders. */
+  #checkLeaderCompleteness(server: ManualServer): void {
+    const { id, status } = server;
+    if (status.role !== "leader") return;
+    const { log } = server;
+    const { firstLogIndex, currentTerm } = status;
+    for (const { entry, knownInTerm } of this.committed.slice(firstLogIndex - 1)) {
+      const has = knownInTerm >= currentTerm || isSame(log[entry.index - firstLogIndex], entry);
+      assert(has, `leader ${id} of term ${status.currentTerm} lacks committed entry ${entry.index}`);
+    }
+  }
+}
+
+function textOf({ payload }: Entry): string {
+  if (payload.kind === "configuration") return JSON.stringify(payload.configuration);
+  return commandText(payload) ?? "-";
+}
+
+function isSame(a: Entry | null | undefined, b: Entry): boolean {
+  return a?.term === b.term && (a.payload === b.payload || textOf(a) === textOf(b));
+}

@@ -1,0 +1,123 @@
+import type { Entry, LogIndex, Payload, ServerId, Term } from "../../engine/raft/entry.ts";
+import { command, commandText } from "./text-command.ts";
+
+/** Links between servers. `nth` selects a single message in flight, counted from 1. */
+export interface Link {
+  readonly froms: readonly ServerId[] | "all";
+  readonly tos: readonly ServerId[] | "all";
+  readonly nth: number | null;
+}
+
+/** An entry as written in a scenario, without its index. */
+export interface WrittenEntry {
+  readonly term: Term;
+  readonly payload: Payload;
+}
+
+/** The arguments of a command: words, which are taken in order, and `name=value` pairs at any place. */
+export class ScenarioArguments {
+  readonly #words: string[];
+  readonly #named: Map<string, string>;
+
+  constructor(words: readonly string[]) {
+    this.#words = words.filter((word) => !isNamed(word));
+    this.#named = new Map(
+      words.filter(isNamed).map((word) => {
+        const at = word.indexOf("=");
+        return [word.slice(0, at), word.slice(at + 1)];
+      }),
+    );
+  }
+
+  /** Takes the next word, or returns null. */
+  optional(): string | null {
+    return this.#words.shift() ?? null;
+  }
+
+  word(what: string): string {
+    return this.optional() ?? fail(`expected ${what}`);
+  }
+
+  rest(): readonly string[] {
+    return this.#words.splice(0);
+  }
+
+  /** Takes the value of `name=value`, or returns null. */
+  named(name: string): string | null {
+    const value = this.#named.get(name) ?? null;
+    this.#named.delete(name);
+    return value;
+  }
+
+  /** Rejects arguments that were not taken. Call it last. */
+  end(): void {
+    const [left] = [...this.#words, ...this.#named.keys()];
+    if (left !== undefined) fail(`"${left}" is not expected here`);
+  }
+}
+
+function isNamed(word: string): boolean {
+  return word.includes("=");
+}
+
+/** A mistake in a scenario. */
+class ScenarioError extends Error {
+  override readonly name = "ScenarioError";
+}
+
+export function fail(message: string): never {
+  throw new ScenarioError(message);
+}
+
+export function numberOf(text: string): number {
+  return /^\d+$/.test(text) ? Number(text) : fail(`"${text}" is not a number`);
+}
+
+/** Parses `1` or `0,2,3`. */
+export function idsOf(text: string): readonly ServerId[] {
+  return text.split(",").map(numberOf);
+}
+
+/** Parses `3(2)`, an index and a term. */
+export function positionOf(text: string): readonly [LogIndex, Term] {
+  const [, index, term] = /^(\d+)\((\d+)\)$/.exec(text) ?? fail(`"${text}" is not index(term)`);
+  return [numberOf(index ?? ""), numberOf(term ?? "")];
+}
+
+/** Parses `0->1`, `0->1,2`, `*->1` or `0->1:2`. */
+export function linkOf(text: string): Link {
+  const [, from, to, nth] =
+    /^([\d,]+|\*)->([\d,]+|\*)(?::(\d+))?$/.exec(text) ?? fail(`"${text}" is not a link`);
+  return { froms: sideOf(from), tos: sideOf(to), nth: nth === undefined ? null : numberOf(nth) };
+}
+
+function sideOf(ids: string | undefined): readonly ServerId[] | "all" {
+  return ids === undefined || ids === "*" ? "all" : idsOf(ids);
+}
+
+/** Parses `1,1:x,2:-`: terms, each with a command or `-` for a no-op. */
+export function entriesOf(text: string): readonly WrittenEntry[] {
+  return text.split(",").map((word) => {
+    const [, term, name] = /^(\d+)(?::(\S+))?$/.exec(word) ?? fail(`"${word}" is not an entry`);
+    return { term: numberOf(term ?? ""), payload: payloadOf(name ?? "") };
+  });
+}
+
+function payloadOf(name: string): Payload {
+  return name === "-" ? { kind: "noop" } : command(name);
+}
+
+/** Turns written entries into log entries. Equal text at the same index gives the same entry. */
+export class EntryMaker {
+  readonly #payloads = new Map<string, Payload>();
+
+  entriesAfter(index: LogIndex, written: readonly WrittenEntry[]): readonly Entry[] {
+    return written.map(({ term, payload }, i) => {
+      const place = index + 1 + i;
+      const key = `${place} ${term} ${commandText(payload) ?? "-"}`;
+      const known = this.#payloads.get(key) ?? payload;
+      this.#payloads.set(key, known);
+      return { index: place, term, payload: known };
+    });
+  }
+}

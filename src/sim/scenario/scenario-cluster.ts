@@ -1,0 +1,322 @@
+import { assert, defined } from "../../base/assert.ts";
+import { type Configuration, initialConfiguration } from "../../engine/raft/configuration.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import type { RaftEvent, StepDownReason } from "../../engine/raft/event.ts";
+import type { Request } from "../../engine/raft/message.ts";
+import type { RaftOptions } from "../../engine/raft/options.ts";
+import { Cluster, type Message } from "./cluster.ts";
+import type { ServerSpec, ManualServer } from "./manual-server.ts";
+import { messageText, replyText } from "./scenario-text.ts";
+
+/** The sender of hand-written requests. No server has this id. */
+const HAND: ServerId = -1;
+
+/** A follower that received a request from its leader less than this many ticks ago denies pre-votes. */
+export const ELECTION_TIMEOUT_MIN_TICKS = 10;
+export const ELECTION_TIMEOUT_MAX_TICKS = 20;
+
+/** The default election timeout. */
+export const DEFAULT_TIMEOUT_TICKS = 15;
+
+/** The cluster as the commands `cluster` and `given` describe it. */
+export interface ScenarioSpec {
+  readonly size: number;
+  /** Server i's election timeout in ticks. */
+  readonly timeouts: readonly number[];
+  readonly options: Partial<RaftOptions>;
+  /** What server i recovers from disk; undefined: it is new. */
+  readonly servers: readonly (Pick<ServerSpec, "base" | "log" | "term" | "votedFor"> | undefined)[];
+}
+
+/** Is called before each thing that happens in a cluster. It must not change the cluster. */
+export interface ScenarioObserver {
+  beforeCommand(): void;
+  beforeTick(): void;
+  /** The message is about to be lost, or to reach its server, which may be down. */
+  beforeMessageEnds(message: Message, isLost: boolean): void;
+}
+
+/** Election timers with timeouts that the scenario sets, instead of random ones. */
+class ElectionClocks {
+  readonly #timeouts: number[];
+  readonly #elapsed: number[];
+  /** The timeouts of the running timers. */
+  readonly #drawn: number[] = [];
+  /** The server that resets its timer next. null while the servers are created, in the order of their ids. */
+  acting: ServerId | null = null;
+  #created = 0;
+
+  constructor(timeouts: readonly number[]) {
+    for (const timeout of timeouts) checkTimeout(timeout);
+    this.#timeouts = [...timeouts];
+    this.#elapsed = timeouts.map(() => 0);
+  }
+
+  draw(): number {
+    const id = this.acting ?? this.#created;
+    if (this.acting === null) this.#created += 1;
+    this.#elapsed[id] = 0;
+    this.#drawn[id] = defined(this.#timeouts[id], `a timeout of server ${id}`);
+    return this.#drawn[id];
+  }
+
+  remaining(id: ServerId): number {
+    return Math.max(0, (this.#drawn[id] ?? 0) - this.elapsed(id));
+  }
+
+  /** Adds a timer for the server that is created next. */
+  add(timeout: number): void {
+    checkTimeout(timeout);
+    this.#timeouts.push(timeout);
+    this.#elapsed.push(0);
+    this.acting = this.#elapsed.length - 1;
+  }
+
+  set(id: ServerId, timeout: number): void {
+    checkTimeout(timeout);
+    this.#timeouts[id] = timeout;
+  }
+
+  tick(id: ServerId): void {
+    this.#elapsed[id] = this.elapsed(id) + 1;
+  }
+
+  /** Ticks since the timer was reset. */
+  elapsed(id: ServerId): number {
+    return defined(this.#elapsed[id], `a clock of server ${id}`);
+  }
+}
+
+function checkTimeout(timeout: number): void {
+  const possible = timeout >= ELECTION_TIMEOUT_MIN_TICKS && timeout <= ELECTION_TIMEOUT_MAX_TICKS;
+  assert(
+    possible,
+    `an election timeout is ${ELECTION_TIMEOUT_MIN_TICKS} to ${ELECTION_TIMEOUT_MAX_TICKS} ticks`,
+  );
+}
+
+/**
+ * A cluster for scenarios: it sets the election timeouts, makes every write durable at once unless the disk is paused,
+ * accepts hand-written requests, and notes events for the output.
+ */
+export class ScenarioCluster extends Cluster {
+  /** Lines about events since the last call of takeNotes. */
+  #notes: string[] = [];
+  /** The initial configuration. */
+  readonly created: Configuration;
+  readonly #clocks: ElectionClocks;
+  readonly #pausedDisks = new Set<ServerId>();
+  #handWritten: Message["call"][] = [];
+  /** Whether to note every message that is sent. */
+  tracing = false;
+  observer: ScenarioObserver | null = null;
+  /** The current tick of the command `run`; null outside of it. */
+  #runTick: number | null = null;
+
+  constructor({ size, timeouts, options, servers }: ScenarioSpec) {
+    const clocks = new ElectionClocks(timeouts);
+    const timing = {
+      electionTimeoutMinTicks: ELECTION_TIMEOUT_MIN_TICKS,
+      electionTimeoutMaxTicks: ELECTION_TIMEOUT_MAX_TICKS,
+      randomInt: () => clocks.draw(),
+    };
+    super({
+      size,
+      options: { ...options, ...timing },
+      servers: Array.from({ length: size }, (_, id) => servers[id] ?? {}),
+    });
+    this.created = initialConfiguration(this.servers.map(({ id }) => id));
+    this.#clocks = clocks;
+  }
+
+  takeNotes(): readonly string[] {
+    const notes = this.#notes;
+    this.#notes = [];
+    return notes;
+  }
+
+  note(line: string): void {
+    this.#notes.push(this.#runTick === null ? line : `tick ${this.#runTick}: ${line}`);
+  }
+
+  isUp(id: ServerId): boolean {
+    return this.up.includes(this.server(id));
+  }
+
+  override act(id: ServerId, action: (server: ManualServer) => void): void {
+    const server = this.server(id);
+    const messagesBefore = this.messages.length;
+    const eventsBefore = server.events.length;
+    const wasLeader = this.isUp(id) && server.status.role === "leader";
+    const answeredBefore = server.readIndices.size;
+    this.#clocks.acting = id;
+    super.act(id, () => {
+      action(server);
+      if (!this.#pausedDisks.has(id)) server.persist();
+    });
+    for (const event of server.events.slice(eventsBefore)) this.#noteEvent(id, event, wasLeader);
+    for (const [read, readIndex] of [...server.readIndices].slice(answeredBefore)) {
+      this.note(
+        `${id} ${readIndex === null ? `cannot confirm read ${read}` : `confirms read ${read} at index ${readIndex}`}`,
+      );
+    }
+    this.#noteSent(this.messages.slice(messagesBefore));
+  }
+
+  #noteEvent(id: ServerId, event: RaftEvent, wasLeader: boolean): void {
+    if (event.kind === "truncated") {
+      this.note(`${id} removes ${rangeText(event.from, event.lastIndex)}`);
+    } else if (event.kind === "refused") {
+      this.note(`${id} refuses leader ${event.leaderId} of term ${event.term}: ${event.why}`);
+    } else if (event.kind === "compacted") {
+      this.note(`${id} discards entries up to ${event.through}; its snapshot is at ${event.snapshotIndex}`);
+    } else if (event.kind === "installed") {
+      this.note(`${id} installs the snapshot up to ${event.index}(${event.term})`);
+    } else if (event.kind === "votesAgain") {
+      this.note(`${id} votes again`);
+    } else if (event.kind === "transferStarted") {
+      this.note(`${id} sends timeout-now to ${event.to}`);
+    } else if (event.kind === "transferFailed") {
+      this.note(`${id} continues to lead: ${event.to} did not take over`);
+    } else if (event.kind === "becameFollower" && wasLeader) {
+      this.note(`${id} steps down: ${REASONS[event.reason]}`);
+    } else if (event.kind === "becameLeader" && this.#runTick !== null) {
+      this.note(`${id} leads term ${event.term}`);
+    }
+  }
+
+  #noteSent(sent: readonly Message[]): void {
+    for (const message of sent) {
+      if (message.to === HAND && message.reply !== null) {
+        this.note(`${message.from} replies: ${replyText(message.reply)}`);
+      } else if (this.tracing) this.note(`${message.from}->${message.to} ${messageText(message)}`);
+    }
+    this.messages = this.messages.filter(({ to }) => to !== HAND);
+  }
+
+  override join(id: ServerId, leader: ManualServer): void {
+    if (id === this.servers.length) this.#clocks.add(DEFAULT_TIMEOUT_TICKS);
+    super.join(id, leader);
+  }
+
+  setElectionTimeout(id: ServerId, timeout: number): void {
+    this.#clocks.set(id, timeout);
+  }
+
+  /** Returns the ticks until the election timer of a server runs out. */
+  ticksUntilTimeout(id: ServerId): number {
+    return this.#clocks.remaining(id);
+  }
+
+  override deliver(...messages: readonly Message[]): void {
+    for (const message of messages) {
+      this.observer?.beforeMessageEnds(message, !this.connects(message.from, message.to));
+    }
+    super.deliver(...messages);
+  }
+
+  override lose(message: Message): void {
+    this.observer?.beforeMessageEnds(message, true);
+    super.lose(message);
+  }
+
+  override tick(id: ServerId, ticks = 1): void {
+    for (let i = 0; i < ticks; i += 1) {
+      this.observer?.beforeTick();
+      this.#clocks.tick(id);
+      super.tick(id);
+    }
+  }
+
+  /** Advances the time of all servers, and delivers everything within each tick. */
+  override run(ticks: number): void {
+    for (this.#runTick = 1; this.#runTick <= ticks; this.#runTick += 1) {
+      for (const { id } of this.up) this.tick(id);
+      this.settleAmong(this.servers.map((server) => server.id));
+    }
+    this.#runTick = null;
+  }
+
+  /** Delivers messages between these servers until none are left. Other messages stay in flight. */
+  settleAmong(ids: readonly ServerId[]): void {
+    const among = ({ from, to }: Message): boolean => ids.includes(from) && ids.includes(to);
+    for (let round = 0; round < 1000; round += 1) {
+      const messages = this.messages.filter(among);
+      if (messages.length === 0) return;
+      for (const message of messages) this.deliver(message);
+    }
+    assert(false, "the servers keep sending messages without any time passing");
+  }
+
+  /**
+   * Lets `voters` forget their leader, then lets `id` time out. Delivers its vote requests to `voters` and their
+   * replies, and loses the other requests. What the winner then sends stays in flight.
+   */
+  standForElection(id: ServerId, voters: readonly ServerId[]): void {
+    assert(this.server(id).status.role !== "leader", `server ${id} leads already`);
+    for (const voter of voters) {
+      const { role, leaderId } = this.server(voter).status;
+      if (role === "leader" || leaderId === null || !this.isUp(voter)) continue;
+      this.tick(voter, Math.max(0, ELECTION_TIMEOUT_MIN_TICKS - this.#clocks.elapsed(voter)));
+    }
+    const events = this.server(id).events;
+    const before = events.length;
+    const stands = (): boolean => events.slice(before).some(({ kind }) => kind === "becamePreCandidate");
+    for (let ticks = 0; !stands() && ticks < 2 * ELECTION_TIMEOUT_MAX_TICKS; ticks += 1) this.tick(id);
+    const isVoteRequest = ({ call }: Message): boolean =>
+      call.from === id && call.request.kind === "requestVote";
+    for (
+      let requests = this.messages.filter(isVoteRequest);
+      requests.length > 0;
+      requests = this.messages.filter(isVoteRequest)
+    ) {
+      for (const message of requests) {
+        if (voters.includes(message.call.to)) this.deliver(message);
+        else this.lose(message);
+      }
+    }
+  }
+
+  /** Sends a hand-written request. The reply is noted when it arrives. */
+  sendByHand(id: ServerId, request: Request): void {
+    assert(this.isUp(id), `server ${id} is down`);
+    const call = { from: HAND, to: id, request, settled: false };
+    this.#handWritten.push(call);
+    this.deliver({ call, from: HAND, to: id, reply: null });
+  }
+
+  pauseDisk(id: ServerId): void {
+    this.#pausedDisks.add(id);
+  }
+
+  resumeDisk(id: ServerId): void {
+    this.#pausedDisks.delete(id);
+    this.act(id, () => {});
+  }
+
+  /** Crashes a server. Of its pending writes only the `keep` oldest are saved. */
+  crashKeeping(id: ServerId, keep: number): void {
+    for (const call of this.#handWritten) if (call.to === id) call.settled = true;
+    this.crash(id);
+    const { disk } = this.server(id);
+    if (keep > 0) disk.complete(keep);
+    disk.crash();
+  }
+
+  /** Cuts all links from `froms` to `tos`, in this direction only. */
+  cutLinks(froms: readonly ServerId[], tos: readonly ServerId[]): void {
+    for (const from of froms) for (const to of tos) if (from !== to) this.cut(from, to);
+  }
+}
+
+const REASONS: Readonly<Record<StepDownReason, string>> = {
+  higherTerm: "it saw a higher term",
+  otherLeader: "another server leads",
+  noQuorum: "it cannot reach a majority",
+  diskFull: "its disk is full, and the others have space",
+  removed: "it was removed from the cluster",
+};
+
+function rangeText(from: number, to: number): string {
+  return from === to ? `entry ${from}` : `entries ${from}..${to}`;
+}

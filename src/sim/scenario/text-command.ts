@@ -1,0 +1,14 @@
+/** Commands that are plain text. The core never looks inside a command. */
+import type { Payload } from "../../engine/raft/entry.ts";
+
+/** Commands are padded to this size, so that limits in bytes are easy to calculate. */
+export const COMMAND_BYTES = 100;
+
+export function command(text: string, byteLength = COMMAND_BYTES): Payload & { readonly kind: "command" } {
+  return { kind: "command", command: Buffer.from(text.padEnd(byteLength)) };
+}
+
+/** Returns the text of a command; null for other entries. */
+export function commandText(payload: Payload): string | null {
+  return payload.kind === "command" ? payload.command.toString().trimEnd() : null;
+}

@@ -1,0 +1,190 @@
+/** Health checks and metrics. With ETCD=host:port of a new etcd, the tests judge it instead of RaftKV. */
+import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { memoryConnection } from "../../src/net/grpc/memory-socket.ts";
+import { httpService } from "../../src/api/http/http-service.ts";
+import { waitFor } from "../cluster/waiting.ts";
+import { bytes } from "./etcd-api.ts";
+import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
+
+setDefaultTimeout(300_000);
+
+let cluster: EtcdCluster;
+
+beforeAll(async () => {
+  cluster = await EtcdCluster.start();
+});
+
+afterAll(() => cluster.close());
+
+/** Resolves to the status and the body. */
+async function get(path: string, id = 0): Promise<readonly [status: number, body: string]> {
+  const response = await fetch(`http://${cluster.addressOf(id)}${path}`, { keepalive: false });
+  return [response.status, await response.text()];
+}
+
+/** Resolves to the values of a server by name and labels. Fails for a line that Prometheus would not understand. */
+async function metrics(id = 0): Promise<ReadonlyMap<string, number>> {
+  const [, text] = await get("/metrics", id);
+  const values = new Map<string, number>();
+  const types = new Map<string, string>();
+  for (const line of text.trimEnd().split(/\n+/)) {
+    const [, kind, name = "", rest = ""] = /^# (HELP|TYPE) (\w+) (.+)$/.exec(line) ?? [];
+    if (kind === "TYPE") types.set(name, rest);
+    if (kind !== undefined) continue;
+    const [, sample = "", family = "", , value] =
+      /^((\w+?)(?:_bucket|_sum|_count)?(\{\w+="[^"]*"(?:,\w+="[^"]*")*\})?) ([\d.e+-]+)$/.exec(line) ?? [];
+    expect([line, types.has(family) || types.has(sample.replace(/\{.*/, ""))]).toEqual([line, true]);
+    expect(values.has(sample)).toBe(false);
+    values.set(sample, Number(value));
+  }
+  return values;
+}
+
+test("etcd's dashboards and alerts find their metrics", async () => {
+  const client = cluster.client();
+  await client.call("KV/Put", { key: bytes("k") });
+  // A follower answers the put before it has applied it, but not this read.
+  await client.call("KV/Range", { key: bytes("k") });
+  const values = await metrics();
+  const call = 'grpc_type="unary",grpc_service="etcdserverpb.KV",grpc_method="Put"';
+  const names = new Set(Array.from(values.keys(), (name) => name.replace(/\{.*/, "")));
+  const expected = [
+    "etcd_server_id",
+    "etcd_server_is_leader",
+    "etcd_server_is_learner",
+    "etcd_server_leader_changes_seen_total",
+    "etcd_server_proposals_pending",
+    "etcd_server_proposals_failed_total",
+    "etcd_mvcc_db_total_size_in_bytes",
+    "etcd_disk_wal_fsync_duration_seconds_bucket",
+    "process_resident_memory_bytes",
+    "process_cpu_seconds_total",
+    "process_open_fds",
+    "process_start_time_seconds",
+  ];
+  expect(expected.filter((name) => !names.has(name))).toEqual([]);
+  expect(values.get("etcd_server_has_leader")).toBe(1);
+  expect(values.get("etcd_debugging_mvcc_keys_total")).toBe(1);
+  for (const name of ["committed", "applied"]) {
+    expect(values.get(`etcd_server_proposals_${name}_total`)).toBeGreaterThan(1);
+  }
+  await waitFor("an fsync is counted", async () => {
+    return ((await metrics()).get("etcd_disk_wal_fsync_duration_seconds_count") ?? 0) > 0;
+  });
+  if (IS_ETCD) return;
+  expect(values.get(`grpc_server_started_total{${call}}`)).toBe(1);
+  expect(values.get(`grpc_server_handled_total{${call},grpc_code="OK"}`)).toBe(1);
+  expect(values.get(`grpc_server_handling_seconds_count{${call}}`)).toBe(1);
+});
+
+test.skipIf(IS_ETCD)("a value counts as traffic of clients and of servers", async () => {
+  const { id } = await cluster.leader();
+  const client = cluster.client(id);
+  const value = Buffer.alloc(500_000);
+  await client.call("KV/Put", { key: bytes("large"), value });
+  await client.call("KV/Range", { key: bytes("large") });
+  const copies = async (server: number, name: string) => {
+    return Math.floor(((await metrics(server)).get(name) ?? 0) / value.length);
+  };
+  const follower = (id + 1) % 3;
+  await waitFor("a follower has the value", async () => {
+    return (await copies(follower, "etcd_network_peer_received_bytes_total")) > 0;
+  });
+  expect(await copies(id, "etcd_network_peer_sent_bytes_total")).toBeGreaterThan(0);
+  expect(await copies(id, "etcd_network_client_grpc_received_bytes_total")).toBe(1);
+  expect(await copies(id, "etcd_network_client_grpc_sent_bytes_total")).toBe(1);
+});
+
+test.skipIf(IS_ETCD)("a leader counts its own election as a change of the leader", async () => {
+  const values = await metrics((await cluster.leader()).id);
+  expect(values.get("etcd_server_leader_changes_seen_total")).toBeGreaterThan(0);
+});
+
+test("a server that probes ask is alive, ready, and says its version", async () => {
+  expect(await get("/livez")).toEqual([200, "ok\n"]);
+  expect(await get("/readyz")).toEqual([200, "ok\n"]);
+  const [status, health] = await get("/health?exclude=NOSPACE&serializable=true");
+  expect([status, JSON.parse(health).health]).toEqual([200, "true"]);
+  const [, version] = await get("/version");
+  expect(JSON.parse(version)).toMatchObject({
+    etcdserver: expect.stringMatching(/^3\.7\.\d+$/),
+    etcdcluster: "3.7.0",
+  });
+  expect((await get("/v2/keys"))[0]).toBe(404);
+});
+
+test("P11: a server whose disk hangs is alive, but neither healthy nor ready", async () => {
+  const handle = httpService({
+    version: "",
+    hosts: [],
+    hasLeader: () => true,
+    stall: () => "disk",
+    metrics: () => [],
+    serve: () => {},
+  });
+  const { server: connection } = memoryConnection({});
+  const request = {
+    method: "GET",
+    header: () => null,
+    body: bytes(""),
+    connection,
+    exchange: connection,
+    hold() {},
+  };
+  const targets = ["/health", "/readyz", "/livez", "/health?serializable=true"];
+  const responses = await Promise.all(targets.map(async (target) => handle({ ...request, target })));
+  expect(responses.map(({ status }) => status)).toEqual([503, 503, 200, 200]);
+});
+
+test("properties that every object has are not paths", async () => {
+  const handle = httpService({
+    version: "",
+    hosts: [],
+    hasLeader: () => true,
+    metrics: () => [],
+    serve: () => {},
+  });
+  const { server: connection } = memoryConnection({});
+  for (const target of ["constructor", "toString", "__proto__"]) {
+    const [body, exchange] = [Buffer.alloc(0), connection];
+    const request = { method: "GET", target, header: () => null, body, connection, exchange, hold() {} };
+    expect([target, (await handle(request)).status]).toEqual([target, 404]);
+  }
+});
+
+test.skipIf(IS_ETCD)("a server without a majority is alive, but not ready", async () => {
+  const { id } = await cluster.leader();
+  const others = [0, 1, 2].filter((other) => other !== id);
+  const peer = `etcd_network_peer_sent_failures_total{To="${(others[0] ?? 0) + 1}"}`;
+  expect((await metrics(id)).get("etcd_server_is_leader")).toBe(1);
+  await cluster.deployment.kill(others);
+  await waitFor("the server notices", async () => (await get("/readyz", id))[0] === 503);
+  expect((await get("/health", id))[0]).toBe(503);
+  expect((await get("/health?serializable=true", id))[0]).toBe(200);
+  expect(await get("/livez", id)).toEqual([200, "ok\n"]);
+  const values = await metrics(id);
+  expect([values.get("etcd_server_has_leader"), values.get("etcd_server_is_leader")]).toEqual([0, 0]);
+  expect(values.get(peer)).toBeGreaterThan(0);
+});
+
+test("requests for metrics that arrive together are answered in separate turns of the event loop", async () => {
+  const events: string[] = [];
+  const metrics = (): [] => {
+    events.push("metrics");
+    setImmediate(() => events.push("turn"));
+    return [];
+  };
+  const handle = httpService({ version: "", hosts: [], hasLeader: () => true, metrics, serve: () => {} });
+  const { server: connection } = memoryConnection({});
+  const request = {
+    method: "GET",
+    target: "/metrics",
+    header: () => null,
+    body: bytes(""),
+    connection,
+    exchange: connection,
+    hold() {},
+  };
+  await Promise.all([handle(request), handle(request)]);
+  expect(events.slice(0, 3)).toEqual(["metrics", "turn", "metrics"]);
+});

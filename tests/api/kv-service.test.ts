@@ -1,0 +1,57 @@
+import { expect, test } from "bun:test";
+import { encodeMessage } from "../../src/base/message-writer.ts";
+import type { ServerCall } from "../../src/net/grpc/server-call.ts";
+import { TurnQueue } from "../../src/net/grpc/turn-queue.ts";
+import { ResponseHeaders } from "../../src/api/etcd/header.ts";
+import { kvService } from "../../src/api/etcd/kv-service.ts";
+import type { EtcdContext } from "../../src/api/etcd/method.ts";
+import { waitFor } from "../cluster/waiting.ts";
+import { machineAfter } from "../engine/kv/machines.ts";
+
+const CALLS = 1000;
+const KEY = encodeMessage([[1, "k"]]);
+
+test.each([
+  ["a key", "Range", KEY],
+  ["a range", "Range", Buffer.concat([KEY, encodeMessage([[2, "l"]])])],
+  ["a transaction", "Txn", encodeMessage([[2, encodeMessage([[1, KEY]])]])],
+])(
+  "I4: large reads that are confirmed together end when their connection is closed: %s",
+  async (_, name, request) => {
+    const counts = { waiting: 0, encoded: 0, ended: 0 };
+    const confirmation = Promise.withResolvers<void>();
+    const context = {
+      machine: machineAfter([
+        { kind: "put", key: "k", value: "v".repeat(1_000_000), request: null, routed: null },
+      ]),
+      headers: new ResponseHeaders("c", 0, () => (counts.encoded += 1)),
+      queue: new TurnQueue(),
+      access: {
+        ready() {
+          counts.waiting += 1;
+          return confirmation.promise;
+        },
+      },
+    };
+    const method = new Map(kvService(context as unknown as EtcdContext)).get(`/etcdserverpb.KV/${name}`);
+    const call = {
+      isOver: false,
+      header: () => null,
+      hold() {},
+      beginWork() {},
+      // The first answer exceeds the memory budget.
+      send: () => (call.isOver = true),
+      end: () => (counts.ended += 1),
+      fail: () => (counts.ended += 1),
+    };
+    for (let n = 0; n < CALLS; n += 1) {
+      const handler = method?.(call as unknown as ServerCall);
+      handler?.message(request);
+      handler?.ended();
+    }
+    await waitFor("all reads wait", () => counts.waiting === CALLS);
+    confirmation.resolve();
+    await waitFor("all calls have ended", () => counts.ended === CALLS);
+    expect(counts.encoded).toBeLessThan(CALLS);
+  },
+);

@@ -1,0 +1,39 @@
+import { afterAll, afterEach, expect, setSystemTime, test } from "bun:test";
+import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import {
+  copyClusterSecret,
+  createClusterSecret,
+  isProven,
+  listensOn,
+  proofFor,
+  useClusterSecret,
+} from "../../src/auth/cluster-secret.ts";
+
+const directory = mkdtempSync(join(tmpdir(), "raftkv-secret-"));
+
+afterEach(() => setSystemTime());
+
+afterAll(() => {
+  useClusterSecret("");
+  rmSync(directory, { recursive: true });
+});
+
+test("a proof stays valid when the clock is set forward", () => {
+  createClusterSecret(join(directory, "secret"));
+  useClusterSecret(join(directory, "secret"));
+  listensOn(1);
+  const proof = proofFor("localhost:1") ?? "";
+  setSystemTime(Date.now() + 3_600_000);
+  expect(isProven(proof, "127.0.0.1", 1)).toBe(true);
+});
+
+test("a file that is no secret is not copied", () => {
+  const [other, copy] = [join(directory, "other"), join(directory, "copy")];
+  writeFileSync(other, "x".repeat(65), { mode: 0o600 });
+  for (const source of [other, directory, "/dev/zero"]) {
+    expect(() => copyClusterSecret(source, copy)).toThrow("not a secret");
+  }
+  expect(existsSync(copy)).toBe(false);
+});

@@ -1,0 +1,114 @@
+import { expect, spyOn, test } from "bun:test";
+import type { Clock } from "../../src/engine/node/clock.ts";
+import { Passwords } from "../../src/auth/passwords.ts";
+
+const HERE = "10.0.0.1";
+const ELSEWHERE = "10.0.0.2";
+
+/** Its timers wait until `run` is called. */
+class StoppedClock implements Clock {
+  readonly timers: (() => void)[] = [];
+
+  nowMs(): number {
+    return 0;
+  }
+
+  setTimer(_delayMs: number, action: () => void): { readonly cancel: () => void } {
+    this.timers.push(action);
+    return { cancel: () => {} };
+  }
+
+  defer(action: () => void): void {
+    setImmediate(action);
+  }
+
+  run(): void {
+    for (const action of this.timers.splice(0)) action();
+  }
+}
+
+test("only the password of a hash is correct, and no password of a missing user", async () => {
+  const passwords = new Passwords(new StoppedClock(), "k");
+  const hash = await passwords.hash("p\xc3\xb6");
+  expect(hash).not.toContain("p\xc3\xb6");
+  const attempts = [
+    passwords.isCorrect("a", "p\xc3\xb6", hash, HERE),
+    passwords.isCorrect("b", "p", hash, HERE),
+    passwords.isCorrect("c", "", hash, HERE),
+    passwords.isCorrect("d", "p", null, HERE),
+    passwords.isCorrect("e", "", null, HERE),
+  ];
+  expect(await Promise.all(attempts)).toEqual([true, false, false, false, false]);
+});
+
+test("after a wrong password, only attempts for the same user wait", async () => {
+  const clock = new StoppedClock();
+  const passwords = new Passwords(clock, "k");
+  const hash = await passwords.hash("right");
+  expect(await passwords.isCorrect("ann", "wrong", hash, HERE)).toBe(false);
+  let isAnswered = false;
+  const next = passwords.isCorrect("ann", "right", hash, HERE).finally(() => (isAnswered = true));
+  expect(await passwords.isCorrect("bob", "wrong", hash, HERE)).toBe(false);
+  expect(isAnswered).toBe(false);
+  clock.run();
+  expect(await next).toBe(true);
+});
+
+test("a user who has logged in before does not wait for those who guess", async () => {
+  const passwords = new Passwords(new StoppedClock(), "k");
+  const hash = await passwords.hash("right");
+  expect(await passwords.isCorrect("ann", "right", hash, HERE)).toBe(true);
+  expect(await passwords.isCorrect("ann", "wrong", hash, HERE)).toBe(false);
+  expect(await passwords.isCorrect("ann", "right", hash, HERE)).toBe(true);
+});
+
+test("a thousand clients with the same password wait for one hash, and few guesses wait", async () => {
+  const passwords = new Passwords(new StoppedClock(), "k");
+  const hash = await passwords.hash("right");
+  const clients = Array.from({ length: 1000 }, () => passwords.isCorrect("ann", "right", hash, HERE));
+  const guesses = Array.from({ length: 10 }, (_, n) => passwords.isCorrect("bob", `${n}`, hash, HERE));
+  const refused = guesses.slice(-5).map((guess) => guess.catch((error: Error) => error.message));
+  expect(new Set(await Promise.all(clients))).toEqual(new Set([true]));
+  expect(new Set(await Promise.all(refused))).toEqual(new Set(["etcdserver: too many requests"]));
+});
+
+test("a client that guesses too fast learns nothing from the right password, which works from another address", async () => {
+  const passwords = new Passwords(new StoppedClock(), "k");
+  const hash = await passwords.hash("right");
+  await passwords.isCorrect("ann", "right", hash, HERE);
+  for (let n = 0; n < 5; n += 1) void passwords.isCorrect("ann", `${n}`, hash, ELSEWHERE);
+  await expect(passwords.isCorrect("ann", "right", hash, ELSEWHERE)).rejects.toThrow("too many requests");
+  expect(await passwords.isCorrect("ann", "right", hash, HERE)).toBe(true);
+});
+
+test("guesses from many addresses each take a slow hash, also the right one", async () => {
+  const passwords = new Passwords(new StoppedClock(), "k");
+  using verify = spyOn(Bun.password, "verify").mockImplementation(async (given) => `${given}` === "right");
+  await passwords.isCorrect("ann", "right", "hash", HERE);
+  for (let n = 0; n < 10; n += 1) await passwords.isCorrect("ann", `${n}`, "hash", `10.0.1.${n}`);
+  verify.mockClear();
+  expect(await passwords.isCorrect("ann", "right", "hash", ELSEWHERE)).toBe(true);
+  expect(verify).toHaveBeenCalledTimes(1);
+});
+
+test("guesses for many users from one address delay a login from another by one hash", async () => {
+  const passwords = new Passwords(new StoppedClock(), "k");
+  using verify = spyOn(Bun.password, "verify").mockResolvedValue(false);
+  const guesses = Array.from({ length: 200 }, (_, n) => passwords.isCorrect(`${n}`, "x", null, ELSEWHERE));
+  await Promise.allSettled([...guesses, passwords.isCorrect("ann", "right", "hers", HERE)]);
+  expect(verify.mock.calls.findIndex(([, hash]) => hash === "hers")).toBe(1);
+});
+
+test("a missing user costs the same hash and the same pause as a wrong password", async () => {
+  const costs: unknown[] = [];
+  for (const exists of [true, false]) {
+    const clock = new StoppedClock();
+    const passwords = new Passwords(clock, "k");
+    using verify = spyOn(Bun.password, "verify");
+    await passwords.isCorrect("ann", "wrong", exists ? await passwords.hash("right") : null, HERE);
+    await Bun.sleep(0);
+    costs.push([verify.mock.calls.map(([, hash]) => `${hash}`.split("$", 4).join(" ")), clock.timers.length]);
+  }
+  const cost = [[" argon2id v=19 m=19456,t=2,p=1"], 1];
+  expect(costs).toEqual([cost, cost]);
+});

@@ -1,0 +1,127 @@
+/** Rights that are as fresh as the data, at servers that are behind. */
+import { expect, test } from "bun:test";
+import type { AuthChange } from "../../src/engine/kv/auth/auth-change.ts";
+import { singleKey } from "../../src/engine/kv/key-range.ts";
+import { Leases } from "../../src/engine/kv/leases.ts";
+import type { Node } from "../../src/engine/node/node.ts";
+import type { Guard } from "../../src/auth/guard.ts";
+import { ResponseHeaders } from "../../src/api/etcd/header.ts";
+import type { Caller, LeaderCalls } from "../../src/api/etcd/leader-calls.ts";
+import { StoreAccess } from "../../src/api/etcd/store-access.ts";
+import { needsOfOperation, Rights } from "../../src/auth/rights.ts";
+import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
+import { applyAll, machineAfter } from "../engine/kv/machines.ts";
+import { VirtualClock } from "../engine/node/virtual-clock.ts";
+
+const RANGE = singleKey("k");
+const WRITER: readonly AuthChange[] = [
+  { kind: "addUser", user: "root", passwordHash: "h" },
+  { kind: "grantRole", user: "root", role: "root" },
+  { kind: "addRole", role: "writer" },
+  { kind: "grantPermission", role: "writer", range: RANGE, access: "readWrite" },
+  { kind: "addUser", user: "ann", passwordHash: "h" },
+  { kind: "grantRole", user: "ann", role: "writer" },
+  { kind: "enable", tokenKey: "k" },
+];
+const REVOKED: AuthChange = { kind: "revokeRole", user: "ann", role: "writer" };
+
+const ANN = { connection: {}, header: () => null, remainingMs: null } as unknown as Caller;
+
+/**
+ * Returns a server that has applied these changes after `WRITER`. `missing` was acknowledged by others, and it applies that when it
+ * asks the leader.
+ */
+function serverAfter(
+  applied: readonly AuthChange[],
+  missing: readonly AuthChange[],
+  role: "leader" | "follower",
+) {
+  const machine = machineAfter([...WRITER, ...applied].map(authCommand));
+  const noopIndex = role === "leader" ? machine.appliedIndex + missing.length : null;
+  const written: unknown[] = [];
+  const node = {
+    status: () => ({ role, noopIndex, currentTerm: 1 }),
+    hasResumed: true,
+    read: async () => {
+      applyAll(machine, missing.map(authCommand));
+      return { kind: "ready" };
+    },
+    put: async (command: unknown) => {
+      written.push(command);
+      return { kind: "done", result: { kind: "applied", answer: { revision: 1, response: "" } } };
+    },
+  } as unknown as Node;
+  const refusals: string[] = [];
+  const guard = {
+    authorize: () => ({ kind: "user", name: "ann" }),
+    refused: (_: unknown, error: Error) => {
+      refusals.push(error.message);
+      return error;
+    },
+  } as unknown as Guard;
+  const rights = new Rights(guard, node, machine, machine);
+  const headers = new ResponseHeaders("c", 0, () => 1);
+  const access = new StoreAccess(node, machine, {} as LeaderCalls, headers, new VirtualClock(), rights);
+  const write = (): Promise<Buffer> =>
+    access.write(ANN, "", Buffer.alloc(0), { kind: "put", key: "k", value: "" });
+  return {
+    access,
+    rights,
+    refusals,
+    written,
+    write,
+    change: (change: AuthChange) => applyAll(machine, [authCommand(change)]),
+  };
+}
+
+const DENIED = "etcdserver: permission denied";
+
+const needs = () => [{ access: "read", range: RANGE } as const];
+
+test("a new leader writes nothing for a user whose right its predecessor has revoked", async () => {
+  const { write, written } = serverAfter([], [REVOKED], "leader");
+  await expect(write()).rejects.toThrow("permission denied");
+  expect(written).toEqual([]);
+});
+
+test("a new leader knows the rights that its predecessor has granted", async () => {
+  const granted = { kind: "grantRole", user: "ann", role: "writer" } as const;
+  const { write, written } = serverAfter([REVOKED], [granted], "leader");
+  await write();
+  expect(written.length).toBe(1);
+});
+
+test("a follower that is behind does not read for a user whose right was revoked", async () => {
+  const { access } = serverAfter([], [REVOKED], "follower");
+  await access.local(ANN, needs);
+  await expect(access.ready(ANN, needs)).rejects.toThrow("permission denied");
+});
+
+test("a caller that was checked loses its right with its role, and with a new password", () => {
+  for (const loss of [REVOKED, { kind: "setPassword", user: "ann", passwordHash: "h" } as const]) {
+    const { rights, refusals, change } = serverAfter([], [], "leader");
+    const holder = rights.check(ANN, needs);
+    let changes = 0;
+    const forget = rights.onChange(() => (changes += 1));
+    rights.applied();
+    expect([rights.refusalOf(holder, needs), changes, refusals]).toEqual([null, 0, []]);
+    change(loss);
+    rights.applied();
+    expect([rights.refusalOf(holder, needs)?.message, changes]).toEqual([DENIED, 1]);
+    expect(refusals).toEqual([DENIED]);
+    forget();
+    change({ kind: "disable" });
+    rights.applied();
+    expect([rights.refusalOf(holder, needs), changes]).toEqual([null, 1]);
+  }
+});
+
+test("I4: the keys of a lease are checked once, however many puts of a transaction name it", () => {
+  const leases = new Leases();
+  leases.grant(1n, 60);
+  leases.move("leased", 0n, 1n);
+  const put = { kind: "put", key: "k", value: "", lease: 1n, wantsFormer: false } as const;
+  const inner = { kind: "transaction", compare: [], success: [put], failure: [put] } as const;
+  const needs = [...needsOfOperation({ ...inner, success: [inner] }, { leases })];
+  expect(needs.filter((need) => need !== "root" && need.range.start === "leased")).toHaveLength(1);
+});

@@ -1,0 +1,75 @@
+import { expect, test } from "bun:test";
+import type { AuthChange } from "../../src/engine/kv/auth/auth-change.ts";
+import { Tokens } from "../../src/auth/tokens.ts";
+import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
+import { applyAll, machineAfter, machineFrom, sectionsOf } from "../engine/kv/machines.ts";
+
+const DAY_MS = 24 * 3600 * 1000;
+
+const ROOT_AND_ANN: readonly AuthChange[] = [
+  { kind: "addUser", user: "root", passwordHash: "h" },
+  { kind: "grantRole", user: "root", role: "root" },
+  { kind: "addUser", user: "ann", passwordHash: "h" },
+];
+
+/** Returns a machine with a user ann, who has got `token`. */
+function loggedIn() {
+  const machine = machineAfter(
+    [...ROOT_AND_ANN, { kind: "enable", tokenKey: "k" } as const].map(authCommand),
+  );
+  const time = { nowMs: 1_800_000_000_000 };
+  const tokens = new Tokens(machine, () => time.nowMs, DAY_MS);
+  const token = tokens.issue("ann", machine.auth.users.get("ann")?.passwordRevision ?? 0);
+  const change = (...changes: readonly AuthChange[]): void => applyAll(machine, changes.map(authCommand));
+  return { machine, time, tokens, token, change };
+}
+
+test("every server knows the user of a token, also after a restart", () => {
+  const { machine, time, tokens, token } = loggedIn();
+  const other = new Tokens(machineFrom(sectionsOf(machine), machine.appliedIndex), () => time.nowMs, DAY_MS);
+  expect([tokens.userOf(token), other.userOf(token)]).toEqual(["ann", "ann"]);
+});
+
+test("a token outlives changes of roles", () => {
+  const { tokens, token, change } = loggedIn();
+  change({ kind: "grantRole", user: "ann", role: "root" }, { kind: "revokeRole", user: "ann", role: "root" });
+  expect(tokens.userOf(token)).toBe("ann");
+});
+
+test.each<[what: string, changes: readonly AuthChange[]]>([
+  ["a new password", [{ kind: "setPassword", user: "ann", passwordHash: "h" }]],
+  ["the deletion of its user", [{ kind: "deleteUser", user: "ann" }]],
+  [
+    "the deletion of its user, who is created again",
+    [
+      { kind: "deleteUser", user: "ann" },
+      { kind: "addUser", user: "ann", passwordHash: "h" },
+    ],
+  ],
+  ["the end of authentication", [{ kind: "disable" }]],
+  ["another key", [{ kind: "disable" }, { kind: "enable", tokenKey: "other" }]],
+])("%s ends a token", (_, changes) => {
+  const { tokens, token, change } = loggedIn();
+  expect(tokens.userOf(token)).toBe("ann");
+  change(...changes);
+  expect(() => tokens.userOf(token)).toThrow("etcdserver: invalid auth token");
+});
+
+test("a token ends after a day", () => {
+  const { tokens, token, time } = loggedIn();
+  time.nowMs += DAY_MS - 1;
+  expect(tokens.userOf(token)).toBe("ann");
+  time.nowMs += 1;
+  expect(() => tokens.userOf(token)).toThrow("invalid auth token");
+});
+
+test("a token with any other character is refused", () => {
+  const { tokens, token } = loggedIn();
+  for (let at = 0; at < token.length; at += 1) {
+    const changed = token.slice(0, at) + (token[at] === "A" ? "B" : "A") + token.slice(at + 1);
+    expect(() => tokens.userOf(changed)).toThrow("invalid auth token");
+  }
+  for (const changed of ["", ".", `${token}.`, `${token}A`, token.slice(0, -1), `.${token}`]) {
+    expect(() => tokens.userOf(changed)).toThrow("invalid auth token");
+  }
+});

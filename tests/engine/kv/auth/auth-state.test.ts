@@ -1,0 +1,249 @@
+import { expect, test } from "bun:test";
+import * as fc from "fast-check";
+import type { AuthChange } from "../../../../src/engine/kv/auth/auth-change.ts";
+import { AuthLoader } from "../../../../src/engine/kv/auth/auth-sections.ts";
+import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
+import { PermittedKeys } from "../../../../src/engine/kv/auth/permission.ts";
+import { decodeCommand, encodeCommand } from "../../../../src/engine/kv/command-codec.ts";
+import { isInRange, keysWithPrefix, singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
+import { applyAll, machineAfter, machineFrom, sectionsOf } from "../machines.ts";
+import { authChange, authCommand } from "./auth-arbitrary.ts";
+
+const ROOT_USER: readonly AuthChange[] = [
+  { kind: "addUser", user: "root", passwordHash: "h" },
+  { kind: "grantRole", user: "root", role: "root" },
+];
+const ENABLED: readonly AuthChange[] = [...ROOT_USER, { kind: "enable", tokenKey: "k" }];
+
+/** Returns the state after the changes, or the first refusal. */
+function after(...changes: readonly AuthChange[]): AuthState | string {
+  let state = new AuthState();
+  for (const change of changes) {
+    const next = state.after(change);
+    if (typeof next === "string") return next;
+    state = next;
+  }
+  return state;
+}
+
+function stateAfter(...changes: readonly AuthChange[]): AuthState {
+  const state = after(...changes);
+  if (typeof state === "string") throw new Error(state);
+  return state;
+}
+
+const addRole = { kind: "addRole", role: "r" } as const;
+const addUser = { kind: "addUser", user: "u", passwordHash: null } as const;
+const range = singleKey("k");
+
+test.each<[why: string, changes: readonly AuthChange[]]>([
+  ["userExists", [addUser, addUser]],
+  ["userNotFound", [{ kind: "deleteUser", user: "u" }]],
+  ["userNotFound", [{ kind: "setPassword", user: "u", passwordHash: "h" }]],
+  ["userNotFound", [addRole, { kind: "grantRole", user: "u", role: "r" }]],
+  ["roleExists", [addRole, addRole]],
+  ["roleNotFound", [{ kind: "deleteRole", role: "r" }]],
+  ["roleNotFound", [addUser, { kind: "grantRole", user: "u", role: "r" }]],
+  ["roleNotFound", [{ kind: "grantPermission", role: "r", range, access: "read" }]],
+  ["roleNotGranted", [addUser, addRole, { kind: "revokeRole", user: "u", role: "r" }]],
+  ["permissionNotGranted", [addRole, { kind: "revokePermission", role: "r", range }]],
+  ["rootUserMissing", [{ kind: "enable", tokenKey: "k" }]],
+  [
+    "rootRoleMissing",
+    [
+      { kind: "addUser", user: "root", passwordHash: "h" },
+      { kind: "enable", tokenKey: "k" },
+    ],
+  ],
+  ["rootNeeded", [...ENABLED, { kind: "deleteUser", user: "root" }]],
+  ["rootNeeded", [...ENABLED, { kind: "revokeRole", user: "root", role: "root" }]],
+  ["rootNeeded", [...ENABLED, { kind: "deleteRole", role: "root" }]],
+])("a change is refused as %s", (why, changes) => {
+  expect(after(...changes)).toBe(why);
+});
+
+test("enabling twice keeps the key, so that tokens stay valid", () => {
+  expect(stateAfter(...ENABLED, { kind: "enable", tokenKey: "other" }).tokenKey).toBe("k");
+});
+
+test("the root user can be removed after authentication was disabled", () => {
+  const state = stateAfter(...ENABLED, { kind: "disable" }, { kind: "deleteUser", user: "root" });
+  expect([state.isEnabled, state.users.size]).toEqual([false, 0]);
+});
+
+test("a deleted role is taken from its users, and does not come back with a new role of that name", () => {
+  const grant = { kind: "grantPermission", role: "r", range, access: "read" } as const;
+  const given = [addUser, addRole, grant, { kind: "grantRole", user: "u", role: "r" }] as const;
+  expect(stateAfter(...given).permits("u", "read", range)).toBe(true);
+  const renewed = stateAfter(...given, { kind: "deleteRole", role: "r" }, addRole, grant);
+  expect(renewed.permits("u", "read", range)).toBe(false);
+});
+
+test("a user that is deleted and created again has a new password revision", () => {
+  const first = stateAfter(addUser);
+  const second = stateAfter(addUser, { kind: "deleteUser", user: "u" }, addUser);
+  expect(second.users.get("u")?.passwordRevision).toBeGreaterThan(
+    first.users.get("u")?.passwordRevision ?? Infinity,
+  );
+});
+
+test("a permission for the same range replaces the one before", () => {
+  const grant = { kind: "grantPermission", role: "r", range } as const;
+  const state = stateAfter(addRole, { ...grant, access: "readWrite" }, { ...grant, access: "read" });
+  expect(state.roles.get("r")).toEqual([{ range, access: "read" }]);
+});
+
+test("only the role root gives every right, not the name root, nor an unknown user", () => {
+  const state = stateAfter({ kind: "addUser", user: "root", passwordHash: "h" }, addUser, {
+    kind: "grantRole",
+    user: "u",
+    role: "root",
+  });
+  expect([state.isRoot("root"), state.isRoot("u"), state.isRoot("nobody")]).toEqual([false, true, false]);
+  const everything = { start: "\0", end: null };
+  expect(["root", "u", "nobody"].map((user) => state.permits(user, "write", everything))).toEqual([
+    false,
+    true,
+    false,
+  ]);
+});
+
+test("a range is permitted exactly if each of its keys is, by one permission or another", () => {
+  const bytes = ["", "a", "b", "c"];
+  const keys = bytes
+    .flatMap((a) => bytes.flatMap((b) => bytes.map((c) => a + b + c)))
+    .filter((key) => key !== "");
+  const key = fc.constantFrom(...keys);
+  const ranges: fc.Arbitrary<KeyRange> = fc.oneof(
+    fc.record({ start: key, end: fc.option(key) }),
+    key.map(singleKey),
+    key.map(keysWithPrefix),
+  );
+  const permission = fc.record({ range: ranges, access: fc.constantFrom("read", "write", "readWrite") });
+  fc.assert(
+    fc.property(fc.array(permission, { maxLength: 5 }), ranges, (permissions, asked) => {
+      const readable = permissions.filter(({ access }) => access !== "write").map((each) => each.range);
+      // Between two keys of the list there are others, such as the key that follows each at once, and the end of a prefix.
+      const others = [
+        ...keys.map((each) => `${each}\0`),
+        ...readable.flatMap(({ end }) => end ?? []),
+        "\xff",
+      ];
+      const concerned = [...new Set([...keys, ...others])].filter((each) => isInRange(each, asked));
+      fc.pre(concerned.length > 0);
+      const expected = concerned.every((each) => readable.some((one) => isInRange(each, one)));
+      expect(new PermittedKeys(permissions, "read").include(asked)).toBe(expected);
+    }),
+    { numRuns: 2000, seed: 1 },
+  );
+});
+
+test("an empty range needs a right to its first key", () => {
+  const keys = new PermittedKeys([{ range: { start: "b", end: "c" }, access: "read" }], "read");
+  expect([keys.include({ start: "b", end: "a" }), keys.include({ start: "x", end: "a" })]).toEqual([
+    true,
+    false,
+  ]);
+});
+
+test("the log encodes every change without loss", () => {
+  fc.assert(
+    fc.property(authChange, (change) => {
+      expect(decodeCommand(encodeCommand(authCommand(change)))).toEqual(authCommand(change));
+    }),
+    { seed: 1 },
+  );
+});
+
+test("S5: users and roles are restored from a snapshot exactly, and go on in the same way", () => {
+  const changes = fc.array(authChange, { maxLength: 40, size: "max" });
+  fc.assert(
+    fc.property(changes, changes, (before, later) => {
+      const machine = machineAfter(before.map(authCommand));
+      const frozen = machine.freeze();
+      const copy = machineFrom(frozen.sections(), before.length);
+      expect(copy.digest()).toBe(machine.digest());
+      for (const each of [machine, copy]) applyAll(each, later.map(authCommand));
+      expect(copy.digest()).toBe(machine.digest());
+      expect(sectionsOf(copy)).toEqual([...sectionsOf(machine)]);
+      expect(machineFrom(frozen.sections(), before.length).digest()).toBe(
+        machineAfter(before.map(authCommand)).digest(),
+      );
+    }),
+    { numRuns: 300, seed: 1 },
+  );
+});
+
+test("permissions for ranges with only the same start, or only the same end, are all kept", () => {
+  const ranges = [
+    { start: "a", end: "c" },
+    { start: "a", end: "d" },
+    { start: "b", end: "d" },
+  ];
+  const grants = ranges.map((range): AuthChange => ({
+    kind: "grantPermission",
+    role: "r",
+    range,
+    access: "read",
+  }));
+  expect(stateAfter(addRole, ...grants).roles.get("r")).toHaveLength(3);
+});
+
+test.each([-1, 0.5, "1"])("S5: a snapshot with the password revision %p is refused", (revision) => {
+  const loader = new AuthLoader();
+  expect([loader.add("auth", [5, ""]), loader.add("users", ["u", "", revision])]).toEqual([true, false]);
+});
+
+test("a change that changes nothing keeps the revision, and a password gets the revision of its change", () => {
+  expect(stateAfter({ kind: "disable" }).isInitial).toBe(true);
+  const grant = { kind: "grantRole", user: "u", role: "root" } as const;
+  expect(stateAfter(addUser).users.get("u")?.passwordRevision).toBe(2);
+  const state = stateAfter(addUser, grant, grant, { kind: "setPassword", user: "u", passwordHash: "h" });
+  expect([state.revision, state.users.get("u")]).toEqual([
+    4,
+    { passwordHash: "h", passwordRevision: 4, roles: ["root"] },
+  ]);
+});
+
+test("while authentication is enabled, everything can be removed but root and its role", () => {
+  const given = [...ENABLED, addUser, addRole, { kind: "grantRole", user: "root", role: "r" }] as const;
+  for (const removal of [
+    { kind: "revokeRole", user: "root", role: "r" },
+    { kind: "deleteRole", role: "r" },
+  ] as const) {
+    const state = stateAfter(...given, { kind: "grantRole", user: "root", role: "root" }, removal, {
+      kind: "deleteUser",
+      user: "u",
+    });
+    expect([...state.users]).toMatchObject([["root", { roles: ["root"] }]]);
+  }
+});
+
+test("S5: permissions are in the order of their ranges, also after one is revoked and after a snapshot", () => {
+  const ranges = [
+    { start: "a", end: "b" },
+    { start: "a", end: "c" },
+    { start: "a", end: null },
+    { start: "b", end: "c" },
+  ];
+  const grants = [range, ...ranges.toReversed()].map((range): AuthChange => ({
+    kind: "grantPermission",
+    role: "r",
+    range,
+    access: "read",
+  }));
+  const changes: AuthChange[] = [
+    ...ENABLED,
+    addRole,
+    ...grants,
+    { kind: "revokePermission", role: "r", range },
+  ];
+  const machine = machineAfter(changes.map(authCommand));
+  const { auth } = machineFrom(sectionsOf(machine), changes.length);
+  expect([auth.tokenKey, auth.roles.get("r")?.map((each) => each.range)]).toEqual(["k", ranges]);
+  expect(auth.digest()).not.toBe(new AuthState().digest());
+  expect(machine.apply(changes.length + 1, authCommand(addRole))).toEqual({
+    kind: "refused",
+    why: "roleExists",
+  });
+});

@@ -1,0 +1,41 @@
+import { expect, test } from "bun:test";
+import { brotliDecompressSync } from "node:zlib";
+import { MAX_RESULT_BYTES, withResultLimit } from "../../../src/engine/kv/admission.ts";
+import { decodeCommand, encodeCommand } from "../../../src/engine/kv/command-codec.ts";
+import type { OperationCommand } from "../../../src/engine/kv/command.ts";
+import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
+import type { Operation } from "../../../src/engine/kv/transaction.ts";
+import { machineAfter } from "./machines.ts";
+import { ALL_KEYS, FIXTURE, replay, type Recording } from "./released-log/replay.ts";
+
+const IDS = { request: null, routed: null };
+const recordings: Recording[] = JSON.parse(brotliDecompressSync(await Bun.file(FIXTURE).bytes()).toString());
+
+test.each(recordings)("D1: a log of 08cada9 keeps its meaning: $name", ({ log, outcome }) => {
+  expect(replay(new KvStateMachine(), decodeCommand, log)).toEqual(outcome);
+});
+
+function transaction(success: readonly Operation[]): OperationCommand {
+  return { kind: "operation", operation: { kind: "transaction", compare: [], success, failure: [] }, ...IDS };
+}
+
+test("D1: an entry may have more operations and a larger result than this server would admit", () => {
+  const machine = machineAfter([{ kind: "put", key: "a", value: "v".repeat(200_000 - 256), ...IDS }]);
+  const command = transaction(Array.from({ length: 200 }, () => ({ ...ALL_KEYS, keysOnly: true })));
+  const kinds = [{}, { maxResultBytes: 39_999_999 }, { maxResultBytes: 40_000_000 }].map(
+    (limit, at) => machine.apply(at + 2, decodeCommand(encodeCommand({ ...command, ...limit }))).kind,
+  );
+  expect(kinds).toEqual(["refused", "refused", "applied"]);
+});
+
+test("D1: entries carry their result limit from cluster version 2 on", () => {
+  const command = transaction([ALL_KEYS]);
+  expect(withResultLimit(command, 1)).toEqual(command);
+  expect(withResultLimit(command, 2)).toEqual({ ...command, maxResultBytes: MAX_RESULT_BYTES });
+});
+
+test("a transaction that is nested deeper than any server proposes is no entry", () => {
+  let command = transaction([]);
+  for (let depth = 0; depth < 129; depth++) command = transaction([command.operation]);
+  expect(() => decodeCommand(encodeCommand(command))).toThrow("too many operations");
+});

@@ -1,0 +1,62 @@
+import { expect, test } from "bun:test";
+import { readInSteps, readRange, revisionRefusal } from "../../../src/engine/kv/range-read.ts";
+import { RevisionStore } from "../../../src/engine/kv/revision-store.ts";
+import type { RangeOperation } from "../../../src/engine/kv/transaction.ts";
+import { EVERY_KEY } from "./command-arbitrary.ts";
+
+/** Returns a store after these puts, one per revision from 2 on. The last character of each is its value. */
+function storeAfter(puts: readonly string[]): RevisionStore {
+  const store = new RevisionStore();
+  for (const put of puts) {
+    store.put(put.slice(0, -1), put.slice(-1), 0n);
+    store.commit();
+  }
+  return store;
+}
+
+// "+" stands for `more`.
+test.each<[Partial<RangeOperation>, string]>([
+  [{}, "a3 b4 c2 d1"],
+  [{ revision: 3 }, "b0 d1"],
+  [{ limit: 1 }, "a3 +"],
+  [{ limit: 4 }, "a3 b4 c2 d1"],
+  [{ countOnly: true }, ""],
+  [{ keysOnly: true, limit: 2 }, "a b +"],
+  [{ order: "descending", limit: 1 }, "d1 +"],
+  [{ order: "ascending", sortBy: "value", limit: 1 }, "d1 +"],
+  [{ order: "ascending", sortBy: "value", keysOnly: true }, "d c a b"],
+  [{ order: "ascending", sortBy: "createRevision" }, "b4 d1 a3 c2"],
+  [{ order: "ascending", sortBy: "modRevision" }, "d1 a3 c2 b4"],
+  [{ order: "descending", sortBy: "version" }, "b4 a3 c2 d1"],
+  [{ minModRevision: 4, maxModRevision: 5 }, "a3 c2"],
+  [{ minCreateRevision: 3, maxCreateRevision: 4 }, "a3 d1"],
+  // Without an order or a bound, etcd applies the limit before it sorts.
+  [{ sortBy: "value", limit: 1 }, "a3 +"],
+  [{ sortBy: "value", limit: 1, minModRevision: 1 }, "d1 +"],
+])("a range with %j is %p", (options, expected) => {
+  const { versions, more, count } = readRange(storeAfter(["b0", "d1", "a3", "c2", "b4"]), {
+    ...EVERY_KEY,
+    ...options,
+  });
+  expect(versions.map(({ key, value }) => key + value).join(" ") + (more ? " +" : "")).toBe(expected);
+  expect(count).toBe(options.revision === undefined ? 4 : 2);
+});
+
+test("W3: the revisions from the compacted one to the present one can be read", () => {
+  const refusals = [0, 2, 3, 5, 6].map((at) => revisionRefusal({ compactedRevision: 3, revision: 5 }, at));
+  expect(refusals).toEqual([null, "compacted", null, null, "futureRevision"]);
+});
+
+test("I4: many keys are read and sorted in steps, equal ones stay in order, and memory is freed afterwards", () => {
+  const puts = Array.from({ length: 2048 }, (_, at) => `${1000 + at}${at % 3}`);
+  const store = storeAfter(puts);
+  const byValue = { ...EVERY_KEY, order: "ascending", sortBy: "value" } as const;
+  expect([...readInSteps(store, { ...EVERY_KEY, order: "ascending", limit: 1 })]).toEqual([2, 2]);
+  expect([...readInSteps(store, byValue)]).toHaveLength(4);
+  expect(readRange(store, byValue).versions.map(({ key, value }) => key + value)).toEqual(
+    [..."012"].flatMap((value) => puts.filter((put) => put.endsWith(value))),
+  );
+  store.compact(3);
+  store.commit();
+  expect(store.history.length).toBe(2047);
+});

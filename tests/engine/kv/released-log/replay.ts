@@ -1,0 +1,92 @@
+/** Applies a log and describes what came of it. `record.ts` runs this with the code of a release, and the test with today's. */
+import { hash } from "node:crypto";
+import type { Command } from "../../../../src/engine/kv/command.ts";
+import type { CommandResult, KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
+import type { RangeOperation } from "../../../../src/engine/kv/transaction.ts";
+
+export const FIXTURE = `${import.meta.dir}/08cada9.json.br`;
+
+/** An encoded entry in base64, or a number of entries that only push older ones out of the retry window. */
+export type Step = string | number;
+
+export interface Recording {
+  readonly name: string;
+  readonly log: readonly Step[];
+  readonly outcome: Outcome;
+}
+
+interface Outcome {
+  readonly results: readonly string[];
+  readonly state: readonly string[];
+}
+
+export const ALL_KEYS: RangeOperation = {
+  kind: "range",
+  range: { start: "\0", end: null },
+  revision: 0,
+  limit: 0,
+  order: "none",
+  sortBy: "key",
+  countOnly: false,
+  serializable: false,
+  keysOnly: false,
+  minModRevision: 0,
+  maxModRevision: 0,
+  minCreateRevision: 0,
+  maxCreateRevision: 0,
+};
+
+export function replay(
+  machine: KvStateMachine,
+  decode: (bytes: Buffer) => Command,
+  log: readonly Step[],
+): Outcome {
+  const results: string[] = [];
+  for (const step of log) {
+    if (typeof step === "number") fill(machine, step);
+    else results.push(describe(machine.apply(machine.appliedIndex + 1, decode(Buffer.from(step, "base64")))));
+  }
+  return { results, state: [...stateOf(machine)] };
+}
+
+function fill(machine: KvStateMachine, count: number): void {
+  for (let filled = 0; filled < count; filled++) {
+    const index = machine.appliedIndex + 1;
+    const request = { clientId: 9999, requestId: index };
+    machine.apply(index, {
+      kind: "compact",
+      revision: 0,
+      request,
+      routed: { routerId: 9999, routerCall: index, pending: 1 },
+    });
+  }
+}
+
+function describe(result: CommandResult): string {
+  if (result.kind === "expired") return result.kind;
+  const answer = result.kind === "refused" ? result.why : result.answer;
+  if (answer === null || typeof answer === "string") return `${result.kind} ${answer}`;
+  return `${result.kind} at ${answer.revision}: ${short(answer.response)}`;
+}
+
+function* stateOf(machine: KvStateMachine): Generator<string, void> {
+  const { store, auth, clusterInfo } = machine;
+  for (let revision = 1; revision <= machine.revision + 1; revision++) {
+    const found = machine.range({ ...ALL_KEYS, revision });
+    if (typeof found === "string") yield `${revision}: ${found}`;
+    else
+      for (const { key, value, createRevision, modRevision, version, lease } of found.versions) {
+        yield `${revision}: ${[key, short(value), createRevision, modRevision, version, lease].join(" ")}`;
+      }
+  }
+  for (const { id, ttlSeconds } of store.leases.all()) yield `lease ${id} ${ttlSeconds}`;
+  yield `auth ${auth.revision} ${auth.isEnabled}`;
+  for (const [name, { roles, passwordHash }] of auth.users)
+    yield `user ${name} ${passwordHash} ${roles.join()}`;
+  for (const role of auth.roles) yield `role ${JSON.stringify(role)}`;
+  for (const { member, type } of clusterInfo.alarms) yield `alarm ${member} ${type}`;
+}
+
+function short(text: string): string {
+  return `${text.length} bytes ${hash("sha256", text).slice(0, 12)}`;
+}

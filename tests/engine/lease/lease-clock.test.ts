@@ -1,0 +1,136 @@
+import { expect, test } from "bun:test";
+import type { Command } from "../../../src/engine/kv/command.ts";
+import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
+import { LeaseClock } from "../../../src/engine/lease/lease-clock.ts";
+import type { Node } from "../../../src/engine/node/node.ts";
+import type { PutOutcome } from "../../../src/engine/node/pending-proposals.ts";
+import { VirtualClock } from "../node/virtual-clock.ts";
+
+const NO_IDS = { request: null, routed: null };
+
+/** A leader that applies commands at once, or loses them. */
+class Leader {
+  readonly clock = new VirtualClock();
+  readonly machine = new KvStateMachine();
+  losesCommands = false;
+  role = "leader";
+  term = 1;
+  readonly leases: LeaseClock;
+
+  constructor() {
+    const node = {
+      status: () => ({ role: this.role, currentTerm: this.term }),
+      put: (command: Command) => Promise.resolve(this.put(command)),
+    };
+    this.leases = new LeaseClock(node as unknown as Node, this.machine, this.clock);
+    this.leases.start();
+  }
+
+  put(command: Command): PutOutcome {
+    if (this.losesCommands) return { kind: "unknown", why: "" };
+    return { kind: "done", result: this.machine.apply(this.machine.appliedIndex + 1, command) };
+  }
+
+  grant(lease: bigint, ttlSeconds: number): void {
+    this.put({ kind: "grantLease", lease, ttlSeconds, ...NO_IDS });
+  }
+
+  get leaseCount(): number {
+    return this.machine.store.leases.size;
+  }
+}
+
+test("W5: a lease lives as long as it is renewed", async () => {
+  const leader = new Leader();
+  leader.grant(7n, 2);
+  for (let i = 0; i < 5; i += 1) {
+    await leader.clock.advance(1500);
+    expect(leader.leases.renew(7n)).toBe(2);
+  }
+  await leader.clock.advance(3000);
+  expect(leader.leaseCount).toBe(0);
+});
+
+test("W6: a lease that has ended cannot be renewed, and its revocation is proposed until it has succeeded", async () => {
+  const leader = new Leader();
+  leader.grant(7n, 2);
+  leader.losesCommands = true;
+  await leader.clock.advance(3000);
+  expect(leader.leases.renew(7n)).toBe(0);
+  expect(leader.leaseCount).toBe(1);
+  leader.losesCommands = false;
+  await leader.clock.advance(1000);
+  expect(leader.leaseCount).toBe(0);
+});
+
+test("W5: a new leader gives a lease its whole time again", async () => {
+  const leader = new Leader();
+  leader.grant(7n, 4);
+  await leader.clock.advance(3000);
+  leader.term += 1;
+  await leader.clock.advance(3000);
+  expect(leader.leases.remainingSeconds(7n)).toBeGreaterThan(0);
+});
+
+test("a lease that is granted again with the same id has its whole time", async () => {
+  const leader = new Leader();
+  leader.grant(7n, 2);
+  await leader.clock.advance(1600);
+  leader.put({ kind: "revokeLease", lease: 7n, ...NO_IDS });
+  leader.grant(7n, 60);
+  await leader.clock.advance(3000);
+  expect(leader.leaseCount).toBe(1);
+});
+
+test("I3: leases that end together leave room for the writes of clients", async () => {
+  const clock = new VirtualClock();
+  const machine = new KvStateMachine();
+  const grant = { kind: "grantLease", lease: 0n, ttlSeconds: 2, ...NO_IDS } as const;
+  for (let index = 1; index <= 5000; index += 1) machine.apply(index, grant);
+  const waiting: (() => void)[] = [];
+  const put = (command: Command): Promise<PutOutcome> =>
+    new Promise((resolve) => {
+      waiting.push(() => {
+        resolve({ kind: "done", result: machine.apply(machine.appliedIndex + 1, command) });
+      });
+    });
+  const node = { status: () => ({ role: "leader", currentTerm: 1 }), put };
+  new LeaseClock(node as unknown as Node, machine, clock).start();
+  await clock.advance(3000);
+  expect(waiting.length).toBeLessThanOrEqual(1000);
+  for (let checks = 0; checks < 10; checks += 1) {
+    for (const apply of waiting.splice(0)) apply();
+    await clock.advance(500);
+  }
+  expect(machine.store.leases.size).toBe(0);
+});
+
+test("W6: a lease ends exactly after its time, and a missing one has no time", async () => {
+  const leader = new Leader();
+  for (const id of [7n, 8n]) leader.grant(id, 2);
+  leader.leases.renew(7n);
+  await leader.clock.advance(100);
+  leader.leases.renew(8n);
+  expect([7n, 8n, 9n].map((id) => leader.leases.remainingSeconds(id))).toEqual([1, 2, 0]);
+  await leader.clock.advance(2000);
+  expect([leader.leaseCount, leader.leases.renew(7n), leader.leases.renew(8n)]).toEqual([1, 0, 0]);
+});
+
+test("W5: a new leader counts from the beginning even before its first check", async () => {
+  const leader = new Leader();
+  leader.grant(7n, 4);
+  await leader.clock.advance(3000);
+  leader.term += 1;
+  expect(leader.leases.remainingSeconds(7n)).toBe(4);
+});
+
+test("W5: neither a follower nor a stopped server revokes leases", async () => {
+  const [follower, stopped] = [new Leader(), new Leader()];
+  follower.role = "follower";
+  stopped.leases.stop();
+  for (const server of [follower, stopped]) {
+    server.grant(7n, 1);
+    await server.clock.advance(3000);
+    expect(server.leaseCount).toBe(1);
+  }
+});

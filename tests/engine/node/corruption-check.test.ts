@@ -1,0 +1,86 @@
+import { expect, spyOn, test } from "bun:test";
+import { defined } from "../../../src/base/assert.ts";
+import { CORRUPT, type Alarm } from "../../../src/engine/kv/cluster-info.ts";
+import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
+import { simulate } from "../../../src/sim/simulation.ts";
+import { CorruptStateError } from "../../../src/engine/storage/corrupt-mark.ts";
+import { machineAfter, loaded, sectionsOf } from "../kv/machines.ts";
+import { NodeCluster, put } from "./node-cluster.ts";
+
+/** The `damaged` members have a wrong value in memory, each another one. */
+async function clusterWith(damaged: readonly number[]): Promise<NodeCluster> {
+  const cluster = new NodeCluster(3);
+  cluster.corruptCheckMs = 500;
+  for (const id of [0, 1, 2]) cluster.versions.set(id, 2);
+  for (const id of [0, 1, 2]) cluster.killAndStart(id);
+  await cluster.until(() => cluster.isReady(0));
+  await cluster.finish(cluster.node(0).put(put("a", "right")));
+  await cluster.clock.advance(100);
+  for (const id of damaged) {
+    const machine = defined(cluster.machines.get(id), "a member");
+    machine.restore(
+      loaded(
+        sectionsOf(machine).map((text) => text.replace("right", `wrong${id}`)),
+        machine.appliedIndex,
+      ),
+    );
+  }
+  await cluster.clock.advance(2000);
+  return cluster;
+}
+
+const alarmsOf = (cluster: NodeCluster): readonly Alarm[] | undefined =>
+  cluster.machines.get(1)?.clusterInfo.alarms;
+const write = (cluster: NodeCluster): Promise<unknown> =>
+  cluster.finish(cluster.node(cluster.node(1).status().leaderId ?? 0).put(put("b", "")));
+
+test("D2, D4: equal members are compared without entries, and an alarm by hand refuses writes until it is ended", async () => {
+  const cluster = await clusterWith([]);
+  for (const isActive of [true, false]) {
+    const change = { kind: "alarm", alarm: { member: "2", type: CORRUPT }, isActive } as const;
+    await cluster.finish(cluster.node(0).put({ kind: "clusterInfo", change, request: null, routed: null }));
+    const [rounds, index] = [cluster.count("statesEqual"), cluster.node(0).appliedIndex];
+    await cluster.until(() => cluster.count("statesEqual") > rounds + 1);
+    expect(cluster.node(0).status().lastLogIndex).toBe(index);
+    expect(await write(cluster)).toMatchObject({
+      result: isActive ? { why: "corrupt" } : { kind: "applied" },
+    });
+  }
+  expect(cluster.failures).toEqual([]);
+});
+
+test.each([0, 2])(
+  "D3: member %d differs and stops, the others go on, and the right data ends the alarm",
+  async (id) => {
+    const cluster = await clusterWith([id]);
+    expect(cluster.failures).toEqual([new CorruptStateError(id)]);
+    expect(alarmsOf(cluster)).toMatchObject([{ member: `${id + 1}`, type: CORRUPT }]);
+    expect(await write(cluster)).toMatchObject({ result: { kind: "applied" } });
+    cluster.killAndStart(id);
+    await cluster.until(() => alarmsOf(cluster)?.length === 0);
+    expect(cluster.failures).toHaveLength(1);
+  },
+);
+
+test("D4: nobody stops and writes are refused until there is a majority", async () => {
+  const cluster = await clusterWith([1, 2]);
+  expect(cluster.failures).toEqual([]);
+  expect(await write(cluster)).toMatchObject({ result: { why: "corrupt" } });
+  cluster.killAndStart(1);
+  await cluster.until(() => cluster.failures.length > 0);
+  expect(await write(cluster)).toMatchObject({ result: { kind: "applied" } });
+});
+
+test("D2: a simulated cluster raises the alarm when every other process hashes another state", () => {
+  const wrong = machineAfter([put("a", "wrong")]);
+  const realHash = KvStateMachine.prototype.hash;
+  const machines = new Set<KvStateMachine>();
+  const hash = spyOn(KvStateMachine.prototype, "hash").mockImplementation(function (this: KvStateMachine) {
+    return realHash.call([...machines.add(this)].indexOf(this) % 2 === 0 ? this : wrong);
+  });
+  try {
+    expect(simulate({ seed: 900_003 }).violation).toMatchObject({ property: "Equal hashes" });
+  } finally {
+    hash.mockRestore();
+  }
+});

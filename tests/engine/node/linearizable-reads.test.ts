@@ -1,0 +1,136 @@
+/** The groups of LinearizableReads, with a fake core. reads.test.ts has whole servers. */
+import { expect, test } from "bun:test";
+import {
+  LinearizableReads,
+  requireReady,
+  type Readiness,
+  type ReadsParts,
+} from "../../../src/engine/node/linearizable-reads.ts";
+import type { PeerReply } from "../../../src/engine/node/peer-message.ts";
+import type { ReadOutcome } from "../../../src/engine/raft/batch.ts";
+import type { RaftStatus } from "../../../src/engine/raft/raft.ts";
+import { FakeContext } from "./fake-context.ts";
+
+/** Server 1, which follows server 0 at first. */
+class Server extends FakeContext {
+  status = { id: 1, currentTerm: 1, leaderId: 0, commitIndex: 0 } as RaftStatus;
+  /** The callbacks of the ReadIndex requests, and the reads that the core has accepted. */
+  readonly requests: ((reply: PeerReply) => void)[] = [];
+  readonly accepted: number[] = [];
+  readonly reads = new LinearizableReads({
+    clock: this.clock,
+    raft: {
+      status: () => this.status,
+      read: (id) => {
+        if (this.status.leaderId !== 1) return { kind: "notLeader", leaderId: this.status.leaderId };
+        this.accepted.push(id);
+        return { kind: "accepted" };
+      },
+    },
+    transport: {
+      send: (_to, _request, settle) => void this.requests.push(settle),
+    } as ReadsParts["transport"],
+    appliedIndex: () => 0,
+    maxPending: 2,
+    wake: this.wake,
+  });
+
+  turn(changes: Partial<RaftStatus> = {}, ...outcomes: ReadOutcome[]): void {
+    this.status = { ...this.status, ...changes };
+    this.reads.ask();
+    this.reads.settle(outcomes, this.status);
+  }
+
+  read(): Promise<Readiness> {
+    const readiness = this.reads.read();
+    this.turn();
+    return readiness;
+  }
+
+  reply(readIndex: number | null): void {
+    this.requests.shift()?.({ kind: "readIndexReply", readIndex });
+    this.turn();
+  }
+}
+
+const LEADER_LOST = { kind: "unavailable", why: "server 0 does not lead any more" };
+
+test("a read and the leader's reply each request a turn, and a reply without an index fails the read", async () => {
+  const server = new Server();
+  const read = server.read();
+  server.reply(null);
+  expect([await server.outcomeOf(read), server.wakes]).toEqual([LEADER_LOST, 2]);
+});
+
+test.each([
+  [{ currentTerm: 2 }, LEADER_LOST],
+  [{ leaderId: null }, LEADER_LOST],
+  [{ leaderId: null, commitIndex: 5 }, "pending"],
+])(
+  "C5: a confirmed read fails with its leader, unless its index is committed: %j",
+  async (changes, outcome) => {
+    const server = new Server();
+    const read = server.read();
+    server.reply(5);
+    server.turn(changes);
+    expect(await server.outcomeOf(read)).toEqual(outcome);
+  },
+);
+
+test("the next read asks a new leader at once, and a late reply of the former one changes nothing", async () => {
+  const server = new Server();
+  const [first, second] = [server.read(), server.read()];
+  server.turn({ currentTerm: 2, leaderId: 2 });
+  expect([await server.outcomeOf(first), server.wakes]).toEqual([LEADER_LOST, 3]);
+  server.turn();
+  server.reply(0);
+  expect(await server.outcomeOf(second)).toBe("pending");
+  server.reply(0);
+  expect(await server.outcomeOf(second)).toEqual({ kind: "ready" });
+});
+
+test("I3: a confirmed read waits for the log for exactly two seconds", async () => {
+  const server = new Server();
+  const read = server.read();
+  server.reply(5);
+  await server.pass(1999);
+  server.turn();
+  expect(await server.outcomeOf(read, 1)).toBe("pending");
+  server.turn();
+  expect(await server.outcomeOf(read)).toMatchObject({ kind: "unavailable" });
+});
+
+test("a follower does not pass the ReadIndex request of another server on, and an idle leader asks nothing", () => {
+  const server = new Server();
+  void server.reads.handle();
+  server.turn();
+  server.turn({ leaderId: 1 });
+  expect([server.requests, server.accepted]).toEqual([[], []]);
+});
+
+test("I3: each answered read frees one place", async () => {
+  const server = new Server();
+  server.turn({ leaderId: 1 });
+  void server.read();
+  for (let turns = 0; turns < 2; turns++) server.turn({}, { read: 1, readIndex: 0 });
+  const outcomes = [server.read(), server.read(), server.read()].map((read) => server.outcomeOf(read));
+  expect(await Promise.all(outcomes)).toEqual(["pending", "pending", { kind: "overloaded" }]);
+});
+
+test("C5: a leader that stops answers its confirmed reads, and the requests of other servers", async () => {
+  const server = new Server();
+  server.turn({ leaderId: 1 });
+  const reads = Promise.all([server.read(), server.reads.handle()]);
+  server.turn({}, { read: 1, readIndex: 5 });
+  server.reads.stop();
+  expect(await server.outcomeOf(reads)).toMatchObject([{ kind: "stopping" }, { readIndex: null }]);
+});
+
+test.each<[Readiness, string]>([
+  [{ kind: "notLeader", leaderId: null }, "notLeader"],
+  [{ kind: "overloaded" }, "overloaded"],
+  [{ kind: "stopping" }, "unavailable"],
+  [{ kind: "unavailable", why: "" }, "unavailable"],
+])("a read that ends as %j is the error %s", (readiness, code) => {
+  expect(() => requireReady(readiness)).toThrow(expect.objectContaining({ code }));
+});

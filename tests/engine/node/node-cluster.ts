@@ -1,0 +1,281 @@
+import { FIRST_VERSION } from "../../../src/engine/kv/cluster-version.ts";
+import type { Command } from "../../../src/engine/kv/command.ts";
+import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
+import { DiskSpace } from "../../../src/engine/node/disk-space.ts";
+import type { NodeEvent } from "../../../src/engine/node/node-event.ts";
+import type { NodeLimits, SnapshotOptions } from "../../../src/engine/node/node-parts.ts";
+import { Node } from "../../../src/engine/node/node.ts";
+import type { PeerReply, PeerRequest } from "../../../src/engine/node/peer-message.ts";
+import type { Transport } from "../../../src/engine/node/transport.ts";
+import { initialConfiguration, type Configuration } from "../../../src/engine/raft/configuration.ts";
+import type { ServerId } from "../../../src/engine/raft/entry.ts";
+import { FakeStore } from "./fake-store.ts";
+import { VirtualClock } from "./virtual-clock.ts";
+
+const LATENCY_MS = 1;
+
+const LIMITS: NodeLimits = {
+  maxPendingProposals: 200,
+  maxPendingBytes: 1_000_000,
+  maxPendingReads: 200,
+  maxPendingRpcs: 50,
+};
+
+/** Small numbers, so that a few hundred puts cause several snapshots of several chunks each. */
+const SNAPSHOTS: SnapshotOptions = {
+  entries: 1_000_000,
+  bytes: 1_000_000_000,
+  keepEntries: 10,
+  transferBytesPerSecond: 10_000_000,
+  chunkBytes: 500,
+};
+
+/** Real nodes with a virtual clock, fake stores, and a network in memory that tests can disturb. */
+export class NodeCluster {
+  readonly clock = new VirtualClock();
+  readonly nodes = new Map<ServerId, Node>();
+  readonly stores = new Map<ServerId, FakeStore>();
+  readonly events: { readonly id: ServerId; readonly event: NodeEvent }[] = [];
+  readonly history = { revisions: 1_000_000, bytes: 1_000_000_000 };
+  /** For servers that start from now on. */
+  corruptCheckMs = 0;
+  /** What the programs support, if not the first cluster version. */
+  readonly versions = new Map<ServerId, number>();
+  readonly machines = new Map<ServerId, KvStateMachine>();
+  readonly closedTransports = new Set<ServerId>();
+  readonly failures: unknown[] = [];
+  onApplied: (id: ServerId) => void = () => {};
+  /** Returns the request that arrives instead of the sent one; null if it is lost. */
+  intercept: (from: ServerId, to: ServerId, request: PeerRequest) => PeerRequest | null = (
+    _from,
+    _to,
+    request,
+  ) => request;
+  /** Returns the latency of the reply to a request from `from`. */
+  replyLatencyMs: (from: ServerId, to: ServerId, request: PeerRequest) => number = () => LATENCY_MS;
+  readonly #isolated = new Set<ServerId>();
+  readonly #processes = new Map<ServerId, { isDead: boolean }>();
+  /** The members that each server was created with. */
+  readonly #created = new Map<ServerId, Configuration>();
+  readonly #snapshots: SnapshotOptions;
+
+  constructor(size: number, snapshots: Partial<SnapshotOptions> = {}) {
+    this.#snapshots = { ...SNAPSHOTS, ...snapshots };
+    const ids = Array.from({ length: size }, (_, id) => id);
+    for (const id of ids) this.#create(id, initialConfiguration(ids));
+  }
+
+  /** Starts a new server that is not a member yet. */
+  join(id: ServerId): Node {
+    return this.#create(id, []);
+  }
+
+  /** Starts the server with the content of its store. */
+  start(id: ServerId): Node {
+    const store = this.store(id);
+    const process = { isDead: false };
+    this.#processes.set(id, process);
+    const diskSpace = new DiskSpace(this.clock);
+    store.diskSpace = diskSpace;
+    const machine = new KvStateMachine();
+    this.machines.set(id, machine);
+    const node = new Node({
+      raftOptions: {
+        id,
+        electionTimeoutMinTicks: 15,
+        electionTimeoutMaxTicks: 30,
+        heartbeatTicks: 5,
+        maxBatchEntries: 100,
+        maxBatchBytes: 1_000_000,
+        maxInflight: 4,
+        maxCommittedPerBatch: 50,
+        // Server 0 is always first, so tests know who leads.
+        randomInt: (min, max) => Math.min(max, min + id * 5),
+      },
+      tickMs: 10,
+      limits: LIMITS,
+      snapshots: this.#snapshots,
+      history: this.history,
+      corruptCheckMs: this.corruptCheckMs,
+      supportedVersion: () => this.versions.get(id) ?? FIRST_VERSION,
+      clock: this.clock,
+      transport: this.#transportOf(id, process),
+      store,
+      diskSpace,
+      recovered: store.recovered(id, this.#created.get(id) ?? []),
+      machine,
+      onEvent: (event) => !process.isDead && this.events.push({ id, event }),
+      onApplied: () => this.onApplied(id),
+      onFailure: (error) => !process.isDead && this.failures.push(error),
+    });
+    this.nodes.set(id, node);
+    node.start();
+    return node;
+  }
+
+  /** Stops the server and starts it again. */
+  async restart(id: ServerId): Promise<Node> {
+    await this.finish(this.node(id).stop());
+    return this.start(id);
+  }
+
+  /** Kills the server and starts it again with what was durable. */
+  killAndStart(id: ServerId): Node {
+    const process = this.#processes.get(id);
+    if (process !== undefined) process.isDead = true;
+    this.stores.set(id, this.store(id).copy());
+    return this.start(id);
+  }
+
+  /** Returns how many events of this kind server `id` has reported; null: all servers together. */
+  count(kind: NodeEvent["kind"], id: ServerId | null = null): number {
+    return this.events.filter((entry) => entry.event.kind === kind && (id === null || entry.id === id))
+      .length;
+  }
+
+  /** Lets time pass until `condition` holds. Throws after `deadlineMs` of virtual time. */
+  async until(condition: () => boolean, deadlineMs = 10_000): Promise<void> {
+    const untilMs = this.clock.nowMs() + deadlineMs;
+    while (!condition()) {
+      if (this.clock.nowMs() >= untilMs) throw new Error(`not within ${deadlineMs} ms: ${condition}`);
+      await this.clock.advance(1);
+    }
+  }
+
+  /** Lets time pass until `promise` is settled, and returns its outcome. */
+  async finish<T>(promise: Promise<T>, deadlineMs = 10_000): Promise<T> {
+    let pending = true;
+    const end = (): void => void (pending = false);
+    promise.then(end, end);
+    await this.until(() => !pending, deadlineMs);
+    return promise;
+  }
+
+  /** Returns whether the server leads and has applied its no-op. */
+  isReady(id: ServerId): boolean {
+    const { noopIndex } = this.node(id).status();
+    return noopIndex !== null && this.node(id).appliedIndex >= noopIndex;
+  }
+
+  node(id: ServerId): Node {
+    const node = this.nodes.get(id);
+    if (node === undefined) throw new TypeError(`no server ${id}`);
+    return node;
+  }
+
+  store(id: ServerId): FakeStore {
+    const store = this.stores.get(id);
+    if (store === undefined) throw new TypeError(`no server ${id}`);
+    return store;
+  }
+
+  /** Returns a list to which every request of `kind` is added when it arrives. */
+  record<K extends PeerRequest["kind"]>(kind: K): Extract<PeerRequest, { readonly kind: K }>[] {
+    const recorded: Extract<PeerRequest, { readonly kind: K }>[] = [];
+    const previous = this.intercept;
+    this.intercept = (from, to, request) => {
+      const arrives = previous(from, to, request);
+      if (arrives !== null && isOf(kind, arrives)) recorded.push(arrives);
+      return arrives;
+    };
+    return recorded;
+  }
+
+  isolate(id: ServerId): void {
+    this.#isolated.add(id);
+  }
+
+  /** Isolates the server, and waits until the leader no longer keeps its log for it. */
+  async loseContact(id: ServerId): Promise<void> {
+    this.isolate(id);
+    await this.clock.advance(300);
+  }
+
+  heal(): void {
+    this.#isolated.clear();
+  }
+
+  #create(id: ServerId, members: Configuration): Node {
+    this.stores.set(id, new FakeStore(this.clock));
+    this.#created.set(id, members);
+    return this.start(id);
+  }
+
+  #transportOf(from: ServerId, process: { readonly isDead: boolean }): Transport {
+    const reaches = (to: ServerId): boolean => !this.#isolated.has(from) && !this.#isolated.has(to);
+    let peers: Configuration = [];
+    return {
+      setPeers: (latest) => {
+        peers = latest;
+      },
+      send: (to, request, settle) => {
+        if (process.isDead) return;
+        if (!peers.some(({ id }) => id === to)) {
+          settle(null);
+          return;
+        }
+        let settled = false;
+        const once = (reply: PeerReply | null): void => {
+          if (!settled) settle(reply);
+          settled = true;
+        };
+        this.clock.setTimer(200, () => once(null));
+        this.clock.setTimer(LATENCY_MS, () => {
+          const arrives = reaches(to) ? this.intercept(from, to, request) : null;
+          if (arrives === null) return;
+          const receiver = this.#processes.get(to);
+          const answer = (reply: PeerReply | null): void => {
+            this.clock.setTimer(this.replyLatencyMs(from, to, arrives), () => {
+              if (reaches(to) && receiver?.isDead === false) once(reply);
+            });
+          };
+          this.nodes
+            .get(to)
+            ?.handleRequest(arrives)
+            .then(answer, () => answer(null));
+        });
+      },
+      close: () => void this.closedTransports.add(from),
+    };
+  }
+}
+
+function isOf<K extends PeerRequest["kind"]>(
+  kind: K,
+  request: PeerRequest,
+): request is Extract<PeerRequest, { readonly kind: K }> {
+  return request.kind === kind;
+}
+
+/** Returns a cluster whose servers all follow server 0. */
+export async function ledByServer0(
+  size: number,
+  snapshots: Partial<SnapshotOptions> = {},
+): Promise<NodeCluster> {
+  const cluster = new NodeCluster(size, snapshots);
+  await cluster.until(() => cluster.isReady(0));
+  await cluster.until(() => [...cluster.nodes.values()].every((node) => node.status().leaderId === 0));
+  return cluster;
+}
+
+export function put(key: string, value: string): Command {
+  return { kind: "put", key, value, request: null, routed: null };
+}
+
+/** Puts `count` keys, beginning with k<first>, and expects all puts to succeed. */
+export async function fill(
+  cluster: NodeCluster,
+  leader: ServerId,
+  count: number,
+  { first = 0, valueLength = 20 } = {},
+): Promise<void> {
+  for (let at = 0; at < count; at += 100) {
+    const keys = Array.from({ length: Math.min(100, count - at) }, (_, i) => `k${first + at + i}`);
+    const outcomes = keys.map((key) => cluster.node(leader).put(put(key, key.padEnd(valueLength, "."))));
+    let pending = outcomes.length;
+    for (const outcome of outcomes) void outcome.then(() => (pending -= 1));
+    await cluster.until(() => pending === 0);
+    const kinds = new Set((await Promise.all(outcomes)).map(({ kind }) => kind));
+    if (kinds.size !== 1 || !kinds.has("done")) throw new Error(`puts ended: ${[...kinds].join(", ")}`);
+  }
+}

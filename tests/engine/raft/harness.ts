@@ -1,0 +1,64 @@
+import { assert, defined } from "../../../src/base/assert.ts";
+import type { OutgoingRequest, RpcId } from "../../../src/engine/raft/batch.ts";
+import type { ServerId } from "../../../src/engine/raft/entry.ts";
+import type { Reply, Request } from "../../../src/engine/raft/message.ts";
+import { ManualServer } from "../../../src/sim/scenario/manual-server.ts";
+import { accepted, installReply, voteReply } from "./raft-values.ts";
+
+/** A single core whose peers are played by the test. */
+export class TestServer extends ManualServer {
+  ask(request: Request): RpcId {
+    return this.turn((raft) => this.feed(raft, request));
+  }
+
+  /** Sends a request, makes all writes durable, and returns the reply. */
+  answerTo(request: Request): Reply {
+    const rpc = this.ask(request);
+    this.persist();
+    return defined(this.replies.get(rpc), "an answer when all is durable");
+  }
+
+  receive(from: ServerId, request: Request, reply: Reply): void {
+    this.turn((raft) => raft.handleReply(from, request, reply));
+  }
+
+  /** Elects this server with the votes of all others, and persists its no-op. Its first requests stay in the outbox. */
+  elect(): this {
+    for (let ticks = 0; this.status.role === "follower" && ticks < 100; ticks += 1) this.tick();
+    for (const round of ["pre-vote", "vote"]) {
+      for (const { to, request } of this.takeSent()) {
+        assert(request.kind === "requestVote", `a ${request.kind} in the ${round}`);
+        if (this.status.role !== "leader") this.receive(to, request, voteReply(request.term, true));
+      }
+      this.persist();
+    }
+    assert(this.status.role === "leader", "a server with all votes leads");
+    return this;
+  }
+
+  /** Elects this server and replicates its whole log to every follower. */
+  lead(): this {
+    this.elect();
+    this.acceptAll();
+    return this;
+  }
+
+  /**
+   * Lets `followers`, by default all, accept every request until no more are sent. Requests to other followers are
+   * lost. Returns all these requests.
+   */
+  acceptAll(...followers: readonly ServerId[]): readonly OutgoingRequest[] {
+    const all: OutgoingRequest[] = [];
+    while (this.outbox.length > 0) {
+      const sent = this.takeSent();
+      all.push(...sent);
+      for (const { to, request } of sent) {
+        if (followers.length > 0 && !followers.includes(to)) this.lose(to, request);
+        else if (request.kind === "appendEntries") this.receive(to, request, accepted(request.term));
+        else if (request.kind === "installSnapshot")
+          this.receive(to, request, installReply(request.term, true));
+      }
+    }
+    return all;
+  }
+}

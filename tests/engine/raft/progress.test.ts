@@ -1,0 +1,63 @@
+import { expect, test } from "bun:test";
+import { Progress } from "../../../src/engine/raft/progress.ts";
+import { appendEntries, installSnapshot, refused } from "./raft-values.ts";
+
+test("R5: only a reply that covers the probe ends probing", () => {
+  const progress = new Progress(5, 0);
+  progress.matched(2);
+  expect(progress.state).toBe("probe");
+  progress.sent(appendEntries(1, [4, 1], { terms: [1] }));
+  progress.matched(4);
+  expect([progress.state, progress.canSend(8)]).toEqual(["probe", false]);
+  progress.matched(5);
+  expect(progress).toMatchObject({ state: "replicate", probe: null, nextIndex: 6 });
+});
+
+test("R5: a request is finished once, and one without entries takes no place in the window", () => {
+  const progress = new Progress(5, 0);
+  const [probe, next] = [appendEntries(1, [4, 1]), appendEntries(1, [4, 1], { terms: [1] })];
+  progress.sent(probe);
+  expect([progress.inflight, progress.finish(probe), progress.finish(probe)]).toEqual([0, "probe", "other"]);
+  progress.matched(4);
+  progress.sent(next);
+  expect([progress.inflight, progress.finish(next), progress.finish(next)]).toEqual([1, "inflight", "other"]);
+});
+
+test("S6: only the outcome of the outstanding snapshot ends its transfer", () => {
+  const progress = new Progress(1, 0);
+  const [entries, snapshot] = [appendEntries(1, [0, 0], { terms: [1] }), installSnapshot(1, [9, 1])];
+  progress.sent(entries);
+  progress.sentSnapshot(snapshot);
+  progress.matched(1);
+  expect([progress.finish(entries), progress.finishSnapshot({ ...snapshot })]).toEqual(["other", false]);
+  expect([progress.state, progress.promisedIndex]).toEqual(["snapshot", 9]);
+  expect([progress.finishSnapshot(snapshot), progress.state, progress.promisedIndex]).toEqual([
+    true,
+    "probe",
+    1,
+  ]);
+});
+
+test("P4: a follower has lost entries if the last heartbeat conflicts at or before matchIndex", () => {
+  const progress = new Progress(1, 0);
+  const heartbeat = appendEntries(1, [5, 1]);
+  progress.matched(5);
+  progress.lastHeartbeat = heartbeat;
+  const replies = [refused(1), refused(1, [6, 0]), refused(1, [5, 0])];
+  expect(replies.map((reply) => progress.firstLostEntry(heartbeat, reply))).toEqual([null, null, 5]);
+  progress.lostEntries(4);
+  expect(progress).toMatchObject({ state: "probe", matchIndex: 4, nextIndex: 5 });
+});
+
+test("M5: a follower has caught up while neither its last round nor the present one reaches the limit", () => {
+  const { catchUp } = new Progress(6, 100);
+  catchUp.advance(4, 8, 101);
+  expect(catchUp.isWithin(10, 101)).toBe(false);
+  catchUp.advance(5, 8, 109);
+  catchUp.advance(7, 8, 115);
+  expect([catchUp.isWithin(9, 115), catchUp.isWithin(10, 118), catchUp.isWithin(10, 119)]).toEqual([
+    false,
+    true,
+    false,
+  ]);
+});

@@ -1,0 +1,46 @@
+import { expect, spyOn, test } from "bun:test";
+import { hash } from "node:crypto";
+import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
+import { paddedBytes, readBackupFile, withTrailer } from "../../../src/engine/storage/backup-file.ts";
+import { chunksOf } from "../../../src/engine/storage/snapshot-file.ts";
+import { onBothFileSystems } from "./both-file-systems.ts";
+import { sampleMachine, writeSnapshot } from "./sample-snapshot.ts";
+
+onBothFileSystems((fresh) => {
+  test("a backup is read with the trailer that etcdctl needs, unless a byte is wrong or missing", async () => {
+    const { fs, directory } = await fresh();
+    const path = `${directory}/backup`;
+    await writeSnapshot(fs, path, sampleMachine());
+    const { info } = await readBackupFile(fs, path);
+    const bytes = Buffer.concat(await Array.fromAsync(withTrailer(chunksOf(fs, path))));
+    expect(bytes.length % 512).toBe(32);
+    expect(bytes.subarray(-32).toString("hex")).toBe(hash("sha256", bytes.subarray(0, -32)));
+    await fs.writeFile(path, bytes);
+    expect((await readBackupFile(fs, path)).info).toEqual(info);
+    for (const damaged of [bytes.subarray(0, -1), bytes.with(info.totalBytes, 1), bytes.with(200, 0)]) {
+      await fs.writeFile(path, damaged);
+      await expect(readBackupFile(fs, path)).rejects.toMatchObject({ code: "corruption" });
+    }
+  });
+});
+
+test("the trailer begins with 1 to 512 zero bytes", () => {
+  expect([1, 511, 512].map(paddedBytes)).toEqual([512, 512, 1024]);
+});
+
+test("a backup is read in chunks of any size, and a file of zeros is refused without reading all of it", async () => {
+  const fs = new MemoryDisk().mount();
+  const info = await writeSnapshot(fs, "/backup");
+  let bytes = Buffer.concat(await Array.fromAsync(withTrailer(chunksOf(fs, "/backup"))));
+  const file = {
+    size: 0,
+    read: async (offset: number) => bytes.subarray(offset, offset + 7),
+    close: async () => {},
+  };
+  fs.openRead = async () => file;
+  expect((await readBackupFile(fs, "/backup")).info).toEqual(info);
+  bytes = Buffer.alloc(7000);
+  const read = spyOn(file, "read");
+  await expect(readBackupFile(fs, "/backup")).rejects.toThrow("not a snapshot of RaftKV");
+  expect(read.mock.calls.length).toBeLessThan(200);
+});

@@ -1,0 +1,169 @@
+import { expect, test } from "bun:test";
+import { crc32 } from "node:zlib";
+import { readBackupFile } from "../../../../src/engine/storage/backup-file.ts";
+import type { FileSystem } from "../../../../src/engine/storage/file-system.ts";
+import { Format1Retries } from "../../../../src/engine/storage/legacy/format1-retries.ts";
+import { readNamed } from "../../../../src/engine/storage/server-recovery.ts";
+import { checksumText, encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
+import { recordedDisk, replay } from "./recorded.ts";
+
+const DISK = await recordedDisk("d319305");
+const SERVER = "/snapshots/server_3";
+const LOG = `${SERVER}/log-0000000000000001.jsonl`;
+const NEXT_LOG = `${SERVER}/log-0000000000000028.jsonl`;
+const FOOTER = encodeTextRecord('{"sealed":true,"nextIndex":28}');
+
+const start = (fs: FileSystem): ReturnType<typeof replay> => replay(fs, "/snapshots", 3);
+
+async function filesOf(fs: FileSystem): Promise<Record<string, string>> {
+  const names = ((await fs.listDirectory(SERVER)) ?? []).filter((name) => name !== "lock");
+  const files: Record<string, string> = {};
+  for (const path of [`${SERVER}.json`, ...names.map((name) => `${SERVER}/${name}`)]) {
+    files[path] = (await readNamed(fs, path)).toString("latin1");
+  }
+  return files;
+}
+
+async function changeLog(fs: FileSystem, change: (bytes: Buffer) => Buffer): Promise<void> {
+  await fs.writeFile(LOG, change(Buffer.from(await readNamed(fs, LOG))));
+}
+
+async function changeState(fs: FileSystem, changes: object): Promise<void> {
+  const fields = {
+    ...JSON.parse(`${await readNamed(fs, `${SERVER}.json`)}`),
+    ...changes,
+    checksum: undefined,
+  };
+  const checksum = checksumText(crc32(JSON.stringify(fields)));
+  await fs.writeFile(`${SERVER}.json`, Buffer.from(JSON.stringify({ ...fields, checksum })));
+}
+
+const undisturbed = DISK.durableCopy().mount();
+const { identity } = await start(undisturbed);
+const STEPS = undisturbed.operations;
+const [OLD, NEW] = [await filesOf(DISK.mount()), await filesOf(undisturbed)];
+
+/** Either the old release still finds all its files, or the new ones are complete. The next start ends the work. */
+async function expectWhole(fs: FileSystem): Promise<void> {
+  const found = await filesOf(fs);
+  expect(found).toMatchObject(found[`${SERVER}.json`] === OLD[`${SERVER}.json`] ? OLD : NEW);
+  await start(fs);
+  expect(await filesOf(fs)).toEqual(NEW);
+}
+
+test("O3: the conversion survives a crash at every step, whatever the disk keeps", async () => {
+  expect(Object.keys(NEW).filter((path) => path in OLD)).toEqual([`${SERVER}.json`]);
+  for (let step = 0; step < STEPS; step++) {
+    for (const kept of [[false], [true], [false, true], [true, false]]) {
+      const disk = DISK.durableCopy();
+      // A copy begins with nothing synced.
+      disk.crash(() => true);
+      await start(
+        disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null)),
+      ).catch(() => {});
+      let change = 0;
+      disk.crash(() => kept[change++ % kept.length] === true);
+      await expectWhole(disk.mount());
+    }
+  }
+});
+
+test("O3: the conversion survives ENOSPC at every step", async () => {
+  for (let step = 0; step < STEPS; step++) {
+    const disk = DISK.durableCopy();
+    await start(
+      disk.mount(({ number }) => (number === step ? { kind: "refuse", message: "ENOSPC: no space" } : null)),
+    ).catch(() => {});
+    disk.killAll();
+    await expectWhole(disk.mount());
+  }
+});
+
+test("O3: without room for the new files, the start says so and gives the space back", async () => {
+  for (let free = 1; free < Object.values(NEW).join("").length; free += 97) {
+    const disk = DISK.durableCopy();
+    disk.capacityBytes = disk.usedBytes + free;
+    await expect(start(disk.mount())).rejects.toThrow("The old files are unchanged");
+    expect([await filesOf(disk.mount()), disk.freeBytes]).toEqual([OLD, free]);
+  }
+});
+
+type Change = (fs: FileSystem) => Promise<void>;
+
+test.each<[string, number, Change]>([
+  ["half a record", 26, (fs) => changeLog(fs, (log) => log.subarray(0, -9))],
+  ["unwritten sectors", 27, (fs) => changeLog(fs, (log) => Buffer.concat([log, Buffer.alloc(900)]))],
+  ["an empty next file", 27, (fs) => fs.writeFile(NEXT_LOG, Buffer.alloc(0))],
+  [
+    "a second file",
+    28,
+    async (fs) => {
+      await changeLog(fs, (log) => Buffer.concat([log, FOOTER]));
+      const lines = [
+        { format: 1, ...identity, firstIndex: 28, previousTerm: 2 },
+        { index: 28, term: 2, kind: "noop" },
+      ];
+      await fs.writeFile(
+        NEXT_LOG,
+        Buffer.concat(lines.map((line) => encodeTextRecord(JSON.stringify(line)))),
+      );
+    },
+  ],
+  [
+    "an interrupted installation",
+    17,
+    async (fs) => {
+      await changeLog(fs, (log) => log.subarray(0, 500));
+      await changeState(fs, { installing: { index: 17, term: 2 } });
+    },
+  ],
+])("P3: a log that ends in %s opens up to entry %d", async (_, index, change) => {
+  const fs = DISK.durableCopy().mount();
+  await change(fs);
+  expect((await start(fs)).machine.appliedIndex).toBe(index);
+});
+
+test.each<[string, Change]>([
+  ["a changed last record", (fs) => changeLog(fs, (log) => log.fill("#", log.length - 9, log.length - 8))],
+  ["a lost sector", (fs) => changeLog(fs, (log) => log.fill(0, 2048, 2560))],
+  ["a log that ends before the snapshot", (fs) => changeLog(fs, (log) => log.subarray(0, 500))],
+  ["a lost end", (fs) => changeState(fs, { logReaches: { index: 28, term: 2 } })],
+  ["a lost last file", (fs) => changeLog(fs, (log) => Buffer.concat([log, FOOTER]))],
+  ["a lost log", (fs) => fs.removeFile(LOG)],
+  ["an older state file", (fs) => changeState(fs, { currentTerm: 1 })],
+])("P4: %s is refused, and nothing is changed", async (_, change) => {
+  const fs = DISK.durableCopy().mount();
+  await change(fs);
+  const before = await filesOf(fs);
+  await expect(start(fs)).rejects.toMatchObject({ code: "corruption" });
+  expect(await filesOf(fs)).toEqual(before);
+});
+
+test("P4: a backup that is changed or cut short is refused", async () => {
+  const fs = DISK.durableCopy().mount();
+  const whole = Buffer.from(await readNamed(fs, "/backup"));
+  for (let at = whole.length - 1; at >= 0; at -= 11) {
+    for (const bytes of [whole.subarray(0, at), Buffer.from(whole).fill("#", at, at + 1)]) {
+      await fs.writeFile("/backup", bytes);
+      await expect(readBackupFile(fs, "/backup")).rejects.toMatchObject({ code: "corruption" });
+    }
+  }
+});
+
+test.each([
+  [{}, null],
+  [{ abstainsThrough: 2 }, { index: 1, term: 3 }],
+  [{ abstainsTo: 40 }, { index: 40, term: 1 }],
+])("P9: term, vote and abstention are kept: %j", async (fields, abstainsUntil) => {
+  const fs = DISK.durableCopy().mount();
+  await changeState(fs, fields);
+  expect((await start(fs)).hardState).toEqual({ currentTerm: 2, votedFor: 3, abstainsUntil });
+});
+
+test("O2: a retried call whose session has expired has no effect, as in d319305", () => {
+  const retries = new Format1Retries(1, 1);
+  const admit = (routerId: number, routerCall: number, routerRetried: boolean): boolean =>
+    retries.admit({ routerId, routerCall, routerPending: 1, routerRetried }, "");
+  expect([admit(7, 1, true), admit(8, 1, false), admit(7, 1, true)]).toEqual([true, true, false]);
+  expect([admit(7, 2, false), admit(7, 1, true)]).toEqual([true, false]);
+});

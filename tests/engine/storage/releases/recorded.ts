@@ -1,0 +1,40 @@
+/** The files that record.ts has packed, on a disk in memory. */
+import { dirname, resolve } from "node:path";
+import { decodeCommand } from "../../../../src/engine/kv/command-codec.ts";
+import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
+import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import type { FileSystem } from "../../../../src/engine/storage/file-system.ts";
+import { openServerStore } from "../../../../src/engine/storage/server-store.ts";
+import type { Recovered } from "../../../../src/engine/storage/store.ts";
+
+/** Use `durableCopy` for a disk to change. */
+export async function recordedDisk(commit: string): Promise<MemoryDisk> {
+  const disk = new MemoryDisk();
+  const fs = disk.mount();
+  const archive = new Bun.Archive(await Bun.file(`${import.meta.dir}/${commit}.tar.gz`).bytes());
+  for (const [name, file] of await archive.files()) {
+    const path = resolve("/", name);
+    await fs.makeDirectory(dirname(path));
+    await fs.writeFile(path, await file.bytes());
+  }
+  disk.crash(() => true);
+  return disk;
+}
+
+/** Starts a server's store, and applies its whole log. */
+export async function replay(
+  fs: FileSystem,
+  stateDir: string,
+  id: number,
+): Promise<Recovered & { readonly machine: KvStateMachine }> {
+  const { store, recovered } = await openServerStore(fs, stateDir, id);
+  await store.close();
+  const machine = new KvStateMachine();
+  if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
+  for (const { index, payload } of recovered.log.entries) {
+    if (index <= machine.appliedIndex) continue;
+    if (payload.kind === "command") machine.apply(index, decodeCommand(payload.command));
+    else machine.skip(index);
+  }
+  return { ...recovered, machine };
+}

@@ -1,0 +1,145 @@
+import { describe, expect, test } from "bun:test";
+import { readLines } from "../../../../src/cli/backup/json-lines.ts";
+import { KvStateLoader } from "../../../../src/engine/kv/kv-state-loader.ts";
+import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
+import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
+import { readBackupFile } from "../../../../src/engine/storage/backup-file.ts";
+import { inspectLog, inspectSnapshot } from "../../../../src/engine/storage/inspection.ts";
+import { isAboutNewerFormat } from "../../../../src/engine/storage/refusal.ts";
+import { eraseServer } from "../../../../src/engine/storage/server-store.ts";
+import { chunksOf } from "../../../../src/engine/storage/snapshot-file.ts";
+import { readIdentities } from "../../../../src/engine/storage/state-file.ts";
+import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
+import { inspectStateDirectory } from "../../../../src/frontend/supervisor/inspection.ts";
+import { recordedDisk, replay } from "./recorded.ts";
+
+const DISKS = { d319305: await recordedDisk("d319305"), "08cada9": await recordedDisk("08cada9") };
+const bytes = (text: string): string => Buffer.from(text).toString("latin1");
+const FIRST_KEYS = {
+  greeting: "hello",
+  plain: "second",
+  routed: "second",
+  empty: "",
+  [bytes("schlüssel")]: "second",
+  [bytes("鍵")]: bytes("\0\n😀"),
+};
+
+function keysOf(machine: KvStateMachine): object {
+  const keys: Record<string, string> = {};
+  machine.store.scan(
+    { start: "", end: null },
+    machine.revision,
+    ({ key, value }) => void (keys[key] = value),
+  );
+  return keys;
+}
+
+function put(machine: KvStateMachine, key: string, value: string, requestId: number): string {
+  const ids = { request: { clientId: 1, requestId }, routed: null };
+  return machine.apply(machine.appliedIndex + 1, {
+    kind: "put",
+    key: bytes(key),
+    value: bytes(value),
+    ...ids,
+  }).kind;
+}
+
+function expectRetryIds(machine: KvStateMachine): void {
+  expect(put(machine, "plain", "first", 1)).toBe("repeated");
+  expect(put(machine, "schlüssel", "é😀", 2)).toBe("repeated");
+  expect(put(machine, "schlüssel", "another", 2)).toBe("applied");
+}
+
+describe.each(["d319305", "08cada9"] as const)("the files of %s", (commit) => {
+  const disk = DISKS[commit];
+  const allKeys = { ...FIRST_KEYS, counter: "12", ...(commit === "08cada9" ? { leased: "yes" } : {}) };
+
+  test.each([
+    ["/log-only", [0, 1, 2], FIRST_KEYS, 1],
+    ["/snapshots", [0, 1, 2, 3], allKeys, 3],
+  ])(
+    "O1, O2: %s opens with keys, members and retry ids, alike on all servers",
+    async (path, ids, keys, kinds) => {
+      const fs = disk.durableCopy().mount();
+      expect((await readIdentities(fs, path)).map(({ serverId }) => serverId)).toEqual([...ids]);
+      const servers = await Promise.all(ids.map((id) => replay(fs, path, id)));
+      expect(new Set(servers.map(({ snapshot }) => snapshot?.info.position.index)).size).toBe(kinds);
+      for (const { machine, log, snapshot, identity } of servers) {
+        expect(keysOf(machine)).toEqual(keys);
+        expectRetryIds(machine);
+        const logged = log.entries.flatMap(({ payload }) =>
+          payload.kind === "configuration" ? [payload.configuration] : [],
+        );
+        const members = logged.at(-1) ?? snapshot?.configuration ?? identity.members;
+        expect(members).toMatchObject(ids.map((id) => ({ id, voter: true })));
+        expect<unknown>(log.entries).toEqual(servers[0]?.log.entries.slice(log.base.index));
+      }
+      expect(new Set(servers.map(({ machine }) => [...machine.freeze().sections()].join())).size).toBe(1);
+    },
+  );
+
+  test("O2: an uncommitted entry stays in the log, where a leader can replace it", async () => {
+    const fs = disk.durableCopy().mount();
+    const [leader, follower] = [await replay(fs, "/uncommitted", 0), await replay(fs, "/uncommitted", 1)];
+    expect(leader.machine.get("greeting")).toBe("never committed");
+    expect(leader.log.entries.at(-1)?.index).toBe(follower.machine.appliedIndex + 1);
+    expect(leader.snapshot?.info.position.index).toBe(follower.machine.appliedIndex);
+  });
+
+  test("O1: backups and exports open", async () => {
+    const fs = disk.durableCopy().mount();
+    for (const path of commit === "08cada9" ? ["/backup", "/etcdctl-backup"] : ["/backup"]) {
+      const machine = new KvStateMachine();
+      machine.restore((await readBackupFile(fs, path)).state);
+      expect(machine.digest()).toBe((await replay(fs, "/snapshots", 0)).machine.digest());
+      expectRetryIds(machine);
+    }
+    const lines = (await Array.fromAsync(readLines(chunksOf(fs, "/export")))).flat();
+    expect(Object.fromEntries(lines.map(({ key, value }) => [key, value]))).toEqual(allKeys);
+  });
+
+  test("an inspection finds no damage, and only reads", async () => {
+    const fs = disk
+      .durableCopy()
+      .mount(({ name }) => (/read|list/i.test(name) ? null : { kind: "die", when: "before" }));
+    const { sound, cluster, servers } = await inspectStateDirectory(fs, "/snapshots", new Set());
+    expect([sound, cluster?.members]).toEqual([true, initialConfiguration([0, 1, 2, 3])]);
+    expect(servers[1]?.files.map(({ content }) => content?.kind)).toEqual(["state", "snapshot", "log"]);
+    const { entries, damage } = await inspectLog(fs, servers[1]?.files[2]?.path ?? "");
+    expect([entries.length, damage]).toEqual([commit === "d319305" ? 27 : 32, null]);
+  });
+
+  test("a new cluster erases them", async () => {
+    const fs = disk.durableCopy().mount();
+    await eraseServer(fs, "/snapshots", 1);
+    expect(await fs.listDirectory("/snapshots/server_1")).toBeNull();
+  });
+});
+
+test("O1: 08cada9 keeps its history, leases and users", async () => {
+  const { store, auth } = (await replay(DISKS["08cada9"].durableCopy().mount(), "/snapshots", 1)).machine;
+  expect(store.at("deleted", store.revision - 1)?.value).toBe("soon");
+  expect(store.at("counter", store.get("counter")?.createRevision ?? 0)?.value).toBe("1");
+  expect(store.leases.get(store.get("leased")?.lease ?? 0n)?.ttlSeconds).toBe(3600);
+  expect(auth.users.get("alice")?.roles).toEqual(["readers"]);
+});
+
+test("the keys of d319305 have revision 1, which stays readable after writes and a snapshot", async () => {
+  const { machine } = await replay(DISKS.d319305.durableCopy().mount(), "/snapshots", 0);
+  put(machine, "counter", "13", 9);
+  const loader = new KvStateLoader(machine.appliedIndex);
+  for (const section of machine.freeze().sections()) expect(loader.add(section)).toBeNull();
+  const store = loader.finish()?.store;
+  expect(store?.at("counter", 1)).toMatchObject({ value: "12", modRevision: 1, version: 1 });
+  expect(store?.get("counter")).toMatchObject({ value: "13", createRevision: 1, modRevision: 2, version: 2 });
+});
+
+test("O4: a log, a backup and an export of a newer format are refused as newer", async () => {
+  const fs = DISKS["08cada9"].durableCopy().mount();
+  await fs.writeFile("/newer", Buffer.concat([encodeTextRecord('{"format":99}'), Buffer.alloc(5000)]));
+  for (const inspect of [inspectLog, inspectSnapshot]) {
+    expect((await inspect(fs, "/newer")).damage ?? "").toSatisfy(isAboutNewerFormat);
+  }
+  await fs.writeFile("/newer", Buffer.from('{"format":2}\n'));
+  await expect(Array.fromAsync(readLines(chunksOf(fs, "/newer")))).rejects.toThrow("A newer raftkv");
+});

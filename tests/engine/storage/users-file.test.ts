@@ -1,0 +1,78 @@
+import { expect, test } from "bun:test";
+import type { AuthState } from "../../../src/engine/kv/auth/auth-state.ts";
+import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
+import { latestUsers, savedUsers, saveUsers } from "../../../src/engine/storage/users-file.ts";
+import { authCommand } from "../kv/auth/auth-arbitrary.ts";
+import { machineAfter } from "../kv/machines.ts";
+
+/** Returns the users and roles after so many changes. */
+function usersAfter(changes: number): AuthState {
+  const roles = [..."\xffabcd"].slice(0, changes);
+  return machineAfter(roles.map((role) => authCommand({ kind: "addRole", role }))).auth;
+}
+
+const server = (serverId: number, clusterId = "new") => ({ clusterId, serverId });
+
+test("the next cluster gets the latest users and roles, whichever server has saved them", async () => {
+  const fs = new MemoryDisk().mount();
+  expect((await latestUsers(fs, "/missing")).isInitial).toBe(true);
+  await fs.makeDirectory("/state");
+  await saveUsers(fs, "/state", server(0), usersAfter(1));
+  await saveUsers(fs, "/state", server(1), usersAfter(3));
+  await saveUsers(fs, "/state", server(12, "old"), usersAfter(2));
+  expect((await latestUsers(fs, "/state")).digest()).toBe(usersAfter(3).digest());
+});
+
+test("a server does not use what it has saved in another cluster", async () => {
+  const fs = new MemoryDisk().mount();
+  await fs.makeDirectory("/state");
+  await saveUsers(fs, "/state", server(0, "old"), usersAfter(3));
+  expect((await savedUsers(fs, "/state", server(0))).isInitial).toBe(true);
+  expect((await savedUsers(fs, "/state", server(0, "old"))).digest()).toBe(usersAfter(3).digest());
+});
+
+test("a new server begins with what the others in its directory have saved in the same cluster", async () => {
+  const fs = new MemoryDisk().mount();
+  await fs.makeDirectory("/state");
+  await saveUsers(fs, "/state", server(0), usersAfter(2));
+  await saveUsers(fs, "/state", server(1, "old"), usersAfter(3));
+  expect((await savedUsers(fs, "/state", server(2))).digest()).toBe(usersAfter(2).digest());
+  expect((await savedUsers(fs, "/state", server(1))).digest()).toBe(usersAfter(2).digest());
+});
+
+test("a damaged file is named, and never used", async () => {
+  const fs = new MemoryDisk().mount();
+  await fs.makeDirectory("/state");
+  await saveUsers(fs, "/state", server(0), usersAfter(2));
+  const path = "/state/users_0.jsonl";
+  const bytes = Buffer.from((await fs.readFile(path)) ?? []);
+  for (const damaged of [Buffer.of(), bytes.subarray(0, -2), Buffer.from(`${bytes}`.replace('"a"', '"b"'))]) {
+    await fs.writeFile(path, damaged);
+    const damage = { code: "corruption", message: expect.stringContaining(`${path} is damaged`) };
+    await expect(latestUsers(fs, "/state")).rejects.toMatchObject(damage);
+    await expect(savedUsers(fs, "/state", server(0))).rejects.toMatchObject(damage);
+  }
+});
+
+test("a server uses its own file even if another one is later, and files with other names do not count", async () => {
+  const fs = new MemoryDisk().mount();
+  await fs.makeDirectory("/state");
+  await fs.writeFile("/state/users_2.jsonl.tmp", Buffer.of());
+  for (const id of [0, 1]) await saveUsers(fs, "/state", server(id), usersAfter(id + 1));
+  expect((await savedUsers(fs, "/state", server(0))).roles.size).toBe(1);
+  expect((await latestUsers(fs, "/state")).roles.size).toBe(2);
+});
+
+test("of two files with the same revision, the first one counts", async () => {
+  const fs = new MemoryDisk().mount();
+  await fs.makeDirectory("/state");
+  for (const [id, role] of ["first", "second"].entries()) {
+    await saveUsers(
+      fs,
+      "/state",
+      server(id, role),
+      machineAfter([authCommand({ kind: "addRole", role })]).auth,
+    );
+  }
+  expect([...(await latestUsers(fs, "/state")).roles.keys()]).toEqual(["first"]);
+});

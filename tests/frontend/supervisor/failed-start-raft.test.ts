@@ -1,0 +1,131 @@
+/** What is left of the old cluster when StartRaft fails. */
+import { expect, setDefaultTimeout, test } from "bun:test";
+import { join } from "node:path";
+import { RaftKvError } from "../../../src/base/errors.ts";
+import { readClusterRecord } from "../../../src/frontend/supervisor/cluster-record.ts";
+import type { Supervisor } from "../../../src/frontend/supervisor/supervisor.ts";
+import { OsFileSystem } from "../../../src/engine/storage/os-file-system.ts";
+import { CAN_MOUNT, SmallDisk } from "../../cluster/small-disk.ts";
+import { waitFor } from "../../cluster/waiting.ts";
+import { patiently, Supervised } from "./supervised.ts";
+
+setDefaultTimeout(300_000);
+
+type Failure = "writeFile" | "rename" | "afterRename" | "removeFile";
+
+/** The machine's file system, in which one kind of operation can fail. */
+class FailingDisk extends OsFileSystem {
+  failing: Failure | null = null;
+
+  override async writeFile(path: string, data: Uint8Array): Promise<void> {
+    this.#check("writeFile");
+    return super.writeFile(path, data);
+  }
+
+  override async rename(from: string, to: string): Promise<void> {
+    this.#check("rename");
+    await super.rename(from, to);
+    // Once: the disk recovers.
+    if (this.failing !== "afterRename") return;
+    this.failing = null;
+    throw new RaftKvError("io", "the disk fails");
+  }
+
+  override async removeFile(path: string): Promise<void> {
+    this.#check("removeFile");
+    return super.removeFile(path);
+  }
+
+  #check(operation: Failure): void {
+    if (this.failing === operation) throw new RaftKvError("diskFull", "no space left on the disk");
+  }
+}
+
+async function clusterOfTwo(supervised: Supervised, disk: FailingDisk): Promise<Supervisor> {
+  const supervisor = await supervised.supervisor({}, disk);
+  await supervisor.startRaft(2);
+  return supervisor;
+}
+
+test("P6: StartRaft on a full disk fails before any server is stopped", async () => {
+  await using supervised = await Supervised.create();
+  const disk = new FailingDisk();
+  const supervisor = await clusterOfTwo(supervised, disk);
+  const [before, files] = [await supervised.pids(), await supervised.files()];
+  disk.failing = "writeFile";
+  await expect(supervisor.startRaft(3)).rejects.toMatchObject({
+    code: "diskFull",
+    message: "no space left on the disk",
+  });
+  expect(await supervised.pids()).toEqual(before);
+  expect(await supervised.files()).toEqual(files);
+  expect(supervised.cluster?.members).toHaveLength(2);
+  expect(supervised.states.at(-1)).toEqual(supervised.cluster);
+});
+
+test("P6: StartRaft that fails after the old servers were stopped starts them again", async () => {
+  await using supervised = await Supervised.create();
+  const disk = new FailingDisk();
+  const supervisor = await clusterOfTwo(supervised, disk);
+  const { cluster } = supervised;
+  disk.failing = "rename";
+  await expect(supervisor.startRaft(3)).rejects.toMatchObject({
+    code: "diskFull",
+    message: "no space left on the disk",
+  });
+  expect(supervised.cluster).toEqual(cluster);
+  await waitFor("the old servers", async () => (await supervised.pids()).size === 2);
+  for (const id of [0, 1]) await supervisor.startServer(id, patiently());
+  expect([...(await supervised.pids()).keys()]).toEqual([0, 1]);
+});
+
+test("StartRaft that cannot read the users and roles erases nothing", async () => {
+  await using supervised = await Supervised.create();
+  const supervisor = await clusterOfTwo(supervised, new FailingDisk());
+  const { cluster } = supervised;
+  await Bun.write(join(supervised.stateDirectory, "users_1.jsonl"), "?");
+  await expect(supervisor.startRaft(3)).rejects.toMatchObject({ code: "corruption" });
+  expect(supervised.cluster).toEqual(cluster);
+  for (const id of [0, 1]) await supervisor.startServer(id, patiently());
+});
+
+test("StartRaft that fails just after it has replaced the record restores the old one", async () => {
+  await using supervised = await Supervised.create();
+  const disk = new FailingDisk();
+  const supervisor = await clusterOfTwo(supervised, disk);
+  const record = await readClusterRecord(disk, supervised.stateDirectory);
+  disk.failing = "afterRename";
+  await expect(supervisor.startRaft(3)).rejects.toMatchObject({ code: "io" });
+  expect(await readClusterRecord(disk, supervised.stateDirectory)).toEqual(record);
+});
+
+test("P6: StartRaft that fails after it began to erase the old files says that the old cluster is gone", async () => {
+  await using supervised = await Supervised.create();
+  const disk = new FailingDisk();
+  const supervisor = await clusterOfTwo(supervised, disk);
+  disk.failing = "removeFile";
+  await expect(supervisor.startRaft(3)).rejects.toMatchObject({
+    code: "noCluster",
+    message: "no space left on the disk; the old cluster was erased before: call StartRaft again",
+  });
+  expect(supervised.cluster).toBeNull();
+  expect((await supervised.pids()).size).toBe(0);
+});
+
+test.skipIf(!CAN_MOUNT)("P6: a real disk that is full keeps its cluster (needs root on Linux)", async () => {
+  const supervised = await Supervised.create();
+  const disk = await SmallDisk.create(supervised.stateDirectory, 1);
+  try {
+    const supervisor = await supervised.supervisor();
+    await supervisor.startRaft(2);
+    const before = await supervised.pids();
+    disk.fill();
+    await expect(supervisor.startRaft(3)).rejects.toMatchObject({ code: "diskFull" });
+    expect(await supervised.pids()).toEqual(before);
+    await disk.free();
+    await supervisor.startRaft(3);
+    expect((await supervised.pids()).size).toBe(3);
+  } finally {
+    await supervised.close(() => disk.unmount());
+  }
+});

@@ -1,0 +1,47 @@
+import { expect, test } from "bun:test";
+import type { Cluster } from "../../../src/frontend/cluster.ts";
+import { createLogger } from "../../../src/base/observability/logger.ts";
+import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
+import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
+import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
+import { encodeStateFile } from "../../../src/engine/storage/state-file.ts";
+import type { Identity } from "../../../src/engine/storage/store.ts";
+import { findUnrecordedCluster } from "../../../src/frontend/supervisor/lost-record.ts";
+
+/** Returns the cluster that is found by the state files of these servers. */
+async function findAmong(...identities: readonly Identity[]): Promise<Cluster | null> {
+  const fs = new MemoryDisk().mount();
+  await fs.makeDirectory("/state");
+  for (const identity of identities) {
+    const state = { identity, hardState: INITIAL_HARD_STATE, snapshot: null, log: [] };
+    await fs.writeFile(`/state/server_${identity.serverId}.json`, encodeStateFile(state));
+  }
+  return findUnrecordedCluster(fs, "/state", [], createLogger("test"));
+}
+
+test("P7: the members are the servers with state files, and those that these name", async () => {
+  const moved = { id: 2, address: "10.0.0.3:9003", voter: true };
+  const cluster = await findAmong(
+    { clusterId: "c", serverId: 0, members: initialConfiguration([0, 1]) },
+    { clusterId: "c", serverId: 1, members: [...initialConfiguration([0, 1]), moved], membersFrom: 5 },
+    { clusterId: "c", serverId: 7, members: [] },
+  );
+  const [first, second, last] = initialConfiguration([0, 1, 7]);
+  expect(cluster).toEqual({ clusterId: "c", members: [first, second, moved, last] as Cluster["members"] });
+});
+
+test("P10: state files of different clusters are refused", async () => {
+  const members = initialConfiguration([0, 1]);
+  const finding = findAmong(
+    { clusterId: "c", serverId: 0, members },
+    { clusterId: "d", serverId: 1, members },
+  );
+  await expect(finding).rejects.toMatchObject({
+    code: "failedPrecondition",
+    message: expect.stringMatching(/server_<i>\.json files belong to different clusters: [^\n]+$/),
+  });
+});
+
+test("an empty directory holds no cluster", async () => {
+  expect(await findAmong()).toBeNull();
+});

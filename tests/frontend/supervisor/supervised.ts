@@ -1,0 +1,161 @@
+import { mkdtemp, readdir, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import type { Cluster } from "../../../src/frontend/cluster.ts";
+import { deadlineIn, type Deadline } from "../../../src/base/deadline.ts";
+import { parseConfig, type Config } from "../../../src/base/config/config.ts";
+import { CurrentCluster } from "../../../src/frontend/current-cluster.ts";
+import { frontEndService } from "../../../src/frontend/frontend-service.ts";
+import { Membership } from "../../../src/frontend/membership.ts";
+import { Router } from "../../../src/frontend/router.ts";
+import { createLogger } from "../../../src/base/observability/logger.ts";
+import type { FileSystem } from "../../../src/engine/storage/file-system.ts";
+import { OsFileSystem } from "../../../src/engine/storage/os-file-system.ts";
+import { ProcessTable } from "../../../src/frontend/supervisor/process-table.ts";
+import { Supervisor, type SupervisorTimings } from "../../../src/frontend/supervisor/supervisor.ts";
+import { anonymousCall } from "../../api/call-context.ts";
+import { freePorts } from "../../cluster/free-ports.ts";
+import type { FakePlan } from "./fake-server.ts";
+
+/** Starts a fake server. */
+export const FAKE_COMMAND = [process.execPath, join(import.meta.dir, "fake-server.ts")] as const;
+
+/** Long enough to start processes on a busy machine. */
+const PATIENT_MS = 40_000;
+
+export function patiently(): Deadline {
+  return deadlineIn(PATIENT_MS);
+}
+
+/** A state directory for fake servers, and the parts of a frontend that a supervisor works with. */
+export class Supervised implements AsyncDisposable {
+  readonly root: string;
+  readonly stateDirectory: string;
+  readonly basePort: number;
+  readonly processes: ProcessTable;
+  /** What the supervisors have reported, in order. */
+  readonly states: (Cluster | "changing" | null)[] = [];
+  readonly membership: Membership;
+  readonly #config: Config;
+  readonly #current: CurrentCluster;
+  #supervisor: Supervisor | null = null;
+
+  private constructor(root: string, basePort: number) {
+    this.root = root;
+    this.stateDirectory = join(root, "raft_state");
+    this.basePort = basePort;
+    this.processes = new ProcessTable(this.stateDirectory);
+    this.#config = parseConfig(
+      `[Global]
+base_address = 127.0.0.1
+[Servers]
+base_port = ${basePort}
+base_source_port = 7001
+max_workers = 10
+persistent_state_path = ${this.stateDirectory}
+active = 0,1,2
+`,
+      "config.ini",
+    );
+    this.#current = new CurrentCluster({ onMembers: (cluster) => this.#supervisor?.follow(cluster) });
+    this.membership = new Membership(this.#current);
+  }
+
+  static async create(): Promise<Supervised> {
+    const root = await mkdtemp(join(tmpdir(), "raftkv-supervised-"));
+    const supervised = new Supervised(root, await freePorts(4));
+    supervised.plan({});
+    return supervised;
+  }
+
+  /** Sets how servers behave that are started from now on. */
+  plan(plan: Omit<FakePlan, "basePort">): void {
+    process.env["FAKE_SERVER"] = JSON.stringify({ ...plan, basePort: this.basePort });
+  }
+
+  /** The cluster that calls are routed to. */
+  get cluster(): Cluster | null {
+    return this.#current.connection?.cluster ?? null;
+  }
+
+  /** Returns the supervisor of the next frontend. The previous frontend has died, so that its lock is free. */
+  async supervisor(
+    timings: Partial<SupervisorTimings> = {},
+    fs: FileSystem = new OsFileSystem(),
+  ): Promise<Supervisor> {
+    await this.#supervisor?.release();
+    this.#current.set(null);
+    this.#supervisor = new Supervisor({
+      config: this.#config,
+      fs,
+      command: FAKE_COMMAND,
+      logger: createLogger("test"),
+      onCluster: (cluster) => {
+        this.states.push(cluster);
+        this.#current.set(cluster);
+      },
+      timings: { startRaftMs: PATIENT_MS, ...timings },
+    });
+    return this.#supervisor;
+  }
+
+  /** Calls StartServer of the frontend. Returns its error; "" after success. */
+  async startServer(id: number): Promise<string> {
+    if (this.#supervisor === null) throw new Error("there is no supervisor");
+    const current = this.#current;
+    const service = frontEndService({
+      current,
+      router: new Router({ current, limits: this.#config.limits, requestTimeoutMs: PATIENT_MS }),
+      membership: this.membership,
+      servers: this.#supervisor,
+      version: "test",
+      authorizeStart: async () => {},
+      savedRightsOf: () => Promise.reject(new Error("unexpected call")),
+    });
+    return (await service.StartServer({ arg: id }, anonymousCall(PATIENT_MS))).error ?? "";
+  }
+
+  /** Lets held servers serve. */
+  async letGo(): Promise<void> {
+    await writeFile(join(this.stateDirectory, "go"), "");
+  }
+
+  /** Returns the pids of all running servers, by id. */
+  async pids(): Promise<ReadonlyMap<number, readonly number[]>> {
+    const byId = Map.groupBy(await this.processes.find(), ({ id }) => id);
+    return new Map(Array.from(byId, ([id, found]) => [id, found.map(({ pid }) => pid)]));
+  }
+
+  async ids(): Promise<readonly number[]> {
+    return [...(await this.pids()).keys()];
+  }
+
+  /** Returns the pid of server `id`, which must have exactly one process. */
+  async pid(id: number): Promise<number> {
+    const [pid, ...more] = (await this.pids()).get(id) ?? [];
+    if (pid === undefined || more.length > 0) throw new Error(`server ${id} has not exactly one process`);
+    return pid;
+  }
+
+  /** Kills server `id` and waits until its process is gone. */
+  async kill(id: number): Promise<void> {
+    await this.processes.end({ id, pid: await this.pid(id) }, 0);
+  }
+
+  async files(): Promise<readonly string[]> {
+    return (await readdir(this.stateDirectory)).toSorted();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  /** Ends all servers and removes the directory. Calls `beforeRemoval` when nothing uses the directory any more. */
+  async close(beforeRemoval: () => void = () => {}): Promise<void> {
+    this.#current.set(null);
+    await this.processes.endAll(0);
+    await this.#supervisor?.release();
+    beforeRemoval();
+    await rm(this.root, { recursive: true, force: true });
+  }
+}

@@ -1,0 +1,91 @@
+/** Servers and clients for tests of src/net/grpc. `closeAll` ends what a test has started. */
+import type { CallEnd, CallOptions } from "../../../src/net/grpc/client-call.ts";
+import { GrpcClient, type GrpcClientOptions } from "../../../src/net/grpc/client.ts";
+import { frameMessage } from "../../../src/net/grpc/message.ts";
+import type { Method } from "../../../src/net/grpc/server-call.ts";
+import { GrpcServer, type GrpcServerOptions } from "../../../src/net/grpc/server.ts";
+import { streaming } from "../../../src/net/grpc/streaming-method.ts";
+import { listenTcp } from "../../../src/net/grpc/tcp-socket.ts";
+import { callUnary } from "../../../src/net/grpc/unary-call.ts";
+import { unary } from "../../../src/net/grpc/unary-method.ts";
+
+const MAX_MESSAGE_BYTES = 4 * 1024 * 1024;
+
+export const ECHO = "/test.Service/Echo";
+export const CHAT = "/test.Service/Chat";
+
+const closers: (() => unknown)[] = [];
+
+export function onCleanUp(close: () => unknown): void {
+  closers.push(close);
+}
+
+export async function closeAll(): Promise<void> {
+  for (const close of closers.splice(0).toReversed()) await close();
+}
+
+/** Answers with the request. */
+const echo: Method = unary((request, call) => {
+  call.send(frameMessage(request));
+  call.end();
+});
+
+/** Answers each message with itself. */
+const chat: Method = streaming(async (stream) => {
+  for await (const message of stream) await stream.send(frameMessage(message));
+});
+
+export interface TestServer {
+  readonly server: GrpcServer;
+  readonly port: number;
+}
+
+/** Returns the options of a server with `echo`, `chat` and the given methods. */
+export function serverOptions(methods: Readonly<Record<string, Method>> = {}): GrpcServerOptions {
+  return {
+    methods: new Map(Object.entries({ [ECHO]: echo, [CHAT]: chat, ...methods })),
+    http: () => new Response("not gRPC"),
+    maxMessageBytes: MAX_MESSAGE_BYTES,
+  };
+}
+
+/** Starts a server with `echo`, `chat` and the given methods. */
+export async function startServer(
+  methods: Readonly<Record<string, Method>> = {},
+  options: Partial<GrpcServerOptions> = {},
+): Promise<TestServer> {
+  const server = new GrpcServer({ ...serverOptions(methods), ...options });
+  const listener = listenTcp("127.0.0.1", 0, (socket) => server.serve(socket));
+  // Also closes the connections.
+  onCleanUp(() => listener.stop(true));
+  return { server, port: listener.port };
+}
+
+export function newClient(port: number, options: Partial<GrpcClientOptions> = {}): GrpcClient {
+  const client = new GrpcClient(`127.0.0.1:${port}`, { maxMessageBytes: MAX_MESSAGE_BYTES, ...options });
+  onCleanUp(() => client.close());
+  return client;
+}
+
+export interface Answer extends CallEnd {
+  /** null: the call failed. */
+  readonly message: string | null;
+}
+
+/** Makes a unary call. Resolves also if it fails. */
+export function call(
+  client: GrpcClient,
+  path: string,
+  request: string | Uint8Array = "",
+  options: Partial<CallOptions> = {},
+): Promise<Answer> {
+  return new Promise((resolve) => {
+    callUnary(
+      client,
+      path,
+      frameMessage(Buffer.from(request)),
+      { timeoutMs: 20_000, ...options },
+      (answer, end) => resolve({ ...end, message: answer?.toString("latin1") ?? null }),
+    );
+  });
+}

@@ -1,0 +1,98 @@
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
+import type { PeerReply } from "../../src/engine/node/peer-message.ts";
+import type { Configuration } from "../../src/engine/raft/configuration.ts";
+import { PeerTransport } from "../../src/net/peer-transport.ts";
+import { RpcServer } from "../../src/api/rpc-server.ts";
+import { freePorts } from "../cluster/free-ports.ts";
+import { FakeMember } from "../server/fake-member.ts";
+
+let port: number;
+/** Server 1 at its first and at its second address. */
+let before: FakeMember;
+let after: FakeMember;
+let transport: PeerTransport;
+
+beforeEach(async () => {
+  port = await freePorts(2);
+  before = await FakeMember.start(port, { id: 1 });
+  after = await FakeMember.start(port + 1, { id: 1 });
+  before.readIndex = 4;
+  after.readIndex = 5;
+  transport = transportFor(10_000);
+});
+
+afterEach(async () => {
+  transport.close();
+  await Promise.all([before.close(), after.close()]);
+});
+
+function transportFor(electionTimeoutMs: number): PeerTransport {
+  return new PeerTransport(
+    "c",
+    ({ address }) => (address === "" ? `127.0.0.1:${port}` : address),
+    electionTimeoutMs,
+  );
+}
+
+function at(address: string): Configuration {
+  return [{ id: 1, address, voter: true }];
+}
+
+function ask(to: number): Promise<PeerReply | null> {
+  return new Promise((settle) => {
+    transport.send(to, { kind: "readIndex" }, settle);
+  });
+}
+
+test("requests go to the address in the configuration, and follow its changes", async () => {
+  expect(await ask(1)).toBeNull();
+  transport.setPeers(at(""));
+  expect(await ask(1)).toEqual({ kind: "readIndexReply", readIndex: 4 });
+  transport.setPeers(at(`127.0.0.1:${port + 1}`));
+  expect(await ask(1)).toEqual({ kind: "readIndexReply", readIndex: 5 });
+});
+
+test("M4: nothing is sent to a removed member, and replies to earlier requests still arrive", async () => {
+  transport.setPeers(at(""));
+  await ask(1);
+  before.delayReadIndexMs = 100;
+  const arrived = new Promise<void>((resolve) => (before.onReadIndex = resolve));
+  const sent = ask(1);
+  await arrived;
+  transport.setPeers([]);
+  expect(await sent).toEqual({ kind: "readIndexReply", readIndex: 4 });
+  expect(await ask(1)).toBeNull();
+});
+
+test("E1: the deadline of a request is at least the election timeout", async () => {
+  before.delayReadIndexMs = 700;
+  transport.close();
+  transport = transportFor(300);
+  transport.setPeers(at(""));
+  expect(await ask(1)).toBeNull();
+  transport.close();
+  transport = transportFor(60_000);
+  transport.setPeers(at(""));
+  expect(await ask(1)).toEqual({ kind: "readIndexReply", readIndex: 4 });
+});
+
+test("a peer that refuses the proof of the secret gets a new connection", async () => {
+  const connections = new Set<unknown>();
+  const peer = new RpcServer({
+    guard: {
+      check({ connection }) {
+        connections.add(connection);
+        throw new GrpcError(STATUS.permissionDenied, "the proof is too old");
+      },
+    },
+  });
+  peer.addMethods([["/raft.KeyValueStore/ReadIndex", () => expect.unreachable()]]);
+  await before.close();
+  await peer.listen(["127.0.0.1"], port);
+  transport.setPeers(at(""));
+  await ask(1);
+  await ask(1);
+  await peer.close();
+  expect(connections.size).toBe(2);
+});

@@ -1,8 +1,0 @@
-import { EventEmitter } from "node:events";
-import type { ByteStream } from "../../src/grpc/tcp-socket.ts";
-import type { CallContext } from "../../src/rpc/rpc-server.ts";
-
-/** Returns what a handler knows of a call whose client has not said who it is. */
-export function anonymousCall(remainingMs: number | null = null): CallContext {
-  return { remainingMs, header: () => null, connection: new EventEmitter() as ByteStream };
-}

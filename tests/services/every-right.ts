@@ -1,9 +1,0 @@
-import type { Rights } from "../../src/services/rights.ts";
-
-/** Every caller may do everything. */
-export const EVERY_RIGHT = {
-  check: () => ({ identity: { kind: "anonymous" }, passwordRevision: null }),
-  refusalOf: () => null,
-  latest: async () => {},
-  onChange: () => () => {},
-} as unknown as Rights;

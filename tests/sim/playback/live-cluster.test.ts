@@ -1,0 +1,104 @@
+import { expect, test } from "bun:test";
+import { defined } from "../../../src/base/assert.ts";
+import { Random } from "../../../src/base/random.ts";
+import { LiveCluster } from "../../../src/sim/playback/live-cluster.ts";
+import { Player } from "../../../src/sim/playback/player.ts";
+import { leaderOf, logOf, momentAt, type Moment } from "../../../src/sim/playback/recording.ts";
+import { summaryOf } from "../../../src/sim/playback/summary.ts";
+
+function run(live: LiveCluster, ms = 1000): Moment {
+  live.runUntil(live.recording.end + ms);
+  return momentAt(live.recording, live.recording.end);
+}
+
+function elected() {
+  const live = new LiveCluster(26);
+  const leader = defined(leaderOf(run(live)), "a leader").id;
+  return { live, leader, follower: (leader + 1) % 5 };
+}
+
+function distinctLogs({ recording }: LiveCluster, { servers }: Moment): Set<string> {
+  return new Set(
+    servers.map((server) =>
+      logOf(recording, server)
+        .map(({ text }) => text)
+        .join(" "),
+    ),
+  );
+}
+
+test("a write to a leader without a majority is replaced, and rewinding shows it again", () => {
+  const { live, leader, follower } = elected();
+  live.partition([leader, follower]);
+  live.write(null, "x", "lost");
+  const split = run(live, 50);
+  expect(summaryOf(split)).toBe(`S${leader} leads term 1, but cannot reach a majority.`);
+  run(live);
+  live.write(null, "x", "kept");
+  live.repair();
+  expect(distinctLogs(live, run(live))).toEqual(new Set(["no-op no-op x=kept"]));
+  expect(live.dataAt(3)).toEqual(["x=kept"]);
+  expect(distinctLogs(live, momentAt(live.recording, split.at))).toEqual(new Set(["no-op", "no-op x=lost"]));
+});
+
+test("a write is refused by a follower, by a server that is down, and without a leader", () => {
+  const { live, leader, follower } = elected();
+  expect(live.write(follower, "x", "1")).toBe(`S${follower} is not the leader; S${leader} is.`);
+  for (const id of [0, 1, 2]) live.setRunning(id, false);
+  expect(summaryOf(run(live))).toBe("No leader: no server can reach a majority.");
+  expect(live.write(0, "x", "1")).toBe("S0 is down.");
+  expect(live.write(null, "x", "1")).toStartWith("There is no leader");
+});
+
+test("a follower that missed discarded entries gets the snapshot", () => {
+  const { live, leader, follower } = elected();
+  live.setRunning(follower, false);
+  live.write(null, "x", "1");
+  run(live, 100);
+  live.takeSnapshot(leader);
+  live.repair();
+  expect(run(live).servers[follower]).toMatchObject({ baseIndex: 2, commitIndex: 2 });
+});
+
+test("whatever the user does, the servers agree after a repair, and old history is discarded", () => {
+  const live = new LiveCluster(2);
+  const random = new Random(2);
+  for (let i = 0; i < 500; i += 1) {
+    const id = random.int(0, 4);
+    random.pick<() => unknown>([
+      () => live.write(null, "x", `${i}`),
+      () => live.setRunning(id, random.chance(0.7)),
+      () => live.setLink(id, (id + random.int(1, 4)) % 5, random.chance(0.7)),
+      () => live.timeOut(id),
+      () => live.takeSnapshot(id),
+    ])();
+    run(live, random.int(0, 60));
+  }
+  live.repair();
+  const { servers } = run(live);
+  expect(new Set(servers.flatMap(({ commitIndex, lastIndex }) => [commitIndex, lastIndex])).size).toBe(1);
+  expect(live.recording.start).toBeGreaterThan(0);
+  expect(momentAt(live.recording, live.recording.start).servers).toHaveLength(5);
+});
+
+test("a step runs the cluster to the next message, and a step back returns", () => {
+  const live = new LiveCluster(26);
+  const player = new Player(live.recording, live);
+  const inFlight = (): string[] => momentAt(live.recording, player.at).messages.map(({ text }) => text);
+  player.step();
+  player.advance(10);
+  const requests = inFlight();
+  expect(requests).toContain("request pre-vote, term 1, log ends at 0(0)");
+  player.step();
+  player.advance(10);
+  expect(inFlight()).toContain("pre-vote granted, term 1");
+  player.stepBack();
+  expect(inFlight()).toEqual(requests);
+});
+
+test("a step ends although all servers are down", () => {
+  const live = new LiveCluster(26);
+  for (const id of [0, 1, 2, 3, 4]) live.setRunning(id, false);
+  live.runStep();
+  expect(summaryOf(run(live, 0))).toBe("No server is running.");
+});
