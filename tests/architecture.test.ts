@@ -7,70 +7,34 @@ const SOURCE = join(import.meta.dir, "../src");
 
 const MAX_LINES = 500;
 
-/** What each folder of src/ may import beside itself. A folder that is not here fails the test: give it its place. */
-const MAY_IMPORT: Readonly<Record<string, readonly string[]>> = {
-  base: [],
+/** The layers, lowest first. Each imports only those before it. A folder that is not here fails the test: give it its place. */
+const LAYERS = [
+  "base",
+  "engine/raft",
+  "engine/kv",
+  "engine/storage",
+  "engine/node",
+  "engine/watch",
+  "engine/lease",
+  "net/grpc",
+  "net",
+  "auth",
+  "api",
+  "server",
+  "frontend",
+  "sim",
+  "web",
+  "cli",
+  "release",
+  "main.ts",
+];
+
+/** These layers may import less than their place allows. */
+const ONLY_IMPORTS: Readonly<Record<string, readonly string[]>> = {
+  "engine/kv": ["base"],
   // A library: it knows nothing of RaftKV.
-  grpc: ["base"],
-  observability: ["base"],
-  config: ["base", "observability"],
-  raft: ["base"],
-  kv: ["base"],
-  storage: ["base", "raft", "kv"],
-  node: ["base", "raft", "kv", "storage"],
-  // The driver says what a transport is; rpc/ is the one over gRPC.
-  rpc: ["base", "grpc", "raft", "kv", "node"],
-  // The pages. All of it but pages.ts runs in a browser.
-  web: ["base", "raft", "kv", "scenario", "playback", "rpc"],
-  // What clients can call.
-  services: ["base", "observability", "grpc", "config", "raft", "kv", "storage", "node", "rpc"],
-  server: ["base", "observability", "config", "raft", "kv", "storage", "node", "rpc", "services"],
-  // How a process outside a cluster finds its servers and talks to them.
-  client: ["base", "observability", "grpc", "raft", "rpc"],
-  supervisor: ["base", "observability", "config", "raft", "kv", "storage", "rpc", "client"],
-  // frontend.ts starts the supervisor; nothing else in frontend/ knows how servers are started.
-  frontend: [
-    "base",
-    "observability",
-    "config",
-    "grpc",
-    "raft",
-    "kv",
-    "storage",
-    "rpc",
-    "web",
-    "services",
-    "client",
-    "supervisor",
-  ],
-  // Data out of a running cluster and into another: export, import, snapshots.
-  backup: ["base", "raft", "kv", "storage", "rpc", "client", "supervisor"],
-  sim: ["base", "raft", "kv", "storage", "node"],
-  // Of sim/ it uses only the invariants of a single server.
-  scenario: ["base", "raft", "sim"],
-  playback: ["base", "raft", "kv", "node", "sim", "scenario"],
-  bench: ["base", "kv", "rpc", "client"],
-  cli: [
-    "base",
-    "observability",
-    "config",
-    "raft",
-    "kv",
-    "storage",
-    "rpc",
-    "services",
-    "client",
-    "server",
-    "supervisor",
-    "frontend",
-    "backup",
-    "sim",
-    "playback",
-    "web",
-    "bench",
-  ],
-  release: [],
-  "main.ts": ["base", "observability", "cli"],
+  "net/grpc": ["base"],
+  frontend: LAYERS.slice(0, LAYERS.indexOf("server")),
 };
 
 /** In the core the same inputs give the same outputs: no clock, no random numbers, no I/O, no asynchronous calls. */
@@ -79,8 +43,8 @@ const IMPURE =
 
 /** The modules from outside that the core may use. */
 const PURE_MODULES: Readonly<Record<string, readonly string[]>> = {
-  raft: [],
-  kv: ["node:crypto", "node:zlib"],
+  "engine/raft": [],
+  "engine/kv": ["node:crypto", "node:zlib"],
 };
 
 /** Everything that reads the time or random numbers. Code without it can be simulated. */
@@ -90,24 +54,22 @@ const TIME_OR_CHANCE =
 /** The edges: these files and folders may read a clock or a random number, or set a timer. */
 const EDGES: Readonly<Record<string, string>> = {
   "server/system.ts": "the clock, timers and random numbers of a real server",
-  "storage/os-file-system.ts": "real files",
-  "rpc/": "deadlines of calls",
-  "grpc/": "deadlines of calls, sockets",
+  "engine/storage/os-file-system.ts": "real files",
+  "net/": "deadlines of calls, sockets",
+  "auth/cluster-secret.ts": "draws the secret",
+  "api/rpc-server.ts": "ends the process after a bug",
   "base/self-command.ts": "the path of this executable",
-  "client/": "deadlines of calls",
-  "supervisor/": "real processes, names of clusters",
-  "frontend/": "routes within the caller's deadline, names calls",
-  "bench/": "measures time",
-  "backup/": "deadlines of calls, names of new files and clusters",
+  "base/deadline.ts": "deadlines of calls",
+  "frontend/": "real processes, deadlines and names of calls",
   "sim/campaign/": "progress and speed of a campaign, worker processes",
   "web/": "polling, animations",
   "cli/": "progress",
-  "observability/": "log lines tell the time",
+  "base/observability/": "log lines tell the time",
   "main.ts": "the process and its signals",
 };
 
 /** These run in virtual time, so that one seed decides everything. */
-const SIMULATED: ReadonlySet<string> = new Set(["base", "raft", "kv", "storage", "node", "sim"]);
+const SIMULATED = /^(base|engine|sim)\/(?!observability|scenario|playback)/;
 
 /** The machine, which is not the same everywhere: what runs in virtual time reaches it through its edges. */
 const MACHINE =
@@ -145,7 +107,7 @@ function readModules(): readonly Module[] {
 }
 
 function layerOf(path: string): string {
-  return path.split("/", 1)[0] ?? path;
+  return LAYERS.find((layer) => `${path}/`.startsWith(`${layer}/`)) ?? path;
 }
 
 /** The layer that a relative import reaches, or null for what lies outside src/. */
@@ -166,13 +128,14 @@ function isEdge(path: string): boolean {
 
 const modules = readModules();
 
-test("imports go one way: base <- raft, kv <- storage <- node <- server, frontend <- cli", () => {
+test("imports go downwards", () => {
   const wrong = modules.flatMap((module) =>
     module.imports.flatMap((specifier) => {
       const target = targetLayer(module, specifier);
-      const allowed =
-        target === null || target === module.layer || MAY_IMPORT[module.layer]?.includes(target);
-      return allowed === true ? [] : [`${module.path} imports ${specifier}`];
+      const below = ONLY_IMPORTS[module.layer] ?? LAYERS.slice(0, LAYERS.indexOf(module.layer));
+      return target === null || target === module.layer || below.includes(target)
+        ? []
+        : [`${module.path} imports ${specifier}`];
     }),
   );
   expect(wrong).toEqual([]);
@@ -183,20 +146,12 @@ test("src/README.md lists every folder, each after the folders that it imports",
     readFileSync(join(SOURCE, "README.md"), "utf8").matchAll(/^([a-z]+)\/ {2,}/gm),
     ([, name]) => name,
   );
-  const folders = Object.keys(MAY_IMPORT).filter((name) => !name.includes("."));
-  expect(listed.toSorted()).toEqual(folders.toSorted());
-  const early = folders.flatMap((folder) =>
-    (MAY_IMPORT[folder] ?? [])
-      .filter((imported) => listed.indexOf(imported) > listed.indexOf(folder))
-      .map((imported) => `${folder}/ comes before ${imported}/`),
-  );
-  expect(early).toEqual([]);
+  const folders = LAYERS.filter((name) => !name.includes(".")).map((name) => name.split("/")[0]);
+  expect(listed).toEqual([...new Set(folders)]);
 });
 
 test("every folder of src/ has its place among the layers", () => {
-  const unknown = new Set(
-    modules.map(({ layer }) => layer).filter((layer) => !Object.hasOwn(MAY_IMPORT, layer)),
-  );
+  const unknown = new Set(modules.map(({ layer }) => layer).filter((layer) => !LAYERS.includes(layer)));
   expect([...unknown]).toEqual([]);
 });
 
@@ -234,7 +189,7 @@ test("only the edges read a clock or a random number, or set a timer", () => {
 });
 
 test("what runs in virtual time reaches the machine only through its edges", () => {
-  const simulated = modules.filter(({ path, layer }) => SIMULATED.has(layer) && !isEdge(path));
+  const simulated = modules.filter(({ path }) => SIMULATED.test(path) && !isEdge(path));
   const reached = simulated.flatMap(({ path, text }) => {
     const found = MACHINE.exec(codeOf(text))?.[0];
     return found === undefined ? [] : [`${path} uses ${found}`];

@@ -18,6 +18,7 @@ import type { Metadata } from "../net/grpc/metadata.ts";
 import type { ServerCall } from "../net/grpc/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
+import { NO_CREDENTIALS, type Credentials } from "../net/credentials.ts";
 import { isProven, proofFor } from "./cluster-secret.ts";
 import { connectsWithTls } from "../net/tls.ts";
 
@@ -28,12 +29,6 @@ export type Identity =
   | { readonly kind: "user"; readonly name: ByteString }
   /** A process of the cluster, or somebody who can read its secret file. It may do everything. */
   | { readonly kind: "server" };
-
-/** Returns the metadata with which an address is called for a client. */
-export type Credentials = (address: string) => Metadata;
-
-/** Of a client without any rights. */
-export const NO_CREDENTIALS: Credentials = () => NOTHING;
 
 let own: Credentials = NO_CREDENTIALS;
 

@@ -14,6 +14,7 @@ import { checkReach, configure } from "./shared/configuration.ts";
 import { DEFAULT_ADDRESS, INSECURE, SHARED_SECRET, TLS_OPTIONS } from "./shared/options.ts";
 import { UsageError, type Output, type Service } from "./shared/result.ts";
 import { filePath, serverList } from "./shared/values.ts";
+import { pageResponse } from "../web/pages.ts";
 import { VERSION } from "./version.ts";
 
 /** The command without a name. */
@@ -76,7 +77,14 @@ function supervising(config: Config, command: readonly string[], initialServers:
     kind: "service",
     name: "frontend",
     async start(stop) {
-      const frontend = await startFrontend({ config, initialServers, version: VERSION, stop, command });
+      const frontend = await startFrontend({
+        config,
+        initialServers,
+        version: VERSION,
+        pages: pageResponse,
+        stop,
+        command,
+      });
       return {
         announcement: announcement(config, {
           servers: `servers from ${serverAddress(config, 0)} up, files in ${config.stateDirectory}/`,
@@ -96,7 +104,7 @@ function routing(config: Config, seeds: readonly Seed[]): Service {
     kind: "service",
     name: "frontend",
     async start() {
-      const frontend = await startPointedFrontend({ config, seeds, version: VERSION });
+      const frontend = await startPointedFrontend({ config, seeds, version: VERSION, pages: pageResponse });
       return {
         announcement: announcement(config, {
           servers: `routes to the cluster at ${seeds.map(({ address }) => address).join(", ")}`,

@@ -17,12 +17,11 @@ import type { CallerRights } from "../net/wire/wire.ts";
 import { callerRights } from "../auth/caller-rights.ts";
 import { Tokens } from "../auth/tokens.ts";
 import { CallMetrics } from "../api/http/call-metrics.ts";
-import { httpService } from "../api/http/http-service.ts";
+import { httpService, type Pages } from "../api/http/http-service.ts";
 import { authorityOf } from "../auth/rights.ts";
 import { OsFileSystem } from "../engine/storage/os-file-system.ts";
 import { latestUsers } from "../engine/storage/users-file.ts";
 import { Supervisor, type SupervisorTimings } from "./supervisor/supervisor.ts";
-import { pageResponse } from "../web/pages.ts";
 import { CurrentCluster } from "./current-cluster.ts";
 import { etcdRoutes } from "./etcd-routes.ts";
 import { frontEndService, NO_SERVER_MANAGER, type ServerManager } from "./frontend-service.ts";
@@ -42,6 +41,7 @@ export interface FrontendOptions {
    */
   readonly initialServers: number | null;
   readonly version: string;
+  readonly pages?: Pages;
   /** Cancels the start, and stops the servers that it has started. */
   readonly stop?: AbortSignal;
   /** Starts a server process. Default: this program. */
@@ -60,7 +60,7 @@ export interface Frontend {
  * Supervisor.adopt, or as Supervisor.startRaft.
  */
 export async function startFrontend(options: FrontendOptions): Promise<Frontend> {
-  const { config, initialServers, version, stop } = options;
+  const { config, initialServers, stop } = options;
   const current = new CurrentCluster({ onMembers: (cluster) => supervisor.follow(cluster) });
   const supervisor = new Supervisor({
     config,
@@ -70,7 +70,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Frontend>
     onCluster: (cluster) => current.set(cluster),
     timings: options.timings ?? {},
   });
-  const serving = await serve(config, version, current, supervisor);
+  const serving = await serve(options, current, supervisor);
   const logger = createLogger("frontend");
   const cancel = (): void => {
     supervisor.stopAll().catch((error: unknown) => logger.error("not every server was stopped", { error }));
@@ -110,6 +110,7 @@ export interface PointedFrontendOptions {
   /** Where to look for the cluster. At least one. */
   readonly seeds: readonly Seed[];
   readonly version: string;
+  readonly pages?: Pages;
 }
 
 /**
@@ -117,10 +118,10 @@ export interface PointedFrontendOptions {
  * "io" if the port is in use.
  */
 export async function startPointedFrontend(options: PointedFrontendOptions): Promise<Frontend> {
-  const { config, seeds, version } = options;
+  const { seeds } = options;
   const logger = createLogger("frontend");
   const current = new CurrentCluster({ addresses: seedAddresses(seeds) });
-  const serving = await serve(config, version, current, NO_SERVER_MANAGER);
+  const serving = await serve(options, current, NO_SERVER_MANAGER);
   const stop = new AbortController();
   const search = async (): Promise<void> => {
     const cluster = await findCluster(seeds, logger, stop.signal);
@@ -159,8 +160,7 @@ const PASSED_ON = [
 
 /** Serves the FrontEnd service, and keeps the cluster's members up to date. */
 async function serve(
-  config: Config,
-  version: string,
+  { config, version, pages }: Pick<FrontendOptions, "config" | "version" | "pages">,
   current: CurrentCluster,
   servers: ServerManager,
 ): Promise<{ close(): Promise<void> }> {
@@ -175,7 +175,7 @@ async function serve(
     stall: () => current.stall(),
     metrics: () => calls.read(),
     serve: (connection) => rpcServer.serve(connection),
-    page: pageResponse,
+    pages,
   });
   const checkedLater = new Set([...STARTING, ...PASSED_ON]);
   // No server may be running to ask. Their files tell who may start them.

@@ -9,7 +9,8 @@ import { budgetFromNow, deadlineIn, remainingMs, type CallBudget, type Deadline 
 import { memberOf } from "../engine/raft/configuration.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
 import { encodeText } from "../base/text.ts";
-import { NO_CREDENTIALS, serverCredentials, type Credentials } from "../auth/identity.ts";
+import { serverCredentials } from "../auth/identity.ts";
+import { NO_CREDENTIALS, type Credentials } from "../net/credentials.ts";
 import type { AddMemberArgs, GenericResponse } from "../net/wire/wire.ts";
 import { MAYBE_DONE, putOutcome, type AttemptOutcome } from "./attempt-outcome.ts";
 import type { ClusterConnection } from "./cluster-connection.ts";

@@ -16,7 +16,8 @@ import { CallNumbers } from "../engine/kv/sessions.ts";
 import { ROUTED_CALL } from "../api/etcd/leader-calls.ts";
 import { parseRequestId } from "../engine/kv/write-ids.ts";
 import { checkPut, checkPutMany, parseKey, type TextLimits } from "../net/wire/arguments.ts";
-import { credentialsOf, NO_CREDENTIALS } from "../auth/identity.ts";
+import { credentialsOf } from "../auth/identity.ts";
+import { NO_CREDENTIALS } from "../net/credentials.ts";
 import type { GenericResponse, GetKey, KeyValue, PutManyArgs } from "../net/wire/wire.ts";
 import {
   getOutcome,

@@ -15,7 +15,7 @@ import {
   timeoutNowReplyFromWire,
   timeoutNowToWire,
 } from "./wire/codec.ts";
-import { serverCredentials } from "../auth/identity.ts";
+import type { Credentials } from "./credentials.ts";
 import { RpcClient } from "./rpc-client.ts";
 import { chunkReplyFromWire, chunkToWire } from "./wire/snapshot-codec.ts";
 import type { ServerStatus, WireHashStateReply } from "./wire/wire.ts";
@@ -44,6 +44,7 @@ export class PeerTransport implements Transport {
   readonly #clusterId: string;
   readonly #addressOf: (member: Member) => string;
   readonly #electionTimeoutMs: number;
+  readonly #credentials: Credentials;
   readonly #traffic: Traffic | undefined;
   readonly #peers = new Map<ServerId, Peer>();
 
@@ -55,8 +56,10 @@ export class PeerTransport implements Transport {
     clusterId: string,
     addressOf: (member: Member) => string,
     electionTimeoutMs: number,
+    credentials: Credentials,
     traffic?: Traffic,
   ) {
+    this.#credentials = credentials;
     this.#traffic = traffic;
     this.#clusterId = clusterId;
     this.#addressOf = addressOf;
@@ -69,7 +72,7 @@ export class PeerTransport implements Transport {
       if (peer.urgent.address !== addresses.get(id)) this.#disconnect(id, peer);
     }
     for (const [id, address] of addresses) {
-      if (!this.#peers.has(id)) this.#peers.set(id, connect(address, this.#traffic));
+      if (!this.#peers.has(id)) this.#peers.set(id, connect(address, this.#credentials, this.#traffic));
     }
   }
 
@@ -154,7 +157,7 @@ export class PeerTransport implements Transport {
   #reconnect(id: ServerId, peer: Peer): void {
     if (this.#peers.get(id) !== peer) return;
     this.#disconnect(id, peer);
-    this.#peers.set(id, connect(peer.urgent.address, this.#traffic));
+    this.#peers.set(id, connect(peer.urgent.address, this.#credentials, this.#traffic));
   }
 
   /** Calls in flight still end, at their deadlines at the latest. */
@@ -164,8 +167,8 @@ export class PeerTransport implements Transport {
   }
 }
 
-function connect(address: string, traffic?: Traffic): Peer {
-  const newClient = () => new RpcClient("KeyValueStore", address, serverCredentials, traffic);
+function connect(address: string, credentials: Credentials, traffic?: Traffic): Peer {
+  const newClient = () => new RpcClient("KeyValueStore", address, credentials, traffic);
   return { urgent: newClient(), entries: newClient(), chunks: newClient() };
 }
 

@@ -7,7 +7,7 @@ import type { Metadata } from "./grpc/metadata.ts";
 import { STATUS, type GrpcError } from "./grpc/status.ts";
 import { callUnary } from "./grpc/unary-call.ts";
 import { services, type ServiceName } from "./wire/definition.ts";
-import { NO_CREDENTIALS } from "../auth/identity.ts";
+import { NO_CREDENTIALS } from "./credentials.ts";
 import { newGrpcClient } from "./tls.ts";
 import type { Rpc, ServiceRpcs } from "./wire/wire.ts";
 

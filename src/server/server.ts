@@ -14,7 +14,7 @@ import type { ServerId } from "../engine/raft/entry.ts";
 import type { RaftOptions } from "../engine/raft/options.ts";
 import { clusterSecretPath, createClusterSecret, useClusterSecret } from "../auth/cluster-secret.ts";
 import { forClients, Guard } from "../auth/guard.ts";
-import { clientAddressOf, isFromServer } from "../auth/identity.ts";
+import { clientAddressOf, isFromServer, serverCredentials } from "../auth/identity.ts";
 import { PeerTransport } from "../net/peer-transport.ts";
 import { RpcServer, type RpcServerOptions } from "../api/rpc-server.ts";
 import { acceptsOnlyCertificates, acceptsOnlyTls, incomingTls } from "../net/tls.ts";
@@ -161,6 +161,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
         identity.clusterId,
         (member) => addresses.reached(member),
         config.raft.electionTimeoutMaxMs,
+        serverCredentials,
         metrics.calls.peerTraffic,
       ),
     ),

@@ -4,7 +4,7 @@ import { TurnQueue } from "../../src/net/grpc/turn-queue.ts";
 import { NO_LEASE } from "../../src/engine/kv/key-version.ts";
 import { readInSteps } from "../../src/engine/kv/range-read.ts";
 import { RevisionStore } from "../../src/engine/kv/revision-store.ts";
-import { encodeResult } from "../../src/engine/kv/transaction-codec.ts";
+import { encodeResult } from "../../src/engine/kv/result-codec.ts";
 import type { RangeResult } from "../../src/engine/kv/transaction.ts";
 import { encodeRange, inTurns } from "../../src/api/etcd/long-range.ts";
 import { EVERY_KEY } from "../engine/kv/command-arbitrary.ts";

@@ -1,4 +1,5 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
+import { serverCredentials } from "../../src/auth/identity.ts";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import type { PeerReply } from "../../src/engine/node/peer-message.ts";
 import type { Configuration } from "../../src/engine/raft/configuration.ts";
@@ -32,6 +33,7 @@ function transportFor(electionTimeoutMs: number): PeerTransport {
     "c",
     ({ address }) => (address === "" ? `127.0.0.1:${port}` : address),
     electionTimeoutMs,
+    serverCredentials,
   );
 }
 

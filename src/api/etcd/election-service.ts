@@ -14,7 +14,7 @@ import {
   type LiveVersion,
   type Revision,
 } from "../../engine/kv/key-version.ts";
-import { encodeVersion } from "../../engine/kv/transaction-codec.ts";
+import { encodeVersion } from "../../engine/kv/result-codec.ts";
 import { RangeWatch, type WatchReceiver } from "../../engine/watch/range-watch.ts";
 import type { Need } from "../../auth/rights.ts";
 import { revisionOf } from "./header.ts";

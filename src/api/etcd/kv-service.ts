@@ -4,12 +4,12 @@ import { MessageWriter } from "../../base/message-writer.ts";
 import { onlyKeyOf } from "../../engine/kv/key-range.ts";
 import type { CommandContent } from "../../engine/kv/command.ts";
 import { NO_LEASE } from "../../engine/kv/key-version.ts";
+import { writeResult } from "../../engine/kv/result-codec.ts";
 import {
   decodeDelete,
   decodePut,
   decodeRange,
   decodeTransaction,
-  writeResult,
 } from "../../engine/kv/transaction-codec.ts";
 import type { PutOperation, RangeOperation, Transaction } from "../../engine/kv/transaction.ts";
 import { needsOfOperation, type Need } from "../../auth/rights.ts";

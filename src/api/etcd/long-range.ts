@@ -3,7 +3,7 @@ import type { ServerCall } from "../../net/grpc/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { TurnQueue } from "../../net/grpc/turn-queue.ts";
 import type { LiveVersion } from "../../engine/kv/key-version.ts";
-import { encodeResult } from "../../engine/kv/transaction-codec.ts";
+import { encodeResult } from "../../engine/kv/result-codec.ts";
 import type { RangeResult } from "../../engine/kv/transaction.ts";
 import type { LongResponse } from "./method.ts";
 

@@ -3,7 +3,8 @@ import { bytesTag, integerTag, type MessageCursor } from "../../base/message-cur
 import { encodeMessage, MessageWriter, type Field } from "../../base/message-writer.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { isLive, type KeyVersion, type Revision } from "../../engine/kv/key-version.ts";
-import { rangeOf, writeVersion } from "../../engine/kv/transaction-codec.ts";
+import { writeVersion } from "../../engine/kv/result-codec.ts";
+import { rangeOf } from "../../engine/kv/transaction-codec.ts";
 import { requestCursor } from "./request-cursor.ts";
 
 /** Clients may choose any int64. It is a bigint only where a number would be rounded. */

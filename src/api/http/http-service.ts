@@ -9,6 +9,9 @@ import { ETCD_VERSION } from "../etcd/header.ts";
 import { failure, jsonGateway } from "./json-gateway.ts";
 import { otherSiteRefusal } from "./other-sites.ts";
 
+/** Returns the web page at a path, or null if there is none. */
+export type Pages = (path: string) => Promise<Response | null>;
+
 export interface HttpServiceOptions {
   readonly version: string;
   /** Where the port listens. */
@@ -27,8 +30,7 @@ export interface HttpServiceOptions {
   readonly metrics: () => readonly Metric[];
   /** Serves a connection with gRPC. */
   readonly serve: (connection: ByteStream) => void;
-  /** Returns the web page at a path, or null if there is none. */
-  readonly page?: (path: string) => Promise<Response | null>;
+  readonly pages?: Pages | undefined;
 }
 
 const STALLS: Readonly<Record<Stall, string>> = {
@@ -51,7 +53,7 @@ export function httpService({
   stall,
   metrics,
   serve,
-  page,
+  pages,
 }: HttpServiceOptions): HttpHandler {
   const answers: Readonly<Record<string, Answer>> = {
     async "/health"(query) {
@@ -106,6 +108,6 @@ export function httpService({
     if (answer === undefined || path === "/metrics") await ownTurn();
     if (request.exchange.destroyed) return new Response(null, { status: 499 });
     if (answer !== undefined) return answer(new URLSearchParams(query));
-    return (isRead ? await page?.(path) : null) ?? new Response(null, { status: 404 });
+    return (isRead ? await pages?.(path) : null) ?? new Response(null, { status: 404 });
   };
 }

@@ -13,7 +13,7 @@ import type {
 } from "./command.ts";
 import type { LeaseId } from "./key-version.ts";
 import type { RevisionStore } from "./revision-store.ts";
-import { encodeResult } from "./transaction-codec.ts";
+import { encodeResult } from "./result-codec.ts";
 import { runTransaction } from "./transaction-run.ts";
 
 export type ChangeOutcome =

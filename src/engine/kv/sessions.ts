@@ -41,7 +41,7 @@ export interface RememberedCall {
 export interface Answer {
   /** Of the store, after the operation. */
   readonly revision: Revision;
-  /** The response without its header: see transaction-codec.ts. */
+  /** The response without its header: see result-codec.ts. */
   readonly response: ByteString;
 }
 

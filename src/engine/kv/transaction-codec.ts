@@ -1,24 +1,23 @@
 /**
- * Decodes and encodes the messages of etcd's service KV (proto/etcd/kv.proto). The log contains a request as its client sent
+ * Decodes and encodes the requests of etcd's service KV (proto/etcd/kv.proto). The log contains a request as its client sent
  * it, and every server computes the answer.
  *
  * What etcd refuses whatever the store contains is refused here, in the same order and with the same texts, on which its
  * clients depend.
  */
-import { defined, unreachable } from "../../base/assert.ts";
+import { unreachable } from "../../base/assert.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../../base/message-cursor.ts";
 import { MessageWriter } from "../../base/message-writer.ts";
 import { invalid } from "../../base/received.ts";
 import { MAX_OPERATIONS } from "./admission.ts";
 import { onlyKeyOf, singleKey, type KeyRange } from "./key-range.ts";
-import { NO_LEASE, type LiveVersion } from "./key-version.ts";
+import { NO_LEASE } from "./key-version.ts";
 import { MAX_NESTING } from "./log-rules.ts";
 import type {
   Comparison,
   DeleteOperation,
   Operation,
-  OperationResult,
   PutOperation,
   RangeOperation,
   SortOrder,
@@ -27,7 +26,7 @@ import type {
 } from "./transaction.ts";
 
 /** The number of an operation in RequestOp, and of its result in ResponseOp. */
-const OPERATION = { range: 1, put: 2, delete: 3, transaction: 4 } as const;
+export const OPERATION = { range: 1, put: 2, delete: 3, transaction: 4 } as const;
 
 const SORT_ORDERS: readonly SortOrder[] = ["none", "ascending", "descending"];
 const SORT_TARGETS: readonly VersionField[] = ["key", "version", "createRevision", "modRevision", "value"];
@@ -267,65 +266,4 @@ function writeComparison(out: MessageWriter, { range, field, relation, operand }
 function writeKeyRange(out: MessageWriter, range: KeyRange, endField: number, keyField: number): void {
   if (onlyKeyOf(range) === null) out.field(endField, range.end ?? TO_THE_END);
   out.field(keyField, range.start);
-}
-
-/** Returns the response of etcd to an operation, without its header, which each server writes for itself. */
-export function encodeResult(result: OperationResult): Buffer {
-  writer.clear();
-  writeResult(writer, result);
-  return writer.toBuffer(0);
-}
-
-/** Writes what `encodeResult` returns. */
-export function writeResult(out: MessageWriter, result: OperationResult): void {
-  switch (result.kind) {
-    case "put":
-      if (result.former !== null) writeVersion(out, 2, result.former);
-      return;
-    case "delete":
-      writeVersions(out, 3, result.former);
-      return out.field(2, result.count);
-    case "range":
-      out.field(4, result.count);
-      out.field(3, Number(result.more));
-      return writeVersions(out, 2, result.versions);
-    case "transaction":
-      for (const each of result.results.toReversed()) {
-        out.messageField(3, () => {
-          out.messageField(OPERATION[each.kind], () => {
-            writeResult(out, each);
-            // The header of a transaction within another one is empty, as in etcd.
-            out.messageField(1, () => out.field(3, each.kind === "transaction" ? 0 : each.revision));
-          });
-        });
-      }
-      return out.field(2, Number(result.succeeded));
-    default:
-      return unreachable(result);
-  }
-}
-
-/** Writes KeyValues from the last to the first, without the array that `toReversed` creates. */
-function writeVersions(out: MessageWriter, field: number, versions: readonly LiveVersion[]): void {
-  for (let at = versions.length - 1; at >= 0; at--)
-    writeVersion(out, field, defined(versions[at], "no version is missing"));
-}
-
-/** Returns a field that is a KeyValue. */
-export function encodeVersion(field: number, version: LiveVersion): Buffer {
-  writer.clear();
-  writeVersion(writer, field, version);
-  return writer.toBuffer(0);
-}
-
-/** Writes a KeyValue. */
-export function writeVersion(out: MessageWriter, field: number, version: LiveVersion): void {
-  out.messageField(field, () => {
-    out.field(6, version.lease);
-    out.field(5, version.value);
-    out.field(4, version.version);
-    out.field(3, version.modRevision);
-    out.field(2, version.createRevision);
-    out.field(1, version.key);
-  });
 }

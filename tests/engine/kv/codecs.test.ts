@@ -4,7 +4,8 @@ import { MessageCursor } from "../../../src/base/message-cursor.ts";
 import { encodeMessage, type Field } from "../../../src/base/message-writer.ts";
 import { checkCommand, decodeCommand, encodeCommand } from "../../../src/engine/kv/command-codec.ts";
 import type { CommandContent } from "../../../src/engine/kv/command.ts";
-import { decodeOperation, encodeResult, encodeVersion } from "../../../src/engine/kv/transaction-codec.ts";
+import { encodeResult, encodeVersion } from "../../../src/engine/kv/result-codec.ts";
+import { decodeOperation } from "../../../src/engine/kv/transaction-codec.ts";
 import type { Operation } from "../../../src/engine/kv/transaction.ts";
 import { routedCall } from "./command-arbitrary.ts";
 

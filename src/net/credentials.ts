@@ -1,0 +1,9 @@
+import type { Metadata } from "./grpc/metadata.ts";
+
+/** Returns the metadata with which an address is called: who calls, and the proof (auth/identity.ts). */
+export type Credentials = (address: string) => Metadata;
+
+const NOTHING: Metadata = [];
+
+/** Of a client without any rights. */
+export const NO_CREDENTIALS: Credentials = () => NOTHING;
