@@ -69,7 +69,7 @@ const EDGES: Readonly<Record<string, string>> = {
 };
 
 /** These run in virtual time, so that one seed decides everything. */
-const SIMULATED = /^(base|engine|sim)\/(?!observability|scenario|playback)/;
+const SIMULATED = /^(base|engine|sim)\/(?!config|observability|scenario|playback)/;
 
 /** The machine, which is not the same everywhere: what runs in virtual time reaches it through its edges. */
 const MACHINE =
