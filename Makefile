@@ -25,7 +25,7 @@ ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help install build release run verify fix test mutants soak torture chaos upgrade numbers compare conformance clean
+.PHONY: help install build release run verify fix test mutants soak torture chaos upgrade numbers compare scale conformance clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -79,7 +79,7 @@ torture: build ## Kill real servers, damage their files and fill their disks, fo
 	$(BUN) tests/torture/torture.ts
 
 chaos: build ## Run real clusters under faults and check what clients saw, for an hour
-	$(BUN) tests/chaos/chaos.ts
+	$(BUN) tests/chaos/chaos.ts $(ARGS)
 
 upgrade: build dist/raftkv-08cada9 ## Upgrade clusters of the last release under load, for a minute; needs the git history
 	$(BUN) tests/upgrade/upgrade.ts dist/raftkv-08cada9
@@ -88,7 +88,10 @@ numbers: build ## Measure failover, restart and other numbers, for twenty minute
 	$(BUN) tests/bench/numbers.ts
 
 compare: build ## Measure RaftKV beside etcd, for ten minutes; needs Go, and root for a private network
-	$(PYTHON) tests/bench/compare/compare.py dist/raftkv --memory
+	$(PYTHON) tests/bench/compare/compare.py dist/raftkv --memory $(ARGS)
+
+scale: build ## Measure large stores beside etcd; needs Go
+	$(BUN) tests/bench/scale.ts $(ARGS)
 
 conformance: build $(VENV_STAMP) ## Test gRPC, the API of etcd and the web pages; needs Go, Rust and Chromium
 	RAFTKV_LONG_TESTS=1 $(BUN) test tests/web; web=$$?; \
