@@ -30,3 +30,15 @@ test("times that fit only the defaults of d319305 get those defaults", async () 
   const { raft } = parseConfig(text.replace(";heartbeat_ms = 100", "heartbeat_ms = 30"), "config.ini");
   expect(raft).toMatchObject({ tickMs: 10, heartbeatMs: 30, electionTimeoutMinMs: 150 });
 });
+
+test("an election timeout of one tick more than the heartbeat, as d319305 allowed it, gets a finer tick", async () => {
+  const text = await Bun.file(`${import.meta.dir}/../../config.ini`).text();
+  const times = "tick_ms = 50\nheartbeat_ms = 100\nelection_timeout_min_ms = 150";
+  const { raft } = parseConfig(text.replace(";tick_ms = 50", times), "config.ini");
+  expect(raft).toEqual({
+    tickMs: 25,
+    heartbeatMs: 100,
+    electionTimeoutMinMs: 150,
+    electionTimeoutMaxMs: 300,
+  });
+});

@@ -325,7 +325,6 @@ describe("a bad value", () => {
     ["Raft", "heartbeat_ms", "101"],
     ["Raft", "heartbeat_ms", "55"],
     ["Raft", "election_timeout_min_ms", "50"],
-    ["Raft", "election_timeout_min_ms", "60"],
     ["Raft", "election_timeout_min_ms", "300"],
     ["Raft", "election_timeout_max_ms", "150"],
     ["Raft", "election_timeout_max_ms", "305"],
