@@ -72,7 +72,7 @@ export const benchCommand = clientCommand({
         workload,
         jobs: 1,
       };
-      const json = { ...benchJson(result), settings, interrupted: signal.aborted };
+      const json = { ...benchJson(result, values.rate), settings, interrupted: signal.aborted };
       const stderr =
         jobs > 1 ? "--jobs: one process made the load; for more, run several benchmarks at once" : null;
       const output = { stdout: benchText(result), stderr, json };

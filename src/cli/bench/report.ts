@@ -22,7 +22,7 @@ export function benchText(result: BenchResult): string {
   ].join("\n");
 }
 
-export function benchJson(result: BenchResult): object {
+export function benchJson(result: BenchResult, askedPerSecond: number | null): object {
   const { seconds, answered, puts, gets, errors, elections, cpuShare } = result;
   return {
     seconds,
@@ -43,10 +43,11 @@ export function benchJson(result: BenchResult): object {
     answeredMeanwhile: answered,
     generatorCpuShare: cpuShare,
     latency: {
-      all: latencyJson(result.all, "Us"),
-      puts: latencyJson(puts, "Us"),
-      gets: latencyJson(gets, "Us"),
+      all: oldLatencyJson(result.all),
+      puts: oldLatencyJson(puts),
+      gets: oldLatencyJson(gets),
     },
+    rate: askedPerSecond === null ? null : { askedPerSecond, achievedPerSecond: perSecond(result) },
   };
 }
 
@@ -72,6 +73,35 @@ function latencyJson(histogram: RecordableHistogram, suffix = ""): object | null
   const [p50, p90, p99, p999] = PERCENTILES.map((percentile) => histogram.percentile(percentile));
   const times = Object.entries({ mean, p50, p90, p99, p999, max });
   return { count, ...Object.fromEntries(times.map(([name, us]) => [name + suffix, us])) };
+}
+
+function oldLatencyJson(histogram: RecordableHistogram): object | null {
+  const times = latencyJson(histogram, "Us");
+  // Listing the buckets takes time, so it waits until the JSON is printed.
+  return times && { ...times, buckets: { toJSON: () => bucketsOf(histogram) } };
+}
+
+/** Returns the buckets that hold something, 128 to each doubling. A histogram tells only the latency at a rank. */
+function bucketsOf(histogram: RecordableHistogram): readonly object[] {
+  const total = histogram.count;
+  const bucketAt = (rank: number): number => {
+    const us = histogram.percentile(100 * (rank / total));
+    const width = 2 ** Math.max(0, Math.floor(Math.log2(us)) - 7);
+    return us - (us % width) + width - 1;
+  };
+  const buckets: object[] = [];
+  for (let first = 1; first <= total;) {
+    const upToUs = bucketAt(first);
+    let last = first;
+    for (let step = 1; step >= 1;) {
+      const isInside = last + step <= total && bucketAt(last + step) === upToUs;
+      if (isInside) last += step;
+      step = isInside ? step * 2 : step / 2;
+    }
+    buckets.push({ upToUs, count: last - first + 1 });
+    first = last + 1;
+  }
+  return buckets;
 }
 
 function milliseconds(us: number): string {

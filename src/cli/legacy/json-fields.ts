@@ -1,10 +1,8 @@
 /** Fields that --json had in release d319305, and that follow from today's fields. */
 import type { ClusterStatus } from "../../net/wire/wire.ts";
-import type { SimulationSettings } from "../../sim/settings.ts";
-import type { FileInspection } from "../../engine/storage/inspection.ts";
-import type { DirectoryInspection } from "../../frontend/supervisor/inspection.ts";
 import type { CommandResult, Done } from "../shared/result.ts";
-import { swarmOf } from "./swarm.ts";
+import { oldInspectFields } from "./inspect-fields.ts";
+import { oldSimulateFields } from "./swarm.ts";
 
 const SERVER_FIELDS = [
   "role",
@@ -21,7 +19,7 @@ const SERVER_FIELDS = [
   "version",
 ] as const;
 
-const OLD_FIELDS: Readonly<Record<string, (json: never) => object>> = {
+const OLD_FIELDS: Readonly<Record<string, (json: never) => object | Promise<object>>> = {
   status: ({ members }: ClusterStatus) => ({
     members: members.map((member) => ({
       ...member,
@@ -33,25 +31,18 @@ const OLD_FIELDS: Readonly<Record<string, (json: never) => object>> = {
     perSecond: Math.round(lines / seconds),
   }),
   "snapshot restore": ({ directory }: { directory: string }) => ({ stateDir: directory }),
-  simulate: ({ settings }: { settings?: SimulationSettings }) =>
-    settings === undefined ? {} : { swarm: swarmOf(settings) },
-  inspect: (json: DirectoryInspection | FileInspection) =>
-    "servers" in json
-      ? { servers: json.servers.map((server) => ({ ...server, files: server.files.map(withContent) })) }
-      : withContent(json),
+  simulate: oldSimulateFields,
+  inspect: oldInspectFields,
 };
 
-function withContent(file: FileInspection): object {
-  return { ...file, ...file.content, ...(file.content?.kind === "log" ? { kind: "segment" } : {}) };
-}
-
 /** Returns the result of the command `name`, with the old fields beside the new ones. */
-export function withOldFields(name: string, result: CommandResult): CommandResult {
+export async function withOldFields(name: string, result: CommandResult): Promise<CommandResult> {
   const fieldsOf = OLD_FIELDS[name];
   if (fieldsOf === undefined || result.kind === "service") return result;
-  const extend = (done: Done): Done => {
+  const extend = async (done: Done): Promise<Done> => {
     const { json } = done.output;
-    return { ...done, output: { ...done.output, json: json && { ...json, ...fieldsOf(json as never) } } };
+    const extended = json && { ...json, ...(await fieldsOf(json as never)) };
+    return { ...done, output: { ...done.output, json: extended } };
   };
   return result.kind === "done"
     ? extend(result)

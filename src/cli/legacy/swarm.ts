@@ -1,5 +1,7 @@
 /** Release d319305 called the settings of a simulated run its swarm, and had other names for some of them. */
 import { z } from "zod";
+import { SESSION_CAPACITY } from "../../engine/kv/log-rules.ts";
+import type { FaultKind } from "../../sim/faults/fault-kinds.ts";
 import type { SimulationSettings } from "../../sim/settings.ts";
 import { UsageError } from "../shared/result.ts";
 
@@ -23,7 +25,41 @@ export function settingsOfSwarm(text: string): string {
   }
 }
 
-export function swarmOf(settings: SimulationSettings): object {
+/** Of a run that failed, `settings` has only what differs from what its seed draws. */
+interface RunJson {
+  readonly settings?: Partial<SimulationSettings>;
+  readonly faults?: Readonly<Record<string, number>>;
+  readonly violation?: RunJson | null;
+  readonly firstViolation?: RunJson | null;
+  readonly smaller?: RunJson;
+}
+
+const OLD_FAULT_NAMES: Readonly<Partial<Record<FaultKind, string>>> = {
+  clockDrift: "clockSkew",
+  crashPoint: "ambush",
+  serverReplaced: "replaced",
+  readdedNewFiles: "joinedAnew",
+  transferDone: "transferred",
+  transferOnStop: "handedOver",
+};
+
+/** Returns the output of `simulate --json` with the old names beside the new ones. */
+export function oldSimulateFields(json: RunJson): object {
+  const { settings, faults, violation, firstViolation, smaller } = json;
+  const oldCounts = Object.entries(OLD_FAULT_NAMES).flatMap(([kind, old]) =>
+    faults?.[kind] === undefined ? [] : [[old, faults[kind]]],
+  );
+  return {
+    ...json,
+    ...(settings && { swarm: swarmOf(settings) }),
+    ...(oldCounts.length > 0 && { faults: { ...faults, ...Object.fromEntries(oldCounts) } }),
+    ...(violation && { violation: oldSimulateFields(violation) }),
+    ...(firstViolation && { firstViolation: oldSimulateFields(firstViolation) }),
+    ...(smaller && { smaller: oldSimulateFields(smaller) }),
+  };
+}
+
+function swarmOf(settings: Partial<SimulationSettings>): object {
   const {
     batchShare: batches,
     faultPhaseUs: stormUs,
@@ -32,6 +68,7 @@ export function swarmOf(settings: SimulationSettings): object {
     retryWindow,
     ...same
   } = settings;
-  const strikes = faults.map((kind) => (kind === "crashPoint" ? "ambush" : kind));
-  return { ...same, batches, stormUs, clockSkew, strikes, memory: { window: retryWindow } };
+  const strikes = faults?.map((kind) => OLD_FAULT_NAMES[kind] ?? kind);
+  const memory = retryWindow === undefined ? undefined : { window: retryWindow, sessions: SESSION_CAPACITY };
+  return { ...same, batches, stormUs, clockSkew, strikes, memory };
 }

@@ -1,0 +1,110 @@
+/** The fields of `inspect --json` in release d319305. Today's inspection lacks most of them, so the files are read again. */
+import { stat } from "node:fs/promises";
+import { basename } from "node:path";
+import { RaftKvError } from "../../base/errors.ts";
+import type { Entry } from "../../engine/raft/entry.ts";
+import { readBackupFile } from "../../engine/storage/backup-file.ts";
+import { COMMIT_HINT, STOP_MARK } from "../../engine/storage/commit-files.ts";
+import type { FileSystem } from "../../engine/storage/file-system.ts";
+import type { FileInspection, ServerInspection } from "../../engine/storage/inspection.ts";
+import { convertEntry } from "../../engine/storage/legacy/format1-entry.ts";
+import { FORMAT_1_RESERVE, isFormat1Segment } from "../../engine/storage/legacy/format1-names.ts";
+import { scanFormat1Segment, type Format1Segment } from "../../engine/storage/legacy/format1-segment.ts";
+import { OsFileSystem } from "../../engine/storage/os-file-system.ts";
+import { readSegment, type LogOwner } from "../../engine/storage/segment.ts";
+import { isServerData, serverFiles } from "../../engine/storage/server-files.ts";
+import { readNamed } from "../../engine/storage/server-recovery.ts";
+import type { ServerState } from "../../engine/storage/state-file.ts";
+import type { DirectoryInspection } from "../../frontend/supervisor/inspection.ts";
+
+const STATE_DIRECTORY_NAME =
+  /^(server_\d+(\.json|\.log|\.replaced-.+)?|users_\d+\.jsonl|cluster\.json|frontend\.lock|secret|auto-tls\.pem)(\.tmp)?$/;
+const TEMPORARY = /\.(tmp|part)$/;
+
+export async function oldInspectFields(json: DirectoryInspection | FileInspection): Promise<object> {
+  const fs = new OsFileSystem();
+  // The entries of a log file, which d319305 did not print.
+  if ("entries" in json) return {};
+  if (!("servers" in json)) return oldFile(fs, json, null);
+  const { stateDir } = json;
+  const servers: object[] = [];
+  for (const server of json.servers) servers.push(await oldServer(fs, stateDir, server));
+  const names = (await fs.listDirectory(stateDir)) ?? [];
+  const strangers = names.filter((name) => !STATE_DIRECTORY_NAME.test(name));
+  return { servers, strangers: strangers.map((name) => `${stateDir}/${name}`) };
+}
+
+async function oldServer(fs: FileSystem, stateDir: string, server: ServerInspection): Promise<object> {
+  const { directory, lock, stateFileTemporary } = serverFiles(stateDir, server.serverId);
+  const content = server.files[0]?.content;
+  const owner = content?.kind === "state" ? content.state.identity : null;
+  const files: object[] = [];
+  for (const file of server.files) files.push(await oldFile(fs, file, owner));
+  const known = new Set([basename(lock), COMMIT_HINT, STOP_MARK, FORMAT_1_RESERVE]);
+  const listed = await fs.listDirectory(directory).catch(asNull);
+  const names = (listed ?? []).filter((name) => !known.has(name));
+  const path = (name: string): string => `${directory}/${name}`;
+  const leftOvers = names.filter((name) => isServerData(name) && TEMPORARY.test(name)).map(path);
+  if (fs.exists(stateFileTemporary)) leftOvers.unshift(stateFileTemporary);
+  return { ...server, files, leftOvers, strangers: names.filter((name) => !isServerData(name)).map(path) };
+}
+
+async function oldFile(fs: FileSystem, file: FileInspection, owner: LogOwner | null): Promise<object> {
+  const { path, content } = file;
+  const bytes = (await stat(path).catch(() => null))?.size ?? null;
+  const name = basename(path);
+  const common = { ...file, ...content, bytes };
+  if (/^server_\d+\.json$/.test(name) && content?.kind !== "snapshot") {
+    return { ...common, kind: "state", state: content?.kind === "state" ? oldState(content.state) : null };
+  }
+  if (name.startsWith("log-") && content?.kind !== "snapshot") {
+    const details = content && owner && (await segmentFields(fs, path, owner).catch(asNull));
+    return { ...common, kind: "segment", ...details };
+  }
+  const snapshot = content && (await readBackupFile(fs, path).catch(asNull));
+  return {
+    position: null,
+    keys: null,
+    ...common,
+    kind: "snapshot",
+    clusterId: snapshot?.clusterId ?? null,
+    members: snapshot?.configuration ?? null,
+    checksum: snapshot?.info.checksum ?? null,
+  };
+}
+
+function oldState(state: ServerState): object {
+  const abstainsThrough = Math.max(0, (state.hardState.abstainsUntil?.term ?? 0) - 1);
+  return { logReaches: null, installing: null, ...state, hardState: { ...state.hardState, abstainsThrough } };
+}
+
+async function segmentFields(fs: FileSystem, path: string, owner: LogOwner): Promise<object> {
+  const bytes = await readNamed(fs, path);
+  const { header, entries, tornBytes, isSealed } = isFormat1Segment(basename(path))
+    ? readFormat1Segment(path, bytes)
+    : { ...readSegment(path, bytes, owner), isSealed: false };
+  const { firstIndex, previousTerm } = header;
+  const payload = entries.findLast((entry) => entry.payload.kind === "configuration")?.payload;
+  return {
+    previousTerm,
+    lastIndex: firstIndex + entries.length - 1,
+    lastTerm: entries.at(-1)?.term ?? previousTerm,
+    members: payload?.kind === "configuration" ? payload.configuration : null,
+    sealed: isSealed,
+    tornBytes,
+  };
+}
+
+function readFormat1Segment(path: string, bytes: Buffer): Format1Segment & { entries: readonly Entry[] } {
+  const entries: Entry[] = [];
+  const segment = scanFormat1Segment(path, bytes, (entry) => {
+    entries.push(convertEntry(entry, { admit: () => true }));
+  });
+  return { ...segment, entries };
+}
+
+/** A running server may have deleted the file meanwhile. Damage is reported by today's fields. */
+function asNull(error: unknown): null {
+  if (error instanceof RaftKvError) return null;
+  throw error;
+}
