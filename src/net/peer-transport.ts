@@ -1,9 +1,10 @@
 import { unreachable } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
+import { holdConnection } from "./grpc/client-hold.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
 import { reportedVersion, SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../engine/node/peer-message.ts";
-import type { Transport } from "../engine/node/transport.ts";
+import type { ConnectionEnd, Transport } from "../engine/node/transport.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../engine/raft/entry.ts";
 import {
@@ -17,6 +18,7 @@ import {
 } from "./wire/codec.ts";
 import type { Credentials } from "./credentials.ts";
 import { RpcClient } from "./rpc-client.ts";
+import { socketOpener } from "./tls.ts";
 import { chunkReplyFromWire, chunkToWire } from "./wire/snapshot-codec.ts";
 import type { ServerStatus, WireHashStateReply } from "./wire/wire.ts";
 
@@ -143,6 +145,13 @@ export class PeerTransport implements Transport {
       default:
         unreachable(request);
     }
+  }
+
+  hold(to: ServerId, onEnd: (end: ConnectionEnd) => void): () => void {
+    const peer = this.#peers.get(to);
+    if (peer !== undefined) return holdConnection(socketOpener()(peer.urgent.address), onEnd);
+    const failure = setImmediate(() => onEnd("failed"));
+    return () => clearImmediate(failure);
   }
 
   close(): void {

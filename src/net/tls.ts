@@ -5,6 +5,7 @@
 import type { SecureContext } from "node:tls";
 import { GrpcClient, type GrpcClientOptions } from "./grpc/client.ts";
 import { openPlain, openTls, type ClientTls } from "./grpc/client-socket.ts";
+import type { ByteStream } from "./grpc/tcp-socket.ts";
 import { TlsCredentials, type TlsFiles } from "./grpc/tls-credentials.ts";
 import type { ServerTls } from "./grpc/tls-port.ts";
 
@@ -71,7 +72,11 @@ export function outgoingContext(): SecureContext | null {
 
 /** Returns a client of another process of RaftKV. */
 export function newGrpcClient(address: string, options: GrpcClientOptions): GrpcClient {
+  return new GrpcClient(address, { ...options, open: socketOpener() });
+}
+
+/** Returns a function that connects to another process of RaftKV. */
+export function socketOpener(): (address: string) => ByteStream {
   const tls = outgoing;
-  const open = tls === null ? openPlain : (to: string) => openTls(to, tls);
-  return new GrpcClient(address, { ...options, open });
+  return tls === null ? openPlain : (address) => openTls(address, tls);
 }

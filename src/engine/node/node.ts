@@ -27,6 +27,7 @@ import type { Recovered, SnapshotInfo, SnapshotSource } from "../storage/store.t
 import { CorruptionCheck } from "./corruption-check.ts";
 import { DiskStall } from "./disk-stall.ts";
 import { HistoryLimit } from "./history-limit.ts";
+import { LeaderWatch } from "./leader-watch.ts";
 import { LinearizableReads, requireReady, type Readiness } from "./linearizable-reads.ts";
 import type { NodeContext, NodeParts } from "./node-parts.ts";
 import type { PeerReply, PeerRequest } from "./peer-message.ts";
@@ -57,6 +58,7 @@ export class Node {
   readonly #raft: Raft;
   readonly #onFailure: (error: unknown) => void;
   readonly #ticker: Ticker;
+  readonly #leaderWatch: LeaderWatch;
   readonly #persister: Persister;
   readonly #diskStall: DiskStall;
   readonly #puts: PendingProposals<CommandResult>;
@@ -101,6 +103,7 @@ export class Node {
       this.#input((raft) => raft.setDiskStalled(isStalled));
       parts.onEvent({ kind: isStalled ? "diskStalled" : "diskResponds" });
     });
+    this.#leaderWatch = new LeaderWatch(this.#context);
     this.#ticker = new Ticker(
       clock,
       tickMs,
@@ -108,6 +111,7 @@ export class Node {
         this.#diskStall.tick(this.#persister.isBusy && !diskSpace.isFull);
         this.#puts.tick(COMMIT_TIMEOUT_MS / tickMs);
         if (this.#raft.tick()) this.#wake();
+        this.#leaderWatch.tick();
       },
       () => this.#input((raft) => raft.stalled()),
     );
@@ -418,6 +422,7 @@ export class Node {
     const { transport, diskSpace } = this.#context;
     this.#state = state;
     this.#ticker.stop();
+    this.#leaderWatch.stop();
     this.#corruptionCheck.stop();
     this.#hasher.cancel();
     transport.close();

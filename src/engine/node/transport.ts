@@ -2,6 +2,12 @@ import type { Configuration } from "../raft/configuration.ts";
 import type { ServerId } from "../raft/entry.ts";
 import type { PeerReply, PeerRequest } from "./peer-message.ts";
 
+/**
+ * "closed": the server had accepted the connection. "refused": its machine, or a proxy, reports that no process listens.
+ * "failed": nothing is known, as after a timeout.
+ */
+export type ConnectionEnd = "closed" | "refused" | "failed";
+
 /** Sends requests to the other servers. Requests may be lost or reordered. */
 export interface Transport {
   /** Calls `settle` once, later: with the reply, or with null if there will be none. */
@@ -11,5 +17,10 @@ export interface Transport {
    * are still settled.
    */
   setPeers(peers: Configuration): void;
+  /**
+   * Opens a connection that carries no requests, and calls `onEnd` once, later, when it ends. Returns a function that closes
+   * it without that call. Without this method, only the election timeout reveals a dead leader.
+   */
+  hold?(to: ServerId, onEnd: (end: ConnectionEnd) => void): () => void;
   close(): void;
 }

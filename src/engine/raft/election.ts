@@ -9,23 +9,51 @@
  */
 import type { RpcId } from "./batch.ts";
 import { memberOf } from "./configuration.ts";
+import { awaitRival, awaitVotes, beginEarlyElection, precedes, suspectSplitVote } from "./early-election.ts";
 import type { ServerId, Term } from "./entry.ts";
 import { becomeLeader } from "./leader.ts";
 import type { RequestVote, RequestVoteReply, TimeoutNow } from "./message.ts";
 import { hasMajority } from "./quorum.ts";
 import type { RaftState } from "./state.ts";
 
-/** Returns whether the election timer has run out. */
+/** Returns whether the next turn has something to do. */
 export function tickElection(state: RaftState): boolean {
+  if (state.nowTick >= (state.earlyElection?.endTick ?? Infinity)) state.earlyElection = null;
   // On a disk slower than the election timeout, a candidate would otherwise start a new election each time before it
   // has asked for a single vote.
   if (state.role.kind === "candidate" && !state.role.announced) return false;
   state.electionElapsedTicks += 1;
-  if (!state.electionTimedOut) return false;
+  if (!state.electionTimedOut) return tickEarlyElection(state);
+  stand(state);
+  return true;
+}
+
+/** Starts an election at once if server `id`, which is evidently gone, is this server's leader (early-election.ts). */
+export function handleLeaderGone(state: RaftState, id: ServerId, term: Term): void {
+  if (state.role.kind !== "follower" || state.leaderId !== id || state.currentTerm !== term) return;
+  state.events.push({ kind: "leaderGone", term, leaderId: id });
+  beginEarlyElection(state);
+  stand(state);
+}
+
+/** A pre-candidate asks again at every tick, because the other servers may get their evidence later. */
+function tickEarlyElection(state: RaftState): boolean {
+  const { earlyElection, role } = state;
+  if (earlyElection === null) return false;
+  if (role.kind === "preCandidate") {
+    awaitRival(state);
+    requestVotes(state, state.currentTerm + 1, true);
+    return true;
+  }
+  if (state.nowTick < earlyElection.retryTick) return false;
+  stand(state);
+  return true;
+}
+
+function stand(state: RaftState): void {
   // A candidate has to save its term and vote, for which a full disk has no space.
   if (state.abstains || state.diskFull || !mayStand(state)) forgetLeader(state);
   else becomePreCandidate(state);
-  return true;
 }
 
 /**
@@ -41,6 +69,7 @@ function mayStand({ id, isVoter, configurations, commitIndex }: RaftState): bool
 
 /** Waits for another leader, because this server cannot stand for election. */
 function forgetLeader(state: RaftState): void {
+  state.earlyElection = null;
   state.resetElectionTimer();
   state.role = { kind: "follower", leaderId: null };
 }
@@ -57,6 +86,7 @@ function becomeCandidate(state: RaftState): void {
   state.enterTerm(state.currentTerm + 1);
   state.vote(state.id);
   state.resetElectionTimer();
+  awaitVotes(state);
   state.role = { kind: "candidate", announced: false, granted: new Set() };
   state.events.push({ kind: "becameCandidate", term: state.currentTerm });
 }
@@ -73,31 +103,47 @@ export function announceCandidacy(state: RaftState): void {
 }
 
 function requestVotes(state: RaftState, term: Term, preVote: boolean): void {
-  const { lastIndex: lastLogIndex, lastTerm: lastLogTerm } = state.log;
-  const request: RequestVote = {
-    kind: "requestVote",
-    term,
-    candidateId: state.id,
-    lastLogIndex,
-    lastLogTerm,
-    preVote,
-  };
+  const request = voteRequest(state, term, preVote);
   for (const voter of state.configurations.voters) if (voter !== state.id) state.send(voter, request);
+}
+
+function voteRequest({ id, log }: RaftState, term: Term, preVote: boolean): RequestVote {
+  const { lastIndex: lastLogIndex, lastTerm: lastLogTerm } = log;
+  return { kind: "requestVote", term, candidateId: id, lastLogIndex, lastLogTerm, preVote };
 }
 
 export function handleRequestVote(state: RaftState, rpc: RpcId, request: RequestVote): void {
   if (request.preVote) {
     // A pre-vote promises nothing, so its reply need not wait for the disk.
-    state.replies.push({ rpc, reply: preVoteReply(state, request) });
+    const reply = preVoteReply(state, request);
+    state.replies.push({ rpc, reply });
+    if (state.earlyElection !== null) meetRival(state, request, reply.voteGranted);
     return;
   }
   if (request.term > state.currentTerm) state.stepDown(request.term, "higherTerm");
   const voteGranted = mayVoteFor(state, request);
   if (voteGranted) {
     state.vote(request.candidateId);
+    state.earlyElection = null;
     state.resetElectionTimer();
   }
   state.replyWhenDurable(rpc, { kind: "requestVoteReply", term: state.currentTerm, voteGranted });
+}
+
+/** In an early election, yields to a rival that got this server's pre-vote, or asks a later rival for its own. */
+function meetRival(state: RaftState, rival: RequestVote, isGranted: boolean): void {
+  const isStanding = state.role.kind === "preCandidate";
+  if (isGranted) {
+    awaitRival(state);
+    if (isStanding) state.role = { kind: "follower", leaderId: null };
+  } else if (
+    isStanding &&
+    precedes(state, rival) &&
+    state.configurations.voters.includes(rival.candidateId)
+  ) {
+    // The rival may have denied the last request, but now it has lost the leader, too.
+    state.send(rival.candidateId, voteRequest(state, state.currentTerm + 1, true));
+  }
 }
 
 /** A granted pre-vote carries the requested term. A denied one carries this server's term, which may be higher. */
@@ -106,6 +152,7 @@ function preVoteReply(state: RaftState, request: RequestVote): RequestVoteReply 
     !state.abstains &&
     !state.diskFull &&
     !hasLiveLeader(state) &&
+    !(state.earlyElection !== null && precedes(state, request)) &&
     (request.term > state.currentTerm
       ? state.log.isUpToDate(request.lastLogIndex, request.lastLogTerm)
       : mayVoteFor(state, request));
@@ -143,6 +190,8 @@ export function handleRequestVoteReply(
     }
   } else if (reply.term > state.currentTerm) {
     state.stepDown(reply.term, "higherTerm");
+  } else if (role.kind === "candidate" && !request.preVote && request.term === state.currentTerm) {
+    suspectSplitVote(state);
   }
 }
 

@@ -8,6 +8,8 @@ export type RaftEvent =
   | { readonly kind: "becameCandidate"; readonly term: Term }
   | { readonly kind: "becameLeader"; readonly term: Term }
   | { readonly kind: "leaderKnown"; readonly term: Term; readonly leaderId: ServerId }
+  /** The leader's process is evidently gone. */
+  | { readonly kind: "leaderGone"; readonly term: Term; readonly leaderId: ServerId }
   | { readonly kind: "truncated"; readonly from: LogIndex; readonly lastIndex: LogIndex }
   /** The log up to `through` was discarded; a snapshot replaces it. */
   | { readonly kind: "compacted"; readonly through: LogIndex; readonly snapshotIndex: LogIndex }

@@ -80,6 +80,7 @@ function follow(state: RaftState, { term, leaderId }: AppendEntries | InstallSna
   if (state.role.kind !== "follower") state.stepDown(term, "otherLeader");
   if (state.leaderId !== leaderId) {
     state.role = { kind: "follower", leaderId };
+    state.earlyElection = null;
     state.events.push({ kind: "leaderKnown", term, leaderId });
   }
   state.resetElectionTimer();

@@ -26,6 +26,7 @@ export function becomeLeader(state: RaftState): void {
     reads: new ReadRounds(),
     transfer: null,
   };
+  state.earlyElection = null;
   state.events.push({ kind: "becameLeader", term: state.currentTerm });
   state.append({ kind: "noop" });
 }

@@ -9,7 +9,7 @@
  *
  *   state of a server (figure 2)                     state.ts, log.ts, role.ts
  *   nextIndex, matchIndex                            progress.ts
- *   elections, RequestVote                           election.ts
+ *   elections, RequestVote                           election.ts, early-election.ts
  *   AppendEntries: the leader, commitIndex           leader.ts
  *   AppendEntries: the receiver                      follower.ts
  *   log compaction, InstallSnapshot                  snapshots.ts
@@ -27,6 +27,7 @@ import type { Batch, ReadId, RpcId } from "./batch.ts";
 import type { Configuration, ConfigurationChange } from "./configuration.ts";
 import {
   announceCandidacy,
+  handleLeaderGone,
   handleRequestVote,
   handleRequestVoteReply,
   handleTimeoutNow,
@@ -137,6 +138,16 @@ export class Raft {
    */
   stalled(): void {
     if (this.#state.role.kind === "leader") sendHeartbeats(this.#state, this.#state.role);
+  }
+
+  /** Reports evidence that the process which led `term` as server `id` has ended. False evidence is harmless (E12). */
+  leaderGone(id: ServerId, term: Term): void {
+    handleLeaderGone(this.#state, id, term);
+  }
+
+  /** On a follower that knows its leader, the ticks since the leader's last request. */
+  get silentTicks(): number {
+    return this.#state.electionElapsedTicks;
   }
 
   /** Handles a request from a peer. The reply comes in this batch or a later one, with the same `rpc`. */

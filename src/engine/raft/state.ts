@@ -3,6 +3,7 @@ import type { OutgoingReply, OutgoingRequest, ReadOutcome, RpcId } from "./batch
 import type { Configuration } from "./configuration.ts";
 import { ConfigurationHistory } from "./configuration-history.ts";
 import { Durability } from "./durability.ts";
+import type { EarlyElection } from "./early-election.ts";
 import type { Entry, LogIndex, Payload, ServerId, Term } from "./entry.ts";
 import type { RaftEvent, StepDownReason } from "./event.ts";
 import { Log } from "./log.ts";
@@ -47,6 +48,8 @@ export class RaftState {
   /** Ticks since the server started. */
   nowTick = 0;
   electionElapsedTicks = 0;
+  /** Set from evidence that the leader is gone, until this server votes for another one or knows a leader. */
+  earlyElection: EarlyElection | null = null;
   /** Nothing more becomes durable here until there is free disk space again. */
   diskFull = false;
 

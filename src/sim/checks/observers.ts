@@ -172,6 +172,7 @@ export function observeTransport(
 ): Transport {
   const { id } = server;
   return {
+    ...transport,
     send: (to, request, settle) => {
       checks.sending(id, request);
       if (request.kind === "timeoutNow" && server.node !== null)
@@ -191,7 +192,6 @@ export function observeTransport(
       queues.setPeers(peers);
       transport.setPeers(peers);
     },
-    close: () => transport.close(),
   };
 }
 

@@ -205,6 +205,13 @@ const COMMANDS: Readonly<Record<string, Command>> = {
     const keep = numberOf(args.named("keep") ?? "0");
     for (const id of idsOf(args.word("the ids"))) cluster.crashKeeping(id, keep);
   },
+  "leader-gone"(cluster, args) {
+    for (const id of idsOf(args.word("the ids"))) {
+      const { leaderId, currentTerm } = cluster.server(id).status;
+      const gone = leaderId ?? fail(`server ${id} knows no leader`);
+      cluster.act(id, (server) => server.turn((raft) => raft.leaderGone(gone, currentTerm)));
+    }
+  },
   compact(cluster, args) {
     const id = idOf(args);
     const through = args.named("through");

@@ -68,6 +68,7 @@
  *     fill-disk IDS|all        leaves no free disk space; `free-space IDS|all` ends that
  *     replace-disk ID          gives a crashed server an empty disk
  *     crash IDS [keep=N]       loses all pending writes except the N oldest; `restart IDS`
+ *     leader-gone IDS          gives these servers evidence, true or false, that the process of their leader has ended
  *
  * Output:
  *     status [IDS], log [IDS], disk [IDS], network [LINK…]

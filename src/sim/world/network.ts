@@ -4,6 +4,7 @@ import { memberOf, type Configuration } from "../../engine/raft/configuration.ts
 import type { Member, ServerId } from "../../engine/raft/entry.ts";
 import type { Environment } from "../environment.ts";
 import type { NetworkSettings } from "../settings.ts";
+import { HeldConnections } from "./held-connections.ts";
 import type { SimProcess } from "./process.ts";
 
 /** The timeouts of the real transport, except that of chunks: TCP sends a lost one again, and this network does not. */
@@ -38,6 +39,7 @@ export class SimNetwork {
   /** Messages that were held back and have not arrived yet. */
   #late = 0;
   settings: NetworkSettings;
+  readonly held: HeldConnections;
 
   /** `endpointOf` returns the server `id` if it is running. */
   constructor(
@@ -48,6 +50,11 @@ export class SimNetwork {
     this.#environment = environment;
     this.settings = settings;
     this.#endpointOf = endpointOf;
+    this.held = new HeldConnections(environment, {
+      isRunning: (id) => endpointOf(id) !== null,
+      connects: (from, to) => this.connects(from, to),
+      latencyUs: () => this.#latencyUs(),
+    });
   }
 
   /**
@@ -56,6 +63,7 @@ export class SimNetwork {
    */
   cut(from: ServerId, to: ServerId): void {
     this.#cuts.add(`${from}>${to}`);
+    this.held.cut(from, to);
   }
 
   /** Repairs all links. The messages that were held back arrive soon, as when TCP sends them again. */
@@ -64,6 +72,7 @@ export class SimNetwork {
     const held = this.#held;
     this.#cuts = new Set();
     this.#held = [];
+    this.held.heal();
     for (const arrive of held) timeline.schedule(random.int(1, LATE_MAX_US), arrive);
   }
 
@@ -80,7 +89,9 @@ export class SimNetwork {
   /** Returns the transport of server `from`. It stops working with the server's process. */
   transport(from: ServerId, process: SimProcess): Transport {
     let peers: Configuration = [];
+    this.held.processStarted(from);
     return {
+      hold: (to, onEnd) => this.held.open(from, process, to, onEnd),
       send: (to, request, settle) => {
         const peer = memberOf(peers, to);
         if (peer !== null && isReachable(peer)) this.#call(from, process, to, request, settle);

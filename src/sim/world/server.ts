@@ -462,12 +462,14 @@ export class SimServer implements Endpoint {
       this.#state = { kind: "down" };
     }
     this.disk.processDied();
+    this.#parts.network.held.processEnded(this.id);
     this.#record("is killed");
   }
 
   /** Kills the process and drops a random part of the unsynced writes. */
   losePower(): void {
     this.kill();
+    this.#parts.network.held.powerLost(this.id);
     this.disk.losePower();
     this.#record("loses power");
   }

@@ -1,7 +1,7 @@
 import type { Mutant } from "./mutant.ts";
 import { PARTITIONS, SLOW_NETWORK } from "./focus.ts";
 
-/** Rules E1 to E11: elections. */
+/** Rules E1 to E12: elections. */
 export const electionMutants: readonly Mutant[] = [
   {
     name: "votes-twice",
@@ -173,6 +173,15 @@ export const electionMutants: readonly Mutant[] = [
     file: "src/engine/node/ticker.ts",
     find: "const counted = isStall ? Number(this.#stalledLast) : ticks;",
     replace: "const counted = ticks;",
+  },
+  {
+    name: "evidence-skips-pre-vote",
+    rule: "E12",
+    what: "A follower that takes its leader for dead raises its term without asking for pre-votes.",
+    file: "src/engine/raft/election.ts",
+    find: "  beginEarlyElection(state);\n  stand(state);",
+    replace:
+      "  beginEarlyElection(state);\n  if (state.isVoter && !state.abstains && !state.diskFull) becomeCandidate(state);",
   },
   {
     name: "half-is-a-majority",

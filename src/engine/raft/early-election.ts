@@ -1,0 +1,47 @@
+/**
+ * The rules of an election that begins before the election timeout, because the leader's process is evidently gone (E12).
+ *
+ * All followers learn of a crash at the same moment, so random timeouts cannot keep them apart. An order does: a server
+ * grants a pre-vote only to a rival that precedes it, and then gives up its own attempt. The first server of the order
+ * wins within a few round trips.
+ *
+ * The evidence may be false, so it counts only at the server that has it. The other servers deny pre-votes while they
+ * hear from the leader (E9). These rules end after one election timeout, because the first server of the order may be
+ * unable to reach a majority.
+ */
+import type { RequestVote } from "./message.ts";
+import type { RaftState } from "./state.ts";
+
+export interface EarlyElection {
+  readonly endTick: number;
+  /** When a follower or candidate asks for pre-votes again. Infinity: a candidate waits for votes. */
+  retryTick: number;
+}
+
+export function beginEarlyElection(state: RaftState): void {
+  state.earlyElection = { endTick: state.nowTick + state.options.electionTimeoutMaxTicks, retryTick: 0 };
+  awaitRival(state);
+}
+
+/** Gives a rival the time to save its vote and to ask for this server's. */
+export function awaitRival(state: RaftState): void {
+  if (state.earlyElection === null) return;
+  state.earlyElection.retryTick = state.nowTick + 2 * state.options.heartbeatTicks;
+}
+
+/** Lets a candidate wait for its votes. The disks of the voters may be slow, and a new attempt would not be quicker. */
+export function awaitVotes(state: RaftState): void {
+  if (state.earlyElection !== null) state.earlyElection.retryTick = Infinity;
+}
+
+/** Lets a candidate that was denied a vote try again soon, because the votes may be split. */
+export function suspectSplitVote({ earlyElection, nowTick, options }: RaftState): void {
+  if (earlyElection === null) return;
+  earlyElection.retryTick = Math.min(earlyElection.retryTick, nowTick + options.heartbeatTicks);
+}
+
+/** Returns whether this server comes before the rival: by a more complete log, or else by a lower id. */
+export function precedes({ id, log }: RaftState, rival: RequestVote): boolean {
+  const order = log.lastTerm - rival.lastLogTerm || log.lastIndex - rival.lastLogIndex;
+  return order === 0 ? id < rival.candidateId : order > 0;
+}

@@ -1,0 +1,97 @@
+/**
+ * The idle connections with which followers watch their leader (`Transport.hold`). The machine of a process that has ended
+ * closes them and refuses new ones. A machine without power is silent, and so is a cut link, unless a firewall rejects
+ * connections there. That is false evidence of a crash.
+ */
+import type { ConnectionEnd } from "../../engine/node/transport.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import type { Environment } from "../environment.ts";
+import type { SimProcess } from "./process.ts";
+
+/** The share of cut links that reject connections. */
+const REJECTING = 0.5;
+const CONNECT_TIMEOUT_US = 1_000_000;
+
+interface Links {
+  readonly isRunning: (id: ServerId) => boolean;
+  readonly connects: (from: ServerId, to: ServerId) => boolean;
+  readonly latencyUs: () => number;
+}
+
+interface Held {
+  readonly from: ServerId;
+  readonly to: ServerId;
+  readonly end: (end: ConnectionEnd, delayUs: number) => void;
+}
+
+export class HeldConnections {
+  readonly #environment: Pick<Environment, "timeline" | "random">;
+  readonly #links: Links;
+  readonly #established = new Set<Held>();
+  readonly #withoutPower = new Set<ServerId>();
+  /** As "from>to". */
+  readonly #rejecting = new Set<string>();
+
+  constructor(environment: Pick<Environment, "timeline" | "random">, links: Links) {
+    this.#environment = environment;
+    this.#links = links;
+  }
+
+  open(from: ServerId, process: SimProcess, to: ServerId, onEnd: (end: ConnectionEnd) => void): () => void {
+    let isCancelled = false;
+    const held: Held = {
+      from,
+      to,
+      end: (end, delayUs) => {
+        this.#established.delete(held);
+        process.input(delayUs, () => {
+          if (!isCancelled) onEnd(end);
+        });
+      },
+    };
+    if (this.#rejecting.has(`${from}>${to}`)) held.end("refused", this.#links.latencyUs());
+    else if (!this.#answers(held)) held.end("failed", CONNECT_TIMEOUT_US);
+    else if (this.#links.isRunning(to)) this.#established.add(held);
+    else held.end("refused", this.#links.latencyUs());
+    return () => {
+      isCancelled = true;
+      this.#established.delete(held);
+    };
+  }
+
+  /** A machine that has booted resets the connections from before its loss of power. */
+  processStarted(id: ServerId): void {
+    this.#withoutPower.delete(id);
+    this.#close((held) => held.to === id && this.#answers(held));
+  }
+
+  processEnded(id: ServerId): void {
+    for (const held of this.#established) if (held.from === id) this.#established.delete(held);
+    // In a later event, because `powerLost` may follow.
+    this.#environment.timeline.schedule(0, () =>
+      this.#close((held) => held.to === id && this.#answers(held)),
+    );
+  }
+
+  powerLost(id: ServerId): void {
+    this.#withoutPower.add(id);
+  }
+
+  cut(from: ServerId, to: ServerId): void {
+    if (!this.#environment.random.chance(REJECTING)) return;
+    this.#rejecting.add(`${from}>${to}`);
+    this.#close((held) => held.from === from && held.to === to);
+  }
+
+  heal(): void {
+    this.#rejecting.clear();
+  }
+
+  #answers({ from, to }: Held): boolean {
+    return !this.#withoutPower.has(to) && this.#links.connects(from, to) && this.#links.connects(to, from);
+  }
+
+  #close(isAffected: (held: Held) => boolean): void {
+    for (const held of this.#established) if (isAffected(held)) held.end("closed", this.#links.latencyUs());
+  }
+}
