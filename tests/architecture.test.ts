@@ -58,6 +58,7 @@ const EDGES: Readonly<Record<string, string>> = {
   "net/": "deadlines of calls, sockets",
   "auth/cluster-secret.ts": "draws the secret",
   "api/rpc-server.ts": "ends the process after a bug",
+  "api/cluster/": "deadlines of calls to servers, times of events",
   "base/self-command.ts": "the path of this executable",
   "base/deadline.ts": "deadlines of calls",
   "frontend/": "real processes, deadlines and names of calls",

@@ -22,11 +22,11 @@ import { authorityOf } from "../auth/rights.ts";
 import { OsFileSystem } from "../engine/storage/os-file-system.ts";
 import { latestUsers } from "../engine/storage/users-file.ts";
 import { Supervisor, type SupervisorTimings } from "./supervisor/supervisor.ts";
-import { CurrentCluster } from "./current-cluster.ts";
+import { CurrentCluster } from "../api/cluster/current-cluster.ts";
 import { etcdRoutes } from "./etcd-routes.ts";
-import { frontEndService, NO_SERVER_MANAGER, type ServerManager } from "./frontend-service.ts";
-import { Membership } from "./membership.ts";
-import { Router } from "./router.ts";
+import { frontEndService, NO_SERVER_MANAGER, type ServerManager } from "../api/raft/frontend-service.ts";
+import { Membership } from "../api/cluster/membership.ts";
+import { routedKeys, Router } from "./router.ts";
 
 /** How often to ask the servers for the cluster's members while no call needs them. */
 const REFRESH_MS = 2000;
@@ -207,7 +207,7 @@ async function serve(
   for (const [path] of routes) checkedLater.add(path);
   const service = frontEndService({
     current,
-    router,
+    keys: routedKeys(router),
     membership,
     servers,
     version,

@@ -9,8 +9,8 @@ import { MAX_CALLS_PER_CONNECTION } from "../api/rpc-server.ts";
 import { newGrpcClient } from "../net/tls.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 import { CALLS_AGAIN } from "../api/etcd/queue.ts";
-import { isUncertain } from "./attempt-outcome.ts";
-import type { CurrentCluster } from "./current-cluster.ts";
+import { isUncertain } from "../api/cluster/attempt-outcome.ts";
+import type { CurrentCluster } from "../api/cluster/current-cluster.ts";
 
 /** How long an election may take before clients that require a leader are told. */
 const LEADER_MS = 5000;

@@ -26,11 +26,12 @@ import {
   passedOutcome,
   putOutcome,
   type AttemptOutcome,
-} from "./attempt-outcome.ts";
-import type { ClusterConnection } from "./cluster-connection.ts";
-import type { CurrentCluster } from "./current-cluster.ts";
-import { failedReply, refusedReply, type FrontendReply } from "./frontend-reply.ts";
-import { callLeader, unservedReply, type CallResult, type SendAttempt } from "./leader-call.ts";
+} from "../api/cluster/attempt-outcome.ts";
+import type { ClusterConnection } from "../api/cluster/cluster-connection.ts";
+import type { CurrentCluster } from "../api/cluster/current-cluster.ts";
+import { failedReply, refusedReply, type FrontendReply } from "../api/cluster/frontend-reply.ts";
+import { callLeader, unservedReply, type CallResult, type SendAttempt } from "../api/cluster/leader-call.ts";
+import type { KeyHandlers } from "../api/raft/frontend-service.ts";
 import { LocalReads } from "./local-reads.ts";
 
 export interface RouterLimits extends TextLimits {
@@ -71,6 +72,15 @@ interface ClientCall {
 
 /** The same in each attempt at one call. */
 type CallIds = Pick<KeyValue, "routerId" | "routerCall" | "routerPending">;
+
+/** Returns the calls of the FrontEnd service that the router serves. */
+export function routedKeys(router: Router): KeyHandlers {
+  return {
+    Get: (request, call) => router.get(request, call.remainingMs, credentialsOf(call)),
+    Put: (request, call) => router.put(request, call.remainingMs, credentialsOf(call)),
+    PutMany: (request, call) => router.putMany(request, call.remainingMs, credentialsOf(call)),
+  };
+}
 
 export class Router {
   readonly #options: RouterOptions;

@@ -12,7 +12,7 @@ import { NO_LEASE, type LeaseId } from "../engine/kv/key-version.ts";
 import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
 import { decoded } from "../api/etcd/method.ts";
 import { NEW_LEASE_SECONDS } from "../api/etcd/queue.ts";
-import { coversEarlierAttempts, isUncertain } from "./attempt-outcome.ts";
+import { coversEarlierAttempts, isUncertain } from "../api/cluster/attempt-outcome.ts";
 import { ignoreGrpcError, type LeaderStreams } from "./leader-streams.ts";
 
 /** Sends a LeaseGrantRequest. */

@@ -1,7 +1,7 @@
 /** How calls of etcd's clients reach the leader, and what the clients get when there is none. */
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { encodeMessage } from "../../src/base/message-writer.ts";
-import { CurrentCluster } from "../../src/frontend/current-cluster.ts";
+import { CurrentCluster } from "../../src/api/cluster/current-cluster.ts";
 import { etcdRoutes } from "../../src/frontend/etcd-routes.ts";
 import { Router } from "../../src/frontend/router.ts";
 import { GrpcClient } from "../../src/net/grpc/client.ts";

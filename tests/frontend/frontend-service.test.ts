@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { RaftKvError, type ErrorCode } from "../../src/base/errors.ts";
-import { CurrentCluster } from "../../src/frontend/current-cluster.ts";
-import { frontEndService, NO_SERVER_MANAGER } from "../../src/frontend/frontend-service.ts";
-import { Membership } from "../../src/frontend/membership.ts";
-import { Router } from "../../src/frontend/router.ts";
+import { CurrentCluster } from "../../src/api/cluster/current-cluster.ts";
+import { frontEndService, NO_SERVER_MANAGER } from "../../src/api/raft/frontend-service.ts";
+import { Membership } from "../../src/api/cluster/membership.ts";
+import { routedKeys, Router } from "../../src/frontend/router.ts";
 import { anonymousCall } from "../api/call-context.ts";
 import { FakeCluster } from "./fake-store.ts";
 
@@ -20,7 +20,7 @@ test.each(["unavailable", "io"] satisfies ErrorCode[])(
     current.set(fakes.cluster);
     const service = frontEndService({
       current,
-      router: new Router({ current, limits, requestTimeoutMs: PATIENT_MS }),
+      keys: routedKeys(new Router({ current, limits, requestTimeoutMs: PATIENT_MS })),
       membership: new Membership(current),
       servers: {
         ...NO_SERVER_MANAGER,

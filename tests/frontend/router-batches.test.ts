@@ -1,6 +1,6 @@
 /** PutMany is routed, retried and limited like Put. Its writes are not decoded. */
 import { expect, setDefaultTimeout, test } from "bun:test";
-import { CurrentCluster } from "../../src/frontend/current-cluster.ts";
+import { CurrentCluster } from "../../src/api/cluster/current-cluster.ts";
 import { Router } from "../../src/frontend/router.ts";
 import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
 import type { PutManyArgs } from "../../src/net/wire/wire.ts";

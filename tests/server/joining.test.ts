@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import type { RaftKvError } from "../../src/base/errors.ts";
-import { putOutcome } from "../../src/frontend/attempt-outcome.ts";
+import { putOutcome } from "../../src/api/cluster/attempt-outcome.ts";
 import { initialConfiguration } from "../../src/engine/raft/configuration.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { createServer } from "../../src/server/creation.ts";

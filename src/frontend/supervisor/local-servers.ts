@@ -1,6 +1,6 @@
 import { resolve } from "node:path";
 import { RaftKvError } from "../../base/errors.ts";
-import { withoutAddresses, type Cluster } from "../cluster.ts";
+import { withoutAddresses, type Cluster } from "../../api/cluster/cluster.ts";
 import { deadlineIn, waitUntil } from "../../base/deadline.ts";
 import { serverAddress, serverPort, type Config } from "../../base/config/config.ts";
 import { listenHosts } from "../../base/config/peers.ts";

@@ -1,5 +1,5 @@
 import { RaftKvError } from "../../base/errors.ts";
-import type { Cluster } from "../cluster.ts";
+import type { Cluster } from "../../api/cluster/cluster.ts";
 import { askSeeds, type Seed } from "../seed-search.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Member, ServerId } from "../../engine/raft/entry.ts";

@@ -1,8 +1,14 @@
 import { randomUUID } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
-import { describeMembers, newCluster, NO_CLUSTER_MESSAGE, withAddresses, type Cluster } from "../cluster.ts";
+import {
+  describeMembers,
+  newCluster,
+  NO_CLUSTER_MESSAGE,
+  withAddresses,
+  type Cluster,
+} from "../../api/cluster/cluster.ts";
 import { deadlineIn, remainingMs, waitUntil, type Deadline } from "../../base/deadline.ts";
-import { ServerClients } from "../server-clients.ts";
+import { ServerClients } from "../../api/cluster/server-clients.ts";
 import { formatPeers } from "../../base/config/peers.ts";
 import { MAX_MEMBERS, memberOf } from "../../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../../engine/raft/entry.ts";

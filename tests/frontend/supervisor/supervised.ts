@@ -1,13 +1,13 @@
 import { mkdtemp, readdir, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { Cluster } from "../../../src/frontend/cluster.ts";
+import type { Cluster } from "../../../src/api/cluster/cluster.ts";
 import { deadlineIn, type Deadline } from "../../../src/base/deadline.ts";
 import { parseConfig, type Config } from "../../../src/base/config/config.ts";
-import { CurrentCluster } from "../../../src/frontend/current-cluster.ts";
-import { frontEndService } from "../../../src/frontend/frontend-service.ts";
-import { Membership } from "../../../src/frontend/membership.ts";
-import { Router } from "../../../src/frontend/router.ts";
+import { CurrentCluster } from "../../../src/api/cluster/current-cluster.ts";
+import { frontEndService } from "../../../src/api/raft/frontend-service.ts";
+import { Membership } from "../../../src/api/cluster/membership.ts";
+import { routedKeys, Router } from "../../../src/frontend/router.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import type { FileSystem } from "../../../src/engine/storage/file-system.ts";
 import { OsFileSystem } from "../../../src/engine/storage/os-file-system.ts";
@@ -105,7 +105,7 @@ active = 0,1,2
     const current = this.#current;
     const service = frontEndService({
       current,
-      router: new Router({ current, limits: this.#config.limits, requestTimeoutMs: PATIENT_MS }),
+      keys: routedKeys(new Router({ current, limits: this.#config.limits, requestTimeoutMs: PATIENT_MS })),
       membership: this.membership,
       servers: this.#supervisor,
       version: "test",

@@ -1,10 +1,10 @@
 /** What a server's answer to one attempt means for the client call. Pure. */
-import { RaftKvError } from "../base/errors.ts";
-import type { CallEnd } from "../net/grpc/client-call.ts";
-import { STATUS, type GrpcError } from "../net/grpc/status.ts";
-import { ANSWER_LOST, etcdError } from "../net/wire/etcd-errors.ts";
-import { REFUSALS } from "../api/etcd/store-access.ts";
-import type { GenericResponse, KeyValue, WireCode } from "../net/wire/wire.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import type { CallEnd } from "../../net/grpc/client-call.ts";
+import { STATUS, type GrpcError } from "../../net/grpc/status.ts";
+import { ANSWER_LOST, etcdError } from "../../net/wire/etcd-errors.ts";
+import { REFUSALS } from "../etcd/store-access.ts";
+import type { GenericResponse, KeyValue, WireCode } from "../../net/wire/wire.ts";
 import { failedReply, OK_REPLY, type FrontendReply } from "./frontend-reply.ts";
 
 export type AttemptOutcome =

@@ -1,6 +1,6 @@
-import { isSameConfiguration } from "../engine/raft/configuration.ts";
-import type { LogIndex, Member, Term } from "../engine/raft/entry.ts";
-import type { ServerStatus } from "../net/wire/wire.ts";
+import { isSameConfiguration } from "../../engine/raft/configuration.ts";
+import type { LogIndex, Member, Term } from "../../engine/raft/entry.ts";
+import type { ServerStatus } from "../../net/wire/wire.ts";
 import type { AddressOverrides, Cluster } from "./cluster.ts";
 
 type ReportedMembers = Pick<ServerStatus, "role" | "term" | "members" | "configurationIndex">;

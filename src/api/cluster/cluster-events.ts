@@ -1,5 +1,5 @@
-import type { ServerId, Term } from "../engine/raft/entry.ts";
-import type { ClusterEvent, MemberStatus } from "../net/wire/wire.ts";
+import type { ServerId, Term } from "../../engine/raft/entry.ts";
+import type { ClusterEvent, MemberStatus } from "../../net/wire/wire.ts";
 
 const MAX_EVENTS = 50;
 

@@ -4,14 +4,20 @@
  * A change is sent again only if the previous attempt was certainly not carried out: the leader would refuse one that it
  * has made already. If the outcome is unknown, the reply says so, and the caller can look at the members.
  */
-import { RaftKvError } from "../base/errors.ts";
-import { budgetFromNow, deadlineIn, remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
-import { memberOf } from "../engine/raft/configuration.ts";
-import type { ServerId } from "../engine/raft/entry.ts";
-import { encodeText } from "../base/text.ts";
-import { serverCredentials } from "../auth/identity.ts";
-import { NO_CREDENTIALS, type Credentials } from "../net/credentials.ts";
-import type { AddMemberArgs, GenericResponse } from "../net/wire/wire.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import {
+  budgetFromNow,
+  deadlineIn,
+  remainingMs,
+  type CallBudget,
+  type Deadline,
+} from "../../base/deadline.ts";
+import { memberOf } from "../../engine/raft/configuration.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import { encodeText } from "../../base/text.ts";
+import { serverCredentials } from "../../auth/identity.ts";
+import { NO_CREDENTIALS, type Credentials } from "../../net/credentials.ts";
+import type { AddMemberArgs, GenericResponse } from "../../net/wire/wire.ts";
 import { MAYBE_DONE, putOutcome, type AttemptOutcome } from "./attempt-outcome.ts";
 import type { ClusterConnection } from "./cluster-connection.ts";
 import type { CurrentCluster } from "./current-cluster.ts";

@@ -1,5 +1,5 @@
-import { initialConfiguration, type Configuration } from "../engine/raft/configuration.ts";
-import type { ServerId } from "../engine/raft/entry.ts";
+import { initialConfiguration, type Configuration } from "../../engine/raft/configuration.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
 
 /** A cluster as seen from outside. Its leader may know newer members. */
 export interface Cluster {

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { KnownMembers } from "../../src/frontend/known-members.ts";
-import type { Member } from "../../src/engine/raft/entry.ts";
+import { KnownMembers } from "../../../src/api/cluster/known-members.ts";
+import type { Member } from "../../../src/engine/raft/entry.ts";
 
 function members(...ids: readonly number[]): readonly Member[] {
   return ids.map((id) => ({ id, address: `host-${id}:1`, voter: true }));

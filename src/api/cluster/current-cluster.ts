@@ -1,7 +1,7 @@
 import { NO_CLUSTER_MESSAGE, type Cluster } from "./cluster.ts";
-import { deadlineIn, remainingMs, type Deadline } from "../base/deadline.ts";
-import type { ServerStatus } from "../net/wire/wire.ts";
-import type { WireCode } from "../net/wire/wire.ts";
+import { deadlineIn, remainingMs, type Deadline } from "../../base/deadline.ts";
+import type { ServerStatus } from "../../net/wire/wire.ts";
+import type { WireCode } from "../../net/wire/wire.ts";
 import { ClusterConnection, type ClusterConnectionOptions } from "./cluster-connection.ts";
 import { failedReply, type FrontendReply } from "./frontend-reply.ts";
 

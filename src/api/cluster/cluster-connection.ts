@@ -1,8 +1,8 @@
-import { RaftKvError } from "../base/errors.ts";
-import type { ServerId, Term } from "../engine/raft/entry.ts";
-import type { ServerStatus } from "../net/wire/wire.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import type { ServerId, Term } from "../../engine/raft/entry.ts";
+import type { ServerStatus } from "../../net/wire/wire.ts";
 import type { AddressOverrides, Cluster } from "./cluster.ts";
-import { remainingMs, type Deadline } from "../base/deadline.ts";
+import { remainingMs, type Deadline } from "../../base/deadline.ts";
 import {
   ServerClients,
   type StatusAnswer,

@@ -1,6 +1,6 @@
-import { describeError, type ErrorCode, type RaftKvError } from "../base/errors.ts";
-import type { GrpcError } from "../net/grpc/status.ts";
-import type { WireCode, WireReply } from "../net/wire/wire.ts";
+import { describeError, type ErrorCode, type RaftKvError } from "../../base/errors.ts";
+import type { GrpcError } from "../../net/grpc/status.ts";
+import type { WireCode, WireReply } from "../../net/wire/wire.ts";
 
 export type FrontendReply = Partial<WireReply> & {
   /** The error with which a server has answered a call of an etcd client. */

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { ClusterEvents, type ObservedMember } from "../../src/frontend/cluster-events.ts";
-import type { ServerStatus } from "../../src/net/wire/wire.ts";
+import { ClusterEvents, type ObservedMember } from "../../../src/api/cluster/cluster-events.ts";
+import type { ServerStatus } from "../../../src/net/wire/wire.ts";
 
 function up(id: number, status: Partial<ServerStatus> = {}): ObservedMember {
   const server = { role: "follower", term: 1, pid: 100, ...status } as ServerStatus;

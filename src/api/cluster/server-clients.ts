@@ -1,6 +1,6 @@
-import type { Member, ServerId } from "../engine/raft/entry.ts";
-import { RpcClient } from "../net/rpc-client.ts";
-import type { ServerStatus } from "../net/wire/wire.ts";
+import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
+import type { ServerStatus } from "../../net/wire/wire.ts";
 import type { Cluster } from "./cluster.ts";
 
 export type ServerClient = RpcClient<"KeyValueStore">;

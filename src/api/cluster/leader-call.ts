@@ -5,7 +5,7 @@
  * answer, the other servers are asked whether one of them leads by now. The call is sent again only if one does, or if the
  * connection breaks (F7).
  */
-import { remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
+import { remainingMs, type CallBudget, type Deadline } from "../../base/deadline.ts";
 import type { ServerClient } from "./server-clients.ts";
 import { NOT_DONE, type AttemptOutcome } from "./attempt-outcome.ts";
 import type { ClusterConnection, TermLeader } from "./cluster-connection.ts";

@@ -1,15 +1,14 @@
-import { describeError, RaftKvError } from "../base/errors.ts";
-import { budgetFromNow, type Deadline } from "../base/deadline.ts";
-import { memberOf } from "../engine/raft/configuration.ts";
-import type { Member, ServerId } from "../engine/raft/entry.ts";
-import { credentialsOf } from "../auth/identity.ts";
-import type { CallContext, Handlers } from "../api/rpc-server.ts";
-import { encodeText } from "../base/text.ts";
-import type { CallerRights, ClusterStatus, MemberStatus, WireReply } from "../net/wire/wire.ts";
-import type { CurrentCluster } from "./current-cluster.ts";
-import { failedStartReply, OK_REPLY, type FrontendReply } from "./frontend-reply.ts";
-import type { Membership } from "./membership.ts";
-import type { Router } from "./router.ts";
+import { describeError, RaftKvError } from "../../base/errors.ts";
+import { budgetFromNow, type Deadline } from "../../base/deadline.ts";
+import { memberOf } from "../../engine/raft/configuration.ts";
+import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import { credentialsOf } from "../../auth/identity.ts";
+import type { CallContext, Handlers } from "../rpc-server.ts";
+import { encodeText } from "../../base/text.ts";
+import type { CallerRights, ClusterStatus, MemberStatus, WireReply } from "../../net/wire/wire.ts";
+import type { CurrentCluster } from "../cluster/current-cluster.ts";
+import { failedStartReply, OK_REPLY, type FrontendReply } from "../cluster/frontend-reply.ts";
+import type { Membership } from "../cluster/membership.ts";
 
 /** How long WhoAmI waits for the first answer of a server. */
 const RIGHTS_TIMEOUT_MS = 2000;
@@ -46,9 +45,11 @@ async function refuseToStart(): Promise<never> {
   throw new RaftKvError("failedPrecondition", `this frontend starts no servers: ${how}`);
 }
 
+export type KeyHandlers = Pick<Handlers<"FrontEnd">, "Get" | "Put" | "PutMany">;
+
 export interface FrontEndServiceOptions {
   readonly current: CurrentCluster;
-  readonly router: Router;
+  readonly keys: KeyHandlers;
   readonly membership: Membership;
   readonly servers: ServerManager;
   readonly version: string;
@@ -60,7 +61,7 @@ export interface FrontEndServiceOptions {
 
 /** The FrontEnd service of raft.proto. Failures are in the replies, never a gRPC status. */
 export function frontEndService(options: FrontEndServiceOptions): Handlers<"FrontEnd"> {
-  const { router, membership, servers } = options;
+  const { keys, membership, servers } = options;
   const start = async (
     call: CallContext,
     run: () => Promise<Partial<WireReply> | void>,
@@ -79,9 +80,7 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
         const { deadline } = budgetFromNow(call.remainingMs, START_TIMEOUT_MS);
         return { value: encodeText((await servers.replaceServer(arg, deadline)) ?? "") };
       }),
-    Get: (request, call) => router.get(request, call.remainingMs, credentialsOf(call)),
-    Put: (request, call) => router.put(request, call.remainingMs, credentialsOf(call)),
-    PutMany: (request, call) => router.putMany(request, call.remainingMs, credentialsOf(call)),
+    ...keys,
     Status: () => clusterStatus(options),
     WhoAmI: (_, call) => whoAmI(options, call),
     AddMember: (args, call) => membership.add(args, call.remainingMs, credentialsOf(call)),
