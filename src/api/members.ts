@@ -25,14 +25,14 @@ export class Members {
   readonly #node: Node;
   readonly #machine: Pick<KvStateMachine, "clusterInfo">;
   readonly #addresses: Addresses;
-  readonly #own: Description | null;
+  readonly #own: Partial<Description>;
 
-  /** `own` null: servers are named after their ids, and clients use the same port as peers. */
+  /** Without a name in `own`, servers are named after their ids. Without URLs, clients use the same port as peers. */
   constructor(
     node: Node,
     machine: Pick<KvStateMachine, "clusterInfo">,
     addresses: Addresses,
-    own: Description | null,
+    own: Partial<Description>,
   ) {
     this.#node = node;
     this.#machine = machine;
@@ -93,7 +93,7 @@ export class Members {
     // The address and the URLs change in two entries, and a leader can fail between them.
     const areCurrent = peerAddressOf(peerUrls) === this.#addresses.advertised(member);
     return {
-      ...(this.#own === null ? this.#defaultDescription(member) : UNSTARTED),
+      ...(this.#own.name === undefined ? this.#defaultDescription(member) : UNSTARTED),
       ...published,
       peerUrls: areCurrent ? peerUrls : [this.#urlOf(member)],
       isLearner: isLearner && !member.voter,
@@ -110,7 +110,7 @@ export class Members {
   }
 
   #ownDescription(self: Member): Description {
-    return this.#own ?? this.#defaultDescription(self);
+    return { ...this.#defaultDescription(self), ...this.#own };
   }
 
   #defaultDescription(member: Member): Description {

@@ -127,6 +127,12 @@ const KIND_OF: Readonly<Record<string, Readonly<Record<string, Kind>>>> = {
   "grpc.health.v1.Health": { Check: "open" },
 };
 
+/** Returns whether only servers make the call. Ports for clients do not have it. */
+export function isBetweenServers(path: string): boolean {
+  // A new server calls CheckPeer before it can prove anything, so its kind is "open".
+  return CALLS.get(path) === "raft" || path === "/raft.KeyValueStore/CheckPeer";
+}
+
 /** By path, "/package.Service/Method". */
 export const CALLS: ReadonlyMap<string, Kind> = new Map(
   Object.entries(KIND_OF).flatMap(([service, methods]) =>

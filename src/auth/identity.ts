@@ -73,6 +73,8 @@ const SERVER_AUTH = "1.3.6.1.5.5.7.3.1";
 interface ProvenClient {
   /** Whether its certificate is for servers. */
   isServer: boolean;
+  /** Whether its certificate is for servers, but this port takes it for that of a user. */
+  wasServer?: boolean;
   /** The user that its certificate names; null: none. */
   readonly user: ByteString | null;
   /** The last valid proof, because it takes 8 µs to check one. */
@@ -155,7 +157,11 @@ function namedBy(call: CallOrigin): Identity | null {
   const client = clientOf(call.connection);
   if (who === null)
     return client.isServer || client.user === null ? ANONYMOUS : { kind: "user", name: client.user };
-  if (!client.isServer && !hasProof(call, client)) return null;
+  if (!client.isServer && !hasProof(call, client)) {
+    // A command cannot know that this port takes its certificate for that of a user.
+    const isOwnCall = who === "server" && client.wasServer === true;
+    return isOwnCall && client.user !== null ? { kind: "user", name: client.user } : null;
+  }
   if (who === "server") return SERVER;
   return who.startsWith(AS_USER) ? { kind: "user", name: who.slice(AS_USER.length) } : null;
 }
@@ -178,7 +184,9 @@ function tokenOf(call: CallOrigin): string | null {
 
 /** Makes the certificate of a connection name a user, even if it is also for servers. */
 export function takeForClient(connection: ByteStream): void {
-  clientOf(connection).isServer = false;
+  const client = clientOf(connection);
+  client.wasServer ??= client.isServer;
+  client.isServer = false;
 }
 
 function clientOf(connection: ByteStream): ProvenClient {

@@ -5,12 +5,15 @@ import { defaultConfig, type Config } from "../base/config/config.ts";
 import { formatUrl } from "../base/config/peers.ts";
 import { LOG_LEVELS } from "../base/observability/log-line.ts";
 import { configureLogging, createLogger } from "../base/observability/logger.ts";
-import { startServer, type RunningServer } from "../server/server.ts";
+import { DEFAULT_OPTIONS, type ServerOptions } from "../server/options.ts";
+import { startServer } from "../server/server.ts";
 import { ETCD_VERSION } from "../api/etcd/header.ts";
 import { SERVER_ENVIRONMENT } from "../frontend/supervisor/launcher.ts";
+import { pageResponse } from "../web/pages.ts";
 import { FLAGS, readFlags, type Flags } from "./etcd/flags.ts";
 import { locateMember } from "./etcd/initial-cluster.ts";
 import { clientPorts, peerPort } from "./etcd/ports.ts";
+import { timingOf } from "./etcd/timing.ts";
 import type { CliCommand } from "./shared/command.ts";
 import { done } from "./shared/result.ts";
 import { VERSION } from "./version.ts";
@@ -36,50 +39,49 @@ export const etcdCommand: CliCommand = {
     return {
       kind: "service",
       name: "server",
-      start: async (stop) => ({ ...(await startMember(flags, stop)), announcement: null }),
+      start: async (stop) => ({ ...(await startServer(await optionsOf(flags, stop))), announcement: null }),
     };
   },
 };
 
-async function startMember(flags: Flags, stop: AbortSignal): Promise<RunningServer> {
+async function optionsOf(flags: Flags, stop: AbortSignal): Promise<ServerOptions> {
   const stateDirectory = resolve(flags["data-dir"] ?? `${flags.name}.etcd`);
-  const listening = await peerPort(flags, stateDirectory);
   const progressMs = flags["watch-progress-notify-interval"];
-  const etcdMode = {
+  return {
+    ...DEFAULT_OPTIONS,
+    // This also configures TLS between the members, which `locateMember` needs.
+    listening: await peerPort(flags, stateDirectory),
     clientPorts: await clientPorts(flags, stateDirectory),
+    ...(await locateMember(flags, stateDirectory, stop)),
+    config: configOf(flags),
+    stateDirectory,
     description: {
       name: Buffer.from(flags.name).toString("latin1"),
       clientUrls: (flags["advertise-client-urls"] ?? flags["listen-client-urls"]).map(formatUrl),
     },
     progressMs: progressMs === 0 ? undefined : Math.max(MIN_PROGRESS_MS, progressMs),
-  };
-  return startServer({
-    ...(await locateMember(flags, stateDirectory, stop)),
-    config: configOf(flags),
-    stateDirectory,
-    listening,
-    etcdMode,
-    via: [],
-    secretPath: null,
     isOpen: flags.insecure,
+    trustsClients: true,
+    stopsWhenRemoved: true,
     version: VERSION,
+    pages: pageResponse,
     stop,
-  });
+  };
 }
 
-function configOf({
-  "election-timeout": timeoutMs,
-  "snapshot-count": entries,
-  "corrupt-check-time": checkMs,
-}: Flags): Config {
-  const { raft, snapshot, ...config } = defaultConfig();
-  const minMs = Math.ceil((timeoutMs ?? 0) / raft.tickMs) * raft.tickMs;
-  const slower = { ...raft, electionTimeoutMinMs: minMs, electionTimeoutMaxMs: 2 * minMs };
+function configOf(flags: Flags): Config {
+  const { snapshot, ...config } = defaultConfig();
+  const raft = timingOf(flags);
+  if (flags["election-timeout"] < 5 * flags["heartbeat-interval"]) {
+    createLogger("server").warn("--election-timeout should be at least 5 times --heartbeat-interval", {
+      ...raft,
+    });
+  }
   return {
     ...config,
-    corruptCheckMs: checkMs ?? config.corruptCheckMs,
-    raft: minMs > raft.electionTimeoutMinMs ? slower : raft,
-    snapshot: { ...snapshot, entries: entries ?? snapshot.entries },
+    corruptCheckMs: flags["corrupt-check-time"] ?? config.corruptCheckMs,
+    raft,
+    snapshot: { ...snapshot, entries: flags["snapshot-count"] ?? snapshot.entries },
   };
 }
 

@@ -10,15 +10,26 @@ import {
 } from "../base/config/peers.ts";
 import { oneOf, serverId } from "../base/config/value-reader.ts";
 import type { Creation } from "../server/creation.ts";
-import { startServer, type Listening } from "../server/server.ts";
+import { DEFAULT_OPTIONS, type Listening, type ServerOptions } from "../server/options.ts";
+import { startServer } from "../server/server.ts";
 import { SERVER_ENVIRONMENT } from "../frontend/supervisor/launcher.ts";
 import { processName } from "../frontend/supervisor/process-table.ts";
+import { pageResponse } from "../web/pages.ts";
 import { OLD_SERVER_OPTIONS } from "./legacy/spellings.ts";
 import { command, flag, option } from "./shared/command.ts";
-import { checkReach, configure } from "./shared/configuration.ts";
+import { checkReach, clientPortTls, configure } from "./shared/configuration.ts";
 import { INSECURE, SHARED_SECRET, TLS_OPTIONS } from "./shared/options.ts";
 import { UsageError, type Output } from "./shared/result.ts";
-import { addressList, clusterName, filePath, listenAddress, members, peerList } from "./shared/values.ts";
+import { BUMP_OPTIONS, bumpOf } from "./shared/revision-bump.ts";
+import {
+  addressList,
+  clusterName,
+  filePath,
+  listenAddress,
+  members,
+  peerList,
+  reachableAddress,
+} from "./shared/values.ts";
 import { VERSION } from "./version.ts";
 
 const MAX_PORT = 65_535;
@@ -33,11 +44,17 @@ export const serverCommand = command({
     "Where all servers are on one machine, the frontend starts them. Use this command to spread a cluster over several " +
     "machines.\n\n" +
     "A new cluster starts when all its servers have been started with --bootstrap. Use the same options again after a " +
-    "reboot: a server that has files continues with them, and ignores --bootstrap and --join.",
+    "reboot: a server that has files continues with them, and ignores --bootstrap, --restore and --join.",
   options: {
     mode: option("MODE", oneOf(["server"]), "Run a server instead of a frontend", "server"),
     id: option("ID", serverId, "Id of this server: 0, 1, 2, … Required"),
     bootstrap: flag("Create the files of this server, as a member of a new cluster. Needs --peers"),
+    restore: option(
+      "FILE",
+      filePath,
+      "With --bootstrap: begin with the data of this snapshot. Every server needs the same file",
+    ),
+    ...BUMP_OPTIONS,
     join: option(
       "ADDRESSES",
       addressList,
@@ -59,6 +76,16 @@ export const serverCommand = command({
       listenAddress,
       "Listen here and nowhere else. If not given, on the address in --peers, or as config.ini says",
     ),
+    "listen-client": option(
+      "HOST:PORT",
+      listenAddress,
+      "Also serve clients here, without the calls between servers",
+    ),
+    "advertise-client": option(
+      "HOST:PORT",
+      reachableAddress,
+      "Where clients reach --listen-client, if not where it listens",
+    ),
     via: option(
       "SERVERS",
       peerList,
@@ -77,7 +104,16 @@ export const serverCommand = command({
   ],
   async run({ id, via, peers, ...values }) {
     if (id === null) throw new UsageError("--id is missing: give the server's number, from 0 up");
-    const creation = creationOf({ id, peers, clusterId: values["cluster-id"], ...values });
+    const creation = creationOf({
+      id,
+      peers,
+      clusterId: values["cluster-id"],
+      bump: bumpOf(values),
+      ...values,
+    });
+    if (values["advertise-client"] !== null && values["listen-client"] === null) {
+      throw new UsageError("--advertise-client needs --listen-client");
+    }
     const config = await configure("server", values);
     const stateDirectory = resolve(values["state-dir"] ?? config.stateDirectory);
     const ownAddress = peers?.find((peer) => peer.id === id)?.address ?? "";
@@ -88,7 +124,14 @@ export const serverCommand = command({
       name: "server",
       async start(stop) {
         const isOpen = checkReach("server", config, listening.hosts);
-        const options = {
+        const options: ServerOptions = {
+          ...DEFAULT_OPTIONS,
+          ...clientPortOf(
+            config,
+            values["listen-client"],
+            values["advertise-client"],
+            ownAddress || serverAddress(config, id),
+          ),
           config,
           id,
           stateDirectory,
@@ -98,6 +141,7 @@ export const serverCommand = command({
           secretPath: values.secret,
           isOpen,
           version: VERSION,
+          pages: pageResponse,
           stop,
         };
         const server = await startServer(options);
@@ -117,6 +161,8 @@ interface CreationValues {
   readonly join: readonly string[] | null;
   readonly peers: readonly PeerAddress[] | null;
   readonly clusterId: string | null;
+  readonly restore: string | null;
+  readonly bump: number;
   readonly "new-cluster-id": string | null;
 }
 
@@ -128,11 +174,16 @@ function creationOf({
   join,
   peers,
   clusterId,
+  restore,
+  bump,
   "new-cluster-id": name,
 }: CreationValues): Creation | null {
   if ([bootstrap, rejoin, join !== null].filter((isGiven) => isGiven).length > 1) {
     throw new UsageError("--bootstrap, --rejoin and --join exclude each other");
   }
+  if (restore !== null && !bootstrap)
+    throw new UsageError("--restore needs --bootstrap: it creates a new cluster");
+  if (bump > 0 && restore === null) throw new UsageError("--bump-revision needs --restore");
   if (join !== null) return { kind: "join", contacts: join };
   if (!bootstrap && !rejoin) return null;
   if (peers === null) throw new UsageError("--bootstrap and --rejoin need --peers");
@@ -140,7 +191,15 @@ function creationOf({
   const voters = peers.map((peer) => ({ ...peer, voter: true }));
   if (bootstrap) {
     if (clusterId !== null) throw new UsageError("--cluster-id is for --rejoin: a new cluster draws its id");
-    return { kind: "bootstrap", members: voters, ...(name === null ? {} : { clusterId: name }) };
+    return {
+      kind: "bootstrap",
+      members: voters,
+      origin: { token: null, backupPath: restore, bump },
+      ...(name === null ? {} : { clusterId: name }),
+      sharedFlags: restore === null ? "--peers" : "--peers, --restore or --bump-revision",
+      howToReplace: (running) =>
+        `start it with --rejoin --cluster-id ${running} and the same --peers${restore === null ? "" : ", without --restore"}`,
+    };
   }
   if (clusterId === null) throw new UsageError("--rejoin needs --cluster-id");
   return { kind: "rejoin", clusterId, members: voters };
@@ -153,11 +212,30 @@ function listeningOf(id: number, config: Config, address: HostAndPort | null): L
     if (port <= MAX_PORT) return { hosts: listenHosts(config.baseAddress), port, byDefault: true };
     throw new UsageError(`server ${id} would have port ${port}: give another address with --listen`);
   }
-  const { host } = address;
+  return { hosts: hostsOf(address), port: address.port, byDefault: false };
+}
+
+function hostsOf({ host }: HostAndPort): readonly string[] {
+  return SEVERAL_HOSTS.has(host) ? listenHosts(host) : [host];
+}
+
+/** Returns the options for --listen-client. Throws RaftKvError as `checkReach`. */
+function clientPortOf(
+  config: Config,
+  listen: HostAndPort | null,
+  advertised: string | null,
+  peerAddress: string,
+): Partial<ServerOptions> {
+  if (listen === null) return {};
+  const [hosts, tls] = [hostsOf(listen), clientPortTls(config)];
+  checkReach("server", config, hosts, tls);
+  const isEverywhere = listen.host === "0.0.0.0" || listen.host === "::";
+  const host = (isEverywhere ? parseHostAndPort(peerAddress)?.host : null) ?? listen.host;
+  const address = advertised ?? formatAddress({ host, port: listen.port });
+  const trustsServerCertificates = config.tls.clients?.ca === config.tls.servers?.ca;
   return {
-    hosts: SEVERAL_HOSTS.has(host) ? listenHosts(host) : [host],
-    port: address.port,
-    byDefault: false,
+    clientPorts: [{ hosts, port: listen.port, tls, servesApi: true, trustsServerCertificates }],
+    description: { clientUrls: [`${tls === null ? "http" : "https"}://${address}`] },
   };
 }
 

@@ -24,7 +24,7 @@ import { latestUsers } from "../engine/storage/users-file.ts";
 import { Supervisor, type SupervisorTimings } from "./supervisor/supervisor.ts";
 import { CurrentCluster } from "../api/cluster/current-cluster.ts";
 import { etcdRoutes } from "./etcd-routes.ts";
-import { frontEndService, NO_SERVER_MANAGER, type ServerManager } from "../api/raft/frontend-service.ts";
+import { frontEndService, noServerManager, type ServerManager } from "../api/raft/frontend-service.ts";
 import { Membership } from "../api/cluster/membership.ts";
 import { routedKeys, Router } from "./router.ts";
 
@@ -121,7 +121,7 @@ export async function startPointedFrontend(options: PointedFrontendOptions): Pro
   const { seeds } = options;
   const logger = createLogger("frontend");
   const current = new CurrentCluster({ addresses: seedAddresses(seeds) });
-  const serving = await serve(options, current, NO_SERVER_MANAGER);
+  const serving = await serve(options, current, noServerManager("frontend"));
   const stop = new AbortController();
   const search = async (): Promise<void> => {
     const cluster = await findCluster(seeds, logger, stop.signal);

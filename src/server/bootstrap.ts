@@ -33,7 +33,6 @@ import { serverFiles } from "../engine/storage/server-files.ts";
 import { createServerStore } from "../engine/storage/server-store.ts";
 import type { SnapshotContent } from "../engine/storage/store.ts";
 import { askStatus } from "../net/probe.ts";
-import { REPLACE_WITH_ETCDCTL } from "./joining.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
 import { fetchSecret } from "./shared-secret.ts";
@@ -44,33 +43,43 @@ const CREATE_TIMEOUT_MS = 10_000;
 const POLL_MS = 50;
 const LOG_INTERVAL_MS = 5000;
 
-/** What the first members must agree on besides their addresses, if they are started with the flags of etcd. */
+/** What the first members must agree on besides their addresses. */
 export interface Origin {
-  readonly token: string;
+  /** Tells clusters with the same addresses apart; null: none. */
+  readonly token: string | null;
   /** The backup whose data the cluster begins with; null: it is empty. */
   readonly backupPath: string | null;
   /** What is added to the revision of the backup. */
   readonly bump: number;
 }
 
+const EMPTY_ORIGIN: Origin = { token: null, backupPath: null, bump: 0 };
+
+/** A cluster that is to be created. */
+export interface NewCluster {
+  /** Ascending by id. */
+  readonly members: Configuration;
+  /** Default: no token and no backup. */
+  readonly origin?: Origin;
+  /** Default: a random one. */
+  readonly clusterId?: string;
+  /** For errors: the flags that must be the same at all members. */
+  readonly sharedFlags: string;
+  /** For errors: returns how to replace a member of the cluster that has lost its disk. */
+  readonly howToReplace: (clusterId: string) => string;
+}
+
 /**
- * Creates the server's files as soon as all `members` are running, this server among them. They are ascending by id.
+ * Creates the server's files as soon as all members are running, this server among them.
  * Rejects with RaftKvError: "failedPrecondition" when the cluster is running without this server or a server was
  * started with other flags; "unavailable" when `stop` is aborted; "io" when the port is in use or a file cannot be
  * written; "diskFull".
  */
-export async function bootstrap(
-  server: NewServer,
-  members: Configuration,
-  stop: AbortSignal,
-  origin?: Origin,
-  clusterId: string = randomId(),
-): Promise<void> {
+export async function bootstrap(server: NewServer, cluster: NewCluster, stop: AbortSignal): Promise<void> {
   await checkDisk(server);
-  const path = origin?.backupPath ?? null;
-  const bump = origin?.bump ?? 0;
+  const { origin: { backupPath: path, bump } = EMPTY_ORIGIN, clusterId = randomId() } = cluster;
   const backup = path === null ? null : await readBumpedBackup(server.fs, path, bump);
-  const waiting = new WaitingServer(server, members, origin?.token ?? null, backup, bump);
+  const waiting = new WaitingServer(server, cluster, backup);
   await holdingPort(server, () => waiting.untilCreated(stop, clusterId), waiting.handlers());
   if (backup === null) return;
   const log = createLogger("server", String(server.id));
@@ -91,21 +100,16 @@ async function checkDisk({ fs, stateDirectory, id }: NewServer): Promise<void> {
 class WaitingServer {
   readonly #server: NewServer;
   readonly #members: Configuration;
-  readonly #hasEtcdFlags: boolean;
+  readonly #cluster: NewCluster;
   readonly #backup: SnapshotContent | null;
-  /** The flag --peers, or the flags of etcd that take its place. */
+  /** The members and their origin, as text. */
   readonly #peers: string;
   readonly #log: Logger;
   /** null until the id of the cluster is known. */
   #creation: Promise<void> | null = null;
 
-  constructor(
-    server: NewServer,
-    members: Configuration,
-    token: string | null,
-    backup: SnapshotContent | null,
-    bump: number,
-  ) {
+  constructor(server: NewServer, cluster: NewCluster, backup: SnapshotContent | null) {
+    const { members, origin: { token, bump } = EMPTY_ORIGIN } = cluster;
     this.#server = server;
     this.#members = members;
     this.#peers = [
@@ -116,7 +120,7 @@ class WaitingServer {
       // 08cada9 keeps the key of the backup, so it would begin with another state.
       ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
     ].join(", ");
-    this.#hasEtcdFlags = token !== null;
+    this.#cluster = cluster;
     this.#backup = backup;
     this.#log = createLogger("server", String(server.id));
   }
@@ -154,17 +158,14 @@ class WaitingServer {
     const address = this.#server.addresses.reached(member);
     if (id !== member.id) throw this.#refusal(`server ${id}, not server ${member.id}, runs at ${address}`);
     if (clusterId !== "") throw this.#refusal(this.#missedCluster(clusterId, address));
-    const flags = this.#hasEtcdFlags ? "flags" : "--peers";
+    const flags = this.#cluster.sharedFlags;
     if (peers !== this.#peers) throw this.#refusal(`server ${id} was started with other ${flags}: ${peers}`);
     return true;
   }
 
   #missedCluster(clusterId: string, address: string): string {
     const count = this.#members.length;
-    const how = this.#hasEtcdFlags
-      ? REPLACE_WITH_ETCDCTL
-      : `start it with --rejoin --cluster-id ${clusterId} and the same --peers`;
-    const lostDisk = `if its disk was lost, ${how}`;
+    const lostDisk = `if its disk was lost, ${this.#cluster.howToReplace(clusterId)}`;
     return [
       `cluster ${clusterId} is running at ${address}, but this server has no files`,
       ...(count < MIN_VOTERS ? [] : [lostDisk]),

@@ -1,6 +1,7 @@
+import { createLogger } from "../base/observability/logger.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
 import { serverFiles } from "../engine/storage/server-files.ts";
-import { bootstrap, type Origin } from "./bootstrap.ts";
+import { bootstrap, type NewCluster } from "./bootstrap.ts";
 import { join } from "./joining.ts";
 import type { NewServer } from "./new-server.ts";
 import { rejoin } from "./rejoin.ts";
@@ -8,12 +9,7 @@ import { rejoin } from "./rejoin.ts";
 /** How a server gets its files. */
 export type Creation =
   /** As one of the first `members` of a cluster, which is created when all of them are running. */
-  | {
-      readonly kind: "bootstrap";
-      readonly members: Configuration;
-      readonly origin?: Origin;
-      readonly clusterId?: string;
-    }
+  | ({ readonly kind: "bootstrap" } & NewCluster)
   /** As a replacement for a member that has lost its disk. `members` are all voters. */
   | { readonly kind: "rejoin"; readonly clusterId: string; readonly members: Configuration }
   /** To be added to the cluster that has servers at the `contacts`, "host:port". */
@@ -27,14 +23,19 @@ export type Creation =
 export async function createServer(server: NewServer, creation: Creation, stop: AbortSignal): Promise<void> {
   switch (creation.kind) {
     case "bootstrap":
-      return (await hasFiles(server))
-        ? undefined
-        : bootstrap(server, creation.members, stop, creation.origin, creation.clusterId);
+      return (await hasFiles(server)) ? warnNotRestored(server, creation) : bootstrap(server, creation, stop);
     case "rejoin":
       return rejoin(server, creation);
     case "join":
       return (await hasFiles(server)) ? undefined : join(server, creation.contacts, stop);
   }
+}
+
+/** Not an error: a service manager starts a server with the same flags every time (B4). */
+function warnNotRestored({ id, stateDirectory }: NewServer, { origin }: NewCluster): void {
+  if (origin === undefined || origin.backupPath === null) return;
+  const why = `${stateDirectory} already has data, which is served. A restore needs an empty directory`;
+  createLogger("server", String(id)).warn(`nothing was restored: ${why}`, { restore: origin.backupPath });
 }
 
 async function hasFiles({ fs, stateDirectory, id }: NewServer): Promise<boolean> {

@@ -38,9 +38,6 @@ const FIND_LEADER_MS = 10_000;
 const ANSWER_TIMEOUT_MS = 1000;
 const RETRY_MS = 50;
 
-export const REPLACE_WITH_ETCDCTL =
-  'use "etcdctl member remove", "etcdctl member add" and --initial-cluster-state existing';
-
 interface ConfirmedLeader {
   readonly address: string;
   readonly status: ServerStatus;
@@ -67,34 +64,6 @@ export async function join(server: NewServer, contacts: readonly string[], stop:
     const hardState = hardStateOfJoiner(term, id, readIndex);
     await createServerStore(fs, stateDirectory, identity, { hardState });
   });
-}
-
-/**
- * Returns the id of the member that a client of etcd has added at one of the `own` addresses. Rejects with RaftKvError
- * "failedPrecondition" when none is found in 10 s or until `stop` is aborted.
- */
-export async function findAddedId(
-  own: readonly string[],
-  contacts: readonly string[],
-  stop: AbortSignal,
-): Promise<ServerId> {
-  const giveUpAtMs = systemClock.nowMs() + FIND_LEADER_MS;
-  for (;;) {
-    const answers = await Promise.all(contacts.map((contact) => askStatus(contact, ANSWER_TIMEOUT_MS)));
-    const [latest] = answers
-      .flatMap((answer) => (answer instanceof RaftKvError ? [] : [answer]))
-      .toSorted((a, b) => b.lastApplied - a.lastApplied);
-    const added = latest?.unstarted.find(({ address }) => own.includes(address));
-    if (added !== undefined) return added.id;
-    if (stop.aborted || systemClock.nowMs() > giveUpAtMs || latest?.role === "leader") {
-      const why =
-        latest === undefined
-          ? "no other member responds"
-          : `it was not added, or has lost its files: ${REPLACE_WITH_ETCDCTL}`;
-      throw new RaftKvError("failedPrecondition", `the member at ${own.join(", ")} cannot join: ${why}`);
-    }
-    await pause(systemClock, RETRY_MS);
-  }
 }
 
 async function findLeader(

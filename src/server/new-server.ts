@@ -2,7 +2,7 @@ import { RaftKvError } from "../base/errors.ts";
 import { connectionLog } from "../base/observability/connection-log.ts";
 import { createLogger } from "../base/observability/logger.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
-import { services } from "../net/wire/definition.ts";
+import { services, type ServiceName } from "../net/wire/definition.ts";
 import { Guard, NO_USERS } from "../auth/guard.ts";
 import { CALLS } from "../auth/call-rights.ts";
 import { RpcServer, type Handlers } from "../api/rpc-server.ts";
@@ -37,13 +37,15 @@ export async function holdingPort<T>(
   const refuse = async (): Promise<never> => {
     throw new RaftKvError("unavailable", `server ${id} is being created`);
   };
-  const refusals = Object.fromEntries(Object.keys(services.KeyValueStore).map((name) => [name, refuse]));
+  const refusals = (service: ServiceName) =>
+    Object.fromEntries(Object.keys(services[service]).map((name) => [name, refuse]));
   const log = createLogger("server", String(id));
   const rpcServer = new RpcServer({
     onRefused: connectionLog(log, "connection refused"),
     guard: new Guard({ isEncrypted: acceptsOnlyCertificates(), authority: () => NO_USERS }),
   });
-  rpcServer.add("KeyValueStore", { ...refusals, ...handlers } as Handlers<"KeyValueStore">);
+  rpcServer.add("KeyValueStore", { ...refusals("KeyValueStore"), ...handlers } as Handlers<"KeyValueStore">);
+  rpcServer.add("FrontEnd", refusals("FrontEnd") as unknown as Handlers<"FrontEnd">);
   const etcdPaths = [...CALLS.keys()].filter((path) => !path.startsWith("/raft."));
   rpcServer.addMethods(etcdPaths.map((path) => [path, refuseWithoutLeader]));
   await rpcServer.listen(hosts, port);

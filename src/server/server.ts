@@ -1,7 +1,6 @@
 /** Starts one Raft server: its files, its node, its connections to the others, and its service. */
 import { resolve } from "node:path";
 import { serverAddress, type Config } from "../base/config/config.ts";
-import type { PeerAddress } from "../base/config/peers.ts";
 import { KvStateMachine } from "../engine/kv/state-machine.ts";
 import { DiskSpace } from "../engine/node/disk-space.ts";
 import type { NodeEvent } from "../engine/node/node-event.ts";
@@ -27,65 +26,30 @@ import { latestUsers, savedUsers, saveUsers } from "../engine/storage/users-file
 import { callerRights } from "../auth/caller-rights.ts";
 import { EtcdServices } from "../api/etcd/services.ts";
 import { Tokens } from "../auth/tokens.ts";
-import { httpService } from "../api/http/http-service.ts";
+import { httpService, type Pages } from "../api/http/http-service.ts";
 import { ServerMetrics } from "../api/http/server-metrics.ts";
 import { Addresses } from "../api/raft/addresses.ts";
-import { CHECKED_LATER, keyValueService } from "../api/raft/key-value-service.ts";
+import {
+  CHECKED_LATER,
+  clientCalls,
+  keyValueService,
+  type ServiceContext,
+} from "../api/raft/key-value-service.ts";
+import { MemberFrontEnd } from "../api/raft/member-frontend.ts";
 import { OpenSnapshots } from "../api/raft/open-snapshots.ts";
 import { KnownUsers } from "../auth/known-users.ts";
-import { Members, type Description } from "../api/members.ts";
+import { Members } from "../api/members.ts";
 import { checkPeers } from "../api/peer-check.ts";
 import { authorityOf, Rights } from "../auth/rights.ts";
-import { createServer, type Creation } from "./creation.ts";
+import { createServer } from "./creation.ts";
 import { encodeUsers } from "./first-users.ts";
+import type { ServerOptions } from "./options.ts";
 import { publish, removal } from "./publishing.ts";
 import { newSecret, randomInt, systemClock, timeOfDay } from "./system.ts";
 import { usageMeter } from "./usage-meter.ts";
 
-export interface ServerOptions {
-  readonly config: Config;
-  readonly id: ServerId;
-  readonly stateDirectory: string;
-  /** Creates the server's files first, if necessary; null: they must exist. */
-  readonly creation: Creation | null;
-  readonly listening: Listening;
-  /** Servers that this one reaches at another address than the others do. */
-  readonly via: readonly PeerAddress[];
-  /** The file with the secret that all servers of the cluster share. null: a copy in the state directory (shared-secret.ts). */
-  readonly secretPath: string | null;
-  /** Whether other machines can connect without TLS. Their servers have no way to prove that they are. */
-  readonly isOpen: boolean;
-  /** Set for a server with the command line of etcd. Then `listening` is for the other servers. */
-  readonly etcdMode?: EtcdMode;
-  readonly version: string;
-  /** Ends a start that waits for other servers. */
-  readonly stop: AbortSignal;
-}
-
-/** Where the server listens. The first host must exist; others that the machine lacks are skipped. */
-export interface Listening {
-  readonly hosts: readonly string[];
-  readonly port: number;
-  /** The address comes from config.ini, not from --listen. */
-  readonly byDefault: boolean;
-}
-
-interface EtcdMode {
-  readonly description: Description;
-  readonly clientPorts: readonly ClientPort[];
-  /** How often idle watches get a progress notification; undefined: the default. */
-  readonly progressMs: number | undefined;
-}
-
-/** A port that serves no calls of raft.proto. */
-export interface ClientPort extends Pick<Listening, "hosts" | "port"> {
-  readonly tls: Required<RpcServerOptions>["tls"];
-  /** false: only health and metrics. */
-  readonly servesApi: boolean;
-}
-
 export interface RunningServer {
-  /** Resolves after `stop`, and in etcd mode after a removal. Rejects after a fatal error, such as a failed fsync. */
+  /** Resolves after `stop`, and after a removal with `stopsWhenRemoved`. Rejects after a fatal error, such as a failed fsync. */
   readonly stopped: Promise<void>;
   /** Returns whether the server still has to be added to its cluster. */
   isJoining(): boolean;
@@ -107,7 +71,7 @@ const MAX_PENDING_READS = 8192;
  * the state cannot be used, "io" when a file or the port cannot be opened, and with the errors of createServer.
  */
 export async function startServer(options: ServerOptions): Promise<RunningServer> {
-  const { config, id, stateDirectory, creation, version, listening, etcdMode } = options;
+  const { config, id, stateDirectory, creation, version, listening, description } = options;
   const log = createLogger("server", String(id));
   const metrics = new ServerMetrics();
   const fs = new OsFileSystem((durationMs) => metrics.syncs.observe(durationMs));
@@ -190,8 +154,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const needsSecret = !acceptsOnlyCertificates() && !options.isOpen;
   const arePeersProven = acceptsOnlyCertificates() || needsSecret;
   const guard = new Guard({
-    // As in etcd, every admitted client may manage the cluster until authentication is enabled.
-    isEncrypted: etcdMode === undefined && acceptsOnlyTls(),
+    isEncrypted: !options.trustsClients && acceptsOnlyTls(),
     authority: () => authority,
     arePeersProven,
     checkedLater,
@@ -202,6 +165,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const newRpcServer = (
     hosts: readonly string[],
     port: Required<Pick<RpcServerOptions, "guard" | "tls">>,
+    pages?: Pages,
   ): RpcServer => {
     const server: RpcServer = new RpcServer({
       ...port,
@@ -216,41 +180,40 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
         stall: () => node.stall,
         metrics: () => metrics.read(node, machine),
         serve: (connection) => server.serve(connection),
+        pages,
       }),
       onRefused,
       observe: (path, call) => metrics.calls.begin(path, call),
     });
     return server;
   };
-  const rpcServer = newRpcServer(listening.hosts, { tls: incomingTls(), guard });
+  const rpcServer = newRpcServer(listening.hosts, { tls: incomingTls(), guard }, options.pages);
   const rights = new Rights(guard, node, machine, users);
   if (!arePeersProven) warnOfUnprovenPeers(log, rights, users);
-  const members = new Members(node, machine, addresses, etcdMode?.description ?? null);
+  const members = new Members(node, machine, addresses, description);
   const snapshots = new OpenSnapshots(systemClock);
-  rpcServer.add(
-    "KeyValueStore",
-    keyValueService({
-      node,
-      members,
-      rights,
-      snapshots,
-      identity,
-      addresses,
-      limits: config.limits,
-      clock: systemClock,
-      version,
-      usage: usageMeter(serverFiles(stateDirectory, id).directory, systemClock),
-      rightsOf: (call) => callerRights(call, guard, users.auth),
-      onTooOld: (call, why) => onServerRefused(clientAddressOf(call), why),
-      checkPeer: (call) => ({
-        secretPath: acceptsOnlyCertificates() ? "" : secretPath,
-        // A proof of the secret is for one port, so it does not pass a tunnel.
-        refusesCaller: needsSecret && (options.via.length > 0 || !isFromServer(call)),
-        users: isFromServer(call) ? encodeUsers(users.auth) : "",
-        authEnabled: users.auth.isEnabled,
-      }),
+  const context: ServiceContext = {
+    node,
+    members,
+    rights,
+    snapshots,
+    identity,
+    addresses,
+    limits: config.limits,
+    clock: systemClock,
+    version,
+    usage: usageMeter(serverFiles(stateDirectory, id).directory, systemClock),
+    rightsOf: (call) => callerRights(call, guard, users.auth),
+    onTooOld: (call, why) => onServerRefused(clientAddressOf(call), why),
+    checkPeer: (call) => ({
+      secretPath: acceptsOnlyCertificates() ? "" : secretPath,
+      // A proof of the secret is for one port, so it does not pass a tunnel.
+      refusesCaller: needsSecret && (options.via.length > 0 || !isFromServer(call)),
+      users: isFromServer(call) ? encodeUsers(users.auth) : "",
+      authEnabled: users.auth.isEnabled,
     }),
-  );
+  };
+  const keyValueStore = keyValueService(context);
   const etcd = new EtcdServices({
     node,
     machine,
@@ -258,7 +221,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     id,
     members,
     snapshots,
-    progressMs: etcdMode?.progressMs,
+    progressMs: options.progressMs,
     reachedAddressOf: (member) => addresses.reached(member),
     clock: systemClock,
     queue: rpcServer.queue,
@@ -274,16 +237,29 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     },
   });
   for (const [path] of etcd.methods) checkedLater.add(path);
+  const frontEnd = new MemberFrontEnd({
+    ...context,
+    access: etcd.access,
+    via: options.via,
+    requestTimeoutMs: config.frontEnd.requestTimeoutMs,
+  });
+  rpcServer.add("KeyValueStore", keyValueStore);
+  rpcServer.add("FrontEnd", frontEnd.handlers);
   rpcServer.addMethods(etcd.methods);
   const rpcServers = [rpcServer];
   const closePorts = () => Promise.all(rpcServers.map((server) => server.close()));
   try {
     await Promise.race([failure.promise, node.replay()]);
     await rpcServer.listen(listening.hosts, listening.port);
-    for (const { hosts, port, tls, servesApi } of etcdMode?.clientPorts ?? []) {
-      const server = newRpcServer(hosts, { tls, guard: forClients(guard) });
+    for (const { hosts, port, tls, servesApi, trustsServerCertificates } of options.clientPorts) {
+      const access = { tls, guard: trustsServerCertificates ? guard : forClients(guard) };
+      const server = newRpcServer(hosts, access, servesApi ? options.pages : undefined);
       rpcServers.push(server);
-      if (servesApi) server.addMethods(etcd.methods);
+      if (servesApi) {
+        server.add("KeyValueStore", clientCalls(keyValueStore));
+        server.add("FrontEnd", frontEnd.handlers);
+        server.addMethods(etcd.methods);
+      }
       await server.listen(hosts, port);
     }
   } catch (error) {
@@ -296,9 +272,10 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   log.info("serving", { hosts: listening.hosts, port: listening.port, pid: process.pid, version });
   const stopping = new AbortController();
   const membership = { node, members, addresses, log, clusterId: identity.clusterId };
-  // A server that joined may have been added by a client of etcd.
-  if (etcdMode !== undefined || identity.members.length === 0) void publish(membership, stopping.signal);
-  if (etcdMode !== undefined) void removal(membership, stopping.signal).then(failure.resolve);
+  // A server that joined may have been added by a client of etcd. One that had other options before has published those.
+  const mayDiffer = identity.members.length === 0 || machine.clusterInfo.members.has(id);
+  if (Object.keys(description).length > 0 || mayDiffer) void publish(membership, stopping.signal);
+  if (options.stopsWhenRemoved) void removal(membership, stopping.signal).then(failure.resolve);
 
   return {
     stopped: failure.promise,
@@ -309,6 +286,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       // Before the RPC server: the node transfers leadership, which takes messages from the others.
       await node.stop();
       etcd.stop();
+      frontEnd.close();
       await closePorts();
       failure.resolve();
     },

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { RaftKvError, type ErrorCode } from "../../src/base/errors.ts";
 import { CurrentCluster } from "../../src/api/cluster/current-cluster.ts";
-import { frontEndService, NO_SERVER_MANAGER } from "../../src/api/raft/frontend-service.ts";
+import { frontEndService, noServerManager } from "../../src/api/raft/frontend-service.ts";
 import { Membership } from "../../src/api/cluster/membership.ts";
 import { routedKeys, Router } from "../../src/frontend/router.ts";
 import { anonymousCall } from "../api/call-context.ts";
@@ -23,7 +23,7 @@ test.each(["unavailable", "io"] satisfies ErrorCode[])(
       keys: routedKeys(new Router({ current, limits, requestTimeoutMs: PATIENT_MS })),
       membership: new Membership(current),
       servers: {
-        ...NO_SERVER_MANAGER,
+        ...noServerManager("frontend"),
         retire: () => Promise.reject(new RaftKvError(code, "it does not end")),
       },
       version: "test",

@@ -50,7 +50,16 @@ function waitingStatus(): Partial<ServerStatus> {
  */
 async function bootstrap(server: NewServer, ids = [0, 1, 2], stop = NEVER): Promise<unknown> {
   try {
-    await createServer(server, { kind: "bootstrap", members: membersOf(ids) }, stop);
+    await createServer(
+      server,
+      {
+        kind: "bootstrap",
+        members: membersOf(ids),
+        sharedFlags: "--peers",
+        howToReplace: (id) => `start it with --rejoin --cluster-id ${id} and the same --peers`,
+      },
+      stop,
+    );
     const { clusterId } = (await recover(server)).identity;
     await fake(server.id, { clusterId, role: "follower" });
     return clusterId;

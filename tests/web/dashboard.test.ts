@@ -76,7 +76,7 @@ longTest(
     expect(errors).toEqual([]);
 
     await site.cluster.stopFrontend("SIGKILL");
-    await shows(page, "The frontend does not answer");
+    await shows(page, "RaftKV does not answer");
     await saveScreenshots(page, "disconnected");
     expect(await page.getByRole("button").count()).toBe(0);
     await site.cluster.startFrontend("--servers", `127.0.0.1:${site.cluster.basePort}`);

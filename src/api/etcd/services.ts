@@ -53,6 +53,7 @@ export interface EtcdServicesOptions {
 
 export class EtcdServices {
   readonly methods: readonly EtcdMethod[];
+  readonly access: StoreAccess;
   readonly #hub: WatchHub;
   readonly #rights: Rights;
   readonly #leaseClock: LeaseClock;
@@ -101,6 +102,7 @@ export class EtcdServices {
       clusterId,
       clock,
     };
+    this.access = access;
     this.#rights = rights;
     this.#hub = hub;
     this.#leaseClock = leaseClock;

@@ -29,20 +29,21 @@ export interface ServerManager {
   retire(id: ServerId): Promise<void>;
 }
 
-/** For a frontend that only routes: refuses to start any server. */
-export const NO_SERVER_MANAGER: ServerManager = {
-  startRaft: refuseToStart,
-  startServer: refuseToStart,
-  stopServer: () => Promise.reject(new RaftKvError("failedPrecondition", "this frontend stops no servers")),
-  supervises: () => false,
-  replaceServer: refuseToStart,
-  retire: async () => {},
-};
-
-async function refuseToStart(): Promise<never> {
-  const how =
-    "start them on their own machines (see raftkv --mode server --help; --rejoin after a lost disk)";
-  throw new RaftKvError("failedPrecondition", `this frontend starts no servers: ${how}`);
+/** Returns a manager that refuses to start or stop any server, for a member or a frontend that only routes. */
+export function noServerManager(who: "frontend" | "member"): ServerManager {
+  const refuse = (what: string) => (): Promise<never> =>
+    Promise.reject(new RaftKvError("failedPrecondition", `this ${who} ${what}`));
+  const refuseToStart = refuse(
+    "starts no servers: start them on their own machines (see raftkv --mode server --help; --rejoin after a lost disk)",
+  );
+  return {
+    startRaft: refuseToStart,
+    startServer: refuseToStart,
+    stopServer: refuse("stops no servers"),
+    supervises: () => false,
+    replaceServer: refuseToStart,
+    retire: async () => {},
+  };
 }
 
 export type KeyHandlers = Pick<Handlers<"FrontEnd">, "Get" | "Put" | "PutMany">;

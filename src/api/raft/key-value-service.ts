@@ -32,6 +32,7 @@ import type { Identity } from "../../engine/storage/store.ts";
 import { probe } from "../../net/probe.ts";
 import { isDescription, type Members } from "../members.ts";
 import { acceptsOnlyTls } from "../../net/tls.ts";
+import { isBetweenServers } from "../../auth/call-rights.ts";
 import { reading, type Rights } from "../../auth/rights.ts";
 import type { Addresses } from "./addresses.ts";
 import { membershipHandlers } from "./membership-service.ts";
@@ -56,7 +57,15 @@ export interface ServiceContext {
 }
 
 /** Calls that check the rights of their caller themselves, when this server knows the latest ones. */
-export const CHECKED_LATER = ["Get", "Put", "PutMany"].map((name) => `/raft.KeyValueStore/${name}`);
+export const CHECKED_LATER = ["KeyValueStore", "FrontEnd"].flatMap((service) =>
+  ["Get", "Put", "PutMany"].map((name) => `/raft.${service}/${name}`),
+);
+
+/** Returns the service without the calls between servers. */
+export function clientCalls(service: Handlers<"KeyValueStore">): Handlers<"KeyValueStore"> {
+  const kept = Object.entries(service).filter(([name]) => !isBetweenServers(`/raft.KeyValueStore/${name}`));
+  return Object.fromEntries(kept) as Handlers<"KeyValueStore">;
+}
 
 export function keyValueService(context: ServiceContext): Handlers<"KeyValueStore"> {
   const { node, rights, identity, limits } = context;
@@ -73,7 +82,7 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
       };
     },
 
-    Get: (request, call) => get(context, request, call),
+    Get: (request, call) => getValue(context, request, call),
 
     Put: (request, call) => put(node, rights, () => parsePut(request, limits), call),
 
@@ -134,7 +143,7 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
       return {};
     },
 
-    Status: async () => status(context),
+    Status: async () => serverStatus(context),
 
     WhoAmI: async (_, call) => context.rightsOf(call),
 
@@ -146,7 +155,7 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
   };
 }
 
-function status({
+export function serverStatus({
   node,
   identity,
   addresses,
@@ -181,7 +190,7 @@ function status({
   };
 }
 
-async function get(
+export async function getValue(
   { node, rights, limits }: ServiceContext,
   request: StringArg,
   call: CallContext,
@@ -204,7 +213,7 @@ async function get(
 }
 
 /** `parse` throws RaftKvError "invalidArgument" for an invalid request. */
-async function put(
+export async function put(
   node: Node,
   rights: Rights,
   parse: () => Command,

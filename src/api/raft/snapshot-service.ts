@@ -13,7 +13,7 @@ import {
 import type { Recipient, SnapshotReply } from "../../net/wire/wire.ts";
 import { NO_NEEDS, type Rights } from "../../auth/rights.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
-import { notLeader, otherLeader } from "./refusal.ts";
+import { notLeader, otherLeader, readRefusal } from "./refusal.ts";
 
 export function snapshotHandlers(
   node: Node,
@@ -30,8 +30,8 @@ export function snapshotHandlers(
       return chunkReplyToWire(reply);
     },
 
-    TakeSnapshot: async (_, call) => {
-      const reply = await takeSnapshot(node, snapshots);
+    TakeSnapshot: async ({ anyServer = false }, call) => {
+      const reply = await takeSnapshot(node, snapshots, anyServer);
       // The caller was checked before this server knew the latest rights.
       rights.check(call, NO_NEEDS);
       return reply;
@@ -49,9 +49,16 @@ export function snapshotHandlers(
 }
 
 /** Takes a snapshot that contains every write acknowledged before the call. */
-async function takeSnapshot(node: Node, snapshots: OpenSnapshots): Promise<Partial<SnapshotReply>> {
+async function takeSnapshot(
+  node: Node,
+  snapshots: OpenSnapshots,
+  anyServer: boolean,
+): Promise<Partial<SnapshotReply>> {
   const { role, leaderId } = node.status();
-  if (role !== "leader") return notLeader(leaderId);
+  if (role !== "leader") {
+    const refusal = anyServer ? readRefusal(await node.read()) : notLeader(leaderId);
+    if (refusal !== null) return refusal;
+  }
   try {
     await node.takeSnapshot();
     const source = await node.openSnapshot();

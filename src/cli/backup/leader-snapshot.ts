@@ -12,8 +12,9 @@ import type { SnapshotInfo } from "../../engine/storage/store.ts";
 /** The pause before a cluster without a leader is asked again. */
 const POLL_MS = 200;
 
-/** A snapshot that the leader took on request. It holds every write that was acknowledged before. */
+/** A snapshot that a server took on request. It holds every write that was acknowledged before. */
 export interface LeaderSnapshot extends Disposable {
+  /** Of the leader. */
   readonly serverId: number;
   readonly info: SnapshotInfo;
   /**
@@ -24,7 +25,7 @@ export interface LeaderSnapshot extends Disposable {
 }
 
 /**
- * Finds the leader and has it take a snapshot. `timeoutMs` limits the wait for a leader, and each call. Rejects with the
+ * Has the member that the command calls take a snapshot, or else the leader behind the frontend. `timeoutMs` limits the wait for a leader, and each call. Rejects with the
  * RaftKvErrors of FrontendClient and RpcClient.
  */
 export async function takeLeaderSnapshot(
@@ -36,7 +37,10 @@ export async function takeLeaderSnapshot(
     const cluster = await frontend.call("Status", {});
     const leaderId = leaderOf(cluster);
     const leader = cluster.members.find(({ id }) => id === leaderId);
-    const snapshot = leader === undefined ? null : await takeSnapshotOf(leader, timeoutMs);
+    // The port of the leader may be closed to clients.
+    const isMember = cluster.memberId !== undefined;
+    const source = leader !== undefined && isMember ? { ...leader, address: frontend.address } : leader;
+    const snapshot = source === undefined ? null : await takeSnapshotOf(source, isMember, timeoutMs);
     if (snapshot !== null) return snapshot;
     if (performance.now() > deadlineMs) {
       throw new RaftKvError("unavailable", 'the cluster has no leader: see "raftkv status"');
@@ -48,12 +52,13 @@ export async function takeLeaderSnapshot(
 /** Returns null if the server is not the leader any more. */
 async function takeSnapshotOf(
   { id, address }: MemberStatus,
+  anyServer: boolean,
   timeoutMs: number,
 ): Promise<LeaderSnapshot | null> {
   const server = new RpcClient("KeyValueStore", address, ownCredentials);
   const close = () => server.close();
   try {
-    const reply = await server.call("TakeSnapshot", {}, timeoutMs);
+    const reply = await server.call("TakeSnapshot", { anyServer }, timeoutMs);
     if (reply.code === "NOT_LEADER") {
       close();
       return null;

@@ -38,10 +38,12 @@ function frontEnd(): ServiceDefinition {
 
 /** Calls the service FrontEnd for a command. */
 export class FrontendClient implements Disposable {
+  readonly address: string;
   readonly #connection: FrontendConnection;
 
   /** `address` is "host:port". `timeoutMs` limits each call. */
   constructor(address: string, timeoutMs: number) {
+    this.address = address;
     this.#connection = new FrontendConnection(address, timeoutMs);
   }
 

@@ -195,7 +195,7 @@ export class FrontendConnection implements Disposable {
       case status.UNIMPLEMENTED:
         return explain(
           "failedPrecondition",
-          `${address} is not a frontend: give the frontend's address with --address`,
+          `${address} is not a frontend, nor a client port of this release: give one with --address`,
         );
       default:
         return explain(

@@ -75,7 +75,13 @@ export const FLAGS = {
   ),
   "initial-cluster-token": option("TEXT", label, "The same for all members of a new cluster", "etcd-cluster"),
   "snapshot-count": option("N", integer(1, 1_000_000_000), "Take a snapshot after this many log entries"),
-  "election-timeout": option("MS", integer(1, 50_000), "Wait at least this long for a heartbeat"),
+  "heartbeat-interval": option("MS", integer(1, 50_000), "Time between the heartbeats of a leader", "100"),
+  "election-timeout": option(
+    "MS",
+    integer(1, 50_000),
+    "Wait this long for a heartbeat, or up to twice as long",
+    "1000",
+  ),
   "watch-progress-notify-interval": option(
     "DURATION",
     goDurationMs,
@@ -99,6 +105,9 @@ export const FLAGS = {
   "peer-client-cert-auth": flag("Refuse to start without --peer-trusted-ca-file"),
   "peer-auto-tls": flag("Create a certificate if there is no --peer-cert-file, and verify no member"),
   insecure: flag("Not in etcd: let other machines connect without a certificate"),
+  rejoin: flag(
+    "Not in etcd: create the files of this member again after its disk was lost, while all others are running",
+  ),
   restore: option("FILE", filePath, "Not in etcd: bootstrap the cluster with the data of this snapshot"),
   ...BUMP_OPTIONS,
   version: flag("Print the version of etcd whose API this is"),
@@ -108,7 +117,7 @@ export type Flags = ValuesOf<typeof FLAGS>;
 
 /** These tune parts that RaftKV lacks or tunes itself. They have a value. */
 const IGNORED =
-  /^(?:auth-token(?:-ttl)?|auto-compaction-.+|backend-.+|bcrypt-cost|compact.+|feature-gates|grpc-keepalive-.+|heartbeat-interval|log-(?:format|outputs)|logger|max-.+|metrics|quota-backend-bytes|snapshot-catchup-entries|v2-deprecation|warning-.+)$/;
+  /^(?:auth-token(?:-ttl)?|auto-compaction-.+|backend-.+|bcrypt-cost|compact.+|feature-gates|grpc-keepalive-.+|log-(?:format|outputs)|logger|max-.+|metrics|quota-backend-bytes|snapshot-catchup-entries|v2-deprecation|warning-.+)$/;
 
 /** Like IGNORED, but without a value. */
 const IGNORED_SWITCHES =

@@ -4,20 +4,19 @@ import { formatAddress } from "../../base/config/peers.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
-import type { Creation } from "../../server/creation.ts";
-import { findAddedId } from "../../server/joining.ts";
 import { OsFileSystem } from "../../engine/storage/os-file-system.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 import { UsageError } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
 import type { Flags, NamedUrl } from "./flags.ts";
+import { findAddedMember, findLostMember, HOW_TO_REPLACE, type LocatedMember } from "./running-cluster.ts";
 
 /** Returns the member's id, and how it gets its files. Rejects with UsageError and RaftKvError. */
 export async function locateMember(
   flags: Flags,
   directory: string,
   stop: AbortSignal,
-): Promise<{ readonly id: ServerId; readonly creation: Creation | null }> {
+): Promise<LocatedMember> {
   const bump = bumpOf(flags);
   const existing = await serverIn(directory);
   if (existing !== null) {
@@ -25,6 +24,7 @@ export async function locateMember(
       flags,
       `${directory} already has data, which is served. A restore needs an empty --data-dir`,
     );
+    if (flags.rejoin) createLogger("server").warn(`--rejoin has no effect: ${directory} already has data`);
     return { id: existing, creation: null };
   }
   const urls = initialUrls(flags);
@@ -35,10 +35,11 @@ export async function locateMember(
       `--initial-cluster has other URLs for ${flags.name} than --initial-advertise-peer-urls`,
     );
   }
-  if (flags["initial-cluster-state"] === "existing") {
-    warnNotRestored(flags, "with --initial-cluster-state existing, the data comes from the other members");
+  if (flags.rejoin || flags["initial-cluster-state"] === "existing") {
+    const cause = flags.rejoin ? "--rejoin" : "--initial-cluster-state existing";
+    warnNotRestored(flags, `with ${cause}, the data comes from the other members`);
     const contacts = urls.filter(({ name }) => name !== flags.name).map(formatAddress);
-    return { id: await findAddedId(own, contacts, stop), creation: { kind: "join", contacts } };
+    return (flags.rejoin ? findLostMember : findAddedMember)({ own, contacts, stop });
   }
   if (bump > 0 && flags.restore === null) throw new UsageError("--bump-revision needs --restore");
   // Sorted, so that the members agree on their ids in whichever order their flags list them.
@@ -52,7 +53,13 @@ export async function locateMember(
   const origin = { token: flags["initial-cluster-token"], backupPath: flags.restore, bump };
   return {
     id: named.findIndex(({ name }) => name === flags.name),
-    creation: { kind: "bootstrap", members, origin },
+    creation: {
+      kind: "bootstrap",
+      members,
+      origin,
+      sharedFlags: "flags",
+      howToReplace: () => HOW_TO_REPLACE,
+    },
   };
 }
 

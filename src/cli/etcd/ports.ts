@@ -8,7 +8,7 @@ import { connectionLog } from "../../base/observability/connection-log.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { acceptServersLike } from "../../auth/identity.ts";
 import { connectWithTls, listenWithTls, serverTls, type TlsOptions } from "../../net/tls.ts";
-import type { ClientPort, Listening } from "../../server/server.ts";
+import type { ClientPort, Listening } from "../../server/options.ts";
 import { makeDirectoryDurably, replaceFile } from "../../engine/storage/durable-files.ts";
 import { OsFileSystem } from "../../engine/storage/os-file-system.ts";
 import { createCa, createCertificate } from "../shared/certificates.ts";
@@ -62,6 +62,7 @@ export async function clientPorts(flags: Flags, directory: string): Promise<read
     port: url.port,
     tls: url.isTls ? tls : null,
     servesApi: clients.includes(url),
+    trustsServerCertificates: false,
   }));
 }
 

@@ -1,4 +1,4 @@
-/** Commands that call a frontend. All of them have the same options for the connection, and for who makes the calls. */
+/** Commands that call a frontend or a member. All of them have the same options for the connection, and for who makes the calls. */
 import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { RaftKvError } from "../../base/errors.ts";
@@ -29,7 +29,12 @@ const TOKEN_RENEWAL_MS = 300_000;
 
 function connectionOptions(timeoutSeconds: number) {
   return {
-    address: option("HOST:PORT", reachableAddress, "Address of the frontend", DEFAULT_ADDRESS),
+    address: option(
+      "HOST:PORT",
+      reachableAddress,
+      "Address of a frontend, or the client port of any member",
+      DEFAULT_ADDRESS,
+    ),
     tls: option(
       "DIRECTORY",
       filePath,

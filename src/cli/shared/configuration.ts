@@ -4,7 +4,8 @@ import { loadConfig, type Config } from "../../base/config/config.ts";
 import { withCertificatesIn, type CertificateFiles, type TlsConfig } from "../../base/config/tls.ts";
 import { connectionLog } from "../../base/observability/connection-log.ts";
 import { configureLogging, createLogger } from "../../base/observability/logger.ts";
-import { acceptsOnlyCertificates, acceptsOnlyTls, connectWithTls, listenWithTls } from "../../net/tls.ts";
+import { connectWithTls, incomingTls, listenWithTls, serverTls, type TlsOptions } from "../../net/tls.ts";
+import type { ServerTls } from "../../net/grpc/tls-port.ts";
 import type { ValuesOf } from "./command.ts";
 import type { TLS_OPTIONS } from "./options.ts";
 import { UsageError } from "./result.ts";
@@ -26,10 +27,7 @@ export async function configure(role: Role, options: Options): Promise<Config> {
   const tls = withOptions(loaded.tls, options);
   configureLogging(loaded.logLevel);
   const log = createLogger(role, "tls");
-  const tlsOptions = {
-    allowsPlain: tls.isOptional,
-    onProblem: (problem: string) => log.error("new certificates are not used", { problem }),
-  };
+  const tlsOptions = tlsOptionsOf(role, tls);
   const isServer = role === "server";
   const portFiles = isServer ? tls.servers : tls.clients;
   if (portFiles !== null) listenWithTls({ ...tlsOptions, files: portFiles }, isServer || tls.clientAuth);
@@ -37,6 +35,20 @@ export async function configure(role: Role, options: Options): Promise<Config> {
     connectWithTls({ ...tlsOptions, files: tls.servers }, connectionLog(log, "connection failed"));
   }
   return { ...loaded, tls };
+}
+
+/** Returns the TLS of a server's port for clients; null: none. Throws RaftKvError if the files cannot be used. */
+export function clientPortTls({ tls }: Config): ServerTls | null {
+  return tls.clients === null
+    ? null
+    : serverTls({ ...tlsOptionsOf("server", tls), files: tls.clients }, true);
+}
+
+function tlsOptionsOf(role: Role, tls: TlsConfig): Omit<TlsOptions, "files"> {
+  return {
+    allowsPlain: tls.isOptional,
+    onProblem: (problem) => createLogger(role, "tls").error("new certificates are not used", { problem }),
+  };
 }
 
 /** Options for single files win over --tls, and that wins over config.ini. */
@@ -64,10 +76,15 @@ function filesOf(options: Options, prefix: "" | "peer-"): CertificateFiles | nul
  * Checks the hosts where a process will listen. If other machines can connect to one of them without TLS, throws RaftKvError
  * "failedPrecondition", or returns true if that is allowed.
  */
-export function checkReach(role: Role, { tls }: Config, hosts: readonly string[]): boolean {
+export function checkReach(
+  role: Role,
+  { tls }: Config,
+  hosts: readonly string[],
+  portTls = incomingTls(),
+): boolean {
   const host = hosts.find((each) => !isLoopback(each));
   // Without --insecure, a frontend that asks for no certificate serves only users.
-  const isClosed = tls.isInsecure ? acceptsOnlyCertificates() : acceptsOnlyTls();
+  const isClosed = portTls?.allowsPlain === false && (portTls.needsClientCertificate || !tls.isInsecure);
   if (host === undefined || isClosed) return false;
   if (!tls.isInsecure) {
     const how =

@@ -294,6 +294,8 @@ export interface ClusterStatus {
   readonly error: string;
   readonly code: WireCode;
   readonly events: readonly ClusterEvent[];
+  /** The member that answers. Absent: a frontend answers. */
+  readonly memberId?: number;
 }
 
 /** In JSON, bytes are strings in base64. */
@@ -336,7 +338,7 @@ export interface KeyValueStoreRpcs {
   readonly InstallSnapshot: Rpc<InstallSnapshotArgs, WireInstallSnapshotReply>;
   readonly Status: Rpc<Empty, ServerStatus>;
   readonly WhoAmI: Rpc<Empty, CallerRights>;
-  readonly TakeSnapshot: Rpc<Empty, SnapshotReply>;
+  readonly TakeSnapshot: Rpc<{ readonly anyServer?: boolean }, SnapshotReply>;
   readonly ReadSnapshot: Rpc<ReadSnapshotArgs, SnapshotData>;
   readonly ReadIndex: Rpc<ReadIndexArgs, WireReadIndexReply>;
   readonly TimeoutNow: Rpc<TimeoutNowArgs, WireTimeoutNowReply>;

@@ -1,4 +1,4 @@
-/** Calls the JSON gateway of the frontend that has served the page. */
+/** Calls the JSON gateway of the frontend or member that has served the page. */
 import type { Permission } from "../../engine/kv/auth/permission.ts";
 import type { CallerRights, FrontEndRpcs, WireReply } from "../../net/wire/wire.ts";
 
@@ -21,12 +21,12 @@ export async function post(path: string, request: object, signal: AbortSignal): 
     body: JSON.stringify(request),
     signal,
   }).catch((cause: unknown) => {
-    throw new Error("The frontend does not answer.", { cause });
+    throw new Error(`RaftKV does not answer at ${location.host}.`, { cause });
   });
   if (response.ok) return response;
   const failure: { readonly message?: string } = await response.json().catch(() => ({}));
   throw new Error(
-    failure.message?.replace(/^etcdserver: /, "") ?? `The frontend answers with status ${response.status}.`,
+    failure.message?.replace(/^etcdserver: /, "") ?? `RaftKV answers with status ${response.status}.`,
   );
 }
 

@@ -32,7 +32,8 @@ interface ClusterViewProps extends ClusterProps {
 }
 
 export function ClusterView({ isStale, samples, ...cluster }: ClusterViewProps) {
-  const { members, events, clusterId, version } = cluster.status;
+  const { members, events, clusterId, version, memberId } = cluster.status;
+  const source = memberId === undefined ? "this frontend" : `server ${memberId}`;
   const [tone, label, detail] = isStale
     ? ["muted", "Unknown", "This is the last known state."]
     : healthOf(members);
@@ -49,17 +50,23 @@ export function ClusterView({ isStale, samples, ...cluster }: ClusterViewProps) 
           <ServerCard key={member.id} member={member} {...cluster} />
         ))}
       </div>
+      {memberId !== undefined && (
+        <p class="muted small">
+          Server {memberId} serves this page. It cannot start or stop servers, and notes events only while a
+          dashboard is open.
+        </p>
+      )}
       <div class="columns">
         <Chart
           title="Throughput"
-          about="Calls per second through this frontend"
+          about={`Calls per second through ${source}`}
           unit="/s"
           series={THROUGHPUT}
           samples={samples}
         />
         <Chart
           title="Latency"
-          about="Milliseconds until this frontend answers"
+          about={`Milliseconds until ${source} answers`}
           unit=" ms"
           isLogarithmic
           series={LATENCY}

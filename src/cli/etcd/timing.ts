@@ -1,0 +1,20 @@
+import type { Config } from "../../base/config/config.ts";
+import type { Flags } from "./flags.ts";
+
+const MAX_TICK_MS = 50;
+
+/**
+ * Turns etcd's times into multiples of a tick. Heartbeats are rounded down, and the election timeout up. It lasts at least two
+ * heartbeats: otherwise followers would depose a healthy leader.
+ */
+export function timingOf(flags: Pick<Flags, "heartbeat-interval" | "election-timeout">): Config["raft"] {
+  const heartbeatTicks = Math.max(2, Math.ceil(flags["heartbeat-interval"] / MAX_TICK_MS));
+  const tickMs = Math.max(1, Math.floor(flags["heartbeat-interval"] / heartbeatTicks));
+  const electionTicks = Math.max(2 * heartbeatTicks, Math.ceil(flags["election-timeout"] / tickMs));
+  return {
+    tickMs,
+    heartbeatMs: heartbeatTicks * tickMs,
+    electionTimeoutMinMs: electionTicks * tickMs,
+    electionTimeoutMaxMs: 2 * electionTicks * tickMs,
+  };
+}

@@ -1,0 +1,77 @@
+/**
+ * Everything that decides how a server runs. `raftkv --mode server`, `raftkv etcd` and a frontend's servers differ only in these
+ * values. To add an option, give it a field and a value in DEFAULT_OPTIONS: then only the commands that set it change.
+ */
+import type { Config } from "../base/config/config.ts";
+import type { PeerAddress } from "../base/config/peers.ts";
+import type { ServerId } from "../engine/raft/entry.ts";
+import type { ServerTls } from "../net/grpc/tls-port.ts";
+import type { Pages } from "../api/http/http-service.ts";
+import type { Description } from "../api/members.ts";
+import type { Creation } from "./creation.ts";
+
+/** What every start must give. */
+interface RequiredOptions {
+  /** Times, limits and sizes. */
+  readonly config: Config;
+  readonly id: ServerId;
+  readonly stateDirectory: string;
+  /** Creates the server's files first, if necessary; null: they must exist. */
+  readonly creation: Creation | null;
+  /** The port for the other servers. It serves clients, too. */
+  readonly listening: Listening;
+  readonly version: string;
+  /** The dashboard and the playground. */
+  readonly pages: Pages;
+  /** Ends a start that waits for other servers. */
+  readonly stop: AbortSignal;
+}
+
+interface FurtherOptions {
+  /** Ports besides `listening`. */
+  readonly clientPorts: readonly ClientPort[];
+  /** What the list of members shows of this server. Without a name it is "server-ID"; without URLs, clients use `listening`. */
+  readonly description: Partial<Description>;
+  /** Servers that this one reaches at another address than the others do. */
+  readonly via: readonly PeerAddress[];
+  /** The file with the secret that all servers of the cluster share. null: a copy in the state directory (shared-secret.ts). */
+  readonly secretPath: string | null;
+  /** Whether other machines can connect without TLS. Their servers have no way to prove that they are. */
+  readonly isOpen: boolean;
+  /** Whether every admitted client may manage the cluster until authentication is enabled. Otherwise, with TLS, only root may. */
+  readonly trustsClients: boolean;
+  /** Whether the server ends by itself when it has been removed from its cluster. */
+  readonly stopsWhenRemoved: boolean;
+  /** How often idle watches get a progress notification; undefined: the default of the watch service. */
+  readonly progressMs: number | undefined;
+}
+
+export interface ServerOptions extends RequiredOptions, FurtherOptions {}
+
+export const DEFAULT_OPTIONS: FurtherOptions = {
+  clientPorts: [],
+  description: {},
+  via: [],
+  secretPath: null,
+  isOpen: false,
+  trustsClients: false,
+  stopsWhenRemoved: false,
+  progressMs: undefined,
+};
+
+/** Where the server listens. The first host must exist; others that the machine lacks are skipped. */
+export interface Listening {
+  readonly hosts: readonly string[];
+  readonly port: number;
+  /** The address comes from config.ini, not from --listen. */
+  readonly byDefault: boolean;
+}
+
+/** A port that serves no calls between servers. */
+export interface ClientPort extends Pick<Listening, "hosts" | "port"> {
+  readonly tls: ServerTls | null;
+  /** false: only health and metrics. */
+  readonly servesApi: boolean;
+  /** Whether a certificate for servers has all rights here. Otherwise it names a user, like any other. */
+  readonly trustsServerCertificates: boolean;
+}
