@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { readFlags } from "../../src/cli/etcd/flags.ts";
+import { timingOf } from "../../src/cli/etcd/timing.ts";
 
 test("without flags, a member has the name and the ports of etcd", () => {
   expect(readFlags([], {}).flags).toMatchObject({
@@ -51,4 +52,21 @@ test.each([
   [["--watch-progress-notify-interval=5"], {}, "must be a duration"],
 ])("%j with the variables %j is refused", (args, variables, message) => {
   expect(() => readFlags(args, variables)).toThrow(message);
+});
+
+test.each([
+  [[], [50, 100, 1000, 2000]],
+  [["--election-timeout=200"], [50, 100, 200, 400]],
+  [["--election-timeout=1"], [50, 100, 200, 400]],
+  [
+    ["--heartbeat-interval=10", "--election-timeout=100"],
+    [5, 10, 100, 200],
+  ],
+  [
+    ["--heartbeat-interval=500", "--election-timeout=2500"],
+    [50, 500, 2500, 5000],
+  ],
+  [["--heartbeat-interval=101"], [33, 99, 1023, 2046]],
+])("the flags %j give the tick, heartbeat and election timeouts %j", (args, times) => {
+  expect(Object.values(timingOf(readFlags(args, {}).flags))).toEqual(times);
 });
