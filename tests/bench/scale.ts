@@ -1,0 +1,78 @@
+/**
+ * Runs the steps of scale/ for etcd and then for RaftKV, and prints both results with their ratios. It needs Go and Linux.
+ *
+ *   make scale ARGS="[-keys 250000] [-value 4096] [-only fill,update | -all] [-program etcd|raftkv] [-json]"
+ *
+ * The members keep their files in TMPDIR. docs/performance.md describes the steps.
+ */
+import { $ } from "bun";
+import { mkdtemp, rm, symlink } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
+import { createInterface } from "node:readline";
+import { Readable } from "node:stream";
+import { EXECUTABLE } from "../cluster/deployment.ts";
+import { TOOLS } from "../conformance/cases.ts";
+import { scaleTable, type ProgramResults, type StepResult } from "./scale-table.ts";
+
+const PROGRAMS = ["etcd", "raftkv"] as const;
+type Program = (typeof PROGRAMS)[number];
+
+const flags = process.argv.slice(2).flatMap((flag) => {
+  const spelled = flag.replace(/^--/, "-");
+  return spelled.startsWith("-program=") ? spelled.split("=") : [spelled];
+});
+const isJson = takeFlag("-json", 0) !== null;
+const chosen = takeFlag("-program", 1);
+const programs = PROGRAMS.filter((program) => chosen === null || chosen[0] === program);
+if (programs.length === 0) fail("-program must be etcd or raftkv");
+if (Bun.which("go") === null) fail("make scale needs Go: https://go.dev/dl/");
+
+const scale = await build("scale", "scale");
+const results: ProgramResults[] = [];
+for (const program of programs) results.unshift({ program, steps: await measure(program) });
+if (!isJson) process.stdout.write(`\n${scaleTable(results)}`);
+
+/** Removes a flag that scale/ does not know, and returns its values. */
+function takeFlag(name: string, values: number): readonly string[] | null {
+  const at = flags.indexOf(name);
+  return at < 0 ? null : flags.splice(at, 1 + values).slice(1);
+}
+
+async function build(name: string, folder: string): Promise<string> {
+  const path = join(TOOLS, name);
+  await $`go build -C ${join(import.meta.dir, folder)} -o ${path} .`;
+  return path;
+}
+
+async function measure(program: Program): Promise<readonly StepResult[]> {
+  const executable = program === "etcd" ? await build("etcd", "compare/etcd") : resolve(EXECUTABLE);
+  const directory = await mkdtemp(join(tmpdir(), "raftkv-scale-"));
+  const link = join(directory, "etcd");
+  await symlink(executable, link);
+  const child = Bun.spawn([scale, ...flags, link], {
+    env: { ...process.env, TMPDIR: directory },
+    stderr: "inherit",
+  });
+  // An interrupted run would leave gigabytes behind.
+  const stop = (): void => child.kill();
+  process.on("SIGINT", stop).on("SIGTERM", stop);
+  const steps: StepResult[] = [];
+  for await (const line of createInterface({ input: Readable.from(child.stdout) })) {
+    const step = JSON.parse(line) as StepResult;
+    steps.push(step);
+    if (isJson) process.stdout.write(`${JSON.stringify({ Program: program, ...step })}\n`);
+    else process.stderr.write(`${program} ${step.Step}: ${step.Seconds.toFixed(1)} s ${step.Note}\n`);
+  }
+  const code = await child.exited;
+  await rm(directory, { recursive: true, force: true, maxRetries: 5 });
+  process.off("SIGINT", stop).off("SIGTERM", stop);
+  if (code === 0) return steps;
+  if (steps.length > 0 && !isJson) process.stdout.write(scaleTable([{ program, steps }, ...results]));
+  return fail(`the steps for ${program} did not finish`);
+}
+
+function fail(message: string): never {
+  process.stderr.write(`${message}\n`);
+  process.exit(1);
+}

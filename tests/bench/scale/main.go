@@ -1,0 +1,143 @@
+// Command scale puts three members through the work of a large installation, with etcd's Go client.
+//
+//	scale [-keys 250000] [-value 4096] [-only fill,list | -all] PROGRAM
+//
+// PROGRAM is etcd, or a link named etcd to raftkv. Values are random bytes, like encrypted or compressed objects.
+// Each step prints a line of JSON, from which ../scale.ts makes a table: its time, failed calls, elections, the longest wait of a bystander that writes every 20 ms,
+// the peak memory of the largest member (anonymous, and with mapped files), and the disk space of one member.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"os"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+var (
+	keys      = flag.Int("keys", 250_000, "number of keys")
+	valueSize = flag.Int("value", 4096, "bytes of a value")
+	only      = flag.String("only", "", "run only these steps")
+	all       = flag.Bool("all", false, "run the slow steps, too")
+	settle    = flag.Duration("settle", time.Minute, "how long the step reclaim waits for disk space")
+	verbose   = flag.Bool("v", false, "show the errors that members log")
+)
+
+type result struct {
+	Step, Note                        string
+	Seconds, LongestWait              float64
+	Failed, Elections                 int
+	AnonymousMB, ResidentMB, OnDiskMB int
+	Figures                           []figure `json:",omitempty"`
+}
+
+// figure is a result of a step whose time says nothing.
+type figure struct {
+	Unit         string
+	Value        float64
+	IsMoreBetter bool
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func measure(t *trial, s step) result {
+	r := result{Step: s.name}
+	if s.needsKeys && !t.isFilled {
+		fill(t)
+	}
+	t.figures = nil
+	_, term := leader(t.client)
+	t.failed.Store(0)
+	t.firstError.Store("")
+	running, stop := context.WithCancel(context.Background())
+	var observers sync.WaitGroup
+	observers.Go(func() {
+		for ; running.Err() == nil; time.Sleep(50 * time.Millisecond) {
+			r.AnonymousMB = max(r.AnonymousMB, t.memoryMB("RssAnon"))
+			r.ResidentMB = max(r.ResidentMB, t.memoryMB("VmRSS"))
+		}
+	})
+	observers.Go(func() {
+		bystander := connect(0, 1, 2)
+		defer bystander.Close()
+		for last := time.Now(); running.Err() == nil && !s.isQuiet; time.Sleep(20 * time.Millisecond) {
+			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+			_, err := bystander.Put(ctx, "bystander", "x")
+			cancel()
+			r.LongestWait = max(r.LongestWait, time.Since(last).Seconds())
+			if err == nil {
+				last = time.Now()
+			}
+		}
+	})
+	t.began = time.Now()
+	r.Note = s.run(t)
+	r.Seconds = time.Since(t.began).Seconds()
+	time.Sleep(time.Second)
+	stop()
+	observers.Wait()
+	_, termAfter := leader(t.client)
+	r.Elections, r.Failed, r.OnDiskMB = int(termAfter-term), int(t.failed.Load()), int(t.diskBytes(0)>>20)
+	r.Figures = t.figures
+	r.Note = strings.TrimSpace(r.Note + " " + t.firstError.Load().(string))
+	return r
+}
+
+// chosenSteps ends the process if the flags are invalid.
+func chosenSteps() (chosen []step) {
+	var names []string
+	wanted := strings.FieldsFunc(*only, func(r rune) bool { return r == ',' })
+	for _, s := range steps {
+		names = append(names, s.name)
+		if slices.Contains(wanted, s.name) || len(wanted) == 0 && (*all || !s.isSlow) {
+			chosen = append(chosen, s)
+		}
+	}
+	for _, name := range wanted {
+		if !slices.Contains(names, name) {
+			refuse("there is no step %q: choose from %s", name, strings.Join(names, ", "))
+		}
+	}
+	if *keys < 1 || *valueSize < 0 || *valueSize > 1<<20 {
+		refuse("-keys must be at least 1, and -value from 0 to %d", 1<<20)
+	}
+	if flag.NArg() != 1 {
+		refuse("expected flags and one program, but got %q", flag.Args())
+	}
+	return chosen
+}
+
+func refuse(format string, values ...any) {
+	fmt.Fprintf(os.Stderr, format+"\n", values...)
+	os.Exit(2)
+}
+
+func main() {
+	runtime.LockOSThread() // The members end with the thread that started them.
+	flag.Parse()
+	chosen := chosenSteps()
+	c := &cluster{program: flag.Arg(0), directory: must(os.MkdirTemp("", "scale"))}
+	defer os.RemoveAll(c.directory)
+	for member := range members {
+		c.start(member)
+		defer c.kill(member)
+	}
+	for member := range members {
+		await(member)
+	}
+	t := &trial{cluster: c, client: connect(0, 1, 2)}
+	for _, s := range chosen {
+		fmt.Println(string(must(json.Marshal(measure(t, s)))))
+	}
+}

@@ -1,0 +1,235 @@
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"io"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	etcd "go.etcd.io/etcd/client/v3"
+)
+
+const prefix = "/registry/pods/"
+
+type trial struct {
+	*cluster
+	client     *etcd.Client
+	began      time.Time // A step resets it after its preparation.
+	failed     atomic.Int64
+	firstError atomic.Value
+	figures    []figure
+	isFilled   bool
+}
+
+type step struct {
+	name      string
+	run       func(*trial) (note string)
+	isSlow    bool // It runs only with -all or -only.
+	needsKeys bool // The keys are written first if they are missing.
+	isQuiet   bool // The bystander does not write.
+}
+
+var steps = []step{
+	{name: "fill", run: fill},
+	{name: "list", run: list},
+	{name: "range", run: largeRange},
+	{name: "update", run: update},
+	{name: "watches", run: watches},
+	{name: "backup", run: backup},
+	{name: "restart", run: restart},
+	{name: "failover", run: failover},
+	{name: "cold", run: coldReads, isSlow: true, needsKeys: true},
+	{name: "join", run: join, isSlow: true, needsKeys: true},
+	{name: "delete", run: deleteAll},
+	{name: "pause", run: pause},
+	{name: "crowd", run: crowd},
+	{name: "readers", run: readers},
+	{name: "reclaim", run: reclaim, isSlow: true, needsKeys: true, isQuiet: true},
+}
+
+func key(i int) string { return fmt.Sprintf("%sns-%03d/pod-%08d", prefix, i%1000, i) }
+
+var noise = func() string {
+	bytes := make([]byte, 64<<20)
+	must(rand.Read(bytes))
+	return string(bytes)
+}()
+
+func value(i int) string { return noise[i*1_000_003%(len(noise)-*valueSize):][:*valueSize] }
+
+// try makes up to five attempts, and counts each that fails.
+func (t *trial) try(call func(context.Context) error) {
+	for range 5 {
+		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+		err := call(ctx)
+		cancel()
+		if err == nil {
+			return
+		}
+		t.failed.Add(1)
+		t.firstError.CompareAndSwap("", fmt.Sprintf("(%.110s)", err))
+		time.Sleep(200 * time.Millisecond)
+	}
+}
+
+// each makes the calls 0 to count-1 with 64 callers.
+func (t *trial) each(count int, call func(ctx context.Context, i int) error) string {
+	var next atomic.Int64
+	var callers sync.WaitGroup
+	for range 64 {
+		callers.Go(func() {
+			for i := int(next.Add(1)) - 1; i < count; i = int(next.Add(1)) - 1 {
+				t.try(func(ctx context.Context) error { return call(ctx, i) })
+			}
+		})
+	}
+	callers.Wait()
+	return fmt.Sprintf("%.0f/s", float64(count)/time.Since(t.began).Seconds())
+}
+
+func fill(t *trial) string {
+	t.isFilled = true
+	return t.each(*keys, func(ctx context.Context, i int) error {
+		_, err := t.client.Put(ctx, key(i), value(i))
+		return err
+	})
+}
+
+// list reads the first 100 pages of 500 keys, all at one revision.
+func list(t *trial) string {
+	from, revision, seen := prefix, int64(0), 0
+	for range min(100, *keys/500) {
+		t.try(func(ctx context.Context) error {
+			page, err := t.client.Get(ctx, from, etcd.WithRange(etcd.GetPrefixRangeEnd(prefix)), etcd.WithLimit(500), etcd.WithRev(revision))
+			if err != nil || len(page.Kvs) == 0 {
+				return err
+			}
+			if revision == 0 {
+				revision = page.Header.Revision
+			}
+			from, seen = string(page.Kvs[len(page.Kvs)-1].Key)+"\x00", seen+len(page.Kvs)
+			return nil
+		})
+	}
+	return fmt.Sprint(seen, " keys")
+}
+
+// largeRange reads a tenth of the keys in one call, three times at once.
+func largeRange(t *trial) string {
+	var seen atomic.Int64
+	t.each(3, func(ctx context.Context, _ int) error {
+		all, err := t.client.Get(ctx, prefix+"ns-0", etcd.WithPrefix())
+		if err == nil {
+			seen.Add(int64(len(all.Kvs)))
+		}
+		return err
+	})
+	return fmt.Sprint(seen.Load(), " keys")
+}
+
+// update reads and replaces keys as Kubernetes does, while three clients watch all of them.
+func update(t *trial) string {
+	watching, stop := context.WithCancel(context.Background())
+	defer stop()
+	for member := range members {
+		watcher := connect(member)
+		defer watcher.Close()
+		events := watcher.Watch(watching, prefix, etcd.WithPrefix(), etcd.WithPrevKV())
+		go func() {
+			for range events {
+			}
+		}()
+	}
+	return t.each(20_000, func(ctx context.Context, i int) error {
+		k := key(i * 7919 % *keys)
+		old, err := t.client.Get(ctx, k)
+		if err != nil {
+			return err
+		}
+		if len(old.Kvs) == 0 {
+			return fmt.Errorf("%s is missing", k)
+		}
+		unchanged := etcd.Compare(etcd.ModRevision(k), "=", old.Kvs[0].ModRevision)
+		_, err = t.client.Txn(ctx).If(unchanged).Then(etcd.OpPut(k, value(i+1))).Else(etcd.OpGet(k)).Commit()
+		return err
+	})
+}
+
+func smallPuts(t *trial, client *etcd.Client, count int) string {
+	return t.each(count, func(ctx context.Context, i int) error {
+		_, err := client.Put(ctx, fmt.Sprint("/services/5/", i%100), "10.0.0.1:80")
+		return err
+	})
+}
+
+// watches writes while 10,000 other prefixes are watched.
+func watches(t *trial) string {
+	member, _ := leader(t.client)
+	watcher := connect(member)
+	defer watcher.Close()
+	for i := range 10_000 {
+		watcher.Watch(context.Background(), fmt.Sprintf("/services/%05d/", i), etcd.WithPrefix())
+	}
+	t.began = time.Now()
+	return smallPuts(t, t.client, 20_000)
+}
+
+func backup(t *trial) string {
+	var size int64
+	t.try(func(ctx context.Context) error {
+		backup, err := t.client.SnapshotWithVersion(ctx)
+		if err != nil {
+			return err
+		}
+		defer backup.Snapshot.Close()
+		size, err = io.Copy(io.Discard, backup.Snapshot)
+		return err
+	})
+	return fmt.Sprint(size>>20, " MB")
+}
+
+// restart kills a follower. The time is from its start to its first linearizable read.
+func restart(t *trial) string {
+	member, _ := leader(t.client)
+	follower := (member + 1) % members
+	t.kill(follower)
+	t.began = time.Now()
+	t.start(follower)
+	await(follower)
+	return ""
+}
+
+// failover kills the leader while clients write through the two followers.
+func failover(t *trial) string {
+	member, _ := leader(t.client)
+	client := connect((member+1)%members, (member+2)%members)
+	defer client.Close()
+	var killer sync.WaitGroup
+	killer.Go(func() {
+		time.Sleep(300 * time.Millisecond)
+		t.kill(member)
+	})
+	note := smallPuts(t, client, 20_000)
+	killer.Wait()
+	spent := time.Since(t.began)
+	t.start(member)
+	await(member)
+	t.began = time.Now().Add(-spent)
+	return note
+}
+
+func deleteAll(t *trial) string {
+	t.isFilled = false
+	var deleted int64
+	t.try(func(ctx context.Context) error {
+		response, err := t.client.Delete(ctx, prefix, etcd.WithPrefix())
+		if err == nil {
+			deleted = response.Deleted
+		}
+		return err
+	})
+	return fmt.Sprint(deleted, " keys")
+}
