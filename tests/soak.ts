@@ -43,7 +43,7 @@ const PARTS: Readonly<Record<string, Part>> = {
     command: [BUN, "tests/torture/torture.ts"],
   },
   chaos: {
-    what: "real clusters under faults, with a checked history",
+    what: "real clusters under faults, with a checked history (needs Go)",
     minutes: 30,
     command: [BUN, "tests/chaos/chaos.ts", "--runs", "3"],
   },

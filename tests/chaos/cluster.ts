@@ -35,6 +35,8 @@ export class ChaosCluster {
   readonly #frontendPort: number;
   readonly #processes = new Map<ProcessName, LoggedProcess>();
   readonly #paused = new Set<ServerId>();
+  /** Since when each server responds, without having been ended or paused. */
+  readonly #upSince = new Map<ProcessName, number>();
   readonly #clients = new Map<ServerId, RpcClient<"KeyValueStore">>();
   #members: readonly WireMember[];
   #isBootstrapped = false;
@@ -78,6 +80,19 @@ export class ChaosCluster {
     return this.#members;
   }
 
+  hasProcess(id: ServerId): boolean {
+    return this.#processes.has(id);
+  }
+
+  /** Returns a function that tells whether the server is a member, and has been neither ended nor paused since now. */
+  survival(id: ServerId): () => boolean {
+    const since = this.#upSince.get(id);
+    return () =>
+      since !== undefined &&
+      since === this.#upSince.get(id) &&
+      this.#members.some((member) => member.id === id);
+  }
+
   /** Returns a client that calls server `id` directly. */
   client(id: ServerId): RpcClient<"KeyValueStore"> {
     const known = this.#clients.get(id) ?? new RpcClient("KeyValueStore", this.address(id));
@@ -113,6 +128,7 @@ export class ChaosCluster {
     await waitFor(`server ${id} responds`, async () => {
       return !this.#runs(id, process) || (await this.client(id).call("ping", {}, 500)).success;
     });
+    if (this.#runs(id, process)) this.#upSince.set(id, performance.now());
     return this.#runs(id, process);
   }
 
@@ -131,6 +147,7 @@ export class ChaosCluster {
     const process = this.#processes.get(name);
     if (process === undefined) return;
     this.#processes.delete(name);
+    this.#upSince.delete(name);
     process.signal(signal);
     if (name !== "frontend") this.#paused.delete(name);
     process.signal("SIGCONT"); // A paused process would not see SIGTERM.
@@ -142,11 +159,12 @@ export class ChaosCluster {
   pause(id: ServerId): void {
     this.#processes.get(id)?.signal("SIGSTOP");
     this.#paused.add(id);
+    this.#upSince.delete(id);
   }
 
   resume(id: ServerId): void {
     this.#processes.get(id)?.signal("SIGCONT");
-    this.#paused.delete(id);
+    if (this.#paused.delete(id)) this.#upSince.set(id, performance.now());
   }
 
   /** Deletes the files of a server that does not run and is not a member. */

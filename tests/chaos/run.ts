@@ -1,6 +1,9 @@
 /**
  * One chaos run: a cluster, clients, and faults for some time. After each episode of faults everything is repaired, and a
  * write measures how long the cluster needs to recover. At the end the history of all clients is checked.
+ *
+ * Clients of the original API call the frontend and the servers, and the simulator's checker judges each of their keys.
+ * Clients of etcd's API call every server, and Porcupine judges their transactions (judge/).
  */
 import { appendFileSync } from "node:fs";
 import { join } from "node:path";
@@ -8,6 +11,7 @@ import { Random } from "../../src/base/random.ts";
 import { frontendClient, serversClient } from "../cluster/kv-client.ts";
 import { ChaosClient, ChaosKeys } from "./client.ts";
 import { ChaosCluster } from "./cluster.ts";
+import { EtcdLoad, type EtcdCounts } from "./etcd-load.ts";
 import { ChaosFaults } from "./faults.ts";
 import { ChaosObserver } from "./observer.ts";
 import { chaosPlan, type Episode } from "./plan.ts";
@@ -19,6 +23,8 @@ export interface ChaosOptions {
   /** The run ends when it has had this many faults and has lasted this long. */
   readonly minFaults: number;
   readonly minMs: number;
+  /** Adds the clients of etcd's API. Call `buildJudge` first. */
+  readonly callsEtcdApi?: boolean;
   /** Added to config.ini. */
   readonly settings?: string;
   /** Receives a line per minute. */
@@ -31,6 +37,7 @@ export interface ChaosResult {
   readonly seed: number;
   readonly servers: number;
   readonly counts: OperationCounts;
+  readonly etcdCounts: EtcdCounts | null;
   readonly faults: number;
   /** The longest time from a repair to the next acknowledged write. */
   readonly recoveryMs: number;
@@ -49,7 +56,7 @@ const REPORT_MS = 60_000;
 const MIN_OPERATIONS_PER_FAULT = 10;
 
 /** Each purpose has its own random numbers, so that a change in one place does not affect the others. */
-const STREAM = { servers: 1, plan: 2, faults: 3, clients: 100 } as const;
+const STREAM = { servers: 1, plan: 2, faults: 3, clients: 100, etcdClients: 200 } as const;
 
 /** Never rejects: whatever ends the run early is an error in its result. */
 export async function chaosRun(options: ChaosOptions): Promise<ChaosResult> {
@@ -65,7 +72,7 @@ export async function chaosRun(options: ChaosOptions): Promise<ChaosResult> {
   } catch (error) {
     errors = [`the run ended early: ${String(error)}`, ...cluster.crashes];
   }
-  await run.stopClients();
+  await run.close();
   await cluster.close(errors.length === 0);
   return run.result(errors);
 }
@@ -77,6 +84,7 @@ class ChaosRun {
   readonly #observer: ChaosObserver;
   readonly #faults: ChaosFaults;
   #clients: readonly ChaosClient[] = [];
+  #etcdLoad: EtcdLoad | null = null;
   #recoveryMs = 0;
 
   constructor(cluster: ChaosCluster, options: ChaosOptions) {
@@ -94,6 +102,10 @@ class ChaosRun {
     await this.#cluster.start();
     await this.#observer.firstWrite();
     this.#clients = this.#startClients();
+    if (this.#options.callsEtcdApi === true) {
+      const randomOf = (client: number): Random => new Random(seed, STREAM.etcdClients + client);
+      this.#etcdLoad = new EtcdLoad(this.#cluster, randomOf, (line) => this.#log(line));
+    }
     const fromMs = performance.now();
     let reportAtMs = REPORT_MS;
     for (const episode of chaosPlan(new Random(seed, STREAM.plan))) {
@@ -107,26 +119,35 @@ class ChaosRun {
       if (stop?.aborted === true) throw new Error("it was stopped");
       await Bun.sleep(episode.calmMs);
     }
-    await this.stopClients();
+    await this.#stopClients();
   }
 
   /** Reads everything from the repaired cluster, stops it, and returns the errors of the run. */
   async check(): Promise<readonly string[]> {
-    const succeeded = this.#record.counts.ok;
+    const succeeded = Math.min(this.#record.counts.ok, this.#etcdLoad?.counts.ok ?? Infinity);
     await this.#cluster.heal();
     await this.#observer.readAll();
     const finalStates = await this.#observer.finalStates();
+    const etcdErrors = (await this.#etcdLoad?.check()) ?? [];
     const leftovers = await this.#cluster.shutDown();
     const { crashes } = this.#cluster;
-    const errors = findErrors({ operations: this.#record.operations, finalStates, crashes, leftovers });
+    const errors = [
+      ...findErrors({ operations: this.#record.operations, finalStates, crashes, leftovers }),
+      ...etcdErrors,
+    ];
     const isTooSmall = succeeded < MIN_OPERATIONS_PER_FAULT * this.#faults.count;
     return isTooSmall ? [...errors, `only ${succeeded} operations succeeded, which proves nothing`] : errors;
   }
 
-  async stopClients(): Promise<void> {
+  async close(): Promise<void> {
+    await this.#stopClients();
+    this.#etcdLoad?.close();
+  }
+
+  async #stopClients(): Promise<void> {
     const clients = this.#clients;
     this.#clients = [];
-    await Promise.all(clients.map((client) => client.stop()));
+    await Promise.all([...clients.map((client) => client.stop()), this.#etcdLoad?.stop()]);
   }
 
   result(errors: readonly string[]): ChaosResult {
@@ -134,6 +155,7 @@ class ChaosRun {
       seed: this.#options.seed,
       servers: this.#cluster.ids.length - 1,
       counts: this.#record.counts,
+      etcdCounts: this.#etcdLoad?.counts ?? null,
       faults: this.#faults.count,
       recoveryMs: this.#recoveryMs,
       errors,

@@ -1,5 +1,7 @@
 import { expect, test } from "bun:test";
 import type { Operation, Value } from "../../src/sim/linearizability/history.ts";
+import { isRefusal } from "./etcd-calls.ts";
+import { watchDifferences } from "./etcd-watcher.ts";
 import { findErrors, type ChaosEvidence } from "./verdict.ts";
 
 function put(value: string, invokedAt: number, completedAt: number): Operation {
@@ -47,4 +49,24 @@ test("a crashed process, and a process or port that is left after the stop, are 
   expect(errorsWith({ crashes: ["raftserver2 has ended"], leftovers: ["port 12001"] })).toBe(
     "raftserver2 has ended\nnot stopped: port 12001",
   );
+});
+
+test("W1: a watch may be behind the others, but must not have other events", () => {
+  const events = [2, 3, 4].map((mod) => ({ key: "k", value: "v", create: 2, mod, version: mod - 1 }));
+  const differences = (seen: typeof events): readonly string[] =>
+    watchDifferences({ id: 0, events }, [{ id: 1, events: seen }]);
+  expect(differences(events.slice(0, 2))).toEqual([]);
+  expect(differences(events.toSpliced(1, 1)).join()).toMatch(
+    /server 1 sent .*"mod":4.* server 0 sent .*"mod":3/,
+  );
+});
+
+test("C2, C7: only errors on which clients send a write again count as refusals", () => {
+  const refusals = ["14 etcdserver: leader changed", "14 etcdserver: no leader"];
+  const others = [
+    "14 etcdserver: request timed out",
+    "14 Connection dropped",
+    "4 Deadline exceeded after 10s",
+  ];
+  expect([...refusals, ...others].filter(isRefusal)).toEqual(refusals);
 });
