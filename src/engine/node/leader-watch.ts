@@ -10,8 +10,9 @@
  *     refuse all followers of every new leader.
  */
 import type { ServerId, Term } from "../raft/entry.ts";
+import type { RaftOptions } from "../raft/options.ts";
 import type { NodeContext } from "./node-parts.ts";
-import type { ConnectionEnd } from "./transport.ts";
+import type { ConnectionEnd, Transport } from "./transport.ts";
 
 /** The pause between attempts to connect while the leader sends heartbeats. */
 const RETRY_MS = 1000;
@@ -25,7 +26,10 @@ interface Watched {
   closedTick: number;
 }
 
-type Parts = Pick<NodeContext, "raft" | "raftOptions" | "tickMs" | "transport" | "wake">;
+interface Parts extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
+  readonly raftOptions: Pick<RaftOptions, "heartbeatTicks">;
+  readonly transport: Pick<Transport, "hold" | "send">;
+}
 
 export class LeaderWatch {
   readonly #parts: Parts;
