@@ -11,7 +11,7 @@ import { clusterSecretPath, useClusterSecret } from "../auth/cluster-secret.ts";
 import { distrustClients } from "../auth/identity.ts";
 import { command, option } from "./shared/command.ts";
 import { checkReach, configure } from "./shared/configuration.ts";
-import { DEFAULT_ADDRESS, INSECURE, SHARED_SECRET, TLS_OPTIONS } from "./shared/options.ts";
+import { CLIENT_BASE_PORT, DEFAULT_ADDRESS, INSECURE, SHARED_SECRET, TLS_OPTIONS } from "./shared/options.ts";
 import { UsageError, type Output, type Service } from "./shared/result.ts";
 import { filePath, serverList } from "./shared/values.ts";
 import { pageResponse } from "../web/pages.ts";
@@ -39,6 +39,7 @@ export const frontendCommand = command({
       filePath,
       "Read the settings from this file instead of config.ini in the working directory",
     ),
+    "client-base-port": CLIENT_BASE_PORT,
     ...TLS_OPTIONS,
     "client-auth": option(
       "BOOLEAN",
@@ -49,8 +50,10 @@ export const frontendCommand = command({
     insecure: INSECURE,
   },
   examples: ["--start 3", "put greeting hello", "get greeting", "status"],
-  async run({ start, servers, secret, ...values }) {
+  async run({ start, servers, secret, "client-base-port": clientPort, ...values }) {
     if (start !== null && servers !== null) throw new UsageError("--start and --servers exclude each other");
+    if (clientPort !== null && servers !== null)
+      throw new UsageError("--client-base-port and --servers exclude each other");
     const config = await configure("frontend", values);
     const hosts = listenHosts(config.baseAddress);
     checkReach("frontend", config, hosts);
@@ -64,6 +67,7 @@ export const frontendCommand = command({
     const files = [...names.map((name) => [name, values[name]] as const), ["secret", secretPath] as const];
     const args = [
       ...files.flatMap(([name, path]) => (path === null ? [] : [`--${name}`, resolve(path)])),
+      ...(clientPort === null ? [] : ["--client-base-port", String(clientPort)]),
       ...(values.insecure ? ["--insecure"] : []),
     ];
     return supervising(config, [...selfCommand(), ...args], start);

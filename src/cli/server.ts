@@ -18,7 +18,7 @@ import { pageResponse } from "../web/pages.ts";
 import { OLD_SERVER_OPTIONS } from "./legacy/spellings.ts";
 import { command, flag, option } from "./shared/command.ts";
 import { checkReach, clientPortTls, configure } from "./shared/configuration.ts";
-import { INSECURE, SHARED_SECRET, TLS_OPTIONS } from "./shared/options.ts";
+import { CLIENT_BASE_PORT, INSECURE, SHARED_SECRET, TLS_OPTIONS } from "./shared/options.ts";
 import { UsageError, type Output } from "./shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "./shared/revision-bump.ts";
 import {
@@ -81,6 +81,7 @@ export const serverCommand = command({
       listenAddress,
       "Also serve clients here, without the calls between servers",
     ),
+    "client-base-port": CLIENT_BASE_PORT,
     "advertise-client": option(
       "HOST:PORT",
       reachableAddress,
@@ -111,10 +112,11 @@ export const serverCommand = command({
       bump: bumpOf(values),
       ...values,
     });
-    if (values["advertise-client"] !== null && values["listen-client"] === null) {
+    const config = await configure("server", values);
+    const clientAddress = values["listen-client"] ?? numberedAddress(config, values["client-base-port"], id);
+    if (values["advertise-client"] !== null && clientAddress === null) {
       throw new UsageError("--advertise-client needs --listen-client");
     }
-    const config = await configure("server", values);
     const stateDirectory = resolve(values["state-dir"] ?? config.stateDirectory);
     const ownAddress = peers?.find((peer) => peer.id === id)?.address ?? "";
     const listening = listeningOf(id, config, values.listen ?? parseHostAndPort(ownAddress));
@@ -128,7 +130,7 @@ export const serverCommand = command({
           ...DEFAULT_OPTIONS,
           ...clientPortOf(
             config,
-            values["listen-client"],
+            clientAddress,
             values["advertise-client"],
             ownAddress || serverAddress(config, id),
           ),
@@ -217,6 +219,13 @@ function listeningOf(id: number, config: Config, address: HostAndPort | null): L
 
 function hostsOf({ host }: HostAndPort): readonly string[] {
   return SEVERAL_HOSTS.has(host) ? listenHosts(host) : [host];
+}
+
+/** Returns the address that --client-base-port gives a server. */
+function numberedAddress({ baseAddress }: Config, basePort: number | null, id: number): HostAndPort | null {
+  if (basePort === null) return null;
+  if (basePort + id <= MAX_PORT) return { host: baseAddress, port: basePort + id };
+  throw new UsageError(`server ${id} would have the client port ${basePort + id}: lower --client-base-port`);
 }
 
 /** Returns the options for --listen-client. Throws RaftKvError as `checkReach`. */

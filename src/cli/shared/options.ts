@@ -1,5 +1,5 @@
 /** Options and arguments that several commands have. */
-import { serverId } from "../../base/config/value-reader.ts";
+import { port, serverId } from "../../base/config/value-reader.ts";
 import { argument, flag, option } from "./command.ts";
 import { filePath } from "./values.ts";
 
@@ -35,6 +35,13 @@ export const SHARED_SECRET = option(
 /** For servers and frontends. */
 export const INSECURE = flag(
   "Also listen on other addresses than localhost without TLS: anybody who reaches them can read and delete everything",
+);
+
+/** For servers and frontends. */
+export const CLIENT_BASE_PORT = option(
+  "PORT",
+  port,
+  "Server ID also serves clients on PORT + ID, without the calls between servers",
 );
 
 export const SERVER_ID = argument(serverId, "Id of the server: 0, 1, 2, …");
