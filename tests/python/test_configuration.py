@@ -49,11 +49,11 @@ def test_persistent_state_path_says_where_the_files_are(new_cluster: NewCluster,
         ("Global", "base_address", "not an address"),
         ("Servers", "base_port", "70000"),
         ("Servers", "active", "0,1,1"),
-        ("Servers", "max_workers", None),
+        ("Servers", "max_workers", "many"),
     ],
 )
-def test_a_bad_or_missing_setting_stops_the_frontend_with_one_line(
-    new_cluster: NewCluster, section: str, key: str, value: str | None
+def test_a_bad_setting_stops_the_frontend_with_one_line(
+    new_cluster: NewCluster, section: str, key: str, value: str
 ) -> None:
     """The line names the file, the section, the key and the value."""
     cluster = new_cluster(**{key: value})
@@ -65,7 +65,7 @@ def test_a_bad_or_missing_setting_stops_the_frontend_with_one_line(
     assert code != 0
     lines = [line for line in cluster.frontend_output().splitlines() if line.strip()]
     assert len(lines) == 1, lines
-    for part in ("config.ini", section, key, value or ""):
+    for part in ("config.ini", section, key, value):
         assert part in lines[0]
 
 

@@ -3,7 +3,8 @@ import { readFile } from "node:fs/promises";
 import { isIPv6 } from "node:net";
 import { describeError, RaftKvError } from "../errors.ts";
 import type { LogLevel } from "../observability/log-line.ts";
-import { badSetting, readIni } from "./ini-file.ts";
+import { encodingOf } from "../text-encoding.ts";
+import { badSetting, findSetting, readIni, type IniSetting } from "./ini-file.ts";
 import { readSettings, type SettingValues } from "./settings.ts";
 import { tlsConfigOf, type TlsConfig } from "./tls.ts";
 
@@ -90,7 +91,7 @@ export async function loadConfig(path: string | null): Promise<Config> {
 }
 
 export function defaultConfig(): Config {
-  return configOf(readSettings(null, DEFAULT_PATH), DEFAULT_PATH);
+  return parseConfig("", DEFAULT_PATH);
 }
 
 /**
@@ -99,9 +100,10 @@ export function defaultConfig(): Config {
  * @throws RaftKvError "invalidArgument": one line with the file, section, key, value and what was expected.
  */
 export function parseConfig(text: string, path: string): Config {
-  const values = readSettings(text, path);
-  const given = new Set(readIni(text, path).flatMap(({ section, key }) => (section === "Raft" ? [key] : [])));
-  const defaults = Object.entries(OLD_TIMES).filter(([key]) => !given.has(key));
+  const given = readIni(text, path);
+  const values = readSettings(given, path);
+  checkPorts(values, given, path);
+  const defaults = Object.entries(OLD_TIMES).filter(([key]) => findSetting(given, "Raft", key) === null);
   const old = { ...values, Raft: { ...values.Raft, ...Object.fromEntries(defaults) } };
   return configOf([values, old, withFinerTick(old)].find(hasFittingTimes) ?? values, path);
 }
@@ -144,14 +146,13 @@ export function serverPort(config: Config, id: number): number {
 
 function decodeText(bytes: Uint8Array, path: string): string {
   try {
-    return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
+    return new TextDecoder(encodingOf(bytes), { fatal: true }).decode(bytes);
   } catch (cause) {
     throw new RaftKvError("invalidArgument", `${path}: is not UTF-8 text`, { cause });
   }
 }
 
 function configOf(values: SettingValues, path: string): Config {
-  checkPorts(values, path);
   checkTimes(values, path);
   checkLimits(values, path);
   const { Global, Servers, FrontEnd, Raft, Limits, Snapshot, History, Auth, Log } = values;
@@ -188,7 +189,7 @@ function configOf(values: SettingValues, path: string): Config {
 }
 
 /** Checks that every active server has a port, and that no port is used twice. */
-function checkPorts({ Servers, FrontEnd }: SettingValues, path: string): void {
+function checkPorts({ Servers, FrontEnd }: SettingValues, given: readonly IniSetting[], path: string): void {
   const { base_port: basePort, base_source_port: sourcePort, active } = Servers;
   const refuse = (key: string, value: number, expected: string): never => {
     throw badSetting(path, { section: "Servers", key, value: String(value) }, expected);
@@ -209,6 +210,8 @@ function checkPorts({ Servers, FrontEnd }: SettingValues, path: string): void {
       `a port that leaves ${FrontEnd.port} to the frontend: server i has base_port + i`,
     );
   }
+  // Nothing listens on the source port, so its default collides with nothing.
+  if (findSetting(given, "Servers", "base_source_port") === null) return;
   if (serverPorts.has(sourcePort) || sourcePort === FrontEnd.port) {
     refuse("base_source_port", sourcePort, "a port that neither the frontend nor an active server has");
   }

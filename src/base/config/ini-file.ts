@@ -3,7 +3,10 @@
  *
  *   [Section]
  *   key = value        ; a comment
+ *   key: "value"
  *   ; a comment, or # a comment
+ *
+ * The first setting of a section may follow its header on the same line. Letter case does not matter in names.
  */
 import { RaftKvError } from "../errors.ts";
 
@@ -15,8 +18,9 @@ export interface IniSetting {
 }
 
 const BLANK = /^\s*(?:[;#]|$)/;
-const SECTION = /^\s*\[([^[\]]*)\]\s*(?:[;#].*)?$/;
-const SETTING = /^\s*([^=]*[^=\s])\s*=\s*(.*?)\s*$/;
+const SECTION = /^\s*\[([^[\]]*)\](.*)$/s;
+const SETTING = /^\s*([^=:]*[^=:\s])\s*[=:]\s*(.*?)\s*$/;
+const QUOTED = /^(["'])(.*?)\1\s*(?:[;#].*)?$/;
 const COMMENT_AFTER_VALUE = /(?:^|\s+)[;#].*$/;
 const MAX_SHOWN_LENGTH = 100;
 
@@ -29,17 +33,18 @@ export function readIni(text: string, path: string): readonly IniSetting[] {
   const settings: IniSetting[] = [];
   let section = "";
   for (const line of text.replace(/^\uFEFF/, "").split(/\r\n|\n|\r/)) {
-    if (BLANK.test(line)) continue;
-    const header = SECTION.exec(line)?.[1];
-    if (header !== undefined) {
-      section = header.trim();
-      continue;
-    }
-    const [, key, value] = SETTING.exec(line) ?? [];
+    const [, header = section, rest = line] = SECTION.exec(line) ?? [];
+    section = header.trim();
+    if (BLANK.test(rest)) continue;
+    const [, key, value] = SETTING.exec(rest) ?? [];
     if (key === undefined || value === undefined) {
-      throw badLine(path, placeOf(section, shown(line.trim())), '"key = value" or "[Section]"');
+      throw badLine(path, placeOf(section, shown(rest.trim())), '"key = value" or "[Section]"');
     }
-    const setting = { section, key, value: value.replace(COMMENT_AFTER_VALUE, "") };
+    const setting = {
+      section,
+      key,
+      value: QUOTED.exec(value)?.[2] ?? value.replace(COMMENT_AFTER_VALUE, ""),
+    };
     if (findSetting(settings, section, key) !== null) throw badSetting(path, setting, "every key once");
     settings.push(setting);
   }
@@ -51,17 +56,18 @@ export function findSetting(
   section: string,
   key: string,
 ): IniSetting | null {
-  return settings.find((setting) => setting.section === section && setting.key === key) ?? null;
+  return (
+    settings.find((setting) => isSameName(setting.section, section) && isSameName(setting.key, key)) ?? null
+  );
+}
+
+export function isSameName(a: string, b: string): boolean {
+  return a.toLowerCase() === b.toLowerCase();
 }
 
 /** Returns the error for a bad value: one line with the file, section, key, value and what was expected. */
 export function badSetting(path: string, { section, key, value }: IniSetting, expected: string): RaftKvError {
   return badLine(path, `${placeOf(section, key)} = ${shown(value)}`, expected);
-}
-
-/** Returns the error for a required key that the file does not have. */
-export function missingSetting(path: string, section: string, key: string, expected: string): RaftKvError {
-  return badLine(path, `${placeOf(section, key)} is missing`, expected);
 }
 
 function badLine(path: string, what: string, expected: string): RaftKvError {

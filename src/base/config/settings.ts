@@ -3,17 +3,9 @@
  * explains what each key does; a test keeps its defaults and these in agreement.
  */
 import { LOG_LEVELS } from "../observability/log-line.ts";
-import { badSetting, findSetting, missingSetting, readIni, type IniSetting } from "./ini-file.ts";
-import {
-  host,
-  integer,
-  oneOf,
-  optionalPath,
-  port,
-  serverIds,
-  stateDirectory,
-  type ValueReader,
-} from "./value-reader.ts";
+import { badSetting, findSetting, isSameName, type IniSetting } from "./ini-file.ts";
+import { optionalPath, stateDirectory } from "./paths.ts";
+import { host, inAnyCase, integer, oneOf, port, serverIds, truth, type ValueReader } from "./value-reader.ts";
 
 interface Setting<T> {
   /** As it would be written. */
@@ -23,7 +15,7 @@ interface Setting<T> {
 
 export const SETTINGS = {
   Global: {
-    base_address: setting("127.0.0.1", host),
+    base_address: setting("127.0.0.1", inAnyCase(host)),
   },
   Servers: {
     base_port: setting("9001", port),
@@ -63,23 +55,20 @@ export const SETTINGS = {
     cert: setting("", optionalPath),
     key: setting("", optionalPath),
     ca: setting("", optionalPath),
-    client_auth: setting("true", oneOf(["true", "false"])),
+    client_auth: setting("true", truth),
     peer_cert: setting("", optionalPath),
     peer_key: setting("", optionalPath),
     peer_ca: setting("", optionalPath),
-    mode: setting("required", oneOf(["required", "optional"])),
-    insecure: setting("false", oneOf(["true", "false"])),
+    mode: setting("required", inAnyCase(oneOf(["required", "optional"]))),
+    insecure: setting("false", truth),
   },
   Auth: {
     token_lifetime_ms: setting("86400000", integer(1000, 31_536_000_000)),
   },
   Log: {
-    level: setting("info", oneOf(LOG_LEVELS)),
+    level: setting("info", inAnyCase(oneOf(LOG_LEVELS))),
   },
 };
-
-/** A file must hold all keys of these sections, even those that have no effect: other programs read it, too. */
-const REQUIRED_SECTIONS: ReadonlySet<string> = new Set(["Global", "Servers"]);
 
 type ValuesOf<Section> = {
   readonly [Key in keyof Section]: Section[Key] extends Setting<infer T> ? T : never;
@@ -90,36 +79,32 @@ export type SettingValues = {
 };
 
 /**
- * Reads a whole config.ini. Without a text every setting has its default. `path` is only named in errors.
+ * Returns the `given` settings, and the defaults of all others. `path` is only named in errors.
  *
- * @throws RaftKvError "invalidArgument" for the first setting that is missing, unknown or has a bad value.
+ * @throws RaftKvError "invalidArgument" for the first setting that is unknown or has a bad value.
  */
-export function readSettings(text: string | null, path: string): SettingValues {
-  const given = text === null ? null : readIni(text, path);
+export function readSettings(given: readonly IniSetting[], path: string): SettingValues {
   const sections = Object.entries(SETTINGS).map(([section, keys]) => {
     const values = Object.entries(keys).map(([key, { default: defaultText, reader }]) => {
-      const found = findSetting(given ?? [], section, key);
-      if (found === null && given !== null && REQUIRED_SECTIONS.has(section)) {
-        throw missingSetting(path, section, key, reader.expected);
-      }
+      const found = findSetting(given, section, key);
       const value = reader.read(found?.value ?? defaultText);
       if (value === null) throw badSetting(path, found ?? { section, key, value: "" }, reader.expected);
       return [key, value];
     });
     return [section, Object.fromEntries(values)];
   });
-  for (const found of given ?? []) refuseUnknown(found, path);
+  for (const found of given) refuseUnknown(found, path);
   return Object.fromEntries(sections) as SettingValues;
 }
 
 /** Refuses a misspelled key. If it were ignored, the default would silently stay in effect. */
 function refuseUnknown(found: IniSetting, path: string): void {
-  const keys = Object.entries(SETTINGS).find(([section]) => section === found.section)?.[1];
+  const keys = Object.entries(SETTINGS).find(([section]) => isSameName(section, found.section))?.[1];
   if (keys === undefined) {
     const sections = Object.keys(SETTINGS).map((section) => `[${section}]`);
     throw badSetting(path, found, `a key in one of ${sections.join(", ")}`);
   }
-  if (!Object.hasOwn(keys, found.key)) {
+  if (!Object.keys(keys).some((key) => isSameName(key, found.key))) {
     throw badSetting(path, found, `one of the keys ${Object.keys(keys).join(", ")}`);
   }
 }

@@ -32,9 +32,9 @@ export function tlsConfigOf({ TLS }: SettingValues, path: string): TlsConfig {
   return {
     clients,
     servers: servers ?? clients,
-    clientAuth: TLS.client_auth === "true",
+    clientAuth: TLS.client_auth,
     isOptional: TLS.mode === "optional",
-    isInsecure: TLS.insecure === "true",
+    isInsecure: TLS.insecure,
   };
 }
 

@@ -49,17 +49,18 @@ export const host: ValueReader<string> = {
   read: (text) => (text === "localhost" || isIP(text) !== 0 ? text : null),
 };
 
-/** The path of a file; "" for none. */
-export const optionalPath: ValueReader<string> = {
-  expected: "the path of a file, without quotes",
-  read: (text) => (/["'\p{Cc}]/u.test(text) ? null : text),
-};
-
-/** "memory", found in older files of other programs, means the default: state is always on disk. */
-export const stateDirectory: ValueReader<string> = {
-  expected: "the path of a directory, without quotes",
+export const truth: ValueReader<boolean> = {
+  expected: "true or false",
   read(text) {
-    if (text === "" || /["'\p{Cc}]/u.test(text)) return null;
-    return text === "memory" ? "raft_state" : text;
+    if (/^(?:true|yes|on|1)$/i.test(text)) return true;
+    return /^(?:false|no|off|0)$/i.test(text) ? false : null;
   },
 };
+
+/** Returns a reader that ignores letter case, from one that expects lower case. */
+export function inAnyCase<T>(reader: ValueReader<T>): ValueReader<T> {
+  return {
+    expected: reader.expected,
+    read: (text) => reader.read(text) ?? reader.read(text.toLowerCase()),
+  };
+}

@@ -12,7 +12,7 @@ test("config.ini explains every setting and shows its default", async () => {
   expect(shown).toEqual(known);
 });
 
-test("config.ini sets the keys that a file must have, and no others", async () => {
+test("config.ini sets the keys that other programs read, and no others", async () => {
   const text = await Bun.file(join(import.meta.dir, "../../../config.ini")).text();
   const keys = readIni(text, "config.ini").map(({ section, key }) => `[${section}] ${key}`);
   expect(keys).toEqual([

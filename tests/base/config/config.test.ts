@@ -1,6 +1,6 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
-import { tmpdir } from "node:os";
+import { mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { homedir, tmpdir } from "node:os";
 import { join } from "node:path";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import {
@@ -32,7 +32,7 @@ const DEFAULTS: Config = {
   logLevel: "info",
 };
 
-/** Returns a config.ini with the six required keys. `other` changes them (undefined removes a key); `more` is appended. */
+/** Returns a config.ini with the six original keys. `other` changes them (undefined removes a key); `more` is appended. */
 function file(other: Readonly<Record<string, string | undefined>> = {}, more = ""): string {
   const values: Record<string, string | undefined> = {
     base_port: "9001",
@@ -61,8 +61,49 @@ function refusal(text: string): string {
 }
 
 describe("a valid file", () => {
-  test("with only the six required keys means the defaults", () => {
+  test("with only the six original keys means the defaults", () => {
     expect(parseConfig(file(), "config.ini")).toEqual(DEFAULTS);
+  });
+
+  test("may lack any key, which then has its default", () => {
+    for (const key of ["base_port", "base_source_port", "max_workers", "persistent_state_path", "active"]) {
+      expect(parseConfig(file({ [key]: undefined }), "config.ini")).toEqual(DEFAULTS);
+    }
+    expect(parseConfig("[Servers]\nbase_port = 7001", "config.ini")).toEqual({ ...DEFAULTS, basePort: 7001 });
+  });
+
+  test.each([
+    "[FrontEnd]\nport = 8002",
+    "[FrontEnd] port = 8002",
+    "[frontend]\nPORT=8002",
+    "[FRONTEND]\nPort: 8002",
+    '[FrontEnd]\nport = "8002" ; quoted',
+  ])("may be just %p", (text) => {
+    expect(parseConfig(text, "config.ini")).toEqual({
+      ...DEFAULTS,
+      frontEnd: { ...DEFAULTS.frontEnd, port: 8002 },
+    });
+  });
+
+  test("may have words in any case, but paths keep theirs", () => {
+    const more =
+      "[log]\nlevel = WARN\n[tls]\nmode = Optional\nclient_auth = False\ninsecure = yes\n[raft]\nTICK_MS = 25";
+    const text = file({ base_address: "LocalHost", persistent_state_path: "Memory" }, more);
+    expect(parseConfig(text, "config.ini")).toMatchObject({
+      baseAddress: "localhost",
+      stateDirectory: "Memory",
+      logLevel: "warn",
+      tls: { isOptional: true, clientAuth: false, isInsecure: true },
+      raft: { tickMs: 25, heartbeatMs: 100 },
+    });
+  });
+
+  test.each(["~", "$HOME", "${HOME}"])("may begin a path with %s, the home directory", (home) => {
+    const more = `[TLS]\ncert = ${home}/a.crt\nkey = a~/a.key\nca = ./~/ca.crt`;
+    expect(parseConfig(file({ persistent_state_path: `${home}/state` }, more), "config.ini")).toMatchObject({
+      stateDirectory: `${homedir()}/state`,
+      tls: { clients: { cert: `${homedir()}/a.crt`, key: "a~/a.key", ca: "./~/ca.crt" } },
+    });
   });
 
   test("that comes with the program means the defaults", async () => {
@@ -249,32 +290,18 @@ describe("a bad value", () => {
     "example.org",
     "127.0.0.1:9001",
     "http://127.0.0.1",
-    "LOCALHOST",
   ])("base_address is not %p", (value) => {
     expect(refusal(file({ base_address: value }))).toStartWith(
       `some/config.ini: [Global] base_address = "${value}": expected an IPv4 address`,
     );
   });
 
-  test("persistent_state_path is not empty, quoted or with control characters", () => {
-    for (const value of ["", '"raft_state"', "a\u0007b"]) {
-      expect(refusal(file({ persistent_state_path: value }))).toEndWith(
+  test("persistent_state_path is not empty, half quoted, with control characters or a variable", () => {
+    for (const value of ["", '"raft_state', "a\u0007b", "~alice/state", "$DATA/state"]) {
+      expect(refusal(file({ persistent_state_path: value }))).toContain(
         ": expected the path of a directory, without quotes",
       );
     }
-  });
-
-  test("none of the six required keys may be missing", () => {
-    for (const key of ["base_port", "base_source_port", "max_workers", "persistent_state_path", "active"]) {
-      expect(refusal(file({ [key]: undefined }))).toStartWith(
-        `some/config.ini: [Servers] ${key} is missing: expected `,
-      );
-    }
-    const text = file().replace(/^base_address.*$/m, "");
-    expect(refusal(text)).toStartWith(
-      "some/config.ini: [Global] base_address is missing: expected an IPv4 address",
-    );
-    expect(refusal("")).toStartWith("some/config.ini: [Global] base_address is missing");
   });
 
   test("a certificate without its key or the CAs is refused", () => {
@@ -294,7 +321,7 @@ describe("a bad value", () => {
     const sections =
       "[Global], [Servers], [FrontEnd], [Raft], [Limits], [Snapshot], [History], [TLS], [Auth], [Log]";
     for (const [lines, place] of [
-      ["[raft]\ntick_ms = 10", '[raft] tick_ms = "10"'],
+      ["[rafts]\ntick_ms = 10", '[rafts] tick_ms = "10"'],
       ["[Log.x]\nlevel = info", '[Log.x] level = "info"'],
       ["[__proto__]\nlevel = info", '[__proto__] level = "info"'],
     ] as const) {
@@ -317,6 +344,7 @@ describe("a bad value", () => {
     expect(refusal(file({}, "base_port = 9002"))).toBe(
       'some/config.ini: [Servers] base_port = "9002": expected every key once',
     );
+    expect(refusal(file({}, "[servers]\nBase_Port = 9002"))).toEndWith("expected every key once");
   });
 
   test.each([
@@ -334,7 +362,8 @@ describe("a bad value", () => {
     ["Limits", "max_pending_bytes", "1048576"],
     ["FrontEnd", "port", "65536"],
     ["FrontEnd", "request_timeout_ms", "0"],
-    ["Log", "level", "INFO"],
+    ["Log", "level", "loud"],
+    ["TLS", "insecure", "maybe"],
     ["Log", "level", ""],
   ])("[%s] %s is not %p", (section, key, value) => {
     const message = refusal(file({}, `[${section}]\n${key} = ${value}`));
@@ -398,10 +427,29 @@ describe("loading", () => {
     expect(await readFile(path, "utf8")).toContain("9101");
   });
 
-  test("an empty file is refused: its keys are missing", async () => {
+  test("an empty file means the defaults", async () => {
     const path = join(directory, "empty.ini");
     await writeFile(path, "");
-    await expect(loadConfig(path)).rejects.toThrow(`${path}: [Global] base_address is missing`);
+    expect(await loadConfig(path)).toEqual(DEFAULTS);
+  });
+
+  test("a file in UTF-16 is read", async () => {
+    const path = join(directory, "utf16.ini");
+    await writeFile(path, Buffer.from(`\uFEFF${file({ base_port: "9101" })}`, "utf16le"));
+    expect((await loadConfig(path)).basePort).toBe(9101);
+  });
+
+  test("data that an earlier release has put into a directory named ~ stays in use", async () => {
+    await mkdir(join(directory, "~/state"), { recursive: true });
+    const before = process.cwd();
+    process.chdir(directory);
+    try {
+      expect(parseConfig(file({ persistent_state_path: "~/state" }), "config.ini").stateDirectory).toBe(
+        "~/state",
+      );
+    } finally {
+      process.chdir(before);
+    }
   });
 
   test("a file that is not UTF-8 is refused", async () => {

@@ -46,7 +46,7 @@ test("a line of an unknown form is refused and shown", () => {
   expect(refusal("[A]\nx")).toBe(`config.ini: [A] "x"${expected}`);
   expect(refusal("= 1")).toBe(`config.ini: "= 1"${expected}`);
   expect(refusal("[Broken")).toBe(`config.ini: "[Broken"${expected}`);
-  expect(refusal("[A] x")).toBe(`config.ini: "[A] x"${expected}`);
+  expect(refusal("[A] x")).toBe(`config.ini: [A] "x"${expected}`);
 });
 
 test("an error is one line of limited length, whatever the file holds", () => {

@@ -1,0 +1,29 @@
+/** Paths in config.ini. No shell reads that file, so the home directory is filled in here. */
+import { existsSync } from "node:fs";
+import { homedir } from "node:os";
+import type { ValueReader } from "./value-reader.ts";
+
+const HOME = /^(?:~|\$HOME|\$\{HOME\})(?=\/|$)/;
+const FORM = "without quotes in it; a leading ~/ or $HOME/ is the only ~ or $ that is expanded";
+
+/** The path of a file; "" for none. */
+export const optionalPath: ValueReader<string> = {
+  expected: `the path of a file, ${FORM}`,
+  read: readPath,
+};
+
+/** "memory", found in older files of other programs, means the default: state is always on disk. */
+export const stateDirectory: ValueReader<string> = {
+  expected: `the path of a directory, ${FORM}`,
+  read(text) {
+    if (text === "") return null;
+    return text === "memory" ? "raft_state" : readPath(text);
+  },
+};
+
+function readPath(text: string): string | null {
+  if (/["'\p{Cc}]/u.test(text)) return null;
+  // Releases up to 08cada9 created a directory named "~". A server that left it would start without its data.
+  if (!/^[~$]/.test(text) || existsSync(text)) return text;
+  return HOME.test(text) ? text.replace(HOME, () => homedir()) : null;
+}
