@@ -115,9 +115,22 @@ test("I2: a bad line ends the import after all lines before it, and the error na
   await using frontend = await storingFrontend();
   const file = await fileOf(directory.path, `${lines(5000)}\n{"key":"k"}\n${lines(10)}`);
   expect(await failureLine(["import", file, "--address", frontend.address])).toBe(
-    `${file}:5002: it is not of the form {"key":"…","value":"…"}; 5000 lines were imported`,
+    `${file}:5002: the field "value" is missing: expected a string or {"base64":"…"}; 5000 lines were imported`,
   );
   expect(frontend.store.size).toBe(5000);
+});
+
+test("the output of etcdctl is imported, with a warning about its leases", async () => {
+  await using directory = await temporaryDirectory();
+  await using frontend = await storingFrontend();
+  const kvs = [{ key: btoa("a"), mod_revision: 2, value: btoa("1"), lease: 7 }];
+  const file = await fileOf(directory.path, JSON.stringify({ header: {}, kvs, count: 1 }));
+  const { exitCode, output } = await runCommand(["import", file, "--address", frontend.address]);
+  expect([exitCode, output.stderr]).toEqual([
+    0,
+    "warning: keys that had a lease in etcd, and now do not expire: 1",
+  ]);
+  expect(frontend.store).toEqual(new Map([["a", "1"]]));
 });
 
 test("I2: a write that the cluster refuses is named by its line", async () => {

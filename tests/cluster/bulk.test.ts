@@ -1,7 +1,8 @@
 /** `raftkv import` and `raftkv export` with a real cluster. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
-import { formatLine, type LineContent } from "../../src/cli/backup/json-lines.ts";
+import { formatLine } from "../../src/cli/backup/json-lines.ts";
+import type { LineContent } from "../../src/cli/backup/records.ts";
 import { encodeText } from "../../src/base/text.ts";
 import { Deployment, EXECUTABLE, PATIENT } from "./deployment.ts";
 import { waitFor } from "./waiting.ts";

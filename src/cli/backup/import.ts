@@ -4,7 +4,7 @@ import type { EtcdClient } from "../client/etcd-client.ts";
 import type { FrontendClient } from "../client/frontend-client.ts";
 import { MAX_ETCD_REQUEST_BYTES, refusedWrite, type TextLimits } from "../../net/wire/arguments.ts";
 import { encodeWrite, splitWrite } from "../../engine/kv/write-codec.ts";
-import { LineError, readLines, type Line } from "./json-lines.ts";
+import { LineError, type Line, type RecordPlace } from "./records.ts";
 
 export interface ImportTarget {
   readonly frontend: FrontendClient;
@@ -18,7 +18,7 @@ interface LineBatch {
   /** All keys get one new lease; null: none. */
   readonly ttl: number | null;
   readonly keys: Set<string>;
-  readonly lineNumbers: number[];
+  readonly places: RecordPlace[];
   readonly writes: Buffer[];
   bytes: number;
 }
@@ -38,13 +38,13 @@ const MAX_IN_FLIGHT = 4;
 const OVERLOADED_PAUSE_MS = 100;
 
 /**
- * Writes the keys and values of a stream of JSON lines to the cluster. The last line for a key counts: batches that are in
+ * Writes the keys and values of `records` to the cluster. The last line for a key counts: batches that are in
  * flight together may take effect in any order, so they never have a key in common. `onImported` receives the number of
  * lines written so far. Rejects with RaftKvError, and with LineError when one line is the reason, after all calls have
  * ended.
  */
 export async function importLines(
-  chunks: AsyncIterable<Uint8Array>,
+  records: AsyncIterable<readonly Line[]>,
   target: ImportTarget,
   timeoutMs: number,
   onImported: (lines: number) => void,
@@ -65,7 +65,7 @@ export async function importLines(
   const mustWait = ({ keys }: LineBatch): boolean =>
     inFlight.size === MAX_IN_FLIGHT || [...inFlight.keys()].some((other) => !other.keys.isDisjointFrom(keys));
   try {
-    for await (const batch of batchesOf(chunks)) {
+    for await (const batch of batchesOf(records)) {
       while (mustWait(batch)) await Promise.race(inFlight.values());
       if (errors.length > 0) break;
       inFlight.set(batch, send(batch));
@@ -77,10 +77,10 @@ export async function importLines(
 }
 
 /** Yields all lines before a bad one, and then throws its LineError. */
-async function* batchesOf(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<LineBatch> {
+async function* batchesOf(records: AsyncIterable<readonly Line[]>): AsyncGenerator<LineBatch> {
   let batch: LineBatch | null = null;
   try {
-    for await (const lines of readLines(chunks)) {
+    for await (const lines of records) {
       for (const line of lines) {
         const { key, ttl } = line;
         const isPlain = isForPutMany(line);
@@ -89,9 +89,9 @@ async function* batchesOf(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Lin
           yield batch;
           batch = null;
         }
-        batch ??= { isPlain, ttl, keys: new Set(), lineNumbers: [], writes: [], bytes: 0 };
+        batch ??= { isPlain, ttl, keys: new Set(), places: [], writes: [], bytes: 0 };
         batch.keys.add(key);
-        batch.lineNumbers.push(line.number);
+        batch.places.push(line);
         batch.writes.push(bytes);
         batch.bytes += bytes.length;
       }
@@ -153,9 +153,9 @@ async function sendBatch(
 }
 
 /** The cluster names a bad write by its position in the batch. Returns an error that names its line instead. */
-function located(error: RaftKvError, { lineNumbers }: LineBatch): RaftKvError {
+function located(error: RaftKvError, { places }: LineBatch): RaftKvError {
   const position = error.code === "invalidArgument" ? refusedWrite(error.message) : null;
-  const lineNumber = position === null ? undefined : lineNumbers[position - 1];
-  if (lineNumber === undefined) return error;
-  return new LineError(lineNumber, error.message.replace(/^.*write \d+ of the batch: /, ""));
+  const place = position === null ? undefined : places[position - 1];
+  if (place === undefined) return error;
+  return new LineError(place, error.message.replace(/^.*write \d+ of the batch: /, ""));
 }

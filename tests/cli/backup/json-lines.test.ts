@@ -1,7 +1,8 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 import * as fc from "fast-check";
 import { encodeText } from "../../../src/base/text.ts";
-import { formatLine, LineError, readLines, type Line } from "../../../src/cli/backup/json-lines.ts";
+import { formatLine, readLines } from "../../../src/cli/backup/json-lines.ts";
+import { LineError, type Line } from "../../../src/cli/backup/records.ts";
 
 setDefaultTimeout(300_000);
 
@@ -57,15 +58,19 @@ test("empty lines are skipped, \\r\\n ends a line, and the last line needs no ne
 test("I2: a bad line is an error after all lines before it", async () => {
   const good = '{"key":"a","value":"1"}\n';
   const form = 'it is not of the form {"key":"…","value":"…"}';
+  const bytes = 'expected a string or {"base64":"…"}';
   for (const [bad, error] of [
     ["{", "it is not JSON"],
     ["null", form],
     ["[]", form],
-    ['{"key":"a"}', form],
-    ['{"key":1,"value":"1"}', form],
-    ['{"key":"a","value":"1","ttl":0}', form],
-    ['{"key":"a","value":"1","lease":5}', form],
-    ['{"key":"a","value":{"base64":"/w"}}', form],
+    ['{"key":"a"}', `the field "value" is missing: ${bytes}`],
+    ['{"key":1,"value":"1"}', `the field "key" is 1: ${bytes}`],
+    [
+      '{"key":"a","value":"1","ttl":0}',
+      'the field "ttl" is 0: expected a whole number of seconds, at least 1',
+    ],
+    ['{"key":"a","value":"1","lease":5}', 'the field "lease" is unknown: expected "key", "value" or "ttl"'],
+    ['{"key":"a","value":{"base64":"/w"}}', `the field "value" is {"base64":"/w"}: ${bytes}`],
     [Buffer.from([0x22, 0xff, 0x22]), "it is not UTF-8 text"],
   ] as const) {
     const text = Buffer.concat([Buffer.from(good + good), Buffer.from(bad), Buffer.from(`\n${good}`)]);

@@ -1,0 +1,96 @@
+/** Reads JSON of any size from a stream, one value at a time. It only finds where a value ends: JSON.parse does the rest. */
+import { LineError, MAX_RECORD_BYTES, parseJson, type RecordPlace } from "./records.ts";
+
+const [NEWLINE, SPACE, QUOTE, COMMA, BACKSLASH] = Buffer.from('\n ",\\');
+const [OPEN_ARRAY, CLOSE_ARRAY, OPEN_OBJECT, CLOSE_OBJECT] = Buffer.from("[]{}");
+
+export class JsonCursor {
+  readonly #chunks: AsyncIterator<Uint8Array>;
+  #bytes: Buffer = Buffer.alloc(0);
+  #at = 0;
+  #line = 1;
+  /** Within the value that is being read. */
+  #depth = 0;
+  #isInString = false;
+  #isEscaped = false;
+
+  constructor(chunks: AsyncIterable<Uint8Array>) {
+    this.#chunks = chunks[Symbol.asyncIterator]();
+  }
+
+  get line(): number {
+    return this.#line;
+  }
+
+  /** Skips white space, and returns the next `count` bytes as Latin-1 without consuming them; fewer at the end. */
+  async peek(count: number = 1): Promise<string> {
+    do {
+      for (; /[ \t\r\n]/.test(String.fromCharCode(this.#bytes[this.#at] ?? 0)); this.#at += 1) {
+        if (this.#bytes[this.#at] === NEWLINE) this.#line += 1;
+      }
+    } while (this.#bytes.length - this.#at < count && (await this.#readChunk()));
+    return this.#bytes.toString("latin1", this.#at, this.#at + count);
+  }
+
+  /** Consumes the next character if it is `character`. */
+  async accept(character: string): Promise<boolean> {
+    if ((await this.peek()) !== character) return false;
+    this.#at += 1;
+    return true;
+  }
+
+  /** Consumes and returns one of the `characters`. Rejects with LineError if another one follows. */
+  async expect(...characters: readonly string[]): Promise<string> {
+    for (const character of characters) if (await this.accept(character)) return character;
+    const expected = characters.map((character) => `"${character}"`).join(" or ");
+    const what = (await this.peek()) === "" ? "the file ends too early" : "it is not JSON";
+    throw new LineError({ number: this.#line }, `${what}: expected ${expected}`);
+  }
+
+  /** Consumes the next value, and returns it with the place where it begins. Rejects with LineError. */
+  async value(path?: string): Promise<{ readonly value: unknown; readonly place: RecordPlace }> {
+    await this.peek();
+    const place = { number: this.#line, ...(path === undefined ? {} : { path }) };
+    const parts: Buffer[] = [];
+    for (let length = 0; ;) {
+      const start = this.#at;
+      const hasEnded = this.#scan();
+      parts.push(this.#bytes.subarray(start, this.#at));
+      length += this.#at - start;
+      if (hasEnded) break;
+      if (length > MAX_RECORD_BYTES) throw new LineError(place, `it has more than ${MAX_RECORD_BYTES} bytes`);
+      if (!(await this.#readChunk())) throw new LineError(place, "the file ends too early");
+    }
+    const value = parseJson(Buffer.concat(parts), place);
+    if (value === undefined) throw new LineError(place, "it is not JSON: expected a value");
+    return { value, place };
+  }
+
+  /** Advances to the end of the value, or else of the chunk. Returns whether the value has ended. */
+  #scan(): boolean {
+    while (this.#at < this.#bytes.length) {
+      const byte = this.#bytes[this.#at];
+      const closes = byte === CLOSE_ARRAY || byte === CLOSE_OBJECT;
+      const isTopLevel = this.#depth === 0 && !this.#isInString;
+      if (isTopLevel && (closes || byte === COMMA || byte === SPACE || byte === NEWLINE)) return true;
+      this.#at += 1;
+      if (byte === NEWLINE) this.#line += 1;
+      if (this.#isEscaped) this.#isEscaped = false;
+      else if (byte === QUOTE) this.#isInString = !this.#isInString;
+      else if (this.#isInString) this.#isEscaped = byte === BACKSLASH;
+      else if (byte === OPEN_ARRAY || byte === OPEN_OBJECT) this.#depth += 1;
+      else if (closes) this.#depth -= 1;
+      if ((closes || byte === QUOTE) && this.#depth === 0 && !this.#isInString) return true;
+    }
+    return false;
+  }
+
+  /** Returns false at the end of the stream. */
+  async #readChunk(): Promise<boolean> {
+    const { done, value } = await this.#chunks.next();
+    if (done === true) return false;
+    this.#bytes = Buffer.concat([this.#bytes.subarray(this.#at), value]);
+    this.#at = 0;
+    return true;
+  }
+}
