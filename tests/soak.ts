@@ -3,6 +3,7 @@
  *
  *   bun tests/soak.ts [PART...]       only these parts, for example: bun tests/soak.ts torture chaos
  */
+import { readFileSync } from "node:fs";
 import { join } from "node:path";
 
 const ROOT = join(import.meta.dir, "..");
@@ -36,6 +37,11 @@ const PARTS: Readonly<Record<string, Part>> = {
     what: "crashes of a server at every operation on its disk",
     minutes: 2,
     command: ["env", "SOAK=1", BUN, "test", "--timeout", "1800000", "tests/engine/storage/crash.test.ts"],
+  },
+  properties: {
+    what: "property tests with a new seed",
+    minutes: 2,
+    command: ["env", "TEST_SEED=random", BUN, "test", "--timeout", "1800000", ...propertyTests()],
   },
   torture: {
     what: "killed servers, damaged files and full disks",
@@ -71,6 +77,11 @@ print(
     : `\nsoak: FAILED in ${failed.join(", ")} after ${minutes} minutes`,
 );
 process.exit(failed.length === 0 ? 0 : 1);
+
+function propertyTests(): readonly string[] {
+  const files = [...new Bun.Glob("tests/**/*.test.ts").scanSync(ROOT)];
+  return files.filter((file) => readFileSync(join(ROOT, file), "utf8").includes('"fast-check"'));
+}
 
 function print(line: string): void {
   process.stdout.write(`${line}\n`);
