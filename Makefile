@@ -16,16 +16,14 @@ REPORTS := dist/reports
 MODULES_STAMP := node_modules/.install.stamp
 VENV_STAMP := .venv/install.stamp
 SOURCES := $(shell find src proto -type f) $(wildcard tests/scenarios/*.txt) package.json bun.lock Makefile
-# With bytecode, a process does not parse the program when it starts.
-COMPILE := $(BUN) build src/main.ts --compile --production --minify --sourcemap --bytecode --format=esm \
-	--no-compile-autoload-dotenv --no-compile-autoload-bunfig --define BUILD_VERSION='"$(VERSION)"'
+COMPILE := src/release/compile.sh $(BUN)
 
 PLATFORMS := linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl darwin-x64 darwin-arm64
 ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help install build release run verify fix test mutants soak torture chaos upgrade numbers compare scale conformance clean
+.PHONY: help install build release run verify lint fix test mutants soak torture chaos upgrade numbers compare scale conformance clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -64,6 +62,9 @@ verify: install ## Check types, format, lint and unused code; changes no files
 	$(BUN) fmt --check
 	node_modules/.bin/oxlint --deny-warnings
 	node_modules/.bin/knip
+
+lint: $(VENV_STAMP) ## Check new Python files with ruff, and new Go code with go vet
+	.ci/lint
 
 fix: install ## Format the code and fix lint errors where possible
 	$(BUN) fmt

@@ -1,0 +1,51 @@
+#!/bin/sh
+# The command `raftkv` that npm installs. It compiles the executable on its first run, because npm may not run install
+# scripts, and then replaces itself with it. So signals and process names are those of a release archive.
+set -eu
+
+fail() {
+  echo "raftkv: $1" >&2
+  exit 1
+}
+
+# The sources, relative to the package. "files" in package.json lists them, too.
+SOURCES="package.json tsconfig.json src proto tests/scenarios"
+
+package=$(readlink -f "$0")
+package=${package%/src/release/*}
+
+# Prints the path of a Bun that runs here. Its install script moves the executable from @oven/bun-* to bun/bin.
+find_bun() {
+  wanted=$(sed -n 's/^    "bun": "\(.*\)"$/\1/p' "$package/package.json" | head -n 1)
+  for modules in "$package/node_modules" "$package/.."; do
+    for bun in "$modules/bun/bin/bun.exe" "$modules"/bun/../@oven/bun-*/bin/bun "$modules"/bun/node_modules/@oven/bun-*/bin/bun; do
+      if [ "$("$bun" --version 2>/dev/null)" = "$wanted" ]; then echo "$bun" && return; fi
+    done
+  done
+  [ "$(bun --version 2>/dev/null)" = "$wanted" ] && command -v bun && return
+  fail "Bun $wanted is missing or does not run here: install raftkv again without --omit and --legacy-peer-deps"
+}
+
+# Works on a copy, because Bun runs no macros below node_modules. Servers may be running from the old executable.
+compile() (
+  bun=$(find_bun)
+  mkdir -p "$cache" 2>/dev/null && work=$(mktemp -d "$cache/build.XXXXXX" 2>/dev/null) ||
+    fail "cannot write to $cache: set XDG_CACHE_HOME to a directory for the executable"
+  trap 'rm -rf "$work"' EXIT
+  trap 'exit 1' INT TERM HUP
+  (cd "$package" && tar -cf - $SOURCES) | tar -xf - -C "$work"
+  cd "$work"
+  NODE_PATH="$package/node_modules:$package/.." sh src/release/compile.sh "$bun" --outfile raftkv >log 2>&1 </dev/null ||
+    fail "the executable could not be compiled: $(cat log)"
+  mv raftkv "$cache/raftkv"
+  echo "$checksum" >"$cache/sources"
+)
+
+[ -n "${XDG_CACHE_HOME:-${HOME:-}}" ] || fail "set HOME or XDG_CACHE_HOME: the executable is compiled into that directory"
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/raftkv/$(echo "$package" | cksum | cut -d ' ' -f 1)
+case $cache in /*) ;; *) cache=$PWD/$cache ;; esac
+checksum=$(cd "$package" && find $SOURCES -type f -exec cat {} + | cksum)
+if [ ! -x "$cache/raftkv" ] || [ "$(cat "$cache/sources" 2>/dev/null)" != "$checksum" ]; then compile; fi
+
+[ "${0##*/}" != etcd ] || set -- etcd "$@"
+exec "$cache/raftkv" "$@"
