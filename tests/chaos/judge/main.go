@@ -21,6 +21,11 @@ import (
 
 const patience = time.Minute // For one group.
 
+var verdicts = map[porcupine.CheckResult]string{
+	porcupine.Illegal: "is not linearizable, or the watches saw another one",
+	porcupine.Unknown: "is too complex to check",
+}
+
 type (
 	history struct {
 		Calls  []*call
@@ -78,13 +83,10 @@ func judge(h history, picture string) []string {
 	}
 	for _, group := range slices.Sorted(maps.Keys(groups)) {
 		changes := changesOf(h.Events, group)
-		model, operations := groupModel(changes, lastRevision), operationsOf(groups[group])
+		model, operations := groupModel(groups[group], changes, lastRevision), operationsOf(groups[group])
 		verdict, info := porcupine.CheckOperationsVerbose(model, operations, patience)
-		if verdict == porcupine.Unknown {
-			return []string{fmt.Sprintf("the history of %s is too complex to check", group)}
-		}
-		if verdict == porcupine.Illegal {
-			findings := []string{fmt.Sprintf("the history of %s is not linearizable, or the watches saw another one:", group)}
+		if verdict != porcupine.Ok {
+			findings := []string{fmt.Sprintf("the history of %s %s:", group, verdicts[verdict])}
 			s, ordered := longestOrder(model, info)
 			findings = append(findings, "the longest valid order ends at "+model.DescribeState(s))
 			findings = append(findings, explain(groups[group], ordered, nextChange(changes, s.revision, lastRevision))...)

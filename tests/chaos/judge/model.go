@@ -22,7 +22,14 @@ type endOfRun struct{}
 // have seen. Other keys take revisions too, so the model takes the number of its next revision from `changes`, and accepts
 // only a write that makes exactly the events of that revision. That also keeps the search small: an unknown call fits at
 // few places.
-func groupModel(changes []change, lastRevision int64) porcupine.Model {
+func groupModel(calls []*call, changes []change, lastRevision int64) porcupine.Model {
+	// Without this, every unknown deletion is also tried in place of each answered one, and the search grows exponentially.
+	isAcknowledged := map[int64]bool{}
+	for _, c := range calls {
+		if c.Reply != nil && c.hasWritten() {
+			isAcknowledged[c.Reply.Revision] = true
+		}
+	}
 	return porcupine.Model{
 		Init: func() any { return state{revision: 1} },
 		Step: func(before, input, _ any) (bool, any) {
@@ -40,7 +47,7 @@ func groupModel(changes []change, lastRevision int64) porcupine.Model {
 				return false, s
 			}
 			if len(events) > 0 {
-				isInPlace := c.Reply == nil || c.Reply.Revision == next.Revision
+				isInPlace := c.Reply == nil && !isAcknowledged[next.Revision] || c.Reply != nil && c.Reply.Revision == next.Revision
 				return isInPlace && slices.Equal(events, next.Events), state{keys: keys, revision: next.Revision}
 			}
 			if c.Reply == nil {
@@ -69,14 +76,27 @@ func nextChange(changes []change, after, lastRevision int64) change {
 	return changes[at]
 }
 
+func (c *call) branch(succeeded bool) []operation {
+	if succeeded {
+		return c.Success
+	}
+	return c.Failure
+}
+
+// hasWritten returns whether the reply reports a change.
+func (c *call) hasWritten() bool {
+	for at, o := range c.branch(c.Reply.Succeeded) {
+		if o.Kind == "put" || o.Kind == "delete" && at < len(c.Reply.Results) && c.Reply.Results[at].Count > 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // apply returns the keys after the call, its reply without a revision, and its events.
 func (c *call) apply(keys []keyValue, revision int64) (_ []keyValue, r reply, events []keyValue) {
 	r.Succeeded = !slices.ContainsFunc(c.Comparisons, func(test comparison) bool { return !test.holds(keys) })
-	operations := c.Success
-	if !r.Succeeded {
-		operations = c.Failure
-	}
-	for _, o := range operations {
+	for _, o := range c.branch(r.Succeeded) {
 		from, to := span(keys, o.Key, o.End)
 		found := keys[from:to]
 		r.Results = append(r.Results, result{Keys: found, Count: len(found)})
