@@ -19,6 +19,7 @@ const LAYERS = [
   "net/grpc",
   "net",
   "auth",
+  "routing",
   "api",
   "server",
   "frontend",
@@ -57,6 +58,7 @@ const EDGES: Readonly<Record<string, string>> = {
   "engine/storage/os-file-system.ts": "real files",
   "net/": "deadlines of calls, sockets",
   "auth/cluster-secret.ts": "draws the secret",
+  "routing/grpc-link.ts": "draws the id of a process",
   "api/rpc-server.ts": "ends the process after a bug",
   "api/cluster/": "deadlines of calls to servers, times of events",
   "base/self-command.ts": "the path of this executable",
@@ -70,7 +72,7 @@ const EDGES: Readonly<Record<string, string>> = {
 };
 
 /** These run in virtual time, so that one seed decides everything. */
-const SIMULATED = /^(base|engine|sim)\/(?!config|observability|scenario|playback)/;
+const SIMULATED = /^(base|engine|routing|sim)\/(?!config|observability|scenario|playback)/;
 
 /** The machine, which is not the same everywhere: what runs in virtual time reaches it through its edges. */
 const MACHINE =

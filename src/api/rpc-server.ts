@@ -39,6 +39,8 @@ export const PEER_METHODS: ReadonlySet<string> = new Set([
   "ReadIndex",
   "TimeoutNow",
   "HashState",
+  "Forward",
+  "AskLeader",
 ]);
 
 /**

@@ -60,6 +60,8 @@ const KIND_OF: Readonly<Record<string, Readonly<Record<string, Kind>>>> = {
     ReadIndex: "raft",
     TimeoutNow: "raft",
     HashState: "raft",
+    Forward: "raft",
+    AskLeader: "raft",
     Bootstrap: "raft",
     Publish: "raft",
   },

@@ -5,7 +5,7 @@
  * So a call is checked late:
  *
  *   a read    when the server has applied everything that was acknowledged before, and before the answer leaves.
- *   a write   at the leader, just before it enters the log. A new leader first applies what was acknowledged before its term.
+ *   a write   just before it goes to the leader, which refuses it if the rights have changed since (routing/write-routing.ts).
  *   a watch   when it begins, and again after every change of users and roles.
  */
 import { unreachable } from "../base/assert.ts";
@@ -19,7 +19,7 @@ import type { KvStateMachine } from "../engine/kv/state-machine.ts";
 import type { Operation } from "../engine/kv/transaction.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { Authority, Guard } from "./guard.ts";
-import type { CallOrigin, Identity } from "./identity.ts";
+import { identityOf, type CallOrigin, type Identity } from "./identity.ts";
 
 /** A right that a call needs besides those in auth/call-rights.ts. "root": the caller must have the role root. */
 export type Need = { readonly access: "read" | "write"; readonly range: KeyRange } | "root";
@@ -63,7 +63,7 @@ const NOBODY = "";
 
 export class Rights {
   readonly #guard: Guard;
-  readonly #node: Pick<Node, "status" | "read">;
+  readonly #node: Pick<Node, "status" | "read" | "rightsIndex">;
   readonly #machine: Pick<KvStateMachine, "appliedIndex" | "store">;
   readonly #users: Users;
   /** The users and roles that the listeners know. */
@@ -73,7 +73,7 @@ export class Rights {
 
   constructor(
     guard: Guard,
-    node: Pick<Node, "status" | "read">,
+    node: Pick<Node, "status" | "read" | "rightsIndex">,
     machine: Pick<KvStateMachine, "appliedIndex" | "store">,
     users: Users,
   ) {
@@ -108,10 +108,26 @@ export class Rights {
     return isOfClient(call) ? this.#guard.refused(call, error) : error;
   }
 
-  /** Whether this server has just been elected, and may not know all rights yet. `node.read` waits until it does. */
-  get isNewLeader(): boolean {
-    const { noopIndex } = this.#node.status();
-    return noopIndex !== null && this.#machine.appliedIndex < noopIndex;
+  get isEnabled(): boolean {
+    return this.#users.auth.isEnabled;
+  }
+
+  /** Returns whether `check` would pass. Reports no refusal. */
+  allows(call: Caller, needs: Needs): boolean {
+    if (!isOfClient(call)) return true;
+    if (!this.#guard.allows(call, call.header(":path") ?? "")) return false;
+    if (!this.isEnabled) return true;
+    const identity = identityOf(call);
+    return this.#permits({ call, identity, passwordRevision: this.#passwordRevisionOf(identity) }, needs);
+  }
+
+  needsOf(content: CommandContent): Needs {
+    return () => needsOf(content, this.#machine.store);
+  }
+
+  /** Whether this server leads, and may not have applied all acknowledged rights yet. `node.read` waits until it has. */
+  get isLeaderBehind(): boolean {
+    return this.#machine.appliedIndex < this.#node.rightsIndex;
   }
 
   /** Whether this server has begun without data and is still behind. It may have keys from before authentication was enabled. */
@@ -120,10 +136,10 @@ export class Rights {
     return this.#isCatchingUp;
   }
 
-  /** Checks a write if this server leads. Others pass it on to the leader. Throws GrpcError if the caller lacks a right. */
+  /** Checks a write if this server leads. Others refuse it anyway. Throws GrpcError if the caller lacks a right. */
   checkWrite(call: Caller, content: CommandContent): void {
     if (this.#node.status().role !== "leader") return;
-    this.check(call, () => needsOf(content, this.#machine.store));
+    this.check(call, this.needsOf(content));
   }
 
   /** Resolves when this server knows the latest rights, or cannot. */
@@ -210,6 +226,13 @@ function* needsOf(content: CommandContent, store: Store): Generator<Need, void, 
     default:
       return unreachable(content);
   }
+}
+
+/** Returns whether what a command needs depends on the keys of a lease. */
+export function namesLease(content: CommandContent | Operation): boolean {
+  if (content.kind === "operation") return namesLease(content.operation);
+  if (content.kind === "transaction") return [...content.success, ...content.failure].some(namesLease);
+  return content.kind !== "grantLease" && "lease" in content && (content.lease ?? NO_LEASE) !== NO_LEASE;
 }
 
 /** `checked` are the leases of earlier puts of the transaction. Checking 10,000 keys again for each of 600 puts took over 2 s. */

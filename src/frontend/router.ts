@@ -5,15 +5,14 @@
  * Every attempt at one Put or PutMany carries the same ids (routerId, routerCall), so that the state machine applies it
  * once however often it is sent (C1). If the last attempt has no answer, the reply is UNKNOWN_OUTCOME (C2).
  */
-import { randomBytes } from "node:crypto";
 import { RaftKvError } from "../base/errors.ts";
 import { budgetFromNow, deadlineIn, type CallBudget } from "../base/deadline.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
 import type { ServerCall } from "../net/grpc/server-call.ts";
 import { callUnary } from "../net/grpc/unary-call.ts";
-import { CallNumbers } from "../engine/kv/sessions.ts";
-import { ROUTED_CALL } from "../api/etcd/leader-calls.ts";
+import { newRouterId } from "../routing/grpc-link.ts";
+import { CallIds, formatCallIds, ROUTED_CALL } from "../routing/call-ids.ts";
 import { parseRequestId } from "../engine/kv/write-ids.ts";
 import { checkPut, checkPutMany, parseKey, type TextLimits } from "../net/wire/arguments.ts";
 import { credentialsOf } from "../auth/identity.ts";
@@ -71,7 +70,7 @@ interface ClientCall {
 }
 
 /** The same in each attempt at one call. */
-type CallIds = Pick<KeyValue, "routerId" | "routerCall" | "routerPending">;
+type WireIds = Pick<KeyValue, "routerId" | "routerCall" | "routerPending">;
 
 /** Returns the calls of the FrontEnd service that the router serves. */
 export function routedKeys(router: Router): KeyHandlers {
@@ -84,9 +83,7 @@ export function routedKeys(router: Router): KeyHandlers {
 
 export class Router {
   readonly #options: RouterOptions;
-  /** Unique among all frontend processes, past ones included; never 0. */
-  readonly #routerId = 1 + randomBytes(6).readUIntBE(0, 6);
-  readonly #numbers = new CallNumbers();
+  readonly #ids = new CallIds(newRouterId());
   readonly #localReads = new LocalReads();
   #inFlight = 0;
   #inFlightBytes = 0;
@@ -180,7 +177,7 @@ export class Router {
     if (kind === "localRead") return this.#readAnywhere(request.length, callerMs, sendWith([]));
     if (kind === "writeWithoutIds") return this.#write(request.length, callerMs, () => sendWith([]));
     return this.#write(request.length, callerMs, ({ routerId, routerCall, routerPending }) => {
-      return sendWith([[ROUTED_CALL, `${routerId}/${routerCall}/${routerPending}`]]);
+      return sendWith([[ROUTED_CALL, formatCallIds({ routerId, routerCall, pending: routerPending })]]);
     });
   }
 
@@ -207,15 +204,19 @@ export class Router {
   #write(
     bytes: number,
     callerMs: number | null,
-    sendWith: (ids: CallIds) => SendAttempt,
+    sendWith: (ids: WireIds) => SendAttempt,
   ): Promise<FrontendReply> {
     const run: ClientCall["run"] = async (cluster, budget) => {
-      const { number, pending } = this.#numbers.next();
-      const send = sendWith({ routerId: this.#routerId, routerCall: number, routerPending: pending });
+      const ids = this.#ids.next();
+      const send = sendWith({
+        routerId: ids.routerId,
+        routerCall: ids.routerCall,
+        routerPending: ids.pending,
+      });
       try {
         return await callLeader(cluster, { send, abandoned: MAYBE_DONE, repeatable: true }, budget);
       } finally {
-        this.#numbers.finished(number);
+        this.#ids.finished(ids);
       }
     };
     return this.#admit(callerMs, { bytes, run });

@@ -47,6 +47,8 @@ import type { ServerOptions } from "./options.ts";
 import { publish, removal } from "./publishing.ts";
 import { newSecret, randomInt, systemClock, timeOfDay } from "./system.ts";
 import { usageMeter } from "./usage-meter.ts";
+import { GrpcLink, newRouterId } from "../routing/grpc-link.ts";
+import { createRouting } from "../routing/routing.ts";
 
 export interface RunningServer {
   /** Resolves after `stop`, and after a removal with `stopsWhenRemoved`. Rejects after a fatal error, such as a failed fsync. */
@@ -148,6 +150,17 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     const own = memberOf(node.status().configuration, id);
     if (own !== null) checkAddress(log, addresses.advertised(own), serverAddress(config, id));
   }
+  const addressOf = (memberId: ServerId): string | null => {
+    const member = memberOf(node.status().configuration, memberId);
+    return member === null ? null : addresses.reached(member);
+  };
+  const routing = createRouting({
+    node,
+    clock: systemClock,
+    link: new GrpcLink(identity.clusterId, addressOf, serverCredentials, metrics.calls.peerTraffic),
+    routerId: newRouterId(),
+    limits: config.limits,
+  });
   const tokens = new Tokens(users, timeOfDay, config.tokenLifetimeMs);
   const authority = authorityOf(users, (token) => tokens.userOf(token));
   const checkedLater = new Set(CHECKED_LATER);
@@ -194,6 +207,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const snapshots = new OpenSnapshots(systemClock);
   const context: ServiceContext = {
     node,
+    desk: routing.desk,
     members,
     rights,
     snapshots,
@@ -222,7 +236,8 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     members,
     snapshots,
     progressMs: options.progressMs,
-    reachedAddressOf: (member) => addresses.reached(member),
+    addressOf,
+    routing,
     clock: systemClock,
     queue: rpcServer.queue,
     rights,

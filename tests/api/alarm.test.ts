@@ -11,7 +11,7 @@ import { EtcdApi } from "./etcd-api.ts";
 
 afterEach(closeAll);
 
-const NO_ALARMS = new ResponseHeaders("cluster", 0, () => 1).field(1);
+const NO_ALARMS = Buffer.alloc(0);
 
 async function clientOf(diskFull: boolean, leadersAnswer: Buffer | null): Promise<EtcdApi> {
   const context: Partial<Record<keyof AlarmContext, unknown>> = {
@@ -19,7 +19,7 @@ async function clientOf(diskFull: boolean, leadersAnswer: Buffer | null): Promis
     machine: new KvStateMachine(),
     node: { status: () => ({ id: 1, diskFull }), stall: null },
     rights: EVERY_RIGHT,
-    access: { resumed: async () => {}, atLeader: async () => leadersAnswer },
+    access: { resumed: async () => {}, atLeader: () => async () => leadersAnswer },
     hasLeader: () => true,
     queue: new TurnQueue(),
   };
@@ -38,12 +38,12 @@ test("P6: a full disk is an alarm, also if the leader has space", async () => {
   }
 });
 
-test("P6: a server with space tells the alarms of the leader", async () => {
+test("P6: a server with space tells the alarms of the leader, in its own name", async () => {
   const alarm = encodeMessage([
     [1, 1],
     [2, 1],
   ]);
-  const client = await clientOf(false, Buffer.concat([NO_ALARMS, encodeMessage([[2, alarm]])]));
+  const client = await clientOf(false, encodeMessage([[2, alarm]]));
   const alarms = [{ memberID: "1", alarm: "NOSPACE" }];
-  expect(await client.call("Maintenance/Alarm")).toMatchObject({ header: { member_id: "1" }, alarms });
+  expect(await client.call("Maintenance/Alarm")).toMatchObject({ header: { member_id: "2" }, alarms });
 });

@@ -109,17 +109,16 @@ test("a member can be read from right after a write through it, without the lead
   }
 });
 
-test.skipIf(IS_ETCD)(
-  "a server that does not lead never keeps a call that another one has passed to it",
-  async () => {
-    const settings = { metadata: { "raftkv-passed": "1" } };
-    const answers = [
-      await failure(client.call("KV/Put", { key: bytes("passed") }, settings)),
-      await failure(client.call("Lease/LeaseTimeToLive", { ID: 1 }, settings)),
-    ];
-    expect(answers).toEqual(["9 etcdserver: not leader", "9 etcdserver: not leader"]);
-  },
-);
+test("a follower answers a write in its own name, when it has applied it", async () => {
+  const { header: own } = await client.call("Maintenance/Status");
+  await client.call("KV/Put", { key: bytes("own") });
+  const { header } = await client.call("KV/Put", { key: bytes("own") });
+  const lease = await client.call("Lease/LeaseTimeToLive", { ID: 1 });
+  expect([header.member_id, lease.header.member_id]).toEqual([own.member_id, own.member_id]);
+  await client.call("KV/Compact", { revision: header.revision });
+  const compacted = { key: bytes("own"), revision: Number(header.revision) - 1, serializable: true };
+  expect(await failure(client.call("KV/Range", compacted))).toContain("has been compacted");
+});
 
 test("clients learn the members, their state, and that nothing is wrong", async () => {
   const { header, members } = await client.call("Cluster/MemberList", { linearizable: true });

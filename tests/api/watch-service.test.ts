@@ -41,7 +41,6 @@ beforeEach(async () => {
     clock,
     access: {
       resumed: async () => {},
-      hasOwnWrites: () => Promise.resolve(),
       ready: () => Promise.resolve(),
     },
     rights: EVERY_RIGHT,

@@ -6,8 +6,11 @@ import { Leases } from "../../src/engine/kv/leases.ts";
 import type { Node } from "../../src/engine/node/node.ts";
 import type { Guard } from "../../src/auth/guard.ts";
 import { ResponseHeaders } from "../../src/api/etcd/header.ts";
-import type { Caller, LeaderCalls } from "../../src/api/etcd/leader-calls.ts";
-import { StoreAccess } from "../../src/api/etcd/store-access.ts";
+import type { OldLeader } from "../../src/api/etcd/old-leader.ts";
+import type { Routing } from "../../src/routing/routing.ts";
+import type { Writer } from "../../src/routing/pending-writes.ts";
+import { identify } from "../../src/auth/identity.ts";
+import { StoreAccess, type Caller } from "../../src/api/etcd/store-access.ts";
 import { needsOfOperation, Rights } from "../../src/auth/rights.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
 import { applyAll, machineAfter } from "../engine/kv/machines.ts";
@@ -25,7 +28,12 @@ const WRITER: readonly AuthChange[] = [
 ];
 const REVOKED: AuthChange = { kind: "revokeRole", user: "ann", role: "writer" };
 
-const ANN = { connection: {}, header: () => null, remainingMs: null } as unknown as Caller;
+const ANN = {
+  connection: {},
+  header: (name: string) => (name === "token" ? "t" : null),
+  remainingMs: null,
+} as unknown as Caller;
+identify(ANN as never, () => "ann");
 
 /**
  * Returns a server that has applied these changes after `WRITER`. `missing` was acknowledged by others, and it applies that when it
@@ -46,13 +54,19 @@ function serverAfter(
       applyAll(machine, missing.map(authCommand));
       return { kind: "ready" };
     },
-    put: async (command: unknown) => {
+  } as unknown as Node;
+  const writes = {
+    // As routing does when the leader has refused a check of old rights: see write-routing.test.ts.
+    write: async (command: unknown, writer: Writer) => {
+      if (writer.isAllowed()) applyAll(machine, missing.map(authCommand));
+      if (!writer.isAllowed()) return { kind: "denied" };
       written.push(command);
       return { kind: "done", result: { kind: "applied", answer: { revision: 1, response: "" } } };
     },
-  } as unknown as Node;
+  };
   const refusals: string[] = [];
   const guard = {
+    allows: () => true,
     authorize: () => ({ kind: "user", name: "ann" }),
     refused: (_: unknown, error: Error) => {
       refusals.push(error.message);
@@ -61,7 +75,14 @@ function serverAfter(
   } as unknown as Guard;
   const rights = new Rights(guard, node, machine, machine);
   const headers = new ResponseHeaders("c", 0, () => 1);
-  const access = new StoreAccess(node, machine, {} as LeaderCalls, headers, new VirtualClock(), rights);
+  const access = new StoreAccess(
+    node,
+    { writes } as unknown as Routing,
+    {} as OldLeader,
+    headers,
+    new VirtualClock(),
+    rights,
+  );
   const write = (): Promise<Buffer> =>
     access.write(ANN, "", Buffer.alloc(0), { kind: "put", key: "k", value: "" });
   return {
@@ -78,13 +99,13 @@ const DENIED = "etcdserver: permission denied";
 
 const needs = () => [{ access: "read", range: RANGE } as const];
 
-test("a new leader writes nothing for a user whose right its predecessor has revoked", async () => {
+test("a member that is behind writes nothing for a user whose right was revoked", async () => {
   const { write, written } = serverAfter([], [REVOKED], "leader");
   await expect(write()).rejects.toThrow("permission denied");
   expect(written).toEqual([]);
 });
 
-test("a new leader knows the rights that its predecessor has granted", async () => {
+test("a member that is behind learns of a granted right before it refuses a write", async () => {
   const granted = { kind: "grantRole", user: "ann", role: "writer" } as const;
   const { write, written } = serverAfter([REVOKED], [granted], "leader");
   await write();

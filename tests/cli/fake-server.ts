@@ -26,6 +26,8 @@ export async function fakeServer(
     ReadSnapshot: missing,
     ReadIndex: missing,
     HashState: missing,
+    Forward: missing,
+    AskLeader: missing,
     TimeoutNow: missing,
     WhoAmI: missing,
     Publish: missing,

@@ -13,7 +13,7 @@ import { unary } from "../../src/net/grpc/unary-method.ts";
 import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
 import { MAX_CALLS_PER_CONNECTION, RpcServer } from "../../src/api/rpc-server.ts";
 import { etcdError } from "../../src/net/wire/etcd-errors.ts";
-import { LeaderCalls } from "../../src/api/etcd/leader-calls.ts";
+import { OldLeader } from "../../src/api/etcd/old-leader.ts";
 import { answer } from "../../src/api/etcd/method.ts";
 import { freePorts } from "../cluster/free-ports.ts";
 import { waitFor } from "../cluster/waiting.ts";
@@ -177,11 +177,11 @@ test("a read gets its refusal also after a lost attempt", async () => {
 
 test("C7: a follower does not relay the 'leader changed' of an earlier release", async () => {
   serve(0, PUT, (call) => call.fail(etcdError("leader changed")));
-  const leader = new LeaderCalls((id) => current.connection?.client(id)?.address ?? null);
+  const leader = new OldLeader((id) => current.connection?.client(id)?.address ?? null);
   const caller = { connection: null, header: () => null, remainingMs: null };
-  const error = await leader.pass(caller, 0, PUT, Buffer.alloc(0)).catch((thrown: unknown) => thrown);
+  const outcome = await leader.pass(caller, 0, PUT, Buffer.alloc(0), null);
   leader.close();
-  expect(error).toMatchObject({ status: 14, message: "etcdserver: request timed out" });
+  expect(outcome).toBe("lost");
 });
 
 test("an idle frontend stays healthy when another server takes the leadership", async () => {

@@ -62,6 +62,8 @@ export class FakeStore {
       ReadSnapshot: never,
       ReadIndex: never,
       HashState: never,
+      Forward: never,
+      AskLeader: never,
       TimeoutNow: never,
       WhoAmI: never,
       Publish: never,

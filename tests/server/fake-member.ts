@@ -60,6 +60,8 @@ export class FakeMember {
       ReadSnapshot: refuse,
       TimeoutNow: refuse,
       HashState: refuse,
+      Forward: refuse,
+      AskLeader: refuse,
       WhoAmI: refuse,
       Publish: refuse,
       CheckPeer: async () => ({}),

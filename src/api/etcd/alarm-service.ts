@@ -28,6 +28,17 @@ export function alarmMethod(context: AlarmContext): EtcdMethod {
   const respond = (alarms: readonly Alarm[]): Buffer =>
     Buffer.concat([headers.field(machine.revision), encodeMessage(alarms.map(alarmField))]);
 
+  const list = (request: Buffer): Buffer => {
+    const wanted = decoded(request, decodeRequest).alarm.type;
+    const { id, diskFull } = node.status();
+    const ofDisk = { member: String(memberIdOf(id)), type: NO_SPACE };
+    const { alarms } = diskFull
+      ? machine.clusterInfo.after({ kind: "alarm", alarm: ofDisk, isActive: true })
+      : machine.clusterInfo;
+    return encodeMessage(alarms.filter(({ type }) => wanted === NONE || type === wanted).map(alarmField));
+  };
+  const listAtLeader = access.atLeader(ALARM, list);
+
   const serve: Serve = async (_, request, call) => {
     const { action, alarm } = decoded(request, decodeRequest);
     const isActive = action === ACTIVATE;
@@ -45,14 +56,10 @@ export function alarmMethod(context: AlarmContext): EtcdMethod {
     // "etcdctl endpoint health" relies on this call, which at etcd needs a write.
     if (node.stall !== null) throw etcdError("request timed out");
     // Lists the full disk of this server, or else that of the leader, which stops all writes.
-    const { id, diskFull } = node.status();
+    const { diskFull } = node.status();
     if (diskFull) await access.resumed(call);
-    const response = diskFull ? null : await access.atLeader(call, ALARM, request, NO_NEEDS);
-    const ofDisk = { member: String(memberIdOf(id)), type: NO_SPACE };
-    const { alarms } = diskFull
-      ? machine.clusterInfo.after({ kind: "alarm", alarm: ofDisk, isActive: true })
-      : machine.clusterInfo;
-    return response ?? respond(alarms.filter(({ type }) => alarm.type === NONE || type === alarm.type));
+    const fields = diskFull ? list(request) : await listAtLeader(call, request, NO_NEEDS);
+    return Buffer.concat([headers.field(machine.revision), fields]);
   };
   return [ALARM, method(context, serve)];
 }

@@ -14,10 +14,10 @@ import { memberFields, type ClusterContext } from "./cluster-service.ts";
 import { etcdError, type EtcdErrorText } from "../../net/wire/etcd-errors.ts";
 import { serverIdOf } from "./header.ts";
 import { decoded, firstInteger, method, type EtcdMethod, type Serve } from "./method.ts";
+import type { Answerer } from "../../routing/leader-desk.ts";
 
 const MOVE_LEADER = "/etcdserverpb.Maintenance/MoveLeader";
 
-const TIMEOUT_MS = 7000;
 /** A busy server must not be taken for a free address. etcdctl waits five seconds for the whole change. */
 const PROBE_TIMEOUT_MS = 2000;
 const PROBE_PAUSE_MS = 300;
@@ -43,28 +43,30 @@ export function clusterChanges(context: ClusterContext): readonly EtcdMethod[] {
 
   const change = (name: string, make: Change): EtcdMethod => {
     const path = `/etcdserverpb.Cluster/${name}`;
-    const serve: Serve = async (_, request, call) => {
-      const response = await access.atLeader(call, path, request, NO_NEEDS, { once: true });
-      if (response !== null) return response;
-      const deadlineMs = clock.nowMs() + Math.min(TIMEOUT_MS, call.remainingMs ?? TIMEOUT_MS);
+    const answerer: Answerer = async (request, timeoutMs) => {
+      const deadlineMs = clock.nowMs() + timeoutMs;
       const fields = previous.then(() => {
         if (clock.nowMs() >= deadlineMs) throw etcdError("request timed out");
         return make({ ...context, deadlineMs }, request);
       });
       previous = fields.catch(() => {});
-      return Buffer.concat([headers.field(0), encodeMessage(await fields)]);
+      return encodeMessage(await fields);
+    };
+    const ask = access.atLeader(path, answerer, { isChange: true });
+    const serve: Serve = async (_, request, call) => {
+      const fields = await ask(call, request, NO_NEEDS);
+      return Buffer.concat([headers.field(0), fields]);
     };
     return [path, method(context, serve)];
   };
 
-  const moveLeader: Serve = async (_, request, call) => {
-    const to = serverIdOf(decoded(request, firstInteger));
-    const response = await access.atLeader(call, MOVE_LEADER, request, NO_NEEDS, { once: true });
-    if (response !== null) return response;
-    const outcome = await node.transferLeadership(to);
+  const transfer: Answerer = async (request) => {
+    const outcome = await node.transferLeadership(serverIdOf(decoded(request, firstInteger)));
     if (outcome.kind === "done" || (outcome.kind === "refused" && outcome.why === "self")) return NO_FIELDS;
     throw etcdError(outcome.kind === "refused" ? "bad leader transferee" : "request timed out");
   };
+  const askToTransfer = access.atLeader(MOVE_LEADER, transfer, { isChange: true });
+  const moveLeader: Serve = (_, request, call) => askToTransfer(call, request, NO_NEEDS);
 
   return [
     change("MemberAdd", add),

@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 import { encodeMessage } from "../../base/message-writer.ts";
 import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
-import type { Caller } from "./leader-calls.ts";
+import type { Caller } from "./store-access.ts";
 import type { EtcdContext } from "./method.ts";
 
 export const GRANT = "/etcdserverpb.Lease/LeaseGrant";

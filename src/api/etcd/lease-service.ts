@@ -1,4 +1,4 @@
-/** The service Lease of etcd. The leader renews leases, so that other servers pass such calls on. */
+/** The service Lease of etcd. Only the leader counts the time of leases, so other members ask it. */
 import { integerTag, type MessageCursor } from "../../base/message-cursor.ts";
 import { encodeMessage, type Field } from "../../base/message-writer.ts";
 import type { Method, ServerCall } from "../../net/grpc/server-call.ts";
@@ -24,7 +24,7 @@ export function leaseService(context: EtcdContext): readonly EtcdMethod[] {
     [GRANT, method(context, grant)],
     [REVOKE, method(context, revoke)],
     [KEEP_ALIVE, keepAlive(context)],
-    [TIME_TO_LIVE, method(context, timeToLive)],
+    [TIME_TO_LIVE, method(context, timeToLive(context))],
     [LEASES, method(context, leases)],
   ];
 }
@@ -39,32 +39,26 @@ const revoke: Serve = async ({ access }, request, call) => {
   return access.write(call, REVOKE, request, { kind: "revokeLease", lease: decoded(request, decodeId) });
 };
 
-const timeToLive: Serve = async (context, request, call) => {
-  const { machine, headers, access, leaseClock } = context;
-  const id = decoded(request, decodeId);
-  const hasKeys = decoded(request, wantsKeys);
-  const needs = (): Iterable<Need> => (hasKeys ? reading(machine.store.leases.get(id)?.keys ?? []) : []);
-  const passed = await access.atLeader(call, TIME_TO_LIVE, request, needs);
-  if (passed !== null) return passed;
-  const lease = machine.store.leases.get(id);
-  const header = headers.field(machine.revision);
-  if (lease === null)
-    return Buffer.concat([
-      header,
-      encodeMessage([
-        [2, id],
-        [3, -1],
-      ]),
+function timeToLive({ machine, headers, access, leaseClock }: EtcdContext): Serve {
+  const ask = access.atLeader(TIME_TO_LIVE, (request) => {
+    const id = decoded(request, decodeId);
+    const lease = machine.store.leases.get(id);
+    const keys = lease !== null && decoded(request, wantsKeys) ? [...lease.keys].toSorted() : [];
+    return encodeMessage([
+      [2, id],
+      [3, lease === null ? -1 : leaseClock.remainingSeconds(id)],
+      [4, lease?.ttlSeconds ?? 0],
+      ...keys.map((key): Field => [5, Buffer.from(key, "latin1")]),
     ]);
-  const keys = hasKeys ? [...lease.keys].toSorted() : [];
-  const fields: readonly Field[] = [
-    [2, id],
-    [3, leaseClock.remainingSeconds(id)],
-    [4, lease.ttlSeconds],
-    ...keys.map((key): Field => [5, Buffer.from(key, "latin1")]),
-  ];
-  return Buffer.concat([header, encodeMessage(fields)]);
-};
+  });
+  return async (_, request, call) => {
+    const id = decoded(request, decodeId);
+    const hasKeys = decoded(request, wantsKeys);
+    const needs = (): Iterable<Need> => (hasKeys ? reading(machine.store.leases.get(id)?.keys ?? []) : []);
+    const fields = await ask(call, request, needs);
+    return Buffer.concat([headers.field(machine.revision), fields]);
+  };
+}
 
 const leases: Serve = async ({ machine, headers, access }, _, call) => {
   await access.ready(call, () =>
@@ -75,26 +69,23 @@ const leases: Serve = async ({ machine, headers, access }, _, call) => {
 };
 
 function keepAlive(context: EtcdContext): Method {
+  const { access, machine, headers, leaseClock } = context;
+  const ask = access.atLeader(KEEP_ALIVE, (request) => {
+    const id = decoded(request, decodeId);
+    return encodeMessage([
+      [2, id],
+      [3, leaseClock.renew(id)],
+    ]);
+  });
+  const renew = async (request: Buffer, call: ServerCall): Promise<Buffer> => {
+    const id = decoded(request, decodeId);
+    const fields = await ask(call, request, () => writingKeysOf(id, machine.store));
+    return Buffer.concat([headers.field(machine.revision), fields]);
+  };
   return streaming((stream) => {
-    const renewals = answerInOrder(stream, (request) => renew(context, request, stream.call));
+    const renewals = answerInOrder(stream, (request) => renew(request, stream.call));
     return Promise.race([renewals, lossOfLeader(context, stream.call)]);
   });
-}
-
-async function renew(context: EtcdContext, request: Buffer, call: ServerCall): Promise<Buffer> {
-  const { access, machine, headers, leaseClock } = context;
-  const id = decoded(request, decodeId);
-  const needs = (): Iterable<Need> => writingKeysOf(id, machine.store);
-  const passed = await access.atLeader(call, KEEP_ALIVE, request, needs);
-  if (passed !== null) return passed;
-  const ttl = leaseClock.renew(id);
-  return Buffer.concat([
-    headers.field(machine.revision),
-    encodeMessage([
-      [2, id],
-      [3, ttl],
-    ]),
-  ]);
 }
 
 function decodeGrant(cursor: MessageCursor): { readonly ttl: number; readonly id: LeaseId } {

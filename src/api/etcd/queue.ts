@@ -14,7 +14,8 @@ import { decodeTransaction, encodeOperation } from "../../engine/kv/transaction-
 import type { Transaction } from "../../engine/kv/transaction.ts";
 import type { Watch } from "../../engine/watch/watch-hub.ts";
 import { NO_NEEDS } from "../../auth/rights.ts";
-import { ROUTED_CALL, type Caller } from "./leader-calls.ts";
+import { ROUTED_CALL } from "../../routing/call-ids.ts";
+import type { Caller } from "./store-access.ts";
 import { lossOfLeader } from "./leader-requirement.ts";
 import { grantLease } from "./lease-grant.ts";
 import { decoded, method, type EtcdContext, type Serve } from "./method.ts";

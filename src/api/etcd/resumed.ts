@@ -2,14 +2,18 @@
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
-import type { Caller } from "./leader-calls.ts";
+import type { ServerCall } from "../../net/grpc/server-call.ts";
 
 /** Enough for an election. */
 const MAX_WAIT_MS = 3000;
 const POLL_MS = 20;
 
 /** Rejects with GrpcError early enough for the client to learn the reason, and to ask another member. */
-export async function untilResumed(node: Node, clock: Clock, { remainingMs }: Caller): Promise<void> {
+export async function untilResumed(
+  node: Node,
+  clock: Clock,
+  { remainingMs }: Pick<ServerCall, "remainingMs">,
+): Promise<void> {
   const deadlineMs = clock.nowMs() + Math.min(MAX_WAIT_MS, (remainingMs ?? Infinity) / 2);
   while (!node.hasResumed) {
     if (clock.nowMs() >= deadlineMs) {

@@ -5,8 +5,7 @@ import type { Clock } from "../../engine/node/clock.ts";
 import { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { WatchHub } from "../../engine/watch/watch-hub.ts";
-import { memberOf } from "../../engine/raft/configuration.ts";
-import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Members } from "../members.ts";
 import type { OpenSnapshots } from "../raft/open-snapshots.ts";
 import type { Rights } from "../../auth/rights.ts";
@@ -18,7 +17,6 @@ import { electionService } from "./election-service.ts";
 import { hashService } from "./hash-service.ts";
 import { ResponseHeaders } from "./header.ts";
 import { kvService } from "./kv-service.ts";
-import { LeaderCalls } from "./leader-calls.ts";
 import { leaseService } from "./lease-service.ts";
 import { lockService } from "./lock-service.ts";
 import type { EtcdMethod } from "./method.ts";
@@ -27,6 +25,8 @@ import { snapshotMethod } from "./snapshot-service.ts";
 import { StoreAccess } from "./store-access.ts";
 import type { Tokens } from "../../auth/tokens.ts";
 import { watchMethod } from "./watch-service.ts";
+import { OldLeader } from "./old-leader.ts";
+import type { Routing } from "../../routing/routing.ts";
 
 export interface EtcdServicesOptions {
   readonly node: Node;
@@ -37,8 +37,9 @@ export interface EtcdServicesOptions {
   readonly snapshots: OpenSnapshots;
   /** See WatchContext. */
   readonly progressMs: number | undefined;
-  /** Returns the "host:port" at which this server reaches another one. */
-  readonly reachedAddressOf: (member: Member) => string;
+  /** Returns the "host:port" at which this server reaches another one; null if that is no member. */
+  readonly addressOf: (id: ServerId) => string | null;
+  readonly routing: Routing;
   readonly clock: Clock;
   readonly queue: TurnQueue;
   readonly rights: Rights;
@@ -57,7 +58,7 @@ export class EtcdServices {
   readonly #hub: WatchHub;
   readonly #rights: Rights;
   readonly #leaseClock: LeaseClock;
-  readonly #leader: LeaderCalls;
+  readonly #oldLeader: OldLeader;
 
   constructor({
     node,
@@ -67,7 +68,8 @@ export class EtcdServices {
     members,
     snapshots,
     progressMs,
-    reachedAddressOf,
+    addressOf,
+    routing,
     clock,
     queue,
     rights,
@@ -77,13 +79,10 @@ export class EtcdServices {
     checkPeers,
   }: EtcdServicesOptions) {
     const headers = new ResponseHeaders(clusterId, id, () => node.status().currentTerm);
-    const leader = new LeaderCalls((leaderId) => {
-      const member = memberOf(node.status().configuration, leaderId);
-      return member === null ? null : reachedAddressOf(member);
-    });
+    const oldLeader = new OldLeader(addressOf);
     const hub = new WatchHub(machine);
     const leaseClock = new LeaseClock(node, machine, clock);
-    const access = new StoreAccess(node, machine, leader, headers, clock, rights);
+    const access = new StoreAccess(node, routing, oldLeader, headers, clock, rights);
     const hasLeader = (): boolean => node.status().leaderId !== null;
     const context = {
       newSecret,
@@ -106,7 +105,8 @@ export class EtcdServices {
     this.#rights = rights;
     this.#hub = hub;
     this.#leaseClock = leaseClock;
-    this.#leader = leader;
+    this.#oldLeader = oldLeader;
+    this.access = access;
     this.methods = [
       ...kvService(context),
       ...leaseService(context),
@@ -134,7 +134,7 @@ export class EtcdServices {
 
   stop(): void {
     this.#leaseClock.stop();
-    this.#leader.close();
+    this.#oldLeader.close();
   }
 
   /** Called when entries were applied. */

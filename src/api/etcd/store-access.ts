@@ -1,63 +1,54 @@
 /**
- * Serves reads and writes of etcd's clients at every server. A server that does not lead asks the leader before a read, and
- * passes writes on to it.
- *
- * A call waits for a leader as long as etcd lets it wait. A write that may have taken effect is never sent again, unless it
- * carries the ids of a frontend.
+ * Serves reads and writes of clients at every member. A call waits for a leader as long as etcd lets it wait, and the member that
+ * holds it builds the answer.
  */
 import { unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { namesLease, type Caller as Origin, type Needs, type Rights } from "../../auth/rights.ts";
 import type { Command, CommandContent, CommandRefusal, RoutedCall } from "../../engine/kv/command.ts";
-import type { Revision } from "../../engine/kv/key-version.ts";
 import type { Answer } from "../../engine/kv/sessions.ts";
-import type { CommandResult, KvStateMachine } from "../../engine/kv/state-machine.ts";
-import { parseRoutedCall } from "../../engine/kv/write-ids.ts";
+import type { CommandResult } from "../../engine/kv/state-machine.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
-import { NO_NEEDS, type Needs, type Rights } from "../../auth/rights.ts";
+import type { ServerCall } from "../../net/grpc/server-call.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { ANSWER_LOST, etcdError, type EtcdErrorText } from "../../net/wire/etcd-errors.ts";
-import { revisionOf, type ResponseHeaders } from "./header.ts";
-import { CONNECTION_LOST, ROUTED_CALL, type Caller, type LeaderCalls } from "./leader-calls.ts";
+import { parseCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
+import type { Answerer } from "../../routing/leader-desk.ts";
+import type { WriteOutcome, Writer } from "../../routing/pending-writes.ts";
+import type { Asker } from "../../routing/question-routing.ts";
+import type { Routing } from "../../routing/routing.ts";
+import { RETRY_MS } from "../../routing/write-routing.ts";
+import type { ResponseHeaders } from "./header.ts";
+import type { OldLeader } from "./old-leader.ts";
 import { untilResumed } from "./resumed.ts";
 
 const MAX_WAIT_MS = 7000;
-const RETRY_MS = 20;
-const STALL_RETRY_MS = 100;
-/**
- * How long renewals of leases wait for others, so that one round of heartbeats confirms the leadership for all. A client that sends
- * one after the other would wait in vain.
- */
-const SHARED_CONFIRMATION_MS = 25;
-const SINGLE_CONFIRMATION_MS = 5;
+
+/** What these methods need of a client's call. */
+export type Caller = Origin & Pick<ServerCall, "remainingMs">;
 
 export class StoreAccess {
   readonly #node: Node;
-  readonly #leader: LeaderCalls;
+  readonly #routing: Routing;
+  readonly #oldLeader: Pick<OldLeader, "pass">;
   readonly #clock: Clock;
   readonly #headers: ResponseHeaders;
   readonly #rights: Rights;
-  readonly #machine: Pick<KvStateMachine, "revision">;
-  /** Of the writes that the leader has answered through this server. They may not be applied here yet. */
-  #passedRevision: Revision = 0;
-  /** How many callers wait for `#confirmation`, which has not begun yet. */
-  #unconfirmed = 0;
-  #confirmation: Promise<boolean> | null = null;
-  #nextConfirmationMs = 0;
 
   constructor(
     node: Node,
-    machine: Pick<KvStateMachine, "revision">,
-    leader: LeaderCalls,
+    routing: Routing,
+    oldLeader: Pick<OldLeader, "pass">,
     headers: ResponseHeaders,
     clock: Clock,
     rights: Rights,
   ) {
     this.#rights = rights;
     this.#headers = headers;
-    this.#machine = machine;
+    this.#routing = routing;
     this.#node = node;
-    this.#leader = leader;
+    this.#oldLeader = oldLeader;
     this.#clock = clock;
   }
 
@@ -80,11 +71,10 @@ export class StoreAccess {
     }
   }
 
-  /** Resolves when this server has applied what its clients have written, or cannot. Rejects if the caller lacks a right. */
+  /** Resolves when the applied state may be read, however old it is. Rejects if the caller lacks a right. */
   async local(call: Caller, needs: Needs): Promise<void> {
     if (this.#rights.isCatchingUp) return this.ready(call, needs);
     if (!this.#node.hasResumed) await this.resumed(call);
-    await this.hasOwnWrites();
     this.#rights.check(call, needs);
   }
 
@@ -93,89 +83,63 @@ export class StoreAccess {
     return untilResumed(this.#node, this.#clock, call);
   }
 
-  /** As `local`, for callers that check the rights themselves. */
-  async hasOwnWrites(): Promise<void> {
-    if (this.#machine.revision < this.#passedRevision) await this.#node.read();
-  }
-
   /**
-   * Resolves to null if this server leads, and has just confirmed it. Otherwise the leader gets the request, more than once
-   * if a connection is lost, and this resolves to its response. A change is sent `once`: a second attempt could be refused
-   * because the first has taken effect (C8). Rejects with GrpcError, also if the caller lacks a right.
+   * Returns a function with which any member gets the result of `answerer`, which runs at the leader: the fields of a response
+   * after its header. The function rejects with GrpcError, also if the caller lacks a right.
    */
-  async atLeader(
-    call: Caller,
+  atLeader(
     path: string,
-    request: Buffer,
-    needs: Needs,
-    { once = false } = {},
-  ): Promise<Buffer | null> {
-    const deadlineMs = this.#deadlineOf(call);
-    for (;;) {
-      const { role, leaderId } = this.#node.status();
-      if (role === "leader") {
-        if (await this.#confirmLeadership()) {
-          this.#rights.check(call, needs);
-          return null;
-        }
-      } else {
-        const response = await this.#leader.pass(call, leaderId, path, request).catch((error: unknown) => {
-          if (once || error !== CONNECTION_LOST) throw error;
-          return null;
-        });
-        if (response !== null) return response;
+    answerer: Answerer,
+    { isChange = false } = {},
+  ): (call: Caller, request: Buffer, needs: Needs) => Promise<Buffer> {
+    this.#routing.desk.serve(path, answerer);
+    return async (call, request, needs) => {
+      const asker: Asker = {
+        deadlineMs: this.#deadlineOf(call),
+        isChange,
+        isAllowed: () => this.#rights.allows(call, needs),
+        passOn: (leaderId) => this.#oldLeader.pass(call, leaderId, path, request, null),
+      };
+      // What the caller needs may depend on the keys of a lease.
+      for (let mustCatchUp = this.#rights.isEnabled; ; mustCatchUp = true) {
+        if (mustCatchUp) await this.ready(call, needs);
+        const outcome = await this.#routing.questions.ask(path, request, asker);
+        if (outcome === "denied") continue;
+        if (outcome === "timedOut") throw etcdError("request timed out");
+        if (outcome instanceof GrpcError) throw outcome;
+        return outcome;
       }
-      if (this.#clock.nowMs() >= deadlineMs) throw etcdError("request timed out");
-      await pause(this.#clock, RETRY_MS);
-    }
+    };
   }
 
   /**
-   * Resolves to the response when the command has taken effect. If another server leads, it gets the request, which must
-   * mean the same command. Rejects with GrpcError, also if the caller lacks a right.
+   * Resolves to the response when this member has applied the command. `request` must mean the same command: a leader of 08cada9
+   * gets that. Rejects with GrpcError, also if the caller lacks a right.
    */
   async write(call: Caller, path: string, request: Buffer, content: CommandContent): Promise<Buffer> {
-    const routed = routedCallOf(call);
-    const command = { ...content, request: null, routed } as Command;
-    const deadlineMs = this.#deadlineOf(call);
-    for (;;) {
-      // It first applies what was acknowledged before its term: rights, too.
-      if (this.#rights.isNewLeader) await this.ready(call, NO_NEEDS);
-      this.#rights.checkWrite(call, content);
-      const outcome = await this.#node.put(command);
-      switch (outcome.kind) {
-        case "done": {
-          const { revision, response } = answerOf(outcome.result);
-          return this.#headers.response(revision, (out) => out.byteString(response));
-        }
-        case "notLeader":
-        case "transferring": {
-          const to = outcome.kind === "notLeader" ? outcome.leaderId : outcome.to;
-          const response = await this.#leader.pass(call, to, path, request);
-          if (response === null) break;
-          this.#passedRevision = Math.max(this.#passedRevision, revisionOf(response));
-          return response;
-        }
-        case "overloaded":
-          throw etcdError("too many requests");
-        case "diskStalled":
-          if (this.#clock.nowMs() >= deadlineMs) throw etcdError("request timed out");
-          await pause(this.#clock, STALL_RETRY_MS);
-          continue;
-        case "diskFull":
-          throw etcdError("mvcc: database space exceeded");
-        case "stopping":
-          throw etcdError("server stopped");
-        case "unknown":
-          // Not ANSWER_LOST: a frontend can still learn the outcome, by sending the same ids again.
-          throw etcdError("request timed out");
-        default:
-          return unreachable(outcome);
-      }
-      if (this.#clock.nowMs() >= deadlineMs) {
-        throw new GrpcError(STATUS.deadlineExceeded, "context deadline exceeded");
-      }
-      await pause(this.#clock, RETRY_MS);
+    const command = { ...content, request: null, routed: routedCallOf(call) } as Command;
+    const outcome = await this.route(call, command, async (leaderId, ids) => {
+      const passed = await this.#oldLeader.pass(call, leaderId, path, request, ids);
+      return Buffer.isBuffer(passed) ? "committed" : passed;
+    });
+    if (outcome.kind !== "done") throw errorOf(outcome);
+    const { revision, response } = answerOf(outcome.result);
+    return this.#headers.response(revision, (out) => out.byteString(response));
+  }
+
+  /** Like `write`, for callers with other responses than etcd's. Rejects with GrpcError only if the rights are not confirmed. */
+  async route(call: Caller, command: Command, passOn?: Writer["passOn"]): Promise<RoutedOutcome> {
+    const needs = this.#rights.needsOf(command);
+    const writer: Writer = {
+      deadlineMs: this.#deadlineOf(call),
+      isAllowed: () => this.#rights.allows(call, needs),
+      passOn,
+    };
+    // This member may not know yet that a right was granted, or which keys a lease has.
+    for (let mustCatchUp = this.#rights.isEnabled && namesLease(command); ; mustCatchUp = true) {
+      if (mustCatchUp) await this.ready(call, needs);
+      const outcome = await this.#routing.writes.write(command, writer);
+      if (outcome.kind !== "denied") return outcome;
     }
   }
 
@@ -186,20 +150,32 @@ export class StoreAccess {
     await Promise.race([saving, late.promise]).finally(() => timer.cancel());
   }
 
-  #confirmLeadership(): Promise<boolean> {
-    this.#unconfirmed += 1;
-    this.#confirmation ??= pause(this.#clock, this.#nextConfirmationMs - this.#clock.nowMs()).then(() => {
-      const pauseMs = this.#unconfirmed > 1 ? SHARED_CONFIRMATION_MS : SINGLE_CONFIRMATION_MS;
-      this.#nextConfirmationMs = this.#clock.nowMs() + pauseMs;
-      this.#unconfirmed = 0;
-      this.#confirmation = null;
-      return this.#node.confirmLeadership();
-    });
-    return this.#confirmation;
-  }
-
   #deadlineOf({ remainingMs }: Caller): number {
     return this.#clock.nowMs() + Math.min(MAX_WAIT_MS, remainingMs ?? MAX_WAIT_MS);
+  }
+}
+
+type RoutedOutcome = Exclude<WriteOutcome, { readonly kind: "denied" }>;
+
+function errorOf(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): GrpcError {
+  switch (outcome.kind) {
+    case "unknown":
+      // Not ANSWER_LOST: a frontend can still learn the outcome, by sending the same ids again.
+      return etcdError("request timed out");
+    case "timedOut":
+      if (outcome.refusal === "overloaded") return etcdError("too many requests");
+      if (outcome.refusal === "diskStalled") return etcdError("request timed out");
+      return new GrpcError(STATUS.deadlineExceeded, "context deadline exceeded");
+    case "refusedByOldLeader":
+      return outcome.error;
+    case "overloaded":
+      return etcdError("too many requests");
+    case "diskFull":
+      return etcdError("mvcc: database space exceeded");
+    case "stopping":
+      return etcdError("server stopped");
+    default:
+      return unreachable(outcome);
   }
 }
 
@@ -242,9 +218,8 @@ export const REFUSALS: Readonly<Record<CommandRefusal, EtcdErrorText>> = {
 function routedCallOf(call: Caller): RoutedCall | null {
   const value = call.header(ROUTED_CALL);
   if (value === null) return null;
-  const [routerId = 0, routerCall = 0, routerPending = 0] = value.split("/").map(Number);
   try {
-    return parseRoutedCall({ routerId, routerCall, routerPending });
+    return parseCallIds(value);
   } catch (error) {
     if (error instanceof RaftKvError) throw new GrpcError(STATUS.invalidArgument, error.message);
     throw error;

@@ -25,7 +25,7 @@ import {
 } from "./watch-messages.ts";
 
 export interface WatchContext extends LeaderContext {
-  readonly access: Pick<StoreAccess, "hasOwnWrites" | "ready" | "resumed">;
+  readonly access: Pick<StoreAccess, "ready" | "resumed">;
   readonly rights: Pick<Rights, "check" | "refusalOf" | "latest" | "onChange" | "isCatchingUp">;
   readonly hub: WatchHub;
   readonly headers: ResponseHeaders;
@@ -78,8 +78,6 @@ class WatchStream implements Task {
     await this.#context.access.resumed(this.#stream.call);
     if (this.#context.rights.isCatchingUp) await this.#context.access.ready(this.#stream.call, NO_NEEDS);
     for await (const message of this.#stream) {
-      // A watch that begins after a write never reports it.
-      await this.#context.access.hasOwnWrites();
       await this.#context.rights.latest();
       this.#handle(message);
       // A client that does not read the answers cannot ask for more.

@@ -39,9 +39,12 @@ import { membershipHandlers } from "./membership-service.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
 import { notLeader, otherLeader, putRefusal, readRefusal, type Refusal } from "./refusal.ts";
 import { snapshotHandlers } from "./snapshot-service.ts";
+import { leaderReplyToWire } from "../../routing/grpc-link.ts";
+import type { LeaderDesk } from "../../routing/leader-desk.ts";
 
 export interface ServiceContext {
   readonly node: Node;
+  readonly desk: LeaderDesk;
   readonly members: Members;
   readonly rights: Rights;
   readonly snapshots: OpenSnapshots;
@@ -115,7 +118,8 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
       }
       const reply = await node.handleRequest({ kind: "readIndex" });
       if (reply.kind !== "readIndexReply") throw new TypeError(`ReadIndex answered by ${reply.kind}`);
-      return reply.readIndex === null ? notLeader(otherLeader(node)) : { index: reply.readIndex };
+      if (reply.readIndex === null) return notLeader(otherLeader(node));
+      return { index: reply.readIndex, indexTerm: node.termAt(reply.readIndex) ?? 0 };
     },
 
     TimeoutNow: async (args) => {
@@ -130,6 +134,16 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
       const reply = await node.handleRequest({ kind: "hashState", index: args.index, round: args.round });
       if (reply.kind !== "hashStateReply") throw new TypeError(`HashState answered by ${reply.kind}`);
       return { hash: reply.hash, isPast: reply.isPast };
+    },
+
+    Forward: async (args) => {
+      checkRecipient(identity, args);
+      return leaderReplyToWire(await new Promise((reply) => context.desk.forwarded(args, reply)));
+    },
+
+    AskLeader: async (args) => {
+      checkRecipient(identity, args);
+      return leaderReplyToWire(await context.desk.answer(args));
     },
 
     Bootstrap: async () => {
@@ -226,8 +240,7 @@ export async function put(
     if (!(error instanceof RaftKvError) || error.code !== "invalidArgument") throw error;
     return { error: error.message, code: "INVALID_ARGUMENT" };
   }
-  // A new leader first applies what was acknowledged before its term: rights, too.
-  if (rights.isNewLeader) {
+  if (rights.isLeaderBehind) {
     const refusal = readRefusal(await node.read());
     if (refusal !== null) return refusal;
   }

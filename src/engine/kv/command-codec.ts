@@ -9,7 +9,7 @@ import { encodeMessage, type Field } from "../../base/message-writer.ts";
 import { invalid } from "../../base/received.ts";
 import { decodeAuthChange, encodeAuthChange, type AuthChange } from "./auth/auth-change.ts";
 import { parseInfoChange, type InfoChange } from "./cluster-info.ts";
-import type { Command, Write } from "./command.ts";
+import type { Command, RoutedCall, Write } from "./command.ts";
 import { NO_LEASE } from "./key-version.ts";
 import { isFingerprint } from "./retry-window.ts";
 import { decodeOperation, encodeOperation } from "./transaction-codec.ts";
@@ -47,9 +47,10 @@ const AUTH = 8;
 const CLUSTER_INFO = 9;
 const BASE_WRITES = 15;
 
-export function encodeCommand(command: Command): Buffer {
+/** `routed` takes the place of the ids that the command has. */
+export function encodeCommand(command: Command, routed: RoutedCall | null = command.routed): Buffer {
   const fields = contentFields(command);
-  const { request, routed } = command;
+  const { request } = command;
   if (request !== null) fields.push([CLIENT_ID, request.clientId], [REQUEST_ID, request.requestId]);
   if (routed !== null) {
     const { routerId, routerCall, pending } = routed;
@@ -121,12 +122,12 @@ export function decodeCommand(bytes: Buffer): Command {
   return read(bytes, (cursor) => cursor.byteString());
 }
 
-/** Throws as `decodeCommand` does, but creates no strings for the key and the value of a put. */
-export function checkCommand(bytes: Buffer): void {
-  read(bytes, (cursor) => {
+/** Returns the kind. Throws as `decodeCommand` does, but creates no strings for the key and the value of a put. */
+export function checkCommand(bytes: Buffer): Command["kind"] {
+  return read(bytes, (cursor) => {
     cursor.advance(cursor.integer());
     return "";
-  });
+  }).kind;
 }
 
 function read(bytes: Buffer, readString: (cursor: MessageCursor) => ByteString): Command {

@@ -101,7 +101,7 @@ export type CommandRefusal = TransactionRefusal | AuthRefusal | "leaseExists" | 
 export interface WriteIds {
   /** null: the client gave the write no id. */
   readonly request: RequestId | null;
-  /** null: the client called a server directly, without a frontend. */
+  /** null: nothing sends the write again. */
   readonly routed: RoutedCall | null;
 }
 

@@ -1,7 +1,7 @@
 /**
  * Recognises calls that a frontend sends again, so that each takes effect once (C1, dissertation §6.3).
  *
- * A frontend numbers its calls from 1 on. Each call also carries `pending`: the lowest number that had no answer when
+ * Members forward writes with the same kind of ids, and count as frontends here. A frontend numbers its calls from 1 on. Each call also carries `pending`: the lowest number that had no answer when
  * this call got its number. Calls below it are never sent again, so only the others have to be remembered:
  *
  *   call, pending | why                                          | result   | remembered
@@ -140,24 +140,4 @@ export class Sessions {
 export interface FrozenSessions {
   readonly calls: Iterable<readonly [name: string, call: RememberedCall]>;
   readonly sessions: Iterable<readonly [routerId: string, session: Session]>;
-}
-
-/** The frontend's side: numbers its calls. */
-export class CallNumbers {
-  #newest = 0;
-  #pending = 1;
-  readonly #unanswered = new Set<number>();
-
-  /** Returns the number of the next call, and the lowest number that has no answer, which may be the same one. */
-  next(): { readonly number: number; readonly pending: number } {
-    this.#newest += 1;
-    this.#unanswered.add(this.#newest);
-    return { number: this.#newest, pending: this.#pending };
-  }
-
-  /** Records that the call has been answered and will not be sent again. */
-  finished(number: number): void {
-    this.#unanswered.delete(number);
-    while (this.#pending <= this.#newest && !this.#unanswered.has(this.#pending)) this.#pending += 1;
-  }
 }

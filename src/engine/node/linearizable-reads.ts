@@ -36,7 +36,7 @@ const MAX_BEHIND_MS = 2000;
 
 export interface ReadsParts {
   readonly clock: Pick<Clock, "nowMs">;
-  readonly raft: Pick<Raft, "read" | "status">;
+  readonly raft: Pick<Raft, "read" | "status" | "learnCommitted">;
   readonly transport: Transport;
   readonly appliedIndex: () => LogIndex;
   /** The limit for this server's reads and the ReadIndex requests of other servers together. */
@@ -178,6 +178,8 @@ export class LinearizableReads {
 
   #handleReply(group: AskedGroup, reply: PeerReply | null): void {
     const readIndex = reply?.kind === "readIndexReply" ? reply.readIndex : null;
+    const term = reply?.kind === "readIndexReply" ? reply.indexTerm : undefined;
+    if (readIndex !== null && term !== undefined) this.#parts.raft.learnCommitted({ index: readIndex, term });
     if (readIndex !== null) this.#confirm(group, readIndex);
     else if (reply === null) this.#fail(group, unavailable(group, "did not answer"));
     else this.#fail(group, unavailable(group, "does not lead any more"));

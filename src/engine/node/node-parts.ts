@@ -1,4 +1,5 @@
-import type { KvStateMachine } from "../kv/state-machine.ts";
+import type { RoutedCall } from "../kv/command.ts";
+import type { CommandResult, KvStateMachine } from "../kv/state-machine.ts";
 import type { RaftOptions } from "../raft/options.ts";
 import type { Raft } from "../raft/raft.ts";
 import type { Recovered, Store } from "../storage/store.ts";
@@ -70,6 +71,16 @@ export interface NodeParts {
   readonly onApplied?: () => void;
   /** The disk has failed, or there is a bug. The process must end: what the disk holds is unknown. */
   readonly onFailure: (error: unknown) => void;
+}
+
+/** Follows the turns of a node. */
+export interface NodeObserver {
+  /** What is proposed now is part of this turn. */
+  beforeTurn?(): void;
+  applied?(ids: RoutedCall, result: CommandResult): void;
+  afterTurn?(): void;
+  /** There will be no more turns. */
+  halted?(): void;
 }
 
 /** What the objects inside a node share. */

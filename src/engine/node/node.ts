@@ -10,7 +10,6 @@
  * When the fsync is done, the persister reports it to the core. A later turn sends the votes and append replies that had
  * to wait for it.
  */
-import { assert } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { withResultLimit } from "../kv/admission.ts";
 import { decodeCommand, encodeCommand } from "../kv/command-codec.ts";
@@ -20,22 +19,27 @@ import type { Batch } from "../raft/batch.ts";
 import type { Configuration, ConfigurationChange } from "../raft/configuration.ts";
 import type { Entry, LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type { Reply, Request } from "../raft/message.ts";
-import { Raft, type RaftStatus } from "../raft/raft.ts";
+import type { ProposeResult, Raft, RaftStatus } from "../raft/raft.ts";
 import { ORIGIN, type SnapshotPosition } from "../raft/snapshot-position.ts";
 import { CorruptStateError } from "../storage/corrupt-mark.ts";
-import type { Recovered, SnapshotInfo, SnapshotSource } from "../storage/store.ts";
+import type { SnapshotInfo, SnapshotSource } from "../storage/store.ts";
 import { CorruptionCheck } from "./corruption-check.ts";
 import { DiskStall } from "./disk-stall.ts";
 import { HistoryLimit } from "./history-limit.ts";
 import { LeaderWatch } from "./leader-watch.ts";
 import { LinearizableReads, requireReady, type Readiness } from "./linearizable-reads.ts";
-import type { NodeContext, NodeParts } from "./node-parts.ts";
-import type { PeerReply, PeerRequest } from "./peer-message.ts";
-import { PendingProposals, type ChangeOutcome, type PutOutcome } from "./pending-proposals.ts";
+import type { NodeContext, NodeObserver, NodeParts } from "./node-parts.ts";
+import { asCoreReply, asPeerReply, type PeerReply, type PeerRequest } from "./peer-message.ts";
+import {
+  PendingProposals,
+  type ChangeOutcome,
+  type ProposalRefusal,
+  type PutOutcome,
+} from "./pending-proposals.ts";
 import { PendingRpcs } from "./pending-rpcs.ts";
 import { PendingTransfers, type TransferOutcome } from "./pending-transfers.ts";
 import { Persister } from "./persister.ts";
-import { Resumption } from "./resumption.ts";
+import { recoveredRaft, Resumption } from "./resumption.ts";
 import { SnapshotReceiver } from "./snapshot-receiver.ts";
 import { SnapshotSender } from "./snapshot-sender.ts";
 import { SnapshotTaker } from "./snapshot-taker.ts";
@@ -74,6 +78,9 @@ export class Node {
   readonly #hasher: StateHasher;
   readonly #corruptionCheck: CorruptionCheck;
   readonly #versionCheck: VersionCheck;
+  readonly #observers: NodeObserver[] = [];
+  /** The last change of users or roles that this server has proposed. */
+  #rightsChange = ORIGIN;
   #isTurnRequested = false;
   #state: "running" | "stopping" | "failed" = "running";
   #stopped: Promise<void> | null = null;
@@ -82,10 +89,10 @@ export class Node {
 
   constructor({ recovered, onFailure, ...parts }: NodeParts) {
     const { limits, clock, tickMs, store, machine, diskSpace, transport } = parts;
-    this.#raft = recoveredRaft(parts, recovered);
+    this.#raft = recoveredRaft(parts.raftOptions, recovered);
     if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
     this.#onFailure = onFailure;
-    const wake = (): void => this.#wake();
+    const wake = (): void => this.wake();
     this.#context = { ...parts, raft: this.#raft, wake, fail: (error) => this.#fail(error) };
     this.#puts = new PendingProposals(limits.maxPendingProposals, limits.maxPendingBytes);
     this.#reads = new LinearizableReads({
@@ -110,7 +117,7 @@ export class Node {
       () => {
         this.#diskStall.tick(this.#persister.isBusy && !diskSpace.isFull);
         this.#puts.tick(COMMIT_TIMEOUT_MS / tickMs);
-        if (this.#raft.tick()) this.#wake();
+        if (this.#raft.tick()) this.wake();
         this.#leaderWatch.tick();
       },
       () => this.#input((raft) => raft.stalled()),
@@ -134,7 +141,7 @@ export class Node {
 
   /** Resolves when this server has applied what its files show to be committed. Needs no `start`, and no other server. */
   replay(): Promise<void> {
-    this.#wake();
+    this.wake();
     return this.#resumption.replayed;
   }
 
@@ -216,16 +223,44 @@ export class Node {
 
   /** Resolves when the command is applied on this server, or when its outcome cannot be known any more. */
   put(command: Command): Promise<PutOutcome> {
-    if (this.#state !== "running") return Promise.resolve({ kind: "stopping" });
     const bytes = encodeCommand(withResultLimit(command, this.clusterVersion));
-    if (!this.#puts.hasCapacityFor(bytes.length)) return Promise.resolve({ kind: "overloaded" });
-    const proposed = this.#raft.propose({ kind: "command", command: bytes });
-    if (proposed.kind !== "accepted") return Promise.resolve(proposed);
-    const { index, term } = proposed;
     return new Promise((settle) => {
-      this.#puts.add({ index, term, bytes: bytes.length, settle });
-      this.#wake();
+      const proposed = this.propose(bytes, command.kind === "auth", settle);
+      if (proposed.kind !== "accepted") settle(proposed);
     });
+  }
+
+  /** Appends an encoded command to this leader's log. If it is accepted, `settle` is called once, later. */
+  propose(
+    command: Buffer,
+    changesRights: boolean,
+    settle: (outcome: Exclude<PutOutcome, ProposalRefusal>) => void,
+  ): ProposeResult | ProposalRefusal {
+    if (this.#state !== "running") return { kind: "stopping" };
+    if (!this.#puts.hasCapacityFor(command.length)) return { kind: "overloaded" };
+    const proposed = this.#raft.propose({ kind: "command", command });
+    if (proposed.kind !== "accepted") return proposed;
+    const { index, term } = proposed;
+    if (changesRights) this.#rightsChange = proposed;
+    this.#puts.add({ index, term, bytes: command.length, settle });
+    this.wake();
+    return proposed;
+  }
+
+  /** On a leader, no entry after this one changes users or roles. 0 on other servers. */
+  get rightsIndex(): LogIndex {
+    const { noopIndex, currentTerm } = this.#raft.status();
+    return noopIndex !== null && this.#rightsChange.term === currentTerm
+      ? this.#rightsChange.index
+      : (noopIndex ?? 0);
+  }
+
+  learnCommitted(position: SnapshotPosition): void {
+    this.#input((raft) => raft.learnCommitted(position));
+  }
+
+  observe(observer: NodeObserver): void {
+    this.#observers.push(observer);
   }
 
   /** Resolves when the change is committed, or when its outcome cannot be known any more. */
@@ -241,7 +276,7 @@ export class Node {
         bytes: 0,
         settle: (outcome) => settle(outcome.kind === "done" ? { kind: "done" } : outcome),
       });
-      this.#wake();
+      this.wake();
     });
   }
 
@@ -251,7 +286,7 @@ export class Node {
     const { tickMs, raftOptions } = this.#context;
     const electionTimeoutMs = raftOptions.electionTimeoutMaxTicks * tickMs;
     const outcome = this.#transfers.begin(to, TRANSFER_ELECTION_TIMEOUTS * electionTimeoutMs);
-    this.#wake();
+    this.wake();
     return outcome;
   }
 
@@ -287,13 +322,15 @@ export class Node {
   #input(feed: (raft: Raft) => void): void {
     if (this.#state !== "running") return;
     feed(this.#raft);
-    this.#wake();
+    this.wake();
   }
 
-  #wake(): void {
+  /** Requests a turn. */
+  wake(): void {
     if (this.#isTurnRequested) return;
     this.#isTurnRequested = true;
     this.#context.clock.defer(() => {
+      if (this.#state === "running") for (const observer of this.#observers) observer.beforeTurn?.();
       this.#isTurnRequested = false;
       if (this.#state === "running") this.#turn();
     });
@@ -321,7 +358,8 @@ export class Node {
     this.#snapshotReceiver.update();
     this.#historyLimit.update(status);
     this.#versionCheck.update(status);
-    if (this.#raft.hasMore) this.#wake();
+    for (const observer of this.#observers) observer.afterTurn?.();
+    if (this.#raft.hasMore) this.wake();
   }
 
   /** Passes the members of the latest configuration to the transport. */
@@ -345,20 +383,9 @@ export class Node {
   }
 
   #settled(to: ServerId, request: Request, reply: PeerReply | Reply | null): void {
-    this.#input((raft) => {
-      if (reply === null) {
-        raft.handleLost(to, request);
-      } else {
-        assert(
-          reply.kind !== "snapshotChunkReply" &&
-            reply.kind !== "readIndexReply" &&
-            reply.kind !== "hashStateReply" &&
-            reply.kind !== "versionsReply",
-          "a reply of another kind",
-        );
-        raft.handleReply(to, request, reply);
-      }
-    });
+    this.#input((raft) =>
+      reply === null ? raft.handleLost(to, request) : raft.handleReply(to, request, asCoreReply(reply)),
+    );
   }
 
   #install(position: SnapshotPosition): void {
@@ -375,7 +402,10 @@ export class Node {
         const command = decodeCommand(payload.command);
         // Watches get the changes so far before they are compacted.
         if (command.kind === "compact") this.#context.onApplied?.();
-        this.#puts.applied(index, term, machine.apply(index, command));
+        const result = machine.apply(index, command);
+        if (command.routed !== null)
+          for (const each of this.#observers) each.applied?.(command.routed, result);
+        this.#puts.applied(index, term, result);
         this.#snapshotTaker.applied(payload.command.length);
         if (command.kind === "clusterInfo" && this.#versionCheck.stopsAt(this.clusterVersion)) return;
       } else {
@@ -432,6 +462,7 @@ export class Node {
     this.#reads.stop();
     this.#transfers.cancel();
     this.#resumption.halt();
+    for (const observer of this.#observers) observer.halted?.();
   }
 
   #giveUp(why: string): void {
@@ -442,7 +473,7 @@ export class Node {
   async #stop(): Promise<void> {
     if (this.#state === "running") {
       const transferred = this.#transfers.begin(null, STOPPING_TRANSFER_MS);
-      this.#wake();
+      this.wake();
       await transferred;
     }
     // The disk may have failed in the meantime.
@@ -459,21 +490,4 @@ export class Node {
       this.#snapshotReceiver.stop(),
     ]);
   }
-}
-
-function recoveredRaft({ raftOptions }: Pick<NodeParts, "raftOptions">, recovered: Recovered): Raft {
-  const { identity, hardState, log, snapshot } = recovered;
-  return new Raft(raftOptions, {
-    hardState,
-    log,
-    snapshot: snapshot?.info.position ?? ORIGIN,
-    configuration: snapshot?.configuration ?? identity.members,
-    configurationFrom: identity.membersFrom ?? 0,
-    commitIndex: recovered.committed?.index ?? 0,
-  });
-}
-
-function asPeerReply(reply: Reply): PeerReply {
-  assert(reply.kind !== "installSnapshotReply", "a reply of another kind");
-  return reply;
 }

@@ -2,10 +2,12 @@
  * The messages between the drivers of two servers: those of the core, with two differences. An InstallSnapshot travels
  * in chunks, and a server that does not lead sends ReadIndex to the leader for its readers.
  */
+import { assert } from "../../base/assert.ts";
 import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type {
   AppendEntries,
   AppendEntriesReply,
+  Reply,
   RequestVote,
   RequestVoteReply,
   TimeoutNow,
@@ -50,6 +52,8 @@ export interface ReadIndexReply {
    * could not confirm that it does.
    */
   readonly readIndex: LogIndex | null;
+  /** The term of that entry. 08cada9 leaves it out. */
+  readonly indexTerm?: Term;
 }
 
 /** Asks a member for the hash of its state after the entry at `index` (corruption-check.ts). From cluster version 2 on. */
@@ -92,3 +96,19 @@ export type PeerReply =
   | ReadIndexReply
   | HashStateReply
   | VersionsReply;
+
+export function asPeerReply(reply: Reply): PeerReply {
+  assert(reply.kind !== "installSnapshotReply", "a reply of another kind");
+  return reply;
+}
+
+export function asCoreReply(reply: PeerReply | Reply): Reply {
+  assert(
+    reply.kind !== "snapshotChunkReply" &&
+      reply.kind !== "readIndexReply" &&
+      reply.kind !== "hashStateReply" &&
+      reply.kind !== "versionsReply",
+    "a reply of another kind",
+  );
+  return reply;
+}

@@ -2,19 +2,17 @@ import { assert } from "../../base/assert.ts";
 import type { CommandResult } from "../kv/state-machine.ts";
 import type { ChangeRefusal } from "../raft/configuration.ts";
 import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
+import type { ProposeResult } from "../raft/raft.ts";
 
 /** The outcome of a write. In all cases but "done" and "unknown", nothing was written. */
 export type PutOutcome =
   /** Committed, and applied on this server: now, or when the same request was made before. */
-  | { readonly kind: "done"; readonly result: CommandResult }
-  | { readonly kind: "notLeader"; readonly leaderId: ServerId | null }
+  { readonly kind: "done"; readonly result: CommandResult } | ProposalRefusal | Unknown;
+
+export type ProposalRefusal =
+  | Exclude<ProposeResult, { readonly kind: "accepted" }>
   | { readonly kind: "overloaded" }
-  | { readonly kind: "diskFull" }
-  | { readonly kind: "diskStalled" }
-  | { readonly kind: "stopping" }
-  /** This server is transferring leadership to `to`. */
-  | { readonly kind: "transferring"; readonly to: ServerId }
-  | Unknown;
+  | { readonly kind: "stopping" };
 
 /** The outcome of a configuration change. In all cases but "done" and "unknown", nothing was changed. */
 export type ChangeOutcome =

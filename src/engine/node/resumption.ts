@@ -9,7 +9,9 @@
  */
 import { votersOf } from "../raft/configuration.ts";
 import type { LogIndex } from "../raft/entry.ts";
-import type { RaftStatus } from "../raft/raft.ts";
+import type { RaftOptions } from "../raft/options.ts";
+import { Raft, type RaftStatus } from "../raft/raft.ts";
+import { ORIGIN } from "../raft/snapshot-position.ts";
 import type { Recovered } from "../storage/store.ts";
 import type { Timer } from "./clock.ts";
 import type { LinearizableReads } from "./linearizable-reads.ts";
@@ -121,4 +123,17 @@ function hintOf({ commitIndex, durableIndex }: RaftStatus): LogIndex {
 function isOnlyVoter({ id, abstains, configuration, configurationIndex, commitIndex }: RaftStatus): boolean {
   const voters = votersOf(configuration);
   return !abstains && configurationIndex <= commitIndex && voters.length === 1 && voters[0] === id;
+}
+
+/** Returns the core in the state that the files have. */
+export function recoveredRaft(options: RaftOptions, recovered: Recovered): Raft {
+  const { identity, hardState, log, snapshot } = recovered;
+  return new Raft(options, {
+    hardState,
+    log,
+    snapshot: snapshot?.info.position ?? ORIGIN,
+    configuration: snapshot?.configuration ?? identity.members,
+    configurationFrom: identity.membersFrom ?? 0,
+    commitIndex: recovered.committed?.index ?? 0,
+  });
 }

@@ -111,6 +111,8 @@ export class Raft {
   readonly #state: RaftState;
   /** Committed entries up to here were returned in a batch, or are part of a snapshot that was. */
   #returnedIndex: LogIndex;
+  /** An entry that is committed, and not in this log yet. */
+  #announced: SnapshotPosition | null = null;
   readonly #disk = { isFull: false, isStalled: false };
 
   /** Starts a server with what it recovered from disk. Its state machine must hold the state of the snapshot. */
@@ -216,6 +218,14 @@ export class Raft {
     return transferLeadership(this.#state, to);
   }
 
+  /** Reports that an entry is committed, as a leader has said outside AppendEntries. It counts when this log has the entry. */
+  learnCommitted(position: SnapshotPosition): void {
+    const state = this.#state;
+    if (position.index <= state.commitIndex || state.role.kind === "leader") return;
+    if (state.log.termAt(position.index) === position.term) state.commitTo(position.index);
+    else if (position.index > (this.#announced?.index ?? 0)) this.#announced = position;
+  }
+
   /** Reports that all writes up to `sequence` are durable. */
   persisted(sequence: number): void {
     this.#state.durability.persisted(sequence);
@@ -271,6 +281,9 @@ export class Raft {
   takeBatch(): Batch {
     const state = this.#state;
     if (state.role.kind === "leader") lead(state, state.role);
+    const announced = this.#announced;
+    this.#announced = null;
+    if (announced !== null) this.learnCommitted(announced);
     state.endAbstention();
     const { requests, replies, reads, events, toInstall: install } = state;
     state.requests = [];

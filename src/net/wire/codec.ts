@@ -100,8 +100,9 @@ export function timeoutNowReplyFromWire({ term, success }: WireTimeoutNowReply):
   return { kind: "timeoutNowReply", term: counter("term", term), success };
 }
 
-export function readIndexReplyFromWire({ index, code }: WireReadIndexReply): ReadIndexReply {
-  return { kind: "readIndexReply", readIndex: code === "OK" ? counter("read index", index) : null };
+export function readIndexReplyFromWire({ index, indexTerm, code }: WireReadIndexReply): ReadIndexReply {
+  const readIndex = code === "OK" ? counter("read index", index) : null;
+  return { kind: "readIndexReply", readIndex, ...(indexTerm > 0 ? { indexTerm } : {}) };
 }
 
 /** Also checks the command, which nobody does afterwards. */

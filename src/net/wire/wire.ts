@@ -160,6 +160,29 @@ export interface WireHashStateReply {
   readonly isPast: boolean;
 }
 
+interface ForwardArgs extends Recipient {
+  readonly commands: readonly Buffer[];
+  readonly checkedIndex: number;
+}
+
+interface AskLeaderArgs extends Recipient {
+  readonly topic: string;
+  readonly checkedIndex: number;
+  readonly body: Buffer;
+  readonly timeoutMs: number;
+}
+
+export interface WireLeaderReply {
+  readonly accepted: number;
+  readonly refusal: string;
+  readonly rightsIndex: number;
+  readonly committedIndex: number;
+  readonly committedTerm: number;
+  readonly answer: Buffer;
+  readonly status: number;
+  readonly error: string;
+}
+
 export interface ReadIndexArgs {
   readonly clusterId: string;
   readonly supportedVersion?: number;
@@ -167,6 +190,7 @@ export interface ReadIndexArgs {
 
 export interface WireReadIndexReply {
   readonly index: number;
+  readonly indexTerm: number;
   readonly error: string;
   readonly code: WireCode;
   readonly leaderId?: number;
@@ -343,6 +367,8 @@ export interface KeyValueStoreRpcs {
   readonly ReadIndex: Rpc<ReadIndexArgs, WireReadIndexReply>;
   readonly TimeoutNow: Rpc<TimeoutNowArgs, WireTimeoutNowReply>;
   readonly HashState: Rpc<HashStateArgs, WireHashStateReply>;
+  readonly Forward: Rpc<ForwardArgs, WireLeaderReply>;
+  readonly AskLeader: Rpc<AskLeaderArgs, WireLeaderReply>;
   readonly Publish: Rpc<PublishArgs, Empty>;
   readonly CheckPeer: Rpc<Empty, PeerCheck>;
   readonly Bootstrap: Rpc<BootstrapArgs, GenericResponse>;

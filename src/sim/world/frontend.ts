@@ -1,6 +1,6 @@
 import type { Random } from "../../base/random.ts";
 import type { RoutedCall, WriteIds } from "../../engine/kv/command.ts";
-import { CallNumbers } from "../../engine/kv/sessions.ts";
+import { CallIds } from "../../routing/call-ids.ts";
 import type { SimCall } from "./client-call.ts";
 
 export interface NumberedCall {
@@ -13,7 +13,7 @@ export interface NumberedCall {
 
 interface FrontendProcess {
   readonly routerId: number;
-  readonly numbers: CallNumbers;
+  readonly ids: CallIds;
 }
 
 /** A frontend that several clients share. It gives a number to each of their calls, and is restarted now and then. */
@@ -36,9 +36,9 @@ export class SimFrontend {
   /** Returns the number of a new call. Calls from before a restart keep theirs. */
   number(): NumberedCall {
     if (this.#random.chance(this.#restart)) this.#process = this.#start();
-    const { routerId, numbers } = this.#process;
-    const { number: routerCall, pending } = numbers.next();
-    const finished = (): void => numbers.finished(routerCall);
+    const { routerId, ids } = this.#process;
+    const { routerCall, pending } = ids.next();
+    const finished = (): void => ids.finished({ routerId, routerCall, pending });
     return {
       routed: { routerId, routerCall, pending },
       finished,
@@ -55,6 +55,7 @@ export class SimFrontend {
   }
 
   #start(): FrontendProcess {
-    return { routerId: this.#nextRouterId(), numbers: new CallNumbers() };
+    const routerId = this.#nextRouterId();
+    return { routerId, ids: new CallIds(routerId) };
   }
 }

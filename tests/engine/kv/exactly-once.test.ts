@@ -2,8 +2,9 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { RoutedCall } from "../../../src/engine/kv/command.ts";
-import { CallNumbers, Sessions, type Admission } from "../../../src/engine/kv/sessions.ts";
+import { Sessions, type Admission } from "../../../src/engine/kv/sessions.ts";
 import { admit } from "./machines.ts";
+import { CallIds } from "../../../src/routing/call-ids.ts";
 
 const ROUTERS = [0, 1, 2, 3];
 
@@ -22,18 +23,18 @@ interface Delivery {
 }
 
 class Frontend {
-  readonly numbers = new CallNumbers();
+  readonly numbers = new CallIds(1);
   readonly unanswered: RoutedCall[] = [];
 
   act({ act, router, pick }: Step): RoutedCall | null {
     if (act === "call") {
-      const { number, pending } = this.numbers.next();
+      const { routerCall: number, pending } = this.numbers.next();
       this.unanswered.push({ routerId: router, routerCall: number, pending });
     }
     const at = pick % Math.max(1, this.unanswered.length);
     if (act === "send") return this.unanswered[at] ?? null;
     if (act === "answer") {
-      for (const { routerCall } of this.unanswered.splice(at, 1)) this.numbers.finished(routerCall);
+      for (const call of this.unanswered.splice(at, 1)) this.numbers.finished({ ...call, routerId: 1 });
     }
     return null;
   }

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { SESSION_CAPACITY } from "../../../src/engine/kv/log-rules.ts";
-import { CallNumbers, Sessions, type Admission } from "../../../src/engine/kv/sessions.ts";
+import { Sessions, type Admission } from "../../../src/engine/kv/sessions.ts";
 import { routedCall } from "./command-arbitrary.ts";
 import { admit } from "./machines.ts";
 
@@ -115,21 +115,6 @@ describe("a session", () => {
     expect(refused).toEqual(["expired", "expired", "repeated"]);
     expect(sessions.digests()).toEqual(before);
   });
-});
-
-test("C1: a call is pending until it and all calls before it are answered", () => {
-  const numbers = new CallNumbers();
-  expect([numbers.next(), numbers.next(), numbers.next()]).toEqual([
-    { number: 1, pending: 1 },
-    { number: 2, pending: 1 },
-    { number: 3, pending: 1 },
-  ]);
-  numbers.finished(2);
-  expect(numbers.next()).toEqual({ number: 4, pending: 1 });
-  numbers.finished(1);
-  expect(numbers.next()).toEqual({ number: 5, pending: 3 });
-  for (const number of [5, 4, 3]) numbers.finished(number);
-  expect(numbers.next()).toEqual({ number: 6, pending: 6 });
 });
 
 test("C3: a call can be dropped after its session", () => {

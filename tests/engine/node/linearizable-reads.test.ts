@@ -21,6 +21,7 @@ class Server extends FakeContext {
     clock: this.clock,
     raft: {
       status: () => this.status,
+      learnCommitted: () => {},
       read: (id) => {
         if (this.status.leaderId !== 1) return { kind: "notLeader", leaderId: this.status.leaderId };
         this.accepted.push(id);

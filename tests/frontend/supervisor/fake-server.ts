@@ -130,6 +130,8 @@ async function serve(): Promise<void> {
     TransferLeadership: async () => ({ success: true, leaderId: 0 }),
     ReadIndex: unused,
     HashState: unused,
+    Forward: unused,
+    AskLeader: unused,
     TimeoutNow: unused,
     WhoAmI: unused,
     Publish: unused,

@@ -1,0 +1,43 @@
+/** The ids with which members and frontends send a write again, so that it takes effect once (C1, kv/sessions.ts). */
+import type { RoutedCall } from "../engine/kv/command.ts";
+import { parseRoutedCall } from "../engine/kv/write-ids.ts";
+
+/** Metadata of a call that has ids already. */
+export const ROUTED_CALL = "raftkv-call";
+
+/** Numbers the writes of one process. */
+export class CallIds {
+  readonly #routerId: number;
+  #newest = 0;
+  #pending = 1;
+  readonly #unanswered = new Set<number>();
+
+  /** `routerId` is unique among all processes, past ones included, and never 0. */
+  constructor(routerId: number) {
+    this.#routerId = routerId;
+  }
+
+  next(): RoutedCall {
+    this.#newest += 1;
+    this.#unanswered.add(this.#newest);
+    return { routerId: this.#routerId, routerCall: this.#newest, pending: this.#pending };
+  }
+
+  /** Records that the call will not be sent again. Ignores calls of other processes. */
+  finished({ routerId, routerCall }: RoutedCall): void {
+    if (routerId !== this.#routerId) return;
+    this.#unanswered.delete(routerCall);
+    while (this.#pending <= this.#newest && !this.#unanswered.has(this.#pending)) this.#pending += 1;
+  }
+}
+
+/** Returns the value of ROUTED_CALL. */
+export function formatCallIds({ routerId, routerCall, pending }: RoutedCall): string {
+  return `${routerId}/${routerCall}/${pending}`;
+}
+
+/** Reads the value of ROUTED_CALL. Throws RaftKvError "invalidArgument". */
+export function parseCallIds(value: string): RoutedCall | null {
+  const [routerId = 0, routerCall = 0, routerPending = 0] = value.split("/").map(Number);
+  return parseRoutedCall({ routerId, routerCall, routerPending });
+}

@@ -1,0 +1,112 @@
+/** The messages of leader-link.ts as the calls Forward and AskLeader of raft.proto: both ends. */
+import { randomBytes } from "node:crypto";
+import { RaftKvError } from "../base/errors.ts";
+import type { ServerId } from "../engine/raft/entry.ts";
+import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
+import type { Credentials } from "../net/credentials.ts";
+import type { Traffic } from "../net/grpc/http2/stream.ts";
+import { GrpcError, STATUS } from "../net/grpc/status.ts";
+import { RpcClient } from "../net/rpc-client.ts";
+import type { WireLeaderReply } from "../net/wire/wire.ts";
+import type {
+  Forward,
+  ForwardReply,
+  LeaderLink,
+  LeaderRefusal,
+  Question,
+  QuestionReply,
+  Silence,
+} from "./leader-link.ts";
+
+/** After this, the commands are sent again. A busy leader must not get them twice, and a new one gets them at once anyway. */
+const FORWARD_TIMEOUT_MS = 5000;
+
+const REFUSALS: readonly LeaderRefusal[] = ["notLeader", "behind", "overloaded", "diskFull", "diskStalled"];
+
+type Client = RpcClient<"KeyValueStore">;
+
+/** Returns the id of this process for CallIds. */
+export function newRouterId(): number {
+  return 1 + randomBytes(6).readUIntBE(0, 6);
+}
+
+export class GrpcLink implements LeaderLink {
+  readonly #clusterId: string;
+  readonly #addressOf: (id: ServerId) => string | null;
+  readonly #connect: (address: string) => Client;
+  /** Of the server that was last taken for the leader. */
+  #client: Client | null = null;
+
+  /** `addressOf` returns "host:port"; null for a server that is no member. */
+  constructor(
+    clusterId: string,
+    addressOf: (id: ServerId) => string | null,
+    credentials: Credentials,
+    traffic?: Traffic,
+  ) {
+    this.#clusterId = clusterId;
+    this.#addressOf = addressOf;
+    this.#connect = (address) => new RpcClient("KeyValueStore", address, credentials, traffic);
+  }
+
+  forward(to: ServerId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {
+    const client = this.#clientOf(to);
+    if (client === null) return void Promise.resolve("unseen" as const).then(settle);
+    client.send("Forward", { ...request, clusterId: this.#clusterId, to }, FORWARD_TIMEOUT_MS, (reply) => {
+      settle(reply instanceof RaftKvError ? this.#silenceOf(client, reply) : fromWire(reply));
+    });
+  }
+
+  ask(to: ServerId, request: Question, settle: (reply: QuestionReply | Silence) => void): void {
+    const client = this.#clientOf(to);
+    if (client === null) return void Promise.resolve("unseen" as const).then(settle);
+    client.send("AskLeader", { ...request, clusterId: this.#clusterId, to }, request.timeoutMs, (reply) => {
+      settle(reply instanceof RaftKvError ? this.#silenceOf(client, reply) : fromWire(reply));
+    });
+  }
+
+  /** Calls in flight still end. */
+  close(): void {
+    this.#client?.close();
+    this.#client = null;
+  }
+
+  #clientOf(id: ServerId): Client | null {
+    const address = this.#addressOf(id);
+    if (address !== this.#client?.address) this.close();
+    if (address !== null) this.#client ??= this.#connect(address);
+    return this.#client;
+  }
+
+  #silenceOf(client: Client, { code, cause }: RaftKvError): Silence {
+    if (cause instanceof GrpcError && cause.status === STATUS.unimplemented) return "oldLeader";
+    // A connection keeps its first proof of the secret, which may be from before the leader's start.
+    if (code === "permissionDenied" && client === this.#client) this.close();
+    return ["unavailable", "permissionDenied", "failedPrecondition"].includes(code) ? "unseen" : "lost";
+  }
+}
+
+export function leaderReplyToWire(reply: ForwardReply | QuestionReply): Partial<WireLeaderReply> {
+  const { refusal, rightsIndex, committed } = reply;
+  const common = {
+    refusal: refusal ?? "",
+    rightsIndex,
+    committedIndex: committed?.index ?? 0,
+    committedTerm: committed?.term ?? 0,
+  };
+  if ("accepted" in reply) return { ...common, accepted: reply.accepted };
+  const { answer } = reply;
+  return answer instanceof GrpcError
+    ? { ...common, status: answer.status, error: answer.message }
+    : { ...common, answer };
+}
+
+function fromWire(reply: WireLeaderReply): ForwardReply & QuestionReply {
+  const { accepted, rightsIndex, committedIndex: index, committedTerm: term, status, error } = reply;
+  const committed: SnapshotPosition | null = index === 0 ? null : { index, term };
+  // A later release may know more reasons.
+  const refusal =
+    reply.refusal === "" ? null : (REFUSALS.find((each) => each === reply.refusal) ?? "overloaded");
+  const answer = status === STATUS.ok ? reply.answer : new GrpcError(status, error);
+  return { accepted, refusal, rightsIndex, committed, answer };
+}

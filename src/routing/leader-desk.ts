@@ -1,0 +1,130 @@
+/** The leader's side of routing. It serves the other members, and this one, in the same way. */
+import { checkCommand } from "../engine/kv/command-codec.ts";
+import { pause, type Clock } from "../engine/node/clock.ts";
+import type { Node } from "../engine/node/node.ts";
+import type { ProposalRefusal } from "../engine/node/pending-proposals.ts";
+import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
+import { GrpcError, STATUS } from "../net/grpc/status.ts";
+import type { Forward, ForwardReply, LeaderRefusal, Question, QuestionReply } from "./leader-link.ts";
+
+/** Runs at a leader that has just confirmed its leadership. May reject with GrpcError. */
+export type Answerer = (body: Buffer, timeoutMs: number) => Promise<Buffer> | Buffer;
+
+/** A command whose kind is known. */
+export interface Proposal {
+  readonly bytes: Buffer;
+  readonly changesRights: boolean;
+}
+
+/**
+ * How long questions wait for others, so that one round of heartbeats confirms the leadership for all. A client that renews
+ * one lease after the other would wait in vain.
+ */
+const SHARED_CONFIRMATION_MS = 25;
+const SINGLE_CONFIRMATION_MS = 5;
+
+const NO_ANSWER = Buffer.alloc(0);
+
+const REFUSALS: Readonly<Record<ProposalRefusal["kind"], LeaderRefusal>> = {
+  notLeader: "notLeader",
+  transferring: "notLeader",
+  stopping: "notLeader",
+  overloaded: "overloaded",
+  diskFull: "diskFull",
+  diskStalled: "diskStalled",
+};
+
+export class LeaderDesk {
+  readonly #node: Node;
+  readonly #clock: Clock;
+  readonly #answerers = new Map<string, Answerer>();
+  /** How many questions wait for `#confirmation`, which has not begun yet. */
+  #unconfirmed = 0;
+  #confirmation: Promise<boolean> | null = null;
+  #nextConfirmationMs = 0;
+
+  constructor(node: Node, clock: Clock) {
+    this.#node = node;
+    this.#clock = clock;
+  }
+
+  serve(topic: string, answerer: Answerer): void {
+    this.#answerers.set(topic, answerer);
+  }
+
+  /** Handles the message of another member. Throws RaftKvError "invalidArgument" for a command that would stop every server. */
+  forwarded({ commands, checkedIndex }: Forward, reply: (reply: ForwardReply) => void): void {
+    // A command is copied: in the log, it would keep the whole buffer of the socket.
+    const proposals = commands.map((bytes) => ({
+      bytes: Buffer.from(bytes),
+      changesRights: checkCommand(bytes) === "auth",
+    }));
+    this.propose(proposals, checkedIndex, reply);
+  }
+
+  /** Appends commands until one is refused. Calls `reply` once: at once if none was appended. */
+  propose(proposals: readonly Proposal[], checkedIndex: number, reply: (reply: ForwardReply) => void): void {
+    const node = this.#node;
+    let refusal = this.#refusalOf(checkedIndex);
+    let [accepted, settled] = [0, 0];
+    let last: SnapshotPosition | null = null;
+    let isCommitted = true;
+    const finish = (): void =>
+      reply({ accepted, refusal, rightsIndex: node.rightsIndex, committed: isCommitted ? last : null });
+    const settle = ({ kind }: { readonly kind: "done" | "unknown" }): void => {
+      isCommitted &&= kind === "done";
+      settled += 1;
+      if (settled === accepted) finish();
+    };
+    for (const { bytes, changesRights } of refusal === null ? proposals : []) {
+      const outcome = node.propose(bytes, changesRights, settle);
+      if (outcome.kind !== "accepted") {
+        refusal = REFUSALS[outcome.kind];
+        break;
+      }
+      accepted += 1;
+      last = outcome;
+    }
+    if (accepted === 0) finish();
+  }
+
+  async answer({ topic, body, checkedIndex, timeoutMs }: Question): Promise<QuestionReply> {
+    const node = this.#node;
+    const leads = node.status().role === "leader" && (await this.#confirmLeadership());
+    const refusal = leads ? this.#refusalOf(checkedIndex) : "notLeader";
+    const answer = refusal === null ? await this.#run(topic, body, timeoutMs) : NO_ANSWER;
+    const index = node.appliedIndex;
+    const term = node.termAt(index);
+    const committed = term === null ? null : { index, term };
+    return { refusal, answer, rightsIndex: node.rightsIndex, committed };
+  }
+
+  async #run(topic: string, body: Buffer, timeoutMs: number): Promise<Buffer | GrpcError> {
+    const answerer = this.#answerers.get(topic);
+    if (answerer === undefined)
+      return new GrpcError(STATUS.unimplemented, `the leader does not serve ${topic}`);
+    try {
+      return await answerer(body, timeoutMs);
+    } catch (error) {
+      if (error instanceof GrpcError) return error;
+      throw error;
+    }
+  }
+
+  #refusalOf(checkedIndex: number): LeaderRefusal | null {
+    if (this.#node.status().role !== "leader") return "notLeader";
+    return checkedIndex < this.#node.rightsIndex ? "behind" : null;
+  }
+
+  #confirmLeadership(): Promise<boolean> {
+    this.#unconfirmed += 1;
+    this.#confirmation ??= pause(this.#clock, this.#nextConfirmationMs - this.#clock.nowMs()).then(() => {
+      const pauseMs = this.#unconfirmed > 1 ? SHARED_CONFIRMATION_MS : SINGLE_CONFIRMATION_MS;
+      this.#nextConfirmationMs = this.#clock.nowMs() + pauseMs;
+      this.#unconfirmed = 0;
+      this.#confirmation = null;
+      return this.#node.confirmLeadership();
+    });
+    return this.#confirmation;
+  }
+}

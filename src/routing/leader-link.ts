@@ -1,0 +1,67 @@
+/** The messages from a member to the leader. The simulator has a link of its own. */
+import type { LogIndex, ServerId } from "../engine/raft/entry.ts";
+import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
+import type { GrpcError } from "../net/grpc/status.ts";
+
+interface Checked {
+  /** The sender has checked its callers' rights after it had applied this entry. */
+  readonly checkedIndex: LogIndex;
+}
+
+/** Asks the leader to append commands to its log. */
+export interface Forward extends Checked {
+  /** At least one, each with the ids of a routed call. */
+  readonly commands: readonly Buffer[];
+}
+
+/** Why a leader has done nothing. */
+export type LeaderRefusal =
+  | "notLeader"
+  /** The rights may have changed after `checkedIndex`. */
+  | "behind"
+  | "overloaded"
+  | "diskFull"
+  | "diskStalled";
+
+interface Refusable {
+  readonly refusal: LeaderRefusal | null;
+  /** The least `checkedIndex` that the leader accepts. */
+  readonly rightsIndex: LogIndex;
+  /** An entry that is committed. */
+  readonly committed: SnapshotPosition | null;
+}
+
+/** Sent when the accepted commands are applied at the leader, or when it gives up on them. Then `committed` is null. */
+export interface ForwardReply extends Refusable {
+  /** So many of the first commands were appended. `refusal` is about the others. */
+  readonly accepted: number;
+}
+
+/** Asks for what only the leader knows or does outside the log, such as the renewal of a lease. */
+export interface Question extends Checked {
+  /** Selects the answerer: see `LeaderDesk.serve`. */
+  readonly topic: string;
+  readonly body: Buffer;
+  readonly timeoutMs: number;
+}
+
+export interface QuestionReply extends Refusable {
+  /** Without meaning after a refusal. */
+  readonly answer: Buffer | GrpcError;
+}
+
+/** Why a message has no reply. */
+export type Silence =
+  /** The message has certainly not arrived. */
+  | "unseen"
+  /** The message may have arrived. */
+  | "lost"
+  /** The receiver runs 08cada9, which does not know these messages. */
+  | "oldLeader";
+
+/** Each method calls `settle` once, later. */
+export interface LeaderLink {
+  forward(to: ServerId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void;
+  ask(to: ServerId, request: Question, settle: (reply: QuestionReply | Silence) => void): void;
+  close(): void;
+}

@@ -1,0 +1,105 @@
+import type { RoutedCall } from "../engine/kv/command.ts";
+import type { CommandResult } from "../engine/kv/state-machine.ts";
+import type { ServerId } from "../engine/raft/entry.ts";
+import type { GrpcError } from "../net/grpc/status.ts";
+import type { Proposal } from "./leader-desk.ts";
+import type { LeaderRefusal } from "./leader-link.ts";
+
+/** In all cases but "done" and "unknown", nothing was written, and nothing will be. */
+export type WriteOutcome =
+  /** Applied on this member. */
+  | { readonly kind: "done"; readonly result: CommandResult }
+  /** An attempt may have taken effect, or still may (C2). */
+  | { readonly kind: "unknown" }
+  /** `isAllowed` has returned false. */
+  | { readonly kind: "denied" }
+  /** No leader has accepted the write in time. `refusal`: the last one; null: there was no leader to ask. */
+  | { readonly kind: "timedOut"; readonly refusal: LeaderRefusal | null }
+  | { readonly kind: "refusedByOldLeader"; readonly error: GrpcError }
+  | { readonly kind: "overloaded" }
+  | { readonly kind: "diskFull" }
+  | { readonly kind: "stopping" };
+
+/** What has become of a write that was passed to a leader of 08cada9. An error is a refusal of this attempt. */
+export type PassOutcome = "committed" | "unseen" | "lost" | GrpcError;
+
+/** What routing needs to know of the caller of a write. */
+export interface Writer {
+  readonly deadlineMs: number;
+  /** Returns whether the caller has the rights, by the state that this member has applied. Asked before each attempt. */
+  isAllowed(): boolean;
+  /** Sends the client's own request to a leader of 08cada9. */
+  readonly passOn?: ((leaderId: ServerId, ids: RoutedCall) => Promise<PassOutcome>) | undefined;
+}
+
+export interface PendingWrite extends Proposal {
+  readonly ids: RoutedCall;
+  readonly writer: Writer;
+  readonly settle: (outcome: WriteOutcome) => void;
+  /** How many attempts were sent and not refused. */
+  doubts: number;
+  refusal: LeaderRefusal | null;
+  isOver: boolean;
+  /** An earlier write with the same ids: a frontend has sent its call to this member twice. */
+  twin: PendingWrite | null;
+}
+
+/** The writes whose callers wait at this member, by their ids. */
+export class PendingWrites {
+  readonly #byRouter = new Map<number, Map<number, PendingWrite>>();
+  #count = 0;
+  #bytes = 0;
+
+  get count(): number {
+    return this.#count;
+  }
+
+  get bytes(): number {
+    return this.#bytes;
+  }
+
+  add(write: PendingWrite): void {
+    const { routerId, routerCall } = write.ids;
+    let calls = this.#byRouter.get(routerId);
+    if (calls === undefined) this.#byRouter.set(routerId, (calls = new Map()));
+    write.twin = calls.get(routerCall) ?? null;
+    calls.set(routerCall, write);
+    this.#count += 1;
+    this.#bytes += write.bytes.length;
+  }
+
+  /** Answers the callers of a command that this member has applied. */
+  applied({ routerId, routerCall }: RoutedCall, result: CommandResult): void {
+    let write = this.#byRouter.get(routerId)?.get(routerCall) ?? null;
+    for (; write !== null; write = write.twin) this.#finish(write, { kind: "done", result });
+  }
+
+  /** Ends a write that was not applied here. After a doubt, no refusal is reported as one (C8). */
+  giveUp(write: PendingWrite, outcome: WriteOutcome): void {
+    this.#finish(write, write.doubts > 0 ? { kind: "unknown" } : outcome);
+  }
+
+  *all(): Generator<PendingWrite, void, undefined> {
+    for (const calls of this.#byRouter.values()) {
+      for (const newest of calls.values()) {
+        for (let write: PendingWrite | null = newest; write !== null; write = write.twin) {
+          if (!write.isOver) yield write;
+        }
+      }
+    }
+  }
+
+  #finish(write: PendingWrite, outcome: WriteOutcome): void {
+    if (write.isOver) return;
+    write.isOver = true;
+    this.#count -= 1;
+    this.#bytes -= write.bytes.length;
+    const { routerId, routerCall } = write.ids;
+    const calls = this.#byRouter.get(routerId);
+    let waiting = calls?.get(routerCall) ?? null;
+    while (waiting?.isOver === true) waiting = waiting.twin;
+    if (waiting === null) calls?.delete(routerCall);
+    if (calls?.size === 0) this.#byRouter.delete(routerId);
+    write.settle(outcome);
+  }
+}

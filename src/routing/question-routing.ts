@@ -1,0 +1,92 @@
+/** Gets a question to the leader, and to the next one if the term changes before the answer. */
+import { pause } from "../engine/node/clock.ts";
+import type { ServerId, Term } from "../engine/raft/entry.ts";
+import type { GrpcError } from "../net/grpc/status.ts";
+import type { LeaderDesk } from "./leader-desk.ts";
+import type { Question, QuestionReply, Silence } from "./leader-link.ts";
+import { RETRY_MS, type RoutingParts } from "./write-routing.ts";
+
+/** How long a change waits to be applied here. A member that has been removed never applies its removal. */
+const MAX_APPLY_MS = 250;
+
+export interface Asker {
+  readonly deadlineMs: number;
+  /** A change is not repeated after a doubt: the second attempt could be refused because the first has taken effect (C8). */
+  readonly isChange: boolean;
+  /** See Writer. */
+  isAllowed(): boolean;
+  /** Sends the client's own request to a leader of 08cada9. */
+  passOn(leaderId: ServerId): Promise<Buffer | GrpcError | "unseen" | "lost">;
+}
+
+/** A GrpcError is the leader's. "timedOut": a change may have taken effect. */
+export type QuestionOutcome = Buffer | GrpcError | "denied" | "timedOut";
+
+export class QuestionRouting {
+  readonly #parts: RoutingParts;
+  readonly #desk: LeaderDesk;
+  /** Ends the attempts that wait for the leader of `#term`. */
+  readonly #attempts = new Set<(reply: Silence) => void>();
+  #term: Term = 0;
+
+  constructor(parts: RoutingParts, desk: LeaderDesk) {
+    this.#parts = parts;
+    this.#desk = desk;
+    parts.node.observe({
+      afterTurn: () => {
+        if (this.#attempts.size > 0) this.#noteTerm();
+      },
+    });
+  }
+
+  async ask(topic: string, body: Buffer, asker: Asker): Promise<QuestionOutcome> {
+    const { node, clock } = this.#parts;
+    for (; clock.nowMs() < asker.deadlineMs; await pause(clock, RETRY_MS)) {
+      const { id, leaderId } = node.status();
+      if (leaderId === null) continue;
+      if (!asker.isAllowed()) return "denied";
+      const timeoutMs = Math.ceil(asker.deadlineMs - clock.nowMs());
+      const question = { topic, body, checkedIndex: node.appliedIndex, timeoutMs };
+      const reply = await (leaderId === id
+        ? this.#desk.answer(question)
+        : this.#send(leaderId, question, asker));
+      const outcome = reply === "oldLeader" ? await asker.passOn(leaderId) : await this.#read(reply, asker);
+      if (typeof outcome !== "string") return outcome;
+      if (outcome === "lost" && asker.isChange) break;
+    }
+    return "timedOut";
+  }
+
+  #send(leaderId: ServerId, question: Question, { isChange }: Asker): Promise<QuestionReply | Silence> {
+    this.#noteTerm();
+    return new Promise((resolve) => {
+      const settle = (reply: QuestionReply | Silence): void => {
+        this.#attempts.delete(settle);
+        resolve(reply);
+      };
+      // A change may itself end the term, and only its leader knows the outcome.
+      if (!isChange) this.#attempts.add(settle);
+      this.#parts.link.ask(leaderId, question, settle);
+    });
+  }
+
+  async #read(
+    reply: QuestionReply | "unseen" | "lost",
+    { isChange }: Asker,
+  ): Promise<Buffer | GrpcError | "unseen" | "lost"> {
+    if (typeof reply === "string") return reply;
+    const { node, clock } = this.#parts;
+    const { committed, refusal, answer } = reply;
+    if (committed !== null && committed.index > node.appliedIndex) node.learnCommitted(committed);
+    if (refusal !== null) return "unseen";
+    const untilMs = clock.nowMs() + (isChange ? MAX_APPLY_MS : 0);
+    while (node.appliedIndex < (committed?.index ?? 0) && clock.nowMs() < untilMs) await pause(clock, 1);
+    return answer;
+  }
+
+  #noteTerm(): void {
+    const { currentTerm } = this.#parts.node.status();
+    if (currentTerm !== this.#term) for (const end of this.#attempts) end("lost");
+    this.#term = currentTerm;
+  }
+}

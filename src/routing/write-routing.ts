@@ -1,0 +1,261 @@
+/**
+ * Gets the writes that this member has taken into the log, each once.
+ *
+ *   1. A write gets ids, unless a frontend has given it some, and waits for the next turn of the node.
+ *   2. The rights of its caller are checked, and all waiting writes go to the leader in one message. The leader refuses them if
+ *      the rights may have changed since the entry that this member had applied. Then step 2 is repeated after that change.
+ *   3. The leader replies when it has applied them. So this member learns the commit index without waiting for a heartbeat.
+ *   4. This member applies the entry, finds the write by its ids, and answers its caller.
+ *
+ * A write is sent again when its message is lost or refused, when the term changes, and when a snapshot has replaced its entry.
+ * The state machine recognises the repetition (C1). A leader takes the same steps, without messages.
+ */
+import { withResultLimit } from "../engine/kv/admission.ts";
+import { encodeCommand } from "../engine/kv/command-codec.ts";
+import type { Command } from "../engine/kv/command.ts";
+import type { Clock, Timer } from "../engine/node/clock.ts";
+import type { NodeLimits } from "../engine/node/node-parts.ts";
+import type { Node } from "../engine/node/node.ts";
+import type { LogIndex, ServerId, Term } from "../engine/raft/entry.ts";
+import { CallIds } from "./call-ids.ts";
+import type { LeaderDesk } from "./leader-desk.ts";
+import type { ForwardReply, LeaderLink, Silence } from "./leader-link.ts";
+import {
+  PendingWrites,
+  type PassOutcome,
+  type PendingWrite,
+  type WriteOutcome,
+  type Writer,
+} from "./pending-writes.ts";
+
+/** The pause after a refusal, and the precision of deadlines. */
+export const RETRY_MS = 20;
+
+const MAX_BATCH_WRITES = 1024;
+const MAX_BATCH_BYTES = 1024 * 1024;
+/** Messages to the leader without a reply. Further writes wait, and so make the next batch larger. */
+const MAX_IN_FLIGHT = 4;
+/** Writes may wait here for room in the leader's queue: so many times what that holds. */
+const WAITING_BYTES_FACTOR = 8;
+
+export interface RoutingParts {
+  readonly node: Node;
+  readonly clock: Clock;
+  readonly link: LeaderLink;
+  /** See CallIds. */
+  readonly routerId: number;
+  readonly limits: Pick<NodeLimits, "maxPendingProposals" | "maxPendingBytes">;
+}
+
+type Batch = readonly PendingWrite[];
+
+export class WriteRouting {
+  readonly #parts: RoutingParts;
+  readonly #desk: LeaderDesk;
+  readonly #ids: CallIds;
+  readonly #writes = new PendingWrites();
+  /** Writes to be sent, oldest first. */
+  #queue: PendingWrite[] = [];
+  /** Batches that the leader of `#term` has not replied to. */
+  readonly #inFlight = new Set<Batch>();
+  /** Batches that are committed, and not applied here yet. */
+  #committed: (readonly [index: LogIndex, batch: Batch])[] = [];
+  #term: Term = 0;
+  #isLeaderOld = false;
+  /** Nothing is sent before this entry is applied. */
+  #rightsIndex: LogIndex = 0;
+  #isPaused = false;
+  #isStopped = false;
+  #timer: Timer | null = null;
+
+  constructor(parts: RoutingParts, desk: LeaderDesk) {
+    this.#parts = parts;
+    this.#desk = desk;
+    this.#ids = new CallIds(parts.routerId);
+    parts.node.observe({
+      beforeTurn: () => this.#send(),
+      applied: (ids, result) => this.#writes.applied(ids, result),
+      afterTurn: () => this.#afterTurn(),
+      halted: () => this.#stop(),
+    });
+  }
+
+  /** Resolves when the command is applied on this member, or by the writer's deadline. */
+  write(command: Command, writer: Writer): Promise<WriteOutcome> {
+    const { node, limits } = this.#parts;
+    if (this.#isStopped) return Promise.resolve({ kind: "stopping" });
+    const { count, bytes: waitingBytes } = this.#writes;
+    if (count >= limits.maxPendingProposals || waitingBytes > WAITING_BYTES_FACTOR * limits.maxPendingBytes) {
+      return Promise.resolve({ kind: "overloaded" });
+    }
+    const ids = command.routed ?? this.#ids.next();
+    const bytes = encodeCommand(withResultLimit(command, node.clusterVersion), ids);
+    const changesRights = command.kind === "auth";
+    return new Promise((resolve) => {
+      const settle = (outcome: WriteOutcome): void => {
+        this.#ids.finished(ids);
+        resolve(outcome);
+      };
+      const write = {
+        bytes,
+        changesRights,
+        ids,
+        writer,
+        settle,
+        doubts: 0,
+        refusal: null,
+        isOver: false,
+        twin: null,
+      };
+      this.#writes.add(write);
+      this.#queue.push(write);
+      this.#setTimer();
+      node.wake();
+    });
+  }
+
+  #send(): void {
+    if (this.#writes.count === 0) return;
+    const { node, link } = this.#parts;
+    const { id, currentTerm, leaderId, diskFull } = node.status();
+    if (currentTerm !== this.#term) this.#enterTerm(currentTerm);
+    // This member could not store the entry, and so not answer.
+    if (diskFull) for (const write of this.#queue.splice(0)) this.#writes.giveUp(write, { kind: "diskFull" });
+    if (leaderId === null) return;
+    while (this.#queue.length > 0 && !this.#isPaused && node.appliedIndex >= this.#rightsIndex) {
+      if (leaderId !== id && !this.#isLeaderOld && this.#inFlight.size >= MAX_IN_FLIGHT) return;
+      const batch = this.#takeBatch();
+      if (batch.length === 0) continue;
+      if (this.#isLeaderOld) {
+        for (const write of batch) this.#passOn(write, leaderId);
+        continue;
+      }
+      this.#inFlight.add(batch);
+      const settle = (reply: ForwardReply | Silence): void => this.#replied(batch, reply);
+      const checkedIndex = node.appliedIndex;
+      if (leaderId === id) this.#desk.propose(batch, checkedIndex, settle);
+      else link.forward(leaderId, { commands: batch.map(({ bytes }) => bytes), checkedIndex }, settle);
+    }
+  }
+
+  /** The former leader may be frozen, so nothing waits for its replies. */
+  #enterTerm(term: Term): void {
+    this.#term = term;
+    this.#isLeaderOld = false;
+    this.#isPaused = false;
+    this.#rightsIndex = 0;
+    this.#requeue([...this.#inFlight].flat());
+    this.#inFlight.clear();
+  }
+
+  #takeBatch(): Batch {
+    const nowMs = this.#parts.clock.nowMs();
+    const batch: PendingWrite[] = [];
+    let [taken, bytes] = [0, 0];
+    for (const write of this.#queue) {
+      if (batch.length === MAX_BATCH_WRITES || bytes >= MAX_BATCH_BYTES) break;
+      taken += 1;
+      if (write.isOver || this.#endsIfLate(write, nowMs)) continue;
+      if (write.writer.isAllowed()) {
+        write.doubts += 1;
+        bytes += write.bytes.length;
+        batch.push(write);
+      } else {
+        this.#writes.giveUp(write, { kind: "denied" });
+      }
+    }
+    this.#queue = this.#queue.slice(taken);
+    return batch;
+  }
+
+  #replied(batch: Batch, reply: ForwardReply | Silence): void {
+    const accepted = typeof reply === "string" ? Number(reply === "lost") * batch.length : reply.accepted;
+    const refused = batch.slice(accepted);
+    for (const write of refused) write.doubts -= 1;
+    if (!this.#inFlight.delete(batch)) return;
+    const { node } = this.#parts;
+    if (typeof reply === "string") {
+      if (reply === "oldLeader") this.#isLeaderOld = true;
+      else this.#isPaused = true;
+      this.#requeue(batch);
+    } else {
+      const { refusal, committed } = reply;
+      for (const write of refused) write.refusal = refusal;
+      if (refusal === "behind") this.#rightsIndex = reply.rightsIndex;
+      else if (refusal !== null) this.#isPaused = true;
+      if (refusal === "diskFull") for (const write of refused) this.#writes.giveUp(write, { kind: refusal });
+      this.#requeue(committed === null ? batch : refused);
+      if (committed !== null && batch.some((write, at) => at < accepted && !write.isOver)) {
+        this.#committed.push([committed.index, batch.slice(0, accepted)]);
+        node.learnCommitted(committed);
+      }
+    }
+    if (this.#queue.length > 0) node.wake();
+  }
+
+  #passOn(write: PendingWrite, leaderId: ServerId): void {
+    const batch = [write];
+    this.#inFlight.add(batch);
+    const passed = write.writer.passOn?.(leaderId, write.ids) ?? Promise.resolve<PassOutcome>("unseen");
+    void passed.then((outcome) => {
+      // A committed write stays in flight until this member has applied it: see `#tick`.
+      if (outcome === "committed") return;
+      if (typeof outcome === "string") return this.#replied(batch, outcome);
+      this.#replied(batch, "unseen");
+      // After a doubt, this member's own apply may still have the answer.
+      if (write.doubts === 0) this.#writes.giveUp(write, { kind: "refusedByOldLeader", error: outcome });
+      return;
+    });
+  }
+
+  #afterTurn(): void {
+    const { node } = this.#parts;
+    const { appliedIndex } = node;
+    if (this.#committed.some(([index]) => index <= appliedIndex)) {
+      // A write that still waits was skipped by a snapshot. Its repetition gets the remembered answer.
+      for (const [index, batch] of this.#committed) if (index <= appliedIndex) this.#requeue(batch);
+      this.#committed = this.#committed.filter(([index]) => index > appliedIndex);
+      if (this.#queue.length > 0) node.wake();
+    }
+    if (this.#rightsIndex > 0 && appliedIndex >= this.#rightsIndex) {
+      this.#rightsIndex = 0;
+      node.wake();
+    }
+  }
+
+  #requeue(writes: Batch): void {
+    const waiting = writes.filter(({ isOver }) => !isOver);
+    if (waiting.length > 0) this.#queue = waiting.concat(this.#queue);
+  }
+
+  #setTimer(): void {
+    this.#timer ??= this.#parts.clock.setTimer(RETRY_MS, () => this.#tick());
+  }
+
+  #tick(): void {
+    const { node, clock } = this.#parts;
+    const nowMs = clock.nowMs();
+    this.#timer = null;
+    this.#isPaused = false;
+    for (const write of this.#writes.all()) this.#endsIfLate(write, nowMs);
+    this.#queue = this.#queue.filter(({ isOver }) => !isOver);
+    if (this.#isLeaderOld) {
+      for (const batch of this.#inFlight) if (batch[0]?.isOver === true) this.#inFlight.delete(batch);
+    }
+    if (this.#writes.count > 0) this.#setTimer();
+    if (this.#queue.length > 0) node.wake();
+  }
+
+  #endsIfLate(write: PendingWrite, nowMs: number): boolean {
+    if (nowMs < write.writer.deadlineMs) return false;
+    this.#writes.giveUp(write, { kind: "timedOut", refusal: write.refusal });
+    return true;
+  }
+
+  #stop(): void {
+    this.#isStopped = true;
+    this.#timer?.cancel();
+    for (const write of this.#writes.all()) this.#writes.giveUp(write, { kind: "stopping" });
+    this.#parts.link.close();
+  }
+}

@@ -1,0 +1,185 @@
+/** Real nodes and their routing, in virtual time. Server 0 leads first. */
+import { expect, test } from "bun:test";
+import type { Command } from "../../src/engine/kv/command.ts";
+import { GrpcError } from "../../src/net/grpc/status.ts";
+import type { Forward, LeaderLink } from "../../src/routing/leader-link.ts";
+import type { Writer } from "../../src/routing/pending-writes.ts";
+import { createRouting } from "../../src/routing/routing.ts";
+import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
+import { NodeCluster } from "../engine/node/node-cluster.ts";
+
+type Fate = "delivered" | "replyLost" | "frozen" | "oldLeader";
+
+const put = (key: string): Command => ({ kind: "put", key, value: "v", request: null, routed: null });
+
+async function start(snapshots = {}) {
+  const cluster = new NodeCluster(3, snapshots);
+  const { clock } = cluster;
+  const forwards: Forward[] = [];
+  const net = { fate: (_to: number): Fate => "delivered" };
+  const send = <R>(
+    to: number,
+    settle: (reply: never) => void,
+    handle: (reply: (value: R) => void) => void,
+  ) => {
+    const fate = net.fate(to);
+    if (fate === "frozen") return;
+    clock.setTimer(1, () => {
+      if (fate === "oldLeader") settle("oldLeader" as never);
+      else
+        handle((reply) => clock.setTimer(1, () => settle((fate === "replyLost" ? "lost" : reply) as never)));
+    });
+  };
+  const link: LeaderLink = {
+    forward(to, request, settle) {
+      forwards.push(request);
+      send(to, settle, (reply) => at(to).desk.forwarded(request, reply));
+    },
+    ask: (to, request, settle) => send(to, settle, (reply) => void at(to).desk.answer(request).then(reply)),
+    close() {},
+  };
+  const limits = { maxPendingProposals: 1000, maxPendingBytes: 1_000_000 };
+  const all = [0, 1, 2].map((id) =>
+    createRouting({ node: cluster.node(id), clock, link, routerId: id + 1, limits }),
+  );
+  const at = (id: number) => all[id] as (typeof all)[number];
+  await cluster.until(() => [0, 1, 2].every((id) => cluster.node(id).appliedIndex > 0));
+  const write = (id: number, command: Command, writer: Partial<Writer> = {}) =>
+    at(id).writes.write(command, { deadlineMs: clock.nowMs() + 7000, isAllowed: () => true, ...writer });
+  const ask = (id: number, isChange: boolean) =>
+    at(id).questions.ask("who", Buffer.alloc(0), {
+      deadlineMs: clock.nowMs() + 7000,
+      isChange,
+      isAllowed: () => true,
+      passOn: async () => "unseen",
+    });
+  const asked: number[] = [];
+  for (const id of [0, 1, 2]) at(id).desk.serve("who", () => Buffer.from([asked.push(id) && id]));
+  const versionAt = (id: number, key: string) => cluster.machines.get(id)?.store.get(key)?.version;
+  return { cluster, clock, forwards, net, write, ask, asked, versionAt };
+}
+
+test("the writes of a turn reach the leader in one message, and are applied at their member without a heartbeat", async () => {
+  const { cluster, clock, forwards, write, versionAt } = await start();
+  for (const round of ["a", "b", "c"]) {
+    const sinceMs = clock.nowMs();
+    const outcomes = await cluster.finish(Promise.all([1, 2, 3].map((n) => write(1, put(round + n)))));
+    expect(outcomes.map(({ kind }) => kind)).toEqual(["done", "done", "done"]);
+    expect(versionAt(1, `${round}3`)).toBe(1);
+    expect(clock.nowMs() - sinceMs).toBeLessThan(10);
+  }
+  expect(forwards.map(({ commands }) => commands.length)).toEqual([3, 3, 3]);
+});
+
+test("C1: a write whose reply is lost takes effect once", async () => {
+  const { cluster, forwards, net, write, versionAt } = await start();
+  cluster.intercept = (_, to, request) => (to === 1 && forwards.length < 3 ? null : request);
+  net.fate = () => "replyLost";
+  expect(await cluster.finish(write(1, put("k")))).toMatchObject({ result: { kind: "applied" } });
+  await cluster.finish(write(0, put("later")));
+  expect([forwards.length >= 3, versionAt(0, "k")]).toEqual([true, 1]);
+});
+
+test("F7: writes and questions that wait for a frozen leader go to the next one", async () => {
+  const { cluster, clock, net, write, ask, versionAt } = await start();
+  net.fate = (to) => (to === 0 ? "frozen" : "delivered");
+  cluster.isolate(0);
+  const sinceMs = clock.nowMs();
+  const [one, two, answer] = await cluster.finish(
+    Promise.all([write(1, put("a")), write(2, put("b")), ask(2, false)]),
+  );
+  expect([one.kind, two.kind, answer]).toEqual(["done", "done", Buffer.from([1])]);
+  expect([versionAt(1, "a"), versionAt(2, "b")]).toEqual([1, 1]);
+  expect(clock.nowMs() - sinceMs).toBeLessThan(1000);
+});
+
+test("C1: a leader that is deposed gets its own writes into the next leader's log", async () => {
+  const { cluster, write, versionAt } = await start();
+  cluster.isolate(0);
+  const written = write(0, put("k"));
+  await cluster.until(() => cluster.node(1).status().role === "leader");
+  cluster.heal();
+  expect((await cluster.finish(written)).kind).toBe("done");
+  expect(versionAt(0, "k")).toBe(1);
+});
+
+test("C1: a write that a snapshot has skipped gets its remembered answer", async () => {
+  const { cluster, forwards, write, versionAt } = await start({ entries: 5, keepEntries: 0 });
+  cluster.intercept = (_, to, request) =>
+    to === 1 && request.kind === "appendEntries" && request.entries.length > 0 ? null : request;
+  const written = write(1, put("k"));
+  await cluster.until(() => versionAt(0, "k") === 1);
+  cluster.isolate(1);
+  for (let n = 0; cluster.node(0).status().firstLogIndex < 5; n++)
+    await cluster.finish(write(0, put(`${n}`)));
+  cluster.intercept = (_from, _to, request) => request;
+  cluster.heal();
+  expect(await cluster.finish(written)).toEqual({
+    kind: "done",
+    result: { kind: "repeated", answer: { revision: 2, response: "" } },
+  });
+  expect([forwards.length > 1, versionAt(1, "k")]).toEqual([true, 1]);
+});
+
+test("a member that has not applied a change of rights checks them again", async () => {
+  const { cluster, forwards, write, versionAt } = await start();
+  cluster.intercept = (_, to, request) => (to === 1 && forwards.length === 0 ? null : request);
+  await cluster.finish(write(0, authCommand({ kind: "addRole", role: "r" })));
+  const isAllowed = () => cluster.machines.get(1)?.auth.roles.size === 0;
+  expect(await cluster.finish(write(1, put("k"), { isAllowed }))).toEqual({ kind: "denied" });
+  expect([forwards.length, versionAt(0, "k")]).toEqual([1, undefined]);
+});
+
+test("C8: after a doubt, a refusal is an unknown outcome", async () => {
+  const { cluster, forwards, net, write } = await start();
+  cluster.intercept = (_, to, request) => (to === 1 ? null : request);
+  net.fate = () => "replyLost";
+  expect(await cluster.finish(write(1, put("k"), { isAllowed: () => forwards.length === 0 }))).toEqual({
+    kind: "unknown",
+  });
+});
+
+test("C2: without a leader, a write that was never sent is not in doubt", async () => {
+  const { cluster, write } = await start();
+  cluster.isolate(1);
+  await cluster.until(() => cluster.node(1).status().leaderId === null);
+  expect(await cluster.finish(write(1, put("k")))).toEqual({ kind: "timedOut", refusal: null });
+});
+
+test("I3: writes wait for room in the leader's queue, and a full queue of the member refuses at once", async () => {
+  const { cluster, write } = await start();
+  const outcomes = await cluster.finish(
+    Promise.all(Array.from({ length: 1001 }, (_, n) => write(1, put(`${n}`)))),
+  );
+  expect(outcomes.filter(({ kind }) => kind !== "done")).toEqual([{ kind: "overloaded" }]);
+});
+
+test("C1: a frontend's call that reaches a member twice is applied once, and answered twice", async () => {
+  const { cluster, write, versionAt } = await start();
+  const command = { ...put("k"), routed: { routerId: 99, routerCall: 1, pending: 1 } };
+  const [first, second] = await cluster.finish(Promise.all([write(1, command), write(1, command)]));
+  await cluster.finish(write(1, put("later")));
+  expect([first.kind, second, versionAt(1, "k")]).toEqual(["done", first, 1]);
+});
+
+test("a leader of 08cada9 gets the client's request with the ids, and its refusal counts", async () => {
+  const { cluster, net, write } = await start();
+  net.fate = () => "oldLeader";
+  const passOn: Writer["passOn"] = (id, routed) =>
+    cluster
+      .node(id)
+      .put({ ...put("k"), routed })
+      .then(() => "committed");
+  expect((await cluster.finish(write(1, put("k"), { passOn }))).kind).toBe("done");
+  const error = new GrpcError(7, "denied");
+  expect(await cluster.finish(write(1, put("k"), { passOn: async () => error }))).toEqual({
+    kind: "refusedByOldLeader",
+    error,
+  });
+});
+
+test("C8: a change whose reply is lost is not made again", async () => {
+  const { cluster, net, ask, asked } = await start();
+  net.fate = () => "replyLost";
+  expect([await cluster.finish(ask(1, true)), asked]).toEqual(["timedOut", [0]]);
+});
