@@ -55,7 +55,15 @@ test("inspect has the fields of d319305", async () => {
 test("bench has the buckets and the rate of d319305", () => {
   const all = createHistogram();
   for (const us of [7, 7, 7, 7, 7, 255, 256, 257, 7039, 7040]) all.record(us);
-  const latencies = { all, puts: all, gets: createHistogram() };
+  const latencies = {
+    all,
+    puts: all,
+    gets: createHistogram(),
+    found: 0,
+    longestLagMs: 3,
+    unsent: 2,
+    unanswered: { calls: 0, longestMs: 0 },
+  };
   const result = { ...latencies, seconds: 2, answered: 10, errors: new Map(), elections: 0, cpuShare: 0 };
   const buckets = [
     [7, 5],
@@ -66,7 +74,7 @@ test("bench has the buckets and the rate of d319305", () => {
   ].map(([upToUs, count]) => ({ upToUs, count }));
   expect(printed(benchJson(result satisfies BenchResult, 6))).toMatchObject({
     latency: { all: { buckets }, gets: null },
-    rate: { askedPerSecond: 6, achievedPerSecond: 5 },
+    rate: { askedPerSecond: 6, achievedPerSecond: 5, longestLagMs: 3, unsent: 2 },
   });
 });
 

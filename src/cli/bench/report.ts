@@ -23,7 +23,7 @@ export function benchText(result: BenchResult): string {
 }
 
 export function benchJson(result: BenchResult, askedPerSecond: number | null): object {
-  const { seconds, answered, puts, gets, errors, elections, cpuShare } = result;
+  const { seconds, answered, puts, gets, errors, elections, cpuShare, longestLagMs, unsent } = result;
   return {
     seconds,
     answered,
@@ -47,7 +47,12 @@ export function benchJson(result: BenchResult, askedPerSecond: number | null): o
       puts: oldLatencyJson(puts),
       gets: oldLatencyJson(gets),
     },
-    rate: askedPerSecond === null ? null : { askedPerSecond, achievedPerSecond: perSecond(result) },
+    rate:
+      askedPerSecond === null
+        ? null
+        : { askedPerSecond, achievedPerSecond: perSecond(result), longestLagMs, unsent },
+    found: gets.count === 0 ? null : result.found / gets.count,
+    unanswered: result.unanswered,
   };
 }
 

@@ -29,6 +29,13 @@ export interface BenchResult {
   readonly puts: RecordableHistogram;
   readonly gets: RecordableHistogram;
   readonly all: RecordableHistogram;
+  /** The gets among them that found their key. */
+  readonly found: number;
+  /** With a rate: how late a call was sent at most, and the calls that were due but never sent. */
+  readonly longestLagMs: number;
+  readonly unsent: number;
+  /** The calls that were in flight at an interruption. */
+  readonly unanswered: { readonly calls: number; readonly longestMs: number };
   /** Failed calls that were due in this time, by error code. */
   readonly errors: ReadonlyMap<string, ErrorCount>;
   /** Elections since the load began; null when no server answers any more. */
@@ -106,6 +113,10 @@ class Load {
   #sent = 0;
   #measured = 0;
   #answered = 0;
+  #found = 0;
+  #longestLagMs = 0;
+  /** For each client, when its measured call in flight was due; null if it has none. */
+  readonly #waitingSinceMs: (number | null)[] = [];
   readonly #latencies = { put: createHistogram(), get: createHistogram(), all: createHistogram() };
   readonly #errors = new Map<string, ErrorCount>();
 
@@ -127,14 +138,23 @@ class Load {
     const interrupted = Promise.withResolvers<void>();
     signal.addEventListener("abort", () => interrupted.resolve());
     if (signal.aborted) interrupted.resolve();
-    const clients = Array.from({ length: this.#options.clients }, () => this.#runClient());
+    const clients = Array.from({ length: this.#options.clients }, (_, client) => this.#runClient(client));
     await Promise.race([Promise.all(clients), interrupted.promise]);
     this.#untilMs = Math.min(this.#untilMs, performance.now());
   }
 
   result(): Omit<BenchResult, "cpuShare" | "elections"> {
+    const { ratePerSecond, count } = this.#options;
+    const seconds = Math.max(0, this.#untilMs - this.#fromMs) / 1000;
+    const due = Math.min(count ?? Infinity, Math.floor(seconds * (ratePerSecond ?? 0)));
+    const waiting = this.#waitingSinceMs.filter((sinceMs) => sinceMs !== null);
+    const longestMs = waiting.reduce((longest, sinceMs) => Math.max(longest, this.#untilMs - sinceMs), 0);
     return {
-      seconds: Math.max(0, this.#untilMs - this.#fromMs) / 1000,
+      seconds,
+      found: this.#found,
+      longestLagMs: this.#longestLagMs,
+      unsent: Math.max(0, due - this.#measured),
+      unanswered: { calls: waiting.length, longestMs },
       answered: this.#answered,
       puts: this.#latencies.put,
       gets: this.#latencies.get,
@@ -143,7 +163,7 @@ class Load {
     };
   }
 
-  async #runClient(): Promise<void> {
+  async #runClient(client: number): Promise<void> {
     const { ratePerSecond } = this.#options;
     for (;;) {
       const nowMs = performance.now();
@@ -157,13 +177,21 @@ class Load {
       if (dueMs - nowMs > 1) await Bun.sleep(Math.floor(dueMs - nowMs));
       const operation = this.#workload.next();
       const fromMs = Math.min(dueMs, performance.now());
+      if (isMeasured) this.#longestLagMs = Math.max(this.#longestLagMs, nowMs - dueMs);
+      this.#waitingSinceMs[client] = isMeasured ? fromMs : null;
       const result = await this.#target.call(operation);
+      this.#waitingSinceMs[client] = null;
       this.#record(operation, result, fromMs, isMeasured);
       if (result.code !== "OK" && ratePerSecond === null) await Bun.sleep(PAUSE_AFTER_FAILURE_MS);
     }
   }
 
-  #record({ kind }: LoadOperation, { code, error }: BenchReply, fromMs: number, isMeasured: boolean): void {
+  #record(
+    { kind }: LoadOperation,
+    { code, error, found }: BenchReply,
+    fromMs: number,
+    isMeasured: boolean,
+  ): void {
     const nowMs = performance.now();
     const counts = this.#options.count ? isMeasured : nowMs >= this.#fromMs && nowMs < this.#untilMs;
     if (code === "OK" && counts) this.#answered += 1;
@@ -172,6 +200,7 @@ class Load {
       const us = Math.max(1, Math.round((nowMs - fromMs) * 1000));
       this.#latencies[kind].record(us);
       this.#latencies.all.record(us);
+      if (kind === "get" && found === true) this.#found += 1;
       return;
     }
     const known = this.#errors.get(code);

@@ -17,6 +17,8 @@ export interface TargetOptions {
 export interface BenchReply {
   readonly code: string;
   readonly error: string;
+  /** Of a get: whether the key exists. */
+  readonly found?: boolean;
 }
 
 /** Nothing here retries: an error is what the benchmark wants to count. */
