@@ -40,6 +40,7 @@ interface Event {
 }
 
 interface Header {
+  readonly member_id: string;
   readonly revision: string;
 }
 

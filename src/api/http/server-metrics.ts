@@ -29,6 +29,7 @@ export class ServerMetrics {
     return {
       setPeers: (peers) => transport.setPeers(peers),
       close: () => transport.close(),
+      hold: (to, onEnd) => transport.hold(to, onEnd),
       send: (to, request, settle) => {
         const peer = this.#peerOf(to);
         const observe = peer.roundTrips.start();

@@ -68,7 +68,7 @@ export class LeaderWatch {
 
   #connect(watched: Watched): void {
     watched.openedTick = this.#nowTick;
-    watched.close = this.#parts.transport.hold?.(watched.id, (end) => this.#ended(watched, end)) ?? null;
+    watched.close = this.#parts.transport.hold(watched.id, (end) => this.#ended(watched, end));
   }
 
   #ended(watched: Watched, end: ConnectionEnd): void {

@@ -19,8 +19,8 @@ export interface Transport {
   setPeers(peers: Configuration): void;
   /**
    * Opens a connection that carries no requests, and calls `onEnd` once, later, when it ends. Returns a function that closes
-   * it without that call. Without this method, only the election timeout reveals a dead leader.
+   * it without that call.
    */
-  hold?(to: ServerId, onEnd: (end: ConnectionEnd) => void): () => void;
+  hold(to: ServerId, onEnd: (end: ConnectionEnd) => void): () => void;
   close(): void;
 }

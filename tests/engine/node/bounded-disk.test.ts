@@ -60,7 +60,7 @@ async function singleServer(): Promise<Machine> {
       chunkBytes: UNIT / 4,
     },
     clock,
-    transport: { send: () => {}, setPeers: () => {}, close: () => {} },
+    transport: { send: () => {}, setPeers: () => {}, hold: () => () => {}, close: () => {} },
     store,
     diskSpace,
     recovered,

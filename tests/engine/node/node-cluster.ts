@@ -205,6 +205,7 @@ export class NodeCluster {
     const reaches = (to: ServerId): boolean => !this.#isolated.has(from) && !this.#isolated.has(to);
     let peers: Configuration = [];
     return {
+      hold: () => () => {},
       setPeers: (latest) => {
         peers = latest;
       },
