@@ -49,7 +49,7 @@ export const clientMutants: readonly Mutant[] = [
     rule: "C2",
     what: "A put is acknowledged when it is in the leader's log.",
     file: "src/engine/node/node.ts",
-    find: "      this.#puts.add({ index, term, bytes: bytes.length, settle });\n",
+    find: "    this.#puts.add({ index, term, bytes: command.length, settle });\n",
     replace: '      settle({ kind: "done", result: { kind: "applied" } });\n',
   },
   {
@@ -74,9 +74,9 @@ export const clientMutants: readonly Mutant[] = [
     rule: "C3",
     what: "Only the leader remembers which writes were done.",
     file: "src/engine/node/node.ts",
-    find: "        this.#puts.applied(index, term, machine.apply(index, command));",
+    find: "const result = machine.apply(index, command);",
     replace:
-      '        if (this.#raft.status().role === "leader") this.#puts.applied(index, term, machine.apply(index, command));\n        else machine.apply(index, { ...command, request: null, routed: null });',
+      'const result = machine.apply(index, this.#raft.status().role === "leader" ? command : { ...command, request: null, routed: null });',
   },
   {
     name: "missing-is-empty",
@@ -98,9 +98,9 @@ export const clientMutants: readonly Mutant[] = [
     name: "pending-moved-too-far",
     rule: "C1",
     what: "A frontend states too early that it will not repeat a call.",
-    file: "src/engine/kv/sessions.ts",
+    file: "src/routing/call-ids.ts",
     find: "while (this.#pending <= this.#newest && !this.#unanswered.has(this.#pending)) this.#pending += 1;",
-    replace: "this.#pending = Math.max(this.#pending, number + 1);",
+    replace: "this.#pending = Math.max(this.#pending, routerCall + 1);",
     focus: { ...FORGETFUL, frontends: 1, retryWindow: 65_536 },
   },
   {

@@ -272,9 +272,9 @@ export const diskMutants: readonly Mutant[] = [
     also: [
       {
         file: "src/engine/node/node.ts",
-        find: "    this.#raft = recoveredRaft(parts, recovered);",
+        find: "    this.#raft = recoveredRaft(parts.raftOptions, recovered);",
         replace:
-          "    this.#raft = recoveredRaft(parts, recovered);\n    this.recoveredEnd = recovered.log.base.index + recovered.log.entries.length;",
+          "    this.#raft = recoveredRaft(parts.raftOptions, recovered);\n    this.recoveredEnd = recovered.log.base.index + recovered.log.entries.length;",
       },
     ],
   },
