@@ -227,7 +227,7 @@ export async function getValue(
 }
 
 /** `parse` throws RaftKvError "invalidArgument" for an invalid request. */
-export async function put(
+async function put(
   node: Node,
   rights: Rights,
   parse: () => Command,

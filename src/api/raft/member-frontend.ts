@@ -28,7 +28,10 @@ export class MemberFrontEnd {
     });
     const service = frontEndService({
       current,
-      keys: memberKeys(context),
+      keys: memberKeys(
+        context,
+        this.#connected((id) => current.connection?.client(id) ?? null),
+      ),
       membership: new Membership(current),
       servers: noServerManager("member"),
       version: context.version,
