@@ -31,7 +31,7 @@ export async function inTurns<R>(
   // A client that has given up must not cost more.
   const next = (): IteratorResult<number, R> => (call.isOver ? steps.throw(CANCELLED) : steps.next());
   for (let kept = 0; ;) {
-    const step = queue.hasTime ? next() : await queue.run(next);
+    const step = queue.hasTime ? next() : await queue.run(next, call.connection);
     if (step.done === true) return step.value;
     call.hold((step.value - kept) * REFERENCE_BYTES);
     kept = step.value;
@@ -44,7 +44,7 @@ export async function inTurn<R>(queue: TurnQueue, call: ServerCall, step: () => 
     if (call.isOver) throw CANCELLED;
     return step();
   };
-  return queue.hasTime ? next() : queue.run(next);
+  return queue.hasTime ? next() : queue.run(next, call.connection);
 }
 
 /** Returns a RangeResponse, for `inTurns`. The pieces of a long one are encoded twice, because its size is sent first. */

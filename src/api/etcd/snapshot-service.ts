@@ -28,7 +28,7 @@ export function snapshotMethod(context: SnapshotContext): EtcdMethod {
     sendBackup(context, stream).catch((error: unknown) => {
       throw error instanceof RaftKvError ? new GrpcError(STATUS.unavailable, error.message) : error;
     });
-  return [SNAPSHOT, streaming(serve)];
+  return [SNAPSHOT, streaming(serve, context.queue)];
 }
 
 async function sendBackup({ access, node, snapshots }: SnapshotContext, stream: ServerStream): Promise<void> {

@@ -49,7 +49,7 @@ export function watchMethod(context: WatchContext): Method {
     } finally {
       watches.close();
     }
-  });
+  }, context.queue);
 }
 
 class WatchStream implements Task {
@@ -212,7 +212,7 @@ class WatchStream implements Task {
   #waitForRoom(): void {
     // When the client is gone, nothing waits any more.
     this.#stream.room().then(
-      () => this.#context.queue.add(this),
+      () => this.#context.queue.add(this, this.#stream.call.connection),
       () => {},
     );
   }

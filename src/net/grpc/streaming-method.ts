@@ -4,8 +4,7 @@ import type { CallHandler, Method, ServerCall } from "./server-call.ts";
 import { GrpcError, STATUS } from "./status.ts";
 import { TurnQueue } from "./turn-queue.ts";
 
-/** Streams wait here between two messages. Without it, 1.5 MB of empty messages stopped a server for seconds. */
-const turns = new TurnQueue();
+const OWN_TURNS = new TurnQueue();
 
 /**
  * Serves a call with any number of messages in both directions. The call succeeds when the promise resolves, and ends
@@ -13,9 +12,10 @@ const turns = new TurnQueue();
  */
 export type ServeStream = (stream: ServerStream) => Promise<void>;
 
-export function streaming(serve: ServeStream): Method {
+/** Streams wait in `turns` between two messages. Without it, 1.5 MB of empty messages stopped a server for seconds. */
+export function streaming(serve: ServeStream, turns: TurnQueue = OWN_TURNS): Method {
   return (call) => {
-    const stream = new ServerStream(call);
+    const stream = new ServerStream(call, turns);
     void run(serve, stream);
     return stream;
   };
@@ -44,13 +44,15 @@ function raise(error: unknown): never {
 export class ServerStream extends MessageStream implements CallHandler {
   readonly call: ServerCall;
   readonly #cancellation = new AbortController();
-  readonly #deadline: ReturnType<typeof setTimeout> | null;
+  readonly #deadline: { cancel(): void } | null;
+  readonly #turns: TurnQueue;
 
-  constructor(call: ServerCall) {
+  constructor(call: ServerCall, turns: TurnQueue) {
     super();
+    this.#turns = turns;
     this.call = call;
     const { remainingMs } = call;
-    this.#deadline = remainingMs === null ? null : setTimeout(() => this.#expire(), remainingMs);
+    this.#deadline = remainingMs === null ? null : turns.clock.setTimer(remainingMs, () => this.#expire());
   }
 
   /** Aborts when the client gives up, its deadline passes, or the connection is lost. */
@@ -61,7 +63,8 @@ export class ServerStream extends MessageStream implements CallHandler {
   override async *[Symbol.asyncIterator](): AsyncGenerator<Buffer> {
     for await (const message of super[Symbol.asyncIterator]()) {
       yield message;
-      if (!turns.hasTime) await new Promise<void>((run) => turns.add({ run }));
+      if (!this.#turns.hasTime)
+        await new Promise<void>((run) => this.#turns.add({ run }, this.call.connection));
       if (this.call.isOver) throw new GrpcError(STATUS.cancelled, "the call was cancelled");
     }
   }
@@ -85,7 +88,7 @@ export class ServerStream extends MessageStream implements CallHandler {
   }
 
   close(): void {
-    if (this.#deadline !== null) clearTimeout(this.#deadline);
+    this.#deadline?.cancel();
   }
 
   #expire(): void {

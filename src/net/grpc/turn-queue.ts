@@ -1,3 +1,5 @@
+import { firstWhere } from "../../base/bisect.ts";
+
 /** How long queued tasks may run in one turn of the event loop. */
 const TURN_MS = 5;
 
@@ -5,50 +7,106 @@ export interface Task {
   run(): void;
 }
 
+/** The time and the event loop. A simulator has its own. */
+export interface TurnClock {
+  nowMs(): number;
+  setTimer(delayMs: number, action: () => void): { cancel(): void };
+  /** Calls `action` in the next turn of the event loop. */
+  defer(action: () => void): void;
+}
+
+const EVENT_LOOP: TurnClock = {
+  nowMs: () => performance.now(),
+  setTimer(delayMs, action) {
+    const timer = setTimeout(action, delayMs);
+    return { cancel: () => clearTimeout(timer) };
+  },
+  defer: (action) => void setImmediate(action),
+};
+
+/** The tasks of one owner. */
+interface Lane {
+  readonly tasks: Task[];
+  /** How long its tasks have run. A lane that was idle begins with the time of those that were not. */
+  usedMs: number;
+}
+
 /**
- * Runs tasks in order, for a few milliseconds in each turn of the event loop. Between turns the process reads its
- * sockets and runs its timers. Without a limit, requests that arrive together would delay everything else until all of
- * them are served.
+ * Runs tasks for a few milliseconds in each turn of the event loop. Between turns the process reads its sockets and runs its
+ * timers. Without a limit, requests that arrive together would delay everything else until all of them are served.
+ *
+ * The tasks of one owner, such as a connection, run in order. The owner that has had least time is next, so one that asks for
+ * little does not wait for those that ask for much.
  */
 export class TurnQueue {
-  #tasks: Task[] = [];
+  readonly clock: TurnClock;
+  readonly #lanes = new WeakMap<object, Lane>();
+  /** The lanes with tasks, in the order of `usedMs`. */
+  readonly #due: Lane[] = [];
+  /** `usedMs` of the lane that ran last, before it did. */
+  #usedMs = 0;
+  #running: Lane | null = null;
   /** When the time for tasks in this turn is over; null: no task has run in it. */
   #endsAtMs: number | null = null;
   readonly #nextTurn = (): void => {
     this.#endsAtMs = null;
-    if (this.#tasks.length > 0) this.#runTasks();
+    if (this.#due.length > 0) this.#runTasks();
   };
+
+  constructor(clock: TurnClock = EVENT_LOOP) {
+    this.clock = clock;
+  }
 
   /** Whether a task may run at once: no other one is queued, and there is time left in this turn. */
   get hasTime(): boolean {
-    return this.#tasks.length === 0 && performance.now() < this.#turnEndsAtMs();
+    return this.#due.length === 0 && this.#running === null && this.clock.nowMs() < this.#turnEndsAtMs();
   }
 
-  add(task: Task): void {
-    this.#tasks.push(task);
+  add(task: Task, owner: object = this): void {
+    let lane = this.#lanes.get(owner);
+    if (lane === undefined) this.#lanes.set(owner, (lane = { tasks: [], usedMs: 0 }));
+    lane.tasks.push(task);
+    if (lane.tasks.length === 1 && lane !== this.#running) this.#enter(lane);
     this.#turnEndsAtMs();
   }
 
   /** Queues `work`, and settles with its outcome. */
-  run<R>(work: () => R): Promise<R> {
+  run<R>(work: () => R, owner: object = this): Promise<R> {
     return new Promise((resolve, reject) => {
-      this.add({ run: () => void Promise.try(work).then(resolve, reject) });
+      this.add({ run: () => void Promise.try(work).then(resolve, reject) }, owner);
     });
+  }
+
+  #enter(lane: Lane): void {
+    const due = this.#due;
+    lane.usedMs = Math.max(lane.usedMs, this.#usedMs);
+    const place = firstWhere(0, due.length, (at) => (due[at]?.usedMs ?? 0) > lane.usedMs);
+    due.splice(place, 0, lane);
   }
 
   /** Starts a turn if there is none, so that tasks which do not run in this one run in the next. */
   #turnEndsAtMs(): number {
     if (this.#endsAtMs === null) {
-      this.#endsAtMs = performance.now() + TURN_MS;
-      setImmediate(this.#nextTurn);
+      this.#endsAtMs = this.clock.nowMs() + TURN_MS;
+      this.clock.defer(this.#nextTurn);
     }
     return this.#endsAtMs;
   }
 
   #runTasks(): void {
-    let done = 0;
-    while (done < this.#tasks.length && performance.now() < this.#turnEndsAtMs()) this.#tasks[done++]?.run();
-    this.#tasks.splice(0, done);
+    const endsAtMs = this.#turnEndsAtMs();
+    for (let nowMs = this.clock.nowMs(); nowMs < endsAtMs;) {
+      const lane = this.#due.shift();
+      if (lane === undefined) return;
+      this.#usedMs = lane.usedMs;
+      this.#running = lane;
+      lane.tasks.shift()?.run();
+      this.#running = null;
+      const startMs = nowMs;
+      nowMs = this.clock.nowMs();
+      lane.usedMs += nowMs - startMs;
+      if (lane.tasks.length > 0) this.#enter(lane);
+    }
   }
 }
 

@@ -40,7 +40,7 @@ class UnaryCall implements CallHandler, Task {
     if (this.#request === null) throw new GrpcError(STATUS.internal, "no request message");
     this.#call.beginWork();
     if (this.#queue === null || this.#queue.hasTime) this.run();
-    else this.#queue.add(this);
+    else this.#queue.add(this, this.#call.connection);
   }
 
   /** Serves the request. */

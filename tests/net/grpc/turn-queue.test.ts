@@ -26,3 +26,25 @@ test("tasks run in order, and leave time for timers between turns", async () => 
   await Bun.sleep(1);
   expect(queue.hasTime).toBe(true);
 });
+
+test("I4: an owner that asks for little does not wait for those that ask for much, on any clock", () => {
+  let nowMs = 0;
+  const deferred: (() => void)[] = [];
+  const queue = new TurnQueue({
+    nowMs: () => nowMs,
+    defer: (action) => void deferred.push(action),
+    setTimer: () => ({ cancel() {} }),
+  });
+  for (const owner of Array.from({ length: 50 }, () => ({}))) {
+    for (let n = 0; n < 100; n += 1) queue.add({ run: () => void (nowMs += 2) }, owner);
+  }
+  for (let turn = 0; turn < 25; turn += 1) deferred.shift()?.();
+  const askedAtMs = nowMs;
+  const waits: number[] = [];
+  const light = {};
+  for (let n = 0; n < 3; n += 1) queue.add({ run: () => void waits.push(nowMs - askedAtMs) }, light);
+  while (deferred.length > 0) deferred.shift()?.();
+  expect(waits).toHaveLength(3);
+  expect(Math.max(...waits)).toBeLessThan(100);
+  expect(nowMs).toBe(10_000);
+});
