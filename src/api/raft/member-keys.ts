@@ -38,7 +38,8 @@ export function memberKeys(context: KeysContext, clientOf: ClientOf): KeyHandler
     ) =>
     (request: Request, call: CallContext): Promise<FrontendReply> =>
       replyTo(async () => {
-        const command = parse(request, context.limits);
+        // As a frontend does, this member replaces any router ids of the client by its own.
+        const command = { ...parse(request, context.limits), routed: null };
         const caller = answeredInTime(call, context.requestTimeoutMs);
         const outcome = await context.access.route(caller, command, (leaderId, ids) =>
           passOn(clientOf(leaderId), method, request, ids, caller),
