@@ -8,6 +8,7 @@ import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import type { ServerTls } from "../net/grpc/tls-port.ts";
 import { TurnQueue } from "../net/grpc/turn-queue.ts";
 import { unary } from "../net/grpc/unary-method.ts";
+import { MAY_BE_LARGE } from "./etcd/answer-size.ts";
 import { listensOn } from "../auth/cluster-secret.ts";
 import { MAX_MESSAGE_BYTES, services, type RpcDefinition, type ServiceName } from "../net/wire/definition.ts";
 import type { Guard } from "../auth/guard.ts";
@@ -45,9 +46,15 @@ export const PEER_METHODS: ReadonlySet<string> = new Set([
 
 /**
  * Calls that a connection may have open. Some clients use one connection for all their watches, and could not put any more when
- * these have taken every call. Puts of a single connection must not be more than a leader accepts (max_pending_proposals).
+ * these have taken every call. How many are served at a time is a matter of the memory budget.
  */
+const MAX_OPEN_CALLS = 65_536;
+
+/** What a caller can count on at servers of every release. */
 export const MAX_CALLS_PER_CONNECTION = 1000;
+
+/** Responses with longer texts are encoded when their client has room for them. */
+const SMALL_TEXT_LENGTH = 8192;
 
 /** How long calls in flight may take to end when the server closes. */
 const CLOSE_GRACE_MS = 500;
@@ -56,6 +63,8 @@ export interface RpcServerOptions {
   /** Answers requests that are not gRPC. */
   readonly http?: HttpHandler;
   readonly onRefused?: (client: string, reason: string) => void;
+  /** Gets the address of a client whose connection the server has closed, and the reason. Default: `onRefused`. */
+  readonly onDropped?: (client: string, reason: string) => void;
   readonly guard?: Pick<Guard, "check"> | null;
   /** Default: as the process has configured it (tls.ts). */
   readonly tls?: ServerTls | null;
@@ -68,22 +77,33 @@ export class RpcServer {
   readonly #methods = new Map<string, Method>();
   /** Where clients' calls wait for their turn. */
   readonly queue = new TurnQueue();
+  readonly #peerPaths = new Set<string>();
   readonly #server: GrpcServer;
 
   /**
    * `onRefused` gets the address of a client that could not connect because of TLS, and the reason. Without a guard, anybody may
    * call everything.
    */
-  constructor({ http, onRefused, guard = null, tls = incomingTls(), observe }: RpcServerOptions = {}) {
+  constructor({
+    http,
+    onRefused,
+    onDropped = onRefused,
+    guard = null,
+    tls = incomingTls(),
+    observe,
+  }: RpcServerOptions = {}) {
     this.#server = new GrpcServer({
       tls,
       ...(onRefused === undefined ? {} : { onRefused }),
       ...(guard === null ? {} : { authorize: (call, path) => guard.check(call, path) }),
       ...(observe === undefined ? {} : { observe }),
+      ...(onDropped === undefined ? {} : { onDropped }),
+      turns: this.queue,
+      isUrgent: (path) => this.#peerPaths.has(path),
       methods: this.#methods,
       http: http ?? (() => new Response(null, { status: 404 })),
       maxMessageBytes: MAX_MESSAGE_BYTES,
-      maxCallsPerConnection: MAX_CALLS_PER_CONNECTION,
+      maxCallsPerConnection: MAX_OPEN_CALLS,
     });
   }
 
@@ -91,6 +111,7 @@ export class RpcServer {
     for (const [method, handler] of Object.entries(handlers)) {
       const definition = defined(services[name][method], `no RPC ${name}.${method}`);
       const queue = PEER_METHODS.has(method) ? null : this.queue;
+      if (queue === null) this.#peerPaths.add(definition.path);
       this.addMethods([[definition.path, methodOf(definition, handler as UnaryHandler, queue)]]);
     }
   }
@@ -121,42 +142,38 @@ export class RpcServer {
 }
 
 function methodOf(
-  { requestDeserialize, frameResponse }: RpcDefinition,
+  { path, requestDeserialize, frameResponse }: RpcDefinition,
   handler: UnaryHandler,
   queue: TurnQueue | null,
 ): Method {
-  return unary((bytes, call) => {
-    let request: unknown;
-    try {
-      request = requestDeserialize(bytes);
-    } catch (error) {
-      throw new GrpcError(STATUS.internal, `the request cannot be decoded: ${describeError(error)}`);
-    }
-    void handler(request, call).then(
-      (response) => succeed(call, response, frameResponse),
-      (error: unknown) => fail(call, error),
-    );
-  }, queue);
+  return unary(
+    (bytes, call) => {
+      let request: unknown;
+      try {
+        request = requestDeserialize(bytes);
+      } catch (error) {
+        throw new GrpcError(STATUS.internal, `the request cannot be decoded: ${describeError(error)}`);
+      }
+      void handler(request, call).then(
+        (response) => succeed(call, response, frameResponse),
+        (error: unknown) => fail(call, error),
+      );
+    },
+    queue,
+    path === services.FrontEnd["Get"]?.path ? MAY_BE_LARGE : null,
+  );
 }
 
-/**
- * The answer is encoded when the client has room for it. Its buffers take memory until then, and count as held by the client:
- * values that a frontend has received, and chunks of snapshots. Strings are shared with the state machine.
- */
+/** Long texts and lists are shared with the state machine, and take no memory until they are encoded. Buffers do. */
 function succeed(call: ServerCall, response: object, frame: RpcDefinition["frameResponse"]): void {
-  const heldBytes = bufferBytes(response);
-  call.hold(heldBytes);
-  call.send(() => {
-    call.hold(-heldBytes);
-    return frame(response);
-  });
+  const values: readonly unknown[] = Object.values(response);
+  const mayWait = values.some(mayBeLong) && !values.some((value) => value instanceof Uint8Array);
+  call.send(mayWait ? () => frame(response) : frame(response));
   call.end();
 }
 
-function bufferBytes(response: object): number {
-  let bytes = 0;
-  for (const value of Object.values(response)) if (value instanceof Uint8Array) bytes += value.length;
-  return bytes;
+function mayBeLong(value: unknown): boolean {
+  return typeof value === "string" ? value.length > SMALL_TEXT_LENGTH : Array.isArray(value);
 }
 
 function fail(call: ServerCall, error: unknown): void {

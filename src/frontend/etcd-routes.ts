@@ -13,6 +13,7 @@ import { streaming, type ServerStream } from "../net/grpc/streaming-method.ts";
 import type { TurnQueue } from "../net/grpc/turn-queue.ts";
 import { unary } from "../net/grpc/unary-method.ts";
 import { ANSWER_LOST, etcdError } from "../net/wire/etcd-errors.ts";
+import { answerSizeOfWrite, MAY_BE_LARGE } from "../api/etcd/answer-size.ts";
 import { answer, decoded, firstInteger, type EtcdMethod } from "../api/etcd/method.ts";
 import { SNAPSHOT } from "../api/etcd/snapshot-service.ts";
 import type { CurrentCluster } from "../api/cluster/current-cluster.ts";
@@ -95,9 +96,15 @@ export function etcdRoutes(router: Router, current: CurrentCluster, queue: TurnQ
     throw reply.status ?? failure(reply, kind);
   };
   const route = (path: string, kindOf: (request: Buffer) => PassedKind): EtcdMethod => {
+    // The frontend gets the whole answer, whether or not its client has room.
+    const answerSize = path.startsWith("/etcdserverpb.KV/Range") ? MAY_BE_LARGE : answerSizeOfWrite(path);
     return [
       path,
-      unary((request, call) => void answer(call, pass(path, request, call, kindOf(request))), queue),
+      unary(
+        (request, call) => void answer(call, pass(path, request, call, kindOf(request))),
+        queue,
+        answerSize,
+      ),
     ];
   };
   const queued = (path: string): EtcdMethod => {

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { encodeMessage } from "../../src/base/message-writer.ts";
-import type { ServerCall } from "../../src/net/grpc/server-call.ts";
+import type { LongMessage, ServerCall } from "../../src/net/grpc/server-call.ts";
 import { TurnQueue } from "../../src/net/grpc/turn-queue.ts";
 import { ResponseHeaders } from "../../src/api/etcd/header.ts";
 import { kvService } from "../../src/api/etcd/kv-service.ts";
@@ -16,15 +16,15 @@ test.each([
   ["a range", "Range", Buffer.concat([KEY, encodeMessage([[2, "l"]])])],
   ["a transaction", "Txn", encodeMessage([[2, encodeMessage([[1, KEY]])]])],
 ])(
-  "I4: large reads that are confirmed together end when their connection is closed: %s",
+  "I4: large reads that are confirmed together are not encoded before their client has room: %s",
   async (_, name, request) => {
-    const counts = { waiting: 0, encoded: 0, ended: 0 };
+    const counts = { waiting: 0, long: 0, ended: 0 };
     const confirmation = Promise.withResolvers<void>();
     const context = {
       machine: machineAfter([
         { kind: "put", key: "k", value: "v".repeat(1_000_000), request: null, routed: null },
       ]),
-      headers: new ResponseHeaders("c", 0, () => (counts.encoded += 1)),
+      headers: new ResponseHeaders("c", 0, () => 1),
       queue: new TurnQueue(),
       access: {
         ready() {
@@ -39,10 +39,11 @@ test.each([
       header: () => null,
       hold() {},
       beginWork() {},
-      // The first answer exceeds the memory budget.
-      send: () => (call.isOver = true),
+      keepArrival() {},
+      allowMore() {},
+      claim: () => true,
+      sendLong: ({ byteLength }: LongMessage) => (counts.long += Number(byteLength > 1_000_000)),
       end: () => (counts.ended += 1),
-      fail: () => (counts.ended += 1),
     };
     for (let n = 0; n < CALLS; n += 1) {
       const handler = method?.(call as unknown as ServerCall);
@@ -52,6 +53,6 @@ test.each([
     await waitFor("all reads wait", () => counts.waiting === CALLS);
     confirmation.resolve();
     await waitFor("all calls have ended", () => counts.ended === CALLS);
-    expect(counts.encoded).toBeLessThan(CALLS);
+    expect(counts.long).toBe(CALLS);
   },
 );

@@ -5,8 +5,9 @@ import { NO_LEASE } from "../../src/engine/kv/key-version.ts";
 import { readInSteps } from "../../src/engine/kv/range-read.ts";
 import { RevisionStore } from "../../src/engine/kv/revision-store.ts";
 import { encodeResult } from "../../src/engine/kv/result-codec.ts";
-import type { RangeResult } from "../../src/engine/kv/transaction.ts";
-import { encodeRange, inTurns } from "../../src/api/etcd/long-range.ts";
+import type { OperationResult, RangeResult } from "../../src/engine/kv/transaction.ts";
+import { inTurns } from "../../src/api/etcd/long-range.ts";
+import { responseInSteps } from "../../src/api/etcd/long-result.ts";
 import { EVERY_KEY } from "../engine/kv/command-arbitrary.ts";
 
 const HEADER = Buffer.from("header");
@@ -14,41 +15,39 @@ const HEADER = Buffer.from("header");
 function resultOf(count: number, valueBytes: number): RangeResult {
   const versions = Array.from({ length: count }, (_, n) => ({
     key: `k${n}`,
-    value: "v".repeat(valueBytes),
+    value: "\xff".repeat(n % 3 === 2 ? n % 200 : valueBytes),
     createRevision: 2,
-    modRevision: 3,
+    modRevision: 2 ** (n % 53),
     version: 2,
-    lease: NO_LEASE,
+    lease: [NO_LEASE, 127n, 128n, -5n, 2n ** 56n - 1n, 2n ** 56n, 2n ** 63n - 1n][n % 7] ?? NO_LEASE,
     change: 0,
   }));
   return { kind: "range", revision: 3, versions, more: true, count: count + 7 };
 }
 
-/** Encodes the result, and returns how much memory it counted. */
-async function encoded(result: RangeResult): Promise<{ pieces: number; bytes: Buffer; heldBytes: number }> {
-  let heldBytes = 0;
-  const call = { hold: (bytes: number) => (heldBytes += bytes) } as unknown as ServerCall;
-  const response = await inTurns(new TurnQueue(), call, encodeRange(HEADER, result));
-  if (!("pieces" in response)) return { pieces: 1, bytes: response, heldBytes };
-  const bytes = Buffer.concat(response.pieces.map((piece) => piece()));
-  expect(response.byteLength).toBe(bytes.length);
-  return { pieces: response.pieces.length, bytes, heldBytes };
+function transactionOf(...results: readonly OperationResult[]): OperationResult {
+  return { kind: "transaction", succeeded: results.length > 1, results };
 }
 
 test.each([
-  ["no key", 0, 0, 1],
-  ["few keys", 1000, 10, 1],
-  ["many keys", 10_000, 10, 11],
-  ["large values", 10, 700_000, 6],
-] as const)(
-  "a range of %s is encoded completely, in pieces if it is long",
-  async (_, count, valueBytes, pieces) => {
-    const result = resultOf(count, valueBytes);
-    const response = await encoded(result);
-    expect(response.bytes.equals(Buffer.concat([HEADER, encodeResult(result)]))).toBe(true);
-    expect([response.pieces, response.heldBytes]).toEqual([pieces, pieces === 1 ? 0 : 8 * count]);
-  },
-);
+  ["no key", resultOf(0, 0)],
+  ["few keys", resultOf(20, 10)],
+  ["many keys", resultOf(40_000, 10)],
+  ["large values", resultOf(10, 700_000)],
+  ["values whose length needs one more byte", resultOf(10, 16_384)],
+  [
+    "transactions",
+    transactionOf(resultOf(0, 0), transactionOf(), transactionOf(resultOf(4, 700_000)), resultOf(3000, 200)),
+  ],
+] as const)("a result with %s is encoded completely, in small pieces", async (_, result) => {
+  const call = { hold() {}, async roomForAnswer() {} } as unknown as ServerCall;
+  const response = await inTurns(new TurnQueue(), call, responseInSteps(HEADER, result));
+  const pieces = "pieces" in response ? [...response.pieces] : [response];
+  const bytes = Buffer.concat(pieces);
+  expect(bytes.equals(Buffer.concat([HEADER, encodeResult(result)]))).toBe(true);
+  expect(response.byteLength).toBe(bytes.length);
+  expect(Math.max(...pieces.map(({ length }) => length))).toBeLessThan(300_000);
+});
 
 test("I4: a range ends when its client gives up, and then compaction frees memory again", async () => {
   const store = new RevisionStore();
@@ -56,7 +55,7 @@ test("I4: a range ends when its client gives up, and then compaction frees memor
     store.put(`k${n}`, "", NO_LEASE);
     store.commit();
   }
-  const call = { isOver: false, hold: () => (call.isOver = true) };
+  const call = { isOver: false, hold: () => (call.isOver = true), async roomForAnswer() {} };
   const steps = readInSteps(store, EVERY_KEY);
   const reading = inTurns(new TurnQueue(), call as unknown as ServerCall, steps);
   await expect(reading).rejects.toThrow("context canceled");

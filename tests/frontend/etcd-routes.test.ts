@@ -191,18 +191,15 @@ test("an idle frontend stays healthy when another server takes the leadership", 
   await waitFor("the frontend finds the next leader", () => current.hasLeader());
 });
 
-test("I4: hundreds of watches on one connection, and more than fit on one, do not delay a put", async () => {
+test("I4: more than a thousand watches on one connection do not delay a put", async () => {
   serveStream(0, WATCH, async (stream) => {
     for await (const _ of stream) await stream.send(frameMessage(Buffer.from([24, 1])));
   });
   serve(0, PUT, succeed);
-  const clients = [client, new EtcdApi(address)];
-  const watches = clients.flatMap((each) =>
-    Array.from({ length: 0.6 * MAX_CALLS_PER_CONNECTION }, () => each.watch()),
-  );
+  const watches = Array.from({ length: 1.2 * MAX_CALLS_PER_CONNECTION }, () => client.watch());
   await Promise.all(watches.map((watch) => watch.create("k")));
   await client.call("KV/Put");
-  for (const each of clients) each.close();
+  client.close();
 });
 
 test("I4: a client that never reads stops its server, and costs little memory", async () => {

@@ -1,6 +1,5 @@
 /** The service KV of etcd. */
-import { bytesTag, type MessageCursor } from "../../base/message-cursor.ts";
-import { MessageWriter } from "../../base/message-writer.ts";
+import type { MessageCursor } from "../../base/message-cursor.ts";
 import { onlyKeyOf } from "../../engine/kv/key-range.ts";
 import type { CommandContent } from "../../engine/kv/command.ts";
 import { NO_LEASE } from "../../engine/kv/key-version.ts";
@@ -14,23 +13,15 @@ import {
 import type { PutOperation, RangeOperation, Transaction } from "../../engine/kv/transaction.ts";
 import { needsOfOperation, type Need } from "../../auth/rights.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
-import { encodeRange, inTurn, inTurns } from "./long-range.ts";
-import {
-  decoded,
-  firstInteger,
-  method,
-  type EtcdContext,
-  type EtcdMethod,
-  type LongResponse,
-  type Serve,
-} from "./method.ts";
+import type { LongMessage } from "../../net/grpc/server-call.ts";
+import { answerSizeOfWrite } from "./answer-size.ts";
+import { inTurns } from "./long-range.ts";
+import { asField, responseInSteps, SMALL_BYTES, whole } from "./long-result.ts";
+import { decoded, firstInteger, method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
 import { REFUSALS } from "./store-access.ts";
 import { checkChanges, checkComparisons, checkOverlap, comparesRanges } from "./transaction-check.ts";
 
 const TXN = "/etcdserverpb.KV/Txn";
-
-/** Values up to this size are encoded without waiting for a turn. */
-const SMALL_VALUE_BYTES = 4096;
 
 export function kvService(context: EtcdContext): readonly EtcdMethod[] {
   return [
@@ -38,7 +29,7 @@ export function kvService(context: EtcdContext): readonly EtcdMethod[] {
     ["/etcdserverpb.KV/RangeStream", method(context, rangeStream)],
     write(context, "Put", (request) => commandOf(decodePut(request))),
     write(context, "DeleteRange", (request) => ({ kind: "operation", operation: decodeDelete(request) })),
-    [TXN, method(context, transaction)],
+    [TXN, method(context, transaction, answerSizeOfWrite(TXN))],
     write(context, "Compact", (request) => ({ kind: "compact", revision: firstInteger(request) })),
   ];
 }
@@ -52,7 +43,7 @@ function write(
   const serve: Serve = async ({ access }, request, call) => {
     return access.write(call, path, request, decoded(request, parse));
   };
-  return [path, method(context, serve)];
+  return [path, method(context, serve, answerSizeOfWrite(path))];
 }
 
 /** Most puts have no options. Their short form halves the time to apply them. */
@@ -63,7 +54,8 @@ function commandOf(operation: PutOperation): CommandContent {
 }
 
 /** A transaction that only reads is not written to the log. */
-const transaction: Serve = async ({ machine, access, headers, rights, queue }, request, call) => {
+const transaction: Serve = async (context, request, call) => {
+  const { machine, access, rights, queue } = context;
   const operation = decoded(request, (cursor) => decodeTransaction(cursor));
   checkChanges(operation);
   const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
@@ -80,12 +72,17 @@ const transaction: Serve = async ({ machine, access, headers, rights, queue }, r
   checkComparisons(machine, operation);
   if (!isReadOnly(operation)) return access.write(call, TXN, request, { kind: "operation", operation });
   await (isSerializable(operation) ? access.local(call, needs) : access.ready(call, needs));
-  return inTurn(queue, call, () => {
-    const outcome = machine.read(operation);
-    if (outcome.kind === "refused") throw etcdError(REFUSALS[outcome.why]);
-    return headers.response(machine.revision, (out) => writeResult(out, outcome.result));
-  });
+  return inTurns(queue, call, readInSteps(context, operation));
 };
+
+function* readInSteps(
+  { machine, headers }: EtcdContext,
+  operation: Transaction,
+): Generator<number, Buffer | LongMessage, void> {
+  const outcome = machine.read(operation);
+  if (outcome.kind === "refused") throw etcdError(REFUSALS[outcome.why]);
+  return yield* responseInSteps(headers.field(machine.revision), outcome.result);
+}
 
 function isReadOnly({ success, failure }: Transaction): boolean {
   return [...success, ...failure].every((operation) => {
@@ -102,7 +99,7 @@ const range: Serve = async (context, request, call) => {
   if (onlyKeyOf(operation.range) !== null && operation.revision === 0) {
     const found = machine.range(operation);
     if (typeof found === "string") throw etcdError(REFUSALS[found]);
-    if ((found.versions[0]?.value.length ?? 0) <= SMALL_VALUE_BYTES)
+    if ((found.versions[0]?.value.length ?? 0) <= SMALL_BYTES)
       return headers.response(found.revision, (out) => writeResult(out, found));
   }
   return inTurns(queue, call, answerInSteps(context, operation));
@@ -111,24 +108,17 @@ const range: Serve = async (context, request, call) => {
 function* answerInSteps(
   { machine, headers }: EtcdContext,
   operation: RangeOperation,
-): Generator<number, Buffer | LongResponse, void> {
+): Generator<number, Buffer | LongMessage, void> {
   const reading = machine.rangeInSteps(operation);
   if (typeof reading === "string") throw etcdError(REFUSALS[reading]);
   const result = yield* reading;
-  return yield* encodeRange(headers.field(result.revision), result);
+  return yield* responseInSteps(headers.field(result.revision), result);
 }
-
-const writer = new MessageWriter();
 
 /** Answers with the only message of the stream: its field 1 is the response to the range. */
 const rangeStream: Serve = async (context, request, call) => {
   const response = await range(context, request, call);
-  writer.clear();
-  writer.integer(response.byteLength);
-  writer.integer(bytesTag(1));
-  const start = writer.toBuffer(0);
-  if (!("pieces" in response)) return Buffer.concat([start, response]);
-  return { byteLength: start.length + response.byteLength, pieces: [() => start, ...response.pieces] };
+  return asField(1, "pieces" in response ? response : whole(response));
 };
 
 /** True without operations, too: then etcd compares with the state of the server, which may be out of date. */

@@ -85,7 +85,7 @@ function keepAlive(context: EtcdContext): Method {
   return streaming((stream) => {
     const renewals = answerInOrder(stream, (request) => renew(request, stream.call));
     return Promise.race([renewals, lossOfLeader(context, stream.call)]);
-  });
+  }, context.queue);
 }
 
 function decodeGrant(cursor: MessageCursor): { readonly ttl: number; readonly id: LeaseId } {

@@ -2,11 +2,11 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { integerTag, type MessageCursor } from "../../base/message-cursor.ts";
 import { frameMessage, prefixOf } from "../../net/grpc/message.ts";
-import type { Method, ServerCall } from "../../net/grpc/server-call.ts";
+import type { LongMessage, Method, ServerCall } from "../../net/grpc/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ServerStream } from "../../net/grpc/streaming-method.ts";
 import type { TurnQueue } from "../../net/grpc/turn-queue.ts";
-import { unary } from "../../net/grpc/unary-method.ts";
+import { unary, type AnswerSize } from "../../net/grpc/unary-method.ts";
 import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import type { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { WatchHub } from "../../engine/watch/watch-hub.ts";
@@ -39,43 +39,43 @@ export type Serve = (
   context: EtcdContext,
   request: Buffer,
   call: ServerCall,
-) => Promise<Buffer | LongResponse>;
+) => Promise<Buffer | LongMessage>;
 
-/** A response that would take too long to encode at once. */
-export interface LongResponse {
-  readonly byteLength: number;
-  /** Each returns the next piece. It is called when the client has room for the piece. */
-  readonly pieces: readonly (() => Buffer)[];
+export function method(context: EtcdContext, serve: Serve, answerSize: AnswerSize | null = null): Method {
+  return unary(
+    (request, call) => {
+      checkLeader(context, call);
+      void answer(call, serve(context, request, call));
+    },
+    context.queue,
+    answerSize,
+  );
 }
 
-export function method(context: EtcdContext, serve: Serve): Method {
-  return unary((request, call) => {
-    checkLeader(context, call);
-    void answer(call, serve(context, request, call));
-  }, context.queue);
-}
+/** Longer responses are not copied to put their prefix before them. */
+const MAX_COPIED_BYTES = 16 * 1024;
 
-/**
- * Longer responses leave in pieces, of which only the present one counts as held for the client. A server closes connections
- * that make it hold more than 128 MiB, and that of a frontend carries the calls of all its clients.
- */
+/** Longer responses do not count as held: one alone could fill the memory budget, and would never be delivered. */
 const MAX_HELD_BYTES = 64 * 1024 * 1024;
-const PIECE_BYTES = 1024 * 1024;
+const PIECE_BYTES = 256 * 1024;
 
 /** The largest message that clients can allow. */
 const MAX_RESPONSE_BYTES = 2 ** 31 - 1;
 
 /** Answers a call that expects one response. An error that is no GrpcError is a bug, and ends the process. */
-export async function answer(call: ServerCall, response: Promise<Buffer | LongResponse>): Promise<void> {
+export async function answer(call: ServerCall, response: Promise<Buffer | LongMessage>): Promise<void> {
   try {
     const message = await response;
     if (message.byteLength > MAX_RESPONSE_BYTES) {
+      if ("pieces" in message) message.release?.();
       const what = `a response of ${message.byteLength} bytes, the limit is ${MAX_RESPONSE_BYTES}: set "limit"`;
       throw new GrpcError(STATUS.resourceExhausted, what);
     }
-    if ("pieces" in message) sendPieces(call, message);
-    else if (message.length > MAX_HELD_BYTES) sendPieces(call, inPieces(message));
-    else call.send(frameMessage(message));
+    if ("pieces" in message) call.sendLong(message);
+    else if (message.length <= MAX_COPIED_BYTES) call.send(frameMessage(message));
+    else if (message.length > MAX_HELD_BYTES)
+      call.sendLong({ byteLength: message.length, pieces: piecesOf(message) });
+    else for (const part of [prefixOf(message.length), message]) call.send(part);
     call.end();
   } catch (error) {
     if (!(error instanceof GrpcError)) throw error;
@@ -83,16 +83,8 @@ export async function answer(call: ServerCall, response: Promise<Buffer | LongRe
   }
 }
 
-function sendPieces(call: ServerCall, { byteLength, pieces }: LongResponse): void {
-  call.send(prefixOf(byteLength));
-  for (const piece of pieces) call.send(piece);
-}
-
-function inPieces(message: Buffer): LongResponse {
-  const pieces = Array.from({ length: Math.ceil(message.length / PIECE_BYTES) }, (_, at) => {
-    return () => message.subarray(at * PIECE_BYTES, (at + 1) * PIECE_BYTES);
-  });
-  return { byteLength: message.length, pieces };
+function* piecesOf(message: Buffer): Generator<Buffer> {
+  for (let at = 0; at < message.length; at += PIECE_BYTES) yield message.subarray(at, at + PIECE_BYTES);
 }
 
 /** How many messages of one stream are served at a time. */

@@ -1,5 +1,6 @@
 /** The service Watch of etcd: any number of watches on one stream. */
 import { RaftKvError } from "../../base/errors.ts";
+import type { Content } from "../../net/grpc/http2/stream.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import type { Method } from "../../net/grpc/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
@@ -99,7 +100,7 @@ class WatchStream implements Task {
   }
 
   /** Sends a framed message. */
-  send(response: Buffer): void {
+  send(response: Content): void {
     this.#stream.call.send(response);
   }
 
@@ -304,9 +305,9 @@ class StreamWatch implements WatchReceiver {
   }
 
   send(changes: readonly KeyVersion[], revision: Revision): void {
-    for (const response of this.#responses.of(this.#creation, this.#id, changes, revision)) {
-      this.#hasSent = true;
-      this.#stream.send(response);
-    }
+    const response = this.#responses.of(this.#creation, this.#id, changes, revision);
+    if (response === null) return;
+    this.#hasSent = true;
+    this.#stream.send(response);
   }
 }

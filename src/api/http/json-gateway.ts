@@ -13,6 +13,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { ClientStream } from "../../net/grpc/client-stream.ts";
 import { GrpcClient } from "../../net/grpc/client.ts";
 import type { HttpHandler, HttpRequest } from "../../net/grpc/http1.ts";
+import { Room, Share, type Claim } from "../../net/grpc/http2/room.ts";
 import { memoryConnection } from "../../net/grpc/memory-socket.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
@@ -109,6 +110,16 @@ const MAX_RESPONSE_BYTES = 5 * 1024 * 1024;
 /** JSON is decoded and encoded here. Sixteen large requests that arrived together would otherwise delay heartbeats until an election. */
 const queue = new TurnQueue();
 
+/** The gateway takes an answer whole, and keeps it until its turn. So only 64 of those that may be large are fetched at a time. */
+const READS = /^etcdserverpb\.KV\/(Range|Txn)$/;
+const EXPECTED_BYTES = 1024 * 1024;
+const answers = new Room({
+  totalBytes: 64 * EXPECTED_BYTES,
+  shareBytes: 32 * EXPECTED_BYTES,
+  patienceMs: 1000,
+});
+const shares = new WeakMap<ByteStream, Share>();
+
 // Protobufjs throws at 100 levels, which the response to nested transactions can have.
 protobuf.util.recursionLimit = MAX_DEPTH;
 protobuf.Reader.recursionLimit = MAX_DEPTH;
@@ -123,13 +134,27 @@ export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandle
     const method = METHODS[request.target.replace(/\?.*/, "").replace("/v3beta/", "/v3/")];
     if (method === undefined) return new Response(null, { status: 404 });
     if (request.method !== "POST") return new Response(null, { status: 405, headers: { allow: "POST" } });
+    let claim: Claim | null = null;
     try {
+      if (READS.test(method)) claim = await roomFor(request);
       return await call(request, method, serve);
     } catch (error) {
       if (error instanceof GrpcError) return failure(error);
       throw error;
+    } finally {
+      claim?.release();
     }
   };
+}
+
+/** Resolves when the answer to a request may be fetched. */
+async function roomFor({ connection }: HttpRequest): Promise<Claim> {
+  const share = shares.get(connection) ?? new Share(answers);
+  shares.set(connection, share);
+  const granted = Promise.withResolvers<void>();
+  const claim = share.claim(EXPECTED_BYTES, granted.resolve);
+  if (!claim.isGranted) await granted.promise;
+  return claim;
 }
 
 async function call(
@@ -139,7 +164,7 @@ async function call(
 ): Promise<Response> {
   const method = methodOf(name);
   const { requestStream, responseStream } = method;
-  const requests = await queue.run(() => encode(method, request.body));
+  const requests = await queue.run(() => encode(method, request.body), request.connection);
   checkWaiting(request);
   const type = defined(method.resolvedResponseType, `${name} has no response`);
   const form = name.startsWith("raft.") ? RAFT_JSON_FORM : JSON_FORM;
@@ -195,7 +220,7 @@ function inTurn(request: HttpRequest, bytes: number, work: () => string): Promis
     request.hold(-bytes);
     checkWaiting(request);
     return work();
-  });
+  }, request.connection);
 }
 
 function checkWaiting({ exchange }: HttpRequest): void {

@@ -106,8 +106,8 @@ async function answer(request: HttpRequest, { memory, handle, setTimed }: Http1O
   const { connection: socket, method } = request;
   const write = (bytes: Buffer): boolean => {
     if (socket.write(bytes)) return true;
-    memory.add(bytes.length);
-    socket.once("drain", () => memory.add(-bytes.length));
+    memory.addUnsent(bytes.length);
+    socket.once("drain", () => memory.addUnsent(-bytes.length));
     return false;
   };
   const hungUp = new Promise((resolve) => socket.once("end", resolve));

@@ -62,6 +62,10 @@ export class MessageReader extends RecordReader {
     this.#stream.allowRest(this.missingBytes);
   }
 
+  protected override get hasRoom(): boolean {
+    return this.#stream.arrival?.isGranted === true;
+  }
+
   protected recordBytes(bytes: Buffer, at: number): number {
     const length = bytes.readUInt32BE(at + 1);
     if (length > this.#maxMessageBytes) {

@@ -1,9 +1,12 @@
 /** The server's end of one gRPC call. */
+import { assert } from "../../base/assert.ts";
+import { ERROR } from "./http2/frame.ts";
 import type { FixedFields } from "./http2/header-encoder.ts";
 import { HeaderField } from "./http2/header-table.ts";
 import { checkTrailers, valueOf } from "./http2/request-head.ts";
+import type { Claim } from "./http2/room.ts";
 import type { Content, Stream, StreamEnd, StreamListener, Traffic } from "./http2/stream.ts";
-import { MessageReader, type MessageReceiver } from "./message.ts";
+import { MessageReader, PREFIX_BYTES, prefixOf, type MessageReceiver } from "./message.ts";
 import { metadataFields, metadataOf, type Metadata } from "./metadata.ts";
 import { encodeStatusMessage, GrpcError, STATUS } from "./status.ts";
 import type { ByteStream } from "./tcp-socket.ts";
@@ -24,6 +27,19 @@ export interface CallHandler extends MessageReceiver {
   cancelled(): void;
   /** Everything that was sent has left the call's queue: a good moment to send more. */
   drained(): void;
+}
+
+/** A message that is made as it is sent, so that it takes neither much memory nor a long turn. */
+export interface LongMessage {
+  /** Of all pieces together. */
+  readonly byteLength: number;
+  /**
+   * The next piece is taken when the client has room for it, and is not copied before it is written: it must stay as it is. About 256 KiB
+   * is a good size. If taking one throws GrpcError, the call is reset.
+   */
+  readonly pieces: Iterable<Uint8Array>;
+  /** Called once, when the call has ended for any reason, and no piece will be taken any more. */
+  readonly release?: () => void;
 }
 
 const RESPONSE: FixedFields = [
@@ -58,6 +74,10 @@ export class ServerCall implements StreamListener {
   /** While one of these is true, the call counts as one of its connection, also after a reset. */
   #isWorking = false;
   #isErrorQueued = false;
+  /** See `claim`. */
+  #claim: Claim | null = null;
+  #onRoom: (() => void) | null = null;
+  #release: (() => void) | null = null;
 
   /** `fields` are the headers of the request. */
   constructor(connection: ByteStream, stream: Stream, fields: readonly HeaderField[]) {
@@ -125,6 +145,34 @@ export class ServerCall implements StreamListener {
     this.#stream.beginWork();
   }
 
+  /** The request keeps the room in which it has arrived until `claim` is granted. */
+  keepArrival(): void {
+    this.#stream.keepsArrival = true;
+  }
+
+  /**
+   * Claims room for serving the call, until it has been answered. Returns true if there is some now; otherwise `onGranted` follows, unless
+   * the call fails first.
+   */
+  claim(bytes: number, onGranted: () => void): boolean {
+    const stream = this.#stream;
+    this.#claim = stream.memory.serving.claim(bytes, () => {
+      stream.releaseArrival();
+      onGranted();
+    });
+    if (this.#claim.isGranted) stream.releaseArrival();
+    return this.#claim.isGranted;
+  }
+
+  /** Resolves when there is room to gather what a long answer needs, or the call is over. The room lasts until the answer has left. */
+  roomForAnswer(bytes: number): Promise<void> {
+    return new Promise((resolve) => {
+      this.#onRoom = resolve;
+      if (this.#isOver || this.#stream.claimDeparture(bytes, resolve).isGranted) resolve();
+      this.#stream.departure?.growTo(bytes);
+    });
+  }
+
   /** Counts bytes that are kept for this call; negative when they are not kept any more. */
   hold(bytes: number): void {
     this.#stream.hold(bytes);
@@ -142,6 +190,34 @@ export class ServerCall implements StreamListener {
     if (this.#isOver) return;
     this.sendHeaders();
     this.#stream.sendData(message);
+  }
+
+  /** Sends the last message of the call. */
+  sendLong({ byteLength, pieces, release }: LongMessage): void {
+    if (this.#isOver) return release?.();
+    const stream = this.#stream;
+    const iterator = pieces[Symbol.iterator]();
+    this.#release = () => {
+      iterator.return?.();
+      release?.();
+    };
+    let hasPrefix = false;
+    this.sendHeaders();
+    stream.sendPieces(PREFIX_BYTES + byteLength, () => {
+      if (!hasPrefix) {
+        hasPrefix = true;
+        return prefixOf(byteLength);
+      }
+      try {
+        const piece = iterator.next();
+        assert(piece.done !== true, "the pieces of a message are as long as announced");
+        return piece.value;
+      } catch (error) {
+        if (!(error instanceof GrpcError)) throw error;
+        stream.reset(ERROR.internal, error.message);
+        return NO_DATA;
+      }
+    });
   }
 
   /** Ends the call successfully. */
@@ -197,6 +273,8 @@ export class ServerCall implements StreamListener {
   }
 
   closed({ kind }: StreamEnd): void {
+    this.#release?.();
+    if (!this.#isWorking) this.#claim?.release();
     if (kind === "complete" || this.#isOver) return;
     const { onCancelled } = this;
     this.#over(STATUS.cancelled);
@@ -209,6 +287,7 @@ export class ServerCall implements StreamListener {
     this.#isOver = true;
     // The handler may refer to the request, and the client may never read the answer.
     this.onCancelled = null;
+    this.#onRoom?.();
     this.onEnded?.(status);
   }
 
@@ -229,6 +308,13 @@ export class ServerCall implements StreamListener {
 
   #finishWork(): void {
     this.#isWorking = false;
+    const { unsentBytes } = this.#stream;
+    if (unsentBytes === 0 || this.#release !== null) this.#claim?.release();
+    else {
+      // A client that does not read the answers that exist already cannot ask for more.
+      this.#claim?.makePrivate();
+      this.#claim?.resize(unsentBytes);
+    }
     if (!this.#isErrorQueued) this.#stream.finishWork();
   }
 

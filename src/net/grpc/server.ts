@@ -15,6 +15,7 @@ import { ServerCall, type Method } from "./server-call.ts";
 import { socketProblem } from "./socket-problem.ts";
 import { GrpcError, STATUS } from "./status.ts";
 import { TLS_START, type ServerTls } from "./tls-port.ts";
+import { TurnQueue } from "./turn-queue.ts";
 
 export interface GrpcServerOptions {
   /** By path, "/package.Service/Method". */
@@ -36,11 +37,18 @@ export interface GrpcServerOptions {
   /** Further connections are closed at once. Default: 10,000. With few file descriptors it is less: see listener.ts. */
   readonly maxConnections?: number;
   /**
-   * What connections may make the server hold, all together: partial requests, and answers that are not read. Above
-   * it, the connection that holds most is closed. Default: 128 MiB. With garbage that is not collected yet, the process
-   * then takes up to four times as much.
+   * What connections may make the server hold, all together. Clients are slowed down long before (memory-budget.ts). Above a quarter,
+   * connections that read nothing for `stallMs` are closed; above all of it, the one that holds most. Default: 512 MiB.
    */
   readonly maxHeldBytes?: number;
+  /** Default: 10 s. */
+  readonly stallMs?: number;
+  /** Called when the server closes a connection because of what its client did, or did not. */
+  readonly onDropped?: (clientAddress: string, reason: string) => void;
+  /** Where connections wait for their turn. Default: a queue of its own. */
+  readonly turns?: TurnQueue;
+  /** A connection that was allowed a call for which this is true waits neither for its turn nor for memory from then on. */
+  readonly isUrgent?: (path: string) => boolean;
   /** After this long without any bytes, the client gets a PING, and as long to answer it. Default: one minute. */
   readonly silenceMs?: number;
 }
@@ -61,11 +69,13 @@ export class GrpcServer {
   readonly #listener: Listener;
   readonly #connections = new Set<Connection>();
   readonly #memory: MemoryBudget;
+  readonly #turns: TurnQueue;
   #isClosing = false;
 
   constructor(options: GrpcServerOptions) {
     this.#options = options;
-    this.#memory = new MemoryBudget(options.maxHeldBytes ?? 128 * 1024 * 1024);
+    this.#memory = new MemoryBudget(options.maxHeldBytes ?? 512 * 1024 * 1024, options.stallMs);
+    this.#turns = options.turns ?? new TurnQueue();
     const maxConnections = options.maxConnections ?? MAX_CONNECTIONS;
     this.#listener = new Listener(maxConnections, options.tls ?? null, (socket) => this.serve(socket));
   }
@@ -115,7 +125,10 @@ export class GrpcServer {
         socket.write(Buffer.from("HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n"));
         socket.end();
       } else {
-        const memory = this.#memory.open(() => socket.destroy());
+        const memory = this.#memory.open((reason) => {
+          this.#dropped(socket, reason);
+          socket.destroy();
+        });
         const handle = this.#httpHandler(refusal);
         serveHttp1(socket, received, { memory, handle, setTimed });
       }
@@ -135,6 +148,10 @@ export class GrpcServer {
     this.#options.onRefused?.(socket.remoteAddress ?? "", reason);
   }
 
+  #dropped(socket: ByteStream, reason: string): void {
+    this.#options.onDropped?.(socket.remoteAddress ?? "", reason);
+  }
+
   #httpHandler(refusal: string | null): HttpHandler {
     return refusal === null ? this.#options.http : () => new Response(`${refusal}\n`, { status: 403 });
   }
@@ -144,6 +161,8 @@ export class GrpcServer {
     const connection: Connection = new Connection(socket, {
       role: "server",
       memory: this.#memory,
+      turns: this.#turns,
+      onDropped: (reason) => this.#dropped(socket, reason),
       streamWindowBytes: STREAM_WINDOW_BYTES,
       maxStreams: this.#options.maxCallsPerConnection ?? 256,
       handshakeMs: HANDSHAKE_MS,
@@ -173,6 +192,7 @@ export class GrpcServer {
     try {
       if (refusal !== null) throw new GrpcError(STATUS.unauthenticated, refusal);
       call.begin(this.#methodOf(call, head.path), this.#options.maxMessageBytes);
+      if (this.#options.isUrgent?.(head.path) === true) stream.memory.isUrgent = true;
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       call.fail(error);

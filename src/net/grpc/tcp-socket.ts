@@ -18,6 +18,9 @@ export interface ByteStream extends EventEmitter {
   readonly certificate?: X509Certificate | null;
   /** Returns false if not all bytes could leave. "drain" follows when they have. */
   write(bytes: Uint8Array): boolean;
+  /** Stops "data" until `resume`, so that the other side has to wait. */
+  pause?(): void;
+  resume?(): void;
   /** Closes our side when all bytes have left. The other side can still send. */
   end(): void;
   /** Closes both sides at once. */
@@ -78,6 +81,14 @@ export class TcpSocket extends EventEmitter implements ByteStream {
     if (sentBytes === bytes.length) return true;
     this.#unsent = bytes.subarray(sentBytes);
     return false;
+  }
+
+  pause(): void {
+    this.#socket?.pause();
+  }
+
+  resume(): void {
+    if (!this.destroyed) this.#socket?.resume();
   }
 
   end(): void {

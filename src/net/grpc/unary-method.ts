@@ -9,13 +9,25 @@ import type { Task, TurnQueue } from "./turn-queue.ts";
  */
 export type ServeUnary = (request: Buffer, call: ServerCall) => void;
 
+/** Returns how large the answer to a request may be expected to be, if it is made before the client has room for it. May throw GrpcError. */
+export type AnswerSize = (request: Buffer) => number;
+
+/** What a call takes beside its messages while it is served. A connection can have 1,024 served at a time, and all together 3,072. */
+const CALL_BYTES = 4096;
+
 /**
- * Returns a method that takes one message and answers with one. With a queue, the request is served when it is its
- * turn; without, as soon as it has arrived.
+ * Returns a method that takes one message and answers with one. With a queue, the request is served when there is room and it is its
+ * turn; without, as soon as it has arrived. A method that waits for other calls of its server must be `streaming`.
  */
-export function unary(serve: ServeUnary, queue: TurnQueue | null = null): Method {
-  return (call) => new UnaryCall(call, serve, queue);
+export function unary(
+  serve: ServeUnary,
+  queue: TurnQueue | null = null,
+  answerSize: AnswerSize | null = null,
+): Method {
+  return (call) => new UnaryCall(call, serve, queue, answerSize);
 }
+
+const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
 
 class UnaryCall implements CallHandler, Task {
   readonly #call: ServerCall;
@@ -24,23 +36,38 @@ class UnaryCall implements CallHandler, Task {
   /** Counted in the memory of the connection: the client may never end the call, and then it is never served. */
   #request: Buffer | null = null;
 
-  constructor(call: ServerCall, serve: ServeUnary, queue: TurnQueue | null) {
+  readonly #answerSize: AnswerSize | null;
+  #waitsForRoom = false;
+
+  constructor(call: ServerCall, serve: ServeUnary, queue: TurnQueue | null, answerSize: AnswerSize | null) {
     this.#call = call;
     this.#serve = serve;
     this.#queue = queue;
+    this.#answerSize = answerSize;
+    if (queue !== null) call.keepArrival();
   }
 
   message(message: Buffer): void {
     if (this.#request !== null) throw new GrpcError(STATUS.internal, "more than one request message");
     this.#request = message;
     this.#call.hold(message.length);
+    // Some clients need a window even to say that nothing follows.
+    this.#call.allowMore();
   }
 
   ended(): void {
     if (this.#request === null) throw new GrpcError(STATUS.internal, "no request message");
-    this.#call.beginWork();
-    if (this.#queue === null || this.#queue.hasTime) this.run();
-    else this.#queue.add(this, this.#call.connection);
+    const [call, queue] = [this.#call, this.#queue];
+    const bytes = CALL_BYTES + this.#request.length + (this.#answerSize?.(this.#request) ?? 0);
+    call.beginWork();
+    if (queue === null) return this.run();
+    this.#waitsForRoom = !call.claim(bytes, () => {
+      this.#waitsForRoom = false;
+      queue.add(this, call.connection);
+    });
+    if (this.#waitsForRoom) return;
+    if (queue.hasTime) this.run();
+    else queue.add(this, call.connection);
   }
 
   /** Serves the request. */
@@ -60,7 +87,9 @@ class UnaryCall implements CallHandler, Task {
     }
   }
 
-  cancelled(): void {}
+  cancelled(): void {
+    if (this.#waitsForRoom) this.#call.fail(CANCELLED);
+  }
 
   drained(): void {}
 }

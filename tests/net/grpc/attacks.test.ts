@@ -217,7 +217,7 @@ test("answers that are not read are bounded, whatever windows the client opens",
         each.end();
       }),
     },
-    { maxHeldBytes: 32 * MEBIBYTE },
+    { maxHeldBytes: 32 * MEBIBYTE, stallMs: 200 },
   );
   let mostHeldBytes = 0;
   const watch = setInterval(() => (mostHeldBytes = Math.max(mostHeldBytes, server.heldBytes)), 1);
@@ -283,7 +283,7 @@ test("a slow client that asks for many large answers gets them all", async () =>
   for (const id of ids) peer.call(id, LARGE);
   peer.out.windowUpdate(0, 2 ** 30);
   peer.flush();
-  await waitFor("the server stops encoding", () => server.heldBytes > 8 * MEBIBYTE);
+  await waitFor("the server stops encoding", () => server.heldBytes > MEBIBYTE);
   for (const id of ids) peer.out.windowUpdate(id, 2 * MEBIBYTE);
   peer.flush();
   await waitFor("every answer", () => ids.every((id) => peer.headersOf(id)["grpc-status"] === "0"));
@@ -320,6 +320,7 @@ test("an idle connection does not keep the bytes that it has received", async ()
     deliver(socket, (out) => out.headers(1, block, true, 16_384));
     return socket;
   });
+  await waitFor("every connection has had its turn", () => server.heldBytes < 100_000);
   expect(bufferBytes() - bytesBefore).toBeLessThan(MEBIBYTE);
   expect(sockets.some(({ destroyed }) => destroyed)).toBe(false);
 });

@@ -2,11 +2,12 @@
  * One end of an HTTP/2 connection (RFC 9113), server or client. It follows the rules for frames and streams; the
  * listeners of the streams handle their content.
  *
- *   socket --> FrameReader --> Connection --> HeaderDecoder --> Stream.listener
- *   socket <-- FrameWriter <-- Outbox <------ HeaderEncoder <-- Stream.send...
+ *   socket --> Inbox --> FrameReader --> Connection --> HeaderDecoder --> Stream.listener
+ *   socket <------------ FrameWriter <-- Outbox <------ HeaderEncoder <-- Stream.send...
  */
 import { socketProblem } from "../socket-problem.ts";
 import type { ByteStream } from "../tcp-socket.ts";
+import type { TurnQueue } from "../turn-queue.ts";
 import { FloodGuard, MIN_USEFUL_BYTES } from "./flood-guard.ts";
 import {
   checkFrame,
@@ -25,26 +26,17 @@ import { HeaderCollector, MAX_HEADER_BYTES } from "./header-collector.ts";
 import { HeaderDecoder } from "./header-decoder.ts";
 import type { FixedFields } from "./header-encoder.ts";
 import type { HeaderField } from "./header-table.ts";
-import { LargeMessages } from "./large-messages.ts";
+import { Inbox } from "./inbox.ts";
+import { Intake } from "./intake.ts";
 import { Liveness, type LivenessOptions } from "./liveness.ts";
 import type { MemoryAccount, MemoryBudget } from "./memory-budget.ts";
 import { Outbox } from "./outbox.ts";
-import {
-  applySettings,
-  DEFAULT_WINDOW_BYTES,
-  defaultPeerSettings,
-  grownWindow,
-  MAX_WINDOW_BYTES,
-  SETTING,
-} from "./settings.ts";
+import { applySettings, defaultPeerSettings, grownWindow, MAX_WINDOW_BYTES, SETTING } from "./settings.ts";
 import { COMPLETE, Stream, type StreamEnd, type StreamListener, type StreamOwner } from "./stream.ts";
 import { StreamTable } from "./stream-table.ts";
 
 /** What a client sends first (RFC 9113 §3.4). */
 export const PREFACE = Buffer.from("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "latin1");
-
-/** The connection's own window never limits the peer: the windows of the streams do. */
-const CONNECTION_WINDOW_BYTES = 16 * 1024 * 1024;
 
 /** What an open stream takes in memory beside its content: its objects, and those of its call. */
 const STREAM_BYTES = 1024;
@@ -58,6 +50,10 @@ const LINGER_MS = 1000;
 export interface ConnectionOptions extends LivenessOptions {
   readonly role: "server" | "client";
   readonly memory: MemoryBudget;
+  /** Where the connection waits before it reads or sends much. Default: it never waits. */
+  readonly turns?: TurnQueue;
+  /** The connection is closed because of what the peer did, or did not. */
+  readonly onDropped?: (reason: string) => void;
   /** What the peer may send on a new stream before we allow more. */
   readonly streamWindowBytes: number;
   /** Streams that the peer may have open. */
@@ -75,10 +71,11 @@ export interface ConnectionOptions extends LivenessOptions {
 }
 
 export class Connection implements StreamOwner {
-  readonly largeMessages = new LargeMessages();
+  readonly intake: Intake;
+  readonly memory: MemoryAccount;
   readonly #socket: ByteStream;
   readonly #options: ConnectionOptions;
-  readonly #memory: MemoryAccount;
+  readonly #inbox: Inbox;
   readonly #reader = new FrameReader((frame) => this.#handleFrame(frame));
   readonly #outbox: Outbox;
   readonly #headers = new HeaderCollector();
@@ -90,8 +87,6 @@ export class Connection implements StreamOwner {
   #hasPeerSettings = false;
   /** The highest stream that was accepted. Higher ones may be sent again elsewhere after a GOAWAY. */
   #lastAcceptedId = 0;
-  /** Received since the connection's window was last restored. */
-  #receivedBytes = 0;
   /** Bytes of the preface that have not arrived. */
   #missingPreface: number;
   /** New streams are refused, and the connection closes when the last one has ended. */
@@ -104,12 +99,14 @@ export class Connection implements StreamOwner {
     this.#options = options;
     this.#streams = new StreamTable(isClient);
     // Clients would take ENHANCE_YOUR_CALM for a refusal of their calls, but some may have been processed.
-    this.#memory = options.memory.open(() => this.#end(ERROR.none, "too much memory is in use"));
-    this.#outbox = new Outbox(socket, this.#peer, this.#memory, {
+    this.memory = options.memory.open((reason) => this.#drop(ERROR.none, reason));
+    this.#outbox = new Outbox(socket, this.#peer, this.memory, options.turns ?? null, {
       ended: (stream) => this.#endedLocally(stream),
       progressed: () => this.#flood.forgive(),
-      overflowed: () => this.#end(ERROR.enhanceYourCalm, "the peer does not read"),
+      overflowed: () => this.#drop(ERROR.enhanceYourCalm, "the peer does not read"),
     });
+    this.intake = new Intake(this.#outbox, this.#streams, this.memory, options.streamWindowBytes, isClient);
+    this.#inbox = new Inbox(socket, options.turns ?? null, this.memory, (bytes, at) => this.#read(bytes, at));
     this.#missingPreface = isClient ? 0 : PREFACE.length;
     this.#liveness = new Liveness(
       options,
@@ -156,17 +153,22 @@ export class Connection implements StreamOwner {
 
   /** Handles bytes of the peer. The socket's own are handled without a call. */
   receive(bytes: Buffer): void {
-    if (this.#isClosed) return;
     this.#liveness.received();
+    this.#inbox.receive(bytes);
+  }
+
+  #read(bytes: Buffer, start: number): number {
+    if (this.#isClosed) return bytes.length;
     const partialBytes = this.#partialBytes;
     try {
-      const start = this.#missingPreface === 0 ? 0 : this.#readPreface(bytes);
-      this.#reader.read(bytes, start, bytes.length);
+      const end = this.#reader.readSome(bytes, this.#missingPreface === 0 ? start : this.#readPreface(bytes));
+      if (this.#partialBytes !== partialBytes) this.memory.add(this.#partialBytes - partialBytes);
+      return end;
     } catch (error) {
       if (!(error instanceof ConnectionError)) throw error;
-      this.#end(error.code, error.message);
+      this.#drop(error.code, error.message);
+      return bytes.length;
     }
-    if (this.#partialBytes !== partialBytes) this.#memory.add(this.#partialBytes - partialBytes);
   }
 
   get #partialBytes(): number {
@@ -183,11 +185,6 @@ export class Connection implements StreamOwner {
     this.#outbox.ready(stream);
   }
 
-  updateWindow(stream: Stream, increment: number): void {
-    this.#outbox.frames.windowUpdate(stream.id, increment);
-    this.#outbox.flushSoon();
-  }
-
   reset(stream: Stream, code: number, reason: string): void {
     this.#outbox.frames.resetStream(stream.id, code);
     this.#outbox.flushSoon();
@@ -197,13 +194,13 @@ export class Connection implements StreamOwner {
   hold(stream: Stream, bytes: number): void {
     if (stream.isClosed && !stream.isBusy) return;
     stream.heldBytes += bytes;
-    this.#memory.add(bytes);
+    this.memory.add(bytes);
   }
 
   finished(stream: Stream): void {
     if (!stream.isClosed) return;
     this.#streams.forgetAbandoned();
-    this.#memory.add(-stream.heldBytes);
+    this.memory.add(-stream.heldBytes);
   }
 
   // What the peer sends.
@@ -269,7 +266,7 @@ export class Connection implements StreamOwner {
     const { streamId, byteLength } = frame;
     const content = withoutPadding(frame);
     const isLast = hasFlag(frame, FLAG.endStream);
-    this.#restoreWindow(byteLength);
+    this.intake.received(byteLength);
     if (content.byteLength < MIN_DATA_BYTES && !isLast) this.#flood.count();
     const stream = this.#streams.get(streamId);
     if (stream === undefined) {
@@ -281,7 +278,7 @@ export class Connection implements StreamOwner {
       throw new StreamError(ERROR.streamClosed, "data after the end of the stream");
     }
     stream.receiveWindowBytes -= byteLength;
-    if (stream.receiveWindowBytes < 0) {
+    if (stream.receiveWindowBytes < -this.intake.slackBytes) {
       throw new StreamError(ERROR.flowControl, "more data than the window allows");
     }
     stream.isRemoteEnded = isLast;
@@ -395,14 +392,6 @@ export class Connection implements StreamOwner {
     if (stream.queue.length > 0) this.#outbox.ready(stream);
   }
 
-  #restoreWindow(byteLength: number): void {
-    this.#receivedBytes += byteLength;
-    if (2 * this.#receivedBytes < CONNECTION_WINDOW_BYTES) return;
-    this.#outbox.frames.windowUpdate(0, this.#receivedBytes);
-    this.#outbox.flushSoon();
-    this.#receivedBytes = 0;
-  }
-
   // Streams and the connection begin and end.
 
   #sendPreface(isClient: boolean): void {
@@ -414,8 +403,7 @@ export class Connection implements StreamOwner {
       [SETTING.initialWindowBytes, this.#options.streamWindowBytes],
       [SETTING.maxHeaderListBytes, MAX_HEADER_BYTES],
     ]);
-    frames.windowUpdate(0, CONNECTION_WINDOW_BYTES - DEFAULT_WINDOW_BYTES);
-    this.#outbox.flushSoon();
+    this.intake.received(0);
   }
 
   #ping(): void {
@@ -424,8 +412,7 @@ export class Connection implements StreamOwner {
   }
 
   #addStream(streamId: number): Stream {
-    const { streamWindowBytes } = this.#options;
-    const stream = new Stream(this, streamId, this.#peer.initialWindowBytes, streamWindowBytes);
+    const stream = new Stream(this, streamId, this.#peer.initialWindowBytes);
     this.#streams.add(stream);
     stream.hold(STREAM_BYTES);
     return stream;
@@ -458,12 +445,9 @@ export class Connection implements StreamOwner {
 
   #closeStream(stream: Stream, end: StreamEnd): void {
     if (stream.isClosed) return;
-    stream.isClosed = true;
-    stream.queue.length = 0;
+    stream.close();
     this.#streams.remove(stream);
-    if (!stream.isBusy) this.#memory.add(-stream.heldBytes);
-    this.#outbox.forget(stream);
-    this.largeMessages.closed(stream);
+    if (!stream.isBusy) this.memory.add(-stream.heldBytes);
     stream.listener?.closed(end);
     this.#options.onRoom?.();
     if (this.#isDraining && this.#streams.isEmpty) this.#end(ERROR.none, DRAINED);
@@ -476,6 +460,11 @@ export class Connection implements StreamOwner {
     if (this.#streams.isEmpty) this.#end(ERROR.none, DRAINED);
   }
 
+  #drop(code: number, reason: string): void {
+    if (!this.#isClosed) this.#options.onDropped?.(reason);
+    this.#end(code, reason);
+  }
+
   /** `code` is sent to the peer; null: the peer is not there any more. */
   #end(code: number | null, reason: string): void {
     if (this.#isClosed) return;
@@ -484,7 +473,7 @@ export class Connection implements StreamOwner {
     if (code !== null) this.#outbox.frames.goAway(this.#lastAcceptedId, code, reason);
     this.#startDraining();
     for (const stream of this.#streams) this.#closeStream(stream, { kind: "lost", reason });
-    this.#memory.close();
+    this.memory.close();
     this.#options.onClose?.(reason);
     this.#outbox.close();
     if (this.#socket.destroyed) return;

@@ -1,6 +1,9 @@
 import { ConnectionError, DEFAULT_MAX_FRAME_BYTES, ERROR, Frame, FRAME_HEADER_BYTES } from "./frame.ts";
 import { RecordReader } from "./record-reader.ts";
 
+/** Holds a few hundred small calls. */
+const SLICE_BYTES = 32 * 1024;
+
 /** Cuts the bytes of a connection into frames. */
 export class FrameReader extends RecordReader {
   readonly #onFrame: (frame: Frame) => void;
@@ -8,6 +11,20 @@ export class FrameReader extends RecordReader {
   constructor(onFrame: (frame: Frame) => void) {
     super(FRAME_HEADER_BYTES);
     this.#onFrame = onFrame;
+  }
+
+  /** Reads some frames from `start` on, and returns where it has stopped: between two, because a partial one must be copied. */
+  readSome(bytes: Buffer, start: number): number {
+    let end = bytes.length;
+    if (end - start > SLICE_BYTES) {
+      let at = start + this.missingBytes;
+      while (at - start < SLICE_BYTES && at + FRAME_HEADER_BYTES <= end) {
+        at += FRAME_HEADER_BYTES + Math.min(bytes.readUInt32BE(at) >>> 8, DEFAULT_MAX_FRAME_BYTES);
+      }
+      end = Math.min(end, at);
+    }
+    this.read(bytes, start, end);
+    return end;
   }
 
   protected recordBytes(bytes: Buffer, at: number): number {

@@ -31,6 +31,11 @@ export class FrameWriter {
     return taken;
   }
 
+  /** Makes room for what follows, so that it is not copied again whenever the buffer grows. */
+  reserve(byteLength: number): void {
+    this.#length = this.#grow(byteLength);
+  }
+
   raw(bytes: Uint8Array): void {
     const at = this.#grow(bytes.length);
     this.#bytes.set(bytes, at);

@@ -3,9 +3,9 @@
  * the wake-up of the peer cost more than the bytes. Data and trailers wait in the queue of their stream until the
  * peer's windows (RFC 9113 §5.2) and the socket have room for them.
  */
-import { remove } from "../../../base/remove.ts";
 import type { ByteStream } from "../tcp-socket.ts";
-import { FLAG, FRAME } from "./frame.ts";
+import type { Task, TurnQueue } from "../turn-queue.ts";
+import { FLAG, FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
 import { MIN_USEFUL_BYTES } from "./flood-guard.ts";
 import { FrameWriter } from "./frame-writer.ts";
 import { HeaderEncoder, type FixedFields } from "./header-encoder.ts";
@@ -16,6 +16,12 @@ import type { OutgoingData, Stream } from "./stream.ts";
 
 /** Data for one write. More would only wait in memory for the socket, and delay other connections. */
 const MAX_WRITE_BYTES = 256 * 1024;
+
+/** Data for one write that does not wait for the connection's turn. */
+const PROMPT_BYTES = 16 * 1024;
+
+/** What is claimed for a piece whose size is not known yet. */
+const PIECE_BYTES = 256 * 1024;
 
 /** What one stream may send before it is another stream's turn: small answers do not wait for large ones to end. */
 const MAX_TURN_BYTES = 64 * 1024;
@@ -38,7 +44,7 @@ export interface OutboxListener {
   overflowed(): void;
 }
 
-export class Outbox {
+export class Outbox implements Task {
   /** What leaves with the next write. Control frames are written here directly, followed by `flushSoon`. */
   readonly frames = new FrameWriter();
 
@@ -49,10 +55,8 @@ export class Outbox {
   readonly #encoder = new HeaderEncoder();
   /** Streams whose queues may have something that can be sent. */
   readonly #ready: Stream[] = [];
-  /** Streams with an answer that was encoded and is not sent completely. */
-  readonly #encoded: Stream[] = [];
-  /** Streams whose next answer is encoded later, because memory is short. Those in `#encoded` come first. */
-  readonly #postponed: Stream[] = [];
+  readonly #turns: TurnQueue | null;
+  #turn: "none" | "awaited" | "own" = "none";
   readonly #flush = (): void => this.#write();
   /** What all streams together may send. */
   #windowBytes = DEFAULT_WINDOW_BYTES;
@@ -66,13 +70,20 @@ export class Outbox {
   #congestedBytes = 0;
   #isClosed = false;
 
-  constructor(socket: ByteStream, peer: PeerSettings, memory: MemoryAccount, listener: OutboxListener) {
+  constructor(
+    socket: ByteStream,
+    peer: PeerSettings,
+    memory: MemoryAccount,
+    turns: TurnQueue | null,
+    listener: OutboxListener,
+  ) {
+    this.#turns = turns;
     this.#socket = socket;
     this.#peer = peer;
     this.#memory = memory;
     this.#listener = listener;
     socket.on("drain", () => {
-      this.#memory.add(-this.#congestedBytes);
+      this.#memory.addUnsent(-this.#congestedBytes);
       this.#congestedBytes = 0;
       this.flushSoon();
       this.send();
@@ -110,12 +121,12 @@ export class Outbox {
     this.send();
   }
 
-  forget(stream: Stream): void {
-    remove(this.#ready, stream);
-    remove(this.#postponed, stream);
-    remove(this.#encoded, stream);
-    // Postponed streams may wait for the memory of this one.
-    if (this.#postponed.length > 0) this.flushSoon();
+  /** It is the turn of this connection. The write is a part of it, so that its time counts. */
+  run(): void {
+    this.#turn = "own";
+    this.send();
+    this.#turn = "none";
+    this.#write();
   }
 
   /** Gathers frames of the ready streams in turn, as much as one write may have. */
@@ -123,9 +134,8 @@ export class Outbox {
     // Listeners that add to a queue meanwhile need no second loop.
     if (this.#isSending) return;
     this.#isSending = true;
-    if (this.#postponed.length > 0 && this.#canEncode) this.#ready.push(...this.#postponed.splice(0));
     // A stream that could go on is added again, and so comes after the others.
-    while (!this.#isFull) {
+    while (this.#ready.length > 0 && !this.#isFull && (this.#writeBytes < PROMPT_BYTES || this.#takeTime())) {
       const stream = this.#ready.shift();
       if (stream === undefined) break;
       stream.isReady = false;
@@ -165,18 +175,40 @@ export class Outbox {
     this.#socket.end();
   }
 
-  #addReady(stream: Stream, list = this.#ready): void {
-    if (!stream.isReady) list.push(stream);
+  #addReady(stream: Stream): void {
+    if (!stream.isReady) this.#ready.push(stream);
     stream.isReady = true;
   }
 
-  /** One answer is always encoded: an answer that was sent frees memory, and nothing else may. */
-  get #canEncode(): boolean {
-    return this.#encoded.length === 0 || !this.#memory.isShort;
+  get #isFull(): boolean {
+    return (
+      this.#congestedBytes > 0 ||
+      this.#writeBytes >= MAX_WRITE_BYTES ||
+      this.#turn === "awaited" ||
+      this.#isClosed
+    );
   }
 
-  get #isFull(): boolean {
-    return this.#congestedBytes > 0 || this.#writeBytes >= MAX_WRITE_BYTES || this.#isClosed;
+  /** Returns whether the connection may do much work now. If not, `run` follows. */
+  #takeTime(): boolean {
+    if (this.#turns === null || this.#turn === "own" || this.#memory.isUrgent || this.#turns.hasTime)
+      return true;
+    if (this.#turn === "none") this.#turns.add(this, this);
+    this.#turn = "awaited";
+    return false;
+  }
+
+  /** Returns whether the stream may make its next piece. If not, it becomes ready when it may. */
+  #takeRoom(stream: Stream, { nextPiece, unmadeBytes }: OutgoingData): boolean {
+    const bytes = nextPiece === null ? PIECE_BYTES : Math.min(PIECE_BYTES, unmadeBytes);
+    const claim = stream.claimDeparture(bytes, () => {
+      this.#addReady(stream);
+      this.flushSoon();
+    });
+    if (!claim.isGranted) return false;
+    if (this.#takeTime()) return true;
+    this.#addReady(stream);
+    return false;
   }
 
   /** Lets a stream have its turn. Returns false if it has nothing more to send, or waits for a window. */
@@ -202,20 +234,19 @@ export class Outbox {
     // An answer that is not encoded yet takes no memory while it waits. Data without content needs no window.
     if (windowBytes === 0 && (typeof next.content === "function" || next.content.length > 0)) return null;
     if (typeof next.content === "function") {
-      if (!this.#canEncode) {
-        this.#addReady(stream, this.#postponed);
-        return null;
-      }
+      if (!this.#takeRoom(stream, next)) return null;
       next.content = next.content();
-      this.#encoded.push(stream);
-      stream.hold(next.content.length);
-      this.#writeBytes += next.content.length;
+      if (stream.isClosed) return null;
+      next.unmadeBytes -= next.content.length;
+      stream.holdUnsent(next.content.length);
+      stream.departure?.growTo(next.content.length);
     }
     const { content, sentBytes } = next;
     const end = Math.min(content.length, sentBytes + Math.min(windowBytes, this.#peer.maxFrameBytes));
     const isComplete = end === content.length;
     const isLast = isComplete && next.isLast;
     const part = sentBytes === 0 && isComplete ? content : content.subarray(sentBytes, end);
+    if (!isComplete && this.frames.length < PROMPT_BYTES) this.#reserve(stream, content.length - sentBytes);
     this.frames.frame(FRAME.data, isLast ? FLAG.endStream : 0, stream.id, part);
     this.flushSoon();
     const byteLength = end - sentBytes;
@@ -224,15 +255,41 @@ export class Outbox {
     stream.sendWindowBytes -= byteLength;
     this.#windowBytes -= byteLength;
     this.#writeBytes += byteLength;
-    if (isComplete || byteLength >= MIN_USEFUL_BYTES) this.#listener.progressed();
-    if (isComplete) {
-      stream.queue.shift();
-      remove(this.#encoded, stream);
-      stream.hold(-content.length);
-      if (isLast) this.#listener.ended(stream);
-      else if (stream.queue.length === 0) stream.listener?.drained();
+    if (isComplete || byteLength >= MIN_USEFUL_BYTES) {
+      stream.sentFrames += 1;
+      this.#memory.hasRead = true;
+      this.#listener.progressed();
     }
+    if (isComplete) this.#sent(stream, next, content.length);
     return byteLength;
+  }
+
+  /** Lets the next write take as much of `restBytes` as it can without being copied on the way. */
+  #reserve(stream: Stream, restBytes: number): void {
+    const bytes = Math.min(
+      restBytes,
+      stream.sendWindowBytes,
+      this.#windowBytes,
+      MAX_WRITE_BYTES + MAX_TURN_BYTES,
+    );
+    this.frames.reserve(bytes + Math.ceil(bytes / this.#peer.maxFrameBytes) * FRAME_HEADER_BYTES + 64);
+  }
+
+  /**
+   * A piece has left. The stream keeps its room until the last one has: otherwise all streams would begin their messages, and a peer
+   * that takes one at a time might wait for one that has no room.
+   */
+  #sent(stream: Stream, next: OutgoingData, byteLength: number): void {
+    stream.holdUnsent(-byteLength);
+    if (next.nextPiece !== null && next.unmadeBytes > 0) {
+      next.content = next.nextPiece;
+      next.sentBytes = 0;
+      return;
+    }
+    stream.queue.shift();
+    stream.departure?.release();
+    if (next.isLast) this.#listener.ended(stream);
+    else if (stream.queue.length === 0) stream.listener?.drained();
   }
 
   #write(): void {
@@ -247,7 +304,7 @@ export class Outbox {
       const bytes = this.frames.take();
       if (!this.#socket.write(bytes)) {
         this.#congestedBytes = bytes.length;
-        this.#memory.add(bytes.length);
+        this.#memory.addUnsent(bytes.length);
       }
     }
     this.send();

@@ -1,5 +1,4 @@
 import { firstWhere } from "../../../base/bisect.ts";
-import { remove } from "../../../base/remove.ts";
 import { ConnectionError, ERROR } from "./frame.ts";
 import type { Stream } from "./stream.ts";
 
@@ -45,9 +44,7 @@ export class StreamTable {
     const open = this.#open;
     // Most frames open a stream, or belong to the newest one.
     let stream = open.at(-1);
-    if (stream !== undefined && stream.id > id) {
-      stream = open[firstWhere(0, open.length, (at) => (open[at]?.id ?? 0) >= id)];
-    }
+    if (stream !== undefined && stream.id > id) stream = open[this.#placeOf(id)];
     return stream?.id === id ? stream : undefined;
   }
 
@@ -81,7 +78,8 @@ export class StreamTable {
 
   /** Removes a stream that is closed. If its handler still works, `forgetAbandoned` must follow. */
   remove(stream: Stream): void {
-    remove(this.#open, stream);
+    if (this.#open[0] === stream) this.#open.shift();
+    else this.#open.splice(this.#placeOf(stream.id), 1);
     if (stream.isBusy) this.#abandoned += 1;
   }
 
@@ -94,5 +92,10 @@ export class StreamTable {
     const isUsed = id % 2 === 1 && (this.#isClient ? id < this.#nextLocalId : id <= this.#lastPeerId);
     if (!isUsed)
       throw new ConnectionError(ERROR.protocol, `a frame for stream ${id}, which was never opened`);
+  }
+
+  #placeOf(id: number): number {
+    const open = this.#open;
+    return firstWhere(0, open.length, (at) => (open[at]?.id ?? 0) >= id);
   }
 }

@@ -1,5 +1,8 @@
 import type { HeaderField } from "./header-table.ts";
 import type { FixedFields } from "./header-encoder.ts";
+import type { Intake } from "./intake.ts";
+import type { MemoryAccount } from "./memory-budget.ts";
+import type { Claim } from "./room.ts";
 
 /** How a stream ended. */
 export type StreamEnd =
@@ -26,7 +29,7 @@ export interface StreamListener {
   closed(end: StreamEnd): void;
 }
 
-/** Bytes to send, or a function that makes them when the peer's window and the socket have room for them. */
+/** Bytes to send, or a function that makes them when the peer's window, the socket and the memory have room for them. */
 export type Content = Uint8Array | (() => Uint8Array);
 
 export interface OutgoingData {
@@ -34,6 +37,10 @@ export interface OutgoingData {
   content: Content;
   sentBytes: number;
   readonly isLast: boolean;
+  /** Makes the next piece of a message; null: `content` is everything. */
+  readonly nextPiece: (() => Uint8Array) | null;
+  /** The size of the pieces that are not made yet. */
+  unmadeBytes: number;
 }
 
 export interface OutgoingTrailers {
@@ -50,12 +57,11 @@ export interface Traffic {
 
 /** What a stream needs of its connection. */
 export interface StreamOwner {
-  /** Decides when the rest of a large message may arrive. */
-  readonly largeMessages: { update(stream: Stream, missingBytes: number): void };
+  readonly intake: Intake;
+  readonly memory: MemoryAccount;
   sendHeaders(stream: Stream, fixed: FixedFields, others: readonly HeaderField[], isLast: boolean): void;
   /** `stream.queue` has a new entry. */
   queued(stream: Stream): void;
-  updateWindow(stream: Stream, increment: number): void;
   reset(stream: Stream, code: number, reason: string): void;
   /** The stream makes us hold `bytes` more, or less if below 0. */
   hold(stream: Stream, bytes: number): void;
@@ -84,19 +90,32 @@ export class Stream {
   isBusy = false;
   /** What the stream counts in the memory of its connection. */
   heldBytes = 0;
+  /** The part of `heldBytes` that waits for the peer. */
+  unsentBytes = 0;
+  /** Counts the DATA frames that were sent. */
+  sentFrames = 0;
+  /** What the message that is arriving still lacks. */
+  missingBytes = 0;
+  /** The room for a message that is larger than the window. */
+  arrival: Claim | null = null;
+  /** Whether that room is needed until `releaseArrival`, and not only until the message is complete. */
+  keepsArrival = false;
+  /** The room for the message that is made as it is sent. */
+  departure: Claim | null = null;
   traffic: Traffic | null = null;
 
   readonly #owner: StreamOwner;
-  /** A message has begun that is larger than the window. */
-  #isLarge = false;
-  readonly #fullReceiveWindowBytes: number;
 
-  constructor(owner: StreamOwner, id: number, sendWindowBytes: number, receiveWindowBytes: number) {
+  constructor(owner: StreamOwner, id: number, sendWindowBytes: number) {
     this.#owner = owner;
     this.id = id;
     this.sendWindowBytes = sendWindowBytes;
-    this.receiveWindowBytes = receiveWindowBytes;
-    this.#fullReceiveWindowBytes = receiveWindowBytes;
+    this.receiveWindowBytes = owner.intake.streamWindowBytes;
+  }
+
+  /** Of the whole connection. */
+  get memory(): MemoryAccount {
+    return this.#owner.memory;
   }
 
   /** Sends the first headers. `fixed` must be an array that is used again and again (header-encoder.ts). */
@@ -106,8 +125,21 @@ export class Stream {
 
   sendData(content: Content, isLast = false): void {
     if (this.isClosed) return;
-    if (typeof content !== "function") this.hold(content.length);
-    this.#queue({ kind: "data", content, sentBytes: 0, isLast });
+    if (typeof content !== "function") this.holdUnsent(content.length);
+    this.#queue({ kind: "data", content, sentBytes: 0, isLast, nextPiece: null, unmadeBytes: 0 });
+  }
+
+  /** Sends `byteLength` bytes. `nextPiece` is called whenever there is room for more of them. */
+  sendPieces(byteLength: number, nextPiece: () => Uint8Array): void {
+    if (this.isClosed) return;
+    this.#queue({
+      kind: "data",
+      content: nextPiece,
+      sentBytes: 0,
+      isLast: false,
+      nextPiece,
+      unmadeBytes: byteLength,
+    });
   }
 
   /** Ends our side of the stream with headers. */
@@ -121,24 +153,44 @@ export class Stream {
    */
   allow(): void {
     // An update for every small message would cost more than it helps.
-    if (2 * this.receiveWindowBytes < this.#fullReceiveWindowBytes)
-      this.openWindow(this.#fullReceiveWindowBytes);
+    const { streamWindowBytes } = this.#owner.intake;
+    if (2 * this.receiveWindowBytes < streamWindowBytes) this.openWindow(streamWindowBytes);
   }
 
   /**
-   * Lets the peer send the rest of a message that has begun, now or when other large messages have arrived. Called with
+   * Lets the peer send the rest of a message that has begun, now or when there is room for it. Called with
    * the number of bytes that are missing whenever some have arrived; 0: the message is complete.
    */
   allowRest(missingBytes: number): void {
-    if (!this.#isLarge && missingBytes <= this.receiveWindowBytes) return;
-    this.#isLarge = missingBytes > 0;
-    this.#owner.largeMessages.update(this, missingBytes);
+    this.missingBytes = missingBytes;
+    if (missingBytes === 0) {
+      if (this.arrival?.isGranted === false || !this.keepsArrival) this.releaseArrival();
+    } else if (missingBytes > this.receiveWindowBytes) this.#owner.intake.claimRest(this);
+  }
+
+  /** Returns `departure`, which is claimed if the stream has none. */
+  claimDeparture(bytes: number, onGranted: () => void): Claim {
+    if (this.departure?.isReleased === false) return this.departure;
+    this.departure = this.memory.leaving.claim(bytes, onGranted);
+    let seenFrames = -1;
+    this.departure.isStalled = () => {
+      const hasMoved = seenFrames !== this.sentFrames;
+      seenFrames = this.sentFrames;
+      return !hasMoved && this.sendWindowBytes <= 0;
+    };
+    return this.departure;
+  }
+
+  releaseArrival(): void {
+    const { arrival } = this;
+    this.arrival = null;
+    arrival?.release();
   }
 
   /** Lets the peer send at least `byteLength` bytes from now on. */
   openWindow(byteLength: number): void {
     if (this.isRemoteEnded || this.isClosed || byteLength <= this.receiveWindowBytes) return;
-    this.#owner.updateWindow(this, byteLength - this.receiveWindowBytes);
+    this.#owner.intake.updateWindow(this.id, byteLength - this.receiveWindowBytes);
     this.receiveWindowBytes = byteLength;
   }
 
@@ -150,6 +202,22 @@ export class Stream {
   /** Counts bytes that are kept for this stream; negative when they are not kept any more. */
   hold(bytes: number): void {
     this.#owner.hold(this, bytes);
+  }
+
+  /** Like `hold`, for bytes that wait for the peer. */
+  holdUnsent(bytes: number): void {
+    this.unsentBytes += bytes;
+    this.memory.unsentBytes += bytes;
+    this.hold(bytes);
+  }
+
+  /** Only for the connection: drops what is queued, and gives back all room. */
+  close(): void {
+    this.holdUnsent(-this.unsentBytes);
+    this.isClosed = true;
+    this.queue.length = 0;
+    this.releaseArrival();
+    this.departure?.release();
   }
 
   /**

@@ -1,0 +1,23 @@
+/** Which calls may have a large answer that exists before their client has room for it. Fewer of them are served at a time. */
+import { integerTag } from "../../base/message-cursor.ts";
+import type { AnswerSize } from "../../net/grpc/unary-method.ts";
+import { decoded } from "./method.ts";
+
+/** So 128 are served for a connection, and 256 for all. */
+const EXPECTED_BYTES = 28 * 1024;
+
+export const MAY_BE_LARGE: AnswerSize = () => EXPECTED_BYTES;
+
+/** Returns null for a write that never returns values. The function throws GrpcError for a malformed request. */
+export function answerSizeOfWrite(path: string): AnswerSize | null {
+  if (path === "/etcdserverpb.KV/Txn") return MAY_BE_LARGE;
+  const field = PREV_KV[path];
+  if (field === undefined) return null;
+  return (request) => (decoded(request, (cursor) => cursor.find(integerTag(field))) ? EXPECTED_BYTES : 0);
+}
+
+/** The number of the field `prev_kv`. */
+const PREV_KV: Readonly<Record<string, number>> = {
+  "/etcdserverpb.KV/Put": 4,
+  "/etcdserverpb.KV/DeleteRange": 3,
+};

@@ -1,0 +1,100 @@
+/** Decides how much the peer of a connection may send (RFC 9113 §5.2). */
+import type { MemoryAccount } from "./memory-budget.ts";
+import type { Outbox } from "./outbox.ts";
+import { DEFAULT_WINDOW_BYTES, SETTING } from "./settings.ts";
+import type { Stream } from "./stream.ts";
+import type { StreamTable } from "./stream-table.ts";
+
+/** The connection's window is restored as data arrives. So it limits only what a peer sends before it learns of narrow windows. */
+const CLIENT_SENDS_BYTES = 1024 * 1024;
+const TRUSTED_SENDS_BYTES = 16 * 1024 * 1024;
+
+/** The window of a new stream while the connection holds much: 1,000 calls would otherwise bring 64 MiB unasked. */
+const NARROW_WINDOW_BYTES = 1024;
+
+/** What a connection may hold before its windows become narrow; the second when memory is tight. */
+const MUCH_BYTES = 4 * 1024 * 1024;
+const LITTLE_BYTES = 128 * 1024;
+
+/** What an open stream holds however narrow the windows are. */
+const IDLE_STREAM_BYTES = 2048;
+
+/** So that small messages do not make thousands of claims at a time. */
+const MIN_CLAIM_BYTES = 16 * 1024;
+
+export class Intake {
+  /** What the peer may send on a new stream. */
+  streamWindowBytes: number;
+  /** How far the peer may exceed a window, because it does not know yet that it has become narrow. */
+  slackBytes = 0;
+  readonly #outbox: Outbox;
+  readonly #streams: StreamTable;
+  readonly #memory: MemoryAccount;
+  readonly #wideBytes: number;
+  readonly #isClient: boolean;
+  /** What is left of the connection's window. */
+  #windowBytes = DEFAULT_WINDOW_BYTES;
+
+  constructor(
+    outbox: Outbox,
+    streams: StreamTable,
+    memory: MemoryAccount,
+    streamWindowBytes: number,
+    isClient: boolean,
+  ) {
+    this.#outbox = outbox;
+    this.#streams = streams;
+    this.#memory = memory;
+    this.streamWindowBytes = streamWindowBytes;
+    this.#wideBytes = streamWindowBytes;
+    this.#isClient = isClient;
+  }
+
+  /** Called for each DATA frame, before it is handled, and with 0 when the connection begins. */
+  received(byteLength: number): void {
+    const isTrusted = this.#isClient || this.#memory.isUrgent;
+    const heldBytes = isTrusted ? 0 : this.#memory.heldBytes - this.#streams.size * IDLE_STREAM_BYTES;
+    if (heldBytes > (this.#memory.budget.isTight ? LITTLE_BYTES : MUCH_BYTES))
+      this.#resize(NARROW_WINDOW_BYTES);
+    else if (heldBytes <= 0) this.#resize(this.#wideBytes);
+    this.#windowBytes -= byteLength;
+    const fullBytes = isTrusted ? TRUSTED_SENDS_BYTES : CLIENT_SENDS_BYTES;
+    if (2 * this.#windowBytes > fullBytes) return;
+    this.updateWindow(0, fullBytes - this.#windowBytes);
+    this.#windowBytes = fullBytes;
+  }
+
+  updateWindow(streamId: number, increment: number): void {
+    this.#outbox.frames.windowUpdate(streamId, increment);
+    this.#outbox.flushSoon();
+  }
+
+  /** Lets the rest of a message arrive that does not fit into the window of its stream, when there is room for it. */
+  claimRest(stream: Stream): void {
+    const open = (): void => stream.openWindow(stream.missingBytes);
+    if (this.#memory.isUrgent) return open();
+    if (stream.arrival?.isGranted === false) return;
+    // That was for the message before.
+    stream.releaseArrival();
+    stream.arrival = this.#memory.arriving.claim(Math.max(stream.missingBytes, MIN_CLAIM_BYTES), open);
+    if (stream.arrival.isGranted) open();
+  }
+
+  /** Changes the windows of all streams (RFC 9113 §6.9.2). */
+  #resize(windowBytes: number): void {
+    const growth = windowBytes - this.streamWindowBytes;
+    if (growth === 0) return;
+    this.streamWindowBytes = windowBytes;
+    this.slackBytes = Math.abs(growth);
+    this.#outbox.frames.settings([[SETTING.initialWindowBytes, windowBytes]]);
+    this.#outbox.flushSoon();
+    for (const stream of this.#streams) {
+      const wasOpen = stream.receiveWindowBytes > 0;
+      stream.receiveWindowBytes += growth;
+      if (stream.missingBytes === 0) {
+        if (wasOpen && stream.receiveWindowBytes <= 0) stream.allow();
+      } else if (stream.arrival?.isGranted === true) stream.openWindow(stream.missingBytes);
+      else stream.allowRest(stream.missingBytes);
+    }
+  }
+}
