@@ -2,15 +2,13 @@
 import { hash } from "node:crypto";
 import { basename } from "node:path";
 import type { Mutation } from "./mutations.ts";
+import { RUN_DIRECTORY } from "./run-directory.ts";
 import { trial, type Judges } from "./trial.ts";
 
-const CACHE = "dist/mutants";
-const PROBES = `${CACHE}/probes.json`;
+const PROBES = `${RUN_DIRECTORY}/probes.json`;
 
 /** Randomised or exhaustive tests that take longer than all others of their folder together. */
 const SLOW = /\/(schedule|partition|bounded-disk|crash)\.test\.ts$/;
-
-const SEEDS = Array.from({ length: 300 }, (_, at) => at + 1);
 
 /** A run of one test file or seed without a mutation. */
 interface Baseline {
@@ -39,18 +37,18 @@ export class Coverage {
     const files = [...glob.scanSync()].filter((file) => !SLOW.test(file));
     const own = `/${basename(mutation.file, ".ts")}.test.ts`;
     const baselines = [];
-    for (const file of files) baselines.push(...(await this.#measure([file], await Bun.file(file).text())));
+    for (const file of files) baselines.push(...(await this.#measure([file])));
     return this.#executing(mutation, baselines, ({ judge, cpuSeconds }) =>
       String(judge).endsWith(own) ? 0 : cpuSeconds,
     );
   }
 
-  /** Returns the seeds that execute the mutation's code, those first that do so most often. */
-  async seedsOf(mutation: Mutation): Promise<Judges> {
+  /** Returns those of `count` seeds that execute the mutation's code, those first that do so most often. */
+  async seedsOf(mutation: Mutation, count: number): Promise<Judges> {
     const at = this.#sample.indexOf(mutation);
     return this.#executing(
       mutation,
-      await this.#measure(SEEDS, ""),
+      await this.#measure(Array.from({ length: count }, (_, seed) => seed + 1)),
       ({ executions }) => -(executions[at] ?? 0),
     );
   }
@@ -66,11 +64,11 @@ export class Coverage {
       .map(({ judge }) => judge);
   }
 
-  /** Runs one test file or all seeds, once for each `version`. Rejects if they fail: they would seem to find every mutant. */
-  async #measure(judges: Judges, version: string): Promise<readonly Baseline[]> {
-    const path = `${CACHE}/${hash("sha1", this.#probes + version)}.json`;
+  /** Runs one test file or all seeds, once in a run. Rejects if they fail: they would seem to find every mutant. */
+  async #measure(judges: Judges): Promise<readonly Baseline[]> {
+    const path = `${RUN_DIRECTORY}/${hash("sha1", this.#probes + judges.join())}.json`;
     if (await Bun.file(path).exists()) return Bun.file(path).json();
-    process.stdout.write(`measuring the coverage of ${judges === SEEDS ? "the seeds" : judges[0]}\n`);
+    process.stdout.write(`measuring the coverage of ${judges.length > 1 ? "the seeds" : judges[0]}\n`);
     await Bun.write(PROBES, this.#probes);
     await Bun.write(`${PROBES}.executions`, "");
     const { failure, cpuSeconds } = await trial(judges, { PROBES });

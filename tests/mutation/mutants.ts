@@ -1,152 +1,117 @@
 /**
- * Changes the engine in one place at a time, and counts how many of these mutants the tests find.
+ * Changes the engine in one place at a time, and counts how many of these mutants the tests find: `make mutants ARGS=…`.
  *
- *   bun tests/mutation/mutants.ts              both of the following
- *   bun tests/mutation/mutants.ts simulation   one sample by the simulator alone, and its survivors by unit tests
- *   bun tests/mutation/mutants.ts tests        another sample by unit tests, and its survivors by focused seeds
+ *   --sample N     how many mutants; 200
+ *   --draw TEXT    which random sample. After tests were written for one sample, only another gives a fair estimate
+ *   --simulation   judge by the simulator alone, instead of by unit tests and then a few seeds
  *
- * Each verdict is saved in results.jsonl, and a run continues from there. Delete it and dist/mutants to judge all again.
- * The exit code is 1 while a survivor has neither a new test nor a reason in survivors.txt.
+ * An interrupted run continues if the commit is the same and the tree is clean (run-directory.ts). The exit code is 1 while a
+ * mutant survives that has no reason in survivors.txt, or in harmless.txt for the simulator. A reason changes no count of
+ * found mutants.
  */
-import { existsSync, readFileSync, renameSync, writeFileSync } from "node:fs";
+import { hash } from "node:crypto";
+import { appendFileSync, existsSync, readFileSync } from "node:fs";
+import { parseArgs } from "node:util";
 import { Coverage } from "./coverage.ts";
 import { engineMutations, type Mutation } from "./mutations.ts";
+import { cleanCommit, prepareRun, RUN_DIRECTORY } from "./run-directory.ts";
 import { trial, type Judges } from "./trial.ts";
 
-/** Places in the random order of all mutants. Once tests were written for a sample, only the next one gives a fair estimate. */
-const TESTED_SAMPLE = [500, 1000] as const;
-const SIMULATED_SAMPLE = [0, 100] as const;
-const FOCUSED_SEEDS = 10;
-/** All mutants get a few seeds before any gets many, so that an interrupted run has a result. */
-const SEED_ROUNDS = [20, 300];
-const RESULTS = "tests/mutation/results.jsonl";
+/** A survivor of the unit tests gets the FOCUSED_SEEDS of CANDIDATE_SEEDS that execute its code most often. */
+const FOCUSED_SEEDS = 5;
+const CANDIDATE_SEEDS = 40;
+const SIMULATED_SEEDS = 300;
+const RESULTS = `${RUN_DIRECTORY}/results.jsonl`;
 
-/** `newTests` is a later run of the unit tests, for a mutant that survived `tests` and `seeds`. */
-type Stage = "tests" | "seeds" | "newTests" | "simulation";
+type Stage = "tests" | "seeds" | "simulation";
 
-/** What found the mutant in each stage; null: nothing did; missing: not judged. */
-interface Result extends Partial<Record<Stage, string | null>> {
+interface Verdict {
   readonly id: string;
-  readonly file: string;
-  /** How many seeds execute its code, and how many of them it was given. */
-  executingSeeds?: number;
-  simulatedSeeds?: number;
+  readonly stage: Stage;
+  /** What found the mutant; null: nothing did. */
+  readonly failure: string | null;
 }
 
-interface Mutant {
-  readonly mutation: Mutation;
-  readonly result: Result;
-}
+const { values: options } = parseArgs({
+  options: {
+    sample: { type: "string", default: "200" },
+    draw: { type: "string", default: "1" },
+    simulation: { type: "boolean", default: false },
+  },
+});
+if (!/^[1-9]\d*$/.test(options.sample))
+  throw new Error(`--sample must be a positive integer, not "${options.sample}"`);
 
 process.chdir(`${import.meta.dir}/../..`);
+const commit = prepareRun(".");
+const verdicts = linesOf(RESULTS).map((line): Verdict => JSON.parse(line));
+print(
+  commit === null
+    ? "the tree is not a clean commit: this run cannot be continued later"
+    : `commit ${commit}: ${verdicts.length} verdicts of an earlier run`,
+);
 const all = engineMutations();
-const saved = linesOf(RESULTS).map((line): Result => JSON.parse(line));
-const simulated = all.slice(...SIMULATED_SAMPLE).map(withResult);
-const tested = all.slice(...TESTED_SAMPLE).map(withResult);
-const mutants = [...simulated, ...tested];
-const coverage = new Coverage(mutants.map(({ mutation }) => mutation));
-const explained = idsIn("tests/mutation/survivors.txt");
-const harmless = idsIn("tests/mutation/harmless.txt");
+const sample = all
+  .map((mutation) => ({ mutation, rank: hash("sha256", `${options.draw} ${mutation.id}`) }))
+  .toSorted((a, b) => (a.rank < b.rank ? -1 : 1))
+  .slice(0, Number(options.sample))
+  .map(({ mutation }) => mutation);
+const coverage = new Coverage(sample);
 
-for (const mode of process.argv.length > 2 ? process.argv.slice(2) : ["simulation", "tests"]) {
-  if (mode === "tests") await judgeByTests();
-  else if (mode === "simulation") await judgeBySimulation();
-  else throw new Error(`unknown mode ${mode}: there are "tests" and "simulation"`);
+if (options.simulation) {
+  const survivors = await judge("simulation", sample, (mutation) =>
+    coverage.seedsOf(mutation, SIMULATED_SEEDS),
+  );
+  report(`the simulator found ${sample.length - survivors.length}`, survivors, "harmless.txt");
+} else {
+  const missed = await judge("tests", sample, (mutation) => coverage.testsOf(mutation));
+  const survivors = await judge("seeds", missed, async (mutation) =>
+    (await coverage.seedsOf(mutation, CANDIDATE_SEEDS)).slice(0, FOCUSED_SEEDS),
+  );
+  const found = `unit tests found ${sample.length - missed.length}, focused seeds ${missed.length - survivors.length}`;
+  report(found, survivors, "survivors.txt");
 }
 
-async function judgeByTests(): Promise<void> {
-  await judge("newTests", tested.filter(isOpen), byTests);
-  const untested = tested.filter(({ result }) => result.tests === undefined);
-  await judge("tests", untested, byTests);
-  const survivors = tested.filter(
-    ({ result }) => result.tests === null && result.seeds === undefined && !explained.has(result.id),
-  );
-  await judge("seeds", survivors, bySeeds);
-
-  const open = tested.filter(isOpen);
-  for (const { mutation } of open) {
-    const { id, file, line, start, end, text } = mutation;
-    print(`\n${id} ${file}:${line}\n- ${readFileSync(file, "utf8").slice(start, end)}\n+ ${text}`);
-  }
-  const [tests, seeds, newTests] = [foundBy("tests"), foundBy("seeds"), foundBy("newTests")];
-  print(
-    `\n${tested.length} of ${all.length} mutants: unit tests found ${tests}, focused seeds ${seeds}, new tests ${newTests}`,
-  );
-  print(
-    `${tested.length - tests - seeds - newTests} survive, ${open.length} of them without a reason in survivors.txt`,
-  );
-  if (open.length > 0) process.exitCode = 1;
-}
-
-async function judgeBySimulation(): Promise<void> {
-  const harmful = simulated.filter(({ result }) => !harmless.has(result.id));
-  for (const last of SEED_ROUNDS) {
-    const due = harmful.filter(({ result: { simulation, simulatedSeeds = 0, executingSeeds = last } }) => {
-      return !simulation && simulatedSeeds < Math.min(last, executingSeeds);
-    });
-    await judge("simulation", due, async ({ mutation, result }) => {
-      const seeds = await coverage.seedsOf(mutation);
-      const failure = await tryWith(mutation, seeds.slice(result.simulatedSeeds, last));
-      result.executingSeeds = seeds.length;
-      result.simulatedSeeds = Math.min(last, seeds.length);
-      return failure;
-    });
-  }
-  const untested = harmful.filter(({ result }) => !result.simulation && !result.tests);
-  await judge("tests", untested, byTests);
-  if (untested.some(({ result }) => !result.tests)) process.exitCode = 1;
-  const found = foundBy("simulation", harmful);
-  const unreached = harmful.filter(({ result }) => result.executingSeeds === 0).length;
-  print(
-    `${simulated.length} mutants, of which ${harmful.length} break a promise: the simulator found ${found}`,
-  );
-  print(
-    `${harmful.length - found} survive, ${unreached} of them in code that no seed executes; unit tests found ${foundBy("tests", harmful)}`,
-  );
-}
-
+/** Returns the mutants that survive. */
 async function judge(
   stage: Stage,
-  due: readonly Mutant[],
-  run: (mutant: Mutant) => Promise<string | null>,
-): Promise<void> {
-  for (const [at, mutant] of due.entries()) {
-    const failure = await run(mutant);
-    mutant.result[stage] = failure;
-    writeFileSync(`${RESULTS}.new`, mutants.map(({ result }) => `${JSON.stringify(result)}\n`).join(""));
-    renameSync(`${RESULTS}.new`, RESULTS);
-    const { id, file, line, kind } = mutant.mutation;
-    print(`${stage} ${at + 1}/${due.length}  ${id} ${file}:${line} ${kind}: ${failure ?? "SURVIVES"}`);
+  mutations: readonly Mutation[],
+  judgesOf: (mutation: Mutation) => Promise<Judges>,
+): Promise<readonly Mutation[]> {
+  const survivors: Mutation[] = [];
+  for (const [at, mutation] of mutations.entries()) {
+    const { id, file, line, kind } = mutation;
+    let verdict = verdicts.find((each) => each.id === id && each.stage === stage);
+    if (verdict === undefined) {
+      const { failure, cpuSeconds } = await trial(await judgesOf(mutation), {
+        MUTATION: JSON.stringify(mutation),
+      });
+      if (commit !== null && cleanCommit(".") !== commit) {
+        prepareRun(".");
+        throw new Error("the tree has changed during the run");
+      }
+      verdict = { id, stage, failure };
+      appendFileSync(RESULTS, `${JSON.stringify({ ...verdict, file, line, cpuSeconds })}\n`);
+    }
+    print(
+      `${stage} ${at + 1}/${mutations.length}  ${id} ${file}:${line} ${kind}: ${verdict.failure ?? "SURVIVES"}`,
+    );
+    if (verdict.failure === null) survivors.push(mutation);
   }
+  return survivors;
 }
 
-async function byTests({ mutation }: Mutant): Promise<string | null> {
-  return tryWith(mutation, await coverage.testsOf(mutation));
-}
-
-async function bySeeds({ mutation }: Mutant): Promise<string | null> {
-  return tryWith(mutation, (await coverage.seedsOf(mutation)).slice(0, FOCUSED_SEEDS));
-}
-
-async function tryWith(mutation: Mutation, judges: Judges): Promise<string | null> {
-  return (await trial(judges, { MUTATION: JSON.stringify(mutation) })).failure;
-}
-
-function withResult(mutation: Mutation): Mutant {
-  const { id, file } = mutation;
-  return { mutation, result: saved.find((each) => each.id === id) ?? { id, file } };
-}
-
-function isOpen({ result }: Mutant): boolean {
-  return result.seeds === null && !result.newTests && !explained.has(result.id);
-}
-
-function foundBy(stage: Stage, sample = tested): number {
-  return sample.filter(({ result }) => result[stage]).length;
-}
-
-function idsIn(path: string): ReadonlySet<string> {
-  return new Set(linesOf(path).flatMap((line) => line.split(" ", 1)));
+function report(found: string, survivors: readonly Mutation[], reasons: string): void {
+  const explained = new Set(linesOf(`tests/mutation/${reasons}`).flatMap((line) => line.split(" ", 1)));
+  const open = survivors.filter(({ id }) => !explained.has(id));
+  for (const { id, file, line, start, end, text } of open) {
+    print(`\n${id} ${file}:${line}\n- ${readFileSync(file, "utf8").slice(start, end)}\n+ ${text}`);
+  }
+  print(`\n${sample.length} of ${all.length} mutants: ${found}`);
+  print(
+    `${survivors.length} survive; ${survivors.length - open.length} of them are model-labelled as harmless in ${reasons}`,
+  );
+  if (open.length > 0) process.exitCode = 1;
 }
 
 function linesOf(path: string): readonly string[] {

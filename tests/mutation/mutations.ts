@@ -28,7 +28,7 @@ const OPERATORS: Readonly<Record<string, string>> = {
   "-": "+",
 };
 
-/** Returns all mutations of the engine, ordered by hash. So the first n are a random sample. */
+/** Returns all mutations of the engine, ordered by id. */
 export function engineMutations(): readonly Mutation[] {
   const files = [...new Bun.Glob("src/engine/**/*.ts").scanSync()];
   // `raftkv inspect` only reads: durability does not depend on it.
