@@ -23,7 +23,7 @@ ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help install build release run verify lint fix test mutants soak torture chaos upgrade numbers compare scale conformance clean
+.PHONY: help install build release run verify lint fix test mutants soak torture chaos upgrade numbers compare scale conformance kubernetes npm clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -70,8 +70,8 @@ fix: install ## Format the code and fix lint errors where possible
 	$(BUN) fmt
 	node_modules/.bin/oxlint --fix
 
-mutants: install ## Change the engine in 600 places and count what the tests find; continues the last run
-	$(BUN) tests/mutation/mutants.ts
+mutants: install ## Change the engine in 200 places and count what the tests find; continues a run of the same commit
+	$(BUN) tests/mutation/mutants.ts $(ARGS)
 
 soak: build ## Run all long tests, for two hours; do it after every change of the engine
 	$(BUN) tests/soak.ts
@@ -98,6 +98,12 @@ conformance: build $(VENV_STAMP) ## Test gRPC, the API of etcd and the web pages
 	RAFTKV_LONG_TESTS=1 $(BUN) test tests/web; web=$$?; \
 	$(BUN) tests/net/grpc/conformance.ts; grpc=$$?; $(BUN) tests/conformance/etcd.ts && exit $$((web || grpc))
 
+kubernetes: build ## Check the manifests, and run their pods; needs root, and the programs of Kubernetes
+	unshare --net sh -c 'ip link set lo up && $(BUN) tests/release/kubernetes.ts'
+
+npm: install ## Install the last commit with npm in each way, and try the command; needs the npm registry
+	$(BUN) tests/release/try-npm.ts
+
 install: $(MODULES_STAMP) ## Install the dependencies; the other targets do it when needed
 
 clean: ## Remove everything that these targets have created; keeps raft_state/
@@ -119,7 +125,8 @@ dist/raftkv-%: | $(BUN_STAMP)
 	@mv $@.source/dist/raftkv $@ && rm -rf $@.source
 
 # An archive carries the manual and the files that it links to.
-MANUAL := LICENSE README.md config.ini src/README.md src/web/README.md tests/README.md $(wildcard docs/* proto/*)
+MANUAL := LICENSE README.md config.ini src/README.md src/web/README.md tests/README.md tests/mutation/survivors.txt \
+	tests/mutation/harmless.txt $(wildcard docs/* proto/*)
 
 # Bun downloads its runtime for another platform from npm.
 $(ARCHIVES): FOLDER = $(@:.tar.gz=)
@@ -132,7 +139,7 @@ $(ARCHIVES): dist/release/raftkv-$(VERSION)-%.tar.gz: dist/raftkv $(MANUAL)
 	@dist/raftkv completion zsh >$(FOLDER)/completions/_raftkv
 	@dist/raftkv completion fish >$(FOLDER)/completions/raftkv.fish
 	@tar -cf - $(MANUAL) | tar -xf - -C $(FOLDER)
-	@$(if $(filter linux-%64,$*),cp src/release/raftkv@.service src/release/Containerfile $(FOLDER))
+	@$(if $(filter linux-%64,$*),cp src/release/raftkv@.service src/release/Containerfile src/release/kubernetes.yaml $(FOLDER))
 	tar --owner=0 --group=0 -czf $@ -C $(@D) $(notdir $(FOLDER))
 	@rm -r $(FOLDER) $(FOLDER).json
 

@@ -33,9 +33,13 @@ compile() (
     fail "cannot write to $cache: set XDG_CACHE_HOME to a directory for the executable"
   trap 'rm -rf "$work"' EXIT
   trap 'exit 1' INT TERM HUP
-  (cd "$package" && tar -cf - $SOURCES) | tar -xf - -C "$work"
-  cd "$work"
-  NODE_PATH="$package/node_modules:$package/.." sh src/release/compile.sh "$bun" --outfile raftkv >log 2>&1 </dev/null ||
+  mkdir "$work/raftkv"
+  (cd "$package" && tar -cf - $SOURCES) | tar -xf - -C "$work/raftkv"
+  # The dependencies are inside the package after a global install, and beside it after a local one.
+  ln -s "$package/node_modules" "$work/raftkv/node_modules"
+  ln -s "$package/.." "$work/node_modules"
+  cd "$work/raftkv"
+  sh src/release/compile.sh "$bun" --outfile raftkv >log 2>&1 </dev/null ||
     fail "the executable could not be compiled: $(cat log)"
   mv raftkv "$cache/raftkv"
   echo "$checksum" >"$cache/sources"

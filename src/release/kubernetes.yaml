@@ -1,0 +1,155 @@
+# Three members with TLS. They need the secret raftkv-tls and an image: see docs/kubernetes.md.
+
+# Gives each member its name, such as raftkv-0.raftkv-peers.
+apiVersion: v1
+kind: Service
+metadata:
+  name: raftkv-peers
+  labels:
+    app.kubernetes.io/name: raftkv
+spec:
+  clusterIP: None
+  # A member is ready only when there is a leader, and an election needs the names.
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: raftkv
+  ports:
+    - { name: client, port: 2379 }
+    - { name: peer, port: 2380 }
+    - { name: metrics, port: 2381 }
+---
+# One address for clients, which leads to the members that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: raftkv
+  labels:
+    app.kubernetes.io/name: raftkv
+spec:
+  selector:
+    app.kubernetes.io/name: raftkv
+  ports:
+    - { name: client, port: 2379 }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: raftkv
+  labels:
+    app.kubernetes.io/name: raftkv
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: raftkv
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: raftkv
+  labels:
+    app.kubernetes.io/name: raftkv
+spec:
+  serviceName: raftkv-peers
+  # Must match --initial-cluster.
+  replicas: 3
+  # The first member cannot become ready alone.
+  podManagementPolicy: Parallel
+  # In a rolling update, a restarted member has this long to catch up before the next one stops.
+  minReadySeconds: 10
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: raftkv
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: raftkv
+    spec:
+      automountServiceAccountToken: false
+      # A service named etcd would otherwise set variables that begin with ETCD_, which are flags.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      affinity:
+        podAntiAffinity:
+          # Preferred, so that a test cluster with one node runs them, too.
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: raftkv
+      containers:
+        - name: raftkv
+          image: raftkv:0.2.0
+          command: [raftkv, etcd]
+          args:
+            - --name=$(POD_NAME)
+            - --data-dir=/var/lib/raftkv/data
+            - --listen-client-urls=https://0.0.0.0:2379
+            - --advertise-client-urls=https://$(POD_NAME).raftkv-peers.$(POD_NAMESPACE).svc:2379
+            - --listen-peer-urls=https://0.0.0.0:2380
+            - --initial-advertise-peer-urls=https://$(POD_NAME).raftkv-peers.$(POD_NAMESPACE).svc:2380
+            - --initial-cluster=raftkv-0=https://raftkv-0.raftkv-peers.$(POD_NAMESPACE).svc:2380,raftkv-1=https://raftkv-1.raftkv-peers.$(POD_NAMESPACE).svc:2380,raftkv-2=https://raftkv-2.raftkv-peers.$(POD_NAMESPACE).svc:2380
+            - --initial-cluster-token=raftkv.$(POD_NAMESPACE)
+            # The kubelet has no certificate for its probes. This port serves no keys.
+            - --listen-metrics-urls=http://0.0.0.0:2381
+            - --cert-file=/run/raftkv-tls/tls.crt
+            - --key-file=/run/raftkv-tls/tls.key
+            - --trusted-ca-file=/run/raftkv-tls/ca.crt
+            - --client-cert-auth
+            - --peer-cert-file=/run/raftkv-tls/tls.crt
+            - --peer-key-file=/run/raftkv-tls/tls.key
+            - --peer-trusted-ca-file=/run/raftkv-tls/ca.crt
+            - --peer-client-cert-auth
+          env:
+            - name: POD_NAME
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: POD_NAMESPACE
+              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            # A restarted pod has a new IP address. The runtime would otherwise remember the old one for 30 s.
+            - name: BUN_CONFIG_DNS_TIME_TO_LIVE_SECONDS
+              value: "1"
+          ports:
+            - { name: client, containerPort: 2379 }
+            - { name: peer, containerPort: 2380 }
+            - { name: metrics, containerPort: 2381 }
+          # Before its ports open, a member reads its files, or waits for the others to bootstrap. This allows ten minutes.
+          startupProbe:
+            httpGet: { path: /livez, port: metrics }
+            periodSeconds: 2
+            failureThreshold: 300
+          # Not /readyz: a restart does not help a member that has no leader.
+          livenessProbe:
+            httpGet: { path: /livez, port: metrics }
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: metrics }
+            periodSeconds: 2
+            timeoutSeconds: 5
+          resources:
+            requests: { cpu: 250m, memory: 512Mi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/raftkv }
+            - { name: tls, mountPath: /run/raftkv-tls, readOnly: true }
+      volumes:
+        - name: tls
+          secret: { secretName: raftkv-tls, defaultMode: 288 } # 0440
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 20Gi }

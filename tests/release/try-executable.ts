@@ -1,0 +1,57 @@
+/** Uses an installed raftkv as a new user would. Each function rejects if it does not work. */
+import { $ } from "bun";
+import { equal } from "node:assert/strict";
+import { join } from "node:path";
+import { SERVER_ENVIRONMENT } from "../../src/frontend/supervisor/launcher.ts";
+import { freePorts } from "../cluster/free-ports.ts";
+import { waitFor } from "../cluster/waiting.ts";
+
+const NATIVE = join(import.meta.dir, "../../dist/raftkv");
+
+/** Starts three servers, writes a key, restarts a server and reads the key. Then fetches the pages, and simulates a cluster. */
+export async function tryCluster(executable: string, directory: string): Promise<void> {
+  const port = await freePorts(4);
+  await Bun.write(
+    `${directory}/config.ini`,
+    `[FrontEnd]\nport = ${port}\n[Servers]\nbase_port = ${port + 1}\n`,
+  );
+  const address = `127.0.0.1:${port}`;
+  const raftkv = (...args: string[]) => $`${executable} ${args} --address ${address}`.cwd(directory).quiet();
+  await using frontend = Bun.spawn([executable, "--start", "3"], {
+    cwd: directory,
+    env: process.env,
+    stderr: "ignore",
+  });
+  await waitFor("a put succeeds", () => raftkv("put", "key", "value").text());
+  const { members } = await raftkv("status", "--json").json();
+  process.kill(members[0].server.pid, "SIGKILL");
+  await waitFor("the server starts again", () => raftkv("start-server", "0").text());
+  equal(await raftkv("get", "key").text(), "value\n");
+  for (const path of ["/", "/playground", "/metrics"])
+    equal((await fetch(`http://${address}${path}`)).status, 200);
+  frontend.kill();
+  equal(await frontend.exited, 0);
+  await $`${executable} simulate --seed 1`.quiet();
+}
+
+/** Runs one member with `command`, writes a key, kills the member, and reads the key from the next one. */
+export async function tryEmulated(command: readonly string[], directory: string): Promise<void> {
+  const port = await freePorts(2);
+  const urls = [
+    `--listen-client-urls=http://127.0.0.1:${port}`,
+    `--listen-peer-urls=http://127.0.0.1:${port + 1}`,
+  ];
+  const client = (...args: string[]) =>
+    $`${NATIVE} ${args} --address 127.0.0.1:${port}`.cwd(directory).text();
+  // An emulated program cannot execute itself, which a server does if it lacks these variables.
+  const start = () =>
+    Bun.spawn([...command, "etcd", ...urls], { cwd: directory, env: SERVER_ENVIRONMENT, stderr: "ignore" });
+  await using first = start();
+  await waitFor("a put succeeds", () => Bun.sleep(500).then(() => client("put", "key", "value")));
+  first.kill("SIGKILL");
+  await first.exited;
+  await using second = start();
+  equal(await waitFor("a get succeeds", () => Bun.sleep(500).then(() => client("get", "key"))), "value\n");
+  second.kill();
+  equal(await second.exited, 0);
+}

@@ -1,0 +1,34 @@
+/** Installs raftkv with npm outside the checkout, and tries it: `make npm`. The git URL installs the last commit. */
+import { $ } from "bun";
+import { join } from "node:path";
+import { temporaryDirectory } from "../cli/temporary-directory.ts";
+import { tryCluster } from "./try-executable.ts";
+
+const ROOT = join(import.meta.dir, "../..");
+
+await using temporary = await temporaryDirectory();
+process.env["XDG_CACHE_HOME"] = `${temporary.path}/cache`;
+const [{ filename }] = await $`npm pack --json --pack-destination ${temporary.path}`.cwd(ROOT).json();
+const tarball = `${temporary.path}/${filename}`;
+const url = `git+file://${ROOT}#${(await $`git rev-parse HEAD`.cwd(ROOT).text()).trim()}`;
+
+const WAYS = [
+  { what: "a git URL, with install scripts", flags: ["--global", "--allow-scripts=bun", url], bin: "bin" },
+  {
+    what: "a tarball, without install scripts",
+    flags: ["--global", "--ignore-scripts", tarball],
+    bin: "bin",
+  },
+  { what: "a tarball, into a project", flags: ["--ignore-scripts", tarball], bin: "node_modules/.bin" },
+];
+
+for (const [at, { what, flags, bin }] of WAYS.entries()) {
+  const prefix = `${temporary.path}/prefix ${at}`;
+  await $`mkdir ${prefix}`;
+  await $`npm install --prefix ${prefix} --no-audit --no-fund --loglevel=error ${flags}`.cwd(prefix).quiet();
+  const executable = `${prefix}/${bin}/raftkv`;
+  // A new user has no Bun.
+  const version = await $`env PATH=/usr/bin:/bin ${executable} version`.text();
+  await tryCluster(executable, prefix);
+  process.stdout.write(`tested from ${what}: ${version}`);
+}
