@@ -59,7 +59,10 @@ export type Silence =
   /** The receiver runs 08cada9, which does not know these messages. */
   | "oldLeader";
 
-/** Each method calls `settle` once, later. */
+/**
+ * Each method calls `settle` once, later. A link must not send a message again by itself: a refusal and "unseen" tell the caller that no copy
+ * takes effect (C8).
+ */
 export interface LeaderLink {
   forward(to: ServerId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void;
   ask(to: ServerId, request: Question, settle: (reply: QuestionReply | Silence) => void): void;

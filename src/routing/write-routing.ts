@@ -239,6 +239,8 @@ export class WriteRouting {
     this.#isPaused = false;
     for (const write of this.#writes.all()) this.#endsIfLate(write, nowMs);
     this.#queue = this.#queue.filter(({ isOver }) => !isOver);
+    // A member that is far behind, or whose disk hangs, would keep every write that it has forwarded meanwhile.
+    this.#committed = this.#committed.filter(([, batch]) => batch.some(({ isOver }) => !isOver));
     if (this.#isLeaderOld) {
       for (const batch of this.#inFlight) if (batch[0]?.isOver === true) this.#inFlight.delete(batch);
     }

@@ -1,6 +1,6 @@
 /**
- * One run of a simulated cluster: the production core, node, storage and state machine in virtual time. One seed decides
- * everything that happens. A run has these phases:
+ * One run of a simulated cluster: the production core, node, storage, state machine, routing and services in virtual time.
+ * One seed decides everything that happens. A run has these phases:
  *
  *   1. Clients work while random faults happen (faults/random-faults.ts).
  *   2. Everything is repaired, and the servers must soon agree (faults/healed-cluster.ts).
@@ -17,7 +17,7 @@ import { FaultCounter, type FaultKind } from "./faults/fault-kinds.ts";
 import { HealedCluster } from "./faults/healed-cluster.ts";
 import { RandomFaults } from "./faults/random-faults.ts";
 import { injectTargetedFaults } from "./faults/targeted-faults.ts";
-import { History } from "./linearizability/history.ts";
+import { describeOperation, History } from "./linearizability/history.ts";
 import { checkLinearizability } from "./linearizability/linearizability.ts";
 import { enabledFaults, settingsOf, UNLIMITED_RETRY_WINDOW, type SimulationSettings } from "./settings.ts";
 import { PHASE, Trace, type TraceEvent } from "./trace.ts";
@@ -63,17 +63,22 @@ export interface SimulationResult {
   readonly violation: Violation | null;
 }
 
-const CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
-  "ownRequestIds",
-  "sameRequestId",
-  "throughFrontend",
-  "noIds",
-];
-/** With a small retry window, servers may forget a request id before the client retries. Frontends handle that. */
+/** Each is as likely as it is frequent here. */
 const SMALL_WINDOW_CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
   "sameRequestId",
   "throughFrontend",
   "noIds",
+  "etcd",
+  "etcd",
+  "etcd",
+  "etcdThroughFrontend",
+  "etcdThroughFrontend",
+];
+/** With a small retry window, servers may forget a request id before the client retries. Frontends handle that. */
+const CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
+  ...SMALL_WINDOW_CLIENT_KINDS,
+  "ownRequestIds",
+  "ownRequestIds",
 ];
 
 /** Runs one seed to its end or to the first violation. */
@@ -261,10 +266,23 @@ class Simulation {
         return `servers ${first?.id} and ${id} end in different states`;
       });
     }
+    this.#checkWrites();
     const verdict = checkLinearizability(this.#history.operations);
     if (verdict.kind === "linearizable") return;
     const message =
       verdict.kind === "violation" ? verdict.explanation.join("\n") : `key ${verdict.key}: undecided`;
     throw new Violation("Linearizability", message);
+  }
+
+  /** C1, C2: a write takes effect once at most, and never after a definite error, also if nobody has read it. */
+  #checkWrites(): void {
+    const { changes } = this.#cluster.checks.stateMachine;
+    for (const operation of this.#history.operations) {
+      if (operation.kind === "get" || operation.value === null) continue;
+      const times = changes.timesPut(operation.value);
+      check("Applied once", times <= (operation.outcome.kind === "failed" ? 0 : 1), () => {
+        return `${describeOperation(operation)} has taken effect ${times} times`;
+      });
+    }
   }
 }

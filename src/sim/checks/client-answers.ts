@@ -1,5 +1,6 @@
 /** What servers answer to clients: a write only when it is committed, a read only with everything acknowledged before. */
 import { writesOf, type Command } from "../../engine/kv/command.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
 import type { CommandResult } from "../../engine/kv/state-machine.ts";
 import type { LogIndex, ServerId } from "../../engine/raft/entry.ts";
 import type { AppliedOnce } from "./applied-once.ts";
@@ -8,6 +9,7 @@ import { check } from "./violation.ts";
 export class ClientAnswers {
   readonly #appliedOnce: AppliedOnce;
   #acknowledgedIndex: LogIndex = 0;
+  #seenRevision: Revision = 0;
 
   constructor(appliedOnce: AppliedOnce) {
     this.#appliedOnce = appliedOnce;
@@ -34,6 +36,20 @@ export class ClientAnswers {
       });
       this.#acknowledgedIndex = Math.max(this.#acknowledgedIndex, index ?? 0);
     }
+  }
+
+  /**
+   * A client begins a call of etcd's API. Returns a function for the revision of its response, which must not be before one that any client
+   * had seen by now.
+   */
+  calling(): (revision: Revision) => void {
+    const seenBefore = this.#seenRevision;
+    return (revision) => {
+      check("Linearizable reads", revision >= seenBefore, () => {
+        return `a response has revision ${revision}; a client had seen ${seenBefore} before the call`;
+      });
+      this.#seenRevision = Math.max(this.#seenRevision, revision);
+    };
   }
 
   /** L1 to L4: server `id` answers a read. `acknowledgedBefore` is `acknowledgedIndex` when the read arrived. */

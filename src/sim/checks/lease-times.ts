@@ -11,6 +11,7 @@ export class LeaseTimes {
   readonly #timeline: Timeline;
   /** The leases that must not end yet. */
   readonly #promisedUs = new Map<LeaseId, number>();
+  readonly #revokedUs = new Map<LeaseId, number>();
   readonly #givenUp = new Set<LeaseId>();
 
   constructor(timeline: Timeline) {
@@ -20,13 +21,18 @@ export class LeaseTimes {
   /** The first server has applied a command. */
   applied(command: Command): void {
     if (command.kind === "grantLease") this.#promise(command.lease, command.ttlSeconds, this.#timeline.nowUs);
-    if (command.kind === "revokeLease") this.#ended(command.lease, "is revoked");
+    if (command.kind !== "revokeLease") return;
+    this.#revokedUs.set(command.lease, this.#timeline.nowUs);
+    this.#ended(command.lease, "is revoked", this.#timeline.nowUs);
   }
 
-  /** A server answers a client, who asked at `sentUs` to renew a lease. 0 seconds: the lease has ended. */
+  /** A client gets an answer, who asked at `sentUs` to renew a lease. 0 seconds: the lease has ended. */
   renewed(lease: LeaseId, seconds: number, sentUs: number): void {
-    if (seconds === 0) this.#ended(lease, "cannot be renewed");
+    if (seconds === 0) this.#ended(lease, "cannot be renewed", this.#timeline.nowUs);
     else this.#promise(lease, seconds, sentUs);
+    // The answer may have taken longer than the revocation.
+    const revokedUs = this.#revokedUs.get(lease);
+    if (revokedUs !== undefined) this.#ended(lease, "is revoked", revokedUs);
   }
 
   /** The client is about to revoke the lease. */
@@ -39,9 +45,9 @@ export class LeaseTimes {
     this.#promisedUs.set(lease, Math.max(promisedUs, this.#promisedUs.get(lease) ?? 0));
   }
 
-  #ended(lease: LeaseId, what: string): void {
+  #ended(lease: LeaseId, what: string, atUs: number): void {
     if (this.#givenUp.has(lease)) return;
-    const earlyUs = (this.#promisedUs.get(lease) ?? 0) - this.#timeline.nowUs;
+    const earlyUs = (this.#promisedUs.get(lease) ?? 0) - atUs;
     check("Leases", earlyUs <= 0, () => `lease ${lease} ${what} ${earlyUs / 1000} ms too early`);
   }
 }

@@ -18,6 +18,8 @@ import { check } from "./violation.ts";
 export class ObservedMachine extends KvStateMachine {
   readonly #id: ServerId;
   readonly #checks: Checks;
+  /** How often a snapshot has replaced the state. */
+  restores = 0;
 
   constructor(id: ServerId, checks: Checks, retryWindow: number) {
     super(retryWindow);
@@ -58,6 +60,7 @@ export class ObservedMachine extends KvStateMachine {
       return `server ${this.#id} has applied entry ${this.appliedIndex} and goes back to snapshot ${state.appliedIndex}`;
     });
     super.restore(state);
+    this.restores += 1;
     this.#checks.stateMachine.checkState(this.#id, this.appliedIndex, this.digest());
   }
 }

@@ -64,8 +64,10 @@ export class StateMachineSafety {
   /** Server `id` applied a command. Returns whether it is the first server to do so. */
   applied(id: ServerId, index: LogIndex, command: Command, { kind: result }: CommandResult): boolean {
     if (index === this.#machine.appliedIndex + 1) {
-      this.#machine.apply(index, command);
-      this.changes.applied(command, this.#machine.store);
+      const { kind } = this.#machine.apply(index, command);
+      // A revocation that comes too late for its ids deletes nothing.
+      const isVoid = command.kind === "revokeLease" && (kind === "repeated" || kind === "expired");
+      if (!isVoid) this.changes.applied(command, this.#machine.store);
       this.#digests.push(this.#machine.digest());
     }
     const known = this.#applied.get(index);

@@ -10,11 +10,15 @@ import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import type { PutOperation } from "../../engine/kv/transaction.ts";
 import { check } from "./violation.ts";
 
+/** What a watch learns of a change. */
+export type WatchedChange = Pick<KeyVersion, "key" | "value" | "modRevision" | "createRevision" | "version">;
+
 export class StoreChanges {
   /** In their order. */
   readonly #changes: KeyVersion[] = [];
   /** The last change of each key. */
   readonly #latest = new Map<ByteString, KeyVersion>();
+  readonly #timesPut = new Map<ByteString, number>();
   #revision: Revision = 1;
   #compactedRevision: Revision = 0;
 
@@ -39,6 +43,7 @@ export class StoreChanges {
     for (const change of changes) {
       const put = puts.get(change.key);
       if (change.value !== null) this.#checkPut(change, put);
+      if (typeof put?.value === "string") this.#timesPut.set(put.value, this.timesPut(put.value) + 1);
       this.#latest.set(change.key, change);
     }
     this.#changes.push(...changes);
@@ -64,6 +69,11 @@ export class StoreChanges {
     check("Leases", deleted.length === changes.length && deleted.join() === expected.join(), () => {
       return `lease ${lease} has the keys ${expected.join()}, and its revocation deletes ${deleted.join()}`;
     });
+  }
+
+  /** Returns how many puts with this value have taken effect. */
+  timesPut(value: ByteString): number {
+    return this.#timesPut.get(value) ?? 0;
   }
 
   /** Returns the keys that have this lease, in order. */
@@ -108,7 +118,7 @@ export class ExpectedChanges {
   }
 
   /** Throws a Violation if these are not the next changes. */
-  received(changes: readonly KeyVersion[]): void {
+  received(changes: readonly WatchedChange[]): void {
     for (const change of changes) {
       const expected = this.#next();
       check("Watches", isSameChange(change, expected), () => {
@@ -122,6 +132,15 @@ export class ExpectedChanges {
       return `a watch gets ${changes.map(describe).join()} without ${describe(following)}`;
     });
     this.#start = last + 1;
+  }
+
+  /** Throws a Violation if a change up to `revision` is missing. */
+  progressed(revision: Revision): void {
+    const missing = this.#next();
+    check("Watches", missing === null || missing.modRevision > revision, () => {
+      return `a watch is told that it has everything up to revision ${revision}, and lacks ${describe(missing)}`;
+    });
+    this.#start = Math.max(this.#start, revision + 1);
   }
 
   /** The watch continues later: what comes before `revision` was compacted. */
@@ -152,7 +171,7 @@ function putsOf(command: Command): ReadonlyMap<ByteString, Put> {
   return new Map(operations.flatMap((each) => (each.kind === "put" ? [[each.key, each]] : [])));
 }
 
-function isSameChange(change: KeyVersion, expected: KeyVersion | null): boolean {
+function isSameChange(change: WatchedChange, expected: KeyVersion | null): boolean {
   return (
     expected !== null &&
     change.key === expected.key &&
@@ -163,6 +182,6 @@ function isSameChange(change: KeyVersion, expected: KeyVersion | null): boolean 
   );
 }
 
-function describe(change: KeyVersion | null): string {
+function describe(change: WatchedChange | null): string {
   return change === null ? "nothing" : `${change.key}@${change.modRevision}`;
 }

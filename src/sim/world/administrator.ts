@@ -26,6 +26,6 @@ export async function administrate(client: DirectClient): Promise<void> {
       { kind: "enable", tokenKey: secret },
       { kind: "disable" },
     ]);
-    await client.put({ kind: "auth", change, request: null, routed: null });
+    await client.route({ kind: "auth", change, request: null, routed: null });
   }
 }

@@ -1,17 +1,26 @@
-/** The calls of clients, and how a server answers them. */
+/** The calls of clients, and how a server answers those of raft.proto. */
 import { unreachable } from "../../base/assert.ts";
-import type { Command } from "../../engine/kv/command.ts";
+import type { Command, RoutedCall } from "../../engine/kv/command.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
+import { GrpcError } from "../../net/grpc/status.ts";
+import { ANSWER_LOST } from "../../net/wire/etcd-errors.ts";
 import type { Checks } from "../checks/checks.ts";
+import { isUnknownOutcome } from "./etcd-call.ts";
+import type { EtcdRequest, Fields } from "./etcd-messages.ts";
 import type { SimServer } from "./server.ts";
 
-export type SimCall =
+type KeyValueCall =
   { readonly kind: "put"; readonly command: Command } | { readonly kind: "get"; readonly key: string };
 
+export type SimCall =
+  KeyValueCall | { readonly kind: "etcd"; readonly request: EtcdRequest; readonly routed: RoutedCall | null };
+
 export type ClientAnswer =
-  /** `value` is what a get found, or the response to an operation; null: there is none, or the operation was refused. */
+  /** `value` is what a get found. */
   | { readonly kind: "done"; readonly value: string | null }
+  /** Of etcd's API. null: the state machine has refused the write. */
+  | { readonly kind: "response"; readonly response: Fields | null }
   /** The server did nothing. `leaderId` is the leader, if the server knows it. */
   | { readonly kind: "refused"; readonly leaderId: ServerId | null }
   /** The write may take effect, now or later. */
@@ -21,11 +30,19 @@ export type ClientAnswer =
 
 export const REFUSED: ClientAnswer = { kind: "refused", leaderId: null };
 
+/** Returns what an answer of etcd's API means to a client. */
+export function etcdAnswer(answer: Fields | GrpcError): ClientAnswer {
+  if (!(answer instanceof GrpcError)) return { kind: "response", response: answer };
+  if (answer.message === ANSWER_LOST.message) return { kind: "expired" };
+  if (answer.message.endsWith("key not found")) return { kind: "response", response: null };
+  return isUnknownOutcome(answer) ? { kind: "unknown" } : REFUSED;
+}
+
 /** Returns the answer of a running server. Rejects only with a Violation. */
 export function answerCall(
   server: SimServer,
   node: Node,
-  call: SimCall,
+  call: KeyValueCall,
   checks: Checks,
 ): Promise<ClientAnswer> {
   switch (call.kind) {
@@ -48,11 +65,6 @@ async function answerPut(
   switch (outcome.kind) {
     case "done":
       if (outcome.result.kind === "expired") return { kind: "expired" };
-      if (command.kind === "operation") {
-        const answer = outcome.result.kind === "refused" ? outcome.result.why : outcome.result.answer;
-        if (answer === null) return { kind: "expired" };
-        return { kind: "done", value: typeof answer === "string" ? null : answer.response };
-      }
       checks.answers.acknowledging(server.id, command, outcome.result, node.appliedIndex);
       return { kind: "done", value: null };
     case "unknown":

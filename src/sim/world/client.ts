@@ -1,15 +1,16 @@
 /**
- * A client. It gets keys, and puts single keys and batches. It finds the leader by trying, gives up an attempt that takes
- * too long, and retries. Its operations and their outcomes are the history that is checked for linearizability.
+ * A client. It gets and changes keys, through raft.proto or through etcd's API. It gives up an attempt that takes too long, and
+ * retries. Its operations and their outcomes are the history that is checked for linearizability.
  */
-import type { Command, OperationCommand, WriteIds, RequestId, Write } from "../../engine/kv/command.ts";
-import { singleKey } from "../../engine/kv/key-range.ts";
+import type { Command, WriteIds, RequestId, Write } from "../../engine/kv/command.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
+import { check } from "../checks/violation.ts";
 import type { History, PutObservation, Value } from "../linearizability/history.ts";
-import { answerCall, REFUSED, type ClientAnswer, type SimCall } from "./client-call.ts";
+import { answerCall, etcdAnswer, REFUSED, type ClientAnswer, type SimCall } from "./client-call.ts";
 import type { SimCluster } from "./cluster.ts";
+import { callOnce } from "./etcd-call.ts";
+import * as etcd from "./etcd-messages.ts";
 import type { SimFrontend } from "./frontend.ts";
-import { decodeSwap, swap } from "./swap.ts";
 
 /** How a client identifies its writes, which decides whether a retry is recognised. */
 export type ClientKind =
@@ -20,15 +21,23 @@ export type ClientKind =
   /** No request ids. The calls go through a frontend. */
   | "throughFrontend"
   /** No request ids and no frontend: the client must not retry a write that may have taken effect. */
-  | "noIds";
+  | "noIds"
+  /** Calls etcd's API at any member, which gives the ids. The client must not retry either. */
+  | "etcd"
+  /** Calls etcd's API at any member, with the ids of a frontend. */
+  | "etcdThroughFrontend";
 
 const ATTEMPT_MIN_US = 200_000;
 const ATTEMPT_MAX_US = 1_200_000;
+/** A member waits for a leader, and sends a write again by itself. */
+const ETCD_ATTEMPT_MAX_US = 2_500_000;
 const RETRY_DELAY_MAX_US = 60_000;
 /** How long a client tries before it gives up an operation. */
 const OPERATION_TIMEOUT_US = 6_000_000;
 /** The share of the reads that go to the supposed leader. The others go to any server, member or not. */
 const LEADER_READS = 0.4;
+/** The share of the calls of etcd's API that go to any server. The others go to the same as the last. */
+const NEW_CONNECTIONS = 0.3;
 const MAX_BATCH_WRITES = 4;
 
 interface ClientOperation {
@@ -38,7 +47,7 @@ interface ClientOperation {
   readonly giveUpUs: number;
   /** An attempt without an answer may have taken effect. */
   mayHaveHappened: boolean;
-  readonly onDone: (value: string | null) => void;
+  readonly onDone: (answer: ClientAnswer) => void;
   readonly onGivenUp: (mayHaveHappened: boolean) => void;
 }
 
@@ -51,8 +60,8 @@ export class SimClient {
   #operations = 0;
   /** What the client knows of the keys. */
   readonly #seen = new Map<string, Value>();
-  /** The server that the client takes for the leader. */
-  #leader: ServerId;
+  /** The server that the client calls next. A client of raft.proto takes it for the leader. */
+  #server: ServerId;
   #busy = false;
   #stopped = false;
   #thinkTimeUs: number;
@@ -66,7 +75,7 @@ export class SimClient {
     this.#history = history;
     this.#frontend = frontend;
     this.#thinkTimeUs = cluster.settings.thinkTimeUs;
-    this.#leader = cluster.random.int(0, cluster.servers.length - 1);
+    this.#server = cluster.random.int(0, cluster.servers.length - 1);
     this.#planNext();
   }
 
@@ -97,9 +106,9 @@ export class SimClient {
       this.#operations += 1;
       const key = `k${random.int(1, settings.keys)}`;
       if (!random.chance(0.5)) this.#get(key);
-      else if (this.#isNumbered && random.chance(settings.swapShare)) this.#swap(key);
-      else if (this.#isNumbered && random.chance(settings.deleteShare)) this.#delete(key);
-      else if (this.#isNumbered && random.chance(settings.touchShare)) this.#touch(key);
+      else if (this.#callsEtcd && random.chance(settings.swapShare)) this.#swap(key);
+      else if (this.#callsEtcd && random.chance(settings.deleteShare)) this.#delete(key);
+      else if (this.#callsEtcd && random.chance(settings.touchShare)) this.#touch(key);
       else if (random.chance(settings.batchShare)) this.#putMany(key);
       else this.#put(key);
     });
@@ -135,9 +144,9 @@ export class SimClient {
     this.#record("swaps", { key, expected, value });
     const invocation = { client: `c${this.#id}`, key, invokedAt: timeline.nowUs };
     const observe = this.#history.compareAndSwap(invocation, expected, value);
-    this.#operate(key, swap(key, expected, value), {
+    this.#operate(key, etcd.swap(key, expected, value), {
       onDone: (response) => {
-        const answer = decodeSwap(response);
+        const answer = etcd.swapOf(response);
         this.#seen.set(key, answer.swapped ? value : answer.value);
         const completedAt = timeline.nowUs;
         observe(
@@ -154,59 +163,93 @@ export class SimClient {
     const { timeline } = this.#cluster;
     this.#record("deletes", { key });
     const observe = this.#history.put({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs }, null);
-    this.#operate(
-      key,
-      { kind: "delete", range: singleKey(key), wantsFormer: false },
-      {
-        onDone: () => observe({ kind: "ok", completedAt: timeline.nowUs }),
-        onGivenUp: (mayHaveHappened) => observe({ kind: mayHaveHappened ? "unknown" : "failed" }),
-      },
-    );
+    this.#operate(key, etcd.remove(key), {
+      onDone: () => observe({ kind: "ok", completedAt: timeline.nowUs }),
+      onGivenUp: (mayHaveHappened) => observe({ kind: mayHaveHappened ? "unknown" : "failed" }),
+    });
   }
 
   /** Puts a key with the value that it has. Servers refuse that while the key is missing. */
   #touch(key: string): void {
     this.#record("touches", { key });
-    const operation = { kind: "put", key, value: null, lease: null, wantsFormer: false } as const;
-    this.#operate(key, operation, { onDone: () => {}, onGivenUp: () => {} });
+    this.#operate(key, etcd.put({ key, value: null }), { onDone: () => {}, onGivenUp: () => {} });
   }
 
-  /** Sends an operation through the frontend, whose ids make it safe to repeat. */
+  /** Sends a request of etcd's API. */
   #operate(
     key: string,
-    operation: OperationCommand["operation"],
+    request: etcd.EtcdRequest,
     observer: {
-      readonly onDone: (response: string) => void;
+      readonly onDone: (response: etcd.Fields) => void;
       readonly onGivenUp: (mayHaveHappened: boolean) => void;
     },
   ): void {
-    const numbered = this.#frontend.number();
-    const call: SimCall = {
-      kind: "put",
-      command: { kind: "operation", operation, request: null, routed: numbered.routed },
-    };
+    const { timeline, checks } = this.#cluster;
+    const numbered = this.#isNumbered && !isRead(request) ? this.#frontend.number() : null;
+    const call: SimCall = { kind: "etcd", request, routed: numbered?.routed ?? null };
+    const responded = checks.answers.calling();
     this.#attempt({
       key,
       call,
-      giveUpUs: this.#cluster.timeline.nowUs + OPERATION_TIMEOUT_US,
+      giveUpUs: timeline.nowUs + OPERATION_TIMEOUT_US,
       mayHaveHappened: false,
-      onDone: (response) => {
-        numbered.answered(call);
-        observer.onDone(response ?? "");
+      onDone: (answer) => {
+        numbered?.answered(call);
+        if (answer.kind !== "response" || answer.response === null) return observer.onGivenUp(false);
+        responded(etcd.headerOf(answer.response).revision);
+        observer.onDone(answer.response);
       },
       onGivenUp: (mayHaveHappened) => {
-        numbered.finished();
+        numbered?.finished();
         observer.onGivenUp(mayHaveHappened);
       },
     });
   }
 
+  get #callsEtcd(): boolean {
+    return this.#kind === "etcd" || this.#kind === "etcdThroughFrontend";
+  }
+
   /** Whether the client's writes go through a frontend, which numbers them. */
   get #isNumbered(): boolean {
-    return this.#kind === "throughFrontend" || this.#kind === "sameRequestId";
+    return (
+      this.#kind === "throughFrontend" ||
+      this.#kind === "sameRequestId" ||
+      this.#kind === "etcdThroughFrontend"
+    );
+  }
+
+  #writeToEtcd(writes: readonly Write[]): void {
+    const { timeline, checks } = this.#cluster;
+    // A transaction must not put a key twice.
+    const puts = [...new Map(writes.map((write) => [write.key, write])).values()];
+    const [only] = writes.length === 1 ? writes : [];
+    const observe = this.#beginWrites(puts);
+    this.#operate(
+      puts.map(({ key }) => key).join(),
+      only === undefined ? etcd.putAll(puts) : etcd.put(only),
+      {
+        onDone: (response) => {
+          const { revision } = etcd.headerOf(response);
+          const { changes } = checks.stateMachine;
+          for (const { key, value } of puts) {
+            const isItsOwn =
+              changes.valueAt(key, revision) === value && changes.valueAt(key, revision - 1) !== value;
+            check(
+              "Revisions",
+              isItsOwn,
+              () => `${key} = ${value} is answered with revision ${revision}, which has not put it`,
+            );
+          }
+          observe({ kind: "ok", completedAt: timeline.nowUs });
+        },
+        onGivenUp: (mayHaveHappened) => observe({ kind: mayHaveHappened ? "unknown" : "failed" }),
+      },
+    );
   }
 
   #write(writes: readonly Write[], commandOf: (ids: WriteIds) => Command): void {
+    if (this.#callsEtcd) return this.#writeToEtcd(writes);
     const { timeline } = this.#cluster;
     const numbered = this.#isNumbered ? this.#frontend.number() : null;
     const command = commandOf({ request: this.#requestId(), routed: numbered?.routed ?? null });
@@ -252,16 +295,24 @@ export class SimClient {
     const { timeline } = this.#cluster;
     const observe = this.#history.get({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs });
     this.#record("gets", { key });
+    const found = (value: Value): void => {
+      this.#seen.set(key, value);
+      observe({ kind: "ok", completedAt: timeline.nowUs, value });
+    };
+    const onGivenUp = (): void => observe({ kind: "unanswered" });
+    if (this.#callsEtcd) {
+      return this.#operate(key, etcd.get(key), {
+        onDone: (response) => found(etcd.valueOf(response)),
+        onGivenUp,
+      });
+    }
     this.#attempt({
       key,
       call: { kind: "get", key },
       giveUpUs: timeline.nowUs + OPERATION_TIMEOUT_US,
       mayHaveHappened: false,
-      onDone: (value) => {
-        this.#seen.set(key, value);
-        observe({ kind: "ok", completedAt: timeline.nowUs, value });
-      },
-      onGivenUp: () => observe({ kind: "unanswered" }),
+      onDone: (answer) => found(answer.kind === "done" ? answer.value : null),
+      onGivenUp,
     });
   }
 
@@ -271,15 +322,11 @@ export class SimClient {
       this.#giveUp(operation);
       return;
     }
-    const timeoutUs = random.int(ATTEMPT_MIN_US, ATTEMPT_MAX_US);
-    let settled = false;
-    const settle = (answer: ClientAnswer | null): void => {
-      if (settled) return;
-      settled = true;
-      this.#handleAnswer(operation, answer);
-    };
-    timeline.schedule(timeoutUs, () => settle(null));
-    this.#send(operation.call, settle);
+    const timeoutUs = random.int(
+      ATTEMPT_MIN_US,
+      this.#kind === "etcd" ? ETCD_ATTEMPT_MAX_US : ATTEMPT_MAX_US,
+    );
+    this.#send(operation.call, timeoutUs, (answer) => this.#handleAnswer(operation, answer));
     if (operation.mayHaveHappened) this.#deliverLate(operation.call);
   }
 
@@ -289,34 +336,55 @@ export class SimClient {
    */
   #deliverLate(call: SimCall): void {
     const { network, random } = this.#cluster;
-    const older = call.kind === "put" ? this.#frontend.answeredSince(call.command) : null;
-    if (older !== null && random.chance(network.settings.lateCalls)) this.#send(older, () => {});
+    const older = this.#frontend.answeredSince(call);
+    if (older !== null && random.chance(network.settings.lateCalls))
+      this.#send(older, ATTEMPT_MAX_US, () => {});
   }
 
   /** `answer` is null when the attempt timed out. */
   #handleAnswer(operation: ClientOperation, answer: ClientAnswer | null): void {
     const { timeline, random, servers } = this.#cluster;
-    if (answer?.kind === "done") {
-      this.#record("is answered", { key: operation.key, value: answer.value });
-      operation.onDone(answer.value);
+    const { key, call } = operation;
+    if (answer?.kind === "done" || answer?.kind === "response") {
+      this.#record("is answered", answer.kind === "done" ? { key, value: answer.value } : { key });
+      operation.onDone(answer);
       this.#finish();
       return;
     }
     if (answer === null || answer.kind !== "refused") operation.mayHaveHappened = true;
-    const mustNotRetry = this.#kind === "noIds" && operation.mayHaveHappened;
-    if (operation.call.kind === "put" && (mustNotRetry || answer?.kind === "expired")) {
+    const mustNotRetry = (this.#kind === "noIds" || this.#kind === "etcd") && operation.mayHaveHappened;
+    const isWrite = call.kind === "etcd" ? !isRead(call.request) : call.kind === "put";
+    // Some clients give up after a definite error, which must then be the truth.
+    const isDeterred = this.#kind === "etcd" && random.chance(0.5);
+    if (isWrite && (isDeterred || mustNotRetry || answer?.kind === "expired")) {
       this.#giveUp(operation);
       return;
     }
     const hint = answer?.kind === "refused" ? answer.leaderId : null;
-    this.#leader = hint !== null && hint < servers.length ? hint : random.int(0, servers.length - 1);
+    this.#server = hint !== null && hint < servers.length ? hint : random.int(0, servers.length - 1);
     timeline.schedule(random.int(1, RETRY_DELAY_MAX_US), () => this.#attempt(operation));
   }
 
-  #send(call: SimCall, settle: (answer: ClientAnswer) => void): void {
-    const { network, servers, checks, random, fail } = this.#cluster;
+  /** Calls `onAnswer` once; with null if there is no answer in time. */
+  #send(call: SimCall, timeoutUs: number, onAnswer: (answer: ClientAnswer | null) => void): void {
+    const { network, timeline, servers, checks, random, fail } = this.#cluster;
+    if (call.kind === "etcd") {
+      const options = { timeoutUs, routed: call.routed };
+      // Like a connection, the choice lasts for a while.
+      if (random.chance(NEW_CONNECTIONS)) this.#server = random.int(0, servers.length - 1);
+      callOnce(this.#cluster, servers[this.#server] ?? servers[0], call.request, options, (answer) => {
+        onAnswer(answer === null ? null : etcdAnswer(answer));
+      });
+      return;
+    }
+    let isSettled = false;
+    const settle = (answer: ClientAnswer | null): void => {
+      if (!isSettled) onAnswer(answer);
+      isSettled = true;
+    };
+    timeline.schedule(timeoutUs, () => settle(null));
     const toAnyServer = call.kind === "get" && !random.chance(LEADER_READS);
-    const server = servers[toAnyServer ? random.int(0, servers.length - 1) : this.#leader];
+    const server = servers[toAnyServer ? random.int(0, servers.length - 1) : this.#server];
     network.sendForClient(() => {
       const node = server?.node ?? null;
       if (server === undefined || node === null) {
@@ -346,4 +414,8 @@ export class SimClient {
   #record(what: string, detail: unknown): void {
     this.#cluster.record({ subject: `client ${this.#id}`, what, detail });
   }
+}
+
+function isRead({ method }: etcd.EtcdRequest): boolean {
+  return method === "KV/Range";
 }

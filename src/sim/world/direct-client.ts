@@ -1,6 +1,9 @@
 import type { Command } from "../../engine/kv/command.ts";
+import { GrpcError } from "../../net/grpc/status.ts";
 import type { SimCluster } from "./cluster.ts";
-import type { RunningServer, SimServer } from "./server.ts";
+import { callOnce } from "./etcd-call.ts";
+import type { EtcdRequest, Fields } from "./etcd-messages.ts";
+import type { SimServer } from "./server.ts";
 
 const TIMEOUT_US = 1_000_000;
 
@@ -31,39 +34,40 @@ export class DirectClient {
     this.#isStopped = true;
   }
 
-  /** Resolves to what `serve` returns in the process of the server; null: the client got no answer. */
-  async ask<T>(server: SimServer, serve: (running: RunningServer) => Promise<T | null>): Promise<T | null> {
-    const { network, timeline, fail } = this.cluster;
+  /** Calls any server. Resolves to null if the client got no answer. `detail` is for the trace. */
+  async call(request: EtcdRequest, detail: object): Promise<Fields | GrpcError | null> {
+    const server = this.#pickServer();
     this.#calls += 1;
-    const answer = await new Promise<T | null>((resolve) => {
-      timeline.schedule(TIMEOUT_US, () => resolve(null));
-      network.sendForClient(() => {
-        const { state } = server;
-        if (state.kind !== "running") return;
-        state.process.input(0, () => {
-          serve(state).then((value) => network.sendForClient(() => resolve(value)), fail);
-        });
-      });
+    const answer = await new Promise<Fields | GrpcError | null>((resolve) => {
+      callOnce(this.cluster, server, request, { timeoutUs: TIMEOUT_US }, resolve);
     });
     this.#calls -= 1;
+    const outcome = answer instanceof GrpcError ? answer.message : answer === null ? "no answer" : "done";
+    this.record(`${request.method}: ${outcome}`, { server: server.id, ...detail });
     return answer;
   }
 
-  /** Asks a server that takes itself for the leader. */
-  askLeader<T>(serve: (running: RunningServer) => Promise<T | null>): Promise<T | null> {
-    const { servers, random } = this.cluster;
-    const [leader] = random.shuffle(servers.filter(({ node }) => node?.status().role === "leader"));
-    return this.ask(leader ?? random.pick(servers), serve);
+  /** Gives a command to the routing of any server, as the services do that are not simulated. */
+  async route(command: Command): Promise<void> {
+    const { timeline } = this.cluster;
+    const { state } = this.#pickServer();
+    if (state.kind !== "running") return;
+    this.#calls += 1;
+    const outcome = await new Promise<{ readonly kind: string }>((resolve) => {
+      timeline.schedule(TIMEOUT_US, () => resolve({ kind: "no answer" }));
+      state.process.input(0, () => {
+        const writer = { deadlineMs: state.process.nowMs() + TIMEOUT_US / 1000, isAllowed: () => true };
+        void state.services.routing.writes.write(command, writer).then(resolve);
+      });
+    });
+    this.#calls -= 1;
+    this.record(`${command.kind}: ${outcome.kind}`, command);
   }
 
-  /** Resolves to whether the command is known to have taken effect. */
-  async put(command: Command): Promise<boolean> {
-    const result = await this.askLeader(async ({ node }) => {
-      const outcome = await node.put(command);
-      return outcome.kind === "done" ? outcome.result.kind : null;
-    });
-    this.record(`${command.kind}: ${result}`, command);
-    return result === "applied";
+  #pickServer(): SimServer {
+    const { servers, random } = this.cluster;
+    const [running] = random.shuffle(servers.filter(({ node }) => node !== null));
+    return running ?? servers[0];
   }
 
   record(what: string, detail: unknown): void {

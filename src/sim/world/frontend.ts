@@ -1,5 +1,5 @@
 import type { Random } from "../../base/random.ts";
-import type { RoutedCall, WriteIds } from "../../engine/kv/command.ts";
+import type { RoutedCall } from "../../engine/kv/command.ts";
 import { CallIds } from "../../routing/call-ids.ts";
 import type { SimCall } from "./client-call.ts";
 
@@ -49,8 +49,10 @@ export class SimFrontend {
     };
   }
 
-  /** Returns the oldest call that had no answer when `write` got its number, if it has been answered since; or null. */
-  answeredSince({ routed }: WriteIds): SimCall | null {
+  /** Returns the oldest call that had no answer when `call` got its number, if it has been answered since; or null. */
+  answeredSince(call: SimCall): SimCall | null {
+    if (call.kind === "get") return null;
+    const { routed } = call.kind === "put" ? call.command : call;
     return this.#answered.get(`${routed?.routerId}/${routed?.pending}`) ?? null;
   }
 

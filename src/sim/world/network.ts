@@ -2,6 +2,7 @@ import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Transport } from "../../engine/node/transport.ts";
 import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import type { LeaderDesk } from "../../routing/leader-desk.ts";
 import type { Environment } from "../environment.ts";
 import type { NetworkSettings } from "../settings.ts";
 import { HeldConnections } from "./held-connections.ts";
@@ -22,6 +23,7 @@ const LATE_MAX_US = 1_000_000;
 /** A running server, as the network sees it. */
 export interface Endpoint {
   readonly process: SimProcess;
+  readonly desk?: LeaderDesk | undefined;
   /** Handles a request. It replies at most once; null: it refuses the request. */
   handle(request: PeerRequest, reply: (reply: PeerReply | null) => void): void;
 }
@@ -29,7 +31,7 @@ export interface Endpoint {
 /** The network between servers, and between clients and servers. It loses, duplicates, delays and reorders messages. */
 export class SimNetwork {
   readonly #environment: Pick<Environment, "timeline" | "random" | "faults" | "record">;
-  readonly #endpointOf: (id: ServerId) => Endpoint | null;
+  readonly endpointOf: (id: ServerId) => Endpoint | null;
   /** Links that are cut, as "from>to". */
   #cuts = new Set<string>();
   /** The name of each link in the trace, by sender and receiver. */
@@ -49,7 +51,7 @@ export class SimNetwork {
   ) {
     this.#environment = environment;
     this.settings = settings;
-    this.#endpointOf = endpointOf;
+    this.endpointOf = endpointOf;
     this.held = new HeldConnections(environment, {
       isRunning: (id) => endpointOf(id) !== null,
       connects: (from, to) => this.connects(from, to),
@@ -120,7 +122,7 @@ export class SimNetwork {
     };
     const timeout = process.setTimer(timeoutMs(request), () => settleOnce(null));
     this.send(from, to, request, () => {
-      const endpoint = this.#endpointOf(to);
+      const endpoint = this.endpointOf(to);
       if (endpoint === null) {
         // No process listens there, so the machine refuses the connection.
         this.send(to, from, null, () => process.input(0, () => settleOnce(null)));

@@ -1,6 +1,6 @@
 /**
- * One server machine: a disk that survives every crash, and a process that runs the production node, storage and state
- * machine.
+ * One server machine: a disk that survives every crash, and a process that runs the production node, storage, state
+ * machine and services.
  *
  *   empty     no files: the server was never created, or its files were removed
  *   down      files, but no process
@@ -10,18 +10,16 @@
  */
 import { drainMicrotasks } from "bun:jsc";
 import { RaftKvError } from "../../base/errors.ts";
-import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import { DiskSpace } from "../../engine/node/disk-space.ts";
-import { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import { Node } from "../../engine/node/node.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
-import { WatchHub } from "../../engine/watch/watch-hub.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
 import { hardStateAfterLoss, type HardState } from "../../engine/raft/hard-state.ts";
 import { createServerStore, eraseServer, openServerStore } from "../../engine/storage/server-store.ts";
 import type { Identity, Recovered, Store } from "../../engine/storage/store.ts";
+import type { LeaderDesk } from "../../routing/leader-desk.ts";
 import { BoundedQueues } from "../checks/bounded-queues.ts";
 import type { Checks } from "../checks/checks.ts";
 import { ObservedMachine, observeStore, observeTransport, termOfRequest } from "../checks/observers.ts";
@@ -33,11 +31,10 @@ import { STATE_DIRECTORY, SimDisk } from "./disk.ts";
 import type { Endpoint, SimNetwork } from "./network.ts";
 import { nodeOptions } from "./node-options.ts";
 import { SimProcess } from "./process.ts";
+import { startServices, type SimServices } from "./services.ts";
 
 /** How long a process that ended by itself stays down. */
 const RESTART_DELAY_US = 500_000;
-/** So little that a watch which is behind sends several messages. */
-const MAX_SLICE_BYTES = 100;
 /** A few turns of the event loop. */
 const TURNS_US = 1000;
 
@@ -62,10 +59,9 @@ export interface RunningServer {
   readonly process: SimProcess;
   readonly node: Node;
   readonly store: Store;
-  readonly machine: KvStateMachine;
+  readonly machine: ObservedMachine;
   readonly queues: BoundedQueues;
-  readonly hub: WatchHub;
-  readonly leaseClock: LeaseClock;
+  readonly services: SimServices;
   readonly pendingClients: Set<PendingClient>;
   /** SIGTERM has arrived. */
   stopping: boolean;
@@ -121,6 +117,9 @@ export class SimServer implements Endpoint {
   get process(): SimProcess {
     if ("process" in this.#state) return this.#state.process;
     throw new TypeError(`server ${this.id} has no process`);
+  }
+  get desk(): LeaderDesk | undefined {
+    return this.#state.kind === "running" ? this.#state.services.routing.desk : undefined;
   }
   get #leads(): boolean {
     return this.node?.status().role === "leader";
@@ -270,12 +269,11 @@ export class SimServer implements Endpoint {
       diskSpace,
       recovered,
       machine,
-      onApplied: () => hub.applied(),
+      onApplied: () => services.applied(),
       onEvent: (event) => this.#handleEvent(event),
       onFailure: (error) => this.#diskFailed(error),
     });
-    const hub = new WatchHub(machine, MAX_SLICE_BYTES);
-    const leaseClock = new LeaseClock(node, machine, process);
+    const services = startServices({ node, machine, process }, this.#parts);
     this.#state = {
       kind: "running",
       process,
@@ -283,8 +281,7 @@ export class SimServer implements Endpoint {
       store,
       machine,
       queues,
-      hub,
-      leaseClock,
+      services,
       pendingClients: new Set(),
       stopping: false,
     };
@@ -292,7 +289,6 @@ export class SimServer implements Endpoint {
     this.#requests = new Map();
     void node.replay();
     node.start();
-    if (settings.leaseholders > 0) leaseClock.start();
   }
 
   #recordRecovery({ hardState, snapshot, log, repairs }: Recovered): void {

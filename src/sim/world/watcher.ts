@@ -2,22 +2,20 @@
  * A client that watches a key or all keys. Its connection breaks again and again. Then it continues at another server, after
  * the last revision that it has got. Everything that it gets is compared with the committed log.
  */
-import { isInRange, keysWithPrefix, singleKey, type KeyRange } from "../../engine/kv/key-range.ts";
-import type { KeyVersion, Revision } from "../../engine/kv/key-version.ts";
-import { RangeWatch, type WatchReceiver } from "../../engine/watch/range-watch.ts";
-import type { WatchHub } from "../../engine/watch/watch-hub.ts";
+import { keysWithPrefix, singleKey, type KeyRange } from "../../engine/kv/key-range.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
 import type { ExpectedChanges } from "../checks/store-changes.ts";
 import { check } from "../checks/violation.ts";
 import type { SimCluster } from "./cluster.ts";
-import type { RunningServer, SimServer } from "./server.ts";
+import { EtcdCall } from "./etcd-call.ts";
+import { PROGRESS, watch, watchMessageOf, type WatchMessage } from "./etcd-messages.ts";
+import type { SimServer } from "./server.ts";
 
 /** How long a connection lasts, at most. Most are shorter. */
 const MAX_CONNECTION_US = 1_000_000;
 const MIN_CONNECTION_US = 50_000;
 /** How often a client begins a new watch, instead of continuing the last one. */
 const NEW_WATCHES = 0.1;
-/** A server waits for its client when this many messages are on their way. */
-const MAX_UNREAD = 2;
 
 export class SimWatcher {
   readonly #id: number;
@@ -44,7 +42,7 @@ export class SimWatcher {
   }
 
   #connect(): void {
-    const { timeline, random, network } = this.#cluster;
+    const { timeline, random } = this.#cluster;
     const { changes } = this.#cluster.checks.stateMachine;
     this.#connections += 1;
     const servers = this.reliableServers ?? this.#cluster.servers;
@@ -55,22 +53,51 @@ export class SimWatcher {
       this.#expected = random.chance(0.5) ? null : changes.expect(this.#range, start);
     }
     this.#record("watches", { server: server.id, ...this.#range, from: this.#expected?.nextRevision });
-    const connection = new Connection(this.#cluster, server, this.#range, {
-      startRevision: this.#expected?.nextRevision ?? 0,
-      created: (revision) => {
-        this.#expected ??= changes.expect(this.#range, revision);
-      },
-      changed: (received) => {
-        this.#record("gets", received.map(({ key, modRevision }) => `${key}@${modRevision}`).join());
-        this.#expected?.received(received);
-      },
-      compacted: (revision) => this.#compacted(revision),
-    });
-    network.sendForClient(() => connection.open());
-    timeline.schedule(random.skewed(MIN_CONNECTION_US, MAX_CONNECTION_US), () => {
-      connection.close();
+    const call = this.#open(server);
+    const lastsUs = random.skewed(MIN_CONNECTION_US, MAX_CONNECTION_US);
+    // Without asking, the client would not notice a watch that falls silent: its next connection reads the history.
+    for (const share of [0.2, 0.8]) timeline.schedule(share * lastsUs, () => call.send(PROGRESS));
+    timeline.schedule(lastsUs, () => {
+      call.close();
       this.#connect();
     });
+  }
+
+  #open(server: SimServer): EtcdCall {
+    const startRevision = this.#expected?.nextRevision ?? 0;
+    /** The setbacks of the call when the watch last had every change. */
+    let inStepAt: number | null = null;
+    return new EtcdCall(this.#cluster, server, watch(this.#range, startRevision), {
+      isUnary: false,
+      onSent: (response, { setbacks }) => {
+        const message = watchMessageOf(response);
+        if (message.kind === "progress" || (message.kind === "created" && startRevision === 0))
+          inStepAt = setbacks;
+        check("Watches", message.kind !== "cancelled" || inStepAt !== setbacks, () => {
+          return `server ${server.id} ends a watch that had every change`;
+        });
+        return () => this.#receive(message);
+      },
+      onError: ({ message }) => this.#record("cannot watch", message),
+    });
+  }
+
+  #receive(message: WatchMessage): void {
+    switch (message.kind) {
+      case "created":
+        this.#expected ??= this.#cluster.checks.stateMachine.changes.expect(
+          this.#range,
+          message.revision + 1,
+        );
+        return;
+      case "changed":
+        this.#record("gets", message.changes.map(({ key, modRevision }) => `${key}@${modRevision}`).join());
+        return this.#expected?.received(message.changes);
+      case "progress":
+        return this.#expected?.progressed(message.revision);
+      case "cancelled":
+        return this.#compacted(message.revision);
+    }
   }
 
   #compacted(revision: Revision): void {
@@ -90,116 +117,5 @@ export class SimWatcher {
 
   #record(what: string, detail: unknown): void {
     this.#cluster.record({ subject: `watcher ${this.#id}`, what, detail });
-  }
-}
-
-/** What a client does with the messages of a watch. */
-interface WatchClient {
-  /** 0: from now on. */
-  readonly startRevision: Revision;
-  readonly created: (firstRevision: Revision) => void;
-  readonly changed: (changes: readonly KeyVersion[]) => void;
-  readonly compacted: (revision: Revision) => void;
-}
-
-/** One watch at one server. Messages arrive in order until the connection breaks. */
-class Connection implements WatchReceiver {
-  readonly #cluster: SimCluster;
-  readonly #server: SimServer;
-  readonly #range: KeyRange;
-  readonly #client: WatchClient;
-  #isOpen = true;
-  /** Messages on their way to the client. */
-  readonly #unread: (() => void)[] = [];
-  #wake = (): void => {};
-  #sentRevision: Revision = 0;
-  /** The store of which the client has every change; null: it may miss some. A snapshot from the leader is another store. */
-  #knownStore: WatchHub["store"] | null = null;
-
-  constructor(cluster: SimCluster, server: SimServer, range: KeyRange, client: WatchClient) {
-    this.#cluster = cluster;
-    this.#server = server;
-    this.#range = range;
-    this.#client = client;
-  }
-
-  /** The request has reached the server. */
-  open(): void {
-    const { state } = this.#server;
-    if (state.kind === "running") state.process.input(0, () => this.#watch(state));
-  }
-
-  /** The client gives up the connection. */
-  close(): void {
-    this.#isOpen = false;
-  }
-
-  #watch({ hub, process }: RunningServer): void {
-    const { startRevision, created } = this.#client;
-    const firstRevision = startRevision === 0 ? hub.revision + 1 : startRevision;
-    const watch = new RangeWatch(hub, this.#range, startRevision, this);
-    this.#send(() => created(firstRevision));
-    watch.start();
-    // The server notices later that the client is gone.
-    process.setTimer(MAX_CONNECTION_US / 1000, () => {
-      if (watch.knows(hub.revision)) this.#checkAllSent(hub, firstRevision);
-      watch.close();
-    });
-  }
-
-  /** The client would not notice a watch that falls silent: its next connection reads the missing changes from the history. */
-  #checkAllSent({ store }: WatchHub, firstRevision: Revision): void {
-    const from = Math.max(firstRevision, this.#sentRevision + 1, store.compactedRevision);
-    for (const { key, modRevision } of store.changesOf(this.#range, from)) {
-      check("Watches", !isInRange(key, this.#range), () => {
-        return `server ${this.#server.id} has not sent ${key}@${modRevision} to a watch that has caught up`;
-      });
-    }
-  }
-
-  get isDrained(): boolean {
-    return this.#unread.length <= MAX_UNREAD;
-  }
-
-  /** The watch is behind, because its client reads slowly or there is much to send. */
-  whenDrained(action: () => void): void {
-    this.#knownStore = null;
-    const { state } = this.#server;
-    if (state.kind !== "running") return;
-    const wake = (): void => state.process.input(0, action);
-    if (this.isDrained) wake();
-    else this.#wake = wake;
-  }
-
-  send(changes: readonly KeyVersion[]): void {
-    this.#sentRevision = changes.at(-1)?.modRevision ?? this.#sentRevision;
-    this.#send(() => this.#client.changed(changes));
-  }
-
-  caughtUp(): void {
-    this.#knownStore = this.#store;
-  }
-
-  compacted(revision: Revision): void {
-    check("Watches", this.#knownStore !== this.#store, () => {
-      return `server ${this.#server.id} ends a watch that had every change, because ${revision} was compacted`;
-    });
-    this.#send(() => this.#client.compacted(revision));
-  }
-
-  get #store(): WatchHub["store"] | null {
-    const { state } = this.#server;
-    return state.kind === "running" ? state.hub.store : null;
-  }
-
-  #send(message: () => void): void {
-    this.#unread.push(message);
-    this.#cluster.network.sendForClient(() => {
-      const first = this.#unread.shift();
-      if (this.#isOpen) first?.();
-      if (!this.isDrained) return;
-      this.#wake();
-      this.#wake = () => {};
-    });
   }
 }

@@ -8,9 +8,22 @@ import type {
   RoutedCall,
 } from "../../../src/engine/kv/command.ts";
 import type { RangeOperation } from "../../../src/engine/kv/transaction.ts";
-import { readOf } from "../../../src/sim/world/swap.ts";
 
-export const EVERY_KEY: RangeOperation = { ...readOf(""), range: { start: "", end: null } };
+export const EVERY_KEY: RangeOperation = {
+  kind: "range",
+  range: { start: "", end: null },
+  revision: 0,
+  limit: 0,
+  order: "none",
+  sortBy: "key",
+  serializable: false,
+  countOnly: false,
+  keysOnly: false,
+  minModRevision: 0,
+  maxModRevision: 0,
+  minCreateRevision: 0,
+  maxCreateRevision: 0,
+};
 
 interface Ids {
   readonly request?: readonly [clientId: number, requestId: number];

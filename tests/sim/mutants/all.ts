@@ -8,6 +8,7 @@ import { readMutants } from "./reads.ts";
 import { rejoinMutants } from "./replaced-servers.ts";
 import { replicationMutants } from "./replication.ts";
 import { restartMutants } from "./restarts.ts";
+import { routingMutants } from "./routing.ts";
 import { snapshotMutants } from "./snapshots.ts";
 import { storeMutants } from "./store.ts";
 import { transferMutants } from "./transfer.ts";
@@ -25,6 +26,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...transferMutants,
   ...clientMutants,
   ...storeMutants,
+  ...routingMutants,
 ];
 
 /** Throws TypeError for a name that no mutant has. */

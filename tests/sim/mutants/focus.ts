@@ -271,3 +271,24 @@ export const LEASES: Partial<SimulationSettings> = {
   faults: ["kill", "partition", "pause", "transfer"],
   leaseholders: 6,
 };
+
+/** Many writes at each member, and messages that are lost while the leader stays. */
+export const FORWARDS: Partial<SimulationSettings> = {
+  servers: 3,
+  clients: 12,
+  keys: 20,
+  thinkTimeUs: 50_000,
+  faultPhaseUs: 6_000_000,
+  faults: [],
+  disk: { latencyMinUs: 50, latencyMaxUs: 1000, fsyncError: 0, slow: 0, slowMaxUs: 50_000 },
+  network: {
+    latencyMinUs: 100,
+    latencyMaxUs: 2000,
+    loss: 0.03,
+    duplication: 0,
+    delay: 0,
+    delayMaxUs: 50_000,
+    holdBack: 0,
+    lateCalls: 0,
+  },
+};

@@ -1,0 +1,236 @@
+/** A call of etcd's API without gRPC: the bytes of the messages travel over the simulated network to the real method. */
+import { memberIdOf } from "../../api/etcd/header.ts";
+import { defined } from "../../base/assert.ts";
+import type { RoutedCall } from "../../engine/kv/command.ts";
+import type { Content } from "../../net/grpc/http2/stream.ts";
+import { PREFIX_BYTES, prefixOf } from "../../net/grpc/message.ts";
+import type { CallHandler, LongMessage, ServerCall } from "../../net/grpc/server-call.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { formatCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
+import { check } from "../checks/violation.ts";
+import type { SimCluster } from "./cluster.ts";
+import { Fields, headerOf, type EtcdRequest } from "./etcd-messages.ts";
+import type { RunningServer, SimServer } from "./server.ts";
+
+/** A server waits for its client when more messages are on their way. */
+const MAX_UNREAD = 2;
+
+/** The share of a client's time that the server gets. The rest lets its error arrive. */
+const DEADLINE_SHARE = 0.9;
+
+const REFUSED_CONNECTION = new GrpcError(STATUS.unavailable, "connection refused");
+
+export interface CallOptions {
+  /** Whether the client sends nothing after its request. */
+  readonly isUnary: boolean;
+  readonly timeoutUs?: number;
+  /** The ids that a frontend has given the call. */
+  readonly routed?: RoutedCall | null;
+  /** Called as the server sends a response. Returns what the client does when that arrives. */
+  readonly onSent: (response: Fields, call: MemoryCall) => () => void;
+  readonly onError: (error: GrpcError) => void;
+}
+
+/** The client's end of a call. Responses arrive in order until it is closed. */
+export class EtcdCall {
+  readonly #cluster: SimCluster;
+  #served: MemoryCall | null = null;
+  #isOpen = true;
+
+  constructor(cluster: SimCluster, server: SimServer, request: EtcdRequest, options: CallOptions) {
+    this.#cluster = cluster;
+    const { network } = cluster;
+    const arrive = (action: () => void): void => void (this.#isOpen && action());
+    network.sendForClient(() => {
+      const { state } = server;
+      if (state.kind !== "running") {
+        network.sendForClient(() => arrive(() => options.onError(REFUSED_CONNECTION)));
+        return;
+      }
+      // The request of a client that has given up is still served, unless it would be for ever.
+      if (!this.#isOpen && !options.isUnary) return;
+      const served = new MemoryCall(cluster, state, options, arrive);
+      this.#served = served;
+      state.process.input(0, () => served.begin(request));
+    });
+  }
+
+  /** Sends another message, which may be lost. */
+  send(message: Buffer): void {
+    this.#cluster.network.sendForClient(() => this.#served?.input((handler) => handler.message(message)));
+  }
+
+  close(): void {
+    this.#isOpen = false;
+    this.#served?.cancel();
+  }
+}
+
+/**
+ * Sends a request, and calls `settle` once: with the first response, with the error, or with null after `timeoutUs`. A call without a
+ * response is not cancelled, as if its connection were broken.
+ */
+export function callOnce(
+  cluster: SimCluster,
+  server: SimServer,
+  request: EtcdRequest,
+  { timeoutUs, routed = null }: { readonly timeoutUs: number; readonly routed?: RoutedCall | null },
+  settle: (answer: Fields | GrpcError | null) => void,
+): void {
+  let isSettled = false;
+  const once = (answer: Fields | GrpcError | null): void => {
+    if (!isSettled) settle(answer);
+    isSettled = true;
+  };
+  const onSent = (response: Fields) => (): void => once(response);
+  void new EtcdCall(cluster, server, request, { isUnary: true, timeoutUs, routed, onSent, onError: once });
+  cluster.timeline.schedule(timeoutUs, () => once(null));
+}
+
+/** Whether the error says that a write may have taken effect. After any other, it never does (C2, C7, C8). */
+export function isUnknownOutcome({ message }: GrpcError): boolean {
+  return message.startsWith("etcdserver: request timed out");
+}
+
+/** The server's end: what the services use of ServerCall. Memory is not limited here. */
+export class MemoryCall {
+  readonly connection = {};
+  isOver = false;
+  readonly #cluster: SimCluster;
+  readonly #server: RunningServer;
+  readonly #options: CallOptions;
+  readonly #arrive: (action: () => void) => void;
+  readonly #deadlineMs: number | null;
+  #handler: CallHandler | null = null;
+  /** The beginning of a message that is sent in parts. */
+  #partial: Buffer = Buffer.alloc(0);
+  /** What is on its way to the client. */
+  readonly #unread: (() => void)[] = [];
+  /** How often the server has had to wait for the client. */
+  #stalls = 0;
+
+  constructor(
+    cluster: SimCluster,
+    server: RunningServer,
+    options: CallOptions,
+    arrive: (action: () => void) => void,
+  ) {
+    this.#cluster = cluster;
+    this.#server = server;
+    this.#options = options;
+    this.#arrive = arrive;
+    const { timeoutUs } = options;
+    this.#deadlineMs =
+      timeoutUs === undefined ? null : server.process.nowMs() + (DEADLINE_SHARE * timeoutUs) / 1000;
+  }
+
+  /** Grows with everything that lets a watch fall behind: a slow client, or a snapshot from the leader. */
+  get setbacks(): number {
+    return this.#stalls + this.#server.machine.restores;
+  }
+
+  begin({ method, body }: EtcdRequest): void {
+    const serve = defined(this.#server.services.methods.get(`/etcdserverpb.${method}`), method);
+    this.#handler = serve(this as unknown as ServerCall);
+    this.#handler.message(body);
+    if (this.#options.isUnary) this.#handler.ended();
+  }
+
+  /** Runs `action` in the server's process, unless the call is over by then. */
+  input(action: (handler: CallHandler) => void): void {
+    this.#server.process.input(0, () => {
+      if (!this.isOver && this.#handler !== null) action(this.#handler);
+    });
+  }
+
+  cancel(): void {
+    this.input((handler) => {
+      this.isOver = true;
+      handler.cancelled();
+    });
+  }
+
+  get remainingMs(): number | null {
+    return this.#deadlineMs === null ? null : Math.max(0, this.#deadlineMs - this.#server.process.nowMs());
+  }
+
+  get isDrained(): boolean {
+    if (this.#unread.length <= MAX_UNREAD) return true;
+    this.#stalls += 1;
+    return false;
+  }
+
+  header(name: string): string | null {
+    const { routed = null } = this.#options;
+    return name === ROUTED_CALL && routed !== null ? formatCallIds(routed) : null;
+  }
+
+  send(content: Content): void {
+    if (this.isOver) return;
+    let bytes: Buffer = Buffer.concat([this.#partial, typeof content === "function" ? content() : content]);
+    while (bytes.length >= PREFIX_BYTES) {
+      const end = PREFIX_BYTES + bytes.readUInt32BE(1);
+      if (end > bytes.length) break;
+      this.#respond(new Fields(bytes.subarray(PREFIX_BYTES, end)));
+      bytes = bytes.subarray(end);
+    }
+    this.#partial = bytes;
+  }
+
+  sendLong({ byteLength, pieces, release }: LongMessage): void {
+    for (const piece of [prefixOf(byteLength), ...pieces]) this.send(piece);
+    release?.();
+  }
+
+  end(): void {
+    this.isOver = true;
+  }
+
+  fail(error: GrpcError): void {
+    const isBug = error.status === STATUS.internal;
+    if (isBug) this.#cluster.fail(error);
+    else if (!this.isOver) this.#post(() => this.#options.onError(error));
+    this.isOver = true;
+  }
+
+  expire(): void {
+    this.fail(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
+  }
+
+  beginWork(): void {}
+  allowMore(): void {}
+  keepArrival(): void {}
+  hold(): void {}
+  claim(): boolean {
+    return true;
+  }
+
+  async roomForAnswer(): Promise<void> {}
+
+  #respond(response: Fields): void {
+    // The service would take a violation for a bug of its own.
+    try {
+      this.#checkHeader(response);
+      this.#post(this.#options.onSent(response, this));
+    } catch (error) {
+      this.#cluster.fail(error);
+    }
+  }
+
+  #checkHeader(response: Fields): void {
+    const { node, machine } = this.#server;
+    const { id } = node.status();
+    const { memberId, revision } = headerOf(response);
+    check("Revisions", memberId === memberIdOf(id) && revision >= 1 && revision <= machine.revision, () => {
+      return `server ${id}, at revision ${machine.revision}, answers as member ${memberId} with revision ${revision}`;
+    });
+  }
+
+  #post(action: () => void): void {
+    this.#unread.push(action);
+    this.#cluster.network.sendForClient(() => {
+      this.#arrive(defined(this.#unread.shift(), "each message arrives once"));
+      if (this.#unread.length === MAX_UNREAD) this.input((handler) => handler.drained());
+    });
+  }
+}

@@ -1,0 +1,93 @@
+import { defined } from "../../base/assert.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import type { LeaderDesk } from "../../routing/leader-desk.ts";
+import type {
+  Forward,
+  ForwardReply,
+  LeaderLink,
+  Question,
+  QuestionReply,
+  Silence,
+} from "../../routing/leader-link.ts";
+import type { Environment } from "../environment.ts";
+import type { SimNetwork } from "./network.ts";
+import type { SimProcess } from "./process.ts";
+
+/** Far below that of the real link: TCP sends a lost message again, and this network does not. */
+export const LINK_TIMEOUT_MS = 500;
+
+type LinkParts = Pick<Environment, "record" | "fail"> & { readonly network: SimNetwork };
+
+/** Passes a message to a desk. `mayRepeat`: the reply stays true if the desk gets the message again. */
+type Delivery<R> = (desk: LeaderDesk, reply: (reply: R, mayRepeat: boolean) => void) => void;
+
+/** A member's messages to the leader, over the network that carries those of Raft. */
+export class SimLink implements LeaderLink {
+  readonly #from: ServerId;
+  readonly #process: SimProcess;
+  readonly #parts: LinkParts;
+
+  constructor(from: ServerId, process: SimProcess, parts: LinkParts) {
+    this.#from = from;
+    this.#process = process;
+    this.#parts = parts;
+  }
+
+  forward(to: ServerId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {
+    const writes = request.commands.length;
+    this.#record("forwards", { to, writes });
+    this.#call(to, settle, (desk, reply: (reply: ForwardReply, mayRepeat: boolean) => void) => {
+      desk.forwarded(request, (answer) => reply(answer, answer.accepted === writes));
+    });
+  }
+
+  ask(to: ServerId, request: Question, settle: (reply: QuestionReply | Silence) => void): void {
+    this.#record("asks the leader", { to, topic: request.topic });
+    this.#call(to, settle, (desk, reply: (reply: QuestionReply, mayRepeat: boolean) => void) => {
+      desk.answer(request).then((answer) => reply(answer, answer.refusal === null), this.#parts.fail);
+    });
+  }
+
+  close(): void {}
+
+  #call<R extends ForwardReply | QuestionReply>(
+    to: ServerId,
+    settle: (reply: R | Silence) => void,
+    deliver: Delivery<R>,
+  ): void {
+    const { network } = this.#parts;
+    let isSettled = false;
+    const settleOnce = (reply: R | Silence): void => {
+      if (isSettled) return;
+      isSettled = true;
+      timeout.cancel();
+      this.#record("hears from the leader", { to, reply: typeof reply === "string" ? reply : reply.refusal });
+      settle(reply);
+    };
+    const timeout = this.#process.setTimer(LINK_TIMEOUT_MS, () => settleOnce("lost"));
+    const sendBack = (reply: R | Silence): void => {
+      network.send(to, this.#from, null, () => this.#process.input(0, () => settleOnce(reply)));
+    };
+    const atDesk = (reply: Parameters<Delivery<R>>[1]): boolean => {
+      const endpoint = network.endpointOf(to);
+      endpoint?.process.input(0, () => deliver(defined(endpoint.desk, "a server has a desk"), reply));
+      return endpoint !== null;
+    };
+    // A copy takes effect only after the message itself has: see LeaderLink.
+    const isRepeatable = Promise.withResolvers<void>();
+    let hasArrived = false;
+    network.send(this.#from, to, null, () => {
+      if (hasArrived) return void isRepeatable.promise.then(() => atDesk(() => {}));
+      hasArrived = true;
+      const isRunning = atDesk((reply, mayRepeat) => {
+        sendBack(reply);
+        if (mayRepeat) isRepeatable.resolve();
+      });
+      if (!isRunning) sendBack("unseen");
+    });
+  }
+
+  #record(what: string, detail: unknown): void {
+    this.#parts.record({ subject: `server ${this.#from}`, what, detail });
+  }
+}

@@ -1,0 +1,89 @@
+/** What a real server builds on its node for the clients of etcd: the routing, and the services KV, Watch and Lease. */
+import { ResponseHeaders } from "../../api/etcd/header.ts";
+import { kvService } from "../../api/etcd/kv-service.ts";
+import { leaseService } from "../../api/etcd/lease-service.ts";
+import { StoreAccess } from "../../api/etcd/store-access.ts";
+import { watchMethod } from "../../api/etcd/watch-service.ts";
+import { Guard, NO_USERS } from "../../auth/guard.ts";
+import { Rights } from "../../auth/rights.ts";
+import { KvStateMachine } from "../../engine/kv/state-machine.ts";
+import { LeaseClock } from "../../engine/lease/lease-clock.ts";
+import type { Node } from "../../engine/node/node.ts";
+import { WatchHub } from "../../engine/watch/watch-hub.ts";
+import type { Method } from "../../net/grpc/server-call.ts";
+import { TurnQueue } from "../../net/grpc/turn-queue.ts";
+import { createRouting, type Routing } from "../../routing/routing.ts";
+import { observeWrites } from "../checks/waiting-writes.ts";
+import type { Environment } from "../environment.ts";
+import { LINK_TIMEOUT_MS, SimLink } from "./leader-link.ts";
+import type { SimNetwork } from "./network.ts";
+import { LIMITS } from "./node-options.ts";
+import type { SimProcess } from "./process.ts";
+
+/** So little that a watch which is behind sends several messages. */
+const MAX_SLICE_BYTES = 100;
+
+/** Ids below this are those of frontends. */
+const FIRST_ROUTER_ID = 2 ** 32;
+
+/** What the administrators do to users and roles holds up the routing, but locks no client out. */
+const NOBODY = { auth: new KvStateMachine().auth };
+const GUARD = new Guard({ isEncrypted: false, authority: () => NO_USERS });
+
+const NO_OLD_LEADER = { pass: () => Promise.resolve("unseen" as const) };
+
+export interface SimServices {
+  readonly routing: Routing;
+  /** By path. */
+  readonly methods: ReadonlyMap<string, Method>;
+  /** Called when entries were applied. */
+  readonly applied: () => void;
+}
+
+export function startServices(
+  {
+    node,
+    machine,
+    process: clock,
+  }: { readonly node: Node; readonly machine: KvStateMachine; readonly process: SimProcess },
+  parts: Environment & { readonly network: SimNetwork },
+): SimServices {
+  const { random, settings, fail } = parts;
+  const { id } = node.status();
+  const routerId = FIRST_ROUTER_ID + random.int(0, 2 ** 24) * 2 ** 24 + random.int(0, 2 ** 24 - 1);
+  const routing = createRouting({
+    node,
+    clock,
+    link: new SimLink(id, clock, parts),
+    routerId,
+    limits: LIMITS,
+  });
+  observeWrites(routing.writes, { id, clock, linkTimeoutMs: LINK_TIMEOUT_MS, fail });
+  const headers = new ResponseHeaders("simulated", id, () => node.status().currentTerm);
+  const rights = new Rights(GUARD, node, machine, NOBODY);
+  const context = {
+    machine,
+    clock,
+    headers,
+    rights,
+    access: new StoreAccess(node, routing, NO_OLD_LEADER, headers, clock, rights),
+    hub: new WatchHub(machine, MAX_SLICE_BYTES),
+    leaseClock: new LeaseClock(node, machine, clock),
+    queue: new TurnQueue(clock),
+    hasLeader: () => node.status().leaderId !== null,
+    newSecret: () => `${random.int(0, 2 ** 30)}`,
+  };
+  if (settings.leaseholders > 0) context.leaseClock.start();
+  return {
+    routing,
+    methods: new Map([
+      ...kvService(context),
+      ...leaseService(context),
+      ["/etcdserverpb.Watch/Watch", watchMethod(context)],
+    ]),
+    applied: () => {
+      rights.applied();
+      context.hub.applied();
+    },
+  };
+}
