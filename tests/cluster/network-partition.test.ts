@@ -62,9 +62,17 @@ describe.skipIf(missing !== null)(
 
     test("R7, I4: a follower behind a slow link does not delay writes", async () => {
       const { id: leader } = await cluster.leader(IDS);
-      network.slow((leader + 1) % IDS.length, 64);
-      const value = "v".repeat(10_000);
-      for (let i = 0; i < 20; i += 1) await cluster.put(IDS, "slow link", `${i}${value}`);
+      const slow = (leader + 1) % IDS.length;
+      const others = IDS.filter((id) => id !== slow);
+      network.slow(slow, 64);
+      // The link needs a minute for half of these values.
+      const value = "v".repeat(50_000);
+      for (let i = 0; i < 20; i += 1) await cluster.put(others, "slow link", `${i}${value}`);
+      // All writes are acknowledged. The cut keeps the follower's log as it is now.
+      for (const other of others) network.cut(slow, other);
+      const { commitIndex } = await cluster.leader(others);
+      const { lastLogIndex } = await waitFor("the follower reports its log", () => cluster.status(slow));
+      expect(lastLogIndex).toBeLessThan(commitIndex - 10);
       await healAndCheck("slow link", `19${value}`);
     });
   },
