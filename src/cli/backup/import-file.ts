@@ -57,26 +57,30 @@ async function* readEtcdResponse(
   cursor: JsonCursor,
   warn: (warning: string) => void,
 ): AsyncGenerator<readonly Line[]> {
-  let [found, counted] = [0, 0];
+  let [found, counted, hasValues] = [0, 0, false];
   await cursor.expect("{");
   do {
     const { value: name } = await cursor.value();
     await cursor.expect(":");
-    if (name === "kvs") found += yield* readArray(cursor, name);
-    else if (name === "count") counted = Number((await cursor.value(name)).value);
+    if (name === "kvs") {
+      for await (const lines of readArray(cursor, name)) {
+        found += lines.length;
+        hasValues ||= lines.some(({ value }) => value !== "");
+        yield lines;
+      }
+    } else if (name === "count") counted = Number((await cursor.value(name)).value);
     else await cursor.value();
   } while ((await cursor.expect(",", "}")) === ",");
+  if (found > 0 && !hasValues) warn("all values are empty, as in the output of --keys-only");
   if (counted > found) warn(`the file has only ${found} of the ${counted} keys that etcd has counted`);
 }
 
-/** Returns the number of records. */
-async function* readArray(cursor: JsonCursor, name: string): AsyncGenerator<readonly Line[], number> {
+async function* readArray(cursor: JsonCursor, name: string): AsyncGenerator<readonly Line[]> {
   let count = 0;
   await cursor.expect("[");
-  if (await cursor.accept("]")) return count;
+  if (await cursor.accept("]")) return;
   do yield [await readRecord(cursor, `${name}[${count++}]`)];
   while ((await cursor.expect(",", "]")) === ",");
-  return count;
 }
 
 async function readRecord(cursor: JsonCursor, path?: string): Promise<Line> {

@@ -43,7 +43,7 @@ export const MAX_RECORD_BYTES = 32 * 1024 * 1024;
 
 /** Records of this format do not name it. A later one must, in the field "format" of its first line. */
 const FORMAT = 1;
-const MAX_SHOWN_LENGTH = 40;
+const MAX_SHOWN_LENGTH = 60;
 const BYTES = 'a string or {"base64":"…"}';
 
 /** It skips a byte order mark. */
@@ -57,7 +57,9 @@ export function parseJson(bytes: Uint8Array, place: RecordPlace): unknown {
     const text = decoder.decode(bytes);
     return text.trim() === "" ? undefined : JSON.parse(text);
   } catch (error) {
-    throw new LineError(place, error instanceof SyntaxError ? "it is not JSON" : "it is not UTF-8 text");
+    if (!(error instanceof SyntaxError)) throw new LineError(place, "it is not UTF-8 text");
+    const cause = error.message.replace(/^JSON Parse error: /, "").replaceAll(/\p{Cc}/gu, " ");
+    throw new LineError(place, `it is not JSON: ${shortened(cause)}`);
   }
 }
 
@@ -117,6 +119,9 @@ function refuse(place: RecordPlace, field: string, value: unknown, expected: str
 }
 
 function shown(value: unknown): string {
-  const text = JSON.stringify(value);
+  return shortened(JSON.stringify(value));
+}
+
+function shortened(text: string): string {
   return text.length > MAX_SHOWN_LENGTH ? `${text.slice(0, MAX_SHOWN_LENGTH).toWellFormed()}…` : text;
 }

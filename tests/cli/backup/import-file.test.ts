@@ -3,7 +3,7 @@ import * as fc from "fast-check";
 import { readImportFile } from "../../../src/cli/backup/import-file.ts";
 import { LineError } from "../../../src/cli/backup/records.ts";
 
-/** From etcdctl 3.7.4. "empty" has no value, and "held" has a lease. */
+/** As etcdctl 3.7.4 writes it. "empty" has no value, and "held" has a lease. */
 const ETCD =
   '{"header":{"cluster_id":14841639068965178418,"member_id":10276657743932975437,"revision":4,"raft_term":2},"kvs":[' +
   '{"key":"YS9i","create_revision":2,"mod_revision":2,"version":1,"value":"dGVzdA=="},' +
@@ -76,6 +76,8 @@ test("an empty store is no error, and a part of a store gets a warning", async (
   }
   const { warnings } = await read(ETCD.replace('"count":3', '"more":true,"count":9'));
   expect(warnings).toContain("the file has only 3 of the 9 keys that etcd has counted");
+  const keysOnly = await read(ETCD.replaceAll(/,"value":"[^"]*"/g, ""));
+  expect(keysOnly.warnings).toContain("all values are empty, as in the output of --keys-only");
 });
 
 test("I1: keys with the punctuation of JSON arrive unchanged, in chunks of any size", async () => {

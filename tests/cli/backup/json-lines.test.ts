@@ -60,7 +60,7 @@ test("I2: a bad line is an error after all lines before it", async () => {
   const form = 'it is not of the form {"key":"…","value":"…"}';
   const bytes = 'expected a string or {"base64":"…"}';
   for (const [bad, error] of [
-    ["{", "it is not JSON"],
+    ["{", "it is not JSON: Expected '}'"],
     ["null", form],
     ["[]", form],
     ['{"key":"a"}', `the field "value" is missing: ${bytes}`],
