@@ -108,6 +108,9 @@ spec:
             - --peer-key-file=/run/raftkv-tls/tls.key
             - --peer-trusted-ca-file=/run/raftkv-tls/ca.crt
             - --peer-client-cert-auth
+          # Further flags, as ETCD_ variables. A pod reads them when it starts, and a change restarts no pod.
+          envFrom:
+            - configMapRef: { name: raftkv, optional: true }
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
