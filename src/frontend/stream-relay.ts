@@ -1,5 +1,5 @@
 import type { ClientStream } from "../net/grpc/client-stream.ts";
-import { frameMessage } from "../net/grpc/message.ts";
+import { frameMessage, sendMessage } from "../net/grpc/message.ts";
 import type { Method } from "../net/grpc/server-call.ts";
 import { streaming } from "../net/grpc/streaming-method.ts";
 import { ignoreGrpcError, type LeaderStreams } from "./leader-streams.ts";
@@ -49,7 +49,9 @@ export function relayStream(leaders: LeaderStreams, path: string, begin: () => R
       try {
         for await (const response of next) {
           const passed = relayed.responded(response);
-          if (passed !== null) await stream.send(frameMessage(passed));
+          if (passed === null) continue;
+          sendMessage(stream.call, passed);
+          await stream.room();
         }
       } finally {
         clearInterval(timer);

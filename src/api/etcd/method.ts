@@ -1,7 +1,7 @@
 /** What the services of etcd have in common: each method turns the bytes of a request into those of its response. */
 import { RaftKvError } from "../../base/errors.ts";
 import { integerTag, type MessageCursor } from "../../base/message-cursor.ts";
-import { frameMessage, prefixOf } from "../../net/grpc/message.ts";
+import { frameMessage, sendMessage } from "../../net/grpc/message.ts";
 import type { LongMessage, Method, ServerCall } from "../../net/grpc/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ServerStream } from "../../net/grpc/streaming-method.ts";
@@ -52,9 +52,6 @@ export function method(context: EtcdContext, serve: Serve, answerSize: AnswerSiz
   );
 }
 
-/** Longer responses are not copied to put their prefix before them. */
-const MAX_COPIED_BYTES = 16 * 1024;
-
 /** Longer responses do not count as held: one alone could fill the memory budget, and would never be delivered. */
 const MAX_HELD_BYTES = 64 * 1024 * 1024;
 const PIECE_BYTES = 256 * 1024;
@@ -72,10 +69,9 @@ export async function answer(call: ServerCall, response: Promise<Buffer | LongMe
       throw new GrpcError(STATUS.resourceExhausted, what);
     }
     if ("pieces" in message) call.sendLong(message);
-    else if (message.length <= MAX_COPIED_BYTES) call.send(frameMessage(message));
     else if (message.length > MAX_HELD_BYTES)
       call.sendLong({ byteLength: message.length, pieces: piecesOf(message) });
-    else for (const part of [prefixOf(message.length), message]) call.send(part);
+    else sendMessage(call, message);
     call.end();
   } catch (error) {
     if (!(error instanceof GrpcError)) throw error;

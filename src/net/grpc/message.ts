@@ -18,6 +18,16 @@ export function frameMessage(message: Uint8Array): Buffer {
   return fillPrefix(framed);
 }
 
+/** Longer messages are not copied to put their prefix before them. */
+const MAX_COPIED_BYTES = 16 * 1024;
+
+/** Sends a message that has no prefix yet. It must stay as it is. */
+export function sendMessage(call: { send(content: Uint8Array): void }, message: Uint8Array): void {
+  if (message.length <= MAX_COPIED_BYTES) return call.send(frameMessage(message));
+  call.send(prefixOf(message.length));
+  call.send(message);
+}
+
 /** Returns what must be sent before a message that is sent in pieces. */
 export function prefixOf(byteLength: number): Buffer {
   const prefix = Buffer.alloc(PREFIX_BYTES);
