@@ -321,7 +321,7 @@ test("an idle connection does not keep the bytes that it has received", async ()
     return socket;
   });
   await waitFor("every connection has had its turn", () => server.heldBytes < 100_000);
-  expect(bufferBytes() - bytesBefore).toBeLessThan(MEBIBYTE);
+  await waitFor("their buffers are collected", () => bufferBytes() - bytesBefore < MEBIBYTE);
   expect(sockets.some(({ destroyed }) => destroyed)).toBe(false);
 });
 
