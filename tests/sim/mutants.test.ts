@@ -24,10 +24,12 @@ const QUICKLY_FOUND = [
   "change-used-when-committed",
   "leaderless-read-served",
   "reader-joins-request",
-  "request-retry-applied-twice",
-  "missing-is-empty",
+  "routed-retry-applied-twice",
+  "acknowledged-when-logged",
   "watch-in-step-too-early",
   "lease-leaves-a-key",
+  "abandoned-write-reported-committed",
+  "lost-forward-not-resent",
 ];
 
 /** A change to the simulator gives every seed another run, in which a bug may hide. */

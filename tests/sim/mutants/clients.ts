@@ -1,5 +1,5 @@
 import type { Mutant } from "./mutant.ts";
-import { BATCHES, FORGETFUL, PAUSES } from "./focus.ts";
+import { BATCHES, FORGETFUL, LATE_CALLS, PAUSES } from "./focus.ts";
 
 /** Rules C1 to C5: clients and retries. */
 export const clientMutants: readonly Mutant[] = [
@@ -67,7 +67,7 @@ export const clientMutants: readonly Mutant[] = [
     file: "src/engine/node/node.ts",
     find: "    const { index, term } = proposed;\n",
     replace:
-      '    const { index, term } = proposed;\n    const { currentTerm } = this.#raft.status();\n    if (currentTerm > 2 && index % 5 === 0) this.#raft.propose({ kind: "command", command: bytes });\n',
+      '    const { index, term } = proposed;\n    const { currentTerm } = this.#raft.status();\n    if (currentTerm > 2 && index % 5 === 0) this.#raft.propose({ kind: "command", command });\n',
   },
   {
     name: "followers-forget-requests",
@@ -110,6 +110,7 @@ export const clientMutants: readonly Mutant[] = [
     file: "src/engine/kv/sessions.ts",
     find: "pending: Math.max(session.pending, pending)",
     replace: "pending",
+    focus: LATE_CALLS,
   },
   {
     name: "forgotten-call-applied",

@@ -292,3 +292,22 @@ export const FORWARDS: Partial<SimulationSettings> = {
     lateCalls: 0,
   },
 };
+
+/** One frontend whose calls overtake each other, and arrive once more after their answer. */
+export const LATE_CALLS: Partial<SimulationSettings> = {
+  ...FORWARDS,
+  thinkTimeUs: 5000,
+  faultPhaseUs: 3_000_000,
+  frontends: 1,
+  frontendRestart: 0,
+  network: {
+    latencyMinUs: 100,
+    latencyMaxUs: 30_000,
+    loss: 0.05,
+    duplication: 0,
+    delay: 0.1,
+    delayMaxUs: 400_000,
+    holdBack: 0,
+    lateCalls: 1,
+  },
+};

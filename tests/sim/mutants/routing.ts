@@ -116,12 +116,12 @@ export const routingMutants: readonly Mutant[] = [
     focus: PARTITIONS,
   },
   {
-    name: "renewal-without-confirmation",
+    name: "renewal-stays-at-member",
     rule: "W5",
-    what: "A leader that was deposed renews a lease.",
-    file: "src/routing/leader-desk.ts",
-    find: " && (await this.#confirmLeadership())",
-    replace: "",
-    focus: { ...LEASES, leaseholders: 60, faultPhaseUs: 10_000_000 },
+    what: "A member renews a lease itself, and the leader does not learn of it.",
+    file: "src/api/etcd/store-access.ts",
+    find: "await this.#routing.questions.ask(path, request, asker);",
+    replace: "await answerer(request, 0);",
+    focus: LEASES,
   },
 ];

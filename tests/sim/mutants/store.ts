@@ -1,4 +1,4 @@
-import { LEASES, TRANSFERS, WATCHES } from "./focus.ts";
+import { FORWARDS, LEASES, TRANSFERS, WATCHES } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 /** Rules W1 to W6 and I3: watches, leases and history; and the transactions of C1. */
@@ -169,6 +169,7 @@ export const storeMutants: readonly Mutant[] = [
     file: "src/engine/kv/state-machine.ts",
     find: "if (routed !== null) sessions.remember(",
     replace: 'if (routed !== null && result.kind !== "refused") sessions.remember(',
+    focus: { ...FORWARDS, touchShare: 0.5 },
   },
   {
     name: "delete-without-effect",
