@@ -191,14 +191,21 @@ test("an idle frontend stays healthy when another server takes the leadership", 
   await waitFor("the frontend finds the next leader", () => current.hasLeader());
 });
 
-test("I4: more than a thousand watches on one connection do not delay a put", async () => {
+test("I4: a put is answered while more than a thousand watches on its connection stay open", async () => {
+  let openWatches = 0;
   serveStream(0, WATCH, async (stream) => {
-    for await (const _ of stream) await stream.send(frameMessage(Buffer.from([24, 1])));
+    openWatches += 1;
+    try {
+      for await (const _ of stream) await stream.send(frameMessage(Buffer.from([24, 1])));
+    } finally {
+      openWatches -= 1;
+    }
   });
   serve(0, PUT, succeed);
   const watches = Array.from({ length: 1.2 * MAX_CALLS_PER_CONNECTION }, () => client.watch());
   await Promise.all(watches.map((watch) => watch.create("k")));
   await client.call("KV/Put");
+  expect(openWatches).toBe(watches.length);
   client.close();
 });
 

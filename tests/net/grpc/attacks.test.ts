@@ -94,10 +94,10 @@ test("streaming handlers that ignore a reset count against the limit, too", asyn
   released.resolve();
 });
 
-const FLOODS: Readonly<Record<string, (peer: RawPeer) => void>> = {
+const FLOODS: Readonly<Record<string, (peer: RawPeer, round: number) => void>> = {
   PING: (peer) => peer.out.frame(FRAME.ping, 0, 0, Buffer.alloc(8)),
   SETTINGS: (peer) => peer.out.settings([]),
-  "table sizes": (peer) => peer.out.settings([[SETTING.headerTableBytes, Math.random() < 0.5 ? 0 : 4096]]),
+  "table sizes": (peer, round) => peer.out.settings([[SETTING.headerTableBytes, round % 2 === 0 ? 0 : 4096]]),
   PRIORITY: (peer) => peer.out.frame(FRAME.priority, 0, 1, Buffer.alloc(5)),
   "unknown frames": (peer) => peer.out.frame(99, 0, 0, Buffer.alloc(0)),
   "empty DATA": (peer) => peer.data(1, Buffer.alloc(0)),
@@ -113,7 +113,7 @@ for (const [name, add] of Object.entries(FLOODS)) {
       const peer = rawClient(port);
       peer.headers(1, requestFields(HOLD));
       peer.headers(3, requestFields(HOLD), true);
-      for (let i = 0; i < 40_000; i++) add(peer);
+      for (let i = 0; i < 40_000; i++) add(peer, i);
       peer.flush();
       await expectGoAway(peer, ERROR.enhanceYourCalm);
     });
