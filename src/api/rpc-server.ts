@@ -87,7 +87,7 @@ export class RpcServer {
   constructor({
     http,
     onRefused,
-    onDropped = onRefused,
+    onDropped,
     guard = null,
     tls = incomingTls(),
     observe,

@@ -201,6 +201,7 @@ async function serve(
     http,
     observe: (path, call) => calls.begin(path, call),
     onRefused: connectionLog(log, "connection refused"),
+    onDropped: connectionLog(log, "connection closed"),
     guard: config.tls.clients?.ca === config.tls.servers?.ca ? guard : forClients(guard),
   });
   const routes = etcdRoutes(router, current, rpcServer.queue);

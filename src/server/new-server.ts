@@ -42,6 +42,7 @@ export async function holdingPort<T>(
   const log = createLogger("server", String(id));
   const rpcServer = new RpcServer({
     onRefused: connectionLog(log, "connection refused"),
+    onDropped: connectionLog(log, "connection closed"),
     guard: new Guard({ isEncrypted: acceptsOnlyCertificates(), authority: () => NO_USERS }),
   });
   rpcServer.add("KeyValueStore", { ...refusals("KeyValueStore"), ...handlers } as Handlers<"KeyValueStore">);

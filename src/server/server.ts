@@ -196,6 +196,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
         pages,
       }),
       onRefused,
+      onDropped: connectionLog(log, "connection closed"),
       observe: (path, call) => metrics.calls.begin(path, call),
     });
     return server;
