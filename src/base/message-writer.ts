@@ -17,9 +17,15 @@ const KEPT_BYTES = 64 * 1024;
  * only after that was written.
  */
 export class MessageWriter {
-  #bytes = Buffer.allocUnsafe(KEPT_BYTES);
+  #bytes: Buffer;
   /** What was written begins here, and ends with the buffer. */
-  #start = KEPT_BYTES;
+  #start: number;
+
+  /** The buffer grows beyond `capacity` if necessary. */
+  constructor(capacity = KEPT_BYTES) {
+    this.#bytes = Buffer.allocUnsafe(capacity);
+    this.#start = capacity;
+  }
 
   /** The size of what was written. */
   get byteLength(): number {
@@ -53,7 +59,7 @@ export class MessageWriter {
     let groups = 1;
     if (value < 0) groups = 10;
     else for (let rest = value; rest >= 0x80; rest = Math.floor(rest / 0x80)) groups += 1;
-    let at = this.#reserve(groups);
+    let at = this.reserve(groups);
     let rest = value;
     for (; groups > 1; groups--) {
       const higher = Math.floor(rest / 0x80);
@@ -65,17 +71,17 @@ export class MessageWriter {
   }
 
   bytes(value: Uint8Array): void {
-    const at = this.#reserve(value.length);
+    const at = this.reserve(value.length);
     this.#bytes.set(value, at);
   }
 
   byteString(value: ByteString): void {
-    const at = this.#reserve(value.length);
+    const at = this.reserve(value.length);
     this.#bytes.write(value, at, "latin1");
   }
 
   text(value: string): void {
-    const at = this.#reserve(Buffer.byteLength(value));
+    const at = this.reserve(Buffer.byteLength(value));
     this.#bytes.write(value, at);
   }
 
@@ -116,8 +122,8 @@ export class MessageWriter {
     this.bytes(Buffer.from(bytes));
   }
 
-  /** Returns where `byteLength` more bytes begin. */
-  #reserve(byteLength: number): number {
+  /** Makes room for bytes that the caller fills in. Returns where they begin in `buffer`. */
+  reserve(byteLength: number): number {
     if (byteLength > this.#start) {
       const larger = Buffer.allocUnsafe(2 * (this.byteLength + byteLength));
       const start = larger.length - this.byteLength;

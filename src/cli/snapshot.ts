@@ -33,7 +33,7 @@ export const snapshotSaveCommand = clientCommand({
       await writeOutputFile(new OsFileSystem(), file, showingBytes(snapshot.chunks(signal), totalBytes));
       const text = `saved the state at entry ${position.index} to ${file}, ${totalBytes} bytes`;
       // Counting the keys loads the whole file, so only --json does it.
-      const saved = json ? await readBackupFile(new OsFileSystem(), file) : null;
+      await using saved = json ? await readBackupFile(new OsFileSystem(), file) : null;
       return done(text, {
         ok: true,
         file,

@@ -78,7 +78,7 @@ export interface NewCluster {
 export async function bootstrap(server: NewServer, cluster: NewCluster, stop: AbortSignal): Promise<void> {
   await checkDisk(server);
   const { origin: { backupPath: path, bump } = EMPTY_ORIGIN, clusterId = randomId() } = cluster;
-  const backup = path === null ? null : await readBumpedBackup(server.fs, path, bump);
+  await using backup = path === null ? null : await readBumpedBackup(server.fs, path, bump);
   const waiting = new WaitingServer(server, cluster, backup);
   await holdingPort(server, () => waiting.untilCreated(stop, clusterId), waiting.handlers());
   if (backup === null) return;

@@ -9,9 +9,6 @@ import { encodeEvent, encodeEvents, type WatchCreation, type WatchId } from "./w
 /** The size at which a response is split, if the client allows that. */
 const MAX_FRAGMENT_BYTES = 512 * 1024;
 
-/** Events with more content are encoded when their client has room for them. */
-const SMALL_BYTES = 4096;
-
 /** What an event takes beside its keys and values. */
 const EVENT_BYTES = 24;
 
@@ -55,8 +52,8 @@ export class EventResponses {
     const selection = this.#selections.get(kindOf(creation)) ?? this.#select(creation, changes, revision);
     this.#selections.set(kindOf(creation), selection);
     if (selection.events.length === 0) return null;
-    const encode = (): Buffer => this.#encode(selection, watchId, creation.mayBeSplit);
-    return selection.bytes <= SMALL_BYTES ? encode() : encode;
+    // At once: without a pin, values can be read only in this turn.
+    return this.#encode(selection, watchId, creation.mayBeSplit);
   }
 
   #select(
@@ -72,7 +69,7 @@ export class EventResponses {
         // The version before the compacted revision cannot be read any more.
         const former =
           wantsFormer && change.modRevision > compactedRevision ? history.formerOf(change) : null;
-        bytes += EVENT_BYTES + change.key.length + (change.value?.length ?? 0) + (former?.value?.length ?? 0);
+        bytes += EVENT_BYTES + change.key.length + change.valueLength + (former?.valueLength ?? 0);
         return [change, former] as const;
       });
     return { events, bytes, revision };

@@ -10,6 +10,8 @@ import { inTurns } from "./long-range.ts";
 import { decoded, firstInteger, method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
 import { REFUSALS } from "./store-access.ts";
+import { BYTES_PER_KEY, Pace } from "../../engine/kv/steps.ts";
+import { ALL_KEYS } from "../../engine/kv/store/revision-store.ts";
 
 /** How many keys are hashed in one step. */
 const STEP = 1024;
@@ -58,14 +60,13 @@ function* hashInSteps(store: KvStateMachine["store"], revision: Revision): Gener
   const refusal = revisionRefusal(store, revision);
   if (refusal !== null) throw etcdError(REFUSALS[refusal]);
   let checksum = crc32(String(revision));
-  let looked = 0;
-  const release = store.hold();
+  const pace = new Pace(STEP);
+  const release = store.pin(revision);
   try {
-    for (const key of store.keys({ start: "", end: null })) {
-      if (++looked % STEP === 0) yield 0;
-      const found = store.at(key, revision);
+    for (const found of store.versionsAt(ALL_KEYS, revision)) {
+      if (pace.spend(1 + (2 * (found?.valueLength ?? 0)) / BYTES_PER_KEY)) yield 0;
       if (found === null) continue;
-      const { value, lease, version, createRevision, modRevision } = found;
+      const { key, value, lease, version, createRevision, modRevision } = found;
       const numbers = [key.length, value.length, lease, version, createRevision, modRevision].join(" ");
       checksum = crc32(`${numbers} ${key}${value}`, checksum);
     }

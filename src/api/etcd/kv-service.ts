@@ -1,9 +1,12 @@
 /** The service KV of etcd. */
 import type { MessageCursor } from "../../base/message-cursor.ts";
-import { onlyKeyOf } from "../../engine/kv/key-range.ts";
+import { MAX_RESULT_KEYS } from "../../engine/kv/admission.ts";
+import { readKey } from "../../engine/kv/range-read.ts";
+import { Pace } from "../../engine/kv/steps.ts";
+import { oldestRevisionOf, runTransaction } from "../../engine/kv/transaction-run.ts";
 import type { CommandContent } from "../../engine/kv/command.ts";
 import { NO_LEASE } from "../../engine/kv/key-version.ts";
-import { writeResult } from "../../engine/kv/result-codec.ts";
+import { listsOf, writeResult } from "../../engine/kv/result-codec.ts";
 import {
   decodeDelete,
   decodePut,
@@ -13,7 +16,7 @@ import {
 import type { PutOperation, RangeOperation, Transaction } from "../../engine/kv/transaction.ts";
 import { needsOfOperation, type Need } from "../../auth/rights.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
-import type { LongMessage } from "../../net/grpc/server-call.ts";
+import type { LongMessage, ServerCall } from "../../net/grpc/server-call.ts";
 import { answerSizeOfWrite } from "./answer-size.ts";
 import { inTurns } from "./long-range.ts";
 import { asField, responseInSteps, SMALL_BYTES, whole } from "./long-result.ts";
@@ -40,10 +43,67 @@ function write(
   parse: (request: MessageCursor) => CommandContent,
 ): EtcdMethod {
   const path = `/etcdserverpb.KV/${name}`;
-  const serve: Serve = async ({ access }, request, call) => {
-    return access.write(call, path, request, decoded(request, parse));
-  };
+  const serve: Serve = async (_, request, call) =>
+    change(context, call, path, request, decoded(request, parse));
   return [path, method(context, serve, answerSizeOfWrite(path))];
+}
+
+async function change(
+  context: EtcdContext,
+  call: ServerCall,
+  path: string,
+  request: Buffer,
+  content: CommandContent,
+): Promise<Buffer | LongMessage> {
+  const { revision, response, long } = await context.access.apply(call, path, request, content);
+  if (long === undefined) return context.headers.response(revision, (out) => out.byteString(response));
+  const pins = listsOf(long).map((list) => list.pin());
+  const release = (): void => pins.forEach((unpin) => unpin());
+  return pinned(context, call, release, responseInSteps(context.headers.field(revision), long));
+}
+
+/** Resolves to the response. Calls `release` when nothing more is read for it. */
+async function pinned(
+  { queue }: EtcdContext,
+  call: ServerCall,
+  release: () => void,
+  steps: Generator<number | void, Buffer | LongMessage, void>,
+): Promise<Buffer | LongMessage> {
+  try {
+    const response = await inTurns(queue, call, steps);
+    if ("pieces" in response) return { ...response, release };
+    release();
+    return response;
+  } catch (error) {
+    release();
+    throw error;
+  }
+}
+
+/** Answers a range, or a transaction that only reads, by the present state. */
+function read(
+  context: EtcdContext,
+  call: ServerCall,
+  operation: RangeOperation | Transaction,
+): Promise<Buffer | LongMessage> {
+  const { store } = context.machine;
+  const { revision } = store;
+  const run = { store, revision, pace: new Pace(store.segments.tuning.stepKeys) };
+  function* steps(): Generator<number | void, Buffer | LongMessage, void> {
+    const all: Transaction =
+      operation.kind === "range"
+        ? { kind: "transaction", compare: [], success: [operation], failure: [] }
+        : operation;
+    const outcome = yield* runTransaction(
+      { ...run, maxResultKeys: all === operation ? MAX_RESULT_KEYS : Infinity },
+      all,
+    );
+    if (outcome.kind === "refused") throw etcdError(REFUSALS[outcome.why]);
+    const result = all === operation ? outcome.result : (outcome.result.results[0] ?? outcome.result);
+    return yield* responseInSteps(context.headers.field(revision), result);
+  }
+  const oldest = Math.max(store.compactedRevision, Math.min(revision, oldestRevisionOf(operation)));
+  return pinned(context, call, store.pin(oldest), steps());
 }
 
 /** Most puts have no options. Their short form halves the time to apply them. */
@@ -55,7 +115,7 @@ function commandOf(operation: PutOperation): CommandContent {
 
 /** A transaction that only reads is not written to the log. */
 const transaction: Serve = async (context, request, call) => {
-  const { machine, access, rights, queue } = context;
+  const { machine, access, rights } = context;
   const operation = decoded(request, (cursor) => decodeTransaction(cursor));
   checkChanges(operation);
   const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
@@ -70,19 +130,10 @@ const transaction: Serve = async (context, request, call) => {
   }
   checkOverlap(operation);
   checkComparisons(machine, operation);
-  if (!isReadOnly(operation)) return access.write(call, TXN, request, { kind: "operation", operation });
+  if (!isReadOnly(operation)) return change(context, call, TXN, request, { kind: "operation", operation });
   await (isSerializable(operation) ? access.local(call, needs) : access.ready(call, needs));
-  return inTurns(queue, call, readInSteps(context, operation));
+  return read(context, call, operation);
 };
-
-function* readInSteps(
-  { machine, headers }: EtcdContext,
-  operation: Transaction,
-): Generator<number, Buffer | LongMessage, void> {
-  const outcome = machine.read(operation);
-  if (outcome.kind === "refused") throw etcdError(REFUSALS[outcome.why]);
-  return yield* responseInSteps(headers.field(machine.revision), outcome.result);
-}
 
 function isReadOnly({ success, failure }: Transaction): boolean {
   return [...success, ...failure].every((operation) => {
@@ -91,29 +142,17 @@ function isReadOnly({ success, failure }: Transaction): boolean {
 }
 
 const range: Serve = async (context, request, call) => {
-  const { machine, access, headers, queue } = context;
+  const { machine, access, headers } = context;
   const operation = decoded(request, decodeRange);
   const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
   await (operation.serializable ? access.local(call, needs) : access.ready(call, needs));
   // Most ranges are one key, which would take 2 µs longer to read and encode in steps.
-  if (onlyKeyOf(operation.range) !== null && operation.revision === 0) {
-    const found = machine.range(operation);
-    if (typeof found === "string") throw etcdError(REFUSALS[found]);
-    if ((found.versions[0]?.value.length ?? 0) <= SMALL_BYTES)
-      return headers.response(found.revision, (out) => writeResult(out, found));
+  const found = operation.revision === 0 ? readKey(machine.store, operation, machine.revision) : null;
+  if (found !== null && (found.versions.length === 0 || found.versions.at(0).valueLength <= SMALL_BYTES)) {
+    return headers.response(found.revision, (out) => writeResult(out, found));
   }
-  return inTurns(queue, call, answerInSteps(context, operation));
+  return read(context, call, operation);
 };
-
-function* answerInSteps(
-  { machine, headers }: EtcdContext,
-  operation: RangeOperation,
-): Generator<number, Buffer | LongMessage, void> {
-  const reading = machine.rangeInSteps(operation);
-  if (typeof reading === "string") throw etcdError(REFUSALS[reading]);
-  const result = yield* reading;
-  return yield* responseInSteps(headers.field(result.revision), result);
-}
 
 /** Answers with the only message of the stream: its field 1 is the response to the range. */
 const rangeStream: Serve = async (context, request, call) => {

@@ -12,21 +12,22 @@ const REFERENCE_BYTES = 8;
 const CANCELLED = new GrpcError(STATUS.cancelled, "context canceled");
 
 /**
- * Takes all steps, but not more in one turn of the event loop than other calls leave time for. They yield how many versions
+ * Takes all steps, but not more in one turn of the event loop than other calls leave time for. They may yield how many versions
  * they keep, which counts as memory of the call.
  */
 export async function inTurns<R>(
   queue: TurnQueue,
   call: ServerCall,
-  steps: Generator<number, R, void>,
+  steps: Generator<number | void, R, void>,
 ): Promise<R> {
   // A client that has given up must not cost more.
-  const next = (): IteratorResult<number, R> => (call.isOver ? steps.throw(CANCELLED) : steps.next());
+  const next = (): IteratorResult<number | void, R> => (call.isOver ? steps.throw(CANCELLED) : steps.next());
   for (let kept = 0; ;) {
     const step = queue.hasTime ? next() : await queue.run(next, call.connection);
     if (step.done === true) return step.value;
-    call.hold((step.value - kept) * REFERENCE_BYTES);
-    kept = step.value;
+    const keeps = step.value ?? Math.max(1, kept);
+    call.hold((keeps - kept) * REFERENCE_BYTES);
+    kept = keeps;
     if (kept > 0) await call.roomForAnswer(Math.max(LONG_WORK_BYTES, kept * REFERENCE_BYTES));
   }
 }

@@ -22,6 +22,8 @@ import { RETRY_MS } from "../../routing/write-routing.ts";
 import type { ResponseHeaders } from "./header.ts";
 import type { OldLeader } from "./old-leader.ts";
 import { untilResumed } from "./resumed.ts";
+import { writeResult } from "../../engine/kv/result-codec.ts";
+import type { OperationResult } from "../../engine/kv/transaction.ts";
 
 const MAX_WAIT_MS = 7000;
 
@@ -117,14 +119,29 @@ export class StoreAccess {
    * gets that. Rejects with GrpcError, also if the caller lacks a right.
    */
   async write(call: Caller, path: string, request: Buffer, content: CommandContent): Promise<Buffer> {
+    const { revision, response, long } = await this.apply(call, path, request, content);
+    return this.#headers.response(revision, (out) =>
+      long === undefined ? out.byteString(response) : writeResult(out, long),
+    );
+  }
+
+  /** Like `write`, but leaves the encoding to the caller. `long` can be read in this turn, or under a pin. */
+  async apply(
+    call: Caller,
+    path: string,
+    request: Buffer,
+    content: CommandContent,
+  ): Promise<Answer & { readonly long?: OperationResult }> {
     const command = { ...content, request: null, routed: routedCallOf(call) } as Command;
     const outcome = await this.route(call, command, async (leaderId, ids) => {
       const passed = await this.#oldLeader.pass(call, leaderId, path, request, ids);
       return Buffer.isBuffer(passed) ? "committed" : passed;
     });
     if (outcome.kind !== "done") throw errorOf(outcome);
-    const { revision, response } = answerOf(outcome.result);
-    return this.#headers.response(revision, (out) => out.byteString(response));
+    const { result } = outcome;
+    return result.kind === "applied" && result.long !== undefined
+      ? { ...result.answer, long: result.long }
+      : answerOf(result);
   }
 
   /** Like `write`, for callers with other responses than etcd's. Rejects with GrpcError only if the rights are not confirmed. */

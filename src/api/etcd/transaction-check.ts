@@ -34,10 +34,8 @@ export function checkComparisons({ store }: Pick<KvStateMachine, "store">, trans
   let compared = 0;
   for (const { range } of comparisonsOf(transaction)) {
     if (onlyKeyOf(range) !== null) continue;
-    store.scan(range, Infinity, () => {
-      compared += 1;
-      if (compared > MAX_COMPARED) throw etcdError("too many operations in txn request");
-    });
+    compared += store.index.count(range).live;
+    if (compared > MAX_COMPARED) throw etcdError("too many operations in txn request");
   }
 }
 

@@ -45,7 +45,7 @@ export async function restoreCluster(
   bump: number = 0,
 ): Promise<RestoredCluster> {
   await requireEmpty(fs, stateDir);
-  const content = await readBumpedBackup(fs, file, bump);
+  await using content = await readBumpedBackup(fs, file, bump);
   const lock = new FrontendLock(fs, stateDir);
   await lock.take();
   try {

@@ -61,7 +61,7 @@ async function oldFile(fs: FileSystem, file: FileInspection, owner: LogOwner | n
     const details = content && owner && (await segmentFields(fs, path, owner).catch(asNull));
     return { ...common, kind: "segment", ...details };
   }
-  const snapshot = content && (await readBackupFile(fs, path).catch(asNull));
+  await using snapshot = content ? await readBackupFile(fs, path).catch(asNull) : null;
   return {
     position: null,
     keys: null,

@@ -5,16 +5,16 @@
  */
 import type { Command } from "./command.ts";
 
-/** A server does nothing else while it runs a transaction. */
+/** As in etcd. */
 export const MAX_OPERATIONS = 128;
 
-/** Every server computes the result of a transaction, and does nothing else meanwhile. */
-export const MAX_RESULT_BYTES = 32 * 1024 * 1024;
+/** Every server finds the keys of a transaction's result, and holds 8 bytes for each. No value is read for that. */
+export const MAX_RESULT_KEYS = 16 * 1024 * 1024;
 
 /** Returns the command with the limit that all members will apply to it. Members of version 1 would ignore the limit. */
 export function withResultLimit(command: Command, clusterVersion: number): Command {
   if (command.kind !== "operation" || clusterVersion < 2) return command;
   const { operation } = command;
   const returnsKeys = operation.kind === "transaction" || operation.wantsFormer;
-  return returnsKeys ? { maxResultBytes: MAX_RESULT_BYTES, ...command } : command;
+  return returnsKeys ? { maxResultKeys: MAX_RESULT_KEYS, ...command } : command;
 }

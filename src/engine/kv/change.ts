@@ -12,56 +12,56 @@ import type {
   PutManyCommand,
 } from "./command.ts";
 import type { LeaseId } from "./key-version.ts";
-import type { RevisionStore } from "./revision-store.ts";
-import { encodeResult } from "./result-codec.ts";
+import type { RevisionStore } from "./store/revision-store.ts";
+import { singleKey } from "./key-range.ts";
+import { Pace, sortedInSteps, type Steps } from "./steps.ts";
+import type { OperationResult } from "./transaction.ts";
 import { runTransaction } from "./transaction-run.ts";
 
 export type ChangeOutcome =
-  /** `response` is that of etcd, without its header. */
-  | { readonly kind: "done"; readonly response: Buffer }
+  /** `result`: that of an operation, or else etcd's response without its header. */
+  | { readonly kind: "done"; readonly result: OperationResult | Buffer }
   | { readonly kind: "refused"; readonly why: CommandRefusal };
 
 const EMPTY = encodeMessage([]);
 
 /** `index` is the log index of the command. The caller must `commit` the store. */
-export function change(
+export function* change(
   store: RevisionStore,
   command: Exclude<
     Command,
     PutCommand | PutManyCommand | BaseWritesCommand | AuthCommand | ClusterInfoCommand
   >,
   index: number,
-): ChangeOutcome {
+): Steps<ChangeOutcome> {
+  const pace = new Pace(store.segments.tuning.stepKeys);
   switch (command.kind) {
     case "operation": {
-      const { operation } = command;
-      if (operation.kind === "transaction") {
-        const outcome = runTransaction(store, operation, command.maxResultBytes);
-        return outcome.kind === "refused"
-          ? outcome
-          : { kind: "done", response: encodeResult(outcome.result) };
-      }
+      const { operation, maxResultKeys = null } = command;
+      const run = { store, pace, revision: Infinity, maxResultKeys };
+      if (operation.kind === "transaction") return yield* runTransaction(run, operation);
       const single = { kind: "transaction", compare: [], success: [operation], failure: [] } as const;
-      const outcome = runTransaction(store, single, command.maxResultBytes);
-      if (outcome.kind === "refused") return outcome;
-      const [result = outcome.result] = outcome.result.results;
-      return { kind: "done", response: encodeResult(result) };
+      const outcome = yield* runTransaction(run, single);
+      return outcome.kind === "refused"
+        ? outcome
+        : { kind: "done", result: outcome.result.results[0] ?? EMPTY };
     }
     case "grantLease":
       return grantLease(store, command, index);
     case "revokeLease": {
       const lease = store.leases.get(command.lease);
       if (lease === null) return { kind: "refused", why: "leaseNotFound" };
-      for (const key of [...lease.keys].toSorted()) store.delete(key);
+      const keys = yield* sortedInSteps([...lease.keys], (a, b) => (a < b ? -1 : 1), pace);
+      for (const key of keys) yield* store.deleteRange(singleKey(key), pace, () => {});
       store.leases.remove(command.lease);
-      return { kind: "done", response: EMPTY };
+      return { kind: "done", result: EMPTY };
     }
     case "compact": {
       const { revision } = command;
       if (revision <= store.compactedRevision) return { kind: "refused", why: "compacted" };
       if (revision > store.revision) return { kind: "refused", why: "futureRevision" };
       store.compact(revision);
-      return { kind: "done", response: EMPTY };
+      return { kind: "done", result: EMPTY };
     }
     default:
       return unreachable(command);
@@ -77,7 +77,7 @@ function grantLease(
   let id: LeaseId = lease;
   if (lease === 0n) for (id = BigInt(index); store.leases.has(id);) id += 1n;
   if (!store.leases.grant(id, ttlSeconds)) return { kind: "refused", why: "leaseExists" };
-  return { kind: "done", response: encodeLeaseGrant(id, ttlSeconds) };
+  return { kind: "done", result: encodeLeaseGrant(id, ttlSeconds) };
 }
 
 /** Returns a LeaseGrantResponse without its header. */

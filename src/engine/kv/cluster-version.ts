@@ -3,16 +3,16 @@
  * never falls. Whatever an earlier release would refuse or read differently waits for `ClusterInfo.version` (V1).
  *
  *   1   08cada9
- *   2   entries carry their result limit, members compare their states, and the alarm CORRUPT refuses writes; snapshots can
- *       have a bumped revision
+ *   2   entries carry their result limit, members compare their states, and the alarm CORRUPT refuses writes; snapshots are
+ *       checkpoints, and can have a bumped revision
  */
 import { RaftKvError } from "../../base/errors.ts";
 
 /** Of a cluster whose log names no version, and of a program that reports none. */
 export const FIRST_VERSION = 1;
 
-/** From here on, the compacted revision of a snapshot may have no change, because a restore has bumped it. */
-export const BUMP_VERSION = 2;
+/** From here on, snapshots are checkpoints: they name segments, and contain no keys. */
+export const SEGMENTS_VERSION = 2;
 
 /** The highest cluster version that this program understands. */
 export const SUPPORTED_VERSION = 2;

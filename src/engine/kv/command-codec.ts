@@ -33,7 +33,7 @@ const TTL_SECONDS = 25;
 const REVISION = 26;
 const AUTH_CHANGE = 27;
 const INFO_CHANGE = 28;
-const MAX_RESULT_BYTES = 32;
+const MAX_RESULT_KEYS = 32;
 const FINGERPRINT = 40;
 
 /** The values of the field `kind`. */
@@ -81,7 +81,7 @@ function contentFields(command: Command): Field[] {
       return [
         [KIND, OPERATION_KIND],
         [OPERATION, encodeOperation(command.operation)],
-        [MAX_RESULT_BYTES, command.maxResultBytes ?? 0],
+        [MAX_RESULT_KEYS, command.maxResultKeys ?? 0],
       ];
     case "grantLease":
       return [
@@ -139,7 +139,7 @@ function read(bytes: Buffer, readString: (cursor: MessageCursor) => ByteString):
   let change: AuthChange | null = null;
   let infoChange: InfoChange | null = null;
   let [lease, ttlSeconds, revision] = [NO_LEASE, 0, 0];
-  let maxResultBytes = 0;
+  let maxResultKeys = 0;
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(KEY)) key = readString(cursor);
@@ -152,7 +152,7 @@ function read(bytes: Buffer, readString: (cursor: MessageCursor) => ByteString):
     else if (tag === integerTag(ROUTER_PENDING)) routerPending = cursor.integer();
     else if (tag === bytesTag(BATCH)) writes = decodeWriteList(cursor.view());
     else if (tag === bytesTag(OPERATION)) operation = decodeOperation(cursor.message(), Infinity);
-    else if (tag === integerTag(MAX_RESULT_BYTES)) maxResultBytes = cursor.integer();
+    else if (tag === integerTag(MAX_RESULT_KEYS)) maxResultKeys = cursor.integer();
     else if (tag === integerTag(LEASE)) lease = cursor.bigInteger();
     else if (tag === integerTag(TTL_SECONDS)) ttlSeconds = cursor.integer();
     else if (tag === integerTag(REVISION)) revision = cursor.integer();
@@ -175,7 +175,7 @@ function read(bytes: Buffer, readString: (cursor: MessageCursor) => ByteString):
       return { kind: "baseWrites", writes, fingerprint, ...ids };
     case OPERATION_KIND:
       if (operation === null || operation.kind === "range") throw invalid("an entry has no operation");
-      if (maxResultBytes > 0) return { kind: "operation", operation, maxResultBytes, ...ids };
+      if (maxResultKeys > 0) return { kind: "operation", operation, maxResultKeys, ...ids };
       return { kind: "operation", operation, ...ids };
     case GRANT_LEASE:
       return { kind: "grantLease", lease, ttlSeconds, ...ids };

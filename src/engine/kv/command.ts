@@ -55,8 +55,8 @@ export interface Write {
 export interface OperationCommand extends WriteIds {
   readonly kind: "operation";
   readonly operation: PutOperation | DeleteOperation | Transaction;
-  /** It is refused if its result can be larger. Above 0. Absent: IMPLIED_MAX_RESULT_BYTES. */
-  readonly maxResultBytes?: number;
+  /** It is refused if its ranges can return more keys. Above 0. Absent: IMPLIED_MAX_RESULT_BYTES applies. */
+  readonly maxResultKeys?: number;
 }
 
 export interface GrantLeaseCommand extends WriteIds {

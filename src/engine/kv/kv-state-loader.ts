@@ -1,13 +1,15 @@
-import { RaftKvError } from "../../base/errors.ts";
-import { MessageCursor } from "../../base/message-cursor.ts";
 import { AUTH_SECTIONS, AuthLoader } from "./auth/auth-sections.ts";
 import { ClusterInfo, parseInfoChange } from "./cluster-info.ts";
-import { BUMP_VERSION } from "./cluster-version.ts";
+import { SEGMENTS_VERSION } from "./cluster-version.ts";
 import type { CommandRefusal } from "./command.ts";
-import { NO_LEASE, type LeaseId, type Revision } from "./key-version.ts";
+import type { Revision } from "./key-version.ts";
+import { Format4Keys } from "./legacy/format4-keys.ts";
+import { isCount, isId, isIdPair } from "./sections.ts";
+import type { SegmentList } from "./store/segment-loader.ts";
+import { RECORD_HEAD_BYTES, type SegmentInfo } from "./store/value-segment.ts";
 import type { KvState } from "./kv-state.ts";
 import { isFingerprint, RetryWindow } from "./retry-window.ts";
-import { RevisionStore } from "./revision-store.ts";
+import { RevisionStore } from "./store/revision-store.ts";
 
 /** The sections after the first one, in their order. */
 const KINDS = [
@@ -15,6 +17,8 @@ const KINDS = [
   "leases",
   "keys",
   "changes",
+  "history",
+  "segments",
   "requests",
   "routedCalls",
   "sessions",
@@ -23,11 +27,6 @@ const KINDS = [
 ] as const;
 
 type Kind = (typeof KINDS)[number];
-
-/** An integer of 64 bits as JavaScript writes it. */
-const ID = "(?:0|-?[1-9][0-9]{0,18})";
-const ONE_ID = new RegExp(`^${ID}$`);
-const TWO_IDS = new RegExp(`^${ID}/${ID}$`);
 
 /**
  * Restores a state from its sections (kv-state.ts). Refuses what no server would have written, because a snapshot can
@@ -40,8 +39,9 @@ export class KvStateLoader {
   #clusterInfo = new ClusterInfo();
   #revision: Revision = 0;
   #compactedRevision: Revision = 0;
-  /** Of the last change. Each revision has one, after the compacted one. */
-  #changedAt: Revision = 0;
+  /** null before the revisions, and if the keys are in segments. */
+  #keys: Format4Keys | null = null;
+  #list: (SegmentList & { readonly segments: SegmentInfo[] }) | null = null;
   /** null before the first section. */
   #retries: RetryWindow | null = null;
   #kind: Kind = "revisions";
@@ -71,10 +71,17 @@ export class KvStateLoader {
     return this.#addContent(kind, values, this.#retries) ? null : `section "${kind}" has invalid content`;
   }
 
+  /** The segments that the caller must load into the store after `finish`; null if the sections have the keys themselves. */
+  get segmentList(): SegmentList | null {
+    return this.#list;
+  }
+
   /** Returns null if a section is missing. */
   finish(): KvState | null {
-    if (this.#retries === null || this.#revision === 0 || this.#changedAt !== this.#revision) return null;
-    if (this.#lacksCompactedChange() && this.#clusterInfo.version < BUMP_VERSION) return null;
+    if (this.#retries === null || this.#revision === 0) return null;
+    if (this.#list !== null && this.#clusterInfo.version < SEGMENTS_VERSION) return null;
+    if (this.#keys?.finish(this.#store) === false) return null;
+    if (this.#keys !== null && this.#lacksCompactedChange()) return null;
     const auth = this.#auth.finish();
     if (auth === null) return null;
     this.#store.restoreRevisions(this.#revision, this.#compactedRevision);
@@ -98,27 +105,33 @@ export class KvStateLoader {
         if (values.length !== 2 || this.#revision !== 0 || !isCount(revision) || revision === 0) return false;
         if (!isCount(compacted) || compacted > revision) return false;
         [this.#revision, this.#compactedRevision] = [revision, compacted];
-        this.#changedAt = Math.max(1, compacted);
+        this.#keys = new Format4Keys(revision, compacted);
         return true;
       }
       case "leases":
         return groupsOf(2, values).every(([id, ttlSeconds]) => {
-          return (
-            isMatch(ONE_ID, id) && isCount(ttlSeconds) && this.#store.leases.grant(BigInt(id), ttlSeconds)
-          );
+          return isId(id) && isCount(ttlSeconds) && this.#store.leases.grant(BigInt(id), ttlSeconds);
         });
       case "keys":
-        return this.#addKeys(values);
+        return this.#keys?.addKeys(values) === true;
       case "changes":
-        return this.#addChanges(values);
+        return this.#keys?.addChanges(values) === true;
+      case "history": {
+        const [historyStart] = values;
+        if (this.#keys === null || !isCount(historyStart) || historyStart > this.#revision + 1) return false;
+        [this.#keys, this.#list] = [null, { historyStart, segments: [] }];
+        return true;
+      }
+      case "segments":
+        return groupsOf(7, values).every((fields) => this.#addSegment(fields));
       case "requests":
         return groupsOf(3, values).every(([name, fingerprint, index]) => {
-          if (!isMatch(TWO_IDS, name) || !isFingerprint(fingerprint)) return false;
+          if (!isIdPair(name) || !isFingerprint(fingerprint)) return false;
           return this.#isNext(index) && retries.restoreRequest(name, { fingerprint, index });
         });
       case "routedCalls":
         return groupsOf(4, values).every(([name, index, revision, response]) => {
-          if (!isMatch(TWO_IDS, name) || !isCount(revision) || typeof response !== "string") return false;
+          if (!isIdPair(name) || !isCount(revision) || typeof response !== "string") return false;
           const [routerId = 0, routerCall = 0] = name.split("/").map(Number);
           const answer = revision > 0 ? { revision, response } : response === "" ? null : refusalOf(response);
           if (answer === undefined) return false;
@@ -126,7 +139,7 @@ export class KvStateLoader {
         });
       case "sessions":
         return groupsOf(3, values).every(([id, pending, forgotten]) => {
-          if (!isMatch(ONE_ID, id) || !isCount(pending) || !isCount(forgotten)) return false;
+          if (!isId(id) || !isCount(pending) || !isCount(forgotten)) return false;
           return retries.sessions.restoreSession(Number(id), { pending, forgotten });
         });
       case "clusterInfo":
@@ -140,36 +153,21 @@ export class KvStateLoader {
     }
   }
 
-  /** Not by groupsOf: there can be millions of keys. */
-  #addKeys(values: readonly unknown[]): boolean {
-    for (let at = 0; at < values.length; at += 6) {
-      const [key, value, lease] = [values[at], values[at + 1], leaseOf(values[at + 5])];
-      const [createRevision, modRevision, version] = [values[at + 2], values[at + 3], values[at + 4]];
-      if (typeof key !== "string" || typeof value !== "string" || lease === null) return false;
-      if (!isCount(createRevision) || !isCount(modRevision) || !isCount(version)) return false;
-      if (modRevision > this.#revision) return false;
-      const isNew = this.#store.restoreVersion({ key, value, createRevision, modRevision, version, lease });
-      if (!isNew) return false;
-    }
-    return true;
-  }
-
-  #addChanges([changes]: readonly unknown[]): boolean {
-    if (typeof changes !== "string") return false;
-    const cursor = new MessageCursor(Buffer.from(changes, "base64"));
-    try {
-      while (cursor.at < cursor.end) {
-        const revision = this.#store.restoreChange(cursor);
-        if (revision === null) return false;
-        const isSame = revision === this.#changedAt && revision > 1;
-        if (!isSame && revision !== this.#changedAt + 1) return false;
-        this.#changedAt = revision;
-      }
-      return this.#changedAt <= this.#revision;
-    } catch (error) {
-      if (error instanceof RaftKvError) return false;
-      throw error;
-    }
+  #addSegment(fields: readonly unknown[]): boolean {
+    const [numbers, dead] = [fields.slice(0, 6).filter(isCount), fields[6]];
+    if (numbers.length < 6 || numbers.some((number) => number >= 2 ** 32) || typeof dead !== "string")
+      return false;
+    const [isBase = 0, records = 0, keysSize = 0, keysChecksum = 0, size = 0, checksum = 0] = numbers;
+    if (records === 0 || records * RECORD_HEAD_BYTES > keysSize) return false;
+    const keys = { size: keysSize, checksum: keysChecksum };
+    const info = {
+      isBase: isBase === 1,
+      records,
+      keys,
+      values: { size, checksum },
+      dead: Buffer.from(dead, "base64"),
+    };
+    return this.#list?.segments.push(info) !== undefined;
   }
 
   /** Each log entry adds at most one id of a kind, and they are in the order of the log. */
@@ -225,18 +223,4 @@ function groupsOf(size: number, values: readonly unknown[]): readonly (readonly 
   return Array.from({ length: Math.ceil(values.length / size) }, (_, n) =>
     values.slice(n * size, (n + 1) * size),
   );
-}
-
-/** Returns null if it is none. */
-function leaseOf(value: unknown): LeaseId | null {
-  if (value === 0) return NO_LEASE;
-  return isMatch(ONE_ID, value) ? BigInt(value) : null;
-}
-
-function isMatch(pattern: RegExp, value: unknown): value is string {
-  return typeof value === "string" && pattern.test(value);
-}
-
-function isCount(value: unknown): value is number {
-  return Number.isSafeInteger(value) && Number(value) >= 0;
 }

@@ -4,8 +4,9 @@
  *   {"retryCapacity":65536}                  once, as the first section
  *   {"revisions":[812,400]}                  the present and the compacted revision
  *   {"leases":["7",60]}                      the id and the TTL of each lease, the oldest first
- *   {"keys":["k1","v2",2,401,2,0]}           the keys: key, value, createRevision, modRevision, version, lease
- *   {"changes":["<base64>"]}                 the changes from the compacted revision on (change-record.ts)
+ *   {"history":[398]}                        the revision of the oldest change that the segments have
+ *   {"segments":[0,3,150,<crc>,9,<crc>,"AQ=="]} whether it is a base segment, its records, size and checksum of its keys and
+ *                                            of its values, and which records are dead (store/value-segment.ts)
  *   {"requests":["1/9","<fingerprint>",44]}  the remembered requests with their log index, oldest first
  *   {"routedCalls":["4/7",45,401,"<answer>"]} the remembered routed calls with their log index, and the revision and the
  *                                            response of their answer, oldest first. 0 and a text: why they were
@@ -15,18 +16,19 @@
  *   {"auth":[9,"<key>"]}                     users and roles, if there ever were any: see auth/auth-sections.ts
  *
  * A section is about SECTION_LENGTH characters long. There are any number of sections of each kind from the third on, in
- * this order. A lease is a text because it may have 64 bits; 0 stands for none. Servers that have applied the same log write
- * the same content, but for where a section ends if keys are created meanwhile. kv-state-loader.ts reads the sections.
+ * this order. A lease is a text because it may have 64 bits. At cluster version 1, the keys themselves take the place of
+ * "history" and "segments" (legacy/format4-keys.ts). kv-state-loader.ts reads the sections.
  */
+import { assert } from "../../base/assert.ts";
 import type { AuthState } from "./auth/auth-state.ts";
 import { authItems } from "./auth/auth-sections.ts";
 import type { ClusterInfo } from "./cluster-info.ts";
-import { NO_LEASE } from "./key-version.ts";
+import { SEGMENTS_VERSION } from "./cluster-version.ts";
+import { format4Sections } from "./legacy/format4-keys.ts";
+import { pack } from "./sections.ts";
+import { FrozenStore, type FrozenSegment } from "./store/frozen-store.ts";
 import type { FrozenRetries, RetryWindow } from "./retry-window.ts";
-import type { FrozenRevisions, RevisionStore } from "./revision-store.ts";
-
-/** A section ends when its strings have this many characters. */
-export const SECTION_LENGTH = 65_536;
+import type { RevisionStore } from "./store/revision-store.ts";
 
 export interface KvState {
   /** The log index of the last entry that the state contains. */
@@ -40,42 +42,69 @@ export interface KvState {
 /** The input of encodeSections, which iterates over each part once. */
 export interface StateParts extends FrozenRetries {
   readonly retryCapacity: number;
-  readonly store: FrozenRevisions;
+  readonly store: FrozenStore;
   readonly auth: AuthState;
   readonly clusterInfo: ClusterInfo;
 }
 
+/** The state at one moment, to be written to a snapshot while the state machine continues. */
+export interface FrozenState {
+  /** The log index of the last entry that the state contains. */
+  readonly appliedIndex: number;
+  /** The number of keys. */
+  readonly size: number;
+  /** Those that the sections name; null if the sections have the keys themselves. */
+  readonly segments: readonly FrozenSegment[] | null;
+  /** Returns the sections, each encoded when it is read. Not after `release`. */
+  sections(): Iterable<string>;
+  /** Can be called twice. */
+  release(): void;
+}
+
+/** This takes a millisecond or two, however many keys there are. No transaction may be running. */
+export function freezeState({ appliedIndex, store, retries, auth, clusterInfo }: KvState): FrozenState {
+  const frozen = new FrozenStore(store, clusterInfo.version >= SEGMENTS_VERSION ? "segments" : "history");
+  const parts = { retryCapacity: retries.capacity, store: frozen, auth, clusterInfo, ...retries.freeze() };
+  let isReleased = false;
+  return {
+    appliedIndex,
+    size: frozen.size,
+    segments: frozen.segments,
+    sections: () => {
+      assert(!isReleased, "a frozen state is read before it is released");
+      return encodeSections(parts);
+    },
+    release: () => {
+      frozen.release();
+      isReleased = true;
+    },
+  };
+}
+
 /** Yields the sections of a state, which must not change meanwhile. */
-export function* sectionsOf({
-  store,
-  retries,
-  auth,
-  clusterInfo,
-}: KvState): Generator<string, void, undefined> {
-  const frozen = store.freeze();
+export function* sectionsOf(state: KvState): Generator<string, void, undefined> {
+  const frozen = freezeState(state);
   try {
-    yield* encodeSections({
-      retryCapacity: retries.capacity,
-      store: frozen,
-      auth,
-      clusterInfo,
-      ...retries.freeze(),
-    });
+    yield* frozen.sections();
   } finally {
     frozen.release();
   }
 }
 
-export function* encodeSections(parts: StateParts): Generator<string, void, undefined> {
+function* encodeSections(parts: StateParts): Generator<string, void, undefined> {
   const { retryCapacity, store } = parts;
   yield JSON.stringify({ retryCapacity });
   yield JSON.stringify({ revisions: [store.revision, store.compactedRevision] });
   yield* pack("leases", store.leases, ({ id, ttlSeconds }) => [`${id}`, ttlSeconds]);
-  yield* pack("keys", store.versions(), ({ key, value, createRevision, modRevision, version, lease }) => {
-    return [key, value, createRevision, modRevision, version, lease === NO_LEASE ? 0 : `${lease}`];
-  });
-  // Base64 needs no escaping, and most of a snapshot can be changes.
-  for (const changes of store.changes) yield `{"changes":["${changes.toString("base64")}"]}`;
+  if (store.segments === null) {
+    yield* format4Sections(store);
+  } else {
+    yield JSON.stringify({ history: [store.historyStart] });
+    yield* pack("segments", store.segments, ({ info: { isBase, records, keys, values, dead } }) => {
+      const bits = dead.some((byte) => byte !== 0) ? dead.toString("base64") : "";
+      return [Number(isBase), records, keys.size, keys.checksum, values.size, values.checksum, bits];
+    });
+  }
   yield* pack("requests", parts.requests, ([name, last]) => [name, last.fingerprint, last.index]);
   yield* pack("routedCalls", parts.calls, ([name, { index, answer }]) => {
     const { revision, response } =
@@ -92,34 +121,3 @@ export function* encodeSections(parts: StateParts): Generator<string, void, unde
 }
 
 const NO_ANSWER = { revision: 0, response: "" };
-
-export type Scalar = string | number | null;
-
-/** Roughly what a number, or the quotes of a string, add to the length of a section. */
-const SCALAR_LENGTH = 8;
-
-/** What an item that is null counts: a section covers at most 1,024 of them. */
-const NULL_LENGTH = SECTION_LENGTH / 1024;
-
-/** A server does other things after each section. So there is an empty one when many items were null. */
-function* pack<T>(
-  name: string,
-  items: Iterable<T | null>,
-  flatten: (item: T) => readonly Scalar[],
-): Generator<string, void, undefined> {
-  let values: Scalar[] = [];
-  let length = 0;
-  for (const item of items) {
-    if (item === null) length += NULL_LENGTH;
-    for (const value of item === null ? [] : flatten(item)) {
-      values.push(value);
-      length += typeof value === "string" ? value.length + SCALAR_LENGTH : SCALAR_LENGTH;
-    }
-    if (length >= SECTION_LENGTH) {
-      yield JSON.stringify({ [name]: values });
-      values = [];
-      length = 0;
-    }
-  }
-  if (values.length > 0) yield JSON.stringify({ [name]: values });
-}

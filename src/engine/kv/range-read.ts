@@ -1,13 +1,12 @@
-/** Answers a range as etcd does: count, bounds, order, limit. */
-import { unreachable } from "../../base/assert.ts";
-import type { ByteString } from "../../base/byte-string.ts";
+/** Answers a range as etcd does: count, bounds, order, limit. A page in the order of the keys costs only its own keys. */
 import { onlyKeyOf } from "./key-range.ts";
-import { NO_LEASE, type LeaseId, type LiveVersion, type Revision } from "./key-version.ts";
-import type { RevisionStore } from "./revision-store.ts";
-import type { RangeOperation, RangeResult, VersionField } from "./transaction.ts";
-
-/** How many keys are read, or sorted, in one step. That takes less than a millisecond. */
-const STEP = 1024;
+import type { Revision } from "./key-version.ts";
+import { BYTES_PER_KEY, sortedInSteps, type Pace, type Steps } from "./steps.ts";
+import type { RevisionStore } from "./store/revision-store.ts";
+import { countAt, visitAt } from "./store/store-queries.ts";
+import { VersionList, type Shown } from "./store/version-list.ts";
+import { CREATE, LENGTH, MOD, NO_VERSION, VERSION, type VersionId } from "./store/version-table.ts";
+import type { RangeOperation, RangeResult } from "./transaction.ts";
 
 /** Returns why a revision cannot be read; null if it can. 0 stands for the present one. */
 export function revisionRefusal(
@@ -18,82 +17,77 @@ export function revisionRefusal(
   return revision > 0 && revision < compactedRevision ? "compacted" : null;
 }
 
-/** Reads a range that can have only one key; null: it can have more. Reading it in steps takes 0.6 µs longer. */
-function readKey(store: RevisionStore, operation: RangeOperation): RangeResult | null {
-  const key = onlyKeyOf(operation.range);
-  if (key === null) return null;
-  const revision = store.reachedRevision;
-  const version = store.at(key, operation.revision > 0 ? operation.revision : revision);
-  const { countOnly, keysOnly, sortBy } = operation;
-  const count = Number(version !== null);
-  if (version === null || countOnly || !isWithinBounds(version, operation))
-    return { kind: "range", revision, versions: [], more: false, count };
-  // See `readInSteps` for the lease.
-  const found = keysOnly ? keyOf(version, sortBy === "value" ? version.lease : NO_LEASE) : version;
-  return { kind: "range", revision, versions: [found], more: false, count };
-}
-
-/** The revision must be readable. Within a transaction, the present revision contains its changes so far. */
-export function readRange(store: RevisionStore, operation: RangeOperation): RangeResult {
-  const result = readKey(store, operation);
-  if (result !== null) return result;
-  const steps = readInSteps(store, operation);
-  for (;;) {
-    const step = steps.next();
-    if (step.done === true) return step.value;
-  }
-}
-
 /**
- * As `readRange`, in steps of about a millisecond. Yields how many versions it keeps. The store may change between the steps.
- * The caller must take all of them: until then, compaction frees no memory.
+ * Reads a range that can have only one key; null: it can have more. `present`: the revision that the result names, and that is
+ * read unless the operation names one.
  */
-export function* readInSteps(
+export function readKey(
   store: RevisionStore,
   operation: RangeOperation,
-): Generator<number, RangeResult, void> {
-  const { range, limit, countOnly, keysOnly, order, sortBy } = operation;
-  const revision = store.reachedRevision;
-  const isInOrder = order === "none" || (order === "ascending" && sortBy === "key");
-  // In the order of the keys, one more than the limit shows that there are more.
-  const enough = countOnly ? 0 : limit > 0 && isInOrder && !hasBounds(operation) ? limit + 1 : Infinity;
-  let [looked, count] = [0, 0];
-  let versions: LiveVersion[] = [];
-  const release = store.hold();
-  try {
-    for (const key of store.keys(range)) {
-      if (++looked % STEP === 0) yield versions.length;
-      const version = store.at(key, operation.revision > 0 ? operation.revision : revision);
-      if (version === null) continue;
-      count += 1;
-      if (versions.length < enough && isWithinBounds(version, operation))
-        versions.push(keysOnly && sortBy !== "value" ? keyOf(version, NO_LEASE) : version);
-    }
-  } finally {
-    release();
-  }
-  if (!isInOrder || sortBy !== "key") {
-    const direction = order === "descending" ? -1 : 1;
-    versions = yield* sorted(versions, (a, b) => direction * compare(fieldOf(a, sortBy), fieldOf(b, sortBy)));
-  }
-  const more = limit > 0 && versions.length > limit;
-  if (more) versions = versions.slice(0, limit);
-  // etcd leaves out the leases only if it does not need the values for the order.
-  if (keysOnly && sortBy === "value") versions = versions.map((version) => keyOf(version, version.lease));
-  return { kind: "range", revision, versions, more, count };
+  present: Revision,
+): RangeResult | null {
+  const key = onlyKeyOf(operation.range);
+  if (key === null) return null;
+  const id = store.visible(store.index.latest(key), operation.revision > 0 ? operation.revision : present);
+  const isShown = id !== NO_VERSION && !operation.countOnly && isWithinBounds(store, id, operation);
+  const versions = listOf(store, isShown ? [id] : [], operation, present);
+  return { kind: "range", revision: present, versions, more: false, count: Number(id !== NO_VERSION) };
 }
 
-function keyOf(version: LiveVersion, lease: LeaseId): LiveVersion {
-  return { ...version, value: "", lease };
+/** As `readKey`, for any range. Between the steps, the revision that is read must be pinned. */
+export function* readRange(
+  store: RevisionStore,
+  operation: RangeOperation,
+  present: Revision,
+  pace: Pace,
+): Steps<RangeResult> {
+  const single = readKey(store, operation, present);
+  if (single !== null) return single;
+  const { range, limit, countOnly, order, sortBy } = operation;
+  const revision = operation.revision > 0 ? operation.revision : present;
+  // One more than the limit shows that there are more.
+  const enough = limit > 0 && isCutInKeyOrder(operation) ? limit + 1 : Infinity;
+  let ids: VersionId[] = [];
+  if (!countOnly) {
+    const isBackwards = sortBy === "key" && order === "descending";
+    const found = (id: VersionId): boolean => !isWithinBounds(store, id, operation) || ids.push(id) < enough;
+    yield* visitAt(store, range, revision, isBackwards, pace, found);
+  }
+  const hasAll = !countOnly && ids.length < enough && !hasBounds(operation);
+  const count = hasAll ? ids.length : yield* countAt(store, range, revision, pace);
+  if (sortBy !== "key") ids = yield* sorted(store, ids, operation, pace);
+  const more = limit > 0 && ids.length > limit;
+  if (more) ids.length = limit;
+  return { kind: "range", revision: present, versions: listOf(store, ids, operation, present), more, count };
+}
+
+/** Returns whether the limit applies before any sorting. Without an order, etcd sorts only the first keys. */
+function isCutInKeyOrder(operation: RangeOperation): boolean {
+  return operation.sortBy === "key" || (operation.order === "none" && !hasBounds(operation));
+}
+
+function listOf(
+  store: RevisionStore,
+  ids: VersionId[],
+  operation: RangeOperation,
+  present: Revision,
+): VersionList {
+  // etcd leaves out the leases only if it does not need the values for the order.
+  const withoutValues: Shown = operation.sortBy === "value" ? "keysAndLeases" : "keys";
+  // Within a transaction, a later operation may replace a version in the present revision.
+  const revision = operation.revision > 0 ? operation.revision : Math.min(present, store.revision);
+  return new VersionList(store, ids, revision, operation.keysOnly ? withoutValues : "all");
 }
 
 function hasBounds(operation: RangeOperation): boolean {
   const { minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } = operation;
-  return [minModRevision, maxModRevision, minCreateRevision, maxCreateRevision].some((bound) => bound !== 0);
+  return minModRevision !== 0 || maxModRevision !== 0 || minCreateRevision !== 0 || maxCreateRevision !== 0;
 }
 
-function isWithinBounds({ modRevision, createRevision }: LiveVersion, operation: RangeOperation): boolean {
+function isWithinBounds({ versions }: RevisionStore, id: VersionId, operation: RangeOperation): boolean {
   const { minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } = operation;
+  const modRevision = versions.wide(id, MOD);
+  const createRevision = versions.wide(id, CREATE);
   return (
     modRevision >= minModRevision &&
     createRevision >= minCreateRevision &&
@@ -102,43 +96,21 @@ function isWithinBounds({ modRevision, createRevision }: LiveVersion, operation:
   );
 }
 
-type Order = (a: LiveVersion, b: LiveVersion) => number;
-
-/** Sorts by merging, a part in each step. */
-function* sorted(versions: readonly LiveVersion[], order: Order): Generator<number, LiveVersion[], void> {
-  if (versions.length <= STEP) return versions.toSorted(order);
-  const middle = Math.floor(versions.length / 2);
-  const left = yield* sorted(versions.slice(0, middle), order);
-  const right = yield* sorted(versions.slice(middle), order);
-  const merged: LiveVersion[] = [];
-  for (let [l, r] = [0, 0]; merged.length < versions.length;) {
-    const [first, second] = [left[l], right[r]];
-    const isFirst = second === undefined || (first !== undefined && order(first, second) <= 0);
-    const next = isFirst ? left[l++] : right[r++];
-    if (next !== undefined) merged.push(next);
-    if (merged.length % STEP === 0) yield versions.length;
+function sorted(
+  store: RevisionStore,
+  ids: readonly VersionId[],
+  { order, sortBy }: RangeOperation,
+  pace: Pace,
+): Steps<VersionId[]> {
+  const { versions } = store;
+  const direction = order === "descending" ? -1 : 1;
+  if (sortBy === "value") {
+    const byValue = (a: VersionId, b: VersionId): number => {
+      const [left, right] = [store.live(a).value, store.live(b).value];
+      return left === right ? 0 : left < right ? -direction : direction;
+    };
+    return sortedInSteps(ids, byValue, pace, (id) => 64 + (16 * versions.get(id, LENGTH)) / BYTES_PER_KEY);
   }
-  return merged;
-}
-
-function compare(left: number | ByteString, right: number | ByteString): number {
-  if (left === right) return 0;
-  return left < right ? -1 : 1;
-}
-
-function fieldOf(version: LiveVersion, field: VersionField): number | ByteString {
-  switch (field) {
-    case "key":
-      return version.key;
-    case "version":
-      return version.version;
-    case "createRevision":
-      return version.createRevision;
-    case "modRevision":
-      return version.modRevision;
-    case "value":
-      return version.value;
-    default:
-      return unreachable(field);
-  }
+  const field = sortBy === "version" ? VERSION : sortBy === "createRevision" ? CREATE : MOD;
+  return sortedInSteps(ids, (a, b) => direction * (versions.wide(a, field) - versions.wide(b, field)), pace);
 }

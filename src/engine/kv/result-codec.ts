@@ -1,7 +1,9 @@
 /** Encodes the results of operations as the responses of etcd's service KV (proto/etcd/rpc.proto). */
-import { defined, unreachable } from "../../base/assert.ts";
+import { unreachable } from "../../base/assert.ts";
 import { MessageWriter } from "../../base/message-writer.ts";
-import type { LiveVersion } from "./key-version.ts";
+import { bytesTag } from "../../base/message-cursor.ts";
+import { NO_LEASE, type LiveVersion } from "./key-version.ts";
+import type { Shown, VersionList } from "./store/version-list.ts";
 import { OPERATION } from "./transaction-codec.ts";
 import type { OperationResult } from "./transaction.ts";
 
@@ -18,8 +20,7 @@ export function encodeResult(result: OperationResult): Buffer {
 export function writeResult(out: MessageWriter, result: OperationResult): void {
   switch (result.kind) {
     case "put":
-      if (result.former !== null) writeVersion(out, 2, result.former);
-      return;
+      return writeVersions(out, 2, result.former);
     case "delete":
       writeVersions(out, 3, result.former);
       return out.field(2, result.count);
@@ -43,10 +44,28 @@ export function writeResult(out: MessageWriter, result: OperationResult): void {
   }
 }
 
-/** Writes KeyValues from the last to the first, without the array that `toReversed` creates. */
-function writeVersions(out: MessageWriter, field: number, versions: readonly LiveVersion[]): void {
-  for (let at = versions.length - 1; at >= 0; at--)
-    writeVersion(out, field, defined(versions[at], "no version is missing"));
+/** Returns what `encodeResult` does; null if that has more than `maxBytes`. Then it reads no long value. */
+export function encodeShortResult(result: OperationResult, maxBytes: number): Buffer | null {
+  let bytes = 0;
+  for (const list of listsOf(result)) {
+    for (let at = 0; at < list.length; at++) {
+      bytes += versionBytes(list.at(at), list.shown);
+      if (bytes > maxBytes) return null;
+    }
+  }
+  const response = encodeResult(result);
+  return response.length <= maxBytes ? response : null;
+}
+
+/** Returns all versions of a result. */
+export function listsOf(result: OperationResult): readonly VersionList[] {
+  if (result.kind === "transaction") return result.results.flatMap(listsOf);
+  return [result.kind === "range" ? result.versions : result.former];
+}
+
+/** Writes KeyValues from the last to the first. */
+function writeVersions(out: MessageWriter, field: number, versions: VersionList): void {
+  for (let at = versions.length - 1; at >= 0; at--) writeVersion(out, field, versions.at(at), versions.shown);
 }
 
 /** Returns a field that is a KeyValue. */
@@ -56,14 +75,50 @@ export function encodeVersion(field: number, version: LiveVersion): Buffer {
   return writer.toBuffer(0);
 }
 
-/** Writes a KeyValue. */
-export function writeVersion(out: MessageWriter, field: number, version: LiveVersion): void {
-  out.messageField(field, () => {
-    out.field(6, version.lease);
-    out.field(5, version.value);
-    out.field(4, version.version);
-    out.field(3, version.modRevision);
-    out.field(2, version.createRevision);
-    out.field(1, version.key);
-  });
+/** Writes a KeyValue. Its value is read straight into the message. */
+export function writeVersion(
+  out: MessageWriter,
+  field: number,
+  version: LiveVersion,
+  shown: Shown = "all",
+): void {
+  const before = out.byteLength;
+  if (shown !== "keys") out.field(6, version.lease);
+  if (shown === "all" && version.valueLength > 0) {
+    const at = out.reserve(version.valueLength);
+    version.readValue(out.buffer, at);
+    out.integer(version.valueLength);
+    out.integer(bytesTag(5));
+  }
+  out.field(4, version.version);
+  out.field(3, version.modRevision);
+  out.field(2, version.createRevision);
+  out.field(1, version.key);
+  out.integer(out.byteLength - before);
+  out.integer(bytesTag(field));
+}
+
+/** Returns how many bytes `writeVersion` writes, for a field up to 15. */
+export function versionBytes(version: LiveVersion, shown: Shown = "all"): number {
+  const { key, valueLength, createRevision, modRevision, lease } = version;
+  const texts =
+    (key === "" ? 0 : fieldBytes(key.length)) +
+    (shown !== "all" || valueLength === 0 ? 0 : fieldBytes(valueLength));
+  const numbers = numberBytes(createRevision) + numberBytes(modRevision) + numberBytes(version.version);
+  return fieldBytes(texts + numbers + (shown === "keys" || lease === NO_LEASE ? 0 : numberBytes(lease)));
+}
+
+/** The size of a field with content of this size. */
+function fieldBytes(byteLength: number): number {
+  return Math.max(2, numberBytes(byteLength)) + byteLength;
+}
+
+/** The size of a field with an integer. 0 is left out. */
+function numberBytes(value: number | bigint): number {
+  if (value === 0) return 0;
+  if (value < 0) return 11;
+  let bytes = 2;
+  // Numbers and bigints compare exactly.
+  for (let limit = 0x80; value >= limit; limit *= 0x80) bytes += 1;
+  return bytes;
 }

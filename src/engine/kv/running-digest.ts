@@ -13,6 +13,11 @@ export class RunningDigest {
   /** null before the first `read`. */
   #sum: Digest | null = null;
 
+  /** Whether changes must be reported. */
+  get isRead(): boolean {
+    return this.#sum !== null;
+  }
+
   /** Records that a value was added under `name`, or removed. */
   toggle(name: string, value: () => unknown): void {
     if (this.#sum !== null) this.#sum ^= elementDigest(name, value());

@@ -3,10 +3,9 @@
  * change with the cluster version. It does not depend on how the state is stored, and does not cover older revisions.
  */
 import { createHash } from "node:crypto";
-import { crc32 } from "node:zlib";
 import { authItems } from "./auth/auth-sections.ts";
 import type { StateParts } from "./kv-state.ts";
-import type { FrozenRevisions } from "./revision-store.ts";
+import type { FrozenStore } from "./store/frozen-store.ts";
 
 /** A step takes a millisecond or two: 1,024 small items, or 1 MiB of large ones. */
 const STEP_BYTES = 1024 * 1024;
@@ -14,12 +13,12 @@ const ITEM_BYTES = 1024;
 
 type HashedParts = Omit<StateParts, "retryCapacity" | "clusterInfo">;
 
-/** What is hashed (null: nothing), and how many more bytes were read for it. */
-type Item = readonly [fields: readonly unknown[] | null, readBytes?: number];
+/** What is hashed; null: nothing. */
+type Item = readonly [fields: readonly unknown[] | null];
 
 /** Hashes a frozen state, while the state machine continues. */
 export class StateHash {
-  readonly #store: FrozenRevisions;
+  readonly #store: FrozenStore;
   readonly #items: Iterator<Item, void>;
   readonly #hash = createHash("sha256");
 
@@ -33,15 +32,15 @@ export class StateHash {
     for (let bytes = 0; bytes < STEP_BYTES;) {
       const next = this.#items.next();
       if (next.done === true) return this.#hash.digest("hex").slice(0, 32);
-      const [fields, readBytes = 0] = next.value;
+      const [fields] = next.value;
       const text = fields === null ? "" : JSON.stringify(fields);
       this.#hash.update(text);
-      bytes += ITEM_BYTES + text.length + readBytes;
+      bytes += ITEM_BYTES + text.length;
     }
     return null;
   }
 
-  /** Until this is called, compaction frees no memory. */
+  /** Until this is called, the hashed revision is pinned. */
   release(): void {
     this.#store.release();
   }
@@ -57,16 +56,15 @@ function* itemsOf({ store, auth, requests, calls, sessions }: HashedParts): Gene
   for (const [name, { pending, forgotten }] of sessions) yield [["session", name, pending, forgotten]];
 }
 
-/** A value counts by the CRC-32 of its bytes, so a store that has it at hand need not read the value. */
-function* keyItems(store: FrozenRevisions): Generator<Item, void> {
+/** A value counts by the CRC-32 of its bytes, so no value is read. */
+function* keyItems(store: FrozenStore): Generator<Item, void> {
   for (const found of store.versions()) {
     if (found === null) {
       // Members free deleted keys at different times.
       yield [null];
     } else {
-      const { key, value, createRevision, modRevision, version, lease } = found;
-      const checksum = crc32(Buffer.from(value, "latin1"));
-      yield [["key", key, createRevision, modRevision, version, `${lease}`, checksum], value.length];
+      const { key, valueChecksum, createRevision, modRevision, version, lease } = found;
+      yield [["key", key, createRevision, modRevision, version, `${lease}`, valueChecksum]];
     }
   }
 }

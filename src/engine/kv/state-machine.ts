@@ -1,26 +1,27 @@
-import { assert } from "../../base/assert.ts";
+import { assert, defined } from "../../base/assert.ts";
 import type { ByteString } from "../../base/byte-string.ts";
-import { MAX_RESULT_BYTES } from "./admission.ts";
 import type { AuthChange } from "./auth/auth-change.ts";
 import { AuthState } from "./auth/auth-state.ts";
-import { change } from "./change.ts";
+import { change, type ChangeOutcome } from "./change.ts";
 import { ClusterInfo } from "./cluster-info.ts";
 import { changesStore, needsSpace, type Command, type CommandRefusal, type Write } from "./command.ts";
 import { NO_LEASE, type Revision } from "./key-version.ts";
-import { encodeSections, type KvState } from "./kv-state.ts";
+import { freezeState, type FrozenState, type KvState } from "./kv-state.ts";
 import { MAX_ANSWER_BYTES, RETRY_WINDOW_CAPACITY } from "./log-rules.ts";
-import { readInSteps, readRange, revisionRefusal } from "./range-read.ts";
+import { encodeShortResult } from "./result-codec.ts";
 import { RetryWindow } from "./retry-window.ts";
-import { RevisionStore } from "./revision-store.ts";
 import type { Answer, RememberedCall } from "./sessions.ts";
 import { StateHash } from "./state-hash.ts";
-import { runTransaction, type TransactionOutcome } from "./transaction-run.ts";
-import type { RangeOperation, RangeResult, Transaction } from "./transaction.ts";
+import type { Steps } from "./steps.ts";
+import { FrozenStore } from "./store/frozen-store.ts";
+import { RevisionStore } from "./store/revision-store.ts";
+import { DEFAULT_TUNING, type StoreTuning } from "./store/tuning.ts";
+import type { OperationResult } from "./transaction.ts";
 
 /** The result of a command. For the client, the first two are success. */
 export type CommandResult =
-  /** The command took effect. */
-  | { readonly kind: "applied"; readonly answer: Answer }
+  /** The command took effect. `long` takes the place of a response that is too long to be remembered. */
+  | { readonly kind: "applied"; readonly answer: Answer; readonly long?: OperationResult }
   /** The command repeats an earlier one, and changed nothing. `answer`: what the first one got; null: it is not known. */
   | { readonly kind: "repeated"; readonly answer: RememberedCall["answer"] }
   /** The command may have taken effect before; this is no longer known. Nothing changed. */
@@ -30,18 +31,6 @@ export type CommandResult =
 
 const REPEATED: CommandResult = { kind: "repeated", answer: null };
 const EXPIRED: CommandResult = { kind: "expired" };
-
-/** The state at one moment, to be written to a snapshot while the state machine continues. */
-export interface FrozenState {
-  /** The log index of the last entry that the state contains. */
-  readonly appliedIndex: number;
-  /** The number of keys. */
-  readonly size: number;
-  /** Returns the sections described in kv-state.ts, each encoded when it is read. Not after `release`. */
-  sections(): Iterable<string>;
-  /** Frees the memory that keeps the state readable. Can be called twice. */
-  release(): void;
-}
 
 /**
  * The replicated state machine (Raft §2): the keys and values, the users and roles, and the writes that are remembered to
@@ -54,9 +43,14 @@ export class KvStateMachine {
   #auth = new AuthState();
   #clusterInfo = new ClusterInfo();
   #appliedIndex = 0;
+  readonly #tuning: StoreTuning;
+  /** The entry after `#appliedIndex`, if it takes more steps. */
+  #running: { readonly command: Command; readonly steps: Steps<ChangeOutcome> } | null = null;
 
   /** The capacity of the retry window must be the same on every server. Only tests change it. */
-  constructor(retryWindowCapacity = RETRY_WINDOW_CAPACITY) {
+  constructor(retryWindowCapacity = RETRY_WINDOW_CAPACITY, tuning = DEFAULT_TUNING) {
+    this.#tuning = tuning;
+    this.#store.segments.tuning = tuning;
     this.#retries = new RetryWindow(retryWindowCapacity);
   }
 
@@ -83,23 +77,14 @@ export class KvStateMachine {
     return this.#clusterInfo;
   }
 
-  /** For reading only. */
-  get store(): Pick<
-    RevisionStore,
-    | "revision"
-    | "compactedRevision"
-    | "history"
-    | "get"
-    | "at"
-    | "keys"
-    | "hold"
-    | "scan"
-    | "changesOf"
-    | "byteLength"
-  > & {
-    readonly leases: Pick<RevisionStore["leases"], "get" | "all" | "size">;
-  } {
+  /** For reading, and for the upkeep of its segments. A snapshot from a leader replaces it. */
+  get store(): RevisionStore {
     return this.#store;
+  }
+
+  /** Whether `begin` has returned null, and `resume` no result yet. Leases may have lost keys that readers still see. */
+  get isApplying(): boolean {
+    return this.#running !== null;
   }
 
   /** Returns undefined for a missing key, which is different from the value "" (C4). */
@@ -107,71 +92,65 @@ export class KvStateMachine {
     return this.#store.get(key)?.value;
   }
 
-  /** Returns why the range cannot be read, or its content. */
-  range(operation: RangeOperation): RangeResult | "compacted" | "futureRevision" {
-    return revisionRefusal(this.#store, operation.revision) ?? readRange(this.#store, operation);
-  }
-
-  /** As `range`, for ranges of many keys: see `readInSteps`. */
-  rangeInSteps(
-    operation: RangeOperation,
-  ): "compacted" | "futureRevision" | Generator<number, RangeResult, void> {
-    return revisionRefusal(this.#store, operation.revision) ?? readInSteps(this.#store, operation);
-  }
-
-  /** Runs a transaction that has only ranges. */
-  read(transaction: Transaction): TransactionOutcome {
-    return runTransaction(this.#store, transaction, MAX_RESULT_BYTES);
-  }
-
-  /** Applies the entry at `index`, which must be the next one. */
+  /** Applies the entry at `index`, which must be the next one, at once. */
   apply(index: number, command: Command): CommandResult {
-    this.#advance(index);
+    let result = this.begin(index, command);
+    while (result === null) result = this.resume();
+    return result;
+  }
+
+  /**
+   * Begins to apply the entry at `index`, which must be the next one. Returns null if that takes more steps: call `resume`. Throws
+   * RaftKvError if a value that the command needs is damaged. Then this machine must not be used any more.
+   */
+  begin(index: number, command: Command): CommandResult | null {
+    this.#expect(index);
     const { routed } = command;
     const { sessions } = this.#retries;
-    if (routed !== null) {
-      const admission = sessions.admission(routed);
-      if (admission === "expired") return EXPIRED;
-      if (admission === "repeated") return { kind: "repeated", answer: sessions.answerTo(routed) };
+    const admission = routed === null ? "new" : sessions.admission(routed);
+    if (routed !== null && admission !== "new") {
+      this.#appliedIndex = index;
+      return admission === "expired" ? EXPIRED : { kind: "repeated", answer: sessions.answerTo(routed) };
     }
     const result = this.#runOnce(index, command);
-    if (routed !== null) sessions.remember(index, routed, rememberedAnswer(result));
-    return result;
+    return result === null ? this.resume() : this.#finish(command, result);
+  }
+
+  /** Takes the next step of the entry that was begun. See `begin`. */
+  resume(): CommandResult | null {
+    const { command, steps } = defined(this.#running, "an entry was begun");
+    const step = steps.next();
+    if (step.done !== true) return null;
+    this.#running = null;
+    const outcome = step.value;
+    return this.#finish(command, outcome.kind === "refused" ? outcome : this.#appliedWith(outcome.result));
   }
 
   /** Skips the entry at `index`, which has no command and must be the next one. */
   skip(index: number): void {
-    this.#advance(index);
+    this.#expect(index);
+    this.#appliedIndex = index;
   }
 
-  /**
-   * Keeps the present state readable. This takes a millisecond or two, however many keys there are. Until the state is
-   * released, compaction frees no memory.
-   */
+  /** See `freezeState`. */
   freeze(): FrozenState {
-    const frozen = this.#store.freeze();
-    const retryCapacity = this.#retries.capacity;
-    const retries = this.#retries.freeze();
-    const auth = this.#auth;
-    const clusterInfo = this.#clusterInfo;
-    let released = false;
-    return {
+    assert(this.#running === null, "a state is frozen between two entries");
+    return freezeState({
       appliedIndex: this.#appliedIndex,
-      size: frozen.size,
-      sections: () => {
-        assert(!released, "a frozen state is read before it is released");
-        return encodeSections({ retryCapacity, store: frozen, auth, clusterInfo, ...retries });
-      },
-      release: () => {
-        frozen.release();
-        released = true;
-      },
-    };
+      store: this.#store,
+      retries: this.#retries,
+      auth: this.#auth,
+      clusterInfo: this.#clusterInfo,
+    });
   }
 
   /** Begins to hash the present state. This takes as long as `freeze`. */
   hash(): StateHash {
-    return new StateHash({ store: this.#store.freeze(), auth: this.#auth, ...this.#retries.freeze() });
+    return new StateHash({
+      store: new FrozenStore(this.#store, "keys"),
+      auth: this.#auth,
+      ...this.#retries.freeze(),
+    });
   }
 
   /** Replaces the state by that of a snapshot, which must not be older (S3). The caller must not use `state` again. */
@@ -181,6 +160,8 @@ export class KvStateMachine {
       appliedIndex >= this.#appliedIndex,
       `state ${appliedIndex} restored over entry ${this.#appliedIndex}`,
     );
+    store.segments.tuning = this.#tuning;
+    this.#running = null;
     this.#store = store;
     this.#retries = retries;
     this.#auth = auth;
@@ -202,7 +183,15 @@ export class KvStateMachine {
     return [...numbers, ...parts.map((part) => part.toString(16).padStart(16, "0"))].join("-");
   }
 
-  #runOnce(index: number, command: Command): CommandResult {
+  #finish({ routed }: Command, result: CommandResult): CommandResult {
+    this.#appliedIndex += 1;
+    if (routed !== null)
+      this.#retries.sessions.remember(this.#appliedIndex, routed, rememberedAnswer(result));
+    return result;
+  }
+
+  /** Returns null for a command that runs in steps. */
+  #runOnce(index: number, command: Command): CommandResult | null {
     const isCorrupt = this.#clusterInfo.isCorrupt && changesStore(command);
     if (isCorrupt || (this.#clusterInfo.isOutOfSpace && needsSpace(command))) {
       // A refused request is not remembered: its retry must take effect when the alarm has ended.
@@ -213,7 +202,7 @@ export class KvStateMachine {
     return this.#retries.repeatsRequest(index, command) ? REPEATED : this.#run(command);
   }
 
-  #run(command: Command): CommandResult {
+  #run(command: Command): CommandResult | null {
     switch (command.kind) {
       case "put":
         this.#store.put(command.key, command.value, NO_LEASE);
@@ -229,10 +218,9 @@ export class KvStateMachine {
       case "clusterInfo":
         this.#clusterInfo = this.#clusterInfo.after(command.change);
         return this.#applied("");
-      default: {
-        const outcome = change(this.#store, command, this.#appliedIndex);
-        return outcome.kind === "refused" ? outcome : this.#applied(outcome.response.toString("latin1"));
-      }
+      default:
+        this.#running = { command, steps: change(this.#store, command, this.#appliedIndex + 1) };
+        return null;
     }
   }
 
@@ -243,25 +231,31 @@ export class KvStateMachine {
     return this.#applied("");
   }
 
-  #applied(response: ByteString): CommandResult {
+  #appliedWith(result: OperationResult | Buffer): CommandResult {
+    if (Buffer.isBuffer(result)) return this.#applied(result.toString("latin1"));
+    const response = encodeShortResult(result, MAX_ANSWER_BYTES);
+    return response === null
+      ? { ...this.#applied(""), long: result }
+      : this.#applied(response.toString("latin1"));
+  }
+
+  #applied(response: ByteString): CommandResult & { readonly kind: "applied" } {
     this.#store.commit();
     return { kind: "applied", answer: { revision: this.#store.revision, response } };
   }
 
-  #advance(index: number): void {
+  #expect(index: number): void {
     assert(
-      index === this.#appliedIndex + 1,
+      index === this.#appliedIndex + 1 && this.#running === null,
       () => `entry ${index} applied after entry ${this.#appliedIndex}`,
     );
-    this.#appliedIndex = index;
   }
 }
 
 /** Returns what a repetition of the command is told. */
 function rememberedAnswer(result: CommandResult): RememberedCall["answer"] {
   if (result.kind === "refused") return result.why;
-  const answer = result.kind === "applied" ? result.answer : null;
-  return answer !== null && answer.response.length <= MAX_ANSWER_BYTES ? answer : null;
+  return result.kind === "applied" && result.long === undefined ? result.answer : null;
 }
 
 /** Of several writes to a key, only the last one takes effect. */

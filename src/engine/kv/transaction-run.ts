@@ -1,18 +1,20 @@
 /**
- * Runs a transaction in three steps, so that a refused one changes nothing:
+ * Runs a transaction in three phases, so that a refused one changes nothing:
  *
  *   1. Compare, also in the transactions within it. All comparisons see the store as it was before.
  *   2. Check the operations that were chosen.
  *   3. Do them in their order. Ranges see the changes of the operations before them.
  */
 import { unreachable } from "../../base/assert.ts";
-import { firstWhere } from "../../base/bisect.ts";
-import type { ByteString } from "../../base/byte-string.ts";
-import { singleKey } from "./key-range.ts";
-import { NO_LEASE, type LiveVersion } from "./key-version.ts";
-import { IMPLIED_MAX_RESULT_BYTES, KEY_BYTES } from "./log-rules.ts";
+import { onlyKeyOf } from "./key-range.ts";
+import { NO_LEASE, type LiveVersion, type Revision } from "./key-version.ts";
+import { exceedsImpliedLimit } from "./legacy/result-size.ts";
 import { readRange, revisionRefusal } from "./range-read.ts";
-import type { RevisionStore } from "./revision-store.ts";
+import { BYTES_PER_KEY, type Pace, type Steps } from "./steps.ts";
+import type { RevisionStore } from "./store/revision-store.ts";
+import { countAt } from "./store/store-queries.ts";
+import { VersionList } from "./store/version-list.ts";
+import type { VersionId } from "./store/version-table.ts";
 import type {
   Comparison,
   DeleteOperation,
@@ -21,11 +23,19 @@ import type {
   OperationResult,
   PutOperation,
   PutResult,
-  RangeOperation,
   Transaction,
   TransactionRefusal,
   TransactionResult,
 } from "./transaction.ts";
+
+export interface Run {
+  readonly store: RevisionStore;
+  readonly pace: Pace;
+  /** For a transaction that only reads: its revision, which the caller pins. Infinity: it is the entry that is being applied. */
+  readonly revision: Revision;
+  /** null: the limit of 08cada9 applies. */
+  readonly maxResultKeys: number | null;
+}
 
 export type TransactionOutcome =
   | { readonly kind: "done"; readonly result: TransactionResult }
@@ -38,36 +48,62 @@ interface Decided {
   readonly operations: readonly DecidedOperation[];
 }
 
-type DecidedOperation = Exclude<Operation, Transaction> | Decided;
+type Single = Exclude<Operation, Transaction>;
+type DecidedOperation = Single | Decided;
 
 /** The changes belong to the next revision. The caller must `commit` them. */
-export function runTransaction(
-  store: RevisionStore,
-  transaction: Transaction,
-  maxResultBytes: number = IMPLIED_MAX_RESULT_BYTES,
-): TransactionOutcome {
-  const decided = decide(store, transaction);
-  const why =
-    refusalOf(store, decided) ??
-    (sizeOf(store, decided, maxResultBytes) > maxResultBytes ? "resultTooLarge" : null);
-  return why === null ? { kind: "done", result: run(store, decided) } : { kind: "refused", why };
+export function* runTransaction(run: Run, transaction: Transaction): Steps<TransactionOutcome> {
+  const { store, maxResultKeys } = run;
+  const decided = yield* decide(run, transaction);
+  const readable = {
+    revision: Math.min(run.revision, store.revision),
+    compactedRevision: store.compactedRevision,
+  };
+  const operations = flattened(decided, []);
+  for (const operation of operations) {
+    const why =
+      operation.kind === "range"
+        ? revisionRefusal(readable, operation.revision)
+        : refusalOf(store, operation);
+    if (why !== null) return { kind: "refused", why };
+  }
+  const isTooLarge =
+    maxResultKeys === null
+      ? exceedsImpliedLimit(store, operations)
+      : maxResultKeys < Infinity && (yield* resultKeys(run, operations)) > maxResultKeys;
+  if (isTooLarge) return { kind: "refused", why: "resultTooLarge" };
+  return { kind: "done", result: yield* perform(run, decided) };
 }
 
-function decide(store: RevisionStore, { compare, success, failure }: Transaction): Decided {
-  const succeeded = compare.every((comparison) => isTrue(store, comparison));
-  const operations = (succeeded ? success : failure).map((operation) =>
-    operation.kind === "transaction" ? decide(store, operation) : operation,
-  );
+/** Returns the oldest revision that a transaction names; Infinity if there is none. */
+export function oldestRevisionOf(operation: Operation): Revision {
+  if (operation.kind === "range") return operation.revision > 0 ? operation.revision : Infinity;
+  if (operation.kind !== "transaction") return Infinity;
+  return Math.min(...[...operation.success, ...operation.failure].map(oldestRevisionOf));
+}
+
+function* decide(run: Run, { compare, success, failure }: Transaction): Steps<Decided> {
+  let succeeded = true;
+  for (const comparison of compare) succeeded &&= yield* isTrue(run, comparison);
+  const operations: DecidedOperation[] = [];
+  for (const operation of succeeded ? success : failure) {
+    operations.push(operation.kind === "transaction" ? yield* decide(run, operation) : operation);
+  }
   return { kind: "decided", succeeded, operations };
 }
 
-function isTrue(store: RevisionStore, comparison: Comparison): boolean {
-  let [found, matching] = [0, 0];
-  store.scan(comparison.range, Infinity, (version) => {
-    found += 1;
-    if (matches(version, comparison)) matching += 1;
-  });
-  return found === 0 ? matches(null, comparison) : matching === found;
+function* isTrue({ store, revision, pace }: Run, comparison: Comparison): Steps<boolean> {
+  const key = onlyKeyOf(comparison.range);
+  let isEmpty = true;
+  for (const version of key === null
+    ? store.versionsAt(comparison.range, revision)
+    : [store.at(key, revision)]) {
+    if (version !== null && !matches(version, comparison)) return false;
+    isEmpty &&= version === null;
+    const readBytes = comparison.field === "value" ? (version?.valueLength ?? 0) : 0;
+    if (pace.spend(1 + readBytes / BYTES_PER_KEY)) yield;
+  }
+  return !isEmpty || matches(null, comparison);
 }
 
 function matches(version: LiveVersion | null, { field, relation, operand }: Comparison): boolean {
@@ -87,108 +123,73 @@ function matches(version: LiveVersion | null, { field, relation, operand }: Comp
   }
 }
 
-function refusalOf(store: RevisionStore, { operations }: Decided): TransactionRefusal | null {
+function flattened({ operations }: Decided, found: Single[]): Single[] {
   for (const operation of operations) {
-    const why = refusalOfOperation(store, operation);
-    if (why !== null) return why;
+    if (operation.kind === "decided") flattened(operation, found);
+    else found.push(operation);
   }
-  return null;
+  return found;
 }
 
-function refusalOfOperation(store: RevisionStore, operation: DecidedOperation): TransactionRefusal | null {
-  switch (operation.kind) {
-    case "decided":
-      return refusalOf(store, operation);
-    case "range":
-      return revisionRefusal(store, operation.revision);
-    case "put": {
-      const { key, value, lease } = operation;
-      if (lease !== null && lease !== NO_LEASE && !store.leases.has(lease)) return "leaseNotFound";
-      return (value === null || lease === null) && store.get(key) === null ? "keyNotFound" : null;
-    }
-    case "delete":
-      return null;
-    default:
-      return unreachable(operation);
-  }
+function refusalOf(
+  store: RevisionStore,
+  operation: PutOperation | DeleteOperation,
+): TransactionRefusal | null {
+  if (operation.kind === "delete") return null;
+  const { key, value, lease } = operation;
+  if (lease !== null && lease !== NO_LEASE && !store.leases.has(lease)) return "leaseNotFound";
+  return (value === null || lease === null) && store.get(key) === null ? "keyNotFound" : null;
 }
 
-/** Returns about how large the result can be, or anything above the maximum. */
-function sizeOf(store: RevisionStore, decided: Decided, maxResultBytes: number): number {
-  const operations = flattened(decided);
-  const puts = operations.filter((each) => each.kind === "put").toSorted((a, b) => (a.key < b.key ? -1 : 1));
+/** Returns how many keys the ranges of the result can have, by the store before the transaction. Single keys do not count. */
+function* resultKeys({ store, revision, pace }: Run, operations: readonly Single[]): Steps<number> {
   let sum = 0;
   for (const operation of operations) {
-    if (operation.kind === "range") sum += sizeOfRange(store, puts, operation, maxResultBytes);
-    else if (operation.wantsFormer) {
-      const range = operation.kind === "put" ? singleKey(operation.key) : operation.range;
-      sum += sizeOfRange(store, [], { range, revision: 0, limit: 0 }, maxResultBytes);
-    }
-    if (sum > maxResultBytes) break;
+    if (operation.kind === "put" || onlyKeyOf(operation.range) !== null) continue;
+    const isRange = operation.kind === "range";
+    if (isRange ? operation.countOnly : !operation.wantsFormer) continue;
+    const at = isRange && operation.revision > 0 ? operation.revision : Math.min(revision, store.revision);
+    const count = yield* countAt(store, operation.range, at, pace);
+    sum += isRange && operation.limit > 0 ? Math.min(count, operation.limit) : count;
   }
   return sum;
 }
 
-function flattened({ operations }: Decided): readonly Exclude<Operation, Transaction>[] {
-  return operations.flatMap((operation) => (operation.kind === "decided" ? flattened(operation) : operation));
-}
-
-/** `puts` are those of the same transaction, sorted by key: the range may return their values, too. */
-function sizeOfRange(
-  store: RevisionStore,
-  puts: readonly PutOperation[],
-  { range, revision, limit }: Pick<RangeOperation, "range" | "revision" | "limit">,
-  maxResultBytes: number,
-): number {
-  const rankOf = (key: ByteString): number =>
-    firstWhere(0, puts.length, (at) => (puts[at]?.key ?? "") >= key);
-  const sizes = puts
-    .slice(rankOf(range.start), range.end === null ? Infinity : rankOf(range.end))
-    .map(extraBytes);
-  for (const key of store.keys(range)) {
-    const version = store.at(key, revision > 0 ? revision : Infinity);
-    // Servers free deleted keys at different times, and must come to the same result.
-    if (version !== null) sizes.push(extraBytes(version));
-    if (sizes.length * KEY_BYTES > maxResultBytes) return Infinity;
+function* perform(run: Run, { succeeded, operations }: Decided): Steps<TransactionResult> {
+  const { store, pace, revision } = run;
+  const results: OperationResult[] = [];
+  for (const operation of operations) {
+    if (operation.kind === "decided") results.push(yield* perform(run, operation));
+    else if (operation.kind === "put") results.push(put(store, operation));
+    else if (operation.kind === "delete") results.push(yield* deleteRange(run, operation));
+    else results.push(yield* readRange(store, operation, Math.min(revision, store.reachedRevision), pace));
+    if (pace.spend(4)) yield;
   }
-  // The order and the bounds of a range can select its largest keys.
-  const returned = limit > 0 ? sizes.toSorted((a, b) => b - a).slice(0, limit) : sizes;
-  return returned.reduce((sum, size) => sum + size, sizes.length * KEY_BYTES);
-}
-
-/** Returns what a key counts besides KEY_BYTES if it is in the result. */
-function extraBytes({ key, value }: PutOperation | LiveVersion): number {
-  return Math.max(0, key.length - KEY_BYTES) + (value?.length ?? 0);
-}
-
-function run(store: RevisionStore, { succeeded, operations }: Decided): TransactionResult {
-  const results = operations.map((operation): OperationResult => {
-    switch (operation.kind) {
-      case "decided":
-        return run(store, operation);
-      case "range":
-        return readRange(store, operation);
-      case "put":
-        return put(store, operation);
-      case "delete":
-        return deleteRange(store, operation);
-      default:
-        return unreachable(operation);
-    }
-  });
   return { kind: "transaction", succeeded, results };
 }
 
 function put(store: RevisionStore, { key, value, lease, wantsFormer }: PutOperation): PutResult {
-  const former = store.get(key);
+  const former = wantsFormer || value === null || lease === null ? store.at(key, Infinity) : null;
   store.put(key, value ?? former?.value ?? "", lease ?? former?.lease ?? NO_LEASE);
-  return { kind: "put", revision: store.reachedRevision, former: wantsFormer ? former : null };
+  const ids = wantsFormer && former !== null ? [former.id] : [];
+  return {
+    kind: "put",
+    revision: store.reachedRevision,
+    former: new VersionList(store, ids, store.revision),
+  };
 }
 
-function deleteRange(store: RevisionStore, { range, wantsFormer }: DeleteOperation): DeleteResult {
-  const former: LiveVersion[] = [];
-  store.scan(range, Infinity, (version) => former.push(version));
-  for (const { key } of former) store.delete(key);
-  const [revision, count] = [store.reachedRevision, former.length];
-  return { kind: "delete", revision, count, former: wantsFormer ? former : [] };
+function* deleteRange({ store, pace }: Run, { range, wantsFormer }: DeleteOperation): Steps<DeleteResult> {
+  const ids: VersionId[] = [];
+  let count = 0;
+  yield* store.deleteRange(range, pace, (former) => {
+    count += 1;
+    if (wantsFormer) ids.push(former);
+  });
+  return {
+    kind: "delete",
+    revision: store.reachedRevision,
+    count,
+    former: new VersionList(store, ids, store.revision),
+  };
 }

@@ -4,7 +4,8 @@
  */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { KeyRange } from "./key-range.ts";
-import type { LeaseId, LiveVersion, Revision } from "./key-version.ts";
+import type { LeaseId, Revision } from "./key-version.ts";
+import type { VersionList } from "./store/version-list.ts";
 
 export interface Transaction {
   readonly kind: "transaction";
@@ -75,20 +76,20 @@ export type OperationResult = PutResult | DeleteResult | RangeResult | Transacti
 
 export interface PutResult extends Reached {
   readonly kind: "put";
-  /** null: there was none, or it was not asked for. */
-  readonly former: LiveVersion | null;
+  /** Empty if there was none, or if it was not asked for. */
+  readonly former: VersionList;
 }
 
 export interface DeleteResult extends Reached {
   readonly kind: "delete";
   readonly count: number;
   /** Empty if they were not asked for. */
-  readonly former: readonly LiveVersion[];
+  readonly former: VersionList;
 }
 
 export interface RangeResult extends Reached {
   readonly kind: "range";
-  readonly versions: readonly LiveVersion[];
+  readonly versions: VersionList;
   /** Whether the limit has cut off some. */
   readonly more: boolean;
   /** Of all keys of the range, regardless of the limit and of the bounds. */
@@ -110,5 +111,5 @@ export type TransactionRefusal =
   /** A range asks for a revision that was compacted, or is in the future. */
   | "compacted"
   | "futureRevision"
-  /** Its ranges have so much content that the servers would stop, or run out of memory. */
+  /** Its ranges have so much content that the servers would run out of memory. */
   | "resultTooLarge";

@@ -2,7 +2,7 @@ import type { CompactCommand } from "../kv/command.ts";
 import type { RaftStatus } from "../raft/raft.ts";
 import type { NodeContext } from "./node-parts.ts";
 
-/** Which part of a full history is compacted at least: little, because freeing its memory takes time. */
+/** Which part of a full history is compacted at least: little, because freeing it takes time. */
 const COMPACTED_SHARE = 1 / 32;
 
 /**
@@ -28,8 +28,8 @@ export class HistoryLimit {
     const { history, revision: latest, compactedRevision } = machine.store;
     const isFull = history.length > limits.revisions || history.byteLength > limits.bytes;
     if (!isFull || role !== "leader" || this.#isCompacting || machine.clusterInfo.isCorrupt) return;
-    // The memory of the last compaction is not free yet.
-    if ((history.revisionAfter(0) ?? latest) < compactedRevision) return;
+    // What the last compaction has ended is not freed yet.
+    if (machine.store.isFreeing) return;
     // The oldest changes may be smaller than those that came since the last compaction.
     const share = Math.max(COMPACTED_SHARE, 1 - limits.bytes / history.byteLength);
     // One revision can have more changes than that.

@@ -23,15 +23,15 @@ export interface NodeLimits {
 export interface HistoryOptions {
   /** Changes of keys. */
   readonly revisions: number;
-  /** About what they take in memory. */
+  /** What the versions that they have replaced take on disk. */
   readonly bytes: number;
 }
 
 export interface SnapshotOptions {
-  /** A snapshot is due when the log has grown by this many entries since the last one, or by half the number of keys. */
+  /** A snapshot is due when the log has grown by this many entries since the last one. At cluster version 1: at least by half the number of keys. */
   readonly entries: number;
   /**
-   * A snapshot is also due when the log has grown by this many bytes, or by half the size of the last snapshot if that is more.
+   * A snapshot is also due when the log has grown by this many bytes, or by half the size of the last snapshot's file if that is more.
    * So snapshots write at most twice as much as the log.
    */
   readonly bytes: number;

@@ -12,7 +12,7 @@
  */
 import { RaftKvError } from "../../base/errors.ts";
 import { withResultLimit } from "../kv/admission.ts";
-import { decodeCommand, encodeCommand } from "../kv/command-codec.ts";
+import { encodeCommand } from "../kv/command-codec.ts";
 import type { Command } from "../kv/command.ts";
 import type { CommandResult } from "../kv/state-machine.ts";
 import type { Batch } from "../raft/batch.ts";
@@ -46,6 +46,8 @@ import { SnapshotTaker } from "./snapshot-taker.ts";
 import { StateHasher } from "./state-hasher.ts";
 import { Ticker } from "./ticker.ts";
 import { VersionCheck } from "./version-check.ts";
+import { Applier, type AppliedCommand } from "./applier.ts";
+import { StoreUpkeep } from "./store-upkeep.ts";
 
 /** The core gives up a transfer after one election timeout. The election that follows it takes a few more. */
 const TRANSFER_ELECTION_TIMEOUTS = 4;
@@ -74,6 +76,8 @@ export class Node {
   readonly #snapshotSender: SnapshotSender;
   readonly #snapshotReceiver: SnapshotReceiver;
   readonly #snapshotTaker: SnapshotTaker;
+  readonly #applier: Applier;
+  readonly #upkeep: StoreUpkeep;
   readonly #historyLimit: HistoryLimit;
   readonly #hasher: StateHasher;
   readonly #corruptionCheck: CorruptionCheck;
@@ -99,7 +103,8 @@ export class Node {
       clock,
       raft: this.#raft,
       transport,
-      appliedIndex: () => machine.appliedIndex,
+      // A read would see leases that have lost a part of their keys.
+      appliedIndex: () => (machine.isApplying ? 0 : machine.appliedIndex),
       maxPending: limits.maxPendingReads,
       wake,
     });
@@ -132,6 +137,8 @@ export class Node {
       this.#rpcs.ask((rpc) => this.#input((raft) => raft.handleRequest(rpc, request))),
     );
     this.#snapshotTaker = new SnapshotTaker(this.#context);
+    this.#applier = new Applier(this.#context, (entry, applied) => this.#applied(entry, applied));
+    this.#upkeep = new StoreUpkeep(this.#context);
     this.#historyLimit = new HistoryLimit(this.#context, (command) => this.put(command));
     this.#hasher = new StateHasher(this.#context);
     this.#corruptionCheck = new CorruptionCheck(this.#context, this.#hasher, (command) => this.put(command));
@@ -153,6 +160,7 @@ export class Node {
   start(): void {
     this.#updatePeers();
     this.#ticker.start();
+    this.#upkeep.start();
     this.#corruptionCheck.start();
   }
 
@@ -332,6 +340,7 @@ export class Node {
     this.#context.clock.defer(() => {
       if (this.#state === "running") for (const observer of this.#observers) observer.beforeTurn?.();
       this.#isTurnRequested = false;
+      if (this.#state === "running") this.#upkeep.update();
       if (this.#state === "running") this.#turn();
     });
   }
@@ -344,11 +353,11 @@ export class Node {
     if (batch.persist !== null) this.#persister.add(batch.persist);
     this.#send(batch);
     if (batch.install !== null) this.#install(batch.install);
-    this.#apply(batch.committed);
+    const hasApplied = this.#applier.apply(batch.committed);
     if (this.#state === "failed") return;
     if (this.#hasher.isProvenWrong())
       return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
-    if (batch.install !== null || batch.committed.length > 0) this.#context.onApplied?.();
+    if (batch.install !== null || hasApplied) this.#context.onApplied?.();
     for (const event of batch.events) this.#context.onEvent(event);
     this.#giveUpWithoutLeadership();
     this.#reads.settle(batch.reads, status);
@@ -359,7 +368,7 @@ export class Node {
     this.#historyLimit.update(status);
     this.#versionCheck.update(status);
     for (const observer of this.#observers) observer.afterTurn?.();
-    if (this.#raft.hasMore) this.wake();
+    if (this.#raft.hasMore || this.#applier.hasMore) this.wake();
   }
 
   /** Passes the members of the latest configuration to the transport. */
@@ -392,29 +401,24 @@ export class Node {
     const state = this.#snapshotReceiver.takeState(position);
     this.#snapshotTaker.interrupt();
     this.#hasher.cancel();
+    this.#applier.clear();
+    this.#upkeep.retire();
     this.#context.machine.restore(state);
   }
 
-  #apply(committed: readonly Entry[]): void {
-    const { machine } = this.#context;
-    for (const { index, term, payload } of committed) {
-      if (payload.kind === "command") {
-        const command = decodeCommand(payload.command);
-        // Watches get the changes so far before they are compacted.
-        if (command.kind === "compact") this.#context.onApplied?.();
-        const result = machine.apply(index, command);
-        if (command.routed !== null)
-          for (const each of this.#observers) each.applied?.(command.routed, result);
-        this.#puts.applied(index, term, result);
-        this.#snapshotTaker.applied(payload.command.length);
-        if (command.kind === "clusterInfo" && this.#versionCheck.stopsAt(this.clusterVersion)) return;
-      } else {
-        machine.skip(index);
-        this.#changes.applied(index, term, null);
-        this.#snapshotTaker.applied(0);
-      }
-      this.#hasher.applied(index);
+  /** Returns false if no later entry may be applied. */
+  #applied({ index, term, payload }: Entry, applied: AppliedCommand | null): boolean {
+    if (applied === null) {
+      this.#changes.applied(index, term, null);
+    } else {
+      const { command, result } = applied;
+      if (command.routed !== null) for (const each of this.#observers) each.applied?.(command.routed, result);
+      this.#puts.applied(index, term, result);
+      if (command.kind === "clusterInfo" && this.#versionCheck.stopsAt(this.clusterVersion)) return false;
     }
+    this.#snapshotTaker.applied(payload.kind === "command" ? payload.command.length : 0);
+    this.#hasher.applied(index);
+    return true;
   }
 
   /** Callers wait only while this server leads in the term in which it accepted their entries (C5). */
@@ -485,6 +489,7 @@ export class Node {
 
   async #stopSnapshots(): Promise<void> {
     await Promise.all([
+      this.#upkeep.stop(),
       this.#snapshotTaker.stop(),
       this.#snapshotSender.stop(),
       this.#snapshotReceiver.stop(),

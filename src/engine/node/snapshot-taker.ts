@@ -2,7 +2,7 @@
  * Takes snapshots of this server's own state, while the server continues (Raft §7):
  *
  *   1. Freeze the state machine: changes from now on do not affect the snapshot.
- *   2. Write the frozen state to a file, one section per turn of the event loop, and make the file durable.
+ *   2. Make its value segments durable. Write the rest to a file, one section per turn of the event loop, and sync that.
  *   3. Let the core compact its log. This causes the write "compact", with which the store puts the snapshot to use.
  *
  * After a crash before the end of step 3, the older snapshot and the whole log are still in use (S1, S2). The new snapshot
@@ -10,7 +10,8 @@
  */
 import { assert } from "../../base/assert.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
-import type { FrozenState } from "../kv/state-machine.ts";
+import { SEGMENTS_VERSION } from "../kv/cluster-version.ts";
+import type { FrozenState } from "../kv/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import { entryByteLength, type LogIndex } from "../raft/entry.ts";
 import type { RaftStatus } from "../raft/raft.ts";
@@ -18,6 +19,7 @@ import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import type { SnapshotInfo, SnapshotWriter } from "../storage/store.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
 import type { NodeContext } from "./node-parts.ts";
+import type { RevisionStore } from "../kv/store/revision-store.ts";
 
 /** The pause after a snapshot that failed. */
 const RETRY_AFTER_MS = 5000;
@@ -26,12 +28,19 @@ const RETRY_AFTER_MS = 5000;
 const ENTRY_OVERHEAD_BYTES = 64;
 
 /**
- * A snapshot costs as much as the state is large. So it is due when the log has grown by half of that. After IDLE_MS without a
+ * A snapshot costs as much as its file is large. So it is due when the log has grown by half of that. After IDLE_MS without a
  * new entry, an eighth is enough: the shorter log saves memory, and time at the next start.
  */
 const SHARE = 1 / 2;
 const IDLE_SHARE = 1 / 8;
 const IDLE_MS = 10_000;
+
+/** Collected segments are deleted after the next checkpoint. One is taken for that, but not more often than this. */
+const RECLAIM_MS = 1000;
+
+/** The log is in memory. For a follower that catches up, it may take so many times `bytes`, or this share of the state. */
+const CATCH_UP_FACTOR = 4;
+const CATCH_UP_SHARE = 1 / 32;
 
 const MAX_CALLERS = 64;
 
@@ -49,8 +58,12 @@ export class SnapshotTaker {
   #running: Promise<void> | null = null;
   /** The state that is being written; null also when the snapshot is given up. */
   #frozen: FrozenState | null = null;
-  /** Called when a snapshot that covers `index` is in use. */
-  #onUsed: { readonly index: LogIndex; readonly done: (info: SnapshotInfo) => void } | null = null;
+  /** Called when another snapshot than `before` is in use, and covers `index`. */
+  #onUsed: {
+    readonly index: LogIndex;
+    readonly before: SnapshotInfo | null;
+    readonly done: (info: SnapshotInfo) => void;
+  } | null = null;
   #callers: Caller[] = [];
   #notBeforeMs = 0;
   /** The bytes of all entries applied since the start, and how many of them the last snapshot covers. */
@@ -59,6 +72,9 @@ export class SnapshotTaker {
   /** The last turn that found new entries, and `appliedBytes` then. */
   #busyMs = 0;
   #busyBytes = 0;
+  /** When the last snapshot was begun, and `collectedBytes` of the segments then. */
+  #lastMs = -Infinity;
+  #collectedBytes = 0;
 
   constructor(node: NodeContext) {
     this.#node = node;
@@ -71,15 +87,15 @@ export class SnapshotTaker {
 
   /** Begins a snapshot if one is due or requested. Called in every turn, after its entries are applied. */
   update(status: RaftStatus): void {
-    const { clock, diskSpace } = this.#node;
+    const { clock, diskSpace, machine } = this.#node;
     const nowMs = clock.nowMs();
     if (this.#busyBytes !== this.#appliedBytes) {
       [this.#busyMs, this.#busyBytes] = [nowMs, this.#appliedBytes];
     }
     if (this.#waits.isCancelled || this.#running !== null || diskSpace.isFull) return;
-    if (nowMs < this.#notBeforeMs) return;
+    if (nowMs < this.#notBeforeMs || machine.isApplying) return;
     const share = nowMs - this.#busyMs < IDLE_MS ? SHARE : IDLE_SHARE;
-    if (this.#callers.length === 0 && !this.#isDue(status, share)) return;
+    if (this.#callers.length === 0 && !this.#isDue(status, share) && !this.#freesSpace(nowMs)) return;
     const configuration = this.#appliedConfiguration();
     if (configuration.length === 0) {
       const why = "this server has not caught up with a cluster yet; retry later";
@@ -94,7 +110,8 @@ export class SnapshotTaker {
     const info = this.#node.store.snapshotInfo;
     if (info === null) return;
     const { index } = info.position;
-    if (this.#onUsed !== null && this.#onUsed.index <= index) this.#onUsed.done(info);
+    if (this.#onUsed !== null && this.#onUsed.index <= index && this.#onUsed.before !== info)
+      this.#onUsed.done(info);
     if (this.#callers.length === 0) return;
     for (const caller of this.#callers) if (caller.index <= index) caller.resolve(info);
     this.#callers = this.#callers.filter((caller) => caller.index > index);
@@ -132,6 +149,7 @@ export class SnapshotTaker {
   interrupt(): void {
     this.#release();
     this.#coveredBytes = this.#appliedBytes;
+    this.#collectedBytes = 0;
   }
 
   /** Resolves when this object no longer uses the store. */
@@ -147,11 +165,25 @@ export class SnapshotTaker {
     const { snapshots, machine, store } = this.#node;
     const newEntries = machine.appliedIndex - snapshotIndex;
     const newBytes = this.#appliedBytes - this.#coveredBytes;
-    const lastBytes = store.snapshotInfo?.totalBytes ?? 0;
+    const lastBytes = store.snapshotFile?.size ?? 0;
+    const writtenKeys = this.#takesCheckpoints ? 0 : machine.size;
     return (
       newEntries > 0 &&
-      (newEntries >= Math.max(snapshots.entries, machine.size * share) ||
+      (newEntries >= Math.max(snapshots.entries, writtenKeys * share) ||
         newBytes >= Math.max(snapshots.bytes, lastBytes * share))
+    );
+  }
+
+  get #takesCheckpoints(): boolean {
+    return this.#node.machine.clusterInfo.version >= SEGMENTS_VERSION;
+  }
+
+  /** Returns whether a checkpoint would let files go: collected segments, or a snapshot from before the cluster version rose. */
+  #freesSpace(nowMs: number): boolean {
+    const { machine, store } = this.#node;
+    if (!this.#takesCheckpoints || nowMs < this.#lastMs + RECLAIM_MS) return false;
+    return (
+      machine.store.segments.collectedBytes > this.#collectedBytes || store.snapshotFile?.hasKeys === true
     );
   }
 
@@ -167,12 +199,16 @@ export class SnapshotTaker {
     const term = raft.termAt(index);
     assert(term !== null, `the log knows the term of entry ${index}, which was applied last`);
     const appliedBytes = this.#appliedBytes;
+    const { segments } = machine.store;
+    const { collectedBytes } = segments;
+    this.#lastMs = clock.nowMs();
     const frozen = machine.freeze();
     this.#frozen = frozen;
     try {
       const info = await this.#write({ index, term }, configuration, frozen);
       if (info === null) return;
       this.#coveredBytes = Math.max(this.#coveredBytes, appliedBytes);
+      if (machine.store.segments === segments) this.#collectedBytes = collectedBytes;
       onEvent({ kind: "snapshotTaken", ...info.position, bytes: info.totalBytes });
     } catch (error) {
       if (!(error instanceof RaftKvError) || error.code !== "diskFull") {
@@ -196,10 +232,12 @@ export class SnapshotTaker {
     configuration: Configuration,
     frozen: FrozenState,
   ): Promise<SnapshotInfo | null> {
+    const { store } = this.#node.machine;
     const writer = await this.#node.store.prepareSnapshot(position, configuration);
     try {
-      if ((await this.#writeSections(frozen, writer)) && this.#compact(position)) {
-        return await this.#waits.until((done) => (this.#onUsed = { index: position.index, done }));
+      if ((await this.#writeSections(frozen, writer)) && this.#compact(position, store)) {
+        const before = this.#node.store.snapshotInfo;
+        return await this.#waits.until((done) => (this.#onUsed = { index: position.index, before, done }));
       }
     } catch (error) {
       await writer.abandon();
@@ -214,6 +252,8 @@ export class SnapshotTaker {
   /** Resolves to false if the snapshot was given up. */
   async #writeSections(frozen: FrozenState, writer: SnapshotWriter): Promise<boolean> {
     if (this.#frozen !== frozen) return false;
+    if (frozen.segments !== null) await writer.include(frozen.segments);
+    if (this.#frozen !== frozen) return false;
     for (const section of frozen.sections()) {
       await writer.append(section);
       await this.#waits.until<void>((done) => this.#node.clock.defer(() => done()));
@@ -225,23 +265,27 @@ export class SnapshotTaker {
   }
 
   /** Returns false if the core does not need the snapshot. */
-  #compact(snapshot: SnapshotPosition): boolean {
-    const { raft, wake } = this.#node;
-    const compacted = raft.compact(snapshot, this.#lastUnneeded(snapshot.index));
+  #compact(snapshot: SnapshotPosition, store: RevisionStore): boolean {
+    const { raft, wake, machine } = this.#node;
+    const compacted = raft.compact(snapshot, this.#lastUnneeded(snapshot.index), store === machine.store);
     wake();
     return compacted;
   }
 
   /**
    * Returns the last entry that the log need not keep. Followers that reconnect soon need the last `keepEntries` ones before
-   * the snapshot, but at most half as many bytes as the log of a small state grows to: so a server's files take at most three
-   * times its state, and two segments. Followers that are catching up need all that they lack: without them, a follower under
-   * load needed one snapshot after another. But these entries take no more bytes than the last snapshot, because then a new
+   * the snapshot, up to half of `bytes`. Followers that are catching up need all that they lack: without them, a follower under
+   * load needs one snapshot after another. But these entries take no more bytes than the last snapshot, because then a new
    * snapshot costs the follower less.
    */
   #lastUnneeded(snapshotIndex: LogIndex): LogIndex {
     const { raft, snapshots, store } = this.#node;
-    const snapshotBytes = Math.max(snapshots.bytes, store.snapshotInfo?.totalBytes ?? 0);
+    const totalBytes = store.snapshotInfo?.totalBytes ?? 0;
+    // A follower that has got a checkpoint gets only the new segments of the next one.
+    const maxBytes = this.#takesCheckpoints
+      ? Math.max(CATCH_UP_FACTOR * snapshots.bytes, CATCH_UP_SHARE * totalBytes)
+      : Infinity;
+    const snapshotBytes = Math.max(snapshots.bytes, Math.min(totalBytes, maxBytes));
     const { replicatedIndex } = raft;
     const { firstLogIndex } = raft.status();
     let index = snapshotIndex;

@@ -237,14 +237,15 @@ export class Raft {
   /**
    * Reports that a snapshot of the applied state after the entry at `snapshot` is complete, under a temporary name. The
    * core discards entries up to `through`, at most snapshot.index, and a write "compact" gives the snapshot its final
-   * name. Returns false if there is a snapshot at least as new. Then the driver must delete this one.
+   * name. Returns false if there is a snapshot at least as new. Then the driver must delete this one. `mayRepeat`: it may
+   * take the place of one at the same position.
    */
-  compact(snapshot: SnapshotPosition, through: LogIndex): boolean {
+  compact(snapshot: SnapshotPosition, through: LogIndex, mayRepeat = false): boolean {
     assert(
       snapshot.index <= this.#returnedIndex,
       `a snapshot at ${snapshot.index}, which has not been applied`,
     );
-    return compact(this.#state, snapshot, through);
+    return compact(this.#state, snapshot, through, mayRepeat);
   }
 
   /**

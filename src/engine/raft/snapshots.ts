@@ -20,8 +20,13 @@ import type { SnapshotPosition } from "./snapshot-position.ts";
 import type { RaftState } from "./state.ts";
 
 /** Implements Raft.compact. */
-export function compact(state: RaftState, snapshot: SnapshotPosition, through: LogIndex): boolean {
-  if (snapshot.index <= state.snapshot.index) return false;
+export function compact(
+  state: RaftState,
+  snapshot: SnapshotPosition,
+  through: LogIndex,
+  mayRepeat: boolean,
+): boolean {
+  if (snapshot.index < state.snapshot.index + Number(!mayRepeat)) return false;
   assert(state.log.termAt(snapshot.index) === snapshot.term, `snapshot ${snapshot.index} of another history`);
   assert(
     through <= snapshot.index,

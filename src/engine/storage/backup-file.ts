@@ -1,13 +1,21 @@
 /**
- * A backup is a snapshot file. One that a client of etcd has saved also has a trailer, without which etcdctl refuses it: 1 to 512
- * zero bytes, up to a multiple of 512, and then the SHA-256 of everything before. A snapshot is text, and has no zero byte itself.
+ * A backup is a snapshot with its segments (snapshot-stream.ts). One that a client of etcd has saved also has a trailer, without
+ * which etcdctl refuses it: 1 to 512 zero bytes, up to a multiple of 512, and then the SHA-256 of everything before.
  */
 import { createHash } from "node:crypto";
-import type { FileSystem } from "./file-system.ts";
+import { orClose, type FileSystem } from "./file-system.ts";
 import { isFormat1Snapshot, readFormat1Snapshot } from "./legacy/format1-snapshot.ts";
 import { corrupted } from "./refusal.ts";
-import { chunksOf, loadSnapshot } from "./snapshot-file.ts";
+import { chunksOf, loadSnapshot, SnapshotEnd } from "./snapshot-file.ts";
 import type { SnapshotContent } from "./store.ts";
+import {
+  loadSegment,
+  openPart,
+  PIECE_BYTES,
+  spoolFileOf,
+  verifyPart,
+  type FilePart,
+} from "./segment-reading.ts";
 
 const BLOCK_BYTES = 512;
 
@@ -41,24 +49,55 @@ export async function* withTrailer(chunks: AsyncIterable<Uint8Array>): AsyncGene
   yield* trailer.finish();
 }
 
+/** A backup whose values are read from its file. */
+export interface Backup extends SnapshotContent, AsyncDisposable {}
+
 /** Reads and checks a backup, with or without a trailer. Rejects as readSnapshotFile. */
-export async function readBackupFile(fs: FileSystem, path: string): Promise<SnapshotContent> {
-  if (await isFormat1Snapshot(fs, path)) return (await readFormat1Snapshot(fs, path)).content;
-  return loadSnapshot(path, withoutTrailer(path, chunksOf(fs, path)));
+export async function readBackupFile(fs: FileSystem, path: string): Promise<Backup> {
+  if (await isFormat1Snapshot(fs, path)) {
+    return { ...(await readFormat1Snapshot(fs, path)).content, [Symbol.asyncDispose]: async () => {} };
+  }
+  const content = await loadSnapshot(path, firstFileOf(chunksOf(fs, path)));
+  const whole = await openPart(fs, path, content.info.totalBytes);
+  return orClose(whole.file, async () => {
+    await loadSegments(content, whole);
+    if (whole.file.size > content.info.totalBytes) await checkTrailer(whole, content.info.totalBytes);
+    return { ...content, [Symbol.asyncDispose]: () => whole.file.close() };
+  });
 }
 
-async function* withoutTrailer(path: string, chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
-  const expected = new Trailer();
-  let found = Buffer.alloc(0);
+async function* firstFileOf(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+  const end = new SnapshotEnd();
   for await (const chunk of chunks) {
-    const zero = found.length > 0 ? 0 : chunk.indexOf(0);
-    const text = zero === -1 ? chunk : chunk.subarray(0, zero);
-    expected.add(text);
-    yield text;
-    found = Buffer.concat([found, chunk.subarray(text.length)]);
-    if (found.length > 2 * BLOCK_BYTES) break;
+    yield chunk.subarray(0, end.take(chunk));
+    if (end.isReached) return;
   }
-  if (found.length > 0 && !found.equals(Buffer.concat(expected.finish()))) {
-    throw corrupted(path, expected.snapshotBytes, "this is not a snapshot of RaftKV, or it is damaged");
+}
+
+async function loadSegments(
+  { state: { store }, segmentList, file }: SnapshotContent,
+  whole: FilePart,
+): Promise<void> {
+  let start = file.size;
+  for (const info of segmentList?.segments ?? []) {
+    const [keys, values] = [
+      { ...whole, start },
+      { ...whole, start: start + info.keys.size },
+    ];
+    const segment = await loadSegment(store, info, segmentList?.historyStart ?? 0, keys);
+    await verifyPart(values, info.values);
+    [segment.keys.file, segment.values.file] = [spoolFileOf(keys), spoolFileOf(values)];
+    start = values.start + info.values.size;
+  }
+  store.restoreRevisions(store.revision, store.compactedRevision);
+}
+
+async function checkTrailer({ path, file }: FilePart, snapshotBytes: number): Promise<void> {
+  const expected = new Trailer();
+  for (let at = 0; at < snapshotBytes; at += PIECE_BYTES) {
+    expected.add(await file.read(at, Math.min(PIECE_BYTES, snapshotBytes - at)));
+  }
+  if (!Buffer.concat(expected.finish()).equals(await file.read(snapshotBytes, 2 * BLOCK_BYTES))) {
+    throw corrupted(path, snapshotBytes, "this is not a snapshot of RaftKV, or it is damaged");
   }
 }

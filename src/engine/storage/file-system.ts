@@ -47,6 +47,8 @@ export interface ReadFile {
   readonly size: number;
   /** Returns the bytes from `offset` on; fewer than `maxBytes` only at the end of the file. */
   read(offset: number, maxBytes: number): Promise<Uint8Array>;
+  /** Like `read`, into `target` from `at` on, and at once. Returns how many bytes there were. Sees what was appended since. */
+  readInto(target: Uint8Array, at: number, maxBytes: number, offset: number): number;
   close(): Promise<void>;
 }
 

@@ -2,7 +2,7 @@
  * Checks the files of a server without changing anything: no lock is taken, and no file is opened for writing. So it
  * also works while the server runs.
  */
-import { basename } from "node:path";
+import { basename, dirname } from "node:path";
 import { unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { decodeCommand } from "../kv/command-codec.ts";
@@ -21,6 +21,8 @@ import { readSegment, scanSegment } from "./segment.ts";
 import { serverFiles, stateFileServer } from "./server-files.ts";
 import { readNamed, readServer } from "./server-recovery.ts";
 import { decodeStateFile, type ServerState } from "./state-file.ts";
+import { closeSegments, loadCheckpoint } from "./checkpoint-loading.ts";
+import { readSnapshotFile } from "./snapshot-file.ts";
 
 export interface FileInspection {
   readonly path: string;
@@ -104,7 +106,8 @@ export function isSound({ files, start }: ServerInspection): boolean {
 /** Checks a snapshot file, which need not belong to a server. */
 export async function inspectSnapshot(fs: FileSystem, path: string): Promise<FileInspection> {
   return inspectFile(path, async () => {
-    const { info, state } = await readBackupFile(fs, path);
+    await using backup = await readBackupFile(fs, path);
+    const { info, state } = backup;
     return { kind: "snapshot", position: info.position, keys: state.store.size };
   });
 }
@@ -166,9 +169,14 @@ async function inspectFiles(
     };
   });
   if (first.content?.kind !== "state") return [first];
-  const { identity, snapshot, log } = first.content.state;
+  const { identity, snapshot, log, segments } = first.content.state;
   const files = [first];
-  if (snapshot !== null) files.push(await inspectSnapshot(fs, `${directory}/${snapshot}`));
+  if (snapshot !== null) {
+    const path = `${directory}/${snapshot}`;
+    files.push(
+      await (segments === undefined ? inspectSnapshot(fs, path) : inspectCheckpoint(fs, path, segments)),
+    );
+  }
   for (const name of log) {
     const path = `${directory}/${name}`;
     files.push(
@@ -181,6 +189,18 @@ async function inspectFiles(
     );
   }
   return files;
+}
+
+function inspectCheckpoint(
+  fs: FileSystem,
+  path: string,
+  numbers: readonly number[],
+): Promise<FileInspection> {
+  return inspectFile(path, async () => {
+    const content = await readSnapshotFile(fs, path);
+    await closeSegments(await loadCheckpoint(fs, dirname(path), content, numbers, Infinity));
+    return { kind: "snapshot", position: content.info.position, keys: content.state.store.size };
+  });
 }
 
 function inspectFormat1Segment(path: string, bytes: Buffer): FileContent {
@@ -202,8 +222,10 @@ async function inspectFile(path: string, read: () => Promise<FileContent>): Prom
 async function predictStart(fs: FileSystem, stateDir: string, serverId: ServerId): Promise<StartOutcome> {
   try {
     const files = serverFiles(stateDir, serverId);
-    const { repairs } =
-      (await readFormat1Server(fs, files, serverId)) ?? (await readServer(fs, files, serverId));
+    const old = await readFormat1Server(fs, files, serverId);
+    if (old !== null) return { kind: "starts", repairs: old.repairs };
+    const { repairs, segments } = await readServer(fs, files, serverId);
+    await closeSegments(segments);
     return { kind: "starts", repairs };
   } catch (error) {
     if (error instanceof RaftKvError) return { kind: "refuses", why: error.message };

@@ -1,7 +1,7 @@
 /** The file system of the operating system. The only module of storage that calls the operating system. */
 import { dlopen } from "bun:ffi";
 import { Database, SQLiteError } from "bun:sqlite";
-import { constants, existsSync, statSync, writeSync } from "node:fs";
+import { constants, existsSync, readSync, statSync, writeSync } from "node:fs";
 import { mkdir, open, readdir, rename, rm, rmdir, stat, type FileHandle } from "node:fs/promises";
 
 import { describeError, RaftKvError } from "../../base/errors.ts";
@@ -197,7 +197,7 @@ class OsReadFile implements ReadFile {
 
   async read(offset: number, maxBytes: number): Promise<Uint8Array> {
     return attempt(`cannot read ${this.#path}`, async () => {
-      const bytes = new Uint8Array(maxBytes);
+      const bytes = Buffer.allocUnsafe(maxBytes);
       // The kernel may return fewer bytes although there are more.
       for (let filled = 0; filled < maxBytes;) {
         const { bytesRead } = await this.#handle.read(bytes, filled, maxBytes - filled, offset + filled);
@@ -206,6 +206,18 @@ class OsReadFile implements ReadFile {
       }
       return bytes;
     });
+  }
+
+  readInto(target: Uint8Array, at: number, maxBytes: number, offset: number): number {
+    try {
+      let filled = 0;
+      for (let count = -1; count !== 0 && filled < maxBytes; filled += count) {
+        count = readSync(this.#handle.fd, target, at + filled, maxBytes - filled, offset + filled);
+      }
+      return filled;
+    } catch (error) {
+      throw ioError(`cannot read ${this.#path}`, error);
+    }
   }
 
   async close(): Promise<void> {

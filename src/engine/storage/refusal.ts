@@ -25,3 +25,7 @@ export function isAboutNewerFormat(message: string): boolean {
 export function wrongFormat(found: number, known: number): string {
   return `has format ${found}; this version of raftkv reads format ${known}${found > known ? NEWER : ""}`;
 }
+
+export function missing(path: string): RaftKvError {
+  return corrupted(path, null, "the file is missing, but the state file names it");
+}

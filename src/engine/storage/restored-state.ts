@@ -3,9 +3,8 @@ import { createHmac } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
 import { AuthState } from "../kv/auth/auth-state.ts";
 import { ClusterInfo } from "../kv/cluster-info.ts";
-import { BUMP_VERSION, FIRST_VERSION } from "../kv/cluster-version.ts";
-import type { RevisionStore } from "../kv/revision-store.ts";
-import { readBackupFile } from "./backup-file.ts";
+import { SEGMENTS_VERSION } from "../kv/cluster-version.ts";
+import { readBackupFile, type Backup } from "./backup-file.ts";
 import type { FileSystem } from "./file-system.ts";
 import type { Beginning } from "./server-store.ts";
 import type { Identity, SnapshotContent } from "./store.ts";
@@ -21,12 +20,13 @@ export const UNBUMPED_RISK =
  * Reads a backup. Unless `bump` is 0, adds it to the revision, and compacts all revisions before that (B2). Rejects as
  * readBackupFile, and with RaftKvError "invalidArgument" if the revision gets too high.
  */
-export async function readBumpedBackup(fs: FileSystem, path: string, bump: number): Promise<SnapshotContent> {
+export async function readBumpedBackup(fs: FileSystem, path: string, bump: number): Promise<Backup> {
   const backup = await readBackupFile(fs, path);
   if (bump === 0) return backup;
   const { store } = backup.state;
   const revision = store.revision + bump;
   if (revision > MAX_BUMPED_REVISION) {
+    await backup[Symbol.asyncDispose]();
     const why = `the backup has revision ${store.revision}, and the sum must be at most ${MAX_BUMPED_REVISION}`;
     throw new RaftKvError("invalidArgument", `--bump-revision ${bump} is too large: ${why}`);
   }
@@ -40,17 +40,11 @@ export function restoredBeginning(
   { clusterId, members }: Pick<Identity, "clusterId" | "members">,
 ): Required<Beginning> {
   const auth = withOwnTokenKey(state.auth, clusterId);
-  const clusterInfo = new ClusterInfo(new Map(), [], isBumped(state.store) ? BUMP_VERSION : FIRST_VERSION);
+  const clusterInfo = new ClusterInfo(new Map(), [], SEGMENTS_VERSION);
   return {
     hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },
     snapshot: { position, configuration: members, state: { ...state, auth, clusterInfo } },
   };
-}
-
-/** Whether the compacted revision has no change. It may be an earlier restore that has bumped it. */
-function isBumped({ history, compactedRevision }: RevisionStore): boolean {
-  const [first] = history.from(compactedRevision);
-  return compactedRevision > 1 && first?.modRevision !== compactedRevision;
 }
 
 /** Revisions of passwords repeat after a restore, so an old token could pass for another password (B3). All members derive the same key. */

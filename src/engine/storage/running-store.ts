@@ -8,15 +8,42 @@ import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import type { CommitFiles } from "./commit-files.ts";
 import type { FileSystem, Lock } from "./file-system.ts";
 import { raisedAtAfter } from "./raised-format.ts";
-import { corrupted } from "./refusal.ts";
+import { Scrubber } from "./scrubber.ts";
+import { openPart } from "./segment-reading.ts";
 import type { SegmentedLog } from "./segmented-log.ts";
-import { preparedSnapshotName, receivedSnapshotName, snapshotName } from "./server-files.ts";
+import { preparedSnapshotName, receivedSnapshotName, snapshotName, valueFileName } from "./server-files.ts";
 import { IncomingSnapshotFile } from "./incoming-snapshot.ts";
+import { snapshotInfoOf, SnapshotStream, type StreamedFile } from "./snapshot-stream.ts";
 import { SnapshotFileWriter } from "./snapshot-writer.ts";
-import type { StateFile } from "./state-file.ts";
-import type { SnapshotInfo, IncomingSnapshot, SnapshotSource, SnapshotWriter, Store } from "./store.ts";
+import type { ServerState, StateFile } from "./state-file.ts";
+import type {
+  SnapshotContent,
+  SnapshotInfo,
+  IncomingSnapshot,
+  SnapshotSource,
+  SnapshotWriter,
+  Store,
+} from "./store.ts";
+import type { ValueFiles } from "./value-files.ts";
+import type { SegmentSet } from "../kv/store/segment-set.ts";
+import { SEGMENT_PARTS, type FileSum, type SegmentInfo } from "../kv/store/value-segment.ts";
 
 const WRITES_PER_CHECK = 16;
+
+/** A complete snapshot. */
+interface Snapshot {
+  readonly info: SnapshotInfo;
+  readonly file: FileSum;
+  /** null: the file has the keys itself. */
+  readonly segments: readonly SegmentInfo[] | null;
+  readonly numbers: readonly number[];
+}
+
+/** One that is not in use yet. `release` ends the hold on its segments. */
+interface Finished extends Snapshot {
+  readonly path: string;
+  readonly release: () => Promise<void>;
+}
 
 export interface StoreParts {
   readonly fs: FileSystem;
@@ -27,28 +54,52 @@ export interface StoreParts {
   readonly log: SegmentedLog;
   readonly commitFiles: CommitFiles;
   /** The snapshot in use. */
-  readonly snapshot: SnapshotInfo | null;
+  readonly snapshot: SnapshotContent | null;
+  readonly valueFiles: ValueFiles;
   readonly lock: Lock;
 }
 
 /** The store of a running server. The order of its writes is at the top of server-store.ts. */
 export class RunningStore implements Store {
-  readonly #parts: StoreParts;
-  #snapshot: SnapshotInfo | null;
-  /** The last snapshot of this server's own state that was begun. */
-  #prepared: SnapshotFileWriter | null = null;
+  readonly #parts: Omit<StoreParts, "snapshot">;
+  readonly #scrubber: Scrubber;
+  #snapshot: (Snapshot & { readonly name: string }) | null;
+  /** The last snapshot of this server's own state that was finished. */
+  #prepared: Finished | null = null;
   /** The last snapshot from a leader that was begun. */
   #received: IncomingSnapshotFile | null = null;
   #isBusy = false;
   #writes = 0;
 
-  constructor(parts: StoreParts) {
+  constructor({ snapshot, ...parts }: StoreParts) {
+    const { snapshot: name, segments = [] } = parts.stateFile.current;
     this.#parts = parts;
-    this.#snapshot = parts.snapshot;
+    this.#scrubber = new Scrubber(parts.fs);
+    this.#snapshot = snapshot === null || name === null ? null : { ...snapshotOf(snapshot, segments), name };
   }
 
   get snapshotInfo(): SnapshotInfo | null {
-    return this.#snapshot;
+    return this.#snapshot?.info ?? null;
+  }
+
+  get snapshotFile(): Store["snapshotFile"] {
+    const snapshot = this.#snapshot;
+    return snapshot === null ? null : { size: snapshot.file.size, hasKeys: snapshot.segments === null };
+  }
+
+  spill(segments: SegmentSet): Promise<void> {
+    return this.#parts.valueFiles.spill(segments);
+  }
+
+  async scrub(): Promise<boolean> {
+    const snapshot = this.#snapshot;
+    if (snapshot === null) return true;
+    const release = this.#parts.valueFiles.hold(snapshot.numbers);
+    return this.#scrubber.step(this.#segmentFilesOf(snapshot)).finally(release);
+  }
+
+  watchDamage(listener: (error: RaftKvError) => void): void {
+    this.#parts.valueFiles.onDamage = listener;
   }
 
   async persist({ hardState, writes }: Persist): Promise<void> {
@@ -66,48 +117,82 @@ export class RunningStore implements Store {
   }
 
   async prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter> {
-    const { fs, directory, stateFile } = this.#parts;
+    const { fs, directory, stateFile, valueFiles } = this.#parts;
     const { clusterId } = stateFile.current.identity;
     const path = `${directory}/${preparedSnapshotName(position.index)}`;
     const isRaised = position.index >= (stateFile.current.raisedAt ?? Infinity);
-    this.#prepared = await SnapshotFileWriter.create(fs, path, {
+    const writer = await SnapshotFileWriter.create(fs, path, {
       clusterId,
       position,
       configuration,
       isRaised,
     });
-    return this.#prepared;
+    const numbers: number[] = [];
+    const release = valueFiles.hold(numbers);
+    let segments: readonly SegmentInfo[] | null = null;
+    return {
+      include: (frozen) => {
+        segments = frozen.map(({ info }) => info);
+        return valueFiles.makeDurable(frozen, numbers);
+      },
+      append: (section) => writer.append(section),
+      finish: async () => {
+        await writer.finish();
+        const info = snapshotInfoOf(position, writer.sum, segments ?? []);
+        this.#prepared = { info, file: writer.sum, segments, numbers, path, release };
+      },
+      abandon: () => writer.abandon().finally(release),
+    };
   }
 
   async receiveSnapshot(info: SnapshotInfo): Promise<IncomingSnapshot> {
-    const { fs, directory, stateFile } = this.#parts;
+    const { directory, stateFile } = this.#parts;
     const { clusterId } = stateFile.current.identity;
     const path = `${directory}/${receivedSnapshotName(info.position.index)}`;
-    this.#received = await IncomingSnapshotFile.create(fs, path, clusterId, info);
-    return this.#received;
+    const received = await IncomingSnapshotFile.create({ ...this.#parts, clusterId }, path, info);
+    this.#received = received;
+    return received;
   }
 
   async openSnapshot(): Promise<SnapshotSource | null> {
-    for (;;) {
-      const info = this.#snapshot;
-      if (info === null) return null;
-      const path = `${this.#parts.directory}/${snapshotName(info.position.index)}`;
-      const file = await this.#parts.fs.openRead(path);
-      if (file !== null) {
-        return {
-          info,
-          read: (offset, maxBytes) => file.read(offset, maxBytes),
-          close: () => file.close(),
-        };
+    const { fs, directory, valueFiles } = this.#parts;
+    for (let snapshot = this.#snapshot; snapshot !== null; snapshot = this.#snapshot) {
+      const path = `${directory}/${snapshot.name}`;
+      const release = valueFiles.hold(snapshot.numbers);
+      try {
+        const files = [{ path, sum: snapshot.file }, ...this.#segmentFilesOf(snapshot)];
+        return new SnapshotStream(
+          fs,
+          snapshot.info,
+          await openPart(fs, path, 0),
+          files,
+          release,
+          valueFiles.onDamage,
+        );
+      } catch (error) {
+        await release();
+        // Unless a newer snapshot has replaced it meanwhile, it must be there.
+        if (this.#snapshot === snapshot) throw error;
       }
-      // Unless a newer snapshot has replaced it meanwhile, it must be there.
-      if (this.#snapshot === info) throw corrupted(path, null, "the file is missing");
     }
+    return null;
   }
 
   async close(): Promise<void> {
-    const { log, lock } = this.#parts;
-    await log.close().finally(() => lock.release());
+    const { log, lock, valueFiles } = this.#parts;
+    await valueFiles
+      .close()
+      .finally(() => log.close())
+      .finally(() => lock.release());
+  }
+
+  #segmentFilesOf({ segments, numbers }: Snapshot): readonly StreamedFile[] {
+    return (segments ?? []).flatMap((info, at) =>
+      SEGMENT_PARTS.map((part) => ({
+        path: this.#parts.valueFiles.pathOf(numbers[at] ?? 0, part),
+        sum: info[part],
+      })),
+    );
   }
 
   async #saveHardState(next: HardState): Promise<void> {
@@ -151,39 +236,47 @@ export class RunningStore implements Store {
     assert(snapshot.index <= log.lastIndex, "the log has the last entry that the snapshot covers");
     // Recovery refuses a log that ends before the snapshot: it must have lost its end.
     await log.sync();
-    await this.#useSnapshot(this.#prepared, snapshot, (name) => stateFile.save({ snapshot: name }));
+    await this.#useSnapshot(this.#prepared, snapshot, (named) => stateFile.save(named));
     await log.compact(through);
   }
 
   async #install(snapshot: SnapshotPosition): Promise<void> {
     const { log, stateFile } = this.#parts;
-    const raisedAt = this.#received?.isRaised === true ? snapshot.index : undefined;
-    await this.#useSnapshot(this.#received, snapshot, (name) =>
-      log.replace(snapshot, (names) => stateFile.save({ snapshot: name, log: names, raisedAt })),
+    const { content, numbers, path, release, isRaised } = defined(this.#received, "a snapshot was received");
+    const raisedAt = isRaised ? snapshot.index : undefined;
+    this.#received = null;
+    await this.#useSnapshot({ ...snapshotOf(content, numbers), path, release }, snapshot, (named) =>
+      log.replace(snapshot, (names) => stateFile.save({ ...named, log: names, raisedAt })),
     );
   }
 
   /** Gives a finished snapshot its name, lets `save` name it in the state file, and deletes the one before it. */
   async #useSnapshot(
-    finished: SnapshotFileWriter | IncomingSnapshotFile | null,
+    finished: Finished | null,
     position: SnapshotPosition,
-    save: (name: string) => Promise<void>,
+    save: (named: Pick<ServerState, "snapshot" | "segments">) => Promise<void>,
   ): Promise<void> {
-    const { patientFs, directory } = this.#parts;
-    const { path, info } = defined(finished, "a snapshot is finished before it is used");
+    const { patientFs, directory, valueFiles } = this.#parts;
+    const { path, release, ...snapshot } = defined(finished, "a snapshot is finished before it is used");
+    const { info, segments, numbers } = snapshot;
     assert(
       info.position.index === position.index && info.position.term === position.term,
       "it is the snapshot that was finished last",
     );
     const previous = this.#snapshot;
-    assert(position.index > (previous?.position.index ?? 0), "a snapshot is newer than the one before it");
-    const name = snapshotName(position.index);
+    assert(
+      position.index >= (previous?.info.position.index ?? 0),
+      "a snapshot is not older than the one before it",
+    );
+    const name = snapshotName(position.index, previous?.name);
     await patientFs.rename(path, `${directory}/${name}`);
     await patientFs.syncDirectory(directory);
-    await save(name);
-    this.#snapshot = info;
-    if (previous !== null)
-      await patientFs.removeFile(`${directory}/${snapshotName(previous.position.index)}`);
+    await save({ snapshot: name, segments: segments === null ? undefined : numbers });
+    this.#snapshot = { ...snapshot, name };
+    valueFiles.named(numbers);
+    // Deleting many segments takes long, and the log must not wait for that. A file that stays is deleted with the next ones.
+    void release().catch(() => {});
+    if (previous !== null) await patientFs.removeFile(`${directory}/${previous.name}`);
   }
 
   /**
@@ -195,12 +288,19 @@ export class RunningStore implements Store {
     this.#writes += 1;
     if (this.#writes % WRITES_PER_CHECK !== 0) return;
     const { fs, directory, stateFile } = this.#parts;
-    const { snapshot, log } = stateFile.current;
-    const names = snapshot === null ? log : [snapshot, ...log];
+    const { snapshot, log, segments = [] } = stateFile.current;
+    const newest = segments
+      .slice(-1)
+      .flatMap((number) => SEGMENT_PARTS.map((part) => valueFileName(number, part)));
+    const names = snapshot === null ? log : [snapshot, ...log, ...newest];
     const name = names[(this.#writes / WRITES_PER_CHECK) % (names.length + 1)];
     const path = name === undefined ? stateFile.path : `${directory}/${name}`;
     if (!fs.exists(path)) {
       throw new RaftKvError("io", `${path} was deleted or moved while the server was running`);
     }
   }
+}
+
+function snapshotOf({ info, file, segmentList }: SnapshotContent, numbers: readonly number[]): Snapshot {
+  return { info, file, segments: segmentList?.segments ?? null, numbers };
 }

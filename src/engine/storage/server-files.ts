@@ -2,6 +2,7 @@
 import type { LogIndex, ServerId } from "../raft/entry.ts";
 import { temporaryPath } from "./durable-files.ts";
 import { isFormat1Data } from "./legacy/format1-names.ts";
+import type { SegmentPart } from "../kv/store/value-segment.ts";
 
 /** The format of all files at cluster version 1. A server refuses files of a format that it does not know. */
 export const FORMAT = 4;
@@ -42,9 +43,18 @@ export function segmentName(firstIndex: LogIndex): string {
   return `log-${String(firstIndex).padStart(16, "0")}.bin`;
 }
 
-/** Returns the name of the snapshot that covers the log up to `index`. */
-export function snapshotName(index: LogIndex): string {
-  return `snapshot-${index}.jsonl`;
+/** Returns the name of the snapshot that covers the log up to `index`, and follows the one called `previous`. */
+export function snapshotName(index: LogIndex, previous: string | null = null): string {
+  const [, previousIndex, repetition = "1"] = SNAPSHOT_NAME.exec(previous ?? "") ?? [];
+  return `snapshot-${index}${Number(previousIndex) === index ? `-${Number(repetition) + 1}` : ""}.jsonl`;
+}
+
+export function valueFileName(number: number, part: SegmentPart): string {
+  return `segment-${String(number).padStart(8, "0")}.${part}`;
+}
+
+export function isValueFile(name: string): boolean {
+  return VALUE_FILE_NAME.test(name);
 }
 
 /** Returns the name of a snapshot while the server writes it. */
@@ -60,9 +70,15 @@ export function receivedSnapshotName(index: LogIndex): string {
 /** See corrupt-mark.ts. */
 export const CORRUPT_MARK = "corrupt";
 
-/** Returns whether a name in the server's directory is that of a log or snapshot file, finished or not, or CORRUPT_MARK. */
+/** Returns whether a name in the server's directory is that of a log, snapshot or value file, finished or not, or CORRUPT_MARK. */
 export function isServerData(name: string): boolean {
-  return isSegment(name) || SNAPSHOT_NAME.test(name) || name === CORRUPT_MARK || isFormat1Data(name);
+  return (
+    isSegment(name) ||
+    isValueFile(name) ||
+    SNAPSHOT_NAME.test(name) ||
+    name === CORRUPT_MARK ||
+    isFormat1Data(name)
+  );
 }
 
 /** Returns whether a name in the server's directory is that of a log file. */
@@ -73,4 +89,5 @@ export function isSegment(name: string): boolean {
 const STATE_FILE_NAME = /^server_(0|[1-9][0-9]{0,8})\.json$/;
 const LOCK_NAME = "lock";
 const SEGMENT_NAME = /^log-[0-9]{16}\.bin$/;
-const SNAPSHOT_NAME = /^snapshot-[1-9][0-9]*\.jsonl(\.tmp|\.part)?$/;
+const SNAPSHOT_NAME = /^snapshot-([1-9][0-9]*)(?:-([0-9]+))?\.jsonl(?:\.tmp|\.part)?$/;
+const VALUE_FILE_NAME = /^segment-[0-9]{8,}\.(?:keys|values)$/;

@@ -5,18 +5,33 @@ import { ORIGIN, type SnapshotPosition } from "../raft/snapshot-position.ts";
 import { refuseCorrupt } from "./corrupt-mark.ts";
 import { STOP_MARK } from "./commit-files.ts";
 import type { FileSystem } from "./file-system.ts";
-import { ADVICE, corrupted, unusable } from "./refusal.ts";
+import { ADVICE, corrupted, missing, unusable } from "./refusal.ts";
 import { readSegment } from "./segment.ts";
 import type { LogContent, Segment } from "./segmented-log.ts";
-import { isSegment, isServerData, segmentName, type ServerFiles } from "./server-files.ts";
+import {
+  isSegment,
+  isServerData,
+  isValueFile,
+  segmentName,
+  valueFileName,
+  type ServerFiles,
+} from "./server-files.ts";
 import { readSnapshotFile } from "./snapshot-file.ts";
 import { decodeStateFile, type ServerState } from "./state-file.ts";
 import type { Identity, SnapshotContent } from "./store.ts";
+import { loadCheckpoint } from "./checkpoint-loading.ts";
+import type { OpenSegment } from "./value-files.ts";
+import { SEGMENT_PARTS } from "../kv/store/value-segment.ts";
+
+/** A start checks the newest values. Reading all would take as long as the store is large: the scrubber does that later. */
+const VERIFIED_BYTES = 64 * 1024 * 1024;
 
 /** Everything that a server's files hold. */
 export interface ServerContent {
   readonly state: ServerState;
   readonly snapshot: SnapshotContent | null;
+  /** Open: the caller must close them. */
+  readonly segments: readonly OpenSegment[];
   readonly log: LogContent;
   /** Paths of this server's files that the state file does not name. A start deletes them. */
   readonly leftOvers: readonly string[];
@@ -32,23 +47,31 @@ export async function readServer(
   fs: FileSystem,
   files: ServerFiles,
   serverId: ServerId,
+  verifiedBytes: number = VERIFIED_BYTES,
 ): Promise<ServerContent> {
   await requireServer(fs, files, serverId);
   refuseCorrupt(fs, files, serverId);
   const state = await readState(fs, files, serverId);
   const snapshot = await readSnapshot(fs, files, state);
   const log = await readLog(fs, files, state, snapshot?.info.position ?? ORIGIN);
-  const used = new Set([state.snapshot, ...state.log, STOP_MARK]);
+  const numbers = state.segments ?? [];
+  const valueFiles = numbers.flatMap((number) => SEGMENT_PARTS.map((part) => valueFileName(number, part)));
+  const used = new Set([state.snapshot, ...state.log, ...valueFiles, STOP_MARK]);
   const names = (await fs.listDirectory(files.directory)) ?? [];
   const unused = names.filter((name) => isServerData(name) && !used.has(name));
   await requireLatestState(fs, files, state, log, unused.filter(isSegment));
   const leftOvers = unused.map((name) => `${files.directory}/${name}`);
-  const repairs = leftOvers.map((path) => `${path}: removed a file that was left over`);
+  const repairs = unused
+    // Segments that were begun after the checkpoint are left by every stop.
+    .filter((name) => !isValueFile(name))
+    .map((name) => `${files.directory}/${name}: removed a file that was left over`);
   if (log.tornBytes > 0) {
     const path = `${files.directory}/${state.log.at(-1)}`;
     repairs.push(`${path}: byte ${log.end}: cut off a torn write of ${log.tornBytes} bytes`);
   }
-  return { state, snapshot, log, leftOvers, repairs };
+  const segments =
+    snapshot === null ? [] : await loadCheckpoint(fs, files.directory, snapshot, numbers, verifiedBytes);
+  return { state, snapshot, segments, log, leftOvers, repairs };
 }
 
 /** Rejects with RaftKvError "failedPrecondition" unless the server's state file and its directory exist. */
@@ -179,8 +202,4 @@ export async function readNamed(fs: FileSystem, path: string): Promise<Buffer> {
   const bytes = await fs.readFile(path);
   if (bytes !== null) return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
   throw missing(path);
-}
-
-function missing(path: string): RaftKvError {
-  return corrupted(path, null, "the file is missing, but the state file names it");
 }

@@ -6,11 +6,13 @@
  *   <stateDir>/server_<i>/lock                locked by the process that runs the server
  *   <stateDir>/server_<i>/log-<first index, 16 digits>.bin      a part of the log (segment.ts)
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl                the state after that entry (snapshot-file.ts)
+ *   <stateDir>/server_<i>/snapshot-<index>-<n>.jsonl            the same state again, in fewer segments
+ *   <stateDir>/server_<i>/segment-<number>.keys, .values        versions of keys (kv/store/value-segment.ts)
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl.tmp            a snapshot of the server's own state, being written
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl.part           a snapshot from a leader, being received
  *   <stateDir>/server_<i>/commit-hint         with the stop mark beside it: what is known to be committed (commit-files.ts)
  *
- * One rule makes every change safe: a log or snapshot file counts only while the state file names it. So a file is
+ * One rule makes every change safe: a log, snapshot or segment file counts only while the state file names it. So a file is
  * complete and durable before it is named, and it is deleted after it is named no longer. The state file itself is
  * replaced as a whole.
  *
@@ -20,11 +22,13 @@
  *     append, truncate    see segmented-log.ts
  *     compact             sync the log, rename the snapshot, name it, delete the one before it; then the log's old segments
  *     install             rename the snapshot, name it and no log, delete the one before it and the whole log
+ *   checkpoint sync the value segments and the directory, write and sync the snapshot file, then "compact"
  *   erase      the state file, then everything else
  *
  * What a crash leaves, and what the next start does:
  *   server_<i>.json.tmp                            ignore it: the next change replaces it
  *   files that the state file does not name        delete them
+ *   a value segment longer than its checkpoint says   cut it: the log has the rest
  *   a torn write at the end of the last log file   cut it off: it was not acknowledged
  *   a server without a state file                  refuse: it was being created or erased
  *
@@ -43,7 +47,7 @@
  */
 import { assert } from "../../base/assert.ts";
 import { FIRST_VERSION } from "../kv/cluster-version.ts";
-import { sectionsOf, type KvState } from "../kv/kv-state.ts";
+import { freezeState, type KvState } from "../kv/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { ServerId } from "../raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../raft/hard-state.ts";
@@ -60,8 +64,10 @@ import { SegmentedLog, type LogOptions } from "./segmented-log.ts";
 import { isServerData, serverFiles, snapshotName, type ServerFiles } from "./server-files.ts";
 import { readServer, requireServer } from "./server-recovery.ts";
 import { SnapshotFileWriter } from "./snapshot-writer.ts";
-import { encodeStateFile, StateFile } from "./state-file.ts";
+import { encodeStateFile, StateFile, type ServerState } from "./state-file.ts";
 import type { Identity, Recovered, Store } from "./store.ts";
+import { copySegments, ValueFiles, type OpenSegment } from "./value-files.ts";
+import { SEGMENT_PARTS } from "../kv/store/value-segment.ts";
 
 /** What a new server starts with. By default it has never taken part in anything, and its state is empty. */
 export interface Beginning {
@@ -103,10 +109,11 @@ export async function createServerStore(
       await fs.removeFile(`${files.directory}/${COMMIT_HINT}`);
       await fs.syncDirectory(files.directory);
     }
-    const name = snapshot === undefined ? null : await writeFirstSnapshot(fs, files, identity, snapshot);
+    const named =
+      snapshot === undefined ? { snapshot: null } : await writeFirstSnapshot(fs, files, identity, snapshot);
     const isRaised = snapshot !== undefined && snapshot.state.clusterInfo.version > FIRST_VERSION;
     const raisedAt = isRaised ? snapshot.position.index : undefined;
-    const state = { identity, hardState, snapshot: name, log: [], raisedAt };
+    const state = { identity, hardState, ...named, log: [], raisedAt };
     await replaceFile(fs, files.stateFile, encodeStateFile(state));
   } finally {
     await lock.release();
@@ -126,9 +133,18 @@ export async function openServerStore(
   const files = serverFiles(stateDir, serverId);
   await requireServer(fs, files, serverId);
   const lock = await takeLock(fs, files, serverId);
+  let valueFiles: ValueFiles | null = null;
   try {
     const converted = await migrateFormat1(fs, files, serverId);
-    const { state, snapshot, log: found, leftOvers, repairs } = await readServer(fs, files, serverId);
+    const {
+      state,
+      snapshot,
+      segments,
+      log: found,
+      leftOvers,
+      repairs,
+    } = await readServer(fs, files, serverId);
+    valueFiles = new ValueFiles(fs, files.directory, segments);
     const { identity, hardState } = state;
     // A start does not wait for disk space: the caller learns of it.
     const { whenFull } = options;
@@ -141,6 +157,7 @@ export async function openServerStore(
     await fs.syncDirectory(stateDir);
     const { directory } = files;
     for (const path of leftOvers) await fs.removeFile(path);
+    await cutSegments(fs, valueFiles, segments);
     const commitFiles = new CommitFiles(fs, directory, identity.clusterId);
     const known = await commitFiles.take(found);
     // Always: the previous process may have been killed right after it deleted the stop mark.
@@ -153,7 +170,7 @@ export async function openServerStore(
       options,
     );
     isOpen = true;
-    const parts = { fs, patientFs, directory, stateFile, log, snapshot: snapshot?.info ?? null, lock };
+    const parts = { fs, patientFs, directory, stateFile, log, snapshot, valueFiles, lock };
     const { base, entries } = found;
     return {
       store: new RunningStore({ ...parts, commitFiles }),
@@ -167,8 +184,24 @@ export async function openServerStore(
       },
     };
   } catch (error) {
+    await valueFiles?.close().catch(() => {});
     await lock.release();
     throw error;
+  }
+}
+
+/** Frees what was appended to segments after their checkpoint. Nothing depends on that being durable. */
+async function cutSegments(
+  fs: FileSystem,
+  valueFiles: ValueFiles,
+  segments: readonly OpenSegment[],
+): Promise<void> {
+  for (const { number, segment, values } of segments) {
+    if (values.file.size === segment.values.size) continue;
+    for (const part of SEGMENT_PARTS) {
+      const file = await fs.openAppend(valueFiles.pathOf(number, part));
+      await file.truncate(segment[part].size).finally(() => file.close());
+    }
   }
 }
 
@@ -195,26 +228,31 @@ export async function eraseServer(fs: FileSystem, stateDir: string, serverId: Se
   }
 }
 
-/** Resolves to the name of the snapshot, which is durable. */
+/** Resolves to what the state file must name, which is durable. */
 async function writeFirstSnapshot(
   fs: FileSystem,
   { directory }: ServerFiles,
   { clusterId }: Identity,
   { position, configuration, state }: NonNullable<Beginning["snapshot"]>,
-): Promise<string> {
+): Promise<Pick<ServerState, "snapshot" | "segments">> {
   assert(state.appliedIndex === position.index, "a snapshot is the state at its position");
   const name = snapshotName(position.index);
-  const header = { clusterId, position, configuration };
+  const frozen = freezeState(state);
+  const header = { clusterId, position, configuration, isRaised: state.clusterInfo.version > FIRST_VERSION };
   const writer = await SnapshotFileWriter.create(fs, `${directory}/${name}`, header);
   try {
-    for (const section of sectionsOf(state)) await writer.append(section);
+    const segments =
+      frozen.segments === null ? undefined : await copySegments(fs, directory, frozen.segments);
+    for (const section of frozen.sections()) await writer.append(section);
     await writer.finish();
+    await fs.syncDirectory(directory);
+    return { snapshot: name, segments };
   } catch (error) {
     await writer.abandon().catch(() => {});
     throw error;
+  } finally {
+    frozen.release();
   }
-  await fs.syncDirectory(directory);
-  return name;
 }
 
 async function takeLock(fs: FileSystem, files: ServerFiles, serverId: ServerId): Promise<Lock> {

@@ -1,6 +1,6 @@
 /**
- * A snapshot file contains the whole state at one position of the log (Raft §7). Its lines are records as in the log
- * (log-record.ts):
+ * A snapshot file has the state at one position of the log (Raft §7). From cluster version 2 on it is a checkpoint: it names
+ * the value segments that have the keys. Its lines are text records (text-record.ts):
  *
  *   <crc> {"format":4,"clusterId":"…","position":{"index":812,"term":7},"configuration":[…]}
  *   <crc> {"retryCapacity":65536}                   the state in sections, as in kv/kv-state.ts
@@ -24,6 +24,7 @@ import { checksumText, decodeTextRecord, encodeTextRecord } from "./text-record.
 import { corrupted, unusable, wrongFormat } from "./refusal.ts";
 import { FORMAT, RAISED_FORMAT } from "./server-files.ts";
 import type { SnapshotContent } from "./store.ts";
+import { snapshotInfoOf } from "./snapshot-stream.ts";
 
 export interface SnapshotHeader {
   readonly clusterId: string;
@@ -54,6 +55,8 @@ const MAX_LINE_BYTES = 64 * 1024 * 1024;
 const CHUNK_BYTES = 256 * 1024;
 const NEWLINE = 0x0a;
 const END = '{"end":';
+/** After the checksum and a space. */
+const END_AT = 9;
 
 export function encodeSnapshotHeader({
   clusterId,
@@ -75,7 +78,7 @@ export function encodeEnd(sections: number, checksum: number): Buffer {
 }
 
 /**
- * Reads and checks a whole snapshot file. Rejects with RaftKvError "corruption" with the byte offset of the damage,
+ * Reads and checks a whole snapshot file, but not its segments. Rejects with RaftKvError "corruption" with the byte offset of the damage,
  * "failedPrecondition" if the file does not exist or has another format, and "io".
  */
 export function readSnapshotFile(fs: FileSystem, path: string): Promise<SnapshotContent> {
@@ -127,12 +130,37 @@ export async function loadSnapshot(
   if (state === null) throw corrupted(path, null, "the state is not complete");
   const unsupported = tooOld(state.clusterInfo.version);
   if (unsupported !== null) throw unusable(path, unsupported.message);
-  return {
-    clusterId,
-    info: { position, totalBytes, checksum: checksumText(checksum) },
-    configuration,
-    state,
-  };
+  const [file, segmentList] = [{ size: totalBytes, checksum }, loader?.segmentList ?? null];
+  const info = snapshotInfoOf(position, file, segmentList?.segments ?? []);
+  return { clusterId, info, configuration, state, segmentList, file };
+}
+
+/** Finds where a snapshot file ends, in bytes that go on with something else. */
+export class SnapshotEnd {
+  /** The beginning of the current line. */
+  #start = "";
+  #isReached = false;
+
+  get isReached(): boolean {
+    return this.#isReached;
+  }
+
+  /** Returns how many of the next bytes belong to the file. */
+  take(bytes: Uint8Array): number {
+    const chunk = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+    let at = 0;
+    while (!this.#isReached && at < chunk.length) {
+      const end = chunk.indexOf(NEWLINE, at) + 1;
+      this.#start += chunk.toString(
+        "latin1",
+        at,
+        Math.min(end || chunk.length, at + END_AT + END.length - this.#start.length),
+      );
+      if (end === 0) return chunk.length;
+      [this.#isReached, this.#start, at] = [this.#start.endsWith(END), "", end];
+    }
+    return at;
+  }
 }
 
 /**

@@ -3,27 +3,24 @@ import { crc32 } from "node:zlib";
 import { defined } from "../../base/assert.ts";
 import { DraftFile } from "./draft-file.ts";
 import type { FileSystem } from "./file-system.ts";
-import { checksumText } from "./text-record.ts";
+import type { FileSum } from "../kv/store/value-segment.ts";
 import { encodeEnd, encodeSnapshotHeader, encodeSection, type SnapshotHeader } from "./snapshot-file.ts";
-import type { SnapshotInfo, SnapshotWriter } from "./store.ts";
 
-/** Writes a snapshot file (snapshot-file.ts) of this server's own state. */
-export class SnapshotFileWriter implements SnapshotWriter {
-  readonly #header: SnapshotHeader;
+/** Writes a snapshot file (snapshot-file.ts) of this server's own state. Its methods are those of SnapshotWriter. */
+export class SnapshotFileWriter {
   readonly #file: DraftFile;
   #sections = 0;
   /** Of every byte so far. */
   #checksum = 0;
-  #info: SnapshotInfo | null = null;
+  #sum: FileSum | null = null;
 
-  private constructor(header: SnapshotHeader, file: DraftFile) {
-    this.#header = header;
+  private constructor(file: DraftFile) {
     this.#file = file;
   }
 
   /** Starts the file at `path`. Rejects with RaftKvError "io" or "diskFull", and then leaves no file. */
   static async create(fs: FileSystem, path: string, header: SnapshotHeader): Promise<SnapshotFileWriter> {
-    const writer = new SnapshotFileWriter(header, await DraftFile.create(fs, path));
+    const writer = new SnapshotFileWriter(await DraftFile.create(fs, path));
     try {
       await writer.#write(encodeSnapshotHeader(header));
     } catch (error) {
@@ -37,9 +34,9 @@ export class SnapshotFileWriter implements SnapshotWriter {
     return this.#file.path;
   }
 
-  /** The finished snapshot. */
-  get info(): SnapshotInfo {
-    return defined(this.#info, "the snapshot is finished");
+  /** Of the finished file. */
+  get sum(): FileSum {
+    return defined(this.#sum, "the snapshot is finished");
   }
 
   async append(section: string): Promise<void> {
@@ -50,11 +47,7 @@ export class SnapshotFileWriter implements SnapshotWriter {
   async finish(): Promise<void> {
     await this.#write(encodeEnd(this.#sections, this.#checksum));
     await this.#file.finish();
-    this.#info = {
-      position: this.#header.position,
-      totalBytes: this.#file.size,
-      checksum: checksumText(this.#checksum),
-    };
+    this.#sum = { size: this.#file.size, checksum: this.#checksum };
   }
 
   abandon(): Promise<void> {

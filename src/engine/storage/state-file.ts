@@ -12,6 +12,7 @@
  *     "snapshot": "snapshot-812.jsonl",         null if there is none
  *     "log": ["log-0000000000000801.bin"],    in order
  *     "raisedAt": 2,                            only in format 5 (raised-format.ts)
+ *     "segments": [3, 1, 2],                    only in format 5: the numbers of the snapshot's value segments
  *     "checksum": "5f6c2c1e"                    CRC-32 of the other fields as compact JSON, in this order
  *   }
  *
@@ -42,6 +43,8 @@ export interface ServerState {
   readonly log: readonly string[];
   /** The first entry, or the snapshot, with a cluster version above the first. Absent: there is none. */
   readonly raisedAt?: LogIndex | undefined;
+  /** The numbers of the value segments that the snapshot names, in its order. Absent: it has the keys itself. */
+  readonly segments?: readonly number[] | undefined;
 }
 
 /** The state file of a running server. One call at a time. */
@@ -70,9 +73,16 @@ export class StateFile {
 }
 
 /** Returns the file's whole content. */
-export function encodeStateFile({ identity, hardState, snapshot, log, raisedAt }: ServerState): Uint8Array {
+export function encodeStateFile({
+  identity,
+  hardState,
+  snapshot,
+  log,
+  raisedAt,
+  segments,
+}: ServerState): Uint8Array {
   const format = raisedAt === undefined ? FORMAT : RAISED_FORMAT;
-  const fields = { format, identity, hardState, snapshot, log, raisedAt };
+  const fields = { format, identity, hardState, snapshot, log, raisedAt, segments };
   return Buffer.from(`${JSON.stringify({ ...fields, checksum: checksumOf(fields) }, null, 2)}\n`);
 }
 
@@ -84,8 +94,15 @@ export function decodeStateFile(path: string, bytes: Uint8Array): ServerState {
   if (Number.isInteger(format) && format !== FORMAT && format !== RAISED_FORMAT)
     throw unusable(path, wrongFormat(format, RAISED_FORMAT));
   if (checksum !== checksumOf(fields)) throw corrupted(path, null, "the checksum does not match");
-  const { identity, hardState, snapshot, log, raisedAt } = fields;
-  return { identity, hardState, snapshot, log, ...(raisedAt === undefined ? {} : { raisedAt }) };
+  const { identity, hardState, snapshot, log, raisedAt, segments } = fields;
+  return {
+    identity,
+    hardState,
+    snapshot,
+    log,
+    ...(raisedAt === undefined ? {} : { raisedAt }),
+    ...(segments === undefined ? {} : { segments }),
+  };
 }
 
 /**

@@ -4,6 +4,11 @@ import type { Persist } from "../raft/batch.ts";
 import type { Entry, LogIndex, ServerId } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
+import type { RaftKvError } from "../../base/errors.ts";
+import type { FrozenSegment } from "../kv/store/frozen-store.ts";
+import type { SegmentList } from "../kv/store/segment-loader.ts";
+import type { SegmentSet } from "../kv/store/segment-set.ts";
+import type { FileSum } from "../kv/store/value-segment.ts";
 
 /** What a server's files belong to. Written when the server is created, and never changed. */
 export interface Identity {
@@ -40,14 +45,19 @@ export interface SnapshotContent {
   readonly info: SnapshotInfo;
   /** The members at its position. */
   readonly configuration: Configuration;
+  /** Its store is complete when the segments are loaded. */
   readonly state: KvState;
+  /** null: the file has the keys itself. */
+  readonly segmentList: SegmentList | null;
+  /** Of the file alone. */
+  readonly file: FileSum;
 }
 
-/** Identifies a snapshot file: two files with the same info have the same content. */
+/** Identifies a snapshot with its segments (snapshot-stream.ts): two with the same info have the same content. */
 export interface SnapshotInfo {
   readonly position: SnapshotPosition;
   readonly totalBytes: number;
-  /** CRC-32 of the whole file, 8 lowercase hex digits. */
+  /** CRC-32 of all bytes, 8 lowercase hex digits. */
   readonly checksum: string;
 }
 
@@ -68,6 +78,14 @@ export interface Store {
   saveCommitted(position: SnapshotPosition, coversServed: boolean): Promise<void>;
   /** The snapshot in use; null if there is none. */
   readonly snapshotInfo: SnapshotInfo | null;
+  /** The file of that snapshot: its size, and whether it has the keys itself. */
+  readonly snapshotFile: { readonly size: number; readonly hasKeys: boolean } | null;
+  /** Writes and closes what `segments.needsStorage` is about, without a sync. Rejects as SnapshotWriter does. */
+  spill(segments: SegmentSet): Promise<void>;
+  /** Checks the next piece of the value segments. Resolves to whether it was the last. Rejects with RaftKvError. */
+  scrub(): Promise<boolean>;
+  /** Calls `listener` when a read finds a value segment damaged. That read throws the same error. */
+  watchDamage(listener: (error: RaftKvError) => void): void;
   /** Begins a snapshot of this server's own state, one at a time. The write "compact" puts it to use. */
   prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter>;
   /** Begins to receive a leader's snapshot, one at a time. The write "install" puts it to use. */
@@ -79,6 +97,8 @@ export interface Store {
 
 /** A snapshot that is being written. Rejects with RaftKvError "diskFull": then abandon it; or "io", as `persist`. */
 export interface SnapshotWriter {
+  /** Makes the segments durable that the sections name. Called before `finish`, while they are frozen. */
+  include(segments: readonly FrozenSegment[]): Promise<void>;
   /** Appends a section of KvState; they come in the order of kv-state.ts. */
   append(section: string): Promise<void>;
   /** Completes the file and makes it durable. */
@@ -90,7 +110,7 @@ export interface SnapshotWriter {
 /** A snapshot that is being received. Rejects as SnapshotWriter does. */
 export interface IncomingSnapshot {
   readonly info: SnapshotInfo;
-  /** Bytes received so far. */
+  /** The offset of the next byte that is needed. It skips what this server has already. */
   readonly size: number;
   /** Appends the next bytes of the file. */
   append(data: Uint8Array): Promise<void>;

@@ -1,6 +1,7 @@
 import { isInRange, type KeyRange } from "../kv/key-range.ts";
 import type { KeyVersion, Revision } from "../kv/key-version.ts";
 import type { Watch, WatchHub } from "./watch-hub.ts";
+import { changesOf } from "../kv/store/store-queries.ts";
 
 /** The client of a watch. */
 export interface WatchReceiver {
@@ -75,7 +76,7 @@ export class RangeWatch implements Watch {
   /** Whether a client can get the changes in one message. */
   #isSmall(changes: readonly KeyVersion[]): boolean {
     let bytes = 0;
-    for (const { value } of changes) bytes += value?.length ?? 0;
+    for (const { valueLength } of changes) bytes += valueLength;
     return bytes <= this.#hub.maxSliceBytes || changes[0]?.modRevision === changes.at(-1)?.modRevision;
   }
 
@@ -105,7 +106,7 @@ export class RangeWatch implements Watch {
     if (this.#state !== "behind") return;
     const { revision, compactedRevision } = this.#hub.store;
     if (this.#next >= compactedRevision) {
-      const { changes, end } = this.#slice(this.#hub.store.changesOf(this.range, this.#next), revision);
+      const { changes, end } = this.#slice(changesOf(this.#hub.store, this.range, this.#next), revision);
       this.#next = end + 1;
       if (changes.length > 0) this.#receiver.send(changes, revision);
     }
@@ -127,7 +128,7 @@ export class RangeWatch implements Watch {
         continue;
       }
       changes.push(change);
-      bytes += change.key.length + (change.value?.length ?? 0);
+      bytes += change.key.length + change.valueLength;
     }
     return { changes, end: revision };
   }

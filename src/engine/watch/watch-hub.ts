@@ -77,7 +77,7 @@ export class WatchHub {
     // A snapshot from the leader has taken the place of these changes.
     if (told + 1 < store.compactedRevision) return this.#removeAll();
     const concerned = new Map<Watches, KeyVersion[]>();
-    for (const change of store.history.from(told + 1)) {
+    for (const change of store.history.between(told + 1, revision)) {
       const same = this.#byKey.get(change.key);
       if (same !== undefined) addTo(concerned, same, change);
       for (const same of this.#byRange.values())

@@ -16,7 +16,7 @@ import type { AuthState } from "../../engine/kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../engine/kv/cluster-info.ts";
 import { RETRY_WINDOW_CAPACITY } from "../../engine/kv/log-rules.ts";
 import { RetryWindow } from "../../engine/kv/retry-window.ts";
-import { RevisionStore } from "../../engine/kv/revision-store.ts";
+import { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import { createServerStore, type Beginning } from "../../engine/storage/server-store.ts";
 import { latestUsers } from "../../engine/storage/users-file.ts";

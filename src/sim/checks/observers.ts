@@ -20,6 +20,8 @@ export class ObservedMachine extends KvStateMachine {
   readonly #checks: Checks;
   /** How often a snapshot has replaced the state. */
   restores = 0;
+  /** The command that takes more steps. */
+  #begun: Command | null = null;
 
   constructor(id: ServerId, checks: Checks, retryWindow: number) {
     super(retryWindow);
@@ -27,8 +29,23 @@ export class ObservedMachine extends KvStateMachine {
     this.#checks = checks;
   }
 
-  override apply(index: LogIndex, command: Command): CommandResult {
-    const result = super.apply(index, command);
+  override begin(index: LogIndex, command: Command): CommandResult | null {
+    const result = super.begin(index, command);
+    if (result === null) this.#begun = command;
+    else this.#applied(index, command, result);
+    return result;
+  }
+
+  override resume(): CommandResult | null {
+    const result = super.resume();
+    const command = this.#begun;
+    if (result === null || command === null) return result;
+    this.#begun = null;
+    this.#applied(this.appliedIndex, command, result);
+    return result;
+  }
+
+  #applied(index: LogIndex, command: Command, result: CommandResult): void {
     const alarm = this.clusterInfo.alarms.find(({ type }) => type === CORRUPT);
     check(
       "Equal hashes",
@@ -37,7 +54,6 @@ export class ObservedMachine extends KvStateMachine {
     );
     this.#checks.applied(this.#id, index, command, result);
     if (command.kind === "putMany" && result.kind === "applied") this.#checkBatch(index, command);
-    return result;
   }
 
   /** A batch takes effect as a whole. Of several writes to a key, the last one counts. */
@@ -60,6 +76,7 @@ export class ObservedMachine extends KvStateMachine {
       return `server ${this.#id} has applied entry ${this.appliedIndex} and goes back to snapshot ${state.appliedIndex}`;
     });
     super.restore(state);
+    this.#begun = null;
     this.restores += 1;
     this.#checks.stateMachine.checkState(this.#id, this.appliedIndex, this.digest());
   }
@@ -82,6 +99,12 @@ export function observeStore(store: Store, { id, checks, node, onPersisted }: St
     get snapshotInfo() {
       return store.snapshotInfo;
     },
+    get snapshotFile() {
+      return store.snapshotFile;
+    },
+    spill: (segments) => store.spill(segments),
+    scrub: () => store.scrub(),
+    watchDamage: (listener) => store.watchDamage(listener),
     persist: async (persist) => {
       checks.persisting(id, persist, node());
       await store.persist(persist);
@@ -113,13 +136,18 @@ function observeWriter(
   onFinish: (sections: readonly string[]) => void,
 ): SnapshotWriter {
   const sections: string[] = [];
+  let hasKeys = true;
   return {
+    include: (segments) => {
+      hasKeys = false;
+      return writer.include(segments);
+    },
     append: async (section) => {
       sections.push(section);
       await writer.append(section);
     },
     finish: async () => {
-      onFinish(sections);
+      if (hasKeys) onFinish(sections);
       await writer.finish();
     },
     abandon: () => writer.abandon(),

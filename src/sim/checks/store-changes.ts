@@ -33,7 +33,7 @@ export class StoreChanges {
   /** The next command of the log has changed `store`, or not. */
   applied(command: Command, { revision, compactedRevision, history }: KvStateMachine["store"]): void {
     this.#compactedRevision = compactedRevision;
-    const changes = revision === this.#revision ? [] : [...history.from(this.#revision + 1)];
+    const changes = revision === this.#revision ? [] : [...history.between(this.#revision + 1, revision)];
     if (command.kind === "revokeLease") this.#checkRevocation(command.lease, changes);
     if (revision === this.#revision) return;
     check("Revisions", revision === this.#revision + 1 && changes.length > 0, () => {

@@ -232,6 +232,7 @@ class DelayedFileSystem implements FileSystem {
     return {
       size: file.size,
       read: (offset, maxBytes) => delayed(() => file.read(offset, maxBytes)),
+      readInto: (target, at, maxBytes, offset) => file.readInto(target, at, maxBytes, offset),
       close: () => delayed(() => file.close()).finally(onClose),
     };
   }

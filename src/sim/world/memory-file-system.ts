@@ -216,6 +216,12 @@ export class MemoryFileSystem implements FileSystem {
     return {
       size: file.size,
       read: async (offset, maxBytes) => run("read", () => file.read(offset, maxBytes)),
+      readInto(target, at, maxBytes, offset) {
+        assert(open, `${path} is open`);
+        const bytes = file.read(offset, maxBytes);
+        target.set(bytes, at);
+        return bytes.length;
+      },
       close: async () => run("close", () => void (open = false)),
     };
   }

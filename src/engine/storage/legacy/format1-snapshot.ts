@@ -26,6 +26,8 @@ import { checksumText } from "../text-record.ts";
 import { bytesOf, rowsOf } from "./format1-entry.ts";
 import { Format1Retries } from "./format1-retries.ts";
 import { membersOf, parseFields } from "./format1-state.ts";
+import { snapshotInfoOf } from "../snapshot-stream.ts";
+import type { FileSum } from "../../kv/store/value-segment.ts";
 
 const OPENING = '[["';
 const PREFIX_BYTES = ',["00000000",'.length;
@@ -84,8 +86,11 @@ export async function readFormat1Snapshot(
   const state = begun?.loader.finish() ?? null;
   if (begun === null || state === null) throw corrupted(path, null, "the state is not complete");
   const { clusterId, index, term } = begun.header;
-  const info = { position: { index, term }, ...file };
-  return { content: { clusterId, info, configuration: membersOf(begun.header), state }, retries };
+  const info = snapshotInfoOf({ index, term }, file, []);
+  return {
+    content: { clusterId, info, configuration: membersOf(begun.header), state, segmentList: null, file },
+    retries,
+  };
 }
 
 function decodeHeader(path: string, fields: object): z.infer<typeof headerShape> {
@@ -124,7 +129,7 @@ async function readElements(
   fs: FileSystem,
   path: string,
   onElement: (fields: object, offset: number) => void,
-): Promise<{ readonly totalBytes: number; readonly checksum: string }> {
+): Promise<FileSum> {
   let [elements, checksum, totalBytes] = [0, 0, 0];
   let expected: "element" | "closing" | "nothing" = "element";
   for await (const { offset, line } of readLines(path, chunksOf(fs, path))) {
@@ -141,7 +146,7 @@ async function readElements(
     totalBytes += line.length;
   }
   if (expected !== "nothing") throw corrupted(path, null, "the file is empty or cut short");
-  return { totalBytes, checksum: checksumText(checksum) };
+  return { size: totalBytes, checksum };
 }
 
 function decodeLine(path: string, line: Buffer, offset: number): string {

@@ -1,5 +1,5 @@
 /**
- * A change of the history as bytes: its revision, its key, and what the key was before.
+ * A change in a snapshot of format 4: its revision, its key, and what the key was before.
  *
  *   revision | key | kind | changed | created | version | lease | value
  *
@@ -7,10 +7,10 @@
  * Everything after `kind` is left out if the key was missing, the lease if there was none, and a long value if it stays
  * the same. Numbers are varints, and strings have their length before them.
  */
-import type { ByteString } from "../../base/byte-string.ts";
-import type { MessageCursor } from "../../base/message-cursor.ts";
-import { MessageWriter } from "../../base/message-writer.ts";
-import { isLive, NO_LEASE, type KeyVersion, type LiveVersion, type Revision } from "./key-version.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
+import type { MessageCursor } from "../../../base/message-cursor.ts";
+import { MessageWriter } from "../../../base/message-writer.ts";
+import { isLive, NO_LEASE, type KeyVersion, type LiveVersion, type Revision } from "../key-version.ts";
 
 /** The kinds. */
 const MISSING = 0;
@@ -33,26 +33,22 @@ export interface ChangeRecord {
 
 const writer = new MessageWriter();
 
-/** Encodes the change of a key from `former` to `value`. The result is valid until the next call. */
-export function encodeChange(
-  key: ByteString,
-  revision: Revision,
-  former: KeyVersion | null,
-  value: ByteString | null,
-): MessageWriter {
+export function encodeChange(change: KeyVersion, former: KeyVersion | null): Buffer {
+  const { key, modRevision: revision } = change;
   writer.clear();
-  writer.integer(isLive(former) ? writeFormer(former, revision, value) : MISSING);
+  writer.integer(isLive(former) ? writeFormer(former, change) : MISSING);
   writeString(key);
   writer.integer(revision);
-  return writer;
+  return writer.toBuffer(0);
 }
 
 /** Returns the kind. The last field is written first. */
-function writeFormer(former: LiveVersion, revision: Revision, value: ByteString | null): number {
-  const { createRevision, modRevision, version, lease } = former;
-  const { length } = former.value;
-  const isSame = length >= MIN_SHARED && former.value === value && version % MAX_SAME !== 0;
-  if (!isSame) writeString(former.value);
+function writeFormer(former: LiveVersion, change: KeyVersion): number {
+  const { createRevision, modRevision, version, lease, value } = former;
+  const revision = change.modRevision;
+  const maybeSame = value.length >= MIN_SHARED && former.valueChecksum === change.valueChecksum;
+  const isSame = maybeSame && version % MAX_SAME !== 0 && value === change.value;
+  if (!isSame) writeString(value);
   if (lease !== NO_LEASE) writer.bigInteger(lease);
   writer.integer(version);
   writer.integer(modRevision - createRevision);

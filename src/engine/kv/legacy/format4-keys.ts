@@ -1,0 +1,120 @@
+/**
+ * The keys and the history in a snapshot of format 4. A cluster writes these until its version rises, so that 08cada9 can read
+ * them. Like 08cada9, the reader holds all values in memory.
+ *
+ *   {"keys":["k1","v2",2,401,2,0]}    the present keys: key, value, createRevision, modRevision, version, lease (0 or a text)
+ *   {"changes":["<base64>"]}          the changes from the compacted revision on, each with what its key was before
+ */
+import type { ByteString } from "../../../base/byte-string.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { MessageCursor } from "../../../base/message-cursor.ts";
+import { NO_LEASE, type LeaseId, type Revision } from "../key-version.ts";
+import { isCount, isId, pack } from "../sections.ts";
+import type { FrozenStore } from "../store/frozen-store.ts";
+import type { RevisionStore, VersionNumbers } from "../store/revision-store.ts";
+import { decodeChange, encodeChange, type ChangeRecord } from "./format4-change.ts";
+
+/** About how large a section of changes is. */
+const PART_BYTES = 48 * 1024;
+
+export function* format4Sections(store: FrozenStore): Generator<string, void, undefined> {
+  yield* pack("keys", store.versions(), ({ key, value, createRevision, modRevision, version, lease }) => {
+    return [key, value, createRevision, modRevision, version, lease === NO_LEASE ? 0 : `${lease}`];
+  });
+  let [records, bytes]: [Buffer[], number] = [[], 0];
+  const section = (): string => `{"changes":["${Buffer.concat(records).toString("base64")}"]}`;
+  for (const change of store.changes()) {
+    const record = encodeChange(change, store.formerOf(change));
+    records.push(record);
+    bytes += record.length;
+    if (bytes < PART_BYTES) continue;
+    yield section();
+    [records, bytes] = [[], 0];
+  }
+  if (bytes > 0) yield section();
+}
+
+interface Version extends VersionNumbers {
+  /** "" in a deletion. */
+  readonly value: ByteString;
+}
+
+/** Collects the sections, and turns them into a store. Refuses what no server would have written. */
+export class Format4Keys {
+  readonly #revision: Revision;
+  readonly #latest = new Map<ByteString, Version>();
+  readonly #changes: ChangeRecord[] = [];
+  /** Of the last change. Each revision has one, after the compacted one. */
+  #changedAt: Revision;
+
+  constructor(revision: Revision, compactedRevision: Revision) {
+    this.#revision = revision;
+    this.#changedAt = Math.max(1, compactedRevision);
+  }
+
+  addKeys(values: readonly unknown[]): boolean {
+    for (let at = 0; at < values.length; at += 6) {
+      const [key, value, lease] = [values[at], values[at + 1], leaseOf(values[at + 5])];
+      const [createRevision, modRevision, version] = [values[at + 2], values[at + 3], values[at + 4]];
+      if (typeof key !== "string" || typeof value !== "string" || lease === null) return false;
+      if (!isCount(createRevision) || !isCount(modRevision) || !isCount(version)) return false;
+      if (version === 0 || modRevision === 0 || modRevision > this.#revision || this.#latest.has(key))
+        return false;
+      this.#latest.set(key, { value, createRevision, modRevision, version, lease });
+    }
+    return true;
+  }
+
+  addChanges([changes]: readonly unknown[]): boolean {
+    if (typeof changes !== "string") return false;
+    const cursor = new MessageCursor(Buffer.from(changes, "base64"));
+    try {
+      while (cursor.at < cursor.end) {
+        const record = decodeChange(cursor);
+        const isSame = record.revision === this.#changedAt && record.revision > 1;
+        if (!isSame && record.revision !== this.#changedAt + 1) return false;
+        this.#changedAt = record.revision;
+        this.#changes.push(record);
+      }
+      return this.#changedAt <= this.#revision;
+    } catch (error) {
+      if (error instanceof RaftKvError) return false;
+      throw error;
+    }
+  }
+
+  /** Fills an empty store. Returns false if changes are missing, or do not fit the keys. */
+  finish(store: RevisionStore): boolean {
+    if (this.#changedAt !== this.#revision) return false;
+    const versions = this.#latest;
+    const historyStart = this.#changes[0]?.revision ?? this.#revision + 1;
+    // Undo the changes, the last one first. What is left is the store before the history.
+    const made: (readonly [key: ByteString, version: Version])[] = [];
+    for (let change = this.#changes.pop(); change !== undefined; change = this.#changes.pop()) {
+      const { key, revision, former } = change;
+      const version = versions.get(key) ?? { ...DELETED, modRevision: revision };
+      if (version.modRevision !== revision) return false;
+      made.push([key, version]);
+      if (former === null) versions.delete(key);
+      else if (former.version > 0 && former.modRevision > 0)
+        versions.set(key, { ...former, value: former.value ?? version.value });
+      else return false;
+    }
+    for (const [key, version] of versions) {
+      if (version.modRevision >= historyStart) return false;
+      store.restore(key, version, version.value, false);
+      versions.delete(key);
+    }
+    for (let next = made.pop(); next !== undefined; next = made.pop())
+      store.restore(next[0], next[1], next[1].value, true);
+    return true;
+  }
+}
+
+const DELETED = { value: "", createRevision: 0, version: 0, lease: NO_LEASE };
+
+/** Returns null if it is none. */
+function leaseOf(value: unknown): LeaseId | null {
+  if (value === 0) return NO_LEASE;
+  return isId(value) ? BigInt(value) : null;
+}

@@ -1,0 +1,50 @@
+/** How 08cada9 limits the result of a transaction. Entries that carry no limit of their own keep this meaning (D1). */
+import { firstWhere } from "../../../base/bisect.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
+import { singleKey } from "../key-range.ts";
+import { IMPLIED_MAX_RESULT_BYTES, KEY_BYTES } from "../log-rules.ts";
+import type { RevisionStore } from "../store/revision-store.ts";
+import type { Operation, PutOperation, RangeOperation, Transaction } from "../transaction.ts";
+
+export function exceedsImpliedLimit(
+  store: RevisionStore,
+  operations: readonly Exclude<Operation, Transaction>[],
+): boolean {
+  const puts = operations.filter((each) => each.kind === "put").toSorted((a, b) => (a.key < b.key ? -1 : 1));
+  let sum = 0;
+  for (const operation of operations) {
+    if (operation.kind === "range") sum += sizeOfRange(store, puts, operation);
+    else if (operation.wantsFormer) {
+      const range = operation.kind === "put" ? singleKey(operation.key) : operation.range;
+      sum += sizeOfRange(store, [], { range, revision: 0, limit: 0 });
+    }
+    if (sum > IMPLIED_MAX_RESULT_BYTES) return true;
+  }
+  return false;
+}
+
+/** `puts` are those of the same transaction, sorted by key: the range may return their values, too. */
+function sizeOfRange(
+  store: RevisionStore,
+  puts: readonly PutOperation[],
+  { range, revision, limit }: Pick<RangeOperation, "range" | "revision" | "limit">,
+): number {
+  const rankOf = (key: ByteString): number =>
+    firstWhere(0, puts.length, (at) => (puts[at]?.key ?? "") >= key);
+  const sizes = puts
+    .slice(rankOf(range.start), range.end === null ? Infinity : rankOf(range.end))
+    .map(({ key, value }) => extraBytes(key, value?.length ?? 0));
+  for (const version of store.versionsAt(range, revision > 0 ? revision : Infinity)) {
+    // Servers free deleted keys at different times, and must come to the same result.
+    if (version !== null) sizes.push(extraBytes(version.key, version.valueLength));
+    if (sizes.length * KEY_BYTES > IMPLIED_MAX_RESULT_BYTES) return Infinity;
+  }
+  // The order and the bounds of a range can select its largest keys.
+  const returned = limit > 0 ? sizes.toSorted((a, b) => b - a).slice(0, limit) : sizes;
+  return returned.reduce((sum, size) => sum + size, sizes.length * KEY_BYTES);
+}
+
+/** Returns what a key counts besides KEY_BYTES if it is in the result. */
+function extraBytes(key: ByteString, valueLength: number): number {
+  return Math.max(0, key.length - KEY_BYTES) + valueLength;
+}

@@ -1,0 +1,52 @@
+/** What the writers and the readers of a state's sections share (kv-state.ts). */
+
+/** A section ends when its strings have this many characters. */
+export const SECTION_LENGTH = 65_536;
+
+export type Scalar = string | number | null;
+
+/** Roughly what a number, or the quotes of a string, add to the length of a section. */
+const SCALAR_LENGTH = 8;
+
+/** What an item that is null counts: a section covers at most 1,024 of them. */
+const NULL_LENGTH = SECTION_LENGTH / 1024;
+
+/** A server does other things after each section. So there is an empty one when many items were null. */
+export function* pack<T>(
+  name: string,
+  items: Iterable<T | null>,
+  flatten: (item: T) => readonly Scalar[],
+): Generator<string, void, undefined> {
+  let values: Scalar[] = [];
+  let length = 0;
+  for (const item of items) {
+    if (item === null) length += NULL_LENGTH;
+    for (const value of item === null ? [] : flatten(item)) {
+      values.push(value);
+      length += typeof value === "string" ? value.length + SCALAR_LENGTH : SCALAR_LENGTH;
+    }
+    if (length >= SECTION_LENGTH) {
+      yield JSON.stringify({ [name]: values });
+      values = [];
+      length = 0;
+    }
+  }
+  if (values.length > 0) yield JSON.stringify({ [name]: values });
+}
+
+/** An integer of 64 bits as JavaScript writes it. */
+const ID = "(?:0|-?[1-9][0-9]{0,18})";
+const ONE_ID = new RegExp(`^${ID}$`);
+const TWO_IDS = new RegExp(`^${ID}/${ID}$`);
+
+export function isId(value: unknown): value is string {
+  return typeof value === "string" && ONE_ID.test(value);
+}
+
+export function isIdPair(value: unknown): value is string {
+  return typeof value === "string" && TWO_IDS.test(value);
+}
+
+export function isCount(value: unknown): value is number {
+  return Number.isSafeInteger(value) && Number(value) >= 0;
+}

@@ -1,0 +1,56 @@
+/** Work in steps. Its owner may do other things between them, and must take all steps or call `return`. */
+export type Steps<R> = Generator<void, R, void>;
+
+/** Takes all steps at once. */
+export function complete<R>(steps: Generator<unknown, R, void>): R {
+  for (;;) {
+    const step = steps.next();
+    if (step.done === true) return step.value;
+  }
+}
+
+/** Tells long work when a step is over. */
+export class Pace {
+  readonly stepKeys: number;
+  #spent = 0;
+
+  constructor(stepKeys: number) {
+    this.stepKeys = stepKeys;
+  }
+
+  /** Counts work on so many keys. Returns whether it is time to yield. */
+  spend(keys: number): boolean {
+    this.#spent += keys;
+    if (this.#spent < this.stepKeys) return false;
+    this.#spent = 0;
+    return true;
+  }
+}
+
+/** So many bytes of a value take as long to read as a key takes to handle. */
+export const BYTES_PER_KEY = 512;
+
+/** Sorts by merging, a part in each step. Equal items keep their order. `cost`: what a comparison counts, in keys. */
+export function* sortedInSteps<T>(
+  items: readonly T[],
+  order: (a: T, b: T) => number,
+  pace: Pace,
+  cost: (item: T) => number = () => 1,
+): Steps<T[]> {
+  let from = [...items];
+  let to = [...items];
+  for (let width = 1; width < items.length; width *= 2) {
+    for (let start = 0; start < items.length; start += 2 * width) {
+      const middle = Math.min(start + width, items.length);
+      const end = Math.min(middle + width, items.length);
+      for (let [at, left, right] = [start, start, middle]; at < end; at++) {
+        const isLeft = right === end || (left < middle && order(from[left] as T, from[right] as T) <= 0);
+        const item = from[isLeft ? left++ : right++] as T;
+        to[at] = item;
+        if (pace.spend(cost(item) / 8)) yield;
+      }
+    }
+    [from, to] = [to, from];
+  }
+  return from;
+}

@@ -1,0 +1,89 @@
+/** The changes that are not freed yet, oldest first: the versions that they have made. */
+import { firstWhere } from "../../../base/bisect.ts";
+import type { KeyVersion, Revision } from "../key-version.ts";
+import { StoredVersion, type Tables } from "./stored-version.ts";
+import { FORMER, MOD, NO_VERSION, type VersionId } from "./version-table.ts";
+
+/** Counts the changes since the store was loaded. */
+export type ChangeNumber = number;
+
+const PAGE_CHANGES = 4096;
+
+export class History {
+  readonly #tables: Tables;
+  readonly #pages: Uint32Array[] = [];
+  /** The first change of the first page. */
+  #base: ChangeNumber = 0;
+  #start: ChangeNumber = 0;
+  #end: ChangeNumber = 0;
+  /** What the changes keep on disk: the versions that they have replaced, and deletions. The store counts it. */
+  byteLength = 0;
+
+  constructor(tables: Tables) {
+    this.#tables = tables;
+  }
+
+  get start(): ChangeNumber {
+    return this.#start;
+  }
+
+  get end(): ChangeNumber {
+    return this.#end;
+  }
+
+  get length(): number {
+    return this.#end - this.#start;
+  }
+
+  add(id: VersionId): void {
+    const at = this.#end++ - this.#base;
+    if (at === this.#pages.length * PAGE_CHANGES) this.#pages.push(new Uint32Array(PAGE_CHANGES));
+    (this.#pages[this.#pages.length - 1] as Uint32Array)[at % PAGE_CHANGES] = id;
+  }
+
+  dropOldest(): void {
+    this.#start += 1;
+    if (this.#start - this.#base < PAGE_CHANGES) return;
+    this.#pages.shift();
+    this.#base = this.#start;
+  }
+
+  idOf(change: ChangeNumber): VersionId {
+    const at = change - this.#base;
+    return (this.#pages[Math.floor(at / PAGE_CHANGES)] as Uint32Array)[at % PAGE_CHANGES] as VersionId;
+  }
+
+  revisionOf(change: ChangeNumber): Revision {
+    return this.#tables.versions.wide(this.idOf(change), MOD);
+  }
+
+  /** Returns the revision of the oldest change but `count`; null if there are not so many. */
+  revisionAfter(count: number): Revision | null {
+    return count < this.length ? this.revisionOf(this.#start + count) : null;
+  }
+
+  /** Returns the first change from a revision on; `end` if there is none. */
+  firstFrom(revision: Revision): ChangeNumber {
+    // Most readers want the last few changes.
+    let back = 1;
+    while (back < this.length && this.revisionOf(this.#end - back) >= revision) back *= 4;
+    const from = Math.max(this.#start, this.#end - back);
+    return firstWhere(from, this.#end, (change) => this.revisionOf(change) >= revision);
+  }
+
+  /** Yields the changes of the revisions `first` to `last`. Those that are freed before they are read are left out. */
+  *between(first: Revision, last: Revision): Generator<KeyVersion, void, undefined> {
+    for (let change = this.firstFrom(first); ; change++) {
+      change = Math.max(change, this.#start);
+      if (change >= this.#end || this.revisionOf(change) > last) return;
+      yield new StoredVersion(this.#tables, this.idOf(change));
+    }
+  }
+
+  /** Returns the version that a change has replaced; null if there was none, or if a compaction has freed it. */
+  formerOf({ id, key, modRevision }: KeyVersion): KeyVersion | null {
+    const { versions } = this.#tables;
+    const former = versions.wide(id, MOD) === modRevision ? versions.get(id, FORMER) : NO_VERSION;
+    return former === NO_VERSION ? null : new StoredVersion(this.#tables, former, key);
+  }
+}

@@ -1,0 +1,188 @@
+/**
+ * The keys in order, each with its latest version, which may be a deletion. It is a list of leaves of up to 128 keys. Each leaf
+ * knows how many of its keys exist, so a range is counted without visiting it.
+ */
+import type { ByteString } from "../../../base/byte-string.ts";
+import type { KeyRange } from "../key-range.ts";
+import type { KeyRef, KeyTable } from "./key-table.ts";
+import { KEY, NO_VERSION, type VersionId, type VersionTable } from "./version-table.ts";
+
+const LEAF_BITS = 7;
+const LEAF_KEYS = 1 << LEAF_BITS;
+const SLOT_MASK = 2 * LEAF_KEYS - 1;
+
+/** The number of a leaf, and a slot in it or behind its last. Valid until a key is inserted or removed. */
+export type Place = number;
+
+export class KeyIndex {
+  readonly #keys: KeyTable;
+  readonly #versions: VersionTable;
+  /** Pairs of a KeyRef and a VersionId. */
+  readonly #leaves: Uint32Array[] = [new Uint32Array(2 * LEAF_KEYS)];
+  /** No key of a leaf is before its bound, and all keys of the leaf before it are. */
+  readonly #bounds: ByteString[] = [""];
+  readonly #sizes: number[] = [0];
+  readonly #liveCounts: number[] = [0];
+  /** Whether the last `seek` has found its key. */
+  #isExact = false;
+
+  constructor(keys: KeyTable, versions: VersionTable) {
+    this.#keys = keys;
+    this.#versions = versions;
+  }
+
+  get usedBytes(): number {
+    return 8 * LEAF_KEYS * this.#leaves.length;
+  }
+
+  /** Returns where the key is, or would be inserted. */
+  seek(key: ByteString): Place {
+    const bounds = this.#bounds;
+    let number = 0;
+    for (let end = bounds.length; end - number > 1;) {
+      const middle = (number + end) >>> 1;
+      if ((bounds[middle] as string) <= key) number = middle;
+      else end = middle;
+    }
+    const leaf = this.#leaves[number] as Uint32Array;
+    let slot = 0;
+    this.#isExact = false;
+    for (let end = this.#sizes[number] as number; slot < end;) {
+      const middle = (slot + end) >>> 1;
+      const order = this.#keys.compare(leaf[2 * middle] as KeyRef, key);
+      if (order === 0) {
+        this.#isExact = true;
+        return placeOf(number, middle);
+      }
+      if (order < 0) slot = middle + 1;
+      else end = middle;
+    }
+    return placeOf(number, slot);
+  }
+
+  /** Returns the latest version of the key of the last `seek`, which has returned `place`. */
+  found(place: Place): VersionId {
+    if (!this.#isExact) return NO_VERSION;
+    return (this.#leaves[leafOf(place)] as Uint32Array)[2 * (place & SLOT_MASK) + 1] as VersionId;
+  }
+
+  latest(key: ByteString): VersionId {
+    return this.found(this.seek(key));
+  }
+
+  /** Makes `id` the latest version of the key at `place`. */
+  replace(place: Place, id: VersionId): void {
+    const number = leafOf(place);
+    const leaf = this.#leaves[number] as Uint32Array;
+    const at = 2 * (place & SLOT_MASK) + 1;
+    this.#count(
+      number,
+      Number(this.#versions.isLive(id)) - Number(this.#versions.isLive(leaf[at] as VersionId)),
+    );
+    leaf[at] = id;
+  }
+
+  insert(place: Place, id: VersionId): void {
+    const number = leafOf(place);
+    const leaf = this.#leaves[number] as Uint32Array;
+    const at = 2 * (place & SLOT_MASK);
+    const size = this.#sizes[number] as number;
+    leaf.copyWithin(at + 2, at, 2 * size);
+    leaf[at] = this.#versions.get(id, KEY);
+    leaf[at + 1] = id;
+    this.#sizes[number] = size + 1;
+    this.#count(number, Number(this.#versions.isLive(id)));
+    if (size + 1 === LEAF_KEYS) this.#split(number);
+  }
+
+  /** Removes a key whose latest version is a deletion. */
+  remove(place: Place): void {
+    const number = leafOf(place);
+    const at = 2 * (place & SLOT_MASK);
+    const size = this.#sizes[number] as number;
+    (this.#leaves[number] as Uint32Array).copyWithin(at, at + 2, 2 * size);
+    this.#sizes[number] = size - 1;
+    if (size > 1 || number === 0) return;
+    for (const list of [this.#leaves, this.#bounds, this.#sizes, this.#liveCounts]) list.splice(number, 1);
+  }
+
+  /**
+   * Calls `visit` for the first `maxKeys` keys of the range, or for the last ones, backwards. `visit` may `replace`, and ends
+   * the visit by returning false. Returns the rest of the range; null if there is none.
+   */
+  visit(
+    range: KeyRange,
+    maxKeys: number,
+    isBackwards: boolean,
+    visit: (latest: VersionId, place: Place) => boolean,
+  ): KeyRange | null {
+    const [start, end] = this.#placesOf(range);
+    if (end <= start) return null;
+    const step = isBackwards ? -1 : 1;
+    let left = maxKeys;
+    for (let number = leafOf(isBackwards ? end : start); ; number += step) {
+      const leaf = this.#leaves[number] as Uint32Array;
+      const first = number === leafOf(start) ? start & SLOT_MASK : 0;
+      const last = (number === leafOf(end) ? end & SLOT_MASK : (this.#sizes[number] as number)) - 1;
+      for (let slot = isBackwards ? last : first; slot >= first && slot <= last; slot += step) {
+        if (left-- === 0) {
+          const key = this.#keys.text(leaf[2 * slot] as KeyRef);
+          return isBackwards ? { start: range.start, end: `${key}\0` } : { start: key, end: range.end };
+        }
+        if (!visit(leaf[2 * slot + 1] as VersionId, placeOf(number, slot))) return null;
+      }
+      if (number === leafOf(isBackwards ? start : end)) return null;
+    }
+  }
+
+  /** Returns how many keys of the range exist by their latest versions, and how many are in the index. */
+  count(range: KeyRange): { readonly live: number; readonly all: number } {
+    const [start, end] = this.#placesOf(range);
+    if (end <= start) return { live: 0, all: 0 };
+    let live = this.#liveBefore(end) - this.#liveBefore(start);
+    let all = (end & SLOT_MASK) - (start & SLOT_MASK);
+    for (let number = leafOf(start); number < leafOf(end); number++) {
+      live += this.#liveCounts[number] as number;
+      all += this.#sizes[number] as number;
+    }
+    return { live, all };
+  }
+
+  #placesOf({ start, end }: KeyRange): readonly [start: Place, end: Place] {
+    const last = this.#leaves.length - 1;
+    return [this.seek(start), end === null ? placeOf(last, this.#sizes[last] as number) : this.seek(end)];
+  }
+
+  /** Counts only within the leaf. */
+  #liveBefore(place: Place): number {
+    const leaf = this.#leaves[leafOf(place)] as Uint32Array;
+    let live = 0;
+    for (let slot = 0; slot < (place & SLOT_MASK); slot++) {
+      if (this.#versions.isLive(leaf[2 * slot + 1] as VersionId)) live += 1;
+    }
+    return live;
+  }
+
+  #count(number: number, change: number): void {
+    this.#liveCounts[number] = (this.#liveCounts[number] as number) + change;
+  }
+
+  #split(number: number): void {
+    const half = LEAF_KEYS / 2;
+    const next = new Uint32Array(2 * LEAF_KEYS);
+    next.set((this.#leaves[number] as Uint32Array).subarray(2 * half));
+    const live = this.#liveBefore(placeOf(number, half));
+    this.#leaves.splice(number + 1, 0, next);
+    this.#bounds.splice(number + 1, 0, this.#keys.text(next[0] as KeyRef));
+    this.#sizes.splice(number, 1, half, half);
+    this.#liveCounts.splice(number, 1, live, (this.#liveCounts[number] as number) - live);
+  }
+}
+
+function placeOf(leaf: number, slot: number): Place {
+  return (leaf << (LEAF_BITS + 1)) | slot;
+}
+
+function leafOf(place: Place): number {
+  return place >>> (LEAF_BITS + 1);
+}

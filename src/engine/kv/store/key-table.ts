@@ -1,0 +1,113 @@
+/**
+ * The bytes of all keys, each once, in large buffers. A key takes a cell: its length in 4 bytes, then its bytes. Freed cells are
+ * used again for keys of about the same length.
+ */
+import type { ByteString } from "../../../base/byte-string.ts";
+
+/** The buffer's number, and the cell's offset in it in units of 8 bytes. Never 0. */
+export type KeyRef = number;
+
+const UNIT_BITS = 13;
+const UNIT_MASK = (1 << UNIT_BITS) - 1;
+const BUFFER_BYTES = 8 << UNIT_BITS;
+const LENGTH_BYTES = 4;
+/** A longer key has a buffer of its own. */
+const MAX_CELL_BYTES = BUFFER_BYTES / 4;
+
+const NO_BUFFER = Buffer.alloc(0);
+
+export class KeyTable {
+  readonly #buffers: Buffer[] = [NO_BUFFER];
+  readonly #unusedNumbers: number[] = [];
+  /** The first free cell of each size. It has the next one in place of a length. */
+  readonly #free = new Map<number, KeyRef>();
+  #current = 0;
+  #used = BUFFER_BYTES;
+  #usedBytes = 0;
+
+  /** What the present keys take in memory. */
+  get usedBytes(): number {
+    return this.#usedBytes;
+  }
+
+  add(key: ByteString): KeyRef {
+    const ref = this.#allocate(cellBytes(key.length));
+    const buffer = this.bufferOf(ref);
+    buffer.writeUInt32LE(key.length, cellOf(ref));
+    buffer.write(key, this.startOf(ref), "latin1");
+    return ref;
+  }
+
+  free(ref: KeyRef): void {
+    const size = cellBytes(this.lengthOf(ref));
+    this.#usedBytes -= size;
+    if (size > MAX_CELL_BYTES) {
+      this.#buffers[ref >>> UNIT_BITS] = NO_BUFFER;
+      this.#unusedNumbers.push(ref >>> UNIT_BITS);
+    } else {
+      this.bufferOf(ref).writeUInt32LE(this.#free.get(size) ?? 0, cellOf(ref));
+      this.#free.set(size, ref);
+    }
+  }
+
+  bufferOf(ref: KeyRef): Buffer {
+    return this.#buffers[ref >>> UNIT_BITS] as Buffer;
+  }
+
+  startOf(ref: KeyRef): number {
+    return cellOf(ref) + LENGTH_BYTES;
+  }
+
+  lengthOf(ref: KeyRef): number {
+    return this.bufferOf(ref).readUInt32LE(cellOf(ref));
+  }
+
+  text(ref: KeyRef): ByteString {
+    const start = this.startOf(ref);
+    return this.bufferOf(ref).toString("latin1", start, start + this.lengthOf(ref));
+  }
+
+  /** Returns a negative number if the stored key comes before `key`, 0 if they are equal. */
+  compare(ref: KeyRef, key: ByteString): number {
+    const buffer = this.bufferOf(ref);
+    const start = cellOf(ref) + LENGTH_BYTES;
+    const length = buffer.readUInt32LE(start - LENGTH_BYTES);
+    const shared = Math.min(length, key.length);
+    for (let at = 0; at < shared; at++) {
+      const difference = (buffer[start + at] as number) - key.charCodeAt(at);
+      if (difference !== 0) return difference;
+    }
+    return length - key.length;
+  }
+
+  #allocate(size: number): KeyRef {
+    this.#usedBytes += size;
+    if (size > MAX_CELL_BYTES) return (this.#addBuffer(size) << UNIT_BITS) >>> 0;
+    const free = this.#free.get(size) ?? 0;
+    if (free !== 0) {
+      this.#free.set(size, this.lengthOf(free));
+      return free;
+    }
+    if (this.#used + size > BUFFER_BYTES) [this.#current, this.#used] = [this.#addBuffer(BUFFER_BYTES), 0];
+    const ref = ((this.#current << UNIT_BITS) | (this.#used >>> 3)) >>> 0;
+    this.#used += size;
+    return ref;
+  }
+
+  #addBuffer(size: number): number {
+    const number = this.#unusedNumbers.pop() ?? this.#buffers.length;
+    this.#buffers[number] = Buffer.allocUnsafeSlow(size);
+    return number;
+  }
+}
+
+function cellOf(ref: KeyRef): number {
+  return (ref & UNIT_MASK) << 3;
+}
+
+/** Long cells come in fewer sizes, so that they are used again. */
+function cellBytes(keyBytes: number): number {
+  const bytes = LENGTH_BYTES + keyBytes;
+  const unit = bytes <= 256 ? 8 : 1 << (29 - Math.clz32(bytes));
+  return Math.ceil(bytes / unit) * unit;
+}

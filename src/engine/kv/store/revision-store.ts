@@ -1,0 +1,361 @@
+/**
+ * The keys and values, at every revision that is not compacted. Values are in segments (value-segment.ts). Memory has the keys in
+ * order, and for each a chain of its versions from the latest to the oldest. A deletion is a version without a value.
+ *
+ *   revision | change       | chain of "a"                | history
+ *   2        | put a 1      | 1 (2)                       | 2
+ *   3        | put a 2      | 2 (3), 1 (2)                | 2, 3
+ *   4        | delete a     | deleted (4), 2 (3), 1 (2)   | 2, 3, 4
+ *   4        | compact to 3 | deleted (4), 2 (3)          | 3, 4
+ *
+ * Reads at the compacted revision still work, and so do watches that start there. A transaction makes its changes in the next
+ * revision, which readers see only after `commit`. So it can take many turns.
+ *
+ * Only `tidy` frees or moves anything. So what a reader has found stays readable until the turn ends, and longer under a pin.
+ */
+import type { ByteString } from "../../../base/byte-string.ts";
+import { onlyKeyOf, type KeyRange } from "../key-range.ts";
+import { NO_LEASE, type KeyVersion, type LeaseId, type LiveVersion, type Revision } from "../key-version.ts";
+import { Leases } from "../leases.ts";
+import { RunningDigest } from "../running-digest.ts";
+import type { Pace, Steps } from "../steps.ts";
+import { History } from "./history.ts";
+import { KeyIndex, type Place } from "./key-index.ts";
+import { KeyTable } from "./key-table.ts";
+import { SegmentSet } from "./segment-set.ts";
+import { StoredVersion, type Tables } from "./stored-version.ts";
+import {
+  CREATE,
+  FORMER,
+  KEY,
+  MOD,
+  NO_VERSION,
+  ORDINAL,
+  ROW_BYTES,
+  VERSION,
+  VersionTable,
+  type VersionId,
+} from "./version-table.ts";
+
+export const ALL_KEYS: KeyRange = { start: "", end: null };
+
+/** The numbers of a version. `version` is 0 for a deletion. */
+export type VersionNumbers = Pick<KeyVersion, "createRevision" | "modRevision" | "version" | "lease">;
+
+export class RevisionStore implements Tables {
+  readonly leases = new Leases();
+  readonly keys = new KeyTable();
+  readonly versions = new VersionTable();
+  readonly segments = new SegmentSet(this.keys, this.versions);
+  readonly index = new KeyIndex(this.keys, this.versions);
+  readonly history = new History(this);
+  readonly #digest = new RunningDigest();
+  #revision: Revision = 1;
+  #compactedRevision: Revision = 0;
+  #size = 0;
+  /** The number of keys after the changes of the running transaction. */
+  #reachedSize = 0;
+  /** How many changes the running transaction has made. */
+  #changes = 0;
+  /** Changes before this one have no former version any more. */
+  #released = 0;
+
+  get revision(): Revision {
+    return this.#revision;
+  }
+
+  /** The revision that a running transaction has reached: the next one as soon as it has changed something. */
+  get reachedRevision(): Revision {
+    return this.#revision + Number(this.#changes > 0);
+  }
+
+  /** The oldest revision that can be read; 0: every one. */
+  get compactedRevision(): Revision {
+    return this.#compactedRevision;
+  }
+
+  /** No earlier change is in the history. */
+  get historyStart(): Revision {
+    return this.history.revisionAfter(0) ?? this.#revision + 1;
+  }
+
+  /** Whether `tidy` has not freed everything yet that is compacted. */
+  get isFreeing(): boolean {
+    return this.#hasUnfreed(this.#compactedRevision);
+  }
+
+  /** The number of keys. */
+  get size(): number {
+    return this.#size;
+  }
+
+  /** What the present keys and the history take on disk. */
+  get byteLength(): number {
+    return this.segments.liveBytes;
+  }
+
+  /** About what the index takes in memory. */
+  get memoryBytes(): number {
+    return this.keys.usedBytes + this.index.usedBytes + (ROW_BYTES + 8) * this.versions.count;
+  }
+
+  /** Returns the version of a key without the changes of a running transaction. */
+  get(key: ByteString): LiveVersion | null {
+    return this.at(key, this.#revision);
+  }
+
+  /** Returns the version that the key had at a readable revision; null if it was missing. */
+  at(key: ByteString, revision: Revision): LiveVersion | null {
+    const id = this.visible(this.index.latest(key), revision);
+    return id === NO_VERSION ? null : this.live(id, key);
+  }
+
+  /** Returns the live version that a key had at a readable revision, given its latest one; else NO_VERSION. */
+  visible(latest: VersionId, revision: Revision): VersionId {
+    const { versions } = this;
+    let id = latest;
+    while (id !== NO_VERSION && versions.wide(id, MOD) > revision) id = versions.get(id, FORMER);
+    return versions.isLive(id) ? id : NO_VERSION;
+  }
+
+  /** `id` is no deletion. */
+  live(id: VersionId, key?: ByteString): LiveVersion {
+    return new StoredVersion(this, id, key) as LiveVersion;
+  }
+
+  /**
+   * Yields the version of each key of the range at a readable revision, in order; null for a key that had none. The store may
+   * change meanwhile, if the revision is pinned.
+   */
+  *versionsAt(range: KeyRange, revision: Revision): Generator<LiveVersion | null, void, undefined> {
+    for (let rest: KeyRange | null = range; rest !== null;) {
+      const found: (LiveVersion | null)[] = [];
+      rest = this.index.visit(rest, 256, false, (latest) => {
+        const id = this.visible(latest, revision);
+        return found.push(id === NO_VERSION ? null : this.live(id)) > 0;
+      });
+      yield* found;
+    }
+  }
+
+  /** Calls `found` for each key of the range, in order, with its version at `revision`, at most the present one. */
+  scan(range: KeyRange, revision: Revision, found: (version: LiveVersion) => void): void {
+    for (const version of this.versionsAt(range, Math.min(revision, this.#revision))) {
+      if (version !== null) found(version);
+    }
+  }
+
+  /** Sets a key in the next revision. The transaction ends with `commit`. */
+  put(key: ByteString, value: ByteString, lease: LeaseId): void {
+    const { versions } = this;
+    const place = this.index.seek(key);
+    const former = this.index.found(place);
+    const modRevision = this.#revision + 1;
+    const isNew = !versions.isLive(former);
+    const createRevision = isNew ? modRevision : versions.wide(former, CREATE);
+    const version = isNew ? 1 : versions.wide(former, VERSION) + 1;
+    const id = this.#newVersion(former, key, { createRevision, modRevision, version, lease });
+    this.segments.append(id, value, false);
+    this.#link(place, id, key, true);
+    this.#changes += 1;
+  }
+
+  /** Sets a key at revision 1, without history: frozen content sees it, too. As `put` once there are later revisions. */
+  putBase(key: ByteString, value: ByteString): void {
+    if (this.reachedRevision > 1) return this.put(key, value, NO_LEASE);
+    const id = this.restore(
+      key,
+      { createRevision: 1, modRevision: 1, version: 1, lease: NO_LEASE },
+      value,
+      false,
+    );
+    this.#freeFormer(id);
+  }
+
+  /** Deletes the keys of a range in the next revision, as `put`. Calls `deleted` with the version that each one had. */
+  *deleteRange(range: KeyRange, pace: Pace, deleted: (former: VersionId) => void): Steps<void> {
+    const deletion = { createRevision: 0, modRevision: this.#revision + 1, version: 0, lease: NO_LEASE };
+    const remove = (former: VersionId, place: Place): boolean => {
+      if (!this.versions.isLive(former)) return true;
+      const id = this.#newVersion(former, "", deletion);
+      this.segments.append(id, "", false);
+      this.#link(place, id, null, true);
+      this.#changes += 1;
+      deleted(former);
+      return true;
+    };
+    const key = onlyKeyOf(range);
+    if (key !== null) {
+      const place = this.index.seek(key);
+      remove(this.index.found(place), place);
+      if (pace.spend(2)) yield;
+      return;
+    }
+    for (let rest: KeyRange | null = range; rest !== null;) {
+      const before = this.#changes;
+      rest = this.index.visit(rest, pace.stepKeys, false, remove);
+      if (pace.spend(rest === null ? this.#changes - before : pace.stepKeys)) yield;
+    }
+  }
+
+  /** Ends a transaction. The revision stays if it has changed nothing. */
+  commit(): void {
+    this.#revision = this.reachedRevision;
+    this.#size = this.#reachedSize;
+    this.#changes = 0;
+  }
+
+  /** Forgets what only reads before `revision` need. It must be after the compacted revision, and not in the future. */
+  compact(revision: Revision): void {
+    this.#compactedRevision = revision;
+  }
+
+  /**
+   * Keeps a readable revision and all later changes readable, until the returned function is called. Infinity keeps only the
+   * values of versions that the caller has already.
+   */
+  pin(revision: Revision): () => void {
+    return this.segments.pins.add(revision);
+  }
+
+  /**
+   * Does a step of freeing compacted versions, or else of collecting segments. Returns which; null if there is nothing to do.
+   * Throws RaftKvError if a value is damaged.
+   */
+  tidy(mayCollect: boolean): "freed" | "collected" | null {
+    if (this.#free()) return "freed";
+    return mayCollect && this.segments.collect(this.historyStart) ? "collected" : null;
+  }
+
+  /**
+   * Adds a version to a store that is being built. Changes come in the order of their revisions, and after the version that their
+   * key had before the history. A function in place of the value must `locate` a record that exists.
+   */
+  restore(
+    key: ByteString,
+    numbers: VersionNumbers,
+    value: ByteString | ((id: VersionId) => void),
+    isChange: boolean,
+  ): VersionId {
+    const place = this.index.seek(key);
+    const id = this.#newVersion(this.index.found(place), key, numbers);
+    if (typeof value === "string") this.segments.append(id, value, !isChange);
+    else value(id);
+    this.#link(place, id, key, isChange);
+    return id;
+  }
+
+  /** Completes a store that is being built. */
+  restoreRevisions(revision: Revision, compactedRevision: Revision): void {
+    this.#revision = revision;
+    this.#compactedRevision = compactedRevision;
+    this.#size = this.#reachedSize;
+  }
+
+  /** Returns a digest of the present keys, for tests: see RunningDigest. */
+  digest(): bigint {
+    return this.#digest.read(this.#digested());
+  }
+
+  #newVersion(former: VersionId, key: ByteString, numbers: VersionNumbers): VersionId {
+    const { versions } = this;
+    const id = versions.allocate();
+    versions.setWide(id, MOD, numbers.modRevision);
+    versions.setWide(id, CREATE, numbers.createRevision);
+    versions.setWide(id, VERSION, numbers.version);
+    versions.setLease(id, numbers.lease);
+    versions.set(id, KEY, former === NO_VERSION ? this.keys.add(key) : versions.get(former, KEY));
+    versions.set(id, FORMER, former);
+    versions.set(id, ORDINAL, this.history.end);
+    return id;
+  }
+
+  /** Makes a version the latest one of its key. */
+  #link(place: Place, id: VersionId, key: ByteString | null, isChange: boolean): void {
+    const { versions, history, segments } = this;
+    const former = versions.get(id, FORMER);
+    const [isLive, wasLive] = [versions.isLive(id), versions.isLive(former)];
+    if (former === NO_VERSION) this.index.insert(place, id);
+    else this.index.replace(place, id);
+    if (isChange) history.add(id);
+    history.byteLength += (isLive ? 0 : segments.bytesOf(id)) + (wasLive ? segments.bytesOf(former) : 0);
+    this.#reachedSize += Number(isLive) - Number(wasLive);
+    const [from, to] = [wasLive ? versions.lease(former) : NO_LEASE, versions.lease(id)];
+    if (from !== to) this.leases.move(key ?? this.keys.text(versions.get(id, KEY)), from, to);
+    if (!this.#digest.isRead) return;
+    for (const each of [former, id]) {
+      if (!versions.isLive(each)) continue;
+      const version = this.live(each);
+      this.#digest.toggle(version.key, () => digestedPart(version));
+    }
+  }
+
+  #hasUnfreed(end: Revision): boolean {
+    const { history } = this;
+    const next = Math.max(this.#released, history.start);
+    return this.historyStart < end || (next < history.end && history.revisionOf(next) <= end);
+  }
+
+  /** Frees the changes before the oldest revision that is needed, and what the changes of that revision have replaced. */
+  #free(): boolean {
+    const { history, versions } = this;
+    if (!this.isFreeing) return false;
+    const end = Math.min(this.#compactedRevision, this.segments.pins.revision);
+    if (!this.#hasUnfreed(end)) return false;
+    let left = this.segments.tuning.stepKeys;
+    for (; left > 0 && this.historyStart < end; left--) {
+      const id = history.idOf(history.start);
+      history.dropOldest();
+      this.#freeFormer(id);
+      if (!versions.isLive(id)) this.#freeDeletion(id);
+    }
+    this.#released = Math.max(this.#released, history.start);
+    for (; left > 0 && this.#released < history.end && history.revisionOf(this.#released) <= end; left--) {
+      const id = history.idOf(this.#released++);
+      const former = versions.get(id, FORMER);
+      // A version of the same revision is still in the history.
+      if (former !== NO_VERSION && versions.wide(former, MOD) < end) this.#freeFormer(id);
+    }
+    return true;
+  }
+
+  #freeFormer(id: VersionId): void {
+    const former = this.versions.get(id, FORMER);
+    if (former === NO_VERSION) return;
+    this.versions.set(id, FORMER, NO_VERSION);
+    this.#freeVersion(former);
+  }
+
+  /** A deletion that a later version has replaced is freed with the change that has made that one. */
+  #freeDeletion(id: VersionId): void {
+    const key = this.versions.get(id, KEY);
+    const place = this.index.seek(this.keys.text(key));
+    if (this.index.found(place) !== id) return;
+    this.index.remove(place);
+    this.#freeVersion(id);
+    this.keys.free(key);
+  }
+
+  #freeVersion(id: VersionId): void {
+    this.history.byteLength -= this.segments.bytesOf(id);
+    this.segments.kill(id);
+    this.versions.free(id);
+  }
+
+  *#digested(): Generator<readonly [name: string, value: unknown], void, undefined> {
+    for (const version of this.versionsAt(ALL_KEYS, this.reachedRevision)) {
+      if (version !== null) yield [version.key, digestedPart(version)];
+    }
+  }
+}
+
+function digestedPart({
+  valueLength,
+  valueChecksum,
+  createRevision,
+  modRevision,
+  version,
+  lease,
+}: KeyVersion): unknown {
+  return [valueLength, valueChecksum, createRevision, modRevision, version, `${lease}`];
+}

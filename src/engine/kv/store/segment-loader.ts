@@ -1,0 +1,85 @@
+import type { Revision } from "../key-version.ts";
+import type { RevisionStore } from "./revision-store.ts";
+import {
+  readRecordHead,
+  RECORD_HEAD_BYTES,
+  ValueSegment,
+  type RecordHead,
+  type SegmentInfo,
+} from "./value-segment.ts";
+import { CHECKSUM, FORMER, LENGTH, MOD, NO_VERSION, type VersionId } from "./version-table.ts";
+
+/** What a checkpoint says of its store. */
+export interface SegmentList {
+  /** Base segments first. */
+  readonly segments: readonly SegmentInfo[];
+  readonly historyStart: Revision;
+}
+
+/**
+ * Adds a segment of a checkpoint to a store that has its revisions, its leases and the segments before this one. Refuses what no
+ * server would have written.
+ */
+export class SegmentLoader {
+  readonly segment: ValueSegment;
+  readonly #store: RevisionStore;
+  readonly #info: SegmentInfo;
+  readonly #historyStart: Revision;
+  readonly #handle: number;
+  #valueOffset = 0;
+
+  constructor(store: RevisionStore, info: SegmentInfo, historyStart: Revision) {
+    this.#store = store;
+    this.#info = info;
+    this.#historyStart = historyStart;
+    this.segment = new ValueSegment(info.isBase, info);
+    this.#handle = store.segments.adopt(this.segment);
+  }
+
+  get isComplete(): boolean {
+    return this.segment.records === this.#info.records && this.#valueOffset === this.#info.values.size;
+  }
+
+  /** Adds the whole records at the beginning of `bytes`, the next of the keys file. Returns their size; null if one is refused. */
+  add(bytes: Buffer): number | null {
+    const { segment } = this;
+    const { dead, records } = this.#info;
+    let at = 0;
+    while (at + RECORD_HEAD_BYTES <= bytes.length) {
+      const head = readRecordHead(bytes, at);
+      const end = at + RECORD_HEAD_BYTES + head.keyLength;
+      if (end > bytes.length) break;
+      const record = segment.records;
+      if (record === records) return null;
+      if (((dead[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0)
+        segment.kill(segment.add(NO_VERSION, 0), 0);
+      else if (!this.#restore(bytes.toString("latin1", end - head.keyLength, end), head)) return null;
+      if (!segment.isBase) segment.lastRevision = head.modRevision;
+      this.#valueOffset += head.valueLength;
+      at = end;
+    }
+    return at;
+  }
+
+  #restore(key: string, head: RecordHead): boolean {
+    const store = this.#store;
+    const { versions, history } = store;
+    const { modRevision, createRevision, version } = head;
+    if (!isCount(modRevision) || !isCount(createRevision) || !isCount(version)) return false;
+    if (modRevision === 0 || modRevision > store.revision) return false;
+    const isChange = modRevision >= this.#historyStart;
+    if (isChange ? this.segment.isBase : history.length > 0) return false;
+    if (history.length > 0 && modRevision < history.revisionOf(history.end - 1)) return false;
+    const locate = (id: VersionId): void => {
+      versions.set(id, LENGTH, head.valueLength);
+      versions.set(id, CHECKSUM, head.valueChecksum);
+      store.segments.locate(id, this.segment, this.#handle, this.#valueOffset);
+    };
+    const former = versions.get(store.restore(key, head, locate, isChange), FORMER);
+    return former === NO_VERSION || (isChange && versions.wide(former, MOD) <= modRevision);
+  }
+}
+
+function isCount(value: number): boolean {
+  return Number.isSafeInteger(value) && value >= 0;
+}

@@ -1,0 +1,265 @@
+/** The segments of a store: it appends the records of versions, and moves live ones out of segments that are mostly dead. */
+import { crc32 } from "node:zlib";
+import { defined } from "../../../base/assert.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
+import type { Revision } from "../key-version.ts";
+import type { KeyTable } from "./key-table.ts";
+import { Pins } from "./pins.ts";
+import { DEFAULT_TUNING, type StoreTuning } from "./tuning.ts";
+import { RECORD_HEAD_BYTES, ValueSegment, writeRecordHead } from "./value-segment.ts";
+import {
+  CHECKSUM,
+  CREATE,
+  KEY,
+  LENGTH,
+  MOD,
+  NO_VERSION,
+  OFFSET,
+  RECORD,
+  SEGMENT,
+  VERSION,
+  type VersionId,
+  type VersionTable,
+} from "./version-table.ts";
+
+/** A segment is collected when this much of it is dead. So segments take at most 1.5 times their live bytes. */
+const DEAD_SHARE = 1 / 3;
+/** Offsets have 32 bits, and a follower gets a segment that has changed as a whole. */
+const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
+/** Each start begins new segments. When so many are small, they are merged. */
+const MAX_SMALL_SEGMENTS = 8;
+
+export class SegmentSet {
+  readonly pins = new Pins();
+  tuning: StoreTuning = DEFAULT_TUNING;
+  readonly #keys: KeyTable;
+  readonly #versions: VersionTable;
+  /** By handle, in the order in which they were begun. */
+  readonly #segments = new Map<number, ValueSegment>();
+  #nextHandle = 0;
+  /** The handles of the segments that get the next change, and the next base version. */
+  #changesHead = -1;
+  #baseHead = -1;
+  #victim: { readonly handle: number; record: number } | null = null;
+  /** Segments that are no longer part of the store, with the number of pins that may still read them. */
+  #retired: (readonly [segment: ValueSegment, pins: number])[] = [];
+  #size = 0;
+  #liveBytes = 0;
+  #collectedBytes = 0;
+  #hasUnwritten = false;
+  /** Nothing has died, and no segment has ended, since `#chooseVictim` found none at this revision. */
+  #tidyAt: Revision | null = null;
+
+  constructor(keys: KeyTable, versions: VersionTable) {
+    this.#keys = keys;
+    this.#versions = versions;
+  }
+
+  /** The bytes of all segments. */
+  get size(): number {
+    return this.#size;
+  }
+
+  get liveBytes(): number {
+    return this.#liveBytes;
+  }
+
+  /** The size of all segments that were collected so far. Their files are deleted after the next checkpoint. */
+  get collectedBytes(): number {
+    return this.#collectedBytes;
+  }
+
+  /** Base segments first, then those of changes in their order. */
+  all(): readonly ValueSegment[] {
+    return [...this.#segments.values()].toSorted((a, b) => Number(b.isBase) - Number(a.isBase));
+  }
+
+  /** Whether storage has something to write or to close. */
+  get needsStorage(): boolean {
+    const [oldest] = this.#retired;
+    return this.#hasUnwritten || (oldest !== undefined && this.pins.areReleased(oldest[1]));
+  }
+
+  /** Returns the segments with full chunks. The caller writes those, or calls `writeFailed`. */
+  takeUnwritten(): readonly ValueSegment[] {
+    this.#hasUnwritten = false;
+    return [...this.#segments.values()].filter(
+      ({ keys, values }) => keys.hasFullChunk || values.hasFullChunk,
+    );
+  }
+
+  writeFailed(): void {
+    this.#hasUnwritten = true;
+  }
+
+  /** Returns the retired segments that nothing reads any more, each once. */
+  takeUnused(): readonly ValueSegment[] {
+    const unused = this.#retired.filter(([, pins]) => this.pins.areReleased(pins));
+    this.#retired = this.#retired.slice(unused.length);
+    return unused.map(([segment]) => segment);
+  }
+
+  segmentOf(id: VersionId): ValueSegment {
+    return defined(this.#segments.get(this.#versions.get(id, SEGMENT)), "a version has a segment");
+  }
+
+  /** Writes the record of a version whose key, revisions and lease are set. */
+  append(id: VersionId, value: ByteString, isBase: boolean): void {
+    const segment = this.#headFor(isBase);
+    const { values } = segment;
+    const offset = values.size;
+    let checksum = 0;
+    if (value.length > 0) {
+      const at = values.reserve(value.length, this.tuning.chunkBytes);
+      values.tail.write(value, at, "latin1");
+      checksum = crc32(values.tail.subarray(at, at + value.length));
+    }
+    this.#versions.set(id, LENGTH, value.length);
+    this.#versions.set(id, CHECKSUM, checksum);
+    this.#appendRecord(segment, id, offset);
+  }
+
+  /** Adds a segment whose files exist. Returns its handle. */
+  adopt(segment: ValueSegment): number {
+    this.#size += segment.size;
+    this.#segments.set(this.#nextHandle, segment);
+    return this.#nextHandle++;
+  }
+
+  /** Notes that the next record of a segment is that of a version whose other fields are set. */
+  locate(id: VersionId, segment: ValueSegment, handle: number, offset: number): void {
+    const bytes = this.bytesOf(id);
+    this.#versions.set(id, SEGMENT, handle);
+    this.#versions.set(id, OFFSET, offset);
+    this.#versions.set(id, RECORD, segment.add(id, bytes));
+    this.#liveBytes += bytes;
+  }
+
+  kill(id: VersionId): void {
+    const bytes = this.bytesOf(id);
+    this.segmentOf(id).kill(this.#versions.get(id, RECORD), bytes);
+    this.#liveBytes -= bytes;
+    this.#tidyAt = null;
+  }
+
+  /** Returns what a version takes in its segment. */
+  bytesOf(id: VersionId): number {
+    return (
+      RECORD_HEAD_BYTES + this.#keys.lengthOf(this.#versions.get(id, KEY)) + this.#versions.get(id, LENGTH)
+    );
+  }
+
+  /**
+   * Moves about a chunk of live records out of a segment that has no change from `historyStart` on. Returns false if no segment
+   * is worth that. Throws RaftKvError if a value is damaged.
+   */
+  collect(historyStart: Revision): boolean {
+    const victim = (this.#victim ??= this.#chooseVictim(historyStart));
+    if (victim === null) return false;
+    const segment = defined(this.#segments.get(victim.handle), "the victim is a segment");
+    const { chunkBytes, stepKeys } = this.tuning;
+    const endBytes = segment.liveBytes - chunkBytes;
+    const endRecord = victim.record + 8 * stepKeys;
+    while (segment.liveBytes > Math.max(0, endBytes) && victim.record < endRecord) {
+      const id = segment.idOf(victim.record++);
+      if (id !== NO_VERSION) this.#move(id, segment);
+    }
+    if (segment.liveBytes > 0) return true;
+    this.#segments.delete(victim.handle);
+    this.#retired.push([segment, this.pins.count]);
+    this.#size -= segment.size;
+    this.#collectedBytes += segment.size;
+    this.#victim = null;
+    return true;
+  }
+
+  /** Called when another store takes the place of this one. Its pinned readers go on. */
+  retireAll(): void {
+    for (const segment of this.#segments.values()) this.#retired.push([segment, this.pins.count]);
+    this.#hasUnwritten = false;
+  }
+
+  get hasRetired(): boolean {
+    return this.#retired.length > 0;
+  }
+
+  #chooseVictim(historyStart: Revision): { readonly handle: number; record: number } | null {
+    if (this.#tidyAt === historyStart) return null;
+    const smallBytes = this.tuning.segmentBytes / 8;
+    const old = [...this.#segments].filter(([, { lastRevision }]) => lastRevision < historyStart);
+    const small = old.filter(([, { isSealed, size }]) => isSealed && size < smallBytes);
+    let victim = small.length > MAX_SMALL_SEGMENTS ? small[0] : undefined;
+    let mostDead = DEAD_SHARE;
+    for (const each of old) {
+      const [, { size, liveBytes, isSealed }] = each;
+      const share = 1 - liveBytes / size;
+      if (share >= mostDead && (isSealed || size - liveBytes >= smallBytes))
+        [victim, mostDead] = [each, share];
+    }
+    if (victim === undefined) {
+      this.#tidyAt = historyStart;
+      return null;
+    }
+    victim[1].seal();
+    return { handle: victim[0], record: 0 };
+  }
+
+  #move(id: VersionId, from: ValueSegment): void {
+    const versions = this.#versions;
+    const to = this.#headFor(true);
+    const length = versions.get(id, LENGTH);
+    // Read first: a damaged value must leave no gap in the other segment.
+    const value = Buffer.allocUnsafe(length);
+    from.readValue(value, 0, length, versions.get(id, OFFSET), versions.get(id, CHECKSUM));
+    const offset = to.values.size;
+    if (length > 0) {
+      const at = to.values.reserve(length, this.tuning.chunkBytes);
+      value.copy(to.values.tail, at);
+    }
+    this.kill(id);
+    this.#appendRecord(to, id, offset);
+  }
+
+  #appendRecord(segment: ValueSegment, id: VersionId, offset: number): void {
+    const versions = this.#versions;
+    const key = versions.get(id, KEY);
+    const keyLength = this.#keys.lengthOf(key);
+    const modRevision = versions.wide(id, MOD);
+    const valueLength = versions.get(id, LENGTH);
+    const { keys, values } = segment;
+    const at = keys.reserve(RECORD_HEAD_BYTES + keyLength, this.tuning.chunkBytes);
+    const { tail } = keys;
+    writeRecordHead(tail, at, {
+      modRevision,
+      createRevision: versions.wide(id, CREATE),
+      version: versions.wide(id, VERSION),
+      lease: versions.lease(id),
+      valueLength,
+      valueChecksum: versions.get(id, CHECKSUM),
+      keyLength,
+    });
+    // For short keys, a loop is quicker than a call of `copy`.
+    const source = this.#keys.bufferOf(key);
+    const start = this.#keys.startOf(key);
+    for (let n = 0; n < keyLength; n++) tail[at + RECORD_HEAD_BYTES + n] = source[start + n] as number;
+    this.locate(id, segment, segment.isBase ? this.#baseHead : this.#changesHead, offset);
+    if (!segment.isBase) segment.lastRevision = modRevision;
+    this.#size += RECORD_HEAD_BYTES + keyLength + valueLength;
+    this.#hasUnwritten ||= keys.hasFullChunk || values.hasFullChunk;
+  }
+
+  #headFor(isBase: boolean): ValueSegment {
+    const head = this.#segments.get(isBase ? this.#baseHead : this.#changesHead);
+    if (head !== undefined && !head.isSealed) {
+      if (head.size < Math.min(MAX_SEGMENT_BYTES, Math.max(this.tuning.segmentBytes, this.#size / 64)))
+        return head;
+      head.seal();
+      this.#hasUnwritten = true;
+      this.#tidyAt = null;
+    }
+    const next = new ValueSegment(isBase);
+    if (isBase) this.#baseHead = this.adopt(next);
+    else this.#changesHead = this.adopt(next);
+    return next;
+  }
+}

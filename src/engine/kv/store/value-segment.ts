@@ -1,0 +1,159 @@
+/**
+ * A segment has versions of keys, in two files that are only appended to. The values file has the values, one after the other.
+ * The keys file has a record for each, so that a start builds the index without reading values:
+ *
+ *   modRevision | createRevision | version | lease | value's length | value's CRC-32 | key's length | key
+ *   float64       float64          float64   int64   uint32           uint32           uint32
+ *
+ * Numbers are little-endian. A deletion has the version 0. A checkpoint has the size and the CRC-32 of both files, and says which
+ * records are dead.
+ *
+ * Segments of changes are in the order of their revisions. A base segment has versions from before the history, in any order,
+ * and all of them together have at most one live record of a key.
+ */
+import { crc32 } from "node:zlib";
+import { defined } from "../../../base/assert.ts";
+import { NO_LEASE, type LeaseId, type Revision } from "../key-version.ts";
+import { Spool } from "./spool.ts";
+import { NO_VERSION, type VersionId } from "./version-table.ts";
+
+export const RECORD_HEAD_BYTES = 44;
+
+export interface RecordHead {
+  readonly modRevision: Revision;
+  readonly createRevision: Revision;
+  readonly version: number;
+  readonly lease: LeaseId;
+  readonly valueLength: number;
+  readonly valueChecksum: number;
+  readonly keyLength: number;
+}
+
+export function writeRecordHead(bytes: Buffer, at: number, head: RecordHead): void {
+  bytes.writeDoubleLE(head.modRevision, at);
+  bytes.writeDoubleLE(head.createRevision, at + 8);
+  bytes.writeDoubleLE(head.version, at + 16);
+  if (head.lease === NO_LEASE) bytes.writeDoubleLE(0, at + 24);
+  else bytes.writeBigInt64LE(BigInt.asIntN(64, head.lease), at + 24);
+  bytes.writeUInt32LE(head.valueLength, at + 32);
+  bytes.writeUInt32LE(head.valueChecksum, at + 36);
+  bytes.writeUInt32LE(head.keyLength, at + 40);
+}
+
+export function readRecordHead(bytes: Buffer, at: number): RecordHead {
+  const hasLease = bytes.readUInt32LE(at + 24) !== 0 || bytes.readUInt32LE(at + 28) !== 0;
+  return {
+    modRevision: bytes.readDoubleLE(at),
+    createRevision: bytes.readDoubleLE(at + 8),
+    version: bytes.readDoubleLE(at + 16),
+    lease: hasLease ? bytes.readBigInt64LE(at + 24) : NO_LEASE,
+    valueLength: bytes.readUInt32LE(at + 32),
+    valueChecksum: bytes.readUInt32LE(at + 36),
+    keyLength: bytes.readUInt32LE(at + 40),
+  };
+}
+
+export interface FileSum {
+  readonly size: number;
+  /** CRC-32. */
+  readonly checksum: number;
+}
+
+/** What a checkpoint says of a segment. */
+export interface SegmentInfo {
+  readonly isBase: boolean;
+  readonly records: number;
+  readonly keys: FileSum;
+  readonly values: FileSum;
+  /** A bit for each record, the lowest first. */
+  readonly dead: Buffer;
+}
+
+export type SegmentPart = "keys" | "values";
+
+export const SEGMENT_PARTS: readonly SegmentPart[] = ["keys", "values"];
+
+export class ValueSegment {
+  readonly isBase: boolean;
+  readonly keys: Spool;
+  readonly values: Spool;
+  /** Nothing more is appended. */
+  isSealed: boolean;
+  /** Of its last change; 0 in a base segment. */
+  lastRevision: Revision = 0;
+  /** The version of each record, or NO_VERSION for a dead one. */
+  #ids: Uint32Array;
+  #dead: Buffer;
+  #records = 0;
+  #liveBytes = 0;
+
+  /** With `info`, it is one whose files exist. Its records must then be added again. */
+  constructor(isBase: boolean, info: SegmentInfo | null = null) {
+    this.isBase = isBase;
+    this.isSealed = info !== null;
+    this.keys = new Spool(info?.keys.size, info?.keys.checksum);
+    this.values = new Spool(info?.values.size, info?.values.checksum);
+    this.#ids = new Uint32Array(info?.records ?? 64);
+    this.#dead = Buffer.alloc(Math.ceil(this.#ids.length / 8));
+  }
+
+  get records(): number {
+    return this.#records;
+  }
+
+  get size(): number {
+    return this.keys.size + this.values.size;
+  }
+
+  get liveBytes(): number {
+    return this.#liveBytes;
+  }
+
+  idOf(record: number): VersionId {
+    return this.#ids[record] ?? NO_VERSION;
+  }
+
+  /** Notes the next record, which takes `bytes` in both files together. Returns its number. */
+  add(id: VersionId, bytes: number): number {
+    if (this.#records === this.#ids.length) {
+      const ids = new Uint32Array(2 * this.#records);
+      ids.set(this.#ids);
+      this.#ids = ids;
+      this.#dead = Buffer.concat([this.#dead], Math.ceil(ids.length / 8));
+    }
+    this.#ids[this.#records] = id;
+    this.#liveBytes += bytes;
+    return this.#records++;
+  }
+
+  kill(record: number, bytes: number): void {
+    this.#ids[record] = NO_VERSION;
+    this.#dead[record >>> 3] = (this.#dead[record >>> 3] as number) | (1 << (record & 7));
+    this.#liveBytes -= bytes;
+  }
+
+  seal(): void {
+    this.isSealed = true;
+    this.keys.closeChunk();
+    this.values.closeChunk();
+  }
+
+  /** Reads a value into `target`. Throws RaftKvError if it is damaged or cannot be read. */
+  readValue(target: Buffer, at: number, length: number, offset: number, checksum: number): void {
+    if (length === 0) return;
+    this.values.readInto(target, at, length, offset);
+    if (crc32(target.subarray(at, at + length)) === checksum) return;
+    defined(this.values.file, "a value in memory has its checksum").damaged(offset);
+  }
+
+  info(): SegmentInfo {
+    const { isBase, keys, values } = this;
+    return {
+      isBase,
+      records: this.#records,
+      keys: { size: keys.size, checksum: keys.checksum },
+      values: { size: values.size, checksum: values.checksum },
+      dead: Buffer.from(this.#dead.subarray(0, Math.ceil(this.#records / 8))),
+    };
+  }
+}

@@ -1,0 +1,104 @@
+/**
+ * Everything about the versions of keys but their values: 64 bytes for each, in typed arrays, which the garbage collector does
+ * not visit. A version keeps its id until it is freed.
+ */
+import { NO_LEASE, type LeaseId } from "../key-version.ts";
+
+export type VersionId = number;
+
+export const NO_VERSION: VersionId = 0;
+
+/** Fields of 64 bits. MOD is 0 in a free row, and VERSION in a deletion. */
+export const MOD = 0;
+export const CREATE = 1;
+export const VERSION = 2;
+type WideField = typeof MOD | typeof CREATE | typeof VERSION;
+
+const LEASE_LOW = 6;
+const LEASE_HIGH = 7;
+/** A KeyRef. */
+export const KEY = 8;
+/** The version of the key before this one. In a free row: the next free one. */
+export const FORMER = 9;
+/** The handle of the segment that has the record, and the record's number there. */
+export const SEGMENT = 10;
+export const RECORD = 11;
+/** Of the value, in the segment. */
+export const OFFSET = 12;
+export const LENGTH = 13;
+export const CHECKSUM = 14;
+/** Orders the changes of one revision. */
+export const ORDINAL = 15;
+type Field = 6 | 7 | 8 | 9 | 10 | 11 | 12 | 13 | 14 | 15;
+
+export const ROW_BYTES = 64;
+const PAGE_BITS = 10;
+const PAGE_MASK = (1 << PAGE_BITS) - 1;
+
+export class VersionTable {
+  /** Two views of the same pages. */
+  readonly #wide: Float64Array[] = [];
+  readonly #narrow: Uint32Array[] = [];
+  #end: VersionId = 1;
+  #free: VersionId = NO_VERSION;
+  #count = 0;
+
+  get count(): number {
+    return this.#count;
+  }
+
+  /** The caller must set all fields. */
+  allocate(): VersionId {
+    this.#count += 1;
+    const id = this.#free === NO_VERSION ? this.#end++ : this.#free;
+    if (id === this.#free) this.#free = this.get(id, FORMER);
+    if (id >>> PAGE_BITS === this.#wide.length) {
+      const page = new ArrayBuffer(ROW_BYTES << PAGE_BITS);
+      this.#wide.push(new Float64Array(page));
+      this.#narrow.push(new Uint32Array(page));
+    }
+    return id;
+  }
+
+  free(id: VersionId): void {
+    this.setWide(id, MOD, 0);
+    this.set(id, FORMER, this.#free);
+    this.#free = id;
+    this.#count -= 1;
+  }
+
+  get(id: VersionId, field: Field): number {
+    return (this.#narrow[id >>> PAGE_BITS] as Uint32Array)[((id & PAGE_MASK) << 4) | field] as number;
+  }
+
+  set(id: VersionId, field: Field, value: number): void {
+    (this.#narrow[id >>> PAGE_BITS] as Uint32Array)[((id & PAGE_MASK) << 4) | field] = value;
+  }
+
+  wide(id: VersionId, field: WideField): number {
+    const value = (this.#wide[id >>> PAGE_BITS] as Float64Array)[((id & PAGE_MASK) << 3) | field] as number;
+    // As an integer where it is one: a double slows down everything that gets it.
+    return value <= 0x7fffffff ? value | 0 : value;
+  }
+
+  setWide(id: VersionId, field: WideField, value: number): void {
+    (this.#wide[id >>> PAGE_BITS] as Float64Array)[((id & PAGE_MASK) << 3) | field] = value;
+  }
+
+  /** Returns whether there is such a version, and it is no deletion. */
+  isLive(id: VersionId): boolean {
+    return id !== NO_VERSION && this.wide(id, VERSION) !== 0;
+  }
+
+  lease(id: VersionId): LeaseId {
+    const low = this.get(id, LEASE_LOW);
+    const high = this.get(id, LEASE_HIGH);
+    return low === 0 && high === 0 ? NO_LEASE : (BigInt(high | 0) << 32n) | BigInt(low);
+  }
+
+  setLease(id: VersionId, lease: LeaseId): void {
+    const isNone = lease === NO_LEASE;
+    this.set(id, LEASE_LOW, isNone ? 0 : Number(lease & 0xffffffffn));
+    this.set(id, LEASE_HIGH, isNone ? 0 : Number(lease >> 32n));
+  }
+}

@@ -1,0 +1,84 @@
+import { RaftKvError } from "../../base/errors.ts";
+import { decodeCommand } from "../kv/command-codec.ts";
+import type { Command } from "../kv/command.ts";
+import type { CommandResult } from "../kv/state-machine.ts";
+import type { Entry } from "../raft/entry.ts";
+import type { NodeContext } from "./node-parts.ts";
+
+export interface AppliedCommand {
+  readonly command: Command;
+  readonly result: CommandResult;
+}
+
+/** Gets each entry when it is applied. null: it has no command. Returns false to stop. */
+type OnApplied = (entry: Entry, applied: AppliedCommand | null) => boolean;
+
+/** Applies committed entries in their order. One that concerns many keys takes a step in each turn, and the later ones wait. */
+export class Applier {
+  readonly #node: Pick<NodeContext, "machine" | "onApplied" | "fail">;
+  readonly #onApplied: OnApplied;
+  /** Batches of entries, and how many of the first one are applied. */
+  readonly #batches: (readonly Entry[])[] = [];
+  #done = 0;
+  /** Of the next entry, if it was begun. */
+  #running: Command | null = null;
+
+  constructor(node: Pick<NodeContext, "machine" | "onApplied" | "fail">, onApplied: OnApplied) {
+    this.#node = node;
+    this.#onApplied = onApplied;
+  }
+
+  get hasMore(): boolean {
+    return this.#batches.length > 0;
+  }
+
+  /** Called before a snapshot replaces the state. */
+  clear(): void {
+    this.#batches.length = 0;
+    this.#done = 0;
+    this.#running = null;
+  }
+
+  /** Does one turn's work. Returns whether any entry was applied. */
+  apply(committed: readonly Entry[]): boolean {
+    const { machine, fail } = this.#node;
+    const before = machine.appliedIndex;
+    if (committed.length > 0) this.#batches.push(committed);
+    try {
+      this.#applyBatch(this.#batches[0] ?? []);
+    } catch (error) {
+      // A value that the entry needs is damaged. Any outcome could differ from that of the other members.
+      if (!(error instanceof RaftKvError) || error.code !== "corruption") throw error;
+      fail(error);
+    }
+    return machine.appliedIndex > before;
+  }
+
+  #applyBatch(batch: readonly Entry[]): void {
+    for (let entry = batch[this.#done]; entry !== undefined; entry = batch[this.#done]) {
+      const wasRunning = this.#running !== null;
+      const applied = this.#step(entry);
+      if (applied === "running") return;
+      this.#done += 1;
+      if (!this.#onApplied(entry, applied)) return;
+      // Reads get their turn between two long entries.
+      if (wasRunning && this.#done < batch.length) return;
+    }
+    this.#batches.shift();
+    this.#done = 0;
+  }
+
+  #step({ index, payload }: Entry): AppliedCommand | null | "running" {
+    const { machine, onApplied } = this.#node;
+    if (payload.kind !== "command") {
+      machine.skip(index);
+      return null;
+    }
+    const command = this.#running ?? decodeCommand(payload.command);
+    // Watches get the changes so far before they are compacted.
+    if (command.kind === "compact") onApplied?.();
+    const result = this.#running === null ? machine.begin(index, command) : machine.resume();
+    this.#running = result === null ? command : null;
+    return result === null ? "running" : { command, result };
+  }
+}
