@@ -165,11 +165,8 @@ export class ValueFiles {
     }
     for (const part of SEGMENT_PARTS) {
       const [spool, file, end] = [segment[part], filed.appenders[part], info?.[part].size ?? 0];
-      for (
-        let bytes = spool.unwritten(end);
-        file !== undefined && bytes !== null;
-        bytes = spool.unwritten(end)
-      ) {
+      if (file === undefined) continue;
+      for (let bytes = spool.unwritten(end); bytes !== null; bytes = spool.unwritten(end)) {
         // What a full disk has taken of the bytes stays in the file.
         await file.append(bytes).finally(() => spool.wrote(file.size));
       }
