@@ -40,9 +40,9 @@ export const clientMutants: readonly Mutant[] = [
     rule: "C1",
     what: "A retry is answered as one, but its value is written again.",
     file: "src/engine/kv/state-machine.ts",
-    find: 'if (admission === "repeated") return',
+    find: 'if (routed !== null && admission !== "new") {',
     replace:
-      'if (command.kind === "put" && admission === "repeated") this.#store.put(command.key, command.value, NO_LEASE);\n      this.#store.commit();\n      if (admission === "repeated") return',
+      'if (routed !== null && admission !== "new") {\n      if (command.kind === "put" && admission === "repeated") this.#store.put(command.key, command.value, NO_LEASE);\n      this.#store.commit();',
   },
   {
     name: "acknowledged-when-logged",
@@ -73,10 +73,10 @@ export const clientMutants: readonly Mutant[] = [
     name: "followers-forget-requests",
     rule: "C3",
     what: "Only the leader remembers which writes were done.",
-    file: "src/engine/node/node.ts",
-    find: "const result = machine.apply(index, command);",
+    file: "src/engine/node/applier.ts",
+    find: "machine.begin(index, command)",
     replace:
-      'const result = machine.apply(index, this.#raft.status().role === "leader" ? command : { ...command, request: null, routed: null });',
+      'machine.begin(index, this.#node.raft.status().role === "leader" ? command : { ...command, request: null, routed: null })',
   },
   {
     name: "missing-is-empty",
@@ -126,8 +126,8 @@ export const clientMutants: readonly Mutant[] = [
     rule: "C2",
     what: "An expired write is reported as done.",
     file: "src/engine/kv/state-machine.ts",
-    find: 'if (admission === "expired") return EXPIRED;',
-    replace: 'if (admission === "expired") return REPEATED;',
+    find: 'admission === "expired" ? EXPIRED',
+    replace: 'admission === "expired" ? REPEATED',
     focus: FORGETFUL,
   },
   {
@@ -152,8 +152,8 @@ export const clientMutants: readonly Mutant[] = [
     rule: "C1",
     what: "A batch that a frontend repeats takes effect again.",
     file: "src/engine/kv/state-machine.ts",
-    find: "    if (routed !== null) {",
-    replace: '    if (routed !== null && command.kind === "put") {',
+    find: 'if (routed !== null && admission !== "new") {',
+    replace: 'if (routed !== null && admission !== "new" && command.kind !== "putMany") {',
     focus: BATCHES,
   },
   {

@@ -266,15 +266,15 @@ export const diskMutants: readonly Mutant[] = [
     name: "recovered-entry-not-applied",
     rule: "P8",
     what: "After a restart the last recovered entry counts as applied but is not.",
-    file: "src/engine/node/node.ts",
-    find: 'if (payload.kind === "command") {',
-    replace: 'if (payload.kind === "command" && index !== this.recoveredEnd) {',
+    file: "src/engine/node/applier.ts",
+    find: 'if (payload.kind !== "command") {',
+    replace: 'if (payload.kind !== "command" || index === machine.recoveredEnd) {',
     also: [
       {
         file: "src/engine/node/node.ts",
         find: "    this.#raft = recoveredRaft(parts.raftOptions, recovered);",
         replace:
-          "    this.#raft = recoveredRaft(parts.raftOptions, recovered);\n    this.recoveredEnd = recovered.log.base.index + recovered.log.entries.length;",
+          "    this.#raft = recoveredRaft(parts.raftOptions, recovered);\n    machine.recoveredEnd = recovered.log.base.index + recovered.log.entries.length;",
       },
     ],
   },
@@ -292,9 +292,9 @@ export const diskMutants: readonly Mutant[] = [
     rule: "P4",
     what: "A server that stops notes its last entry, and later refuses to start without it, although it was truncated.",
     file: "src/engine/storage/running-store.ts",
-    find: "    await log.close().finally(() => lock.release());",
+    find: "    const { log, lock, valueFiles } = this.#parts;",
     replace:
-      "    const { stateFile } = this.#parts;\n    const identity = { ...stateFile.current.identity, lastEntry: [log.lastIndex, log.lastTerm] };\n    await stateFile.save({ identity }).catch(() => {});\n    await log.close().finally(() => lock.release());",
+      "    const { log, lock, valueFiles, stateFile } = this.#parts;\n    const identity = { ...stateFile.current.identity, lastEntry: [log.lastIndex, log.lastTerm] };\n    await stateFile.save({ identity }).catch(() => {});",
     also: [
       {
         file: "src/engine/storage/server-recovery.ts",
