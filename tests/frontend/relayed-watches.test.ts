@@ -10,6 +10,7 @@ import {
   encodeNotice,
   type WatchNotice,
 } from "../../src/api/etcd/watch-messages.ts";
+import { versionOf } from "../engine/kv/stores.ts";
 
 const PROGRESS = Buffer.from([bytesTag(3), 0]);
 
@@ -42,11 +43,7 @@ function notice(revision: number, fields: WatchNotice): Buffer {
 
 /** Returns a response. The name of an event is its revision, a dot, and its number. */
 function events(revision: number, watchId: number, names: readonly string[], isPart = false): Buffer {
-  const encoded = names.map((key) => {
-    const modRevision = revisionOf(key);
-    const version = { key, modRevision, value: "", createRevision: 1, version: 1, lease: 0n, change: 0 };
-    return encodeEvent(version, null);
-  });
+  const encoded = names.map((key) => encodeEvent(versionOf(key, "", revisionOf(key)), null));
   return encodeEvents(header(revision), watchId, encoded, isPart);
 }
 

@@ -8,6 +8,7 @@ import { encodeResult, encodeVersion } from "../../../src/engine/kv/result-codec
 import { decodeOperation } from "../../../src/engine/kv/transaction-codec.ts";
 import type { Operation } from "../../../src/engine/kv/transaction.ts";
 import { routedCall } from "./command-arbitrary.ts";
+import { listOf } from "./stores.ts";
 
 /** A field that no message has. If a decoder does not skip it, its content is invalid. */
 const UNKNOWN: Field = [99, "\xff\xff"];
@@ -88,30 +89,31 @@ test.each([
 });
 
 test("the versions of a range keep their order, and are the same bytes when they are encoded one by one", () => {
-  const versions = [..."ab"].map((key) => ({
-    key,
-    value: "v",
-    createRevision: 2,
-    modRevision: 2,
-    version: 1,
-    lease: 0n,
-    change: 1,
-  }));
+  const versions = listOf(
+    [..."ab"].map((key) => ({
+      key,
+      value: "v",
+      createRevision: 2,
+      modRevision: 2,
+      version: 1,
+      lease: 0n,
+    })),
+  );
   expect(encodeResult({ kind: "range", revision: 2, versions, more: false, count: 0 })).toEqual(
-    Buffer.concat(versions.map((version) => encodeVersion(2, version))),
+    Buffer.concat(Array.from(versions, (version) => encodeVersion(2, version))),
   );
 });
 
 test("protobufjs reads every field of a result, with the definitions of etcd", () => {
   const numbers = { createRevision: 2, modRevision: 3, version: 4 };
-  const version = { key: "k", value: "v", ...numbers, lease: 5n, change: 1 };
+  const versions = listOf([{ key: "k", value: "v", ...numbers, lease: 5n }]);
   const bytes = encodeResult({
     kind: "transaction",
     succeeded: true,
     results: [
-      { kind: "range", revision: 7, versions: [version], more: true, count: 6 },
-      { kind: "put", revision: 7, former: version },
-      { kind: "delete", revision: 7, former: [version], count: 1 },
+      { kind: "range", revision: 7, versions, more: true, count: 6 },
+      { kind: "put", revision: 7, former: versions },
+      { kind: "delete", revision: 7, former: versions, count: 1 },
     ],
   });
   const type = loadSync(`${import.meta.dir}/../../../proto/etcd/rpc.proto`).lookupType("TxnResponse");

@@ -1,11 +1,13 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { Command } from "../../../src/engine/kv/command.ts";
-import { SECTION_LENGTH, sectionsOf as sectionsOfState } from "../../../src/engine/kv/kv-state.ts";
+import { sectionsOf as sectionsOfState } from "../../../src/engine/kv/kv-state.ts";
 import { RETRY_WINDOW_CAPACITY } from "../../../src/engine/kv/log-rules.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { anyBytes, collidingLog, put } from "./command-arbitrary.ts";
 import { applyAll, entriesOf, loaded, machineAfter, machineFrom, sectionsOf, inOrder } from "./machines.ts";
+import { SECTION_LENGTH } from "../../../src/engine/kv/sections.ts";
+import { tidy } from "./stores.ts";
 
 const capacities = fc.integer({ min: 1, max: 8 });
 
@@ -192,6 +194,7 @@ test("S5: a loaded state gives the same sections again, and reading them keeps n
   copy.restore(state);
   for (const each of [machine, copy]) {
     each.apply(3, { kind: "compact", revision: 3, request: null, routed: null });
+    tidy(each.store);
     expect(each.store.history.length).toBe(1);
   }
 });

@@ -1,10 +1,11 @@
 import { expect, test } from "bun:test";
 import { heapStats } from "bun:jsc";
 import * as fc from "fast-check";
-import { encodeChange } from "../../../src/engine/kv/change-record.ts";
+import { encodeChange } from "../../../src/engine/kv/legacy/format4-change.ts";
 import { KvStateLoader } from "../../../src/engine/kv/kv-state-loader.ts";
 import { collidingLog, put } from "./command-arbitrary.ts";
 import { entriesOf, loaded, machineAfter, machineFrom, sectionsOf } from "./machines.ts";
+import { changesFrom, versionOf } from "./stores.ts";
 
 const FINGERPRINT = "a".repeat(43);
 const FIRST = '{"retryCapacity":3}';
@@ -12,7 +13,7 @@ const REVISIONS = '{"revisions":[6,4]}';
 
 /** Returns the section of changes at these revisions, each of which creates the key. */
 function changes(...made: readonly (readonly [revision: number, key: string])[]): string {
-  const encoded = made.map(([revision, key]) => encodeChange(key, revision, null, "").toBuffer(0));
+  const encoded = made.map(([revision, key]) => encodeChange(versionOf(key, "", revision), null));
   return JSON.stringify({ changes: [Buffer.concat(encoded).toString("base64")] });
 }
 
@@ -44,7 +45,7 @@ test("S5: sections of all kinds are loaded, also several of one kind", () => {
   const { appliedIndex, store, retries } = state;
   expect(appliedIndex).toBe(7);
   expect([store.revision, store.compactedRevision, store.history.length]).toEqual([6, 4, 3]);
-  expect([...store.history.from(0)].map(({ key, value }) => [key, value])).toEqual([
+  expect(changesFrom(store, 0).map(({ key, value }) => [key, value])).toEqual([
     ["\xfe", "\0"],
     ["a", null],
     ["b", "2"],

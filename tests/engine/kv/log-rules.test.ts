@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { brotliDecompressSync } from "node:zlib";
-import { MAX_RESULT_BYTES, withResultLimit } from "../../../src/engine/kv/admission.ts";
+import { MAX_RESULT_KEYS, withResultLimit } from "../../../src/engine/kv/admission.ts";
 import { decodeCommand, encodeCommand } from "../../../src/engine/kv/command-codec.ts";
 import type { OperationCommand } from "../../../src/engine/kv/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
@@ -22,7 +22,7 @@ function transaction(success: readonly Operation[]): OperationCommand {
 test("D1: an entry may have more operations and a larger result than this server would admit", () => {
   const machine = machineAfter([{ kind: "put", key: "a", value: "v".repeat(200_000 - 256), ...IDS }]);
   const command = transaction(Array.from({ length: 200 }, () => ({ ...ALL_KEYS, keysOnly: true })));
-  const kinds = [{}, { maxResultBytes: 39_999_999 }, { maxResultBytes: 40_000_000 }].map(
+  const kinds = [{}, { maxResultKeys: 199 }, { maxResultKeys: 200 }].map(
     (limit, at) => machine.apply(at + 2, decodeCommand(encodeCommand({ ...command, ...limit }))).kind,
   );
   expect(kinds).toEqual(["refused", "refused", "applied"]);
@@ -31,7 +31,7 @@ test("D1: an entry may have more operations and a larger result than this server
 test("D1: entries carry their result limit from cluster version 2 on", () => {
   const command = transaction([ALL_KEYS]);
   expect(withResultLimit(command, 1)).toEqual(command);
-  expect(withResultLimit(command, 2)).toEqual({ ...command, maxResultBytes: MAX_RESULT_BYTES });
+  expect(withResultLimit(command, 2)).toEqual({ ...command, maxResultKeys: MAX_RESULT_KEYS });
 });
 
 test("a transaction that is nested deeper than any server proposes is no entry", () => {

@@ -1,8 +1,10 @@
 import { expect, test } from "bun:test";
-import { readInSteps, readRange, revisionRefusal } from "../../../src/engine/kv/range-read.ts";
-import { RevisionStore } from "../../../src/engine/kv/revision-store.ts";
+import { readRange, revisionRefusal } from "../../../src/engine/kv/range-read.ts";
+import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
 import type { RangeOperation } from "../../../src/engine/kv/transaction.ts";
 import { EVERY_KEY } from "./command-arbitrary.ts";
+import { rangeIn } from "./stores.ts";
+import { Pace } from "../../../src/engine/kv/steps.ts";
 
 /** Returns a store after these puts, one per revision from 2 on. The last character of each is its value. */
 function storeAfter(puts: readonly string[]): RevisionStore {
@@ -34,11 +36,14 @@ test.each<[Partial<RangeOperation>, string]>([
   [{ sortBy: "value", limit: 1 }, "a3 +"],
   [{ sortBy: "value", limit: 1, minModRevision: 1 }, "d1 +"],
 ])("a range with %j is %p", (options, expected) => {
-  const { versions, more, count } = readRange(storeAfter(["b0", "d1", "a3", "c2", "b4"]), {
+  const { versions, more, count } = rangeIn(storeAfter(["b0", "d1", "a3", "c2", "b4"]), {
     ...EVERY_KEY,
     ...options,
   });
-  expect(versions.map(({ key, value }) => key + value).join(" ") + (more ? " +" : "")).toBe(expected);
+  expect(
+    Array.from(versions, ({ key, value }) => key + (versions.shown === "all" ? value : "")).join(" ") +
+      (more ? " +" : ""),
+  ).toBe(expected);
   expect(count).toBe(options.revision === undefined ? 4 : 2);
 });
 
@@ -47,16 +52,15 @@ test("W3: the revisions from the compacted one to the present one can be read", 
   expect(refusals).toEqual([null, "compacted", null, null, "futureRevision"]);
 });
 
-test("I4: many keys are read and sorted in steps, equal ones stay in order, and memory is freed afterwards", () => {
+test("I4: many keys are read and sorted in steps, a page in one, and equal ones stay in order", () => {
   const puts = Array.from({ length: 2048 }, (_, at) => `${1000 + at}${at % 3}`);
   const store = storeAfter(puts);
   const byValue = { ...EVERY_KEY, order: "ascending", sortBy: "value" } as const;
-  expect([...readInSteps(store, { ...EVERY_KEY, order: "ascending", limit: 1 })]).toEqual([2, 2]);
-  expect([...readInSteps(store, byValue)]).toHaveLength(4);
-  expect(readRange(store, byValue).versions.map(({ key, value }) => key + value)).toEqual(
+  const pauses = (operation: RangeOperation): number =>
+    [...readRange(store, operation, store.revision, new Pace(256))].length;
+  expect([pauses({ ...EVERY_KEY, order: "ascending", limit: 1 }), pauses(EVERY_KEY)]).toEqual([0, 8]);
+  expect(pauses(byValue)).toBeGreaterThan(16);
+  expect(Array.from(rangeIn(store, byValue).versions, ({ key, value }) => key + value)).toEqual(
     [..."012"].flatMap((value) => puts.filter((put) => put.endsWith(value))),
   );
-  store.compact(3);
-  store.commit();
-  expect(store.history.length).toBe(2047);
 });

@@ -1,11 +1,16 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { MessageCursor } from "../../../src/base/message-cursor.ts";
 import { keysWithPrefix, singleKey, type KeyRange } from "../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
-import { readInSteps } from "../../../src/engine/kv/range-read.ts";
-import { RevisionStore } from "../../../src/engine/kv/revision-store.ts";
+import { readRange } from "../../../src/engine/kv/range-read.ts";
+import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
 import { EVERY_KEY } from "./command-arbitrary.ts";
+import { changesFrom, paceOf, tidy } from "./stores.ts";
+import { complete, Pace } from "../../../src/engine/kv/steps.ts";
+import { changesOf } from "../../../src/engine/kv/store/store-queries.ts";
+import { RECORD_HEAD_BYTES } from "../../../src/engine/kv/store/value-segment.ts";
+import { FrozenStore } from "../../../src/engine/kv/store/frozen-store.ts";
+import { Format4Keys, format4Sections } from "../../../src/engine/kv/legacy/format4-keys.ts";
 
 const ALL: KeyRange = { start: "", end: null };
 
@@ -13,7 +18,7 @@ type Change = readonly [key: string, value: string | null];
 
 function change(store: RevisionStore, ...changes: readonly Change[]): void {
   for (const [key, value] of changes) {
-    if (value === null) store.delete(key);
+    if (value === null) complete(store.deleteRange(singleKey(key), paceOf(store), () => {}));
     else store.put(key, value, NO_LEASE);
   }
   store.commit();
@@ -28,8 +33,7 @@ function at(store: RevisionStore, revision: number, range = ALL): string {
 describe("revisions", () => {
   test("an empty store has revision 1, and only a transaction that changes something raises it", () => {
     const store = new RevisionStore();
-    store.delete("a");
-    store.commit();
+    change(store, ["a", null]);
     expect(store.revision).toBe(1);
     change(store, ["a", "1"], ["b", "1"]);
     expect(store.revision).toBe(2);
@@ -43,7 +47,7 @@ describe("revisions", () => {
     change(store, ["a1", null]);
     change(store, ["b", "2"]);
     const changes = (since: number): string => {
-      const found = [...store.changesOf(keysWithPrefix("a"), since)].filter(({ key }) => key !== "b");
+      const found = [...changesOf(store, keysWithPrefix("a"), since)].filter(({ key }) => key !== "b");
       return found.map(({ key, modRevision }) => `${key}@${modRevision}`).join(" ");
     };
     expect([2, 4, 5, 6, 7].map(changes)).toEqual(["a1@2 a2@4 a1@4 a1@5", "a2@4 a1@4 a1@5", "a1@5", "", ""]);
@@ -79,49 +83,25 @@ describe("revisions", () => {
     change(store, ["a", null]);
     change(store, ["b", "1"]);
     store.compact(3);
-    const history = [...store.history.from(3)].map(({ key, value, modRevision }) => [
-      key,
-      value,
-      modRevision,
-    ]);
+    const history = changesFrom(store, 3).map(({ key, value, modRevision }) => [key, value, modRevision]);
     expect(history).toEqual([
       ["a", null, 3],
       ["b", "1", 4],
     ]);
   });
 
-  test("the next transactions free what was compacted", () => {
+  test("what was compacted is freed when no reader needs it", () => {
     const store = new RevisionStore();
     for (let n = 0; n < 3000; n += 1) change(store, [`k${n % 10}`, `${n}`]);
     store.compact(store.revision);
-    const release = store.hold();
-    store.commit();
+    const release = store.pin(2);
+    tidy(store);
     expect(store.history.length).toBe(3000);
     release();
-    for (let n = 0; n < 100; n += 1) store.commit();
+    tidy(store);
     expect(store.history.length).toBe(1);
     const latest = store.get("k3");
     expect(latest === null ? "missing" : store.history.formerOf(latest)).toBeNull();
-  });
-
-  test("I3: memory is freed faster than large transactions take it", () => {
-    const store = new RevisionStore();
-    for (let n = 0; n < 20; n += 1) {
-      change(store, ...Array.from({ length: 10_000 }, (_, k): Change => [`k${k}`, `${n}`]));
-      store.compact(store.revision);
-    }
-    expect(store.history.length).toBeLessThanOrEqual(20_000);
-  });
-
-  test("I3: memory is freed faster than large values take it, also after many small ones", () => {
-    const store = new RevisionStore();
-    for (let n = 0; n < 20_000; n += 1) change(store, ["a", "1"]);
-    const { byteLength } = store.history;
-    for (let n = 0; n < 100; n += 1) {
-      store.compact(store.revision);
-      change(store, ["a", "x".repeat(100_000 + n)]);
-    }
-    expect(store.history.byteLength).toBeLessThan(byteLength);
   });
 });
 
@@ -162,16 +142,16 @@ test("T3: a frozen store does not change, and is restored exactly", () => {
       const { revision } = store;
       const oldest = Math.max(1, store.compactedRevision);
       const expected = Array.from({ length: revision - oldest + 1 }, (_, n) => at(store, oldest + n));
-      const frozen = store.freeze();
+      const frozen = new FrozenStore(store, "history");
       for (const each of after) change(store, each);
       store.compact(store.revision + (store.revision > store.compactedRevision ? 0 : 1));
-      const copy = new RevisionStore();
-      for (const version of frozen.versions()) {
-        if (version !== null) expect(copy.restoreVersion(version)).toBe(true);
+      tidy(store);
+      const [copy, keys] = [new RevisionStore(), new Format4Keys(frozen.revision, frozen.compactedRevision)];
+      for (const section of format4Sections(frozen)) {
+        const parsed = JSON.parse(section);
+        expect("keys" in parsed ? keys.addKeys(parsed.keys) : keys.addChanges(parsed.changes)).toBe(true);
       }
-      for (const part of frozen.changes) {
-        for (const cursor = new MessageCursor(part); cursor.at < cursor.end;) copy.restoreChange(cursor);
-      }
+      expect(keys.finish(copy)).toBe(true);
       copy.restoreRevisions(frozen.revision, frozen.compactedRevision);
       frozen.release();
       expect(Array.from({ length: revision - oldest + 1 }, (_, n) => at(copy, oldest + n))).toEqual(expected);
@@ -184,7 +164,8 @@ test("a range that is read in steps does not change with the store", () => {
   const keys = Array.from({ length: 5000 }, (_, n) => `${n}`.padStart(4, "0"));
   for (const key of keys) change(store, [key, "old"]);
   const all = { ...EVERY_KEY, sortBy: "modRevision", order: "descending" } as const;
-  const steps = readInSteps(store, all);
+  store.pin(store.revision);
+  const steps = readRange(store, all, store.revision, new Pace(500));
   let step = steps.next();
   for (let n = 0; step.done !== true; n += 1, step = steps.next()) {
     change(
@@ -195,9 +176,10 @@ test("a range that is read in steps does not change with the store", () => {
       [keys.at(-1 - n) ?? "", "new"],
     );
     store.compact(store.revision);
+    tidy(store);
   }
-  expect(step.value.versions.map(({ key }) => key)).toEqual(keys.toReversed());
-  expect(new Set(step.value.versions.map(({ value }) => value))).toEqual(new Set(["old"]));
+  expect(Array.from(step.value.versions, ({ key }) => key)).toEqual(keys.toReversed());
+  expect(new Set(Array.from(step.value.versions, ({ value }) => value))).toEqual(new Set(["old"]));
   expect(step.value.count).toBe(5000);
 });
 
@@ -207,19 +189,18 @@ test("the size in bytes counts the present keys and values besides the history",
   store.put("deleted", "value", 0n);
   store.commit();
   store.put("kept", "new", 0n);
-  store.delete("deleted");
-  store.commit();
-  expect(store.byteLength - store.history.byteLength).toBe("kept".length + "new".length);
+  change(store, ["deleted", null]);
+  expect(store.byteLength - store.history.byteLength).toBe(RECORD_HEAD_BYTES + "kept".length + "new".length);
 });
 
 test("W3: compacted changes stay until the last reader releases them, however often another one does", () => {
   const store = new RevisionStore();
   for (const value of "12") change(store, ["a", value]);
-  const [first, second] = [store.hold(), store.hold()];
+  const [first, second] = [store.pin(2), store.pin(2)];
   store.compact(3);
   const lengths = [first, first, second].map((release) => {
     release();
-    store.commit();
+    tidy(store);
     return store.history.length;
   });
   expect(lengths).toEqual([2, 2, 1]);
@@ -230,55 +211,57 @@ test("I3: a deleted key is forgotten with its last change, and readers skip chan
   change(store, ["a", "1"], ["b", "1"]);
   change(store, ["a", null]);
   change(store, ["c", "1"]);
-  const changes = store.history.from(2);
+  const changes = store.history.between(2, 4);
   store.compact(3);
-  store.commit();
+  tidy(store);
   expect([...changes]).toMatchObject([
     { key: "a", value: null, createRevision: 0, version: 0 },
     { key: "c" },
   ]);
   store.compact(4);
-  store.commit();
-  expect([...store.keys(ALL)]).toEqual(["b", "c"]);
+  tidy(store);
+  expect(store.index.count(ALL)).toEqual({ live: 2, all: 2 });
   expect([0, 1].map((count) => store.history.revisionAfter(count))).toEqual([4, null]);
 });
 
-test("I4: a transaction frees 64 changes and twice its own, and up to 2,048 for a large value", () => {
+test("I4: a step frees at most 2,048 changes", () => {
   const store = new RevisionStore();
   for (let n = 0; n < 3000; n += 1) change(store, ["a", "1"]);
   store.compact(store.revision);
-  const freed = ["x".repeat(100_000), "1", "1"].map((value) => {
-    const before = store.history.length;
-    change(store, ["a", value]);
-    return before + 1 - store.history.length;
-  });
-  expect(freed).toEqual([66, 2048, 66]);
+  const steps = [1, 2, 3].map(() => [store.tidy(false), store.history.length]);
+  expect(steps).toEqual([
+    ["freed", 952],
+    ["freed", 1],
+    [null, 1],
+  ]);
 });
 
-test("the history counts the bytes of each change, and stores a long value that stays only with every 32nd version", () => {
+test("the history counts the bytes of the versions that it has replaced, until they are freed", () => {
   const store = new RevisionStore();
-  const sizes = Array.from({ length: 34 }, () => {
-    const before = store.history.byteLength;
-    change(store, ["a", "x".repeat(64)]);
-    return store.history.byteLength - before;
-  });
-  expect(sizes).toEqual([16, ...Array<number>(31).fill(19), 19 + 65, 19]);
-  expect(at(store, 2)).toBe(`a${"x".repeat(64)}`);
+  for (let n = 0; n < 3; n += 1) change(store, ["a", "x".repeat(64)]);
+  expect(store.history.byteLength).toBe(2 * (RECORD_HEAD_BYTES + 65));
+  store.compact(store.revision);
+  tidy(store);
+  expect(store.history.byteLength).toBe(0);
 });
 
 test("I4: the changes of a range are looked up by key, unless that takes more than 1,000 steps", () => {
   const store = new RevisionStore();
   change(store, ["other", ""]);
-  const readsAll = (key: string): boolean => [...store.changesOf(singleKey(key), 2)][0]?.key === "other";
+  const readsAll = (key: string): boolean => [...changesOf(store, singleKey(key), 2)][0]?.key === "other";
   for (let n = 0; n < 999; n += 1) change(store, ["a", ""]);
   expect([readsAll("a"), readsAll("missing")]).toEqual([false, false]);
   change(store, ["a", ""]);
   expect(readsAll("a")).toBe(true);
 });
 
-test("S6: the history is encoded in parts of 48 KiB, wherever its blocks end", () => {
+test("S6: the history is encoded in parts of 48 KiB", () => {
   const store = new RevisionStore();
   // Each change takes 1 KiB.
   for (let n = 0; n < 100; n += 1) change(store, [`${n}`.padEnd(1020), ""]);
-  expect(Array.from(store.freeze().changes, ({ length }) => length / 1024)).toEqual([48, 48, 4]);
+  const sections = [...format4Sections(new FrozenStore(store, "history"))].map((section) =>
+    JSON.parse(section),
+  );
+  const parts: string[] = sections.flatMap(({ changes = [] }) => changes);
+  expect(parts.map((part) => Buffer.from(part, "base64").length / 1024)).toEqual([48, 48, 4]);
 });

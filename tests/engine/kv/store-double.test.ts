@@ -2,16 +2,18 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { Command, CommandRefusal } from "../../../src/engine/kv/command.ts";
-import type { FrozenState, KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
+import type { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { encodeResult } from "../../../src/engine/kv/result-codec.ts";
 import { rangeOf } from "../../../src/engine/kv/transaction-codec.ts";
 import type { Operation } from "../../../src/engine/kv/transaction.ts";
 import { checkChanges } from "../../../src/api/etcd/transaction-check.ts";
 import { machineAfter, machineFrom, sectionsOf } from "./machines.ts";
-import { pairs, StoreDouble, type Pair } from "./store-double.ts";
+import { pairs, StoreDouble } from "./store-double.ts";
+import type { FrozenState } from "../../../src/engine/kv/kv-state.ts";
+import { changesFrom, pairOf, tidy, type Pair } from "./stores.ts";
 
 /** An entry, or what happens to the server between two entries. */
-type Step = Command | "restart" | "freeze" | "thaw";
+type Step = Command | "restart" | "freeze" | "thaw" | "tidy";
 
 const key = fc.constantFrom("a", "b", "c", "\xff");
 const lease = fc.constantFrom(0n, 0n, 0n, 7n, -3n, 9_007_199_254_740_993n);
@@ -77,7 +79,7 @@ const step = fc.oneof(
   },
   { weight: 1, arbitrary: fc.record({ kind: fc.constant("revokeLease"), lease, ...ids }) },
   { weight: 2, arbitrary: fc.record({ kind: fc.constant("compact"), revision, ...ids }) },
-  { weight: 3, arbitrary: fc.constantFrom("restart", "freeze", "thaw") },
+  { weight: 3, arbitrary: fc.constantFrom("restart", "freeze", "thaw", "tidy") },
 ) as fc.Arbitrary<Step>;
 
 /** Whether servers accept the operation from clients. */
@@ -100,22 +102,24 @@ function outcomeOf(act: () => string): string {
 
 function contentAt({ store }: KvStateMachine, at: number): readonly Pair[] {
   const found: Pair[] = [];
-  store.scan({ start: "", end: null }, at, ({ key, value, createRevision, modRevision, version, lease }) => {
-    found.push({ key, value, createRevision, modRevision, version, lease });
-  });
+  store.scan({ start: "", end: null }, at, (version) => found.push(pairOf(version)));
   return found;
 }
 
 /** Everything that can be read. */
 function readable(machine: KvStateMachine): unknown {
-  const { revision: latest, compactedRevision, history, leases } = machine.store;
+  const { revision: latest, compactedRevision, leases } = machine.store;
   const oldest = Math.max(1, compactedRevision);
   return {
     latest,
     compactedRevision,
     size: machine.size,
     contents: Array.from({ length: latest - oldest + 1 }, (_, n) => contentAt(machine, oldest + n)),
-    events: [...history.from(compactedRevision)].map((each) => [each.modRevision, each.key, each.value]),
+    events: changesFrom(machine.store, compactedRevision).map((each) => [
+      each.modRevision,
+      each.key,
+      each.value,
+    ]),
     leases: [...leases.all()].map(({ id, ttlSeconds, keys }) => [id, ttlSeconds, [...keys].toSorted()]),
   };
 }
@@ -151,6 +155,8 @@ test("the store gives the answers of a second implementation, at every revision,
       for (const each of steps) {
         if (each === "restart") {
           machine = machineFrom(sectionsOf(machine), machine.appliedIndex);
+        } else if (each === "tidy") {
+          tidy(machine.store);
         } else if (each === "freeze") {
           frozen?.state.release();
           frozen = { state: machine.freeze(), content: readable(machine) };

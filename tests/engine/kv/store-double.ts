@@ -1,6 +1,5 @@
 import type { Command } from "../../../src/engine/kv/command.ts";
 import type { KeyRange } from "../../../src/engine/kv/key-range.ts";
-import type { KeyVersion } from "../../../src/engine/kv/key-version.ts";
 import type {
   Comparison,
   Operation,
@@ -9,9 +8,7 @@ import type {
   Transaction,
   TransactionRefusal,
 } from "../../../src/engine/kv/transaction.ts";
-
-/** A key with its value, as etcd describes it. */
-export type Pair = Omit<KeyVersion, "change" | "value"> & { readonly value: string };
+import { listOf, type Pair } from "./stores.ts";
 
 type Content = ReadonlyMap<string, Pair>;
 
@@ -126,12 +123,16 @@ export class StoreDouble {
           createRevision: former?.createRevision ?? modRevision,
           version: (former?.version ?? 0) + 1,
         });
-        return { kind: "put", former: wantsFormer ? versionOf(former) : null, revision: this.#revisionNow };
+        return {
+          kind: "put",
+          former: listOf(wantsFormer && former !== undefined ? [former] : []),
+          revision: this.#revisionNow,
+        };
       }
       case "delete": {
         const deleted = within(this.#now, operation.range);
         for (const { key } of deleted) this.#delete(key);
-        const former = operation.wantsFormer ? deleted.map(versionOf).filter((each) => each !== null) : [];
+        const former = listOf(operation.wantsFormer ? deleted : []);
         return { kind: "delete", count: deleted.length, former, revision: this.#revisionNow };
       }
       case "range": {
@@ -162,10 +163,6 @@ export function pairs(content: Content): readonly Pair[] {
 
 function within(content: Content, { start, end }: KeyRange): readonly Pair[] {
   return pairs(content).filter(({ key }) => key >= start && (end === null || key < end));
-}
-
-function versionOf(pair: Pair | undefined): (Pair & { change: 0 }) | null {
-  return pair === undefined ? null : { ...pair, change: 0 };
 }
 
 function matches(pair: Pair | null, { field, relation, operand }: Comparison): boolean {
@@ -205,7 +202,7 @@ function read(
     : versions;
   return {
     kind: "range",
-    versions: shown.map(versionOf).filter((each) => each !== null),
+    versions: listOf(shown),
     more,
     count: all.length,
   };

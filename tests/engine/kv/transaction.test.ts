@@ -4,21 +4,21 @@ import { RaftKvError } from "../../../src/base/errors.ts";
 import { MessageCursor } from "../../../src/base/message-cursor.ts";
 import { singleKey } from "../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
-import { RevisionStore } from "../../../src/engine/kv/revision-store.ts";
+import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
 import { KvStateMachine, type CommandResult } from "../../../src/engine/kv/state-machine.ts";
 import { decodeOperation, encodeOperation } from "../../../src/engine/kv/transaction-codec.ts";
-import { runTransaction } from "../../../src/engine/kv/transaction-run.ts";
 import type {
   Comparison,
   Operation,
   PutOperation,
   RangeOperation,
-  RangeResult,
   Transaction,
   VersionField,
 } from "../../../src/engine/kv/transaction.ts";
 import { EVERY_KEY, put as putCommand, putMany } from "./command-arbitrary.ts";
 import { machineFrom, sectionsOf } from "./machines.ts";
+import { outcomeIn, rangeIn } from "./stores.ts";
+import { encodeResult } from "../../../src/engine/kv/result-codec.ts";
 
 const MIB = "x".repeat(1024 * 1024);
 
@@ -47,13 +47,6 @@ function apply(machine: KvStateMachine, operation: Exclude<Operation, RangeOpera
 
 function isZero(field: "version" | "createRevision" | "modRevision"): Comparison {
   return { range: singleKey("missing"), field, relation: "equal", operand: 0 };
-}
-
-/** Returns the range, which must be readable. */
-function found(machine: KvStateMachine, operation: RangeOperation): RangeResult {
-  const result = machine.range(operation);
-  if (typeof result === "string") throw new Error(result);
-  return result;
 }
 
 /** Returns why the operation is refused when it is decoded. */
@@ -223,12 +216,9 @@ describe("a range", () => {
     const machine = new KvStateMachine();
     machine.apply(1, { kind: "grantLease", lease: 7n, ttlSeconds: 10, request: null, routed: null });
     apply(machine, put("a", "1", { lease: 7n }));
-    const content = (sortBy: VersionField): unknown =>
-      found(machine, read("a", { keysOnly: true, sortBy })).versions.map(({ value, lease }) => [
-        value,
-        lease,
-      ]);
-    expect([content("key"), content("value")]).toEqual([[["", NO_LEASE]], [["", 7n]]]);
+    const shown = (sortBy: VersionField): string =>
+      rangeIn(machine.store, read("a", { keysOnly: true, sortBy })).versions.shown;
+    expect([shown("key"), shown("value")]).toEqual(["keys", "keysAndLeases"]);
   });
 
   test("of one key gives the same answer as a longer one that has no other key", () => {
@@ -249,9 +239,9 @@ describe("a range", () => {
     for (const option of options) {
       for (const revision of [0, 1, 2, 3]) {
         const [one, longer] = [singleKey("a"), { start: "a", end: "b" }].map((range) =>
-          found(machine, read("a", { ...option, revision, range })),
+          encodeResult(rangeIn(machine.store, read("a", { ...option, revision, range }))),
         );
-        expect(one).toEqual(longer as RangeResult);
+        expect(one).toEqual(longer as Buffer);
       }
     }
   });
@@ -259,7 +249,7 @@ describe("a range", () => {
   test("within a transaction has the next revision as soon as something has changed", () => {
     const store = new RevisionStore();
     const missing = { kind: "delete", range: singleKey("b"), wantsFormer: false } as const;
-    const outcome = runTransaction(
+    const outcome = outcomeIn(
       store,
       transaction([], [read("a"), missing, put("a", "1"), read("a"), missing]),
     );
@@ -398,8 +388,8 @@ describe("a request that etcd refuses is refused with the same text:", () => {
 test("a range with a sort target but no order is ascending by that target", () => {
   const machine = new KvStateMachine();
   apply(machine, transaction([], [put("a", "2"), put("b", "1")]));
-  const { versions } = found(machine, { ...EVERY_KEY, order: "none", sortBy: "value" });
-  expect(versions.map(({ key }) => key)).toEqual(["b", "a"]);
+  const { versions } = rangeIn(machine.store, { ...EVERY_KEY, order: "none", sortBy: "value" });
+  expect(Array.from(versions, ({ key }) => key)).toEqual(["b", "a"]);
 });
 
 test("C1, S5: a refused call is refused again after a snapshot, although it would succeed by then", () => {
@@ -424,7 +414,8 @@ test.each([
   const machine = new KvStateMachine();
   apply(machine, put("k", ""));
   const holds = (operand: number): boolean => {
-    const outcome = machine.read(
+    const outcome = outcomeIn(
+      machine.store,
       transaction([{ range: singleKey("k"), field: "modRevision", relation, operand }], []),
     );
     return outcome.kind === "done" && outcome.result.succeeded;
@@ -439,7 +430,7 @@ test("a result may have exactly 32 MiB, of the values that it returns and 256 by
   store.commit();
   const full = Array.from({ length: 64 }, () => ({ ...EVERY_KEY, limit: 1 }));
   const deletion = { kind: "delete", range: singleKey("b"), wantsFormer: false } as const;
-  const outcomeOf = (...operations: Operation[]) => runTransaction(store, transaction([], operations)).kind;
+  const outcomeOf = (...operations: Operation[]) => outcomeIn(store, transaction([], operations)).kind;
   expect(outcomeOf(...full.slice(1), EVERY_KEY)).toBe("refused");
   expect(outcomeOf(...full, read("b"))).toBe("refused");
   expect(outcomeOf(...full, deletion)).toBe("done");
@@ -458,7 +449,9 @@ test.each([
     request: null,
     routed,
   } as const;
-  expect(machine.apply(2, command)).toHaveProperty("answer.response.length", bytes);
+  const first = machine.apply(2, command);
+  if (first.kind !== "applied") throw new Error(first.kind);
+  expect(first.long === undefined ? first.answer.response : encodeResult(first.long)).toHaveLength(bytes);
   expect(machine.apply(3, command)).toMatchObject({ answer: isRemembered ? { revision: 3 } : null });
 });
 
@@ -468,7 +461,7 @@ test.each([..."abc"])(
     const puts = [..."bca"].map((key) => put(key, key === large ? "x".repeat(2 ** 20) : ""));
     const isRefused = (key: string): boolean => {
       const reads = Array.from({ length: 32 }, () => read(key));
-      return runTransaction(new RevisionStore(), transaction([], [...puts, ...reads])).kind === "refused";
+      return outcomeIn(new RevisionStore(), transaction([], [...puts, ...reads])).kind === "refused";
     };
     expect([..."abc"].filter(isRefused)).toEqual([large]);
   },

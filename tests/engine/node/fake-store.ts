@@ -17,8 +17,13 @@ import type {
   Store,
 } from "../../../src/engine/storage/store.ts";
 import type { VirtualClock } from "./virtual-clock.ts";
+import type { FrozenSegment } from "../../../src/engine/kv/store/frozen-store.ts";
+import { SegmentLoader } from "../../../src/engine/kv/store/segment-loader.ts";
+import type { SegmentSet } from "../../../src/engine/kv/store/segment-set.ts";
+import type { SpoolFile } from "../../../src/engine/kv/store/spool.ts";
+import { SEGMENT_PARTS } from "../../../src/engine/kv/store/value-segment.ts";
 
-/** The first line is the configuration, each other line a section of the state. */
+/** The first line is the configuration, the second has the segments, and each other line is a section of the state. */
 interface SnapshotFile {
   readonly info: SnapshotInfo;
   readonly bytes: Uint8Array;
@@ -58,6 +63,24 @@ export class FakeStore implements Store {
   get snapshotInfo(): SnapshotInfo | null {
     return this.snapshot?.info ?? null;
   }
+
+  get snapshotFile(): Store["snapshotFile"] {
+    if (this.snapshot === null) return null;
+    const [, segments = ""] = new TextDecoder().decode(this.snapshot.bytes).split("\n");
+    return { size: this.snapshot.bytes.length - segments.length, hasKeys: segments === "null" };
+  }
+
+  /** The values stay in memory. */
+  async spill(segments: SegmentSet): Promise<void> {
+    segments.takeUnused();
+    segments.takeUnwritten();
+  }
+
+  async scrub(): Promise<boolean> {
+    return true;
+  }
+
+  watchDamage(): void {}
 
   /** Returns another store with the durable content of this one. */
   copy(): FakeStore {
@@ -99,8 +122,11 @@ export class FakeStore implements Store {
     assert(configuration.length > 0, "a snapshot names its cluster");
     this.prepareCount += 1;
     this.prepared = "unfinished";
-    const sections = [JSON.stringify(configuration)];
+    const sections = [JSON.stringify(configuration), "null"];
     return {
+      include: async (frozen) => {
+        sections[1] = JSON.stringify(frozen.map(encodeSegment));
+      },
       append: async (section) => {
         await this.#snapshotStep();
         sections.push(section);
@@ -214,12 +240,41 @@ function finished(file: SnapshotFile | "unfinished" | null, { index }: SnapshotP
 }
 
 function load({ info, bytes }: SnapshotFile): SnapshotContent {
-  const [configuration = "", ...sections] = new TextDecoder().decode(bytes).split("\n");
+  const [configuration = "", segments = "", ...sections] = new TextDecoder().decode(bytes).split("\n");
   const loader = new KvStateLoader(info.position.index);
   for (const section of sections) {
     const wrong = loader.add(section);
     if (wrong !== null) throw new RaftKvError("corruption", wrong);
   }
   const state = defined(loader.finish(), "a whole state");
-  return { clusterId: "test", info, configuration: JSON.parse(configuration), state };
+  const { segmentList } = loader;
+  const encoded: readonly (readonly string[])[] = JSON.parse(segments);
+  for (const [at, segmentInfo] of segmentList?.segments.entries() ?? []) {
+    const [keys, values] = defined(encoded[at], "a segment");
+    const segmentLoader = new SegmentLoader(state.store, segmentInfo, segmentList?.historyStart ?? 0);
+    segmentLoader.add(Buffer.from(keys ?? "", "base64"));
+    segmentLoader.segment.keys.file = fileOf(keys);
+    segmentLoader.segment.values.file = fileOf(values);
+  }
+  state.store.restoreRevisions(state.store.revision, state.store.compactedRevision);
+  const file = { size: bytes.length, checksum: Bun.hash.crc32(bytes) };
+  return { clusterId: "test", info, configuration: JSON.parse(configuration), state, segmentList, file };
+}
+
+function encodeSegment({ segment, info }: FrozenSegment): readonly string[] {
+  return SEGMENT_PARTS.map((part) => {
+    const bytes = Buffer.alloc(info[part].size);
+    segment[part].readInto(bytes, 0, bytes.length, 0);
+    return bytes.toString("base64");
+  });
+}
+
+function fileOf(base64 = ""): SpoolFile {
+  const bytes = Buffer.from(base64, "base64");
+  return {
+    readInto: (target, at, length, offset) => void bytes.copy(target, at, offset, offset + length),
+    damaged: () => {
+      throw new RaftKvError("corruption", "a value is damaged");
+    },
+  };
 }

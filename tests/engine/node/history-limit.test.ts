@@ -116,7 +116,7 @@ test("a compaction waits for a later revision, and until the memory of the last 
   expect(proposed(machine, { revisions: 1 })).toEqual([]);
   applyAll(machine, [put("a", "")]);
   expect(proposed(machine, { revisions: 1 })).toEqual([3]);
-  machine.store.hold();
+  machine.store.pin(2);
   applyAll(machine, [{ ...compact, revision: 3 }, put("a", "")]);
   expect(proposed(machine, { revisions: 1 })).toEqual([]);
 });

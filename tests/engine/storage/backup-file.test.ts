@@ -35,6 +35,7 @@ test("a backup is read in chunks of any size, and a file of zeros is refused wit
   const file = {
     size: 0,
     read: async (offset: number) => bytes.subarray(offset, offset + 7),
+    readInto: () => 0,
     close: async () => {},
   };
   fs.openRead = async () => file;

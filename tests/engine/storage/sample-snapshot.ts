@@ -18,6 +18,7 @@ import type {
   Store,
 } from "../../../src/engine/storage/store.ts";
 import { IDENTITY, MEMBERS, puts } from "./sample-log.ts";
+import { snapshotInfoOf } from "../../../src/engine/storage/snapshot-stream.ts";
 
 export const HEADER: SnapshotHeader = {
   clusterId: "cluster-a",
@@ -75,7 +76,7 @@ export async function writeSnapshot(
 ): Promise<SnapshotInfo> {
   const writer = await SnapshotFileWriter.create(fs, path, header);
   await writeSections(writer, machine);
-  return writer.info;
+  return snapshotInfoOf(header.position, writer.sum, []);
 }
 
 /** Returns the bytes of a snapshot file of the machine. */
@@ -97,7 +98,10 @@ export async function prepareSnapshot(
   return writer;
 }
 
-async function writeSections(writer: SnapshotWriter, machine: KvStateMachine): Promise<void> {
+async function writeSections(
+  writer: Pick<SnapshotWriter, "append" | "finish">,
+  machine: KvStateMachine,
+): Promise<void> {
   const frozen = machine.freeze();
   for (const section of frozen.sections()) await writer.append(section);
   frozen.release();

@@ -61,7 +61,8 @@ onBothFileSystems((fresh) => {
       });
       const { state, ...content } = await readSnapshotFile(fs, path);
       const { clusterId, configuration } = header;
-      expect(content).toEqual({ clusterId, configuration, info });
+      const file = { size: bytes.length, checksum: crc32(bytes) };
+      expect(content).toEqual({ clusterId, configuration, info, segmentList: null, file });
       const copy = new KvStateMachine();
       copy.restore(state);
       expect(copy.digest()).toBe(machine.digest());

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { AuthState } from "../../../src/engine/kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../../src/engine/kv/cluster-info.ts";
 import { RetryWindow } from "../../../src/engine/kv/retry-window.ts";
-import { RevisionStore } from "../../../src/engine/kv/revision-store.ts";
+import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
 import type { Persist } from "../../../src/engine/raft/batch.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
@@ -39,7 +39,16 @@ function recovered(
     identity: { clusterId: "c", serverId: 0, members: initialConfiguration([0]) },
     hardState,
     snapshot:
-      snapshot.index === 0 ? null : { clusterId: "c", info, configuration: initialConfiguration([0]), state },
+      snapshot.index === 0
+        ? null
+        : {
+            clusterId: "c",
+            info,
+            configuration: initialConfiguration([0]),
+            state,
+            segmentList: null,
+            file: { size: 1, checksum: 0 },
+          },
     log: { base, entries: [...entries] },
     repairs: [],
   };

@@ -16,7 +16,7 @@ function someChanges(): { readonly changes: StoreChanges; readonly all: readonly
     machine.apply(i + 1, command);
     changes.applied(command, machine.store);
   }
-  return { changes, all: [...machine.store.history.from(0)].filter(({ key }) => key !== "b1") };
+  return { changes, all: [...machine.store.history.between(0, Infinity)].filter(({ key }) => key !== "b1") };
 }
 
 const PARTS: Readonly<Record<string, readonly (readonly number[])[]>> = {

@@ -51,8 +51,10 @@ export class FrozenStore {
     return this.#store.history.between(this.compactedRevision, this.revision);
   }
 
-  /** Returns what a change has replaced. Nothing for the compacted revision, whether that is freed yet or not. */
+  /** Returns what a change has replaced. For the compacted revision only its own versions, whether the others are freed yet or not. */
   formerOf(change: KeyVersion): KeyVersion | null {
-    return change.modRevision > this.compactedRevision ? this.#store.history.formerOf(change) : null;
+    const former = this.#store.history.formerOf(change);
+    const isKept = change.modRevision > this.compactedRevision || former?.modRevision === change.modRevision;
+    return isKept ? former : null;
   }
 }

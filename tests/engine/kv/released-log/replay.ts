@@ -72,12 +72,17 @@ function describe(result: CommandResult): string {
 function* stateOf(machine: KvStateMachine): Generator<string, void> {
   const { store, auth, clusterInfo } = machine;
   for (let revision = 1; revision <= machine.revision + 1; revision++) {
-    const found = machine.range({ ...ALL_KEYS, revision });
-    if (typeof found === "string") yield `${revision}: ${found}`;
-    else
-      for (const { key, value, createRevision, modRevision, version, lease } of found.versions) {
-        yield `${revision}: ${[key, short(value), createRevision, modRevision, version, lease].join(" ")}`;
-      }
+    if (revision > store.revision) yield `${revision}: futureRevision`;
+    else if (revision < store.compactedRevision) yield `${revision}: compacted`;
+    else {
+      const found: string[] = [];
+      store.scan(ALL_KEYS.range, revision, ({ key, value, createRevision, modRevision, version, lease }) => {
+        found.push(
+          `${revision}: ${[key, short(value), createRevision, modRevision, version, lease].join(" ")}`,
+        );
+      });
+      yield* found;
+    }
   }
   for (const { id, ttlSeconds } of store.leases.all()) yield `lease ${id} ${ttlSeconds}`;
   yield `auth ${auth.revision} ${auth.isEnabled}`;

@@ -1,0 +1,55 @@
+/** Reads a store at once, and makes versions without a log. */
+import { NO_LEASE, type KeyVersion, type LiveVersion } from "../../../src/engine/kv/key-version.ts";
+import { readRange, revisionRefusal } from "../../../src/engine/kv/range-read.ts";
+import { complete, Pace } from "../../../src/engine/kv/steps.ts";
+import { RevisionStore, type VersionNumbers } from "../../../src/engine/kv/store/revision-store.ts";
+import { VersionList } from "../../../src/engine/kv/store/version-list.ts";
+import { runTransaction, type TransactionOutcome } from "../../../src/engine/kv/transaction-run.ts";
+import type { RangeOperation, RangeResult, Transaction } from "../../../src/engine/kv/transaction.ts";
+
+/** A key with its value, as etcd describes it. */
+export interface Pair extends VersionNumbers {
+  readonly key: string;
+  readonly value: string;
+}
+
+export function pairOf({ key, value, createRevision, modRevision, version, lease }: LiveVersion): Pair {
+  return { key, value, createRevision, modRevision, version, lease };
+}
+
+export function listOf(pairs: readonly Pair[]): VersionList {
+  const store = new RevisionStore();
+  for (const { lease } of pairs) if (lease !== NO_LEASE) store.leases.grant(lease, 1);
+  const ids = pairs.map((pair) => store.restore(pair.key, pair, pair.value, false));
+  return new VersionList(store, ids, 1);
+}
+
+export function versionOf(key: string, value: string, modRevision: number): LiveVersion {
+  return listOf([{ key, value, createRevision: 1, modRevision, version: 1, lease: NO_LEASE }]).at(0);
+}
+
+export function paceOf({ segments }: RevisionStore): Pace {
+  return new Pace(segments.tuning.stepKeys);
+}
+
+/** The revision must be readable. */
+export function rangeIn(store: RevisionStore, operation: RangeOperation): RangeResult {
+  const why = revisionRefusal(store, operation.revision);
+  if (why !== null) throw new Error(why);
+  return complete(readRange(store, operation, store.revision, paceOf(store)));
+}
+
+/** Runs a transaction as an entry of 08cada9, without committing it. */
+export function outcomeIn(store: RevisionStore, transaction: Transaction): TransactionOutcome {
+  const run = { store, pace: paceOf(store), revision: Infinity, maxResultKeys: null };
+  return complete(runTransaction(run, transaction));
+}
+
+export function changesFrom({ history, revision }: RevisionStore, first: number): readonly KeyVersion[] {
+  return [...history.between(first, revision)];
+}
+
+/** Frees and collects all that can be. */
+export function tidy(store: RevisionStore): void {
+  while (store.tidy(true) !== null);
+}
