@@ -44,6 +44,11 @@ const SETTINGS = z.strictObject({
     maxChunkBytes: positive(1_000_000),
   }),
   history: z.strictObject({ revisions: positive(1_000_000), bytes: positive(1_000_000_000) }),
+  store: z.strictObject({
+    segmentBytes: positive(1_000_000_000),
+    chunkBytes: positive(1_000_000),
+    stepKeys: positive(1_000_000),
+  }),
   swapShare: probability,
   deleteShare: probability,
   touchShare: probability,
@@ -51,13 +56,14 @@ const SETTINGS = z.strictObject({
   leaseholders: z.int().min(0).max(100),
   historians: z.int().min(0).max(100),
   administrators: z.int().min(0).max(100),
+  rangeClients: z.int().min(0).max(100),
   frontends: positive(100),
   frontendRestart: probability,
   upgradeAtUs: z.int().min(0),
   retryWindow: positive(65_536),
 }) satisfies z.ZodType<SimulationSettings>;
 
-const GROUPS = ["network", "disk", "snapshot", "history"] as const;
+const GROUPS = ["network", "disk", "snapshot", "history", "store"] as const;
 
 /** Returns the settings of `seed` with the changes in `text`. Throws UsageError. */
 export function parseSimulationSettings(seed: number, text: string): SimulationSettings {

@@ -6,8 +6,8 @@ export function describeSettings(settings: SimulationSettings): readonly string[
   const { servers, spares, clients, keys, thinkTimeUs, batchShare, clockDrift } = settings;
   const { maxBatchEntries, maxInflight, maxSegmentBytes } = settings;
   const cluster = spares === 0 ? count(servers, "server") : `${count(servers, "server")} and ${spares} spare`;
-  const { watchers, leaseholders, historians, administrators } = settings;
-  const others = `${count(watchers, "watcher")}, ${count(leaseholders, "client")} with leases, ${count(historians, "reader")} of old revisions, ${count(administrators, "administrator")}`;
+  const { watchers, leaseholders, historians, administrators, rangeClients, store } = settings;
+  const others = `${count(watchers, "watcher")}, ${count(leaseholders, "client")} with leases, ${count(historians, "reader")} of old revisions, ${count(administrators, "administrator")}, ${count(rangeClients, "client")} of ranges`;
   const batches = batchShare === 0 ? "" : `, ${percent(batchShare)} of the writes are batches`;
   return [
     `${cluster}, ${count(clients, "client")}, ${count(keys, "key")}`,
@@ -18,6 +18,7 @@ export function describeSettings(settings: SimulationSettings): readonly string[
     describeFaults(settings),
     clockDrift === 0 ? "clocks: exact" : `clocks: up to ${percent(clockDrift)} too fast or too slow`,
     `log: up to ${count(maxBatchEntries, "entry", "entries")} per message, ${count(maxInflight, "message")} in flight, segments of ${maxSegmentBytes} bytes`,
+    `store: segments of ${store.segmentBytes} bytes, written in chunks of ${store.chunkBytes}, steps of ${count(store.stepKeys, "key")}`,
     describeSnapshots(settings),
     describeFrontends(settings),
   ];

@@ -3,6 +3,7 @@
  * bugs never show while another fault is active ("swarm testing", Groce et al., 2012).
  */
 import { Random } from "../base/random.ts";
+import type { StoreTuning } from "../engine/kv/store/tuning.ts";
 import type { HistoryOptions } from "../engine/node/node-parts.ts";
 import {
   FAULT_KINDS,
@@ -44,6 +45,7 @@ export interface SimulationSettings {
   readonly maxInflight: number;
   readonly maxSegmentBytes: number;
   readonly snapshot: SnapshotSettings;
+  readonly store: StoreTuning;
   /** How much of the past the servers keep readable. */
   readonly history: HistoryOptions;
   /** Clients that watch, that hold leases, that read old revisions and compact, and that change users and roles. */
@@ -51,13 +53,15 @@ export interface SimulationSettings {
   readonly leaseholders: number;
   readonly historians: number;
   readonly administrators: number;
+  /** Clients that put, delete and read many keys at once. */
+  readonly rangeClients: number;
   /** The number of frontends. The clients share them. */
   readonly frontends: number;
   /** The probability that a frontend is restarted before a call. */
   readonly frontendRestart: number;
   /** How many requests, and how many calls of frontends, the servers remember to recognise retries. */
   readonly retryWindow: number;
-  /** Until then the servers support only cluster version 1. */
+  /** Until then the servers are upgraded from cluster version 1, one after the other. */
   readonly upgradeAtUs: number;
 }
 
@@ -96,6 +100,9 @@ interface SnapshotSettings {
 
 /** More calls than a run makes, so that servers forget none. */
 export const UNLIMITED_RETRY_WINDOW = 65_536;
+
+/** Longer than any run. */
+export const NEVER_US = 3_600_000_000;
 
 /** A server can be replaced from this cluster size on: the others are a majority without it. */
 export const MIN_SERVERS_TO_REPLACE_ONE = 3;
@@ -154,7 +161,13 @@ export function settingsOf(seed: number): SimulationSettings {
     historians: random.pick([0, 0, 1]),
     administrators: random.pick([0, 0, 0, 1]),
     touchShare: random.pick([0, 0.2]),
-    upgradeAtUs: random.pick([0, 0, 2_000_000, 5_000_000]),
+    upgradeAtUs: random.pick([0, 0, 0, 2_000_000, 5_000_000, NEVER_US]),
+    store: {
+      segmentBytes: random.pick([300, 1000, 4000, 100_000]),
+      chunkBytes: random.pick([64, 256, 4096]),
+      stepKeys: random.pick([1, 3, 2048]),
+    },
+    rangeClients: random.pick([0, 0, 1, 2]),
   };
 }
 
@@ -163,6 +176,7 @@ export function enabledFaults(settings: SimulationSettings): readonly FaultKind[
   const { network, disk, faults, clockDrift, servers, snapshot } = settings;
   const membership = faults.includes("membership");
   const transfer = faults.includes("transfer");
+  const hasCheckpoints = settings.upgradeAtUs < NEVER_US;
   const many = servers > 1;
   const others: Readonly<Record<Exclude<FaultKind, RandomFault>, boolean>> = {
     messageLost: network.loss > 0 && many,
@@ -175,6 +189,11 @@ export function enabledFaults(settings: SimulationSettings): readonly FaultKind[
     serverReplaced: (membership || faults.includes("diskLost")) && servers >= MIN_SERVERS_TO_REPLACE_ONE,
     snapshotTaken: snapshot.everyEntries > 0,
     snapshotInstalled: snapshot.everyEntries > 0 && many,
+    appliedInSteps: settings.rangeClients > 0 && settings.store.stepKeys < 10,
+    segmentDeleted: true,
+    checkpointRepeated: hasCheckpoints,
+    segmentReused: hasCheckpoints && snapshot.everyEntries > 0 && many,
+    damageFound: faults.includes("segmentDamage") && servers >= MIN_SERVERS_TO_REPLACE_ONE,
     memberAdded: membership,
     memberPromoted: membership,
     memberRemoved: membership && many,

@@ -28,6 +28,7 @@ import { DirectClient } from "./world/direct-client.ts";
 import { SimFrontend } from "./world/frontend.ts";
 import { readHistory } from "./world/historian.ts";
 import { holdLeases } from "./world/leaseholder.ts";
+import { changeRanges } from "./world/range-client.ts";
 import type { SimServer } from "./world/server.ts";
 import { Timeline } from "./world/timeline.ts";
 import { SimWatcher } from "./world/watcher.ts";
@@ -195,7 +196,7 @@ class Simulation {
   }
 
   #newDirectClients(): readonly DirectClient[] {
-    const { leaseholders, historians, administrators } = this.#settings;
+    const { leaseholders, historians, administrators, rangeClients } = this.#settings;
     const begin = (name: string, work: (client: DirectClient) => Promise<void>): DirectClient => {
       const client = new DirectClient(name, this.#cluster);
       work(client).catch(this.#cluster.fail);
@@ -207,6 +208,7 @@ class Simulation {
       ),
       ...range(historians).map((id) => begin(`historian ${id}`, readHistory)),
       ...range(administrators).map((id) => begin(`administrator ${id}`, administrate)),
+      ...range(rangeClients).map((id) => begin(`range client ${id}`, changeRanges)),
     ];
   }
 

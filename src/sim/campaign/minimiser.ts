@@ -94,6 +94,7 @@ const REDUCTIONS: readonly Reduction[] = [
   (settings) => withEach(settings, "leaseholders", zero(settings.leaseholders)),
   (settings) => withEach(settings, "historians", zero(settings.historians)),
   (settings) => withEach(settings, "administrators", zero(settings.administrators)),
+  (settings) => withEach(settings, "rangeClients", zero(settings.rangeClients)),
   (settings) => withEach(settings, "batchShare", zero(settings.batchShare)),
   (settings) => withEach(settings, "swapShare", zero(settings.swapShare)),
   (settings) => withEach(settings, "deleteShare", zero(settings.deleteShare)),

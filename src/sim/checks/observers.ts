@@ -4,14 +4,21 @@ import { KvStateLoader } from "../../engine/kv/kv-state-loader.ts";
 import type { Command, PutManyCommand } from "../../engine/kv/command.ts";
 import type { KvState } from "../../engine/kv/kv-state.ts";
 import { KvStateMachine, type CommandResult } from "../../engine/kv/state-machine.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
+import { ALL_KEYS } from "../../engine/kv/store/revision-store.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Transport } from "../../engine/node/transport.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import type { FileSystem } from "../../engine/storage/file-system.ts";
+import type { ServerFiles } from "../../engine/storage/server-files.ts";
 import type { IncomingSnapshot, SnapshotWriter, Store } from "../../engine/storage/store.ts";
+import type { Environment } from "../environment.ts";
+import type { FaultCounter } from "../faults/fault-kinds.ts";
 import type { BoundedQueues } from "./bounded-queues.ts";
 import type { Checks } from "./checks.ts";
+import { readCheckpoint } from "./durable-checkpoint.ts";
 import type { ObservedNode } from "./raft-invariants.ts";
 import { check } from "./violation.ts";
 
@@ -23,17 +30,35 @@ export class ObservedMachine extends KvStateMachine {
   /** The command that takes more steps. */
   #begun: Command | null = null;
 
-  constructor(id: ServerId, checks: Checks, retryWindow: number) {
-    super(retryWindow);
+  readonly #faults: FaultCounter;
+
+  constructor(id: ServerId, checks: Checks, { settings, faults }: Pick<Environment, "settings" | "faults">) {
+    super(settings.retryWindow, settings.store);
     this.#id = id;
     this.#checks = checks;
+    this.#faults = faults;
   }
 
   override begin(index: LogIndex, command: Command): CommandResult | null {
+    const { revision } = this;
     const result = super.begin(index, command);
-    if (result === null) this.#begun = command;
-    else this.#applied(index, command, result);
-    return result;
+    if (result !== null) {
+      this.#applied(index, command, result);
+      return result;
+    }
+    this.#begun = command;
+    this.#faults.count("appliedInSteps");
+    this.#checkUnchanged(revision);
+    return null;
+  }
+
+  /** G8: between the steps of an entry, readers see the revision before it. */
+  #checkUnchanged(revision: Revision): void {
+    const { store } = this;
+    const seen = [...store.versionsAt(ALL_KEYS, store.revision)].filter((version) => version !== null).length;
+    check("Revisions", store.revision === revision && seen === store.size, () => {
+      return `server ${this.#id} shows a part of entry ${this.appliedIndex + 1}: ${seen} of ${store.size} keys at revision ${store.revision}`;
+    });
   }
 
   override resume(): CommandResult | null {
@@ -82,19 +107,29 @@ export class ObservedMachine extends KvStateMachine {
   }
 }
 
-/** Reading back every snapshot would double the cost of a run, so only one of this many is read. */
+/** The digest of every snapshot would double the cost of a run, so only one of this many gets it. */
 const SNAPSHOTS_PER_CHECK = 8;
 
 export interface StoreObserver {
   readonly id: ServerId;
   readonly checks: Checks;
   readonly node: () => ObservedNode;
+  readonly faults: FaultCounter;
+  readonly files: ServerFiles;
+  /** Returns what a power loss would leave now; null if the files were damaged on purpose. */
+  readonly durableFiles: () => FileSystem | null;
   /** Called when the store has reported that a group of writes is durable. */
   readonly onPersisted: () => void;
 }
 
-export function observeStore(store: Store, { id, checks, node, onPersisted }: StoreObserver): Store {
+export function observeStore(store: Store, observer: StoreObserver): Store {
+  const { id, checks, node, faults, files, durableFiles, onPersisted } = observer;
   let snapshots = 0;
+  const checkCheckpoint = async (): Promise<void> => {
+    const fs = durableFiles();
+    const state = fs === null ? null : await readCheckpoint(fs, files, id);
+    if (state !== null) checks.stateMachine.checkCheckpoint(id, state, snapshots % SNAPSHOTS_PER_CHECK === 1);
+  };
   return {
     get snapshotInfo() {
       return store.snapshotInfo;
@@ -107,7 +142,12 @@ export function observeStore(store: Store, { id, checks, node, onPersisted }: St
     watchDamage: (listener) => store.watchDamage(listener),
     persist: async (persist) => {
       checks.persisting(id, persist, node());
+      const before = store.snapshotInfo;
       await store.persist(persist);
+      const after = store.snapshotInfo;
+      if (after !== before && after?.position.index === before?.position.index)
+        faults.count("checkpointRepeated");
+      if (after !== before && store.snapshotFile?.hasKeys === false) await checkCheckpoint();
       checks.diskOf(id).persisted(persist);
       onPersisted();
     },
@@ -121,7 +161,7 @@ export function observeStore(store: Store, { id, checks, node, onPersisted }: St
       );
     },
     receiveSnapshot: async (info) =>
-      observeIncoming(await store.receiveSnapshot(info), (configuration) =>
+      observeIncoming(await store.receiveSnapshot(info), faults, (configuration) =>
         checks.snapshotContains(id, info.position, configuration),
       ),
     saveCommitted: (position, coversServed) => store.saveCommitted(position, coversServed),
@@ -130,7 +170,7 @@ export function observeStore(store: Store, { id, checks, node, onPersisted }: St
   };
 }
 
-/** Calls `onFinish` with the content of the snapshot before the snapshot is complete. */
+/** Calls `onFinish` with the content of a snapshot that has the keys, before it is complete. Checkpoints are read from the disk. */
 function observeWriter(
   writer: SnapshotWriter,
   onFinish: (sections: readonly string[]) => void,
@@ -157,6 +197,7 @@ function observeWriter(
 /** Calls `onFinish` with the members that the received snapshot names. */
 function observeIncoming(
   incoming: IncomingSnapshot,
+  faults: FaultCounter,
   onFinish: (configuration: Configuration) => void,
 ): IncomingSnapshot {
   return {
@@ -164,7 +205,11 @@ function observeIncoming(
     get size() {
       return incoming.size;
     },
-    append: (data) => incoming.append(data),
+    append: async (data) => {
+      const end = incoming.size + data.length;
+      await incoming.append(data);
+      if (incoming.size > end) faults.count("segmentReused");
+    },
     finish: async () => {
       const content = await incoming.finish();
       onFinish(content.configuration);

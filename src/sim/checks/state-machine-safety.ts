@@ -4,6 +4,7 @@
  * state, so that every snapshot can be compared.
  */
 import type { Command } from "../../engine/kv/command.ts";
+import type { KvState } from "../../engine/kv/kv-state.ts";
 import { KvStateMachine, type CommandResult } from "../../engine/kv/state-machine.ts";
 import type { Entry, LogIndex, ServerId } from "../../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
@@ -54,6 +55,21 @@ export class StateMachineSafety {
     });
   }
 
+  /** Server `id` has this state in a durable checkpoint. The digest of the parts beside the keys is costly, and optional. */
+  checkCheckpoint(id: ServerId, state: KvState, withDigest: boolean): void {
+    const { appliedIndex: index, store } = state;
+    const isAtIndex = this.#digests[index]?.startsWith(
+      `${index}-${store.revision}-${store.compactedRevision}-`,
+    );
+    check("State Machine Safety", isAtIndex === true && this.changes.matches(store), () => {
+      return `server ${id}: checkpoint ${index} has other keys or another history than the log up to there`;
+    });
+    if (!withDigest) return;
+    const machine = new KvStateMachine();
+    machine.restore(state);
+    this.checkState(id, index, machine.digest());
+  }
+
   /** A server passed an entry that has no command. */
   skipped(index: LogIndex): void {
     if (index !== this.#machine.appliedIndex + 1) return;
@@ -65,8 +81,9 @@ export class StateMachineSafety {
   applied(id: ServerId, index: LogIndex, command: Command, { kind: result }: CommandResult): boolean {
     if (index === this.#machine.appliedIndex + 1) {
       const { kind } = this.#machine.apply(index, command);
-      // A revocation that comes too late for its ids deletes nothing.
-      const isVoid = command.kind === "revokeLease" && (kind === "repeated" || kind === "expired");
+      // A revocation or a delete that comes too late for its ids deletes nothing.
+      const isVoid =
+        (kind === "repeated" || kind === "expired") && this.#machine.revision === this.changes.revision;
       if (!isVoid) this.changes.applied(command, this.#machine.store);
       this.#digests.push(this.#machine.digest());
     }

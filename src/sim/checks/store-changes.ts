@@ -2,11 +2,13 @@
  * Every change of the store by the committed log. Unlike the servers, this forgets nothing, so it knows what a watch must get
  * and what a key was at any revision.
  */
+import { firstWhere } from "../../base/bisect.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import { writesOf, type Command } from "../../engine/kv/command.ts";
 import { isInRange, type KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
 import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
+import { ALL_KEYS } from "../../engine/kv/store/revision-store.ts";
 import type { PutOperation } from "../../engine/kv/transaction.ts";
 import { check } from "./violation.ts";
 
@@ -18,6 +20,7 @@ export class StoreChanges {
   readonly #changes: KeyVersion[] = [];
   /** The last change of each key. */
   readonly #latest = new Map<ByteString, KeyVersion>();
+  readonly #byKey = new Map<ByteString, KeyVersion[]>();
   readonly #timesPut = new Map<ByteString, number>();
   #revision: Revision = 1;
   #compactedRevision: Revision = 0;
@@ -35,6 +38,8 @@ export class StoreChanges {
     this.#compactedRevision = compactedRevision;
     const changes = revision === this.#revision ? [] : [...history.between(this.#revision + 1, revision)];
     if (command.kind === "revokeLease") this.#checkRevocation(command.lease, changes);
+    if (command.kind === "operation" && command.operation.kind === "delete")
+      this.#checkDeletion(command.operation.range, changes);
     if (revision === this.#revision) return;
     check("Revisions", revision === this.#revision + 1 && changes.length > 0, () => {
       return `a ${command.kind} makes ${changes.length} changes, from revision ${this.#revision} to ${revision}`;
@@ -45,6 +50,10 @@ export class StoreChanges {
       if (change.value !== null) this.#checkPut(change, put);
       if (typeof put?.value === "string") this.#timesPut.set(put.value, this.timesPut(put.value) + 1);
       this.#latest.set(change.key, change);
+      this.#byKey
+        .set(change.key, this.#byKey.get(change.key) ?? [])
+        .get(change.key)
+        ?.push(change);
     }
     this.#changes.push(...changes);
     this.#revision = revision;
@@ -69,6 +78,40 @@ export class StoreChanges {
     check("Leases", deleted.length === changes.length && deleted.join() === expected.join(), () => {
       return `lease ${lease} has the keys ${expected.join()}, and its revocation deletes ${deleted.join()}`;
     });
+  }
+
+  #checkDeletion(range: KeyRange, changes: readonly KeyVersion[]): void {
+    const [deleted, expected] = [changes, this.rangeAt(range, this.#revision)].map((versions) =>
+      versions.map(({ key }) => key).join(),
+    );
+    check("Revisions", deleted === expected, () => `a delete of the keys ${expected} deletes ${deleted}`);
+  }
+
+  /** Returns the keys of a range at a revision, in order. */
+  rangeAt(range: KeyRange, revision: Revision): readonly KeyVersion[] {
+    const found: KeyVersion[] = [];
+    for (const [key, versions] of this.#byKey) {
+      const last = isInRange(key, range)
+        ? versions.findLast(({ modRevision }) => modRevision <= revision)
+        : undefined;
+      if (last !== undefined && last.version > 0) found.push(last);
+    }
+    return found.toSorted((a, b) => (a.key < b.key ? -1 : 1));
+  }
+
+  /** Returns whether a store has the keys of its compacted revision, and every change from there on. */
+  matches(store: KvStateMachine["store"]): boolean {
+    const { revision, compactedRevision } = store;
+    const placeOf = (first: Revision): number =>
+      firstWhere(0, this.#changes.length, (at) => (this.#changes[at]?.modRevision ?? 0) >= first);
+    const changes = this.#changes.slice(placeOf(compactedRevision), placeOf(revision + 1));
+    return (
+      areSame([...store.history.between(compactedRevision, revision)], changes) &&
+      [compactedRevision, revision].every((at) => {
+        const versions = [...store.versionsAt(ALL_KEYS, at)].filter((version) => version !== null);
+        return areSame(versions, this.rangeAt(ALL_KEYS, at));
+      })
+    );
   }
 
   /** Returns how many puts with this value have taken effect. */
@@ -179,6 +222,15 @@ function isSameChange(change: WatchedChange, expected: KeyVersion | null): boole
     change.modRevision === expected.modRevision &&
     change.createRevision === expected.createRevision &&
     change.version === expected.version
+  );
+}
+
+/** Compares values by their checksums. */
+function areSame(found: readonly KeyVersion[], expected: readonly KeyVersion[]): boolean {
+  const fields = ["key", "modRevision", "createRevision", "version", "lease", "valueChecksum"] as const;
+  return (
+    found.length === expected.length &&
+    found.every((version, at) => fields.every((field) => version[field] === expected[at]?.[field]))
   );
 }
 

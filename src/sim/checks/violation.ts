@@ -20,6 +20,7 @@ export type Property =
   | "Bounded files"
   | "Bounded history"
   | "Full disk"
+  | "Damage is found"
   | "Linearizable reads"
   | "Linearizability"
   | "Revisions"

@@ -9,7 +9,8 @@ const EVENTS = ["becameCandidate", "becameLeader", "truncated", "compacted", "in
 /** Of the log and the state file. */
 const FILE_STEPS = ["openAppend", "append.append", "append.truncate", "rename", "removeFile"] as const;
 const SNAPSHOT_STEPS = ["append.append", "append.sync", "rename", "removeFile"] as const;
-const STEPS: ReadonlySet<string> = new Set([...FILE_STEPS, ...SNAPSHOT_STEPS]);
+const SEGMENT_STEPS = ["openAppend", "append.append", "append.sync", "openRead", "removeFile"] as const;
+const STEPS: ReadonlySet<string> = new Set([...FILE_STEPS, ...SNAPSHOT_STEPS, ...SEGMENT_STEPS]);
 
 export type CrashPoint =
   | "voted"
@@ -17,6 +18,8 @@ export type CrashPoint =
   | (typeof FILE_STEPS)[number]
   /** A step of writing a snapshot of the server's own state. */
   | `snapshot ${(typeof SNAPSHOT_STEPS)[number]}`
+  /** A step of writing, sending, receiving or deleting a value segment. */
+  | `segment ${(typeof SEGMENT_STEPS)[number]}`
   /** A step of writing a snapshot that the leader sends. */
   | `received ${(typeof SNAPSHOT_STEPS)[number]}`;
 
@@ -24,6 +27,7 @@ export const CRASH_POINTS: readonly [CrashPoint, ...CrashPoint[]] = [
   "voted",
   ...EVENTS,
   ...FILE_STEPS,
+  ...SEGMENT_STEPS.map((name): CrashPoint => `segment ${name}`),
   ...SNAPSHOT_STEPS.flatMap((name): CrashPoint[] => [`snapshot ${name}`, `received ${name}`]),
 ];
 
@@ -38,6 +42,10 @@ export function crashPointOfOperation({
   path,
 }: Pick<FileOperation, "name" | "path">): CrashPoint | null {
   if (!STEPS.has(name)) return null;
+  if (path.includes("/segment-")) {
+    const step = SEGMENT_STEPS.find((each) => each === name);
+    return step === undefined ? null : `segment ${step}`;
+  }
   if (!path.includes("/snapshot-")) return FILE_STEPS.find((step) => step === name) ?? null;
   const step = SNAPSHOT_STEPS.find((each) => each === name);
   if (step === undefined) return null;

@@ -33,6 +33,8 @@ export const RANDOM_FAULTS = [
   "transfer",
   /** An operator requests a snapshot from a server, as for a backup. */
   "backup",
+  /** A file of a value segment gets a flipped bit, or is deleted, while its server runs. */
+  "segmentDamage",
 ] as const;
 
 export type RandomFault = (typeof RANDOM_FAULTS)[number];
@@ -58,6 +60,15 @@ export const FAULT_KINDS = [
   "serverReplaced",
   "snapshotTaken",
   "snapshotInstalled",
+  /** An entry took more than one turn to apply. */
+  "appliedInSteps",
+  "segmentDeleted",
+  /** A checkpoint was taken at the index of the one before it, to free disk space. */
+  "checkpointRepeated",
+  /** A follower did not need a segment of the leader's checkpoint, because it had the same one. */
+  "segmentReused",
+  /** A running server found a damaged segment, and ended. */
+  "damageFound",
   "memberAdded",
   "memberPromoted",
   "memberRemoved",

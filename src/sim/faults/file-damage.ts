@@ -1,4 +1,4 @@
-/** Damage to the files of a server that is not running. The server must notice it at its next start (P4, P7, P9). */
+/** Damage to the files of a server. It must notice that at its next start (P4, P7, P9), or while it runs (G6, G7). */
 import { drainMicrotasks } from "bun:jsc";
 import { dirname } from "node:path";
 import { defined } from "../../base/assert.ts";
@@ -8,7 +8,7 @@ import type { ServerId } from "../../engine/raft/entry.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { decodeLogRecord, END } from "../../engine/storage/log-record.ts";
 import { SECTOR_BYTES } from "../../engine/storage/segment.ts";
-import { serverFiles } from "../../engine/storage/server-files.ts";
+import { isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
 import { readServer } from "../../engine/storage/server-recovery.ts";
 import { encodeStateFile } from "../../engine/storage/state-file.ts";
 import { STATE_DIRECTORY, type SimDisk } from "../world/disk.ts";
@@ -92,8 +92,48 @@ export const loseLogEnd: Damage = (parts) => {
 };
 
 /** Removes one file. */
-export const loseFile: Damage = (parts) => {
-  const path = pickFile(parts, () => true);
+export const loseFile: Damage = (parts) =>
+  removeFile(
+    parts,
+    pickFile(parts, () => true),
+  );
+
+/** How often a damaged segment has lost a file, and not a bit. */
+const LOST_SEGMENTS = 0.2;
+
+/** Flips a bit in a file of a value segment, or removes the file. The server may be running. */
+export const damageSegment: Damage = (parts) => {
+  const { disk, serverId, random } = parts;
+  const [first, ...others] = valueFilePaths(disk, serverId);
+  if (first === undefined) return null;
+  const path = random.pick([first, ...others]);
+  if (random.chance(LOST_SEGMENTS)) return removeFile(parts, path);
+  return changeFile(parts, path, (bytes) => {
+    const at = random.int(0, bytes.length - 1);
+    return { what: `has a flipped bit at byte ${at}`, changed: bytes.with(at, (bytes[at] ?? 0) ^ 1) };
+  });
+};
+
+/** Returns whether a start would accept the files of a server. */
+export function areFilesValid(disk: SimDisk, id: ServerId): boolean {
+  const files = serverFiles(STATE_DIRECTORY, id);
+  return runNow(() => readServer(disk.files, files, id).catch(() => null)) !== null;
+}
+
+export function valueFilePaths(disk: SimDisk, id: ServerId): readonly string[] {
+  const { directory } = serverFiles(STATE_DIRECTORY, id);
+  const names = runNow(() => disk.files.listDirectory(directory)) ?? [];
+  return names.filter(isValueFile).map((name) => `${directory}/${name}`);
+}
+
+/** Returns the size of the files of all value segments. */
+export function valueFileBytes(disk: SimDisk, id: ServerId): number {
+  const { files } = disk;
+  const opened = runNow(() => Promise.all(valueFilePaths(disk, id).map((path) => files.openRead(path))));
+  return opened.reduce((sum, file) => sum + (file?.size ?? 0), 0);
+}
+
+function removeFile(parts: DamageParts, path: string | null): string | null {
   if (path === null) return null;
   const { files } = parts.disk;
   runNow(async () => {
@@ -101,7 +141,7 @@ export const loseFile: Damage = (parts) => {
     await files.syncDirectory(dirname(path));
   });
   return `loses ${path}`;
-};
+}
 
 /**
  * Replaces the state file by the copy from before the last log file was begun. A server can notice that only if the log ends
@@ -138,7 +178,7 @@ function lastSegmentPath(parts: DamageParts): string | null {
 }
 
 /**
- * Picks the snapshot, a log segment or the state file. There may be many segments. Segments after the last one that the state
+ * Picks the snapshot, a file of a value segment, a log segment or the state file. There may be many segments. Segments after the last one that the state
  * file names are spared: if that is an older copy, nothing else shows it. Returns null if there is no file.
  */
 function pickFile(parts: DamageParts, isAllowed: (name: string) => boolean): string | null {
@@ -147,9 +187,11 @@ function pickFile(parts: DamageParts, isAllowed: (name: string) => boolean): str
   const directory = `${STATE_DIRECTORY}/server_${serverId}`;
   const names = runNow(() => disk.files.listDirectory(directory)) ?? [];
   const allowed = names.filter(isAllowed);
-  const snapshots = allowed.filter((name) => /^snapshot-[0-9]+\.jsonl$/.test(name));
+  const snapshots = allowed.filter((name) => /^snapshot-[0-9-]+\.jsonl$/.test(name));
+  const values = allowed.filter(isValueFile);
   const segments = allowed.filter((name) => name.startsWith("log-") && name <= last);
-  const [first, ...others] = snapshots.length > 0 && random.chance(0.4) ? snapshots : segments;
+  const checkpoint = values.length > 0 && random.chance(0.5) ? values : snapshots;
+  const [first, ...others] = checkpoint.length > 0 && random.chance(0.5) ? checkpoint : segments;
   if (first !== undefined && random.chance(0.6)) return `${directory}/${random.pick([first, ...others])}`;
   const hasState = runNow(() => disk.files.readFile(`${directory}.json`)) !== null;
   return hasState ? `${directory}.json` : null;

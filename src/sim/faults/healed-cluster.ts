@@ -11,12 +11,15 @@ import type { SimCluster } from "../world/cluster.ts";
 import type { DirectClient } from "../world/direct-client.ts";
 import type { SimServer } from "../world/server.ts";
 import type { SimWatcher } from "../world/watcher.ts";
+import { awaitLatentDamage } from "./latent-damage.ts";
 import type { RandomFaults } from "./random-faults.ts";
 
 /** Twenty election timeouts. */
 export const CONVERGENCE_US = 20 * 300_000;
 /** The disk operations between two log segments, one after the other (SegmentedLog). */
 const OPERATIONS_PER_SEGMENT = 9;
+/** The disk operations with which a value segment is made durable, sent, received and loaded. */
+const OPERATIONS_PER_VALUE_SEGMENT = 24;
 /** The mean size of an entry in the log. */
 const ENTRY_BYTES = 300;
 
@@ -61,6 +64,7 @@ export class HealedCluster {
     for (const { disk } of servers) disk.settings = { ...settings.disk, fsyncError: 0, slow: 0 };
     for (const client of [...clients, ...directClients]) client.stop();
     randomFaults.end();
+    awaitLatentDamage(this);
     this.converge("after healing");
     this.#endLeases();
     this.replaceRefused();
@@ -224,9 +228,14 @@ export class HealedCluster {
     const entries = Math.max(...servers.map(({ node }) => node?.status().lastLogIndex ?? 0));
     const messages = bytes / snapshot.maxChunkBytes + entries / maxBatchEntries / maxInflight;
     const segments = Math.max(...servers.map(({ disk }) => disk.usedBytes)) / maxSegmentBytes;
+    const valueSegments = Math.max(
+      ...servers.map(({ state }) =>
+        state.kind === "running" ? state.machine.store.segments.all().length : 0,
+      ),
+    );
     return (
       messages * (network.latencyMaxUs + disk.latencyMaxUs) +
-      segments * OPERATIONS_PER_SEGMENT * disk.latencyMaxUs
+      (segments * OPERATIONS_PER_SEGMENT + valueSegments * OPERATIONS_PER_VALUE_SEGMENT) * disk.latencyMaxUs
     );
   }
 

@@ -3,21 +3,25 @@
  *
  *   its log becomes short when snapshots are taken
  *   its directory contains only the files that it uses
+ *   the disk space of deleted keys comes back
  *   its history of changes is within its limits
  *   it accepts as many calls at once as its limits allow, and no more (I3)
  *   it takes a snapshot whenever it is asked for one
  */
+import { basename } from "node:path";
 import { RaftKvError } from "../../base/errors.ts";
 import { encodeCommand } from "../../engine/kv/command-codec.ts";
 import type { PutCommand } from "../../engine/kv/command.ts";
 import type { SnapshotChunk } from "../../engine/node/peer-message.ts";
 import { MAX_WAITING_CHUNKS } from "../../engine/node/snapshot-receiver.ts";
-import { serverFiles } from "../../engine/storage/server-files.ts";
+import { isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
 import { readServer } from "../../engine/storage/server-recovery.ts";
 import { check } from "../checks/violation.ts";
 import { STATE_DIRECTORY } from "../world/disk.ts";
 import { LIMITS } from "../world/node-options.ts";
+import { valueFilePaths } from "./file-damage.ts";
 import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
+import { reclaimSpace } from "./reclaimed-space.ts";
 
 /** Several election timeouts. */
 const WAIT_US = 1_200_000;
@@ -44,6 +48,7 @@ export function checkIdleServers(healed: HealedCluster): void {
   checkLogLengths(healed);
   checkFiles(healed);
   checkHistories(healed);
+  reclaimSpace(healed);
   // The leader may still have compacted its history.
   healed.converge("after all servers were checked");
 }
@@ -96,18 +101,28 @@ function checkLogLengths(healed: HealedCluster): void {
 }
 
 /**
- * Every file of a server must be valid and in use. Others would fill the disk until the next start deletes them. Only the last
- * segment of the log is open, and the snapshot for each member that does not run.
+ * Every file of a server must be valid and in use. Others would fill the disk until the next start deletes them. Open are the last
+ * segment of the log, the values of each value segment, and a snapshot with one of its segments for each member that does not run.
  */
 function checkFiles(healed: HealedCluster): void {
-  const maxOpenFiles = 1 + healed.configuration.length - healed.members.length;
+  const transfers = healed.configuration.length - healed.members.length;
   const needless = repeatWhileAny(healed, () =>
-    healed.members.flatMap(({ server }) => {
-      const files = serverFiles(STATE_DIRECTORY, server.id);
-      const content = healed.outcomeOf(readServer(server.disk.files, files, server.id));
-      const { openFiles } = server.disk;
-      const open = openFiles > maxOpenFiles ? [`${openFiles} open files of server ${server.id}`] : [];
-      return [...open, ...(content?.leftOvers ?? [])];
+    healed.members.flatMap(({ server: { id, disk, state } }) => {
+      if (state.kind !== "running") return [];
+      const content = healed.outcomeOf(readServer(disk.files, serverFiles(STATE_DIRECTORY, id), id));
+      const segments = state.machine.store.segments.all();
+      // Both files stay open for appending until a checkpoint has all of the segment.
+      const hasCheckpoint = content?.state.segments !== undefined;
+      const appended = hasCheckpoint ? segments.filter(({ isSealed }) => !isSealed) : segments;
+      const maxOpenFiles = 1 + segments.length + 2 * appended.length + 2 * transfers;
+      const valueFiles = valueFilePaths(disk, id).length;
+      return [
+        ...(disk.openFiles > maxOpenFiles ? [`${disk.openFiles} open files of server ${id}`] : []),
+        ...(valueFiles > 2 * segments.length
+          ? [`${valueFiles} files for ${segments.length} segments of server ${id}`]
+          : []),
+        ...(content?.leftOvers ?? []).filter((path) => !isValueFile(basename(path))),
+      ];
     }),
   );
   check(

@@ -7,6 +7,7 @@ import { CRASH_POINTS, type CrashPoint } from "./crash-points.ts";
 import type { RandomFault } from "./fault-kinds.ts";
 import {
   DamagedServers,
+  damageSegment,
   flipBit,
   loseDisk,
   loseFile,
@@ -75,8 +76,8 @@ export class RandomFaults {
   }
 
   /** A server with new files has caught up with the others. */
-  caughtUp({ id }: SimServer): void {
-    this.#damaged.delete(id);
+  caughtUp({ id, isDamaged }: SimServer): void {
+    if (!isDamaged) this.#damaged.delete(id);
   }
 
   /** A server has reached a crash point. If it is armed, the server crashes now or a little later, or its disk is full. */
@@ -161,6 +162,8 @@ export class RandomFaults {
         return false;
       case "bitFlip":
         return this.#damage(server, flipBit);
+      case "segmentDamage":
+        return server.node !== null && this.#damage(server, damageSegment, { whileRunning: true });
       case "truncation":
         return this.#damage(server, truncateFile);
       case "logEndLost": {
@@ -264,13 +267,13 @@ export class RandomFaults {
    * Kills the server, damages its files and starts it again. Returns false if too many servers are damaged already, or if
    * there was nothing to damage.
    */
-  #damage(server: SimServer, damage: Damage): boolean {
+  #damage(server: SimServer, damage: Damage, { whileRunning = false } = {}): boolean {
     const { random, record, checks } = this.#cluster;
     const { id } = server;
     if (server.state.kind === "empty") return false;
     const isAllowed = checks.configurations.inUse.every((each) => this.#damaged.leaveMajority(each, id));
     if (!isAllowed) return false;
-    server.kill();
+    if (!whileRunning) server.kill();
     const what = damage({ disk: server.disk, serverId: id, random });
     this.#later(() => server.start());
     if (what === null) return false;

@@ -142,6 +142,8 @@ export class SimDisk {
   readonly #plan: FaultPlan = (operation) => {
     const { name, path } = operation;
     this.#hooks.onOperation(operation);
+    if (name === "removeFile" && path.endsWith(".values") && this.files.exists(path))
+      this.#environment.faults.count("segmentDeleted");
     const isSync = name === "append.sync" || name === "syncFile" || name === "syncDirectory";
     if (!isSync || !this.#environment.random.chance(this.settings.fsyncError)) return null;
     this.#environment.faults.count("fsyncError");
@@ -166,9 +168,12 @@ export class SimDisk {
   }
 }
 
-/** Returns whether a start may need the file. It never needs the lock, or a file that was still being written. */
+/**
+ * Returns whether a start may need all of the file. It never needs the lock, or a file that was still being written. Of value
+ * segments it needs what the checkpoint names, and every checkpoint is read back.
+ */
 function isNeeded(name: string): boolean {
-  return !/^lock$|^commit-hint$|\.tmp$|\.part$/.test(name);
+  return !/^lock$|^commit-hint$|^segment-|\.tmp$|\.part$/.test(name);
 }
 
 type Delay = <T>(operation: () => Promise<T>) => Promise<T>;

@@ -62,6 +62,42 @@ export function remove(key: string): EtcdRequest {
   return request("KV/DeleteRange", [1, key]);
 }
 
+export interface Page {
+  readonly range: KeyRange;
+  /** 0: the latest. */
+  readonly revision: Revision;
+  readonly limit: number;
+  readonly isDescending: boolean;
+  readonly isSerializable: boolean;
+  readonly countOnly: boolean;
+}
+
+export function getRange({
+  range,
+  revision,
+  limit,
+  isDescending,
+  isSerializable,
+  countOnly,
+}: Page): EtcdRequest {
+  const DESCEND = 2;
+  return request(
+    "KV/Range",
+    [1, range.start],
+    [2, range.end ?? "\0"],
+    [3, limit],
+    [4, revision],
+    [5, isDescending ? DESCEND : 0],
+    [7, Number(isSerializable)],
+    [9, Number(countOnly)],
+  );
+}
+
+/** The response has the deleted keys. */
+export function removeRange({ start, end }: KeyRange): EtcdRequest {
+  return request("KV/DeleteRange", [1, start], [2, end ?? "\0"], [3, 1]);
+}
+
 export function compact(revision: Revision): EtcdRequest {
   return request("KV/Compact", [1, revision]);
 }
@@ -131,6 +167,17 @@ export function valueOf(response: Fields | undefined): Value {
   return response?.messages(2)[0]?.bytes(5) ?? null;
 }
 
+/** Reads a KeyValue. */
+export function versionOf(version: Fields, isDeletion: boolean): WatchedChange {
+  return {
+    key: version.bytes(1),
+    createRevision: version.integer(2),
+    modRevision: version.integer(3),
+    version: version.integer(4),
+    value: isDeletion ? null : version.bytes(5),
+  };
+}
+
 /** `value` is what the key had instead of the expected one. */
 export function swapOf(response: Fields): { readonly swapped: boolean; readonly value: Value } {
   return { swapped: response.integer(2) !== 0, value: valueOf(response.messages(3)[0]?.messages(1)[0]) };
@@ -148,15 +195,10 @@ export type WatchMessage =
 /** Reads a WatchResponse. The revision of a cancelled watch is the compacted one. */
 export function watchMessageOf(response: Fields): WatchMessage {
   if (response.integer(4) !== 0) return { kind: "cancelled", revision: response.integer(5) };
-  const changes = response.messages(11).flatMap((event) =>
-    event.messages(2).map((version) => ({
-      key: version.bytes(1),
-      createRevision: version.integer(2),
-      modRevision: version.integer(3),
-      version: version.integer(4),
-      value: event.integer(1) === 0 ? version.bytes(5) : null,
-    })),
-  );
+  const changes = response.messages(11).flatMap((event) => {
+    const isDeletion = event.integer(1) !== 0;
+    return event.messages(2).map((version) => versionOf(version, isDeletion));
+  });
   if (changes.length > 0) return { kind: "changed", changes };
   return { kind: response.integer(3) === 0 ? "progress" : "created", revision: headerOf(response).revision };
 }

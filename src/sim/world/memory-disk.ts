@@ -71,7 +71,9 @@ export class MemoryFile {
   /** Returns a new file with the durable bytes. */
   durableCopy(): MemoryFile {
     const copy = new MemoryFile();
-    copy.append(this.#durable.subarray(0, this.#durableSize));
+    // Neither file ever changes these bytes in place.
+    copy.#cached = this.#durable.subarray(0, this.#durableSize);
+    copy.#size = this.#durableSize;
     return copy;
   }
 

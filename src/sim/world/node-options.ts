@@ -27,6 +27,7 @@ export function nodeOptions(
   "raftOptions" | "tickMs" | "limits" | "snapshots" | "history" | "corruptCheckMs" | "supportedVersion"
 > {
   const { maxBatchEntries, maxInflight, snapshot, history, upgradeAtUs } = settings;
+  const upgradedUs = (upgradeAtUs * (id + 1)) / (settings.servers + settings.spares);
   return {
     tickMs: 50,
     raftOptions: {
@@ -43,7 +44,7 @@ export function nodeOptions(
     limits: LIMITS,
     history,
     corruptCheckMs: 2000,
-    supportedVersion: () => (timeline.nowUs < upgradeAtUs ? FIRST_VERSION : SUPPORTED_VERSION),
+    supportedVersion: () => (timeline.nowUs < upgradedUs ? FIRST_VERSION : SUPPORTED_VERSION),
     snapshots: {
       entries: snapshot.everyEntries || Infinity,
       bytes: Infinity,

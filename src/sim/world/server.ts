@@ -17,6 +17,7 @@ import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
 import { hardStateAfterLoss, type HardState } from "../../engine/raft/hard-state.ts";
+import { serverFiles } from "../../engine/storage/server-files.ts";
 import { createServerStore, eraseServer, openServerStore } from "../../engine/storage/server-store.ts";
 import type { Identity, Recovered, Store } from "../../engine/storage/store.ts";
 import type { LeaderDesk } from "../../routing/leader-desk.ts";
@@ -86,7 +87,7 @@ export class SimServer implements Endpoint {
   readonly #clockRate: number;
   readonly #served = new ServedStates();
   #state: ServerState = { kind: "empty" };
-  /** The files were damaged since the server last ran, so it may refuse to start. */
+  /** The files were damaged since the server last started, so it may end, and refuse to start. */
   isDamaged = false;
   /** The server has new files and has not caught up yet. */
   #isCatchingUp = false;
@@ -255,7 +256,7 @@ export class SimServer implements Endpoint {
     checks.started(this.id, recovered, this.isDamaged);
     this.isDamaged = false;
     const queues = new BoundedQueues(this.id, settings);
-    const machine = new ObservedMachine(this.id, checks, settings.retryWindow);
+    const machine = new ObservedMachine(this.id, checks, this.#parts);
     const node: Node = new Node({
       ...nodeOptions(this.id, this.#parts),
       clock: process,
@@ -264,6 +265,9 @@ export class SimServer implements Endpoint {
         id: this.id,
         checks,
         node: () => node,
+        faults: this.#parts.faults,
+        files: serverFiles(STATE_DIRECTORY, this.id),
+        durableFiles: () => (this.isDamaged ? null : this.disk.filesAfterPowerLoss),
         onPersisted: () => this.#persisted(),
       }),
       diskSpace,
@@ -339,7 +343,7 @@ export class SimServer implements Endpoint {
    * late, or between two steps of an installation.
    */
   #checkPowerLoss(): void {
-    if (this.#state.kind !== "running") return;
+    if (this.#state.kind !== "running" || this.isDamaged) return;
     const { checks, fail } = this.#parts;
     const expected = checks.diskOf(this.id);
     if (!this.disk.isDirty && !expected.isInstalling) return;
@@ -375,7 +379,12 @@ export class SimServer implements Endpoint {
 
   /** Ends the process, as a real server does. What could not be written is gone from the page cache too. */
   #diskFailed(error: unknown): void {
-    if (!(error instanceof RaftKvError) || (error.code !== "io" && error.code !== "diskFull")) {
+    if (this.isDamaged && error instanceof RaftKvError && error.code === "corruption") {
+      this.#parts.faults.count("damageFound");
+      this.#record("ends because a file is damaged", { error: error.message });
+      this.kill();
+      this.#restartLater();
+    } else if (!(error instanceof RaftKvError) || (error.code !== "io" && error.code !== "diskFull")) {
       this.#parts.fail(error);
     } else if (error.code === "diskFull") {
       const message = `server ${this.id} ends because its disk is full: ${error.message}`;

@@ -9,6 +9,7 @@ import { rejoinMutants } from "./replaced-servers.ts";
 import { replicationMutants } from "./replication.ts";
 import { restartMutants } from "./restarts.ts";
 import { routingMutants } from "./routing.ts";
+import { segmentMutants } from "./segments.ts";
 import { snapshotMutants } from "./snapshots.ts";
 import { storeMutants } from "./store.ts";
 import { transferMutants } from "./transfer.ts";
@@ -26,6 +27,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...transferMutants,
   ...clientMutants,
   ...storeMutants,
+  ...segmentMutants,
   ...routingMutants,
 ];
 

@@ -1,3 +1,4 @@
+import { NEVER_US } from "../../../src/sim/settings.ts";
 import type { Mutant } from "./mutant.ts";
 import { FAILING_FSYNCS, LEFT_BEHIND, SNAPSHOT_CRASHES, SNAPSHOTS_UNDER_LOAD } from "./focus.ts";
 
@@ -117,7 +118,7 @@ export const snapshotMutants: readonly Mutant[] = [
     file: "src/engine/kv/store/frozen-store.ts",
     find: "this.#store.history.between(this.compactedRevision, this.revision)",
     replace: "this.#store.history.between(this.compactedRevision, Infinity)",
-    focus: { upgradeAtUs: 20_000_000 },
+    focus: { upgradeAtUs: NEVER_US },
   },
   {
     name: "frozen-requests-change",
@@ -328,7 +329,7 @@ export const snapshotMutants: readonly Mutant[] = [
     file: "src/engine/kv/sections.ts",
     find: "      values = [];\n      length = 0;\n",
     replace: "      length = 0;\n",
-    focus: { upgradeAtUs: 20_000_000 },
+    focus: { upgradeAtUs: NEVER_US },
   },
   {
     name: "sent-snapshot-stays-open",

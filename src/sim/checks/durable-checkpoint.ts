@@ -1,0 +1,27 @@
+/** Reads a server's checkpoint and its segments as a start after a power loss would. */
+import type { KvState } from "../../engine/kv/kv-state.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import { loadCheckpoint } from "../../engine/storage/checkpoint-loading.ts";
+import type { FileSystem } from "../../engine/storage/file-system.ts";
+import type { ServerFiles } from "../../engine/storage/server-files.ts";
+import { readSnapshotFile } from "../../engine/storage/snapshot-file.ts";
+import { decodeStateFile } from "../../engine/storage/state-file.ts";
+import { Violation } from "./violation.ts";
+
+/** Resolves to the state in the checkpoint; null if the server has none. Rejects with a Violation if it is incomplete (G1). */
+export async function readCheckpoint(
+  fs: FileSystem,
+  { stateFile, directory }: ServerFiles,
+  id: ServerId,
+): Promise<KvState | null> {
+  try {
+    const bytes = Buffer.from((await fs.readFile(stateFile)) ?? []);
+    const { snapshot, segments } = decodeStateFile(stateFile, bytes);
+    if (snapshot === null || segments === undefined) return null;
+    const content = await readSnapshotFile(fs, `${directory}/${snapshot}`);
+    await loadCheckpoint(fs, directory, content, segments, Infinity);
+    return content.state;
+  } catch (error) {
+    throw new Violation("Recovery", `if server ${id} lost power now: ${String(error)}`);
+  }
+}

@@ -1,0 +1,29 @@
+import { check } from "../checks/violation.ts";
+import { areFilesValid } from "./file-damage.ts";
+import type { HealedCluster } from "./healed-cluster.ts";
+
+/** The pass that is over the damage already, the rest after it, and the next pass. */
+const SCRUB_US = 30_000_000;
+const LOOK_EVERY_US = 1_000_000;
+
+/** A server whose segments were damaged while it ran must find that out, although no client reads them (G7). */
+export function awaitLatentDamage(healed: HealedCluster): void {
+  const { servers, timeline } = healed.cluster;
+  for (const server of servers) {
+    const { id, disk, state } = server;
+    if (!server.isDamaged) continue;
+    const endUs = timeline.nowUs + SCRUB_US + healed.catchUpUs;
+    const isUnaware = (): boolean => state.kind === "running" && server.state === state;
+    while (isUnaware() && !areFilesValid(disk, id)) {
+      check("Damage is found", timeline.nowUs < endUs, () => `server ${id} runs on with a damaged segment`);
+      healed.runUntil(LOOK_EVERY_US, () => !isUnaware());
+    }
+    // A start drops damage after the checkpoint, which a later checkpoint would take in.
+    if (isUnaware()) server.kill();
+    server.start();
+    healed.runUntil(SCRUB_US, () => {
+      server.start();
+      return server.state.kind !== "starting";
+    });
+  }
+}

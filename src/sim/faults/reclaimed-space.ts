@@ -1,0 +1,50 @@
+import { RECORD_HEAD_BYTES } from "../../engine/kv/store/value-segment.ts";
+import { ALL_KEYS } from "../../engine/kv/store/revision-store.ts";
+import { check } from "../checks/violation.ts";
+import { valueFileBytes } from "./file-damage.ts";
+import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
+
+const NO_IDS = { request: null, routed: null } as const;
+/** Everything but the keys of the clients whose history must be linearizable. */
+const DELETED = [
+  { start: "\0", end: "k" },
+  { start: "l", end: null },
+] as const;
+/** A segment is collected when a third of it is dead. */
+const MAX_FACTOR = 1.5;
+const LOOK_EVERY_US = 200_000;
+
+/** After keys are deleted and compacted, their disk space comes back without further writes (G5). */
+export function reclaimSpace(healed: HealedCluster): void {
+  const { leader, members, cluster } = healed;
+  if (leader === null) return;
+  const { changes } = cluster.checks.stateMachine;
+  const sizes = (): number[] => members.map(({ server }) => valueFileBytes(server.disk, server.id));
+  const segmentBytes = Math.max(cluster.settings.store.segmentBytes, ...sizes().map((size) => size / 64));
+  healed.beginPhase("most keys are deleted: their disk space must come back");
+  const writes = [
+    ...DELETED.map((range) =>
+      leader.node.put({
+        kind: "operation",
+        operation: { kind: "delete", range, wantsFormer: false },
+        ...NO_IDS,
+      }),
+    ),
+    leader.node.put({ kind: "put", key: "end", value: "reclaimed", ...NO_IDS }),
+  ];
+  healed.outcomeOf(Promise.all(writes));
+  const { revision } = changes;
+  healed.outcomeOf(leader.node.put({ kind: "compact", revision, ...NO_IDS }));
+  const liveBytes = changes
+    .rangeAt(ALL_KEYS, revision)
+    .reduce((sum, { key, valueLength }) => sum + RECORD_HEAD_BYTES + key.length + valueLength, 0);
+  // The segment with the last change stays, and so does the one that is being filled with collected values.
+  const maxBytes = MAX_FACTOR * liveBytes + 2 * segmentBytes;
+  const endUs = cluster.timeline.nowUs + CONVERGENCE_US + healed.catchUpUs;
+  while (Math.max(...sizes()) > maxBytes) {
+    check("Bounded files", cluster.timeline.nowUs < endUs, () => {
+      return `${liveBytes} bytes are live, and the segments of the members take ${sizes().join(", ")} bytes`;
+    });
+    healed.run(LOOK_EVERY_US);
+  }
+}
