@@ -194,10 +194,12 @@ test("S5: authentication is not enabled without a root user", () => {
   expect([refusal(start), refusal([...start, ...root])]).toEqual(["sections are missing", null]);
 });
 
-test("B2: the compacted revision may lack a change only from cluster version 2 on", () => {
+test("B2: in format 4, the compacted revision has a change: only a checkpoint can have a bumped revision", () => {
   const bumped = [FIRST, REVISIONS, changes([5, "a"], [6, "b"])];
   const raised = JSON.stringify({ clusterInfo: ['{"kind":"version","version":2}'] });
-  expect([refusal(bumped), refusal([...bumped, raised])]).toEqual(["sections are missing", null]);
+  const checkpoint = [FIRST, '{"revisions":[6,6]}', '{"history":[7]}'];
+  expect([refusal(bumped), refusal([...bumped, raised])]).toEqual(["sections are missing", "sections are missing"]);
+  expect([refusal(checkpoint), refusal([...checkpoint, raised])]).toEqual(["sections are missing", null]);
 });
 
 test("S5: the first section must be a valid capacity", () => {

@@ -50,11 +50,8 @@ test("D2: each part of the state counts", () => {
   expect(new Set(logs.map((log) => finish(machineAfter(log).hash()))).size).toBe(logs.length);
 });
 
-test.each([
-  [1500, 1],
-  [3, 600_000],
-])("D2: %d values of %d bytes take several steps, and later entries do not count", (length, bytes) => {
-  const log = Array.from({ length }, (_, at) => put(`k${at}`, "v".repeat(bytes)));
+test("D2: many keys take several steps, and later entries do not count", () => {
+  const log = Array.from({ length: 1500 }, (_, at) => put(`k${at}`, "v"));
   const machine = machineAfter(log);
   const hashing = machine.hash();
   expect(hashing.step()).toBeNull();

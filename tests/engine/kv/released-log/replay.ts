@@ -3,6 +3,7 @@ import { hash } from "node:crypto";
 import type { Command } from "../../../../src/engine/kv/command.ts";
 import type { CommandResult, KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import type { RangeOperation } from "../../../../src/engine/kv/transaction.ts";
+import { encodeResult } from "../../../../src/engine/kv/result-codec.ts";
 
 export const FIXTURE = `${import.meta.dir}/08cada9.json.br`;
 
@@ -66,7 +67,9 @@ function describe(result: CommandResult): string {
   if (result.kind === "expired") return result.kind;
   const answer = result.kind === "refused" ? result.why : result.answer;
   if (answer === null || typeof answer === "string") return `${result.kind} ${answer}`;
-  return `${result.kind} at ${answer.revision}: ${short(answer.response)}`;
+  const long = result.kind === "applied" ? result.long : undefined;
+  const response = long === undefined ? answer.response : encodeResult(long).toString("latin1");
+  return `${result.kind} at ${answer.revision}: ${short(response)}`;
 }
 
 function* stateOf(machine: KvStateMachine): Generator<string, void> {

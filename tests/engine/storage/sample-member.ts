@@ -1,0 +1,180 @@
+/** A state machine on real storage, driven as a node drives it, but step by step. Its segments, chunks and steps are tiny. */
+import { defined } from "../../../src/base/assert.ts";
+import { RaftKvError } from "../../../src/base/errors.ts";
+import { decodeCommand, encodeCommand } from "../../../src/engine/kv/command-codec.ts";
+import type { Command } from "../../../src/engine/kv/command.ts";
+import { KvStateMachine, type CommandResult } from "../../../src/engine/kv/state-machine.ts";
+import type { SegmentSet } from "../../../src/engine/kv/store/segment-set.ts";
+import type { StoreTuning } from "../../../src/engine/kv/store/tuning.ts";
+import type { FileSystem } from "../../../src/engine/storage/file-system.ts";
+import { serverFiles, valueFileName } from "../../../src/engine/storage/server-files.ts";
+import { createServerStore, openServerStore, type Beginning } from "../../../src/engine/storage/server-store.ts";
+import type { Store } from "../../../src/engine/storage/store.ts";
+import { readNamed } from "../../../src/engine/storage/server-recovery.ts";
+import { decodeStateFile } from "../../../src/engine/storage/state-file.ts";
+import { append, compact, group, IDENTITY, install, MEMBERS, term } from "./sample-log.ts";
+
+export const STATE_DIR = "raft_state";
+export const FILES = serverFiles(STATE_DIR, IDENTITY.serverId);
+export const NO_IDS = { request: null, routed: null };
+export const RAISE: Command = { kind: "clusterInfo", change: { kind: "version", version: 2 }, ...NO_IDS };
+
+const TINY: StoreTuning = { segmentBytes: 400, chunkBytes: 150, stepKeys: 3 };
+
+type Pause = () => Promise<void>;
+
+export class Member {
+  readonly fs: FileSystem;
+  readonly store: Store;
+  readonly machine: KvStateMachine;
+  /** The last entry that is known to be durable. */
+  durableIndex = 0;
+  readonly #retired: SegmentSet[] = [];
+
+  private constructor(fs: FileSystem, store: Store, tuning: StoreTuning) {
+    this.fs = fs;
+    this.store = store;
+    this.machine = new KvStateMachine(4, tuning);
+  }
+
+  static async create(fs: FileSystem, tuning = TINY, beginning: Beginning = { hardState: term(1) }): Promise<Member> {
+    await createServerStore(fs, STATE_DIR, IDENTITY, beginning);
+    return Member.start(fs, tuning);
+  }
+
+  /** Applies the whole log. */
+  static async start(fs: FileSystem, tuning = TINY): Promise<Member> {
+    const { store, recovered } = await openServerStore(fs, STATE_DIR, IDENTITY.serverId, { whenFull: async () => {} });
+    const member = new Member(fs, store, tuning);
+    const { machine } = member;
+    if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
+    for (const { index, payload } of recovered.log.entries) {
+      if (index <= machine.appliedIndex) continue;
+      if (payload.kind === "command") machine.apply(index, decodeCommand(payload.command));
+      else machine.skip(index);
+    }
+    member.durableIndex = machine.appliedIndex;
+    return member;
+  }
+
+  /** `pause` is called between the steps of a long entry. */
+  async write(command: Command, pause: Pause = async () => {}): Promise<CommandResult> {
+    const index = this.machine.appliedIndex + 1;
+    const payload = { kind: "command", command: encodeCommand(command) } as const;
+    await this.store.persist(group(null, append({ index, term: 1, payload })));
+    this.durableIndex = index;
+    let result = this.machine.begin(index, decodeCommand(payload.command));
+    for (; result === null; result = this.machine.resume()) await pause();
+    return result;
+  }
+
+  /** Takes steps of freeing and collecting, and writes the full chunks. */
+  async tidy(steps = Infinity): Promise<void> {
+    const { store } = this.machine;
+    for (let left = steps; left > 0 && store.tidy(true) !== null; left--);
+    for (const segments of [store.segments, ...this.#retired]) {
+      if (segments.needsStorage) await untilThereIsRoom(() => this.store.spill(segments));
+    }
+  }
+
+  /** `pause` is called between its steps. */
+  checkpoint(pause: Pause = async () => {}): Promise<void> {
+    return untilThereIsRoom(async () => {
+      const index = this.machine.appliedIndex;
+      const writer = await this.store.prepareSnapshot({ index, term: 1 }, MEMBERS);
+      const frozen = this.machine.freeze();
+      try {
+        await pause();
+        if (frozen.segments !== null) await writer.include(frozen.segments);
+        await pause();
+        for (const section of frozen.sections()) await writer.append(section);
+        frozen.release();
+        await writer.finish();
+      } catch (error) {
+        frozen.release();
+        await writer.abandon();
+        throw error;
+      }
+      await pause();
+      await this.store.persist(group(null, compact(index, 1)));
+    });
+  }
+
+  /** Installs the snapshot of another member. Resolves to how many of its bytes were not sent. */
+  receive(leader: Member, pieceBytes: number, onTheWay = (piece: Uint8Array, _offset: number) => piece): Promise<number> {
+    return untilThereIsRoom(async () => {
+      const source = defined(await leader.store.openSnapshot(), "the leader has a snapshot");
+      await using _ = { [Symbol.asyncDispose]: () => source.close() };
+      const incoming = await this.store.receiveSnapshot(source.info);
+      let unsent = source.info.totalBytes;
+      try {
+        while (incoming.size < source.info.totalBytes) {
+          const piece = await source.read(incoming.size, pieceBytes);
+          unsent -= piece.length;
+          await incoming.append(onTheWay(piece, incoming.size));
+        }
+        await incoming.finish().then(({ state }) => {
+          const { segments } = this.machine.store;
+          segments.retireAll();
+          this.#retired.push(segments);
+          this.machine.restore(state);
+        });
+      } catch (error) {
+        await incoming.abandon();
+        throw error;
+      }
+      await this.store.persist(group(null, install(source.info)));
+      this.durableIndex = source.info.position.index;
+      return unsent;
+    });
+  }
+
+  /** Resolves to the snapshot in use, as a backup has it. */
+  async backup(): Promise<Uint8Array> {
+    const source = defined(await this.store.openSnapshot(), "there is a snapshot");
+    return source.read(0, source.info.totalBytes).finally(() => source.close());
+  }
+
+  /** Resolves when all files that should go are gone. */
+  async settled(): Promise<void> {
+    await this.tidy(0);
+    await this.store.spill(this.machine.store.segments);
+  }
+}
+
+async function untilThereIsRoom<T>(work: () => Promise<T>): Promise<T> {
+  for (;;) {
+    try {
+      return await work();
+    } catch (error) {
+      if (!(error instanceof RaftKvError) || error.code !== "diskFull") throw error;
+    }
+  }
+}
+
+/** Returns the paths of the files that `fs` has open, from now on. */
+export function watchOpenFiles(fs: FileSystem): readonly string[] {
+  const open: string[] = [];
+  function watched<F extends { close(): Promise<void> } | null>(path: string, file: F): F {
+    if (file === null) return file;
+    const close = file.close.bind(file);
+    open.push(path);
+    file.close = () => close().then(() => void open.splice(open.indexOf(path), 1));
+    return file;
+  }
+  const [openRead, openAppend] = [fs.openRead.bind(fs), fs.openAppend.bind(fs)];
+  fs.openRead = async (path) => watched(path, await openRead(path));
+  fs.openAppend = async (path) => watched(path, await openAppend(path));
+  return open;
+}
+
+/** Resolves to the snapshot and segment files that exist, and to those that the state file names. */
+export async function snapshotFiles(fs: FileSystem): Promise<Record<"found" | "named", readonly string[]>> {
+  const { snapshot, segments = [] } = decodeStateFile(FILES.stateFile, await readNamed(fs, FILES.stateFile));
+  const parts = segments.flatMap((number) => [valueFileName(number, "keys"), valueFileName(number, "values")]);
+  const names = (await fs.listDirectory(FILES.directory)) ?? [];
+  return {
+    found: names.filter((name) => /^(snapshot|segment)-/.test(name)),
+    named: (snapshot === null ? parts : [snapshot, ...parts]).toSorted(),
+  };
+}
