@@ -7,9 +7,17 @@ test("two checksums combine to that of both byte sequences, also of empty ones",
   const bytes = fc.uint8Array({ maxLength: 3000, size: "max" });
   fc.assert(
     fc.property(bytes, bytes, (first, second) => {
-      expect(combineCrc32(crc32(first), crc32(second), second.length)).toBe(crc32(Buffer.concat([first, second])));
+      expect(combineCrc32(crc32(first), crc32(second), second.length)).toBe(
+        crc32(Buffer.concat([first, second])),
+      );
     }),
-    { seed: 1, examples: [[new Uint8Array(), Uint8Array.of(1)], [Uint8Array.of(1), new Uint8Array()]] },
+    {
+      seed: 1,
+      examples: [
+        [new Uint8Array(), Uint8Array.of(1)],
+        [Uint8Array.of(1), new Uint8Array()],
+      ],
+    },
   );
 });
 

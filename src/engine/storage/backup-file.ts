@@ -18,6 +18,7 @@ import {
 } from "./segment-reading.ts";
 
 const BLOCK_BYTES = 512;
+const NO_SNAPSHOT = "this is not a snapshot of RaftKV, or it is damaged";
 
 /** Returns the size of a snapshot with the zero bytes of the trailer. */
 export function paddedBytes(snapshotBytes: number): number {
@@ -57,19 +58,23 @@ export async function readBackupFile(fs: FileSystem, path: string): Promise<Back
   if (await isFormat1Snapshot(fs, path)) {
     return { ...(await readFormat1Snapshot(fs, path)).content, [Symbol.asyncDispose]: async () => {} };
   }
-  const content = await loadSnapshot(path, firstFileOf(chunksOf(fs, path)));
+  const content = await loadSnapshot(path, firstFileOf(path, chunksOf(fs, path)));
   const whole = await openPart(fs, path, content.info.totalBytes);
   return orClose(whole.file, async () => {
     await loadSegments(content, whole);
     if (whole.file.size > content.info.totalBytes) await checkTrailer(whole, content.info.totalBytes);
-    return { ...content, [Symbol.asyncDispose]: () => whole.file.close() };
+    // The file was only read, so a failure to close it loses nothing.
+    return { ...content, [Symbol.asyncDispose]: () => whole.file.close().catch(() => {}) };
   });
 }
 
-async function* firstFileOf(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+/** That file is text, so a zero byte shows early that this is something else, such as a database of etcd. */
+async function* firstFileOf(path: string, chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
   const end = new SnapshotEnd();
   for await (const chunk of chunks) {
-    yield chunk.subarray(0, end.take(chunk));
+    const text = chunk.subarray(0, end.take(chunk));
+    if (text.includes(0)) throw corrupted(path, null, NO_SNAPSHOT);
+    yield text;
     if (end.isReached) return;
   }
 }
@@ -98,6 +103,6 @@ async function checkTrailer({ path, file }: FilePart, snapshotBytes: number): Pr
     expected.add(await file.read(at, Math.min(PIECE_BYTES, snapshotBytes - at)));
   }
   if (!Buffer.concat(expected.finish()).equals(await file.read(snapshotBytes, 2 * BLOCK_BYTES))) {
-    throw corrupted(path, snapshotBytes, "this is not a snapshot of RaftKV, or it is damaged");
+    throw corrupted(path, snapshotBytes, NO_SNAPSHOT);
   }
 }

@@ -76,6 +76,8 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
 
   async append(data: Uint8Array): Promise<void> {
     const start = this.size;
+    if (start + data.length > this.info.totalBytes)
+      throw corrupted(this.path, null, "it is longer than announced");
     if (this.#content === null) {
       await this.#file.append(data.subarray(0, this.#end.take(data)));
       if (!this.#end.isReached) return;

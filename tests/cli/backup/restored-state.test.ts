@@ -1,22 +1,21 @@
 import { expect, test } from "bun:test";
 import { join } from "node:path";
 import { restoreCluster } from "../../../src/cli/backup/restore.ts";
-import { defined } from "../../../src/base/assert.ts";
 import { readFlags } from "../../../src/cli/etcd/flags.ts";
 import { bumpOf } from "../../../src/cli/shared/revision-bump.ts";
 import type { Command } from "../../../src/engine/kv/command.ts";
-import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
+import type { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { RangeWatch } from "../../../src/engine/watch/range-watch.ts";
 import { WatchHub } from "../../../src/engine/watch/watch-hub.ts";
 import { Tokens } from "../../../src/auth/tokens.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
-import { openServerStore } from "../../../src/engine/storage/server-store.ts";
 import { latestUsers } from "../../../src/engine/storage/users-file.ts";
 import { runCommand } from "../command-answer.ts";
 import { temporaryDirectory } from "../temporary-directory.ts";
 import { authCommand } from "../../engine/kv/auth/auth-arbitrary.ts";
-import { applyAll, machineAfter, machineFrom, sectionsOf } from "../../engine/kv/machines.ts";
+import { machineAfter } from "../../engine/kv/machines.ts";
 import { HEADER, snapshotBytes } from "../../engine/storage/sample-snapshot.ts";
+import { FILES, Member, STATE_DIR } from "../../engine/storage/sample-member.ts";
 
 const BUMP = 5_000_000_000;
 
@@ -24,18 +23,18 @@ function put(key: string): Command {
   return { kind: "put", key, value: "v", request: null, routed: null };
 }
 
-/** Saves a backup, restores it, and returns what a server starts with. */
-async function restored(from: KvStateMachine, bump: number) {
+/** Restores a backup of a machine in format 4, or of a member's checkpoint. Returns what a server starts with. */
+async function restored(from: KvStateMachine | Member, bump: number) {
   const fs = new MemoryDisk().mount();
-  const position = { index: from.appliedIndex, term: 2 };
-  await fs.writeFile("/backup", await snapshotBytes(from, { ...HEADER, position }));
-  await restoreCluster(fs, "/backup", "/new", 1, bump);
-  const { store, recovered } = await openServerStore(fs, "/new", 0);
-  await store.close();
-  const machine = new KvStateMachine();
-  machine.restore(defined(recovered.snapshot?.state, "a snapshot"));
-  const { format } = JSON.parse(Buffer.from((await fs.readFile("/new/server_0.json")) ?? []).toString());
-  return { fs, machine, format };
+  const bytes =
+    from instanceof Member
+      ? await from.checkpoint().then(() => from.backup())
+      : await snapshotBytes(from, { ...HEADER, position: { index: from.appliedIndex, term: 1 } });
+  await fs.writeFile("/backup", bytes);
+  await restoreCluster(fs, "/backup", STATE_DIR, 2, bump);
+  const member = await Member.start(fs);
+  const { format } = JSON.parse(Buffer.from((await fs.readFile(FILES.stateFile)) ?? []).toString());
+  return { fs, member, machine: member.machine, format };
 }
 
 function watched(machine: KvStateMachine, from: number): readonly string[] {
@@ -50,24 +49,23 @@ function watched(machine: KvStateMachine, from: number): readonly string[] {
   return told;
 }
 
-test("B2: old watchers are told of a bump, also after a snapshot and another restore", async () => {
-  const { machine } = await restored(machineAfter([put("a"), put("b")]), BUMP);
+test("B2: old watchers are told of a bump, also after a checkpoint and another restore", async () => {
+  const { machine, member } = await restored(machineAfter([put("a"), put("b")]), BUMP);
   const bumped = BUMP + 3;
   expect([machine.revision, watched(machine, bumped)]).toEqual([bumped, []]);
-  applyAll(machine, [put("a"), put("c")]);
-  const reloaded = machineFrom(sectionsOf(machine), machine.appliedIndex);
-  for (const each of [machine, reloaded, (await restored(machine, 0)).machine]) {
+  for (const key of "ac") await member.write(put(key));
+  for (const each of [machine, (await restored(member, 0)).machine]) {
     for (const from of [1, 3, 130, bumped - 1]) expect(watched(each, from)).toEqual([`compacted ${bumped}`]);
     expect(watched(each, bumped)).toEqual([`a@${bumped + 1}`, `c@${bumped + 2}`]);
     expect(each.store.at("a", bumped)).toMatchObject({ modRevision: 2, version: 1 });
     expect(each.digest()).toBe(machine.digest());
   }
-  expect((await restored(machine, 1)).machine.store.compactedRevision).toBe(bumped + 3);
+  expect((await restored(member, 1)).machine.store.compactedRevision).toBe(bumped + 3);
 });
 
-test("V3: only the files of a bumped cluster are too new for 08cada9", async () => {
+test("V3: a restored cluster begins with a checkpoint, with or without a bump", async () => {
   const old = machineAfter([put("a"), { kind: "compact", revision: 2, request: null, routed: null }]);
-  expect([(await restored(old, 0)).format, (await restored(old, 1)).format]).toEqual([4, 5]);
+  expect([(await restored(old, 0)).format, (await restored(old, 1)).format]).toEqual([5, 5]);
 });
 
 test("B3: a token of the old cluster is not valid in the restored one", async () => {
@@ -79,7 +77,7 @@ test("B3: a token of the old cluster is not valid in the restored one", async ()
   const { fs, machine } = await restored(old, 0);
   const [before, after] = [new Tokens(old, () => 0, 1000), new Tokens(machine, () => 0, 1000)];
   expect(() => after.userOf(before.issue("root", 2))).toThrow("invalid auth token");
-  const frontend = new Tokens({ auth: await latestUsers(fs, "/new") }, () => 0, 1000);
+  const frontend = new Tokens({ auth: await latestUsers(fs, STATE_DIR) }, () => 0, 1000);
   expect(frontend.userOf(after.issue("root", 2))).toBe("root");
 });
 

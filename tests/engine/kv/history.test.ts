@@ -94,3 +94,23 @@ test("S5: a key that was put and deleted in the compacted revision keeps both ch
   const copy = machineFrom(sectionsOf(machine), 1);
   expect(changesFrom(copy.store, 2).map(({ value }) => value)).toEqual(["v", null]);
 });
+
+test("V3: a key that was deleted in the compacted revision and created again has a former version in format 4, as 08cada9 demands", () => {
+  const operation = { kind: "delete", range: singleKey("k"), wantsFormer: false } as const;
+  const ids = { request: null, routed: null };
+  const machine = new KvStateMachine();
+  applyAll(machine, [
+    put("k", "old"),
+    { kind: "operation", operation, ...ids },
+    put("k", "new"),
+    { kind: "compact", revision: 3, ...ids },
+  ]);
+  tidy(machine.store);
+  const copy = machineFrom(sectionsOf(machine), 4);
+  expect(changesFrom(copy.store, 3).map(({ value }) => value)).toEqual([null, "new"]);
+  expect([copy.store.at("k", 3), copy.digest(), sectionsOf(copy)]).toEqual([
+    null,
+    machine.digest(),
+    sectionsOf(machine),
+  ]);
+});

@@ -198,7 +198,10 @@ test("B2: in format 4, the compacted revision has a change: only a checkpoint ca
   const bumped = [FIRST, REVISIONS, changes([5, "a"], [6, "b"])];
   const raised = JSON.stringify({ clusterInfo: ['{"kind":"version","version":2}'] });
   const checkpoint = [FIRST, '{"revisions":[6,6]}', '{"history":[7]}'];
-  expect([refusal(bumped), refusal([...bumped, raised])]).toEqual(["sections are missing", "sections are missing"]);
+  expect([refusal(bumped), refusal([...bumped, raised])]).toEqual([
+    "sections are missing",
+    "sections are missing",
+  ]);
   expect([refusal(checkpoint), refusal([...checkpoint, raised])]).toEqual(["sections are missing", null]);
 });
 

@@ -60,7 +60,7 @@ test("D2: many keys take several steps, and later entries do not count", () => {
     put("k2", ""),
     put("k999", ""),
     put("z", ""),
-    { kind: "compact", revision: length + 5, ...IDS },
+    { kind: "compact", revision: log.length + 5, ...IDS },
   ]);
   expect(finish(hashing)).toBe(finish(machineAfter(log).hash()));
 });

@@ -4,7 +4,7 @@ import { CORRUPT, type Alarm } from "../../../src/engine/kv/cluster-info.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { simulate } from "../../../src/sim/simulation.ts";
 import { CorruptStateError } from "../../../src/engine/storage/corrupt-mark.ts";
-import { machineAfter, loaded, sectionsOf } from "../kv/machines.ts";
+import { machineAfter } from "../kv/machines.ts";
 import { NodeCluster, put } from "./node-cluster.ts";
 
 /** The `damaged` members have a wrong value in memory, each another one. */
@@ -17,13 +17,8 @@ async function clusterWith(damaged: readonly number[]): Promise<NodeCluster> {
   await cluster.finish(cluster.node(0).put(put("a", "right")));
   await cluster.clock.advance(100);
   for (const id of damaged) {
-    const machine = defined(cluster.machines.get(id), "a member");
-    machine.restore(
-      loaded(
-        sectionsOf(machine).map((text) => text.replace("right", `wrong${id}`)),
-        machine.appliedIndex,
-      ),
-    );
+    const { store } = defined(cluster.machines.get(id), "a member");
+    store.restore("a", defined(store.get("a"), "the key"), `wrong${id}`, false);
   }
   await cluster.clock.advance(2000);
   return cluster;

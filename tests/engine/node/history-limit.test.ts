@@ -7,6 +7,7 @@ import type { RaftStatus } from "../../../src/engine/raft/raft.ts";
 import { put, putMany } from "../kv/command-arbitrary.ts";
 import { applyAll, machineAfter } from "../kv/machines.ts";
 import { fill, ledByServer0 } from "./node-cluster.ts";
+import { tidy } from "../kv/stores.ts";
 
 /** A leader that applies each command in a turn of its own. Returns the length of its history after each. */
 async function lengthsAfter(
@@ -16,6 +17,7 @@ async function lengthsAfter(
   const machine = new KvStateMachine();
   const apply = async (command: Command): Promise<void> => {
     machine.apply(machine.appliedIndex + 1, command);
+    tidy(machine.store);
     await Promise.resolve();
   };
   const limit = new HistoryLimit({ machine, history }, apply);
@@ -69,6 +71,7 @@ test("I3: the size stays near its limit when large values follow many small ones
     limit.update({ role: "leader" } as RaftStatus);
     await Bun.sleep(0);
     for (const command of compactions.splice(0)) apply(command);
+    tidy(machine.store);
     sizes.push(machine.store.history.byteLength);
   }
   expect(Math.max(...sizes)).toBeLessThan(8_000_000);
@@ -113,10 +116,12 @@ test("only a leader compacts: a 32nd of the history, or the share that exceeds t
 test("a compaction waits for a later revision, and until the memory of the last one is free", () => {
   const compact = { kind: "compact", request: null, routed: null } as const;
   const machine = machineAfter([putMany([..."abc"].map((key) => [key, ""])), { ...compact, revision: 2 }]);
+  tidy(machine.store);
   expect(proposed(machine, { revisions: 1 })).toEqual([]);
   applyAll(machine, [put("a", "")]);
   expect(proposed(machine, { revisions: 1 })).toEqual([3]);
   machine.store.pin(2);
   applyAll(machine, [{ ...compact, revision: 3 }, put("a", "")]);
+  tidy(machine.store);
   expect(proposed(machine, { revisions: 1 })).toEqual([]);
 });

@@ -6,7 +6,7 @@ import { checksumText } from "../../../src/engine/storage/text-record.ts";
 import { installReply } from "../raft/raft-values.ts";
 import { FakeContext } from "./fake-context.ts";
 
-const BYTES = Buffer.from('[]\n{"retryCapacity":1}\n{"revisions":[1,0]}');
+const BYTES = Buffer.from('[]\nnull\n{"retryCapacity":1}\n{"revisions":[1,0]}');
 
 /** Returns bytes of the snapshot at `index`, as the leader of `term` sends them. */
 function chunk(term: number, index: number, offset = 0, end = BYTES.length): SnapshotChunk {

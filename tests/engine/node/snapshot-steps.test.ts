@@ -8,6 +8,7 @@ import { put } from "../kv/command-arbitrary.ts";
 import { applyAll } from "../kv/machines.ts";
 import { MEMBERS, noop } from "../storage/sample-log.ts";
 import { FakeContext } from "./fake-context.ts";
+import { tidy } from "../kv/stores.ts";
 
 /** An entry counts 100 bytes when it is applied, and 32 in the log. Each step of the disk takes 1 ms; a snapshot has three. */
 class Server extends FakeContext {
@@ -50,6 +51,7 @@ class Server extends FakeContext {
       put("k", "2"),
       { kind: "compact", revision: 3, request: null, routed: null },
     ]);
+    tidy(this.machine.store);
     return this.machine.store.history.length > 1;
   }
 }

@@ -5,18 +5,25 @@ import { paddedBytes, readBackupFile, withTrailer } from "../../../src/engine/st
 import { chunksOf } from "../../../src/engine/storage/snapshot-file.ts";
 import { onBothFileSystems } from "./both-file-systems.ts";
 import { sampleMachine, writeSnapshot } from "./sample-snapshot.ts";
+import type { FileSystem } from "../../../src/engine/storage/file-system.ts";
+import type { SnapshotInfo } from "../../../src/engine/storage/store.ts";
+
+async function infoOf(fs: FileSystem, path: string): Promise<SnapshotInfo> {
+  await using backup = await readBackupFile(fs, path);
+  return backup.info;
+}
 
 onBothFileSystems((fresh) => {
   test("a backup is read with the trailer that etcdctl needs, unless a byte is wrong or missing", async () => {
     const { fs, directory } = await fresh();
     const path = `${directory}/backup`;
     await writeSnapshot(fs, path, sampleMachine());
-    const { info } = await readBackupFile(fs, path);
+    const info = await infoOf(fs, path);
     const bytes = Buffer.concat(await Array.fromAsync(withTrailer(chunksOf(fs, path))));
     expect(bytes.length % 512).toBe(32);
     expect(bytes.subarray(-32).toString("hex")).toBe(hash("sha256", bytes.subarray(0, -32)));
     await fs.writeFile(path, bytes);
-    expect((await readBackupFile(fs, path)).info).toEqual(info);
+    expect(await infoOf(fs, path)).toEqual(info);
     for (const damaged of [bytes.subarray(0, -1), bytes.with(info.totalBytes, 1), bytes.with(200, 0)]) {
       await fs.writeFile(path, damaged);
       await expect(readBackupFile(fs, path)).rejects.toMatchObject({ code: "corruption" });
@@ -33,13 +40,16 @@ test("a backup is read in chunks of any size, and a file of zeros is refused wit
   const info = await writeSnapshot(fs, "/backup");
   let bytes = Buffer.concat(await Array.fromAsync(withTrailer(chunksOf(fs, "/backup"))));
   const file = {
-    size: 0,
-    read: async (offset: number) => bytes.subarray(offset, offset + 7),
+    size: bytes.length,
+    read: async (offset: number, maxBytes: number) =>
+      bytes.subarray(offset, offset + (isOpenedAgain() ? maxBytes : 7)),
     readInto: () => 0,
     close: async () => {},
   };
-  fs.openRead = async () => file;
-  expect((await readBackupFile(fs, "/backup")).info).toEqual(info);
+  const open = spyOn(fs, "openRead").mockResolvedValue(file);
+  /** The last reader asks for exact parts. */
+  const isOpenedAgain = (): boolean => open.mock.calls.length === 3;
+  expect(await infoOf(fs, "/backup")).toEqual(info);
   bytes = Buffer.alloc(7000);
   const read = spyOn(file, "read");
   await expect(readBackupFile(fs, "/backup")).rejects.toThrow("not a snapshot of RaftKV");

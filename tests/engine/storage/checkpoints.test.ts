@@ -21,7 +21,11 @@ function compaction(revision: number): Command {
   return { kind: "compact", revision, ...NO_IDS };
 }
 
-const DELETION: Command = { kind: "operation", operation: { kind: "delete", range: { start: "b", end: "d" }, wantsFormer: false }, ...NO_IDS };
+const DELETION: Command = {
+  kind: "operation",
+  operation: { kind: "delete", range: { start: "b", end: "d" }, wantsFormer: false },
+  ...NO_IDS,
+};
 
 const LOG: readonly Command[] = [
   writes("abcdefghijklmn", "1"),
@@ -38,9 +42,16 @@ const LOG: readonly Command[] = [
 /** Everything that can be read. */
 function readable({ store, appliedIndex }: Pick<KvStateMachine, "store" | "appliedIndex">): string {
   const found: Pair[] = [];
-  for (const at of [Math.max(1, store.compactedRevision), store.revision]) store.scan(ALL_KEYS, at, (version) => found.push(pairOf(version)));
-  const changes = changesFrom(store, store.compactedRevision).map(({ modRevision, key, value }) => [modRevision, key, value]);
-  return JSON.stringify([appliedIndex, store.revision, found, changes], (_, value) => (typeof value === "bigint" ? `${value}` : value));
+  for (const at of [Math.max(1, store.compactedRevision), store.revision])
+    store.scan(ALL_KEYS, at, (version) => found.push(pairOf(version)));
+  const changes = changesFrom(store, store.compactedRevision).map(({ modRevision, key, value }) => [
+    modRevision,
+    key,
+    value,
+  ]);
+  return JSON.stringify([appliedIndex, store.revision, found, changes], (_, value) =>
+    typeof value === "bigint" ? `${value}` : value,
+  );
 }
 
 /** By log index. */
@@ -93,7 +104,9 @@ const LIVES: Record<string, (member: Member) => Promise<void>> = {
 /** Resolves to a new member whose operations the plan sees, numbered from 0, once it has started. */
 async function planned(disk: MemoryDisk, plan: FaultPlan) {
   let first = Infinity;
-  const fs = disk.mount((operation) => (operation.number < first ? null : plan({ ...operation, number: operation.number - first })));
+  const fs = disk.mount((operation) =>
+    operation.number < first ? null : plan({ ...operation, number: operation.number - first }),
+  );
   const openFiles = watchOpenFiles(fs);
   const member = await Member.create(fs);
   first = fs.operations;
@@ -132,22 +145,31 @@ describe.each(Object.entries(LIVES))("%s", (_, life) => {
     ["none", 0],
     ["half", 0.5],
     ["all", 1],
-  ])("P1, S1: a power loss after each operation, which keeps %s of the unsynced writes", async (_kept, share) => {
-    for (const { number, name } of operations) {
-      if (/^read\.|close$|^openRead$/.test(name)) continue;
-      const [disk, random] = [new MemoryDisk(), new Random(number)];
-      const { member } = await planned(disk, (each) => (each.number === number ? { kind: "die", when: "after" } : null));
-      await life(member).catch((error: unknown) => expect(error).toMatchObject({ code: "io" }));
-      disk.crash(() => random.chance(share));
-      await expectRecovery(disk, member.durableIndex);
-    }
-  }, 120_000);
+  ])(
+    "P1, S1: a power loss after each operation, which keeps %s of the unsynced writes",
+    async (_kept, share) => {
+      for (const { number, name } of operations) {
+        if (/^read\.|close$|^openRead$/.test(name)) continue;
+        const [disk, random] = [new MemoryDisk(), new Random(number)];
+        const { member } = await planned(disk, (each) =>
+          each.number === number ? { kind: "die", when: "after" } : null,
+        );
+        await life(member).catch((error: unknown) => expect(error).toMatchObject({ code: "io" }));
+        disk.crash(() => random.chance(share));
+        await expectRecovery(disk, member.durableIndex);
+      }
+    },
+    120_000,
+  );
 
   test("P7: each operation finds the disk full once, or no free descriptor", async () => {
     for (const { number, name } of operations) {
       if (!["append.append", "writeFile", "rename", "openAppend", "openRead"].includes(name)) continue;
       const message = "ENOSPC: full";
-      const fault = name === "append.append" ? ({ kind: "short", bytes: 7, message } as const) : ({ kind: "refuse", message } as const);
+      const fault =
+        name === "append.append"
+          ? ({ kind: "short", bytes: 7, message } as const)
+          : ({ kind: "refuse", message } as const);
       const disk = new MemoryDisk();
       const { member, openFiles } = await planned(disk, (each) => (each.number === number ? fault : null));
       await life(member);
@@ -175,8 +197,13 @@ const DAMAGE: Record<string, (bytes: Uint8Array) => Uint8Array | null> = {
 
 describe.each(Object.entries(DAMAGE))("%s", (_, damage) => {
   /** Calls `check` for each file with content, after damaging it under a running member. */
-  async function forEachFile(pattern: RegExp, check: (member: Member, path: string, disk: MemoryDisk) => Promise<void>): Promise<void> {
-    const names = (await snapshotFiles((leaders.get(9) as Member).fs)).named.filter((name) => pattern.test(name));
+  async function forEachFile(
+    pattern: RegExp,
+    check: (member: Member, path: string, disk: MemoryDisk) => Promise<void>,
+  ): Promise<void> {
+    const names = (await snapshotFiles((leaders.get(9) as Member).fs)).named.filter((name) =>
+      pattern.test(name),
+    );
     expect(names.length).toBeGreaterThan(3);
     for (const name of names) {
       const [disk, path] = [new MemoryDisk(), `${FILES.directory}/${name}`];
@@ -248,6 +275,15 @@ test("S3: a transfer with any wrong byte is refused, and leaves no file and noth
   }
   await receive(member, 4);
   expect(readable(member.machine)).toBe(EXPECTED[4] ?? "");
+});
+
+test("S4: a store that a transfer has replaced writes no more chunks", async () => {
+  const fs = new MemoryDisk().mount();
+  const openFiles = watchOpenFiles(fs);
+  const member = await memberAt(1, fs);
+  for (const command of LOG.slice(1, 4)) await member.write(command);
+  await receive(member, 9);
+  await expectCleanEnd(member, openFiles);
 });
 
 test("S4: a snapshot that is being sent stays whole while its segments are collected, and they go afterwards", async () => {

@@ -8,7 +8,11 @@ import type { SegmentSet } from "../../../src/engine/kv/store/segment-set.ts";
 import type { StoreTuning } from "../../../src/engine/kv/store/tuning.ts";
 import type { FileSystem } from "../../../src/engine/storage/file-system.ts";
 import { serverFiles, valueFileName } from "../../../src/engine/storage/server-files.ts";
-import { createServerStore, openServerStore, type Beginning } from "../../../src/engine/storage/server-store.ts";
+import {
+  createServerStore,
+  openServerStore,
+  type Beginning,
+} from "../../../src/engine/storage/server-store.ts";
 import type { Store } from "../../../src/engine/storage/store.ts";
 import { readNamed } from "../../../src/engine/storage/server-recovery.ts";
 import { decodeStateFile } from "../../../src/engine/storage/state-file.ts";
@@ -34,17 +38,23 @@ export class Member {
   private constructor(fs: FileSystem, store: Store, tuning: StoreTuning) {
     this.fs = fs;
     this.store = store;
-    this.machine = new KvStateMachine(4, tuning);
+    this.machine = new KvStateMachine(undefined, tuning);
   }
 
-  static async create(fs: FileSystem, tuning = TINY, beginning: Beginning = { hardState: term(1) }): Promise<Member> {
+  static async create(
+    fs: FileSystem,
+    tuning = TINY,
+    beginning: Beginning = { hardState: term(1) },
+  ): Promise<Member> {
     await createServerStore(fs, STATE_DIR, IDENTITY, beginning);
     return Member.start(fs, tuning);
   }
 
   /** Applies the whole log. */
   static async start(fs: FileSystem, tuning = TINY): Promise<Member> {
-    const { store, recovered } = await openServerStore(fs, STATE_DIR, IDENTITY.serverId, { whenFull: async () => {} });
+    const { store, recovered } = await openServerStore(fs, STATE_DIR, IDENTITY.serverId, {
+      whenFull: async () => {},
+    });
     const member = new Member(fs, store, tuning);
     const { machine } = member;
     if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
@@ -101,7 +111,11 @@ export class Member {
   }
 
   /** Installs the snapshot of another member. Resolves to how many of its bytes were not sent. */
-  receive(leader: Member, pieceBytes: number, onTheWay = (piece: Uint8Array, _offset: number) => piece): Promise<number> {
+  receive(
+    leader: Member,
+    pieceBytes: number,
+    onTheWay = (piece: Uint8Array, _offset: number) => piece,
+  ): Promise<number> {
     return untilThereIsRoom(async () => {
       const source = defined(await leader.store.openSnapshot(), "the leader has a snapshot");
       await using _ = { [Symbol.asyncDispose]: () => source.close() };
@@ -113,12 +127,11 @@ export class Member {
           unsent -= piece.length;
           await incoming.append(onTheWay(piece, incoming.size));
         }
-        await incoming.finish().then(({ state }) => {
-          const { segments } = this.machine.store;
-          segments.retireAll();
-          this.#retired.push(segments);
-          this.machine.restore(state);
-        });
+        const { state } = await incoming.finish();
+        const { segments } = this.machine.store;
+        segments.retireAll();
+        this.#retired.push(segments);
+        this.machine.restore(state);
       } catch (error) {
         await incoming.abandon();
         throw error;
@@ -171,7 +184,10 @@ export function watchOpenFiles(fs: FileSystem): readonly string[] {
 /** Resolves to the snapshot and segment files that exist, and to those that the state file names. */
 export async function snapshotFiles(fs: FileSystem): Promise<Record<"found" | "named", readonly string[]>> {
   const { snapshot, segments = [] } = decodeStateFile(FILES.stateFile, await readNamed(fs, FILES.stateFile));
-  const parts = segments.flatMap((number) => [valueFileName(number, "keys"), valueFileName(number, "values")]);
+  const parts = segments.flatMap((number) => [
+    valueFileName(number, "keys"),
+    valueFileName(number, "values"),
+  ]);
   const names = (await fs.listDirectory(FILES.directory)) ?? [];
   return {
     found: names.filter((name) => /^(snapshot|segment)-/.test(name)),

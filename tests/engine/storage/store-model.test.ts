@@ -9,7 +9,13 @@ import type { CommandResult } from "../../../src/engine/kv/state-machine.ts";
 import { ALL_KEYS, type RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
 import { changesOf } from "../../../src/engine/kv/store/store-queries.ts";
 import type { StoreTuning } from "../../../src/engine/kv/store/tuning.ts";
-import type { Operation, OperationResult, PutOperation, RangeOperation, Transaction } from "../../../src/engine/kv/transaction.ts";
+import type {
+  Operation,
+  OperationResult,
+  PutOperation,
+  RangeOperation,
+  Transaction,
+} from "../../../src/engine/kv/transaction.ts";
 import { readBackupFile } from "../../../src/engine/storage/backup-file.ts";
 import { restoredBeginning } from "../../../src/engine/storage/restored-state.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
@@ -21,7 +27,7 @@ import { Member, NO_IDS, RAISE, snapshotFiles, watchOpenFiles } from "./sample-m
 
 const SEEDS = Number(process.env["SEEDS"] ?? (process.env["SOAK"] === undefined ? 12 : 1000));
 const STEPS = 150;
-const LEASES = [7n, -3n, 2n ** 63n - 1n];
+const LEASES = [7n, -3n, 2n ** 63n - 1n] as const;
 
 interface Server {
   readonly disk: MemoryDisk;
@@ -126,7 +132,9 @@ class Run {
     function* reader(): Generator<void, void, void> {
       const result = yield* readRange(store, operation, present, paceOf(store));
       for (let left = wait; left > 0; left--) yield;
-      expect(textOf({ kind: "transaction", succeeded: true, results: [result] })).toBe(textOf(expected as OperationResult));
+      expect(textOf({ kind: "transaction", succeeded: true, results: [result] })).toBe(
+        textOf(expected as OperationResult),
+      );
       seen.outlivedCompactions += Number(store.compactedRevision > revision);
       release();
     }
@@ -184,7 +192,11 @@ class Run {
     await member.write({ kind: "put", key: "last", value: "", ...NO_IDS });
     await member.write({ kind: "compact", revision: store.revision, ...NO_IDS });
     await member.tidy();
-    expect([store.history.byteLength, store.versions.count, store.index.count(ALL_KEYS).all]).toEqual([0, store.size, store.size]);
+    expect([store.history.byteLength, store.versions.count, store.index.count(ALL_KEYS).all]).toEqual([
+      0,
+      store.size,
+      store.size,
+    ]);
     await member.store.close();
     expect(openFiles).toEqual([]);
   }
@@ -193,7 +205,11 @@ class Run {
     const { revision, compactedRevision, contents, events, leases } = this.#model;
     const contentAt = (at: number): readonly Pair[] => pairs(contents[at] ?? new Map());
     const [oldest, now] = [Math.max(1, compactedRevision), contentAt(revision)];
-    expect([store.revision, store.compactedRevision, store.size]).toEqual([revision, compactedRevision, now.length]);
+    expect([store.revision, store.compactedRevision, store.size]).toEqual([
+      revision,
+      compactedRevision,
+      now.length,
+    ]);
     for (const at of [oldest, this.#random.int(oldest, revision), revision]) {
       const found: Pair[] = [];
       store.scan(ALL_KEYS, at, (version) => found.push(pairOf(version)));
@@ -208,7 +224,9 @@ class Run {
     );
     const range = this.#range();
     const watched = [...changesOf(store, range, oldest)].filter(({ key }) => isIn(range, key));
-    expect(watched.map(({ modRevision, key, value }) => [modRevision, key, value] as const)).toEqual(kept.filter(([, key]) => isIn(range, key)));
+    expect(watched.map(({ modRevision, key, value }) => [modRevision, key, value] as const)).toEqual(
+      kept.filter(([, key]) => isIn(range, key)),
+    );
     expect([...store.leases.all()].map(({ id, keys }) => [id, [...keys].toSorted()])).toEqual(
       [...leases.keys()].map((id) => [id, now.filter(({ lease }) => lease === id).map(({ key }) => key)]),
     );
@@ -226,8 +244,15 @@ class Run {
     if (choice < 62) return commandOf(deletion);
     const keys = new Set(Array.from({ length: random.pick([2, 10, 100]) }, () => this.#key()));
     const deletes = random.chance(0.2);
-    const puts = [...keys].filter((key) => !deletes || !isIn(deletion.range, key)).map((key) => this.#put(key, 0.01));
-    const compare = { range: this.#range(), field: "version", relation: "less", operand: random.int(1, 30) } as const;
+    const puts = [...keys]
+      .filter((key) => !deletes || !isIn(deletion.range, key))
+      .map((key) => this.#put(key, 0.01));
+    const compare = {
+      range: this.#range(),
+      field: "version",
+      relation: "less",
+      operand: random.int(1, 30),
+    } as const;
     const success = [this.#read(), ...(deletes ? [deletion] : []), transactionOf(puts), this.#read()];
     return commandOf({ kind: "transaction", compare: [compare], success, failure: [this.#read()] });
   }
@@ -235,9 +260,19 @@ class Run {
   /** `keeps`: how likely it keeps the value, or the lease. */
   #put(key: string, keeps = 0.15): PutOperation {
     const random = this.#random;
-    const value = random.pick(["", "same".repeat(20), `${random.int(0, 999)}\xff`.repeat(random.pick([1, 1, 10, 100]))]);
+    const value = random.pick([
+      "",
+      "same".repeat(20),
+      `${random.int(0, 999)}\xff`.repeat(random.pick([1, 1, 10, 100])),
+    ]);
     const lease = random.pick([0n, ...this.#model.leases.keys()]);
-    return { kind: "put", key, value: random.chance(keeps) ? null : value, lease: random.chance(keeps) ? null : lease, wantsFormer: random.chance(0.3) };
+    return {
+      kind: "put",
+      key,
+      value: random.chance(keeps) ? null : value,
+      lease: random.chance(keeps) ? null : lease,
+      wantsFormer: random.chance(0.3),
+    };
   }
 
   #read(): RangeOperation {

@@ -36,14 +36,35 @@ const writer = new MessageWriter();
 export function encodeChange(change: KeyVersion, former: KeyVersion | null): Buffer {
   const { key, modRevision: revision } = change;
   writer.clear();
-  writer.integer(isLive(former) ? writeFormer(former, change) : MISSING);
+  if (isLive(former)) writer.integer(writeFormer(former, change));
+  else writer.integer(isLive(change) ? MISSING : writeFormer(standInBefore(revision), change));
   writeString(key);
   writer.integer(revision);
   return writer.toBuffer(0);
 }
 
+type Former = Pick<
+  LiveVersion,
+  "value" | "valueChecksum" | "createRevision" | "modRevision" | "version" | "lease"
+>;
+
+/**
+ * 08cada9 refuses a key that is created after a deletion without a former version. A compaction has freed that of a deletion in
+ * its revision, and no release serves it.
+ */
+function standInBefore(revision: Revision): Former {
+  return {
+    value: "",
+    valueChecksum: 0,
+    createRevision: revision - 1,
+    modRevision: revision - 1,
+    version: 1,
+    lease: NO_LEASE,
+  };
+}
+
 /** Returns the kind. The last field is written first. */
-function writeFormer(former: LiveVersion, change: KeyVersion): number {
+function writeFormer(former: Former, change: KeyVersion): number {
   const { createRevision, modRevision, version, lease, value } = former;
   const revision = change.modRevision;
   const maybeSame = value.length >= MIN_SHARED && former.valueChecksum === change.valueChecksum;

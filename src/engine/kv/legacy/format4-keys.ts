@@ -44,6 +44,8 @@ export class Format4Keys {
   readonly #revision: Revision;
   readonly #latest = new Map<ByteString, Version>();
   readonly #changes: ChangeRecord[] = [];
+  /** The keys whose last change has created them. */
+  readonly #created = new Set<ByteString>();
   /** Of the last change. Each revision has one, after the compacted one. */
   #changedAt: Revision;
 
@@ -73,6 +75,9 @@ export class Format4Keys {
         const record = decodeChange(cursor);
         const isSame = record.revision === this.#changedAt && record.revision > 1;
         if (!isSame && record.revision !== this.#changedAt + 1) return false;
+        if (record.former !== null) this.#created.delete(record.key);
+        else if (this.#created.has(record.key)) return false;
+        else this.#created.add(record.key);
         this.#changedAt = record.revision;
         this.#changes.push(record);
       }

@@ -47,6 +47,7 @@ export class SegmentSet {
   #liveBytes = 0;
   #collectedBytes = 0;
   #hasUnwritten = false;
+  #isReplaced = false;
   /** Nothing has died, and no segment has ended, since `#chooseVictim` found none at this revision. */
   #tidyAt: Revision | null = null;
 
@@ -83,6 +84,7 @@ export class SegmentSet {
   /** Returns the segments with full chunks. The caller writes those, or calls `writeFailed`. */
   takeUnwritten(): readonly ValueSegment[] {
     this.#hasUnwritten = false;
+    if (this.#isReplaced) return [];
     return [...this.#segments.values()].filter(
       ({ keys, values }) => keys.hasFullChunk || values.hasFullChunk,
     );
@@ -176,6 +178,7 @@ export class SegmentSet {
   /** Called when another store takes the place of this one. Its pinned readers go on. */
   retireAll(): void {
     for (const segment of this.#segments.values()) this.#retired.push([segment, this.pins.count]);
+    this.#isReplaced = true;
     this.#hasUnwritten = false;
   }
 

@@ -90,7 +90,8 @@ describe.each(["d319305", "08cada9"] as const)("the files of %s", (commit) => {
     const fs = disk.durableCopy().mount();
     for (const path of commit === "08cada9" ? ["/backup", "/etcdctl-backup"] : ["/backup"]) {
       const machine = new KvStateMachine();
-      machine.restore((await readBackupFile(fs, path)).state);
+      await using backup = await readBackupFile(fs, path);
+      machine.restore(backup.state);
       expect(machine.digest()).toBe((await replay(fs, "/snapshots", 0)).machine.digest());
       expectRetryIds(machine);
     }
