@@ -79,7 +79,7 @@ soak: build ## Run all long tests, for two hours; do it after every change of th
 torture: build ## Kill real servers, damage their files and fill their disks, for half an hour
 	$(BUN) tests/torture/torture.ts
 
-chaos: build ## Run real clusters under faults and check what clients saw, for an hour
+chaos: build ## Run real clusters under faults and check what clients saw, for an hour; needs Go
 	$(BUN) tests/chaos/chaos.ts $(ARGS)
 
 upgrade: build dist/raftkv-08cada9 ## Upgrade clusters of the last release under load, for a minute; needs the git history
