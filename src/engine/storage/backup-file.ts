@@ -73,8 +73,9 @@ async function* firstFileOf(path: string, chunks: AsyncIterable<Uint8Array>): As
   const end = new SnapshotEnd();
   for await (const chunk of chunks) {
     const text = chunk.subarray(0, end.take(chunk));
-    if (text.includes(0)) throw corrupted(path, null, NO_SNAPSHOT);
-    yield text;
+    const zero = text.indexOf(0);
+    yield zero === -1 ? text : text.subarray(0, zero);
+    if (zero !== -1) throw corrupted(path, null, NO_SNAPSHOT);
     if (end.isReached) return;
   }
 }
