@@ -33,6 +33,8 @@ export class Member {
   readonly machine: KvStateMachine;
   /** The last entry that is known to be durable. */
   durableIndex = 0;
+  /** Of all entries that it writes. */
+  #term = 1;
   readonly #retired: SegmentSet[] = [];
 
   private constructor(fs: FileSystem, store: Store, tuning: StoreTuning) {
@@ -51,12 +53,13 @@ export class Member {
   }
 
   /** Applies the whole log. */
-  static async start(fs: FileSystem, tuning = TINY): Promise<Member> {
-    const { store, recovered } = await openServerStore(fs, STATE_DIR, IDENTITY.serverId, {
+  static async start(fs: FileSystem, tuning = TINY, stateDir = STATE_DIR): Promise<Member> {
+    const { store, recovered } = await openServerStore(fs, stateDir, IDENTITY.serverId, {
       whenFull: async () => {},
     });
     const member = new Member(fs, store, tuning);
     const { machine } = member;
+    member.#term = recovered.hardState.currentTerm;
     if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
     for (const { index, payload } of recovered.log.entries) {
       if (index <= machine.appliedIndex) continue;
@@ -71,7 +74,7 @@ export class Member {
   async write(command: Command, pause: Pause = async () => {}): Promise<CommandResult> {
     const index = this.machine.appliedIndex + 1;
     const payload = { kind: "command", command: encodeCommand(command) } as const;
-    await this.store.persist(group(null, append({ index, term: 1, payload })));
+    await this.store.persist(group(null, append({ index, term: this.#term, payload })));
     this.durableIndex = index;
     let result = this.machine.begin(index, decodeCommand(payload.command));
     for (; result === null; result = this.machine.resume()) await pause();
@@ -91,7 +94,7 @@ export class Member {
   checkpoint(pause: Pause = async () => {}): Promise<void> {
     return untilThereIsRoom(async () => {
       const index = this.machine.appliedIndex;
-      const writer = await this.store.prepareSnapshot({ index, term: 1 }, MEMBERS);
+      const writer = await this.store.prepareSnapshot({ index, term: this.#term }, MEMBERS);
       const frozen = this.machine.freeze();
       try {
         await pause();
@@ -106,7 +109,7 @@ export class Member {
         throw error;
       }
       await pause();
-      await this.store.persist(group(null, compact(index, 1)));
+      await this.store.persist(group(null, compact(index, this.#term)));
     });
   }
 

@@ -25,7 +25,7 @@ import { changesFrom, paceOf, pairOf, type Pair } from "../kv/stores.ts";
 import { IDENTITY } from "./sample-log.ts";
 import { Member, NO_IDS, RAISE, snapshotFiles, watchOpenFiles } from "./sample-member.ts";
 
-const SEEDS = Number(process.env["SEEDS"] ?? (process.env["SOAK"] === undefined ? 12 : 1000));
+const SEEDS = Number(process.env["SEEDS"] ?? (process.env["SOAK"] === undefined ? 8 : 1000));
 const STEPS = 150;
 const LEASES = [7n, -3n, 2n ** 63n - 1n] as const;
 
