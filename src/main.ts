@@ -5,7 +5,12 @@ import { basename } from "node:path";
 import { hasOption, runCommandLine } from "./cli/command-line.ts";
 import { failed, type Job, type Service } from "./cli/shared/result.ts";
 import { print } from "./cli/shared/terminal.ts";
-import { createLogger } from "./base/observability/logger.ts";
+import { isDamage } from "./base/errors.ts";
+import { createLogger, type Logger } from "./base/observability/logger.ts";
+
+const UNSAFE = "stopping because it is not safe to continue";
+const DAMAGE_REMEDY =
+  "Replace this member: the others have the data. In a cluster of one, restore a backup, or save the intact keys with raftkv salvage";
 
 // A function, because a compiled executable may not be able to await at the top level of a module.
 void main();
@@ -38,7 +43,7 @@ async function runJob(job: Job, asJson: boolean): Promise<number> {
 /** Runs the service until a signal arrives or it ends by itself. Returns the exit code. */
 async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
   const log = createLogger(service.name);
-  exitOnBugs((error) => log.error("stopping because of a bug", { error }));
+  exitOnBugs((error) => logEnd(log, "stopping because of a bug", error));
   const signal = firstSignal();
   let running;
   try {
@@ -55,11 +60,17 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
   try {
     await Promise.race([running.stopped, aborted(signal)]);
   } catch (error) {
-    log.error("stopping because it is not safe to continue", { error });
+    logEnd(log, UNSAFE, error);
     return 1;
   }
   await running.stop();
   return 0;
+}
+
+/** A damaged file is no bug, wherever it is found, and a stack would hide the file's name. */
+function logEnd(log: Logger, message: string, error: unknown): void {
+  if (!isDamage(error)) return log.error(message, { error });
+  log.error(UNSAFE, { error: { code: error.code, message: error.message }, remedy: DAMAGE_REMEDY });
 }
 
 /**

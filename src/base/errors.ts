@@ -45,6 +45,10 @@ export class RaftKvError extends Error {
   }
 }
 
+export function isDamage(error: unknown): error is RaftKvError {
+  return error instanceof RaftKvError && error.code === "corruption";
+}
+
 /** Returns one line about anything that was thrown. */
 export function describeError(error: unknown): string {
   return (error instanceof Error ? error.message : String(error)).split("\n", 1)[0] ?? "";

@@ -25,6 +25,7 @@ import {
   roleListCommand,
   roleRevokeCommand,
 } from "./role.ts";
+import { salvageCommand } from "./salvage.ts";
 import { serverCommand } from "./server.ts";
 import type { CliCommand } from "./shared/command.ts";
 import { commandHelp, groupHelp, programHelp, type CommandGroups } from "./shared/help.ts";
@@ -91,7 +92,7 @@ const COMMANDS: CommandGroups = {
     roleDeleteCommand,
   ],
   Certificates: [certServerCommand, certClientCommand, certCaCommand],
-  "Backups and files": [snapshotSaveCommand, snapshotRestoreCommand, inspectCommand],
+  "Backups and files": [snapshotSaveCommand, snapshotRestoreCommand, inspectCommand, salvageCommand],
   "Measuring and testing": [benchCommand, simulateCommand],
   Other: [
     etcdCommand,

@@ -3,6 +3,7 @@ import { resolve } from "node:path";
 import { selfCommand } from "../base/self-command.ts";
 import { defaultConfig, type Config } from "../base/config/config.ts";
 import { formatUrl } from "../base/config/peers.ts";
+import { retentionOf } from "../base/config/retention.ts";
 import { LOG_LEVELS } from "../base/observability/log-line.ts";
 import { configureLogging, createLogger } from "../base/observability/logger.ts";
 import { DEFAULT_OPTIONS, type ServerOptions } from "../server/options.ts";
@@ -26,7 +27,7 @@ export const etcdCommand: CliCommand = {
   summary: "Run one server with the flags and the ports of etcd",
   details:
     "A link named etcd to this executable does the same. Each flag can also be a variable, such as ETCD_DATA_DIR. Flags that " +
-    "only tune etcd, such as --quota-backend-bytes, are logged and ignored. config.ini is not read.",
+    "only tune etcd, such as --backend-batch-limit, are logged and ignored. config.ini is not read.",
   arguments: {},
   options: FLAGS,
   examples: ["etcd --data-dir /var/lib/raftkv"],
@@ -81,6 +82,8 @@ function configOf(flags: Flags): Config {
     ...config,
     corruptCheckMs: flags["corrupt-check-time"] ?? config.corruptCheckMs,
     raft,
+    retention: retentionOf(flags["auto-compaction-mode"], flags["auto-compaction-retention"]),
+    space: { ...config.space, quotaBytes: flags["quota-backend-bytes"] || null },
     snapshot: { ...snapshot, entries: flags["snapshot-count"] ?? snapshot.entries },
   };
 }

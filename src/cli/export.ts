@@ -1,3 +1,4 @@
+import { dirname } from "node:path";
 import { exportLines } from "./backup/export.ts";
 import { takeLeaderSnapshot } from "./backup/leader-snapshot.ts";
 import { writeOutputFile } from "./backup/output-file.ts";
@@ -17,7 +18,7 @@ export const exportCommand = clientCommand({
     'lease also has the time of its lease in seconds, such as "ttl":30. An import gives it a new lease, which is not ' +
     "renewed: the key is deleted after that time, unless it is set again.\n\n" +
     "The file shows the data at one moment, and has every write that was acknowledged before the command started. The " +
-    "cluster keeps serving. The file appears, or replaces an older one, when it is complete.",
+    "cluster keeps serving. The file appears, or replaces an older one, when it is complete. Meanwhile a snapshot takes disk space beside it, or for stdout in $TMPDIR or /var/tmp.",
   arguments: { file: argument(filePath, 'The file to write. "-" writes to stdout') },
   timeoutSeconds: 30,
   examples: ["export data.jsonl", "export - | gzip > data.jsonl.gz"],
@@ -28,7 +29,13 @@ export const exportCommand = clientCommand({
       using snapshot = await takeLeaderSnapshot(frontend, timeout);
       const { position, totalBytes } = snapshot.info;
       let entries = 0;
-      const lines = exportLines(showingBytes(snapshot.chunks(signal), totalBytes), () => (entries += 1));
+      // /tmp is often in memory.
+      const directory = file === "-" ? process.env["TMPDIR"] || "/var/tmp" : dirname(file);
+      const lines = exportLines(
+        showingBytes(snapshot.chunks(signal), totalBytes),
+        directory,
+        () => (entries += 1),
+      );
       const text = `exported the state at entry ${position.index}`;
       if (file !== "-") {
         await writeOutputFile(new OsFileSystem(), file, lines);

@@ -1,33 +1,45 @@
 import { stat } from "node:fs/promises";
-import { basename, resolve } from "node:path";
+import { basename, dirname, resolve } from "node:path";
 import { unreachable } from "../base/assert.ts";
-import { inspectLog, inspectSnapshot } from "../engine/storage/inspection.ts";
+import { RaftKvError } from "../base/errors.ts";
+import {
+  checkpointBeside,
+  inspectCheckpoint,
+  inspectLog,
+  inspectSegments,
+  inspectSnapshot,
+  type Checkpoint,
+} from "../engine/storage/inspection.ts";
 import type { FileContent, ServerInspection, StartOutcome } from "../engine/storage/inspection.ts";
+import type { FileSystem } from "../engine/storage/file-system.ts";
 import { isFormat1Segment } from "../engine/storage/legacy/format1-names.ts";
 import { OsFileSystem } from "../engine/storage/os-file-system.ts";
 import { isAboutNewerFormat } from "../engine/storage/refusal.ts";
 import { isSegment } from "../engine/storage/server-files.ts";
 import { inspectStateDirectory, type DirectoryInspection } from "../frontend/supervisor/inspection.ts";
 import { ProcessTable } from "../frontend/supervisor/process-table.ts";
+import { fileRecords, textRecords } from "./inspect/file-records.ts";
 import { argument, command } from "./shared/command.ts";
 import type { Done } from "./shared/result.ts";
 import { renderTable, type Cell } from "./shared/table.ts";
+import { printText } from "./shared/terminal.ts";
 import { filePath } from "./shared/values.ts";
 
 export const inspectCommand = command({
   name: "inspect",
-  summary: "Check the files of a state directory, a snapshot or a log file, and say what is damaged",
+  summary: "Check a state directory or a backup for damage, or print a file of a server as JSON",
   details:
     "For each server the command says whether it would start, and what it would repair. It changes nothing, and the " +
-    "servers may be running. Of a log file it prints the entries, each as a line of JSON. The exit code is 1 if anything " +
+    "servers may be running. Of a log file, a checkpoint, a segment or another file of a server it prints the records, each as a line of JSON. The exit code is 1 if anything " +
     "is damaged. --json gives more details.",
-  arguments: { path: argument(filePath, "A state directory, a snapshot or a log file") },
+  arguments: { path: argument(filePath, "A state directory, a file in it, or a backup") },
   examples: [
     "inspect raft_state",
     "inspect backup.json",
     "inspect raft_state/server_0/log-0000000000000001.bin",
+    "inspect raft_state/server_0/segment-00000001.values",
   ],
-  async run({ path }) {
+  async run({ path, json }) {
     const fs = new OsFileSystem();
     if ((await stat(path)).isDirectory()) {
       const running = await new ProcessTable(resolve(path)).find();
@@ -44,6 +56,11 @@ export const inspectCommand = command({
         output: { stdout: lines, stderr, json: JSON.parse(exactJson(log)) },
       };
     }
+    const records = fileRecords(fs, path);
+    if (records !== null) return printRecords(records, json);
+    const checkpoint = await checkpointBeside(fs, dirname(path));
+    if (checkpoint !== null && basename(checkpoint.path) === basename(path))
+      return showCheckpoint(fs, checkpoint);
     const snapshot = await inspectSnapshot(fs, path);
     const { content, damage } = snapshot;
     const text =
@@ -51,6 +68,47 @@ export const inspectCommand = command({
     return verdict(content !== null, text, snapshot);
   },
 });
+
+const PRINTED_LENGTH = 65_536;
+
+/** Prints a record a line while they are read. With --json, damage is a last line. */
+async function printRecords(records: AsyncIterable<object>, asJson: boolean): Promise<Done> {
+  let lines = "";
+  let damage: string | null = null;
+  try {
+    for await (const record of records) {
+      lines += `${exactJson(record)}\n`;
+      if (lines.length < PRINTED_LENGTH) continue;
+      if (!(await printText(lines))) break;
+      lines = "";
+    }
+  } catch (error) {
+    if (!(error instanceof RaftKvError)) throw error;
+    damage = error.message;
+  }
+  if (asJson && damage !== null) lines += `${exactJson({ damage })}\n`;
+  await printText(lines);
+  const stderr = damage === null ? null : faultLine(damage);
+  return { kind: "done", exitCode: damage === null ? 0 : 1, output: { stdout: null, stderr, json: null } };
+}
+
+/** The lines of a checkpoint go to stdout, and the verdict on it and its segments to stderr. */
+async function showCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<Done> {
+  const { path, content, damage: own } = await inspectCheckpoint(fs, checkpoint);
+  const damage =
+    own ?? (await inspectSegments(fs, checkpoint)).find((file) => file.damage !== null)?.damage ?? null;
+  const records = content === null ? [] : await Array.fromAsync(textRecords(fs, path));
+  const stdout = content === null ? null : records.map(exactJson).join("\n");
+  const stderr =
+    content === null || damage !== null
+      ? faultLine(damage ?? path)
+      : `${path}: ${contentText(content)}; not damaged`;
+  return {
+    kind: "done",
+    exitCode: damage === null ? 0 : 1,
+    output: { stdout, stderr, json: { path, content, damage, records } },
+  };
+}
 
 /** Lease ids have 64 bits, and become text. */
 function exactJson(value: object): string {
@@ -128,7 +186,10 @@ function contentText(content: FileContent): string {
       return `term ${currentTerm}, ${votedFor === null ? "no vote" : `vote for server ${votedFor}`}`;
     }
     case "snapshot":
-      return `state at entry ${content.position.index}, ${content.keys} keys`;
+      return `state at entry ${content.position.index}${content.keys === null ? "" : `, ${content.keys} keys`}`;
+    case "keys":
+    case "values":
+      return `${content.records} ${content.kind}, ${content.checkedBytes} bytes`;
     case "log": {
       const { firstIndex, lastIndex } = content;
       return lastIndex < firstIndex ? "no entries" : `entries ${firstIndex} to ${lastIndex}`;

@@ -29,9 +29,9 @@ import type { Handlers } from "../api/rpc-server.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import { makeDirectoryDurably } from "../engine/storage/durable-files.ts";
 import { readBumpedBackup, restoredBeginning, UNBUMPED_RISK } from "../engine/storage/restored-state.ts";
-import { serverFiles } from "../engine/storage/server-files.ts";
-import { createServerStore } from "../engine/storage/server-store.ts";
-import type { SnapshotContent } from "../engine/storage/store.ts";
+import { isServerData, serverFiles } from "../engine/storage/server-files.ts";
+import { createServerStore, eraseServer, type Beginning } from "../engine/storage/server-store.ts";
+import type { Identity, SnapshotContent } from "../engine/storage/store.ts";
 import { askStatus } from "../net/probe.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
@@ -86,6 +86,22 @@ export async function bootstrap(server: NewServer, cluster: NewCluster, stop: Ab
   const { size: keys, revision } = backup.state.store;
   log.info("restored a backup", { path, keys, revision });
   if (bump === 0) log.warn(UNBUMPED_RISK);
+}
+
+/** The segments of a failed restore would fill the disk, and make the next attempt refuse the directory. */
+async function createOrLeaveNothing(
+  { fs, stateDirectory, id }: NewServer,
+  identity: Identity,
+  beginning: Beginning,
+): Promise<void> {
+  const { directory, stateFile } = serverFiles(stateDirectory, id);
+  const wasEmpty = !((await fs.listDirectory(directory)) ?? []).some(isServerData);
+  try {
+    await createServerStore(fs, stateDirectory, identity, beginning);
+  } catch (error) {
+    if (wasEmpty && !fs.exists(stateFile)) await eraseServer(fs, stateDirectory, id).catch(() => {});
+    throw error;
+  }
 }
 
 /** A server that cannot write must fail now: once the others have created the cluster, it could not join them. */
@@ -209,12 +225,12 @@ class WaitingServer {
   }
 
   #create(clusterId: string): Promise<void> {
-    const { fs, stateDirectory, id, addresses } = this.#server;
+    const { id, addresses } = this.#server;
     const lowest = defined(this.#members[0], "a cluster has members");
     const identity = { clusterId, serverId: id, members: this.#members };
     const beginning = this.#backup === null ? {} : restoredBeginning(this.#backup, identity);
     this.#creation = fetchSecret(this.#server, addresses.reached(lowest)).then(() =>
-      createServerStore(fs, stateDirectory, identity, beginning),
+      createOrLeaveNothing(this.#server, identity, beginning),
     );
     return this.#creation;
   }

@@ -1,7 +1,10 @@
 /** Starts one Raft server: its files, its node, its connections to the others, and its service. */
 import { resolve } from "node:path";
 import { serverAddress, type Config } from "../base/config/config.ts";
+import { isDamage } from "../base/errors.ts";
 import { KvStateMachine } from "../engine/kv/state-machine.ts";
+import { AutoCompaction } from "../engine/node/auto-compaction.ts";
+import { Capacity } from "../engine/node/capacity.ts";
 import { DiskSpace } from "../engine/node/disk-space.ts";
 import type { NodeEvent } from "../engine/node/node-event.ts";
 import { Node } from "../engine/node/node.ts";
@@ -45,6 +48,7 @@ import { createServer } from "./creation.ts";
 import { encodeUsers } from "./first-users.ts";
 import type { ServerOptions } from "./options.ts";
 import { publish, removal } from "./publishing.ts";
+import { watchResources } from "./resources.ts";
 import { newSecret, randomInt, systemClock, timeOfDay } from "./system.ts";
 import { usageMeter } from "./usage-meter.ts";
 import { GrpcLink, newRouterId } from "../routing/grpc-link.ts";
@@ -67,6 +71,8 @@ const MAX_INFLIGHT = 8;
 const MAX_COMMITTED_PER_BATCH = 256;
 const MAX_PENDING_RPCS = 1024;
 const MAX_PENDING_READS = 8192;
+/** How long a write that exceeds the quota waits for its alarm. */
+const ALARM_WAIT_MS = 2000;
 
 /**
  * Recovers the server's state and starts to serve. Rejects with RaftKvError: "failedPrecondition" or "corruption" when
@@ -114,11 +120,14 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       log.error("users and roles were not saved: after StartRaft they may be old", { error }),
     ),
   );
+  const capacity = new Capacity(id, machine, config, (command): Promise<unknown> =>
+    routing.writes.write(command, { deadlineMs: systemClock.nowMs() + ALARM_WAIT_MS, isAllowed: () => true }),
+  );
   const node: Node = new Node({
     raftOptions: raftOptions(config, id),
     tickMs: config.raft.tickMs,
     limits: { ...config.limits, maxPendingRpcs: MAX_PENDING_RPCS, maxPendingReads: MAX_PENDING_READS },
-    history: config.history,
+    history: capacity,
     corruptCheckMs: config.corruptCheckMs,
     snapshots: { ...config.snapshot, chunkBytes: MAX_CHUNK_BYTES },
     clock: systemClock,
@@ -143,8 +152,12 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       metrics.happened(event);
       logEvent(log, event);
     },
-    onFailure: (error) =>
-      error instanceof CorruptStateError ? void endCorrupt(error) : failure.reject(error),
+    onFailure: (error) => {
+      if (error instanceof CorruptStateError) void endCorrupt(error);
+      // The call that has found the damage gets its error first.
+      else if (isDamage(error)) systemClock.defer(() => void closePorts().then(() => failure.reject(error)));
+      else failure.reject(error);
+    },
   });
   if (listening.byDefault) {
     const own = memberOf(node.status().configuration, id);
@@ -191,7 +204,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
         isOutOfSpace: () => machine.clusterInfo.isOutOfSpace,
         isCorrupt: () => machine.clusterInfo.isCorrupt,
         stall: () => node.stall,
-        metrics: () => metrics.read(node, machine),
+        metrics: () => metrics.read(node, machine, capacity),
         serve: (connection) => server.serve(connection),
         pages,
       }),
@@ -208,6 +221,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const snapshots = new OpenSnapshots(systemClock);
   const context: ServiceContext = {
     node,
+    capacity,
     desk: routing.desk,
     members,
     rights,
@@ -232,6 +246,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const etcd = new EtcdServices({
     node,
     machine,
+    capacity,
     clusterId: identity.clusterId,
     id,
     members,
@@ -285,6 +300,9 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   }
   node.start();
   etcd.start();
+  const unwatch = watchResources(stateDirectory, systemClock, (resources) => capacity.measured(resources));
+  const compaction = config.retention && new AutoCompaction(node, machine, systemClock, config.retention);
+  compaction?.start();
   log.info("serving", { hosts: listening.hosts, port: listening.port, pid: process.pid, version });
   const stopping = new AbortController();
   const membership = { node, members, addresses, log, clusterId: identity.clusterId };
@@ -299,6 +317,8 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     async stop() {
       log.info("stopping");
       stopping.abort();
+      unwatch();
+      compaction?.stop();
       // Before the RPC server: the node transfers leadership, which takes messages from the others.
       await node.stop();
       etcd.stop();

@@ -67,9 +67,9 @@ test("a transaction may not have so many operations that a server would stop to 
   expect(refusalOf(full)).toBe("etcdserver: too many operations in txn request");
 });
 
-test("I4: a transaction that compares many ranges of many keys is refused", () => {
+test("I4: a transaction that compares many ranges of many keys is refused at cluster version 1 only", () => {
   const machine = new KvStateMachine();
-  const writes = Array.from({ length: 2000 }, (_, n) => ({ key: `k${n}`, value: "" }));
+  const writes = Array.from({ length: 4000 }, (_, n) => ({ key: `k${n}`, value: "" }));
   machine.apply(1, { kind: "putMany", writes, request: null, routed: null });
   const all = {
     range: { start: "k", end: null },
@@ -81,8 +81,15 @@ test("I4: a transaction that compares many ranges of many keys is refused", () =
     const compare = Array.from({ length: times }, () => all);
     return transaction([{ ...transaction([]), compare }]);
   };
-  expect(() => checkComparisons(machine, comparing(50))).not.toThrow();
-  expect(() => checkComparisons(machine, comparing(51))).toThrow("too many operations in txn request");
+  expect(() => checkComparisons(machine, comparing(25))).not.toThrow();
+  expect(() => checkComparisons(machine, comparing(26))).toThrow("too many operations in txn request");
+  machine.apply(2, {
+    kind: "clusterInfo",
+    change: { kind: "version", version: 2 },
+    request: null,
+    routed: null,
+  });
+  expect(() => checkComparisons(machine, comparing(128))).not.toThrow();
 });
 
 test.each<[string, Operation]>([
@@ -96,14 +103,20 @@ test.each<[string, Operation]>([
       compare: [{ range: EVERY_KEY.range, field: "version", relation: "equal", operand: 0 }],
     },
   ],
-])("I4: a transaction may scan a key 32 times, but not more often: %s", (_, scan) => {
-  const most = transaction([...Array<Operation>(32).fill(scan), remove("z", "a")]);
-  expect(() => checkOverlap(most)).not.toThrow();
-  expect(() => checkOverlap(transaction([most], [scan]))).toThrow("too many operations in txn request");
+])("I4: a transaction may scan a key 384 times, and 32 times at cluster version 1: %s", (_, scan) => {
+  const atFirstVersion = (each: Transaction): void => checkComparisons(new KvStateMachine(), each);
+  for (const [times, check] of [
+    [384, checkOverlap],
+    [32, atFirstVersion],
+  ] as const) {
+    const most = transaction([...Array<Operation>(times).fill(scan), remove("z", "a")]);
+    expect(() => check(most)).not.toThrow();
+    expect(() => check(transaction([most], [scan]))).toThrow("too many operations in txn request");
+  }
 });
 
 test("adjacent ranges and single keys do not count as repeated scans", () => {
   const operations = [remove("a", "b"), remove("b", "c"), remove("b")];
   const all = operations.flatMap((operation) => Array<Operation>(32).fill(operation));
-  expect(() => checkOverlap(transaction(all))).not.toThrow();
+  expect(() => checkOverlap(transaction(all), 32)).not.toThrow();
 });

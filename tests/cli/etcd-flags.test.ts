@@ -38,8 +38,8 @@ test("flags have one dash or two, and win over variables", () => {
 });
 
 test("flags that only tune etcd are reported as ignored", () => {
-  const { ignored } = readFlags(["--enable-v2", "--quota-backend-bytes", "1"], { ETCD_AUTH_TOKEN: "simple" });
-  expect(ignored).toEqual(["auth-token", "enable-v2", "quota-backend-bytes"]);
+  const { ignored } = readFlags(["--enable-v2", "--backend-batch-limit", "1"], { ETCD_AUTH_TOKEN: "simple" });
+  expect(ignored).toEqual(["auth-token", "enable-v2", "backend-batch-limit"]);
 });
 
 test.each([

@@ -1,6 +1,6 @@
 /**
  * Kills the only server of a cluster right after one of its files appears, is renamed or is deleted: while it takes a
- * snapshot, deletes old log segments or begins a new one (P1, P2, S1, S2). No other server can bring back what it
+ * snapshot, or begins or deletes a log file or a value segment (P1, P2, S1, S2). No other server can bring back what it
  * acknowledged, so everything must come from its own disk.
  */
 import { watch } from "node:fs";
@@ -11,7 +11,7 @@ import { hasEnded } from "../cluster/processes.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { SHORT_HISTORY, TortureRun, type TortureTest } from "./torture-run.ts";
 
-const FILE_KINDS = ["log", "snapshot", "temporary"] as const;
+const FILE_KINDS = ["log", "snapshot", "segment", "temporary"] as const;
 type FileKind = (typeof FILE_KINDS)[number];
 
 const SNAPSHOTS = "[Snapshot]\nentries = 100\nbytes = 262144\nkeep_entries = 10\n";
@@ -25,7 +25,7 @@ const LARGE_VALUES = 0.05;
 export const crashPoints: TortureTest = async (rounds, random, onRound) => {
   const deployment = await Deployment.create(SNAPSHOTS + SHORT_HISTORY);
   const run = new TortureRun(deployment, [0], random);
-  const kills = { log: 0, snapshot: 0, temporary: 0 };
+  const kills = { log: 0, snapshot: 0, segment: 0, temporary: 0 };
   const valueBytes = (): number => (random.chance(LARGE_VALUES) ? LARGE_VALUE_BYTES : 100);
   const killOnce = async (): Promise<void> => {
     kills[await killAfterChange(deployment, random)] += 1;
@@ -69,5 +69,6 @@ async function killAfterChange(deployment: Deployment, random: Random): Promise<
 
 function kindOf(name: string): FileKind {
   if (name.startsWith("log-")) return "log";
+  if (name.startsWith("segment-")) return "segment";
   return name.endsWith(".jsonl") ? "snapshot" : "temporary";
 }

@@ -75,7 +75,7 @@ async function damageOnce(
 async function damageRandomFile(random: Random, stateDirectory: string, id: number): Promise<string> {
   const directory = join(stateDirectory, `server_${id}`);
   const paths = (await readdir(directory)).map((name) => join(directory, name));
-  const kind = random.pick(["state", "log-", "snapshot-"] as const);
+  const kind = random.pick(["state", "log-", "snapshot-", "segment-"] as const);
   // The state file is beside the directory. Damage it, too, when there is no snapshot yet.
   const [first = `${directory}.json`, ...more] = paths.filter((path) => basename(path).startsWith(kind));
   const path = random.pick([first, ...more]);

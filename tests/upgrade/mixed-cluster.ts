@@ -99,6 +99,13 @@ export class MixedCluster {
     });
   }
 
+  /** Resolves to whether the member's state file names value segments. */
+  async hasCheckpoint(n: number): Promise<boolean> {
+    const { id } = await this.status(n);
+    const state = await Bun.file(join(this.members.directory, `m${n}.etcd`, `server_${id}.json`)).text();
+    return /"segments":\s*\[\s*\d/.test(state);
+  }
+
   async lead(n: number): Promise<void> {
     await waitFor(`m${n} leads`, async () => {
       const { id, role } = await this.status(n);

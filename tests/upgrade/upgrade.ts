@@ -7,6 +7,7 @@ import { EXECUTABLE } from "../cluster/deployment.ts";
 import { EtcdMembers } from "../cluster/etcd-members.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { bytes } from "../api/etcd-api.ts";
+import { KeyHistory } from "./history.ts";
 import { MEMBERS, MixedCluster, type Program } from "./mixed-cluster.ts";
 import { Workload } from "./workload.ts";
 
@@ -52,10 +53,14 @@ const straight: Plan = async (cluster, step) => {
 };
 
 const withRollback: Plan = async (cluster, step, load) => {
+  const history = new KeyHistory(cluster);
   // The two other members run the same program, so an election does not change which program sends the snapshot.
   const restartBehind = async (n: number, program: Program): Promise<void> => {
     await cluster.stop(n);
     const others = MEMBERS.filter((other) => other !== n);
+    const [writer = 0] = others;
+    await history.extend(writer);
+    await history.compact(writer);
     const statuses = () => Promise.all(others.map((other) => cluster.status(other)));
     const missed = Math.max(...(await statuses()).map(({ lastLogIndex }) => lastLogIndex)) + 100;
     await waitFor("the log is compacted", async () => {
@@ -64,7 +69,11 @@ const withRollback: Plan = async (cluster, step, load) => {
     });
     await cluster.start(n, program);
     await cluster.logs(n, /installed/);
+    await history.check(n);
+    for (const each of MEMBERS)
+      assert.equal(await cluster.hasCheckpoint(each), false, `m${each} has left format 4`);
   };
+  await step("a key gets a history", () => history.extend(0));
   await step("m0 is upgraded, and gets a snapshot from an old leader", () => restartBehind(0, NEW));
   await step("m0, a new leader of old members", () => cluster.lead(0));
   await step("m1 is upgraded", () => restart(cluster, 1, NEW));
@@ -76,6 +85,20 @@ const withRollback: Plan = async (cluster, step, load) => {
   for (const n of [0, 2]) await step(`m${n} goes back`, () => restart(cluster, n, OLD));
   for (const n of [0, 1]) await step(`m${n} is upgraded`, () => restart(cluster, n, NEW));
   await step("m2 is upgraded", () => restart(cluster, 2, NEW), SUPPORTED_VERSION);
+  await step(
+    "each member writes a checkpoint, and starts from it",
+    async () => {
+      for (const n of MEMBERS) {
+        await waitFor(`m${n} has a checkpoint`, async () => {
+          await Promise.all(Array.from({ length: 100 }, () => load.write(n)));
+          return cluster.hasCheckpoint(n);
+        });
+        await restart(cluster, n, NEW);
+        await history.check(n);
+      }
+    },
+    SUPPORTED_VERSION,
+  );
 };
 
 async function restart(

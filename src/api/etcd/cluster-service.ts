@@ -1,6 +1,7 @@
 /** What etcd's clients ask about the cluster: its members, the state of one, and whether it serves. */
 import { encodeMessage, type Field } from "../../base/message-writer.ts";
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Capacity } from "../../engine/node/capacity.ts";
+import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Members } from "../members.ts";
 import { NO_NEEDS } from "../../auth/rights.ts";
@@ -12,15 +13,20 @@ import { method, type EtcdContext, type EtcdMethod, type Serve } from "./method.
 const SERVING = 1;
 const NOT_SERVING = 2;
 
+/** etcdctl waits for 5 s. */
+const MAX_DEFRAGMENT_MS = 3000;
+const DEFRAGMENT_POLL_MS = 100;
+
 export interface ClusterContext extends EtcdContext {
   readonly node: Node;
+  readonly capacity: Capacity;
   readonly clock: Clock;
   readonly members: Members;
   readonly clusterId: string;
 }
 
 export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
-  const { headers, node, machine, access, rights, members } = context;
+  const { headers, node, machine, access, rights, members, capacity, clock } = context;
 
   const memberList: Serve = async (_, request, call) => {
     // The field `linearizable`.
@@ -34,11 +40,11 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
     await access.resumed(call);
     rights.check(call, NO_NEEDS);
     const { leaderId, currentTerm, lastLogIndex, configuration, id, diskFull } = node.status();
-    const sizeBytes = Math.max(1, machine.store.byteLength);
+    const { size, liveBytes } = machine.store.segments;
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
     const fields: readonly Field[] = [
       [2, ETCD_VERSION],
-      [3, sizeBytes],
+      [3, Math.max(1, size)],
       [4, leaderId === null ? 0 : memberIdOf(leaderId)],
       [5, lastLogIndex],
       [6, currentTerm],
@@ -47,21 +53,29 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
       ...(node.stall === "disk" ? [[8, "the disk hangs"] as const] : []),
       ...(diskFull ? [[8, "the disk is full"] as const] : []),
       ...machine.clusterInfo.alarms.map((alarm) => [8, alarmText(alarm)] as const),
-      [9, sizeBytes],
+      [9, Math.max(1, liveBytes)],
       [10, Number(isLearner)],
+      [12, capacity.quotaBytes],
     ];
     return Buffer.concat([headers.field(machine.revision), encodeMessage(fields)]);
   };
 
+  // Space comes back by itself. This waits for that, so that an alarm NOSPACE which is disarmed next does not return.
   const defragment: Serve = async (_context, _request, call) => {
     rights.check(call, NO_NEEDS);
+    const endMs = clock.nowMs() + MAX_DEFRAGMENT_MS;
+    const deadBytes = (): number => machine.store.segments.size - machine.store.byteLength;
+    for (let before = -1; (machine.store.isFreeing || before !== deadBytes()) && clock.nowMs() < endMs;) {
+      before = deadBytes();
+      await pause(clock, DEFRAGMENT_POLL_MS);
+    }
     return Buffer.alloc(0);
   };
 
   return [
     ["/etcdserverpb.Cluster/MemberList", method(context, memberList)],
     ["/etcdserverpb.Maintenance/Status", method(context, status)],
-    // Memory and files need no help. etcd answers this one without a header.
+    // etcd answers this one without a header.
     ["/etcdserverpb.Maintenance/Defragment", method(context, defragment)],
     [
       "/grpc.health.v1.Health/Check",

@@ -1,5 +1,5 @@
 /** What the services of etcd have in common: each method turns the bytes of a request into those of its response. */
-import { RaftKvError } from "../../base/errors.ts";
+import { isDamage, RaftKvError } from "../../base/errors.ts";
 import { integerTag, type MessageCursor } from "../../base/message-cursor.ts";
 import { frameMessage, sendMessage } from "../../net/grpc/message.ts";
 import type { LongMessage, Method, ServerCall } from "../../net/grpc/server-call.ts";
@@ -59,7 +59,7 @@ const PIECE_BYTES = 256 * 1024;
 /** The largest message that clients can allow. */
 const MAX_RESPONSE_BYTES = 2 ** 31 - 1;
 
-/** Answers a call that expects one response. An error that is no GrpcError is a bug, and ends the process. */
+/** Answers a call that expects one response. An error other than GrpcError or a damaged file is a bug, and ends the process. */
 export async function answer(call: ServerCall, response: Promise<Buffer | LongMessage>): Promise<void> {
   try {
     const message = await response;
@@ -74,10 +74,17 @@ export async function answer(call: ServerCall, response: Promise<Buffer | LongMe
     else sendMessage(call, message);
     call.end();
   } catch (error) {
+    if (isDamage(error)) return call.fail(DAMAGED);
     if (!(error instanceof GrpcError)) throw error;
     call.fail(error);
   }
 }
+
+/** The store has stopped the node. Clients repeat a read with this status at another member, but no write. */
+const DAMAGED = new GrpcError(
+  STATUS.unavailable,
+  "etcdserver: this member stops, because a file of it is damaged",
+);
 
 function* piecesOf(message: Buffer): Generator<Buffer> {
   for (let at = 0; at < message.length; at += PIECE_BYTES) yield message.subarray(at, at + PIECE_BYTES);

@@ -1,6 +1,7 @@
 /** Everything that a server serves to etcd's clients. Every server answers every call. */
 import type { TurnQueue } from "../../net/grpc/turn-queue.ts";
 import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
+import type { Capacity } from "../../engine/node/capacity.ts";
 import type { Clock } from "../../engine/node/clock.ts";
 import { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { Node } from "../../engine/node/node.ts";
@@ -31,6 +32,7 @@ import type { Routing } from "../../routing/routing.ts";
 export interface EtcdServicesOptions {
   readonly node: Node;
   readonly machine: KvStateMachine;
+  readonly capacity: Capacity;
   readonly clusterId: string;
   readonly id: ServerId;
   readonly members: Members;
@@ -63,6 +65,7 @@ export class EtcdServices {
   constructor({
     node,
     machine,
+    capacity,
     clusterId,
     id,
     members,
@@ -82,13 +85,14 @@ export class EtcdServices {
     const oldLeader = new OldLeader(addressOf);
     const hub = new WatchHub(machine);
     const leaseClock = new LeaseClock(node, machine, clock);
-    const access = new StoreAccess(node, routing, oldLeader, headers, clock, rights);
+    const access = new StoreAccess(node, routing, oldLeader, headers, clock, rights, capacity);
     const hasLeader = (): boolean => node.status().leaderId !== null;
     const context = {
       newSecret,
       hasLeader,
       node,
       machine,
+      capacity,
       access,
       rights,
       headers,

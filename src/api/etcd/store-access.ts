@@ -8,6 +8,7 @@ import { namesLease, type Caller as Origin, type Needs, type Rights } from "../.
 import type { Command, CommandContent, CommandRefusal, RoutedCall } from "../../engine/kv/command.ts";
 import type { Answer } from "../../engine/kv/sessions.ts";
 import type { CommandResult } from "../../engine/kv/state-machine.ts";
+import type { Capacity } from "../../engine/node/capacity.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ServerCall } from "../../net/grpc/server-call.ts";
@@ -37,6 +38,7 @@ export class StoreAccess {
   readonly #clock: Clock;
   readonly #headers: ResponseHeaders;
   readonly #rights: Rights;
+  readonly #capacity: Capacity | null;
 
   constructor(
     node: Node,
@@ -45,7 +47,9 @@ export class StoreAccess {
     headers: ResponseHeaders,
     clock: Clock,
     rights: Rights,
+    capacity: Capacity | null = null,
   ) {
+    this.#capacity = capacity;
     this.#rights = rights;
     this.#headers = headers;
     this.#routing = routing;
@@ -144,9 +148,17 @@ export class StoreAccess {
       : answerOf(result);
   }
 
-  /** Like `write`, for callers with other responses than etcd's. Rejects with GrpcError only if the rights are not confirmed. */
+  /** Like `write`, for callers with other responses than etcd's. Rejects with GrpcError only if nothing was proposed. */
   async route(call: Caller, command: Command, passOn?: Writer["passOn"]): Promise<RoutedOutcome> {
     const needs = this.#rights.needsOf(command);
+    const capacity = this.#capacity;
+    if (capacity !== null && capacity.shortageFor(command) !== null) {
+      // This member may not know yet of a key or a compaction. And a refusal reveals whether a key exists.
+      await this.ready(call, needs);
+      const shortage = capacity.shortageFor(command);
+      const refusal = shortage === null ? null : await capacity.refuse(shortage);
+      if (refusal !== null) throw new GrpcError(STATUS.resourceExhausted, `etcdserver: ${refusal}`);
+    }
     const writer: Writer = {
       deadlineMs: this.#deadlineOf(call),
       isAllowed: () => this.#rights.allows(call, needs),

@@ -1,6 +1,7 @@
 import { unreachable } from "../../base/assert.ts";
 import { firstWhere } from "../../base/bisect.ts";
 import type { ByteString } from "../../base/byte-string.ts";
+import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
 import { isEmptyRange, onlyKeyOf, type KeyRange } from "../../engine/kv/key-range.ts";
 import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import type { Comparison, Operation, Transaction } from "../../engine/kv/transaction.ts";
@@ -9,14 +10,15 @@ import { etcdError } from "../../net/wire/etcd-errors.ts";
 /** As many as one level of transactions within a transaction can have. More would take too long to check. */
 const MAX_OPERATIONS = 4096;
 
-/** How many keys of ranges a transaction can compare. Servers do nothing else meanwhile, for some 100 ms. */
-const MAX_COMPARED = 100_000;
-
 /**
- * How often a transaction can scan the same key. Deleted keys and old versions take time, but count for no other limit: 3,600
- * deletions of the same 10,000 keys stopped a server for 2 s, and again at its next start.
+ * How often a transaction can scan the same key: as often as one without inner transactions can. Later writes wait meanwhile,
+ * and again at the next start.
  */
-const MAX_SCANS = 32;
+const MAX_SCANS = 3 * 128;
+
+/** At cluster version 1. A member of 08cada9 does nothing else while it applies a transaction, so it could lose its leader. */
+const FIRST_VERSION_COMPARED = 100_000;
+const FIRST_VERSION_SCANS = 32;
 
 /** Refuses a transaction that may change a key twice. Deleting it twice is no change. Throws GrpcError. */
 export function checkChanges({ success, failure }: Transaction): void {
@@ -29,24 +31,29 @@ export function checkChanges({ success, failure }: Transaction): void {
   changesOf(failure, rankOf);
 }
 
-/** Refuses a transaction that compares too many keys. Throws GrpcError. */
-export function checkComparisons({ store }: Pick<KvStateMachine, "store">, transaction: Transaction): void {
+/** Refuses a transaction that compares or scans too many keys for a member of 08cada9, if there may be one. Throws GrpcError. */
+export function checkComparisons(
+  { store, clusterInfo }: Pick<KvStateMachine, "store" | "clusterInfo">,
+  transaction: Transaction,
+): void {
+  if (clusterInfo.version > FIRST_VERSION) return;
+  checkOverlap(transaction, FIRST_VERSION_SCANS);
   let compared = 0;
   for (const { range } of comparisonsOf(transaction)) {
     if (onlyKeyOf(range) !== null) continue;
     compared += store.index.count(range).live;
-    if (compared > MAX_COMPARED) throw etcdError("too many operations in txn request");
+    if (compared > FIRST_VERSION_COMPARED) throw etcdError("too many operations in txn request");
   }
 }
 
 /** Refuses a transaction that may scan a key too often. Throws GrpcError. */
-export function checkOverlap(transaction: Transaction): void {
+export function checkOverlap(transaction: Transaction, maxScans: number = MAX_SCANS): void {
   const ranges = scansOf(transaction).filter((range) => !isEmptyRange(range));
   const starts = ranges.map(({ start }) => start).toSorted();
   const ends = ranges.flatMap(({ end }) => end ?? []).toSorted();
   for (const [at, start] of starts.entries()) {
     const ended = firstWhere(0, ends.length, (end) => (ends[end] ?? "") > start);
-    if (at + 1 - ended > MAX_SCANS) throw etcdError("too many operations in txn request");
+    if (at + 1 - ended > maxScans) throw etcdError("too many operations in txn request");
   }
 }
 

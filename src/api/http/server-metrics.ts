@@ -1,5 +1,6 @@
 /** What a server tells Prometheus. Where etcd has the same number, it has the same name here, so that its dashboards and alerts work. */
 import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
+import type { Capacity } from "../../engine/node/capacity.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { PeerRequest } from "../../engine/node/peer-message.ts";
@@ -42,7 +43,7 @@ export class ServerMetrics {
     };
   }
 
-  read(node: Node, machine: KvStateMachine): readonly Metric[] {
+  read(node: Node, machine: KvStateMachine, capacity: Capacity): readonly Metric[] {
     const { id, role, leaderId, commitIndex, configuration, diskFull } = node.status();
     const { store } = machine;
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
@@ -59,8 +60,23 @@ export class ServerMetrics {
       gauge("etcd_server_proposals_applied_total", "The last applied entry.", machine.appliedIndex),
       gauge("etcd_server_proposals_pending", "Writes that are not committed yet.", pending),
       counter("etcd_server_proposals_failed_total", "Writes with an unknown outcome.", failed),
-      gauge("etcd_mvcc_db_total_size_in_bytes", "Keys and their history.", store.byteLength),
+      gauge(
+        "etcd_mvcc_db_total_size_in_bytes",
+        "The segments, with their dead records.",
+        store.segments.size,
+      ),
       gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Keys and their history.", store.byteLength),
+      gauge(
+        "etcd_server_quota_backend_bytes",
+        "The quota, or else what the disk has room for.",
+        capacity.quotaBytes,
+      ),
+      gauge("raftkv_index_bytes", "The memory of the index.", store.memoryBytes),
+      gauge(
+        "raftkv_index_limit_bytes",
+        "The memory of the index at which new keys are refused.",
+        capacity.maxIndexBytes,
+      ),
       gauge("etcd_debugging_mvcc_keys_total", "Keys.", machine.size),
       gauge("etcd_debugging_mvcc_current_revision", "The last revision.", machine.revision),
       gauge("etcd_debugging_mvcc_compact_revision", "The last compacted revision.", store.compactedRevision),

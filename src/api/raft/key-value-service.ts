@@ -6,6 +6,7 @@ import type { Limits } from "../../base/config/config.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
 import { reportedVersion, SUPPORTED_VERSION, tooOld } from "../../engine/kv/cluster-version.ts";
 import type { Command } from "../../engine/kv/command.ts";
+import type { Capacity } from "../../engine/node/capacity.ts";
 import type { Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
@@ -44,6 +45,7 @@ import type { LeaderDesk } from "../../routing/leader-desk.ts";
 
 export interface ServiceContext {
   readonly node: Node;
+  readonly capacity: Capacity;
   readonly desk: LeaderDesk;
   readonly members: Members;
   readonly rights: Rights;
@@ -87,9 +89,9 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
 
     Get: (request, call) => getValue(context, request, call),
 
-    Put: (request, call) => put(node, rights, () => parsePut(request, limits), call),
+    Put: (request, call) => put(context, () => parsePut(request, limits), call),
 
-    PutMany: (request, call) => put(node, rights, () => parsePutMany(request, limits), call),
+    PutMany: (request, call) => put(context, () => parsePutMany(request, limits), call),
 
     AppendEntries: async (args) => {
       checkRecipient(identity, args);
@@ -228,8 +230,7 @@ export async function getValue(
 
 /** `parse` throws RaftKvError "invalidArgument" for an invalid request. */
 async function put(
-  node: Node,
-  rights: Rights,
+  { node, rights, capacity }: ServiceContext,
   parse: () => Command,
   call: CallContext,
 ): Promise<Partial<GenericResponse>> {
@@ -249,6 +250,11 @@ async function put(
   const { remainingMs } = call;
   if (remainingMs !== null && remainingMs <= 0) {
     return { error: "the deadline had passed when the request arrived", code: "UNAVAILABLE" };
+  }
+  const shortage = capacity.shortageFor(command);
+  if (shortage !== null && node.status().role === "leader") {
+    const error = await capacity.refuse(shortage);
+    if (error !== null) return { error, code: "FAILED_PRECONDITION" };
   }
   return putRefusal(await node.put(command)) ?? { success: true };
 }

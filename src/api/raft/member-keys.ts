@@ -139,6 +139,7 @@ async function replyTo(serve: () => Promise<FrontendReply>): Promise<FrontendRep
     }
     if (why === "too many requests")
       return failedReply("OVERLOADED", `${why}: nothing was done, try again later`);
+    if (error.status === STATUS.resourceExhausted) return failedReply("FAILED_PRECONDITION", why);
     return failedReply(
       "UNAVAILABLE",
       `no leader served the call (${why}): nothing was done; see "raftkv status"`,

@@ -5,7 +5,8 @@ import { describeError, RaftKvError } from "../errors.ts";
 import type { LogLevel } from "../observability/log-line.ts";
 import { encodingOf } from "../text-encoding.ts";
 import { badSetting, findSetting, readIni, type IniSetting } from "./ini-file.ts";
-import { readSettings, type SettingValues } from "./settings.ts";
+import { retentionOf, type Retention } from "./retention.ts";
+import { readSettings, SETTINGS, type SettingValues } from "./settings.ts";
 import { tlsConfigOf, type TlsConfig } from "./tls.ts";
 
 export interface Config {
@@ -21,6 +22,14 @@ export interface Config {
   readonly limits: Limits;
   readonly snapshot: SnapshotSettings;
   readonly history: HistorySettings;
+  /** Takes the place of `history`. */
+  readonly retention: Retention | null;
+  readonly space: {
+    /** The size of keys and history at which the alarm NOSPACE is raised; null: none. */
+    readonly quotaBytes: number | null;
+    /** null: it follows from the memory of the machine. */
+    readonly maxIndexBytes: number | null;
+  };
   readonly frontEnd: {
     readonly port: number;
     /** The time limit of a call whose caller set no deadline. */
@@ -55,8 +64,13 @@ export interface HistorySettings {
   readonly bytes: number;
 }
 
+export const DEFAULT_HISTORY: HistorySettings = {
+  revisions: Number(SETTINGS.History.revisions.default),
+  bytes: Number(SETTINGS.History.bytes.default),
+};
+
 export interface SnapshotSettings {
-  /** A snapshot is due after this many log entries, or half the number of keys if that is more. */
+  /** A snapshot is due after this many log entries. */
   readonly entries: number;
   /** A snapshot is also due after this many bytes of log, or half the last snapshot's size if that is more. */
   readonly bytes: number;
@@ -179,7 +193,9 @@ function configOf(values: SettingValues, path: string): Config {
       keepEntries: Snapshot.keep_entries,
       transferBytesPerSecond: Snapshot.transfer_bytes_per_second,
     },
-    history: History,
+    history: { revisions: History.revisions, bytes: History.bytes },
+    retention: retentionOf(History.auto_compaction_mode, History.auto_compaction_retention),
+    space: { quotaBytes: Limits.quota_backend_bytes || null, maxIndexBytes: Limits.max_index_bytes || null },
     frontEnd: { port: FrontEnd.port, requestTimeoutMs: FrontEnd.request_timeout_ms },
     tls: tlsConfigOf(values, path),
     corruptCheckMs: Raft.corrupt_check_ms,

@@ -5,6 +5,7 @@
 import { LOG_LEVELS } from "../observability/log-line.ts";
 import { badSetting, findSetting, isSameName, type IniSetting } from "./ini-file.ts";
 import { optionalPath, stateDirectory } from "./paths.ts";
+import { COMPACTION_MODES, retentionValue } from "./retention.ts";
 import { host, inAnyCase, integer, oneOf, port, serverIds, truth, type ValueReader } from "./value-reader.ts";
 
 interface Setting<T> {
@@ -40,6 +41,8 @@ export const SETTINGS = {
     max_value_bytes: setting("1048576", integer(1, 4_194_304)),
     max_pending_proposals: setting("4096", integer(1, 1_000_000)),
     max_pending_bytes: setting("67108864", integer(1, 4_294_967_296)),
+    quota_backend_bytes: setting("0", integer(0, Number.MAX_SAFE_INTEGER)),
+    max_index_bytes: setting("0", integer(0, Number.MAX_SAFE_INTEGER)),
   },
   Snapshot: {
     entries: setting("100000", integer(1, 1_000_000_000)),
@@ -48,8 +51,10 @@ export const SETTINGS = {
     transfer_bytes_per_second: setting("67108864", integer(65_536, 1_099_511_627_776)),
   },
   History: {
-    revisions: setting("1000000", integer(1, 1_000_000_000)),
-    bytes: setting("268435456", integer(1, 1_099_511_627_776)),
+    revisions: setting("2000000", integer(1, 1_000_000_000)),
+    bytes: setting("8589934592", integer(1, 1_099_511_627_776)),
+    auto_compaction_mode: setting("periodic", inAnyCase(oneOf(COMPACTION_MODES))),
+    auto_compaction_retention: setting("0", inAnyCase(retentionValue)),
   },
   TLS: {
     cert: setting("", optionalPath),

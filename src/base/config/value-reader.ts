@@ -64,3 +64,26 @@ export function inAnyCase<T>(reader: ValueReader<T>): ValueReader<T> {
     read: (text) => reader.read(text) ?? reader.read(text.toLowerCase()),
   };
 }
+
+const UNIT_MS: Readonly<Record<string, number>> = {
+  ns: 1e-6,
+  us: 1e-3,
+  µs: 1e-3,
+  μs: 1e-3,
+  ms: 1,
+  s: 1000,
+  m: 60_000,
+  h: 3_600_000,
+};
+const DURATION_PART = /(\d+\.?\d*|\.\d+)([nuµμm]?s|m|h)/g;
+
+/** A duration as Go writes it, in milliseconds. */
+export const goDurationMs: ValueReader<number> = {
+  expected: "a duration such as 500ms, 5s or 10m0s",
+  read(text) {
+    const unsigned = text.replace(/^\+/, "");
+    if (unsigned !== "0" && (unsigned === "" || unsigned.replaceAll(DURATION_PART, "") !== "")) return null;
+    const parts = [...unsigned.matchAll(DURATION_PART)];
+    return parts.reduce((sum, [, count, unit = ""]) => sum + Number(count) * (UNIT_MS[unit] ?? 0), 0);
+  },
+};

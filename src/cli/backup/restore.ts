@@ -47,15 +47,26 @@ export async function restoreCluster(
   await requireEmpty(fs, stateDir);
   await using content = await readBumpedBackup(fs, file, bump);
   const lock = new FrontendLock(fs, stateDir);
+  const isNew = (await fs.listDirectory(stateDir)) === null;
   await lock.take();
   try {
     await requireEmpty(fs, stateDir);
     const clusterId = await createCluster(fs, content, stateDir, servers);
     const { size: keys, revision } = content.state.store;
     return { clusterId, position: content.info.position, keys, revision };
+  } catch (error) {
+    await removeIfUnused(fs, stateDir, isNew).catch(() => {});
+    throw error;
   } finally {
     await lock.release();
   }
+}
+
+/** Removes the lock, and the directory if the restore has created it. */
+async function removeIfUnused(fs: FileSystem, stateDir: string, isNew: boolean): Promise<void> {
+  await requireEmpty(fs, stateDir);
+  await fs.removeFile(`${stateDir}/frontend.lock`);
+  if (isNew) await fs.removeDirectory(stateDir);
 }
 
 async function requireEmpty(fs: FileSystem, stateDir: string): Promise<void> {

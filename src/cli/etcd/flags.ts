@@ -1,6 +1,7 @@
 /** Reads flags as etcd does: with one dash or two, and from environment variables such as ETCD_DATA_DIR. */
 import { parseUrl, type ServerUrl } from "../../base/config/peers.ts";
-import { integer, oneOf, type ValueReader } from "../../base/config/value-reader.ts";
+import { COMPACTION_MODES, retentionValue } from "../../base/config/retention.ts";
+import { goDurationMs, integer, oneOf, type ValueReader } from "../../base/config/value-reader.ts";
 import { LOG_LEVELS } from "../../base/observability/log-line.ts";
 import { flag, option, type Parameters, type ValuesOf } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
@@ -34,19 +35,12 @@ const label: ValueReader<string> = {
   read: (text) => (/^\P{Cc}{1,250}$/u.test(text) ? text : null),
 };
 
-const UNIT_MS: Readonly<Record<string, number>> = { ms: 1, s: 1000, m: 60_000, h: 3_600_000 };
-const DURATION_PART = /(\d+(?:\.\d+)?)(ms|s|m|h)/g;
-
-const goDurationMs: ValueReader<number> = {
-  expected: "a duration such as 500ms, 5s or 10m0s",
+/** In etcd, a negative quota means none. */
+const quotaBytes: ValueReader<number> = {
+  expected: "a number of bytes",
   read(text) {
-    const parts = Array.from(
-      text.matchAll(DURATION_PART),
-      ([, count, unit = ""]) => Number(count) * (UNIT_MS[unit] ?? 0),
-    );
-    return /^0?$/.test(text.replaceAll(DURATION_PART, ""))
-      ? parts.reduce((sum, part) => sum + part, 0)
-      : null;
+    if (!/^[+-]?(?:\d+|0x[\da-f]+)$/i.test(text)) return null;
+    return text.startsWith("-") ? 0 : Math.min(Number(text.replace("+", "")), Number.MAX_SAFE_INTEGER);
   },
 };
 
@@ -75,6 +69,19 @@ export const FLAGS = {
   ),
   "initial-cluster-token": option("TEXT", label, "The same for all members of a new cluster", "etcd-cluster"),
   "snapshot-count": option("N", integer(1, 1_000_000_000), "Take a snapshot after this many log entries"),
+  "auto-compaction-mode": option(
+    "MODE",
+    oneOf(COMPACTION_MODES),
+    "Keep history by time or by revisions",
+    "periodic",
+  ),
+  "auto-compaction-retention": option(
+    "AMOUNT",
+    retentionValue,
+    "Keep this much history, such as 5m, or 1000 revisions; 0: up to 2,000,000 changes or 8 GiB",
+    "0",
+  ),
+  "quota-backend-bytes": option("BYTES", quotaBytes, "Raise the alarm NOSPACE at this size; 0: never", "0"),
   "heartbeat-interval": option("MS", integer(1, 50_000), "Time between the heartbeats of a leader", "100"),
   "election-timeout": option(
     "MS",
@@ -117,7 +124,7 @@ export type Flags = ValuesOf<typeof FLAGS>;
 
 /** These tune parts that RaftKV lacks or tunes itself. They have a value. */
 const IGNORED =
-  /^(?:auth-token(?:-ttl)?|auto-compaction-.+|backend-.+|bcrypt-cost|compact.+|feature-gates|grpc-keepalive-.+|log-(?:format|outputs)|logger|max-.+|metrics|quota-backend-bytes|snapshot-catchup-entries|v2-deprecation|warning-.+)$/;
+  /^(?:auth-token(?:-ttl)?|backend-.+|bcrypt-cost|compact.+|feature-gates|grpc-keepalive-.+|log-(?:format|outputs)|logger|max-.+|metrics|snapshot-catchup-entries|v2-deprecation|warning-.+)$/;
 
 /** Like IGNORED, but without a value. */
 const IGNORED_SWITCHES =

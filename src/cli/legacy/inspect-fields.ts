@@ -12,8 +12,9 @@ import { FORMAT_1_RESERVE, isFormat1Segment } from "../../engine/storage/legacy/
 import { scanFormat1Segment, type Format1Segment } from "../../engine/storage/legacy/format1-segment.ts";
 import { OsFileSystem } from "../../engine/storage/os-file-system.ts";
 import { readSegment, type LogOwner } from "../../engine/storage/segment.ts";
-import { isServerData, serverFiles } from "../../engine/storage/server-files.ts";
+import { isServerData, isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
 import { readNamed } from "../../engine/storage/server-recovery.ts";
+import { readSnapshotFile } from "../../engine/storage/snapshot-file.ts";
 import type { ServerState } from "../../engine/storage/state-file.ts";
 import type { DirectoryInspection } from "../../frontend/supervisor/inspection.ts";
 
@@ -61,7 +62,10 @@ async function oldFile(fs: FileSystem, file: FileInspection, owner: LogOwner | n
     const details = content && owner && (await segmentFields(fs, path, owner).catch(asNull));
     return { ...common, kind: "segment", ...details };
   }
-  await using snapshot = content ? await readBackupFile(fs, path).catch(asNull) : null;
+  if (isValueFile(name)) return common;
+  await using backup = content ? await readBackupFile(fs, path).catch(asNull) : null;
+  // A checkpoint has its segments beside it.
+  const snapshot = backup ?? (content ? await readSnapshotFile(fs, path).catch(asNull) : null);
   return {
     position: null,
     keys: null,

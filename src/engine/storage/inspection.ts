@@ -2,11 +2,12 @@
  * Checks the files of a server without changing anything: no lock is taken, and no file is opened for writing. So it
  * also works while the server runs.
  */
-import { basename, dirname } from "node:path";
+import { basename, dirname, resolve } from "node:path";
 import { unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { decodeCommand } from "../kv/command-codec.ts";
 import type { Command } from "../kv/command.ts";
+import { SEGMENT_PARTS, type SegmentInfo, type SegmentPart } from "../kv/store/value-segment.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { Entry, LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
@@ -18,11 +19,12 @@ import { isUnfinished, scanFormat1Segment } from "./legacy/format1-segment.ts";
 import { readFormat1Server } from "./legacy/format1-server.ts";
 import { decodeFormat1State } from "./legacy/format1-state.ts";
 import { readSegment, scanSegment } from "./segment.ts";
-import { serverFiles, stateFileServer } from "./server-files.ts";
+import { serverFiles, stateFileServer, valueFileName } from "./server-files.ts";
 import { readNamed, readServer } from "./server-recovery.ts";
 import { decodeStateFile, type ServerState } from "./state-file.ts";
 import { closeSegments, loadCheckpoint } from "./checkpoint-loading.ts";
 import { readSnapshotFile } from "./snapshot-file.ts";
+import { openPart, verifyPart } from "./segment-reading.ts";
 
 export interface FileInspection {
   readonly path: string;
@@ -34,7 +36,10 @@ export interface FileInspection {
 
 export type FileContent =
   | { readonly kind: "state"; readonly state: ServerState }
-  | { readonly kind: "snapshot"; readonly position: SnapshotPosition; readonly keys: number }
+  /** `keys` is null if a segment of a checkpoint is damaged. */
+  | { readonly kind: "snapshot"; readonly position: SnapshotPosition; readonly keys: number | null }
+  /** A file of a value segment, as far as the checkpoint covers it. */
+  | { readonly kind: SegmentPart; readonly records: number; readonly checkedBytes: number }
   /** `lastIndex` is `firstIndex` - 1 if there is no entry. */
   | { readonly kind: "log"; readonly firstIndex: LogIndex; readonly lastIndex: LogIndex };
 
@@ -66,7 +71,7 @@ export interface ServerInspection {
   readonly start: StartOutcome;
 }
 
-const HIDDEN = "(hidden)";
+export const HIDDEN = "(hidden)";
 
 const SERVER_DIRECTORY = /^server_(0|[1-9][0-9]{0,8})$/;
 
@@ -170,16 +175,12 @@ async function inspectFiles(
   });
   if (first.content?.kind !== "state") return [first];
   const { identity, snapshot, log, segments } = first.content.state;
-  const files = [first];
-  if (snapshot !== null) {
-    const path = `${directory}/${snapshot}`;
-    files.push(
-      await (segments === undefined ? inspectSnapshot(fs, path) : inspectCheckpoint(fs, path, segments)),
-    );
-  }
+  // A running server soon deletes its log files, so they are read before the segments.
+  const checkpoint = segments === undefined ? null : await checkpointOf(fs, directory, first.content.state);
+  const logs: FileInspection[] = [];
   for (const name of log) {
     const path = `${directory}/${name}`;
-    files.push(
+    logs.push(
       await inspectFile(path, async () => {
         if (isFormat1Segment(name)) return inspectFormat1Segment(path, await readNamed(fs, path));
         const { header, entries } = readSegment(path, await readNamed(fs, path), identity);
@@ -188,19 +189,86 @@ async function inspectFiles(
       }),
     );
   }
-  return files;
+  if (snapshot === null) return [first, ...logs];
+  const path = `${directory}/${snapshot}`;
+  if (checkpoint === null) return [first, await inspectSnapshot(fs, path), ...logs];
+  return [
+    first,
+    await inspectCheckpoint(fs, checkpoint),
+    ...logs,
+    ...(await inspectSegments(fs, checkpoint)),
+  ];
 }
 
-function inspectCheckpoint(
+export interface Checkpoint {
+  readonly path: string;
+  readonly numbers: readonly number[];
+  /** By number. Empty if the checkpoint is damaged. */
+  readonly segments: ReadonlyMap<number, SegmentInfo>;
+}
+
+/** Resolves to the checkpoint in use in a server's directory; null if there is none, or no readable state file. */
+export async function checkpointBeside(fs: FileSystem, directory: string): Promise<Checkpoint | null> {
+  const path = `${resolve(directory)}.json`;
+  const { content } = await inspectFile(path, async () => {
+    return { kind: "state", state: decodeStateFile(path, await readNamed(fs, path)) };
+  });
+  return content?.kind === "state" ? checkpointOf(fs, directory, content.state) : null;
+}
+
+async function checkpointOf(
   fs: FileSystem,
-  path: string,
-  numbers: readonly number[],
-): Promise<FileInspection> {
+  directory: string,
+  { snapshot, segments: numbers }: ServerState,
+): Promise<Checkpoint | null> {
+  if (snapshot === null || numbers === undefined) return null;
+  const path = `${directory}/${snapshot}`;
+  const content = await readSnapshotFile(fs, path).catch((error: unknown) => {
+    if (error instanceof RaftKvError) return null;
+    throw error;
+  });
+  const infos = content?.segmentList?.segments ?? [];
+  return { path, numbers, segments: new Map(infos.map((info, at) => [numbers[at] ?? 0, info])) };
+}
+
+/** Checks a checkpoint and the keys of its segments. It holds their index in memory, but no values. */
+export function inspectCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<FileInspection> {
+  const { path, numbers } = checkpoint;
   return inspectFile(path, async () => {
     const content = await readSnapshotFile(fs, path);
-    await closeSegments(await loadCheckpoint(fs, dirname(path), content, numbers, Infinity));
-    return { kind: "snapshot", position: content.info.position, keys: content.state.store.size };
+    const { position } = content.info;
+    try {
+      await closeSegments(await loadCheckpoint(fs, dirname(path), content, numbers, -1));
+      return { kind: "snapshot", position, keys: content.state.store.size };
+    } catch (error) {
+      // The damage is reported with the file that has it.
+      if ((await inspectSegments(fs, checkpoint)).every(({ damage }) => damage === null)) throw error;
+      return { kind: "snapshot", position, keys: null };
+    }
   });
+}
+
+/** Checks the files of a checkpoint's segments, a piece at a time. Leaves out those that a running server has collected since. */
+export async function inspectSegments(
+  fs: FileSystem,
+  { path, segments }: Checkpoint,
+): Promise<readonly FileInspection[]> {
+  const directory = dirname(path);
+  const files: FileInspection[] = [];
+  for (const [number, info] of segments) {
+    for (const kind of SEGMENT_PARTS) {
+      const partPath = `${directory}/${valueFileName(number, kind)}`;
+      const file = await inspectFile(partPath, async () => {
+        const part = await openPart(fs, partPath, info[kind].size);
+        await verifyPart(part, info[kind]).finally(() => part.file.close());
+        return { kind, records: info.records, checkedBytes: info[kind].size };
+      });
+      const isCollected =
+        !fs.exists(partPath) && (await checkpointBeside(fs, directory))?.numbers.includes(number) === false;
+      if (!isCollected) files.push(file);
+    }
+  }
+  return files;
 }
 
 function inspectFormat1Segment(path: string, bytes: Buffer): FileContent {

@@ -24,7 +24,9 @@ const DEFAULTS: Config = {
     maxPendingBytes: 67_108_864,
   },
   snapshot: { entries: 100_000, bytes: 33_554_432, keepEntries: 4096, transferBytesPerSecond: 67_108_864 },
-  history: { revisions: 1_000_000, bytes: 268_435_456 },
+  history: { revisions: 2_000_000, bytes: 8_589_934_592 },
+  retention: null,
+  space: { quotaBytes: null, maxIndexBytes: null },
   corruptCheckMs: 300_000,
   tokenLifetimeMs: 86_400_000,
   frontEnd: { port: 8001, requestTimeoutMs: 5000 },
@@ -118,6 +120,8 @@ describe("a valid file", () => {
       election_timeout_min_ms = 500
       election_timeout_max_ms = 1000
       [Limits]
+      quota_backend_bytes = 8
+      max_index_bytes = 9
       max_key_bytes = 65536
       max_value_bytes = 4194304
       max_pending_proposals = 1
@@ -133,6 +137,8 @@ describe("a valid file", () => {
       [Auth]
       token_lifetime_ms = 7000
       [History]
+      auto_compaction_mode = Revision
+      auto_compaction_retention = 7
       revisions = 5
       bytes = 6
       [TLS]
@@ -167,6 +173,8 @@ describe("a valid file", () => {
       },
       snapshot: { entries: 500, bytes: 65_536, keepEntries: 0, transferBytesPerSecond: 65_536 },
       history: { revisions: 5, bytes: 6 },
+      retention: { mode: "revision", revisions: 7 },
+      space: { quotaBytes: 8, maxIndexBytes: 9 },
       corruptCheckMs: 300_000,
       tokenLifetimeMs: 7000,
       frontEnd: { port: 65_535, requestTimeoutMs: 1 },

@@ -1,0 +1,30 @@
+/** How long history is kept, as etcd's flags --auto-compaction-mode and --auto-compaction-retention say it. */
+import { goDurationMs, type ValueReader } from "./value-reader.ts";
+
+export const COMPACTION_MODES = ["periodic", "revision"] as const;
+
+export type Retention =
+  | { readonly mode: "periodic"; readonly ms: number }
+  | { readonly mode: "revision"; readonly revisions: number };
+
+/** A number without a unit gets its meaning from the mode. */
+type RetentionValue = { readonly count: number } | { readonly ms: number };
+
+export const retentionValue: ValueReader<RetentionValue> = {
+  expected: "a number of hours or revisions, or a duration such as 5m or 1h30m",
+  read(text) {
+    if (/^\+?\d+$/.test(text)) return { count: Number(text) };
+    const ms = goDurationMs.read(text);
+    return ms === null ? null : { ms };
+  },
+};
+
+const HOUR_MS = 3_600_000;
+
+/** Returns null for 0. As in etcd, a duration in the mode "revision" counts a revision for each nanosecond. */
+export function retentionOf(mode: Retention["mode"], value: RetentionValue): Retention | null {
+  if (("count" in value ? value.count : value.ms) === 0) return null;
+  return mode === "periodic"
+    ? { mode, ms: "count" in value ? value.count * HOUR_MS : value.ms }
+    : { mode, revisions: "count" in value ? value.count : Math.ceil(value.ms * 1e6) };
+}

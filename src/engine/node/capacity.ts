@@ -1,0 +1,141 @@
+/**
+ * Keeps the store within the quota, the memory and the disk of this member. It only decides what is proposed: a refusal, an
+ * alarm or a compaction. An entry that is in the log takes effect here as everywhere (D1).
+ */
+import { DEFAULT_HISTORY, type Config } from "../../base/config/config.ts";
+import { NO_SPACE } from "../kv/cluster-info.ts";
+import { SEGMENTS_VERSION } from "../kv/cluster-version.ts";
+import { needsSpace, writesOf, type Command } from "../kv/command.ts";
+import type { KvStateMachine } from "../kv/state-machine.ts";
+import type { Operation } from "../kv/transaction.ts";
+import type { ServerId } from "../raft/entry.ts";
+import { alarmMemberOf } from "./corruption-alarms.ts";
+import type { HistoryOptions } from "./node-parts.ts";
+
+/** What the machine offers, in bytes. */
+export interface Resources {
+  readonly memoryBytes: number;
+  /** null: not known. */
+  readonly freeDiskBytes: number | null;
+}
+
+export type Shortage = "quota" | "memory";
+
+/** The defaults of 08cada9, whose members hold the history in memory. */
+const FIRST_VERSION_HISTORY: HistoryOptions = { revisions: 1_000_000, bytes: 256 * 1024 * 1024 };
+
+/** For the runtime, the log and the buffers of clients. */
+const RESERVED_MEMORY_BYTES = 256 * 1024 * 1024;
+/** What a change takes in the index. */
+const CHANGE_BYTES = 72;
+/** From this share of the index's limit on, the history makes room for keys. It keeps MIN_HISTORY_SHARE, for watches. */
+const COMPACTING_SHARE = 0.9;
+const MIN_HISTORY_SHARE = 0.05;
+/** A disk that something else has filled does not take the last changes from the watches. */
+const MIN_HISTORY_BYTES = 16 * 1024 * 1024;
+
+export class Capacity implements HistoryOptions {
+  readonly #id: ServerId;
+  readonly #machine: KvStateMachine;
+  readonly #config: Pick<Config, "history" | "retention" | "space">;
+  readonly #propose: (command: Command) => Promise<unknown>;
+  #alarming: Promise<unknown> | null = null;
+  #memoryBytes = Infinity;
+  /** What the segments and the history could take at the last measurement; null: not known. */
+  #diskRoom: { readonly segments: number; readonly history: number } | null = null;
+
+  /** `propose` gets a command to the leader, and resolves when it is applied or given up. */
+  constructor(
+    id: ServerId,
+    machine: KvStateMachine,
+    config: Pick<Config, "history" | "retention" | "space">,
+    propose: (command: Command) => Promise<unknown>,
+  ) {
+    this.#id = id;
+    this.#machine = machine;
+    this.#config = config;
+    this.#propose = propose;
+  }
+
+  measured({ memoryBytes, freeDiskBytes: free }: Resources): void {
+    const { segments, history } = this.#machine.store;
+    this.#memoryBytes = memoryBytes;
+    this.#diskRoom =
+      free === null ? null : { segments: segments.size + free, history: history.byteLength + free };
+  }
+
+  /** The limit of the index. Half of the memory, because a follower that receives a snapshot has two indexes for a moment. */
+  get maxIndexBytes(): number {
+    const memory = this.#memoryBytes;
+    return (
+      this.#config.space.maxIndexBytes ??
+      Math.floor(Math.max(memory / 8, (memory - RESERVED_MEMORY_BYTES) / 2))
+    );
+  }
+
+  /** The quota. Without one, what the disk has room for: etcd's alerts divide by this number. */
+  get quotaBytes(): number {
+    return this.#config.space.quotaBytes ?? this.#diskRoom?.segments ?? Number.MAX_SAFE_INTEGER;
+  }
+
+  /** How many changes the history may have now. */
+  get revisions(): number {
+    const { history, memoryBytes } = this.#machine.store;
+    const max = this.maxIndexBytes;
+    const fitting = history.length + (COMPACTING_SHARE * max - memoryBytes) / CHANGE_BYTES;
+    return Math.min(this.#wanted("revisions"), Math.max(fitting, (MIN_HISTORY_SHARE * max) / CHANGE_BYTES));
+  }
+
+  /** How large the history may be now. It leaves as much of the disk free as it takes. */
+  get bytes(): number {
+    return Math.min(
+      this.#wanted("bytes"),
+      Math.max(MIN_HISTORY_BYTES, (this.#diskRoom?.history ?? Infinity) / 2),
+    );
+  }
+
+  /** Returns why a command must not be proposed; null if it may. */
+  shortageFor(command: Command): Shortage | null {
+    const { store, clusterInfo } = this.#machine;
+    const { quotaBytes } = this.#config.space;
+    const isIndexFull = store.memoryBytes >= this.maxIndexBytes;
+    // During the alarm the state machine refuses, which also recognises repetitions.
+    if ((quotaBytes === null && !isIndexFull) || clusterInfo.isOutOfSpace || !needsSpace(command))
+      return null;
+    const puts = command.kind === "operation" ? putsOf(command.operation) : writesOf(command);
+    const bytes = puts.reduce((sum, { key, value }) => sum + key.length + (value?.length ?? 0), 0);
+    if (store.byteLength + bytes > (quotaBytes ?? Infinity)) return "quota";
+    return isIndexFull && puts.some(({ key }) => store.get(key) === null) ? "memory" : null;
+  }
+
+  /**
+   * Resolves to the message for a client whose command is refused. For the quota it raises the alarm NOSPACE, and then resolves to
+   * null: the state machine refuses the command, unless it repeats one that has taken effect (C8).
+   */
+  async refuse(shortage: Shortage): Promise<string | null> {
+    if (shortage === "memory") {
+      const what = `the index of server ${this.#id} has reached its limit of ${this.maxIndexBytes} bytes of memory`;
+      return `no new keys: ${what}. Delete keys and compact, or add memory`;
+    }
+    const alarm = { member: alarmMemberOf(this.#id), type: NO_SPACE };
+    const change = { kind: "alarm", alarm, isActive: true } as const;
+    this.#alarming ??= this.#propose({ kind: "clusterInfo", change, request: null, routed: null }).finally(
+      () => (this.#alarming = null),
+    );
+    await this.#alarming;
+    return this.#machine.clusterInfo.isOutOfSpace ? null : "mvcc: database space exceeded";
+  }
+
+  #wanted(limit: keyof HistoryOptions): number {
+    const { history, retention } = this.#config;
+    const hasOldMembers = this.#machine.clusterInfo.version < SEGMENTS_VERSION;
+    if (hasOldMembers && history[limit] === DEFAULT_HISTORY[limit]) return FIRST_VERSION_HISTORY[limit];
+    return retention === null || hasOldMembers ? history[limit] : Infinity;
+  }
+}
+
+/** Both branches of a transaction count. */
+function putsOf(operation: Operation): readonly { readonly key: string; readonly value: string | null }[] {
+  if (operation.kind === "transaction") return [...operation.success, ...operation.failure].flatMap(putsOf);
+  return operation.kind === "put" ? [operation] : [];
+}

@@ -1,0 +1,83 @@
+/** What an operator sees of the store on disk, at one real member: large results, the quota, and damage. */
+import { expect, setDefaultTimeout, test } from "bun:test";
+import { open, readdir } from "node:fs/promises";
+import { join } from "node:path";
+import { bytes, EtcdApi, prefix } from "../api/etcd-api.ts";
+import { raftkv } from "../cli/raftkv-process.ts";
+import { EtcdMembers } from "./etcd-members.ts";
+import { waitFor } from "./waiting.ts";
+
+setDefaultTimeout(300_000);
+
+const VALUE = Buffer.alloc(1_000_000, "v");
+const FLAGS = ["--heartbeat-interval=20", "--election-timeout=100"];
+
+test("results beyond 32 MiB, the quota and its recovery, and a damaged value", async () => {
+  await using members = await EtcdMembers.create();
+  const member = await members.start(0, [0], ...FLAGS, "--quota-backend-bytes=40500000");
+  const api = new EtcdApi(members.clientAddress(0));
+  using _ = { [Symbol.dispose]: () => api.close() };
+  await waitFor("cluster version 2", () => member.output().includes("clusterVersionRaised"));
+  const put = (key: string) => api.call("KV/Put", { key: bytes(key), value: VALUE });
+  for (let n = 0; n < 40; n++) await put(`k${n}`);
+  const success = [
+    { request_range: { ...prefix("k"), count_only: true } },
+    { request_range: { ...prefix("k"), keys_only: true } },
+    { request_put: { key: bytes("small") } },
+  ];
+  expect(await api.call("KV/Txn", { success })).toMatchObject({
+    responses: [{ response_range: { count: "40" } }, { response_range: { kvs: { length: 40 } } }, {}],
+  });
+
+  expect(await put("k40").catch(String)).toContain("8 etcdserver: mvcc: database space exceeded");
+  expect(await api.call("Maintenance/Status")).toMatchObject({
+    dbSizeQuota: "40500000",
+    errors: ["memberID:1 alarm:NOSPACE"],
+  });
+  const deleted = await api.call("KV/DeleteRange", { ...prefix("k"), prev_kv: true });
+  expect(deleted).toMatchObject({ prev_kvs: { length: 40 } });
+  await api.call("KV/Compact", { revision: deleted.header.revision });
+  await api.call("Maintenance/Defragment");
+  await api.call("Maintenance/Alarm", { action: "DEACTIVATE", memberID: 1, alarm: "NOSPACE" });
+  for (const key of ["intact", "last"]) await put(key);
+  await api.call("KV/Put", { key: bytes("victim"), value: Buffer.alloc(1_000_000, "w") });
+  await put("later");
+  const backup = join(members.directory, "backup");
+  expect((await raftkv(["snapshot", "save", backup, "--address", members.clientAddress(0)])).exitCode).toBe(
+    0,
+  );
+
+  const stateDirectory = join(members.directory, "m0.etcd");
+  const path = await damageValue(join(stateDirectory, "server_0"), "wwww");
+  expect(await api.call("KV/Range", { key: bytes("victim") }).catch(String)).toMatch(/^(?:Error: )?1[34] /);
+  const { code, output } = await member.ended;
+  const errors = output.split("\n").filter((line) => line.includes('"error"'));
+  expect([code, errors]).toEqual([1, [expect.stringContaining(path)]]);
+  expect(output).not.toMatch(/stack|bug/);
+
+  const inspected = JSON.parse((await raftkv(["inspect", stateDirectory, "--json"])).stdout);
+  expect(inspected).toMatchObject({ sound: false, servers: [{ strangers: [] }] });
+  expect(inspected.servers[0].files).toContainEqual(expect.objectContaining({ path, content: null }));
+  const records = await raftkv(["inspect", path]);
+  expect([records.exitCode, records.stdout.match(/"key":"\w+"[^\n{]{0,200}"damaged":true/g)]).toEqual([
+    1,
+    [expect.stringContaining("victim")],
+  ]);
+  const saved = await raftkv(["salvage", join(stateDirectory, "server_0.json"), `${backup}.jsonl`, "--json"]);
+  expect(JSON.parse(saved.stdout)).toMatchObject({ keys: 4, lost: ["victim"], logDamage: null });
+});
+
+/** Changes a byte of the value that begins with `start`. Resolves to the path of its file. */
+async function damageValue(directory: string, start: string): Promise<string> {
+  for (const name of (await readdir(directory))
+    .filter((each) => each.endsWith(".values"))
+    .toSorted()
+    .toReversed()) {
+    await using file = await open(join(directory, name), "r+");
+    const at = (await file.readFile()).indexOf(start);
+    if (at === -1) continue;
+    await file.write("!", at + 10);
+    return join(directory, name);
+  }
+  throw new Error("no file has the value");
+}
