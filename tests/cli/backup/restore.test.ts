@@ -165,5 +165,5 @@ test("P6: a restore that fills the disk frees it again", async () => {
   const { disk, fs } = await diskWith(() => null);
   disk.capacityBytes = disk.usedBytes + 2000;
   await expect(restoreCluster(fs, "/backup", "/restored", 3)).rejects.toMatchObject({ code: "diskFull" });
-  expect(await fs.listDirectory("/restored")).toEqual(["frontend.lock"]);
+  expect(await fs.listDirectory("/restored")).toBeNull();
 });
