@@ -114,6 +114,11 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     );
     failure.reject(reason);
   };
+  // The call that has found the damage gets its error first.
+  const endDamaged = async (reason: Error): Promise<void> => {
+    await closePorts();
+    failure.reject(reason);
+  };
   const machine = new KvStateMachine();
   const users = new KnownUsers(machine, saved, (auth) =>
     saveUsers(fs, stateDirectory, identity, auth).catch((error: unknown) =>
@@ -154,8 +159,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     },
     onFailure: (error) => {
       if (error instanceof CorruptStateError) void endCorrupt(error);
-      // The call that has found the damage gets its error first.
-      else if (isDamage(error)) systemClock.defer(() => void closePorts().then(() => failure.reject(error)));
+      else if (isDamage(error)) systemClock.defer(() => void endDamaged(error));
       else failure.reject(error);
     },
   });

@@ -92,6 +92,8 @@ test("I4: a transaction that compares many ranges of many keys is refused at clu
   expect(() => checkComparisons(machine, comparing(128))).not.toThrow();
 });
 
+const atFirstVersion = (each: Transaction): void => checkComparisons(new KvStateMachine(), each);
+
 test.each<[string, Operation]>([
   ["deletions", remove("b", "c")],
   ["ranges", EVERY_KEY],
@@ -104,7 +106,6 @@ test.each<[string, Operation]>([
     },
   ],
 ])("I4: a transaction may scan a key 384 times, and 32 times at cluster version 1: %s", (_, scan) => {
-  const atFirstVersion = (each: Transaction): void => checkComparisons(new KvStateMachine(), each);
   for (const [times, check] of [
     [384, checkOverlap],
     [32, atFirstVersion],

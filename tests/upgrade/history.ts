@@ -3,6 +3,7 @@ import { bytes, type Response } from "../api/etcd-api.ts";
 import type { MixedCluster } from "./mixed-cluster.ts";
 
 const KEY = bytes("history");
+const at = (revision: number | string): object => ({ key: KEY, revision, serializable: true });
 
 /** Versions of one key, which a member that is down can get only from a snapshot. */
 export class KeyHistory {
@@ -33,7 +34,6 @@ export class KeyHistory {
 
   /** Checks that member `n` has each version in its own store, and none before them. */
   async check(n: number): Promise<void> {
-    const at = (revision: number | string): object => ({ key: KEY, revision, serializable: true });
     for (const { revision, value } of this.#versions) {
       const { kvs }: Response = await this.#cluster.insist(n, "KV/Range", at(revision));
       assert.equal(kvs[0]?.value.toString() ?? null, value, `m${n} at revision ${revision}`);

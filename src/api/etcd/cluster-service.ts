@@ -60,11 +60,12 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
     return Buffer.concat([headers.field(machine.revision), encodeMessage(fields)]);
   };
 
+  const deadBytes = (): number => machine.store.segments.size - machine.store.byteLength;
+
   // Space comes back by itself. This waits for that, so that an alarm NOSPACE which is disarmed next does not return.
   const defragment: Serve = async (_context, _request, call) => {
     rights.check(call, NO_NEEDS);
     const endMs = clock.nowMs() + MAX_DEFRAGMENT_MS;
-    const deadBytes = (): number => machine.store.segments.size - machine.store.byteLength;
     for (let before = -1; (machine.store.isFreeing || before !== deadBytes()) && clock.nowMs() < endMs;) {
       before = deadBytes();
       await pause(clock, DEFRAGMENT_POLL_MS);

@@ -17,7 +17,9 @@ export function fileRecords(fs: FileSystem, path: string): AsyncIterable<object>
   const name = basename(path);
   if (isValueFile(name)) return segmentRecords(fs, path);
   if (stateFileServer(name) !== null || name === "cluster.json") return jsonFile(fs, path);
-  const hasText = [COMMIT_HINT, STOP_MARK, CORRUPT_MARK].includes(name) || /^users_\d+\.jsonl$/.test(name);
+  const hasText =
+    [COMMIT_HINT, STOP_MARK, CORRUPT_MARK, "lock", "frontend.lock"].includes(name) ||
+    /^users_\d+\.jsonl$/.test(name);
   return hasText ? textRecords(fs, path) : null;
 }
 

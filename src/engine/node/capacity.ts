@@ -98,7 +98,7 @@ export class Capacity implements HistoryOptions {
   shortageFor(command: Command): Shortage | null {
     const { store, clusterInfo } = this.#machine;
     const { quotaBytes } = this.#config.space;
-    const isIndexFull = store.memoryBytes >= this.maxIndexBytes;
+    const isIndexFull = store.memoryBytes >= this.maxIndexBytes && this.#lastingBytes() >= this.maxIndexBytes;
     // During the alarm the state machine refuses, which also recognises repetitions.
     if ((quotaBytes === null && !isIndexFull) || clusterInfo.isOutOfSpace || !needsSpace(command))
       return null;
@@ -124,6 +124,18 @@ export class Capacity implements HistoryOptions {
     );
     await this.#alarming;
     return this.#machine.clusterInfo.isOutOfSpace ? null : "mvcc: database space exceeded";
+  }
+
+  /**
+   * Returns the memory of the index without the keys that the last revision has deleted. No compaction frees those before there is
+   * a later revision, which a store without keys could never get.
+   */
+  #lastingBytes(): number {
+    const { history, versions, revision, memoryBytes } = this.#machine.store;
+    const endsWithDeletion = history.length > 0 && !versions.isLive(history.idOf(history.end - 1));
+    return endsWithDeletion
+      ? memoryBytes * (1 - (history.end - history.firstFrom(revision)) / versions.count)
+      : memoryBytes;
   }
 
   #wanted(limit: keyof HistoryOptions): number {

@@ -30,8 +30,12 @@ export class HistoryLimit {
     if (!isFull || role !== "leader" || this.#isCompacting || machine.clusterInfo.isCorrupt) return;
     // What the last compaction has ended is not freed yet.
     if (machine.store.isFreeing) return;
-    // The oldest changes may be smaller than those that came since the last compaction.
-    const share = Math.max(COMPACTED_SHARE, 1 - limits.bytes / history.byteLength);
+    // The oldest changes may be smaller than those that came since the last compaction. And a limit can fall.
+    const share = Math.max(
+      COMPACTED_SHARE,
+      1 - limits.bytes / history.byteLength,
+      1 - limits.revisions / history.length,
+    );
     // One revision can have more changes than that.
     const revision = Math.max(
       history.revisionAfter(Math.ceil(history.length * share)) ?? latest,

@@ -56,6 +56,12 @@ test("D1: before the index is full the history must shrink; then only new keys a
   expect(capacity.shortageFor(put("new"))).toBeNull();
   while (machine.store.memoryBytes < 1_000_000) void apply(put(`k${count++}`));
   expect([put("new"), put("k0")].map((command) => capacity.shortageFor(command))).toEqual(["memory", null]);
+
+  const operation = { kind: "delete", range: { start: "", end: null }, wantsFormer: false } as const;
+  void apply({ kind: "operation", operation, ...IDS });
+  void apply({ kind: "compact", revision: machine.revision, ...IDS });
+  while (machine.store.tidy(false) !== null);
+  expect(capacity.shortageFor(put("new"))).toBeNull();
 });
 
 test.each([
