@@ -28,6 +28,7 @@ import { DirectClient } from "./world/direct-client.ts";
 import { SimFrontend } from "./world/frontend.ts";
 import { readHistory } from "./world/historian.ts";
 import { holdLeases } from "./world/leaseholder.ts";
+import { PROCESS_END } from "./world/process-end.ts";
 import { changeRanges } from "./world/range-client.ts";
 import type { SimServer } from "./world/server.ts";
 import { Timeline } from "./world/timeline.ts";
@@ -120,7 +121,7 @@ class Simulation {
       faults: new FaultCounter(timeline),
       record: (event: Omit<TraceEvent, "atUs">) => this.#trace.add(timeline.nowUs, event),
       fail: (error: unknown) => {
-        this.#failure ??= error;
+        if (error !== PROCESS_END) this.#failure ??= error;
       },
     };
     return createCluster(environment, {

@@ -16,6 +16,7 @@ import type { ServerFiles } from "../../engine/storage/server-files.ts";
 import type { IncomingSnapshot, SnapshotWriter, Store } from "../../engine/storage/store.ts";
 import type { Environment } from "../environment.ts";
 import type { FaultCounter } from "../faults/fault-kinds.ts";
+import { PROCESS_END } from "../world/process-end.ts";
 import type { BoundedQueues } from "./bounded-queues.ts";
 import type { Checks } from "./checks.ts";
 import { readCheckpoint } from "./durable-checkpoint.ts";
@@ -139,7 +140,11 @@ export function observeStore(store: Store, observer: StoreObserver): Store {
     },
     spill: (segments) => store.spill(segments),
     scrub: () => store.scrub(),
-    watchDamage: (listener) => store.watchDamage(listener),
+    watchDamage: (listener) =>
+      store.watchDamage((error) => {
+        listener(error);
+        throw PROCESS_END;
+      }),
     persist: async (persist) => {
       checks.persisting(id, persist, node());
       const before = store.snapshotInfo;

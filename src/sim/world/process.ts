@@ -1,4 +1,5 @@
 import type { Clock, Timer } from "../../engine/node/clock.ts";
+import { PROCESS_END } from "./process-end.ts";
 import type { Timeline } from "./timeline.ts";
 
 /** How long a turn of the event loop takes. */
@@ -75,7 +76,11 @@ export class SimProcess implements Clock {
       queue.push(action);
       return;
     }
-    action();
+    try {
+      action();
+    } catch (error) {
+      if (error !== PROCESS_END) throw error;
+    }
     this.#onRan();
   }
 }

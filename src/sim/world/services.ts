@@ -6,6 +6,7 @@ import { StoreAccess } from "../../api/etcd/store-access.ts";
 import { watchMethod } from "../../api/etcd/watch-service.ts";
 import { Guard, NO_USERS } from "../../auth/guard.ts";
 import { Rights } from "../../auth/rights.ts";
+import type { Random } from "../../base/random.ts";
 import { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { Node } from "../../engine/node/node.ts";
@@ -31,6 +32,20 @@ const NOBODY = { auth: new KvStateMachine().auth };
 const GUARD = new Guard({ isEncrypted: false, authority: () => NO_USERS });
 
 const NO_OLD_LEADER = { pass: () => Promise.resolve("unseen" as const) };
+
+/** Work takes no virtual time, so a plain queue would finish every long read in one turn. */
+class BusyQueue extends TurnQueue {
+  readonly #random: Random;
+
+  constructor(clock: SimProcess, random: Random) {
+    super(clock);
+    this.#random = random;
+  }
+
+  override get hasTime(): boolean {
+    return super.hasTime && this.#random.chance(0.5);
+  }
+}
 
 export interface SimServices {
   readonly routing: Routing;
@@ -69,7 +84,7 @@ export function startServices(
     access: new StoreAccess(node, routing, NO_OLD_LEADER, headers, clock, rights),
     hub: new WatchHub(machine, MAX_SLICE_BYTES),
     leaseClock: new LeaseClock(node, machine, clock),
-    queue: new TurnQueue(clock),
+    queue: settings.rangeClients > 0 ? new BusyQueue(clock, random) : new TurnQueue(clock),
     hasLeader: () => node.status().leaderId !== null,
     newSecret: () => `${random.int(0, 2 ** 30)}`,
   };

@@ -25,6 +25,7 @@ const RANGES: Partial<SimulationSettings> = {
   ...TINY_STORE,
   servers: 1,
   faults: [],
+  faultPhaseUs: 2_000_000,
   rangeClients: 30,
   history: { revisions: 1, bytes: 1000 },
   network: {
@@ -182,7 +183,7 @@ export const segmentMutants: readonly Mutant[] = [
     file: "src/engine/kv/store/revision-store.ts",
     find: "history.revisionOf(this.#released) <= end; left--",
     replace: "history.revisionOf(this.#released) <= end + 1; left--",
-    focus: RANGES,
+    focus: CHECKPOINTS,
   },
   {
     name: "segments-never-collected",
