@@ -15,10 +15,12 @@ import { unary } from "../net/grpc/unary-method.ts";
 import { ANSWER_LOST, etcdError } from "../net/wire/etcd-errors.ts";
 import { answerSizeOfWrite, MAY_BE_LARGE } from "../api/etcd/answer-size.ts";
 import { answer, decoded, firstInteger, type EtcdMethod } from "../api/etcd/method.ts";
+import { RANGE_STREAM } from "../api/etcd/range-stream.ts";
 import { SNAPSHOT } from "../api/etcd/snapshot-service.ts";
 import type { CurrentCluster } from "../api/cluster/current-cluster.ts";
 import type { FrontendReply } from "../api/cluster/frontend-reply.ts";
 import { ignoreGrpcError, LeaderStreams, type Relay } from "./leader-streams.ts";
+import { pagedRange } from "./paged-range.ts";
 import { RelayedRenewals } from "./relayed-renewals.ts";
 import { RelayedWatches } from "./relayed-watches.ts";
 import { isWrite, type PassedKind, type Router } from "./router.ts";
@@ -56,7 +58,6 @@ const WRITES = [
 
 const READS = [
   "/etcdserverpb.Lease/LeaseTimeToLive",
-  "/etcdserverpb.Lease/LeaseLeases",
   "/v3electionpb.Election/Leader",
   "/etcdserverpb.Auth/AuthStatus",
   "/etcdserverpb.Auth/Authenticate",
@@ -66,14 +67,16 @@ const READS = [
   "/etcdserverpb.Auth/RoleList",
 ];
 
+const RANGE = "/etcdserverpb.KV/Range";
+
 /** Returns the field `serializable` of a RangeRequest. */
 const isSerializable = (request: MessageCursor): boolean =>
   request.find(integerTag(7)) && request.integer() !== 0;
 
 /** Reads that need no leader, or not always: `isLocal` tells. */
 const LOCAL_READS: readonly (readonly [path: string, isLocal: (request: MessageCursor) => boolean])[] = [
-  ["/etcdserverpb.KV/Range", isSerializable],
-  ["/etcdserverpb.KV/RangeStream", isSerializable],
+  [RANGE, isSerializable],
+  ["/etcdserverpb.Lease/LeaseLeases", () => true],
   // The field `linearizable`.
   ["/etcdserverpb.Cluster/MemberList", (request) => !request.find(integerTag(1)) || request.integer() === 0],
   ["/etcdserverpb.Maintenance/Status", () => true],
@@ -97,7 +100,7 @@ export function etcdRoutes(router: Router, current: CurrentCluster, queue: TurnQ
   };
   const route = (path: string, kindOf: (request: Buffer) => PassedKind): EtcdMethod => {
     // The frontend gets the whole answer, whether or not its client has room.
-    const answerSize = path.startsWith("/etcdserverpb.KV/Range") ? MAY_BE_LARGE : answerSizeOfWrite(path);
+    const answerSize = path === RANGE ? MAY_BE_LARGE : answerSizeOfWrite(path);
     return [
       path,
       unary(
@@ -116,6 +119,12 @@ export function etcdRoutes(router: Router, current: CurrentCluster, queue: TurnQ
     ...LOCAL_READS.map(([path, isLocal]) => {
       return route(path, (request) => (decoded(request, isLocal) ? "localRead" : "read"));
     }),
+    [
+      RANGE_STREAM,
+      pagedRange((request, call) =>
+        pass(RANGE, request, call, decoded(request, isSerializable) ? "localRead" : "read"),
+      ),
+    ],
     // The action 0 lists the alarms.
     route("/etcdserverpb.Maintenance/Alarm", (request) =>
       decoded(request, firstInteger) === 0 ? "read" : "writeWithoutIds",

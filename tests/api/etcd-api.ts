@@ -165,6 +165,16 @@ export class EtcdApi {
     );
   }
 
+  /** Resolves to the chunks. Rejects as `call`. */
+  async rangeStream(request: object): Promise<readonly Response[]> {
+    const { path, requestSerialize, responseDeserialize } = methodOf("KV/RangeStream");
+    const call = this.#client.makeServerStreamRequest(path, requestSerialize, responseDeserialize, request);
+    const chunks = await Array.fromAsync<{ range_response: Response }>(call).catch((error: ServiceError) => {
+      throw explained(error);
+    });
+    return chunks.map(({ range_response }) => range_response);
+  }
+
   /** Observes an election. */
   observe(name: string): Stream<Response> {
     const stream = this.stream<Response>("Election/Observe");

@@ -7,6 +7,7 @@ import { kvService } from "../../src/api/etcd/kv-service.ts";
 import type { EtcdContext } from "../../src/api/etcd/method.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { machineAfter } from "../engine/kv/machines.ts";
+import { VirtualClock } from "../engine/node/virtual-clock.ts";
 
 const CALLS = 1000;
 const KEY = encodeMessage([[1, "k"]]);
@@ -26,6 +27,7 @@ test.each([
       ]),
       headers: new ResponseHeaders("c", 0, () => 1),
       queue: new TurnQueue(),
+      clock: new VirtualClock(),
       access: {
         ready() {
           counts.waiting += 1;

@@ -3,7 +3,7 @@ import { Client, credentials } from "@grpc/grpc-js";
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { encodeText } from "../../src/base/text.ts";
 import { waitFor } from "../cluster/waiting.ts";
-import { bytes, failure, prefix, type EtcdApi } from "./etcd-api.ts";
+import { bytes, failure, prefix, type EtcdApi, type Response } from "./etcd-api.ts";
 import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
 
 setDefaultTimeout(300_000);
@@ -82,6 +82,21 @@ test("a range can be read as a stream", async () => {
   const request = { ...prefix("stream/"), limit: 2 };
   const { range_response: streamed } = await client.call("KV/RangeStream", request);
   expect(streamed).toEqual(await client.call("KV/Range", request));
+});
+
+test("a stream has many chunks, and only the last one has the header and the count", async () => {
+  await Promise.all(Array.from({ length: 45 }, (_, n) => client.put(`chunks/${n}`, "v".repeat(1000))));
+  for (const more of [{}, { limit: 30 }, { limit: 45 }, { keys_only: true }, { count_only: true }]) {
+    const request = { ...prefix("chunks/"), ...more };
+    const chunks = await client.rangeStream(request);
+    const kvs: Response["kvs"] = chunks.flatMap((chunk) => chunk.kvs);
+    expect({ ...chunks.at(-1), kvs }).toEqual(await client.call("KV/Range", request));
+    expect(chunks.length > 1).toBe(!("count_only" in more));
+    for (const chunk of chunks.slice(0, -1)) expect(chunk).toMatchObject({ header: null, more: false });
+  }
+  expect(await failure(client.rangeStream({ ...prefix("chunks/"), sort_order: 2 }))).toBe(
+    "12 RangeStream does not support custom sort orders",
+  );
 });
 
 test("broken messages, and methods that do not exist, end in errors", async () => {

@@ -1,6 +1,7 @@
 /** The service Watch by itself, with a clock and clients that the tests control. */
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { encodeMessage } from "../../src/base/message-writer.ts";
+import { bytesTag, integerTag, MessageCursor } from "../../src/base/message-cursor.ts";
 import { ClientStream } from "../../src/net/grpc/client-stream.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
 import type { Method } from "../../src/net/grpc/server-call.ts";
@@ -11,6 +12,7 @@ import { ResponseHeaders } from "../../src/api/etcd/header.ts";
 import { watchMethod } from "../../src/api/etcd/watch-service.ts";
 import { closeAll, newClient, startServer } from "../net/grpc/serving.ts";
 import { VirtualClock } from "../engine/node/virtual-clock.ts";
+import { waitFor } from "../cluster/waiting.ts";
 import { EVERY_RIGHT } from "./every-right.ts";
 import { EtcdApi, failure, prefix, type WatchStream } from "./etcd-api.ts";
 
@@ -31,7 +33,8 @@ let sentBytes: number;
 beforeEach(async () => {
   clock = new VirtualClock();
   machine = new KvStateMachine();
-  hub = new WatchHub(machine);
+  const queue = new TurnQueue();
+  hub = new WatchHub(machine, undefined, { clock, add: (task) => queue.add(task) });
   hasLeader = true;
   sentBytes = 0;
   const headers = new ResponseHeaders("cluster", 0, () => 1);
@@ -44,7 +47,7 @@ beforeEach(async () => {
       ready: () => Promise.resolve(),
     },
     rights: EVERY_RIGHT,
-    queue: new TurnQueue(),
+    queue,
     hasLeader: () => hasLeader,
   });
   const counted: Method = (call) => {
@@ -52,6 +55,11 @@ beforeEach(async () => {
     call.send = (message) => {
       sentBytes += message.length;
       send(message);
+    };
+    const sendLong = call.sendLong.bind(call);
+    call.sendLong = (message) => {
+      sentBytes += message.byteLength;
+      sendLong(message);
     };
     return watch(call);
   };
@@ -143,3 +151,100 @@ test("a client that does not read costs little memory, delays nobody, and misses
   expect(events).toBe(watches * changes - watches / 2);
   slow.call.cancel();
 });
+
+function apply(content: object): void {
+  machine.apply(machine.appliedIndex + 1, { ...content, request: null, routed: null } as never);
+  hub.applied();
+  while (machine.store.tidy(true) !== null);
+}
+
+/** Returns a watch of the keys "a…" with `prev_kv`. It has read only its first response. */
+async function rawWatch(mayBeSplit: boolean): Promise<readonly [ClientStream, () => Promise<Summary>]> {
+  const stream = new ClientStream(
+    newClient(port, { maxMessageBytes: Infinity, streamWindowBytes: 65_536 }),
+    PATH,
+    { timeoutMs: Infinity },
+  );
+  const creation = encodeMessage([
+    [1, "a"],
+    [2, "b"],
+    [6, 1],
+    [7, 5],
+    [8, Number(mayBeSplit)],
+  ]);
+  stream.call.send(frameMessage(encodeMessage([[1, creation]])));
+  const responses = stream[Symbol.asyncIterator]();
+  await responses.next();
+  return [stream, async () => summaryOf((await responses.next()).value as Buffer)];
+}
+
+type Summary = { events: number; bytes: number; isFragment: boolean; isCompacted: boolean };
+
+function summaryOf(response: Buffer): Summary {
+  const tags: number[] = [];
+  const cursor = new MessageCursor(response);
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    tags.push(tag);
+    cursor.skip(tag & 7);
+  }
+  const events = tags.filter((tag) => tag === bytesTag(11)).length;
+  return {
+    events,
+    bytes: response.length,
+    isFragment: tags.includes(integerTag(7)),
+    isCompacted: tags.includes(integerTag(5)),
+  };
+}
+
+function deleteAndCompact(): void {
+  apply({
+    kind: "operation",
+    operation: { kind: "delete", range: { start: "a", end: "b" }, wantsFormer: false },
+  });
+  put("b");
+  apply({ kind: "compact", revision: machine.revision });
+}
+
+test.each([false, true])(
+  "W2: a large deletion arrives whole and before its progress notice, though it is compacted (fragments: %p)",
+  async (mayBeSplit) => {
+    for (let n = 0; n < 5000; n++) put(`a${n}`, "v".repeat(1000));
+    const [stream, next] = await rawWatch(mayBeSplit);
+    deleteAndCompact();
+    stream.call.send(frameMessage(Buffer.from([bytesTag(3), 0])));
+    const parts = [await next()];
+    while (parts.at(-1)?.isFragment === true) parts.push(await next());
+    expect(parts.reduce((sum, { events }) => sum + events, 0)).toBe(5000);
+    expect(parts.reduce((sum, { bytes }) => sum + bytes, 0)).toBeGreaterThan(5_000_000);
+    expect(parts.every(({ bytes }) => bytes < 513 * 1024)).toBe(mayBeSplit);
+    expect(await next()).toMatchObject({ events: 0, isCompacted: false });
+    expect(machine.store.segments.pins.revision).toBe(Infinity);
+    stream.call.cancel();
+  },
+);
+
+test.each(["goes away", "waits", "waits for a long message"])(
+  "I4: the pins of a client that does not read end when it %s",
+  async (what) => {
+    const [stream, next] = await rawWatch(false);
+    const { pins } = machine.store.segments;
+    for (let n = 0; n < 30; n++) {
+      put(`a${n}`, "v".repeat(what === "waits" ? 7000 : 600_000));
+      await Bun.sleep(1);
+    }
+    deleteAndCompact();
+    expect(pins.revision).toBeLessThan(machine.revision);
+    if (what === "goes away") stream.call.cancel();
+    else await clock.advance(7 * MINUTE_MS);
+    await waitFor("the pins are released", () => pins.revision === Infinity);
+    if (what === "goes away") return;
+    const end = async (): Promise<Summary> => {
+      let last = await next();
+      while (last.events > 0) last = await next();
+      return last;
+    };
+    if (what === "waits") expect((await end()).isCompacted).toBe(true);
+    else await expect(end()).rejects.toThrow("the peer reset the stream");
+    stream.call.cancel();
+  },
+);

@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { bytesTag, integerTag, MessageCursor } from "../../src/base/message-cursor.ts";
-import { encodeMessage } from "../../src/base/message-writer.ts";
+import { encodeMessage, MessageWriter } from "../../src/base/message-writer.ts";
 import { RelayedWatches } from "../../src/frontend/relayed-watches.ts";
 import {
   decodeWatchRequest,
-  encodeEvent,
-  encodeEvents,
+  encodeEventsStart,
   encodeNotice,
+  writeEvent,
   type WatchNotice,
 } from "../../src/api/etcd/watch-messages.ts";
 import { versionOf } from "../engine/kv/stores.ts";
@@ -43,8 +43,9 @@ function notice(revision: number, fields: WatchNotice): Buffer {
 
 /** Returns a response. The name of an event is its revision, a dot, and its number. */
 function events(revision: number, watchId: number, names: readonly string[], isPart = false): Buffer {
-  const encoded = names.map((key) => encodeEvent(versionOf(key, "", revisionOf(key)), null));
-  return encodeEvents(header(revision), watchId, encoded, isPart);
+  const out = new MessageWriter(256);
+  for (const key of names.toReversed()) writeEvent(out, versionOf(key, "", revisionOf(key)), null);
+  return Buffer.concat([encodeEventsStart(header(revision), watchId, isPart), out.toBuffer(0)]);
 }
 
 /** Returns the names of the events in a response. */

@@ -7,20 +7,18 @@ import type { Method } from "../../net/grpc/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../../net/grpc/streaming-method.ts";
 import { singleKey, type KeyRange } from "../../engine/kv/key-range.ts";
-import {
-  NO_LEASE,
-  type KeyVersion,
-  type LeaseId,
-  type LiveVersion,
-  type Revision,
-} from "../../engine/kv/key-version.ts";
+import { NO_LEASE, type LeaseId, type LiveVersion, type Revision } from "../../engine/kv/key-version.ts";
 import { encodeVersion } from "../../engine/kv/result-codec.ts";
+import { Pace, type Steps } from "../../engine/kv/steps.ts";
+import type { RevisionStore } from "../../engine/kv/store/revision-store.ts";
+import type { ChangeList } from "../../engine/watch/change-list.ts";
 import { RangeWatch, type WatchReceiver } from "../../engine/watch/range-watch.ts";
 import type { Need } from "../../auth/rights.ts";
 import { revisionOf } from "./header.ts";
 import { lossOfLeader } from "./leader-requirement.ts";
+import { inSteps } from "./long-range.ts";
 import { decoded, type EtcdContext, type EtcdMethod } from "./method.ts";
-import { immediate, leaving, queueOf, takeTurn, transact, waiting } from "./queue.ts";
+import { firstOf, immediate, leaving, queueOf, takeTurn, transact, waiting } from "./queue.ts";
 
 interface LeaderKey {
   readonly key: ByteString;
@@ -68,9 +66,10 @@ export function electionService(context: EtcdContext): readonly EtcdMethod[] {
   const leader = immediate(context, async (_, request, call) => {
     const range = queueOf(decoded(request, firstBytes));
     await access.ready(call, () => [{ access: "read", range }]);
-    const found = leaderAt(context, range, machine.revision);
+    const { store, revision } = machine;
+    const found = await inSteps(context.queue, call, leaderAt(store, range, revision));
     if (found === null) throw electionError("no leader");
-    return Buffer.concat([headers.field(machine.revision), encodeVersion(2, found)]);
+    return Buffer.concat([headers.field(revision), found.field]);
   });
 
   return [
@@ -118,7 +117,10 @@ class Observer implements WatchReceiver {
   readonly #range: KeyRange;
   #watch: RangeWatch | null = null;
   /** What the client knows. */
-  #leader: LiveVersion | null = null;
+  #leader: Leader | null = null;
+  /** Resolves when the client was told of all changes so far; null: it was. */
+  #telling: Promise<void> | null = null;
+  #isClosed = false;
 
   constructor(context: EtcdContext, stream: ServerStream, range: KeyRange) {
     this.#context = context;
@@ -129,56 +131,96 @@ class Observer implements WatchReceiver {
   /** Begins with the present leader. */
   start(): void {
     const { hub } = this.#context;
-    this.#tell(hub.revision);
-    this.#watch = new RangeWatch(hub, this.#range, hub.revision + 1, this);
+    const { store } = hub;
+    this.#run(store, store.revision, this.#tell(store, store.revision));
+    this.#watch = new RangeWatch(hub, this.#range, store.revision + 1, this);
     this.#watch.start();
   }
 
   close(): void {
+    this.#isClosed = true;
     this.#watch?.close();
   }
 
   get isDrained(): boolean {
-    return this.#stream.call.isDrained;
+    return this.#telling === null && this.#stream.call.isDrained;
   }
 
   whenDrained(action: () => void): void {
     // When the client is gone, the watch is closed.
-    this.#stream.room().then(
-      () => this.#context.queue.add({ run: action }),
-      () => {},
-    );
+    Promise.resolve(this.#telling)
+      .then(() => this.#stream.room())
+      .then(
+        () => this.#context.queue.add({ run: action }),
+        () => {},
+      );
   }
 
-  send(changes: readonly KeyVersion[]): void {
-    for (const revision of new Set(changes.map(({ modRevision }) => modRevision))) this.#tell(revision);
+  send(changes: ChangeList): void {
+    this.#run(changes.store, changes.firstRevision, this.#follow(changes));
   }
 
   caughtUp(): void {}
 
   /** The client reads so slowly that leaders were forgotten. It continues with the present one. */
   compacted(): void {
-    this.start();
+    this.whenDrained(() => (this.#isClosed ? undefined : this.start()));
   }
 
-  #tell(revision: Revision): void {
-    const leader = leaderAt(this.#context, this.#range, revision);
-    if (leader === null) return;
-    const { key, modRevision } = leader;
-    if (key === this.#leader?.key && modRevision === this.#leader.modRevision) return;
+  /** Takes the steps under a pin. Most have only one, which is taken at once. */
+  #run(store: RevisionStore, revision: Revision, steps: Steps<void>): void {
+    if (steps.next().done === true) return;
+    const unpin = store.pin(revision);
+    const { queue } = this.#context;
+    this.#telling = queue
+      .run(() => {})
+      .then(() => inSteps(queue, null, steps))
+      .finally(() => {
+        unpin();
+        this.#telling = null;
+      });
+  }
+
+  /** While there is a leader, only a change of its key matters: all new keys are younger. */
+  *#follow(changes: ChangeList): Steps<void> {
+    const { store } = changes;
+    const pace = new Pace(store.segments.tuning.stepKeys);
+    let told = 0;
+    for (const { key, modRevision } of changes) {
+      if (this.#isClosed) return;
+      if (modRevision > told && (this.#leader === null || key === this.#leader.key)) {
+        told = modRevision;
+        yield* this.#tell(store, modRevision);
+        if (pace.spend(pace.stepKeys / 4)) yield;
+      } else if (pace.spend(1)) yield;
+    }
+  }
+
+  *#tell(store: RevisionStore, revision: Revision): Steps<void> {
+    const [known, leader] = [this.#leader, yield* leaderAt(store, this.#range, revision)];
     this.#leader = leader;
-    const response = Buffer.concat([this.#context.headers.field(revision), encodeVersion(2, leader)]);
-    this.#stream.call.send(frameMessage(response));
+    if (leader === null || this.#isClosed) return;
+    if (leader.key === known?.key && leader.modRevision === known.modRevision) return;
+    this.#stream.call.send(
+      frameMessage(Buffer.concat([this.#context.headers.field(revision), leader.field])),
+    );
   }
 }
 
+interface Leader {
+  readonly key: ByteString;
+  readonly modRevision: Revision;
+  /** The field `kv` of a LeaderResponse. */
+  readonly field: Buffer;
+}
+
 /** Returns the oldest key of the range; null: there is none. */
-function leaderAt({ machine }: EtcdContext, range: KeyRange, revision: Revision): LiveVersion | null {
-  let oldest: LiveVersion | null = null;
-  machine.store.scan(range, revision, (version) => {
-    if (oldest === null || version.createRevision < oldest.createRevision) oldest = version;
-  });
-  return oldest;
+function leaderAt(store: RevisionStore, range: KeyRange, revision: Revision): Steps<Leader | null> {
+  return firstOf(store, range, revision, (createRevision) => createRevision, leaderOf);
+}
+
+function leaderOf(version: LiveVersion): Leader {
+  return { key: version.key, modRevision: version.modRevision, field: encodeVersion(2, version) };
 }
 
 function required(leader: LeaderKey | null): LeaderKey {

@@ -1,110 +1,140 @@
-import { encodeMessage } from "../../base/message-writer.ts";
-import { fillPrefix, frameMessage } from "../../net/grpc/message.ts";
-import type { Content } from "../../net/grpc/http2/stream.ts";
+import { MessageWriter } from "../../base/message-writer.ts";
 import { isLive, type KeyVersion, type Revision } from "../../engine/kv/key-version.ts";
-import type { WatchHub } from "../../engine/watch/watch-hub.ts";
+import { Pace, type Steps } from "../../engine/kv/steps.ts";
+import type { ChangeList } from "../../engine/watch/change-list.ts";
+import type { LongMessage } from "../../net/grpc/server-call.ts";
 import type { ResponseHeaders } from "./header.ts";
-import { encodeEvent, encodeEvents, type WatchCreation, type WatchId } from "./watch-messages.ts";
+import { PIECE_BYTES, PIECE_KEYS } from "./long-result.ts";
+import {
+  encodeEventsStart,
+  eventBytes,
+  writeEvent,
+  type WatchCreation,
+  type WatchId,
+} from "./watch-messages.ts";
 
 /** The size at which a response is split, if the client allows that. */
 const MAX_FRAGMENT_BYTES = 512 * 1024;
 
-/** What an event takes beside its keys and values. */
-const EVENT_BYTES = 24;
+/** How many encoded pieces are kept for other watches, and how much they may take. */
+const KEPT_PIECES = 16;
+const KEPT_BYTES = 8 * 1024 * 1024;
 
-/** Watches of one range seldom want more different things of it. */
-const KEPT_SELECTIONS = 3;
+/** Events that are encoded together. */
+interface Piece {
+  readonly number: number;
+  readonly changes: ChangeList;
+  bytes: number;
+}
 
 /** The events that some watches want of a list of changes. */
-interface Selection {
-  readonly events: readonly (readonly [change: KeyVersion, former: KeyVersion | null])[];
-  readonly bytes: number;
-  readonly revision: Revision;
+export class Selection {
+  readonly pieces: Piece[] = [];
+  readonly wantsFormer: boolean;
+  bytes = 0;
+  #steps: Steps<void> | null;
+
+  constructor(changes: ChangeList, creation: WatchCreation, newNumber: () => number) {
+    this.wantsFormer = creation.wantsFormer;
+    this.#steps = this.#measure(changes, creation, newNumber);
+  }
+
+  /** Takes a step in finding the events and their size. Returns whether all are found. The changes must be readable. */
+  measure(): boolean {
+    if (this.#steps?.next().done === true) this.#steps = null;
+    return this.#steps === null;
+  }
+
+  formerOf(changes: ChangeList, change: KeyVersion): KeyVersion | null {
+    return this.wantsFormer ? changes.formerOf(change) : null;
+  }
+
+  *#measure(changes: ChangeList, creation: WatchCreation, newNumber: () => number): Steps<void> {
+    const pace = new Pace(changes.store.segments.tuning.stepKeys);
+    let piece: Piece | null = null;
+    for (const change of changes) {
+      if (isLive(change) ? creation.wantsPuts : creation.wantsDeletions) {
+        const bytes = eventBytes(change, this.formerOf(changes, change));
+        if (piece === null || piece.bytes + bytes > PIECE_BYTES || piece.changes.length === PIECE_KEYS) {
+          piece = { number: newNumber(), changes: changes.empty(), bytes: 0 };
+          this.pieces.push(piece);
+        }
+        piece.changes.addVersion(change);
+        piece.bytes += bytes;
+        this.bytes += bytes;
+      }
+      if (pace.spend(1)) yield;
+    }
+  }
 }
 
 /**
- * Encodes the events of all watches. Those with the same range get the same list of changes, which is encoded once for all
- * that want the same of it and have room for it.
+ * Encodes the events of all watches. Those with the same range get the same list of changes. Its values are read straight into
+ * pieces, which are shared by all watches that want the same events and take them at about the same time.
  */
 export class EventResponses {
   readonly #headers: ResponseHeaders;
-  readonly #hub: WatchHub;
-  #changes: readonly KeyVersion[] = [];
+  #changes: ChangeList | null = null;
   /** Of `#changes`, by `kindOf`. */
   readonly #selections = new Map<number, Selection>();
-  /** What the watch 0 gets of the selections that were encoded last, oldest first. */
-  readonly #encoded: (readonly [Selection, Buffer])[] = [];
+  /** By the number of the piece, oldest first. */
+  readonly #encoded = new Map<number, Buffer>();
+  #encodedBytes = 0;
+  #pieces = 0;
 
-  constructor(headers: ResponseHeaders, hub: WatchHub) {
+  constructor(headers: ResponseHeaders) {
     this.#headers = headers;
-    this.#hub = hub;
   }
 
-  /** Returns the framed messages with the events that a watch wants; null if there is none. `changes` must stay as it is. */
-  of(
-    creation: WatchCreation,
-    watchId: WatchId,
-    changes: readonly KeyVersion[],
-    revision: Revision,
-  ): Content | null {
+  /** Returns the events that a watch wants. `changes` must stay as it is. */
+  select(creation: WatchCreation, changes: ChangeList): Selection {
     if (changes !== this.#changes) this.#selections.clear();
     this.#changes = changes;
-    const selection = this.#selections.get(kindOf(creation)) ?? this.#select(creation, changes, revision);
+    const selection =
+      this.#selections.get(kindOf(creation)) ?? new Selection(changes, creation, () => this.#pieces++);
     this.#selections.set(kindOf(creation), selection);
-    if (selection.events.length === 0) return null;
-    // At once: without a pin, values can be read only in this turn.
-    return this.#encode(selection, watchId, creation.mayBeSplit);
+    return selection;
   }
 
-  #select(
-    { wantsPuts, wantsDeletions, wantsFormer }: WatchCreation,
-    changes: readonly KeyVersion[],
+  /** Returns the responses with the events of a measured selection. Values are read when their piece is taken. */
+  messages(
+    selection: Selection,
+    watchId: WatchId,
     revision: Revision,
-  ): Selection {
-    const { compactedRevision, history } = this.#hub.store;
-    let bytes = 0;
-    const events = changes
-      .filter((change) => (isLive(change) ? wantsPuts : wantsDeletions))
-      .map((change) => {
-        // The version before the compacted revision cannot be read any more.
-        const former =
-          wantsFormer && change.modRevision > compactedRevision ? history.formerOf(change) : null;
-        bytes += EVENT_BYTES + change.key.length + change.valueLength + (former?.valueLength ?? 0);
-        return [change, former] as const;
-      });
-    return { events, bytes, revision };
-  }
-
-  #encode(selection: Selection, watchId: WatchId, mayBeSplit: boolean): Buffer {
-    const events = (): readonly Buffer[] =>
-      selection.events.map(([change, former]) => encodeEvent(change, former));
-    let whole = this.#encoded.find(([each]) => each === selection)?.[1];
-    if (whole === undefined) {
-      whole = this.#response(0, events(), selection.revision, false);
-      if (this.#encoded.push([selection, whole]) > KEPT_SELECTIONS) this.#encoded.shift();
+    mayBeSplit: boolean,
+  ): readonly LongMessage[] {
+    const header = this.#headers.field(revision);
+    const messages: LongMessage[] = [];
+    let [first, bytes] = [0, 0];
+    for (const [at, piece] of selection.pieces.entries()) {
+      bytes += piece.bytes;
+      const next = selection.pieces[at + 1];
+      if (next !== undefined && !(mayBeSplit && bytes + next.bytes > MAX_FRAGMENT_BYTES)) continue;
+      const start = encodeEventsStart(header, watchId, next !== undefined);
+      const pieces = this.#piecesOf(start, selection, selection.pieces.slice(first, at + 1));
+      messages.push({ byteLength: start.length + bytes, pieces });
+      [first, bytes] = [at + 1, 0];
     }
-    if (mayBeSplit && whole.length > MAX_FRAGMENT_BYTES)
-      return Buffer.concat(this.#parts(watchId, events(), selection.revision));
-    return watchId === 0 ? whole : fillPrefix(Buffer.concat([whole, encodeMessage([[2, watchId]])]));
+    return messages;
   }
 
-  #parts(watchId: WatchId, events: readonly Buffer[], revision: Revision): readonly Buffer[] {
-    const responses: Buffer[] = [];
-    let part: Buffer[] = [];
-    let bytes = 0;
-    for (const event of events) {
-      if (bytes > 0 && bytes + event.length > MAX_FRAGMENT_BYTES) {
-        responses.push(this.#response(watchId, part, revision, true));
-        [part, bytes] = [[], 0];
-      }
-      part.push(event);
-      bytes += event.length;
+  *#piecesOf(start: Buffer, selection: Selection, pieces: readonly Piece[]): Generator<Buffer> {
+    yield start;
+    for (const piece of pieces) yield this.#encoded.get(piece.number) ?? this.#encode(selection, piece);
+  }
+
+  #encode(selection: Selection, { number, changes, bytes }: Piece): Buffer {
+    const out = new MessageWriter(bytes);
+    for (const change of [...changes].toReversed())
+      writeEvent(out, change, selection.formerOf(changes, change));
+    for (const [oldest, { length }] of this.#encoded) {
+      if (this.#encoded.size < KEPT_PIECES && this.#encodedBytes + bytes <= KEPT_BYTES) break;
+      this.#encoded.delete(oldest);
+      this.#encodedBytes -= length;
     }
-    return [...responses, this.#response(watchId, part, revision, false)];
-  }
-
-  #response(watchId: WatchId, events: readonly Buffer[], revision: Revision, isFragment: boolean): Buffer {
-    return frameMessage(encodeEvents(this.#headers.field(revision), watchId, events, isFragment));
+    this.#encoded.set(number, out.buffer);
+    this.#encodedBytes += bytes;
+    return out.buffer;
   }
 }
 

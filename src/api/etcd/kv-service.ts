@@ -5,7 +5,7 @@ import { readKey } from "../../engine/kv/range-read.ts";
 import { Pace } from "../../engine/kv/steps.ts";
 import { oldestRevisionOf, runTransaction } from "../../engine/kv/transaction-run.ts";
 import type { CommandContent } from "../../engine/kv/command.ts";
-import { NO_LEASE } from "../../engine/kv/key-version.ts";
+import { NO_LEASE, type Revision } from "../../engine/kv/key-version.ts";
 import { listsOf, writeResult } from "../../engine/kv/result-codec.ts";
 import {
   decodeDelete,
@@ -14,13 +14,15 @@ import {
   decodeTransaction,
 } from "../../engine/kv/transaction-codec.ts";
 import type { PutOperation, RangeOperation, Transaction } from "../../engine/kv/transaction.ts";
+import { ClientPin } from "../../engine/watch/client-pin.ts";
 import { needsOfOperation, type Need } from "../../auth/rights.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
 import type { LongMessage, ServerCall } from "../../net/grpc/server-call.ts";
 import { answerSizeOfWrite } from "./answer-size.ts";
-import { inTurns } from "./long-range.ts";
-import { asField, responseInSteps, SMALL_BYTES, whole } from "./long-result.ts";
+import { inTurns, underPin } from "./long-range.ts";
+import { responseInSteps, SMALL_BYTES } from "./long-result.ts";
 import { decoded, firstInteger, method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
+import { RANGE_STREAM, rangeStream } from "./range-stream.ts";
 import { REFUSALS } from "./store-access.ts";
 import { checkChanges, checkComparisons, checkOverlap, comparesRanges } from "./transaction-check.ts";
 
@@ -29,7 +31,7 @@ const TXN = "/etcdserverpb.KV/Txn";
 export function kvService(context: EtcdContext): readonly EtcdMethod[] {
   return [
     ["/etcdserverpb.KV/Range", method(context, range)],
-    ["/etcdserverpb.KV/RangeStream", method(context, rangeStream)],
+    [RANGE_STREAM, rangeStream(context)],
     write(context, "Put", (request) => commandOf(decodePut(request))),
     write(context, "DeleteRange", (request) => ({ kind: "operation", operation: decodeDelete(request) })),
     [TXN, method(context, transaction, answerSizeOfWrite(TXN))],
@@ -57,25 +59,28 @@ async function change(
 ): Promise<Buffer | LongMessage> {
   const { revision, response, long } = await context.access.apply(call, path, request, content);
   if (long === undefined) return context.headers.response(revision, (out) => out.byteString(response));
-  const pins = listsOf(long).map((list) => list.pin());
-  const release = (): void => pins.forEach((unpin) => unpin());
-  return pinned(context, call, release, responseInSteps(context.headers.field(revision), long));
+  // A transaction may have read older revisions.
+  const named = content.kind === "operation" ? oldestRevisionOf(content.operation) : Infinity;
+  const hasVersions = listsOf(long).some(({ length }) => length > 0);
+  const oldest = hasVersions ? Math.min(revision - 1, named) : revision;
+  return pinned(context, call, oldest, responseInSteps(context.headers.field(revision), long));
 }
 
-/** Resolves to the response. Calls `release` when nothing more is read for it. */
+/** Resolves to the response. Pins a revision until nothing more is read for it. */
 async function pinned(
-  { queue }: EtcdContext,
+  { queue, machine, clock }: EtcdContext,
   call: ServerCall,
-  release: () => void,
+  revision: Revision,
   steps: Generator<number | void, Buffer | LongMessage, void>,
 ): Promise<Buffer | LongMessage> {
+  const pin = new ClientPin(machine, clock, revision);
   try {
-    const response = await inTurns(queue, call, steps);
-    if ("pieces" in response) return { ...response, release };
-    release();
+    const response = await inTurns(queue, call, steps, pin);
+    if ("pieces" in response) return { ...underPin(response, pin), release: () => pin.release() };
+    pin.release();
     return response;
   } catch (error) {
-    release();
+    pin.release();
     throw error;
   }
 }
@@ -103,7 +108,7 @@ function read(
     return yield* responseInSteps(context.headers.field(revision), result);
   }
   const oldest = Math.max(store.compactedRevision, Math.min(revision, oldestRevisionOf(operation)));
-  return pinned(context, call, store.pin(oldest), steps());
+  return pinned(context, call, oldest, steps());
 }
 
 /** Most puts have no options. Their short form halves the time to apply them. */
@@ -152,12 +157,6 @@ const range: Serve = async (context, request, call) => {
     return headers.response(found.revision, (out) => writeResult(out, found));
   }
   return read(context, call, operation);
-};
-
-/** Answers with the only message of the stream: its field 1 is the response to the range. */
-const rangeStream: Serve = async (context, request, call) => {
-  const response = await range(context, request, call);
-  return asField(1, "pieces" in response ? response : whole(response));
 };
 
 /** True without operations, too: then etcd compares with the state of the server, which may be out of date. */

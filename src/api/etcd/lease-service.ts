@@ -4,10 +4,13 @@ import { encodeMessage, type Field } from "../../base/message-writer.ts";
 import type { Method, ServerCall } from "../../net/grpc/server-call.ts";
 import { streaming } from "../../net/grpc/streaming-method.ts";
 import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
+import { Pace, sortedInSteps, type Steps } from "../../engine/kv/steps.ts";
 import { reading, writingKeysOf, type Need } from "../../auth/rights.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
 import { lossOfLeader } from "./leader-requirement.ts";
 import { GRANT, grantLease } from "./lease-grant.ts";
+import { inSteps } from "./long-range.ts";
+import { PIECE_KEYS } from "./long-result.ts";
 import { answerInOrder, decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
 
 const REVOKE = "/etcdserverpb.Lease/LeaseRevoke";
@@ -39,17 +42,28 @@ const revoke: Serve = async ({ access }, request, call) => {
   return access.write(call, REVOKE, request, { kind: "revokeLease", lease: decoded(request, decodeId) });
 };
 
-function timeToLive({ machine, headers, access, leaseClock }: EtcdContext): Serve {
-  const ask = access.atLeader(TIME_TO_LIVE, (request) => {
+function timeToLive({ machine, headers, access, leaseClock, queue }: EtcdContext): Serve {
+  const ask = access.atLeader(TIME_TO_LIVE, async (request) => {
     const id = decoded(request, decodeId);
     const lease = machine.store.leases.get(id);
-    const keys = lease !== null && decoded(request, wantsKeys) ? [...lease.keys].toSorted() : [];
-    return encodeMessage([
+    const keys = lease !== null && decoded(request, wantsKeys) ? [...lease.keys] : [];
+    const times = encodeMessage([
       [2, id],
       [3, lease === null ? -1 : leaseClock.remainingSeconds(id)],
       [4, lease?.ttlSeconds ?? 0],
-      ...keys.map((key): Field => [5, Buffer.from(key, "latin1")]),
     ]);
+    if (keys.length === 0) return times;
+    const sorted = await inSteps(
+      queue,
+      null,
+      sortedInSteps(keys, (a, b) => (a < b ? -1 : 1), new Pace(PIECE_KEYS)),
+    );
+    const pieces = await inSteps(
+      queue,
+      null,
+      fieldsInSteps(sorted, sorted.length, (key) => [5, key]),
+    );
+    return Buffer.concat([times, ...pieces]);
   });
   return async (_, request, call) => {
     const id = decoded(request, decodeId);
@@ -60,13 +74,30 @@ function timeToLive({ machine, headers, access, leaseClock }: EtcdContext): Serv
   };
 }
 
-const leases: Serve = async ({ machine, headers, access }, _, call) => {
-  await access.ready(call, () =>
-    reading([...machine.store.leases.all()].flatMap(({ keys }) => Array.from(keys))),
-  );
-  const fields = [...machine.store.leases.all()].map(({ id }): Field => [2, encodeMessage([[1, id]])]);
-  return Buffer.concat([headers.field(machine.revision), encodeMessage(fields)]);
+/** Needs no quorum, as in etcd. */
+const leases: Serve = async ({ machine, headers, access, queue }, _, call) => {
+  await access.local(call, function* () {
+    for (const { keys } of machine.store.leases.all()) yield* reading(keys);
+  });
+  const header = headers.field(machine.revision);
+  const all = machine.store.leases;
+  const steps = fieldsInSteps(all.all(), all.size, ({ id }) => [2, encodeMessage([[1, id]])]);
+  return Buffer.concat([header, ...(await inSteps(queue, call, steps))]);
 };
+
+/** Encodes a field for each of the first `count` items. More may be added meanwhile. */
+function* fieldsInSteps<T>(items: Iterable<T>, count: number, fieldOf: (item: T) => Field): Steps<Buffer[]> {
+  const pieces: Buffer[] = [];
+  const fields: Field[] = [];
+  let left = count;
+  for (const item of items) {
+    if (left-- === 0) break;
+    if (fields.push(fieldOf(item)) < PIECE_KEYS) continue;
+    pieces.push(encodeMessage(fields.splice(0)));
+    yield;
+  }
+  return [...pieces, encodeMessage(fields)];
+}
 
 function keepAlive(context: EtcdContext): Method {
   const { access, machine, headers, leaseClock } = context;

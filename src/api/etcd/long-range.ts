@@ -1,5 +1,6 @@
 /** Lets a server do other things while it answers a range of many keys. */
-import type { ServerCall } from "../../net/grpc/server-call.ts";
+import type { ClientPin } from "../../engine/watch/client-pin.ts";
+import type { LongMessage, ServerCall } from "../../net/grpc/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { TurnQueue } from "../../net/grpc/turn-queue.ts";
 
@@ -19,9 +20,9 @@ export async function inTurns<R>(
   queue: TurnQueue,
   call: ServerCall,
   steps: Generator<number | void, R, void>,
+  pin: ClientPin | null = null,
 ): Promise<R> {
-  // A client that has given up must not cost more.
-  const next = (): IteratorResult<number | void, R> => (call.isOver ? steps.throw(CANCELLED) : steps.next());
+  const next = (): IteratorResult<number | void, R> => nextStep(call, steps, pin);
   for (let kept = 0; ;) {
     const step = queue.hasTime ? next() : await queue.run(next, call.connection);
     if (step.done === true) return step.value;
@@ -30,4 +31,47 @@ export async function inTurns<R>(
     kept = keeps;
     if (kept > 0) await call.roomForAnswer(Math.max(LONG_WORK_BYTES, kept * REFERENCE_BYTES));
   }
+}
+
+/**
+ * Like `inTurns`, but claims no memory, which a call that waits would keep. The first step is taken at once. Rejects with GrpcError
+ * if `pin` expires, or if `call` is over.
+ */
+export async function inSteps<R>(
+  queue: TurnQueue,
+  call: Pick<ServerCall, "isOver" | "connection"> | null,
+  steps: Generator<unknown, R, void>,
+  pin: ClientPin | null = null,
+): Promise<R> {
+  const next = (): IteratorResult<unknown, R> => nextStep(call, steps, pin);
+  let step = next();
+  while (step.done !== true) step = await queue.run(next, call?.connection);
+  return step.value;
+}
+
+function nextStep<T, R>(
+  call: Pick<ServerCall, "isOver"> | null,
+  steps: Generator<T, R, void>,
+  pin: ClientPin | null,
+): IteratorResult<T, R> {
+  // A client that has given up must not cost more.
+  if (call?.isOver === true) return steps.throw(CANCELLED);
+  return pin?.isHeld === false ? steps.throw(TOO_SLOW) : steps.next();
+}
+
+const TOO_SLOW = new GrpcError(
+  STATUS.unavailable,
+  "the response was read too slowly: its revision has been compacted",
+);
+
+/** Returns a message that resets its call when a piece is taken after the pin has ended. */
+export function underPin({ byteLength, pieces }: LongMessage, pin: ClientPin): LongMessage {
+  function* checked(): Generator<Uint8Array> {
+    if (!pin.isHeld) throw TOO_SLOW;
+    for (const piece of pieces) {
+      yield piece;
+      if (!pin.isHeld) throw TOO_SLOW;
+    }
+  }
+  return { byteLength, pieces: checked() };
 }

@@ -12,8 +12,8 @@ import type { OperationResult } from "../../engine/kv/transaction.ts";
 import type { LongMessage } from "../../net/grpc/server-call.ts";
 
 /** A piece takes well under a millisecond to encode. */
-const PIECE_KEYS = 1024;
-const PIECE_BYTES = 256 * 1024;
+export const PIECE_KEYS = 1024;
+export const PIECE_BYTES = 256 * 1024;
 
 /** A piece of this size is not joined with others, which saves a copy. */
 const LARGE_PIECE_BYTES = 8192;

@@ -57,7 +57,7 @@ const MAX_HELD_BYTES = 64 * 1024 * 1024;
 const PIECE_BYTES = 256 * 1024;
 
 /** The largest message that clients can allow. */
-const MAX_RESPONSE_BYTES = 2 ** 31 - 1;
+export const MAX_RESPONSE_BYTES = 2 ** 31 - 1;
 
 /** Answers a call that expects one response. An error other than GrpcError or a damaged file is a bug, and ends the process. */
 export async function answer(call: ServerCall, response: Promise<Buffer | LongMessage>): Promise<void> {

@@ -10,6 +10,10 @@ import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../../net/grpc/streaming-method.ts";
 import { singleKey, type KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type LiveVersion, type Revision } from "../../engine/kv/key-version.ts";
+import { Pace, type Steps } from "../../engine/kv/steps.ts";
+import type { RevisionStore } from "../../engine/kv/store/revision-store.ts";
+import { visitAt } from "../../engine/kv/store/store-queries.ts";
+import { CREATE, NO_VERSION } from "../../engine/kv/store/version-table.ts";
 import { decodeTransaction, encodeOperation } from "../../engine/kv/transaction-codec.ts";
 import type { Transaction } from "../../engine/kv/transaction.ts";
 import type { Watch } from "../../engine/watch/watch-hub.ts";
@@ -18,6 +22,7 @@ import { ROUTED_CALL } from "../../routing/call-ids.ts";
 import type { Caller } from "./store-access.ts";
 import { lossOfLeader } from "./leader-requirement.ts";
 import { grantLease } from "./lease-grant.ts";
+import { inSteps } from "./long-range.ts";
 import { decoded, method, type EtcdContext, type Serve } from "./method.ts";
 
 const TXN = "/etcdserverpb.KV/Txn";
@@ -111,7 +116,10 @@ export async function takeTurn(
       if (!callsAgain(stream)) await transact(context, ITSELF, leaving(key, createRevision));
       throw new GrpcError(STATUS.cancelled, "context canceled");
     }
-    const before = newestOf(context, queueOf(name), createRevision);
+    const before = await inSteps(context.queue, null, newestOf(machine.store, queueOf(name), createRevision));
+    // The queue may have changed while it was read.
+    if (stream.signal.aborted || machine.store.get(key)?.createRevision !== createRevision) continue;
+    if (before !== null && machine.store.get(before.key)?.createRevision !== before.createRevision) continue;
     if (before === null) {
       try {
         rights.check(caller, () => [{ access: "write", range: singleKey(key) }]);
@@ -152,13 +160,38 @@ export function leaving(key: ByteString, createRevision: Revision): Transaction 
 }
 
 /** Returns the key of the range that was created last before a revision; null: there is none. */
-function newestOf({ machine }: EtcdContext, range: KeyRange, before: Revision): LiveVersion | null {
-  let newest: LiveVersion | null = null;
-  machine.store.scan(range, Infinity, (version) => {
-    const { createRevision } = version;
-    if (createRevision < before && createRevision > (newest?.createRevision ?? 0)) newest = version;
-  });
-  return newest;
+function newestOf(
+  store: RevisionStore,
+  range: KeyRange,
+  before: Revision,
+): Steps<Omit<Place, "lease"> | null> {
+  const rank = (createRevision: Revision): number => (createRevision < before ? -createRevision : Infinity);
+  return firstOf(store, range, store.revision, rank, ({ key, createRevision }) => ({ key, createRevision }));
+}
+
+/**
+ * Returns what `read` makes of the key with the lowest rank at a revision, which must be readable in the first step; null: there is
+ * none below Infinity.
+ */
+export function* firstOf<R>(
+  store: RevisionStore,
+  range: KeyRange,
+  revision: Revision,
+  rankOf: (createRevision: Revision) => number,
+  read: (version: LiveVersion) => R,
+): Steps<R | null> {
+  const unpin = store.pin(revision);
+  try {
+    let [first, lowest] = [NO_VERSION, Infinity];
+    yield* visitAt(store, range, revision, false, new Pace(store.segments.tuning.stepKeys), (id) => {
+      const rank = rankOf(store.versions.wide(id, CREATE));
+      if (rank < lowest) [first, lowest] = [id, rank];
+      return true;
+    });
+    return first === NO_VERSION ? null : read(store.live(first));
+  } finally {
+    unpin();
+  }
 }
 
 /** Resolves to the response, a TxnResponse. */

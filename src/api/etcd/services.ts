@@ -83,7 +83,7 @@ export class EtcdServices {
   }: EtcdServicesOptions) {
     const headers = new ResponseHeaders(clusterId, id, () => node.status().currentTerm);
     const oldLeader = new OldLeader(addressOf);
-    const hub = new WatchHub(machine);
+    const hub = new WatchHub(machine, undefined, queue);
     const leaseClock = new LeaseClock(node, machine, clock);
     const access = new StoreAccess(node, routing, oldLeader, headers, clock, rights, capacity);
     const hasLeader = (): boolean => node.status().leaderId !== null;

@@ -1,9 +1,9 @@
 /** Encodes and decodes the messages of etcd's service Watch (proto/etcd/rpc.proto). */
 import { bytesTag, integerTag, type MessageCursor } from "../../base/message-cursor.ts";
-import { encodeMessage, MessageWriter, type Field } from "../../base/message-writer.ts";
+import { encodeMessage, type Field, type MessageWriter } from "../../base/message-writer.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
-import { isLive, type KeyVersion, type Revision } from "../../engine/kv/key-version.ts";
-import { writeVersion } from "../../engine/kv/result-codec.ts";
+import { isLive, type KeyVersion, type LiveVersion, type Revision } from "../../engine/kv/key-version.ts";
+import { versionBytes, writeVersion } from "../../engine/kv/result-codec.ts";
 import { rangeOf } from "../../engine/kv/transaction-codec.ts";
 import { requestCursor } from "./request-cursor.ts";
 
@@ -99,37 +99,34 @@ export function encodeNotice(header: Buffer, notice: WatchNotice): Buffer {
   return Buffer.concat([header, encodeMessage(fields)]);
 }
 
-/** Returns a WatchResponse with events that `encodeEvent` has returned. */
-export function encodeEvents(
-  header: Buffer,
-  watchId: WatchId,
-  events: readonly Buffer[],
-  isFragment: boolean,
-): Buffer {
+/** Returns the fields of a WatchResponse that come before its events. */
+export function encodeEventsStart(header: Buffer, watchId: WatchId, isFragment: boolean): Buffer {
+  if (watchId === 0 && !isFragment) return header;
   const fields: readonly Field[] = [
     [2, watchId],
     [7, Number(isFragment)],
   ];
-  return Buffer.concat([header, encodeMessage(fields), ...events]);
+  return Buffer.concat([header, encodeMessage(fields)]);
 }
 
 const DELETE = 1;
 
-const writer = new MessageWriter();
-
-/** Returns the field `events` of a WatchResponse. `former`: the version before the change, if the client wants it. */
-export function encodeEvent(change: KeyVersion, former: KeyVersion | null): Buffer {
-  writer.clear();
-  writer.messageField(11, () => {
-    if (isLive(former)) writeVersion(writer, 3, former);
-    if (isLive(change)) writeVersion(writer, 2, change);
-    else {
-      writer.messageField(2, () => {
-        writer.field(3, change.modRevision);
-        writer.field(1, change.key);
-      });
-      writer.field(1, DELETE);
-    }
+/** Writes the field `events` of a WatchResponse. `former`: the version before the change, if the client wants it. */
+export function writeEvent(out: MessageWriter, change: KeyVersion, former: KeyVersion | null): void {
+  out.messageField(11, () => {
+    if (isLive(former)) writeVersion(out, 3, former);
+    // A deletion has only its key and its revision: the other fields are 0, and are left out.
+    writeVersion(out, 2, change as LiveVersion);
+    if (!isLive(change)) out.field(1, DELETE);
   });
-  return writer.toBuffer(0);
+}
+
+/** Returns how many bytes `writeEvent` writes. */
+export function eventBytes(change: KeyVersion, former: KeyVersion | null): number {
+  const content =
+    versionBytes(change as LiveVersion) +
+    (isLive(change) ? 0 : 2) +
+    (isLive(former) ? versionBytes(former) : 0);
+  // The tag, and the length in groups of 7 bits.
+  return 1 + Math.ceil((32 - Math.clz32(content)) / 7) + content;
 }

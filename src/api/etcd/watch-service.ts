@@ -1,15 +1,13 @@
 /** The service Watch of etcd: any number of watches on one stream. */
 import { RaftKvError } from "../../base/errors.ts";
-import type { Content } from "../../net/grpc/http2/stream.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
-import type { Method } from "../../net/grpc/server-call.ts";
+import type { Method, ServerCall } from "../../net/grpc/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../../net/grpc/streaming-method.ts";
-import type { Task, TurnQueue } from "../../net/grpc/turn-queue.ts";
+import type { TurnQueue } from "../../net/grpc/turn-queue.ts";
 import { isEmptyRange, type KeyRange } from "../../engine/kv/key-range.ts";
-import type { KeyVersion, Revision } from "../../engine/kv/key-version.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
 import type { Timer } from "../../engine/node/clock.ts";
-import { RangeWatch, type WatchReceiver } from "../../engine/watch/range-watch.ts";
 import type { WatchHub } from "../../engine/watch/watch-hub.ts";
 import { NO_NEEDS, type Holder, type Need, type Rights } from "../../auth/rights.ts";
 import { argumentError } from "../../net/wire/etcd-errors.ts";
@@ -17,6 +15,7 @@ import { EventResponses } from "./event-responses.ts";
 import type { ResponseHeaders } from "./header.ts";
 import { lossOfLeader, type LeaderContext } from "./leader-requirement.ts";
 import type { StoreAccess } from "./store-access.ts";
+import { StreamWatch, type WatchOwner } from "./stream-watch.ts";
 import {
   decodeWatchRequest,
   encodeNotice,
@@ -24,6 +23,7 @@ import {
   type WatchId,
   type WatchNotice,
 } from "./watch-messages.ts";
+import { WatchOutbox } from "./watch-outbox.ts";
 
 export interface WatchContext extends LeaderContext {
   readonly access: Pick<StoreAccess, "ready" | "resumed">;
@@ -42,26 +42,30 @@ const PROGRESS_MS = 10 * 60_000;
 const NO_WATCH = -1;
 
 export function watchMethod(context: WatchContext): Method {
-  const responses = new EventResponses(context.headers, context.hub);
+  const responses = new EventResponses(context.headers);
   return streaming(async (stream) => {
     const watches = new WatchStream(context, responses, stream);
     try {
-      await Promise.race([watches.serve(), lossOfLeader(context, stream.call)]);
+      await Promise.race([watches.serve(), watches.failure.promise, lossOfLeader(context, stream.call)]);
     } finally {
       watches.close();
     }
   }, context.queue);
 }
 
-class WatchStream implements Task {
+class WatchStream implements WatchOwner {
+  readonly hub: WatchHub;
+  readonly responses: EventResponses;
+  readonly call: ServerCall;
+  readonly outbox: WatchOutbox;
+  readonly failure = Promise.withResolvers<never>();
   readonly #context: WatchContext;
-  readonly #responses: EventResponses;
   readonly #stream: ServerStream;
   readonly #watches = new Map<WatchId, StreamWatch>();
   /** The lowest id that a watch may get if its client has chosen none. */
   #nextId = 0;
-  /** What watches that are behind do next. */
-  readonly #waiting: (() => void)[] = [];
+  /** How often events in the outbox were dropped. */
+  #drops = 0;
   #progress: Timer | null = null;
   /** Who has created the last watch. */
   #holder: Holder | null = null;
@@ -69,7 +73,10 @@ class WatchStream implements Task {
 
   constructor(context: WatchContext, responses: EventResponses, stream: ServerStream) {
     this.#context = context;
-    this.#responses = responses;
+    this.hub = context.hub;
+    this.responses = responses;
+    this.call = stream.call;
+    this.outbox = new WatchOutbox(stream, context.queue);
     this.#stream = stream;
     this.#forget = context.rights.onChange(() => this.#rightsChanged());
   }
@@ -80,9 +87,10 @@ class WatchStream implements Task {
     if (this.#context.rights.isCatchingUp) await this.#context.access.ready(this.#stream.call, NO_NEEDS);
     for await (const message of this.#stream) {
       await this.#context.rights.latest();
-      this.#handle(message);
+      if (this.call.isOver) return;
+      await this.#handle(message);
       // A client that does not read the answers cannot ask for more.
-      await this.#stream.room();
+      await this.outbox.room();
     }
     // Events go on for a client that sends nothing more.
     await this.#stream.over();
@@ -90,62 +98,46 @@ class WatchStream implements Task {
 
   close(): void {
     this.#forget();
+    this.outbox.close();
     this.#progress?.cancel();
     for (const watch of this.#watches.values()) watch.close();
     this.#watches.clear();
   }
 
-  get isDrained(): boolean {
-    return this.#stream.call.isDrained;
+  dropped(): void {
+    this.#drops += 1;
   }
 
-  /** Sends a framed message. */
-  send(response: Content): void {
-    this.#stream.call.send(response);
+  fail(error: GrpcError): void {
+    // At once: no later event may follow.
+    this.call.fail(error);
+    this.failure.reject(error);
   }
 
-  /** Calls the actions one after the other, each when the client has room for more. */
-  whenDrained(action: () => void): void {
-    this.#waiting.push(action);
-    if (this.#waiting.length === 1) this.#waitForRoom();
-  }
-
-  /** Runs actions that wait, for about a millisecond. */
-  run(): void {
-    const { clock } = this.#context;
-    const endMs = clock.nowMs() + 1;
-    do {
-      this.#waiting[0]?.();
-      this.#waiting.shift();
-    } while (this.#waiting.length > 0 && this.isDrained && clock.nowMs() < endMs);
-    if (this.#waiting.length > 0) this.#waitForRoom();
-  }
-
-  /** The watch has ended because the changes that it needs next were compacted. */
   compacted(watchId: WatchId, compactRevision: Revision): void {
     this.#watches.delete(watchId);
     this.#notify({ watchId, canceled: true, compactRevision });
   }
 
   /** Throws GrpcError if the message is malformed. */
-  #handle(message: Buffer): void {
+  #handle(message: Buffer): Promise<void> | void {
     const request = decoded(message);
     switch (request?.kind) {
       case "create":
         return this.#create(request);
       case "cancel":
         return this.#cancel(request.watchId);
-      case "progress": {
-        const { revision } = this.#context.hub;
-        const watches = [...this.#watches.values()];
-        // Otherwise the client asks again.
-        if (watches.length > 0 && watches.every((watch) => watch.knows(revision))) {
-          this.#notify({ watchId: NO_WATCH });
-        }
-        return;
-      }
+      case "progress":
+        return new Promise((resolve) => this.hub.whenTold(() => resolve(this.#answerProgress())));
       case undefined:
     }
+  }
+
+  #answerProgress(): void {
+    const { revision } = this.hub;
+    const watches = [...this.#watches.values()];
+    // Otherwise the client asks again.
+    if (watches.length > 0 && watches.every((watch) => watch.knows(revision))) this.#notifyProgress(NO_WATCH);
   }
 
   #create(creation: WatchCreation): void {
@@ -169,7 +161,7 @@ class WatchStream implements Task {
       return refuse("mvcc: duplicate watch ID provided on the WatchStream");
     }
     this.#notify({ watchId, created: true });
-    const watch = new StreamWatch(this.#context.hub, this.#responses, this, watchId, creation);
+    const watch = new StreamWatch(this, watchId, creation);
     this.#watches.set(watchId, watch);
     if (creation.wantsProgress && this.#progress === null) this.#planProgress();
     watch.start();
@@ -195,27 +187,29 @@ class WatchStream implements Task {
     this.#notify({ watchId, canceled: true });
   }
 
-  #notify(notice: WatchNotice): void {
-    const { headers, hub } = this.#context;
-    this.send(frameMessage(encodeNotice(headers.field(hub.revision), notice)));
+  #notify(
+    notice: WatchNotice,
+    revision: Revision = this.hub.store.revision,
+    isTrue = (): boolean => true,
+  ): void {
+    const response = frameMessage(encodeNotice(this.#context.headers.field(revision), notice));
+    if (this.outbox.isEmpty) this.call.send(response);
+    else this.outbox.add(() => (isTrue() ? this.call.send(response) : undefined));
+  }
+
+  #notifyProgress(watchId: WatchId): void {
+    const drops = this.#drops;
+    this.#notify({ watchId }, this.hub.revision, () => drops === this.#drops);
   }
 
   #planProgress(): void {
     this.#progress = this.#context.clock.setTimer(this.#context.progressMs ?? PROGRESS_MS, () => {
       const { revision } = this.#context.hub;
       for (const [watchId, watch] of this.#watches) {
-        if (watch.needsProgress(revision)) this.#notify({ watchId });
+        if (watch.needsProgress(revision)) this.#notifyProgress(watchId);
       }
       this.#planProgress();
     });
-  }
-
-  #waitForRoom(): void {
-    // When the client is gone, nothing waits any more.
-    this.#stream.room().then(
-      () => this.#context.queue.add(this, this.#stream.call.connection),
-      () => {},
-    );
   }
 }
 
@@ -240,74 +234,5 @@ function decoded(message: Buffer): ReturnType<typeof decodeWatchRequest> {
   } catch (error) {
     if (error instanceof RaftKvError) throw argumentError(error.message);
     throw error;
-  }
-}
-
-/** The client's side of a watch. */
-class StreamWatch implements WatchReceiver {
-  readonly #responses: EventResponses;
-  readonly #stream: WatchStream;
-  readonly #id: WatchId;
-  readonly #creation: WatchCreation;
-  readonly #watch: RangeWatch;
-  /** Since the last time that progress was due. */
-  #hasSent = false;
-
-  constructor(
-    hub: WatchHub,
-    responses: EventResponses,
-    stream: WatchStream,
-    id: WatchId,
-    creation: WatchCreation,
-  ) {
-    this.#responses = responses;
-    this.#stream = stream;
-    this.#id = id;
-    this.#creation = creation;
-    this.#watch = new RangeWatch(hub, creation.range, creation.startRevision, this);
-  }
-
-  get range(): KeyRange {
-    return this.#creation.range;
-  }
-
-  start(): void {
-    this.#watch.start();
-  }
-
-  close(): void {
-    this.#watch.close();
-  }
-
-  knows(revision: Revision): boolean {
-    return this.#watch.knows(revision);
-  }
-
-  /** Called when progress is due. Returns whether the client wants to be told, and has got no event for a while. */
-  needsProgress(revision: Revision): boolean {
-    const isIdle = !this.#hasSent && this.knows(revision);
-    this.#hasSent = false;
-    return isIdle && this.#creation.wantsProgress;
-  }
-
-  get isDrained(): boolean {
-    return this.#stream.isDrained;
-  }
-
-  whenDrained(action: () => void): void {
-    this.#stream.whenDrained(action);
-  }
-
-  caughtUp(): void {}
-
-  compacted(compactedRevision: Revision): void {
-    this.#stream.compacted(this.#id, compactedRevision);
-  }
-
-  send(changes: readonly KeyVersion[], revision: Revision): void {
-    const response = this.#responses.of(this.#creation, this.#id, changes, revision);
-    if (response === null) return;
-    this.#hasSent = true;
-    this.#stream.send(response);
   }
 }

@@ -26,6 +26,7 @@ import { MAX_DEPTH } from "./json-text.ts";
 
 const METHODS: Readonly<Record<string, string>> = {
   "/v3/kv/range": "etcdserverpb.KV/Range",
+  "/v3/kv/rangestream": "etcdserverpb.KV/RangeStream",
   "/v3/kv/put": "etcdserverpb.KV/Put",
   "/v3/kv/deleterange": "etcdserverpb.KV/DeleteRange",
   "/v3/kv/txn": "etcdserverpb.KV/Txn",

@@ -12,7 +12,14 @@ export interface Lease {
   readonly keys: ReadonlySet<ByteString>;
 }
 
+export interface LeaseListener {
+  granted(lease: Lease): void;
+  removed(lease: Lease): void;
+}
+
 export class Leases {
+  /** Set while this server leads. It changes nothing here. */
+  listener: LeaseListener | null = null;
   readonly #leases = new Map<LeaseId, Lease & { readonly keys: Set<ByteString> }>();
   readonly #digest = new RunningDigest();
 
@@ -37,15 +44,19 @@ export class Leases {
   grant(id: LeaseId, ttlSeconds: number): boolean {
     if (this.#leases.has(id)) return false;
     this.#digest.toggle(`${id}`, () => ttlSeconds);
-    this.#leases.set(id, { id, ttlSeconds, keys: new Set() });
+    const lease = { id, ttlSeconds, keys: new Set<ByteString>() };
+    this.#leases.set(id, lease);
+    this.listener?.granted(lease);
     return true;
   }
 
   /** Its keys must have been deleted before. */
   remove(id: LeaseId): void {
     const lease = this.#leases.get(id);
-    if (lease !== undefined) this.#digest.toggle(`${id}`, () => lease.ttlSeconds);
+    if (lease === undefined) return;
+    this.#digest.toggle(`${id}`, () => lease.ttlSeconds);
     this.#leases.delete(id);
+    this.listener?.removed(lease);
   }
 
   /** Records that a key has changed from one lease to another. Either can be NO_LEASE. */

@@ -3,8 +3,13 @@ import type { Lease } from "../kv/leases.ts";
 import type { KvStateMachine } from "../kv/state-machine.ts";
 import type { Clock, Timer } from "../node/clock.ts";
 import type { Node } from "../node/node.ts";
+import { LeaseTimes } from "./lease-times.ts";
 
 const CHECK_MS = 500;
+
+/** How many leases a new leader looks at in one turn, and how long it pauses then. */
+const STEP_LEASES = 2048;
+const STEP_PAUSE_MS = 1;
 
 /** How many leases are revoked at a time. The queue of a leader has 4,096 places, which clients need, too. */
 const MAX_REVOKING = 1000;
@@ -20,12 +25,12 @@ export class LeaseClock {
   readonly #node: Pick<Node, "status" | "put">;
   readonly #machine: Pick<KvStateMachine, "store" | "clusterInfo">;
   readonly #clock: Clock;
-  /** A lease that is granted again with the same id is another object. */
-  #endsAtMs = new WeakMap<Lease, number>();
-  /** The term for which `#endsAtMs` holds. */
+  /** null while this server does not lead. */
+  #times: LeaseTimes | null = null;
+  /** The term for which `#times` holds. */
   #term = 0;
-  /** Leases whose revocation was proposed, and has no outcome yet. */
-  readonly #revoking = new Set<LeaseId>();
+  /** How many revocations were proposed, and have no outcome yet. */
+  #revoking = 0;
   #timer: Timer | null = null;
 
   constructor(
@@ -39,10 +44,7 @@ export class LeaseClock {
   }
 
   start(): void {
-    this.#timer = this.#clock.setTimer(CHECK_MS, () => {
-      this.#revokeEnded();
-      this.start();
-    });
+    this.#planCheck(CHECK_MS);
   }
 
   stop(): void {
@@ -56,7 +58,8 @@ export class LeaseClock {
   renew(id: LeaseId): number {
     const lease = this.#machine.store.leases.get(id);
     if (lease === null || this.#remainingMs(lease) <= 0) return 0;
-    this.#begin(lease);
+    const times = this.#presentTimes();
+    times.begin(times.of(lease));
     return lease.ttlSeconds;
   }
 
@@ -66,42 +69,44 @@ export class LeaseClock {
     return lease === null ? 0 : Math.max(0, Math.floor(this.#remainingMs(lease) / 1000));
   }
 
-  #revokeEnded(): void {
-    if (this.#node.status().role !== "leader" || this.#machine.clusterInfo.isCorrupt) return;
-    const nowMs = this.#clock.nowMs();
-    this.#enterTerm();
-    for (const lease of this.#machine.store.leases.all()) {
-      const { id } = lease;
-      if (this.#endOf(lease) > nowMs || this.#revoking.has(id)) continue;
-      // The others follow later. Their times must begin all the same.
-      if (this.#revoking.size >= MAX_REVOKING) continue;
-      this.#revoking.add(id);
+  #planCheck(delayMs: number): void {
+    this.#timer = this.#clock.setTimer(delayMs, () => {
+      const isLeader = this.#node.status().role === "leader";
+      if (!isLeader) this.#forgetTimes();
+      const hasMore = isLeader && this.#presentTimes().discover(STEP_LEASES);
+      if (isLeader && !this.#machine.clusterInfo.isCorrupt) this.#revokeEnded(this.#presentTimes());
+      this.#planCheck(hasMore ? STEP_PAUSE_MS : CHECK_MS);
+    });
+  }
+
+  #revokeEnded(times: LeaseTimes): void {
+    while (this.#revoking < MAX_REVOKING) {
+      const time = times.takeEnded();
+      if (time === null) return;
+      this.#revoking += 1;
       void this.#node
-        .put({ kind: "revokeLease", lease: id, request: null, routed: null })
-        .finally(() => this.#revoking.delete(id));
+        .put({ kind: "revokeLease", lease: time.lease.id, request: null, routed: null })
+        .finally(() => {
+          this.#revoking -= 1;
+          times.putBack(time);
+        });
     }
   }
 
   #remainingMs(lease: Lease): number {
-    this.#enterTerm();
-    return this.#endOf(lease) - this.#clock.nowMs();
+    return this.#presentTimes().of(lease).endsAtMs - this.#clock.nowMs();
   }
 
-  #enterTerm(): void {
+  #presentTimes(): LeaseTimes {
     const { currentTerm } = this.#node.status();
-    if (currentTerm !== this.#term) this.#endsAtMs = new WeakMap();
+    const { leases } = this.#machine.store;
+    if (currentTerm !== this.#term || leases !== this.#times?.leases) this.#forgetTimes();
     this.#term = currentTerm;
+    return (this.#times ??= new LeaseTimes(leases, this.#clock));
   }
 
-  /** The time of a lease begins when the leader sees it for the first time. */
-  #endOf(lease: Lease): number {
-    return this.#endsAtMs.get(lease) ?? this.#begin(lease);
-  }
-
-  /** Returns when the lease ends. */
-  #begin(lease: Lease): number {
-    const endsAtMs = this.#clock.nowMs() + 1000 * lease.ttlSeconds;
-    this.#endsAtMs.set(lease, endsAtMs);
-    return endsAtMs;
+  #forgetTimes(): void {
+    this.#times?.close();
+    this.#times = null;
   }
 }

@@ -1,23 +1,26 @@
 import { isInRange, type KeyRange } from "../kv/key-range.ts";
-import type { KeyVersion, Revision } from "../kv/key-version.ts";
-import type { Watch, WatchHub } from "./watch-hub.ts";
+import type { Revision } from "../kv/key-version.ts";
+import { Pace, type Steps } from "../kv/steps.ts";
 import { changesOf } from "../kv/store/store-queries.ts";
+import { ChangeList } from "./change-list.ts";
+import type { ClientPin } from "./client-pin.ts";
+import type { Watch, WatchHub } from "./watch-hub.ts";
 
 /** The client of a watch. */
 export interface WatchReceiver {
-  /** Whether everything that was sent has left this server's memory. */
+  /** Whether the client keeps up with what was sent. */
   readonly isDrained: boolean;
   /** Calls `action` soon, when `isDrained` is true, or never if the client is gone. */
   whenDrained(action: () => void): void;
   /** Sends the next changes: all of one or more revisions. `revision` is what the client learns of the store. */
-  send(changes: readonly KeyVersion[], revision: Revision): void;
+  send(changes: ChangeList, revision: Revision): void;
   /** All changes so far were sent. */
   caughtUp(): void;
   /** The watch has ended, because the changes that the client needs next were compacted. */
   compacted(compactedRevision: Revision): void;
 }
 
-/** How much a change of another range counts in a part of the history. So 10,000 of them end it, after about a millisecond. */
+/** How much a change of another range counts in a part of the history. So 10,000 of them end it. */
 const SKIPPED_BYTES = 50;
 
 /** Sends each change of a range once, in order, from a revision on. While it is behind, it reads the history. */
@@ -28,6 +31,10 @@ export class RangeWatch implements Watch {
   /** The first revision of which the client may not know all changes. */
   #next: Revision;
   #state: "inStep" | "behind" | "closed" = "behind";
+  /** Keeps the changes from `#next` on, so that a compaction does not end a watch that is busy with a large revision. */
+  #pin: ClientPin | null = null;
+  /** The part of the history that is being read. */
+  #reading: Steps<void> | null = null;
 
   /** `startRevision`: 0 stands for the next one. It can be in the future. */
   constructor(hub: WatchHub, range: KeyRange, startRevision: Revision, receiver: WatchReceiver) {
@@ -44,6 +51,7 @@ export class RangeWatch implements Watch {
   close(): void {
     if (this.#state === "inStep") this.#hub.remove(this);
     this.#state = "closed";
+    this.#unpin();
   }
 
   /** Whether the client has got all changes up to `revision`, and its watch does not begin later. */
@@ -51,19 +59,26 @@ export class RangeWatch implements Watch {
     return this.#state === "inStep" && this.#next <= revision + 1;
   }
 
-  changed(changes: readonly KeyVersion[], revision: Revision): void {
-    const wanted = from(this.#next, changes);
-    const [first] = wanted;
-    const last = wanted.at(-1);
-    if (first === undefined || last === undefined) return;
+  /** The receiver has dropped the changes from a revision on. */
+  rewind(revision: Revision): void {
+    this.#next = revision;
+    this.#unpin();
+    if (this.#state !== "inStep") return;
+    this.#hub.remove(this);
+    this.fellBehind();
+  }
+
+  changed(changes: ChangeList, revision: Revision): void {
+    const wanted = changes.from(this.#next);
+    if (wanted.length === 0) return;
     if (this.#receiver.isDrained) {
       this.#next = revision + 1;
-      if (this.#isSmall(wanted)) this.#receiver.send(wanted, last.modRevision);
-      else this.#sendInParts(wanted);
+      this.#receiver.send(wanted, wanted.lastRevision);
     } else {
       // The client reads too slowly. It continues from here when it has room.
       this.#hub.remove(this);
-      this.#next = first.modRevision;
+      this.#next = wanted.firstRevision;
+      this.#pin = this.#hub.pinChanges(this.#next);
       this.fellBehind();
     }
   }
@@ -73,70 +88,64 @@ export class RangeWatch implements Watch {
     this.#catchUp();
   }
 
-  /** Whether a client can get the changes in one message. */
-  #isSmall(changes: readonly KeyVersion[]): boolean {
-    let bytes = 0;
-    for (const { valueLength } of changes) bytes += valueLength;
-    return bytes <= this.#hub.maxSliceBytes || changes[0]?.modRevision === changes.at(-1)?.modRevision;
+  /** Whether the next changes are gone. Drops a pin that keeps them no longer. */
+  #isCompacted(): boolean {
+    const { store } = this.#hub;
+    if (this.#pin?.isHeld === true && this.#pin.store === store) return false;
+    this.#unpin();
+    return this.#next < store.compactedRevision;
   }
 
-  /** Sends all of them now: a compaction may follow at once, and then they could not be read again. */
-  #sendInParts(changes: readonly KeyVersion[]): void {
-    for (let rest = changes; rest.length > 0;) {
-      const part = this.#slice(rest, 0).changes;
-      this.#receiver.send(part, part.at(-1)?.modRevision ?? 0);
-      rest = rest.slice(part.length);
-    }
+  #unpin(): void {
+    this.#pin?.release();
+    this.#pin = null;
+    this.#reading = null;
   }
 
   #catchUp(): void {
     const { revision, compactedRevision } = this.#hub.store;
-    if (this.#next < compactedRevision) {
+    if (this.#isCompacted()) {
       this.#state = "closed";
       this.#receiver.compacted(compactedRevision);
     } else if (this.#next > revision) {
+      this.#unpin();
       this.#state = "inStep";
       this.#hub.add(this);
       this.#receiver.caughtUp();
     } else this.#receiver.whenDrained(() => this.#readOn());
   }
 
-  /** Sends the next part of the history. It may have been compacted meanwhile. */
+  /** Takes a step in the history. It may have been compacted meanwhile. */
   #readOn(): void {
     if (this.#state !== "behind") return;
-    const { revision, compactedRevision } = this.#hub.store;
-    if (this.#next >= compactedRevision) {
-      const { changes, end } = this.#slice(changesOf(this.#hub.store, this.range, this.#next), revision);
-      this.#next = end + 1;
-      if (changes.length > 0) this.#receiver.send(changes, revision);
+    if (!this.#isCompacted()) {
+      this.#reading ??= this.#sendPart();
+      if (this.#reading.next().done === true) this.#reading = null;
+      else this.#pin ??= this.#hub.pinChanges(this.#next);
     }
-    this.#catchUp();
+    if (this.#state === "behind") this.#catchUp();
   }
 
-  /** Returns changes of whole revisions up to a limit, and the last revision that was looked at. */
-  #slice(
-    history: Iterable<KeyVersion>,
-    revision: Revision,
-  ): { readonly changes: readonly KeyVersion[]; readonly end: Revision } {
-    const changes: KeyVersion[] = [];
-    let [bytes, last] = [0, 0];
-    for (const change of history) {
-      if (bytes > this.#hub.maxSliceBytes && change.modRevision !== last) return { changes, end: last };
-      last = change.modRevision;
-      if (!isInRange(change.key, this.range)) {
-        bytes += SKIPPED_BYTES;
-        continue;
+  /** Sends the changes of whole revisions up to a limit. */
+  *#sendPart(): Steps<void> {
+    const { store } = this.#hub;
+    const { revision } = store;
+    const pace = new Pace(store.segments.tuning.stepKeys);
+    const changes = new ChangeList(store, this.#pin === null ? store.compactedRevision : 0);
+    let [bytes, last, end] = [0, 0, revision];
+    for (const change of changesOf(store, this.range, this.#next)) {
+      if (bytes > this.#hub.maxSliceBytes && change.modRevision !== last) {
+        end = last;
+        break;
       }
-      changes.push(change);
-      bytes += change.key.length + change.valueLength;
+      last = change.modRevision;
+      const isWanted = isInRange(change.key, this.range);
+      if (isWanted) changes.addVersion(change);
+      bytes += isWanted ? change.key.length + change.valueLength : SKIPPED_BYTES;
+      if (pace.spend(1)) yield;
     }
-    return { changes, end: revision };
+    this.#next = end + 1;
+    if (changes.length > 0) this.#receiver.send(changes, revision);
+    this.#pin?.moveTo(end);
   }
-}
-
-/** Returns the same list if all changes are wanted, so that it can be encoded once for many watches. */
-function from(revision: Revision, changes: readonly KeyVersion[]): readonly KeyVersion[] {
-  const [first] = changes;
-  if (first !== undefined && first.modRevision >= revision) return changes;
-  return changes.filter(({ modRevision }) => modRevision >= revision);
 }

@@ -1,111 +1,193 @@
 /**
  * Tells watches of changes. A watch is in step or behind:
  *
- *   in step   it has got every change so far. The hub finds the watches of each new change by its key.
+ *   in step   it has got every change up to the hub's revision. The hub finds the watches of each new change by its key.
  *   behind    it began in the past, or its client reads slowly. It reads the history at its own speed until it is in step.
  *
- * So a change costs nothing for the watches that it does not concern, and a slow client holds no memory.
+ * So a change costs nothing for the watches that it does not concern, and a slow client holds no memory. Many changes, or many
+ * watches, take several turns. Meanwhile the hub is behind the store, and a pin keeps the changes that it has not told.
  */
-import type { ByteString } from "../../base/byte-string.ts";
-import { isInRange, onlyKeyOf, type KeyRange } from "../kv/key-range.ts";
-import type { KeyVersion, Revision } from "../kv/key-version.ts";
+import type { KeyRange } from "../kv/key-range.ts";
+import type { Revision } from "../kv/key-version.ts";
 import type { KvStateMachine } from "../kv/state-machine.ts";
+import { Pace, type Steps } from "../kv/steps.ts";
+import type { RevisionStore } from "../kv/store/revision-store.ts";
+import { KEY, LENGTH } from "../kv/store/version-table.ts";
+import type { Clock } from "../node/clock.ts";
+import { ChangeList } from "./change-list.ts";
+import { ClientPin } from "./client-pin.ts";
+import { RangeIndex } from "./range-index.ts";
 
 const MAX_SLICE_BYTES = 512 * 1024;
 
+/** Telling a watch takes as long as handling so many keys. */
+const WATCH_KEYS = 16;
+
 export interface Watch {
   readonly range: KeyRange;
-  /** Called for a watch that is in step, with all its changes of one or more revisions. Others get the same list. */
-  changed(changes: readonly KeyVersion[], revision: Revision): void;
+  /**
+   * Called for a watch that is in step, with all its changes of one or more revisions up to `revision`. Others get the same list. It
+   * may have changes from before the watch was added, and after a snapshot some that the watch has got already.
+   */
+  changed(changes: ChangeList, revision: Revision): void;
   /** Called when changes may be missing: the watch is not in step any more, and must read the history. */
   fellBehind(): void;
 }
 
+/** Runs tasks in later turns. */
+export interface Turns {
+  readonly clock: Pick<Clock, "setTimer">;
+  add(task: { run(): void }, owner: object): void;
+}
+
 /** All that have the same range. */
-interface Watches {
-  readonly range: KeyRange;
-  readonly watches: Set<Watch>;
+type Watches = Set<Watch>;
+
+/** The work on the changes of one store. */
+interface Telling {
+  readonly store: RevisionStore;
+  readonly steps: Steps<void>;
 }
 
 export class WatchHub {
   readonly maxSliceBytes: number;
   readonly #machine: KvStateMachine;
-  readonly #byKey = new Map<ByteString, Watches>();
-  readonly #byRange = new Map<string, Watches>();
+  readonly #turns: Turns | null;
+  readonly #index = new RangeIndex<Watches>();
   /** All changes up to here were told. */
   #toldRevision: Revision;
+  #telling: Telling | null = null;
+  readonly #waiting: (readonly [revision: Revision, action: () => void])[] = [];
 
-  /** `maxSliceBytes`: how much a watch sends at once. A revision is never split. */
-  constructor(machine: KvStateMachine, maxSliceBytes = MAX_SLICE_BYTES) {
+  /** `maxSliceBytes`: how much a watch sends at once. A revision is never split. Without `turns`, all steps are taken at once. */
+  constructor(machine: KvStateMachine, maxSliceBytes = MAX_SLICE_BYTES, turns: Turns | null = null) {
     this.#machine = machine;
+    this.#turns = turns;
     this.maxSliceBytes = maxSliceBytes;
     this.#toldRevision = machine.revision;
   }
 
-  /** The watch is in step from now on: it must have got every change up to `revision`. */
+  /** The watch is in step from now on: it must have got every change of the store. */
   add(watch: Watch): void {
-    const { range } = watch;
-    const [places, name] = this.#placeOf(range);
-    const same = places.get(name);
-    if (same === undefined) places.set(name, { range, watches: new Set([watch]) });
-    else same.watches.add(watch);
+    const same = this.#index.get(watch.range);
+    if (same === null) this.#index.add(watch.range, new Set([watch]));
+    else same.add(watch);
   }
 
   remove(watch: Watch): void {
-    const [places, name] = this.#placeOf(watch.range);
-    const same = places.get(name);
-    same?.watches.delete(watch);
-    if (same?.watches.size === 0) places.delete(name);
+    const same = this.#index.get(watch.range);
+    same?.delete(watch);
+    if (same?.size === 0) this.#index.delete(watch.range);
   }
 
-  get store(): KvStateMachine["store"] {
+  get store(): RevisionStore {
     return this.#machine.store;
   }
 
-  /** The last revision that watches in step know. */
+  /** The last revision that all watches in step know. */
   get revision(): Revision {
     return this.#toldRevision;
   }
 
-  /** Called after each turn that has applied entries. */
+  /** Keeps the changes from a revision on, and the versions that they have replaced, for a client. */
+  pinChanges(first: Revision): ClientPin {
+    return new ClientPin(this.#machine, this.#turns?.clock ?? null, first - 1);
+  }
+
+  /** Calls `action` when the watches in step know the store's present revision. */
+  whenTold(action: () => void): void {
+    if (this.#toldRevision >= this.store.revision) action();
+    else this.#waiting.push([this.store.revision, action]);
+  }
+
+  /** Called after each turn that has applied entries, and before a compaction. */
   applied(): void {
-    const { revision, store } = this.#machine;
-    if (revision === this.#toldRevision) return;
-    const told = this.#toldRevision;
-    this.#toldRevision = revision;
-    if (this.#byKey.size === 0 && this.#byRange.size === 0) return;
+    const { store } = this;
+    if (this.#telling !== null || store.revision === this.#toldRevision) return;
+    if (this.#index.isEmpty) return this.#told(store.revision);
+    this.#telling = { store, steps: this.#tell(store) };
+    this.#step();
+  }
+
+  #step(): void {
+    while (this.#telling !== null) {
+      if (this.#telling.store !== this.store) {
+        this.#telling.steps.return();
+        this.#telling = null;
+        return this.applied();
+      }
+      if (this.#telling.steps.next().done === true) this.#telling = null;
+      else if (this.#turns !== null) return this.#turns.add({ run: () => this.#step() }, this);
+    }
+  }
+
+  *#tell(store: RevisionStore): Steps<void> {
+    const pace = new Pace(store.segments.tuning.stepKeys);
     // A snapshot from the leader has taken the place of these changes.
-    if (told + 1 < store.compactedRevision) return this.#removeAll();
-    const concerned = new Map<Watches, KeyVersion[]>();
-    for (const change of store.history.between(told + 1, revision)) {
-      const same = this.#byKey.get(change.key);
-      if (same !== undefined) addTo(concerned, same, change);
-      for (const same of this.#byRange.values())
-        if (isInRange(change.key, same.range)) addTo(concerned, same, change);
+    const hasGap = this.#toldRevision + 1 < store.compactedRevision;
+    let unpin = store.pin(this.#toldRevision);
+    try {
+      if (hasGap) yield* this.#removeAll(store.revision, pace);
+      while (this.#toldRevision < store.revision) {
+        const concerned = new Map<Watches, ChangeList>();
+        const revision = yield* this.#match(store, concerned, pace);
+        for (const [watches, changes] of concerned) {
+          // A copy: a watch may be removed and added again meanwhile, and a Set would yield it again.
+          for (const watch of Array.from(watches)) {
+            if (watches.has(watch)) watch.changed(changes, revision);
+            if (pace.spend(WATCH_KEYS)) yield;
+          }
+          if (pace.spend(changes.length)) yield;
+        }
+        unpin();
+        unpin = store.pin(revision);
+        this.#told(revision);
+      }
+    } finally {
+      unpin();
     }
-    for (const [{ watches }, changes] of concerned) {
-      // A copy: a watch may be removed and added again meanwhile, and a Set would yield it again.
-      for (const watch of Array.from(watches)) watch.changed(changes, revision);
+  }
+
+  /** Finds the watches of the next changes: whole revisions, up to a limit. Returns the last revision. */
+  *#match(store: RevisionStore, concerned: Map<Watches, ChangeList>, pace: Pace): Steps<Revision> {
+    const { history, versions, keys, revision } = store;
+    let change = history.firstFrom(this.#toldRevision + 1);
+    let [bytes, last, matches] = [0, 0, 0];
+    const found = (watches: Watches): void => {
+      let changes = concerned.get(watches);
+      if (changes === undefined) concerned.set(watches, (changes = new ChangeList(store)));
+      changes.add(change);
+      matches += 1;
+    };
+    for (; change < history.end; change++) {
+      const modRevision = history.revisionOf(change);
+      if (modRevision > revision) break;
+      if (bytes > this.maxSliceBytes && modRevision !== last) return last;
+      last = modRevision;
+      const id = history.idOf(change);
+      const key = keys.text(versions.get(id, KEY));
+      matches = 0;
+      this.#index.find(key, found);
+      if (matches > 0) bytes += key.length + versions.get(id, LENGTH);
+      if (pace.spend(1 + matches / 4)) yield;
     }
+    return revision;
   }
 
-  #removeAll(): void {
-    const all = [...this.#byKey.values(), ...this.#byRange.values()];
-    this.#byRange.clear();
-    this.#byKey.clear();
-    for (const { watches } of all) for (const watch of watches) watch.fellBehind();
+  *#removeAll(revision: Revision, pace: Pace): Steps<void> {
+    for (const watches of this.#index.values()) {
+      for (const watch of Array.from(watches)) {
+        if (!watches.has(watch)) continue;
+        this.remove(watch);
+        watch.fellBehind();
+        if (pace.spend(WATCH_KEYS)) yield;
+      }
+    }
+    this.#told(revision);
   }
 
-  #placeOf(range: KeyRange): readonly [places: Map<string, Watches>, name: string] {
-    const key = onlyKeyOf(range);
-    if (key !== null) return [this.#byKey, key];
-    const { start, end } = range;
-    return [this.#byRange, `${start.length} ${start}${end === null ? "" : ` ${end}`}`];
+  #told(revision: Revision): void {
+    this.#toldRevision = revision;
+    while ((this.#waiting[0]?.[0] ?? Infinity) <= revision) this.#waiting.shift()?.[1]();
   }
-}
-
-function addTo(concerned: Map<Watches, KeyVersion[]>, watches: Watches, change: KeyVersion): void {
-  const changes = concerned.get(watches);
-  if (changes === undefined) concerned.set(watches, [change]);
-  else changes.push(change);
 }

@@ -38,7 +38,7 @@ export interface LongMessage {
    * is a good size. If taking one throws GrpcError, the call is reset.
    */
   readonly pieces: Iterable<Uint8Array>;
-  /** Called once, when the call has ended for any reason, and no piece will be taken any more. */
+  /** Called once, when the last piece was taken, or the call has ended for any reason and no piece will be taken any more. */
   readonly release?: () => void;
 }
 
@@ -77,7 +77,8 @@ export class ServerCall implements StreamListener {
   /** See `claim`. */
   #claim: Claim | null = null;
   #onRoom: (() => void) | null = null;
-  #release: (() => void) | null = null;
+  /** Of the long messages with pieces that are not taken yet; null: the call has sent none. */
+  #releases: Set<() => void> | null = null;
 
   /** `fields` are the headers of the request. */
   constructor(connection: ByteStream, stream: Stream, fields: readonly HeaderField[]) {
@@ -192,15 +193,19 @@ export class ServerCall implements StreamListener {
     this.#stream.sendData(message);
   }
 
-  /** Sends the last message of the call. */
+  /** Sends a message piece by piece. Later messages wait for it. */
   sendLong({ byteLength, pieces, release }: LongMessage): void {
     if (this.#isOver) return release?.();
     const stream = this.#stream;
     const iterator = pieces[Symbol.iterator]();
-    this.#release = () => {
+    const releases = (this.#releases ??= new Set());
+    const finish = (): void => {
+      if (!releases.delete(finish)) return;
       iterator.return?.();
       release?.();
     };
+    releases.add(finish);
+    let restBytes = byteLength;
     let hasPrefix = false;
     this.sendHeaders();
     stream.sendPieces(PREFIX_BYTES + byteLength, () => {
@@ -211,6 +216,8 @@ export class ServerCall implements StreamListener {
       try {
         const piece = iterator.next();
         assert(piece.done !== true, "the pieces of a message are as long as announced");
+        restBytes -= piece.value.length;
+        if (restBytes === 0) finish();
         return piece.value;
       } catch (error) {
         if (!(error instanceof GrpcError)) throw error;
@@ -273,7 +280,7 @@ export class ServerCall implements StreamListener {
   }
 
   closed({ kind }: StreamEnd): void {
-    this.#release?.();
+    if (this.#releases !== null) for (const finish of this.#releases) finish();
     if (!this.#isWorking) this.#claim?.release();
     if (kind === "complete" || this.#isOver) return;
     const { onCancelled } = this;
@@ -309,7 +316,7 @@ export class ServerCall implements StreamListener {
   #finishWork(): void {
     this.#isWorking = false;
     const { unsentBytes } = this.#stream;
-    if (unsentBytes === 0 || this.#release !== null) this.#claim?.release();
+    if (unsentBytes === 0 || this.#releases !== null) this.#claim?.release();
     else {
       // A client that does not read the answers that exist already cannot ask for more.
       this.#claim?.makePrivate();

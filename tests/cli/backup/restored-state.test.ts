@@ -42,7 +42,7 @@ function watched(machine: KvStateMachine, from: number): readonly string[] {
   new RangeWatch(new WatchHub(machine), { start: "", end: null }, from, {
     isDrained: true,
     whenDrained: (action) => action(),
-    send: (changes) => told.push(...changes.map(({ key, modRevision }) => `${key}@${modRevision}`)),
+    send: (changes) => told.push(...[...changes].map(({ key, modRevision }) => `${key}@${modRevision}`)),
     caughtUp: () => {},
     compacted: (revision) => told.push(`compacted ${revision}`),
   }).start();

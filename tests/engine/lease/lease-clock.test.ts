@@ -134,3 +134,20 @@ test("W5: neither a follower nor a stopped server revokes leases", async () => {
     expect(server.leaseCount).toBe(1);
   }
 });
+
+const ttlOf = (id: number): number => 2 + ((id * 7) % 10);
+
+test("W6: each of many leases ends at its own time, whatever was renewed or revoked", async () => {
+  const leader = new Leader();
+  const ids = Array.from({ length: 5000 }, (_, at) => at + 1);
+  for (const id of ids) leader.grant(BigInt(id), ttlOf(id));
+  await leader.clock.advance(1000);
+  for (const id of ids) {
+    if (id % 3 === 0) leader.put({ kind: "revokeLease", lease: BigInt(id), ...NO_IDS });
+    if (id % 3 === 1) leader.leases.renew(BigInt(id));
+  }
+  await leader.clock.advance(5200);
+  // Times began at the first check, after half a second, or at the renewal.
+  const left = ids.filter((id) => id % 3 !== 0 && ttlOf(id) > 5);
+  expect([...leader.machine.store.leases.all()].map(({ id }) => Number(id))).toEqual(left);
+});

@@ -44,7 +44,8 @@ class Fixture {
         if (this.isDrained) action();
         else this.#wake = action;
       },
-      send: (changes) => this.got.push(changes.map(({ key, modRevision }) => `${key}@${modRevision}`).join()),
+      send: (changes) =>
+        this.got.push([...changes].map(({ key, modRevision }) => `${key}@${modRevision}`).join()),
       caughtUp: () => this.got.push("caught up"),
       compacted: (revision) => this.got.push(`compacted at ${revision}`),
     };
@@ -164,7 +165,9 @@ test("W1: the watch of a single key gets its changes when no range is watched", 
   const changed = mock();
   fixture.hub.add({ range: singleKey("a"), changed, fellBehind: () => {} });
   fixture.put("a", "b");
-  expect(changed.mock.calls).toMatchObject([[[{ key: "a" }], 3]]);
+  expect(changed.mock.calls.map(([changes, revision]) => [[...changes], revision])).toMatchObject([
+    [[{ key: "a" }], 3],
+  ]);
 });
 
 test("W1: a watch that falls behind is not ended by the compaction of changes that did not concern it", () => {
@@ -230,8 +233,8 @@ test("W2: a part of the history ends with the revision that exceeds the limit", 
   expect(fixture.got).toEqual(["a1@2,a2@3,a3@3", "a4@4", "caught up"]);
 });
 
-test("new changes whose values are exactly at the limit come in one message", () => {
-  const fixture = new Fixture(3);
+test("new changes whose keys and values are exactly at the limit come in one message", () => {
+  const fixture = new Fixture(9);
   fixture.value = "x";
   fixture.watch("a", 0);
   fixture.put("a1", "a2", "a3");

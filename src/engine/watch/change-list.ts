@@ -1,0 +1,83 @@
+import type { KeyVersion, Revision } from "../kv/key-version.ts";
+import type { ChangeNumber } from "../kv/store/history.ts";
+import type { RevisionStore } from "../kv/store/revision-store.ts";
+import { StoredVersion } from "../kv/store/stored-version.ts";
+import { ORDINAL } from "../kv/store/version-table.ts";
+
+/**
+ * Changes in the history, in their order. Neighbours take two numbers together, so the deletion of a range takes next to no memory.
+ * They can be read until the turn ends, or under a pin of the revision before the first one.
+ */
+export class ChangeList {
+  readonly store: RevisionStore;
+  /** Changes up to this revision are shown without the versions that they have replaced. */
+  readonly #compactedRevision: Revision;
+  /** The first change of each run, and the one after its last. */
+  readonly #runs: ChangeNumber[] = [];
+  #length = 0;
+
+  constructor(store: RevisionStore, compactedRevision: Revision = 0) {
+    this.store = store;
+    this.#compactedRevision = compactedRevision;
+  }
+
+  get length(): number {
+    return this.#length;
+  }
+
+  /** The list must not be empty. */
+  get firstRevision(): Revision {
+    return this.store.history.revisionOf(this.#runs[0] as ChangeNumber);
+  }
+
+  /** The list must not be empty. */
+  get lastRevision(): Revision {
+    return this.store.history.revisionOf((this.#runs.at(-1) as ChangeNumber) - 1);
+  }
+
+  /** Appends the changes from `first` on, up to `end`, which is not included. */
+  add(first: ChangeNumber, end: ChangeNumber = first + 1): void {
+    const runs = this.#runs;
+    if (runs.length > 0 && runs[runs.length - 1] === first) runs[runs.length - 1] = end;
+    else runs.push(first, end);
+    this.#length += end - first;
+  }
+
+  /** Appends the change that has made a version. */
+  addVersion({ id }: KeyVersion): void {
+    const { history, versions } = this.store;
+    // An ordinal has the lowest 32 bits of the change's number.
+    this.add(history.start + ((versions.get(id, ORDINAL) - history.start) >>> 0));
+  }
+
+  /** Returns an empty list for some of these changes. */
+  empty(): ChangeList {
+    return new ChangeList(this.store, this.#compactedRevision);
+  }
+
+  /** Returns the changes from a revision on: the same list if those are all, so that it is encoded once for many watches. */
+  from(revision: Revision): ChangeList {
+    if (this.firstRevision >= revision) return this;
+    const first = this.store.history.firstFrom(revision);
+    const rest = this.empty();
+    for (let at = 0; at < this.#runs.length; at += 2) {
+      const end = this.#runs[at + 1] as ChangeNumber;
+      if (end > first) rest.add(Math.max(first, this.#runs[at] as ChangeNumber), end);
+    }
+    return rest;
+  }
+
+  /** Returns the version that a change has replaced; null if there was none, or if it is compacted. */
+  formerOf(change: KeyVersion): KeyVersion | null {
+    return change.modRevision > this.#compactedRevision ? this.store.history.formerOf(change) : null;
+  }
+
+  *[Symbol.iterator](): Generator<KeyVersion, void, undefined> {
+    const { store } = this;
+    for (let at = 0; at < this.#runs.length; at += 2) {
+      const end = this.#runs[at + 1] as ChangeNumber;
+      for (let change = this.#runs[at] as ChangeNumber; change < end; change++)
+        yield new StoredVersion(store, store.history.idOf(change));
+    }
+  }
+}

@@ -1,0 +1,70 @@
+import type { Revision } from "../kv/key-version.ts";
+import type { KvStateMachine } from "../kv/state-machine.ts";
+import type { RevisionStore } from "../kv/store/revision-store.ts";
+import type { Clock, Timer } from "../node/clock.ts";
+
+const CHECK_MS = 60_000;
+
+/** How many checks in a row may find that the pin keeps what the store would free. */
+const MAX_OVERDUE_CHECKS = 5;
+
+/**
+ * A pin that lasts as long as a client takes to read. So that a slow client keeps neither history nor disk space for ever, it expires
+ * about five minutes after its revision was compacted, or a snapshot has replaced its store. Values may move meanwhile: the holder
+ * keeps the numbers of versions across turns, not KeyVersions.
+ */
+export class ClientPin {
+  readonly store: RevisionStore;
+  readonly #machine: Pick<KvStateMachine, "store">;
+  readonly #clock: Pick<Clock, "setTimer"> | null;
+  #revision: Revision;
+  #unpin: (() => void) | null;
+  #timer: Timer | null = null;
+  #overdueChecks = 0;
+
+  /** Pins a revision of the present store. Without a clock, the pin does not expire. */
+  constructor(
+    machine: Pick<KvStateMachine, "store">,
+    clock: Pick<Clock, "setTimer"> | null,
+    revision: Revision,
+  ) {
+    this.store = machine.store;
+    this.#machine = machine;
+    this.#clock = clock;
+    this.#revision = revision;
+    this.#unpin = this.store.pin(revision);
+    this.#planCheck();
+  }
+
+  /** False when it has expired, or was released. */
+  get isHeld(): boolean {
+    return this.#unpin !== null;
+  }
+
+  /** Lets go of what only earlier revisions need, and of the segments that were collected so far. */
+  moveTo(revision: Revision): void {
+    // The files of a replaced store stay open only for the pins that it had.
+    if (this.#unpin === null || this.store !== this.#machine.store) return;
+    this.#unpin();
+    this.#unpin = this.store.pin(revision);
+    this.#revision = revision;
+  }
+
+  release(): void {
+    this.#timer?.cancel();
+    this.#unpin?.();
+    this.#unpin = null;
+  }
+
+  #planCheck(): void {
+    this.#timer = this.#clock?.setTimer(CHECK_MS, () => this.#check()) ?? null;
+  }
+
+  #check(): void {
+    const isOverdue = this.store !== this.#machine.store || this.#revision < this.store.compactedRevision;
+    this.#overdueChecks = isOverdue ? this.#overdueChecks + 1 : 0;
+    if (this.#overdueChecks > MAX_OVERDUE_CHECKS) return this.release();
+    this.moveTo(this.#revision);
+    this.#planCheck();
+  }
+}

@@ -1,0 +1,119 @@
+/** Finds the ranges that contain a key: a treap in the order of the ranges, whose nodes know the highest end below them. */
+import type { ByteString } from "../../base/byte-string.ts";
+import type { KeyRange } from "../kv/key-range.ts";
+
+type End = KeyRange["end"];
+
+interface Node<T> extends KeyRange {
+  readonly value: T;
+  readonly priority: number;
+  left: Node<T> | null;
+  right: Node<T> | null;
+  highestEnd: End;
+}
+
+export class RangeIndex<T> {
+  #root: Node<T> | null = null;
+  /** The state of a xorshift generator. */
+  #priority = 1;
+
+  get isEmpty(): boolean {
+    return this.#root === null;
+  }
+
+  get(range: KeyRange): T | null {
+    for (let node = this.#root; node !== null;) {
+      const order = compare(range, node);
+      if (order === 0) return node.value;
+      node = order < 0 ? node.left : node.right;
+    }
+    return null;
+  }
+
+  /** The range must not be in the index. */
+  add({ start, end }: KeyRange, value: T): void {
+    this.#priority ^= this.#priority << 13;
+    this.#priority ^= this.#priority >>> 17;
+    this.#priority ^= this.#priority << 5;
+    const node = { start, end, value, priority: this.#priority, left: null, right: null, highestEnd: end };
+    this.#root = inserted(this.#root, node);
+  }
+
+  delete(range: KeyRange): void {
+    this.#root = without(this.#root, range);
+  }
+
+  /** Calls `found` for each range that contains the key. It must not change the index. */
+  find(key: ByteString, found: (value: T) => void): void {
+    findBelow(this.#root, key, found);
+  }
+
+  values(): T[] {
+    const nodes = this.#root === null ? [] : [this.#root];
+    for (const { left, right } of nodes) {
+      if (left !== null) nodes.push(left);
+      if (right !== null) nodes.push(right);
+    }
+    return nodes.map(({ value }) => value);
+  }
+}
+
+function findBelow<T>(top: Node<T> | null, key: ByteString, found: (value: T) => void): void {
+  for (let node = top; node !== null && isBefore(key, node.highestEnd);) {
+    if (key < node.start) node = node.left;
+    else {
+      findBelow(node.left, key, found);
+      if (isBefore(key, node.end)) found(node.value);
+      node = node.right;
+    }
+  }
+}
+
+function inserted<T>(top: Node<T> | null, node: Node<T>): Node<T> {
+  if (top === null) return node;
+  const [side, other] = compare(node, top) < 0 ? (["left", "right"] as const) : (["right", "left"] as const);
+  const child = inserted(top[side], node);
+  top[side] = child;
+  if (child.priority <= top.priority) return updated(top);
+  top[side] = child[other];
+  child[other] = updated(top);
+  return updated(child);
+}
+
+function without<T>(top: Node<T> | null, range: KeyRange): Node<T> | null {
+  if (top === null) return null;
+  const order = compare(range, top);
+  if (order === 0) return merged(top.left, top.right);
+  if (order < 0) top.left = without(top.left, range);
+  else top.right = without(top.right, range);
+  return updated(top);
+}
+
+function merged<T>(left: Node<T> | null, right: Node<T> | null): Node<T> | null {
+  if (left === null || right === null) return left ?? right;
+  if (left.priority > right.priority) {
+    left.right = merged(left.right, right);
+    return updated(left);
+  }
+  right.left = merged(left, right.left);
+  return updated(right);
+}
+
+function updated<T>(node: Node<T>): Node<T> {
+  node.highestEnd = higher(higher(node.end, node.left), node.right);
+  return node;
+}
+
+function higher<T>(end: End, node: Node<T> | null): End {
+  return end !== null && node !== null && isBefore(end, node.highestEnd) ? node.highestEnd : end;
+}
+
+function isBefore(key: ByteString, end: End): boolean {
+  return end === null || key < end;
+}
+
+function compare(a: KeyRange, b: KeyRange): number {
+  if (a.start !== b.start) return a.start < b.start ? -1 : 1;
+  if (a.end === b.end) return 0;
+  return a.end !== null && isBefore(a.end, b.end) ? -1 : 1;
+}
