@@ -61,7 +61,7 @@ export interface SimulationSettings {
   readonly frontendRestart: number;
   /** How many requests, and how many calls of frontends, the servers remember to recognise retries. */
   readonly retryWindow: number;
-  /** Until then the servers are upgraded from cluster version 1, one after the other. */
+  /** By then all servers support more than cluster version 1. Most runs upgrade one after the other. */
   readonly upgradeAtUs: number;
 }
 

@@ -28,6 +28,8 @@ const QUICKLY_FOUND = [
   "acknowledged-when-logged",
   "watch-in-step-too-early",
   "lease-leaves-a-key",
+  "segments-not-synced",
+  "half-a-delete-visible",
   "abandoned-write-reported-committed",
   "lost-forward-not-resent",
 ];

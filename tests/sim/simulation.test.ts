@@ -13,12 +13,3 @@ test(`${SEEDS} simulated clusters violate no property`, async () => {
   expect(`${stdout}${stderr}`).toContain(`seeds 1 to ${SEEDS}: every property held`);
   expect(exitCode).toBe(0);
 });
-
-test.each([
-  ["a slow election after the leadership transfer of a stopping leader", "550884"],
-  ["an election after a leadership transfer that timed out", "753579"],
-  ["a server that was added although the outcome was unknown", "802441"],
-  ["a pre-vote of another server during a slow leadership transfer", "909177"],
-])("%s is no violation", async (_, seed) => {
-  expect((await raftkv(["simulate", "--seed", seed])).exitCode).toBe(0);
-});

@@ -27,7 +27,11 @@ export function nodeOptions(
   "raftOptions" | "tickMs" | "limits" | "snapshots" | "history" | "corruptCheckMs" | "supportedVersion"
 > {
   const { maxBatchEntries, maxInflight, snapshot, history, upgradeAtUs } = settings;
-  const upgradedUs = (upgradeAtUs * (id + 1)) / (settings.servers + settings.spares);
+  // The simulated operators would add a server that is too old for its cluster.
+  const isRolling = !settings.faults.includes("membership") && upgradeAtUs <= settings.faultPhaseUs;
+  const upgradedUs = isRolling
+    ? (upgradeAtUs * (id + 1)) / (settings.servers + settings.spares)
+    : upgradeAtUs;
   return {
     tickMs: 50,
     raftOptions: {

@@ -24,6 +24,9 @@ import type { SimProcess } from "./process.ts";
 /** So little that a watch which is behind sends several messages. */
 const MAX_SLICE_BYTES = 100;
 
+/** How long a busy server takes until its next turn, at most. */
+const MAX_BUSY_US = 2000;
+
 /** Ids below this are those of frontends. */
 const FIRST_ROUTER_ID = 2 ** 32;
 
@@ -38,7 +41,11 @@ class BusyQueue extends TurnQueue {
   readonly #random: Random;
 
   constructor(clock: SimProcess, random: Random) {
-    super(clock);
+    super({
+      nowMs: () => clock.nowMs(),
+      setTimer: (delayMs, action) => clock.setTimer(delayMs, action),
+      defer: (action) => clock.input(random.skewed(1, MAX_BUSY_US), action),
+    });
     this.#random = random;
   }
 

@@ -183,7 +183,7 @@ export const segmentMutants: readonly Mutant[] = [
     file: "src/engine/kv/store/revision-store.ts",
     find: "history.revisionOf(this.#released) <= end; left--",
     replace: "history.revisionOf(this.#released) <= end + 1; left--",
-    focus: CHECKPOINTS,
+    focus: { ...CHECKPOINTS, store: { segmentBytes: 300, chunkBytes: 64, stepKeys: 2048 } },
   },
   {
     name: "segments-never-collected",
