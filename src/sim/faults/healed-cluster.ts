@@ -6,7 +6,7 @@ import { describeConfiguration } from "../checks/configurations.ts";
 import { check } from "../checks/violation.ts";
 import type { DiskSettings, NetworkSettings } from "../settings.ts";
 import { PHASE } from "../trace.ts";
-import type { SimClient } from "../world/client.ts";
+import { ETCD_ATTEMPT_MAX_US, type SimClient } from "../world/client.ts";
 import type { SimCluster } from "../world/cluster.ts";
 import type { DirectClient } from "../world/direct-client.ts";
 import type { SimServer } from "../world/server.ts";
@@ -211,9 +211,11 @@ export class HealedCluster {
 
   #agree(what: string): void {
     const allowedUs = CONVERGENCE_US + this.catchUpUs;
+    const agreeWithin = (durationUs: number): boolean => this.runUntil(durationUs, () => this.hasConverged);
     check(
       "Convergence",
-      this.runUntil(allowedUs, () => this.hasConverged),
+      // A client that has picked only servers outside the cluster gives up after its last attempt.
+      agreeWithin(allowedUs) || (this.clients.some(({ idle }) => !idle) && agreeWithin(ETCD_ATTEMPT_MAX_US)),
       () => {
         return `the servers do not agree ${(allowedUs / 1e6).toFixed(1)} s ${what}: ${this.describe()}`;
       },

@@ -30,7 +30,7 @@ export type ClientKind =
 const ATTEMPT_MIN_US = 200_000;
 const ATTEMPT_MAX_US = 1_200_000;
 /** A member waits for a leader, and sends a write again by itself. */
-const ETCD_ATTEMPT_MAX_US = 2_500_000;
+export const ETCD_ATTEMPT_MAX_US = 2_500_000;
 const RETRY_DELAY_MAX_US = 60_000;
 /** How long a client tries before it gives up an operation. */
 const OPERATION_TIMEOUT_US = 6_000_000;
