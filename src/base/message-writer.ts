@@ -9,8 +9,9 @@ export type Field = readonly [number: number, value: FieldValue];
 
 type FieldValue = number | bigint | ByteString | Uint8Array;
 
-/** Larger buffers are not kept for the next message. */
-const KEPT_BYTES = 64 * 1024;
+const FIRST_BYTES = 16 * 1024;
+/** Larger buffers are not kept for the next message. A full batch of entries fits. */
+const KEPT_BYTES = 1024 * 1024;
 
 /**
  * Writes an encoded message from its end to its beginning: the length of a field stands before its content, and is known
@@ -22,7 +23,7 @@ export class MessageWriter {
   #start: number;
 
   /** The buffer grows beyond `capacity` if necessary. */
-  constructor(capacity = KEPT_BYTES) {
+  constructor(capacity = FIRST_BYTES) {
     this.#bytes = Buffer.allocUnsafe(capacity);
     this.#start = capacity;
   }
@@ -43,7 +44,7 @@ export class MessageWriter {
 
   /** Forgets what was written. */
   clear(): void {
-    if (this.#bytes.length > KEPT_BYTES) this.#bytes = Buffer.allocUnsafe(KEPT_BYTES);
+    if (this.#bytes.length > KEPT_BYTES) this.#bytes = Buffer.allocUnsafe(FIRST_BYTES);
     this.#start = this.#bytes.length;
   }
 

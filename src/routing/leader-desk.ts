@@ -54,9 +54,8 @@ export class LeaderDesk {
 
   /** Handles the message of another member. Throws RaftKvError "invalidArgument" for a command that would stop every server. */
   forwarded({ commands, checkedIndex }: Forward, reply: (reply: ForwardReply) => void): void {
-    // A command is copied: in the log, it would keep the whole buffer of the socket.
     const proposals = commands.map((bytes) => ({
-      bytes: Buffer.from(bytes),
+      bytes,
       changesRights: checkCommand(bytes) === "auth",
     }));
     this.propose(proposals, checkedIndex, reply);

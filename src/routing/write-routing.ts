@@ -31,9 +31,9 @@ import {
 /** The pause after a refusal, and the precision of deadlines. */
 export const RETRY_MS = 20;
 
-const MAX_BATCH_WRITES = 1024;
-const MAX_BATCH_BYTES = 1024 * 1024;
-/** Messages to the leader without a reply. Further writes wait, and so make the next batch larger. */
+const MAX_BATCH_WRITES = 256;
+const MAX_BATCH_BYTES = 256 * 1024;
+/** Messages to the leader without a reply. A second one is sent only if it is full: a message costs as much as several writes. */
 const MAX_IN_FLIGHT = 4;
 /** Writes may wait here for room in the leader's queue: so many times what that holds. */
 const WAITING_BYTES_FACTOR = 8;
@@ -123,7 +123,7 @@ export class WriteRouting {
     if (diskFull) for (const write of this.#queue.splice(0)) this.#writes.giveUp(write, { kind: "diskFull" });
     if (leaderId === null) return;
     while (this.#queue.length > 0 && !this.#isPaused && node.appliedIndex >= this.#rightsIndex) {
-      if (leaderId !== id && !this.#isLeaderOld && this.#inFlight.size >= MAX_IN_FLIGHT) return;
+      if (leaderId !== id && !this.#isLeaderOld && !this.#mayForward) return;
       const batch = this.#takeBatch();
       if (batch.length === 0) continue;
       if (this.#isLeaderOld) {
@@ -136,6 +136,16 @@ export class WriteRouting {
       if (leaderId === id) this.#desk.propose(batch, checkedIndex, settle);
       else link.forward(leaderId, { commands: batch.map(({ bytes }) => bytes), checkedIndex }, settle);
     }
+  }
+
+  get #mayForward(): boolean {
+    const { size } = this.#inFlight;
+    if (size === 0 || size >= MAX_IN_FLIGHT) return size === 0;
+    let bytes = 0;
+    return (
+      this.#queue.length >= MAX_BATCH_WRITES ||
+      this.#queue.some((write) => (bytes += write.bytes.length) >= MAX_BATCH_BYTES)
+    );
   }
 
   /** The former leader may be frozen, so nothing waits for its replies. */

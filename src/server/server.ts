@@ -65,7 +65,7 @@ export interface RunningServer {
 
 /** Of one AppendEntries: enough for one fsync of a fast disk, but read and stored within a heartbeat. */
 const MAX_BATCH_ENTRIES = 1024;
-const MAX_BATCH_BYTES = 128 * 1024;
+const MAX_BATCH_BYTES = 256 * 1024;
 const MAX_INFLIGHT = 8;
 /** Answering the client of an entry takes some 50 µs, so a batch delays other work by up to 13 ms. */
 const MAX_COMMITTED_PER_BATCH = 256;
@@ -324,7 +324,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       unwatch();
       compaction?.stop();
       // Before the RPC server: the node transfers leadership, which takes messages from the others.
-      await node.stop();
+      await node.stop(true);
       etcd.stop();
       frontEnd.close();
       await closePorts();
@@ -365,6 +365,7 @@ function raftOptions(config: Config, id: ServerId): RaftOptions {
     maxBatchEntries: MAX_BATCH_ENTRIES,
     maxBatchBytes: MAX_BATCH_BYTES,
     maxInflight: MAX_INFLIGHT,
+    pipelinesOnlyFullBatches: true,
     maxCommittedPerBatch: MAX_COMMITTED_PER_BATCH,
     randomInt,
   };

@@ -87,7 +87,7 @@ async function sendChunks(
     const response = yield* responseInSteps(isLast ? header : Buffer.alloc(0), {
       kind: "range",
       revision,
-      versions: new VersionList(store, ids, revision, keysOnly ? "keys" : "all"),
+      versions: new VersionList(store, ids, keysOnly ? "keys" : "all"),
       more: unsent > 0 && !countOnly,
       count: isLast ? sent + unsent : 0,
     });

@@ -30,7 +30,7 @@ export function readKey(
   if (key === null) return null;
   const id = store.visible(store.index.latest(key), operation.revision > 0 ? operation.revision : present);
   const isShown = id !== NO_VERSION && !operation.countOnly && isWithinBounds(store, id, operation);
-  const versions = listOf(store, isShown ? [id] : [], operation, present);
+  const versions = listOf(store, isShown ? [id] : [], operation);
   return { kind: "range", revision: present, versions, more: false, count: Number(id !== NO_VERSION) };
 }
 
@@ -58,7 +58,7 @@ export function* readRange(
   if (sortBy !== "key") ids = yield* sorted(store, ids, operation, pace);
   const more = limit > 0 && ids.length > limit;
   if (more) ids.length = limit;
-  return { kind: "range", revision: present, versions: listOf(store, ids, operation, present), more, count };
+  return { kind: "range", revision: present, versions: listOf(store, ids, operation), more, count };
 }
 
 /** Returns whether the limit applies before any sorting. Without an order, etcd sorts only the first keys. */
@@ -66,17 +66,10 @@ function isCutInKeyOrder(operation: RangeOperation): boolean {
   return operation.sortBy === "key" || (operation.order === "none" && !hasBounds(operation));
 }
 
-function listOf(
-  store: RevisionStore,
-  ids: VersionId[],
-  operation: RangeOperation,
-  present: Revision,
-): VersionList {
+function listOf(store: RevisionStore, ids: VersionId[], operation: RangeOperation): VersionList {
   // etcd leaves out the leases only if it does not need the values for the order.
   const withoutValues: Shown = operation.sortBy === "value" ? "keysAndLeases" : "keys";
-  // Within a transaction, a later operation may replace a version in the present revision.
-  const revision = operation.revision > 0 ? operation.revision : Math.min(present, store.revision);
-  return new VersionList(store, ids, revision, operation.keysOnly ? withoutValues : "all");
+  return new VersionList(store, ids, operation.keysOnly ? withoutValues : "all");
 }
 
 function hasBounds(operation: RangeOperation): boolean {

@@ -175,7 +175,7 @@ function put(store: RevisionStore, { key, value, lease, wantsFormer }: PutOperat
   return {
     kind: "put",
     revision: store.reachedRevision,
-    former: new VersionList(store, ids, store.revision),
+    former: new VersionList(store, ids),
   };
 }
 
@@ -190,6 +190,6 @@ function* deleteRange({ store, pace }: Run, { range, wantsFormer }: DeleteOperat
     kind: "delete",
     revision: store.reachedRevision,
     count,
-    former: new VersionList(store, ids, store.revision),
+    former: new VersionList(store, ids),
   };
 }

@@ -167,9 +167,10 @@ export class Node {
   /**
    * A leader first transfers its leadership, for up to half a second. Then the pending writes are finished, unless they
    * wait for disk space, and the store is closed. Callers whose entries are not applied by then get the outcome "unknown".
+   * `keepsValues`: see `Store.close`.
    */
-  stop(): Promise<void> {
-    this.#stopped ??= this.#stop();
+  stop(keepsValues = false): Promise<void> {
+    this.#stopped ??= this.#stop(keepsValues);
     return this.#stopped;
   }
 
@@ -474,7 +475,7 @@ export class Node {
     this.#changes.giveUp(why);
   }
 
-  async #stop(): Promise<void> {
+  async #stop(keepsValues: boolean): Promise<void> {
     if (this.#state === "running") {
       const transferred = this.#transfers.begin(null, STOPPING_TRANSFER_MS);
       this.wake();
@@ -484,7 +485,7 @@ export class Node {
     if (this.#state === "running") this.#halt("stopping", "the server is stopping");
     await Promise.all([this.#persister.idle(), this.#stopSnapshots()]);
     if (this.#state === "stopping") await this.#resumption.saveStop().catch(this.#context.fail);
-    await this.#context.store.close();
+    await this.#context.store.close(keepsValues);
   }
 
   async #stopSnapshots(): Promise<void> {

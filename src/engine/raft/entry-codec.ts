@@ -8,6 +8,7 @@ import { encodeMessage, MessageWriter } from "../../base/message-writer.ts";
 import { counter, invalid } from "../../base/received.ts";
 import type { Configuration } from "./configuration.ts";
 import type { Entry, LogIndex, Member, Payload } from "./entry.ts";
+import { part } from "../../base/part.ts";
 
 /** The numbers of the fields. */
 const TERM = 1;
@@ -57,7 +58,7 @@ function payloadFields(payload: Payload): Buffer {
 }
 
 /**
- * Decodes the entry at `index`, which does not refer to the bytes afterwards. Throws RaftKvError "invalidArgument" if the
+ * Decodes the entry at `index`, whose command may be a view of the bytes. Throws RaftKvError "invalidArgument" if the
  * bytes are no entry. The command is not checked.
  */
 export function decodeEntry(index: LogIndex, bytes: Buffer): Entry {
@@ -80,9 +81,7 @@ export function decodeEntry(index: LogIndex, bytes: Buffer): Entry {
   if (kind === CONFIGURATION) {
     return { index, term, payload: { kind: "configuration", configuration: checked(members) } };
   }
-  const command = Buffer.allocUnsafe(bytes.length - commandStart);
-  bytes.copy(command, 0, commandStart);
-  return { index, term, payload: { kind: "command", command } };
+  return { index, term, payload: { kind: "command", command: part(bytes, commandStart, bytes.length) } };
 }
 
 function encodeMember({ id, address, voter }: Member): Buffer {

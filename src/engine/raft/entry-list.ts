@@ -7,6 +7,8 @@ const RECENT_ENTRIES = 1024;
 /** A pack ends when it has so many entries, or so many bytes. */
 const PACK_ENTRIES = 1024;
 const PACK_BYTES = 64 * 1024;
+/** Copying larger commands costs more than their objects do. */
+const MAX_PACKED_BYTES = 1024;
 
 /**
  * The entries of the log, most of them packed. There are hundreds of thousands between two snapshots, and as objects they took
@@ -14,7 +16,7 @@ const PACK_BYTES = 64 * 1024;
  */
 export class EntryList {
   /** The entries before the recent ones. The first pack may also have removed ones. */
-  #packs: Pack[] = [];
+  #packs: (Pack | Run)[] = [];
   #recent: Entry[] = [];
 
   /** Returns the entry, which must be in the list. */
@@ -35,7 +37,8 @@ export class EntryList {
       bytes += payload.kind === "command" ? payload.command.length : 0;
       count += 1;
     }
-    this.#packs.push(new Pack(this.#recent.splice(0, count)));
+    const entries = this.#recent.splice(0, count);
+    this.#packs.push(bytes > count * MAX_PACKED_BYTES ? new Run(entries) : new Pack(entries));
   }
 
   /** Removes the entries before `index`. */
@@ -52,7 +55,29 @@ export class EntryList {
   }
 }
 
-/** Successive entries. */
+/** Successive entries as they are. */
+class Run {
+  readonly first: LogIndex;
+  readonly end: LogIndex;
+  readonly #entries: readonly Entry[];
+
+  /** `entries`: at least one. */
+  constructor(entries: readonly Entry[]) {
+    this.first = defined(entries[0], "there is an entry").index;
+    this.end = this.first + entries.length;
+    this.#entries = entries;
+  }
+
+  get(index: LogIndex): Entry {
+    return defined(this.#entries[index - this.first], "the entry is in the run");
+  }
+
+  entriesBefore(index: LogIndex): Entry[] {
+    return this.#entries.slice(0, index - this.first);
+  }
+}
+
+/** Successive entries, packed. */
 class Pack {
   readonly first: LogIndex;
   readonly #terms: readonly Term[];

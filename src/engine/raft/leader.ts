@@ -117,7 +117,7 @@ function lastIndexOf(request: AppendEntries): LogIndex {
  * would deny them its vote. But a voter that knows it as a voter, from a promotion that is not committed, may need that.
  */
 export function replicate(state: RaftState, leader: Leader): void {
-  const { maxBatchEntries, maxInflight } = state.options;
+  const { maxBatchEntries, maxInflight, pipelinesOnlyFullBatches = false } = state.options;
   const { voters } = state.configurations;
   for (const [peer, progress] of leader.progress) {
     const lastIndex = voters.includes(peer) ? state.log.lastIndex : state.commitIndex;
@@ -130,6 +130,8 @@ export function replicate(state: RaftState, leader: Leader): void {
       if (progress.state !== "probe" && progress.nextIndex > lastIndex) break;
       const count = Math.max(0, Math.min(maxBatchEntries, lastIndex - progress.nextIndex + 1));
       const request = appendEntries(state, leader, progress.nextIndex - 1, count);
+      const isFull = request.entries.length === maxBatchEntries || lastIndexOf(request) < lastIndex;
+      if (pipelinesOnlyFullBatches && progress.inflight > 0 && !isFull) break;
       progress.sent(request);
       sendAppendEntries(state, peer, progress, request);
     }

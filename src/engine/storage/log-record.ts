@@ -35,8 +35,9 @@ const NO_CHECKSUM = Buffer.alloc(CHECKSUM_BYTES);
 const CRC_OF_NO_CHECKSUM = crc32(NO_CHECKSUM);
 const ONLY_END = Buffer.of(END);
 
+const FIRST_BYTES = 16 * 1024;
 /** A larger buffer is not kept for the next records. */
-const KEPT_BYTES = 64 * 1024;
+const KEPT_BYTES = 1024 * 1024;
 
 const writer = new MessageWriter();
 
@@ -48,7 +49,7 @@ export interface LogRecord {
 
 /** Encodes records one after the other into one buffer, so that a single write appends them all. */
 export class LogRecords {
-  #bytes = Buffer.allocUnsafe(KEPT_BYTES);
+  #bytes = Buffer.allocUnsafe(FIRST_BYTES);
   #size = 0;
 
   /** In bytes. */
@@ -62,7 +63,7 @@ export class LogRecords {
   }
 
   clear(): void {
-    if (this.#bytes.length > KEPT_BYTES) this.#bytes = Buffer.allocUnsafe(KEPT_BYTES);
+    if (this.#bytes.length > KEPT_BYTES) this.#bytes = Buffer.allocUnsafe(FIRST_BYTES);
     this.#size = 0;
   }
 
@@ -85,13 +86,22 @@ export class LogRecords {
     const bytes = this.#bytes;
     const end = record.length - 1;
     let size = this.#size;
-    for (let at = 0; at < end; at++) {
-      const byte = record[at] ?? 0;
-      if (byte === NUL || byte === ESCAPE || byte === END) {
-        bytes[size++] = ESCAPE;
-        bytes[size++] = byte ^ CHANGED_BIT;
-      } else {
-        bytes[size++] = byte;
+    const from = new DataView(record.buffer, record.byteOffset, end);
+    const to = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+    for (let at = 0; at < end;) {
+      // Four bytes at a time, up to one that may need escaping.
+      for (; at + 4 <= end; at += 4, size += 4) {
+        const word = from.getInt32(at, true);
+        const notHigh = ~word & 0xfefefefe;
+        if (((((word - 0x01010101) | 0) & ~word) | (((notHigh - 0x01010101) | 0) & ~notHigh)) & 0x80808080)
+          break;
+        to.setInt32(size, word, true);
+      }
+      for (const stop = Math.min(at + 4, end); at < stop; at++) {
+        const byte = record[at] ?? 0;
+        const isSpecial = byte === NUL || byte >= ESCAPE;
+        if (isSpecial) bytes[size++] = ESCAPE;
+        bytes[size++] = isSpecial ? byte ^ CHANGED_BIT : byte;
       }
     }
     bytes[size++] = END;

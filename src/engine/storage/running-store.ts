@@ -178,10 +178,10 @@ export class RunningStore implements Store {
     return null;
   }
 
-  async close(): Promise<void> {
+  async close(keepsValues = false): Promise<void> {
     const { log, lock, valueFiles } = this.#parts;
     await valueFiles
-      .close()
+      .close(keepsValues)
       .finally(() => log.close())
       .finally(() => lock.release());
   }

@@ -197,6 +197,7 @@ async function cutSegments(
   segments: readonly OpenSegment[],
 ): Promise<void> {
   for (const { number, segment, values } of segments) {
+    // A segment that ended with deletions may keep a few of their records, until it is collected.
     if (values.file.size === segment.values.size) continue;
     for (const part of SEGMENT_PARTS) {
       const file = await fs.openAppend(valueFiles.pathOf(number, part));

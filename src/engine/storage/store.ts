@@ -92,7 +92,8 @@ export interface Store {
   receiveSnapshot(info: SnapshotInfo): Promise<IncomingSnapshot>;
   /** Opens the snapshot in use; null if there is none. It stays readable until it is closed. */
   openSnapshot(): Promise<SnapshotSource | null>;
-  close(): Promise<void>;
+  /** `keepsValues`: they stay readable until the process ends, for calls that are still being answered. */
+  close(keepsValues?: boolean): Promise<void>;
 }
 
 /** A snapshot that is being written. Rejects with RaftKvError "diskFull": then abandon it; or "io", as `persist`. */

@@ -132,10 +132,10 @@ export class ValueFiles {
   }
 
   /** Deletes nothing: the next start does that. */
-  close(): Promise<void> {
+  close(keepsValues = false): Promise<void> {
     return this.#enqueue(async () => {
       this.#onDisk.clear();
-      await this.#close([...this.#filed.keys()]);
+      if (!keepsValues) await this.#close([...this.#filed.keys()]);
     });
   }
 

@@ -22,6 +22,15 @@ export interface LauncherOptions {
  * `minEdenToOldGenerationRatio`: a full collection is due when only this share of the heap is left for new objects. With the
  * default of a third, that would be nearly always. With a tenth, the heap grew to 2.7 times the live data.
  *
+ * `largeHeapSize`: the least that is allocated between two collections. With the default of 8 MB, values of 4 KiB cause nine
+ * collections a second.
+ *
+ * `thresholdForFTLOptimizeAfterWarmUp`: only the hottest code gets the last compiler, which otherwise takes a fifth of a busy
+ * server's CPU time in its first minute.
+ *
+ * `MIMALLOC_PURGE_DELAY`: how many milliseconds freed memory is kept. A busy server needs it again, and a page fault costs more than
+ * copying a value does.
+ *
  * `MIMALLOC_PURGE_HOLES_MIN_INTERVAL`: how often the allocator returns the free parts of its pages to the system, in
  * milliseconds. With the default of 100, an idle server spends 0.18 % of a core on this instead of 0.05 %.
  */
@@ -29,7 +38,10 @@ export const SERVER_ENVIRONMENT: Readonly<Record<string, string>> = {
   BUN_JSC_smallHeapGrowthFactor: "1.4",
   BUN_JSC_heapGrowthMaxIncrease: "0.4",
   BUN_JSC_minEdenToOldGenerationRatio: "0.22",
-  MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "1000",
+  BUN_JSC_largeHeapSize: "33554432",
+  BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "300000",
+  MIMALLOC_PURGE_DELAY: "3000",
+  MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "3000",
 };
 
 /** How much of the end of a log to search for an error, and how much of the error to quote. */

@@ -18,6 +18,8 @@ export interface ByteStream extends EventEmitter {
   readonly certificate?: X509Certificate | null;
   /** Returns false if not all bytes could leave. "drain" follows when they have. */
   write(bytes: Uint8Array): boolean;
+  /** Whether the bytes may be changed when `write` has returned. */
+  readonly copiesWrites?: boolean;
   /** Stops "data" until `resume`, so that the other side has to wait. */
   pause?(): void;
   resume?(): void;
@@ -28,6 +30,7 @@ export interface ByteStream extends EventEmitter {
 }
 
 export class TcpSocket extends EventEmitter implements ByteStream {
+  readonly copiesWrites = true;
   destroyed = false;
   refusal: string | null = null;
   /** Whether the first bytes have arrived. On a port with TLS, they tell whether the client uses it. */
@@ -73,14 +76,19 @@ export class TcpSocket extends EventEmitter implements ByteStream {
 
   write(bytes: Uint8Array): boolean {
     if (this.#unsent !== null || this.#socket === null) {
-      this.#unsent = this.#unsent === null ? bytes : Buffer.concat([this.#unsent, bytes]);
+      this.#unsent = Buffer.concat(this.#unsent === null ? [bytes] : [this.#unsent, bytes]);
       return false;
     }
+    const rest = this.#send(bytes);
+    if (rest !== null) this.#unsent = Buffer.from(rest);
+    return rest === null;
+  }
+
+  /** Returns what the system has no room for. */
+  #send(bytes: Uint8Array): Uint8Array | null {
     // -1: the connection is closed, and "close" follows.
-    const sentBytes = Math.max(0, this.#socket.write(bytes));
-    if (sentBytes === bytes.length) return true;
-    this.#unsent = bytes.subarray(sentBytes);
-    return false;
+    const sentBytes = Math.max(0, this.#socket?.write(bytes) ?? 0);
+    return sentBytes === bytes.length ? null : bytes.subarray(sentBytes);
   }
 
   pause(): void {
@@ -106,8 +114,8 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   flush(): void {
     const unsent = this.#unsent;
     if (unsent === null) return;
-    this.#unsent = null;
-    if (!this.write(unsent)) return;
+    this.#unsent = this.#send(unsent);
+    if (this.#unsent !== null) return;
     if (this.#isEnding) this.#socket?.shutdown();
     this.emit("drain");
   }

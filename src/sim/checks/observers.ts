@@ -171,7 +171,7 @@ export function observeStore(store: Store, observer: StoreObserver): Store {
       ),
     saveCommitted: (position, coversServed) => store.saveCommitted(position, coversServed),
     openSnapshot: () => store.openSnapshot(),
-    close: () => store.close(),
+    close: (keepsValues) => store.close(keepsValues),
   };
 }
 

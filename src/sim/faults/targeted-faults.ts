@@ -34,6 +34,7 @@ import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "./healed-
 import { checkIdleServers } from "./idle-servers.ts";
 import { stallDisk } from "./stalled-disk.ts";
 import { makeTargetedMembershipChanges } from "./targeted-membership-changes.ts";
+import { pipelinesOnlyFullBatches } from "../world/node-options.ts";
 
 /** Several election timeouts: how long a fault lasts, and how long it may show an effect afterwards. */
 const FAULT_US = 1_200_000;
@@ -231,7 +232,7 @@ function leaveFollowerBehind(healed: HealedCluster): void {
  */
 function fillWindow(healed: HealedCluster, leader: NodeOfServer, follower: SimServer): void {
   const { network, settings } = healed.cluster;
-  const { maxInflight } = settings;
+  const maxInflight = pipelinesOnlyFullBatches(settings) ? 1 : settings.maxInflight;
   const networkSettings = network.settings;
   // No reply arrives before the last message is sent, and no message overtakes another.
   network.settings = { ...networkSettings, latencyMinUs: networkSettings.latencyMaxUs };

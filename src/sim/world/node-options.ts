@@ -3,6 +3,7 @@ import { SECTION_LENGTH } from "../../engine/kv/sections.ts";
 import type { NodeLimits, NodeParts } from "../../engine/node/node-parts.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Environment } from "../environment.ts";
+import type { SimulationSettings } from "../settings.ts";
 
 /** Fast enough that the pauses between the chunks of a snapshot hardly matter. */
 const TRANSFER_BYTES_PER_SECOND = 1_000_000;
@@ -42,6 +43,7 @@ export function nodeOptions(
       maxBatchEntries,
       maxBatchBytes: MAX_BATCH_BYTES,
       maxInflight,
+      pipelinesOnlyFullBatches: pipelinesOnlyFullBatches(settings),
       maxCommittedPerBatch: maxBatchEntries,
       randomInt: (min, max) => random.int(min, max),
     },
@@ -57,4 +59,9 @@ export function nodeOptions(
       transferBytesPerSecond: TRANSFER_BYTES_PER_SECOND,
     },
   };
+}
+
+/** Real servers do. Some seeds do not, because a window of many small messages shows more faults. */
+export function pipelinesOnlyFullBatches({ maxInflight }: SimulationSettings): boolean {
+  return maxInflight === 2;
 }

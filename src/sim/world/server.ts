@@ -455,7 +455,7 @@ export class SimServer implements Endpoint {
       this.kill();
       this.#restartLater();
     };
-    node.stop().then(stopped, (error: unknown) => {
+    node.stop(true).then(stopped, (error: unknown) => {
       if (this.#state === state) this.#diskFailed(error);
     });
   }

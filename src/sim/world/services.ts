@@ -83,15 +83,16 @@ export function startServices(
   observeWrites(routing.writes, { id, clock, linkTimeoutMs: LINK_TIMEOUT_MS, fail });
   const headers = new ResponseHeaders("simulated", id, () => node.status().currentTerm);
   const rights = new Rights(GUARD, node, machine, NOBODY);
+  const queue = settings.rangeClients > 0 ? new BusyQueue(clock, random) : new TurnQueue(clock);
   const context = {
     machine,
     clock,
     headers,
     rights,
     access: new StoreAccess(node, routing, NO_OLD_LEADER, headers, clock, rights),
-    hub: new WatchHub(machine, MAX_SLICE_BYTES),
+    hub: new WatchHub(machine, MAX_SLICE_BYTES, queue),
     leaseClock: new LeaseClock(node, machine, clock),
-    queue: settings.rangeClients > 0 ? new BusyQueue(clock, random) : new TurnQueue(clock),
+    queue,
     hasLeader: () => node.status().leaderId !== null,
     newSecret: () => `${random.int(0, 2 ** 30)}`,
   };

@@ -21,7 +21,7 @@ export function listOf(pairs: readonly Pair[]): VersionList {
   const store = new RevisionStore();
   for (const { lease } of pairs) if (lease !== NO_LEASE) store.leases.grant(lease, 1);
   const ids = pairs.map((pair) => store.restore(pair.key, pair, pair.value, false));
-  return new VersionList(store, ids, 1);
+  return new VersionList(store, ids);
 }
 
 export function versionOf(key: string, value: string, modRevision: number): LiveVersion {

@@ -4,6 +4,7 @@ import type { ServerId, Term } from "../../../src/engine/raft/entry.ts";
 import { TestServer } from "./harness.ts";
 import { COMMAND_BYTES, command } from "../../../src/sim/scenario/text-command.ts";
 import { accepted, appendEntries, appendsIn, entriesOf, logOf, refused, shapeOf } from "./raft-values.ts";
+import type { RaftOptions } from "../../../src/engine/raft/options.ts";
 
 const ones = (count: number): readonly Term[] => Array.from({ length: count }, () => 1);
 
@@ -12,7 +13,7 @@ function sentTo(leader: TestServer, to: ServerId) {
 }
 
 /** A leader with 100 entries and its no-op. Follower 1 has just reported an empty log. */
-function withEmptyFollower(options: { maxBatchEntries?: number; maxBatchBytes?: number } = {}): TestServer {
+function withEmptyFollower(options: Partial<RaftOptions> = {}): TestServer {
   const leader = new TestServer({ log: logOf(...ones(100)), options: { maxInflight: 3, ...options } });
   leader.elect();
   const probe = defined(sentTo(leader, 1).at(-1), "a probe");
@@ -36,6 +37,16 @@ describe("a follower that lags behind", () => {
       inflight.push(...sentTo(leader, 1).filter(({ entries }) => entries.length > 0));
     }
     expect(received).toEqual(Array.from({ length: 101 }, (_, i) => i + 1));
+  });
+
+  test("gets a message that is not full only when no other one is in flight, if the leader is set so", () => {
+    const leader = withEmptyFollower({ maxBatchEntries: 40, pipelinesOnlyFullBatches: true });
+    const withEntries = () => sentTo(leader, 1).filter(({ entries }) => entries.length > 0);
+    leader.receive(1, defined(withEntries()[0], "a probe"), accepted(2));
+    const full = withEntries();
+    expect(full.map(shapeOf)).toEqual(["40+40"]);
+    leader.receive(1, defined(full[0], "a full batch"), accepted(2));
+    expect(withEntries().map(shapeOf)).toEqual(["80+21"]);
   });
 
   test("R7: gets batches of limited bytes, but a larger entry is still sent, alone", () => {

@@ -70,11 +70,11 @@ test("P4: one flipped bit anywhere in a record makes it unreadable", () => {
 
 test("records stay intact while their buffer grows, and a large buffer is not kept", () => {
   const records = new LogRecords();
-  const entries = [1, 2, 3, 4, 5].map((index) => put(index, 1, "k", "\0".padEnd(20_000, "v")));
+  const entries = [1, 2, 3, 4, 5].map((index) => put(index, 1, "k", "\0".padEnd(300_000, "v")));
   for (const entry of entries) records.add({ entry, followsSync: false });
   expect(records.bytes.equals(Buffer.concat(entries.map((entry) => encode(entry))))).toBe(true);
   records.clear();
-  expect([records.size, records.bytes.buffer.byteLength]).toEqual([0, 64 * 1024]);
+  expect([records.size, records.bytes.buffer.byteLength]).toEqual([0, 16 * 1024]);
 });
 
 test("P4: a record with nothing but a correct checksum is unreadable", () => {

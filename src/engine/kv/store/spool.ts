@@ -13,7 +13,14 @@ interface Chunk {
   readonly bytes: Buffer;
   /** The offset of its first byte. */
   readonly offset: number;
+  /** The buffer that `bytes` begins. */
+  readonly whole: Buffer;
 }
+
+/** Chunks that were written are filled again: they are still in the CPU's cache, and the garbage collector has less to do. */
+const spare: Buffer[] = [];
+const MAX_SPARE = 4;
+const MAX_SPARE_BYTES = 256 * 1024;
 
 /**
  * Bytes that are only appended to. They stay in memory until storage has written them to a file, so appending never waits for a
@@ -73,7 +80,8 @@ export class Spool {
       this.closeChunk();
       // A small store takes little memory.
       const size = Math.max(length, Math.min(chunkBytes, Math.max(4096, this.#size)));
-      last = { bytes: Buffer.allocUnsafeSlow(size), offset: this.#size };
+      const whole = spare.at(-1)?.length === size ? (spare.pop() as Buffer) : Buffer.allocUnsafeSlow(size);
+      last = { bytes: whole, whole, offset: this.#size };
       this.#chunks.push(last);
       this.#isOpen = true;
     }
@@ -85,8 +93,8 @@ export class Spool {
   closeChunk(): void {
     if (!this.#isOpen) return;
     void this.checksum;
-    const { bytes, offset } = this.#chunks.pop() as Chunk;
-    this.#chunks.push({ bytes: bytes.subarray(0, this.#size - offset), offset });
+    const { whole, offset } = this.#chunks.pop() as Chunk;
+    this.#chunks.push({ bytes: whole.subarray(0, this.#size - offset), whole, offset });
     this.#isOpen = false;
     this.wrote(this.#writtenBytes);
   }
@@ -106,6 +114,7 @@ export class Spool {
     for (let first = this.#chunks[0]; this.hasFullChunk && first !== undefined; first = this.#chunks[0]) {
       if (first.offset + first.bytes.length > size) return;
       this.#chunks.shift();
+      if (first.whole.length <= MAX_SPARE_BYTES && spare.push(first.whole) > MAX_SPARE) spare.shift();
     }
   }
 

@@ -1,23 +1,20 @@
-import type { LiveVersion, Revision } from "../key-version.ts";
+import type { LiveVersion } from "../key-version.ts";
 import type { RevisionStore } from "./revision-store.ts";
 import type { VersionId } from "./version-table.ts";
 
 /** What a response shows of its versions. */
 export type Shown = "all" | "keysAndLeases" | "keys";
 
-/** Live versions in a result. They take a number each, and can be read until the turn ends, or under `pin`. */
+/** Live versions in a result. They take a number each, and can be read until the turn ends, or under a pin. */
 export class VersionList {
   readonly shown: Shown;
   readonly #store: RevisionStore;
   readonly #ids: readonly VersionId[];
-  readonly #revision: Revision;
 
-  /** No version of `ids` was replaced at or before `revision`. */
-  constructor(store: RevisionStore, ids: readonly VersionId[], revision: Revision, shown: Shown = "all") {
+  constructor(store: RevisionStore, ids: readonly VersionId[], shown: Shown = "all") {
     this.shown = shown;
     this.#store = store;
     this.#ids = ids;
-    this.#revision = revision;
   }
 
   get length(): number {
@@ -29,11 +26,7 @@ export class VersionList {
   }
 
   slice(start: number, end: number): VersionList {
-    return new VersionList(this.#store, this.#ids.slice(start, end), this.#revision, this.shown);
-  }
-
-  pin(): () => void {
-    return this.#store.pin(this.#revision);
+    return new VersionList(this.#store, this.#ids.slice(start, end), this.shown);
   }
 
   *[Symbol.iterator](): Generator<LiveVersion, void, undefined> {

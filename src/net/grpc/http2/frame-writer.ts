@@ -10,9 +10,15 @@ const MAX_EXPECTED_BYTES = 4096;
 /** An idle connection keeps no buffer. */
 const EMPTY = Buffer.alloc(0);
 
+/** Large writes reuse a few buffers of this size. New ones would miss the CPU's cache, and keep the garbage collector busy. */
+const SHARED_BYTES = 384 * 1024;
+const MAX_SHARED = 4;
+const shared: Buffer[] = [];
+
 /** Gathers the frames that a connection sends in one write. */
 export class FrameWriter {
-  #bytes = EMPTY;
+  #bytes: Buffer = EMPTY;
+  #isShared = false;
   #length = 0;
   /** The size of the last write. A buffer that begins with it seldom has to grow, which would copy all frames. */
   #expectedBytes = MIN_CAPACITY_BYTES;
@@ -24,11 +30,27 @@ export class FrameWriter {
 
   /** Returns everything written since the last call. */
   take(): Buffer {
+    return this.#isShared ? this.lend((bytes) => Buffer.from(bytes)) : this.#take();
+  }
+
+  #take(): Buffer {
     const taken = part(this.#bytes, 0, this.#length);
     this.#expectedBytes = Math.min(Math.max(MIN_CAPACITY_BYTES, this.#length), MAX_EXPECTED_BYTES);
     this.#bytes = EMPTY;
+    this.#isShared = false;
     this.#length = 0;
     return taken;
+  }
+
+  /** Passes everything written since the last call to `write`, which must not keep the bytes. */
+  lend<R>(write: (bytes: Buffer) => R): R {
+    const bytes = this.#bytes;
+    const isShared = this.#isShared;
+    const isLarge = isShared || this.#length > MAX_EXPECTED_BYTES;
+    const result = write(this.#take());
+    if (isLarge && shared.length < MAX_SHARED)
+      shared.push(isShared ? bytes : Buffer.allocUnsafeSlow(SHARED_BYTES));
+    return result;
   }
 
   /** Makes room for what follows, so that it is not copied again whenever the buffer grows. */
@@ -107,9 +129,13 @@ export class FrameWriter {
     const at = this.#length;
     this.#length += byteLength;
     if (this.#length > this.#bytes.length) {
-      const larger = Buffer.allocUnsafe(Math.max(this.#expectedBytes, this.#length, 2 * this.#bytes.length));
+      const fits = this.#length > MAX_EXPECTED_BYTES && this.#length <= SHARED_BYTES;
+      const spare = fits ? shared.pop() : undefined;
+      const larger =
+        spare ?? Buffer.allocUnsafe(Math.max(this.#expectedBytes, this.#length, 2 * this.#bytes.length));
       this.#bytes.copy(larger, 0, 0, at);
       this.#bytes = larger;
+      this.#isShared = spare !== undefined;
     }
     return at;
   }

@@ -301,10 +301,14 @@ export class Outbox implements Task {
       return;
     }
     if (this.frames.length > 0) {
-      const bytes = this.frames.take();
-      if (!this.#socket.write(bytes)) {
-        this.#congestedBytes = bytes.length;
-        this.#memory.addUnsent(bytes.length);
+      const [socket, { length }] = [this.#socket, this.frames];
+      const isSent =
+        socket.copiesWrites === true
+          ? this.frames.lend((bytes) => socket.write(bytes))
+          : socket.write(this.frames.take());
+      if (!isSent) {
+        this.#congestedBytes = length;
+        this.#memory.addUnsent(length);
       }
     }
     this.send();
