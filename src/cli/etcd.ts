@@ -4,14 +4,14 @@ import { selfCommand } from "../base/self-command.ts";
 import { defaultConfig, type Config } from "../base/config/config.ts";
 import { formatUrl } from "../base/config/peers.ts";
 import { retentionOf } from "../base/config/retention.ts";
-import { LOG_LEVELS } from "../base/observability/log-line.ts";
 import { configureLogging, createLogger } from "../base/observability/logger.ts";
 import { DEFAULT_OPTIONS, type ServerOptions } from "../server/options.ts";
 import { startServer } from "../server/server.ts";
 import { ETCD_VERSION } from "../api/etcd/header.ts";
 import { SERVER_ENVIRONMENT } from "../frontend/supervisor/launcher.ts";
 import { pageResponse } from "../web/pages.ts";
-import { FLAGS, readFlags, type Flags } from "./etcd/flags.ts";
+import { HONOURED } from "./etcd/flag-table.ts";
+import { readFlags, type Flags } from "./etcd/flags.ts";
 import { locateMember } from "./etcd/initial-cluster.ts";
 import { clientPorts, peerPort } from "./etcd/ports.ts";
 import { timingOf } from "./etcd/timing.ts";
@@ -29,14 +29,16 @@ export const etcdCommand: CliCommand = {
     "A link named etcd to this executable does the same. Each flag can also be a variable, such as ETCD_DATA_DIR. Flags that " +
     "only tune etcd, such as --backend-batch-limit, are logged and ignored. config.ini is not read.",
   arguments: {},
-  options: FLAGS,
+  options: HONOURED,
   examples: ["etcd --data-dir /var/lib/raftkv"],
   async run(args) {
     const { flags, ignored } = readFlags(args, process.env);
     if (flags.version) return done(`etcd Version: ${ETCD_VERSION}\nRaftKV Version: ${VERSION}`, {});
     takeServerEnvironment();
-    configureLogging(LOG_LEVELS.find((level) => level === flags["log-level"]) ?? "error");
-    if (ignored.length > 0) createLogger("server").warn("these flags have no effect", { flags: ignored });
+    configureLogging(flags["log-level"]);
+    for (const [reason, names] of ignored) {
+      createLogger("server").warn("these flags have no effect", { flags: names, reason });
+    }
     return {
       kind: "service",
       name: "server",
@@ -84,7 +86,7 @@ function configOf(flags: Flags): Config {
     raft,
     retention: retentionOf(flags["auto-compaction-mode"], flags["auto-compaction-retention"]),
     space: { ...config.space, quotaBytes: flags["quota-backend-bytes"] || null },
-    snapshot: { ...snapshot, entries: flags["snapshot-count"] ?? snapshot.entries },
+    snapshot: { ...snapshot, entries: flags["snapshot-count"] || snapshot.entries },
   };
 }
 

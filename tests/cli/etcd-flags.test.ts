@@ -39,12 +39,12 @@ test("flags have one dash or two, and win over variables", () => {
 
 test("flags that only tune etcd are reported as ignored", () => {
   const { ignored } = readFlags(["--enable-v2", "--backend-batch-limit", "1"], { ETCD_AUTH_TOKEN: "simple" });
-  expect(ignored).toEqual(["auth-token", "enable-v2", "backend-batch-limit"]);
+  expect([...ignored.values()]).toEqual([["enable-v2"], ["backend-batch-limit"]]);
 });
 
 test.each([
-  [["--force-new-cluster"], {}, "--force-new-cluster is not supported"],
-  [[], { ETCD_PEER_CERT_ALLOWED_CN: "a" }, "ETCD_PEER_CERT_ALLOWED_CN is not supported"],
+  [["--proxy=on"], {}, "--proxy is not supported"],
+  [[], { ETCD_DISCOVERY_SRV: "a" }, "ETCD_DISCOVERY_SRV is not supported"],
   [["--name"], {}, "needs a value"],
   [["--auto-tls", "true"], {}, "unexpected argument"],
   [["--insecure=no"], {}, "must be true or false"],

@@ -81,6 +81,8 @@ export function parseHostAndPort(text: string): HostAndPort | null {
 /** A URL as etcd accepts it: "http://host:port" or "https://host:port". */
 export interface ServerUrl extends HostAndPort {
   readonly isTls: boolean;
+  /** Only for "unix://PATH" and "unixs://PATH". Only this machine reaches a socket, so the host is localhost, and the port 0. */
+  readonly socketPath?: string;
 }
 
 /** Returns null when the text is no ServerUrl. Port 0 is allowed: to listen there means to take any free port. */
@@ -92,6 +94,7 @@ export function parseUrl(text: string): ServerUrl | null {
 }
 
 export function formatUrl(url: ServerUrl): string {
+  if (url.socketPath !== undefined) return `${url.isTls ? "unixs" : "unix"}://${url.socketPath}`;
   return `${url.isTls ? "https" : "http"}://${formatAddress(url)}`;
 }
 

@@ -1,201 +1,168 @@
-/** Reads flags as etcd does: with one dash or two, and from environment variables such as ETCD_DATA_DIR. */
-import { parseUrl, type ServerUrl } from "../../base/config/peers.ts";
-import { COMPACTION_MODES, retentionValue } from "../../base/config/retention.ts";
-import { goDurationMs, integer, oneOf, type ValueReader } from "../../base/config/value-reader.ts";
-import { LOG_LEVELS } from "../../base/observability/log-line.ts";
-import { flag, option, type Parameters, type ValuesOf } from "../shared/command.ts";
+/** Reads flags as etcd does: with one dash or two, from variables such as ETCD_DATA_DIR, or from the file of --config-file. */
+import type { Parameters, ValuesOf } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
-import { BUMP_OPTIONS } from "../shared/revision-bump.ts";
-import { filePath } from "../shared/values.ts";
+import { settingsInFile, type Setting } from "./config-file.ts";
+import { HONOURED, OWN_FLAGS, REFUSED, WITHOUT_MEANING } from "./flag-table.ts";
 
-function listOf<T>(expected: string, parse: (text: string) => T | null): ValueReader<readonly [T, ...T[]]> {
-  return {
-    expected,
-    read(text) {
-      const [first = null, ...others] = text.split(",").map((part) => parse(part.trim()));
-      return first !== null && others.every((other) => other !== null) ? [first, ...others] : null;
-    },
-  };
-}
+export type { NamedUrl } from "./flag-values.ts";
 
-export interface NamedUrl extends ServerUrl {
-  readonly name: string;
-}
-
-const urls = listOf("URLs such as http://10.0.0.1:2379, separated by commas", parseUrl);
-
-const namedUrls = listOf("members such as a=http://10.0.0.1:2380,b=http://10.0.0.2:2380", (text) => {
-  const [, name = "", rest = ""] = /^([^=]*)=(.*)$/.exec(text) ?? [];
-  const url = parseUrl(rest);
-  return url === null ? null : { name, ...url };
-});
-
-const label: ValueReader<string> = {
-  expected: "a text of up to 250 characters",
-  read: (text) => (/^\P{Cc}{1,250}$/u.test(text) ? text : null),
-};
-
-/** In etcd, a negative quota means none. */
-const quotaBytes: ValueReader<number> = {
-  expected: "a number of bytes",
-  read(text) {
-    if (!/^[+-]?(?:\d+|0x[\da-f]+)$/i.test(text)) return null;
-    return text.startsWith("-") ? 0 : Math.min(Number(text.replace("+", "")), Number.MAX_SAFE_INTEGER);
-  },
-};
-
-export const FLAGS = {
-  name: option("NAME", label, "Name of this member", "default"),
-  "data-dir": option("DIRECTORY", filePath, "Keep the files here instead of in NAME.etcd"),
-  "listen-client-urls": option("URLS", urls, "Serve clients here", "http://localhost:2379"),
-  "advertise-client-urls": option("URLS", urls, "Where clients reach this member, if not where it listens"),
-  "listen-peer-urls": option("URLS", urls, "Serve the other members here", "http://localhost:2380"),
-  "initial-advertise-peer-urls": option(
-    "URLS",
-    urls,
-    "Where the other members reach this one, if not where it listens",
-  ),
-  "listen-metrics-urls": option("URLS", urls, "Also serve /metrics, /health, /livez and /readyz here"),
-  "initial-cluster": option(
-    "MEMBERS",
-    namedUrls,
-    "All members, as NAME=URL,NAME=URL. If not given, only this one",
-  ),
-  "initial-cluster-state": option(
-    "STATE",
-    oneOf(["new", "existing"]),
-    'Use existing after "etcdctl member add"',
-    "new",
-  ),
-  "initial-cluster-token": option("TEXT", label, "The same for all members of a new cluster", "etcd-cluster"),
-  "snapshot-count": option("N", integer(1, 1_000_000_000), "Take a snapshot after this many log entries"),
-  "auto-compaction-mode": option(
-    "MODE",
-    oneOf(COMPACTION_MODES),
-    "Keep history by time or by revisions",
-    "periodic",
-  ),
-  "auto-compaction-retention": option(
-    "AMOUNT",
-    retentionValue,
-    "Keep this much history, such as 5m, or 1000 revisions; 0: up to 2,000,000 changes or 8 GiB",
-    "0",
-  ),
-  "quota-backend-bytes": option("BYTES", quotaBytes, "Raise the alarm NOSPACE at this size; 0: never", "0"),
-  "heartbeat-interval": option("MS", integer(1, 50_000), "Time between the heartbeats of a leader", "100"),
-  "election-timeout": option(
-    "MS",
-    integer(1, 50_000),
-    "Wait this long for a heartbeat, or up to twice as long",
-    "1000",
-  ),
-  "watch-progress-notify-interval": option(
-    "DURATION",
-    goDurationMs,
-    "How often idle watches are notified",
-    "10m",
-  ),
-  "corrupt-check-time": option(
-    "DURATION",
-    goDurationMs,
-    "How often members compare their data, if not every 5m; 0s: never",
-  ),
-  "log-level": option("LEVEL", oneOf([...LOG_LEVELS, "panic", "fatal"]), "Log from this level on", "info"),
-  "cert-file": option("FILE", filePath, "The certificate for client URLs with https"),
-  "key-file": option("FILE", filePath, "The key of --cert-file"),
-  "trusted-ca-file": option("FILE", filePath, "Serve only clients with a certificate of these CAs"),
-  "client-cert-auth": flag("Refuse to start without --trusted-ca-file"),
-  "auto-tls": flag("Create a certificate if there is no --cert-file"),
-  "peer-cert-file": option("FILE", filePath, "The certificate for connections between members"),
-  "peer-key-file": option("FILE", filePath, "The key of --peer-cert-file"),
-  "peer-trusted-ca-file": option("FILE", filePath, "The CAs that sign the certificates of members"),
-  "peer-client-cert-auth": flag("Refuse to start without --peer-trusted-ca-file"),
-  "peer-auto-tls": flag("Create a certificate if there is no --peer-cert-file, and verify no member"),
-  insecure: flag("Not in etcd: let other machines connect without a certificate"),
-  rejoin: flag(
-    "Not in etcd: create the files of this member again after its disk was lost, while all others are running",
-  ),
-  restore: option("FILE", filePath, "Not in etcd: bootstrap the cluster with the data of this snapshot"),
-  ...BUMP_OPTIONS,
-  version: flag("Print the version of etcd whose API this is"),
-} satisfies Parameters;
-
-export type Flags = ValuesOf<typeof FLAGS>;
-
-/** These tune parts that RaftKV lacks or tunes itself. They have a value. */
-const IGNORED =
-  /^(?:auth-token(?:-ttl)?|backend-.+|bcrypt-cost|compact.+|feature-gates|grpc-keepalive-.+|log-(?:format|outputs)|logger|max-.+|metrics|snapshot-catchup-entries|v2-deprecation|warning-.+)$/;
-
-/** Like IGNORED, but without a value. */
-const IGNORED_SWITCHES =
-  /^(?:debug|enable-(?:grpc-gateway|pprof|v2)|initial-(?:corrupt-check|election-tick-advance)|pre-vote|socket-reuse-.+|strict-reconfig-check|unsafe-no-fsync)$/;
-
-/**
- * Unknown variables are skipped, because other programs set some, such as ETCD_IMAGE. But without these, the member would
- * belong to another cluster, or admit other clients, than the operator expects.
- */
-const REFUSED_VARIABLES =
-  /^(?:cipher-suites|config-file|discovery(?:-srv|-endpoints)?|force-new-cluster|host-whitelist|tls-m..-version|wal-dir|.+-allowed-.+|.+-crl-file)$/;
+export type Flags = ValuesOf<typeof HONOURED>;
 
 type Environment = Readonly<Record<string, string | undefined>>;
 
-/** Returns the values, and the names of the flags that have no effect. Flags win over variables. Throws UsageError. */
+const PARAMETERS: Parameters = HONOURED;
+
+const GATES = "feature-gates";
+
+const SWITCHES: ReadonlySet<string> = new Set([
+  ...Object.keys(PARAMETERS).filter((name) => PARAMETERS[name]?.placeholder === null),
+  ...WITHOUT_MEANING.flatMap(({ switches = [] }) => switches),
+]);
+
+const REASONS: ReadonlyMap<string, string> = new Map(
+  WITHOUT_MEANING.flatMap(({ reason, options = [], switches = [] }) =>
+    [...options, ...switches].map((name) => [name, reason] as const),
+  ),
+);
+
+const KNOWN: ReadonlySet<string> = new Set([
+  ...Object.keys(PARAMETERS),
+  ...REASONS.keys(),
+  ...REFUSED.flatMap(({ options = [] }) => options),
+  GATES,
+]);
+
+/** etcd takes this value as "not given", whatever the member's name and URLs are. */
+const DEFAULT_CLUSTER = "default=http://localhost:2380";
+
+/**
+ * Returns the values, and the names of the settings that have no effect, by the reason. Flags win over variables, and a file
+ * replaces both. Throws UsageError.
+ */
 export function readFlags(
   args: readonly string[],
   environment: Environment,
-): { readonly flags: Flags; readonly ignored: readonly string[] } {
-  const given = new Map([...fromEnvironment(environment), ...fromArguments(args)]);
-  const values = Object.entries(FLAGS).map(([name, parameter]) => {
-    const text = given.get(name) || parameter.default;
-    return [name, isSwitch(name) ? isTrue(name, text ?? "false") : parameter.read(text, `--${name}`)];
-  });
-  return {
-    flags: Object.fromEntries(values),
-    ignored: [...given.keys()].filter((name) => !Object.hasOwn(FLAGS, name)),
-  };
-}
-
-function* fromEnvironment(environment: Environment): Generator<readonly [name: string, text: string]> {
-  for (const [variable, text = ""] of Object.entries(environment)) {
-    // Container images set ETCD_VERSION to a number.
-    if (!variable.startsWith("ETCD_") || variable === "ETCD_VERSION" || text === "") continue;
-    const name = currentName(variable.slice("ETCD_".length).toLowerCase().replaceAll("_", "-"));
-    if (REFUSED_VARIABLES.test(name) && text !== "false") throw unsupported(variable);
-    if (isKnown(name)) yield [name, text];
+): { readonly flags: Flags; readonly ignored: ReadonlyMap<string, readonly string[]> } {
+  const typed = byName(fromArguments(args));
+  // The version is printed whatever else is wrong.
+  const isVersion = isTrue(typed.get("version"));
+  const outer = isVersion ? typed : byName([...fromEnvironment(environment), ...typed.values()]);
+  const path = isVersion ? "" : (outer.get("config-file")?.text ?? "");
+  const isKept = ({ name }: Setting): boolean =>
+    path === "" || name === "config-file" || Object.hasOwn(OWN_FLAGS, name);
+  const inFile = path === "" ? [] : settingsInFile(path).filter(({ name }) => name !== "version");
+  const given = byName([...inFile, ...outer.values().filter(isKept)]);
+  if (
+    given.get("initial-cluster")?.text === DEFAULT_CLUSTER &&
+    (given.get("name")?.text || "default") !== "default"
+  ) {
+    given.delete("initial-cluster");
   }
+  const unused = [
+    ...given.values().flatMap(withoutEffect),
+    ...outer
+      .values()
+      .filter((setting) => !isKept(setting))
+      .map(({ name }) => [name, "as in etcd, only --config-file counts"] as const),
+  ];
+  const ignored = new Map<string, readonly string[]>();
+  for (const [name, reason] of unused) ignored.set(reason, [...(ignored.get(reason) ?? []), name]);
+  return { flags: valuesOf(given), ignored };
 }
 
-function* fromArguments(args: readonly string[]): Generator<readonly [name: string, text: string]> {
-  const rest = args.values();
-  for (const arg of rest) {
-    const [, written, value] = /^--?([^=]+)(?:=(.*))?$/s.exec(arg) ?? [];
-    if (written === undefined) throw new UsageError(`unexpected argument ${JSON.stringify(arg)}`);
-    const name = currentName(written);
-    if (!isKnown(name)) throw unsupported(`--${written}`);
-    const text = value ?? (isSwitch(name) ? "true" : rest.next().value);
-    if (text === undefined) throw new UsageError(`--${written} needs a value`);
-    yield [name, text];
+/** Later settings win. Several flags had a prefix before etcd 3.6. */
+function byName(settings: Iterable<Setting>): Map<string, Setting> {
+  const all = new Map<string, Setting>();
+  for (const setting of settings) {
+    const name = currentName(setting.name);
+    // Unlike other flags, this one adds up.
+    const earlier = name === GATES ? `${all.get(name)?.text ?? ""},` : "";
+    all.set(name, { ...setting, name, text: earlier + setting.text });
   }
+  return all;
 }
 
-/** Several flags had a prefix before etcd 3.6. */
 function currentName(name: string): string {
   return name.replace(/^experimental-/, "");
 }
 
-function isKnown(name: string): boolean {
-  return Object.hasOwn(FLAGS, name) || IGNORED.test(name) || IGNORED_SWITCHES.test(name);
+function* fromEnvironment(environment: Environment): Generator<Setting> {
+  for (const [variable, text = ""] of Object.entries(environment)) {
+    // Container images set ETCD_VERSION to a number.
+    if (!/^ETCD_[A-Z\d_]+$/.test(variable) || variable === "ETCD_VERSION" || text === "") continue;
+    const name = variable.slice("ETCD_".length).toLowerCase().replaceAll("_", "-");
+    // Other programs set variables such as ETCD_IMAGE and ETCD_SERVICE_HOST.
+    if (KNOWN.has(currentName(name))) yield { name, text, source: variable };
+  }
 }
 
-function isSwitch(name: string): boolean {
-  return (FLAGS as Parameters)[name]?.placeholder === null || IGNORED_SWITCHES.test(name);
+function* fromArguments(args: readonly string[]): Generator<Setting> {
+  const refused = REFUSED.find(({ subcommands }) => subcommands?.includes(args[0] ?? ""));
+  if (refused !== undefined) throw new UsageError(`"etcd ${args[0]}" is not supported: ${refused.instead}`);
+  const rest = args.values();
+  for (const arg of rest) {
+    const word = arg === "--" ? rest.next().value : arg;
+    if (word === undefined) return;
+    const [, name, value] = /^--?([^=-][^=]*)(?:=(.*))?$/s.exec(arg) ?? [];
+    if (name === undefined) throw new UsageError(`unexpected argument ${JSON.stringify(word)}`);
+    if (!KNOWN.has(currentName(name))) {
+      throw new UsageError(`--${name} is not supported: "raftkv etcd --help" lists the flags`);
+    }
+    const text = value ?? (SWITCHES.has(currentName(name)) ? "true" : rest.next().value);
+    if (text === undefined) throw new UsageError(`--${name} needs a value`);
+    yield { name, text, source: `--${name}` };
+  }
 }
 
-function isTrue(name: string, text: string): boolean {
-  if (/^(?:[01tf]|true|false)$/i.test(text)) return /^[1t]/i.test(text);
-  throw new UsageError(`--${name} must be true or false, not ${JSON.stringify(text)}`);
+/** Returns what the setting names in vain, and why. Throws UsageError if it is refused. */
+function withoutEffect({
+  name,
+  text,
+  source,
+}: Setting): readonly (readonly [name: string, reason: string])[] {
+  if (text === "" || Object.hasOwn(PARAMETERS, name)) return [];
+  if (name === GATES) return gatesIn(text, source);
+  const refused = REFUSED.find(({ options }) => options?.includes(name));
+  if (refused === undefined) return [[name, REASONS.get(name) ?? "etcd 3.5 to 3.7 have no such setting"]];
+  if (refused.harmless?.includes(text)) return [];
+  throw new UsageError(`${source} is not supported: ${refused.instead}`);
 }
 
-function unsupported(what: string): UsageError {
-  return new UsageError(`${what} is not supported: "raftkv etcd --help" lists the flags`);
+function gatesIn(text: string, source: string): readonly (readonly [name: string, reason: string])[] {
+  const parts = text.split(",").filter((part) => part.trim() !== "");
+  return parts.map((part) => {
+    const [gate = "", value = ""] = part.split("=").map((word) => word.trim());
+    const row = WITHOUT_MEANING.find(({ gates }) => gates?.includes(gate));
+    if (row === undefined) throw new UsageError(`${source} has the unknown gate ${JSON.stringify(gate)}`);
+    if (!BOOLEAN.test(value)) throw new UsageError(`${source} needs ${gate}=true or ${gate}=false`);
+    return [gate, row.reason];
+  });
+}
+
+function valuesOf(given: ReadonlyMap<string, Setting>): Flags {
+  const values = Object.entries(PARAMETERS).map(([name, parameter]) => {
+    const { text, source } = given.get(name) ?? { text: "", source: `--${name}` };
+    const value = text || parameter.default;
+    return [
+      name,
+      SWITCHES.has(name) ? isTrue({ name, text: value ?? "", source }) : parameter.read(value, source),
+    ];
+  });
+  const flags: Flags = Object.fromEntries(values);
+  if (flags["tls-min-version"] === "TLS1.3" && flags["tls-max-version"] === "TLS1.2") {
+    throw new UsageError("--tls-min-version is above --tls-max-version");
+  }
+  if (flags["tls-min-version"] === "TLS1.3" && flags["cipher-suites"] !== null) {
+    throw new UsageError("--cipher-suites cannot be chosen with --tls-min-version TLS1.3");
+  }
+  return flags;
+}
+
+const BOOLEAN = /^(?:[01tf]|true|false)$/i;
+
+function isTrue(setting: Setting | undefined): boolean {
+  if (setting === undefined || setting.text === "") return false;
+  const { text, source } = setting;
+  if (BOOLEAN.test(text)) return /^[1t]/i.test(text);
+  throw new UsageError(`${source} must be true or false, not ${JSON.stringify(text)}`);
 }

@@ -1,0 +1,27 @@
+/** Which tokens users get when they log in, as etcd's flag --auth-token says it. */
+export const JWT_METHODS = [
+  "RS256",
+  "RS384",
+  "RS512",
+  "PS256",
+  "PS384",
+  "PS512",
+  "ES256",
+  "ES384",
+  "ES512",
+  "HS256",
+  "HS384",
+  "HS512",
+  "EdDSA",
+] as const;
+
+export interface JwtSettings {
+  readonly kind: "jwt";
+  readonly method: (typeof JWT_METHODS)[number];
+  /** null: this member only checks tokens that others have signed. */
+  readonly privateKeyPath: string | null;
+  readonly publicKeyPath: string | null;
+  readonly lifetimeMs: number;
+}
+
+export type TokenKind = { readonly kind: "simple" } | JwtSettings;

@@ -1,0 +1,81 @@
+/** Turns etcd's configuration file, in YAML or JSON, into the flags that say the same. */
+import { readFileSync } from "node:fs";
+import type { Parameters } from "../shared/command.ts";
+import { UsageError } from "../shared/result.ts";
+import { HONOURED } from "./flag-table.ts";
+
+export interface Setting {
+  /** Of the flag, without dashes in front. */
+  readonly name: string;
+  /** As it would be typed after the flag. */
+  readonly text: string;
+  /** What error messages call it. */
+  readonly source: string;
+}
+
+const PARAMETERS: Parameters = HONOURED;
+
+/** For each section, the flag that a key in it stands for. */
+const SECTIONS: ReadonlyMap<string, (key: string) => string> = new Map([
+  [
+    "client-transport-security",
+    (key) => (/^(?:allowed-|crl-)/.test(key) ? `client-${certificateKey(key)}` : key),
+  ],
+  ["peer-transport-security", (key) => `peer-${certificateKey(key)}`],
+  ["socket-options", (key) => `socket-${key}`],
+  ["discovery-config", (key) => `discovery-${key}`],
+]);
+
+function certificateKey(key: string): string {
+  return key.startsWith("allowed-") ? `cert-${key}` : key;
+}
+
+/** Returns the settings, with those of sections last. Throws UsageError. */
+export function settingsInFile(path: string): readonly Setting[] {
+  const entries = entriesOf(parseFile(path), path);
+  const plain = entries.filter(([key]) => !SECTIONS.has(key));
+  const nested = entries.flatMap(([section, content]) => {
+    const nameOf = SECTIONS.get(section);
+    if (nameOf === undefined) return [];
+    return entriesOf(content, `${section} in ${path}`).map(([key, value]) =>
+      settingOf(nameOf(key), value, `${section}.${key} in ${path}`),
+    );
+  });
+  const all = [...plain.map(([key, value]) => settingOf(key, value, `${key} in ${path}`)), ...nested];
+  return all.filter(({ text }) => text !== "");
+}
+
+function parseFile(path: string): unknown {
+  try {
+    return Bun.YAML.parse(readFileSync(path, "utf8"));
+  } catch (error) {
+    throw new UsageError(
+      `cannot read --config-file ${path}: ${error instanceof Error ? error.message : error}`,
+    );
+  }
+}
+
+/** Go matches keys in any letter case. */
+function entriesOf(value: unknown, source: string): readonly (readonly [key: string, value: unknown])[] {
+  if (value === null || value === undefined) return [];
+  if (typeof value !== "object" || Array.isArray(value)) {
+    throw new UsageError(`${source} must have keys with values, such as "name: a"`);
+  }
+  return Object.entries(value).map(([key, each]) => [key.toLowerCase(), each]);
+}
+
+function settingOf(name: string, value: unknown, source: string): Setting {
+  const parameter = PARAMETERS[name.replace(/^experimental-/, "")];
+  const items = [value ?? []].flat();
+  if (items.some((item) => typeof item === "object")) {
+    if (parameter !== undefined) throw new UsageError(`${source} must be a value or a list of values`);
+    return { name, text: JSON.stringify(value), source };
+  }
+  const text = items.join(",").trim();
+  if (parameter?.placeholder === "DURATION" && /^\d+$/.test(text)) return { name, text: `${text}ns`, source };
+  // etcd reads YAML 1.1, which has more words for true and false.
+  if (parameter?.placeholder === null && /^(?:y|yes|on|n|no|off)$/i.test(text)) {
+    return { name, text: String(/^(?:y|on)/i.test(text)), source };
+  }
+  return { name, text, source };
+}

@@ -1,0 +1,349 @@
+/**
+ * Every flag of etcd 3.5 to 3.7: honoured, without meaning here, or refused. --help and docs/etcd-flags.md are made from this. Names
+ * are written without the prefix "experimental-", which several had before 3.6.
+ */
+import { COMPACTION_MODES, retentionValue } from "../../base/config/retention.ts";
+import { goDurationMs, oneOf } from "../../base/config/value-reader.ts";
+import { flag, option, type Parameter, type Parameters } from "../shared/command.ts";
+import { BUMP_OPTIONS } from "../shared/revision-bump.ts";
+import { filePath } from "../shared/values.ts";
+import {
+  clientUrls,
+  goInteger,
+  label,
+  logLevel,
+  namedUrls,
+  origins,
+  peerUrls,
+  quotaBytes,
+  texts,
+  tlsVersion,
+  tokenKind,
+} from "./flag-values.ts";
+
+function onUnlessFalse(help: string): Parameter<boolean> {
+  return { ...flag(help), default: "true" };
+}
+
+/** The flags that RaftKV adds. They also count beside --config-file, so that etcd's file can stay as it is. */
+export const OWN_FLAGS = {
+  insecure: flag("Not in etcd: let other machines connect without a certificate"),
+  rejoin: flag(
+    "Not in etcd: create the files of this member again after its disk was lost, while all others are running",
+  ),
+  restore: option("FILE", filePath, "Not in etcd: bootstrap the cluster with the data of this snapshot"),
+  ...BUMP_OPTIONS,
+} satisfies Parameters;
+
+/** The flags that take effect. */
+export const HONOURED = {
+  "config-file": option(
+    "FILE",
+    filePath,
+    "Read etcd's settings from this YAML file, and not from flags or variables",
+  ),
+  name: option("NAME", label, "Name of this member", "default"),
+  "data-dir": option("DIRECTORY", filePath, "Keep the files here instead of in NAME.etcd"),
+  "wal-dir": option("DIRECTORY", filePath, "Where etcd has kept its log. RaftKV keeps its own in --data-dir"),
+  "listen-client-urls": option("URLS", clientUrls, "Serve clients here", "http://localhost:2379"),
+  "listen-client-http-urls": option(
+    "URLS",
+    clientUrls,
+    "Serve HTTP and JSON here, and only gRPC at --listen-client-urls",
+  ),
+  "enable-grpc-gateway": onUnlessFalse("Serve etcd's API as JSON under /v3/"),
+  "advertise-client-urls": option(
+    "URLS",
+    clientUrls,
+    "Where clients reach this member, if not where it listens",
+  ),
+  "listen-peer-urls": option("URLS", peerUrls, "Serve the other members here", "http://localhost:2380"),
+  "initial-advertise-peer-urls": option(
+    "URLS",
+    peerUrls,
+    "Where the other members reach this one, if not where it listens",
+  ),
+  "listen-metrics-urls": option("URLS", clientUrls, "Also serve /metrics, /health, /livez and /readyz here"),
+  "initial-cluster": option(
+    "MEMBERS",
+    namedUrls,
+    "All members, as NAME=URL,NAME=URL. If not given, only this one",
+  ),
+  "initial-cluster-state": option(
+    "STATE",
+    oneOf(["new", "existing"]),
+    'Use existing after "etcdctl member add"',
+    "new",
+  ),
+  "initial-cluster-token": option("TEXT", label, "The same for all members of a new cluster", "etcd-cluster"),
+  "force-new-cluster": flag("Make this member a cluster of one, with all its data"),
+  "max-learners": option("N", goInteger(0), "Refuse to add more learners than this"),
+  "max-txn-ops": option("N", goInteger(1), "Refuse transactions with more operations", "128"),
+  "max-request-bytes": option("BYTES", goInteger(1), "Refuse larger writes", "1572864"),
+  "auth-token": option(
+    "KIND",
+    tokenKind,
+    "simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m",
+    "simple",
+  ),
+  "auth-token-ttl": option("SECONDS", goInteger(0), "A simple token ends when it was not used for this long"),
+  "snapshot-count": option(
+    "N",
+    goInteger(0),
+    "Take a snapshot after this many log entries; 0: RaftKV decides",
+  ),
+  "auto-compaction-mode": option(
+    "MODE",
+    oneOf(COMPACTION_MODES),
+    "Keep history by time or by revisions",
+    "periodic",
+  ),
+  "auto-compaction-retention": option(
+    "AMOUNT",
+    retentionValue,
+    "Keep this much history, such as 5m, or 1000 revisions; 0: up to 2,000,000 changes or 8 GiB",
+    "0",
+  ),
+  "quota-backend-bytes": option("BYTES", quotaBytes, "Raise the alarm NOSPACE at this size; 0: never", "0"),
+  "heartbeat-interval": option("MS", goInteger(1, 50_000), "Time between the heartbeats of a leader", "100"),
+  "election-timeout": option(
+    "MS",
+    goInteger(1, 50_000),
+    "Wait this long for a heartbeat, or up to twice as long",
+    "1000",
+  ),
+  "watch-progress-notify-interval": option(
+    "DURATION",
+    goDurationMs,
+    "How often idle watches are notified",
+    "10m",
+  ),
+  "corrupt-check-time": option(
+    "DURATION",
+    goDurationMs,
+    "How often members compare their data, if not every 5m; 0s: never",
+  ),
+  "log-level": option("LEVEL", logLevel, "Log from this level on", "info"),
+  "log-outputs": option(
+    "TARGETS",
+    texts,
+    "Log to stderr, stdout or files. default and systemd/journal mean stderr",
+    "default",
+  ),
+  "log-format": option(
+    "FORMAT",
+    oneOf(["json", "console"]),
+    "json or console. If not given, console at a terminal",
+  ),
+  "cert-file": option("FILE", filePath, "The certificate for client URLs with https"),
+  "key-file": option("FILE", filePath, "The key of --cert-file"),
+  "trusted-ca-file": option("FILE", filePath, "Serve only clients with a certificate of these CAs"),
+  "client-cert-auth": flag("Refuse to start without --trusted-ca-file"),
+  "auto-tls": flag("Create a certificate if there is no --cert-file"),
+  "client-cert-file": option(
+    "FILE",
+    filePath,
+    "The certificate with which etcd calls its own client port. RaftKV makes no such calls",
+  ),
+  "client-key-file": option("FILE", filePath, "The key of --client-cert-file"),
+  "client-crl-file": option("FILE", filePath, "Refuse the clients whose certificates this list revokes"),
+  "client-cert-allowed-hostname": option(
+    "NAMES",
+    texts,
+    "Serve only clients whose certificate is valid for one of these hosts",
+  ),
+  "peer-cert-file": option("FILE", filePath, "The certificate for connections between members"),
+  "peer-key-file": option("FILE", filePath, "The key of --peer-cert-file"),
+  "peer-trusted-ca-file": option("FILE", filePath, "The CAs that sign the certificates of members"),
+  "peer-client-cert-auth": flag("Refuse to start without --peer-trusted-ca-file"),
+  "peer-auto-tls": flag("Create a certificate if there is no --peer-cert-file, and verify no member"),
+  "peer-client-cert-file": option(
+    "FILE",
+    filePath,
+    "The certificate for calling other members, if not --peer-cert-file",
+  ),
+  "peer-client-key-file": option("FILE", filePath, "The key of --peer-client-cert-file"),
+  "peer-crl-file": option("FILE", filePath, "Refuse the members whose certificates this list revokes"),
+  "peer-cert-allowed-cn": option(
+    "NAMES",
+    texts,
+    "Serve only members whose certificate has one of these common names",
+  ),
+  "peer-cert-allowed-hostname": option(
+    "NAMES",
+    texts,
+    "Serve only members whose certificate is valid for one of these hosts",
+  ),
+  "tls-min-version": option("VERSION", tlsVersion, "The oldest version of TLS: TLS1.2 or TLS1.3", "TLS1.2"),
+  "tls-max-version": option("VERSION", tlsVersion, "The newest version of TLS"),
+  "cipher-suites": option(
+    "NAMES",
+    texts,
+    "Allow only these cipher suites in TLS 1.2, by the names that Go gives them",
+  ),
+  cors: option("ORIGINS", origins, "Let pages of these origins call the client URLs; *: all"),
+  "host-whitelist": option("HOSTS", texts, "Without TLS, answer only HTTP requests for these hosts; *: all"),
+  version: flag("Print the version of etcd whose API this is"),
+  ...OWN_FLAGS,
+} satisfies Parameters;
+
+export interface WithoutMeaning {
+  readonly reason: string;
+  /** Flags with a value. */
+  readonly options?: readonly string[];
+  /** Flags that are true or false. */
+  readonly switches?: readonly string[];
+  /** Names in --feature-gates. */
+  readonly gates?: readonly string[];
+}
+
+/** These are accepted, and logged with the reason. */
+export const WITHOUT_MEANING: readonly WithoutMeaning[] = [
+  {
+    reason: "RaftKV has no bbolt database, and frees space by itself",
+    options: [
+      "backend-batch-interval",
+      "backend-batch-limit",
+      "backend-bbolt-freelist-type",
+      "bootstrap-defrag-threshold-megabytes",
+      "compaction-batch-limit",
+      "compaction-sleep-interval",
+    ],
+    switches: ["memory-mlock", "stop-grpc-service-on-defrag", "txn-mode-write-with-shared-buffer"],
+    gates: ["StopGRPCServiceOnDefrag", "TxnModeWriteWithSharedBuffer"],
+  },
+  {
+    reason: "RaftKV decides how much of its log and how many snapshots it keeps",
+    options: ["max-snapshots", "max-wals", "snapshot-catchup-entries"],
+  },
+  { reason: "every write is synced before it is acknowledged", switches: ["unsafe-no-fsync"] },
+  {
+    reason: "files are always checked, and members compare their data every --corrupt-check-time",
+    options: ["compact-hash-check-time"],
+    switches: ["compact-hash-check-enabled", "initial-corrupt-check"],
+    gates: ["CompactHashCheck", "InitialCorruptCheck"],
+  },
+  {
+    reason: "the remaining time of long leases is always saved",
+    switches: ["enable-lease-checkpoint", "enable-lease-checkpoint-persist"],
+    gates: ["LeaseCheckpoint", "LeaseCheckpointPersist"],
+  },
+  {
+    reason: "elections always begin with a pre-vote, and need no tuning at the start",
+    switches: ["initial-election-tick-advance", "pre-vote"],
+  },
+  { reason: "changes of members are always checked", switches: ["strict-reconfig-check"] },
+  {
+    reason: "RaftKV manages its connections and queues by itself",
+    options: [
+      "grpc-keepalive-interval",
+      "grpc-keepalive-min-time",
+      "grpc-keepalive-timeout",
+      "max-concurrent-streams",
+      "raft-read-timeout",
+      "raft-write-timeout",
+    ],
+    switches: ["socket-reuse-address", "socket-reuse-port"],
+    gates: ["FastLeaseKeepAlive", "PriorityRequest", "SetMemberLocalAddr"],
+  },
+  {
+    reason: "a member's certificate is not compared with the address that it calls from",
+    switches: ["peer-skip-client-san-verification"],
+  },
+  { reason: "certificates of --auto-tls last ten years", options: ["self-signed-cert-validity"] },
+  { reason: "the cost of password hashes is fixed", options: ["bcrypt-cost"] },
+  {
+    reason: "there is one logger, and one set of metrics",
+    options: ["logger", "metrics", "warning-apply-duration", "warning-unary-request-duration"],
+    switches: ["debug"],
+  },
+  {
+    reason: "log files are not rotated: use logrotate with copytruncate",
+    options: ["log-rotation-config-json"],
+    switches: ["enable-log-rotation"],
+  },
+  {
+    reason: "RaftKV has neither Go's profiler nor tracing",
+    options: [
+      "distributed-tracing-address",
+      "distributed-tracing-instance-id",
+      "distributed-tracing-sampling-rate",
+      "distributed-tracing-service-name",
+    ],
+    switches: ["enable-distributed-tracing", "enable-pprof"],
+  },
+  { reason: "the way back to etcd is a snapshot, not a downgrade", options: ["downgrade-check-time"] },
+  {
+    reason: "as in etcd 3.6, the API v2 is not served: clients must use v3",
+    options: ["enable-v2v3", "v2-deprecation"],
+    switches: ["enable-v2"],
+  },
+  {
+    reason: "they only tune discovery or the proxy, which are refused",
+    options: [
+      ...[
+        "cacert",
+        "cert",
+        "dial-timeout",
+        "fallback",
+        "keepalive-time",
+        "keepalive-timeout",
+        "key",
+        "password",
+        "proxy",
+        "request-timeout",
+        "srv-name",
+        "user",
+      ].map((name) => `discovery-${name}`),
+      ...["dial-timeout", "failure-wait", "read-timeout", "refresh-interval", "write-timeout"].map(
+        (name) => `proxy-${name}`,
+      ),
+    ],
+    switches: ["discovery-insecure-skip-tls-verify", "discovery-insecure-transport"],
+  },
+  { reason: "none of the gates has a meaning", gates: ["AllAlpha", "AllBeta"] },
+  {
+    reason: "etcd ignores them, too",
+    switches: [
+      "cluster-active-size",
+      "cluster-remove-delay",
+      "cluster-sync-interval",
+      "config",
+      "force",
+      "max-result-buffer",
+      "max-retry-attempts",
+      "peer-election-timeout",
+      "peer-heartbeat-interval",
+      "retry-interval",
+      "snapshot",
+      "test.coverprofile",
+      "test.outputdir",
+      "v",
+      "vv",
+    ],
+  },
+];
+
+export interface Refused {
+  readonly instead: string;
+  readonly options?: readonly string[];
+  /** Values that ask for nothing, beside the empty one. */
+  readonly harmless?: readonly string[];
+  readonly subcommands?: readonly string[];
+}
+
+/** With one of these the member does not start. */
+export const REFUSED: readonly Refused[] = [
+  {
+    instead: "list the members in --initial-cluster. A member that has data needs neither",
+    options: ["discovery", "discovery-endpoints", "discovery-srv", "discovery-token"],
+  },
+  {
+    instead:
+      "give clients the URLs of the members, each of which serves every call, or keep etcd's own program for this",
+    options: ["proxy"],
+    // YAML can read off as false.
+    harmless: ["off", "false"],
+    subcommands: ["gateway", "grpc-proxy"],
+  },
+];

@@ -1,0 +1,130 @@
+/** The values of etcd's flags, in every spelling that etcd takes. */
+import { parseUrl, type ServerUrl } from "../../base/config/peers.ts";
+import { JWT_METHODS, type TokenKind } from "../../base/config/token-kind.ts";
+import { goDurationMs, inAnyCase, oneOf, type ValueReader } from "../../base/config/value-reader.ts";
+import { LOG_LEVELS, type LogLevel } from "../../base/observability/log-line.ts";
+
+type List<T> = readonly [T, ...T[]];
+
+/** Items that are empty or repeated are dropped: templates leave such commas. */
+function listOf<T>(expected: string, parse: (text: string) => T | null): ValueReader<List<T>> {
+  return {
+    expected,
+    read(text) {
+      const parts = new Set(text.split(",").map((part) => part.trim()));
+      const [first = null, ...others] = [...parts].filter((part) => part !== "").map(parse);
+      return first !== null && others.every((other) => other !== null) ? [first, ...others] : null;
+    },
+  };
+}
+
+export interface NamedUrl extends ServerUrl {
+  readonly name: string;
+}
+
+function parseNetworkUrl(text: string): ServerUrl | null {
+  return parseUrl(text.replace(/^https?:/i, (scheme) => scheme.toLowerCase()));
+}
+
+/** As in etcd, the host is a part of the path: unix://localhost:2379 is the file "localhost:2379" in the working directory. */
+function parseSocketUrl(text: string): ServerUrl | null {
+  const [, secure, path] = /^unix(s?):(?:\/\/|(?!\/\/))([^\0]+)$/i.exec(text) ?? [];
+  if (path === undefined) return null;
+  const socketPath = path.replaceAll(/(?:%[\da-f]{2})+/gi, (escaped) =>
+    Buffer.from(escaped.replaceAll("%", ""), "hex").toString(),
+  );
+  return { host: "localhost", port: 0, isTls: secure !== "", socketPath };
+}
+
+export const clientUrls: ValueReader<List<ServerUrl>> = listOf(
+  "URLs such as http://10.0.0.1:2379 or unix:///run/etcd.sock, separated by commas",
+  (text) => parseNetworkUrl(text) ?? parseSocketUrl(text),
+);
+
+export const peerUrls: ValueReader<List<ServerUrl>> = listOf(
+  "URLs such as http://10.0.0.1:2380, separated by commas (members do not use Unix sockets)",
+  parseNetworkUrl,
+);
+
+export const namedUrls: ValueReader<List<NamedUrl>> = listOf(
+  "members such as a=http://10.0.0.1:2380,b=http://10.0.0.2:2380",
+  (text) => {
+    const [, name = "", rest = ""] = /^([^=]*)=(.*)$/.exec(text) ?? [];
+    const url = parseNetworkUrl(rest.trim());
+    return url === null ? null : { name, ...url };
+  },
+);
+
+export const texts: ValueReader<List<string>> = listOf("names, separated by commas", (text) => text);
+
+export const origins: ValueReader<List<string>> = listOf(
+  "* or origins such as https://example.com:8443, separated by commas",
+  (text) => (/^(?:\*|https?:\/\/[^\s/]+)$/i.test(text) ? text : null),
+);
+
+export const label: ValueReader<string> = {
+  expected: "a text of up to 250 characters",
+  read: (text) => (/^\P{Cc}{1,250}$/u.test(text) ? text : null),
+};
+
+/** Go reads 0x10, 0o20, 020, 0b10000 and 1_6 as 16. */
+function parseGoInteger(text: string): number | null {
+  const [, sign, digits] = /^([+-]?)(\d(?:_?[\da-fox])*)$/i.exec(text) ?? [];
+  if (digits === undefined || /^\d[\d_]*e/i.test(digits)) return null;
+  const value = Number(digits.replaceAll("_", "").replace(/^0(?=\d)/, "0o"));
+  if (Number.isNaN(value)) return null;
+  return sign === "-" ? 0 - value : value;
+}
+
+/** Without `max`, any larger number counts as the largest that is exact. */
+export function goInteger(min: number, max: number = Infinity): ValueReader<number> {
+  return {
+    expected: max === Infinity ? `an integer of at least ${min}` : `an integer from ${min} to ${max}`,
+    read(text) {
+      const value = parseGoInteger(text);
+      return value === null || value < min || value > max ? null : Math.min(value, Number.MAX_SAFE_INTEGER);
+    },
+  };
+}
+
+/** In etcd, a negative quota means none. */
+export const quotaBytes: ValueReader<number> = {
+  expected: "a number of bytes",
+  read(text) {
+    const value = goInteger(-Infinity).read(text);
+    return value === null ? null : Math.max(0, value);
+  },
+};
+
+const OTHER_LEVELS: ReadonlyMap<string, LogLevel> = new Map([
+  ["warning", "warn"],
+  ["dpanic", "error"],
+  ["panic", "error"],
+  ["fatal", "error"],
+]);
+
+export const logLevel: ValueReader<LogLevel> = inAnyCase({
+  expected: `one of ${LOG_LEVELS.join(", ")}, panic, fatal`,
+  read: (text) => oneOf(LOG_LEVELS).read(text) ?? OTHER_LEVELS.get(text) ?? null,
+});
+
+export const tlsVersion: ValueReader<"TLS1.2" | "TLS1.3"> = oneOf(["TLS1.2", "TLS1.3"]);
+
+const DEFAULT_JWT_TTL = "5m";
+
+export const tokenKind: ValueReader<TokenKind> = {
+  expected: `simple, or jwt,sign-method=METHOD,priv-key=FILE[,pub-key=FILE][,ttl=5m] with one of ${JWT_METHODS.join(", ")}`,
+  read(text) {
+    const [kind, ...parts] = text.split(",");
+    const pairs = parts.map((part) => part.split("="));
+    const options = new Map(pairs.map(([name, value]) => [name, value]));
+    if (options.size < pairs.length || pairs.some((pair) => pair.length !== 2)) return null;
+    if (kind === "simple") return { kind };
+    const method = oneOf(JWT_METHODS).read(options.get("sign-method") ?? "");
+    const lifetimeMs = goDurationMs.read(options.get("ttl") || DEFAULT_JWT_TTL);
+    const [privateKeyPath, publicKeyPath] = [options.get("priv-key") || null, options.get("pub-key") || null];
+    if (kind !== "jwt" || method === null || lifetimeMs === null) return null;
+    if (privateKeyPath === null && (publicKeyPath === null || method.startsWith("HS"))) return null;
+    return { kind, method, privateKeyPath, publicKeyPath, lifetimeMs };
+  },
+};
