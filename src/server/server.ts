@@ -8,7 +8,7 @@ import { Capacity } from "../engine/node/capacity.ts";
 import { DiskSpace } from "../engine/node/disk-space.ts";
 import type { NodeEvent } from "../engine/node/node-event.ts";
 import { Node } from "../engine/node/node.ts";
-import { MAX_CHUNK_BYTES } from "../engine/node/peer-message.ts";
+import { MAX_CHECKPOINT_CHUNK_BYTES, MAX_CHUNK_BYTES } from "../engine/node/peer-message.ts";
 import { connectionLog } from "../base/observability/connection-log.ts";
 import { createLogger, type Logger } from "../base/observability/logger.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
@@ -134,7 +134,11 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     limits: { ...config.limits, maxPendingRpcs: MAX_PENDING_RPCS, maxPendingReads: MAX_PENDING_READS },
     history: capacity,
     corruptCheckMs: config.corruptCheckMs,
-    snapshots: { ...config.snapshot, chunkBytes: MAX_CHUNK_BYTES },
+    snapshots: {
+      ...config.snapshot,
+      chunkBytes: MAX_CHUNK_BYTES,
+      checkpointChunkBytes: MAX_CHECKPOINT_CHUNK_BYTES,
+    },
     clock: systemClock,
     transport: metrics.measured(
       new PeerTransport(

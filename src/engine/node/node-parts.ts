@@ -44,6 +44,8 @@ export interface SnapshotOptions {
   readonly transferBytesPerSecond: number;
   /** At most MAX_CHUNK_BYTES. */
   readonly chunkBytes: number;
+  /** In its place for checkpoints, as far as `transferBytesPerSecond` allows. At most MAX_CHECKPOINT_CHUNK_BYTES. */
+  readonly checkpointChunkBytes?: number;
 }
 
 /** What a node is created with. */

@@ -15,8 +15,11 @@ import type {
 } from "../raft/message.ts";
 import type { SnapshotInfo } from "../storage/store.ts";
 
-/** Large enough to use a fast link, and small enough for a follower's disk to write within a heartbeat. */
+/** Of a snapshot of format 4, and of a backup: 08cada9 refuses more. */
 export const MAX_CHUNK_BYTES = 256 * 1024;
+
+/** One chunk travels at a time. Between busy servers, smaller ones are hardly faster than the writes that they must overtake. */
+export const MAX_CHECKPOINT_CHUNK_BYTES = 2 * 1024 * 1024;
 
 export interface SnapshotChunk {
   readonly kind: "snapshotChunk";
@@ -27,7 +30,7 @@ export interface SnapshotChunk {
   readonly info: SnapshotInfo;
   /** The position of `data` in the snapshot file, in bytes. */
   readonly offset: number;
-  /** At most MAX_CHUNK_BYTES. Empty in a request that only asks how much the receiver has. */
+  /** At most MAX_CHECKPOINT_CHUNK_BYTES. Empty in a request that only asks how much the receiver has. */
   readonly data: Uint8Array;
 }
 

@@ -21,6 +21,9 @@ const MAX_SETBACKS = 5;
 /** The pause after the first of them. It doubles with each one. */
 const FIRST_PAUSE_MS = 50;
 
+/** A chunk takes a slow link only for a moment. */
+const MIN_CHUNKS_PER_SECOND = 32;
+
 const NO_DATA = new Uint8Array(0);
 
 interface Transfer {
@@ -93,11 +96,12 @@ export class SnapshotSender {
     const { to, request } = transfer;
     const { term, leaderId, snapshot } = request;
     const { info } = source;
+    const chunkBytes = this.#chunkBytes();
     let [offset, furthest, setbacks] = [0, 0, 0];
     // At first, and after a lost message, only the follower knows how much it has.
     let asks = true;
     while (setbacks < MAX_SETBACKS && this.#mayContinue(request)) {
-      const data = asks ? NO_DATA : await source.read(offset, this.#node.snapshots.chunkBytes);
+      const data = asks ? NO_DATA : await source.read(offset, chunkBytes);
       const reply = await this.#exchange(to, { kind: "snapshotChunk", term, leaderId, info, offset, data });
       if (reply !== null && reply.term > term) return replyOf(reply.term, false);
       if (reply?.installed === true) {
@@ -116,6 +120,15 @@ export class SnapshotSender {
       }
     }
     return null;
+  }
+
+  #chunkBytes(): number {
+    const { chunkBytes, checkpointChunkBytes = 0, transferBytesPerSecond } = this.#node.snapshots;
+    if (this.#node.store.snapshotFile?.hasKeys !== false) return chunkBytes;
+    return Math.max(
+      chunkBytes,
+      Math.min(checkpointChunkBytes, Math.floor(transferBytesPerSecond / MIN_CHUNKS_PER_SECOND)),
+    );
   }
 
   #mayContinue({ term }: InstallSnapshot): boolean {

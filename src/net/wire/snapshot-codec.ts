@@ -3,7 +3,7 @@
  * content of a snapshot is checked later, with its checksums.
  */
 import {
-  MAX_CHUNK_BYTES,
+  MAX_CHECKPOINT_CHUNK_BYTES,
   type SnapshotChunk,
   type SnapshotChunkReply,
 } from "../../engine/node/peer-message.ts";
@@ -47,8 +47,8 @@ export function chunkFromWire(args: InstallSnapshotArgs): SnapshotChunk {
   if (info.position.term > term) {
     throw invalid(`lastIncludedTerm is ${lastIncludedTerm}, above the leader's term, which is ${term}`);
   }
-  if (data.length > MAX_CHUNK_BYTES) {
-    throw invalid(`the chunk has ${data.length} bytes; the maximum is ${MAX_CHUNK_BYTES}`);
+  if (data.length > MAX_CHECKPOINT_CHUNK_BYTES) {
+    throw invalid(`the chunk has ${data.length} bytes; the maximum is ${MAX_CHECKPOINT_CHUNK_BYTES}`);
   }
   if (offset + data.length > totalBytes) {
     throw invalid(`the chunk ends at byte ${offset + data.length}, but the snapshot has ${totalBytes}`);

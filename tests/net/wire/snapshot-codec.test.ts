@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { MAX_CHUNK_BYTES, type SnapshotChunk } from "../../../src/engine/node/peer-message.ts";
+import { MAX_CHECKPOINT_CHUNK_BYTES, type SnapshotChunk } from "../../../src/engine/node/peer-message.ts";
 import { services } from "../../../src/net/wire/definition.ts";
 import {
   chunkFromWire,
@@ -65,7 +65,9 @@ describe("a chunk of a snapshot", () => {
     expect(refusal({ lastIncludedTerm: 10 })).toMatch(/above the leader's term, which is 9/);
     expect(refusal({ totalBytes: 0 })).toMatch(/totalBytes is 0/);
     expect(refusal({ totalBytes: 2 ** 45 })).toMatch(/totalBytes/);
-    expect(refusal({ data: new Uint8Array(MAX_CHUNK_BYTES + 1) })).toMatch(/the maximum is 262144/);
+    expect(refusal({ data: new Uint8Array(MAX_CHECKPOINT_CHUNK_BYTES + 1) })).toMatch(
+      /the maximum is 262144/,
+    );
     for (const checksum of ["", "00C0FFEE", "00c0ffee0", "zzzzzzzz"]) {
       expect(refusal({ checksum })).toMatch(/checksum/);
     }
