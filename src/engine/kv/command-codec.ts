@@ -9,7 +9,7 @@ import { encodeMessage, type Field } from "../../base/message-writer.ts";
 import { invalid } from "../../base/received.ts";
 import { decodeAuthChange, encodeAuthChange, type AuthChange } from "./auth/auth-change.ts";
 import { parseInfoChange, type InfoChange } from "./cluster-info.ts";
-import type { Command, RoutedCall, Write } from "./command.ts";
+import type { Command, PutCommand, RoutedCall, Write } from "./command.ts";
 import { NO_LEASE } from "./key-version.ts";
 import { isFingerprint } from "./retry-window.ts";
 import { decodeOperation, encodeOperation } from "./transaction-codec.ts";
@@ -122,6 +122,40 @@ export function decodeCommand(bytes: Buffer): Command {
   return read(bytes, (cursor) => cursor.byteString());
 }
 
+/** A string for a longer value would cost more than a view does. */
+const MIN_VIEWED_BYTES = 1024;
+
+/** As `decodeCommand`, for the state machine. A large value of a put stays in `bytes` unless somebody asks for the string. */
+export function decodeForApplying(bytes: Buffer): Command {
+  if (bytes.length < MIN_VIEWED_BYTES) return decodeCommand(bytes);
+  let valueBytes: Buffer | null = null;
+  const command = read(bytes, (cursor, field) => {
+    if (field === KEY) return cursor.byteString();
+    valueBytes = cursor.view();
+    return "";
+  });
+  return command.kind === "put" && valueBytes !== null ? new ViewedPut(command, valueBytes) : command;
+}
+
+class ViewedPut implements PutCommand {
+  readonly kind = "put";
+  readonly key: ByteString;
+  readonly request: PutCommand["request"];
+  readonly routed: PutCommand["routed"];
+  readonly valueBytes: Buffer;
+
+  constructor({ key, request, routed }: PutCommand, valueBytes: Buffer) {
+    this.key = key;
+    this.request = request;
+    this.routed = routed;
+    this.valueBytes = valueBytes;
+  }
+
+  get value(): ByteString {
+    return this.valueBytes.toString("latin1");
+  }
+}
+
 /** Returns the kind. Throws as `decodeCommand` does, but creates no strings for the key and the value of a put. */
 export function checkCommand(bytes: Buffer): Command["kind"] {
   return read(bytes, (cursor) => {
@@ -130,7 +164,7 @@ export function checkCommand(bytes: Buffer): Command["kind"] {
   }).kind;
 }
 
-function read(bytes: Buffer, readString: (cursor: MessageCursor) => ByteString): Command {
+function read(bytes: Buffer, readString: (cursor: MessageCursor, field: number) => ByteString): Command {
   let [key, value, kind] = ["", "", PUT];
   let [clientId, requestId, routerId, routerCall, routerPending] = [0, 0, 0, 0, 0];
   let writes: readonly Write[] = [];
@@ -142,8 +176,8 @@ function read(bytes: Buffer, readString: (cursor: MessageCursor) => ByteString):
   let maxResultKeys = 0;
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(KEY)) key = readString(cursor);
-    else if (tag === bytesTag(VALUE)) value = readString(cursor);
+    if (tag === bytesTag(KEY)) key = readString(cursor, KEY);
+    else if (tag === bytesTag(VALUE)) value = readString(cursor, VALUE);
     else if (tag === integerTag(CLIENT_ID)) clientId = cursor.integer();
     else if (tag === integerTag(REQUEST_ID)) requestId = cursor.integer();
     else if (tag === integerTag(KIND)) kind = cursor.integer();

@@ -26,6 +26,8 @@ export type Command =
 /** Sets a key, in a few bytes of the log. */
 export interface PutCommand extends Write, WriteIds {
   readonly kind: "put";
+  /** The same as `value`, if that is quicker to get. */
+  readonly valueBytes?: Buffer;
 }
 
 /** Sets many keys, or none of them. */

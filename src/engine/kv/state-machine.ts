@@ -205,7 +205,7 @@ export class KvStateMachine {
   #run(command: Command): CommandResult | null {
     switch (command.kind) {
       case "put":
-        this.#store.put(command.key, command.value, NO_LEASE);
+        this.#store.put(command.key, command.valueBytes ?? command.value, NO_LEASE);
         return this.#applied("");
       case "putMany":
         for (const [key, value] of lastWrites(command.writes)) this.#store.put(key, value, NO_LEASE);

@@ -1,5 +1,5 @@
 import { RaftKvError } from "../../base/errors.ts";
-import { decodeCommand } from "../kv/command-codec.ts";
+import { decodeForApplying } from "../kv/command-codec.ts";
 import type { Command } from "../kv/command.ts";
 import type { CommandResult } from "../kv/state-machine.ts";
 import type { Entry } from "../raft/entry.ts";
@@ -74,7 +74,7 @@ export class Applier {
       machine.skip(index);
       return null;
     }
-    const command = this.#running ?? decodeCommand(payload.command);
+    const command = this.#running ?? decodeForApplying(payload.command);
     // Watches get the changes so far before they are compacted.
     if (command.kind === "compact") onApplied?.();
     const result = this.#running === null ? machine.begin(index, command) : machine.resume();

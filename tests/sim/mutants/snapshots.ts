@@ -260,15 +260,15 @@ export const snapshotMutants: readonly Mutant[] = [
     rule: "S6",
     what: "A resumed transfer sends bytes from another offset than it states.",
     file: "src/engine/node/snapshot-sender.ts",
-    find: "await source.read(offset, this.#node.snapshots.chunkBytes)",
-    replace: "await source.read(offset === 0 ? 0 : offset + 1, this.#node.snapshots.chunkBytes)",
+    find: "await source.read(offset, chunkBytes)",
+    replace: "await source.read(offset === 0 ? 0 : offset + 1, chunkBytes)",
   },
   {
     name: "chunk-unbounded",
     rule: "R7",
     what: "A chunk contains the whole snapshot.",
     file: "src/engine/node/snapshot-sender.ts",
-    find: "source.read(offset, this.#node.snapshots.chunkBytes)",
+    find: "source.read(offset, chunkBytes)",
     replace: "source.read(offset, 1e9)",
   },
   {

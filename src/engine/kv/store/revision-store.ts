@@ -146,7 +146,7 @@ export class RevisionStore implements Tables {
   }
 
   /** Sets a key in the next revision. The transaction ends with `commit`. */
-  put(key: ByteString, value: ByteString, lease: LeaseId): void {
+  put(key: ByteString, value: ByteString | Buffer, lease: LeaseId): void {
     const { versions } = this;
     const place = this.index.seek(key);
     const former = this.index.found(place);

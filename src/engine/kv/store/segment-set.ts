@@ -106,14 +106,15 @@ export class SegmentSet {
   }
 
   /** Writes the record of a version whose key, revisions and lease are set. */
-  append(id: VersionId, value: ByteString, isBase: boolean): void {
+  append(id: VersionId, value: ByteString | Buffer, isBase: boolean): void {
     const segment = this.#headFor(isBase);
     const { values } = segment;
     const offset = values.size;
     let checksum = 0;
     if (value.length > 0) {
       const at = values.reserve(value.length, this.tuning.chunkBytes);
-      values.tail.write(value, at, "latin1");
+      if (typeof value === "string") values.tail.write(value, at, "latin1");
+      else values.tail.set(value, at);
       checksum = crc32(values.tail.subarray(at, at + value.length));
     }
     this.#versions.set(id, LENGTH, value.length);
