@@ -1,0 +1,59 @@
+/**
+ * The layout of a bbolt file: B+ trees in pages of one size. Numbers are little-endian.
+ *
+ *   page            id u64 | flags u16 | count u16 | overflow u32 | `count` elements | their keys and values
+ *   branch element  position u32 | key's length u32 | child page u64
+ *   leaf element    flags u32 | position u32 | key's length u32 | value's length u32
+ *   bucket          root page u64 | sequence u64 | the only leaf, if the root page is 0
+ *   meta            magic u32 | version u32 | page size u32 | flags u32 | root bucket | freelist page u64 | pages u64 |
+ *                   transaction u64 | checksum u64
+ *
+ * A page goes on in `overflow` further pages, which have no header. A position counts from its element, and a value follows its
+ * key. Pages 0 and 1 have a meta each, and the one with the later transaction counts. The values of the root bucket are buckets.
+ */
+
+export const MAGIC = 0xed0cdaed;
+export const FILE_VERSION = 2;
+
+export const PAGE_HEADER_BYTES = 16;
+export const ELEMENT_BYTES = 16;
+export const BUCKET_HEADER_BYTES = 16;
+export const META_BYTES = 64;
+
+/** Offsets in a page. */
+export const PAGE = { id: 0, flags: 8, count: 10, overflow: 12 } as const;
+/** Offsets in an element. */
+export const BRANCH_ELEMENT = { position: 0, keyLength: 4, child: 8 } as const;
+export const LEAF_ELEMENT = { flags: 0, position: 4, keyLength: 8, valueLength: 12 } as const;
+/** Offsets in a meta, which follows the header of its page. */
+export const META = {
+  magic: 0,
+  version: 4,
+  pageSize: 8,
+  root: 16,
+  freelist: 32,
+  pages: 40,
+  transaction: 48,
+  checksum: 56,
+} as const;
+
+/** The flags of a page. */
+export const BRANCH_PAGE = 0x01;
+export const LEAF_PAGE = 0x02;
+export const META_PAGE = 0x04;
+export const FREELIST_PAGE = 0x10;
+
+/** The flag of a leaf element whose value is a bucket. */
+export const BUCKET_ELEMENT = 0x01;
+
+/** As the freelist page: there is none, and bbolt finds the free pages when it opens the file. */
+export const NO_FREELIST = 0xffff_ffff_ffff_ffffn;
+
+/** Returns the checksum of a meta: FNV-1a of the bytes before it. */
+export function metaChecksum(meta: Uint8Array): bigint {
+  let hash = 0xcbf2_9ce4_8422_2325n;
+  for (const byte of meta.subarray(0, META.checksum)) {
+    hash = BigInt.asUintN(64, (hash ^ BigInt(byte)) * 0x100_0000_01b3n);
+  }
+  return hash;
+}

@@ -1,0 +1,62 @@
+/**
+ * What etcd 3.4 to 3.7 keeps in its bbolt file. Numbers outside of protobuf messages are big-endian.
+ *
+ *   bucket           key                  value
+ *   key              a revision           mvccpb.KeyValue; only its key in a deletion
+ *   lease            id i64               leasepb.Lease: id, TTL, remaining TTL
+ *   meta             see META_KEYS
+ *   auth             see AUTH_KEYS
+ *   authUsers        name                 authpb.User
+ *   authRoles        name                 authpb.Role
+ *   members          id in hexadecimal    JSON: id, peerURLs, isLearner, name, clientURLs
+ *   members_removed  id in hexadecimal    "removed"
+ *   cluster          see CLUSTER_KEYS
+ *   alarm            AlarmMember          nothing
+ *
+ * A revision is: main i64 | "_" | number of the change in its transaction i64 | "t" in a deletion. A snapshot is such a file,
+ * followed by its SHA-256.
+ */
+
+export const BUCKETS = {
+  key: "key",
+  lease: "lease",
+  meta: "meta",
+  auth: "auth",
+  users: "authUsers",
+  roles: "authRoles",
+  members: "members",
+  removedMembers: "members_removed",
+  cluster: "cluster",
+  alarm: "alarm",
+} as const;
+
+export const META_KEYS = {
+  /** u64: the last log entry that the file contains. */
+  index: "consistent_index",
+  /** u64: the term of that entry. From 3.5 on. */
+  term: "term",
+  /** A revision. Versions that it has compacted are still there until the finished one is the same. */
+  scheduledCompaction: "scheduledCompactRev",
+  finishedCompaction: "finishedCompactRev",
+  /** JSON: the voters and learners. From 3.5 on. */
+  configuration: "confState",
+  /** Such as "3.6.0". From 3.6 on. */
+  storageVersion: "storageVersion",
+} as const;
+
+export const AUTH_KEYS = {
+  /** One byte, 0 or 1. */
+  isEnabled: "authEnabled",
+  /** u64. */
+  revision: "authRevision",
+} as const;
+
+export const CLUSTER_KEYS = { version: "clusterVersion" } as const;
+
+export const REVISION_BYTES = 17;
+/** The byte at offset 8 of a revision. */
+export const REVISION_SEPARATOR = 0x5f;
+/** The byte after the revision of a deletion. */
+export const TOMBSTONE = 0x74;
+
+export const SNAPSHOT_HASH_BYTES = 32;
