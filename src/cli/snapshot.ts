@@ -10,7 +10,7 @@ import { OsFileSystem } from "../engine/storage/os-file-system.ts";
 import { UNBUMPED_RISK } from "../engine/storage/restored-state.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument, command, option } from "./shared/command.ts";
-import { showingBytes } from "./shared/live-line.ts";
+import { LiveLine, showingBytes } from "./shared/live-line.ts";
 import { done } from "./shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "./shared/revision-bump.ts";
 import { filePath } from "./shared/values.ts";
@@ -55,7 +55,7 @@ export const snapshotRestoreCommand = command({
     "The command checks the file and writes the files of all servers. Then start the cluster where config.ini names the " +
     "directory as persistent_state_path: raftkv --start 3.",
   arguments: {
-    file: argument(filePath, 'A file that "raftkv snapshot save" has written'),
+    file: argument(filePath, 'A file that "snapshot save" of raftkv or etcdctl has written'),
     directory: argument(filePath, "The state directory of the new cluster. It must be empty or missing"),
   },
   options: {
@@ -65,12 +65,14 @@ export const snapshotRestoreCommand = command({
   examples: ["snapshot restore backup.json raft_state --bump-revision 1000000000 --mark-compacted"],
   async run({ file, directory, servers, ...flags }) {
     const bump = bumpOf(flags);
+    using line = new LiveLine();
     const { clusterId, position, keys, revision } = await restoreCluster(
       new OsFileSystem(),
       file,
       directory,
       servers,
       bump,
+      (step, bytes, totalBytes) => line.show(`${step}: ${Math.floor((100 * bytes) / totalBytes)} %`),
     );
     const text = `created a cluster of ${servers} with ${keys} keys in ${directory}: start it with raftkv --start ${servers}`;
     const warning = bump === 0 ? UNBUMPED_RISK : null;

@@ -16,6 +16,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { initialConfiguration } from "../../engine/raft/configuration.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import { temporaryPath } from "../../engine/storage/durable-files.ts";
+import type { ImportProgress } from "../../engine/storage/etcd/import.ts";
 import type { FileSystem } from "../../engine/storage/file-system.ts";
 import { readBumpedBackup, restoredBeginning } from "../../engine/storage/restored-state.ts";
 import { createServerStore } from "../../engine/storage/server-store.ts";
@@ -43,9 +44,10 @@ export async function restoreCluster(
   stateDir: string,
   servers: number,
   bump: number = 0,
+  progress?: ImportProgress,
 ): Promise<RestoredCluster> {
   await requireEmpty(fs, stateDir);
-  await using content = await readBumpedBackup(fs, file, bump);
+  await using content = await readBumpedBackup(fs, file, bump, progress);
   const lock = new FrontendLock(fs, stateDir);
   const isNew = (await fs.listDirectory(stateDir)) === null;
   await lock.take();

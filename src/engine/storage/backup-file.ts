@@ -1,8 +1,11 @@
 /**
  * A backup is a snapshot with its segments (snapshot-stream.ts). One that a client of etcd has saved also has a trailer, without
- * which etcdctl refuses it: 1 to 512 zero bytes, up to a multiple of 512, and then the SHA-256 of everything before.
+ * which etcdctl refuses it: 1 to 512 zero bytes, up to a multiple of 512, and then the SHA-256 of everything before. A snapshot of
+ * etcd is a backup, too (etcd/import.ts).
  */
 import { createHash } from "node:crypto";
+import { BoltReader, isBoltFile } from "./etcd/bbolt/reader.ts";
+import { checkSnapshotHash, importDatabase, type ImportProgress } from "./etcd/import.ts";
 import { orClose, type FileSystem } from "./file-system.ts";
 import { isFormat1Snapshot, readFormat1Snapshot } from "./legacy/format1-snapshot.ts";
 import { corrupted } from "./refusal.ts";
@@ -18,7 +21,7 @@ import {
 } from "./segment-reading.ts";
 
 const BLOCK_BYTES = 512;
-const NO_SNAPSHOT = "this is not a snapshot of RaftKV, or it is damaged";
+const NO_SNAPSHOT = "this is not a snapshot of RaftKV or etcd, or it is damaged";
 
 /** Returns the size of a snapshot with the zero bytes of the trailer. */
 export function paddedBytes(snapshotBytes: number): number {
@@ -54,7 +57,13 @@ export async function* withTrailer(chunks: AsyncIterable<Uint8Array>): AsyncGene
 export interface Backup extends SnapshotContent, AsyncDisposable {}
 
 /** Reads and checks a backup, with or without a trailer. Rejects as readSnapshotFile. */
-export async function readBackupFile(fs: FileSystem, path: string): Promise<Backup> {
+export async function readBackupFile(
+  fs: FileSystem,
+  path: string,
+  progress: ImportProgress = () => {},
+): Promise<Backup> {
+  const ofEtcd = await readEtcdSnapshot(fs, path, progress);
+  if (ofEtcd !== null) return ofEtcd;
   if (await isFormat1Snapshot(fs, path)) {
     return { ...(await readFormat1Snapshot(fs, path)).content, [Symbol.asyncDispose]: async () => {} };
   }
@@ -68,7 +77,24 @@ export async function readBackupFile(fs: FileSystem, path: string): Promise<Back
   });
 }
 
-/** That file is text, so a zero byte shows early that this is something else, such as a database of etcd. */
+/** Resolves to null if the file is something else, or missing. */
+async function readEtcdSnapshot(
+  fs: FileSystem,
+  path: string,
+  progress: ImportProgress,
+): Promise<Backup | null> {
+  const file = await fs.openRead(path);
+  if (file === null) return null;
+  const close = (): Promise<void> => file.close().catch(() => {});
+  return orClose(file, async () => {
+    if (!isBoltFile(file)) return close().then(() => null);
+    const bolt = new BoltReader(path, file);
+    await checkSnapshotHash(bolt, progress);
+    return { ...importDatabase(bolt, progress), [Symbol.asyncDispose]: close };
+  });
+}
+
+/** That file is text, so a zero byte shows early that this is something else. */
 async function* firstFileOf(path: string, chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
   const end = new SnapshotEnd();
   for await (const chunk of chunks) {

@@ -5,6 +5,7 @@ import { AuthState } from "../kv/auth/auth-state.ts";
 import { ClusterInfo } from "../kv/cluster-info.ts";
 import { SEGMENTS_VERSION } from "../kv/cluster-version.ts";
 import { readBackupFile, type Backup } from "./backup-file.ts";
+import type { ImportProgress } from "./etcd/import.ts";
 import type { FileSystem } from "./file-system.ts";
 import type { Beginning } from "./server-store.ts";
 import type { Identity, SnapshotContent } from "./store.ts";
@@ -20,8 +21,13 @@ export const UNBUMPED_RISK =
  * Reads a backup. Unless `bump` is 0, adds it to the revision, and compacts all revisions before that (B2). Rejects as
  * readBackupFile, and with RaftKvError "invalidArgument" if the revision gets too high.
  */
-export async function readBumpedBackup(fs: FileSystem, path: string, bump: number): Promise<Backup> {
-  const backup = await readBackupFile(fs, path);
+export async function readBumpedBackup(
+  fs: FileSystem,
+  path: string,
+  bump: number,
+  progress?: ImportProgress,
+): Promise<Backup> {
+  const backup = await readBackupFile(fs, path, progress);
   if (bump === 0) return backup;
   const { store } = backup.state;
   const revision = store.revision + bump;

@@ -48,7 +48,7 @@ test("a backup is read in chunks of any size, and a file of zeros is refused wit
   };
   const open = spyOn(fs, "openRead").mockResolvedValue(file);
   /** The last reader asks for exact parts. */
-  const isOpenedAgain = (): boolean => open.mock.calls.length === 3;
+  const isOpenedAgain = (): boolean => open.mock.calls.length === 4;
   expect(await infoOf(fs, "/backup")).toEqual(info);
   bytes = Buffer.alloc(7000);
   const read = spyOn(file, "read");
