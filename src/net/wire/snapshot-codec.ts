@@ -54,7 +54,7 @@ export function chunkFromWire(args: InstallSnapshotArgs): SnapshotChunk {
     throw invalid(`the chunk ends at byte ${offset + data.length}, but the snapshot has ${totalBytes}`);
   }
   // Copy the data: the decoder returns a view of the message buffer.
-  const own = Uint8Array.from(data);
+  const own = new Uint8Array(data);
   return {
     kind: "snapshotChunk",
     term,
