@@ -30,21 +30,34 @@ export async function replaceFile(fs: FileSystem, path: string, data: Uint8Array
 export async function makeDirectoryDurably(fs: FileSystem, path: string): Promise<void> {
   const parent = dirname(path);
   if ((await fs.listDirectory(path)) === null) {
-    if ((await fs.listDirectory(parent)) === null) await makeDirectoryDurably(fs, parent);
+    if (await isMissing(fs, parent)) await makeDirectoryDurably(fs, parent);
     // The process that created the parent may have died before it made the name durable.
     else await syncParent(fs, parent);
   }
   await fs.makeDirectory(path);
-  await fs.syncDirectory(parent);
+  await syncParent(fs, path);
 }
 
-/** Makes the name of a directory durable. If its parent is forbidden to us, we have not created it. */
+/** A directory that this process may enter but not list, such as one of mode 0711, exists. */
+async function isMissing(fs: FileSystem, path: string): Promise<boolean> {
+  try {
+    return (await fs.listDirectory(path)) === null;
+  } catch (error) {
+    if (isForbidden(error)) return false;
+    throw error;
+  }
+}
+
+/** Makes the name of a directory durable. A parent that we may not read cannot be synced: it is somebody else's. */
 async function syncParent(fs: FileSystem, path: string): Promise<void> {
   try {
     await fs.syncDirectory(dirname(path));
   } catch (error) {
-    const cause = error instanceof RaftKvError ? error.cause : null;
-    const code = cause instanceof Error && "code" in cause ? cause.code : null;
-    if (!FORBIDDEN.has(code)) throw error;
+    if (!isForbidden(error)) throw error;
   }
+}
+
+function isForbidden(error: unknown): boolean {
+  const cause = error instanceof RaftKvError ? error.cause : null;
+  return cause instanceof Error && "code" in cause && FORBIDDEN.has(cause.code);
 }
