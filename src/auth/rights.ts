@@ -218,6 +218,7 @@ function* needsOf(content: CommandContent, store: Store): Generator<Need, void, 
     case "revokeLease":
       return yield* writingKeysOf(content.lease, store);
     case "clusterInfo":
+    case "leaseTimes":
       return yield "root";
     case "grantLease":
     case "compact":

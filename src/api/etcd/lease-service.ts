@@ -22,6 +22,10 @@ const LEASES = "/etcdserverpb.Lease/LeaseLeases";
 const MIN_TTL_SECONDS = 2;
 const MAX_TTL_SECONDS = 9_000_000_000;
 
+/** The answer of a leader that could not undo the checkpoint of a lease, mostly because it leads no more. */
+const ASK_AGAIN = Buffer.alloc(0);
+const MAX_RENEWAL_ATTEMPTS = 3;
+
 export function leaseService(context: EtcdContext): readonly EtcdMethod[] {
   return [
     [GRANT, method(context, grant)],
@@ -103,15 +107,23 @@ function keepAlive(context: EtcdContext): Method {
   const { access, machine, headers, leaseClock } = context;
   const ask = access.atLeader(KEEP_ALIVE, (request) => {
     const id = decoded(request, decodeId);
-    return encodeMessage([
+    const seconds = leaseClock.renew(id);
+    const fields = encodeMessage([
       [2, id],
-      [3, leaseClock.renew(id)],
+      [3, seconds],
     ]);
+    const undoing = seconds > 0 ? leaseClock.undoCheckpoint(id) : null;
+    return undoing?.then((isDone) => (isDone ? fields : ASK_AGAIN)) ?? fields;
   });
   const renew = async (request: Buffer, call: ServerCall): Promise<Buffer> => {
     const id = decoded(request, decodeId);
-    const fields = await ask(call, request, () => writingKeysOf(id, machine.store));
-    return Buffer.concat([headers.field(machine.revision), fields]);
+    for (let attempts = 0; attempts < MAX_RENEWAL_ATTEMPTS; attempts++) {
+      const fields = await ask(call, request, () => writingKeysOf(id, machine.store));
+      // The lease 0 does not exist, and its answer has no fields either.
+      if (fields.length > 0 || id === NO_LEASE)
+        return Buffer.concat([headers.field(machine.revision), fields]);
+    }
+    throw etcdError("request timed out");
   };
   return streaming((stream) => {
     const renewals = answerInOrder(stream, (request) => renew(request, stream.call));

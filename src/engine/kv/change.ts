@@ -1,6 +1,7 @@
 /** Runs the commands whose results are remembered for a retry. */
 import { unreachable } from "../../base/assert.ts";
 import { encodeMessage } from "../../base/message-writer.ts";
+import { FIRST_VERSION } from "./cluster-version.ts";
 import type {
   AuthCommand,
   BaseWritesCommand,
@@ -33,6 +34,7 @@ export function* change(
     PutCommand | PutManyCommand | BaseWritesCommand | AuthCommand | ClusterInfoCommand
   >,
   index: number,
+  clusterVersion: number,
 ): Steps<ChangeOutcome> {
   const pace = new Pace(store.segments.tuning.stepKeys);
   switch (command.kind) {
@@ -47,7 +49,12 @@ export function* change(
         : { kind: "done", result: outcome.result.results[0] ?? EMPTY };
     }
     case "grantLease":
-      return grantLease(store, command, index);
+      return grantLease(store, command, index, clusterVersion);
+    case "leaseTimes":
+      for (const { id, grantIndex, remainingSeconds } of command.checkpoints) {
+        if (store.leases.get(id)?.grantIndex === grantIndex) store.leases.setRemaining(id, remainingSeconds);
+      }
+      return { kind: "done", result: EMPTY };
     case "revokeLease": {
       const lease = store.leases.get(command.lease);
       if (lease === null) return { kind: "refused", why: "leaseNotFound" };
@@ -73,10 +80,13 @@ function grantLease(
   store: RevisionStore,
   { lease, ttlSeconds }: GrantLeaseCommand,
   index: number,
+  clusterVersion: number,
 ): ChangeOutcome {
   let id: LeaseId = lease;
   if (lease === 0n) for (id = BigInt(index); store.leases.has(id);) id += 1n;
-  if (!store.leases.grant(id, ttlSeconds)) return { kind: "refused", why: "leaseExists" };
+  // Snapshots of version 1 have no place for the index.
+  const grantIndex = clusterVersion > FIRST_VERSION ? index : 0;
+  if (!store.leases.grant(id, ttlSeconds, grantIndex)) return { kind: "refused", why: "leaseExists" };
   return { kind: "done", result: encodeLeaseGrant(id, ttlSeconds) };
 }
 

@@ -4,7 +4,7 @@
  *
  *   1   08cada9
  *   2   entries carry their result limit, members compare their states, and the alarm CORRUPT refuses writes; snapshots are
- *       checkpoints, and can have a bumped revision
+ *       checkpoints, and can have a bumped revision; leaders save the remaining time of leases; requests can exceed etcd's default limits
  */
 import { RaftKvError } from "../../base/errors.ts";
 

@@ -11,6 +11,7 @@ import { decodeAuthChange, encodeAuthChange, type AuthChange } from "./auth/auth
 import { parseInfoChange, type InfoChange } from "./cluster-info.ts";
 import type { Command, PutCommand, RoutedCall, Write } from "./command.ts";
 import { NO_LEASE } from "./key-version.ts";
+import type { LeaseCheckpoint } from "./leases.ts";
 import { isFingerprint } from "./retry-window.ts";
 import { decodeOperation, encodeOperation } from "./transaction-codec.ts";
 import type { Operation } from "./transaction.ts";
@@ -34,6 +35,7 @@ const REVISION = 26;
 const AUTH_CHANGE = 27;
 const INFO_CHANGE = 28;
 const MAX_RESULT_KEYS = 32;
+const LEASE_CHECKPOINT = 33;
 const FINGERPRINT = 40;
 
 /** The values of the field `kind`. */
@@ -45,6 +47,7 @@ const REVOKE_LEASE = 6;
 const COMPACT = 7;
 const AUTH = 8;
 const CLUSTER_INFO = 9;
+const LEASE_TIMES = 10;
 const BASE_WRITES = 15;
 
 /** `routed` takes the place of the ids that the command has. */
@@ -94,6 +97,8 @@ function contentFields(command: Command): Field[] {
         [KIND, REVOKE_LEASE],
         [LEASE, command.lease],
       ];
+    case "leaseTimes":
+      return [[KIND, LEASE_TIMES], ...command.checkpoints.map(checkpointField)];
     case "compact":
       return [
         [KIND, COMPACT],
@@ -112,6 +117,28 @@ function contentFields(command: Command): Field[] {
     default:
       return unreachable(command);
   }
+}
+
+function checkpointField({ id, grantIndex, remainingSeconds }: LeaseCheckpoint): Field {
+  return [
+    LEASE_CHECKPOINT,
+    encodeMessage([
+      [1, id],
+      [2, grantIndex],
+      [3, remainingSeconds ?? 0],
+    ]),
+  ];
+}
+
+function decodeCheckpoint(cursor: MessageCursor): LeaseCheckpoint {
+  let [id, grantIndex, seconds] = [NO_LEASE, 0, 0];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === integerTag(1)) id = cursor.bigInteger();
+    else if (tag === integerTag(2)) grantIndex = cursor.integer();
+    else if (tag === integerTag(3)) seconds = cursor.integer();
+    else cursor.skip(tag & 7);
+  }
+  return { id, grantIndex, remainingSeconds: seconds > 0 ? seconds : null };
 }
 
 /**
@@ -174,6 +201,7 @@ function read(bytes: Buffer, readString: (cursor: MessageCursor, field: number) 
   let infoChange: InfoChange | null = null;
   let [lease, ttlSeconds, revision] = [NO_LEASE, 0, 0];
   let maxResultKeys = 0;
+  let checkpoints: LeaseCheckpoint[] | null = null;
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(KEY)) key = readString(cursor, KEY);
@@ -192,6 +220,8 @@ function read(bytes: Buffer, readString: (cursor: MessageCursor, field: number) 
     else if (tag === integerTag(REVISION)) revision = cursor.integer();
     else if (tag === bytesTag(AUTH_CHANGE)) change = decodeAuthChange(cursor.message());
     else if (tag === bytesTag(INFO_CHANGE)) infoChange = parseInfoChange(cursor.byteString());
+    else if (tag === bytesTag(LEASE_CHECKPOINT))
+      (checkpoints ??= []).push(decodeCheckpoint(cursor.message()));
     else if (tag === bytesTag(FINGERPRINT)) fingerprint = cursor.byteString();
     else cursor.skip(tag & 7);
   }
@@ -215,6 +245,8 @@ function read(bytes: Buffer, readString: (cursor: MessageCursor, field: number) 
       return { kind: "grantLease", lease, ttlSeconds, ...ids };
     case REVOKE_LEASE:
       return { kind: "revokeLease", lease, ...ids };
+    case LEASE_TIMES:
+      return { kind: "leaseTimes", checkpoints: checkpoints ?? [], ...ids };
     case COMPACT:
       return { kind: "compact", revision, ...ids };
     case AUTH:

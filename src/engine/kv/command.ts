@@ -3,6 +3,7 @@ import type { AuthChange } from "./auth/auth-change.ts";
 import type { AuthRefusal } from "./auth/auth-state.ts";
 import type { InfoChange } from "./cluster-info.ts";
 import type { LeaseId, Revision } from "./key-version.ts";
+import type { LeaseCheckpoint } from "./leases.ts";
 import type {
   DeleteOperation,
   Operation,
@@ -19,6 +20,7 @@ export type Command =
   | OperationCommand
   | GrantLeaseCommand
   | RevokeLeaseCommand
+  | LeaseTimesCommand
   | CompactCommand
   | AuthCommand
   | ClusterInfoCommand;
@@ -71,6 +73,13 @@ export interface GrantLeaseCommand extends WriteIds {
 export interface RevokeLeaseCommand extends WriteIds {
   readonly kind: "revokeLease";
   readonly lease: LeaseId;
+}
+
+/** Saves or forgets how much time leases have left. Only leaders propose it, from cluster version 2 on. */
+export interface LeaseTimesCommand extends WriteIds {
+  readonly kind: "leaseTimes";
+  /** Those of leases that are gone, or were granted again, are skipped. */
+  readonly checkpoints: readonly LeaseCheckpoint[];
 }
 
 /** Forgets what only reads before the revision need. */
@@ -132,9 +141,9 @@ export function writesOf(command: Command): readonly Write[] {
   return command.kind === "putMany" ? command.writes : [];
 }
 
-/** Returns whether a command may change keys, their history or leases. */
+/** Returns whether a command may change keys, their history or which leases exist. */
 export function changesStore({ kind }: Command): boolean {
-  return kind !== "auth" && kind !== "clusterInfo";
+  return kind !== "auth" && kind !== "clusterInfo" && kind !== "leaseTimes";
 }
 
 /** Returns whether a command may add data. Both branches of a transaction count, as in etcd. */

@@ -15,6 +15,7 @@ import { RevisionStore } from "./store/revision-store.ts";
 const KINDS = [
   "revisions",
   "leases",
+  "leaseTimes",
   "keys",
   "changes",
   "history",
@@ -111,6 +112,11 @@ export class KvStateLoader {
       case "leases":
         return groupsOf(2, values).every(([id, ttlSeconds]) => {
           return isId(id) && isCount(ttlSeconds) && this.#store.leases.grant(BigInt(id), ttlSeconds);
+        });
+      case "leaseTimes":
+        return groupsOf(3, values).every(([id, grantIndex, remainingSeconds]) => {
+          if (!isId(id) || !isCount(grantIndex) || !isCount(remainingSeconds)) return false;
+          return this.#store.leases.restore({ id: BigInt(id), grantIndex, remainingSeconds });
         });
       case "keys":
         return this.#keys?.addKeys(values) === true;

@@ -4,6 +4,8 @@
  *   {"retryCapacity":65536}                  once, as the first section
  *   {"revisions":[812,400]}                  the present and the compacted revision
  *   {"leases":["7",60]}                      the id and the TTL of each lease, the oldest first
+ *   {"leaseTimes":["7",52,45]}               from cluster version 2 on: the index of a lease's grant, and the seconds that it
+ *                                            has left (0: all), unless both are 0
  *   {"history":[398]}                        the revision of the oldest change that the segments have
  *   {"segments":[0,3,150,<crc>,9,<crc>,"AQ=="]} whether it is a base segment, its records, size and checksum of its keys and
  *                                            of its values, and which records are dead (store/value-segment.ts)
@@ -25,7 +27,7 @@ import { authItems } from "./auth/auth-sections.ts";
 import type { ClusterInfo } from "./cluster-info.ts";
 import { SEGMENTS_VERSION } from "./cluster-version.ts";
 import { format4Sections } from "./legacy/format4-keys.ts";
-import { pack } from "./sections.ts";
+import { pack, type Scalar } from "./sections.ts";
 import { FrozenStore, type FrozenSegment } from "./store/frozen-store.ts";
 import type { FrozenRetries, RetryWindow } from "./retry-window.ts";
 import type { RevisionStore } from "./store/revision-store.ts";
@@ -99,6 +101,7 @@ function* encodeSections(parts: StateParts): Generator<string, void, undefined> 
   if (store.segments === null) {
     yield* format4Sections(store);
   } else {
+    yield* pack("leaseTimes", leaseTimesOf(store), (item) => item);
     yield JSON.stringify({ history: [store.historyStart] });
     yield* pack("segments", store.segments, ({ info: { isBase, records, keys, values, dead } }) => {
       const bits = dead.some((byte) => byte !== 0) ? dead.toString("base64") : "";
@@ -118,6 +121,13 @@ function* encodeSections(parts: StateParts): Generator<string, void, undefined> 
   ]);
   yield* pack("clusterInfo", parts.clusterInfo.changes(), (change) => [JSON.stringify(change)]);
   for (const [name, items] of authItems(parts.auth)) yield* pack(name, items, (item) => item);
+}
+
+function* leaseTimesOf(store: FrozenStore): Generator<readonly Scalar[], void, undefined> {
+  for (const [at, { id, grantIndex }] of store.leases.entries()) {
+    const seconds = store.remainingSeconds[at] ?? 0;
+    if (grantIndex > 0 || seconds > 0) yield [`${id}`, grantIndex, seconds];
+  }
 }
 
 const NO_ANSWER = { revision: 0, response: "" };

@@ -9,7 +9,20 @@ import { RunningDigest } from "./running-digest.ts";
 export interface Lease {
   readonly id: LeaseId;
   readonly ttlSeconds: number;
+  /** The time that a new leader gives it, from 1 to `ttlSeconds`; null: the whole time. */
+  readonly remainingSeconds: number | null;
+  /** Tells it from an earlier lease with the same id: the log index of its grant, or 0 if that was before cluster version 2. */
+  readonly grantIndex: number;
   readonly keys: ReadonlySet<ByteString>;
+}
+
+/** What a leader has saved of the time of a lease. */
+export type LeaseCheckpoint = Pick<Lease, "id" | "grantIndex" | "remainingSeconds">;
+
+interface StoredLease extends Lease {
+  remainingSeconds: number | null;
+  grantIndex: number;
+  readonly keys: Set<ByteString>;
 }
 
 export interface LeaseListener {
@@ -20,7 +33,7 @@ export interface LeaseListener {
 export class Leases {
   /** Set while this server leads. It changes nothing here. */
   listener: LeaseListener | null = null;
-  readonly #leases = new Map<LeaseId, Lease & { readonly keys: Set<ByteString> }>();
+  readonly #leases = new Map<LeaseId, StoredLease>();
   readonly #digest = new RunningDigest();
 
   get size(): number {
@@ -41,12 +54,30 @@ export class Leases {
   }
 
   /** Returns false if the lease exists. */
-  grant(id: LeaseId, ttlSeconds: number): boolean {
+  grant(id: LeaseId, ttlSeconds: number, grantIndex: number = 0): boolean {
     if (this.#leases.has(id)) return false;
     this.#digest.toggle(`${id}`, () => ttlSeconds);
-    const lease = { id, ttlSeconds, keys: new Set<ByteString>() };
+    const lease = { id, ttlSeconds, remainingSeconds: null, grantIndex, keys: new Set<ByteString>() };
     this.#leases.set(id, lease);
     this.listener?.granted(lease);
+    return true;
+  }
+
+  /** Sets `remainingSeconds`. 0, null and more than the TTL mean the whole time. Does nothing if the lease is gone. */
+  setRemaining(id: LeaseId, seconds: number | null): void {
+    const lease = this.#leases.get(id);
+    if (lease === undefined) return;
+    this.#digest.toggle(`${id}`, () => digestedOf(lease));
+    lease.remainingSeconds = seconds !== null && seconds > 0 && seconds <= lease.ttlSeconds ? seconds : null;
+    this.#digest.toggle(`${id}`, () => digestedOf(lease));
+  }
+
+  /** Only for loading a snapshot. Returns false if the lease does not exist. */
+  restore({ id, grantIndex, remainingSeconds }: LeaseCheckpoint): boolean {
+    const lease = this.#leases.get(id);
+    if (lease === undefined) return false;
+    lease.grantIndex = grantIndex;
+    this.setRemaining(id, remainingSeconds);
     return true;
   }
 
@@ -54,7 +85,7 @@ export class Leases {
   remove(id: LeaseId): void {
     const lease = this.#leases.get(id);
     if (lease === undefined) return;
-    this.#digest.toggle(`${id}`, () => lease.ttlSeconds);
+    this.#digest.toggle(`${id}`, () => digestedOf(lease));
     this.#leases.delete(id);
     this.listener?.removed(lease);
   }
@@ -66,12 +97,16 @@ export class Leases {
     if (to !== NO_LEASE) this.#leases.get(to)?.keys.add(key);
   }
 
-  /** Of the ids and TTLs, for tests: see RunningDigest. */
+  /** Of the ids and times, for tests: see RunningDigest. */
   digest(): bigint {
     return this.#digest.read(this.#digested());
   }
 
   *#digested(): Generator<readonly [name: string, value: unknown], void, undefined> {
-    for (const { id, ttlSeconds } of this.all()) yield [`${id}`, ttlSeconds];
+    for (const lease of this.all()) yield [`${lease.id}`, digestedOf(lease)];
   }
+}
+
+function digestedOf({ ttlSeconds, remainingSeconds }: Lease): unknown {
+  return remainingSeconds === null ? ttlSeconds : [ttlSeconds, remainingSeconds];
 }

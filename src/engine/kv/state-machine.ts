@@ -219,7 +219,10 @@ export class KvStateMachine {
         this.#clusterInfo = this.#clusterInfo.after(command.change);
         return this.#applied("");
       default:
-        this.#running = { command, steps: change(this.#store, command, this.#appliedIndex + 1) };
+        this.#running = {
+          command,
+          steps: change(this.#store, command, this.#appliedIndex + 1, this.#clusterInfo.version),
+        };
         return null;
     }
   }

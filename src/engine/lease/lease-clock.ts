@@ -1,8 +1,10 @@
+import { FIRST_VERSION } from "../kv/cluster-version.ts";
 import type { LeaseId } from "../kv/key-version.ts";
 import type { Lease } from "../kv/leases.ts";
 import type { KvStateMachine } from "../kv/state-machine.ts";
 import type { Clock, Timer } from "../node/clock.ts";
 import type { Node } from "../node/node.ts";
+import { LeaseCheckpoints } from "./lease-checkpoints.ts";
 import { LeaseTimes } from "./lease-times.ts";
 
 const CHECK_MS = 500;
@@ -18,29 +20,31 @@ const MAX_REVOKING = 1000;
  * Ends leases that were not renewed. A lease whose time is over cannot be renewed any more, and the leader proposes to revoke
  * it until it is gone.
  *
- * Only the leader knows when leases were renewed. A new leader gives every lease its whole time again, so that a change of
- * leaders never shortens one.
+ * Only the leader knows when leases were renewed. A new leader gives every lease its whole time again, or what the last
+ * checkpoint has left it, so that a change of leaders never shortens one.
  */
 export class LeaseClock {
   readonly #node: Pick<Node, "status" | "put">;
-  readonly #machine: Pick<KvStateMachine, "store" | "clusterInfo">;
+  readonly #machine: Pick<KvStateMachine, "store" | "clusterInfo" | "appliedIndex">;
   readonly #clock: Clock;
+  readonly #checkpoints: LeaseCheckpoints;
   /** null while this server does not lead. */
   #times: LeaseTimes | null = null;
   /** The term for which `#times` holds. */
-  #term = 0;
+  #term: number | null = null;
   /** How many revocations were proposed, and have no outcome yet. */
   #revoking = 0;
   #timer: Timer | null = null;
 
   constructor(
     node: Pick<Node, "status" | "put">,
-    machine: Pick<KvStateMachine, "store" | "clusterInfo">,
+    machine: Pick<KvStateMachine, "store" | "clusterInfo" | "appliedIndex">,
     clock: Clock,
   ) {
     this.#node = node;
     this.#machine = machine;
     this.#clock = clock;
+    this.#checkpoints = new LeaseCheckpoints(node);
   }
 
   start(): void {
@@ -53,14 +57,25 @@ export class LeaseClock {
 
   /**
    * Gives the lease its whole time again. Returns the time in seconds; 0 if the lease does not exist or has ended. Only a
-   * server that has just confirmed its leadership may call this.
+   * server that has just confirmed its leadership may call this, and it must wait for `undoCheckpoint` before it answers.
    */
   renew(id: LeaseId): number {
     const lease = this.#machine.store.leases.get(id);
     if (lease === null || this.#remainingMs(lease) <= 0) return 0;
     const times = this.#presentTimes();
-    times.begin(times.of(lease));
+    times.begin(times.of(lease), lease.ttlSeconds);
     return lease.ttlSeconds;
+  }
+
+  /**
+   * For a lease that was renewed in this turn. Resolves to whether every later leader will honour the renewal; null: that is so
+   * already, because the lease has no checkpoint.
+   */
+  undoCheckpoint(id: LeaseId): Promise<boolean> | null {
+    if (this.#leadingTerm() === null) return Promise.resolve(false);
+    const lease = this.#machine.store.leases.get(id);
+    const checkpoint = lease === null ? null : this.#presentTimes().of(lease).checkpoint;
+    return checkpoint === null ? null : this.#checkpoints.undo(checkpoint);
   }
 
   /** Returns how many whole seconds are left of the lease. Only for a server that leads, as `renew`. */
@@ -71,11 +86,13 @@ export class LeaseClock {
 
   #planCheck(delayMs: number): void {
     this.#timer = this.#clock.setTimer(delayMs, () => {
-      const isLeader = this.#node.status().role === "leader";
+      const isLeader = this.#leadingTerm() !== null;
       if (!isLeader) this.#forgetTimes();
       const hasMore = isLeader && this.#presentTimes().discover(STEP_LEASES);
       if (isLeader && !this.#machine.clusterInfo.isCorrupt) this.#revokeEnded(this.#presentTimes());
-      this.#planCheck(hasMore ? STEP_PAUSE_MS : CHECK_MS);
+      const savesTimes = isLeader && this.#machine.clusterInfo.version > FIRST_VERSION;
+      const isSaving = savesTimes && this.#checkpoints.saveDue(this.#presentTimes());
+      this.#planCheck(hasMore || isSaving ? STEP_PAUSE_MS : CHECK_MS);
     });
   }
 
@@ -97,8 +114,14 @@ export class LeaseClock {
     return this.#presentTimes().of(lease).endsAtMs - this.#clock.nowMs();
   }
 
+  /** null also until this leader has applied its no-op: it may know a checkpoint, but not the entry that has undone it. */
+  #leadingTerm(): number | null {
+    const { role, noopIndex, currentTerm } = this.#node.status();
+    return role === "leader" && this.#machine.appliedIndex >= (noopIndex ?? 0) ? currentTerm : null;
+  }
+
   #presentTimes(): LeaseTimes {
-    const { currentTerm } = this.#node.status();
+    const currentTerm = this.#leadingTerm();
     const { leases } = this.#machine.store;
     if (currentTerm !== this.#term || leases !== this.#times?.leases) this.#forgetTimes();
     this.#term = currentTerm;

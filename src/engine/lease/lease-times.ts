@@ -1,9 +1,30 @@
-import type { Lease, LeaseListener, Leases } from "../kv/leases.ts";
+import type { Lease, LeaseCheckpoint, LeaseListener, Leases } from "../kv/leases.ts";
 import type { Clock } from "../node/clock.ts";
 import { Deadlines, type Deadline } from "./deadlines.ts";
 
 export interface LeaseTime extends Deadline {
   readonly lease: Lease;
+  /** When its remaining time is saved next; null for a short lease. */
+  readonly checkpoint: CheckpointTime | null;
+}
+
+/** What a leader knows of the checkpoints of a long lease. */
+export interface CheckpointTime extends Deadline {
+  readonly lease: Lease;
+  /** Counts the checkpoints that may have reached the log, and how many of them a committed reset has followed. */
+  proposed: number;
+  undone: number;
+}
+
+/** Shorter leases are mostly renewed all the time, and giving them their whole time again delays little. */
+const LONG_SECONDS = 120;
+
+/** After a change of leaders, a client needs a moment to find the new one. */
+const MIN_SAVED_SECONDS = 5;
+
+/** A lease that is not renewed is saved 30 times, but not more often than every 10 s, and at least every 5 minutes. */
+function checkpointIntervalMs({ ttlSeconds }: Lease): number {
+  return 1000 * Math.min(300, Math.max(10, ttlSeconds / 30));
 }
 
 /** One map of a million leases would make a long turn whenever it grows. */
@@ -16,6 +37,7 @@ export class LeaseTimes implements LeaseListener {
   /** A lease that is granted again with the same id is another object. */
   readonly #times = Array.from({ length: Number(MAPS) }, () => new Map<Lease, LeaseTime>());
   readonly #deadlines = new Deadlines<LeaseTime>();
+  readonly #checkpoints = new Deadlines<CheckpointTime>();
   readonly #unseen: Iterator<Lease>;
 
   constructor(leases: Leases, clock: Pick<Clock, "nowMs">) {
@@ -42,17 +64,45 @@ export class LeaseTimes implements LeaseListener {
   of(lease: Lease): LeaseTime {
     let time = this.#mapOf(lease).get(lease);
     if (time === undefined) {
-      time = { lease, endsAtMs: 0, position: -1 };
+      const proposed = Number(lease.remainingSeconds !== null);
+      const isLong = proposed > 0 || lease.ttlSeconds >= LONG_SECONDS;
+      const checkpoint = isLong ? { lease, endsAtMs: 0, position: -1, proposed, undone: 0 } : null;
+      time = { lease, endsAtMs: 0, position: -1, checkpoint };
       this.#mapOf(lease).set(lease, time);
-      this.begin(time);
+      this.begin(time, lease.remainingSeconds ?? lease.ttlSeconds);
     }
     return time;
   }
 
-  /** Gives a lease its whole time. */
-  begin(time: LeaseTime): void {
-    time.endsAtMs = this.#clock.nowMs() + 1000 * time.lease.ttlSeconds;
+  /** Gives a lease so many seconds from now on. */
+  begin(time: LeaseTime, seconds: number): void {
+    time.endsAtMs = this.#clock.nowMs() + 1000 * seconds;
     this.#deadlines.set(time);
+    if (time.checkpoint !== null) this.#plan(time.checkpoint);
+  }
+
+  /** Returns up to `count` checkpoints that are due. They must be proposed in this turn, or never. */
+  takeCheckpoints(count: number): readonly LeaseCheckpoint[] {
+    const nowMs = this.#clock.nowMs();
+    const due: LeaseCheckpoint[] = [];
+    while (due.length < count) {
+      const next = this.#checkpoints.earliest;
+      if (next === null || next.endsAtMs > nowMs) break;
+      const { id, grantIndex } = next.lease;
+      const remainingSeconds = Math.max(
+        MIN_SAVED_SECONDS,
+        Math.ceil((this.of(next.lease).endsAtMs - nowMs) / 1000),
+      );
+      due.push({ id, grantIndex, remainingSeconds });
+      next.proposed += 1;
+      this.#plan(next);
+    }
+    return due;
+  }
+
+  #plan(checkpoint: CheckpointTime): void {
+    checkpoint.endsAtMs = this.#clock.nowMs() + checkpointIntervalMs(checkpoint.lease);
+    this.#checkpoints.set(checkpoint);
   }
 
   /** Returns a lease whose time is over; null if there is none. It is not returned again before `putBack`. */
@@ -74,7 +124,9 @@ export class LeaseTimes implements LeaseListener {
 
   removed(lease: Lease): void {
     const time = this.#mapOf(lease).get(lease);
-    if (time !== undefined) this.#deadlines.delete(time);
+    if (time === undefined) return;
+    this.#deadlines.delete(time);
+    if (time.checkpoint !== null) this.#checkpoints.delete(time.checkpoint);
     this.#mapOf(lease).delete(lease);
   }
 

@@ -28,6 +28,13 @@ test.each<CommandContent>([
   { kind: "operation", operation: { kind: "delete", range: { start: "a", end: "b" }, wantsFormer: true } },
   { kind: "grantLease", lease: -7n, ttlSeconds: 60 },
   { kind: "revokeLease", lease: 2n ** 62n },
+  {
+    kind: "leaseTimes",
+    checkpoints: [
+      { id: -7n, grantIndex: 9, remainingSeconds: 870 },
+      { id: 2n ** 62n, grantIndex: 0, remainingSeconds: null },
+    ],
+  },
   { kind: "compact", revision: 9 },
 ])("C1: a command $kind survives its encoding, with the ids that mark a retry", (content) => {
   for (const ids of [

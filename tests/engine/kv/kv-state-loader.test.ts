@@ -55,7 +55,13 @@ test("S5: sections of all kinds are loaded, also several of one kind", () => {
     ["b", "2"],
     ["\xfe", "\0"],
   ]);
-  expect(store.leases.get(7n)).toEqual({ id: 7n, ttlSeconds: 60, keys: new Set(["__proto__"]) });
+  expect(store.leases.get(7n)).toEqual({
+    id: 7n,
+    ttlSeconds: 60,
+    remainingSeconds: null,
+    grantIndex: 0,
+    keys: new Set(["__proto__"]),
+  });
   expect(retries.capacity).toBe(3);
   expect([...retries.requests()]).toEqual([
     ["1/9", { fingerprint: FINGERPRINT, index: 4 }],

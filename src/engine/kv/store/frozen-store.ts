@@ -17,7 +17,9 @@ export class FrozenStore {
   /** The number of keys. */
   readonly size: number;
   /** The oldest first. */
-  readonly leases: readonly Pick<Lease, "id" | "ttlSeconds">[];
+  readonly leases: readonly Pick<Lease, "id" | "ttlSeconds" | "grantIndex">[];
+  /** `remainingSeconds` of each of `leases`, which changes in place. */
+  readonly remainingSeconds: readonly (number | null)[];
   /** Only if they were asked for. */
   readonly segments: readonly FrozenSegment[] | null;
   /** Ends the reading. Can be called twice. */
@@ -31,7 +33,9 @@ export class FrozenStore {
     this.compactedRevision = store.compactedRevision;
     this.historyStart = store.historyStart;
     this.size = store.size;
-    this.leases = [...store.leases.all()];
+    const leases = [...store.leases.all()];
+    this.leases = leases;
+    this.remainingSeconds = leases.map((lease) => lease.remainingSeconds);
     this.segments =
       needs === "segments"
         ? store.segments.all().map((segment) => ({ segment, info: segment.info() }))
