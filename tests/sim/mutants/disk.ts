@@ -108,7 +108,7 @@ export const diskMutants: readonly Mutant[] = [
     rule: "P2",
     what: "The name of a new directory is not synced.",
     file: "src/engine/storage/durable-files.ts",
-    find: "  await fs.makeDirectory(path);\n  await fs.syncDirectory(parent);",
+    find: "  await fs.makeDirectory(path);\n  await syncParent(fs, path);",
     replace: "  await fs.makeDirectory(path);",
     // Creating a file or directory in it would sync the name after all.
     also: [
