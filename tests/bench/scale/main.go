@@ -25,6 +25,7 @@ var (
 	valueSize = flag.Int("value", 4096, "bytes of a value")
 	only      = flag.String("only", "", "run only these steps")
 	all       = flag.Bool("all", false, "run the slow steps, too")
+	growth    = flag.Int("grow", 1, "the step grow multiplies the keys by this")
 	settle    = flag.Duration("settle", time.Minute, "how long the step reclaim waits for disk space")
 	verbose   = flag.Bool("v", false, "show the errors that members log")
 )

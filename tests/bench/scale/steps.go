@@ -34,6 +34,7 @@ type step struct {
 
 var steps = []step{
 	{name: "fill", run: fill},
+	{name: "grow", run: grow, isSlow: true, needsKeys: true},
 	{name: "list", run: list},
 	{name: "range", run: largeRange},
 	{name: "update", run: update},

@@ -13,6 +13,37 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// grow multiplies the keys by -grow, with transactions, which is quicker than fill. Before and after that, it measures single puts.
+func grow(t *trial) string {
+	const batch, sample = 100, 50_000
+	putMore := func() string {
+		first := *keys
+		*keys += min(sample, first)
+		t.began = time.Now()
+		return t.each(*keys-first, func(ctx context.Context, i int) error {
+			_, err := t.client.Put(ctx, key(first+i), value(first+i))
+			return err
+		})
+	}
+	goal := *keys * *growth
+	before := putMore()
+	first, batches := *keys, max(0, goal-*keys)/batch
+	places := make(chan struct{}, 8)
+	t.each(batches, func(ctx context.Context, i int) error {
+		places <- struct{}{}
+		defer func() { <-places }()
+		var puts []etcd.Op
+		for n := first + i*batch; len(puts) < batch; n++ {
+			puts = append(puts, etcd.OpPut(key(n), value(n)))
+		}
+		_, err := t.client.Txn(ctx).Then(puts...).Commit()
+		return err
+	})
+	*keys += batches * batch
+	after := putMore()
+	return fmt.Sprintf("%s before, %s with %d keys", before, after, *keys)
+}
+
 // coldReads evicts the members' files from the page cache, and reads up to 20,000 scattered keys.
 func coldReads(t *trial) string {
 	var cached, size int64
