@@ -1,5 +1,5 @@
 /**
- * Hashes and checks passwords. That takes a processor core for some 30 ms, on purpose: so the hashes are worth little to a thief. One is
+ * Hashes and checks passwords. That takes a processor core for some 60 ms, on purpose: so the hashes are worth little to a thief. One is
  * computed at a time, outside of the main thread, so that the server has time for other things.
  *
  * After a wrong password, the next attempt for the same user from the same address waits for a second. Addresses take turns at the slow
@@ -8,19 +8,23 @@
  */
 import { createHmac } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
+import { bcryptCost } from "../engine/kv/auth/password-hash.ts";
 import { pause, type Clock } from "../engine/node/clock.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 
-/** As OWASP recommends. */
-const ALGORITHM = { algorithm: "argon2id", memoryCost: 19_456, timeCost: 2 } as const;
+/** As in etcd, which can check no other hash. */
+const BCRYPT = { algorithm: "bcrypt", cost: 10 } as const;
+/** bcrypt ignores further bytes. */
+const MAX_BCRYPT_BYTES = 72;
+/** For longer passwords, as OWASP recommends. 08cada9 used it for all. */
+const ARGON2 = { algorithm: "argon2id", memoryCost: 19_456, timeCost: 2 } as const;
 
 /** For users that do not exist: their passwords are wrong after the same time as others. */
-const NO_HASH =
-  "$argon2id$v=19$m=19456,t=2,p=1$GC07ocmromHjOeeN6M3J2zIQOdqt30VYpdDd3LaFeIw$Lj45lgwW/smzWE9ZrBg9JkJ1dzgPw6+apunNHoyhYaw";
+const NO_HASH = "$2b$10$/bzvZMrClYFE5PReJmsbCO.924vh9Vdy.oAYF.9JKIzGuG57WYrna";
 
 /** Between two attempts for a user, if the first one was wrong. */
 const PAUSE_MS = 1000;
-/** Slow hashes for one address. Together they take some 3 s, which clients wait. */
+/** Slow hashes for one address. Together they take some 6 s, which clients wait. */
 const MAX_HASHES_OF_ADDRESS = 100;
 /** Addresses that wait for a slow hash. */
 const MAX_ADDRESSES = 100;
@@ -87,7 +91,8 @@ export class Passwords {
 
   /** Rejects with GrpcError if too many others wait. */
   hash(password: ByteString): Promise<string> {
-    return this.#inTurn("", () => Bun.password.hash(Buffer.from(password, "latin1"), ALGORITHM));
+    const algorithm = password.length > MAX_BCRYPT_BYTES ? ARGON2 : BCRYPT;
+    return this.#inTurn("", () => Bun.password.hash(Buffer.from(password, "latin1"), algorithm));
   }
 
   /** `hash` null: the user does not exist, or has no password. `address` is that of the client. Rejects with GrpcError if too many others wait. */
@@ -143,6 +148,9 @@ export class Passwords {
 async function matches(password: ByteString, hash: string | null): Promise<boolean> {
   // Bun refuses an empty password. No user has one.
   const given = Buffer.from(password === "" ? "\0" : password, "latin1");
-  const isSame = await Bun.password.verify(given, hash ?? NO_HASH);
+  // Older releases of etcd hashed the beginning of a long password. Bun would check a digest of it instead.
+  const length = bcryptCost(hash ?? NO_HASH) === null ? given.length : MAX_BCRYPT_BYTES;
+  // Bun rejects a malformed hash, which a database of etcd can contain.
+  const isSame = await Bun.password.verify(given.subarray(0, length), hash ?? NO_HASH).catch(() => false);
   return isSame && hash !== null && password !== "";
 }

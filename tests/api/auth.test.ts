@@ -171,6 +171,24 @@ describe("while authentication is enabled", () => {
 
   const manage = (name: string, request: object): Promise<void> => call(name, request, root);
 
+  test("a password can be given as a bcrypt hash", async () => {
+    const hashed = async (password: string): Promise<string> =>
+      btoa(await Bun.password.hash(password, { algorithm: "bcrypt", cost: 4 }));
+    await manage("UserAdd", { name: "hashed", hashedPassword: await hashed("first") });
+    // etcd ignores the field in UserAdd, and takes anything as a hash.
+    if (!IS_ETCD) {
+      await as("hashed", "first");
+      for (const hashedPassword of ["first", btoa(atob(await hashed("x")).replace("$04$", "$31$"))]) {
+        expect(await outcome("Auth/UserChangePassword", { name: "hashed", hashedPassword }, root)).toMatch(
+          /^3 .*must be a bcrypt hash/,
+        );
+      }
+    }
+    await manage("UserChangePassword", { name: "hashed", hashedPassword: await hashed("second") });
+    expect((await as("hashed", "second")).metadata["token"]).not.toBe("");
+    await manage("UserDelete", { name: "hashed" });
+  });
+
   /** Resolves to a lease of root with these keys. */
   async function leaseWith(...keys: readonly string[]): Promise<string> {
     const { ID: lease } = await client.call("Lease/LeaseGrant", { TTL: 600 }, root);

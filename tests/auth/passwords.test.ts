@@ -107,8 +107,25 @@ test("a missing user costs the same hash and the same pause as a wrong password"
     using verify = spyOn(Bun.password, "verify");
     await passwords.isCorrect("ann", "wrong", exists ? await passwords.hash("right") : null, HERE);
     await Bun.sleep(0);
-    costs.push([verify.mock.calls.map(([, hash]) => `${hash}`.split("$", 4).join(" ")), clock.timers.length]);
+    costs.push([verify.mock.calls.map(([, hash]) => `${hash}`.split("$", 3).join(" ")), clock.timers.length]);
   }
-  const cost = [[" argon2id v=19 m=19456,t=2,p=1"], 1];
+  const cost = [[" 2b 10"], 1];
   expect(costs).toEqual([cost, cost]);
+});
+
+test("a password of up to 72 bytes gets a hash that etcd can check, and every byte of a longer one counts", async () => {
+  const passwords = new Passwords(new StoppedClock(), "k");
+  const [short, long] = ["x".repeat(72), "x".repeat(73)];
+  expect(await passwords.hash(short)).toStartWith("$2b$10$");
+  const hash = await passwords.hash(long);
+  const attempts = [long, short, `${short}y`].map((each, n) => passwords.isCorrect(`${n}`, each, hash, HERE));
+  expect(await Promise.all(attempts)).toEqual([true, false, false]);
+});
+
+test("as in etcd, a bcrypt hash covers the first 72 bytes, and a malformed hash matches nothing", async () => {
+  const passwords = new Passwords(new StoppedClock(), "k");
+  const hash = await Bun.password.hash("x".repeat(72), { algorithm: "bcrypt", cost: 4 });
+  expect(await passwords.isCorrect("a", "x".repeat(100), hash.replace("$2b$", "$2a$"), HERE)).toBe(true);
+  expect(await passwords.isCorrect("b", "x".repeat(71), hash, HERE)).toBe(false);
+  expect(await passwords.isCorrect("c", "x", hash.replace("$04$", "$99$"), HERE)).toBe(false);
 });

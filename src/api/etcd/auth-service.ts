@@ -4,13 +4,16 @@ import { bytesTag, integerTag, type MessageCursor } from "../../base/message-cur
 import { encodeMessage, type Field } from "../../base/message-writer.ts";
 import { invalid } from "../../base/received.ts";
 import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
+import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
 import { ROOT } from "../../engine/kv/log-rules.ts";
-import { ACCESS, type Permission } from "../../engine/kv/auth/permission.ts";
-import { isEmptyRange, onlyKeyOf } from "../../engine/kv/key-range.ts";
+import { bcryptCost } from "../../engine/kv/auth/password-hash.ts";
+import { ACCESS, encodePermission, type Permission } from "../../engine/kv/auth/permission.ts";
+import { isEmptyRange } from "../../engine/kv/key-range.ts";
 import { rangeOf } from "../../engine/kv/transaction-codec.ts";
 import { clientAddressOf } from "../../auth/identity.ts";
 import { NO_NEEDS, type Needs } from "../../auth/rights.ts";
-import { etcdError } from "../../net/wire/etcd-errors.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { argumentError, etcdError } from "../../net/wire/etcd-errors.ts";
 import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
 import type { Passwords } from "../../auth/passwords.ts";
 import type { Tokens } from "../../auth/tokens.ts";
@@ -28,9 +31,11 @@ export interface AuthContext extends EtcdContext {
 const MAX_NAME_BYTES = 256;
 /** Logins wait in memory for seconds, and anybody can send them. */
 const MAX_PASSWORD_BYTES = 1024;
+/** All logins wait while one hash is checked. At this cost, that takes some 4 s. */
+const MAX_BCRYPT_COST = 16;
 
-/** The fields 1 to 3 of a request. In all requests they are strings, bytes or messages. */
-type Fields = readonly [ByteString, ByteString, ByteString];
+/** The fields 1 to 4 of a request. In all requests they are strings, bytes or messages. */
+type Fields = readonly [ByteString, ByteString, ByteString, ByteString];
 
 type ChangeOf = (fields: Fields, context: AuthContext) => AuthChange | Promise<AuthChange>;
 
@@ -40,13 +45,17 @@ const CHANGES: Readonly<Record<string, ChangeOf>> = {
     return { kind: "enable", tokenKey: newSecret() };
   },
   AuthDisable: () => ({ kind: "disable" }),
-  UserAdd: async ([user, password, options], context) => {
+  UserAdd: async ([user, password, options, hashed], context) => {
     if (user === "") throw etcdError("user name is empty");
     const hasNoPassword = decoded(Buffer.from(options, "latin1"), isFirstTrue);
-    return { kind: "addUser", user, passwordHash: await hashOf(hasNoPassword ? "" : password, context) };
+    return {
+      kind: "addUser",
+      user,
+      passwordHash: hasNoPassword ? null : await hashOf(password, hashed, context),
+    };
   },
-  UserChangePassword: async ([user, password], context) => {
-    return { kind: "setPassword", user, passwordHash: await hashOf(password, context) };
+  UserChangePassword: async ([user, password, hashed], context) => {
+    return { kind: "setPassword", user, passwordHash: await hashOf(password, hashed, context) };
   },
   UserDelete: ([user]) => ({ kind: "deleteUser", user }),
   UserGrantRole: ([user, role]) => ({ kind: "grantRole", user, role }),
@@ -147,10 +156,29 @@ export function authService(context: AuthContext): readonly EtcdMethod[] {
   ];
 }
 
-/** Returns null for an empty password: the user cannot log in with one. */
-async function hashOf(password: ByteString, { passwords }: AuthContext): Promise<string | null> {
+/** `hashed` counts only without a password. Returns null if both are empty: the user cannot log in with a password. */
+async function hashOf(
+  password: ByteString,
+  hashed: ByteString,
+  context: AuthContext,
+): Promise<string | null> {
   if (password.length > MAX_PASSWORD_BYTES) throw etcdError("request is too large");
-  return password === "" ? null : passwords.hash(password);
+  if (password !== "") return context.passwords.hash(password);
+  if (hashed === "") return null;
+  const hash = Buffer.from(hashed, "base64").toString("latin1");
+  if ((bcryptCost(hash) ?? Infinity) > MAX_BCRYPT_COST) {
+    throw argumentError(
+      `hashedPassword must be a bcrypt hash in base64, with a cost of at most ${MAX_BCRYPT_COST}`,
+    );
+  }
+  // A leader of 08cada9 would get the request, and ignore the field.
+  if (context.machine.clusterInfo.version === FIRST_VERSION) {
+    throw new GrpcError(
+      STATUS.failedPrecondition,
+      "hashedPassword needs cluster version 2: upgrade and start all members",
+    );
+  }
+  return hash;
 }
 
 function sortedNames(named: ReadonlyMap<ByteString, unknown>): readonly Field[] {
@@ -158,11 +186,12 @@ function sortedNames(named: ReadonlyMap<ByteString, unknown>): readonly Field[] 
 }
 
 function decodeFields(cursor: MessageCursor): Fields {
-  const fields: [ByteString, ByteString, ByteString] = ["", "", ""];
+  const fields: [ByteString, ByteString, ByteString, ByteString] = ["", "", "", ""];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(1)) fields[0] = cursor.byteString();
     else if (tag === bytesTag(2)) fields[1] = cursor.byteString();
     else if (tag === bytesTag(3)) fields[2] = cursor.byteString();
+    else if (tag === bytesTag(4)) fields[3] = cursor.byteString();
     else cursor.skip(tag & 7);
   }
   const [name] = fields;
@@ -177,15 +206,6 @@ function isFirstTrue(cursor: MessageCursor): boolean {
 
 /** What the role root may do. */
 const EVERYTHING: Permission = { range: { start: "", end: null }, access: "readWrite" };
-
-function encodePermission({ range, access }: Permission): Buffer {
-  const end = range.end ?? "\0";
-  return encodeMessage([
-    [1, ACCESS.indexOf(access)],
-    [2, range.start],
-    [3, onlyKeyOf(range) === null ? end : ""],
-  ]);
-}
 
 function decodePermission(cursor: MessageCursor): Permission {
   let [accessAt, key, rangeEnd] = [0, "", ""];

@@ -4,15 +4,13 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../../../base/message-cursor.ts";
 import { AuthLoader, authItems } from "../../kv/auth/auth-sections.ts";
 import { AuthState, type User } from "../../kv/auth/auth-state.ts";
+import { bcryptCost } from "../../kv/auth/password-hash.ts";
 import { ACCESS, byRange, type Permission } from "../../kv/auth/permission.ts";
 import { singleKey } from "../../kv/key-range.ts";
 import { ROOT } from "../../kv/log-rules.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
 import { decodeItem, numberIn } from "./items.ts";
 import { AUTH_KEYS, BUCKETS } from "./schema.ts";
-
-/** With any other hash, nobody can log in to etcd. */
-const BCRYPT = /^\$2[aby]\$\d\d\$[./A-Za-z0-9]{53}$/;
 
 /** Throws as BoltReader. */
 export function importUsers(bolt: BoltReader): AuthState {
@@ -84,7 +82,8 @@ function decodeUser(
       hasPassword = !options.find(integerTag(1)) || options.integer() === 0;
     } else cursor.skip(tag & 7);
   }
-  return [name, { passwordHash: hasPassword && BCRYPT.test(hash) ? hash : null, granted }];
+  // With another hash than bcrypt, nobody can log in to etcd.
+  return [name, { passwordHash: hasPassword && bcryptCost(hash) !== null ? hash : null, granted }];
 }
 
 function decodeRole(cursor: MessageCursor): readonly [ByteString, readonly Permission[]] | null {

@@ -1,0 +1,22 @@
+/** Which hashes of passwords etcd can check. */
+import { textOf } from "../../../base/byte-string.ts";
+import type { AuthState } from "./auth-state.ts";
+
+const BCRYPT = /^\$2[aby]\$(0[4-9]|[12]\d|3[01])\$[./A-Za-z0-9]{53}$/;
+
+export const NEW_PASSWORD_NEEDED =
+  "etcd checks only bcrypt hashes, so to log in there these users need a new password of at most 72 bytes";
+
+/** Returns the cost of a bcrypt hash; null if it is none. */
+export function bcryptCost(hash: string): number | null {
+  const digits = BCRYPT.exec(hash)?.[1];
+  return digits === undefined ? null : Number(digits);
+}
+
+/** Returns the users whose password has another hash, in order. */
+export function usersWithoutBcrypt({ users }: AuthState): readonly string[] {
+  const others = [...users].filter(
+    ([, { passwordHash: hash }]) => hash !== null && bcryptCost(hash) === null,
+  );
+  return others.map(([name]) => textOf(name) ?? name).toSorted();
+}
