@@ -2,6 +2,7 @@ import { stat } from "node:fs/promises";
 import { basename, dirname, resolve } from "node:path";
 import { unreachable } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
+import { NEW_PASSWORD_NEEDED } from "../engine/kv/auth/password-hash.ts";
 import {
   checkpointBeside,
   inspectCheckpoint,
@@ -65,7 +66,9 @@ export const inspectCommand = command({
     const { content, damage } = snapshot;
     const text =
       content === null ? faultLine(damage ?? path) : `${path}: ${contentText(content)}; not damaged`;
-    return verdict(content !== null, text, snapshot);
+    const users = content?.kind === "snapshot" ? content.usersWithoutBcrypt : undefined;
+    const advice = users === undefined ? "" : `\n${NEW_PASSWORD_NEEDED}: ${JSON.stringify(users)}`;
+    return verdict(content !== null, text + advice, snapshot);
   },
 });
 

@@ -138,18 +138,25 @@ export function etcdRoutes(router: Router, current: CurrentCluster, queue: TurnQ
   ];
 }
 
-/** Fails with the server's error: the next leader would send another file, and a full disk would make retries endless. */
+/** Fails with the last server's error. After the first response there is no further attempt: it would send another file. */
 async function relaySnapshot(leaders: LeaderStreams, stream: ServerStream): Promise<void> {
   let relayed = Promise.resolve();
+  let hasBegun = false;
   const relay: Relay = async (upstream) => {
     upstream.call.send(frameMessage(Buffer.alloc(0)), true);
-    for await (const response of upstream) await stream.send(frameMessage(response));
+    for await (const response of upstream) {
+      hasBegun = true;
+      await stream.send(frameMessage(response));
+    }
   };
-  await leaders.follow(stream, SNAPSHOT, (upstream) => {
-    relayed = relay(upstream);
-    return relayed.catch(ignoreGrpcError);
-  });
-  await relayed;
+  try {
+    await leaders.askAnyMember(stream, SNAPSHOT, (upstream) => {
+      relayed = relay(upstream);
+      return relayed.catch((error: unknown) => (hasBegun ? ignoreGrpcError(error) : Promise.reject(error)));
+    });
+  } finally {
+    await relayed;
+  }
 }
 
 /** Returns what etcd would answer to a call that no leader has served. */

@@ -10,10 +10,15 @@ import { newGrpcClient } from "../net/tls.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 import { CALLS_AGAIN } from "../api/etcd/queue.ts";
 import { isUncertain } from "../api/cluster/attempt-outcome.ts";
+import type { ClusterConnection } from "../api/cluster/cluster-connection.ts";
+import type { ServerId } from "../engine/raft/entry.ts";
 import type { CurrentCluster } from "../api/cluster/current-cluster.ts";
 
 /** How long an election may take before clients that require a leader are told. */
 const LEADER_MS = 5000;
+/** For calls that need no leader. */
+const SHORT_WAIT_MS = 1000;
+const MAX_ATTEMPTS = 3;
 /** Before a call is made again. Each pause is twice as long as the last, unless the call has lasted meanwhile. */
 const MIN_PAUSE_MS = 50;
 const MAX_PAUSE_MS = 1000;
@@ -75,12 +80,40 @@ export class LeaderStreams {
     }
   }
 
+  /**
+   * Like `follow`, for a call that needs no leader. If there is none after a short wait, the member that has applied most gets the
+   * call. Rejects with GrpcError if no member has served it after a few attempts.
+   */
+  async askAnyMember(client: Client, path: string, relay: Relay): Promise<void> {
+    const cluster = await this.#current.connect(deadlineIn(LEADER_MS));
+    if (cluster === null) throw etcdError("no leader");
+    const needsLeader = client.call.header("hasleader") === "true";
+    for (let attempt = 0; attempt < MAX_ATTEMPTS && !client.signal.aborted; attempt++) {
+      const leader = await cluster.waitForLeader(deadlineIn(SHORT_WAIT_MS));
+      const id = leader?.id ?? (await mostAdvanced(cluster));
+      const address = id === null ? undefined : cluster.client(id)?.address;
+      if (address !== undefined && (await this.#relayOnce(client, address, path, relay, needsLeader))) return;
+      if (leader !== null) cluster.forget(leader);
+    }
+    throw etcdError("no leader");
+  }
+
   /** Resolves to false if the call was lost. */
-  async #relayOnce({ call, signal }: Client, address: string, path: string, relay: Relay): Promise<boolean> {
+  async #relayOnce(
+    { call, signal }: Client,
+    address: string,
+    path: string,
+    relay: Relay,
+    needsLeader = true,
+  ): Promise<boolean> {
     const connection = this.#connectionTo(address);
     connection.streams += 1;
     // A server that has no leader ends the call: it may be cut off from the others.
-    const metadata: Metadata = [["hasleader", "true"], [CALLS_AGAIN, "1"], ...credentialsOf(call)(address)];
+    const metadata: Metadata = [
+      ["hasleader", `${needsLeader}`],
+      [CALLS_AGAIN, "1"],
+      ...credentialsOf(call)(address),
+    ];
     const options = { timeoutMs: Infinity, metadata };
     const upstream = new ClientStream(connection.client, path, options);
     const cancel = (): void => upstream.call.cancel();
@@ -119,6 +152,12 @@ export class LeaderStreams {
     this.#connections.delete(connection);
     connection.client.close();
   }
+}
+
+/** Resolves to the member that has applied most; null if none answers. */
+async function mostAdvanced(cluster: ClusterConnection): Promise<ServerId | null> {
+  const answers = (await cluster.statuses(SHORT_WAIT_MS)).flatMap(({ status }) => status ?? []);
+  return answers.toSorted((a, b) => b.lastApplied - a.lastApplied)[0]?.id ?? null;
 }
 
 /** For a call whose client has gone. Any other error than GrpcError is a bug, and ends the process. */

@@ -258,7 +258,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     clusterId: identity.clusterId,
     id,
     members,
-    snapshots,
+    log,
     progressMs: options.progressMs,
     addressOf,
     routing,

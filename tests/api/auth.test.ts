@@ -52,6 +52,10 @@ async function as(name: string, password = `${name}'s`): Promise<Login> {
   return { metadata: { token } };
 }
 
+async function hashed(password: string): Promise<string> {
+  return btoa(await Bun.password.hash(password, { algorithm: "bcrypt", cost: 4 }));
+}
+
 const permission = { permType: "READ", key: bytes("a") };
 
 test("changes are refused with the texts of etcd", async () => {
@@ -172,8 +176,6 @@ describe("while authentication is enabled", () => {
   const manage = (name: string, request: object): Promise<void> => call(name, request, root);
 
   test("a password can be given as a bcrypt hash", async () => {
-    const hashed = async (password: string): Promise<string> =>
-      btoa(await Bun.password.hash(password, { algorithm: "bcrypt", cost: 4 }));
     await manage("UserAdd", { name: "hashed", hashedPassword: await hashed("first") });
     // etcd ignores the field in UserAdd, and takes anything as a hash.
     if (!IS_ETCD) {

@@ -175,6 +175,22 @@ export class EtcdApi {
     return chunks.map(({ range_response }) => range_response);
   }
 
+  /** Resolves to the file. Rejects as `call`. */
+  async snapshot(metadata: Readonly<Record<string, string>> = {}): Promise<Buffer> {
+    const { path, requestSerialize, responseDeserialize } = methodOf("Maintenance/Snapshot");
+    const call = this.#client.makeServerStreamRequest(
+      path,
+      requestSerialize,
+      responseDeserialize,
+      {},
+      metadataOf(metadata),
+    );
+    const chunks = await Array.fromAsync<{ blob: Buffer }>(call).catch((error: ServiceError) => {
+      throw explained(error);
+    });
+    return Buffer.concat(chunks.map(({ blob }) => blob));
+  }
+
   /** Observes an election. */
   observe(name: string): Stream<Response> {
     const stream = this.stream<Response>("Election/Observe");

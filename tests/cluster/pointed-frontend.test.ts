@@ -1,5 +1,9 @@
 /** A frontend with --servers: it routes to servers that were started by hand, and starts none. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { join } from "node:path";
+import { readBackupFile } from "../../src/engine/storage/backup-file.ts";
+import { OsFileSystem } from "../../src/engine/storage/os-file-system.ts";
+import { EtcdApi } from "../api/etcd-api.ts";
 import { bootstrapFlags, Deployment, PATIENT } from "./deployment.ts";
 import { SteadyLoad } from "./steady-load.ts";
 import { waitFor } from "./waiting.ts";
@@ -27,12 +31,17 @@ test("F7: one address is enough to find all servers, and no call fails when the 
   expect(clients.failures).toEqual([]);
 });
 
-test("L4: without a majority it serves local reads and no others", async () => {
+test("L4: without a majority it serves local reads and snapshots, and no other reads", async () => {
   await cluster.put("k", "v");
   await waitFor("server 0 has the value", async () => (await cluster.getOn(0, "k")) === "v");
   await cluster.kill([1, 2]);
   expect(await cluster.run("get", "k", "--consistency", "local")).toMatchObject({ code: 0, stdout: "v\n" });
+  const client = new EtcdApi(cluster.frontendAddress);
+  const snapshot = client.snapshot().finally(() => client.close());
   expect(await cluster.run("get", "k", "--timeout", "1")).toMatchObject({ code: 1, stdout: "" });
+  await Bun.write(join(cluster.directory, "backup"), await snapshot);
+  await using backup = await readBackupFile(new OsFileSystem(), join(cluster.directory, "backup"));
+  expect(backup.state.store.get("k")?.value).toBe("v");
   for (const id of [1, 2]) expect(await cluster.launchAndWait(id)).toBeNull();
 });
 

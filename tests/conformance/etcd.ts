@@ -23,6 +23,7 @@ import { compareAnswers } from "./comparison.ts";
 import { testDropIn, testJson, underPifpaf } from "./drop-in.ts";
 import { Etcdctl } from "./etcdctl-cases.ts";
 import { testLogins } from "./logins.ts";
+import { testWayOut } from "./way-out.ts";
 
 const CONCURRENCY_CASES = ["mutex", "tryLock", "session", "election", "stm"];
 
@@ -68,6 +69,7 @@ async function buildGoPrograms(): Promise<void> {
   const options = { env: { GOBIN: TOOLS } };
   const own = join(import.meta.dir, "go");
   await prepare("etcdctl", [["go", "install", "-C", own, "./etcdctl", "./concurrency", "./login"]], options);
+  await prepare("etcdutl and bbolt", [["go", "install", "-C", own, "tool"]], options);
   const etcd = join(import.meta.dir, "../bench/compare/etcd");
   await prepare("etcd", [["go", "build", "-C", etcd, "-o", join(TOOLS, "etcd"), "."]]);
 }
@@ -140,8 +142,7 @@ async function testAetcd(address: string): Promise<void> {
   const auth = Bun.file(join(directory, "tests/integration/test_auth.py"));
   await auth.write((await auth.text()).replace(/Client\(.*/, `Client(port=${splitAddress(address).port},`));
   const env = { TEST_ETCD_HTTP_URL: `http://${address}`, PATH: `${TOOLS}:${process.env["PATH"]}` };
-  // test_snapshot opens the file as a database of etcd.
-  const pytest = [python, "-m", "pytest", "-o", "addopts=", "-k", "not test_snapshot"];
+  const pytest = [python, "-m", "pytest", "-o", "addopts="];
   for (const name of AETCD_TESTS) {
     report(
       `aetcd: ${name}`,
@@ -250,6 +251,7 @@ const PARTS: Readonly<Record<string, () => Promise<void>>> = {
   comparison: compareWithEtcd,
   json: testJson,
   "drop-in": testDropIn,
+  "way-out": testWayOut,
   etcdctl: () => withCluster(testEtcdctl),
   concurrency: () => withCluster(testConcurrency),
   "etcd-client": () => withCluster(testEtcdClient, SHORT_TOKENS),

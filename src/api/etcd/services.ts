@@ -8,7 +8,7 @@ import type { Node } from "../../engine/node/node.ts";
 import { WatchHub } from "../../engine/watch/watch-hub.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Members } from "../members.ts";
-import type { OpenSnapshots } from "../raft/open-snapshots.ts";
+import type { Logger } from "../../base/observability/logger.ts";
 import type { Rights } from "../../auth/rights.ts";
 import { alarmMethod } from "./alarm-service.ts";
 import { authService } from "./auth-service.ts";
@@ -36,7 +36,7 @@ export interface EtcdServicesOptions {
   readonly clusterId: string;
   readonly id: ServerId;
   readonly members: Members;
-  readonly snapshots: OpenSnapshots;
+  readonly log: Logger;
   /** See WatchContext. */
   readonly progressMs: number | undefined;
   /** Returns the "host:port" at which this server reaches another one; null if that is no member. */
@@ -69,7 +69,7 @@ export class EtcdServices {
     clusterId,
     id,
     members,
-    snapshots,
+    log,
     progressMs,
     addressOf,
     routing,
@@ -100,7 +100,7 @@ export class EtcdServices {
       leaseClock,
       queue,
       members,
-      snapshots,
+      log,
       progressMs,
       clusterId,
       clock,

@@ -64,9 +64,10 @@ export interface FrozenState {
 }
 
 /** This takes a millisecond or two, however many keys there are. No transaction may be running. */
-export function freezeState({ appliedIndex, store, retries, auth, clusterInfo }: KvState): FrozenState {
+export function freezeState(state: KvState): FrozenState {
+  const { appliedIndex, store, clusterInfo } = state;
   const frozen = new FrozenStore(store, clusterInfo.version >= SEGMENTS_VERSION ? "segments" : "history");
-  const parts = { retryCapacity: retries.capacity, store: frozen, auth, clusterInfo, ...retries.freeze() };
+  const parts = partsOf(state, frozen);
   let isReleased = false;
   return {
     appliedIndex,
@@ -81,6 +82,18 @@ export function freezeState({ appliedIndex, store, retries, auth, clusterInfo }:
       isReleased = true;
     },
   };
+}
+
+/** Freezes the rest of a state whose store is `frozen`. */
+export function partsOf({ retries, auth, clusterInfo }: KvState, frozen: FrozenStore): StateParts {
+  return { retryCapacity: retries.capacity, store: frozen, auth, clusterInfo, ...retries.freeze() };
+}
+
+/** Yields the sections that the state would have if its store were empty. */
+export function* sectionsWithoutStore(parts: StateParts): Generator<string, void, undefined> {
+  yield JSON.stringify({ retryCapacity: parts.retryCapacity });
+  yield JSON.stringify({ revisions: [1, 0] });
+  yield* sectionsAfterStore(parts);
 }
 
 /** Yields the sections of a state, which must not change meanwhile. */
@@ -108,6 +121,10 @@ function* encodeSections(parts: StateParts): Generator<string, void, undefined> 
       return [Number(isBase), records, keys.size, keys.checksum, values.size, values.checksum, bits];
     });
   }
+  yield* sectionsAfterStore(parts);
+}
+
+function* sectionsAfterStore(parts: StateParts): Generator<string, void, undefined> {
   yield* pack("requests", parts.requests, ([name, last]) => [name, last.fingerprint, last.index]);
   yield* pack("routedCalls", parts.calls, ([name, { index, answer }]) => {
     const { revision, response } =

@@ -100,12 +100,17 @@ export function writeVersion(
 
 /** Returns how many bytes `writeVersion` writes, for a field up to 15. */
 export function versionBytes(version: LiveVersion, shown: Shown = "all"): number {
+  return fieldBytes(keyValueBytes(version, shown));
+}
+
+/** Returns the size of a KeyValue. */
+export function keyValueBytes(version: LiveVersion, shown: Shown = "all"): number {
   const { key, valueLength, createRevision, modRevision, lease } = version;
   const texts =
     (key === "" ? 0 : fieldBytes(key.length)) +
     (shown !== "all" || valueLength === 0 ? 0 : fieldBytes(valueLength));
   const numbers = numberBytes(createRevision) + numberBytes(modRevision) + numberBytes(version.version);
-  return fieldBytes(texts + numbers + (shown === "keys" || lease === NO_LEASE ? 0 : numberBytes(lease)));
+  return texts + numbers + (shown === "keys" || lease === NO_LEASE ? 0 : numberBytes(lease));
 }
 
 /** The size of a field with content of this size. */

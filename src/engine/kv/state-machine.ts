@@ -6,7 +6,7 @@ import { change, type ChangeOutcome } from "./change.ts";
 import { ClusterInfo } from "./cluster-info.ts";
 import { changesStore, needsSpace, type Command, type CommandRefusal, type Write } from "./command.ts";
 import { NO_LEASE, type Revision } from "./key-version.ts";
-import { freezeState, type FrozenState, type KvState } from "./kv-state.ts";
+import { freezeState, partsOf, type FrozenState, type KvState, type StateParts } from "./kv-state.ts";
 import { MAX_ANSWER_BYTES, RETRY_WINDOW_CAPACITY } from "./log-rules.ts";
 import { encodeShortResult } from "./result-codec.ts";
 import { RetryWindow } from "./retry-window.ts";
@@ -134,14 +134,23 @@ export class KvStateMachine {
 
   /** See `freezeState`. */
   freeze(): FrozenState {
+    return freezeState(this.#settledState());
+  }
+
+  /** Like `freeze`, for a reader of versions instead of segments. The caller releases the store. */
+  freezeWithHistory(): StateParts {
+    return partsOf(this.#settledState(), new FrozenStore(this.#store, "history"));
+  }
+
+  #settledState(): KvState {
     assert(this.#running === null, "a state is frozen between two entries");
-    return freezeState({
+    return {
       appliedIndex: this.#appliedIndex,
       store: this.#store,
       retries: this.#retries,
       auth: this.#auth,
       clusterInfo: this.#clusterInfo,
-    });
+    };
   }
 
   /** Begins to hash the present state. This takes as long as `freeze`. */

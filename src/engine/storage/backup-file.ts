@@ -1,11 +1,12 @@
 /**
- * A backup is a snapshot with its segments (snapshot-stream.ts). One that a client of etcd has saved also has a trailer, without
+ * A backup is a snapshot with its segments (snapshot-stream.ts). One that etcdctl has saved from 08cada9 also has a trailer, without
  * which etcdctl refuses it: 1 to 512 zero bytes, up to a multiple of 512, and then the SHA-256 of everything before. A snapshot of
  * etcd is a backup, too (etcd/import.ts).
  */
 import { createHash } from "node:crypto";
 import { BoltReader, isBoltFile } from "./etcd/bbolt/reader.ts";
 import { checkSnapshotHash, importDatabase, type ImportProgress } from "./etcd/import.ts";
+import { withRaftkvBucket } from "./etcd/raftkv-bucket.ts";
 import { orClose, type FileSystem } from "./file-system.ts";
 import { isFormat1Snapshot, readFormat1Snapshot } from "./legacy/format1-snapshot.ts";
 import { corrupted } from "./refusal.ts";
@@ -22,36 +23,6 @@ import {
 
 const BLOCK_BYTES = 512;
 const NO_SNAPSHOT = "this is not a snapshot of RaftKV or etcd, or it is damaged";
-
-/** Returns the size of a snapshot with the zero bytes of the trailer. */
-export function paddedBytes(snapshotBytes: number): number {
-  return snapshotBytes + BLOCK_BYTES - (snapshotBytes % BLOCK_BYTES);
-}
-
-class Trailer {
-  readonly #hash = createHash("sha256");
-  snapshotBytes = 0;
-
-  add(chunk: Uint8Array): void {
-    this.#hash.update(chunk);
-    this.snapshotBytes += chunk.length;
-  }
-
-  finish(): readonly [padding: Buffer, hash: Buffer] {
-    const padding = Buffer.alloc(paddedBytes(this.snapshotBytes) - this.snapshotBytes);
-    return [padding, this.#hash.update(padding).digest()];
-  }
-}
-
-/** Yields the chunks of a snapshot, then the zero bytes, then the SHA-256. */
-export async function* withTrailer(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
-  const trailer = new Trailer();
-  for await (const chunk of chunks) {
-    trailer.add(chunk);
-    yield chunk;
-  }
-  yield* trailer.finish();
-}
 
 /** A backup whose values are read from its file. */
 export interface Backup extends SnapshotContent, AsyncDisposable {}
@@ -90,7 +61,10 @@ async function readEtcdSnapshot(
     if (!isBoltFile(file)) return close().then(() => null);
     const bolt = new BoltReader(path, file);
     await checkSnapshotHash(bolt, progress);
-    return { ...importDatabase(bolt, progress), [Symbol.asyncDispose]: close };
+    return {
+      ...(await withRaftkvBucket(bolt, importDatabase(bolt, progress))),
+      [Symbol.asyncDispose]: close,
+    };
   });
 }
 
@@ -125,11 +99,13 @@ async function loadSegments(
 }
 
 async function checkTrailer({ path, file }: FilePart, snapshotBytes: number): Promise<void> {
-  const expected = new Trailer();
+  const hash = createHash("sha256");
   for (let at = 0; at < snapshotBytes; at += PIECE_BYTES) {
-    expected.add(await file.read(at, Math.min(PIECE_BYTES, snapshotBytes - at)));
+    hash.update(await file.read(at, Math.min(PIECE_BYTES, snapshotBytes - at)));
   }
-  if (!Buffer.concat(expected.finish()).equals(await file.read(snapshotBytes, 2 * BLOCK_BYTES))) {
+  const padding = Buffer.alloc(BLOCK_BYTES - (snapshotBytes % BLOCK_BYTES));
+  const expected = Buffer.concat([padding, hash.update(padding).digest()]);
+  if (!expected.equals(await file.read(snapshotBytes, 2 * BLOCK_BYTES))) {
     throw corrupted(path, snapshotBytes, NO_SNAPSHOT);
   }
 }

@@ -6,6 +6,7 @@ import { basename, dirname, resolve } from "node:path";
 import { unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { decodeCommand } from "../kv/command-codec.ts";
+import { usersWithoutBcrypt } from "../kv/auth/password-hash.ts";
 import type { Command } from "../kv/command.ts";
 import { SEGMENT_PARTS, type SegmentInfo, type SegmentPart } from "../kv/store/value-segment.ts";
 import type { Configuration } from "../raft/configuration.ts";
@@ -37,7 +38,13 @@ export interface FileInspection {
 export type FileContent =
   | { readonly kind: "state"; readonly state: ServerState }
   /** `keys` is null if a segment of a checkpoint is damaged. */
-  | { readonly kind: "snapshot"; readonly position: SnapshotPosition; readonly keys: number | null }
+  | {
+      readonly kind: "snapshot";
+      readonly position: SnapshotPosition;
+      readonly keys: number | null;
+      /** The users of a backup who could not log in to etcd; absent if there are none. */
+      readonly usersWithoutBcrypt?: readonly string[];
+    }
   /** A file of a value segment, as far as the checkpoint covers it. */
   | { readonly kind: SegmentPart; readonly records: number; readonly checkedBytes: number }
   /** `lastIndex` is `firstIndex` - 1 if there is no entry. */
@@ -113,7 +120,13 @@ export async function inspectSnapshot(fs: FileSystem, path: string): Promise<Fil
   return inspectFile(path, async () => {
     await using backup = await readBackupFile(fs, path);
     const { info, state } = backup;
-    return { kind: "snapshot", position: info.position, keys: state.store.size };
+    const users = usersWithoutBcrypt(state.auth);
+    return {
+      kind: "snapshot",
+      position: info.position,
+      keys: state.store.size,
+      ...(users.length > 0 && { usersWithoutBcrypt: users }),
+    };
   });
 }
 

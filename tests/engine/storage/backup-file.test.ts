@@ -1,8 +1,7 @@
 import { expect, spyOn, test } from "bun:test";
 import { hash } from "node:crypto";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
-import { paddedBytes, readBackupFile, withTrailer } from "../../../src/engine/storage/backup-file.ts";
-import { chunksOf } from "../../../src/engine/storage/snapshot-file.ts";
+import { readBackupFile } from "../../../src/engine/storage/backup-file.ts";
 import { onBothFileSystems } from "./both-file-systems.ts";
 import { sampleMachine, writeSnapshot } from "./sample-snapshot.ts";
 import type { FileSystem } from "../../../src/engine/storage/file-system.ts";
@@ -13,15 +12,20 @@ async function infoOf(fs: FileSystem, path: string): Promise<SnapshotInfo> {
   return backup.info;
 }
 
+/** Resolves to the file as 08cada9 sends it to etcdctl. */
+async function withTrailer(fs: FileSystem, path: string): Promise<Buffer> {
+  const snapshot = Buffer.from((await fs.readFile(path)) ?? []);
+  const padded = Buffer.concat([snapshot, Buffer.alloc(512 - (snapshot.length % 512))]);
+  return Buffer.concat([padded, hash("sha256", padded, "buffer")]);
+}
+
 onBothFileSystems((fresh) => {
   test("a backup is read with the trailer that etcdctl needs, unless a byte is wrong or missing", async () => {
     const { fs, directory } = await fresh();
     const path = `${directory}/backup`;
     await writeSnapshot(fs, path, sampleMachine());
     const info = await infoOf(fs, path);
-    const bytes = Buffer.concat(await Array.fromAsync(withTrailer(chunksOf(fs, path))));
-    expect(bytes.length % 512).toBe(32);
-    expect(bytes.subarray(-32).toString("hex")).toBe(hash("sha256", bytes.subarray(0, -32)));
+    const bytes = await withTrailer(fs, path);
     await fs.writeFile(path, bytes);
     expect(await infoOf(fs, path)).toEqual(info);
     for (const damaged of [bytes.subarray(0, -1), bytes.with(info.totalBytes, 1), bytes.with(200, 0)]) {
@@ -31,14 +35,10 @@ onBothFileSystems((fresh) => {
   });
 });
 
-test("the trailer begins with 1 to 512 zero bytes", () => {
-  expect([1, 511, 512].map(paddedBytes)).toEqual([512, 512, 1024]);
-});
-
 test("a backup is read in chunks of any size, and a file of zeros is refused without reading all of it", async () => {
   const fs = new MemoryDisk().mount();
   const info = await writeSnapshot(fs, "/backup");
-  let bytes = Buffer.concat(await Array.fromAsync(withTrailer(chunksOf(fs, "/backup"))));
+  let bytes = await withTrailer(fs, "/backup");
   const file = {
     size: bytes.length,
     read: async (offset: number, maxBytes: number) =>

@@ -1,7 +1,12 @@
 import type { KeyVersion, LiveVersion, Revision } from "../key-version.ts";
 import type { Lease } from "../leases.ts";
+import type { Pace, Steps } from "../steps.ts";
 import { ALL_KEYS, type RevisionStore } from "./revision-store.ts";
 import type { SegmentInfo, ValueSegment } from "./value-segment.ts";
+import { MOD, type VersionId } from "./version-table.ts";
+
+/** Of the radix sort by revision. */
+const RADIX = 4096;
 
 /** A segment as it was at one moment. */
 export interface FrozenSegment {
@@ -50,6 +55,30 @@ export class FrozenStore {
     return this.#store.versionsAt(ALL_KEYS, revision);
   }
 
+  /**
+   * Returns the versions that the oldest readable revision has from before `changes`, in the order of their revisions. They can be
+   * iterated repeatedly, and take 4 bytes each.
+   */
+  *baseVersions(pace: Pace): Steps<Iterable<LiveVersion>> {
+    const store = this.#store;
+    // Revision 1 is not in the history.
+    const end = Math.max(2, this.compactedRevision);
+    let ids: Uint32Array = new Uint32Array(1024);
+    let count = 0;
+    for (const version of this.versions(Math.max(1, this.compactedRevision))) {
+      if (pace.spend(1)) yield;
+      if (version === null || version.modRevision >= end) continue;
+      if (count === ids.length) ids = doubled(ids);
+      ids[count++] = version.id;
+    }
+    ids = ids.subarray(0, count);
+    for (let unit = 1; unit < end; unit *= RADIX) {
+      const digitOf = (id: VersionId): number => Math.floor(store.versions.wide(id, MOD) / unit) % RADIX;
+      ids = yield* sortedByDigit(ids, digitOf, pace);
+    }
+    return { [Symbol.iterator]: () => ids.values().map((id) => store.live(id)) };
+  }
+
   /** Returns all changes from the compacted revision on. */
   changes(): Iterable<KeyVersion> {
     return this.#store.history.between(this.compactedRevision, this.revision);
@@ -61,4 +90,30 @@ export class FrozenStore {
     const isKept = change.modRevision > this.compactedRevision || former?.modRevision === change.modRevision;
     return isKept ? former : null;
   }
+}
+
+function doubled(ids: Uint32Array): Uint32Array {
+  const larger = new Uint32Array(2 * ids.length);
+  larger.set(ids);
+  return larger;
+}
+
+/** Ids with the same digit keep their order. */
+function* sortedByDigit(
+  ids: Uint32Array,
+  digitOf: (id: VersionId) => number,
+  pace: Pace,
+): Steps<Uint32Array> {
+  const places = new Uint32Array(RADIX + 1);
+  for (const id of ids) {
+    (places[digitOf(id) + 1] as number)++;
+    if (pace.spend(1 / 4)) yield;
+  }
+  for (let digit = 1; digit < RADIX; digit++) (places[digit] as number) += places[digit - 1] as number;
+  const sorted = new Uint32Array(ids.length);
+  for (const id of ids) {
+    sorted[(places[digitOf(id)] as number)++] = id;
+    if (pace.spend(1 / 4)) yield;
+  }
+  return sorted;
 }

@@ -113,10 +113,11 @@ function checkSchema(bolt: BoltReader): void {
 
 function importLeases(bolt: BoltReader, { leases }: RevisionStore): void {
   for (const item of bolt.items(BUCKETS.lease)) {
-    const { id, ttlSeconds } = decodeItem(bolt, item, decodeLease);
+    const { id, ttlSeconds, remainingSeconds } = decodeItem(bolt, item, decodeLease);
     const fits = item.key.length === 8 && item.key.readBigInt64BE() === id && id !== NO_LEASE;
     if (!fits || !isCount(ttlSeconds)) throw bolt.damaged(item.offset, "this lease is damaged");
     leases.grant(id, ttlSeconds);
+    leases.setRemaining(id, remainingSeconds);
   }
 }
 

@@ -1,0 +1,73 @@
+import { expect, test } from "bun:test";
+import { snapshotMethod, type SnapshotContext } from "../../src/api/etcd/snapshot-service.ts";
+import type { Readiness } from "../../src/engine/node/linearizable-reads.ts";
+import type { RaftStatus } from "../../src/engine/raft/raft.ts";
+import type { ServerCall } from "../../src/net/grpc/server-call.ts";
+import { TurnQueue } from "../../src/net/grpc/turn-queue.ts";
+import { put } from "../engine/kv/command-arbitrary.ts";
+import { machineAfter } from "../engine/kv/machines.ts";
+import { MEMBERS } from "../engine/storage/sample-log.ts";
+
+interface Situation extends Partial<RaftStatus> {
+  readonly isReady?: boolean;
+  readonly isCatchingUp?: boolean;
+  readonly isDrained?: boolean;
+  readonly needsLeader?: boolean;
+}
+
+/** Resolves to the warnings, and then the outcome. Timers fire as soon as nothing else happens. */
+async function outcomeIn(situation: Situation): Promise<string> {
+  const { isReady = false, isCatchingUp = false, isDrained = true, needsLeader = false } = situation;
+  const status = { role: "follower", leaderId: null, diskFull: false, configuration: MEMBERS, ...situation };
+  const readiness: Readiness = isReady ? { kind: "ready" } : { kind: "notLeader", leaderId: null };
+  const machine = machineAfter([put("a", "1")]);
+  const events: string[] = [];
+  let nowMs = 0;
+  const context = {
+    machine,
+    clusterId: "c",
+    queue: new TurnQueue(),
+    hasLeader: () => status.leaderId !== null,
+    node: { read: async () => readiness, status: () => status, termAt: () => 1 },
+    rights: { isCatchingUp, check() {} },
+    log: { warn: (message: string) => events.push(message) },
+    clock: {
+      nowMs: () => nowMs,
+      setTimer(delayMs: number, action: () => void) {
+        const timer = setImmediate(() => {
+          nowMs += delayMs;
+          action();
+        });
+        return { cancel: () => clearImmediate(timer) };
+      },
+    },
+  };
+  const { promise, resolve } = Promise.withResolvers<string>();
+  const call = {
+    isDrained,
+    remainingMs: null,
+    connection: {},
+    header: () => `${needsLeader}`,
+    beginWork() {},
+    send() {},
+    end: () => resolve("sent"),
+    fail: ({ message }: Error) => resolve(message),
+  };
+  snapshotMethod(context as unknown as SnapshotContext)[1](call as unknown as ServerCall);
+  events.push(await promise);
+  expect(machine.store.segments.pins.revision).toBe(Infinity);
+  return events.join("; ");
+}
+
+test.each<readonly [string, Situation, RegExp]>([
+  ["with a leader", { isReady: true, leaderId: 1 }, /^sent$/],
+  ["with a full disk", { isReady: true, leaderId: 1, diskFull: true }, /^sent$/],
+  ["without a leader", {}, /may lack the latest writes; sent$/],
+  ["at a leader that cannot commit", { leaderId: 0, role: "leader", diskFull: true }, /may lack .*; sent$/],
+  ["for a client that requires a leader", { needsLeader: true }, /^etcdserver: no leader$/],
+  ["behind a leader", { leaderId: 1, diskFull: true }, /^this member lacks .* its disk is full/],
+  ["at a member that has lost its data", { isCatchingUp: true }, /^this member lacks .* not caught up/],
+  ["for a client that does not read (W8)", { isReady: true, isDrained: false }, /^the client has stopped/],
+])("a snapshot %s", async (_, situation, expected) => {
+  expect(await outcomeIn(situation)).toMatch(expected);
+});
