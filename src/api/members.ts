@@ -13,7 +13,8 @@ import type { KvStateMachine } from "../engine/kv/state-machine.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../engine/raft/entry.ts";
-import { incomingTls } from "../net/tls.ts";
+import { incomingTls, peerUrls as chosenUrls } from "../net/tls.ts";
+import type { PeerWithUrls } from "../net/peer-urls.ts";
 import type { Addresses } from "./raft/addresses.ts";
 
 /** The attributes that a server chooses itself. */
@@ -52,6 +53,21 @@ export class Members {
     return configuration.map(describe);
   }
 
+  /** Returns all members with their peer URLs. */
+  withUrls(): readonly PeerWithUrls[] {
+    return this.list().map(({ id, address, peerUrls }) => ({
+      id,
+      address,
+      urls: peerUrls.flatMap((url) => parseUrl(url) ?? []),
+    }));
+  }
+
+  /** Returns the members whose scheme is known only from the flags of this server, which a restart may change. */
+  withoutRecordedUrls(): readonly (Member & MemberAttributes)[] {
+    const { members } = this.#machine.clusterInfo;
+    return chosenUrls() === null ? [] : this.list().filter(({ id }) => !members.get(id)?.peerUrls?.length);
+  }
+
   /** Returns the members that were added and have never started. */
   unstarted(): readonly Member[] {
     const { members } = this.#machine.clusterInfo;
@@ -77,7 +93,9 @@ export class Members {
     const member = memberOf(this.#node.status().configuration, id);
     if (member === null) return;
     if (!this.#isRecorded(member, description)) {
-      const change: InfoChange = { kind: "member", id, attributes: description };
+      const peerUrls = this.withoutRecordedUrls().find((each) => each.id === id)?.peerUrls;
+      const attributes = peerUrls === undefined ? description : { ...description, peerUrls };
+      const change: InfoChange = { kind: "member", id, attributes };
       await this.#node.put({ kind: "clusterInfo", change, request: null, routed: null });
     } else if (this.#awaitsVote(member)) {
       await this.#node.changeConfiguration({ kind: "promote", id });
@@ -118,7 +136,9 @@ export class Members {
   }
 
   #urlOf(member: Member): string {
-    return `${incomingTls() === null ? "http" : "https"}://${this.#addresses.advertised(member)}`;
+    const address = this.#addresses.advertised(member);
+    const isTls = chosenUrls()?.usesTls(address) ?? incomingTls() !== null;
+    return `${isTls ? "https" : "http"}://${address}`;
   }
 }
 

@@ -1,6 +1,7 @@
 import { defined } from "../base/assert.ts";
 import { textOf, type ByteString } from "../base/byte-string.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
+import { TcpSocket } from "../net/grpc/tcp-socket.ts";
 import {
   clientAddressOf,
   identify,
@@ -124,6 +125,18 @@ export function forClients(guard: Guard): Pick<Guard, "check"> {
   return {
     check(call, path) {
       takeForClient(call.connection);
+      guard.check(call, path);
+    },
+  };
+}
+
+/** Lets only the calls pass that the JSON gateway makes within the process. */
+export function forJsonClients(guard: Pick<Guard, "check">): Pick<Guard, "check"> {
+  return {
+    check(call, path) {
+      if (call.connection instanceof TcpSocket) {
+        throw new GrpcError(STATUS.unimplemented, "this port serves no gRPC: see --listen-client-urls");
+      }
       guard.check(call, path);
     },
   };

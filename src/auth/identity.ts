@@ -189,6 +189,11 @@ export function takeForClient(connection: ByteStream): void {
   client.isServer = false;
 }
 
+/** Makes a connection count as one from a process of the cluster. */
+export function takeForServer(connection: ByteStream): void {
+  clientOf(connection).isServer = true;
+}
+
 function clientOf(connection: ByteStream): ProvenClient {
   let client = clients.get(connection);
   if (client === undefined) {
@@ -199,16 +204,21 @@ function clientOf(connection: ByteStream): ProvenClient {
 }
 
 let hasUnrestrictedServers = false;
+let serversCallAsClients = false;
 
-/** From now on, certificates without an extended key usage are those of servers, if `own` is such a certificate. */
+/**
+ * From now on, certificates with the extended key usage of `own`, with which this server calls the others, are those of servers:
+ * also if it has none, or is only for clients.
+ */
 export function acceptServersLike(own: X509Certificate): void {
   hasUnrestrictedServers = own.keyUsage === undefined;
+  serversCallAsClients = own.keyUsage?.includes(SERVER_AUTH) === false;
 }
 
 /** Returns whether a certificate is one of a server. Without the extension, it is for every use, and by default proves nothing. */
 export function isForServers(certificate: X509Certificate): boolean {
   const uses: readonly string[] | undefined = certificate.keyUsage;
-  return uses?.includes(SERVER_AUTH) ?? hasUnrestrictedServers;
+  return serversCallAsClients || (uses?.includes(SERVER_AUTH) ?? hasUnrestrictedServers);
 }
 
 function readCertificate(certificate: X509Certificate | null): Pick<ProvenClient, "isServer" | "user"> {

@@ -243,7 +243,7 @@ function clientPortOf(
   const address = advertised ?? formatAddress({ host, port: listen.port });
   const trustsServerCertificates = config.tls.clients?.ca === config.tls.servers?.ca;
   return {
-    clientPorts: [{ hosts, port: listen.port, tls, servesApi: true, trustsServerCertificates }],
+    clientPorts: [{ hosts, port: listen.port, tls, serves: "all", trustsServerCertificates }],
     description: { clientUrls: [`${tls === null ? "http" : "https"}://${address}`] },
   };
 }

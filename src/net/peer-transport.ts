@@ -18,7 +18,7 @@ import {
 } from "./wire/codec.ts";
 import type { Credentials } from "./credentials.ts";
 import { RpcClient } from "./rpc-client.ts";
-import { socketOpener } from "./tls.ts";
+import { peerUrls, socketOpener } from "./tls.ts";
 import { chunkReplyFromWire, chunkToWire } from "./wire/snapshot-codec.ts";
 import type { ServerStatus, WireHashStateReply } from "./wire/wire.ts";
 
@@ -87,7 +87,7 @@ export class PeerTransport implements Transport {
     const settleWith =
       <W>(decode: (wire: W) => PeerReply) =>
       (outcome: W | RaftKvError): void => {
-        if (outcome instanceof RaftKvError && outcome.code === "permissionDenied") this.#reconnect(to, peer);
+        if (outcome instanceof RaftKvError && needsNewConnection(peer, outcome)) this.#reconnect(to, peer);
         settle(readable(decode, outcome));
       };
     switch (request.kind) {
@@ -179,6 +179,11 @@ export class PeerTransport implements Transport {
 function connect(address: string, credentials: Credentials, traffic?: Traffic): Peer {
   const newClient = () => new RpcClient("KeyValueStore", address, credentials, traffic);
   return { urgent: newClient(), entries: newClient(), chunks: newClient() };
+}
+
+function needsNewConnection({ urgent }: Peer, { code }: RaftKvError): boolean {
+  if (code === "permissionDenied") return true;
+  return code === "failedPrecondition" && peerUrls()?.mistaken(urgent.address) === true;
 }
 
 function hashReplyFromWire({ hash, isPast }: WireHashStateReply): PeerReply {

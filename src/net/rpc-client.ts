@@ -8,7 +8,7 @@ import { STATUS, type GrpcError } from "./grpc/status.ts";
 import { callUnary } from "./grpc/unary-call.ts";
 import { services, type ServiceName } from "./wire/definition.ts";
 import { NO_CREDENTIALS } from "./credentials.ts";
-import { newGrpcClient } from "./tls.ts";
+import { newGrpcClient, peerUrls } from "./tls.ts";
 import type { Rpc, ServiceRpcs } from "./wire/wire.ts";
 
 export type RequestOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
@@ -38,7 +38,8 @@ export class RpcClient<S extends ServiceName> {
     this.grpc = newGrpcClient(address, {
       // The answer to a range may have any size.
       maxMessageBytes: Infinity,
-      metadata: () => credentials(address),
+      // A proof of the secret is for the port that gets it.
+      metadata: () => credentials(peerUrls()?.called(address) ?? address),
     });
   }
 
@@ -95,6 +96,7 @@ export class RpcClient<S extends ServiceName> {
 
   #errorOf({ error, isUnseen }: CallEnd): RaftKvError {
     const cause = defined(error, "a call without answer has an error");
+    if (cause.status === STATUS.unauthenticated) peerUrls()?.refused(this.address);
     return new RaftKvError(codeOf(cause, isUnseen), `${this.address}: ${cause.message}`, { cause });
   }
 }

@@ -6,11 +6,13 @@ import type { SecureContext } from "node:tls";
 import { GrpcClient, type GrpcClientOptions } from "./grpc/client.ts";
 import { openPlain, openTls, type ClientTls } from "./grpc/client-socket.ts";
 import type { ByteStream } from "./grpc/tcp-socket.ts";
-import { TlsCredentials, type TlsFiles } from "./grpc/tls-credentials.ts";
+import { TlsCredentials, type TlsFiles, type TlsProtocol } from "./grpc/tls-credentials.ts";
 import type { ServerTls } from "./grpc/tls-port.ts";
+import type { PeerUrls } from "./peer-urls.ts";
 
-export interface TlsOptions {
+export interface TlsOptions extends Pick<ServerTls, "allowedNames" | "revoked"> {
   readonly files: TlsFiles;
+  readonly protocol?: TlsProtocol;
   /** Also open, or accept, connections without TLS if the other process does not use it. */
   readonly allowsPlain: boolean;
   /** Called when the files have changed and cannot be used any more. */
@@ -19,16 +21,18 @@ export interface TlsOptions {
 
 let outgoing: ClientTls | null = null;
 let incoming: ServerTls | null = null;
+let hasPlainPort = false;
+let urls: PeerUrls | null = null;
 
 /**
  * Connects with TLS from now on. `onFailure` is called when a connection fails because of it. Throws RaftKvError
  * "failedPrecondition" if the files cannot be used.
  */
 export function connectWithTls(
-  { files, allowsPlain, onProblem, trustsAnyServer = false }: TlsOptions & Pick<ClientTls, "trustsAnyServer">,
+  { files, protocol, onProblem, ...options }: TlsOptions & Pick<ClientTls, "trustsAnyServer">,
   onFailure: (address: string, problem: string) => void = () => {},
 ): void {
-  outgoing = { credentials: new TlsCredentials(files, onProblem), allowsPlain, trustsAnyServer, onFailure };
+  outgoing = { ...options, credentials: new TlsCredentials(files, onProblem, protocol), onFailure };
 }
 
 /**
@@ -41,8 +45,23 @@ export function listenWithTls(options: TlsOptions, needsClientCertificate: boole
 
 /** Like `listenWithTls`, for a single port. */
 export function serverTls(options: TlsOptions, needsClientCertificate: boolean): ServerTls {
-  const { files, allowsPlain, onProblem } = options;
-  return { credentials: new TlsCredentials(files, onProblem), allowsPlain, needsClientCertificate };
+  const { files, protocol, onProblem, ...others } = options;
+  return { ...others, credentials: new TlsCredentials(files, onProblem, protocol), needsClientCertificate };
+}
+
+/** Notes that other servers can also connect to a port without TLS. */
+export function listenAlsoWithoutTls(): void {
+  hasPlainPort = true;
+}
+
+/** From now on, the URLs of a member decide whether it is called with TLS. */
+export function connectByUrls(chosen: PeerUrls): void {
+  urls = chosen;
+}
+
+/** Returns null if all processes are called alike. */
+export function peerUrls(): PeerUrls | null {
+  return urls;
 }
 
 /** Returns how the ports of this process use TLS; null: they do not. */
@@ -52,7 +71,7 @@ export function incomingTls(): ServerTls | null {
 
 /** Returns whether the ports of this process serve only clients with TLS. */
 export function acceptsOnlyTls(): boolean {
-  return incoming !== null && !incoming.allowsPlain;
+  return incoming !== null && !incoming.allowsPlain && !hasPlainPort;
 }
 
 /** Returns whether the ports of this process serve only clients with a certificate. */
@@ -77,6 +96,9 @@ export function newGrpcClient(address: string, options: GrpcClientOptions): Grpc
 
 /** Returns a function that connects to another process of RaftKV. */
 export function socketOpener(): (address: string) => ByteStream {
-  const tls = outgoing;
-  return tls === null ? openPlain : (address) => openTls(address, tls);
+  const [tls, chosen] = [outgoing, urls];
+  // A process without TLS learns from the port what it lacks.
+  const connect = (address: string, isTls: boolean): ByteStream =>
+    isTls && tls !== null ? openTls(address, tls) : openPlain(address);
+  return (address) => chosen?.open(address, connect) ?? connect(address, true);
 }

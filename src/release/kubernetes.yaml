@@ -116,9 +116,6 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: POD_NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
-            # A restarted pod has a new IP address. The runtime would otherwise remember the old one for 30 s.
-            - name: BUN_CONFIG_DNS_TIME_TO_LIVE_SECONDS
-              value: "1"
           ports:
             - { name: client, containerPort: 2379 }
             - { name: peer, containerPort: 2380 }

@@ -65,13 +65,15 @@ export interface Listening {
   readonly port: number;
   /** The address comes from config.ini, not from --listen. */
   readonly byDefault: boolean;
+  /** Ports that serve the same, with another number or scheme. */
+  readonly further?: readonly Pick<ClientPort, "hosts" | "port" | "tls">[];
 }
 
 /** A port that serves no calls between servers. */
 export interface ClientPort extends Pick<Listening, "hosts" | "port"> {
   readonly tls: ServerTls | null;
-  /** false: only health and metrics. */
-  readonly servesApi: boolean;
+  /** "http" includes the API as JSON. "metrics" includes health. */
+  readonly serves: "all" | "grpc" | "http" | "metrics";
   /** Whether a certificate for servers has all rights here. Otherwise it names a user, like any other. */
   readonly trustsServerCertificates: boolean;
 }

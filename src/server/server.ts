@@ -15,7 +15,7 @@ import { memberOf } from "../engine/raft/configuration.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
 import type { RaftOptions } from "../engine/raft/options.ts";
 import { clusterSecretPath, createClusterSecret, useClusterSecret } from "../auth/cluster-secret.ts";
-import { forClients, Guard } from "../auth/guard.ts";
+import { forClients, forJsonClients, Guard } from "../auth/guard.ts";
 import { clientAddressOf, isFromServer, serverCredentials } from "../auth/identity.ts";
 import { PeerTransport } from "../net/peer-transport.ts";
 import { RpcServer, type RpcServerOptions } from "../api/rpc-server.ts";
@@ -46,6 +46,7 @@ import { checkPeers } from "../api/peer-check.ts";
 import { authorityOf, Rights } from "../auth/rights.ts";
 import { createServer } from "./creation.ts";
 import { encodeUsers } from "./first-users.ts";
+import { followPeerUrls } from "./mixed-schemes.ts";
 import type { ServerOptions } from "./options.ts";
 import { publish, removal } from "./publishing.ts";
 import { watchResources } from "./resources.ts";
@@ -73,6 +74,8 @@ const MAX_PENDING_RPCS = 1024;
 const MAX_PENDING_READS = 8192;
 /** How long a write that exceeds the quota waits for its alarm. */
 const ALARM_WAIT_MS = 2000;
+
+const ONLY_GRPC = "this port serves only gRPC: see --listen-client-http-urls\n";
 
 /**
  * Recovers the server's state and starts to serve. Rejects with RaftKvError: "failedPrecondition" or "corruption" when
@@ -198,24 +201,26 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const onRefused = connectionLog(log, "connection refused");
   const newRpcServer = (
     hosts: readonly string[],
-    port: Required<Pick<RpcServerOptions, "guard" | "tls">>,
+    port: Required<Pick<RpcServerOptions, "guard" | "tls">> & { readonly isOnlyGrpc?: boolean },
     pages?: Pages,
   ): RpcServer => {
     const server: RpcServer = new RpcServer({
       ...port,
-      http: httpService({
-        version,
-        hosts,
-        isEncrypted: port.tls?.allowsPlain === false,
-        hasLeader: () => node.status().leaderId !== null,
-        isBehind: () => !node.hasResumed,
-        isOutOfSpace: () => machine.clusterInfo.isOutOfSpace,
-        isCorrupt: () => machine.clusterInfo.isCorrupt,
-        stall: () => node.stall,
-        metrics: () => metrics.read(node, machine, capacity),
-        serve: (connection) => server.serve(connection),
-        pages,
-      }),
+      http: port.isOnlyGrpc
+        ? () => new Response(ONLY_GRPC, { status: 404 })
+        : httpService({
+            version,
+            hosts,
+            isEncrypted: port.tls?.allowsPlain === false,
+            hasLeader: () => node.status().leaderId !== null,
+            isBehind: () => !node.hasResumed,
+            isOutOfSpace: () => machine.clusterInfo.isOutOfSpace,
+            isCorrupt: () => machine.clusterInfo.isCorrupt,
+            stall: () => node.stall,
+            metrics: () => metrics.read(node, machine, capacity),
+            serve: (connection) => server.serve(connection),
+            pages,
+          }),
       onRefused,
       onDropped: connectionLog(log, "connection closed"),
       observe: (path, call) => metrics.calls.begin(path, call),
@@ -282,23 +287,33 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     via: options.via,
     requestTimeoutMs: config.frontEnd.requestTimeoutMs,
   });
-  rpcServer.add("KeyValueStore", keyValueStore);
-  rpcServer.add("FrontEnd", frontEnd.handlers);
-  rpcServer.addMethods(etcd.methods);
+  const addCalls = (server: RpcServer, calls: typeof keyValueStore): void => {
+    server.add("KeyValueStore", calls);
+    server.add("FrontEnd", frontEnd.handlers);
+    server.addMethods(etcd.methods);
+  };
+  addCalls(rpcServer, keyValueStore);
   const rpcServers = [rpcServer];
   const closePorts = () => Promise.all(rpcServers.map((server) => server.close()));
   try {
     await Promise.race([failure.promise, node.replay()]);
     await rpcServer.listen(listening.hosts, listening.port);
-    for (const { hosts, port, tls, servesApi, trustsServerCertificates } of options.clientPorts) {
-      const access = { tls, guard: trustsServerCertificates ? guard : forClients(guard) };
-      const server = newRpcServer(hosts, access, servesApi ? options.pages : undefined);
+    for (const { hosts, port, tls } of listening.further ?? []) {
+      const server = newRpcServer(hosts, { tls, guard }, options.pages);
       rpcServers.push(server);
-      if (servesApi) {
-        server.add("KeyValueStore", clientCalls(keyValueStore));
-        server.add("FrontEnd", frontEnd.handlers);
-        server.addMethods(etcd.methods);
-      }
+      addCalls(server, keyValueStore);
+      await server.listen(hosts, port);
+    }
+    for (const { hosts, port, tls, serves, trustsServerCertificates } of options.clientPorts) {
+      const checks = trustsServerCertificates ? guard : forClients(guard);
+      const access = {
+        tls,
+        guard: serves === "http" ? forJsonClients(checks) : checks,
+        isOnlyGrpc: serves === "grpc",
+      };
+      const server = newRpcServer(hosts, access, serves === "metrics" ? undefined : options.pages);
+      rpcServers.push(server);
+      if (serves !== "metrics") addCalls(server, clientCalls(keyValueStore));
       await server.listen(hosts, port);
     }
   } catch (error) {
@@ -306,13 +321,24 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     await closePorts();
     throw error;
   }
+  const stopping = new AbortController();
+  followPeerUrls(
+    {
+      id,
+      clusterId: identity.clusterId,
+      members,
+      port: listening.port,
+      serve: (connection) => rpcServer.serve(connection),
+      needsProof: () => needsSecret && users.auth.isEnabled,
+    },
+    stopping.signal,
+  );
   node.start();
   etcd.start();
   const unwatch = watchResources(stateDirectory, systemClock, (resources) => capacity.measured(resources));
   const compaction = config.retention && new AutoCompaction(node, machine, systemClock, config.retention);
   compaction?.start();
   log.info("serving", { hosts: listening.hosts, port: listening.port, pid: process.pid, version });
-  const stopping = new AbortController();
   const membership = { node, members, addresses, log, clusterId: identity.clusterId };
   // A server that joined may have been added by a client of etcd. One that had other options before has published those.
   const mayDiffer = identity.members.length === 0 || machine.clusterInfo.members.has(id);

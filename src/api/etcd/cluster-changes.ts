@@ -82,6 +82,7 @@ const add: Change = async (context, request) => {
   const isLearner = decoded(request, (cursor) => cursor.find(integerTag(2)) && cursor.integer() !== 0);
   const id = context.members.unusedId();
   await requireFreeAddress(context, id, address);
+  await recordSchemes(context, peerUrls);
   await record(context, id, { ...UNSTARTED, peerUrls, isLearner });
   await commit(context, { kind: "add", id, address });
   const all = context.members.list();
@@ -94,6 +95,7 @@ const update: Change = async (context, request) => {
   const { address, peerUrls } = decodePeerUrls(request, 2);
   const member = context.members.list().find((each) => each.id === id);
   if (member === undefined) throw etcdError("member not found");
+  await recordSchemes(context, peerUrls);
   if (member.address !== address) {
     await requireFreeAddress(context, id, address);
     await commit(context, { kind: "move", id, address });
@@ -128,6 +130,14 @@ async function record(
   const change = { kind: "member", id, attributes } as const;
   const outcome = await node.put({ kind: "clusterInfo", change, request: null, routed: null });
   if (outcome.kind !== "done") throw etcdError("request timed out");
+}
+
+/** Records the peer URLs that earlier releases have not recorded, before the cluster gets URLs with another scheme. */
+async function recordSchemes(context: ChangeContext, newUrls: readonly string[]): Promise<void> {
+  const members = context.members.withoutRecordedUrls();
+  const urls = [...newUrls, ...members.flatMap(({ peerUrls }) => peerUrls)];
+  if (new Set(urls.map((url) => url.split(":", 1)[0])).size === 1) return;
+  await Promise.all(members.map(({ id, peerUrls }) => record(context, id, { peerUrls })));
 }
 
 /**

@@ -1,79 +1,149 @@
-/** Turns etcd's URLs and TLS flags into ports. As in etcd, clients and members have certificates and CAs of their own. */
+/** Turns etcd's URLs into ports. */
 import { X509Certificate } from "node:crypto";
-import { existsSync, readFileSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import { RaftKvError } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import { formatUrl, listenHosts, type ServerUrl } from "../../base/config/peers.ts";
 import { connectionLog } from "../../base/observability/connection-log.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { acceptServersLike } from "../../auth/identity.ts";
-import { connectWithTls, listenWithTls, serverTls, type TlsOptions } from "../../net/tls.ts";
+import { HOW_TO_ALLOW_SIGNATURES } from "../../net/grpc/socket-problem.ts";
+import { forbidsSignatures } from "../../net/grpc/tls-der.ts";
+import type { ServerTls } from "../../net/grpc/tls-port.ts";
+import { PeerUrls } from "../../net/peer-urls.ts";
+import {
+  connectByUrls,
+  connectWithTls,
+  listenAlsoWithoutTls,
+  listenWithTls,
+  serverTls,
+} from "../../net/tls.ts";
 import type { ClientPort, Listening } from "../../server/options.ts";
-import { makeDirectoryDurably, replaceFile } from "../../engine/storage/durable-files.ts";
-import { OsFileSystem } from "../../engine/storage/os-file-system.ts";
-import { createCa, createCertificate } from "../shared/certificates.ts";
 import { UsageError } from "../shared/result.ts";
 import type { Flags } from "./flags.ts";
-
-/** The prefix of the flags for clients, and for members. */
-type Side = "" | "peer-";
-
-const AUTO_TLS_DAYS = 3650;
+import { hasCa, protocolOf, restrictions, tlsOptions, type Side } from "./tls-flags.ts";
 
 const log = createLogger("server", "tls");
 
 /** Configures TLS between the members, and returns where they connect. Rejects with UsageError and RaftKvError. */
 export async function peerPort(flags: Flags, directory: string): Promise<Listening> {
   const urls = flags["listen-peer-urls"];
-  const [{ port, isTls }] = urls;
-  const all = [...urls, ...(flags["initial-cluster"] ?? [])];
-  if (urls.some((url) => url.port !== port) || all.some((url) => url.isTls !== isTls)) {
-    throw new UsageError(
-      "--listen-peer-urls must have one port, and the same scheme as all URLs in --initial-cluster",
-    );
-  }
   checkReach(flags, "peer-", urls);
-  if (hasCa(flags, "") && !(isTls && hasCa(flags, "peer-"))) {
+  if (hasCa(flags, "") && !(urls.every(({ isTls }) => isTls) && hasCa(flags, "peer-"))) {
     log.warn("the peer port serves the keys without a certificate: use https with --peer-trusted-ca-file");
   }
-  if (isTls) {
-    const verifies = hasCa(flags, "peer-");
-    if (!verifies && flags["peer-cert-file"] !== null)
-      throw new UsageError("--peer-cert-file needs --peer-trusted-ca-file");
-    const options = await tlsOptions(flags, "peer-", directory);
-    listenWithTls(options, verifies);
-    // etcd accepts certificates without an extended key usage, which openssl creates by default.
-    if (options.files.cert !== null) acceptServersLike(new X509Certificate(readFileSync(options.files.cert)));
-    connectWithTls({ ...options, trustsAnyServer: !verifies }, connectionLog(log, "connection failed"));
+  // The others call this port while the member gets its files.
+  const [advertised = urls[0]] = flags["initial-advertise-peer-urls"] ?? [];
+  const { port, isTls } = urls.find((url) => isAlike(url, advertised)) ?? urls[0];
+  const isMain = (url: ServerUrl): boolean => isAlike(url, { port, isTls });
+  const initial = flags["initial-cluster"] ?? [];
+  // With http, the certificate is for calling the members that have https already.
+  const hasCertificate =
+    flags["peer-auto-tls"] || (flags["peer-cert-file"] !== null && hasCa(flags, "peer-"));
+  const tls = hasCertificate || urls.some(hasTls) ? await peerTls(flags, directory, isTls) : null;
+  if (urls.some((url) => !url.isTls)) listenAlsoWithoutTls();
+  connectByUrls(new PeerUrls(initial, isTls, tls !== null));
+  const further = urls
+    .filter((url) => !isMain(url))
+    .map((url) => ({ hosts: hostsOf([url], urls), port: url.port, tls: url.isTls ? tls : null }));
+  return { hosts: hostsOf(urls.filter(isMain), urls), port, byDefault: false, further };
+}
+
+/** Makes this member call the others with its certificate, and returns the TLS of its ports. */
+async function peerTls(flags: Flags, directory: string, isMainPort: boolean): Promise<ServerTls> {
+  const verifies = hasCa(flags, "peer-");
+  if (!verifies && flags["peer-cert-file"] !== null) {
+    throw new UsageError("--peer-cert-file needs --peer-trusted-ca-file");
   }
-  return { hosts: hostsOf(urls), port, byDefault: false };
+  const options = await tlsOptions(flags, "peer-", directory);
+  const files = {
+    ...options.files,
+    cert: flags["peer-client-cert-file"] ?? options.files.cert,
+    key: flags["peer-client-key-file"] ?? options.files.key,
+  };
+  connectWithTls({ ...options, files, trustsAnyServer: !verifies }, connectionLog(log, "connection failed"));
+  if (isMainPort) listenWithTls(options, verifies);
+  const tls = serverTls(options, verifies);
+  // etcd accepts certificates without an extended key usage, which openssl creates by default.
+  acceptServersLike(certificateIn(files.cert));
+  const callsWithTls = flags["initial-cluster"]?.some(({ name, isTls }) => isTls && name !== flags.name);
+  for (const path of new Set([options.files.cert, files.cert])) {
+    if (!forbidsSignatures(certificateIn(path))) continue;
+    const problem = `other members cannot accept ${path}: ${HOW_TO_ALLOW_SIGNATURES}`;
+    if (callsWithTls === true) throw new RaftKvError("failedPrecondition", problem);
+    log.warn(problem);
+  }
+  return tls;
 }
 
 /** Returns the ports for clients and for monitoring. Rejects with UsageError and RaftKvError. */
 export async function clientPorts(flags: Flags, directory: string): Promise<readonly ClientPort[]> {
-  const [clients, metrics] = [flags["listen-client-urls"], flags["listen-metrics-urls"] ?? []];
-  checkReach(flags, "", clients);
-  const urls = [...clients, ...metrics];
-  const tls = urls.some(({ isTls }) => isTls)
-    ? serverTls(await tlsOptions(flags, "", directory), hasCa(flags, ""))
-    : null;
-  return urls.map((url) => ({
-    hosts: hostsOf([url]),
-    port: url.port,
-    tls: url.isTls ? tls : null,
-    servesApi: clients.includes(url),
-    trustsServerCertificates: false,
-  }));
+  const clients = flags["listen-client-urls"];
+  const [http, metrics] = [flags["listen-client-http-urls"] ?? [], flags["listen-metrics-urls"] ?? []];
+  checkReach(flags, "", [...clients, ...http]);
+  const shared = http.find((url) => clients.some((other) => placeOf(other) === placeOf(url)));
+  if (shared !== undefined) {
+    throw new UsageError(`--listen-client-urls and --listen-client-http-urls both have ${placeOf(shared)}`);
+  }
+  const all = [...clients, ...http, ...metrics];
+  const tls = all.some(({ isTls }) => isTls) ? await clientTls(flags, directory) : null;
+  // As in etcd, a misspelled cipher suite is refused also without TLS.
+  if (tls === null) protocolOf(flags);
+  const portsOf = (urls: readonly ServerUrl[], serves: ClientPort["serves"]): readonly ClientPort[] =>
+    // One address can have both http and https.
+    Array.from(Map.groupBy(urls, placeOf).values(), (same) => ({
+      hosts: hostsOf(same.slice(0, 1), all),
+      port: same[0]?.port ?? 0,
+      tls: tls !== null && same.some(hasTls) ? { ...tls, allowsPlain: !same.every(hasTls) } : null,
+      serves,
+      trustsServerCertificates: false,
+    }));
+  return [
+    ...portsOf(clients, http.length === 0 ? "all" : "grpc"),
+    ...portsOf(http, "http"),
+    ...portsOf(metrics, "metrics"),
+  ];
 }
 
-function hostsOf(urls: readonly ServerUrl[]): readonly string[] {
-  return urls.flatMap(({ host }) =>
-    host === "localhost" || host === "0.0.0.0" ? listenHosts(host) : [host],
-  );
+async function clientTls(flags: Flags, directory: string): Promise<ServerTls> {
+  const options = await tlsOptions(flags, "", directory);
+  const tls = serverTls(options, hasCa(flags, ""));
+  const { cert } = options.files;
+  if (forbidsSignatures(certificateIn(cert))) {
+    log.warn(
+      `some clients refuse ${cert}, and a client with such a certificate is refused: ${HOW_TO_ALLOW_SIGNATURES}`,
+    );
+  }
+  return tls;
 }
 
-function hasCa(flags: Flags, side: Side): boolean {
-  return flags[`${side}trusted-ca-file`] !== null;
+function certificateIn(path: string): X509Certificate {
+  return new X509Certificate(readFileSync(path));
+}
+
+function hasTls(url: ServerUrl): boolean {
+  return url.isTls;
+}
+
+function isAlike(a: ServerUrl, b: Pick<ServerUrl, "port" | "isTls">): boolean {
+  return a.port === b.port && a.isTls === b.isTls;
+}
+
+/** Returns a URL without its scheme. */
+function placeOf(url: ServerUrl): string {
+  return formatUrl(url).replace(/^\w+:\/\//, "");
+}
+
+/** Returns where to listen for `urls`. The hosts of `all` other URLs are left to those. */
+function hostsOf(urls: readonly ServerUrl[], all: readonly ServerUrl[]): readonly string[] {
+  return urls.flatMap(({ host, port, socketPath }) => {
+    // Not made absolute: the path of a socket can have only about 100 bytes.
+    if (socketPath !== undefined) return [socketPath.includes("/") ? socketPath : `./${socketPath}`];
+    if (host === "0.0.0.0") return ["::"];
+    if (host !== "localhost") return [host];
+    const hasIpv6 = all.some((other) => other.host === "::1" && other.port === port);
+    return hasIpv6 ? ["127.0.0.1"] : listenHosts(host);
+  });
 }
 
 /** Throws RaftKvError "failedPrecondition" if other machines can connect without a certificate, unless that is allowed. */
@@ -85,36 +155,8 @@ function checkReach(flags: Flags, side: Side, urls: readonly ServerUrl[]): void 
     if (!flags.insecure) throw new RaftKvError("failedPrecondition", `${what}: ${how}`);
     log.warn(`insecure: ${what}`);
   }
-}
-
-async function tlsOptions(flags: Flags, side: Side, directory: string): Promise<TlsOptions> {
-  if (flags[`${side}client-cert-auth`] && !hasCa(flags, side)) {
-    throw new UsageError(`--${side}client-cert-auth needs --${side}trusted-ca-file`);
+  const [given, plain] = [restrictions(flags, side), urls.filter((url) => !url.isTls).map(formatUrl)];
+  if (given.length > 0 && plain.length > 0) {
+    log.warn("URLs without TLS ask for no certificate", { urls: plain, despite: given });
   }
-  let [cert, key] = [flags[`${side}cert-file`], flags[`${side}key-file`]];
-  if (cert === null && flags[`${side}auto-tls`]) cert = key = await autoCertificate(directory);
-  if (cert === null || key === null) {
-    throw new UsageError(`https needs --${side}cert-file and --${side}key-file, or --${side}auto-tls`);
-  }
-  return {
-    // Without a CA nothing is verified, so any certificate can stand in for one.
-    files: { cert, key, ca: flags[`${side}trusted-ca-file`] ?? cert },
-    allowsPlain: false,
-    onProblem: (problem) => log.error("new certificates are not used", { problem }),
-  };
-}
-
-/** Returns the path of a file with a certificate that nobody can verify, and its key. */
-async function autoCertificate(directory: string): Promise<string> {
-  const path = `${directory}/auto-tls.pem`;
-  if (existsSync(path)) return path;
-  const { cert, key } = await createCertificate(await createCa(), {
-    name: "etcd",
-    hosts: ["localhost"],
-    days: AUTO_TLS_DAYS,
-  });
-  const fs = new OsFileSystem();
-  await makeDirectoryDurably(fs, directory);
-  await replaceFile(fs, path, Buffer.from(cert + key));
-  return path;
 }

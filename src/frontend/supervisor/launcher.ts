@@ -33,6 +33,8 @@ export interface LauncherOptions {
  *
  * `MIMALLOC_PURGE_HOLES_MIN_INTERVAL`: how often the allocator returns the free parts of its pages to the system, in
  * milliseconds. With the default of 100, an idle server spends 0.18 % of a core on this instead of 0.05 %.
+ *
+ * `BUN_CONFIG_DNS_TIME_TO_LIVE_SECONDS`: with the default of 30, a member whose name has a new address stays unreachable that long.
  */
 export const SERVER_ENVIRONMENT: Readonly<Record<string, string>> = {
   BUN_JSC_smallHeapGrowthFactor: "1.4",
@@ -42,6 +44,7 @@ export const SERVER_ENVIRONMENT: Readonly<Record<string, string>> = {
   BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "300000",
   MIMALLOC_PURGE_DELAY: "3000",
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "3000",
+  BUN_CONFIG_DNS_TIME_TO_LIVE_SECONDS: "1",
 };
 
 /** How much of the end of a log to search for an error, and how much of the error to quote. */

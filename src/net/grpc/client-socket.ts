@@ -1,7 +1,9 @@
 /** The connections of clients. */
-import { connect as connectTls } from "node:tls";
+import { X509Certificate } from "node:crypto";
+import { checkServerIdentity, connect as connectTls, type PeerCertificate } from "node:tls";
 import { socketProblem } from "./socket-problem.ts";
 import { connectTcp, type ByteStream } from "./tcp-socket.ts";
+import { nameRefusal, type AllowedNames } from "./tls-admission.ts";
 import type { TlsCredentials } from "./tls-credentials.ts";
 
 export interface ClientTls {
@@ -10,6 +12,8 @@ export interface ClientTls {
   readonly allowsPlain: boolean;
   /** Encrypt, but do not verify the certificates of servers. */
   readonly trustsAnyServer?: boolean;
+  /** What the certificate of a server needs besides the host. Default: nothing. */
+  readonly allowedNames?: AllowedNames | undefined;
   /** Called when a connection fails because of TLS. */
   readonly onFailure?: (address: string, problem: string) => void;
 }
@@ -29,7 +33,7 @@ export function openPlain(address: string): ByteStream {
 /** Like `openPlain`, but with TLS. The certificate of the server must be for the host in the address. */
 export function openTls(
   address: string,
-  { credentials, allowsPlain, trustsAnyServer, onFailure }: ClientTls,
+  { credentials, allowsPlain, trustsAnyServer, allowedNames, onFailure }: ClientTls,
 ): ByteStream {
   if (allowsPlain && performance.now() < (plainUntilMs.get(address) ?? 0)) return openPlain(address);
   const pinned = pinnedAddress(address);
@@ -40,6 +44,8 @@ export function openTls(
     secureContext: credentials.context,
     ALPNProtocols: ["h2"],
     rejectUnauthorized: trustsAnyServer !== true,
+    checkServerIdentity: (host, certificate) =>
+      checkServerIdentity(host, certificate) ?? nameError(certificate, allowedNames),
   });
   socket.once("error", (error) => {
     const code = "code" in error ? String(error.code) : "";
@@ -51,6 +57,11 @@ export function openTls(
     }
   });
   return socket;
+}
+
+function nameError({ raw }: PeerCertificate, names: AllowedNames | undefined): Error | undefined {
+  const refusal = names === undefined ? null : nameRefusal(new X509Certificate(raw), names);
+  return refusal === null ? undefined : Object.assign(new Error(refusal), { code: "ERR_TLS_NAME_REFUSED" });
 }
 
 /** Replaces "localhost" by 127.0.0.1. If a server listens only there, another user of the machine can take its port on ::1. */

@@ -1,6 +1,8 @@
+import { lstatSync, rmSync } from "node:fs";
 import type { TCPSocketListener } from "bun";
 import { describeError, RaftKvError } from "../../base/errors.ts";
-import { listenTcp, type ByteStream } from "./tcp-socket.ts";
+import { withOffers } from "./offered-connection.ts";
+import { isSocketPath, listenTcp, type ByteStream } from "./tcp-socket.ts";
 import { listenTls, type ServerTls } from "./tls-port.ts";
 
 /** These get equal parts of half of the file descriptors of the process. The other half is for files. */
@@ -26,7 +28,7 @@ export class Listener {
 
   /**
    * Listens on `port` at every host. The first must work; others may be missing on this machine, as `::1` without
-   * IPv6. Rejects with RaftKvError "io" when the port is taken, and listens nowhere then.
+   * IPv6. "::" means all addresses, also without IPv6. Rejects with RaftKvError "io" when the port is taken, and listens nowhere then.
    */
   async listen(hosts: readonly string[], port: number): Promise<void> {
     listening.add(this);
@@ -34,13 +36,13 @@ export class Listener {
       try {
         this.#ports.push(this.#open(host, port));
       } catch (error) {
-        const isTaken = error instanceof Error && "code" in error && error.code === "EADDRINUSE";
-        if (position > 0 && !isTaken) continue;
+        if (position > 0 && !isTaken(error)) continue;
         this.close();
-        const why = isTaken
+        const why = isTaken(error)
           ? "is in use by another process: stop it, or choose another port"
           : `cannot be opened: ${describeError(error)}`;
-        throw new RaftKvError("io", `port ${port} on ${host} ${why}`, { cause: error });
+        const what = isSocketPath(host) ? `the socket ${host}` : `port ${port} on ${host}`;
+        throw new RaftKvError("io", `${what} ${why}`, { cause: error });
       }
     }
   }
@@ -62,7 +64,15 @@ export class Listener {
 
   #open(host: string, port: number): TCPSocketListener {
     const accept = (socket: ByteStream): void => this.#accept(socket);
-    return this.#tls === null ? listenTcp(host, port, accept) : listenTls(host, port, accept, this.#tls);
+    if (isSocketPath(host)) removeOldSocket(host);
+    try {
+      return this.#tls === null
+        ? listenTcp(host, port, accept, withOffers)
+        : listenTls(host, port, accept, this.#tls);
+    } catch (error) {
+      if (host === "::" && !isTaken(error)) return this.#open("0.0.0.0", port);
+      throw error;
+    }
   }
 
   #accept(socket: ByteStream): void {
@@ -93,6 +103,16 @@ export class Listener {
     }
     return false;
   }
+}
+
+function isTaken(error: unknown): boolean {
+  return error instanceof Error && "code" in error && error.code === "EADDRINUSE";
+}
+
+/** A killed process leaves its socket behind. Throws if the path is that of any other file. */
+function removeOldSocket(path: string): void {
+  if (lstatSync(path, { throwIfNoEntry: false })?.isSocket() === false) throw new Error("it is another file");
+  rmSync(path, { force: true });
 }
 
 function closed(socket: ByteStream): Promise<void> {

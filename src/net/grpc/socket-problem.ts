@@ -1,6 +1,12 @@
 const UNTRUSTED = "the certificate is not signed by a trusted CA";
 
+export const HOW_TO_ALLOW_SIGNATURES =
+  "the key usage of the certificate lacks digitalSignature: issue it again with that usage (in cfssl: signing)";
+
 const IN_PLAIN_WORDS: Readonly<Record<string, string>> = {
+  "key usage bit incorrect": HOW_TO_ALLOW_SIGNATURES,
+  "no shared cipher": "the two sides have no cipher suite in common",
+  "unsupported protocol": "the two sides have no version of TLS in common",
   "self signed certificate": UNTRUSTED,
   "self signed certificate in certificate chain": UNTRUSTED,
   "unable to verify the first certificate": UNTRUSTED,

@@ -47,7 +47,8 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   }
 
   get remoteAddress(): string | undefined {
-    return this.#socket?.remoteAddress;
+    // A port on "::" reports IPv4 addresses in this form.
+    return this.#socket?.remoteAddress?.replace(/^::ffff:(?=\d+\.)/, "");
   }
 
   get localAddress(): string | undefined {
@@ -159,6 +160,11 @@ export function connectTcp(host: string, port: number): ByteStream {
   return connection;
 }
 
+/** Returns whether a host to listen on is the path of a Unix socket. Such a host has no port. */
+export function isSocketPath(host: string): boolean {
+  return host.includes("/");
+}
+
 /** Throws if the port is taken, or if this machine does not have the address. `adapt` adds TLS (tls-port.ts). */
 export function listenTcp(
   host: string,
@@ -174,7 +180,10 @@ export function listenTcp(
       accept(socket.data);
     },
   };
-  return Bun.listen({ hostname: host, port, allowHalfOpen: true, socket: adapt(handler) });
+  const options = { allowHalfOpen: true, socket: adapt(handler) };
+  if (!isSocketPath(host)) return Bun.listen({ ...options, hostname: host, port });
+  // It lacks only `hostname` and `port`.
+  return Bun.listen({ ...options, unix: host }) as unknown as TCPSocketListener;
 }
 
 export function raise(error: unknown): never {

@@ -1,7 +1,9 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
-import { createSecureContext, type SecureContext } from "node:tls";
+import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
 import { describeError, RaftKvError } from "../../base/errors.ts";
+import { HOW_TO_ALLOW_SIGNATURES } from "./socket-problem.ts";
+import { forbidsSignatures } from "./tls-der.ts";
 
 /** The paths of PEM files. */
 export interface TlsFiles {
@@ -13,6 +15,9 @@ export interface TlsFiles {
   readonly ca: string;
 }
 
+/** Default: TLS 1.2 and later, with the ciphers of the runtime. `ciphers` concerns only TLS 1.2. */
+export type TlsProtocol = Pick<SecureContextOptions, "minVersion" | "maxVersion" | "ciphers" | "ecdhCurve">;
+
 /** How long new files may stay unnoticed. */
 const READ_INTERVAL_MS = 1000;
 
@@ -23,6 +28,7 @@ const READ_INTERVAL_MS = 1000;
 export class TlsCredentials {
   readonly #files: TlsFiles;
   readonly #onProblem: (message: string) => void;
+  readonly #protocol: TlsProtocol;
   #texts: readonly string[];
   #context: SecureContext;
   #nextReadAtMs: number;
@@ -33,11 +39,12 @@ export class TlsCredentials {
    * Throws RaftKvError "failedPrecondition" if the files cannot be used. If that happens to later versions of them, the last
    * good ones stay in use, and `onProblem` is called.
    */
-  constructor(files: TlsFiles, onProblem: (message: string) => void) {
+  constructor(files: TlsFiles, onProblem: (message: string) => void, protocol: TlsProtocol = {}) {
     this.#files = files;
+    this.#protocol = protocol;
     this.#onProblem = onProblem;
     this.#texts = readTexts(files);
-    this.#context = contextOf(files, this.#texts);
+    this.#context = contextOf(files, this.#texts, protocol);
     this.#nextReadAtMs = performance.now() + READ_INTERVAL_MS;
   }
 
@@ -52,7 +59,7 @@ export class TlsCredentials {
     try {
       const texts = readTexts(this.#files);
       if (texts.some((text, at) => text !== this.#texts[at])) {
-        this.#context = contextOf(this.#files, texts);
+        this.#context = contextOf(this.#files, texts, this.#protocol);
         this.#texts = texts;
       }
       this.#failures = 0;
@@ -70,15 +77,25 @@ function readTexts({ ca, cert, key }: TlsFiles): readonly string[] {
 }
 
 /** Checks the texts one by one: the errors of `createSecureContext` name no file. */
-function contextOf(files: TlsFiles, [ca = "", cert = "", key = ""]: readonly string[]): SecureContext {
+function contextOf(
+  files: TlsFiles,
+  [ca = "", cert = "", key = ""]: readonly string[],
+  protocol: TlsProtocol,
+): SecureContext {
   usable(files.ca, () => new X509Certificate(ca));
-  if (files.cert === null || files.key === null) return createSecureContext({ ca, minVersion: "TLSv1.2" });
+  // Every certificate in the file is trusted, also an intermediate CA without its root.
+  const options = { ca, allowPartialTrustChain: true, minVersion: "TLSv1.2", ...protocol } as const;
+  if (files.cert === null || files.key === null) return createSecureContext(options);
   const certificate = usable(files.cert, () => new X509Certificate(cert));
   const privateKey = usable(files.key, () => createPrivateKey(key));
   if (!certificate.checkPrivateKey(privateKey)) {
     throw new RaftKvError("failedPrecondition", `${files.key} is not the key of ${files.cert}`);
   }
-  return usable(files.cert, () => createSecureContext({ ca, cert, key, minVersion: "TLSv1.2" }));
+  // The TLS library serves with such a certificate only if it is for RSA.
+  if (privateKey.asymmetricKeyType !== "rsa" && usable(files.cert, () => forbidsSignatures(certificate))) {
+    throw new RaftKvError("failedPrecondition", `${files.cert} cannot be used: ${HOW_TO_ALLOW_SIGNATURES}`);
+  }
+  return usable(files.cert, () => createSecureContext({ ...options, cert, key }));
 }
 
 function usable<T>(path: string, use: () => T): T {

@@ -1,7 +1,9 @@
 /** Ports with TLS. */
+import type { DetailedPeerCertificate } from "node:tls";
 import type { Socket, SocketHandler, TCPSocketListener, TLSOptions, TLSUpgradeOptions } from "bun";
 import { socketProblem } from "./socket-problem.ts";
 import { listenTcp, raise, TcpSocket, type ByteStream } from "./tcp-socket.ts";
+import { nameRefusal, type AllowedNames, type RevocationList } from "./tls-admission.ts";
 import type { TlsCredentials } from "./tls-credentials.ts";
 import { TurnQueue } from "./turn-queue.ts";
 
@@ -11,6 +13,10 @@ export interface ServerTls {
   readonly needsClientCertificate: boolean;
   /** Serve clients without TLS, too. */
   readonly allowsPlain: boolean;
+  /** With `needsClientCertificate`. Default: any. */
+  readonly allowedNames?: AllowedNames | undefined;
+  /** With `needsClientCertificate`. Default: none. */
+  readonly revoked?: RevocationList | undefined;
 }
 
 /** The first byte of a connection with TLS. No other protocol that we serve begins like this. */
@@ -130,7 +136,7 @@ function tlsHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHand
     handshake(socket, isComplete, error) {
       const { data: connection } = socket;
       if (!isComplete) connection.emit("error", handshakeError(error));
-      else connection.refusal = tls.needsClientCertificate ? certificateRefusal(socket) : null;
+      else connection.refusal = tls.needsClientCertificate ? certificateRefusal(socket, tls) : null;
     },
     error(socket, error) {
       // The peer has broken the protocol. Anything else was thrown by one of the other functions.
@@ -147,12 +153,30 @@ function handshakeError(error: Error | null): Error {
 }
 
 /** Returns why a client is refused; null: it has shown a certificate of a trusted CA. */
-function certificateRefusal(socket: Socket<TcpSocket>): string | null {
-  if (socket.authorized) {
-    // A resumed session keeps the verdict of its first handshake.
-    const hasExpired = Date.parse(socket.getPeerX509Certificate()?.validTo ?? "") < Date.now();
-    return hasExpired ? "this port needs a client certificate: certificate has expired" : null;
-  }
-  const problem = socket.getPeerX509Certificate() === undefined ? null : socket.getAuthorizationError();
-  return `this port needs a client certificate: ${problem === null ? "there was none" : socketProblem(problem)}`;
+function certificateRefusal(socket: Socket<TcpSocket>, tls: ServerTls): string | null {
+  const problem = certificateProblem(socket, tls);
+  return problem === null ? null : `this port needs a client certificate: ${problem}`;
+}
+
+function certificateProblem(socket: Socket<TcpSocket>, { allowedNames, revoked }: ServerTls): string | null {
+  const certificate = socket.getPeerX509Certificate();
+  if (certificate === undefined) return "there was none";
+  if (!socket.authorized)
+    return socketProblem(socket.getAuthorizationError() ?? new Error("it is not valid"));
+  // A resumed session keeps the verdict of its first handshake.
+  if (Date.parse(certificate.validTo) < Date.now()) return "certificate has expired";
+  return nameRefusal(certificate, allowedNames) ?? revoked?.refusal(chainSerials(socket)) ?? null;
+}
+
+interface WithChain {
+  getPeerCertificate(isAbbreviated: false): DetailedPeerCertificate | undefined;
+}
+
+/** Returns the serial numbers of the client's certificate and of its issuers. A root is its own issuer. */
+function chainSerials(socket: Socket<TcpSocket>): readonly string[] {
+  const chain = new Set<DetailedPeerCertificate>();
+  // `node:tls` uses the parameter, too. The types of Bun do not have it.
+  let link = (socket as unknown as WithChain).getPeerCertificate(false);
+  for (; link?.serialNumber !== undefined && !chain.has(link); link = link.issuerCertificate) chain.add(link);
+  return Array.from(chain, ({ serialNumber }) => serialNumber);
 }

@@ -1,0 +1,145 @@
+/** Turns etcd's TLS flags into options. As in etcd, clients and members have certificates and CAs of their own. */
+import { existsSync } from "node:fs";
+import { getCiphers } from "node:tls";
+import { createLogger } from "../../base/observability/logger.ts";
+import { makeDirectoryDurably, replaceFile } from "../../engine/storage/durable-files.ts";
+import { OsFileSystem } from "../../engine/storage/os-file-system.ts";
+import { RevocationList, type AllowedNames } from "../../net/grpc/tls-admission.ts";
+import type { TlsFiles, TlsProtocol } from "../../net/grpc/tls-credentials.ts";
+import type { TlsOptions } from "../../net/tls.ts";
+import { createCa, createCertificate } from "../shared/certificates.ts";
+import { UsageError } from "../shared/result.ts";
+import type { Flags } from "./flags.ts";
+
+/** The prefix of the flags for clients, and for members. */
+export type Side = "" | "peer-";
+
+interface SideTls extends TlsOptions {
+  readonly files: TlsFiles & { readonly cert: string };
+}
+
+const AUTO_TLS_DAYS = 3650;
+
+/** The cipher suites of TLS 1.2 that Go knows, with their names in the TLS library. That lacks some of the insecure ones. */
+const CIPHERS: ReadonlyMap<string, string> = new Map(
+  ["ECDHE_ECDSA", "ECDHE_RSA", "RSA"].flatMap((exchange) => {
+    const prefix = exchange === "RSA" ? "" : `${exchange.replace("_", "-")}-`;
+    const suites = {
+      AES_128_GCM_SHA256: "AES128-GCM-SHA256",
+      AES_256_GCM_SHA384: "AES256-GCM-SHA384",
+      AES_128_CBC_SHA: "AES128-SHA",
+      AES_256_CBC_SHA: "AES256-SHA",
+      AES_128_CBC_SHA256: "AES128-SHA256",
+      RC4_128_SHA: "RC4-SHA",
+      ...(exchange === "ECDHE_ECDSA" ? {} : { "3DES_EDE_CBC_SHA": "DES-CBC3-SHA" }),
+      ...(exchange === "RSA"
+        ? {}
+        : { CHACHA20_POLY1305: "CHACHA20-POLY1305", CHACHA20_POLY1305_SHA256: "CHACHA20-POLY1305" }),
+    };
+    return Object.entries(suites).map(([go, own]) => [`TLS_${exchange}_WITH_${go}`, prefix + own] as const);
+  }),
+);
+
+/** As in Go, these are always allowed. */
+const TLS_13_SUITES: ReadonlySet<string> = new Set([
+  "TLS_AES_128_GCM_SHA256",
+  "TLS_AES_256_GCM_SHA384",
+  "TLS_CHACHA20_POLY1305_SHA256",
+]);
+
+const log = createLogger("server", "tls");
+
+export function hasCa(flags: Flags, side: Side): boolean {
+  return flags[`${side}trusted-ca-file`] !== null;
+}
+
+/** Returns the options for the ports of one side. Rejects with UsageError and RaftKvError. */
+export async function tlsOptions(flags: Flags, side: Side, directory: string): Promise<SideTls> {
+  const [restriction] = restrictions(flags, side);
+  if (restriction !== undefined && !hasCa(flags, side)) {
+    throw new UsageError(`${restriction} needs --${side}trusted-ca-file`);
+  }
+  if ((flags[`${side}client-cert-file`] === null) !== (flags[`${side}client-key-file`] === null)) {
+    throw new UsageError(`--${side}client-cert-file and --${side}client-key-file belong together`);
+  }
+  let [cert, key] = [flags[`${side}cert-file`], flags[`${side}key-file`]];
+  if (cert === null && flags[`${side}auto-tls`]) cert = key = await autoCertificate(directory);
+  if (cert === null || key === null) {
+    throw new UsageError(`https needs --${side}cert-file and --${side}key-file, or --${side}auto-tls`);
+  }
+  const crl = flags[`${side || "client-"}crl-file`];
+  return {
+    // Without a CA nothing is verified, so any certificate can stand in for one.
+    files: { cert, key, ca: flags[`${side}trusted-ca-file`] ?? cert },
+    protocol: protocolOf(flags),
+    allowedNames: allowedNames(flags, side),
+    revoked: crl === null ? undefined : new RevocationList(crl),
+    allowsPlain: false,
+    onProblem: (problem) => log.error("new certificates are not used", { problem }),
+  };
+}
+
+/** Returns the flags that are given and that refuse some certificates. */
+export function restrictions(flags: Flags, side: Side): readonly string[] {
+  const names =
+    side === ""
+      ? (["client-cert-auth", "client-crl-file", "client-cert-allowed-hostname"] as const)
+      : ([
+          "peer-client-cert-auth",
+          "peer-crl-file",
+          "peer-cert-allowed-cn",
+          "peer-cert-allowed-hostname",
+        ] as const);
+  return names.filter((name) => flags[name]).map((name) => `--${name}`);
+}
+
+function allowedNames(flags: Flags, side: Side): AllowedNames | undefined {
+  const commonNames = side === "" ? null : flags["peer-cert-allowed-cn"];
+  const hosts = flags[`${side || "client-"}cert-allowed-hostname`];
+  if (commonNames !== null && hosts !== null) {
+    throw new UsageError("--peer-cert-allowed-cn and --peer-cert-allowed-hostname exclude each other");
+  }
+  return (commonNames ?? hosts) === null ? undefined : { commonNames: commonNames ?? [], hosts: hosts ?? [] };
+}
+
+/** Returns the versions and ciphers of all ports. Throws UsageError. */
+export function protocolOf(flags: Flags): TlsProtocol {
+  const minVersion = flags["tls-min-version"] === "TLS1.3" ? "TLSv1.3" : "TLSv1.2";
+  const maxVersion = flags["tls-max-version"] === "TLS1.2" ? "TLSv1.2" : "TLSv1.3";
+  // In TLS 1.2 a client must list the curve of the server's certificate. The default lacks P-521.
+  const curves = maxVersion === "TLSv1.2" ? { ecdhCurve: "X25519:P-256:P-384:P-521" } : {};
+  if (flags["cipher-suites"] === null) return { minVersion, maxVersion, ...curves };
+  const ciphers = flags["cipher-suites"].flatMap(cipherOf).join(":");
+  if (ciphers !== "") return { minVersion, maxVersion, ciphers, ...curves };
+  if (maxVersion === "TLSv1.3") return { minVersion: "TLSv1.3", maxVersion };
+  const example = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 or TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256";
+  throw new UsageError(`--cipher-suites has none that RaftKV can use in TLS 1.2: add ${example}`);
+}
+
+/** Returns the name in the TLS library; nothing if that has no such suite for TLS 1.2. */
+function cipherOf(suite: string): readonly string[] {
+  if (TLS_13_SUITES.has(suite)) return [];
+  const cipher = CIPHERS.get(suite);
+  if (cipher === undefined) {
+    const how = "use the names of Go, such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
+    throw new UsageError(`--cipher-suites has the unknown suite ${JSON.stringify(suite)}: ${how}`);
+  }
+  if (getCiphers().includes(cipher.toLowerCase())) return [cipher];
+  log.warn("this insecure cipher suite is not available: clients need another one", { suite });
+  return [];
+}
+
+/** Returns the path of a file with a certificate that nobody can verify, and its key. */
+async function autoCertificate(directory: string): Promise<string> {
+  const path = `${directory}/auto-tls.pem`;
+  if (existsSync(path)) return path;
+  const { cert, key } = await createCertificate(await createCa(), {
+    name: "etcd",
+    hosts: ["localhost"],
+    days: AUTO_TLS_DAYS,
+  });
+  const fs = new OsFileSystem();
+  await makeDirectoryDurably(fs, directory);
+  await replaceFile(fs, path, Buffer.from(cert + key));
+  return path;
+}

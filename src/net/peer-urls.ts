@@ -1,0 +1,142 @@
+/**
+ * Chooses the URL at which a member with etcd's flags is called. Callers name a member by its address, that of its first URL.
+ *
+ * The URLs of a member change before it is restarted with them. So it is called where it last answered, until that fails. Then
+ * its URLs are tried in turn, and the former one is forgotten as soon as one of them answers.
+ */
+import { formatAddress, formatUrl, type ServerUrl } from "../base/config/peers.ts";
+import type { ByteStream } from "./grpc/tcp-socket.ts";
+
+export interface PeerWithUrls {
+  readonly id: number;
+  readonly address: string;
+  readonly urls: readonly ServerUrl[];
+}
+
+/** A connection to a machine that is gone reports nothing. */
+const SILENCE_MS = 900;
+
+/** Of one member: enough for all connections that another one needs at once. */
+export const MAX_OFFERS = 8;
+
+interface Route {
+  /** For the next connection. */
+  next: ServerUrl;
+  /** null: none has answered. */
+  answered: ServerUrl | null;
+}
+
+export class PeerUrls {
+  /** Returns the members. Until a server has its files, it knows none. */
+  members: () => readonly PeerWithUrls[] = () => [];
+  readonly #initial: readonly ServerUrl[];
+  readonly #isOwnTls: boolean;
+  readonly #hasCertificate: boolean;
+  /** By the id of the member. */
+  readonly #routes = new Map<number, Route>();
+  /** Connections that members with https have offered (server/mixed-schemes.ts), by their ids, oldest first. */
+  readonly #offers = new Map<number, Set<ByteStream>>();
+
+  /** `initial` are the URLs of the command line. `hasCertificate`: this process can connect with TLS. */
+  constructor(initial: readonly ServerUrl[], isOwnTls: boolean, hasCertificate: boolean) {
+    this.#initial = initial;
+    this.#isOwnTls = isOwnTls;
+    this.#hasCertificate = hasCertificate;
+  }
+
+  /** Returns whether an address has TLS, if the cluster has recorded no URL for it. */
+  usesTls(address: string): boolean {
+    return this.#initial.find((url) => formatAddress(url) === address)?.isTls ?? this.#isOwnTls;
+  }
+
+  /** Connects to the member with this address. */
+  open(address: string, connect: (address: string, isTls: boolean) => ByteStream): ByteStream {
+    const found = this.#find(address);
+    if (found === null) return connect(address, this.usesTls(address));
+    const { id, route } = found;
+    const offer = this.#hasCertificate ? null : this.#takeOffer(id);
+    if (offer !== null) return offer;
+    const url = route.next;
+    const socket = connect(formatAddress(url), url.isTls);
+    let isSettled = false;
+    const settle = (hasAnswered: boolean): void => {
+      clearTimeout(timer);
+      if (hasAnswered) route.next = route.answered = url;
+      else if (!isSettled) this.#leave(address, (next) => isSame(next, url));
+      isSettled = true;
+    };
+    const timer = setTimeout(() => settle(false), SILENCE_MS).unref();
+    socket.once("data", () => settle(true));
+    socket.once("error", () => settle(false));
+    return socket;
+  }
+
+  /** Returns the "host:port" at which the member with this address is called. */
+  called(address: string): string {
+    const url = this.#find(address)?.route.next;
+    return url === undefined ? address : formatAddress(url);
+  }
+
+  /** Notes that a port has refused a connection. One with TLS does that in a plain answer, so `open` cannot tell. */
+  refused(address: string): void {
+    this.#leave(address, ({ isTls }) => !isTls);
+  }
+
+  /** Notes that another server may have answered. Returns whether that was at a former URL, which is given up. */
+  mistaken(address: string): boolean {
+    const found = this.#find(address);
+    if (found === null || found.current.some((url) => isSame(url, found.route.next))) return false;
+    found.route.answered = null;
+    return true;
+  }
+
+  /** Keeps a connection that a member has offered, until it is needed or closed. */
+  offered(id: number, connection: ByteStream): void {
+    if (!this.members().some((member) => member.id === id)) return connection.destroy();
+    const offers = this.#offers.get(id) ?? new Set();
+    this.#offers.set(id, offers.add(connection));
+    const drop = (offer: ByteStream): void => {
+      if (offers.delete(offer)) offer.destroy();
+    };
+    for (const event of ["end", "close"]) connection.once(event, () => drop(connection));
+    for (const surplus of [...offers].slice(0, -2 * MAX_OFFERS)) drop(surplus);
+  }
+
+  /** Takes the newest, because older ones may be from a machine that has crashed. */
+  #takeOffer(id: number): ByteStream | null {
+    const offers = this.#offers.get(id) ?? new Set();
+    const newest = [...offers].at(-1) ?? null;
+    if (newest !== null) offers.delete(newest);
+    return newest;
+  }
+
+  #leave(address: string, hasFailed: (url: ServerUrl) => boolean): void {
+    const found = this.#find(address);
+    if (found === null || !hasFailed(found.route.next)) return;
+    const { route, choices } = found;
+    const at = choices.findIndex((url) => isSame(url, route.next));
+    route.next = choices[(at + 1) % choices.length] ?? route.next;
+  }
+
+  #find(address: string): { id: number; route: Route; current: ServerUrl[]; choices: ServerUrl[] } | null {
+    const members = this.members();
+    const member = members.find((each) => each.address === address);
+    const first = member?.urls[0];
+    if (member === undefined || first === undefined) return null;
+    const route = this.#routes.get(member.id) ?? { next: first, answered: null };
+    this.#routes.set(member.id, route);
+    // Earlier releases let a whole cluster change to https without new URLs. The reverse would give up encryption.
+    const encrypted = this.#hasCertificate ? member.urls.map((url) => ({ ...url, isTls: true })) : [];
+    const current = [...member.urls, ...encrypted];
+    const isTaken = (url: ServerUrl): boolean =>
+      members.some((other) => other !== member && other.address === formatAddress(url));
+    const all = route.answered === null || isTaken(route.answered) ? current : [...current, route.answered];
+    const choices = all.filter((url, at) => all.findIndex((other) => isSame(other, url)) === at);
+    if (!choices.some((url) => isSame(url, route.next))) route.next = first;
+    return { id: member.id, route, current, choices };
+  }
+}
+
+function isSame(a: ServerUrl, b: ServerUrl): boolean {
+  return formatUrl(a) === formatUrl(b);
+}

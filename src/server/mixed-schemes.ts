@@ -1,0 +1,95 @@
+/**
+ * Keeps a cluster whole while its members change between http and https.
+ *
+ * A member without certificates cannot connect to one that demands them. In etcd it suffices that one of two members can connect
+ * to the other. So here a member with https offers connections to the members with http, which make their calls on these.
+ */
+import { isProven, proofFor } from "../auth/cluster-secret.ts";
+import { takeForServer } from "../auth/identity.ts";
+import type { Members } from "../api/members.ts";
+import type { ServerId } from "../engine/raft/entry.ts";
+import { offerConnection, takeOffers } from "../net/grpc/offered-connection.ts";
+import type { ByteStream } from "../net/grpc/tcp-socket.ts";
+import { MAX_OFFERS, type PeerUrls } from "../net/peer-urls.ts";
+import { incomingTls, peerUrls } from "../net/tls.ts";
+import { systemClock } from "./system.ts";
+
+const REFILL_MS = 100;
+/** An idle connection does not show that the other machine has restarted. */
+const OFFER_LIFETIME_MS = 3000;
+
+interface Member {
+  readonly id: ServerId;
+  readonly clusterId: string;
+  readonly members: Members;
+  /** The port for the other members. */
+  readonly port: number;
+  readonly serve: (connection: ByteStream) => void;
+  /** Returns whether the other members have to prove the secret of the cluster. */
+  readonly needsProof: () => boolean;
+}
+
+/** Calls the other members by their URLs, and offers or takes connections until `stop` is aborted. Only with etcd's flags. */
+export function followPeerUrls(member: Member, stop: AbortSignal): void {
+  const urls = peerUrls();
+  if (urls === null) return;
+  urls.members = () => member.members.withUrls();
+  if (incomingTls() === null) takeOffers(member.port, (offer, text) => take(urls, member, offer, text));
+  else keepOffering(urls, member, stop);
+}
+
+function take(urls: PeerUrls, member: Member, offer: ByteStream, text: string): void {
+  const [clusterId, id, proof = ""] = text.split(" ");
+  const isAllowed = !member.needsProof() || isProven(proof, offer.localAddress ?? "", member.port);
+  if (isAllowed && clusterId === member.clusterId) urls.offered(Number(id), offer);
+  else offer.destroy();
+}
+
+function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
+  /** The offers that are not in use yet, with their addresses. */
+  const open = new Map<ByteStream, string>();
+  /** A member that has got a URL with https stays here until it stops. */
+  const targets = new Set<string>();
+  const offer = (address: string): void => {
+    const connection = offerConnection(
+      address,
+      `${member.clusterId} ${member.id} ${proofFor(address) ?? ""}`,
+    );
+    const withdraw = (): void => {
+      expiry.cancel();
+      if (open.delete(connection)) connection.destroy();
+    };
+    const expiry = systemClock.setTimer(OFFER_LIFETIME_MS, withdraw);
+    open.set(connection, address);
+    const ended = (): void => {
+      if (open.has(connection)) targets.delete(address);
+      withdraw();
+    };
+    for (const event of ["error", "end", "close"]) connection.on(event, ended);
+    connection.once("data", (bytes: Buffer) => {
+      open.delete(connection);
+      // The URL is all that vouches for a member with http.
+      takeForServer(connection);
+      member.serve(connection);
+      connection.emit("data", bytes);
+    });
+  };
+  const refill = (): void => {
+    const plain = urls
+      .members()
+      .filter((each) => each.id !== member.id && !each.urls.some((url) => url.isTls));
+    for (const { address } of plain) targets.add(address);
+    for (const address of targets) {
+      const count = [...open.values()].filter((each) => each === address).length;
+      // A member that is down gets one attempt at a time.
+      for (let missing = count === 0 ? 1 : MAX_OFFERS - count; missing > 0; missing--) offer(address);
+    }
+    // An idle server should rarely wake up.
+    timer = systemClock.setTimer(targets.size === 0 ? 10 * REFILL_MS : REFILL_MS, refill);
+  };
+  let timer = systemClock.setTimer(0, refill);
+  stop.addEventListener("abort", () => {
+    timer.cancel();
+    for (const connection of open.keys()) connection.destroy();
+  });
+}

@@ -1,0 +1,54 @@
+import { expect, test } from "bun:test";
+import { defined } from "../../src/base/assert.ts";
+import { formatAddress, parseUrl } from "../../src/base/config/peers.ts";
+import { memoryConnection } from "../../src/net/grpc/memory-socket.ts";
+import { PeerUrls } from "../../src/net/peer-urls.ts";
+
+function setUrls(urls: PeerUrls, ...members: readonly string[]): void {
+  urls.members = () =>
+    members.map((texts, id) => {
+      const parsed = texts.split(",").map((text) => defined(parseUrl(text), text));
+      return { id, address: formatAddress(defined(parsed[0], texts)), urls: parsed };
+    });
+}
+
+/** Returns the URL that is tried. The connection then emits `event`. */
+function attempt(urls: PeerUrls, address: string, event: "data" | "error"): string {
+  let tried = "";
+  const socket = urls.open(address, (to, isTls) => {
+    tried = `${isTls ? "https" : "http"}://${to}`;
+    return memoryConnection({}).client;
+  });
+  socket.emit(event, new Error("refused"));
+  return tried;
+}
+
+test("a member is called at its former URL until the new one has answered, and never again", () => {
+  const urls = new PeerUrls([], false, true);
+  setUrls(urls, "http://a:1");
+  expect(attempt(urls, "a:1", "data")).toBe("http://a:1");
+  setUrls(urls, "https://b:2");
+  const tried = (["data", "error", "error", "error", "data", "error", "error"] as const).map((event) =>
+    attempt(urls, "b:2", event),
+  );
+  const [former, current] = ["http://a:1", "https://b:2"];
+  expect(tried).toEqual([former, former, current, former, current, current, current]);
+});
+
+test("a former URL is not used if it has never answered, or belongs to another member or cluster", () => {
+  for (const reason of ["silent", "member", "cluster"]) {
+    const urls = new PeerUrls([], false, false);
+    setUrls(urls, "http://a:1");
+    attempt(urls, "a:1", reason === "silent" ? "error" : "data");
+    setUrls(urls, "http://b:2", reason === "member" ? "http://a:1" : "http://c:3");
+    if (reason === "cluster") expect(urls.mistaken("b:2")).toBe(true);
+    expect(attempt(urls, "b:2", "error")).toBe("http://b:2");
+  }
+});
+
+test("all URLs of a member are tried, and https in place of http, but not the reverse", () => {
+  const urls = new PeerUrls([], true, true);
+  setUrls(urls, "https://a:1,http://b:2");
+  const tried = Array.from({ length: 4 }, () => attempt(urls, "a:1", "error"));
+  expect(tried).toEqual(["https://a:1", "http://b:2", "https://b:2", "https://a:1"]);
+});
