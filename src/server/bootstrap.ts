@@ -11,6 +11,10 @@
  * as a new one, because it has forgotten its votes and the entries that it acknowledged (P9). It cannot: the id of the
  * cluster is sent only once. The server finds the cluster running and stops with an error that names --rejoin.
  *
+ * A majority of waiting servers is not enough. Suppose that A and C had created the cluster and acknowledged writes, A has lost
+ * its disk, C is unreachable, and B starts for the first time. A and B see exactly what they see in a new cluster whose C is late.
+ * They would create a second, empty cluster at the same addresses. Only C can tell them that it has no data.
+ *
  * A server that is killed during steps 2 to 4, which take milliseconds, may miss the id. It needs --rejoin as well.
  * If all servers have lost their disks, the flags create another, empty cluster. It has a new id, so that servers that
  * joined the old cluster later do not mix with it (P10).
@@ -21,7 +25,7 @@ import { formatPeers } from "../base/config/peers.ts";
 import { pause } from "../engine/node/clock.ts";
 import { createLogger, type Logger } from "../base/observability/logger.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
-import type { Member } from "../engine/raft/entry.ts";
+import type { Member, ServerId } from "../engine/raft/entry.ts";
 import { createClusterSecret } from "../auth/cluster-secret.ts";
 import { serverCredentials } from "../auth/identity.ts";
 import { RpcClient } from "../net/rpc-client.ts";
@@ -42,6 +46,10 @@ const STATUS_TIMEOUT_MS = 1000;
 const CREATE_TIMEOUT_MS = 10_000;
 const POLL_MS = 50;
 const LOG_INTERVAL_MS = 5000;
+
+const WHY_ALL =
+  "A new cluster needs all its members once, because one that does not answer may have the data of an existing cluster. " +
+  "Start them, or leave them out of the first members and add them later";
 
 /** What the first members must agree on besides their addresses. */
 export interface Origin {
@@ -113,6 +121,23 @@ async function checkDisk({ fs, stateDirectory, id }: NewServer): Promise<void> {
   await fs.removeFile(stateFileTemporary);
 }
 
+/** Returns the other members that are not waiting for the new cluster. */
+export async function absentMembers(
+  { id: ownId, addresses }: NewServer,
+  members: Configuration,
+): Promise<readonly { readonly id: ServerId; readonly why: string }[]> {
+  const ask = async (member: Member): Promise<string | null> => {
+    const address = addresses.reached(member);
+    const status = await askStatus(address, STATUS_TIMEOUT_MS);
+    if (status instanceof RaftKvError)
+      return `${address} does not respond (${status.message.replace(`${address}: `, "")})`;
+    return status.clusterId === "" ? null : `${address} already runs cluster ${status.clusterId}`;
+  };
+  const others = members.filter(({ id }) => id !== ownId);
+  const reasons = await Promise.all(others.map(ask));
+  return others.flatMap(({ id }, at) => (typeof reasons[at] === "string" ? [{ id, why: reasons[at] }] : []));
+}
+
 class WaitingServer {
   readonly #server: NewServer;
   readonly #members: Configuration;
@@ -159,12 +184,20 @@ class WaitingServer {
       if (isLowest && missing.length === 0) return this.#createCluster(polled, clusterId);
       if (stop.aborted) throw new RaftKvError("unavailable", "stopped before the cluster was created");
       if (systemClock.nowMs() >= logAtMs) {
-        const servers = (isLowest ? missing : answers).map(({ member }) => member.id);
-        this.#log.info("waiting for other servers to create the cluster", { servers });
+        void this.#logAbsent(stop);
         logAtMs += LOG_INTERVAL_MS;
       }
       await pause(systemClock, POLL_MS);
     }
+  }
+
+  async #logAbsent(stop: AbortSignal): Promise<void> {
+    const absent = await absentMembers(this.#server, this.#members);
+    if (absent.length === 0 || this.#creation !== null || stop.aborted) return;
+    this.#log.warn(`waiting for other servers to create the cluster. ${WHY_ALL}`, {
+      servers: absent.map(({ id }) => id),
+      reasons: absent.map(({ why }) => why),
+    });
   }
 
   /** Returns false if the server does not answer. Throws if it is not a waiting server of the same cluster. */

@@ -4,6 +4,7 @@ import { formatPeers } from "../../src/base/config/peers.ts";
 import { initialConfiguration, type Configuration } from "../../src/engine/raft/configuration.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import type { ServerStatus } from "../../src/net/wire/wire.ts";
+import { absentMembers } from "../../src/server/bootstrap.ts";
 import { createServer } from "../../src/server/creation.ts";
 import type { NewServer } from "../../src/server/new-server.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
@@ -107,6 +108,25 @@ test("servers that are started one after another create their cluster when all a
       hardState: { currentTerm: 0, votedFor: null, abstainsUntil: null },
     });
   }
+});
+
+test("P9: two empty servers create no cluster beside a third that may have the data, and name it", async () => {
+  const servers = [0, 1].map((id) => newServer(basePort, id));
+  const outcomes = servers.map((server) => bootstrap(server));
+  for (const { id } of servers) await untilWaiting(id);
+  for (const server of servers) {
+    expect(await absentMembers(server, membersOf([0, 1, 2]))).toEqual([
+      { id: 2, why: expect.stringContaining(`127.0.0.1:${basePort + 2} does not respond`) },
+    ]);
+  }
+  await fake(2, { clusterId: "old", role: "follower" });
+  expect(await outcomes[0]).toMatchObject({ message: expect.stringContaining("cluster old is running") });
+  expect(await absentMembers(newServer(basePort, 1), membersOf([1, 2]))).toEqual([
+    { id: 2, why: `127.0.0.1:${basePort + 2} already runs cluster old` },
+  ]);
+  await fake(0, { clusterId: "old", role: "follower" });
+  expect(await outcomes[1]).toMatchObject({ code: "failedPrecondition" });
+  for (const { fs } of servers) expect(await fs.listDirectory(STATE_DIR)).toEqual([]);
 });
 
 test("a server can be restarted while it waits", async () => {
