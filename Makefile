@@ -36,7 +36,7 @@ release: $(ARCHIVES) ## Build archives for Linux and macOS in dist/release, and 
 	@cat dist/release/TESTED.txt
 
 run: build ## Start a cluster of three servers and a frontend on port 8001; Ctrl-C stops them
-	@exec ./dist/raftkv --start 3
+	@exec ./dist/raftkv --start 3 $(ARGS)
 
 # Most tests wait for processes and timers, so more workers than cores are faster.
 WORKERS ?= 4

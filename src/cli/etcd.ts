@@ -17,6 +17,7 @@ import { clientPorts, peerPort } from "./etcd/ports.ts";
 import { timingOf } from "./etcd/timing.ts";
 import type { CliCommand } from "./shared/command.ts";
 import { done } from "./shared/result.ts";
+import { bumpOf } from "./shared/revision-bump.ts";
 import { VERSION } from "./version.ts";
 
 /** As in etcd. */
@@ -50,12 +51,16 @@ export const etcdCommand: CliCommand = {
 async function optionsOf(flags: Flags, stop: AbortSignal): Promise<ServerOptions> {
   const stateDirectory = resolve(flags["data-dir"] ?? `${flags.name}.etcd`);
   const progressMs = flags["watch-progress-notify-interval"];
+  const forced = flags["force-new-cluster"] ? { bump: bumpOf(flags) } : null;
+  const bumpsNoBackup = forced !== null && flags.restore === null;
+  const restoring = bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
   return {
     ...DEFAULT_OPTIONS,
+    forced,
     // This also configures TLS between the members, which `locateMember` needs.
     listening: await peerPort(flags, stateDirectory),
     clientPorts: await clientPorts(flags, stateDirectory),
-    ...(await locateMember(flags, stateDirectory, stop)),
+    ...(await locateMember(restoring, stateDirectory, stop)),
     config: configOf(flags),
     stateDirectory,
     description: {

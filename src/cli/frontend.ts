@@ -9,10 +9,12 @@ import { startFrontend, startPointedFrontend } from "../frontend/frontend.ts";
 import { MAX_MEMBERS } from "../engine/raft/configuration.ts";
 import { clusterSecretPath, useClusterSecret } from "../auth/cluster-secret.ts";
 import { distrustClients } from "../auth/identity.ts";
-import { command, option } from "./shared/command.ts";
+import { command, flag, option } from "./shared/command.ts";
 import { checkReach, configure } from "./shared/configuration.ts";
 import { CLIENT_BASE_PORT, DEFAULT_ADDRESS, INSECURE, SHARED_SECRET, TLS_OPTIONS } from "./shared/options.ts";
 import { UsageError, type Output, type Service } from "./shared/result.ts";
+import { BUMP_OPTIONS, bumpOf } from "./shared/revision-bump.ts";
+import type { ForcedStart } from "../server/forcing.ts";
 import { filePath, serverList } from "./shared/values.ts";
 import { pageResponse } from "../web/pages.ts";
 import { VERSION } from "./version.ts";
@@ -29,6 +31,10 @@ export const frontendCommand = command({
       integer(1, MAX_MEMBERS),
       "Start the cluster on disk or, if there is none, a new one of N servers",
     ),
+    "force-new-cluster": flag(
+      "After a majority of the servers is lost for good: go on with the one that has the most complete log",
+    ),
+    ...BUMP_OPTIONS,
     servers: option(
       "ADDRESSES",
       serverList,
@@ -54,6 +60,13 @@ export const frontendCommand = command({
     if (start !== null && servers !== null) throw new UsageError("--start and --servers exclude each other");
     if (clientPort !== null && servers !== null)
       throw new UsageError("--client-base-port and --servers exclude each other");
+    const bump = bumpOf(values);
+    const forced = values["force-new-cluster"] ? { bump } : null;
+    if (bump > 0 && forced === null) throw new UsageError("--bump-revision needs --force-new-cluster");
+    if (forced !== null && servers !== null)
+      throw new UsageError(
+        "--force-new-cluster and --servers exclude each other: give it to the surviving server",
+      );
     const config = await configure("frontend", values);
     const hosts = listenHosts(config.baseAddress);
     checkReach("frontend", config, hosts);
@@ -70,13 +83,18 @@ export const frontendCommand = command({
       ...(clientPort === null ? [] : ["--client-base-port", String(clientPort)]),
       ...(values.insecure ? ["--insecure"] : []),
     ];
-    return supervising(config, [...selfCommand(), ...args], start);
+    return supervising(config, [...selfCommand(), ...args], start, forced);
   },
 });
 
 /** Returns a frontend that starts and supervises the servers of this machine. */
-function supervising(config: Config, command: readonly string[], initialServers: number | null): Service {
-  const examples = initialServers === null ? ["new-cluster 3"] : [];
+function supervising(
+  config: Config,
+  command: readonly string[],
+  initialServers: number | null,
+  forced: ForcedStart | null,
+): Service {
+  const examples = initialServers === null && forced === null ? ["new-cluster 3"] : [];
   return {
     kind: "service",
     name: "frontend",
@@ -84,6 +102,7 @@ function supervising(config: Config, command: readonly string[], initialServers:
       const frontend = await startFrontend({
         config,
         initialServers,
+        forced,
         version: VERSION,
         pages: pageResponse,
         stop,

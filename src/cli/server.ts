@@ -54,6 +54,9 @@ export const serverCommand = command({
       filePath,
       "With --bootstrap: begin with the data of this snapshot. Every server needs the same file",
     ),
+    "force-new-cluster": flag(
+      "After a majority of the servers is lost for good: make this one a cluster of one, with all its data",
+    ),
     ...BUMP_OPTIONS,
     join: option(
       "ADDRESSES",
@@ -105,11 +108,16 @@ export const serverCommand = command({
   ],
   async run({ id, via, peers, ...values }) {
     if (id === null) throw new UsageError("--id is missing: give the server's number, from 0 up");
+    const bump = bumpOf(values);
+    const forced = values["force-new-cluster"] ? { bump } : null;
+    if (bump > 0 && values.restore === null && forced === null) {
+      throw new UsageError("--bump-revision needs --restore or --force-new-cluster");
+    }
     const creation = creationOf({
       id,
       peers,
       clusterId: values["cluster-id"],
-      bump: bumpOf(values),
+      bump: values.restore === null ? 0 : bump,
       ...values,
     });
     const config = await configure("server", values);
@@ -138,6 +146,7 @@ export const serverCommand = command({
           id,
           stateDirectory,
           creation,
+          forced,
           listening,
           via: via ?? [],
           secretPath: values.secret,
@@ -185,7 +194,6 @@ function creationOf({
   }
   if (restore !== null && !bootstrap)
     throw new UsageError("--restore needs --bootstrap: it creates a new cluster");
-  if (bump > 0 && restore === null) throw new UsageError("--bump-revision needs --restore");
   if (join !== null) return { kind: "join", contacts: join };
   if (!bootstrap && !rejoin) return null;
   if (peers === null) throw new UsageError("--bootstrap and --rejoin need --peers");

@@ -1,4 +1,5 @@
 /** `raftkv snapshot …`: backups of a whole cluster. */
+import { saveDirectory } from "./backup/directory-snapshot.ts";
 import { takeLeaderSnapshot } from "./backup/leader-snapshot.ts";
 import { writeOutputFile } from "./backup/output-file.ts";
 import { restoreCluster } from "./backup/restore.ts";
@@ -11,39 +12,51 @@ import { UNBUMPED_RISK } from "../engine/storage/restored-state.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument, command, option } from "./shared/command.ts";
 import { LiveLine, showingBytes } from "./shared/live-line.ts";
-import { done } from "./shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "./shared/revision-bump.ts";
 import { filePath } from "./shared/values.ts";
 
 export const snapshotSaveCommand = clientCommand({
   name: "snapshot save",
-  summary: "Save all data of the running cluster to a file",
+  summary: "Save all data of the cluster to a file",
   details:
     "The file has every write that was acknowledged before the command started, and what the servers need to recognise " +
-    "retries of those writes. The cluster keeps serving. The file appears, or replaces an older one, when it is complete.",
+    "retries of those writes. The cluster keeps serving. The file appears, or replaces an older one, when it is complete.\n\n" +
+    "Without a leader, the file has what one server has applied, and a warning says so.",
   arguments: { file: argument(filePath, "The file to write") },
+  options: {
+    "data-dir": option(
+      "DIRECTORY",
+      filePath,
+      "Call no server. Read the files of a stopped one, with its whole log, and change none of them",
+    ),
+  },
   timeoutSeconds: 30,
-  examples: ["snapshot save backup.json"],
-  run: async ({ file, address, timeout, json }) => ({
+  examples: ["snapshot save backup.json", "snapshot save --data-dir raft_state backup.json"],
+  run: async ({ file, address, timeout, json, "data-dir": directory }) => ({
     kind: "job",
     async run(signal) {
+      if (directory !== null) return saveDirectory(new OsFileSystem(), directory, file, signal);
       using frontend = new FrontendClient(address, timeout);
-      using snapshot = await takeLeaderSnapshot(frontend, timeout);
+      using snapshot = await takeLeaderSnapshot(frontend, timeout, false);
       const { position, totalBytes, checksum } = snapshot.info;
       await writeOutputFile(new OsFileSystem(), file, showingBytes(snapshot.chunks(signal), totalBytes));
       const text = `saved the state at entry ${position.index} to ${file}, ${totalBytes} bytes`;
       // Counting the keys loads the whole file, so only --json does it.
       await using saved = json ? await readBackupFile(new OsFileSystem(), file) : null;
-      return done(text, {
+      const { serverId, isConfirmed } = snapshot;
+      const warning = `the cluster has no leader, so the file has what server ${serverId} has applied. It may lack acknowledged writes. With --data-dir, it also gets the rest of a stopped server's log`;
+      const fields = {
         ok: true,
         file,
         ...position,
         bytes: totalBytes,
         checksum,
-        leaderId: snapshot.serverId,
+        ...(isConfirmed ? { leaderId: serverId } : { leaderId: null, serverId, warning }),
         clusterId: saved?.clusterId,
         keys: saved?.state.store.size,
-      });
+      };
+      const stderr = isConfirmed ? null : `warning: ${warning}`;
+      return { kind: "done", exitCode: 0, output: { stdout: text, stderr, json: fields } };
     },
   }),
 });

@@ -27,6 +27,7 @@ import { etcdRoutes } from "./etcd-routes.ts";
 import { frontEndService, noServerManager, type ServerManager } from "../api/raft/frontend-service.ts";
 import { Membership } from "../api/cluster/membership.ts";
 import { routedKeys, Router } from "./router.ts";
+import type { ForcedStart } from "../server/forcing.ts";
 
 /** How often to ask the servers for the cluster's members while no call needs them. */
 const REFRESH_MS = 2000;
@@ -40,6 +41,8 @@ export interface FrontendOptions {
    * their data. null: start nothing.
    */
   readonly initialServers: number | null;
+  /** Makes the server with the most complete log a cluster of one, and starts it. */
+  readonly forced?: ForcedStart | null;
   readonly version: string;
   readonly pages?: Pages;
   /** Cancels the start, and stops the servers that it has started. */
@@ -60,7 +63,7 @@ export interface Frontend {
  * Supervisor.adopt, or as Supervisor.startRaft.
  */
 export async function startFrontend(options: FrontendOptions): Promise<Frontend> {
-  const { config, initialServers, stop } = options;
+  const { config, initialServers, stop, forced = null } = options;
   const current = new CurrentCluster({ onMembers: (cluster) => supervisor.follow(cluster) });
   const supervisor = new Supervisor({
     config,
@@ -77,11 +80,12 @@ export async function startFrontend(options: FrontendOptions): Promise<Frontend>
   };
   stop?.addEventListener("abort", cancel);
   try {
-    const cluster = await supervisor.adopt();
-    if (initialServers === null && cluster === null) current.set(null);
-    if (initialServers !== null) {
-      if (cluster === null) await supervisor.startRaft(initialServers);
-      else await supervisor.startMembers(deadlineIn(START_MEMBERS_MS));
+    const cluster = await supervisor.adopt(forced);
+    if (cluster === null) {
+      if (initialServers === null) current.set(null);
+      else await supervisor.startRaft(initialServers);
+    } else if (initialServers !== null || forced !== null) {
+      await supervisor.startMembers(deadlineIn(START_MEMBERS_MS));
     }
   } catch (error) {
     try {

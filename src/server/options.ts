@@ -9,6 +9,7 @@ import type { ServerTls } from "../net/grpc/tls-port.ts";
 import type { Pages } from "../api/http/http-service.ts";
 import type { Description } from "../api/members.ts";
 import type { Creation } from "./creation.ts";
+import type { ForcedStart } from "./forcing.ts";
 
 /** What every start must give. */
 interface RequiredOptions {
@@ -28,6 +29,8 @@ interface RequiredOptions {
 }
 
 interface FurtherOptions {
+  /** Makes this server a cluster of one first (forcing.ts); null: it stays in its cluster. */
+  readonly forced: ForcedStart | null;
   /** Ports besides `listening`. */
   readonly clientPorts: readonly ClientPort[];
   /** What the list of members shows of this server. Without a name it is "server-ID"; without URLs, clients use `listening`. */
@@ -49,6 +52,7 @@ interface FurtherOptions {
 export interface ServerOptions extends RequiredOptions, FurtherOptions {}
 
 export const DEFAULT_OPTIONS: FurtherOptions = {
+  forced: null,
   clientPorts: [],
   description: {},
   via: [],

@@ -47,6 +47,7 @@ import { authorityOf, Rights } from "../auth/rights.ts";
 import { createServer } from "./creation.ts";
 import { encodeUsers } from "./first-users.ts";
 import { followPeerUrls } from "./mixed-schemes.ts";
+import { createOrForce, ForceMark } from "./forcing.ts";
 import type { ServerOptions } from "./options.ts";
 import { publish, removal } from "./publishing.ts";
 import { watchResources } from "./resources.ts";
@@ -90,17 +91,14 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const secretPath = resolve(options.secretPath ?? clusterSecretPath(stateDirectory));
   // A server that joins must prove to the leader that it belongs to the cluster.
   useClusterSecret(secretPath);
-  if (creation !== null) {
-    await createServer(
-      { fs, stateDirectory, secretPath, id, addresses, ...listening },
-      creation,
-      options.stop,
-    );
-  }
+  const newServer = { fs, stateDirectory, secretPath, id, addresses, ...listening };
+  if (options.forced !== null) await createOrForce(newServer, creation, options.forced, options.stop);
+  else if (creation !== null) await createServer(newServer, creation, options.stop);
   const diskSpace = new DiskSpace(systemClock);
   const { store, recovered } = await openServerStore(fs, stateDirectory, id, {
     whenFull: (error) => diskSpace.whenFull(error),
   });
+  if (options.forced === null) await new ForceMark(fs, stateDirectory, id).clear();
   const { identity } = recovered;
   // This server may have been down when authentication was enabled. A damaged file of another server must not stop it.
   const saved = await latestUsers(fs, stateDirectory, identity.clusterId).catch(() =>

@@ -30,8 +30,8 @@ export function snapshotHandlers(
       return chunkReplyToWire(reply);
     },
 
-    TakeSnapshot: async ({ anyServer = false }, call) => {
-      const reply = await takeSnapshot(node, snapshots, anyServer);
+    TakeSnapshot: async ({ anyServer = false, withoutLeader = false }, call) => {
+      const reply = await takeSnapshot(node, snapshots, anyServer, withoutLeader);
       // The caller was checked before this server knew the latest rights.
       rights.check(call, NO_NEEDS);
       return reply;
@@ -48,14 +48,15 @@ export function snapshotHandlers(
   };
 }
 
-/** Takes a snapshot that contains every write acknowledged before the call. */
+/** Takes a snapshot that contains every write acknowledged before the call, or `withoutLeader` what this server has applied. */
 async function takeSnapshot(
   node: Node,
   snapshots: OpenSnapshots,
   anyServer: boolean,
+  withoutLeader: boolean,
 ): Promise<Partial<SnapshotReply>> {
   const { role, leaderId } = node.status();
-  if (role !== "leader") {
+  if (role !== "leader" && !withoutLeader) {
     const refusal = anyServer ? readRefusal(await node.read()) : notLeader(leaderId);
     if (refusal !== null) return refusal;
   }

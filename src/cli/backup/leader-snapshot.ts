@@ -5,17 +5,22 @@ import { leaderOf } from "../../net/wire/leader-of.ts";
 import { ownCredentials } from "../../auth/identity.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapshot-codec.ts";
-import type { MemberStatus } from "../../net/wire/wire.ts";
+import type { ClusterStatus, MemberStatus } from "../../net/wire/wire.ts";
 import { checksumText } from "../../engine/storage/text-record.ts";
 import type { SnapshotInfo } from "../../engine/storage/store.ts";
 
 /** The pause before a cluster without a leader is asked again. */
 const POLL_MS = 200;
 
-/** A snapshot that a server took on request. It holds every write that was acknowledged before. */
+/** Longer than an election with etcd's timeouts. */
+const ELECTION_MS = 3000;
+
+/** A snapshot that a server took on request. */
 export interface LeaderSnapshot extends Disposable {
-  /** Of the leader. */
+  /** Of the leader, or without one of the server that took the snapshot. */
   readonly serverId: number;
+  /** Whether it holds every write that was acknowledged before the request. Otherwise it holds what its server had applied. */
+  readonly isConfirmed: boolean;
   readonly info: SnapshotInfo;
   /**
    * Reads the snapshot file from its beginning, and verifies its checksum at the end. Rejects with RaftKvError, also
@@ -26,21 +31,26 @@ export interface LeaderSnapshot extends Disposable {
 
 /**
  * Has the member that the command calls take a snapshot, or else the leader behind the frontend. `timeoutMs` limits the wait for a leader, and each call. Rejects with the
- * RaftKvErrors of FrontendClient and RpcClient.
+ * RaftKvErrors of FrontendClient and RpcClient. With `needsLeader` false, a cluster that elects no leader gives a snapshot, too.
  */
 export async function takeLeaderSnapshot(
   frontend: FrontendClient,
   timeoutMs: number,
+  needsLeader: boolean = true,
 ): Promise<LeaderSnapshot> {
+  const leaderlessMs = needsLeader ? Infinity : performance.now() + Math.min(ELECTION_MS, timeoutMs / 2);
   const deadlineMs = performance.now() + timeoutMs;
   for (;;) {
     const cluster = await frontend.call("Status", {});
     const leaderId = leaderOf(cluster);
     const leader = cluster.members.find(({ id }) => id === leaderId);
+    const withoutLeader = leader === undefined && performance.now() > leaderlessMs;
+    const server = withoutLeader ? mostAdvanced(cluster) : leader;
     // The port of the leader may be closed to clients.
-    const isMember = cluster.memberId !== undefined;
-    const source = leader !== undefined && isMember ? { ...leader, address: frontend.address } : leader;
-    const snapshot = source === undefined ? null : await takeSnapshotOf(source, isMember, timeoutMs);
+    const anyServer = cluster.memberId !== undefined;
+    const source = server !== undefined && anyServer ? { ...server, address: frontend.address } : server;
+    const snapshot =
+      source === undefined ? null : await takeSnapshotOf(source, { anyServer, withoutLeader }, timeoutMs);
     if (snapshot !== null) return snapshot;
     if (performance.now() > deadlineMs) {
       throw new RaftKvError("unavailable", 'the cluster has no leader: see "raftkv status"');
@@ -49,16 +59,26 @@ export async function takeLeaderSnapshot(
   }
 }
 
+/** Returns the member that was called, or behind a frontend the running server that has applied the most. */
+function mostAdvanced({ members, memberId }: ClusterStatus): MemberStatus | undefined {
+  if (memberId !== undefined) return members.find(({ id }) => id === memberId);
+  return members.filter((member) => applied(member) > 0).toSorted((a, b) => applied(b) - applied(a))[0];
+}
+
+function applied({ server }: MemberStatus): number {
+  return server?.lastApplied ?? 0;
+}
+
 /** Returns null if the server is not the leader any more. */
 async function takeSnapshotOf(
   { id, address }: MemberStatus,
-  anyServer: boolean,
+  request: { readonly anyServer: boolean; readonly withoutLeader: boolean },
   timeoutMs: number,
 ): Promise<LeaderSnapshot | null> {
   const server = new RpcClient("KeyValueStore", address, ownCredentials);
   const close = () => server.close();
   try {
-    const reply = await server.call("TakeSnapshot", { anyServer }, timeoutMs);
+    const reply = await server.call("TakeSnapshot", request, timeoutMs);
     if (reply.code === "NOT_LEADER") {
       close();
       return null;
@@ -66,7 +86,7 @@ async function takeSnapshotOf(
     checkReply(reply);
     const info = snapshotInfoFromWire(reply);
     const chunks = (signal: AbortSignal) => readChunks(server, info, timeoutMs, signal);
-    return { serverId: id, info, chunks, [Symbol.dispose]: close };
+    return { serverId: id, isConfirmed: !request.withoutLeader, info, chunks, [Symbol.dispose]: close };
   } catch (error) {
     close();
     throw error;

@@ -5,7 +5,12 @@ import { flag, option, type Parameters, type ValuesOf } from "./command.ts";
 import { UsageError } from "./result.ts";
 
 export const BUMP_OPTIONS = {
-  "bump-revision": option("N", integer(0, MAX_BUMPED_REVISION), "Add N to the restored revision", "0"),
+  "bump-revision": option(
+    "N",
+    integer(0, MAX_BUMPED_REVISION),
+    "Add N to the revision of a restored or forced cluster",
+    "0",
+  ),
   "mark-compacted": flag("With --bump-revision: tell older watchers to read again"),
 } satisfies Parameters;
 

@@ -54,7 +54,7 @@ export function restoredBeginning(
 }
 
 /** Revisions of passwords repeat after a restore, so an old token could pass for another password (B3). All members derive the same key. */
-function withOwnTokenKey(auth: AuthState, clusterId: string): AuthState {
+export function withOwnTokenKey(auth: AuthState, clusterId: string): AuthState {
   if (auth.tokenKey === null) return auth;
   const { revision, users, roles } = auth;
   const tokenKey = createHmac("sha256", auth.tokenKey).update(`cluster ${clusterId}`).digest("base64url");

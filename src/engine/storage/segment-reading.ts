@@ -62,7 +62,7 @@ export class SumCheck {
 }
 
 /** Yields the bytes of a part. Throws as SumCheck. */
-async function* checkedPieces(
+export async function* checkedPieces(
   { path, file, start }: FilePart,
   sum: FileSum,
   maxBytes: number,

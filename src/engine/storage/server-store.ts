@@ -23,6 +23,7 @@
  *     compact             sync the log, rename the snapshot, name it, delete the one before it; then the log's old segments
  *     install             rename the snapshot, name it and no log, delete the one before it and the whole log
  *   checkpoint sync the value segments and the directory, write and sync the snapshot file, then "compact"
+ *   force      see forced-cluster.ts
  *   erase      the state file, then everything else
  *
  * What a crash leaves, and what the next start does:
@@ -256,7 +257,8 @@ async function writeFirstSnapshot(
   }
 }
 
-async function takeLock(fs: FileSystem, files: ServerFiles, serverId: ServerId): Promise<Lock> {
+/** Rejects with RaftKvError "failedPrecondition" while another process has the lock. */
+export async function takeLock(fs: FileSystem, files: ServerFiles, serverId: ServerId): Promise<Lock> {
   const lock = await fs.lock(files.lock);
   if (lock !== null) return lock;
   throw unusable(files.directory, `another process has locked it; stop server ${serverId} first`);

@@ -10,7 +10,7 @@ import type { SegmentList } from "../kv/store/segment-loader.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import type { FileSum } from "../kv/store/value-segment.ts";
 
-/** What a server's files belong to. Written when the server is created, and never changed. */
+/** What a server's files belong to. Written when the server is created. Only --force-new-cluster changes it. */
 export interface Identity {
   /** Random; every StartRaft draws another one. */
   readonly clusterId: string;
@@ -19,6 +19,8 @@ export interface Identity {
   readonly members: Configuration;
   /** The log entry that made them the members; absent if they were from the start. */
   readonly membersFrom?: LogIndex;
+  /** The clusters that this server has survived (forced-cluster.ts), the oldest first; absent if there are none. */
+  readonly formerClusters?: readonly string[];
 }
 
 /** What a server finds in its files when it starts. */

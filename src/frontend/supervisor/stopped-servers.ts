@@ -9,11 +9,15 @@ import { serverLogPath } from "./launcher.ts";
 /** All names of server files. Nothing else in the state directory is touched. */
 const SERVER_FILE = /^server_(0|[1-9][0-9]{0,8})(?:\.json|\.json\.tmp|\.log)?$/;
 
+/** Returns the servers of which the state directory has any file, if only a log. */
+export async function serversWithFiles(fs: FileSystem, stateDirectory: string): Promise<readonly ServerId[]> {
+  const names = (await fs.listDirectory(stateDirectory)) ?? [];
+  return [...new Set(names.flatMap((name) => SERVER_FILE.exec(name)?.[1] ?? []).map(Number))];
+}
+
 /** Erases the files of every server in the state directory, logs included. No server may be running. */
 export async function eraseServers(fs: FileSystem, stateDirectory: string): Promise<void> {
-  const names = (await fs.listDirectory(stateDirectory)) ?? [];
-  const ids = names.flatMap((name) => SERVER_FILE.exec(name)?.[1] ?? []).map(Number);
-  for (const id of new Set(ids)) {
+  for (const id of await serversWithFiles(fs, stateDirectory)) {
     await eraseServer(fs, stateDirectory, id);
     await fs.removeFile(serverLogPath(stateDirectory, id));
   }

@@ -13,6 +13,8 @@ import { formatPeers } from "../../base/config/peers.ts";
 import { MAX_MEMBERS, memberOf } from "../../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../../engine/raft/entry.ts";
 import { readClusterRecord } from "./cluster-record.ts";
+import type { ForcedStart } from "../../server/forcing.ts";
+import { settleForcing } from "./forced-cluster.ts";
 import { replaceCluster } from "./fresh-cluster.ts";
 import { FrontendLock } from "./frontend-lock.ts";
 import { LaunchedServer } from "./launcher.ts";
@@ -73,13 +75,15 @@ export class Supervisor {
 
   /**
    * Takes over the cluster of an earlier frontend, and resolves to it; null if there is none. Rejects with RaftKvError
-   * if another frontend supervises the directory or the record cannot be read, and as findUnrecordedCluster.
+   * if another frontend supervises the directory or the record cannot be read, and as findUnrecordedCluster and
+   * settleForcing.
    */
-  adopt(): Promise<Cluster | null> {
+  adopt(forced: ForcedStart | null = null): Promise<Cluster | null> {
     return this.#inTurn(async () => {
       const { config, fs, logger } = this.#options;
       const { stateDirectory, addressOf } = this.#local;
       await this.#lock.take();
+      await settleForcing(this.#local, config, forced, this.#timings.graceMs);
       const record = await readClusterRecord(fs, stateDirectory);
       if (record?.state === "starting") {
         logger.warn("an earlier StartRaft did not finish: call it again", { ...record });

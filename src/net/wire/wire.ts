@@ -362,7 +362,10 @@ export interface KeyValueStoreRpcs {
   readonly InstallSnapshot: Rpc<InstallSnapshotArgs, WireInstallSnapshotReply>;
   readonly Status: Rpc<Empty, ServerStatus>;
   readonly WhoAmI: Rpc<Empty, CallerRights>;
-  readonly TakeSnapshot: Rpc<{ readonly anyServer?: boolean }, SnapshotReply>;
+  readonly TakeSnapshot: Rpc<
+    { readonly anyServer?: boolean; readonly withoutLeader?: boolean },
+    SnapshotReply
+  >;
   readonly ReadSnapshot: Rpc<ReadSnapshotArgs, SnapshotData>;
   readonly ReadIndex: Rpc<ReadIndexArgs, WireReadIndexReply>;
   readonly TimeoutNow: Rpc<TimeoutNowArgs, WireTimeoutNowReply>;

@@ -1,0 +1,102 @@
+/**
+ * --force-new-cluster in a state directory that a frontend supervises:
+ *
+ *   1. Stop the servers. Make the one with the most complete log a cluster of one (server/forcing.ts).
+ *   2. Set the files of all others aside, so that their ids can be used for new members.
+ *   3. Record the new cluster.
+ *
+ * Every frontend that finds a survivor in its directory makes steps 2 and 3. That completes them after a crash, and after
+ * `raftkv --mode server --force-new-cluster`.
+ */
+import { RaftKvError } from "../../base/errors.ts";
+import { withAddresses } from "../../api/cluster/cluster.ts";
+import { Addresses } from "../../api/raft/addresses.ts";
+import type { Config } from "../../base/config/config.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import { serverFiles } from "../../engine/storage/server-files.ts";
+import { readNamed } from "../../engine/storage/server-recovery.ts";
+import { decodeStateFile } from "../../engine/storage/state-file.ts";
+import { findSurvivor, serversIn } from "../../engine/storage/stopped-server.ts";
+import type { Identity } from "../../engine/storage/store.ts";
+import { usersPath } from "../../engine/storage/users-file.ts";
+import { ForceMark, forceNewCluster, type ForcedStart } from "../../server/forcing.ts";
+import { readClusterRecord } from "./cluster-record.ts";
+import type { LocalServers } from "./local-servers.ts";
+import { serversWithFiles, setServerAside } from "./stopped-servers.ts";
+
+/**
+ * Makes the steps above as far as they are due. `forced` null: the frontend was started without the flag. The caller holds the
+ * frontend's lock. Rejects as findSurvivor, forceNewCluster and setServerAside.
+ */
+export async function settleForcing(
+  local: LocalServers,
+  config: Config,
+  forced: ForcedStart | null,
+  graceMs: number,
+): Promise<void> {
+  const { fs, stateDirectory, logger } = local;
+  const mark = new ForceMark(fs, stateDirectory, "frontend");
+  if (forced === null) await mark.clear();
+  else if (mark.admitsFlag(logger)) {
+    await forceSurvivor(local, config, forced, graceMs);
+    await mark.set();
+  }
+  await recordSurvivor(local, graceMs);
+}
+
+async function forceSurvivor(
+  local: LocalServers,
+  config: Config,
+  { bump }: ForcedStart,
+  graceMs: number,
+): Promise<void> {
+  const { fs, stateDirectory, logger } = local;
+  if ((await serversWithFiles(fs, stateDirectory)).length === 0) {
+    return logger.warn(`--force-new-cluster is ignored, because ${stateDirectory} has no data`);
+  }
+  await local.processes.endAll(graceMs);
+  const { id, unreadable } = await findSurvivor(fs, stateDirectory);
+  for (const reason of unreadable) logger.warn("the files of a server are not used", { reason });
+  await forceNewCluster({ fs, stateDirectory, id, addresses: new Addresses(config, []) }, bump, logger);
+}
+
+async function recordSurvivor(local: LocalServers, graceMs: number): Promise<void> {
+  const { fs, stateDirectory, logger } = local;
+  const record = await readClusterRecord(fs, stateDirectory);
+  const identities = await readableIdentities(local);
+  const [survivor] = identities
+    .filter(({ formerClusters }) =>
+      record === null ? formerClusters !== undefined : formerClusters?.includes(record.clusterId),
+    )
+    .toSorted((a, b) => (b.formerClusters?.length ?? 0) - (a.formerClusters?.length ?? 0));
+  if (survivor === undefined || record?.state === "starting") return;
+  const { clusterId } = survivor;
+  const isMember = (id: ServerId): boolean =>
+    identities.some((identity) => identity.serverId === id && identity.clusterId === clusterId);
+  const running = await local.processes.find();
+  for (const server of running) if (!isMember(server.id)) await local.processes.end(server, graceMs);
+  for (const id of await serversWithFiles(fs, stateDirectory)) {
+    if (isMember(id)) continue;
+    // The frontend would check tokens with the key of the former cluster. The survivor has saved the same users.
+    await fs.removeFile(usersPath(stateDirectory, id));
+    const oldFiles = await setServerAside(fs, stateDirectory, id, new Date());
+    if (oldFiles !== null) logger.info("a server of the former cluster is set aside", { id, oldFiles });
+  }
+  // Without a record the cluster may have grown since. Its state files name the members (lost-record.ts).
+  if (record === null) return;
+  await local.record({ clusterId, members: withAddresses(survivor.members, local.addressOf) });
+}
+
+/** Leaves out state files that are damaged or have format 1: neither is a survivor's. */
+async function readableIdentities({ fs, stateDirectory }: LocalServers): Promise<readonly Identity[]> {
+  const identities: Identity[] = [];
+  for (const id of await serversIn(fs, stateDirectory)) {
+    const { stateFile } = serverFiles(stateDirectory, id);
+    try {
+      identities.push(decodeStateFile(stateFile, await readNamed(fs, stateFile)).identity);
+    } catch (error) {
+      if (!(error instanceof RaftKvError)) throw error;
+    }
+  }
+  return identities;
+}
