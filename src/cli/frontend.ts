@@ -14,7 +14,7 @@ import { checkReach, configure } from "./shared/configuration.ts";
 import { CLIENT_BASE_PORT, DEFAULT_ADDRESS, INSECURE, SHARED_SECRET, TLS_OPTIONS } from "./shared/options.ts";
 import { UsageError, type Output, type Service } from "./shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "./shared/revision-bump.ts";
-import type { ForcedStart } from "../server/forcing.ts";
+import type { ForcedStart } from "../api/cluster/forcing.ts";
 import { filePath, serverList } from "./shared/values.ts";
 import { pageResponse } from "../web/pages.ts";
 import { VERSION } from "./version.ts";

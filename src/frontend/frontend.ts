@@ -27,7 +27,7 @@ import { etcdRoutes } from "./etcd-routes.ts";
 import { frontEndService, noServerManager, type ServerManager } from "../api/raft/frontend-service.ts";
 import { Membership } from "../api/cluster/membership.ts";
 import { routedKeys, Router } from "./router.ts";
-import type { ForcedStart } from "../server/forcing.ts";
+import type { ForcedStart } from "../api/cluster/forcing.ts";
 
 /** How often to ask the servers for the cluster's members while no call needs them. */
 const REFRESH_MS = 2000;

@@ -9,7 +9,7 @@ import type { ServerTls } from "../net/grpc/tls-port.ts";
 import type { Pages } from "../api/http/http-service.ts";
 import type { Description } from "../api/members.ts";
 import type { Creation } from "./creation.ts";
-import type { ForcedStart } from "./forcing.ts";
+import type { ForcedStart } from "../api/cluster/forcing.ts";
 
 /** What every start must give. */
 interface RequiredOptions {
@@ -29,7 +29,7 @@ interface RequiredOptions {
 }
 
 interface FurtherOptions {
-  /** Makes this server a cluster of one first (forcing.ts); null: it stays in its cluster. */
+  /** Makes this server a cluster of one first (api/cluster/forcing.ts); null: it stays in its cluster. */
   readonly forced: ForcedStart | null;
   /** Ports besides `listening`. */
   readonly clientPorts: readonly ClientPort[];

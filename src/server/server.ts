@@ -47,7 +47,8 @@ import { authorityOf, Rights } from "../auth/rights.ts";
 import { createServer } from "./creation.ts";
 import { encodeUsers } from "./first-users.ts";
 import { followPeerUrls } from "./mixed-schemes.ts";
-import { createOrForce, ForceMark } from "./forcing.ts";
+import { ForceMark } from "../api/cluster/forcing.ts";
+import { createOrForce, untilLeftBehind } from "./forcing.ts";
 import type { ServerOptions } from "./options.ts";
 import { publish, removal } from "./publishing.ts";
 import { watchResources } from "./resources.ts";
@@ -251,6 +252,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       refusesCaller: needsSecret && (options.via.length > 0 || !isFromServer(call)),
       users: isFromServer(call) ? encodeUsers(users.auth) : "",
       authEnabled: users.auth.isEnabled,
+      formerClusters: identity.formerClusters ?? [],
     }),
   };
   const keyValueStore = keyValueService(context);
@@ -341,6 +343,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   // A server that joined may have been added by a client of etcd. One that had other options before has published those.
   const mayDiffer = identity.members.length === 0 || machine.clusterInfo.members.has(id);
   if (Object.keys(description).length > 0 || mayDiffer) void publish(membership, stopping.signal);
+  untilLeftBehind(membership, stopping.signal).catch(failure.reject);
   if (options.stopsWhenRemoved) void removal(membership, stopping.signal).then(failure.resolve);
 
   return {

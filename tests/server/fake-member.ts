@@ -14,6 +14,7 @@ export class FakeMember {
   status: Partial<ServerStatus>;
   readIndexCode: WireCode = "OK";
   readIndex = 0;
+  formerClusters: readonly string[] = [];
   delayReadIndexMs = 0;
   /** Called before each answer to ReadIndex. */
   onReadIndex: () => void = () => {};
@@ -64,7 +65,7 @@ export class FakeMember {
       AskLeader: refuse,
       WhoAmI: refuse,
       Publish: refuse,
-      CheckPeer: async () => ({}),
+      CheckPeer: async () => ({ formerClusters: this.formerClusters }),
       AddMember: refuse,
       PromoteMember: refuse,
       RemoveMember: refuse,

@@ -2,7 +2,9 @@ import { expect, test } from "bun:test";
 import { initialConfiguration } from "../../src/engine/raft/configuration.ts";
 import { createServerStore } from "../../src/engine/storage/server-store.ts";
 import { readIdentities } from "../../src/engine/storage/state-file.ts";
-import { createOrForce, ForceMark } from "../../src/server/forcing.ts";
+import { ForceMark } from "../../src/api/cluster/forcing.ts";
+import type { RaftStatus } from "../../src/engine/raft/raft.ts";
+import { createOrForce, untilLeftBehind } from "../../src/server/forcing.ts";
 import type { NewServer } from "../../src/server/new-server.ts";
 import { freePorts } from "../cluster/free-ports.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
@@ -49,5 +51,23 @@ test("B6: the flag is refused while another member leads the cluster", async () 
     expect(await force(server)).not.toBe("old");
   } finally {
     await other.close();
+  }
+});
+
+test("B7: a member stops beside the survivor of its cluster, but not beside that of another one", async () => {
+  const basePort = await freePorts(2);
+  const survivor = await FakeMember.start(basePort + 1, { id: 1, clusterId: "new", role: "leader" });
+  survivor.formerClusters = ["old"];
+  const configuration = initialConfiguration([0, 1], (id) => `127.0.0.1:${basePort + id}`);
+  const pollOnce = (clusterId: string): Promise<void> => {
+    const stop = new AbortController();
+    const status = () => (stop.abort(), { id: 0, leaderId: null, configuration } as RaftStatus);
+    return untilLeftBehind({ ...newServer(basePort, 0), node: { status }, clusterId }, stop.signal);
+  };
+  try {
+    await expect(pollOnce("old")).rejects.toThrow("has replaced cluster old with --force-new-cluster");
+    expect(await pollOnce("unrelated")).toBeUndefined();
+  } finally {
+    await survivor.close();
   }
 });

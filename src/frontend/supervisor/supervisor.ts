@@ -13,7 +13,7 @@ import { formatPeers } from "../../base/config/peers.ts";
 import { MAX_MEMBERS, memberOf } from "../../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../../engine/raft/entry.ts";
 import { readClusterRecord } from "./cluster-record.ts";
-import type { ForcedStart } from "../../server/forcing.ts";
+import type { ForcedStart } from "../../api/cluster/forcing.ts";
 import { settleForcing } from "./forced-cluster.ts";
 import { replaceCluster } from "./fresh-cluster.ts";
 import { FrontendLock } from "./frontend-lock.ts";

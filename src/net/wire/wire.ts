@@ -292,6 +292,7 @@ export interface PeerCheck {
   readonly refusesCaller: boolean;
   readonly users: string;
   readonly authEnabled: boolean;
+  readonly formerClusters?: readonly string[];
 }
 
 export interface MemberStatus {
