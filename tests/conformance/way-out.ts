@@ -94,7 +94,9 @@ async function leaveForEtcd(tools: string): Promise<void> {
       `--initial-cluster=m0=${theirs.peerUrl(0)}`,
       `--initial-advertise-peer-urls=${theirs.peerUrl(0)}`,
     ];
-    await $`${tools}/etcdutl snapshot restore backup --name=m0 ${flags}`.cwd(theirs.directory).quiet();
+    await $`${tools}/etcdutl snapshot restore backup --name=m0 --data-dir=m0.etcd ${flags}`
+      .cwd(theirs.directory)
+      .quiet();
     await theirs.start(0, [0]);
     deepStrictEqual(await contentOf(etcd, compacted), await contentOf(raftkv, compacted));
 
