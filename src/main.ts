@@ -6,6 +6,7 @@ import { hasOption, runCommandLine } from "./cli/command-line.ts";
 import { failed, type Job, type Service } from "./cli/shared/result.ts";
 import { print } from "./cli/shared/terminal.ts";
 import { isDamage } from "./base/errors.ts";
+import { notifyReady, takeNotifySocket } from "./cli/shared/service-manager.ts";
 import { createLogger, type Logger } from "./base/observability/logger.ts";
 
 const UNSAFE = "stopping because it is not safe to continue";
@@ -45,6 +46,7 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
   const log = createLogger(service.name);
   exitOnBugs((error) => logEnd(log, "stopping because of a bug", error));
   const signal = firstSignal();
+  const notifySocket = takeNotifySocket();
   let running;
   try {
     running = await service.start(signal);
@@ -56,6 +58,13 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
     await print(running.announcement, asJson).catch((error: unknown) =>
       log.warn("cannot write to stdout", { error }),
     );
+  }
+  if (notifySocket !== null) {
+    void Promise.resolve(running.untilReady?.())
+      .then(() => (signal.aborted ? undefined : notifyReady(notifySocket)))
+      .catch((error: unknown) =>
+        log.error("cannot send READY=1 to NOTIFY_SOCKET", { socket: notifySocket, error }),
+      );
   }
   try {
     await Promise.race([running.stopped, aborted(signal)]);

@@ -1,47 +1,69 @@
 /**
  * The tokens of users that have logged in. A token names its user, and the revision at which the user's password was set. Every server
  * can check it, because the key that signs it is replicated. So tokens survive restarts, failovers and changes of roles, and a new
- * password ends them.
+ * password ends them. With the operator's keys (jwt.ts), a token is a JWT with the claims that etcd gives it.
  */
-import { createHmac, timingSafeEqual } from "node:crypto";
+import { createHmac, hash, timingSafeEqual } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
 import { bytesTag, integerTag, MessageCursor } from "../base/message-cursor.ts";
 import { encodeMessage } from "../base/message-writer.ts";
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
+import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
+import type { JwtKeys } from "./jwt.ts";
 
 /** Checking a signature takes 5 µs, and clients send the same token with each call. */
 const MAX_CHECKED = 1024;
 
 interface Claim {
   readonly user: ByteString;
-  readonly passwordRevision: number;
-  readonly expiresMs: number;
+  /** It is valid while the user's password is not newer. */
+  readonly revision: number;
+  expiresMs: number;
+}
+
+export interface TokenOptions {
+  /** Whether each use at this server begins the lifetime again, here. */
+  readonly isRenewedByUse?: boolean;
+  readonly jwt?: JwtKeys;
 }
 
 export class Tokens {
   readonly #machine: { readonly auth: AuthState };
   readonly #nowMs: () => number;
   readonly #lifetimeMs: number;
+  readonly #options: TokenOptions;
   /** Tokens that `#key` has signed. */
   readonly #checked = new Map<string, Claim>();
+  /** At this size, `#checked` is tidied. */
+  #maxChecked = MAX_CHECKED;
   #key: string | null = null;
 
   /** `nowMs` returns the time of day, which must be about the same on all servers. */
-  constructor(machine: { readonly auth: AuthState }, nowMs: () => number, lifetimeMs: number) {
+  constructor(
+    machine: { readonly auth: AuthState },
+    nowMs: () => number,
+    lifetimeMs: number,
+    options: TokenOptions = {},
+  ) {
+    this.#options = options;
     this.#machine = machine;
     this.#nowMs = nowMs;
     this.#lifetimeMs = lifetimeMs;
   }
 
-  /** Returns a token for a user whose password, of this revision, was checked. Authentication must be enabled. */
+  /** Returns a token for a user whose password, of this revision, was checked. Authentication must be enabled. Throws GrpcError. */
   issue(user: ByteString, passwordRevision: number): string {
+    const expiresMs = Math.round(this.#nowMs() + this.#lifetimeMs);
+    const key = this.#machine.auth.tokenKey ?? "";
+    const { jwt } = this.#options;
+    if (jwt !== undefined) return signedJwt(jwt, { user, revision: passwordRevision, expiresMs }, key);
     const claim = encodeMessage([
       [1, user],
       [2, passwordRevision],
-      [3, Math.round(this.#nowMs()) + this.#lifetimeMs],
+      [3, expiresMs],
     ]).toString("base64url");
-    return `${claim}.${signatureOf(claim, this.#machine.auth.tokenKey ?? "")}`;
+    return `${claim}.${signatureOf(claim, key)}`;
   }
 
   /** Returns the user that the token was issued to. Throws GrpcError if it is not valid, or not any more. */
@@ -53,24 +75,66 @@ export class Tokens {
       this.#key = tokenKey;
     }
     const claim = this.#checked.get(token) ?? this.#check(token, tokenKey);
-    const isValid =
-      claim !== null &&
-      claim.expiresMs > this.#nowMs() &&
-      claim.passwordRevision === users.get(claim.user)?.passwordRevision;
-    if (!isValid) throw etcdError("invalid auth token");
+    const nowMs = this.#nowMs();
+    const passwordRevision = claim === null ? undefined : users.get(claim.user)?.passwordRevision;
+    if (claim === null || passwordRevision === undefined || claim.expiresMs <= nowMs)
+      throw etcdError("invalid auth token");
+    // Other programs with the operator's key name the present revision of the users.
+    const isCurrent =
+      this.#options.jwt === undefined
+        ? claim.revision === passwordRevision
+        : claim.revision >= passwordRevision;
+    if (!isCurrent) throw etcdError("invalid auth token");
+    if (this.#options.isRenewedByUse === true) claim.expiresMs = nowMs + this.#lifetimeMs;
     return claim.user;
   }
 
   #check(token: string, key: string): Claim | null {
-    const [content = "", signature = "", ...more] = token.split(".");
-    const expected = Buffer.from(signatureOf(content, key));
-    const given = Buffer.from(signature);
-    if (more.length > 0 || given.length !== expected.length || !timingSafeEqual(given, expected)) return null;
-    const claim = decodeClaim(Buffer.from(content, "base64url"));
-    if (this.#checked.size >= MAX_CHECKED) this.#checked.clear();
+    const { jwt } = this.#options;
+    const claim = jwt === undefined ? claimOfOwn(token, key) : claimOfJwt(jwt, token, key);
+    if (claim === null) return null;
+    if (this.#checked.size >= this.#maxChecked) this.#tidy();
     this.#checked.set(token, claim);
     return claim;
   }
+
+  /** Only `#checked` knows that a token was renewed, so those stay until they end. */
+  #tidy(): void {
+    const untilMs = this.#options.isRenewedByUse === true ? this.#nowMs() : Infinity;
+    for (const [token, { expiresMs }] of this.#checked) if (expiresMs <= untilMs) this.#checked.delete(token);
+    this.#maxChecked = Math.max(MAX_CHECKED, 2 * this.#checked.size);
+  }
+}
+
+function claimOfOwn(token: string, key: string): Claim | null {
+  const [content = "", signature = "", ...more] = token.split(".");
+  const expected = Buffer.from(signatureOf(content, key));
+  const given = Buffer.from(signature);
+  if (more.length > 0 || given.length !== expected.length || !timingSafeEqual(given, expected)) return null;
+  return decodeClaim(Buffer.from(content, "base64url"));
+}
+
+function signedJwt({ sign }: JwtKeys, { user, revision, expiresMs }: Claim, key: string): string {
+  if (sign === null)
+    throw new GrpcError(STATUS.unknown, "auth: token signing attempted with verify-only key");
+  const username = Buffer.from(user, "latin1").toString();
+  // A name that is not UTF-8 would come back as that of another user.
+  if (Buffer.from(username).toString("latin1") !== user) {
+    throw new GrpcError(STATUS.invalidArgument, "a JWT can only name a user whose name is UTF-8");
+  }
+  return sign({ username, revision, exp: Math.floor(expiresMs / 1000), cluster: clusterOf(key) });
+}
+
+function claimOfJwt(jwt: JwtKeys, token: string, key: string): Claim | null {
+  const { username, revision, exp = Infinity, cluster = clusterOf(key) } = jwt.verify(token) ?? {};
+  if (typeof username !== "string" || typeof revision !== "number" || typeof exp !== "number") return null;
+  if (cluster !== clusterOf(key)) return null;
+  return { user: Buffer.from(username).toString("latin1"), revision, expiresMs: 1000 * exp };
+}
+
+/** A restored cluster has the operator's keys of the old one, but another key of its own (B3). */
+function clusterOf(key: string): string {
+  return hash("sha256", `cluster ${key}`, "base64url").slice(0, 16);
 }
 
 function signatureOf(content: string, key: string): string {
@@ -79,12 +143,12 @@ function signatureOf(content: string, key: string): string {
 
 function decodeClaim(bytes: Buffer): Claim {
   const cursor = new MessageCursor(bytes);
-  let [user, passwordRevision, expiresMs] = ["", 0, 0];
+  let [user, revision, expiresMs] = ["", 0, 0];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(1)) user = cursor.byteString();
-    else if (tag === integerTag(2)) passwordRevision = cursor.integer();
+    else if (tag === integerTag(2)) revision = cursor.integer();
     else if (tag === integerTag(3)) expiresMs = cursor.integer();
     else cursor.skip(tag & 7);
   }
-  return { user, passwordRevision, expiresMs };
+  return { user, revision, expiresMs };
 }

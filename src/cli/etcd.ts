@@ -10,12 +10,16 @@ import { startServer } from "../server/server.ts";
 import { ETCD_VERSION } from "../api/etcd/header.ts";
 import { SERVER_ENVIRONMENT } from "../frontend/supervisor/launcher.ts";
 import { pageResponse } from "../web/pages.ts";
+import { clientLimitsOf } from "./etcd/client-limits.ts";
+import { FLAG_DETAILS } from "./etcd/flag-help.ts";
 import { HONOURED } from "./etcd/flag-table.ts";
 import { readFlags, type Flags } from "./etcd/flags.ts";
 import { locateMember } from "./etcd/initial-cluster.ts";
 import { clientPorts, peerPort } from "./etcd/ports.ts";
+import { openLogOutputs } from "./etcd/log-outputs.ts";
 import { timingOf } from "./etcd/timing.ts";
 import type { CliCommand } from "./shared/command.ts";
+import { commandHelp } from "./shared/help.ts";
 import { done } from "./shared/result.ts";
 import { bumpOf } from "./shared/revision-bump.ts";
 import { VERSION } from "./version.ts";
@@ -26,17 +30,21 @@ const MIN_PROGRESS_MS = 100;
 export const etcdCommand: CliCommand = {
   name: "etcd",
   summary: "Run one server with the flags and the ports of etcd",
-  details:
-    "A link named etcd to this executable does the same. Each flag can also be a variable, such as ETCD_DATA_DIR. Flags that " +
-    "only tune etcd, such as --backend-batch-limit, are logged and ignored. config.ini is not read.",
+  details: FLAG_DETAILS,
   arguments: {},
   options: HONOURED,
   examples: ["etcd --data-dir /var/lib/raftkv"],
   async run(args) {
+    if (args.includes("-help")) return done(commandHelp(etcdCommand), {});
     const { flags, ignored } = readFlags(args, process.env);
     if (flags.version) return done(`etcd Version: ${ETCD_VERSION}\nRaftKV Version: ${VERSION}`, {});
     takeServerEnvironment();
-    configureLogging(flags["log-level"]);
+    configureLogging(flags["log-level"], openLogOutputs(flags));
+    if (flags["wal-dir"] !== null) {
+      createLogger("server").warn(
+        "nothing is written to --wal-dir: the log is in --data-dir, which needs the fast disk",
+      );
+    }
     for (const [reason, names] of ignored) {
       createLogger("server").warn("these flags have no effect", { flags: names, reason });
     }
@@ -57,6 +65,7 @@ async function optionsOf(flags: Flags, stop: AbortSignal): Promise<ServerOptions
   return {
     ...DEFAULT_OPTIONS,
     forced,
+    ...(await clientLimitsOf(flags)),
     // This also configures TLS between the members, which `locateMember` needs.
     listening: await peerPort(flags, stateDirectory),
     clientPorts: await clientPorts(flags, stateDirectory),

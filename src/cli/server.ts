@@ -159,7 +159,10 @@ export const serverCommand = command({
         const announcement = server.isJoining()
           ? waitingAnnouncement(id, config, values.listen, values.advertise)
           : null;
-        return { announcement, stopped: server.stopped, stop: () => server.stop() };
+        // An operator has to add it first, maybe in the script that has started it.
+        const untilReady = async (): Promise<void> =>
+          announcement === null ? server.untilReady() : undefined;
+        return { announcement, untilReady, stopped: server.stopped, stop: () => server.stop() };
       },
     };
   },

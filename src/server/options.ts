@@ -8,6 +8,8 @@ import type { ServerId } from "../engine/raft/entry.ts";
 import type { ServerTls } from "../net/grpc/tls-port.ts";
 import type { Pages } from "../api/http/http-service.ts";
 import type { Description } from "../api/members.ts";
+import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../api/etcd/request-limits.ts";
+import type { TokenOptions } from "../auth/tokens.ts";
 import type { Creation } from "./creation.ts";
 import type { ForcedStart } from "../api/cluster/forcing.ts";
 
@@ -45,6 +47,13 @@ interface FurtherOptions {
   readonly trustsClients: boolean;
   /** Whether the server ends by itself when it has been removed from its cluster. */
   readonly stopsWhenRemoved: boolean;
+  readonly requestLimits: RequestLimits;
+  /** How many learners clients of etcd may add while this server leads. */
+  readonly maxLearners: number;
+  /** Without a lifetime, `config` has it. */
+  readonly tokens: TokenOptions & { readonly lifetimeMs?: number };
+  /** Whether etcd's API is also served as JSON. */
+  readonly servesJson: boolean;
   /** How often idle watches get a progress notification; undefined: the default of the watch service. */
   readonly progressMs: number | undefined;
 }
@@ -60,6 +69,10 @@ export const DEFAULT_OPTIONS: FurtherOptions = {
   isOpen: false,
   trustsClients: false,
   stopsWhenRemoved: false,
+  requestLimits: DEFAULT_REQUEST_LIMITS,
+  maxLearners: Infinity,
+  tokens: {},
+  servesJson: true,
   progressMs: undefined,
 };
 

@@ -30,6 +30,11 @@ export async function publish(membership: Membership, stop: AbortSignal): Promis
   if (!stop.aborted) membership.log.info("ready to serve client requests");
 }
 
+/** Resolves when this server has caught up with a leader, or `stop` is aborted. */
+export async function caughtUp(node: Node, stop: AbortSignal): Promise<void> {
+  while (!stop.aborted && (await node.read()).kind !== "ready") await pause(systemClock, RETRY_MS);
+}
+
 /** Resolves to true if nothing was left to do. */
 async function publishOnce({ node, members, addresses, clusterId }: Membership): Promise<boolean> {
   if (node.status().leaderId === null || (await node.read()).kind !== "ready") return false;

@@ -50,7 +50,7 @@ import { followPeerUrls } from "./mixed-schemes.ts";
 import { ForceMark } from "../api/cluster/forcing.ts";
 import { createOrForce, untilLeftBehind } from "./forcing.ts";
 import type { ServerOptions } from "./options.ts";
-import { publish, removal } from "./publishing.ts";
+import { caughtUp, publish, removal } from "./publishing.ts";
 import { watchResources } from "./resources.ts";
 import { newSecret, randomInt, systemClock, timeOfDay } from "./system.ts";
 import { usageMeter } from "./usage-meter.ts";
@@ -60,6 +60,8 @@ import { createRouting } from "../routing/routing.ts";
 export interface RunningServer {
   /** Resolves after `stop`, and after a removal with `stopsWhenRemoved`. Rejects after a fatal error, such as a failed fsync. */
   readonly stopped: Promise<void>;
+  /** Resolves when it has caught up with a leader and is listed correctly, or has stopped. */
+  untilReady(): Promise<void>;
   /** Returns whether the server still has to be added to its cluster. */
   isJoining(): boolean;
   /** Transfers leadership first, if this server leads. */
@@ -184,7 +186,12 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     routerId: newRouterId(),
     limits: config.limits,
   });
-  const tokens = new Tokens(users, timeOfDay, config.tokenLifetimeMs);
+  const tokens = new Tokens(
+    users,
+    timeOfDay,
+    options.tokens.lifetimeMs ?? config.tokenLifetimeMs,
+    options.tokens,
+  );
   const authority = authorityOf(users, (token) => tokens.userOf(token));
   const checkedLater = new Set(CHECKED_LATER);
   const needsSecret = !acceptsOnlyCertificates() && !options.isOpen;
@@ -265,6 +272,8 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     members,
     log,
     progressMs: options.progressMs,
+    requestLimits: options.requestLimits,
+    maxLearners: options.maxLearners,
     addressOf,
     routing,
     clock: systemClock,
@@ -342,12 +351,14 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const membership = { node, members, addresses, log, clusterId: identity.clusterId };
   // A server that joined may have been added by a client of etcd. One that had other options before has published those.
   const mayDiffer = identity.members.length === 0 || machine.clusterInfo.members.has(id);
-  if (Object.keys(description).length > 0 || mayDiffer) void publish(membership, stopping.signal);
   untilLeftBehind(membership, stopping.signal).catch(failure.reject);
+  const published =
+    Object.keys(description).length > 0 || mayDiffer ? publish(membership, stopping.signal) : null;
   if (options.stopsWhenRemoved) void removal(membership, stopping.signal).then(failure.resolve);
 
   return {
     stopped: failure.promise,
+    untilReady: () => published ?? caughtUp(node, stopping.signal),
     isJoining: () => node.status().configuration.length === 0,
     async stop() {
       log.info("stopping");

@@ -3,6 +3,7 @@ import { encodeMessage } from "../../src/base/message-writer.ts";
 import type { LongMessage, ServerCall } from "../../src/net/grpc/server-call.ts";
 import { TurnQueue } from "../../src/net/grpc/turn-queue.ts";
 import { ResponseHeaders } from "../../src/api/etcd/header.ts";
+import { DEFAULT_REQUEST_LIMITS } from "../../src/api/etcd/request-limits.ts";
 import { kvService } from "../../src/api/etcd/kv-service.ts";
 import type { EtcdContext } from "../../src/api/etcd/method.ts";
 import { waitFor } from "../cluster/waiting.ts";
@@ -27,6 +28,7 @@ test.each([
       ]),
       headers: new ResponseHeaders("c", 0, () => 1),
       queue: new TurnQueue(),
+      requestLimits: DEFAULT_REQUEST_LIMITS,
       clock: new VirtualClock(),
       access: {
         ready() {

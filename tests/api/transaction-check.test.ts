@@ -121,3 +121,10 @@ test("adjacent ranges and single keys do not count as repeated scans", () => {
   const all = operations.flatMap((operation) => Array<Operation>(32).fill(operation));
   expect(() => checkOverlap(transaction(all), 32)).not.toThrow();
 });
+
+test("a raised limit admits a transaction of many operations, and still finds a repeated key", () => {
+  const limits = { maxOperations: 20_000, maxBytes: Infinity };
+  const many = Array.from({ length: 19_999 }, (_, at) => (at % 2 === 0 ? put(`${at}`) : remove(`${at}`)));
+  expect(() => checkChanges(transaction(many, many), limits)).not.toThrow();
+  expect(() => checkChanges(transaction([...many, remove("500")]), limits)).toThrow(DUPLICATE);
+});

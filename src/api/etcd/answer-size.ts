@@ -2,9 +2,13 @@
 import { integerTag } from "../../base/message-cursor.ts";
 import type { AnswerSize } from "../../net/grpc/unary-method.ts";
 import { decoded } from "./method.ts";
+import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "./request-limits.ts";
 
 /** So 128 are served for a connection, and 256 for all. */
 const EXPECTED_BYTES = 28 * 1024;
+
+/** The method checks the size, by the limit that is configured. */
+const ANY_SIZE: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity };
 
 export const MAY_BE_LARGE: AnswerSize = () => EXPECTED_BYTES;
 
@@ -13,7 +17,8 @@ export function answerSizeOfWrite(path: string): AnswerSize | null {
   if (path === "/etcdserverpb.KV/Txn") return MAY_BE_LARGE;
   const field = PREV_KV[path];
   if (field === undefined) return null;
-  return (request) => (decoded(request, (cursor) => cursor.find(integerTag(field))) ? EXPECTED_BYTES : 0);
+  return (request) =>
+    decoded(request, (cursor) => cursor.find(integerTag(field)), ANY_SIZE) ? EXPECTED_BYTES : 0;
 }
 
 /** The number of the field `prev_kv`. */

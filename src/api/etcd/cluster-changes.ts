@@ -80,6 +80,8 @@ export function clusterChanges(context: ClusterContext): readonly EtcdMethod[] {
 const add: Change = async (context, request) => {
   const { address, peerUrls } = decodePeerUrls(request, 1);
   const isLearner = decoded(request, (cursor) => cursor.find(integerTag(2)) && cursor.integer() !== 0);
+  const learners = context.members.list().filter((member) => member.isLearner);
+  if (isLearner && learners.length >= context.maxLearners) throw etcdError(REFUSALS.tooMany);
   const id = context.members.unusedId();
   await requireFreeAddress(context, id, address);
   await recordSchemes(context, peerUrls);

@@ -22,6 +22,7 @@ export interface ClusterContext extends EtcdContext {
   readonly capacity: Capacity;
   readonly clock: Clock;
   readonly members: Members;
+  readonly maxLearners: number;
   readonly clusterId: string;
 }
 

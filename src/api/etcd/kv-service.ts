@@ -1,6 +1,7 @@
 /** The service KV of etcd. */
 import type { MessageCursor } from "../../base/message-cursor.ts";
 import { MAX_RESULT_KEYS } from "../../engine/kv/admission.ts";
+import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
 import { readKey } from "../../engine/kv/range-read.ts";
 import { Pace } from "../../engine/kv/steps.ts";
 import { oldestRevisionOf, runTransaction } from "../../engine/kv/transaction-run.ts";
@@ -14,6 +15,7 @@ import {
   decodeTransaction,
 } from "../../engine/kv/transaction-codec.ts";
 import type { PutOperation, RangeOperation, Transaction } from "../../engine/kv/transaction.ts";
+import { pause } from "../../engine/node/clock.ts";
 import { ClientPin } from "../../engine/watch/client-pin.ts";
 import { needsOfOperation, type Need } from "../../auth/rights.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
@@ -23,8 +25,15 @@ import { inTurns, underPin } from "./long-range.ts";
 import { responseInSteps, SMALL_BYTES } from "./long-result.ts";
 import { decoded, firstInteger, method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
 import { RANGE_STREAM, rangeStream } from "./range-stream.ts";
+import { isRaised } from "./request-limits.ts";
 import { REFUSALS } from "./store-access.ts";
-import { checkChanges, checkComparisons, checkOverlap, comparesRanges } from "./transaction-check.ts";
+import {
+  checkChanges,
+  checkComparisons,
+  checkOverlap,
+  comparesRanges,
+  maxScansOf,
+} from "./transaction-check.ts";
 
 const TXN = "/etcdserverpb.KV/Txn";
 
@@ -45,9 +54,33 @@ function write(
   parse: (request: MessageCursor) => CommandContent,
 ): EtcdMethod {
   const path = `/etcdserverpb.KV/${name}`;
-  const serve: Serve = async (_, request, call) =>
-    change(context, call, path, request, decoded(request, parse));
+  const serve: Serve = async (_, request, call) => {
+    const content = decoded(request, parse, context.requestLimits);
+    if (hasLowerLimits(context)) await untilAdmitted(context, () => decoded(request, parse));
+    return change(context, call, path, request, content);
+  };
   return [path, method(context, serve, answerSizeOfWrite(path))];
+}
+
+/** A member of 08cada9 cannot decode a transaction beyond the default limits, nor receive every size. */
+function hasLowerLimits({ machine, requestLimits }: EtcdContext): boolean {
+  return machine.clusterInfo.version === FIRST_VERSION && isRaised(requestLimits);
+}
+
+/** A new cluster has version 1 for a moment, too. Its first clients must not notice that. */
+const VERSION_WAIT_MS = 3000;
+const VERSION_POLL_MS = 50;
+
+/** Resolves if `checkByDefaults` throws nothing, or when the configured limits hold. Rejects with its error if that takes long. */
+async function untilAdmitted(context: EtcdContext, checkByDefaults: () => void): Promise<void> {
+  try {
+    checkByDefaults();
+  } catch (error) {
+    for (let waitedMs = 0; hasLowerLimits(context); waitedMs += VERSION_POLL_MS) {
+      if (waitedMs >= VERSION_WAIT_MS) throw error;
+      await pause(context.clock, VERSION_POLL_MS);
+    }
+  }
 }
 
 async function change(
@@ -120,9 +153,12 @@ function commandOf(operation: PutOperation): CommandContent {
 
 /** A transaction that only reads is not written to the log. */
 const transaction: Serve = async (context, request, call) => {
-  const { machine, access, rights } = context;
-  const operation = decoded(request, (cursor) => decodeTransaction(cursor));
-  checkChanges(operation);
+  const { machine, access, rights, requestLimits: limits } = context;
+  const operation = decoded(request, (cursor) => decodeTransaction(cursor, limits.maxOperations), limits);
+  checkChanges(operation, limits);
+  if (hasLowerLimits(context) && !isReadOnly(operation)) {
+    await untilAdmitted(context, () => checkChanges(decoded(request, (cursor) => decodeTransaction(cursor))));
+  }
   const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
   if (comparesRanges(operation)) {
     // The limit reveals how many keys a range has, and thereby their names. So the rights come first.
@@ -133,7 +169,7 @@ const transaction: Serve = async (context, request, call) => {
       await access.ready(call, needs);
     }
   }
-  checkOverlap(operation);
+  checkOverlap(operation, maxScansOf(limits));
   checkComparisons(machine, operation);
   if (!isReadOnly(operation)) return change(context, call, TXN, request, { kind: "operation", operation });
   await (isSerializable(operation) ? access.local(call, needs) : access.ready(call, needs));

@@ -15,6 +15,7 @@ import { argumentError } from "../../net/wire/etcd-errors.ts";
 import type { ResponseHeaders } from "./header.ts";
 import { checkLeader, type LeaderContext } from "./leader-requirement.ts";
 import { requestCursor } from "./request-cursor.ts";
+import type { RequestLimits } from "./request-limits.ts";
 import type { StoreAccess } from "./store-access.ts";
 
 export interface EtcdContext extends LeaderContext {
@@ -27,6 +28,8 @@ export interface EtcdContext extends LeaderContext {
   readonly headers: ResponseHeaders;
   readonly hub: WatchHub;
   readonly leaseClock: LeaseClock;
+  /** Of writes and transactions. */
+  readonly requestLimits: RequestLimits;
   /** Clients' calls wait here for their turn, so that they delay no heartbeat. */
   readonly queue: TurnQueue;
 }
@@ -116,9 +119,9 @@ export function answerInOrder(
 }
 
 /** Throws GrpcError if the request is malformed or contradicts itself. */
-export function decoded<R>(request: Buffer, decode: (cursor: MessageCursor) => R): R {
+export function decoded<R>(request: Buffer, decode: (cursor: MessageCursor) => R, limits?: RequestLimits): R {
   try {
-    return decode(requestCursor(request));
+    return decode(requestCursor(request, limits));
   } catch (error) {
     if (error instanceof RaftKvError) throw argumentError(error.message);
     throw error;

@@ -22,6 +22,7 @@ import { leaseService } from "./lease-service.ts";
 import { lockService } from "./lock-service.ts";
 import type { EtcdMethod } from "./method.ts";
 import { Passwords } from "../../auth/passwords.ts";
+import type { RequestLimits } from "./request-limits.ts";
 import { snapshotMethod } from "./snapshot-service.ts";
 import { StoreAccess } from "./store-access.ts";
 import type { Tokens } from "../../auth/tokens.ts";
@@ -44,6 +45,8 @@ export interface EtcdServicesOptions {
   readonly routing: Routing;
   readonly clock: Clock;
   readonly queue: TurnQueue;
+  readonly requestLimits: RequestLimits;
+  readonly maxLearners: number;
   readonly rights: Rights;
   readonly tokens: Tokens;
   /** Returns a random text that nobody can guess. */
@@ -75,6 +78,8 @@ export class EtcdServices {
     routing,
     clock,
     queue,
+    requestLimits,
+    maxLearners,
     rights,
     tokens,
     newSecret,
@@ -98,6 +103,8 @@ export class EtcdServices {
       headers,
       hub,
       leaseClock,
+      requestLimits,
+      maxLearners,
       queue,
       members,
       log,

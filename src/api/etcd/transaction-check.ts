@@ -6,23 +6,26 @@ import { isEmptyRange, onlyKeyOf, type KeyRange } from "../../engine/kv/key-rang
 import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import type { Comparison, Operation, Transaction } from "../../engine/kv/transaction.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
-
-/** As many as one level of transactions within a transaction can have. More would take too long to check. */
-const MAX_OPERATIONS = 4096;
+import { DEFAULT_REQUEST_LIMITS, maxOperationsInAll, type RequestLimits } from "./request-limits.ts";
 
 /**
  * How often a transaction can scan the same key: as often as one without inner transactions can. Later writes wait meanwhile,
  * and again at the next start.
  */
-const MAX_SCANS = 3 * 128;
+export function maxScansOf({ maxOperations }: RequestLimits): number {
+  return 3 * Math.max(maxOperations, DEFAULT_REQUEST_LIMITS.maxOperations);
+}
 
 /** At cluster version 1. A member of 08cada9 does nothing else while it applies a transaction, so it could lose its leader. */
 const FIRST_VERSION_COMPARED = 100_000;
 const FIRST_VERSION_SCANS = 32;
 
 /** Refuses a transaction that may change a key twice. Deleting it twice is no change. Throws GrpcError. */
-export function checkChanges({ success, failure }: Transaction): void {
-  if (countOf(success) + countOf(failure) > MAX_OPERATIONS) {
+export function checkChanges(
+  { success, failure }: Transaction,
+  limits: RequestLimits = DEFAULT_REQUEST_LIMITS,
+): void {
+  if (countOf(success) + countOf(failure) > maxOperationsInAll(limits)) {
     throw etcdError("too many operations in txn request");
   }
   const keys = [...success, ...failure].flatMap(putKeysOf).toSorted();
@@ -47,7 +50,10 @@ export function checkComparisons(
 }
 
 /** Refuses a transaction that may scan a key too often. Throws GrpcError. */
-export function checkOverlap(transaction: Transaction, maxScans: number = MAX_SCANS): void {
+export function checkOverlap(
+  transaction: Transaction,
+  maxScans: number = maxScansOf(DEFAULT_REQUEST_LIMITS),
+): void {
   const ranges = scansOf(transaction).filter((range) => !isEmptyRange(range));
   const starts = ranges.map(({ start }) => start).toSorted();
   const ends = ranges.flatMap(({ end }) => end ?? []).toSorted();
@@ -94,8 +100,7 @@ function putKeysOf(operation: Operation): readonly ByteString[] {
 }
 
 /**
- * Returns how many keys that the transaction puts come before this one. Each put is compared with each deletion: with long keys
- * instead of ranks, that stopped a server for half a second.
+ * Returns how many keys that the transaction puts come before this one. Ranks are quicker to compare than long keys.
  */
 type RankOf = (key: ByteString) => number;
 
@@ -105,28 +110,33 @@ interface RankRange {
 }
 
 interface Changes {
+  /** Distinct, and in order. */
   readonly puts: readonly number[];
   readonly deletes: readonly RankRange[];
 }
 
-function overlap(puts: Changes["puts"], deletes: Changes["deletes"]): boolean {
-  return deletes.some(({ start, end }) => puts.some((rank) => start <= rank && rank < end));
+/** Throws GrpcError if one of the operations puts a key that another one puts or deletes. */
+function changesOf(operations: readonly Operation[], rankOf: RankOf): Changes {
+  const all = operations.map((operation) => changesOfOne(operation, rankOf));
+  const putBy = new Map<number, Changes>();
+  for (const changes of all) {
+    for (const rank of changes.puts) {
+      if ((putBy.get(rank) ?? changes) !== changes) throw etcdError("duplicate key given in txn request");
+      putBy.set(rank, changes);
+    }
+  }
+  const puts = [...putBy.keys()].toSorted((a, b) => a - b);
+  for (const { puts: own, deletes } of all) {
+    if (deletes.some((range) => countIn(puts, range) > countIn(own, range))) {
+      throw etcdError("duplicate key given in txn request");
+    }
+  }
+  return { puts, deletes: all.flatMap(({ deletes }) => deletes) };
 }
 
-function changesOf(operations: readonly Operation[], rankOf: RankOf): Changes {
-  const puts: number[] = [];
-  const deletes: RankRange[] = [];
-  for (const operation of operations) {
-    const changes = changesOfOne(operation, rankOf);
-    const isRepeated =
-      changes.puts.some((rank) => puts.includes(rank)) ||
-      overlap(changes.puts, deletes) ||
-      overlap(puts, changes.deletes);
-    if (isRepeated) throw etcdError("duplicate key given in txn request");
-    puts.push(...changes.puts);
-    deletes.push(...changes.deletes);
-  }
-  return { puts, deletes };
+function countIn(ranks: Changes["puts"], { start, end }: RankRange): number {
+  const before = (limit: number): number => firstWhere(0, ranks.length, (at) => (ranks[at] ?? 0) >= limit);
+  return Math.max(0, before(end) - before(start));
 }
 
 function changesOfOne(operation: Operation, rankOf: RankOf): Changes {
@@ -143,7 +153,7 @@ function changesOfOne(operation: Operation, rankOf: RankOf): Changes {
       // Only one of the branches is done, so that both may change a key.
       const [success, failure] = [changesOf(operation.success, rankOf), changesOf(operation.failure, rankOf)];
       return {
-        puts: [...success.puts, ...failure.puts],
+        puts: [...new Set([...success.puts, ...failure.puts])].toSorted((a, b) => a - b),
         deletes: [...success.deletes, ...failure.deletes],
       };
     }

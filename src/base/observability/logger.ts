@@ -18,9 +18,20 @@ const STDERR = 2;
 /** Lines below this level are not written. Before `configureLogging` none is. */
 let leastLevel: number = LOG_LEVELS.length;
 
-/** Starts logging to stderr, from `level` on: JSON for programs, and a short form at a terminal. */
-export function configureLogging(level: LogLevel): void {
+export interface LogOutputs {
+  readonly descriptors: readonly number[];
+  /** null: JSON for programs, and the short form at a terminal. */
+  readonly format: "json" | "console" | null;
+}
+
+const TO_STDERR: LogOutputs = { descriptors: [STDERR], format: null };
+
+let outputs: LogOutputs = TO_STDERR;
+
+/** Starts logging, from `level` on. */
+export function configureLogging(level: LogLevel, to: LogOutputs = TO_STDERR): void {
   leastLevel = LOG_LEVELS.indexOf(level);
+  outputs = to;
 }
 
 /** Returns the logger with that name, for example "server.storage" for `createLogger("server", "storage")`. */
@@ -30,8 +41,11 @@ export function createLogger(...name: readonly string[]): Logger {
     (level: LogLevel) =>
     (message: string, fields: LogFields = {}): void => {
       if (LOG_LEVELS.indexOf(level) < leastLevel) return;
-      const format = isatty(STDERR) ? humanLine : jsonLine;
-      writeAll(format({ timeMs: Date.now(), level, logger, message, fields }));
+      const line = { timeMs: Date.now(), level, logger, message, fields };
+      for (const descriptor of outputs.descriptors) {
+        const isShort = outputs.format === null ? isatty(descriptor) : outputs.format === "console";
+        writeAll(descriptor, isShort ? humanLine(line) : jsonLine(line));
+      }
     };
   return { debug: logAt("debug"), info: logAt("info"), warn: logAt("warn"), error: logAt("error") };
 }
@@ -40,14 +54,14 @@ const MAX_ATTEMPTS = 100;
 const PAUSE_MS = 1;
 
 /**
- * Writes the line to stderr before it returns, so that the last lines before an exit are not lost. If stderr is a full
+ * Writes the line before it returns, so that the last lines before an exit are not lost. If the output is a full
  * pipe, it waits up to 100 ms, and then drops the rest: a reader that hangs must not stop a server.
  */
-function writeAll(line: string): void {
+function writeAll(descriptor: number, line: string): void {
   let rest: Uint8Array = Buffer.from(line);
   for (let attempt = 0; rest.length > 0 && attempt < MAX_ATTEMPTS;) {
     try {
-      rest = rest.subarray(writeSync(STDERR, rest));
+      rest = rest.subarray(writeSync(descriptor, rest));
     } catch (error) {
       // Without a reader, or with a full disk, there is nowhere to report that.
       if (!(error instanceof Error && "code" in error && error.code === "EAGAIN")) return;

@@ -79,7 +79,7 @@ export const HONOURED = {
   "force-new-cluster": flag("Make this member a cluster of one, with all its data"),
   "max-learners": option("N", goInteger(0), "Refuse to add more learners than this"),
   "max-txn-ops": option("N", goInteger(1), "Refuse transactions with more operations", "128"),
-  "max-request-bytes": option("BYTES", goInteger(1), "Refuse larger writes", "1572864"),
+  "max-request-bytes": option("BYTES", goInteger(1), "Refuse larger writes and transactions", "1572864"),
   "auth-token": option(
     "KIND",
     tokenKind,
@@ -214,7 +214,7 @@ export const WITHOUT_MEANING: readonly WithoutMeaning[] = [
   },
   {
     reason: "RaftKV decides how much of its log and how many snapshots it keeps",
-    options: ["max-snapshots", "max-wals", "snapshot-catchup-entries"],
+    options: ["max-snapshots", "max-wals", "snapshot-catch-up-entries", "snapshot-catchup-entries"],
   },
   { reason: "every write is synced before it is acknowledged", switches: ["unsafe-no-fsync"] },
   {
@@ -334,6 +334,12 @@ export interface Refused {
 
 /** With one of these the member does not start. */
 export const REFUSED: readonly Refused[] = [
+  {
+    // Only etcd's file has this setting.
+    instead:
+      "replace client-transport-security.allowed-cn by allowed-hostname, or enable authentication, where common names are users",
+    options: ["client-cert-allowed-cn"],
+  },
   {
     instead: "list the members in --initial-cluster. A member that has data needs neither",
     options: ["discovery", "discovery-endpoints", "discovery-srv", "discovery-token"],

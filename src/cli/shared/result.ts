@@ -45,6 +45,8 @@ export interface Service {
 interface RunningService {
   /** Printed once it serves. */
   readonly announcement: Output | null;
+  /** Resolves when a service manager may start what depends on it. Absent: at once. */
+  untilReady?(): Promise<void>;
   /** Resolves when the service has ended by itself. Rejects with the RaftKvError that ended it. */
   readonly stopped: Promise<void>;
   stop(): Promise<void>;

@@ -5,7 +5,7 @@
  */
 import type { Command } from "./command.ts";
 
-/** As in etcd. */
+/** As in etcd, unless --max-txn-ops says otherwise. */
 export const MAX_OPERATIONS = 128;
 
 /** Every server finds the keys of a transaction's result, and holds 8 bytes for each. No value is read for that. */

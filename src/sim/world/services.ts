@@ -2,6 +2,7 @@
 import { ResponseHeaders } from "../../api/etcd/header.ts";
 import { kvService } from "../../api/etcd/kv-service.ts";
 import { leaseService } from "../../api/etcd/lease-service.ts";
+import { DEFAULT_REQUEST_LIMITS } from "../../api/etcd/request-limits.ts";
 import { StoreAccess } from "../../api/etcd/store-access.ts";
 import { watchMethod } from "../../api/etcd/watch-service.ts";
 import { Guard, NO_USERS } from "../../auth/guard.ts";
@@ -92,6 +93,7 @@ export function startServices(
     access: new StoreAccess(node, routing, NO_OLD_LEADER, headers, clock, rights),
     hub: new WatchHub(machine, MAX_SLICE_BYTES, queue),
     leaseClock: new LeaseClock(node, machine, clock),
+    requestLimits: DEFAULT_REQUEST_LIMITS,
     queue,
     hasLeader: () => node.status().leaderId !== null,
     newSecret: () => `${random.int(0, 2 ** 30)}`,

@@ -1,0 +1,55 @@
+/** Signs and checks JSON web tokens with the operator's keys. */
+import { createPrivateKey, createPublicKey } from "node:crypto";
+import { readFileSync } from "node:fs";
+import type { JwtSettings } from "../base/config/token-kind.ts";
+import { describeError, RaftKvError } from "../base/errors.ts";
+
+type Payload = Readonly<Record<string, unknown>>;
+
+export interface JwtKeys {
+  /** null: there is only a public key. */
+  readonly sign: ((payload: Payload) => string) | null;
+  /** Returns null unless the key has signed the token, by the configured method. The caller checks `exp`. */
+  verify(token: string): Payload | null;
+}
+
+/** Rejects with RaftKvError "invalidArgument" if a key cannot be read, or does not fit the method or the other key. */
+export async function loadJwtKeys(settings: JwtSettings): Promise<JwtKeys> {
+  // Most processes never need the library.
+  const { createSigner, createVerifier } = await import("fast-jwt");
+  const algorithm = settings.method;
+  try {
+    const { signing, checking } = readKeys(settings);
+    const sign = signing === null ? null : createSigner({ key: signing, algorithm, noTimestamp: true });
+    const verify = createVerifier({ key: checking, algorithms: [algorithm], ignoreExpiration: true });
+    if (sign !== null) verify(sign({}));
+    return {
+      sign,
+      verify(token) {
+        try {
+          return verify(token);
+        } catch {
+          return null;
+        }
+      },
+    };
+  } catch (error) {
+    const paths = [settings.privateKeyPath, settings.publicKeyPath].filter((path) => path !== null);
+    const what = `cannot use ${paths.join(" and ")} for tokens with ${algorithm}: ${describeError(error)}`;
+    throw new RaftKvError("invalidArgument", what, { cause: error });
+  }
+}
+
+/** A private key contains its public key, and a certificate can stand for one. */
+function readKeys({ method, privateKeyPath, publicKeyPath }: JwtSettings): {
+  readonly signing: string | Buffer | null;
+  readonly checking: string | Buffer;
+} {
+  const secret = privateKeyPath === null ? null : readFileSync(privateKeyPath);
+  if (secret !== null && method.startsWith("HS")) return { signing: secret, checking: secret };
+  const publicKey = createPublicKey(publicKeyPath === null ? (secret ?? "") : readFileSync(publicKeyPath));
+  return {
+    signing: secret && createPrivateKey(secret).export({ type: "pkcs8", format: "pem" }),
+    checking: publicKey.export({ type: "spki", format: "pem" }),
+  };
+}

@@ -1,0 +1,38 @@
+/** Turns the flags that decide what clients may do into options of the server. */
+import { loadJwtKeys } from "../../auth/jwt.ts";
+import { createLogger } from "../../base/observability/logger.ts";
+import { MAX_RAISED_REQUEST_BYTES } from "../../net/wire/arguments.ts";
+import type { ServerOptions } from "../../server/options.ts";
+import type { Flags } from "./flags.ts";
+
+/** What etcd takes for --auth-token-ttl=0. */
+const DEFAULT_TOKEN_SECONDS = 300;
+
+/** Rejects with RaftKvError if the keys for tokens cannot be used. */
+export async function clientLimitsOf(
+  flags: Flags,
+): Promise<Pick<ServerOptions, "requestLimits" | "maxLearners" | "tokens" | "servesJson">> {
+  const maxBytes = Math.min(flags["max-request-bytes"], MAX_RAISED_REQUEST_BYTES);
+  if (maxBytes < flags["max-request-bytes"]) {
+    createLogger("server").warn(
+      "--max-request-bytes is above what members can replicate: larger requests are refused",
+      { maxBytes },
+    );
+  }
+  return {
+    requestLimits: { maxOperations: flags["max-txn-ops"], maxBytes },
+    maxLearners: flags["max-learners"] ?? Infinity,
+    tokens: await tokensOf(flags),
+    servesJson: flags["enable-grpc-gateway"],
+  };
+}
+
+async function tokensOf({
+  "auth-token": kind,
+  "auth-token-ttl": seconds,
+}: Flags): Promise<ServerOptions["tokens"]> {
+  if (kind.kind === "jwt") return { lifetimeMs: kind.lifetimeMs, jwt: await loadJwtKeys(kind) };
+  // Ten years: the end of a token must remain an exact number.
+  const lifetimeMs = 1000 * Math.min(seconds || DEFAULT_TOKEN_SECONDS, 315_360_000);
+  return seconds === null ? {} : { lifetimeMs, isRenewedByUse: true };
+}

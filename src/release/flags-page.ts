@@ -1,0 +1,60 @@
+/** Prints the page of etcd's flags: `bun src/release/flags-page.ts > docs/etcd-flags.md`. */
+import { namesIn } from "../cli/etcd/flag-help.ts";
+import { HONOURED, REFUSED, WITHOUT_MEANING } from "../cli/etcd/flag-table.ts";
+import type { Parameters } from "../cli/shared/command.ts";
+
+const INTRODUCTION = `<!-- Made from src/cli/etcd/flag-table.ts: bun src/release/flags-page.ts > docs/etcd-flags.md -->
+
+# The flags of etcd
+
+\`raftkv etcd\`, or a link named \`etcd\`, knows every flag of etcd 3.5 to 3.7, with or without the prefix \`experimental-\`. An unknown
+flag is an error.
+
+- **Variables.** \`--data-dir\` can also be \`ETCD_DATA_DIR\`. The flag wins. Unknown variables are skipped.
+- **The file** of \`--config-file\` has the flags as keys, and etcd's sections, such as \`client-transport-security\`. A duration without
+  a unit counts nanoseconds. As in etcd, the file replaces all flags and variables, except those marked "Not in etcd". Unknown keys
+  are logged.
+- **An empty value** means the default.
+- **Limits** are those of the member that a client calls; for learners, those of the leader. \`--max-request-bytes\` counts up to 64 MiB.
+  While a member runs \`08cada9\`, writes keep the default limits. Raise \`--election-timeout\` for requests of many megabytes.
+- **Tokens.** Without \`--auth-token-ttl\`, a simple token lasts 24 hours. A new password ends the tokens of its user.
+- **systemd** gets \`READY=1\` when the member has caught up with a leader.`;
+
+export function flagsPage(): string {
+  const honoured = Object.entries<Parameters[string]>(HONOURED).map(
+    ([name, { placeholder, help, default: text }]) => [
+      code([placeholder === null ? `--${name}` : `--${name} ${placeholder}`]),
+      help.replaceAll("*", "\\*"),
+      text === null ? "" : code([text]),
+    ],
+  );
+  const sections = [
+    INTRODUCTION,
+    "## Honoured",
+    table(["Flag", "Meaning", "Default"], honoured),
+    "## Without meaning here",
+    "These are accepted, and logged with the reason.",
+    table(
+      ["Flags", "Why"],
+      WITHOUT_MEANING.map((row) => [code(namesIn(row)), row.reason]),
+    ),
+    "## Refused",
+    "The member does not start with these, unless the value is empty or `--proxy=off`.",
+    table(
+      ["Flags", "Instead"],
+      REFUSED.map((row) => [code(namesIn(row)), row.instead]),
+    ),
+  ];
+  return `${sections.join("\n\n")}\n`;
+}
+
+function code(words: readonly string[]): string {
+  return words.map((word) => `\`${word}\``).join(", ");
+}
+
+function table(heads: readonly string[], rows: readonly (readonly string[])[]): string {
+  const lines = [heads, heads.map(() => "---"), ...rows].map((cells) => `| ${cells.join(" | ")} |`);
+  return ["<!-- prettier-ignore -->", ...lines].join("\n");
+}
+
+if (import.meta.main) process.stdout.write(flagsPage());
