@@ -18,6 +18,9 @@ const POLL_MS = 1000;
 const LEADER_POLLS = 5;
 const STATUS_TIMEOUT_MS = 1000;
 
+/** These begin with an empty directory. A conversion of other files has data to survive with. */
+const WITHOUT_OWN_DATA: ReadonlySet<Creation["kind"]> = new Set(["bootstrap", "join", "rejoin"]);
+
 /** Prepares the files for a start with --force-new-cluster. Rejects as createServer and forceNewCluster. */
 export async function createOrForce(
   server: NewServer,
@@ -28,12 +31,14 @@ export async function createOrForce(
   const { fs, stateDirectory, id } = server;
   const log = createLogger("server", String(id));
   const mark = new ForceMark(fs, stateDirectory, id);
-  if (creation !== null && !fs.exists(serverFiles(stateDirectory, id).stateFile)) {
+  const bringsNoData = creation !== null && WITHOUT_OWN_DATA.has(creation.kind);
+  if (bringsNoData && !fs.exists(serverFiles(stateDirectory, id).stateFile)) {
     // The flags of a new member may be a copy of the survivor's.
     log.warn(`--force-new-cluster is ignored, because ${stateDirectory} has no data`);
     await mark.set();
     return createServer(server, creation, stop);
   }
+  if (creation !== null) await createServer(server, creation, stop);
   if (!mark.admitsFlag(log)) return;
   await forceNewCluster(server, bump, log);
   await mark.set();

@@ -1,0 +1,53 @@
+import { expect, test } from "bun:test";
+import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
+import { forceServerStore } from "../../../src/engine/storage/forced-cluster.ts";
+import { OsFileSystem } from "../../../src/engine/storage/os-file-system.ts";
+import { createServerStore, openServerStore } from "../../../src/engine/storage/server-store.ts";
+import { readIdentities } from "../../../src/engine/storage/state-file.ts";
+import { writeClusterRecord } from "../../../src/frontend/supervisor/cluster-record.ts";
+import { append, group, put, term } from "../../engine/storage/sample-log.ts";
+import { Supervised } from "./supervised.ts";
+
+const fs = new OsFileSystem();
+
+/** Server 0 has a damaged state file, server 1 an entry, and server 2 none. */
+async function stoppedCluster(): Promise<Supervised> {
+  const supervised = await Supervised.create();
+  const { stateDirectory } = supervised;
+  const cluster = { clusterId: "old", members: initialConfiguration([0, 1, 2]) };
+  for (const serverId of [0, 1, 2]) {
+    await createServerStore(fs, stateDirectory, { ...cluster, serverId }, { hardState: term(1) });
+  }
+  await writeClusterRecord(fs, stateDirectory, { ...cluster, state: "started" });
+  const { store } = await openServerStore(fs, stateDirectory, 1);
+  await store.persist(group(null, append(put(1, 1, "k", "v"))));
+  await store.close();
+  await Bun.write(`${stateDirectory}/server_0.json`, "{");
+  return supervised;
+}
+
+async function expectOnlySurvivor(supervised: Supervised, clusterId: string | undefined): Promise<void> {
+  expect(supervised.cluster).toMatchObject({ clusterId, members: [{ id: 1, voter: true }] });
+  expect(await readIdentities(fs, supervised.stateDirectory)).toMatchObject([{ clusterId, serverId: 1 }]);
+  const aside = (await supervised.files()).filter((name) => name.includes(".replaced-"));
+  expect(aside.map((name) => name.split(".")[0])).toEqual(["server_0", "server_2"]);
+}
+
+test("B5, B6: a frontend forces the most complete server once, and sets the others aside", async () => {
+  await using supervised = await stoppedCluster();
+  const forced = await (await supervised.supervisor()).adopt({ bump: 0 });
+  expect(forced?.clusterId).not.toBe("old");
+  await (await supervised.supervisor()).adopt({ bump: 0 });
+  await expectOnlySurvivor(supervised, forced?.clusterId);
+});
+
+test("B5: a frontend without the flag completes a change that was interrupted, or made by hand", async () => {
+  await using supervised = await stoppedCluster();
+  await forceServerStore(fs, supervised.stateDirectory, 1, {
+    clusterId: "new",
+    bump: 0,
+    check: async () => {},
+  });
+  await (await supervised.supervisor()).adopt();
+  await expectOnlySurvivor(supervised, "new");
+});
