@@ -14,6 +14,7 @@ import { MAX_MESSAGE_BYTES, services, type RpcDefinition, type ServiceName } fro
 import type { Guard } from "../auth/guard.ts";
 import type { CallOrigin } from "../auth/identity.ts";
 import { CALLS } from "../auth/call-rights.ts";
+import { MAX_ETCD_REQUEST_BYTES } from "../net/wire/arguments.ts";
 import { incomingTls } from "../net/tls.ts";
 import type { Outgoing, Rpc, ServiceRpcs } from "../net/wire/wire.ts";
 
@@ -56,6 +57,9 @@ export const MAX_CALLS_PER_CONNECTION = 1000;
 /** Responses with longer texts are encoded when their client has room for them. */
 const SMALL_TEXT_LENGTH = 8192;
 
+/** As in etcd: a request that exceeds its limit by more is refused as a message, with RESOURCE_EXHAUSTED. */
+const MESSAGE_SLACK_BYTES = 512 * 1024;
+
 /** How long calls in flight may take to end when the server closes. */
 const CLOSE_GRACE_MS = 500;
 
@@ -68,6 +72,10 @@ export interface RpcServerOptions {
   readonly guard?: Pick<Guard, "check"> | null;
   /** Default: as the process has configured it (tls.ts). */
   readonly tls?: ServerTls | null;
+  /** The limit for requests to etcd's API. */
+  readonly maxRequestBytes?: number;
+  /** See GrpcServerOptions. */
+  readonly speaksLast?: boolean;
   /** See GrpcServerOptions. */
   readonly observe?: (path: string, call: ServerCall) => (status: number) => void;
 }
@@ -91,6 +99,8 @@ export class RpcServer {
     guard = null,
     tls = incomingTls(),
     observe,
+    maxRequestBytes = MAX_ETCD_REQUEST_BYTES,
+    speaksLast = false,
   }: RpcServerOptions = {}) {
     this.#server = new GrpcServer({
       tls,
@@ -102,7 +112,11 @@ export class RpcServer {
       isUrgent: (path) => this.#peerPaths.has(path),
       methods: this.#methods,
       http: http ?? (() => new Response(null, { status: 404 })),
-      maxMessageBytes: MAX_MESSAGE_BYTES,
+      speaksLast,
+      // Enough for the largest message in base64.
+      maxBodyBytes: 2 * (maxRequestBytes + MESSAGE_SLACK_BYTES),
+      maxMessageBytes: (path) =>
+        path.startsWith("/raft.") ? MAX_MESSAGE_BYTES : maxRequestBytes + MESSAGE_SLACK_BYTES,
       maxCallsPerConnection: MAX_OPEN_CALLS,
     });
   }

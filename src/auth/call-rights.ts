@@ -126,7 +126,7 @@ const KIND_OF: Readonly<Record<string, Readonly<Record<string, Kind>>>> = {
     Observe: "keys",
     Resign: "keys",
   },
-  "grpc.health.v1.Health": { Check: "open" },
+  "grpc.health.v1.Health": { Check: "open", Watch: "open" },
 };
 
 /** Returns whether only servers make the call. Ports for clients do not have it. */

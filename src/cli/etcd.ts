@@ -77,6 +77,7 @@ async function optionsOf(flags: Flags, stop: AbortSignal): Promise<ServerOptions
       clientUrls: (flags["advertise-client-urls"] ?? flags["listen-client-urls"]).map(formatUrl),
     },
     progressMs: progressMs === 0 ? undefined : Math.max(MIN_PROGRESS_MS, progressMs),
+    sites: { origins: flags.cors ?? [], hosts: flags["host-whitelist"] ?? [] },
     isOpen: flags.insecure,
     trustsClients: true,
     stopsWhenRemoved: true,

@@ -14,6 +14,7 @@ import type { TurnQueue } from "../net/grpc/turn-queue.ts";
 import { unary } from "../net/grpc/unary-method.ts";
 import { ANSWER_LOST, etcdError } from "../net/wire/etcd-errors.ts";
 import { answerSizeOfWrite, MAY_BE_LARGE } from "../api/etcd/answer-size.ts";
+import { healthWatch } from "../api/etcd/health-service.ts";
 import { answer, decoded, firstInteger, type EtcdMethod } from "../api/etcd/method.ts";
 import { RANGE_STREAM } from "../api/etcd/range-stream.ts";
 import { SNAPSHOT } from "../api/etcd/snapshot-service.ts";
@@ -129,6 +130,7 @@ export function etcdRoutes(router: Router, current: CurrentCluster, queue: TurnQ
     route("/etcdserverpb.Maintenance/Alarm", (request) =>
       decoded(request, firstInteger) === 0 ? "read" : "writeWithoutIds",
     ),
+    healthWatch(async () => (await current.hasLeader()) && (await current.stall()) === null, queue),
     queued("/v3lockpb.Lock/Lock"),
     queued("/v3electionpb.Election/Campaign"),
     [OBSERVE, relayWaiting(leaders, OBSERVE)],

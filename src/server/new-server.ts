@@ -6,10 +6,14 @@ import { services, type ServiceName } from "../net/wire/definition.ts";
 import { Guard, NO_USERS } from "../auth/guard.ts";
 import { CALLS } from "../auth/call-rights.ts";
 import { RpcServer, type Handlers } from "../api/rpc-server.ts";
-import { acceptsOnlyCertificates } from "../net/tls.ts";
+import { acceptsOnlyCertificates, incomingTls } from "../net/tls.ts";
 import type { FileSystem } from "../engine/storage/file-system.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 import type { Addresses } from "../api/raft/addresses.ts";
+import { httpService } from "../api/http/http-service.ts";
+import { NO_SITES } from "../api/http/other-sites.ts";
+import { gauge } from "../base/observability/metrics.ts";
+import type { ClientPort, ServerOptions } from "./options.ts";
 
 /** A server whose files do not exist yet. */
 export interface NewServer {
@@ -22,15 +26,18 @@ export interface NewServer {
   /** Where it will listen. */
   readonly hosts: readonly string[];
   readonly port: number;
+  /** For the health checks that are answered meanwhile. */
+  readonly options?: Pick<ServerOptions, "clientPorts" | "sites" | "version">;
 }
 
 /**
  * Runs `create` while listening on the server's port. This proves that an earlier process of the server has ended, and
  * keeps another one from starting. Rejects with RaftKvError "io" if the port is in use. Calls without a handler are
  * refused with "unavailable", so that a frontend which still takes this server for the leader looks for another one.
+ * All ports answer health checks: the server is alive, and not ready.
  */
 export async function holdingPort<T>(
-  { id, hosts, port }: NewServer,
+  { id, hosts, port, options }: NewServer,
   create: () => Promise<T>,
   handlers: Partial<Handlers<"KeyValueStore">> = {},
 ): Promise<T> {
@@ -40,20 +47,41 @@ export async function holdingPort<T>(
   const refusals = (service: ServiceName) =>
     Object.fromEntries(Object.keys(services[service]).map((name) => [name, refuse]));
   const log = createLogger("server", String(id));
-  const rpcServer = new RpcServer({
-    onRefused: connectionLog(log, "connection refused"),
-    onDropped: connectionLog(log, "connection closed"),
-    guard: new Guard({ isEncrypted: acceptsOnlyCertificates(), authority: () => NO_USERS }),
-  });
+  const etcdPaths = [...CALLS.keys()].filter((path) => !path.startsWith("/raft."));
+  const rpcServers: RpcServer[] = [];
+  const newRpcServer = (at: Pick<ClientPort, "hosts" | "tls" | "serves">, speaksLast: boolean): RpcServer => {
+    const server: RpcServer = new RpcServer({
+      tls: at.tls,
+      speaksLast,
+      http: httpService({
+        version: options?.version ?? "",
+        hosts: at.hosts,
+        isEncrypted: at.tls?.allowsPlain === false,
+        sites: (at.serves !== "metrics" ? options?.sites : null) ?? NO_SITES,
+        hasLeader: () => false,
+        isBehind: () => true,
+        metrics: () => [gauge("etcd_server_has_leader", "Whether this server knows a leader.", false)],
+        serve: (connection) => rpcServer.serve(connection),
+      }),
+      onRefused: connectionLog(log, "connection refused"),
+      onDropped: connectionLog(log, "connection closed"),
+      guard: new Guard({ isEncrypted: acceptsOnlyCertificates(), authority: () => NO_USERS }),
+    });
+    if (at.serves !== "metrics") server.addMethods(etcdPaths.map((path) => [path, refuseWithoutLeader]));
+    rpcServers.push(server);
+    return server;
+  };
+  const rpcServer: RpcServer = newRpcServer({ hosts, tls: incomingTls(), serves: "all" }, false);
   rpcServer.add("KeyValueStore", { ...refusals("KeyValueStore"), ...handlers } as Handlers<"KeyValueStore">);
   rpcServer.add("FrontEnd", refusals("FrontEnd") as unknown as Handlers<"FrontEnd">);
-  const etcdPaths = [...CALLS.keys()].filter((path) => !path.startsWith("/raft."));
-  rpcServer.addMethods(etcdPaths.map((path) => [path, refuseWithoutLeader]));
   await rpcServer.listen(hosts, port);
   try {
+    // As at etcd, clients of gRPC go on waiting for these ports, or use another member.
+    for (const each of (options?.clientPorts ?? []).filter(({ serves }) => serves !== "grpc"))
+      await newRpcServer(each, true).listen(each.hosts, each.port);
     return await create();
   } finally {
-    await rpcServer.close();
+    await Promise.all(rpcServers.map((server) => server.close()));
   }
 }
 

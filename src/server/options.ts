@@ -7,6 +7,7 @@ import type { PeerAddress } from "../base/config/peers.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
 import type { ServerTls } from "../net/grpc/tls-port.ts";
 import type { Pages } from "../api/http/http-service.ts";
+import { NO_SITES, type Sites } from "../api/http/other-sites.ts";
 import type { Description } from "../api/members.ts";
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../api/etcd/request-limits.ts";
 import type { TokenOptions } from "../auth/tokens.ts";
@@ -35,6 +36,8 @@ interface FurtherOptions {
   readonly forced: ForcedStart | null;
   /** Ports besides `listening`. */
   readonly clientPorts: readonly ClientPort[];
+  /** The websites and host names that HTTP requests may come with. */
+  readonly sites: Sites;
   /** What the list of members shows of this server. Without a name it is "server-ID"; without URLs, clients use `listening`. */
   readonly description: Partial<Description>;
   /** Servers that this one reaches at another address than the others do. */
@@ -63,6 +66,7 @@ export interface ServerOptions extends RequiredOptions, FurtherOptions {}
 export const DEFAULT_OPTIONS: FurtherOptions = {
   forced: null,
   clientPorts: [],
+  sites: NO_SITES,
   description: {},
   via: [],
   secretPath: null,

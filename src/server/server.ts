@@ -30,6 +30,8 @@ import { callerRights } from "../auth/caller-rights.ts";
 import { EtcdServices } from "../api/etcd/services.ts";
 import { Tokens } from "../auth/tokens.ts";
 import { httpService, type Pages } from "../api/http/http-service.ts";
+import { memberHealth } from "../api/http/member-health.ts";
+import { NO_SITES } from "../api/http/other-sites.ts";
 import { ServerMetrics } from "../api/http/server-metrics.ts";
 import { Addresses } from "../api/raft/addresses.ts";
 import {
@@ -89,12 +91,12 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const { config, id, stateDirectory, creation, version, listening, description } = options;
   const log = createLogger("server", String(id));
   const metrics = new ServerMetrics();
-  const fs = new OsFileSystem((durationMs) => metrics.syncs.observe(durationMs));
+  const fs = new OsFileSystem((path) => metrics.work.meterOf(path));
   const addresses = new Addresses(config, options.via);
   const secretPath = resolve(options.secretPath ?? clusterSecretPath(stateDirectory));
   // A server that joins must prove to the leader that it belongs to the cluster.
   useClusterSecret(secretPath);
-  const newServer = { fs, stateDirectory, secretPath, id, addresses, ...listening };
+  const newServer = { fs, stateDirectory, secretPath, id, addresses, ...listening, options };
   if (options.forced !== null) await createOrForce(newServer, creation, options.forced, options.stop);
   else if (creation !== null) await createServer(newServer, creation, options.stop);
   const diskSpace = new DiskSpace(systemClock);
@@ -144,7 +146,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       checkpointChunkBytes: MAX_CHECKPOINT_CHUNK_BYTES,
     },
     clock: systemClock,
-    transport: metrics.measured(
+    transport: metrics.peers.measured(
       new PeerTransport(
         identity.clusterId,
         (member) => addresses.reached(member),
@@ -157,6 +159,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     diskSpace,
     recovered,
     machine,
+    meter: metrics.work,
     onApplied: () => {
       users.applied();
       etcd.applied();
@@ -212,18 +215,17 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   ): RpcServer => {
     const server: RpcServer = new RpcServer({
       ...port,
+      maxRequestBytes: options.requestLimits.maxBytes,
       http: port.isOnlyGrpc
         ? () => new Response(ONLY_GRPC, { status: 404 })
         : httpService({
             version,
             hosts,
             isEncrypted: port.tls?.allowsPlain === false,
-            hasLeader: () => node.status().leaderId !== null,
-            isBehind: () => !node.hasResumed,
-            isOutOfSpace: () => machine.clusterInfo.isOutOfSpace,
-            isCorrupt: () => machine.clusterInfo.isCorrupt,
-            stall: () => node.stall,
-            metrics: () => metrics.read(node, machine, capacity),
+            // As in etcd, a port for metrics has no list of hosts.
+            sites: pages === undefined ? NO_SITES : options.sites,
+            ...memberHealth(node, machine, systemClock),
+            metrics: () => metrics.read(node, machine, capacity, etcd),
             serve: (connection) => server.serve(connection),
             pages,
           }),
@@ -263,7 +265,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     }),
   };
   const keyValueStore = keyValueService(context);
-  const etcd = new EtcdServices({
+  const etcd: EtcdServices = new EtcdServices({
     node,
     machine,
     capacity,

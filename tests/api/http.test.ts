@@ -2,6 +2,7 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { memoryConnection } from "../../src/net/grpc/memory-socket.ts";
 import { httpService } from "../../src/api/http/http-service.ts";
+import { probes, type HealthSource } from "../../src/api/http/probes.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { bytes } from "./etcd-api.ts";
 import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
@@ -61,6 +62,12 @@ test("etcd's dashboards and alerts find their metrics", async () => {
     "process_cpu_seconds_total",
     "process_open_fds",
     "process_start_time_seconds",
+    "process_max_fds",
+    "etcd_cluster_version",
+    "etcd_disk_backend_commit_duration_seconds_bucket",
+    "etcd_network_known_peers",
+    "etcd_server_slow_apply_total",
+    "etcd_server_slow_read_indexes_total",
   ];
   expect(expected.filter((name) => !names.has(name))).toEqual([]);
   expect(values.get("etcd_server_has_leader")).toBe(1);
@@ -75,6 +82,71 @@ test("etcd's dashboards and alerts find their metrics", async () => {
   expect(values.get(`grpc_server_started_total{${call}}`)).toBe(1);
   expect(values.get(`grpc_server_handled_total{${call},grpc_code="OK"}`)).toBe(1);
   expect(values.get(`grpc_server_handling_seconds_count{${call}}`)).toBe(1);
+});
+
+test("operations, leases and watches are counted", async () => {
+  const before = await metrics();
+  const growth = async (): Promise<readonly number[]> => {
+    const now = await metrics();
+    const names = [
+      "mvcc_put_total",
+      "mvcc_delete_total",
+      "mvcc_txn_total",
+      "debugging_lease_granted_total",
+      "debugging_mvcc_events_total",
+      "debugging_mvcc_watcher_total",
+      "debugging_mvcc_watch_stream_total",
+      "debugging_mvcc_slow_watcher_total",
+    ];
+    return names.map((name) => (now.get(`etcd_${name}`) ?? NaN) - (before.get(`etcd_${name}`) ?? NaN));
+  };
+  const body = JSON.stringify({ create_request: { key: btoa("a") } });
+  const watch = await fetch(`http://${cluster.addressOf(0)}/v3/watch`, { method: "POST", body });
+  const client = cluster.client();
+  await client.call("KV/Txn", { success: ["a", "b"].map((key) => ({ request_put: { key: bytes(key) } })) });
+  await client.call("KV/DeleteRange", { key: bytes("a") });
+  await client.call("Lease/LeaseGrant", { TTL: 600 });
+  expect(await growth()).toEqual([2, 1, 1, 1, 2, 1, 1, 0]);
+  await watch.body?.cancel();
+  await waitFor("the watch has ended", async () => (await growth()).join(" ") === "2 1 1 1 2 0 0 0");
+});
+
+test("probes list their checks, leave some out, and run single ones", async () => {
+  const [, verbose] = await get("/readyz?verbose&exclude=non_learner&exclude=unknown");
+  expect(verbose.split("\n").toSorted()).toEqual([
+    "",
+    "[+]data_corruption ok",
+    "[+]linearizable_read ok",
+    "[+]serializable_read ok",
+    "ok",
+  ]);
+  expect(await get("/livez?verbose")).toEqual([200, "[+]serializable_read ok\nok\n"]);
+  expect(await get("/readyz/non_learner?verbose")).toEqual([200, "[+]non_learner ok\nok\n"]);
+  expect(await get("/readyz/unknown")).toEqual([404, "404 page not found\n"]);
+  expect((await metrics()).get('etcd_server_healthcheck{name="non_learner",type="readyz"}')).toBe(1);
+});
+
+const answerTo = async (source: Partial<HealthSource>, path: string, query = ""): Promise<unknown> => {
+  const response = await probes({ hasLeader: () => true, ...source }).get(path)?.(new URLSearchParams(query));
+  return [response?.status, await response?.text()];
+};
+
+test("a learner is healthy but not ready, and a member that cannot read is neither", async () => {
+  const [learner, cutOff] = [{ isLearner: () => true }, { read: async () => "timed out" }];
+  expect(await answerTo(learner, "/readyz")).toEqual([
+    503,
+    expect.stringContaining("[-]non_learner failed: not supported for learner\n"),
+  ]);
+  expect(await answerTo(learner, "/readyz", "exclude=non_learner")).toEqual([200, "ok\n"]);
+  expect(await answerTo(learner, "/health")).toEqual([200, '{"health":"true","reason":""}']);
+  expect(await answerTo(cutOff, "/readyz/linearizable_read")).toEqual([
+    503,
+    "[-]linearizable_read failed: timed out\n\n",
+  ]);
+  expect(await answerTo(cutOff, "/health")).toEqual([
+    503,
+    '{"health":"false","reason":"RANGE ERROR:timed out"}',
+  ]);
 });
 
 test.skipIf(IS_ETCD)("a value counts as traffic of clients and of servers", async () => {
@@ -109,6 +181,7 @@ test("a server that probes ask is alive, ready, and says its version", async () 
   expect(JSON.parse(version)).toMatchObject({
     etcdserver: expect.stringMatching(/^3\.7\.\d+$/),
     etcdcluster: "3.7.0",
+    storage: "3.7.0",
   });
   expect((await get("/v2/keys"))[0]).toBe(404);
 });

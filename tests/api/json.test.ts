@@ -164,12 +164,41 @@ test("requests that arrive together do not delay everything else until all are d
   expect(turns).toBeGreaterThan(5);
 });
 
-test.skipIf(IS_ETCD)("responses that take long to encode are refused", async () => {
-  const value = base64("x".repeat(1024 * 1024));
-  for (const name of ["1", "2", "3", "4", "5"]) await call("kv/put", { key: base64(`large/${name}`), value });
+test("a large range and a large transaction are answered whole", async () => {
+  const values = [1024 * 1024, 49_152, 49_140, 1, ...Array.from({ length: 6 }, () => 1_000_001)].map(
+    (size, at) => Buffer.alloc(size, `${at}?~`).toString("base64"),
+  );
+  for (const [at, value] of values.entries()) await call("kv/put", { key: base64(`large/${at}`), value });
+  const small = Array.from({ length: 128 }, (_, at) => ({
+    key: base64(`large/s${at + 100}`),
+    value: base64("v".repeat(900)),
+  }));
+  await call("kv/txn", { success: small.map((request_put) => ({ request_put })) });
+  const kvs = [...values.map((value, at) => ({ key: base64(`large/${at}`), value })), ...small];
   const range = { key: base64("large/"), range_end: base64("large0") };
-  expect(await call("kv/range", range)).toMatchObject([429, { code: 8 }]);
-  expect((await call("kv/range", { ...range, limit: "4" }))[0]).toBe(200);
+  expect(await call("kv/range", range)).toMatchObject([200, { header: HEADER, kvs, count: "138" }]);
+  const success = [
+    { request_range: { ...range, limit: 3 } },
+    { request_txn: { success: [{ request_range: range }] } },
+  ];
+  const responses = [
+    { response_range: { kvs: kvs.slice(0, 3), more: true } },
+    { response_txn: { succeeded: true, responses: [{ response_range: { kvs } }] } },
+  ];
+  expect(await call("kv/txn", { success })).toMatchObject([200, { succeeded: true, responses }]);
+});
+
+test("Status has the fields of etcd 3.7, and RangeStream has no route", async () => {
+  const fields = { storageVersion: "3.7.0", dbSizeQuota: expect.any(String), downgradeInfo: {} };
+  expect(await call("maintenance/status")).toMatchObject([200, fields]);
+  expect(await call("kv/rangestream")).toEqual([404, { code: 5, message: "Not Found" }]);
+});
+
+test.skipIf(IS_ETCD)("WebSockets are refused by name", async () => {
+  const response = await fetch(`http://${cluster.addressOf(0)}/v3/watch`, {
+    headers: { upgrade: "websocket" },
+  });
+  expect([response.status, await response.text()]).toEqual([501, expect.stringContaining("WebSockets")]);
 });
 
 test("a watch reports each change on a line, until the client goes", async () => {
@@ -277,5 +306,5 @@ test("a response counts as held by its client until it is encoded", async () => 
   const request = { method: "POST", target: "/v3/kv/range", header: () => null, body: Buffer.alloc(0) };
   const held: number[] = [];
   await handle({ ...request, connection, exchange: connection, hold: (bytes) => held.push(bytes) });
-  expect(held).toEqual([response.length, -response.length]);
+  expect([held[0], held.reduce((sum, bytes) => sum + bytes)]).toEqual([frameMessage(response).length, 0]);
 });

@@ -44,6 +44,9 @@ test("a request of more than 1.5 MiB is refused, and nothing changes", async () 
   expect(await failure(client.put("large", "x".repeat(1.6 * MEBIBYTE)))).toBe(
     "3 etcdserver: request is too large",
   );
+  expect(await failure(client.put("large", "x".repeat(2 * MEBIBYTE)))).toMatch(
+    /^8 grpc: received message larger than max \(20971\d\d vs. 2097152\)$/,
+  );
   const { kvs } = await client.call("KV/Range", { key: bytes("large"), limit: 1 });
   expect(kvs[0]?.version).toBe("1");
   await client.delete("large");

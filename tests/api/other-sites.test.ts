@@ -1,5 +1,7 @@
 import { expect, test } from "bun:test";
+import { httpService } from "../../src/api/http/http-service.ts";
 import { otherSiteRefusal } from "../../src/api/http/other-sites.ts";
+import { memoryConnection } from "../../src/net/grpc/memory-socket.ts";
 
 test.each([
   ["127.0.0.1", "localhost:8001", "http://localhost:8001", "served"],
@@ -23,3 +25,45 @@ test("a port with TLS refuses a page that was loaded from its address without TL
   );
   expect(refusals).toEqual([null, "this website may not call RaftKV"]);
 });
+
+test.each([
+  [[], [], "localhost", "https://a.example", 403, null],
+  [["https://a.example"], [], "localhost", "https://a.example", 200, "https://a.example"],
+  [["https://a.example"], [], "localhost", "https://b.example", 403, null],
+  [["*"], [], "localhost", "https://b.example", 200, "*"],
+  [[], ["kv.example"], "KV.example:2379", null, 200, null],
+  [[], ["kv.example"], "localhost:2379", null, 421, null],
+  [[], ["::1"], "[::1]:2379", null, 200, null],
+  [[], ["*"], "kv.example", null, 200, null],
+  [[], ["*"], "kv.example", "https://a.example", 403, null],
+] as const)(
+  "with --cors %j and --host-whitelist %j, Host %p and Origin %p get status %d",
+  async (origins, hosts, host, origin, status, allowed) => {
+    const handle = httpService({
+      version: "",
+      hosts: ["127.0.0.1"],
+      isEncrypted: false,
+      sites: { origins, hosts },
+      hasLeader: () => true,
+      metrics: () => [],
+      serve() {},
+    });
+    const { server: connection } = memoryConnection({});
+    const header = (name: string): string | null => (name === "host" ? host : origin);
+    for (const method of ["GET", "OPTIONS"]) {
+      const response = await handle({
+        method,
+        target: "/version",
+        header,
+        body: Buffer.alloc(0),
+        connection,
+        exchange: connection,
+        hold() {},
+      });
+      expect([response.status, response.headers.get("access-control-allow-origin")]).toEqual([
+        status,
+        allowed,
+      ]);
+    }
+  },
+);

@@ -189,7 +189,7 @@ test("C2: a write that is sent again gets its first answer, or an error at once 
   leader.close();
 });
 
-test("the frontend streams a range in chunks, also as JSON", async () => {
+test("the frontend streams a range in chunks", async () => {
   await Promise.all(Array.from({ length: 45 }, (_, n) => client.put(`chunks/${n}`, "v")));
   for (const more of [{}, { limit: 30 }, { limit: 45 }, { keys_only: true }, { count_only: true }]) {
     const request = { ...prefix("chunks/"), ...more };
@@ -200,10 +200,4 @@ test("the frontend streams a range in chunks, also as JSON", async () => {
     expect(chunks.findIndex(({ header }) => header !== null)).toBe(chunks.length - 1);
     expect(chunks.length > 1).toBe(!("count_only" in more));
   }
-  const body = JSON.stringify({ key: btoa("chunks/"), range_end: btoa("chunks0") });
-  const url = `http://${cluster.frontendAddress}/v3/kv/rangestream`;
-  const lines = (await (await fetch(url, { method: "POST", body, keepalive: false })).text())
-    .trim()
-    .split("\n");
-  expect(lines.map((line) => JSON.parse(line).result.range_response.kvs.length)).toEqual([10, 20, 15]);
 });

@@ -49,7 +49,7 @@ test("results beyond 32 MiB, the quota and its recovery, and a damaged value", a
 
   const stateDirectory = join(members.directory, "m0.etcd");
   const path = await damageValue(join(stateDirectory, "server_0"), "wwww");
-  expect(await api.call("KV/Range", { key: bytes("victim") }).catch(String)).toMatch(/^(?:Error: )?1[34] /);
+  expect(await api.call("KV/Range", { key: bytes("victim") }).catch(String)).toMatch(/^(?:Error: )?1[35] /);
   const { code, output } = await member.ended;
   const errors = output.split("\n").filter((line) => line.includes('"error"'));
   expect([code, errors]).toEqual([1, [expect.stringContaining(path)]]);

@@ -1,7 +1,7 @@
 /** What a server's answer to one attempt means for the client call. Pure. */
 import { RaftKvError } from "../../base/errors.ts";
 import type { CallEnd } from "../../net/grpc/client-call.ts";
-import { STATUS, type GrpcError } from "../../net/grpc/status.ts";
+import { DAMAGED, STATUS, type GrpcError } from "../../net/grpc/status.ts";
 import { ANSWER_LOST, etcdError } from "../../net/wire/etcd-errors.ts";
 import { REFUSALS } from "../etcd/store-access.ts";
 import type { GenericResponse, KeyValue, WireCode } from "../../net/wire/wire.ts";
@@ -72,6 +72,8 @@ const VERDICTS: ReadonlySet<string> = new Set([
 
 /** Returns whether a call that has ended so is sent again. */
 export function isUncertain({ status, message }: GrpcError): boolean {
+  // Another member has an intact copy.
+  if (message === DAMAGED.message) return true;
   return UNCERTAIN.has(status) && message !== ANSWER_LOST.message;
 }
 

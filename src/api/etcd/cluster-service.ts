@@ -1,4 +1,5 @@
-/** What etcd's clients ask about the cluster: its members, the state of one, and whether it serves. */
+/** What etcd's clients ask about the cluster: its members, and the state of one. */
+import { bytesTag } from "../../base/message-cursor.ts";
 import { encodeMessage, type Field } from "../../base/message-writer.ts";
 import type { Capacity } from "../../engine/node/capacity.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
@@ -7,15 +8,15 @@ import type { Members } from "../members.ts";
 import { NO_NEEDS } from "../../auth/rights.ts";
 import { alarmText } from "./alarm-service.ts";
 import { ETCD_VERSION, memberIdOf } from "./header.ts";
+import { healthService } from "./health-service.ts";
 import { method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
-
-/** ServingStatus of grpc.health.v1. */
-const SERVING = 1;
-const NOT_SERVING = 2;
 
 /** etcdctl waits for 5 s. */
 const MAX_DEFRAGMENT_MS = 3000;
 const DEFRAGMENT_POLL_MS = 100;
+
+/** The field `downgradeInfo`, which etcd always sends. */
+const NO_DOWNGRADE = Buffer.from([bytesTag(13), 0]);
 
 export interface ClusterContext extends EtcdContext {
   readonly node: Node;
@@ -56,9 +57,10 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
       ...machine.clusterInfo.alarms.map((alarm) => [8, alarmText(alarm)] as const),
       [9, Math.max(1, liveBytes)],
       [10, Number(isLearner)],
+      [11, ETCD_VERSION],
       [12, capacity.quotaBytes],
     ];
-    return Buffer.concat([headers.field(machine.revision), encodeMessage(fields)]);
+    return Buffer.concat([headers.field(machine.revision), encodeMessage(fields), NO_DOWNGRADE]);
   };
 
   const deadBytes = (): number => machine.store.segments.size - machine.store.byteLength;
@@ -79,10 +81,7 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
     ["/etcdserverpb.Maintenance/Status", method(context, status)],
     // etcd answers this one without a header.
     ["/etcdserverpb.Maintenance/Defragment", method(context, defragment)],
-    [
-      "/grpc.health.v1.Health/Check",
-      method(context, async () => encodeMessage([[1, node.stall === null ? SERVING : NOT_SERVING]])),
-    ],
+    ...healthService(async () => node.stall === null, context.queue),
   ];
 }
 

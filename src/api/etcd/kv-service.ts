@@ -1,4 +1,5 @@
 /** The service KV of etcd. */
+import { isDamage } from "../../base/errors.ts";
 import type { MessageCursor } from "../../base/message-cursor.ts";
 import { MAX_RESULT_KEYS } from "../../engine/kv/admission.ts";
 import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
@@ -96,7 +97,12 @@ async function change(
   const named = content.kind === "operation" ? oldestRevisionOf(content.operation) : Infinity;
   const hasVersions = listsOf(long).some(({ length }) => length > 0);
   const oldest = hasVersions ? Math.min(revision - 1, named) : revision;
-  return pinned(context, call, oldest, responseInSteps(context.headers.field(revision), long));
+  return pinned(context, call, oldest, responseInSteps(context.headers.field(revision), long)).catch(
+    (error: unknown) => {
+      // The write has taken effect, and clients take DATA_LOSS for a refusal (C8).
+      throw isDamage(error) ? etcdError("request timed out") : error;
+    },
+  );
 }
 
 /** Resolves to the response. Pins a revision until nothing more is read for it. */
@@ -190,6 +196,7 @@ const range: Serve = async (context, request, call) => {
   // Most ranges are one key, which would take 2 µs longer to read and encode in steps.
   const found = operation.revision === 0 ? readKey(machine.store, operation, machine.revision) : null;
   if (found !== null && (found.versions.length === 0 || found.versions.at(0).valueLength <= SMALL_BYTES)) {
+    machine.store.counts.ranges += 1;
     return headers.response(found.revision, (out) => writeResult(out, found));
   }
   return read(context, call, operation);

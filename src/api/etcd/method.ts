@@ -1,9 +1,9 @@
 /** What the services of etcd have in common: each method turns the bytes of a request into those of its response. */
-import { isDamage, RaftKvError } from "../../base/errors.ts";
+import { RaftKvError } from "../../base/errors.ts";
 import { integerTag, type MessageCursor } from "../../base/message-cursor.ts";
 import { frameMessage, sendMessage } from "../../net/grpc/message.ts";
 import type { LongMessage, Method, ServerCall } from "../../net/grpc/server-call.ts";
-import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { callErrorOf, GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ServerStream } from "../../net/grpc/streaming-method.ts";
 import type { TurnQueue } from "../../net/grpc/turn-queue.ts";
 import { unary, type AnswerSize } from "../../net/grpc/unary-method.ts";
@@ -77,17 +77,11 @@ export async function answer(call: ServerCall, response: Promise<Buffer | LongMe
     else sendMessage(call, message);
     call.end();
   } catch (error) {
-    if (isDamage(error)) return call.fail(DAMAGED);
-    if (!(error instanceof GrpcError)) throw error;
-    call.fail(error);
+    const known = callErrorOf(error);
+    if (known === null) throw error;
+    call.fail(known);
   }
 }
-
-/** The store has stopped the node. Clients repeat a read with this status at another member, but no write. */
-const DAMAGED = new GrpcError(
-  STATUS.unavailable,
-  "etcdserver: this member stops, because a file of it is damaged",
-);
 
 function* piecesOf(message: Buffer): Generator<Buffer> {
   for (let at = 0; at < message.length; at += PIECE_BYTES) yield message.subarray(at, at + PIECE_BYTES);

@@ -60,9 +60,9 @@ export interface EtcdServicesOptions {
 export class EtcdServices {
   readonly methods: readonly EtcdMethod[];
   readonly access: StoreAccess;
-  readonly #hub: WatchHub;
+  readonly hub: WatchHub;
   readonly #rights: Rights;
-  readonly #leaseClock: LeaseClock;
+  readonly leaseClock: LeaseClock;
   readonly #oldLeader: OldLeader;
 
   constructor({
@@ -114,8 +114,8 @@ export class EtcdServices {
     };
     this.access = access;
     this.#rights = rights;
-    this.#hub = hub;
-    this.#leaseClock = leaseClock;
+    this.hub = hub;
+    this.leaseClock = leaseClock;
     this.#oldLeader = oldLeader;
     this.access = access;
     this.methods = [
@@ -140,17 +140,17 @@ export class EtcdServices {
   }
 
   start(): void {
-    this.#leaseClock.start();
+    this.leaseClock.start();
   }
 
   stop(): void {
-    this.#leaseClock.stop();
+    this.leaseClock.stop();
     this.#oldLeader.close();
   }
 
   /** Called when entries were applied. */
   applied(): void {
     this.#rights.applied();
-    this.#hub.applied();
+    this.hub.applied();
   }
 }

@@ -90,6 +90,7 @@ export class StreamWatch implements WatchReceiver {
   send(changes: ChangeList, revision: Revision): void {
     const { hub, responses, outbox, call } = this.#owner;
     const selection = responses.select(this.#creation, changes);
+    hub.counts.events += changes.length;
     const first = changes.firstRevision;
     const isShort = changes.length < changes.store.segments.tuning.stepKeys;
     if (outbox.isEmpty && call.isDrained && isShort && selection.measure()) {

@@ -45,9 +45,11 @@ export function watchMethod(context: WatchContext): Method {
   const responses = new EventResponses(context.headers);
   return streaming(async (stream) => {
     const watches = new WatchStream(context, responses, stream);
+    context.hub.counts.streams += 1;
     try {
       await Promise.race([watches.serve(), watches.failure.promise, lossOfLeader(context, stream.call)]);
     } finally {
+      context.hub.counts.streams -= 1;
       watches.close();
     }
   }, context.queue);

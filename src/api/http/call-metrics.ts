@@ -1,4 +1,13 @@
-import { counter, Histogram, type Metric, type Sample } from "../../base/observability/metrics.ts";
+import {
+  counter,
+  family,
+  gauge,
+  histogram,
+  Histogram,
+  stopwatch,
+  type Metric,
+  type Sample,
+} from "../../base/observability/metrics.ts";
 import type { Traffic } from "../../net/grpc/http2/stream.ts";
 import type { ServerCall } from "../../net/grpc/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
@@ -25,7 +34,8 @@ interface Calls {
   readonly labels: Readonly<Record<string, string>>;
   started: number;
   readonly ended: Map<number, number>;
-  readonly duration: Histogram;
+  readonly succeeded: Histogram;
+  readonly failed: Histogram;
   readonly traffic: Traffic;
 }
 
@@ -40,10 +50,10 @@ export class CallMetrics {
     const calls = this.#callsOf(path);
     calls.started += 1;
     call.countIn(calls.traffic);
-    const observe = calls.duration.start();
+    const elapsedMs = stopwatch();
     return (status) => {
       calls.ended.set(status, (calls.ended.get(status) ?? 0) + 1);
-      observe();
+      (status === STATUS.ok ? calls.succeeded : calls.failed).observe(elapsedMs());
     };
   }
 
@@ -74,8 +84,58 @@ export class CallMetrics {
         name: "grpc_server_handling_seconds",
         help: "How long calls took.",
         type: "histogram",
-        samples: all.map(({ labels, duration }) => ({ labels, value: duration })),
+        samples: all.map(({ labels, succeeded, failed }) => ({
+          labels,
+          value: Histogram.sum([succeeded, failed]),
+        })),
       },
+      ...this.#etcdMetrics(all.filter(({ labels }) => labels["grpc_service"]?.startsWith("raft.") === false)),
+    ];
+  }
+
+  /** Returns what etcd counts apart from its calls. */
+  #etcdMetrics(all: readonly Calls[]): readonly Metric[] {
+    const of = (method: string): Calls | undefined =>
+      all.find(({ labels }) => labels["grpc_method"] === method);
+    const duration = (name: string, method: string): Metric =>
+      histogram(name, `How long ${method} takes.`, of(method)?.succeeded ?? new Histogram());
+    const unary = all.filter(({ labels }) => labels["grpc_type"] === "unary");
+    const started = (calls: readonly Calls[]): number => calls.reduce((sum, each) => sum + each.started, 0);
+    const durations = unary.flatMap(({ labels, succeeded, failed }) => {
+      const type = labels["grpc_method"] === "Compact" ? "Compaction" : (labels["grpc_method"] ?? "");
+      return [succeeded, failed].map(
+        (value) => [{ success: String(value === succeeded), type }, value] as const,
+      );
+    });
+    const [defragment, promote] = [of("Defragment"), of("MemberPromote")];
+    const refusedPromotions = [...(promote?.ended ?? [])].filter(([status]) => status !== STATUS.ok);
+    return [
+      family("counter", "etcd_server_client_requests_total", "Calls of clients.", [
+        [{ client_api_version: "unknown", type: "unary" }, started(unary)],
+        [{ client_api_version: "unknown", type: "stream" }, started(all) - started(unary)],
+      ]),
+      family(
+        "histogram",
+        "etcd_server_request_duration_seconds",
+        "How long calls of clients take.",
+        durations.filter(([, { count }]) => count > 0),
+      ),
+      duration("etcd_mvcc_hash_duration_seconds", "Hash"),
+      duration("etcd_mvcc_hash_rev_duration_seconds", "HashKV"),
+      duration("etcd_disk_backend_snapshot_duration_seconds", "Snapshot"),
+      duration("etcd_disk_backend_defrag_duration_seconds", "Defragment"),
+      gauge(
+        "etcd_disk_defrag_inflight",
+        "Whether Defragment is running.",
+        defragment !== undefined && defragment.started > defragment.succeeded.count + defragment.failed.count,
+      ),
+      counter("etcd_server_learner_promote_successes", "Promoted learners.", promote?.succeeded.count ?? 0),
+      family(
+        "counter",
+        "etcd_server_learner_promote_failures",
+        "Promotions that failed.",
+        refusedPromotions.map(([status, count]) => [{ Reason: CODES.get(status) ?? "" }, count]),
+      ),
     ];
   }
 
@@ -83,11 +143,12 @@ export class CallMetrics {
     let calls = this.#byPath.get(path);
     if (calls === undefined) {
       const [, service = "", method = ""] = path.split("/");
-      const labels = { grpc_type: TYPES.get(method) ?? "unary", grpc_service: service, grpc_method: method };
+      const type = path === "/grpc.health.v1.Health/Watch" ? "server_stream" : TYPES.get(method);
+      const labels = { grpc_type: type ?? "unary", grpc_service: service, grpc_method: method };
       const traffic = PEER_METHODS.has(method) ? this.peerTraffic : this.#clientTraffic;
       // Dashboards subtract the ended streams from the started ones, and show nothing if one of the series is missing.
       const ended = new Map([[STATUS.ok, 0]]);
-      calls = { labels, started: 0, ended, duration: new Histogram(), traffic };
+      calls = { labels, started: 0, ended, succeeded: new Histogram(), failed: new Histogram(), traffic };
       this.#byPath.set(path, calls);
     }
     return calls;

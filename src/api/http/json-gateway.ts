@@ -10,7 +10,6 @@
 import protobuf from "protobufjs";
 import { defined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { ClientStream } from "../../net/grpc/client-stream.ts";
 import { GrpcClient } from "../../net/grpc/client.ts";
 import type { HttpHandler, HttpRequest } from "../../net/grpc/http1.ts";
 import { Room, Share, type Claim } from "../../net/grpc/http2/room.ts";
@@ -22,11 +21,11 @@ import { TurnQueue } from "../../net/grpc/turn-queue.ts";
 import { schema } from "../../net/wire/definition.ts";
 import { etcdSchema } from "../../net/wire/etcd-schema.ts";
 import { encodeJson } from "./json-request.ts";
+import { JsonResponses, type JsonForm } from "./json-response.ts";
 import { MAX_DEPTH } from "./json-text.ts";
 
 const METHODS: Readonly<Record<string, string>> = {
   "/v3/kv/range": "etcdserverpb.KV/Range",
-  "/v3/kv/rangestream": "etcdserverpb.KV/RangeStream",
   "/v3/kv/put": "etcdserverpb.KV/Put",
   "/v3/kv/deleterange": "etcdserverpb.KV/DeleteRange",
   "/v3/kv/txn": "etcdserverpb.KV/Txn",
@@ -102,16 +101,19 @@ const HTTP_STATUS: ReadonlyMap<number, number> = new Map([
   [STATUS.unavailable, 503],
 ]);
 
-/**
- * Larger messages take longer to encode than followers wait for a heartbeat, and during that time the process does nothing else. The
- * largest value has 4 MiB.
- */
-const MAX_RESPONSE_BYTES = 5 * 1024 * 1024;
+/** What the server may send of an answer before its client has taken the earlier parts. */
+const WINDOW_BYTES = 256 * 1024;
+
+/** A longer answer is sent in chunks. */
+const MAX_WHOLE_BYTES = 512 * 1024;
+
+/** Some clients expect each line of a stream in one chunk. Only longer lines are split. */
+const MAX_WHOLE_LINE_BYTES = 8 * 1024 * 1024;
 
 /** JSON is decoded and encoded here. Sixteen large requests that arrived together would otherwise delay heartbeats until an election. */
 const queue = new TurnQueue();
 
-/** The gateway takes an answer whole, and keeps it until its turn. So only 64 of those that may be large are fetched at a time. */
+/** The beginning of an answer waits here for its turn. So only 64 of those that may be large are begun at a time. */
 const READS = /^etcdserverpb\.KV\/(Range|Txn)$/;
 const EXPECTED_BYTES = 1024 * 1024;
 const answers = new Room({
@@ -125,16 +127,22 @@ const shares = new WeakMap<ByteStream, Share>();
 protobuf.util.recursionLimit = MAX_DEPTH;
 protobuf.Reader.recursionLimit = MAX_DEPTH;
 
-const JSON_FORM: protobuf.IConversionOptions = { longs: String, enums: String, bytes: String };
+const JSON_FORM: JsonForm = { longs: String, enums: String, bytes: String };
 /** The messages of raft.proto look as in net/wire/wire.ts. */
-const RAFT_JSON_FORM: protobuf.IConversionOptions = { ...JSON_FORM, longs: Number, defaults: true };
+const RAFT_JSON_FORM: JsonForm = { ...JSON_FORM, longs: Number, defaults: true };
+
+const NO_WEBSOCKETS = new GrpcError(
+  STATUS.unimplemented,
+  "WebSockets are not supported: send a POST to this path and read its lines, or use gRPC",
+);
 
 /** `serve` serves a new connection with gRPC. */
 export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandler {
   return async (request) => {
     const method = METHODS[request.target.replace(/\?.*/, "").replace("/v3beta/", "/v3/")];
-    if (method === undefined) return new Response(null, { status: 404 });
-    if (request.method !== "POST") return new Response(null, { status: 405, headers: { allow: "POST" } });
+    if (method === undefined) return failure(new GrpcError(STATUS.notFound, "Not Found"));
+    if (request.header("upgrade")?.toLowerCase() === "websocket") return failure(NO_WEBSOCKETS);
+    if (request.method !== "POST") return failure(new GrpcError(STATUS.unimplemented, "Method Not Allowed"));
     let claim: Claim | null = null;
     try {
       if (READS.test(method)) claim = await roomFor(request);
@@ -170,7 +178,8 @@ async function call(
   const type = defined(method.resolvedResponseType, `${name} has no response`);
   const form = name.startsWith("raft.") ? RAFT_JSON_FORM : JSON_FORM;
   const client = new GrpcClient("", {
-    maxMessageBytes: MAX_RESPONSE_BYTES,
+    maxMessageBytes: Infinity,
+    streamWindowBytes: WINDOW_BYTES,
     open: () => {
       const connection = memoryConnection(request.connection);
       serve(connection.server);
@@ -179,7 +188,15 @@ async function call(
   });
   const token = request.header("authorization");
   const metadata = token === null ? [] : ([["authorization", token]] as const);
-  const responses = new ClientStream(client, `/${name}`, { timeoutMs: Infinity, metadata });
+  const responses = new JsonResponses(type, form, {
+    open: (handler) => client.call(`/${name}`, { timeoutMs: Infinity, metadata }, handler),
+    hold: request.hold,
+    inTurn: (work) =>
+      queue.run(() => {
+        checkWaiting(request);
+        return work();
+      }, request.connection),
+  });
   const close = (): void => {
     request.exchange.off("close", close);
     responses.call.cancel();
@@ -187,75 +204,87 @@ async function call(
   };
   request.exchange.once("close", close);
   responses.call.send(requests, true);
-  const messages = responses[Symbol.asyncIterator]();
-  const next = async (): Promise<string | null> => {
-    try {
-      const { done, value } = await messages.next();
-      if (done !== true) {
-        return await inTurn(request, value.length, () =>
-          JSON.stringify(type.toObject(type.decode(value), form)),
-        );
-      }
-      close();
-      return null;
-    } catch (error) {
-      close();
-      throw error;
-    }
-  };
-  // An error before the first response has a status of its own.
-  const first = await next();
+  const isStream = requestStream === true || responseStream === true;
+  const body = new Body(responses, isStream, request.hold, close);
+  // An error before the first piece has a status of its own.
+  const first = await body.begin();
   const headers = { "content-type": "application/json" };
-  if (requestStream === true || responseStream === true) {
-    const body = new ReadableStream(new Lines(first, next, close));
-    return new Response(body, { headers: { ...headers, "transfer-encoding": "chunked" } });
+  if (isStream || responses.isWithinMessage) {
+    const pieces = new ReadableStream(body, { highWaterMark: 0 });
+    return new Response(pieces, { headers: { ...headers, "transfer-encoding": "chunked" } });
   }
   close();
   return new Response(first, { headers });
-}
-
-/** Queues work on `bytes`, which count as held by the client until then. Rejects with GrpcError if the client is gone by then. */
-function inTurn(request: HttpRequest, bytes: number, work: () => string): Promise<string> {
-  request.hold(bytes);
-  return queue.run(() => {
-    request.hold(-bytes);
-    checkWaiting(request);
-    return work();
-  }, request.connection);
 }
 
 function checkWaiting({ exchange }: HttpRequest): void {
   if (exchange.destroyed) throw new GrpcError(STATUS.cancelled, "the client has given up");
 }
 
-/** The responses of a stream, one on each line. */
-class Lines {
+/** One response, or those of a stream, one on each line. */
+class Body {
   readonly cancel: () => void;
-  readonly #next: () => Promise<string | null>;
-  #first: string | null;
+  readonly #responses: JsonResponses;
+  readonly #isStream: boolean;
+  readonly #hold: (bytes: number) => void;
+  #first: string | null = null;
+  /** Whether the client has got the beginning of a response, and not its end. */
+  #isCut = false;
 
-  constructor(first: string | null, next: () => Promise<string | null>, cancel: () => void) {
-    this.#first = first;
-    this.#next = next;
+  constructor(
+    responses: JsonResponses,
+    isStream: boolean,
+    hold: (bytes: number) => void,
+    cancel: () => void,
+  ) {
+    this.#responses = responses;
+    this.#isStream = isStream;
+    this.#hold = hold;
     this.cancel = cancel;
+  }
+
+  /** Resolves to the first piece. Rejects with GrpcError. */
+  async begin(): Promise<string | null> {
+    return (this.#first = await this.#next());
   }
 
   async pull(controller: ReadableStreamDefaultController<Uint8Array>): Promise<void> {
     try {
-      const response = this.#first ?? (await this.#next());
+      const piece = this.#first ?? (await this.#next());
       this.#first = null;
-      if (response === null) controller.close();
-      else controller.enqueue(line("result", response));
+      if (piece === null) controller.close();
+      else controller.enqueue(Buffer.from(piece));
     } catch (error) {
-      if (!(error instanceof GrpcError)) throw error;
-      controller.enqueue(line("error", errorText(error)));
+      if (!(error instanceof GrpcError) || this.#isCut || !this.#isStream) throw error;
+      controller.enqueue(Buffer.from(`{"error":${errorText(error)}}\n`));
       controller.close();
     }
   }
-}
 
-function line(name: string, json: string): Uint8Array {
-  return Buffer.from(`{"${name}":${json}}\n`);
+  async #next(): Promise<string | null> {
+    const responses = this.#responses;
+    const maxLength = this.#isStream ? MAX_WHOLE_LINE_BYTES : MAX_WHOLE_BYTES;
+    let text = "";
+    try {
+      do {
+        const piece = await responses.next();
+        if (piece === null) {
+          this.cancel();
+          return null;
+        }
+        this.#hold(piece.length);
+        text += piece;
+      } while (responses.isWithinMessage && text.length < maxLength);
+    } catch (error) {
+      this.cancel();
+      throw error;
+    } finally {
+      this.#hold(-text.length);
+    }
+    const wasCut = this.#isCut;
+    this.#isCut = responses.isWithinMessage;
+    return this.#isStream ? `${wasCut ? "" : '{"result":'}${text}${this.#isCut ? "" : "}\n"}` : text;
+  }
 }
 
 /** `name` is "package.Service/Method". */

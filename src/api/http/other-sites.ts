@@ -8,22 +8,68 @@ import { isLoopback } from "../../base/loopback.ts";
 import type { HttpRequest } from "../../net/grpc/http1.ts";
 import { acceptsOnlyTls } from "../../net/tls.ts";
 
+/** What the operator has allowed: --cors and --host-whitelist. In both, "*" stands for all. */
+export interface Sites {
+  /** Websites that may call, such as "https://example.com". */
+  readonly origins: readonly string[];
+  /** If there are any, requests without TLS must have one of these names in the header Host. */
+  readonly hosts: readonly string[];
+}
+
+export const NO_SITES: Sites = { origins: [], hosts: [] };
+
+type Request = Pick<HttpRequest, "header">;
+
 /** No website can point these at another machine. */
 const FIXED_HOST = /^(?:localhost|[\d.]*|\[[\da-f:.]+\])$/;
 
 /** Returns why a request may be from another website; null if it is not. The port listens on `hosts`. */
 export function otherSiteRefusal(
-  { header }: Pick<HttpRequest, "header">,
+  { header }: Request,
   hosts: readonly string[],
   isEncrypted = acceptsOnlyTls(),
+  sites = NO_SITES,
 ): string | null {
   const [origin, host] = [header("origin"), header("host") ?? ""];
   // An attacker on the network can forge any page without TLS, and the browser would add its client certificate.
   const scheme = isEncrypted ? /^https:\/\// : /^https?:\/\//;
+  if (origin !== null && isListed(origin, sites.origins)) return null;
   if (origin !== null && origin.replace(scheme, "") !== host) return "this website may not call RaftKV";
-  const name = host.replace(/:\d+$/, "").toLowerCase();
-  if (isEncrypted || FIXED_HOST.test(name) || hosts.includes(name)) return null;
+  const name = nameOf(host);
+  if (isEncrypted || FIXED_HOST.test(name) || hosts.includes(name) || isListed(name, sites.hosts))
+    return null;
   // On a network, Prometheus and other programs use names that this process cannot know.
   if (origin === null && !hosts.every(isLoopback)) return null;
   return "this host name may belong to another website: use localhost, an IP address or TLS";
+}
+
+/** Returns whether the operator has listed host names, and a request has another one. */
+export function isMisdirected(
+  { header }: Request,
+  { hosts }: Sites,
+  isEncrypted = acceptsOnlyTls(),
+): boolean {
+  return hosts.length > 0 && !isEncrypted && !isListed(nameOf(header("host") ?? ""), hosts);
+}
+
+/** Returns the headers with which a browser lets an allowed website read the answer. */
+export function corsHeaders({ header }: Request, { origins }: Sites): readonly (readonly [string, string])[] {
+  const origin = origins.includes("*") ? "*" : header("origin");
+  if (origin === null || !isListed(origin, origins)) return [];
+  return [
+    ["access-control-allow-methods", "POST, GET, OPTIONS, PUT, DELETE"],
+    ["access-control-allow-origin", origin],
+    ["access-control-allow-headers", "accept, content-type, authorization"],
+    ["vary", "origin"],
+  ];
+}
+
+function nameOf(host: string): string {
+  return host.replace(/:\d+$/, "").toLowerCase();
+}
+
+/** An address of IPv6 is listed without brackets. */
+function isListed(name: string, list: readonly string[]): boolean {
+  const forms = new Set(["*", name.toLowerCase(), name.replace(/^\[(.*)\]$/, "$1")]);
+  return list.some((each) => forms.has(each.toLowerCase()));
 }

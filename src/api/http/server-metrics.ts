@@ -3,47 +3,32 @@ import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import type { Capacity } from "../../engine/node/capacity.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { Node } from "../../engine/node/node.ts";
-import type { PeerRequest } from "../../engine/node/peer-message.ts";
-import type { Transport } from "../../engine/node/transport.ts";
-import { counter, gauge, Histogram, type Metric } from "../../base/observability/metrics.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
-import { ETCD_VERSION, memberIdOf } from "../etcd/header.ts";
+import type { LeaseClock } from "../../engine/lease/lease-clock.ts";
+import type { WatchHub } from "../../engine/watch/watch-hub.ts";
+import { counter, gauge, type Metric } from "../../base/observability/metrics.ts";
+import { ETCD_VERSION } from "../etcd/header.ts";
 import { CallMetrics } from "./call-metrics.ts";
+import { hexIdOf, PeerMetrics } from "./peer-metrics.ts";
+import { WorkMetrics } from "./work-metrics.ts";
 
-interface Peer {
-  readonly roundTrips: Histogram;
-  failures: number;
+/** What counts watches and leases. */
+interface Services {
+  readonly hub: WatchHub;
+  readonly leaseClock: LeaseClock;
 }
 
 export class ServerMetrics {
   readonly calls = new CallMetrics();
-  readonly syncs = new Histogram();
-  readonly #peers = new Map<ServerId, Peer>();
+  readonly peers = new PeerMetrics();
+  readonly work = new WorkMetrics();
   #leaderChanges = 0;
 
-  happened({ kind }: NodeEvent): void {
-    if (kind === "leaderKnown" || kind === "becameLeader") this.#leaderChanges += 1;
+  happened(event: NodeEvent): void {
+    if (event.kind === "leaderKnown" || event.kind === "becameLeader") this.#leaderChanges += 1;
+    this.peers.happened(event);
   }
 
-  /** Returns the same transport, but measured. */
-  measured(transport: Transport): Transport {
-    return {
-      setPeers: (peers) => transport.setPeers(peers),
-      close: () => transport.close(),
-      hold: (to, onEnd) => transport.hold(to, onEnd),
-      send: (to, request, settle) => {
-        const peer = this.#peerOf(to);
-        const observe = peer.roundTrips.start();
-        transport.send(to, request, (reply) => {
-          if (reply === null) peer.failures += 1;
-          else if (isHeartbeat(request)) observe();
-          settle(reply);
-        });
-      },
-    };
-  }
-
-  read(node: Node, machine: KvStateMachine, capacity: Capacity): readonly Metric[] {
+  read(node: Node, machine: KvStateMachine, capacity: Capacity, services: Services): readonly Metric[] {
     const { id, role, leaderId, commitIndex, configuration, diskFull } = node.status();
     const { store } = machine;
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
@@ -52,6 +37,9 @@ export class ServerMetrics {
     return [
       gauge("etcd_server_id", "The id of this server.", 1, { server_id: hexIdOf(id) }),
       gauge("etcd_server_version", "The etcd whose API this is.", 1, { server_version: ETCD_VERSION }),
+      gauge("etcd_cluster_version", "The etcd whose API the cluster has.", 1, {
+        cluster_version: ETCD_VERSION.replace(/\.\d+$/, ""),
+      }),
       gauge("etcd_server_has_leader", "Whether this server knows a leader.", leaderId !== null),
       gauge("etcd_server_is_leader", "Whether this server leads.", role === "leader"),
       gauge("etcd_server_is_learner", "Whether this server has no vote.", isLearner),
@@ -84,48 +72,40 @@ export class ServerMetrics {
       counter("etcd_network_peer_received_bytes_total", "Bytes from other servers.", receivedBytes),
       gauge("raftkv_disk_stalled", "Whether a write to the disk hangs.", node.stall === "disk"),
       gauge("raftkv_disk_full", "Whether writes wait for free disk space.", diskFull),
-      {
-        name: "etcd_disk_wal_fsync_duration_seconds",
-        help: "How long fsyncs take.",
-        type: "histogram",
-        samples: [{ labels: {}, value: this.syncs }],
-      },
-      {
-        name: "etcd_network_peer_round_trip_time_seconds",
-        help: "How long heartbeats take.",
-        type: "histogram",
-        samples: Array.from(this.#peers, ([to, { roundTrips }]) => {
-          return { labels: { To: hexIdOf(to) }, value: roundTrips };
-        }),
-      },
-      {
-        name: "etcd_network_peer_sent_failures_total",
-        help: "Requests to other servers that were not answered.",
-        type: "counter",
-        samples: Array.from(this.#peers, ([to, { failures }]) => {
-          return { labels: { To: hexIdOf(to) }, value: failures };
-        }),
-      },
+      ...activity(machine, services),
+      ...this.work.read(),
+      ...this.peers.read(node.status()),
       ...this.calls.read(),
     ];
   }
-
-  #peerOf(id: ServerId): Peer {
-    let peer = this.#peers.get(id);
-    if (peer === undefined) {
-      peer = { roundTrips: new Histogram(), failures: 0 };
-      this.#peers.set(id, peer);
-    }
-    return peer;
-  }
 }
 
-/** Other requests wait for the disk. */
-function isHeartbeat(request: PeerRequest): boolean {
-  return request.kind === "appendEntries" && request.entries.length === 0;
-}
-
-/** As etcd prints the ids of members. */
-function hexIdOf(id: ServerId): string {
-  return memberIdOf(id).toString(16);
+function activity(
+  { store: { counts }, auth }: KvStateMachine,
+  { hub, leaseClock }: Services,
+): readonly Metric[] {
+  const { streams, watches, inStep, events } = hub.counts;
+  return [
+    counter("etcd_mvcc_put_total", "Puts.", counts.puts),
+    counter("etcd_mvcc_delete_total", "Deletes.", counts.deletes),
+    counter("etcd_mvcc_range_total", "Ranges.", counts.ranges),
+    counter("etcd_mvcc_txn_total", "Transactions with several operations.", counts.transactions),
+    gauge("etcd_debugging_mvcc_total_put_size_in_bytes", "The keys and values of all puts.", counts.putBytes),
+    counter("etcd_debugging_mvcc_db_compaction_keys_total", "Compacted changes.", counts.compactedChanges),
+    gauge("etcd_debugging_mvcc_watch_stream_total", "Streams of watches.", streams),
+    gauge("etcd_debugging_mvcc_watcher_total", "Watches.", watches),
+    gauge("etcd_debugging_mvcc_slow_watcher_total", "Watches that read the history.", watches - inStep),
+    counter("etcd_debugging_mvcc_events_total", "Events for watches.", events),
+    counter(
+      "etcd_debugging_lease_renewed_total",
+      "Renewals that this server saw as the leader.",
+      leaseClock.counts.renewed,
+    ),
+    counter(
+      "etcd_debugging_server_lease_expired_total",
+      "Leases that this server ended as the leader.",
+      leaseClock.counts.expired,
+    ),
+    gauge("etcd_debugging_auth_revision", "The revision of users and roles.", auth.revision),
+  ];
 }

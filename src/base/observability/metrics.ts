@@ -1,7 +1,7 @@
 /**
  * What Prometheus reads from a process. Values are read when it asks, and its official client library writes the answer.
  */
-import { readdirSync } from "node:fs";
+import { readdirSync, readFileSync } from "node:fs";
 import type { MetricValueWithName } from "@prometheus-io/client";
 
 export interface Metric {
@@ -26,14 +26,35 @@ const BOUNDS = Array.from({ length: 17 }, (_, exponent) => 2 ** exponent / 10_00
 
 /** Counts durations. That takes 0.02 µs here, and 0.55 µs with the library's histogram, for every call in every process. */
 export class Histogram {
-  /** By index in BOUNDS; the last one counts what took longer. */
-  readonly #counts = new Float64Array(BOUNDS.length + 1);
+  readonly #bounds: readonly number[];
+  /** By index in the bounds; the last one counts what took longer. */
+  readonly #counts: Float64Array;
   #sum = 0;
+
+  /** `bounds` are in seconds. */
+  constructor(bounds: readonly number[] = BOUNDS) {
+    this.#bounds = bounds;
+    this.#counts = new Float64Array(bounds.length + 1);
+  }
+
+  /** Returns one histogram for several that have the default bounds. */
+  static sum(parts: readonly Histogram[]): Histogram {
+    const sum = new Histogram();
+    for (const part of parts) {
+      sum.#sum += part.#sum;
+      for (const [at, count] of part.#counts.entries()) sum.#counts[at] = (sum.#counts[at] ?? 0) + count;
+    }
+    return sum;
+  }
+
+  get count(): number {
+    return this.#counts.reduce((sum, count) => sum + count);
+  }
 
   observe(milliseconds: number): void {
     const seconds = milliseconds / 1000;
     let at = 0;
-    while (seconds > (BOUNDS[at] ?? Infinity)) at += 1;
+    while (seconds > (this.#bounds[at] ?? Infinity)) at += 1;
     this.#counts[at] = (this.#counts[at] ?? 0) + 1;
     this.#sum += seconds;
   }
@@ -49,7 +70,11 @@ export class Histogram {
     let count = 0;
     const buckets = Array.from(this.#counts, (added, at) => {
       count += added;
-      return { metricName: `${name}_bucket`, labels: { ...labels, le: BOUNDS[at] ?? "+Inf" }, value: count };
+      return {
+        metricName: `${name}_bucket`,
+        labels: { ...labels, le: this.#bounds[at] ?? "+Inf" },
+        value: count,
+      };
     });
     return [
       ...buckets,
@@ -59,12 +84,36 @@ export class Histogram {
   }
 }
 
+/** Returns a function that returns the milliseconds since. */
+export function stopwatch(): () => number {
+  const startMs = performance.now();
+  return () => performance.now() - startMs;
+}
+
+export function epochSeconds(): number {
+  return Date.now() / 1000;
+}
+
 export function counter(name: string, help: string, value: number): Metric {
   return { name, help, type: "counter", samples: [{ labels: {}, value }] };
 }
 
 export function gauge(name: string, help: string, value: number | boolean, labels: Labels = {}): Metric {
   return { name, help, type: "gauge", samples: [{ labels, value: Number(value) }] };
+}
+
+export function histogram(name: string, help: string, value: Histogram): Metric {
+  return { name, help, type: "histogram", samples: [{ labels: {}, value }] };
+}
+
+/** Returns a metric with one series for each set of labels. */
+export function family(
+  type: Metric["type"],
+  name: string,
+  help: string,
+  series: readonly (readonly [Labels, Sample["value"]])[],
+): Metric {
+  return { name, help, type, samples: series.map(([labels, value]) => ({ labels, value })) };
 }
 
 /** Resolves to the answer to a scrape. */
@@ -84,7 +133,7 @@ export async function metricsResponse(metrics: readonly Metric[]): Promise<Respo
 /** Every process has these, whatever it does. */
 export function processMetrics(): readonly Metric[] {
   const { user, system } = process.cpuUsage();
-  const startSeconds = Date.now() / 1000 - process.uptime();
+  const startSeconds = epochSeconds() - process.uptime();
   return [
     counter("process_cpu_seconds_total", "CPU time of the process.", (user + system) / 1e6),
     gauge("process_resident_memory_bytes", "Memory of the process.", process.memoryUsage.rss()),
@@ -96,7 +145,18 @@ export function processMetrics(): readonly Metric[] {
 function openFiles(): readonly Metric[] {
   try {
     const count = readdirSync("/proc/self/fd").length;
-    return [gauge("process_open_fds", "Open files and connections of the process.", count)];
+    const limit = Number(
+      /^Max open files +(\d+)/m.exec(readFileSync("/proc/self/limits", "latin1"))?.[1] ?? Infinity,
+    );
+    // etcd has both names.
+    return [
+      ...["process_open_fds", "os_fd_used"].map((name) =>
+        gauge(name, "Open files and connections of the process.", count),
+      ),
+      ...["process_max_fds", "os_fd_limit"].map((name) =>
+        gauge(name, "The limit for open files and connections.", limit),
+      ),
+    ];
   } catch {
     // Only Linux has this directory.
     return [];

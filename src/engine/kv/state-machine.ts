@@ -170,6 +170,7 @@ export class KvStateMachine {
       `state ${appliedIndex} restored over entry ${this.#appliedIndex}`,
     );
     store.segments.tuning = this.#tuning;
+    store.counts = this.#store.counts;
     this.#running = null;
     this.#store = store;
     this.#retries = retries;

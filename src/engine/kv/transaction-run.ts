@@ -72,6 +72,8 @@ export function* runTransaction(run: Run, transaction: Transaction): Steps<Trans
       ? exceedsImpliedLimit(store, operations)
       : maxResultKeys < Infinity && (yield* resultKeys(run, operations)) > maxResultKeys;
   if (isTooLarge) return { kind: "refused", why: "resultTooLarge" };
+  if (operations.length > 1) store.counts.transactions += 1;
+  for (const { kind } of operations) if (kind === "range") store.counts.ranges += 1;
   return { kind: "done", result: yield* perform(run, decided) };
 }
 

@@ -24,6 +24,8 @@ const MAX_REVOKING = 1000;
  * checkpoint has left it, so that a change of leaders never shortens one.
  */
 export class LeaseClock {
+  /** Only metrics read these. */
+  readonly counts = { renewed: 0, expired: 0 };
   readonly #node: Pick<Node, "status" | "put">;
   readonly #machine: Pick<KvStateMachine, "store" | "clusterInfo" | "appliedIndex">;
   readonly #clock: Clock;
@@ -64,6 +66,7 @@ export class LeaseClock {
     if (lease === null || this.#remainingMs(lease) <= 0) return 0;
     const times = this.#presentTimes();
     times.begin(times.of(lease), lease.ttlSeconds);
+    this.counts.renewed += 1;
     return lease.ttlSeconds;
   }
 
@@ -103,6 +106,10 @@ export class LeaseClock {
       this.#revoking += 1;
       void this.#node
         .put({ kind: "revokeLease", lease: time.lease.id, request: null, routed: null })
+        .then(
+          (outcome) =>
+            (this.counts.expired += Number(outcome.kind === "done" && outcome.result.kind === "applied")),
+        )
         .finally(() => {
           this.#revoking -= 1;
           times.putBack(time);

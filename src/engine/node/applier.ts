@@ -15,7 +15,7 @@ type OnApplied = (entry: Entry, applied: AppliedCommand | null) => boolean;
 
 /** Applies committed entries in their order. One that concerns many keys takes a step in each turn, and the later ones wait. */
 export class Applier {
-  readonly #node: Pick<NodeContext, "machine" | "onApplied" | "fail">;
+  readonly #node: Pick<NodeContext, "machine" | "onApplied" | "fail" | "meter">;
   readonly #onApplied: OnApplied;
   /** Batches of entries, and how many of the first one are applied. */
   readonly #batches: (readonly Entry[])[] = [];
@@ -23,7 +23,7 @@ export class Applier {
   /** Of the next entry, if it was begun. */
   #running: Command | null = null;
 
-  constructor(node: Pick<NodeContext, "machine" | "onApplied" | "fail">, onApplied: OnApplied) {
+  constructor(node: Pick<NodeContext, "machine" | "onApplied" | "fail" | "meter">, onApplied: OnApplied) {
     this.#node = node;
     this.#onApplied = onApplied;
   }
@@ -69,7 +69,7 @@ export class Applier {
   }
 
   #step({ index, payload }: Entry): AppliedCommand | null | "running" {
-    const { machine, onApplied } = this.#node;
+    const { machine, onApplied, meter } = this.#node;
     if (payload.kind !== "command") {
       machine.skip(index);
       return null;
@@ -77,8 +77,10 @@ export class Applier {
     const command = this.#running ?? decodeForApplying(payload.command);
     // Watches get the changes so far before they are compacted.
     if (command.kind === "compact") onApplied?.();
+    if (this.#running === null) meter?.applying();
     const result = this.#running === null ? machine.begin(index, command) : machine.resume();
     this.#running = result === null ? command : null;
+    if (result !== null) meter?.applied(command, result);
     return result === null ? "running" : { command, result };
   }
 }

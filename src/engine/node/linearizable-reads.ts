@@ -17,6 +17,7 @@ import type { ReadId, ReadOutcome } from "../raft/batch.ts";
 import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type { Raft, RaftStatus } from "../raft/raft.ts";
 import type { Clock } from "./clock.ts";
+import type { NodeMeter } from "./node-parts.ts";
 import type { PeerReply, ReadIndexReply } from "./peer-message.ts";
 import type { Transport } from "./transport.ts";
 
@@ -43,6 +44,7 @@ export interface ReadsParts {
   readonly maxPending: number;
   /** Requests a turn of the driver loop. */
   readonly wake: () => void;
+  readonly meter?: NodeMeter;
 }
 
 /** Answers a ReadIndex request of another server. null: this server could not confirm that it leads. */
@@ -60,6 +62,7 @@ interface AskedGroup extends Group {
   readonly leaderId: ServerId;
   /** The term in which that server leads. */
   readonly term: Term;
+  readonly askedMs: number;
 }
 
 /** A group after step 2. */
@@ -114,7 +117,12 @@ export class LinearizableReads {
     const { id, currentTerm: term } = this.#parts.raft.status();
     const read = this.#parts.raft.read(this.#nextId);
     if (read.kind === "accepted") {
-      this.#asked.set(this.#nextId, { ...this.#takeNext(), leaderId: id, term });
+      this.#asked.set(this.#nextId, {
+        ...this.#takeNext(),
+        leaderId: id,
+        term,
+        askedMs: this.#parts.clock.nowMs(),
+      });
       this.#nextId += 1;
     } else if (read.leaderId === null) {
       this.#fail(this.#takeNext(), read);
@@ -165,8 +173,8 @@ export class LinearizableReads {
   }
 
   #askLeader(leaderId: ServerId, term: Term): void {
-    const { transport, wake } = this.#parts;
-    const group = { ...this.#takeNext(), leaderId, term };
+    const { transport, wake, clock } = this.#parts;
+    const group = { ...this.#takeNext(), leaderId, term, askedMs: clock.nowMs() };
     this.#inFlight = group;
     transport.send(leaderId, { kind: "readIndex" }, (reply) => {
       if (this.#inFlight !== group) return;
@@ -188,7 +196,9 @@ export class LinearizableReads {
   #confirm(group: AskedGroup, readIndex: LogIndex): void {
     this.#firstReadIndex ??= readIndex;
     this.#answerRemote(group.remoteReaders, readIndex);
-    this.#confirmed.push({ ...group, readIndex, confirmedMs: this.#parts.clock.nowMs() });
+    const confirmedMs = this.#parts.clock.nowMs();
+    this.#parts.meter?.readConfirmed(confirmedMs - group.askedMs);
+    this.#confirmed.push({ ...group, readIndex, confirmedMs });
   }
 
   #answerReady(): void {
@@ -232,6 +242,7 @@ export class LinearizableReads {
   }
 
   #fail(group: Group, readiness: Readiness): void {
+    if (group.readers > 0) this.#parts.meter?.readFailed();
     this.#answerRemote(group.remoteReaders, null);
     this.#answer(group, readiness);
   }

@@ -1,4 +1,4 @@
-import type { RoutedCall } from "../kv/command.ts";
+import type { Command, RoutedCall } from "../kv/command.ts";
 import type { CommandResult, KvStateMachine } from "../kv/state-machine.ts";
 import type { RaftOptions } from "../raft/options.ts";
 import type { Raft } from "../raft/raft.ts";
@@ -48,6 +48,16 @@ export interface SnapshotOptions {
   readonly checkpointChunkBytes?: number;
 }
 
+/** Times the work of a node, for metrics only. */
+export interface NodeMeter {
+  applying(): void;
+  /** Follows `applying`, perhaps in a later turn. */
+  applied(command: Command, result: CommandResult): void;
+  /** A group of linearizable reads has got its read index. */
+  readConfirmed(durationMs: number): void;
+  readFailed(): void;
+}
+
 /** What a node is created with. */
 export interface NodeParts {
   readonly raftOptions: RaftOptions;
@@ -69,6 +79,7 @@ export interface NodeParts {
   /** What the store was opened with. */
   readonly recovered: Recovered;
   readonly onEvent: (event: NodeEvent) => void;
+  readonly meter?: NodeMeter;
   /** The state machine has changed. */
   readonly onApplied?: () => void;
   /** The disk has failed, or there is a bug. The process must end: what the disk holds is unknown. */

@@ -92,7 +92,7 @@ export class Node {
   #configuration: Configuration | null = null;
 
   constructor({ recovered, onFailure, ...parts }: NodeParts) {
-    const { limits, clock, tickMs, store, machine, diskSpace, transport } = parts;
+    const { limits, clock, tickMs, store, machine, diskSpace } = parts;
     this.#raft = recoveredRaft(parts.raftOptions, recovered);
     if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
     this.#onFailure = onFailure;
@@ -100,13 +100,10 @@ export class Node {
     this.#context = { ...parts, raft: this.#raft, wake, fail: (error) => this.#fail(error) };
     this.#puts = new PendingProposals(limits.maxPendingProposals, limits.maxPendingBytes);
     this.#reads = new LinearizableReads({
-      clock,
-      raft: this.#raft,
-      transport,
+      ...this.#context,
       // A read would see leases that have lost a part of their keys.
       appliedIndex: () => (machine.isApplying ? 0 : machine.appliedIndex),
       maxPending: limits.maxPendingReads,
-      wake,
     });
     this.#resumption = new Resumption(this.#context, this.#reads, recovered);
     this.#transfers = new PendingTransfers(this.#raft, clock);

@@ -7,6 +7,11 @@ import { mkdir, open, readdir, rename, rm, rmdir, stat, type FileHandle } from "
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { AppendFile, FileSystem, Lock, ReadFile } from "./file-system.ts";
 
+export interface FileMeter {
+  appended(byteLength: number, durationMs: number): void;
+  synced(durationMs: number): void;
+}
+
 /** How often to retry when the lock file is replaced while we lock it. */
 const MAX_LOCK_ATTEMPTS = 10;
 
@@ -30,11 +35,11 @@ const MACOS =
 const F_FULLFSYNC = 51;
 
 export class OsFileSystem implements FileSystem {
-  readonly #onSync: (durationMs: number) => void;
+  readonly #meterOf: (path: string) => FileMeter | null;
 
-  /** `onSync` gets the duration of each sync of a file that grows. */
-  constructor(onSync: (durationMs: number) => void = () => {}) {
-    this.#onSync = onSync;
+  /** `meterOf` is called for each file that is opened to grow. */
+  constructor(meterOf: (path: string) => FileMeter | null = () => null) {
+    this.#meterOf = meterOf;
     // The files have keys and values. Other users of the machine must not read them, nor the logs of the servers.
     process.umask(0o077);
   }
@@ -97,7 +102,7 @@ export class OsFileSystem implements FileSystem {
   async openAppend(path: string): Promise<AppendFile> {
     return attempt(`cannot open ${path}`, async () => {
       const { handle, size, inode } = await openFile(path, "a");
-      return new OsAppendFile(path, handle, size, inode, this.#onSync);
+      return new OsAppendFile(path, handle, size, inode, this.#meterOf(path));
     });
   }
 
@@ -126,17 +131,11 @@ class OsAppendFile implements AppendFile {
   #size: number;
   /** When the path was checked last. */
   #checkedMs = -Infinity;
-  readonly #onSync: (durationMs: number) => void;
+  readonly #meter: FileMeter | null;
 
-  constructor(
-    path: string,
-    handle: FileHandle,
-    size: number,
-    inode: number,
-    onSync: (durationMs: number) => void,
-  ) {
+  constructor(path: string, handle: FileHandle, size: number, inode: number, meter: FileMeter | null) {
     this.#path = path;
-    this.#onSync = onSync;
+    this.#meter = meter;
     this.#handle = handle;
     this.#inode = inode;
     this.#size = size;
@@ -148,6 +147,7 @@ class OsAppendFile implements AppendFile {
 
   async append(data: Uint8Array | string): Promise<void> {
     const bytes = typeof data === "string" ? Buffer.from(data) : data;
+    const startMs = performance.now();
     try {
       // The kernel may write only a part, for example when the disk is nearly full.
       for (let written = 0; written < bytes.length;) {
@@ -155,6 +155,7 @@ class OsAppendFile implements AppendFile {
         written += count;
         this.#size += count;
       }
+      this.#meter?.appended(bytes.length, performance.now() - startMs);
     } catch (error) {
       throw asRaftKvError(`cannot write ${this.#path}`, error);
     }
@@ -166,7 +167,7 @@ class OsAppendFile implements AppendFile {
     await attempt(`cannot sync ${this.#path}`, () => this.#handle.datasync(), ioError);
     flushDriveCache(this.#handle, this.#path);
     const endMs = performance.now();
-    this.#onSync(endMs - startMs);
+    this.#meter?.synced(endMs - startMs);
     if (endMs - this.#checkedMs < CHECK_PATH_MS) return;
     if (statSync(this.#path, { throwIfNoEntry: false })?.ino !== this.#inode) {
       throw new RaftKvError("io", `${this.#path} was deleted, moved or replaced while it was open`);

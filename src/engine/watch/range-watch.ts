@@ -40,6 +40,7 @@ export class RangeWatch implements Watch {
   constructor(hub: WatchHub, range: KeyRange, startRevision: Revision, receiver: WatchReceiver) {
     this.range = range;
     this.#hub = hub;
+    hub.counts.watches += 1;
     this.#receiver = receiver;
     this.#next = startRevision === 0 ? hub.store.revision + 1 : startRevision;
   }
@@ -50,6 +51,7 @@ export class RangeWatch implements Watch {
 
   close(): void {
     if (this.#state === "inStep") this.#hub.remove(this);
+    if (this.#state !== "closed") this.#hub.counts.watches -= 1;
     this.#state = "closed";
     this.#unpin();
   }
@@ -105,7 +107,7 @@ export class RangeWatch implements Watch {
   #catchUp(): void {
     const { revision, compactedRevision } = this.#hub.store;
     if (this.#isCompacted()) {
-      this.#state = "closed";
+      this.close();
       this.#receiver.compacted(compactedRevision);
     } else if (this.#next > revision) {
       this.#unpin();

@@ -51,6 +51,8 @@ interface Telling {
 
 export class WatchHub {
   readonly maxSliceBytes: number;
+  /** Only metrics read these. */
+  readonly counts = { streams: 0, watches: 0, inStep: 0, events: 0 };
   readonly #machine: KvStateMachine;
   readonly #turns: Turns | null;
   readonly #index = new RangeIndex<Watches>();
@@ -70,13 +72,14 @@ export class WatchHub {
   /** The watch is in step from now on: it must have got every change of the store. */
   add(watch: Watch): void {
     const same = this.#index.get(watch.range);
+    if (same?.has(watch) !== true) this.counts.inStep += 1;
     if (same === null) this.#index.add(watch.range, new Set([watch]));
     else same.add(watch);
   }
 
   remove(watch: Watch): void {
     const same = this.#index.get(watch.range);
-    same?.delete(watch);
+    if (same?.delete(watch) === true) this.counts.inStep -= 1;
     if (same?.size === 0) this.#index.delete(watch.range);
   }
 

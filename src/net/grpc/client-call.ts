@@ -32,6 +32,8 @@ export interface ResponseHandler extends MessageReceiver {
   ended(end: CallEnd): void;
   /** Everything that was sent has left the call's queue. */
   drained(): void;
+  /** Takes the place of `message`: gets the bytes of all messages as they arrive, with their prefixes. They may be kept. */
+  bytes?(bytes: Buffer): void;
 }
 
 export class ClientCall implements StreamListener {
@@ -158,7 +160,8 @@ export class ClientCall implements StreamListener {
     if (this.#isOver) return;
     try {
       if (this.#reader === null) throw new GrpcError(STATUS.internal, "data before headers");
-      this.#reader.read(bytes, start, end);
+      if (this.#handler.bytes === undefined) this.#reader.read(bytes, start, end);
+      else this.#handler.bytes(bytes.subarray(start, end));
       if (isLast) throw new GrpcError(STATUS.internal, "the answer ended without a status");
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;

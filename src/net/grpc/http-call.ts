@@ -1,6 +1,7 @@
 /** A request over HTTP/2 that is not gRPC, from a browser or a health check, for example. */
 import { EventEmitter } from "node:events";
-import { CHUNK_BYTES, MAX_BODY_BYTES, sendPieces, type HttpHandler } from "./http1.ts";
+import { CHUNK_BYTES } from "./http1-request.ts";
+import { sendPieces, type HttpHandler } from "./http1.ts";
 import { ERROR, StreamError } from "./http2/frame.ts";
 import type { FixedFields } from "./http2/header-encoder.ts";
 import { HeaderField } from "./http2/header-table.ts";
@@ -16,15 +17,23 @@ export class HttpCall extends EventEmitter implements StreamListener {
   readonly #stream: Stream;
   readonly #head: RequestHead;
   readonly #handle: HttpHandler;
+  readonly #maxBodyBytes: number;
   readonly #body: Buffer[] = [];
   #bodyBytes = 0;
 
-  constructor(connection: ByteStream, stream: Stream, head: RequestHead, handle: HttpHandler) {
+  constructor(
+    connection: ByteStream,
+    stream: Stream,
+    head: RequestHead,
+    handle: HttpHandler,
+    maxBodyBytes: number,
+  ) {
     super();
     this.#connection = connection;
     this.#stream = stream;
     this.#head = head;
     this.#handle = handle;
+    this.#maxBodyBytes = maxBodyBytes;
   }
 
   get destroyed(): boolean {
@@ -38,7 +47,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
 
   data(bytes: Buffer, start: number, end: number, isLast: boolean): void {
     this.#bodyBytes += end - start;
-    if (this.#bodyBytes <= MAX_BODY_BYTES) {
+    if (this.#bodyBytes <= this.#maxBodyBytes) {
       this.#stream.hold(end - start + CHUNK_BYTES);
       this.#body.push(Buffer.from(bytes.subarray(start, end)));
     }
@@ -81,16 +90,17 @@ export class HttpCall extends EventEmitter implements StreamListener {
       exchange: this,
       hold: (bytes: number) => this.#stream.hold(bytes),
     };
-    const isTooLarge = this.#bodyBytes > MAX_BODY_BYTES;
+    const isTooLarge = this.#bodyBytes > this.#maxBodyBytes;
     const response = isTooLarge ? new Response(null, { status: 413 }) : await this.#handle(request);
     if (response.headers.has("transfer-encoding")) {
       response.headers.delete("transfer-encoding");
       this.#sendHeaders(response, false);
-      await sendPieces(response, this, (piece) => {
+      const isComplete = await sendPieces(response, this, (piece) => {
         this.#stream.sendData(piece);
         return this.#stream.queue.length === 0;
       });
-      this.#stream.sendData(NO_BODY, true);
+      if (isComplete) this.#stream.sendData(NO_BODY, true);
+      else this.#stream.reset(ERROR.internal, "the answer has failed");
     } else {
       const body = method === "HEAD" ? NO_BODY : Buffer.from(await response.arrayBuffer());
       this.#sendHeaders(response, body.length === 0);

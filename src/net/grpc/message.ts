@@ -45,12 +45,11 @@ export function fillPrefix(framed: Buffer): Buffer {
 export interface MessageReceiver {
   /** The message may be kept. */
   message(message: Buffer): void;
+  /** Like `message`, for one that is compressed. Without this function, those are refused. */
+  compressed?(message: Buffer): void;
 }
 
-/**
- * Finds the messages that arrive on a stream. Compressed ones are refused: a gzip message of 16 KB can take 50 ms to
- * decompress, during which the process does nothing else.
- */
+/** Finds the messages that arrive on a stream. */
 export class MessageReader extends RecordReader {
   readonly #stream: Stream;
   readonly #maxMessageBytes: number;
@@ -63,7 +62,7 @@ export class MessageReader extends RecordReader {
     this.#receiver = receiver;
   }
 
-  /** Throws GrpcError for a message that is too large or compressed, and what the receiver throws. */
+  /** Throws GrpcError for a message that is too large or unexpectedly compressed, and what the receiver throws. */
   override read(bytes: Buffer, start: number, end: number): void {
     const { partialBytes } = this;
     super.read(bytes, start, end);
@@ -79,7 +78,8 @@ export class MessageReader extends RecordReader {
   protected recordBytes(bytes: Buffer, at: number): number {
     const length = bytes.readUInt32BE(at + 1);
     if (length > this.#maxMessageBytes) {
-      const message = `message of ${length} bytes, the limit is ${this.#maxMessageBytes}`;
+      // The text of grpc-go, which Kubernetes and others look for.
+      const message = `grpc: received message larger than max (${length} vs. ${this.#maxMessageBytes})`;
       throw new GrpcError(STATUS.resourceExhausted, message);
     }
     return PREFIX_BYTES + length;
@@ -88,8 +88,10 @@ export class MessageReader extends RecordReader {
   protected record(bytes: Buffer, at: number, end: number): void {
     // An earlier message of the same bytes may have ended the call.
     if (this.#stream.isClosed) return;
-    if (bytes[at] !== 0) throw new GrpcError(STATUS.internal, "compressed message without grpc-encoding");
-    this.#receiver.message(ownMessage(bytes, at + PREFIX_BYTES, end));
+    const message = ownMessage(bytes, at + PREFIX_BYTES, end);
+    if (bytes[at] === 0) this.#receiver.message(message);
+    else if (bytes[at] === 1 && this.#receiver.compressed !== undefined) this.#receiver.compressed(message);
+    else throw new GrpcError(STATUS.internal, "compressed message without grpc-encoding");
   }
 }
 

@@ -1,5 +1,6 @@
 /** The server's end of one gRPC call. */
 import { assert } from "../../base/assert.ts";
+import { GzipRequests } from "./gzip-requests.ts";
 import { ERROR } from "./http2/frame.ts";
 import type { FixedFields } from "./http2/header-encoder.ts";
 import { HeaderField } from "./http2/header-table.ts";
@@ -8,7 +9,7 @@ import type { Claim } from "./http2/room.ts";
 import type { Content, Stream, StreamEnd, StreamListener, Traffic } from "./http2/stream.ts";
 import { MessageReader, PREFIX_BYTES, prefixOf, type MessageReceiver } from "./message.ts";
 import { metadataFields, metadataOf, type Metadata } from "./metadata.ts";
-import { encodeStatusMessage, GrpcError, STATUS } from "./status.ts";
+import { callErrorOf, encodeStatusMessage, GrpcError, STATUS } from "./status.ts";
 import type { ByteStream } from "./tcp-socket.ts";
 import { parseTimeout } from "./timeout.ts";
 import { TurnQueue } from "./turn-queue.ts";
@@ -47,7 +48,7 @@ const RESPONSE: FixedFields = [
   new HeaderField("content-type", "application/grpc"),
 ];
 const SUCCESS: FixedFields = [new HeaderField("grpc-status", "0")];
-const ACCEPT_ENCODING = new HeaderField("grpc-accept-encoding", "identity");
+const ACCEPT_ENCODING = new HeaderField("grpc-accept-encoding", "identity,gzip");
 
 /**
  * A call whose error waits here still counts against the limit of its connection. Without that, 141 KB of calls of an unknown
@@ -68,6 +69,9 @@ export class ServerCall implements StreamListener {
   /** null: the call was refused, and what the client sends is ignored. */
   #handler: CallHandler | null = null;
   #reader: MessageReader | null = null;
+  readonly #isCompressed: boolean;
+  /** Stands before the handler of a call with compressed messages. */
+  #gzip: GzipRequests | null = null;
   #hasSentHeaders = false;
   #isOver = false;
   #isLost = false;
@@ -89,11 +93,12 @@ export class ServerCall implements StreamListener {
     const timeoutMs = timeout === null ? null : parseTimeout(timeout);
     this.#deadlineMs = timeoutMs === null ? null : performance.now() + timeoutMs;
     const encoding = valueOf(fields, "grpc-encoding") ?? "identity";
+    this.#isCompressed = encoding === "gzip";
     if (timeout !== null && timeoutMs === null) {
       this.#finish(new GrpcError(STATUS.internal, `malformed grpc-timeout: ${timeout}`));
     } else if (timeoutMs === 0) {
       this.#finish(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
-    } else if (encoding !== "identity") {
+    } else if (encoding !== "identity" && !this.#isCompressed) {
       const message = `grpc-encoding "${encoding}" is not supported`;
       this.#finish(new GrpcError(STATUS.unimplemented, message, [ACCEPT_ENCODING]));
     }
@@ -132,7 +137,11 @@ export class ServerCall implements StreamListener {
   begin(method: Method, maxMessageBytes: number): void {
     if (this.#isOver) return;
     this.#handler = method(this);
-    this.#reader = new MessageReader(this.#stream, maxMessageBytes, this.#handler);
+    if (this.#isCompressed && !this.#isOver)
+      this.#gzip = new GzipRequests(this.#stream, maxMessageBytes, this.#handler, (error) =>
+        this.#refuse(error),
+      );
+    this.#reader = new MessageReader(this.#stream, maxMessageBytes, this.#gzip ?? this.#handler);
   }
 
   /** Adds the bytes of this call to `traffic` as they pass. */
@@ -220,8 +229,9 @@ export class ServerCall implements StreamListener {
         if (restBytes === 0) finish();
         return piece.value;
       } catch (error) {
-        if (!(error instanceof GrpcError)) throw error;
-        stream.reset(ERROR.internal, error.message);
+        const known = callErrorOf(error);
+        if (known === null) throw error;
+        stream.reset(ERROR.internal, known.message);
         return NO_DATA;
       }
     });
@@ -250,7 +260,7 @@ export class ServerCall implements StreamListener {
 
   /** The messages that have arrived were handled: the client may send more. */
   allowMore(): void {
-    this.#stream.allow();
+    if (this.#gzip?.isBusy !== true) this.#stream.allow();
   }
 
   headers(fields: readonly HeaderField[], isLast: boolean): void {
@@ -266,12 +276,10 @@ export class ServerCall implements StreamListener {
       if (!isLast || this.#isOver) return;
       if (this.#reader?.partialBytes !== 0)
         throw new GrpcError(STATUS.internal, "the call ended within a message");
-      this.#handler?.ended();
+      (this.#gzip ?? this.#handler)?.ended();
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
-      this.#finish(error);
-      // A streaming handler still waits for messages.
-      this.#handler?.cancelled();
+      this.#refuse(error);
     }
   }
 
@@ -290,8 +298,15 @@ export class ServerCall implements StreamListener {
     this.#handler?.cancelled();
   }
 
+  #refuse(error: GrpcError): void {
+    this.#finish(error);
+    // A streaming handler still waits for messages.
+    this.#handler?.cancelled();
+  }
+
   #over(status: number): void {
     this.#isOver = true;
+    this.#gzip?.close();
     // The handler may refer to the request, and the client may never read the answer.
     this.onCancelled = null;
     this.#onRoom?.();

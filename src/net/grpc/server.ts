@@ -3,9 +3,10 @@
  * connection tell the protocol.
  */
 import type { ByteStream } from "./tcp-socket.ts";
-import { serveHttp1, type HttpHandler } from "./http1.ts";
+import { Http1Connection, type HttpHandler } from "./http1.ts";
 import { HttpCall } from "./http-call.ts";
 import { Connection, PREFACE } from "./http2/connection.ts";
+import { FRAME, FRAME_HEADER_BYTES } from "./http2/frame.ts";
 import type { HeaderField } from "./http2/header-table.ts";
 import { MemoryBudget } from "./http2/memory-budget.ts";
 import { requestHead, valueOf } from "./http2/request-head.ts";
@@ -26,8 +27,15 @@ export interface GrpcServerOptions {
   readonly observe?: (path: string, call: ServerCall) => (status: number) => void;
   /** Answers requests that are not gRPC. */
   readonly http: HttpHandler;
-  /** Larger requests are refused with RESOURCE_EXHAUSTED. */
-  readonly maxMessageBytes: number;
+  /** Larger requests are refused with RESOURCE_EXHAUSTED, also if they are larger only when decompressed. */
+  readonly maxMessageBytes: number | ((path: string) => number);
+  /** Of requests that are not gRPC. Default: 4 MiB. */
+  readonly maxBodyBytes?: number;
+  /**
+   * Makes HTTP/2 wait for the client's first request. Clients of gRPC wait for the server instead, so to them the port is not open yet,
+   * while health checks are answered.
+   */
+  readonly speaksLast?: boolean;
   /** Calls that one connection may have open; clients keep further ones back. Default: 256. */
   readonly maxCallsPerConnection?: number;
   /** Default: connections without TLS. */
@@ -58,7 +66,7 @@ const MAX_CONNECTIONS = 10_000;
 /** Enough for most requests, so that the client need not wait for permission to send the rest. */
 const STREAM_WINDOW_BYTES = 65_535;
 
-/** How long a new connection may take to show its protocol, and one with HTTP/1 in all. */
+/** How long a new connection may take to show its protocol. */
 const HANDSHAKE_MS = 10_000;
 
 /** No HTTP/1 method begins like the preface of HTTP/2. */
@@ -67,13 +75,15 @@ const HTTP2_START = PREFACE.subarray(0, 3);
 export class GrpcServer {
   readonly #options: GrpcServerOptions;
   readonly #listener: Listener;
-  readonly #connections = new Set<Connection>();
+  readonly #connections = new Set<{ drain(): void }>();
   readonly #memory: MemoryBudget;
   readonly #turns: TurnQueue;
+  readonly #maxBodyBytes: number;
   #isClosing = false;
 
   constructor(options: GrpcServerOptions) {
     this.#options = options;
+    this.#maxBodyBytes = options.maxBodyBytes ?? 4 * 1024 * 1024;
     this.#memory = new MemoryBudget(options.maxHeldBytes ?? 512 * 1024 * 1024, options.stallMs);
     this.#turns = options.turns ?? new TurnQueue();
     const maxConnections = options.maxConnections ?? MAX_CONNECTIONS;
@@ -94,10 +104,12 @@ export class GrpcServer {
   serve(socket: ByteStream): void {
     const giveUp = (): void => socket.destroy();
     let timer = setTimeout(giveUp, HANDSHAKE_MS);
-    const setTimed = (isTimed: boolean): void => {
+    const closeAfter = (delayMs: number | null): void => {
       clearTimeout(timer);
-      if (isTimed && !socket.destroyed) timer = setTimeout(giveUp, HANDSHAKE_MS);
+      if (delayMs !== null && !socket.destroyed) timer = setTimeout(giveUp, delayMs);
     };
+    const undetected = { drain: giveUp };
+    if (this.#options.speaksLast === true) this.#keepUntilClosed(socket, undetected);
     socket.once("close", () => clearTimeout(timer));
     const failed = (error: Error): void => this.#refused(socket, socketProblem(error));
     socket.on("error", failed);
@@ -105,10 +117,14 @@ export class GrpcServer {
     let start: Buffer = Buffer.alloc(0);
     const detectProtocol = (bytes: Buffer): void => {
       const received = Buffer.concat([start, bytes]);
-      if (received.length < HTTP2_START.length) {
+      if (
+        received.length < HTTP2_START.length ||
+        (this.#options.speaksLast === true && awaitsServer(received))
+      ) {
         start = received;
         return;
       }
+      this.#connections.delete(undetected);
       socket.off("data", detectProtocol);
       socket.off("end", giveUp);
       // "close" follows, and is enough to know.
@@ -130,7 +146,15 @@ export class GrpcServer {
           socket.destroy();
         });
         const handle = this.#httpHandler(refusal);
-        serveHttp1(socket, received, { memory, handle, setTimed });
+        const connection = new Http1Connection(socket, {
+          memory,
+          handle,
+          closeAfter,
+          maxBodyBytes: this.#maxBodyBytes,
+        });
+        this.#keepUntilClosed(socket, connection);
+        connection.receive(received);
+        if (refusal !== null || this.#isClosing) connection.drain();
       }
     };
     socket.on("data", detectProtocol);
@@ -142,6 +166,11 @@ export class GrpcServer {
     this.#listener.close();
     for (const connection of this.#connections) connection.drain();
     await this.#listener.allClosed(graceMs);
+  }
+
+  #keepUntilClosed(socket: ByteStream, connection: { drain(): void }): void {
+    this.#connections.add(connection);
+    socket.once("close", () => this.#connections.delete(connection));
   }
 
   #refused(socket: ByteStream, reason: string): void {
@@ -182,7 +211,7 @@ export class GrpcServer {
     const refusal = socket.refusal ?? null;
     const head = requestHead(fields);
     if (head.method !== "POST" || !isGrpc(valueOf(fields, "content-type"))) {
-      const call = new HttpCall(socket, stream, head, this.#httpHandler(refusal));
+      const call = new HttpCall(socket, stream, head, this.#httpHandler(refusal), this.#maxBodyBytes);
       stream.listener = call;
       if (isLast) call.ended();
       return;
@@ -191,7 +220,8 @@ export class GrpcServer {
     stream.listener = call;
     try {
       if (refusal !== null) throw new GrpcError(STATUS.unauthenticated, refusal);
-      call.begin(this.#methodOf(call, head.path), this.#options.maxMessageBytes);
+      const { maxMessageBytes: limit } = this.#options;
+      call.begin(this.#methodOf(call, head.path), typeof limit === "number" ? limit : limit(head.path));
       if (this.#options.isUrgent?.(head.path) === true) stream.memory.isUrgent = true;
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
@@ -208,6 +238,16 @@ export class GrpcServer {
     this.#options.authorize?.(call, path);
     return method;
   }
+}
+
+/** Returns whether the first bytes of a connection are HTTP/2 without a request. */
+function awaitsServer(received: Buffer): boolean {
+  if (!received.subarray(0, HTTP2_START.length).equals(HTTP2_START) || received.length > 1024) return false;
+  let at = PREFACE.length;
+  // A frame begins with its length and its type.
+  for (; at + 4 <= received.length; at += FRAME_HEADER_BYTES + received.readUIntBE(at, 3))
+    if (received[at + 3] === FRAME.headers) return false;
+  return true;
 }
 
 /** "application/grpc", also with a suffix such as "+proto", but not "application/grpc-web". */

@@ -1,4 +1,5 @@
 /** How gRPC calls end (https://grpc.io/docs/guides/status-codes). */
+import { isDamage } from "../../base/errors.ts";
 import type { HeaderField } from "./http2/header-table.ts";
 
 export const STATUS = {
@@ -34,6 +35,14 @@ export class GrpcError extends Error {
     this.status = status;
     this.trailers = trailers;
   }
+}
+
+export const DAMAGED = new GrpcError(STATUS.dataLoss, "this member stops, because a file of it is damaged");
+
+/** Returns what a call ends with when its handler throws; null for a bug. A damaged file has stopped its server already. */
+export function callErrorOf(error: unknown): GrpcError | null {
+  if (isDamage(error)) return DAMAGED;
+  return error instanceof GrpcError ? error : null;
 }
 
 /** In characters. Clients drop a connection whose headers are too large for them, and the error message may repeat a long argument. */

@@ -1,7 +1,7 @@
 import { describeError } from "../../base/errors.ts";
 import { MessageStream } from "./message-stream.ts";
 import type { CallHandler, Method, ServerCall } from "./server-call.ts";
-import { GrpcError, STATUS } from "./status.ts";
+import { callErrorOf, GrpcError, STATUS } from "./status.ts";
 import { TurnQueue } from "./turn-queue.ts";
 
 const OWN_TURNS = new TurnQueue();
@@ -28,9 +28,10 @@ async function run(serve: ServeStream, stream: ServerStream): Promise<void> {
     await serve(stream);
     call.end();
   } catch (error) {
-    call.fail(error instanceof GrpcError ? error : new GrpcError(STATUS.internal, describeError(error)));
+    const known = callErrorOf(error);
+    call.fail(known ?? new GrpcError(STATUS.internal, describeError(error)));
     // A bug must end the process, not hide behind a failed call.
-    if (!(error instanceof GrpcError)) setImmediate(() => raise(error));
+    if (known === null) setImmediate(() => raise(error));
   } finally {
     stream.close();
   }

@@ -150,7 +150,10 @@ test("P1: on macOS every sync flushes the cache of the drive, and fails if that 
 
 test("each sync of a growing file reports its duration", async () => {
   const durations: number[] = [];
-  const file = await new OsFileSystem((ms) => durations.push(ms)).openAppend(`${directory}/measured`);
+  const file = await new OsFileSystem(() => ({
+    appended() {},
+    synced: (ms) => durations.push(ms),
+  })).openAppend(`${directory}/measured`);
   const startMs = performance.now();
   await file.sync();
   expect(durations[0]).toBeWithin(0, performance.now() - startMs);

@@ -25,9 +25,9 @@ const CASES: Readonly<Record<string, readonly [status: number, send: (peer: RawP
     STATUS.deadlineExceeded,
     (peer) => peer.call(1, ECHO, MESSAGE, { "grpc-timeout": "0S" }),
   ],
-  "a compressed request": [
+  "an unknown compression": [
     STATUS.unimplemented,
-    (peer) => peer.call(1, ECHO, MESSAGE, { "grpc-encoding": "gzip" }),
+    (peer) => peer.call(1, ECHO, MESSAGE, { "grpc-encoding": "snappy" }),
   ],
   "a compressed message without grpc-encoding": [
     STATUS.internal,
@@ -83,10 +83,10 @@ for (const [name, [status, send]] of Object.entries(CASES)) {
 test("a refused encoding comes with the encodings that are accepted", async () => {
   const { port } = await startServer();
   const peer = rawClient(port);
-  peer.call(1, ECHO, MESSAGE, { "grpc-encoding": "gzip" });
+  peer.call(1, ECHO, MESSAGE, { "grpc-encoding": "snappy" });
   peer.flush();
   await waitFor("the answer", () => peer.headersOf(1)["grpc-status"]);
-  expect(peer.headersOf(1)["grpc-accept-encoding"]).toBe("identity");
+  expect(peer.headersOf(1)["grpc-accept-encoding"]).toBe("identity,gzip");
 });
 
 test("a streaming handler ends when a message is refused", async () => {

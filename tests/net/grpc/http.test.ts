@@ -40,7 +40,7 @@ function exchange(port: number, parts: readonly string[]): Promise<string> {
 test("over HTTP/1, a handler may take longer than the ten seconds that a client has for its request", async () => {
   const { port } = await startServer({}, { http: (request) => Bun.sleep(10_100).then(() => http(request)) });
   const answers = await Promise.all(
-    ["GET / HTTP/1.1\r\n\r\n", "GET / HT"].map((text) => exchange(port, [text])),
+    ["GET / HTTP/1.0\r\n\r\n", "GET / HT"].map((text) => exchange(port, [text])),
   );
   expect(answers).toEqual([expect.stringContaining("200"), ""]);
 });
@@ -72,7 +72,7 @@ test("the body of a request reaches the handler, unless it is too large", async 
     [200, ""],
     [200, "xxx"],
     [200, "xxx"],
-    [413, ""],
+    [413, "the body has more than 4194304 bytes\n"],
   ]);
   const socket = connect(port, "127.0.0.1");
   onCleanUp(() => socket.destroy());
@@ -83,8 +83,73 @@ test("the body of a request reaches the handler, unless it is too large", async 
   expect(await received()).toBe("HTTP/1.1 100 Continue\r\n\r\n");
   socket.write("y");
   expect(await received()).toEndWith("\r\n\r\ny");
-  const chunked = "POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n";
-  expect(await exchange(port, [chunked])).toStartWith("HTTP/1.1 411");
+});
+
+const echoBody: HttpHandler = ({ target, body }) => new Response(`<${target} ${body.toString()}>`);
+const CHUNKED = "POST /b HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n";
+
+test("a connection takes one request after another, with a length or in chunks, however they are cut", async () => {
+  const { port, server } = await startServer({}, { http: echoBody });
+  const text = [
+    "POST /a HTTP/1.1\r\ncontent-length: 3\r\n\r\none",
+    `${CHUNKED}1;x=y\r\nt\r\nA\r\nwo\r\n456789\r\n0\r\ntrailer: 1\r\n\r\n`,
+    "\r\nGET /c HTTP/1.0\r\nConnection: Keep-Alive\r\n\r\n",
+    "GET /d HTTP/1.1\r\nConnection: close\r\n\r\n",
+    "GET /never HTTP/1.1\r\n\r\n",
+  ].join("");
+  const expected = ["</a one>", "</b two\r\n456789>", "</c >", "</d >"];
+  expect<unknown>((await exchange(port, [text])).match(/<[^>]*>/g)).toEqual(expected);
+  for (const size of [1, 2, 7, 50]) {
+    const { client, server: socket } = memoryConnection({});
+    server.serve(socket);
+    let received = "";
+    client.on("data", (bytes: Buffer) => (received += bytes.toString()));
+    for (let at = 0; at < text.length; at += size) client.write(Buffer.from(text.slice(at, at + size)));
+    await new Promise((resolve) => client.once("end", resolve));
+    client.destroy();
+    expect<unknown>(received.match(/<[^>]*>/g)).toEqual(expected);
+  }
+});
+
+test("thousands of requests at once are all answered, and leave nothing held", async () => {
+  const { port, server } = await startServer({}, { http: echoBody });
+  const socket = connect(port, "127.0.0.1");
+  onCleanUp(() => socket.destroy());
+  let received = "";
+  socket.on("data", (bytes) => (received += bytes.toString()));
+  socket.write(`${`GET /${"a".repeat(100)} HTTP/1.1\r\n\r\n`.repeat(3000)}GET /last HTTP/1.1\r\n\r\n`);
+  await waitFor("the last answer", () => received.endsWith("</last >"));
+  expect([received.match(/200 OK/g)?.length, server.heldBytes]).toEqual([3001, 0]);
+  await server.close(0);
+  await waitFor("the unused connection is closed", () => socket.on("error", () => {}).destroyed);
+});
+
+test.each([
+  ["POST / HTTP/1.1\r\ncontent-length: 1\r\ntransfer-encoding: chunked\r\n\r\n", 400],
+  ["POST / HTTP/1.1\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\n", 400],
+  ["POST / HTTP/1.1\r\ncontent-length: 0x1\r\n\r\n", 400],
+  ["POST / HTTP/1.1\r\ncontent-length : 1\r\n\r\n", 400],
+  ["POST / HTTP/1.1\r\ntransfer-encoding: gzip\r\n\r\n", 501],
+  [`${CHUNKED}-1\r\n`, 400],
+  [`${CHUNKED}1\r\nab\r\n`, 400],
+  [`${CHUNKED}ffffffffffffffffff\r\n`, 413],
+])("%j ends the connection with status %d", async (text, status) => {
+  const { port } = await startServer({}, { http: echoBody });
+  const answer = await exchange(port, [`${text}GET /next HTTP/1.1\r\n\r\n`]);
+  expect(answer.match(/HTTP\/1.1 \d+/g)).toEqual([`HTTP/1.1 ${status}`]);
+});
+
+const fails: HttpHandler = () => {
+  const body = new ReadableStream({
+    start: (controller) => controller.enqueue(Buffer.from("a")),
+    pull: () => Promise.reject(new Error("failed")),
+  });
+  return new Response(body, { headers: { "transfer-encoding": "chunked" } });
+};
+
+test("an answer that fails after its beginning does not look complete", async () => {
+  const { port } = await startServer({}, { http: fails });
+  expect(await exchange(port, ["GET / HTTP/1.1\r\n\r\n"])).not.toContain("0\r\n\r\n");
 });
 
 test("an endless answer arrives in pieces, over HTTP/1 and HTTP/2, and ends with its client", async () => {
@@ -137,7 +202,7 @@ test("an endless answer arrives in pieces, over HTTP/1 and HTTP/2, and ends with
 
 test("an HTTP/1 request may arrive in pieces", async () => {
   const { port } = await startServer({}, { http });
-  const answer = await exchange(port, ["P", "U", "T /a HT", "TP/1.1\r\nhost: x\r", "\n\r", "\n"]);
+  const answer = await exchange(port, ["P", "U", "T /a HT", "TP/1.1\r\nconnection: close\r", "\n\r", "\n"]);
   expect(answer).toStartWith("HTTP/1.1 200");
   expect(answer).toEndWith("\r\n\r\nPUT /a");
 });

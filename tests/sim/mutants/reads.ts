@@ -83,8 +83,8 @@ export const readMutants: readonly Mutant[] = [
     rule: "L3",
     what: "A read uses the answer to a read index request that was sent before the read arrived.",
     file: "src/engine/node/linearizable-reads.ts",
-    find: "const group = { ...this.#takeNext(), leaderId, term };",
-    replace: "const group = { ...this.#next, leaderId, term };",
+    find: "const group = { ...this.#takeNext(), leaderId, term, askedMs: clock.nowMs() };",
+    replace: "const group = { ...this.#next, leaderId, term, askedMs: clock.nowMs() };",
     focus: SLOW_NETWORK,
   },
   {

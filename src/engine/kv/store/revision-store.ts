@@ -23,6 +23,7 @@ import { History } from "./history.ts";
 import { KeyIndex, type Place } from "./key-index.ts";
 import { KeyTable } from "./key-table.ts";
 import { SegmentSet } from "./segment-set.ts";
+import { StoreCounts } from "./store-counts.ts";
 import { StoredVersion, type Tables } from "./stored-version.ts";
 import {
   CREATE,
@@ -49,6 +50,7 @@ export class RevisionStore implements Tables {
   readonly segments = new SegmentSet(this.keys, this.versions);
   readonly index = new KeyIndex(this.keys, this.versions);
   readonly history = new History(this);
+  counts = new StoreCounts();
   readonly #digest = new RunningDigest();
   #revision: Revision = 1;
   #compactedRevision: Revision = 0;
@@ -158,6 +160,8 @@ export class RevisionStore implements Tables {
     this.segments.append(id, value, false);
     this.#link(place, id, key, true);
     this.#changes += 1;
+    this.counts.puts += 1;
+    this.counts.putBytes += key.length + value.length;
   }
 
   /** Sets a key at revision 1, without history: frozen content sees it, too. As `put` once there are later revisions. */
@@ -174,6 +178,7 @@ export class RevisionStore implements Tables {
 
   /** Deletes the keys of a range in the next revision, as `put`. Calls `deleted` with the version that each one had. */
   *deleteRange(range: KeyRange, pace: Pace, deleted: (former: VersionId) => void): Steps<void> {
+    this.counts.deletes += 1;
     const deletion = { createRevision: 0, modRevision: this.#revision + 1, version: 0, lease: NO_LEASE };
     const remove = (former: VersionId, place: Place): boolean => {
       if (!this.versions.isLive(former)) return true;
@@ -306,6 +311,7 @@ export class RevisionStore implements Tables {
     for (; left > 0 && this.historyStart < end; left--) {
       const id = history.idOf(history.start);
       history.dropOldest();
+      this.counts.compactedChanges += 1;
       this.#freeFormer(id);
       if (!versions.isLive(id)) this.#freeDeletion(id);
     }

@@ -21,6 +21,12 @@ export class MemoryBudget {
   /** A light client waits for the writes in here, so more would only add to its wait. */
   readonly serving = new Room({ totalBytes: 8 * MEBIBYTE, shareBytes: 4 * MEBIBYTE });
   readonly leaving: Room;
+  /** For what compressed requests become. No window limits that. */
+  readonly inflating = new Room({
+    totalBytes: 16 * MEBIBYTE,
+    shareBytes: 4 * MEBIBYTE,
+    patienceMs: PATIENCE_MS,
+  });
   readonly #maxBytes: number;
   readonly #stallMs: number;
   readonly #accounts = new Set<MemoryAccount>();
@@ -112,6 +118,7 @@ export class MemoryAccount {
   readonly arriving: Share;
   readonly serving: Share;
   readonly leaving: Share;
+  readonly inflating: Share;
   /** The connection waits neither for its turn nor for other connections' memory. */
   isUrgent = false;
   /** Set whenever the peer has taken something. */
@@ -127,6 +134,7 @@ export class MemoryAccount {
     this.arriving = new Share(budget.arriving);
     this.serving = new Share(budget.serving);
     this.leaving = new Share(budget.leaving);
+    this.inflating = new Share(budget.inflating);
   }
 
   get heldBytes(): number {

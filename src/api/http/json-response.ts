@@ -1,0 +1,205 @@
+/**
+ * Turns the responses of a call into JSON as they arrive. A long one is taken apart at its fields, so that it needs neither a long turn
+ * nor memory of its size. The elements of a list must follow each other, as every encoder writes them.
+ */
+import protobuf from "protobufjs";
+import { MessageCursor } from "../../base/message-cursor.ts";
+import type { CallEnd, ClientCall, ResponseHandler } from "../../net/grpc/client-call.ts";
+import { PREFIX_BYTES } from "../../net/grpc/message.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+
+export type JsonForm = protobuf.IConversionOptions;
+
+/** How much is encoded at once. A multiple of 3, so that pieces of base64 can be joined. */
+const STEP_BYTES = 48 * 1024;
+
+/** A tag, and an integer or a length. */
+const MAX_FIELD_START_BYTES = 15;
+const WITH_LENGTH = 2;
+
+export interface JsonResponsesParts {
+  readonly open: (handler: ResponseHandler) => ClientCall;
+  /** Counts the bytes that wait here; negative when they have left. */
+  readonly hold: (bytes: number) => void;
+  /** Runs `work` when there is time for it. */
+  readonly inTurn: <R>(work: () => R) => Promise<R>;
+}
+
+export class JsonResponses implements ResponseHandler {
+  readonly call: ClientCall;
+  /** Whether the last piece was not the end of its response. */
+  isWithinMessage = false;
+  readonly #form: JsonForm;
+  readonly #parts: JsonResponsesParts;
+  readonly #pieces: AsyncGenerator<string, void>;
+  #arrived: Buffer[] = [];
+  #arrivedBytes = 0;
+  #end: CallEnd | null = null;
+  #wake = (): void => {};
+
+  constructor(type: protobuf.Type, form: JsonForm, parts: JsonResponsesParts) {
+    this.#form = form;
+    this.#parts = parts;
+    this.#pieces = this.#responses(type);
+    this.call = parts.open(this);
+  }
+
+  /** Resolves to the next piece of JSON; null after the last response. Rejects with GrpcError. */
+  async next(): Promise<string | null> {
+    const { done, value } = await this.#pieces.next();
+    return done === true ? null : value;
+  }
+
+  bytes(bytes: Buffer): void {
+    this.#arrived.push(bytes);
+    this.#arrivedBytes += bytes.length;
+    this.#parts.hold(bytes.length);
+    this.#wake();
+  }
+
+  ended(end: CallEnd): void {
+    this.#end = end;
+    this.#wake();
+  }
+
+  message(): void {}
+
+  drained(): void {}
+
+  async *#responses(type: protobuf.Type): AsyncGenerator<string, void> {
+    while (await this.#has(1)) {
+      const byteLength = (await this.#take(PREFIX_BYTES)).readUInt32BE(1);
+      // With default values, each part would have all fields.
+      if (byteLength <= STEP_BYTES || this.#form.defaults === true) {
+        const bytes = await this.#take(byteLength);
+        yield await this.#encode(bytes, () => JSON.stringify(this.#objectOf(type, bytes)));
+        continue;
+      }
+      this.isWithinMessage = true;
+      yield "{";
+      yield* this.#fields(type, byteLength);
+      this.isWithinMessage = false;
+      yield "}";
+    }
+  }
+
+  /** Yields what stands between the braces of a message. */
+  async *#fields(type: protobuf.Type, byteLength: number): AsyncGenerator<string, void> {
+    const names = new Names();
+    for (let rest = byteLength; rest > 0;) {
+      const ahead = await this.#peek(Math.min(rest, STEP_BYTES + MAX_FIELD_START_BYTES));
+      const { tag, start, end } = fieldAt(ahead, 0);
+      const field = type.fieldsById[tag >>> 3];
+      const inner = field?.resolvedType instanceof protobuf.Type ? field.resolvedType : null;
+      if (end > STEP_BYTES && field !== undefined && (inner !== null || field.type === "bytes")) {
+        await this.#take(start);
+        yield `${names.before(field.name, field.repeated)}${inner === null ? '"' : "{"}`;
+        yield* inner === null ? this.#base64(end - start) : this.#fields(inner, end - start);
+        yield inner === null ? '"' : "}";
+        rest -= end;
+      } else {
+        const bytes = await this.#take(Math.max(end, wholeFieldsEnd(ahead)));
+        yield await this.#encode(bytes, () => names.members(this.#objectOf(type, bytes)));
+        rest -= bytes.length;
+      }
+    }
+    yield names.end();
+  }
+
+  async *#base64(byteLength: number): AsyncGenerator<string, void> {
+    for (let rest = byteLength; rest > 0; rest -= STEP_BYTES) {
+      const bytes = await this.#take(Math.min(rest, STEP_BYTES));
+      yield await this.#encode(bytes, () => bytes.toString("base64"));
+    }
+  }
+
+  #objectOf(type: protobuf.Type, bytes: Buffer): Record<string, unknown> {
+    return type.toObject(type.decode(bytes), this.#form);
+  }
+
+  #encode({ length }: Buffer, work: () => string): Promise<string> {
+    this.#parts.hold(length);
+    return this.#parts.inTurn(work).finally(() => this.#parts.hold(-length));
+  }
+
+  /** Resolves to false if the call has succeeded with fewer bytes. Rejects if it has failed. */
+  async #has(byteLength: number): Promise<boolean> {
+    while (this.#arrivedBytes < byteLength) {
+      if (this.#end?.error) throw this.#end.error;
+      if (this.#end !== null) return false;
+      this.call.allowMore();
+      await new Promise<void>((resolve) => (this.#wake = resolve));
+    }
+    return true;
+  }
+
+  async #peek(byteLength: number): Promise<Buffer> {
+    if (!(await this.#has(byteLength)))
+      throw new GrpcError(STATUS.internal, "the answer ended within a message");
+    const [first] = this.#arrived;
+    if (first !== undefined && first.length >= byteLength) return first.subarray(0, byteLength);
+    const joined = Buffer.concat(this.#arrived);
+    this.#arrived = [joined];
+    return joined.subarray(0, byteLength);
+  }
+
+  async #take(byteLength: number): Promise<Buffer> {
+    const bytes = await this.#peek(byteLength);
+    const rest = this.#arrived.shift()?.subarray(byteLength);
+    if (rest !== undefined && rest.length > 0) this.#arrived.unshift(rest);
+    this.#arrivedBytes -= byteLength;
+    this.#parts.hold(-byteLength);
+    return bytes;
+  }
+}
+
+/** Writes the names and commas of an object whose members come in parts. A list can go on in the next part. */
+class Names {
+  #last: string | null = null;
+  #isList = false;
+
+  /** Returns what stands before the next value, or the next elements of a list. */
+  before(name: string, isList: boolean): string {
+    if (isList && name === this.#last) return ",";
+    const text = `${this.end()}${this.#last === null ? "" : ","}"${name}":${isList ? "[" : ""}`;
+    [this.#last, this.#isList] = [name, isList];
+    return text;
+  }
+
+  members(object: Record<string, unknown>): string {
+    let text = "";
+    for (const [name, value] of Object.entries(object)) {
+      const [json, isList] = [JSON.stringify(value), Array.isArray(value)];
+      text += this.before(name, isList) + (isList ? json.slice(1, -1) : json);
+    }
+    return text;
+  }
+
+  end(): string {
+    return this.#isList ? "]" : "";
+  }
+}
+
+/** Returns the tag of a field, and where its value begins and ends. The end may be after `bytes`. */
+function fieldAt(
+  bytes: Buffer,
+  at: number,
+): { readonly tag: number; readonly start: number; readonly end: number } {
+  const cursor = new MessageCursor(bytes, at);
+  const tag = cursor.integer();
+  // The responses of etcd have only integers besides.
+  const value = cursor.integer();
+  return { tag, start: cursor.at, end: cursor.at + ((tag & 7) === WITH_LENGTH ? value : 0) };
+}
+
+/** Returns where the last field ends that fits into one step. */
+function wholeFieldsEnd(bytes: Buffer): number {
+  const limit = Math.min(bytes.length, STEP_BYTES);
+  let at = 0;
+  while (at < limit) {
+    const { end } = fieldAt(bytes, at);
+    if (end > limit) break;
+    at = end;
+  }
+  return at;
+}

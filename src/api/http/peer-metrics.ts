@@ -1,0 +1,183 @@
+/** Counts what a server sends to the others, and the snapshots that pass between them. */
+import { family, Histogram, type Metric } from "../../base/observability/metrics.ts";
+import type { NodeEvent } from "../../engine/node/node-event.ts";
+import type { PeerRequest } from "../../engine/node/peer-message.ts";
+import type { Transport } from "../../engine/node/transport.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import type { RaftStatus } from "../../engine/raft/raft.ts";
+import { memberIdOf } from "../etcd/header.ts";
+
+/** The snapshots to one server, or from it. */
+class Transfers {
+  readonly durations = new Histogram();
+  failures = 0;
+  #observe: (() => void) | null = null;
+
+  get isRunning(): boolean {
+    return this.#observe !== null;
+  }
+
+  begin(): void {
+    this.#observe ??= this.durations.start();
+  }
+
+  end(hasSucceeded: boolean): void {
+    if (hasSucceeded) this.#observe?.();
+    else if (this.isRunning) this.failures += 1;
+    this.#observe = null;
+  }
+}
+
+class Peer {
+  readonly roundTrips = new Histogram();
+  readonly sent = new Transfers();
+  readonly received = new Transfers();
+  failures = 0;
+  disconnections = 0;
+  /** Whether the last request was answered. */
+  isActive = false;
+}
+
+export class PeerMetrics {
+  readonly #peers = new Map<ServerId, Peer>();
+
+  happened(event: NodeEvent): void {
+    switch (event.kind) {
+      case "snapshotSending":
+        return this.#peerOf(event.to).sent.begin();
+      case "snapshotSent":
+      case "snapshotUnreadable":
+        return this.#peerOf(event.to).sent.end(event.kind === "snapshotSent");
+      case "snapshotReceiving":
+        return this.#peerOf(event.from).received.begin();
+      case "snapshotRefused":
+        return this.#peerOf(event.from).received.end(false);
+      case "installed":
+        for (const { received } of this.#peers.values()) received.end(true);
+        return;
+      case "leaderKnown":
+      case "becameLeader":
+        for (const { sent, received } of this.#peers.values())
+          for (const each of [sent, received]) each.end(false);
+        return;
+      default:
+    }
+  }
+
+  /** Returns the same transport, but measured. */
+  measured(transport: Transport): Transport {
+    return {
+      setPeers: (peers) => transport.setPeers(peers),
+      close: () => transport.close(),
+      hold: (to, onEnd) => transport.hold(to, onEnd),
+      send: (to, request, settle) => {
+        const peer = this.#peerOf(to);
+        const observe = peer.roundTrips.start();
+        transport.send(to, request, (reply) => {
+          if (reply === null) {
+            peer.failures += 1;
+            if (peer.isActive) peer.disconnections += 1;
+            peer.sent.end(false);
+          } else if (isHeartbeat(request)) observe();
+          peer.isActive = reply !== null;
+          settle(reply);
+        });
+      },
+    };
+  }
+
+  read({ id, leaderId, configuration }: RaftStatus): readonly Metric[] {
+    const pair = (other: ServerId) => ({ Local: hexIdOf(id), Remote: hexIdOf(other) });
+    const members = configuration.map((member) => member.id);
+    const others = members.filter((other) => other !== id);
+    const by = (label: string, valueOf: (peer: Peer) => number | Histogram) =>
+      others.map((other) => [{ [label]: hexIdOf(other) }, valueOf(this.#peerOf(other))] as const);
+    // Followers do not talk to each other.
+    const active = others
+      .filter((other) => leaderId === id || leaderId === other)
+      .map((other) => [pair(other), Number(leaderId === other || this.#peerOf(other).isActive)] as const);
+    const transfers = (name: string, label: string, of: (peer: Peer) => Transfers): readonly Metric[] => [
+      family(
+        "counter",
+        `${name}_success`,
+        "Complete snapshots.",
+        by(label, (peer) => of(peer).durations.count),
+      ),
+      family(
+        "counter",
+        `${name}_failures`,
+        "Interrupted snapshots.",
+        by(label, (peer) => of(peer).failures),
+      ),
+      family(
+        "gauge",
+        `${name}_inflights_total`,
+        "Snapshots on their way.",
+        by(label, (peer) => Number(of(peer).isRunning)),
+      ),
+      family(
+        "histogram",
+        `${name}_total_duration_seconds`,
+        "How long snapshots take.",
+        by(label, (peer) => of(peer).durations),
+      ),
+    ];
+    const isReceiving = this.#peers.values().some(({ received }) => received.isRunning);
+    return [
+      family(
+        "gauge",
+        "etcd_network_known_peers",
+        "Members.",
+        members.map((member) => [pair(member), 1]),
+      ),
+      family(
+        "gauge",
+        "etcd_network_active_peers",
+        "Whether a leader and its follower are connected.",
+        active,
+      ),
+      family(
+        "counter",
+        "etcd_network_disconnected_peers_total",
+        "How often a server has stopped answering.",
+        others.map((other) => [pair(other), this.#peerOf(other).disconnections]),
+      ),
+      family(
+        "histogram",
+        "etcd_network_peer_round_trip_time_seconds",
+        "How long heartbeats take.",
+        by("To", (peer) => peer.roundTrips),
+      ),
+      family(
+        "counter",
+        "etcd_network_peer_sent_failures_total",
+        "Requests to other servers that were not answered.",
+        by("To", (peer) => peer.failures),
+      ),
+      ...transfers("etcd_network_snapshot_send", "To", (peer) => peer.sent),
+      ...transfers("etcd_network_snapshot_receive", "From", (peer) => peer.received),
+      family(
+        "gauge",
+        "etcd_server_snapshot_apply_in_progress_total",
+        "Whether a leader's snapshot is being installed.",
+        [[{}, Number(isReceiving)]],
+      ),
+    ];
+  }
+
+  #peerOf(id: ServerId): Peer {
+    return this.#peers.getOrInsertComputed(id, newPeer);
+  }
+}
+
+const newPeer = (): Peer => new Peer();
+
+/** Other requests wait for the disk. */
+function isHeartbeat(request: PeerRequest): boolean {
+  return request.kind === "appendEntries" && request.entries.length === 0;
+}
+
+/** As etcd prints the ids of members. */
+export function hexIdOf(id: ServerId): string {
+  return memberIdOf(id).toString(16);
+}

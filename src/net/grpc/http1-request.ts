@@ -1,0 +1,164 @@
+/**
+ * Reads one request of HTTP/1 (RFC 9112) from bytes that arrive in pieces of any size. The body has a length, or comes in chunks:
+ *
+ *   head  CRLF  ( size in hex  CRLF  bytes  CRLF )*  0  CRLF  trailers  CRLF
+ */
+
+/** Tokens and the cookies of other programs on localhost fit. */
+const MAX_HEAD_BYTES = 16 * 1024;
+
+/** Millions of tiny chunks would delay heartbeats. */
+const MAX_CHUNKS = 32 * 1024;
+
+/** What a piece of the body takes in memory beside its bytes. */
+export const CHUNK_BYTES = 128;
+
+const NOTHING: Buffer = Buffer.alloc(0);
+
+export interface Head {
+  readonly method: string;
+  /** The path and the query. */
+  readonly target: string;
+  /** `name` is in lower case. */
+  readonly header: (name: string) => string | null;
+  /** HTTP/1.0, which has no chunks. */
+  readonly isOld: boolean;
+}
+
+/** A request after which the connection cannot go on, because nobody knows where the next one begins. */
+export class BadRequest extends Error {
+  override readonly name = "BadRequest";
+  readonly status: number;
+
+  constructor(status: number, message: string) {
+    super(message);
+    this.status = status;
+  }
+}
+
+type Part = "head" | "body" | "size" | "chunk" | "chunkEnd" | "trailers" | "complete";
+
+export class RequestReader {
+  /** null: it is not complete. */
+  head: Head | null = null;
+  /** What the request takes in memory. */
+  heldBytes = 0;
+  #part: Part = "head";
+  /** The beginning of the head, or of a line. */
+  #partial = NOTHING;
+  #pieces: Buffer[] = [];
+  #bodyBytes = 0;
+  #missingBytes = 0;
+  #lines = 0;
+  readonly #maxBodyBytes: number;
+
+  constructor(maxBodyBytes: number) {
+    this.#maxBodyBytes = maxBodyBytes;
+  }
+
+  /** Returns the body of a complete request, once. */
+  takeBody(): Buffer {
+    return Buffer.concat(this.#pieces.splice(0));
+  }
+
+  /** Returns the bytes after the request; null if it is not complete. Throws BadRequest. */
+  read(arrived: Buffer): Buffer | null {
+    const bytes = this.#partial.length === 0 ? arrived : Buffer.concat([this.#partial, arrived]);
+    this.heldBytes += arrived.length + CHUNK_BYTES;
+    let at = 0;
+    while (this.#part !== "complete") {
+      const isData = this.#part === "body" || this.#part === "chunk";
+      const next = isData ? this.#readData(bytes, at) : this.#readText(bytes, at);
+      if (next === at) {
+        this.#partial = Buffer.from(bytes.subarray(at));
+        return null;
+      }
+      at = next;
+    }
+    this.heldBytes -= bytes.length - at;
+    return bytes.subarray(at);
+  }
+
+  #readData(bytes: Buffer, at: number): number {
+    const end = Math.min(bytes.length, at + this.#missingBytes);
+    if (end > at) this.#pieces.push(bytes.subarray(at, end));
+    this.#missingBytes -= end - at;
+    if (this.#missingBytes === 0) this.#part = this.#part === "body" ? "complete" : "chunkEnd";
+    return end;
+  }
+
+  #readText(bytes: Buffer, at: number): number {
+    const mark = this.#part === "head" ? "\r\n\r\n" : "\r\n";
+    const end = bytes.indexOf(mark, at, "latin1");
+    if ((end === -1 ? bytes.length : end) - at > MAX_HEAD_BYTES)
+      throw new BadRequest(431, `the headers have more than ${MAX_HEAD_BYTES} bytes`);
+    if (end === -1) return at;
+    const text = bytes.toString("latin1", at, end);
+    if (this.#part === "head") this.#beginBody(parseHead(text));
+    else this.#readLine(text);
+    return end + mark.length;
+  }
+
+  #beginBody(head: Head): void {
+    this.head = head;
+    const [length, coding] = [head.header("content-length"), head.header("transfer-encoding")];
+    if (coding !== null) {
+      // A proxy may have gone by the other header (RFC 9112 §6.3).
+      if (length !== null || head.isOld)
+        throw new BadRequest(400, "transfer-encoding needs HTTP/1.1, and no content-length");
+      if (coding.toLowerCase() !== "chunked")
+        throw new BadRequest(501, 'the only supported transfer-encoding is "chunked"');
+      this.#part = "size";
+    } else {
+      if (length !== null && !/^\d+$/.test(length))
+        throw new BadRequest(400, "content-length must be one number");
+      this.#part = this.#expect(Number(length)) ? "body" : "complete";
+    }
+  }
+
+  #readLine(line: string): void {
+    this.#lines += 1;
+    this.heldBytes += CHUNK_BYTES;
+    if (
+      this.#lines > 2 * MAX_CHUNKS ||
+      this.heldBytes > 4 * this.#maxBodyBytes + 4 * MAX_CHUNKS * CHUNK_BYTES
+    )
+      throw new BadRequest(413, `the body has more than ${MAX_CHUNKS} chunks, or too much between them`);
+    if (this.#part === "size") {
+      const size = /^([\da-f]+)[ \t]*(?:;.*)?$/i.exec(line)?.[1];
+      if (size === undefined) throw new BadRequest(400, "a chunk must begin with its size");
+      this.#part = this.#expect(Number.parseInt(size, 16)) ? "chunk" : "trailers";
+    } else if (this.#part === "chunkEnd") {
+      if (line !== "") throw new BadRequest(400, "a chunk is longer than its size");
+      this.#part = "size";
+    } else if (line === "") this.#part = "complete";
+  }
+
+  /** Returns whether any bytes follow. */
+  #expect(byteLength: number): boolean {
+    this.#missingBytes = byteLength;
+    this.#bodyBytes += byteLength;
+    if (this.#bodyBytes > this.#maxBodyBytes)
+      throw new BadRequest(413, `the body has more than ${this.#maxBodyBytes} bytes`);
+    return byteLength > 0;
+  }
+}
+
+/** As over HTTP/2, headers have values that can be passed on. */
+const FIELD = /^([\w!#$%&'*+.^`|~-]+):([^\0\r\n]*)$/;
+
+function parseHead(text: string): Head {
+  // Some clients send an empty line after a body.
+  const [first = "", ...lines] = text.replace(/^\r\n/, "").split("\r\n");
+  const [, method, target, minor] = /^([A-Z]+) (\S+) HTTP\/1\.([01])$/.exec(first) ?? [];
+  if (method === undefined || target === undefined) throw new BadRequest(400, "this is not HTTP/1");
+  const fields = new Map<string, string>();
+  for (const line of lines) {
+    const [, given, value] = FIELD.exec(line) ?? [];
+    if (given === undefined || value === undefined) throw new BadRequest(400, "a header is malformed");
+    const name = given.toLowerCase();
+    const earlier = fields.get(name);
+    fields.set(name, earlier === undefined ? value.trim() : `${earlier}, ${value.trim()}`);
+  }
+  return { method, target, header: (name) => fields.get(name) ?? null, isOld: minor === "0" };
+}
