@@ -12,12 +12,14 @@ flag is an error.
 
 - **Variables.** \`--data-dir\` can also be \`ETCD_DATA_DIR\`. The flag wins. Unknown variables are skipped.
 - **The file** of \`--config-file\` has the flags as keys, and etcd's sections, such as \`client-transport-security\`. A duration without
-  a unit counts nanoseconds. As in etcd, the file replaces all flags and variables, except those marked "Not in etcd". Unknown keys
-  are logged.
+  a unit counts nanoseconds. As in etcd, the file replaces all flags and variables, except those that etcd lacks, from \`--insecure\`
+  on. Unknown keys are logged.
 - **An empty value** means the default.
 - **Limits** are those of the member that a client calls; for learners, those of the leader. \`--max-request-bytes\` counts up to 64 MiB.
   While a member runs \`08cada9\`, writes keep the default limits. Raise \`--election-timeout\` for requests of many megabytes.
 - **Tokens.** Without \`--auth-token-ttl\`, a simple token lasts 24 hours. A new password ends the tokens of its user.
+- **Leases** of two minutes or more keep their remaining time when the leader changes, without any flag. It is saved every 10 s to 5
+  minutes, depending on the TTL, and the next renewal waits for a write to the log. Shorter leases get their whole time again.
 - **systemd** gets \`READY=1\` when the member has caught up with a leader.`;
 
 export function flagsPage(): string {

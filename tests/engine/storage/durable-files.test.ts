@@ -41,3 +41,21 @@ test("a directory can be created below one that this process may not open", asyn
   await makeDirectoryDurably(fs, "/parent/child");
   expect(await fs.listDirectory("/parent")).toEqual(["child"]);
 });
+
+test.each([true, false])(
+  "a parent of mode 0711 can be neither listed nor synced; the directory exists: %p",
+  async (exists) => {
+    const fs = new MemoryDisk().mount();
+    await fs.makeDirectory(exists ? "/parent/child" : "/parent");
+    const error = new RaftKvError("io", "", { cause: Object.assign(new Error(), { code: "EACCES" }) });
+    const [list, sync] = [fs.listDirectory.bind(fs), fs.syncDirectory.bind(fs)];
+    spyOn(fs, "listDirectory").mockImplementation((path) =>
+      path === "/parent" ? Promise.reject(error) : list(path),
+    );
+    spyOn(fs, "syncDirectory").mockImplementation((path) =>
+      path === "/parent" ? Promise.reject(error) : sync(path),
+    );
+    await makeDirectoryDurably(fs, "/parent/child");
+    expect(await list("/parent")).toEqual(["child"]);
+  },
+);
