@@ -14,7 +14,7 @@ import { MAX_MESSAGE_BYTES, services, type RpcDefinition, type ServiceName } fro
 import type { Guard } from "../auth/guard.ts";
 import type { CallOrigin } from "../auth/identity.ts";
 import { CALLS } from "../auth/call-rights.ts";
-import { MAX_ETCD_REQUEST_BYTES } from "../net/wire/arguments.ts";
+import { MAX_ETCD_REQUEST_BYTES, MAX_RAISED_REQUEST_BYTES } from "../net/wire/arguments.ts";
 import { incomingTls } from "../net/tls.ts";
 import type { Outgoing, Rpc, ServiceRpcs } from "../net/wire/wire.ts";
 
@@ -44,6 +44,9 @@ export const PEER_METHODS: ReadonlySet<string> = new Set([
   "Forward",
   "AskLeader",
 ]);
+
+/** These must hold whatever another member has admitted, whose limit may be higher than ours. */
+const CARRIES_COMMANDS = /\/(?:AppendEntries|Forward)$/;
 
 /**
  * Calls that a connection may have open. Some clients use one connection for all their watches, and could not put any more when
@@ -115,8 +118,10 @@ export class RpcServer {
       speaksLast,
       // Enough for the largest message in base64.
       maxBodyBytes: 2 * (maxRequestBytes + MESSAGE_SLACK_BYTES),
-      maxMessageBytes: (path) =>
-        path.startsWith("/raft.") ? MAX_MESSAGE_BYTES : maxRequestBytes + MESSAGE_SLACK_BYTES,
+      maxMessageBytes: (path) => {
+        if (!path.startsWith("/raft.")) return maxRequestBytes + MESSAGE_SLACK_BYTES;
+        return CARRIES_COMMANDS.test(path) ? MAX_RAISED_REQUEST_BYTES + MAX_MESSAGE_BYTES : MAX_MESSAGE_BYTES;
+      },
       maxCallsPerConnection: MAX_OPEN_CALLS,
     });
   }

@@ -227,6 +227,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
             ...memberHealth(node, machine, systemClock),
             metrics: () => metrics.read(node, machine, capacity, etcd),
             serve: (connection) => server.serve(connection),
+            servesJson: options.servesJson,
             pages,
           }),
       onRefused,

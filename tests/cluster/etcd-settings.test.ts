@@ -25,8 +25,9 @@ test("a member with a file of settings tells systemd when it is ready, and admit
     "listen-client-urls": url,
     "listen-peer-urls": members.peerUrl(0),
     "initial-cluster": `m0=${members.peerUrl(0)},m1=${members.peerUrl(1)}`,
+    "election-timeout": 3000,
     "max-txn-ops": 1024,
-    "max-request-bytes": 2_500_000,
+    "max-request-bytes": 20_000_000,
     "max-learners": 0,
     "log-outputs": ["stderr", "own.log"],
   };
@@ -41,14 +42,14 @@ test("a member with a file of settings tells systemd when it is ready, and admit
   try {
     await waitFor("m0 has logged", () => first.output() !== "");
     expect(systemd.messages()).toEqual([]);
-    members.launch(1, [0, 1], "--enable-grpc-gateway=false", "--max-learners=0");
+    members.launch(1, [0, 1], "--enable-grpc-gateway=false", "--max-learners=0", "--election-timeout=3000");
     await waitFor("m0 is ready", () => systemd.messages().includes("READY=1"));
 
     expect((await post(url, "kv/txn", puts(1024))).text).toContain('"succeeded":true');
     expect((await post(url, "kv/txn", puts(1025))).text).toContain("too many operations");
     const put = (bytes: number) => post(url, "kv/put", { key: btoa("k"), value: btoa("v".repeat(bytes)) });
-    expect((await put(2_400_000)).status).toBe(200);
-    expect((await put(2_600_000)).text).toContain("request is too large");
+    expect((await put(17_000_000)).status).toBe(200);
+    expect((await put(20_100_000)).text).toContain("request is too large");
     const learner = { peerURLs: [members.peerUrl(2)], isLearner: true };
     expect((await post(url, "cluster/member/add", learner)).text).toContain("too many learner members");
     expect((await post(members.clientUrl(1), "kv/range", { key: btoa("k") })).status).toBe(404);

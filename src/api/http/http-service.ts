@@ -24,6 +24,8 @@ export interface HttpServiceOptions extends HealthSource {
   /** Serves a connection with gRPC. */
   readonly serve: (connection: ByteStream) => void;
   readonly pages?: Pages | undefined;
+  /** Whether etcd's API is served under /v3/. Default: it is. */
+  readonly servesJson?: boolean;
 }
 
 const MISDIRECTED = "the Host header is not in --host-whitelist: add it there, or use TLS\n";
@@ -43,7 +45,7 @@ export function httpService(options: HttpServiceOptions): HttpHandler {
 }
 
 function router(options: HttpServiceOptions): HttpHandler {
-  const { version, metrics, serve, pages } = options;
+  const { version, metrics, serve, pages, servesJson = true } = options;
   const versions = { version, etcdserver: ETCD_VERSION, etcdcluster: ETCD_VERSION, storage: ETCD_VERSION };
   const answers = new Map<string, Answer>([
     ...probes(options),
@@ -53,7 +55,7 @@ function router(options: HttpServiceOptions): HttpHandler {
   const gateway = jsonGateway(serve);
   return async (request) => {
     const { method, target } = request;
-    if (/^\/v3(?:beta)?\//.test(target)) return gateway(request);
+    if (servesJson && /^\/v3(?:beta)?\//.test(target)) return gateway(request);
     const [path = "", query] = target.split("?", 2);
     const isRead = method === "GET" || method === "HEAD";
     const answer = answers.get(path);

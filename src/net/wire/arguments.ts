@@ -15,7 +15,7 @@ export const MAX_WRITES = 4096;
 export const MAX_ETCD_REQUEST_BYTES = 1.5 * 1024 * 1024;
 
 /** How far it can be raised. An entry of the log that does not fit into a message between servers would hold up all later ones. */
-export const MAX_RAISED_REQUEST_BYTES = 15 * 1024 * 1024;
+export const MAX_RAISED_REQUEST_BYTES = 64 * 1024 * 1024;
 
 /** The maximum size of a PutMany, unless the largest possible Put is larger. */
 const MAX_BATCH_BYTES = 1024 * 1024;
