@@ -64,3 +64,13 @@ export async function prepare(
     if (failure !== null) throw new Error(`${command.join(" ")} failed: ${failure}`);
   }
 }
+
+/** Builds etcd, its tools and the Go clients into TOOLS. */
+export async function buildGoPrograms(): Promise<void> {
+  const options = { env: { GOBIN: TOOLS } };
+  const own = join(import.meta.dir, "go");
+  await prepare("etcdctl", [["go", "install", "-C", own, "./etcdctl", "./concurrency", "./login"]], options);
+  await prepare("etcdutl and bbolt", [["go", "install", "-C", own, "tool"]], options);
+  const etcd = join(import.meta.dir, "../bench/compare/etcd");
+  await prepare("etcd", [["go", "build", "-C", etcd, "-o", join(TOOLS, "etcd"), "."]]);
+}

@@ -18,7 +18,17 @@ import { EtcdMembers } from "../cluster/etcd-members.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { EtcdApi } from "../api/etcd-api.ts";
 import { testGoAuth, testNodeAuth } from "./auth-suites.ts";
-import { finish, prepare, PYTHON, report, reportCase, run, TOOLS, type RunOptions } from "./cases.ts";
+import {
+  buildGoPrograms,
+  finish,
+  prepare,
+  PYTHON,
+  report,
+  reportCase,
+  run,
+  TOOLS,
+  type RunOptions,
+} from "./cases.ts";
 import { compareAnswers } from "./comparison.ts";
 import { testDropIn, testJson, underPifpaf } from "./drop-in.ts";
 import { Etcdctl } from "./etcdctl-cases.ts";
@@ -64,15 +74,6 @@ const ETCD_CLIENT_TESTS = [
 ];
 /** The last two tests expect a token to expire within four seconds. */
 const SHORT_TOKENS = "[Auth]\ntoken_lifetime_ms = 3500\n";
-
-async function buildGoPrograms(): Promise<void> {
-  const options = { env: { GOBIN: TOOLS } };
-  const own = join(import.meta.dir, "go");
-  await prepare("etcdctl", [["go", "install", "-C", own, "./etcdctl", "./concurrency", "./login"]], options);
-  await prepare("etcdutl and bbolt", [["go", "install", "-C", own, "tool"]], options);
-  const etcd = join(import.meta.dir, "../bench/compare/etcd");
-  await prepare("etcd", [["go", "build", "-C", etcd, "-o", join(TOOLS, "etcd"), "."]]);
-}
 
 /** Starts an empty etcd, runs `then` with a client of it, and ends it. */
 async function withEtcd(then: (etcd: EtcdApi) => Promise<void>): Promise<void> {
