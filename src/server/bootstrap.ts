@@ -37,6 +37,7 @@ import { isServerData, serverFiles } from "../engine/storage/server-files.ts";
 import { createServerStore, eraseServer, type Beginning } from "../engine/storage/server-store.ts";
 import type { Identity, SnapshotContent } from "../engine/storage/store.ts";
 import { askStatus } from "../net/probe.ts";
+import { loggedProgress } from "./import-progress.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
 import { fetchSecret } from "./shared-secret.ts";
@@ -86,11 +87,12 @@ export interface NewCluster {
 export async function bootstrap(server: NewServer, cluster: NewCluster, stop: AbortSignal): Promise<void> {
   await checkDisk(server);
   const { origin: { backupPath: path, bump } = EMPTY_ORIGIN, clusterId = randomId() } = cluster;
-  await using backup = path === null ? null : await readBumpedBackup(server.fs, path, bump);
+  const log = createLogger("server", String(server.id));
+  await using backup =
+    path === null ? null : await readBumpedBackup(server.fs, path, bump, loggedProgress(log));
   const waiting = new WaitingServer(server, cluster, backup);
   await holdingPort(server, () => waiting.untilCreated(stop, clusterId), waiting.handlers());
   if (backup === null) return;
-  const log = createLogger("server", String(server.id));
   const { size: keys, revision } = backup.state.store;
   log.info("restored a backup", { path, keys, revision });
   if (bump === 0) log.warn(UNBUMPED_RISK);

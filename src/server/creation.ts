@@ -2,6 +2,7 @@ import { createLogger } from "../base/observability/logger.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
 import { serverFiles } from "../engine/storage/server-files.ts";
 import { bootstrap, type NewCluster } from "./bootstrap.ts";
+import { convert, type Conversion } from "./conversion.ts";
 import { join } from "./joining.ts";
 import type { NewServer } from "./new-server.ts";
 import { rejoin } from "./rejoin.ts";
@@ -10,6 +11,8 @@ import { rejoin } from "./rejoin.ts";
 export type Creation =
   /** As one of the first `members` of a cluster, which is created when all of them are running. */
   | ({ readonly kind: "bootstrap" } & NewCluster)
+  /** From the files of a stopped member of etcd. */
+  | ({ readonly kind: "convert" } & Conversion)
   /** As a replacement for a member that has lost its disk. `members` are all voters. */
   | { readonly kind: "rejoin"; readonly clusterId: string; readonly members: Configuration }
   /** To be added to the cluster that has servers at the `contacts`, "host:port". */
@@ -17,13 +20,15 @@ export type Creation =
 
 /**
  * Creates the server's files. Does nothing if they exist and `creation` is one that people start a server with after
- * every reboot: "join" or "bootstrap". Rejects with the RaftKvErrors of `bootstrap`, `rejoin` and `join`. Waiting for other
+ * every reboot: "join" or "bootstrap". Rejects with the RaftKvErrors of `bootstrap`, `convert`, `rejoin` and `join`. Waiting for other
  * servers ends when `stop` is aborted.
  */
 export async function createServer(server: NewServer, creation: Creation, stop: AbortSignal): Promise<void> {
   switch (creation.kind) {
     case "bootstrap":
       return (await hasFiles(server)) ? warnNotRestored(server, creation) : bootstrap(server, creation, stop);
+    case "convert":
+      return convert(server, creation, stop);
     case "rejoin":
       return rejoin(server, creation);
     case "join":

@@ -15,6 +15,15 @@ export function encodeUsers(auth: AuthState): string {
   return auth.isEnabled ? JSON.stringify(authItems(auth)) : "";
 }
 
+/** Throws RaftKvError. `address` is that of the sender. */
+export function decodeUsers(text: string, address: string): AuthState {
+  const loader = new AuthLoader();
+  const sections = JSON.parse(text) as ReturnType<typeof authItems>;
+  const auth = sections.every(([name, items]) => loader.add(name, items.flat())) ? loader.finish() : null;
+  if (auth === null) throw new RaftKvError("failedPrecondition", `${address} has sent invalid users`);
+  return auth;
+}
+
 /**
  * Saves the users and roles of the member at `address`. Rejects with RaftKvError if the member does not respond or refuses this server,
  * or if the file cannot be written.
@@ -33,10 +42,7 @@ export async function fetchUsers(
     throw new RaftKvError("failedPrecondition", `${address} does not recognise this server: ${HOW_TO_SHARE}`);
   }
   if (member === null || member.users === "") return;
-  const loader = new AuthLoader();
-  const sections = JSON.parse(member.users) as ReturnType<typeof authItems>;
-  const auth = sections.every(([name, items]) => loader.add(name, items.flat())) ? loader.finish() : null;
-  if (auth === null) throw new RaftKvError("failedPrecondition", `${address} has sent invalid users`);
+  const auth = decodeUsers(member.users, address);
   await makeDirectoryDurably(fs, stateDirectory);
   await saveUsers(fs, stateDirectory, { clusterId, serverId: id }, auth);
 }

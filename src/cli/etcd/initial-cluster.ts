@@ -4,6 +4,9 @@ import { formatAddress } from "../../base/config/peers.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
+import { needsConversion } from "../../engine/storage/etcd/conversion-files.ts";
+import { convertedMembers } from "../../engine/storage/etcd/converted-cluster.ts";
+import { openEtcdDirectory } from "../../engine/storage/etcd/data-directory.ts";
 import { OsFileSystem } from "../../engine/storage/os-file-system.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 import { UsageError } from "../shared/result.ts";
@@ -18,6 +21,15 @@ export async function locateMember(
   stop: AbortSignal,
 ): Promise<LocatedMember> {
   const bump = bumpOf(flags);
+  if (await needsConversion(new OsFileSystem(), directory)) {
+    warnNotRestored(
+      flags,
+      `${directory} has data of etcd, which is converted. A restore needs an empty --data-dir`,
+    );
+    const etcd = await openEtcdDirectory(new OsFileSystem(), directory, flags["wal-dir"] ?? undefined);
+    const members = convertedMembers(etcd, flags["force-new-cluster"]);
+    return { id: members.serverId, creation: { kind: "convert", etcd, ...members } };
+  }
   const existing = await serverIn(directory);
   if (existing !== null) {
     warnNotRestored(
@@ -80,14 +92,6 @@ function initialUrls(flags: Flags): readonly NamedUrl[] {
 /** Returns the id of the server whose files are in the directory; null if there are none. */
 async function serverIn(directory: string): Promise<ServerId | null> {
   const fs = new OsFileSystem();
-  // An empty store in place of these files would look to clients as if all keys had been deleted.
-  if (fs.exists(`${directory}/member`)) {
-    const how = 'choose another --data-dir, and copy the keys with "etcdctl make-mirror"';
-    throw new RaftKvError(
-      "failedPrecondition",
-      `${directory} has files of etcd, which RaftKV cannot read: ${how}`,
-    );
-  }
   const [identity, ...others] = await readIdentities(fs, directory);
   if (others.length > 0 || identity?.members.some(({ address }) => address === "")) {
     const how = 'start it with "raftkv", or use --restore with an empty --data-dir';

@@ -20,7 +20,7 @@ export interface FileSystem {
   /** Creates the file or overwrites it in place. Neither atomic nor durable. */
   writeFile(path: string, data: Uint8Array): Promise<void>;
   syncFile(path: string): Promise<void>;
-  /** Atomic. Replaces `to` if it exists. */
+  /** Atomic. Replaces `to` if it exists. A directory can get a name that is not in use. */
   rename(from: string, to: string): Promise<void>;
   /** Does nothing if the file does not exist. */
   removeFile(path: string): Promise<void>;

@@ -4,11 +4,12 @@ import { RaftKvError } from "../../base/errors.ts";
 import { AuthState } from "../kv/auth/auth-state.ts";
 import { ClusterInfo } from "../kv/cluster-info.ts";
 import { SEGMENTS_VERSION } from "../kv/cluster-version.ts";
+import type { KvState } from "../kv/kv-state.ts";
 import { readBackupFile, type Backup } from "./backup-file.ts";
 import type { ImportProgress } from "./etcd/import.ts";
 import type { FileSystem } from "./file-system.ts";
 import type { Beginning } from "./server-store.ts";
-import type { Identity, SnapshotContent } from "./store.ts";
+import type { Identity, SnapshotInfo } from "./store.ts";
 
 /** Revisions are exact up to 2^53. The other half is left for writes. */
 export const MAX_BUMPED_REVISION = 2 ** 52;
@@ -42,7 +43,7 @@ export async function readBumpedBackup(
 
 /** Returns what each server of a restored cluster starts with. The old cluster's member attributes and alarms are left out. */
 export function restoredBeginning(
-  { info: { position }, state }: SnapshotContent,
+  { info: { position }, state }: { readonly info: Pick<SnapshotInfo, "position">; readonly state: KvState },
   { clusterId, members }: Pick<Identity, "clusterId" | "members">,
 ): Required<Beginning> {
   const auth = withOwnTokenKey(state.auth, clusterId);

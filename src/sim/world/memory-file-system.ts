@@ -153,7 +153,8 @@ export class MemoryFileSystem implements FileSystem {
     this.#run("rename", from, () => {
       const source = this.#parentOf(from);
       const target = this.#parentOf(to);
-      const file = requireFile(from, this.#find(from));
+      const node = this.#find(from);
+      const file = node?.kind === "directory" ? node : requireFile(from, node);
       if (target.directory.get(target.name) === null) this.#requireFreeByte(to);
       target.directory.set(target.name, file);
       source.directory.remove(source.name);

@@ -11,8 +11,8 @@ import { SegmentLoader } from "../../kv/store/segment-loader.ts";
 import { Spool, type SpoolFile } from "../../kv/store/spool.ts";
 import { RECORD_HEAD_BYTES, writeRecordHead, type RecordHead } from "../../kv/store/value-segment.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
-import { decodeItem, decodeRevision, type ChangePlace } from "./items.ts";
-import { BUCKETS, META_KEYS } from "./schema.ts";
+import { compactedRevisionIn, decodeItem, decodeRevision, type ChangePlace } from "./items.ts";
+import { BUCKETS } from "./schema.ts";
 
 /** Values that are so close in the file are read with one call. */
 const MAX_GAP_BYTES = 4096;
@@ -38,10 +38,7 @@ export interface KeyProgress {
 
 /** Fills a store that has only its leases. Completes a compaction that etcd has begun. Throws as BoltReader. */
 export function importKeys(bolt: BoltReader, store: RevisionStore, progress: KeyProgress): void {
-  const compacted = Math.max(
-    compactionIn(bolt, META_KEYS.scheduledCompaction),
-    compactionIn(bolt, META_KEYS.finishedCompaction),
-  );
+  const compacted = compactedRevisionIn(bolt);
   const segmentBytes = Math.min(
     MAX_SEGMENT_BYTES,
     Math.max(store.segments.tuning.segmentBytes, bolt.file.size / 64),
@@ -66,11 +63,6 @@ export function importKeys(bolt: BoltReader, store: RevisionStore, progress: Key
   if (segment.size > 0) segment.loadInto(store, last.revision);
   store.restoreRevisions(Math.max(last.revision, compacted), compacted);
   while (store.tidy(false) !== null);
-}
-
-function compactionIn(bolt: BoltReader, key: string): Revision {
-  const item = bolt.get(BUCKETS.meta, key);
-  return item === null ? 0 : decodeRevision(bolt, item.value, item.offset).revision;
 }
 
 /** After the compacted revision, no change is missing. */

@@ -16,7 +16,7 @@ import { AUTH_KEYS, BUCKETS } from "./schema.ts";
 export function importUsers(bolt: BoltReader): AuthState {
   const roles = new Map(named(bolt, BUCKETS.roles, decodeRole));
   const found = named(bolt, BUCKETS.users, decodeUser);
-  const isEnabled = isEnabledIn(bolt);
+  const isEnabled = isAuthEnabledIn(bolt);
   const initial = new AuthState();
   const counted = numberIn(bolt, BUCKETS.auth, AUTH_KEYS.revision);
   if (!isEnabled && roles.size + found.length === 0 && counted <= initial.revision) return initial;
@@ -35,7 +35,8 @@ export function importUsers(bolt: BoltReader): AuthState {
   return auth;
 }
 
-function isEnabledIn(bolt: BoltReader): boolean {
+/** Throws as BoltReader. */
+export function isAuthEnabledIn(bolt: BoltReader): boolean {
   const known: readonly string[] = Object.values(AUTH_KEYS);
   let isEnabled = false;
   for (const { key, value, offset } of bolt.items(BUCKETS.auth)) {

@@ -1,9 +1,9 @@
-/** Decodes the values of etcd's buckets (schema.ts). Everything throws RaftKvError "corruption" with the place of the damage. */
+/** Decodes the values in etcd's files. Functions that get a BoltReader throw as it does. */
 import { RaftKvError } from "../../../base/errors.ts";
-import { MessageCursor } from "../../../base/message-cursor.ts";
+import { integerTag, MessageCursor } from "../../../base/message-cursor.ts";
 import type { Revision } from "../../kv/key-version.ts";
 import type { BoltItem, BoltReader } from "./bbolt/reader.ts";
-import { REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE } from "./schema.ts";
+import { BUCKETS, META_KEYS, REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE } from "./schema.ts";
 
 export interface ChangePlace {
   readonly revision: Revision;
@@ -31,6 +31,16 @@ export function numberIn(bolt: BoltReader, bucket: string, key: string): number 
   return number;
 }
 
+/** Returns the revision of the last compaction, finished or not; 0 if there was none. */
+export function compactedRevisionIn(bolt: BoltReader): Revision {
+  const items = [META_KEYS.scheduledCompaction, META_KEYS.finishedCompaction].map((key) =>
+    bolt.get(BUCKETS.meta, key),
+  );
+  return Math.max(
+    ...items.map((item) => (item === null ? 0 : decodeRevision(bolt, item.value, item.offset).revision)),
+  );
+}
+
 /** `offset`: of the item that has these bytes. */
 export function decodeRevision(bolt: BoltReader, bytes: Buffer, offset: number): ChangePlace {
   const isDeletion = bytes.length === REVISION_BYTES + 1 && bytes[REVISION_BYTES] === TOMBSTONE;
@@ -44,4 +54,22 @@ export function decodeRevision(bolt: BoltReader, bytes: Buffer, offset: number):
 function countAt(bytes: Buffer, at: number): number | null {
   const count = bytes.readUInt32BE(at) * 2 ** 32 + bytes.readUInt32BE(at + 4);
   return Number.isSafeInteger(count) ? count : null;
+}
+
+/** The id of a member or a cluster, in hexadecimal, as etcd prints it. */
+export type EtcdId = string;
+
+/** Returns a cursor at the value of a message's field; null if there is none. Throws as MessageCursor. */
+export function fieldOf(message: Buffer, tag: number): MessageCursor | null {
+  const cursor = new MessageCursor(message);
+  return cursor.find(tag) ? cursor : null;
+}
+
+/** Throws as MessageCursor. */
+export function idOf(message: Buffer, field: number): EtcdId {
+  return etcdIdOf(fieldOf(message, integerTag(field))?.bigInteger() ?? 0n);
+}
+
+export function etcdIdOf(id: bigint): EtcdId {
+  return BigInt.asUintN(64, id).toString(16);
 }

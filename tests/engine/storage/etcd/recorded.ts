@@ -5,7 +5,7 @@ import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 
 export const VERSIONS = ["3.4.16", "3.7.4"] as const;
 
-async function archiveOf(version: string): Promise<Bun.Archive> {
+export async function archiveOf(version: string): Promise<Bun.Archive> {
   return new Bun.Archive(await Bun.file(`${import.meta.dir}/${version}.tar.gz`).bytes());
 }
 

@@ -65,10 +65,7 @@ export class BoltReader {
   constructor(path: string, file: ReadFile) {
     this.path = path;
     this.file = file;
-    const first = this.#readMeta(0);
-    // bbolt would go back to the other meta, and lose a transaction without a word.
-    const second = this.#readMeta(first.pageBytes);
-    this.#meta = second.transaction > first.transaction ? second : first;
+    this.#meta = this.#latestMeta();
     const size = this.#meta.pages * this.#meta.pageBytes;
     if (file.size < size)
       throw this.damaged(file.size, `the file is cut short: it should have ${size} bytes`);
@@ -78,6 +75,11 @@ export class BoltReader {
         throw this.damaged(item.offset, "this is not a bucket");
       this.#buckets.set(item.key.toString("latin1"), item);
     }
+  }
+
+  /** Returns whether a transaction was committed since the file was opened. */
+  hasChanged(): boolean {
+    return this.#latestMeta().transaction !== this.#meta.transaction;
   }
 
   has(bucket: string): boolean {
@@ -117,6 +119,13 @@ export class BoltReader {
     const bytes = Buffer.allocUnsafe(length);
     this.readInto(bytes, 0, length, offset);
     return bytes;
+  }
+
+  #latestMeta(): Meta {
+    const first = this.#readMeta(0);
+    // If one is damaged, bbolt uses the other, and can lose a transaction without a word.
+    const second = this.#readMeta(first.pageBytes);
+    return second.transaction > first.transaction ? second : first;
   }
 
   #readMeta(offset: number): Meta {

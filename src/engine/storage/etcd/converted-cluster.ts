@@ -1,0 +1,105 @@
+/** The cluster that a cluster of etcd becomes. Each member finds the same one in its own files, whatever its flags say. */
+import { createHash } from "node:crypto";
+import { formatAddress, parseUrl } from "../../../base/config/peers.ts";
+import { AuthState } from "../../kv/auth/auth-state.ts";
+import { ClusterInfo, type MemberAttributes } from "../../kv/cluster-info.ts";
+import type { KvState } from "../../kv/kv-state.ts";
+import { RetryWindow } from "../../kv/retry-window.ts";
+import { StateHash } from "../../kv/state-hash.ts";
+import { FrozenStore } from "../../kv/store/frozen-store.ts";
+import { MAX_MEMBERS, type Configuration } from "../../raft/configuration.ts";
+import type { ServerId } from "../../raft/entry.ts";
+import { restoredBeginning } from "../restored-state.ts";
+import type { Beginning } from "../server-store.ts";
+import type { Identity } from "../store.ts";
+import { notConverted, type EtcdDirectory } from "./data-directory.ts";
+
+/** Members that are stopped one after the other have equal data at different indexes and terms. So the log begins again. */
+export const FIRST_POSITION = { index: 1, term: 1 } as const;
+
+export interface ConvertedMembers {
+  readonly serverId: ServerId;
+  readonly members: Configuration;
+  readonly attributes: ReadonlyMap<ServerId, MemberAttributes>;
+}
+
+export interface ConvertedCluster {
+  /** The members and their data, as text. */
+  readonly origin: string;
+  readonly identity: Identity;
+  /** With the hashes of passwords that this member has. */
+  readonly state: KvState;
+}
+
+/** `isAlone`: the other members are left out. Throws RaftKvError "failedPrecondition". */
+export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): ConvertedMembers {
+  const kept = [...etcd.members].filter(([id]) => !isAlone || id === etcd.memberId);
+  if (kept.length > MAX_MEMBERS)
+    throw notConverted(etcd.path, `a cluster has at most ${MAX_MEMBERS} members`);
+  const sorted = kept
+    .map(([etcdId, attributes]) => {
+      const url = parseUrl(attributes.peerUrls[0] ?? "");
+      if (url === null)
+        throw notConverted(etcd.path, `the peer URL of member ${etcdId} is not http(s)://HOST:PORT`);
+      const isLearner = attributes.isLearner && !isAlone;
+      return { etcdId, address: formatAddress(url), attributes: { ...attributes, isLearner } };
+    })
+    .toSorted((a, b) => (a.address < b.address ? -1 : 1));
+  const isVoter = ({ name, isLearner }: MemberAttributes): boolean => isAlone || (name !== "" && !isLearner);
+  if (!sorted.some(({ attributes }) => isVoter(attributes)))
+    throw notConverted(etcd.path, "no voter has ever started");
+  return {
+    serverId: sorted.findIndex(({ etcdId }) => etcdId === etcd.memberId),
+    // A member without a name has never started. It gets its vote when it has caught up (M5).
+    members: sorted.map(({ address, attributes }, id) => ({ id, address, voter: isVoter(attributes) })),
+    attributes: new Map(sorted.map(({ attributes }, id) => [id, attributes])),
+  };
+}
+
+/** The id of the cluster follows from its origin, so that a member can repeat an interrupted conversion. */
+export function convertedCluster(
+  etcd: EtcdDirectory,
+  { serverId, members, attributes }: ConvertedMembers,
+  imported: KvState,
+): ConvertedCluster {
+  const state = {
+    ...imported,
+    appliedIndex: FIRST_POSITION.index,
+    clusterInfo: new ClusterInfo(attributes, [], imported.clusterInfo.version),
+    retries: new RetryWindow(imported.retries.capacity),
+  };
+  const addresses = members.map(({ address, voter }) => (voter ? address : `${address} (no vote)`));
+  const origin = `revision ${state.store.revision}, hash ${hashOf(state)}, cluster ${etcd.clusterId} of ${addresses.join(", ")}`;
+  const clusterId = createHash("sha256").update(origin).digest("hex").slice(0, 32);
+  return { origin, identity: { clusterId, serverId, members }, state };
+}
+
+/** `auth`: the users and roles that all members begin with. */
+export function convertedBeginning({ identity, state }: ConvertedCluster, auth: AuthState): Beginning {
+  const { hardState, snapshot } = restoredBeginning(
+    { info: { position: FIRST_POSITION }, state: { ...state, auth } },
+    identity,
+  );
+  return {
+    hardState,
+    snapshot: { ...snapshot, state: { ...snapshot.state, clusterInfo: state.clusterInfo } },
+  };
+}
+
+/** Leaves out the hashes of passwords: each member of etcd 3.4 draws its own salts, and keeps them in later versions. */
+function hashOf({ store, auth: own, retries }: KvState): string {
+  const users = new Map(
+    Array.from(own.users, ([name, user]) => [name, { ...user, passwordHash: user.passwordHash && "some" }]),
+  );
+  const auth = new AuthState({
+    revision: own.revision,
+    roles: own.roles,
+    users,
+    tokenKey: own.tokenKey && "some",
+  });
+  const hash = new StateHash({ store: new FrozenStore(store, "keys"), auth, ...retries.freeze() });
+  let result = hash.step();
+  while (result === null) result = hash.step();
+  hash.release();
+  return result;
+}

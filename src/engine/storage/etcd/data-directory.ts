@@ -1,0 +1,151 @@
+/**
+ * The data directory of a stopped member of etcd. Nothing here changes it.
+ *
+ *   member/snap/db        the database (schema.ts)
+ *   member/snap/*.snap    Raft's snapshots: the members, and the keys of the API v2
+ *   member/wal/*.wal      the log (wal.ts), unless --wal-dir has it
+ *
+ * etcd acknowledges a write when it is in the log, and commits its database later. The database is used only if it has the effect
+ * of every entry, committed or not: another member may know that the entry is committed.
+ */
+import { RaftKvError } from "../../../base/errors.ts";
+import { integerTag } from "../../../base/message-cursor.ts";
+import { CORRUPT, type MemberAttributes } from "../../kv/cluster-info.ts";
+import type { KvState } from "../../kv/kv-state.ts";
+import { orClose, type FileSystem } from "../file-system.ts";
+import { BoltReader } from "./bbolt/reader.ts";
+import { importMembers, parseMember, readRaftSnapshot } from "./import-members.ts";
+import { isAuthEnabledIn } from "./import-users.ts";
+import { importDatabase, type ImportProgress } from "./import.ts";
+import { compactedRevisionIn, fieldOf, numberIn, type EtcdId } from "./items.ts";
+import { BUCKETS, META_KEYS } from "./schema.ts";
+import { logFilesIn, readLog, type EtcdLog } from "./wal.ts";
+
+export const ETCD_FILES = "member";
+
+const SNAPSHOT_PROCEDURE =
+  'etcd still starts on its files. Start it, stop its clients, run "etcdctl snapshot save FILE", and start each member of ' +
+  "RaftKV with an empty --data-dir and --restore FILE";
+
+/** Returns the error for a directory that is left as it is. */
+export function notConverted(directory: string, why: string): RaftKvError {
+  const message = `${directory} has files of etcd, which were not converted: ${why}. ${SNAPSHOT_PROCEDURE}`;
+  return new RaftKvError("failedPrecondition", message);
+}
+
+export interface EtcdDirectory extends AsyncDisposable {
+  readonly path: string;
+  readonly databasePath: string;
+  readonly clusterId: EtcdId;
+  readonly memberId: EtcdId;
+  /** This member is among them. */
+  readonly members: ReadonlyMap<EtcdId, MemberAttributes>;
+  /** They are not converted. */
+  readonly hasV2Keys: boolean;
+  /** Its store reads the database until this object is disposed. Throws as `openEtcdDirectory` rejects. */
+  readState(progress: ImportProgress): KvState;
+  /** Rejects if etcd has written anything since the directory was opened. */
+  requireUnchanged(): Promise<void>;
+}
+
+export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<boolean> {
+  return ((await fs.listDirectory(directory)) ?? []).includes(ETCD_FILES);
+}
+
+/** `logDirectory`: --wal-dir. Rejects with RaftKvError "failedPrecondition", which names the snapshot procedure, and "io". */
+export async function openEtcdDirectory(
+  fs: FileSystem,
+  path: string,
+  logDirectory: string = `${path}/${ETCD_FILES}/wal`,
+): Promise<EtcdDirectory> {
+  const databasePath = `${path}/${ETCD_FILES}/snap/db`;
+  const file = await fs.openRead(databasePath);
+  if (file === null) throw notConverted(path, `${databasePath} is missing`);
+  const refuse = (error: unknown): never => {
+    const isOfContent =
+      error instanceof RaftKvError && ["corruption", "invalidArgument"].includes(error.code);
+    throw isOfContent ? notConverted(path, error.message) : error;
+  };
+  return orClose(file, async (): Promise<EtcdDirectory> => {
+    const bolt = new BoltReader(databasePath, file);
+    const logFiles = await logFilesIn(fs, logDirectory);
+    if (logFiles.length === 0)
+      throw notConverted(path, `${logDirectory} has no log; if it is elsewhere, give --wal-dir`);
+    const appliedIndex = numberIn(bolt, BUCKETS.meta, META_KEYS.index);
+    const log = await readLog(fs, logFiles, appliedIndex);
+    const snapshot = await readRaftSnapshot(fs, `${path}/${ETCD_FILES}/snap`, log);
+    const members = importMembers(bolt, log, snapshot);
+    const lacking =
+      snapshot.index > appliedIndex ? snapshot.index : firstLacking(bolt, log, members, appliedIndex);
+    if (lacking !== null) {
+      const why = `its log has a write that its database lacks (entry ${lacking}; the database ends at ${appliedIndex})`;
+      throw notConverted(path, why);
+    }
+    if (!members.has(log.memberId)) throw notConverted(path, `member ${log.memberId} is not in its cluster`);
+    if (hasCorruptAlarm(bolt)) throw notConverted(path, "its cluster has the alarm CORRUPT");
+    return {
+      path,
+      databasePath,
+      clusterId: log.clusterId,
+      memberId: log.memberId,
+      members,
+      hasV2Keys: log.hasV2Keys || snapshot.hasV2Keys,
+      readState(progress) {
+        try {
+          return importDatabase(bolt, progress).state;
+        } catch (error) {
+          return refuse(error);
+        }
+      },
+      async requireUnchanged() {
+        const isSame = !bolt.hasChanged() && (await logFilesIn(fs, logDirectory)).at(-1) === log.end.path;
+        if (!isSame || (await hasGrown(fs, log))) throw notConverted(path, "etcd is still writing to them");
+      },
+      // The file was only read, so a failure to close it loses nothing.
+      [Symbol.asyncDispose]: () => file.close().catch(() => {}),
+    };
+  }).catch(refuse);
+}
+
+/**
+ * Returns the index of an entry whose effect the database lacks; null if there is none. etcd 3.4 notes its index only with
+ * changes of keys and users, so the database can have the effect of later entries.
+ */
+function firstLacking(
+  bolt: BoltReader,
+  { changes }: EtcdLog,
+  members: ReadonlyMap<EtcdId, MemberAttributes>,
+  appliedIndex: number,
+): number | null {
+  const leases = new Set(Array.from(bolt.items(BUCKETS.lease), ({ key }) => key.toString("hex")));
+  /** Of each lease and member only the last change counts. */
+  const decided = new Set<string>();
+  const has = (change: EtcdLog["changes"][number]): boolean => {
+    if (change.kind === "compaction") return change.revision <= compactedRevisionIn(bolt);
+    if (change.kind === "enableAuth") return isAuthEnabledIn(bolt);
+    if (change.kind !== "lease" && change.kind !== "member") return false;
+    const name = `${change.kind} ${change.id}`;
+    if (decided.has(name)) return true;
+    decided.add(name);
+    if (change.kind === "lease")
+      return leases.has(BigInt.asUintN(64, change.id).toString(16).padStart(16, "0")) === change.isGrant;
+    const member = members.get(change.id);
+    if (change.how === "remove") return member === undefined;
+    if (change.how === "update")
+      return member?.peerUrls.join() === parseMember(change.member)?.peerUrls.join();
+    return member?.isLearner === (change.how === "addLearner");
+  };
+  const later = changes.filter(({ index }) => index > appliedIndex);
+  return later.findLast((change) => !has(change))?.index ?? null;
+}
+
+function hasCorruptAlarm(bolt: BoltReader): boolean {
+  return [...bolt.items(BUCKETS.alarm)].some(({ key }) => fieldOf(key, integerTag(2))?.integer() === CORRUPT);
+}
+
+async function hasGrown(fs: FileSystem, { end }: EtcdLog): Promise<boolean> {
+  const file = await fs.openRead(end.path);
+  if (file === null) return true;
+  const next = await file.read(end.offset, 8).finally(() => file.close());
+  return next.some((byte) => byte !== 0);
+}

@@ -1,0 +1,211 @@
+import { describe, expect, test } from "bun:test";
+import { encodeMessage } from "../../../../src/base/message-writer.ts";
+import { Random } from "../../../../src/base/random.ts";
+import { needsConversion, replaceEtcdFiles } from "../../../../src/engine/storage/etcd/conversion-files.ts";
+import {
+  convertedBeginning,
+  convertedCluster,
+  convertedMembers,
+  type ConvertedCluster,
+} from "../../../../src/engine/storage/etcd/converted-cluster.ts";
+import { openEtcdDirectory } from "../../../../src/engine/storage/etcd/data-directory.ts";
+import { changeOf } from "../../../../src/engine/storage/etcd/logged-change.ts";
+import type { FileSystem } from "../../../../src/engine/storage/file-system.ts";
+import { createServerStore, openServerStore } from "../../../../src/engine/storage/server-store.ts";
+import { bytesOf, etcdDisk, VERSIONS } from "./recorded.ts";
+
+const LOG = "wal/0000000000000000-0000000000000000.wal";
+
+async function clusterIn(fs: FileSystem, path: string, isAlone = false): Promise<ConvertedCluster> {
+  await using etcd = await openEtcdDirectory(fs, path);
+  return convertedCluster(
+    etcd,
+    convertedMembers(etcd, isAlone),
+    etcd.readState(() => {}),
+  );
+}
+
+/** Does what a start does, apart from asking the other members. */
+async function convert(
+  fs: FileSystem,
+  path: string,
+  meanwhile = async (): Promise<void> => {},
+): Promise<void> {
+  if (!(await needsConversion(fs, path))) return;
+  await using etcd = await openEtcdDirectory(fs, path);
+  const cluster = convertedCluster(
+    etcd,
+    convertedMembers(etcd, false),
+    etcd.readState(() => {}),
+  );
+  await meanwhile();
+  await replaceEtcdFiles(fs, etcd, () =>
+    createServerStore(fs, path, cluster.identity, convertedBeginning(cluster, cluster.state.auth)),
+  );
+}
+
+/** Expects that member b is converted. */
+async function expectServer(fs: FileSystem): Promise<void> {
+  expect(await fs.listDirectory("/b")).toEqual(["member.before-raftkv", "server_1", "server_1.json"]);
+  const { store, recovered } = await openServerStore(fs, "/b", 1);
+  expect(recovered.snapshot?.state.store.get("old")).toMatchObject({ value: "4", modRevision: 14 });
+  await store.close();
+}
+
+function etcdFilesIn(fs: FileSystem, directory: string): Promise<readonly Buffer[]> {
+  return Promise.all(["snap/db", LOG].map((name) => bytesOf(fs, `${directory}/${name}`)));
+}
+
+describe.each([...VERSIONS])("data directories of etcd %s", (version) => {
+  test("that were stopped one after the other give one cluster, with their members", async () => {
+    const fs = (await etcdDisk(version)).mount();
+    const clusters = await Promise.all(["/a", "/b", "/c"].map((path) => clusterIn(fs, path)));
+    expect(clusters.map(({ identity }) => identity.serverId)).toEqual([0, 1, 2]);
+    expect(new Set(clusters.map(({ identity }) => identity.clusterId)).size).toBe(1);
+    const snapshot = clusters[0] && convertedBeginning(clusters[0], clusters[0].state.auth).snapshot;
+    expect(snapshot?.configuration).toEqual(
+      [0, 1, 2, 3].map((id) => ({ id, address: `127.0.0.1:2380${id + 1}`, voter: id < 3 })),
+    );
+    expect([...(snapshot?.state.clusterInfo.members.values() ?? [])].slice(2)).toEqual([
+      {
+        name: "c",
+        peerUrls: ["http://127.0.0.1:23803"],
+        clientUrls: ["http://127.0.0.1:23793"],
+        isLearner: false,
+      },
+      { name: "", peerUrls: ["http://127.0.0.1:23804"], clientUrls: [], isLearner: true },
+    ]);
+    expect(clusters[0]?.origin).toStartWith("revision 14, ");
+    expect((await clusterIn(fs, "/behind")).origin).toStartWith("revision 13, ");
+    expect((await clusterIn(fs, "/c", true)).identity.members).toEqual([
+      { id: 0, address: "127.0.0.1:23803", voter: true },
+    ]);
+  });
+
+  test("that a restore has made have its members, not those of the snapshot", async () => {
+    const { identity, state } = await clusterIn((await etcdDisk(version, "/restored")).mount(), "/restored");
+    expect(identity.members).toEqual([{ id: 0, address: "localhost:2380", voter: true }]);
+    expect(state.store.size).toBe(93);
+  });
+
+  test("are refused if only the log has a write, or if the log is not found", async () => {
+    const fs = (await etcdDisk(version, "/killed")).mount();
+    await expect(openEtcdDirectory(fs, "/killed", "/killed-wal")).rejects.toThrow(
+      /has a write that its database lacks.*etcdctl snapshot save/,
+    );
+    await expect(openEtcdDirectory(fs, "/killed")).rejects.toThrow("give --wal-dir");
+  });
+});
+
+describe("a conversion", async () => {
+  const before = await etcdDisk("3.7.4", "/b/");
+  const original = await etcdFilesIn(before.mount(), "/b/member");
+
+  test("O3 survives a crash at every step, and leaves etcd's files unchanged", async () => {
+    const whole = before.durableCopy().mount();
+    await convert(whole, "/b");
+    for (let step = 0; step < whole.operations; step++) {
+      const [disk, random] = [before.durableCopy(), new Random(step)];
+      // The names of a copy are not durable yet.
+      disk.crash(() => true);
+      const dying = disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null));
+      await convert(dying, "/b").catch(() => {});
+      // This disk decides on each name by itself, but a rename is atomic.
+      const isRenamed = random.chance(0.5);
+      disk.crash(({ path }) => (path.startsWith("/b/member") ? isRenamed : random.chance(0.5)));
+      const fs = disk.mount();
+      await convert(fs, "/b");
+      await expectServer(fs);
+      expect(await etcdFilesIn(fs, "/b/member.before-raftkv")).toEqual(original);
+    }
+  });
+
+  test.each([0, 100, 10_000, 25_000])(
+    "O3 with only %d free bytes leaves nothing, and can be repeated",
+    async (bytes) => {
+      const disk = before.durableCopy();
+      const fs = disk.mount();
+      disk.capacityBytes = disk.usedBytes + bytes;
+      await expect(convert(fs, "/b")).rejects.toMatchObject({ code: "diskFull" });
+      expect(await fs.listDirectory("/b")).toEqual(["member"]);
+      disk.capacityBytes = Infinity;
+      await convert(fs, "/b");
+      await expectServer(fs);
+    },
+  );
+
+  test("is undone if etcd writes meanwhile", async () => {
+    const fs = before.durableCopy().mount();
+    const log = await bytesOf(fs, `/b/member/${LOG}`);
+    const grow = (): Promise<void> =>
+      fs.writeFile(`/b/member/${LOG}`, log.fill(1, log.indexOf(Buffer.alloc(64), 64)));
+    await expect(convert(fs, "/b", grow)).rejects.toThrow("etcd is still writing");
+    expect(await fs.listDirectory("/b")).toEqual(["member"]);
+  });
+
+  test("is not repeated when etcd's files are put back beside the server's", async () => {
+    const fs = before.durableCopy().mount();
+    await convert(fs, "/b");
+    await fs.rename("/b/member.before-raftkv", "/b/member");
+    await expect(convert(fs, "/b")).rejects.toThrow("each may have writes that the other lacks");
+    expect(await fs.listDirectory("/b")).toEqual(["member", "server_1", "server_1.json"]);
+  });
+
+  test("refuses a log with random damage, unless that changes nothing", async () => {
+    const fs = before.durableCopy().mount();
+    const [{ origin }, log] = [await clusterIn(fs, "/b"), await bytesOf(fs, `/b/member/${LOG}`)];
+    let refused = 0;
+    for (let seed = 1; seed <= 100; seed++) {
+      const random = new Random(seed);
+      const at = random.int(0, seed % 2 === 0 ? 2000 : log.indexOf(Buffer.alloc(64), 64));
+      await fs.writeFile(`/b/member/${LOG}`, log.with(at, (log[at] ?? 0) ^ (1 << random.int(0, 7))));
+      const outcome = await clusterIn(fs, "/b").catch((error: unknown) => error);
+      refused += Number(outcome instanceof Error);
+      expect(outcome).toMatchObject(outcome instanceof Error ? { code: "failedPrecondition" } : { origin });
+    }
+    expect(refused).toBeGreaterThan(80);
+  });
+});
+
+/** Returns what an entry changes whose request has this field. */
+function of(field: number, request: Buffer): unknown {
+  return changeOf(
+    encodeMessage([
+      [
+        4,
+        encodeMessage([
+          [1, 9],
+          [field, request],
+        ]),
+      ],
+    ]),
+  );
+}
+
+function v2Put(path: string): Buffer {
+  return encodeMessage([
+    [2, "PUT"],
+    [3, path],
+  ]);
+}
+
+test("an entry of etcd's log counts as a write unless it is known to be something else", () => {
+  const message = encodeMessage([
+    [1, 5],
+    [2, 7],
+  ]);
+  expect([4, 5, 6, 1100, 12_345].map((field) => of(field, message))).toEqual(
+    Array.from({ length: 5 }, () => ({ kind: "write" })),
+  );
+  expect([of(1012, message), of(2, v2Put("/0/version")), changeOf(Buffer.alloc(0))]).toEqual([
+    null,
+    null,
+    null,
+  ]);
+  expect([of(7, message), of(8, message), of(9, message), of(2, v2Put("/1/key"))]).toEqual([
+    { kind: "compaction", revision: 5 },
+    { kind: "lease", id: 7n, isGrant: true },
+    { kind: "lease", id: 5n, isGrant: false },
+    { kind: "v2" },
+  ]);
+});
