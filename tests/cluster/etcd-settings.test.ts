@@ -25,7 +25,6 @@ test("a member with a file of settings tells systemd when it is ready, and admit
     "listen-client-urls": url,
     "listen-peer-urls": members.peerUrl(0),
     "initial-cluster": `m0=${members.peerUrl(0)},m1=${members.peerUrl(1)}`,
-    "election-timeout": 3000,
     "max-txn-ops": 1024,
     "max-request-bytes": 20_000_000,
     "max-learners": 0,
@@ -42,7 +41,7 @@ test("a member with a file of settings tells systemd when it is ready, and admit
   try {
     await waitFor("m0 has logged", () => first.output() !== "");
     expect(systemd.messages()).toEqual([]);
-    members.launch(1, [0, 1], "--enable-grpc-gateway=false", "--max-learners=0", "--election-timeout=3000");
+    members.launch(1, [0, 1], "--enable-grpc-gateway=false", "--max-learners=0");
     await waitFor("m0 is ready", () => systemd.messages().includes("READY=1"));
 
     expect((await post(url, "kv/txn", puts(1024))).text).toContain('"succeeded":true');
