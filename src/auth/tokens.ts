@@ -7,7 +7,7 @@ import { createHmac, hash, timingSafeEqual } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
 import { bytesTag, integerTag, MessageCursor } from "../base/message-cursor.ts";
 import { encodeMessage } from "../base/message-writer.ts";
-import type { AuthState } from "../engine/kv/auth/auth-state.ts";
+import { NO_TOKEN_KEY, type AuthState } from "../engine/kv/auth/auth-state.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 import type { JwtKeys } from "./jwt.ts";
@@ -69,7 +69,8 @@ export class Tokens {
   /** Returns the user that the token was issued to. Throws GrpcError if it is not valid, or not any more. */
   userOf(token: string): ByteString {
     const { tokenKey, users } = this.#machine.auth;
-    if (tokenKey === null) throw etcdError("invalid auth token");
+    const hasNoKey = tokenKey === NO_TOKEN_KEY && this.#options.jwt === undefined;
+    if (tokenKey === null || hasNoKey) throw etcdError("invalid auth token");
     if (tokenKey !== this.#key) {
       this.#checked.clear();
       this.#key = tokenKey;

@@ -1,7 +1,7 @@
 /** How the first state of a restored cluster differs from its backup. Every way of restoring uses this. */
 import { createHmac } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
-import { AuthState } from "../kv/auth/auth-state.ts";
+import { AuthState, NO_TOKEN_KEY } from "../kv/auth/auth-state.ts";
 import { ClusterInfo } from "../kv/cluster-info.ts";
 import { SEGMENTS_VERSION } from "../kv/cluster-version.ts";
 import type { KvState } from "../kv/kv-state.ts";
@@ -56,7 +56,7 @@ export function restoredBeginning(
 
 /** Revisions of passwords repeat after a restore, so an old token could pass for another password (B3). All members derive the same key. */
 export function withOwnTokenKey(auth: AuthState, clusterId: string): AuthState {
-  if (auth.tokenKey === null) return auth;
+  if (auth.tokenKey === null || auth.tokenKey === NO_TOKEN_KEY) return auth;
   const { revision, users, roles } = auth;
   const tokenKey = createHmac("sha256", auth.tokenKey).update(`cluster ${clusterId}`).digest("base64url");
   return new AuthState({ revision, tokenKey, users, roles });

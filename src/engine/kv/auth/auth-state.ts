@@ -44,6 +44,12 @@ interface Rights {
   readonly write: PermittedKeys;
 }
 
+/**
+ * In place of the key for tokens, after an import from etcd in which no user has a password: there is nothing secret to derive
+ * a key from, and nobody can log in. The hash of the first password becomes the key.
+ */
+export const NO_TOKEN_KEY = "none";
+
 const NOTHING: Content = { revision: 1, tokenKey: null, users: new Map(), roles: new Map() };
 
 /** Users, roles, and whether they count. Immutable: a change makes a new state, so that a snapshot can keep the old one. */
@@ -163,7 +169,8 @@ export class AuthState implements Content {
   }
 
   #withUser(name: ByteString, user: User): AuthState {
-    return this.#with({ users: new Map(this.users).set(name, user) });
+    const tokenKey = this.tokenKey === NO_TOKEN_KEY ? (user.passwordHash ?? NO_TOKEN_KEY) : this.tokenKey;
+    return this.#with({ tokenKey, users: new Map(this.users).set(name, user) });
   }
 
   #withRole(name: ByteString, permissions: readonly Permission[]): AuthState {

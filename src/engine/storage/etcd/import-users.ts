@@ -3,7 +3,7 @@ import { createHash } from "node:crypto";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../../../base/message-cursor.ts";
 import { AuthLoader, authItems } from "../../kv/auth/auth-sections.ts";
-import { AuthState, type User } from "../../kv/auth/auth-state.ts";
+import { AuthState, NO_TOKEN_KEY, type User } from "../../kv/auth/auth-state.ts";
 import { bcryptCost } from "../../kv/auth/password-hash.ts";
 import { ACCESS, byRange, type Permission } from "../../kv/auth/permission.ts";
 import { singleKey } from "../../kv/key-range.ts";
@@ -53,6 +53,7 @@ export function isAuthEnabledIn(bolt: BoltReader): boolean {
 /** etcd's file has no key for tokens, and all members need the same one. The salts of the passwords make it secret. */
 function tokenKeyOf(users: ReadonlyMap<ByteString, User>): string {
   const hashes = Array.from(users.values(), ({ passwordHash }) => passwordHash);
+  if (hashes.every((hash) => hash === null)) return NO_TOKEN_KEY;
   return createHash("sha256").update(JSON.stringify(hashes)).digest("base64url");
 }
 

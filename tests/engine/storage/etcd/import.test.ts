@@ -1,4 +1,9 @@
 import { describe, expect, test } from "bun:test";
+import { Tokens } from "../../../../src/auth/tokens.ts";
+import { encodeMessage } from "../../../../src/base/message-writer.ts";
+import { bboltFile, entryOf } from "../../../../src/engine/storage/etcd/bbolt/bulk-writer.ts";
+import type { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
+import { defined } from "../../../../src/base/assert.ts";
 import { Random } from "../../../../src/base/random.ts";
 import { ALL_KEYS, type RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
@@ -183,5 +188,69 @@ describe("a database without a SHA-256", async () => {
         ? FREELIST_PAGE
         : sound.readUInt16LE(Number(freelist) * PAGE_BYTES + PAGE.flags);
     expect(flags).toBe(FREELIST_PAGE);
+  });
+});
+
+test("a database with pages of 64 KiB has the same keys", async () => {
+  const fs = (await etcdDisk("3.7.4", "/answers")).mount();
+  // The buckets of snapshot.db, copied by bbolt's Compact.
+  await fs.writeFile(
+    "/large",
+    Bun.gunzipSync(await Bun.file(`${import.meta.dir}/pages-of-64k.db.gz`).bytes()),
+  );
+  const { store } = await restored(fs, "/large");
+  const answers = await answersIn(fs);
+  expect(answers.map((_, at) => keysAt(store, 6 + at))).toEqual(answers);
+});
+
+describe("a database with other items", () => {
+  type Items = readonly (readonly [key: string, value: Buffer])[];
+
+  /** Restores snapshot.db after changing the items of a bucket. */
+  async function changed(bucket: string, change: (items: Items) => Items): Promise<KvState> {
+    const fs = (await etcdDisk("3.7.4", "/snapshot.db")).mount();
+    const bolt = new BoltReader("", defined(await fs.openRead("/snapshot.db"), "it was recorded"));
+    const buckets = Object.values(BUCKETS).map((name) => {
+      const items = Array.from(
+        bolt.items(name),
+        ({ key, value }) => [key.toString("latin1"), value] as const,
+      );
+      const entries = (name === bucket ? change(items) : items).map(([key, value]) => entryOf(key, value));
+      return [name, () => entries] as const;
+    });
+    const chunks = [...bboltFile(Object.fromEntries(buckets), 1000)].flatMap((chunk) => chunk?.bytes ?? []);
+    await fs.writeFile("/changed", Buffer.concat(chunks));
+    return restored(fs, "/changed");
+  }
+
+  test("keeps the remaining time of a lease", async () => {
+    const lease = encodeMessage([
+      [1, -1n],
+      [2, 900],
+      [3, 300],
+    ]);
+    const { store } = await changed(BUCKETS.lease, (items) => [...items, ["\xff".repeat(8), lease]]);
+    expect(store.leases.get(-1n)).toMatchObject({ ttlSeconds: 900, remainingSeconds: 300 });
+  });
+
+  test("is refused if a change is missing", async () => {
+    await expect(changed(BUCKETS.key, (items) => items.toSpliced(50, 1))).rejects.toThrow(
+      "changes before revision 12 are missing",
+    );
+  });
+
+  test("accepts no token while no user has a password, because anybody could derive its key", async () => {
+    const root = encodeMessage([
+      [1, "root"],
+      [3, "root"],
+      [4, encodeMessage([[1, 1]])],
+    ]);
+    const machine = { auth: (await changed(BUCKETS.users, () => [["root", root]])).auth };
+    const tokens = new Tokens(machine, () => 0, 1000);
+    const early = tokens.issue("root", machine.auth.revision);
+    expect(() => tokens.userOf(early)).toThrow("invalid auth token");
+    machine.auth = machine.auth.after({ kind: "addUser", user: "ann", passwordHash: "salted" }) as AuthState;
+    expect(() => tokens.userOf(early)).toThrow("invalid auth token");
+    expect(tokens.userOf(tokens.issue("ann", machine.auth.revision))).toBe("ann");
   });
 });

@@ -25,6 +25,7 @@ const MIN_PAGE_BYTES = 512;
 /** A leaf is split only when it has more than four values. So this allows values of 128 MiB. */
 const MAX_NODE_BYTES = 512 * 1024 * 1024;
 const MAX_DEPTH = 64;
+const READ_AHEAD_BYTES = 128 * 1024;
 
 /** A key and its value. Their buffers are views of a page. */
 export interface BoltItem {
@@ -61,6 +62,8 @@ export class BoltReader {
   readonly file: ReadFile;
   readonly #meta: Meta;
   readonly #buckets = new Map<string, BoltItem>();
+  /** The pages that were read last. */
+  #window: Node = { bytes: Buffer.alloc(0), offset: 0 };
 
   constructor(path: string, file: ReadFile) {
     this.path = path;
@@ -121,6 +124,20 @@ export class BoltReader {
     return bytes;
   }
 
+  /** Reads ahead while the pages follow each other in the file, as most do. */
+  #readPages(offset: number, length: number): Buffer {
+    const end = this.#window.offset + this.#window.bytes.length;
+    if (offset < this.#window.offset || offset + length > end) {
+      const ahead =
+        offset >= end && offset - end < READ_AHEAD_BYTES
+          ? Math.min(2 * this.#window.bytes.length, READ_AHEAD_BYTES)
+          : 0;
+      const size = Math.max(length, Math.min(ahead, this.#meta.pages * this.#meta.pageBytes - offset));
+      this.#window = { bytes: this.#read(offset, size), offset };
+    }
+    return this.#window.bytes.subarray(offset - this.#window.offset, offset - this.#window.offset + length);
+  }
+
   #latestMeta(): Meta {
     const first = this.#readMeta(0);
     // If one is damaged, bbolt uses the other, and can lose a transaction without a word.
@@ -160,7 +177,7 @@ export class BoltReader {
     const { pageBytes, pages } = this.#meta;
     if (id < 2 || id >= pages) throw this.damaged(from, `there is no page ${id}`);
     const offset = id * pageBytes;
-    const first = this.#read(offset, pageBytes);
+    const first = this.#readPages(offset, pageBytes);
     if (Number(first.readBigUInt64LE(PAGE.id)) !== id) throw this.damaged(offset, `this is not page ${id}`);
     const count = 1 + first.readUInt32LE(PAGE.overflow);
     if (id + count > pages || count * pageBytes > MAX_NODE_BYTES)
@@ -171,7 +188,7 @@ export class BoltReader {
       if ((bits & bit) !== 0) throw this.damaged(from, `page ${page} is used twice`);
       visited[at] = bits | bit;
     }
-    return { bytes: count === 1 ? first : this.#read(offset, count * pageBytes), offset };
+    return { bytes: count === 1 ? first : this.#readPages(offset, count * pageBytes), offset };
   }
 
   *#walk(root: Node, visited: Uint8Array): Generator<BoltItem, void, undefined> {
