@@ -80,6 +80,9 @@ export class RaftState {
     );
     this.commitTo(recovered.commitIndex ?? 0);
     this.resetElectionTimer();
+    // The only voter has no leader to wait for, and stands at its first tick.
+    if (this.isVoter && this.configurations.voters.length === 1)
+      this.electionElapsedTicks = this.#electionTimeoutTicks;
   }
 
   get id(): ServerId {

@@ -39,6 +39,13 @@ describe("standing for election", () => {
     expect(server.outbox).toEqual([]);
   });
 
+  test("the only voter does not wait for an election timeout", () => {
+    const server = new TestServer({ voters: [0] });
+    server.tick(1);
+    server.persist();
+    expect(server.status.role).toBe("leader");
+  });
+
   test("E7, dissertation §9.6: after an election timeout a server requests pre-votes and keeps its term and vote", () => {
     const server = preCandidate({ log: logOf(1, 2), term: 4, votedFor: 1 });
     const request = requestVote(5, 0, [2, 2], { preVote: true });
