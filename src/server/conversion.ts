@@ -110,7 +110,8 @@ class ConvertingServer {
   async #convertOwnData(): Promise<string | null> {
     const { fs, stateDirectory, id, secretPath } = this.#server;
     const { etcd, members } = this.#conversion;
-    const cluster = convertedCluster(etcd, this.#conversion, etcd.readState(loggedProgress(this.#log)));
+    const state = await etcd.readState(loggedProgress(this.#log));
+    const cluster = convertedCluster(etcd, this.#conversion, state);
     if (cluster.state.auth.isEnabled) requireRecognition(etcd, members);
     await etcd.requireUnchanged();
     const isFirst = this.#firstVoter().id === id;

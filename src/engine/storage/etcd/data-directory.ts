@@ -18,6 +18,7 @@ import { importMembers, parseMember, readRaftSnapshot } from "./import-members.t
 import { isAuthEnabledIn } from "./import-users.ts";
 import { importDatabase, type ImportProgress } from "./import.ts";
 import { compactedRevisionIn, fieldOf, numberIn, type EtcdId } from "./items.ts";
+import { withRaftkvBucket } from "./raftkv-bucket.ts";
 import { BUCKETS, META_KEYS } from "./schema.ts";
 import { logFilesIn, readLog, type EtcdLog } from "./wal.ts";
 
@@ -42,8 +43,8 @@ export interface EtcdDirectory extends AsyncDisposable {
   readonly members: ReadonlyMap<EtcdId, MemberAttributes>;
   /** They are not converted. */
   readonly hasV2Keys: boolean;
-  /** Its store reads the database until this object is disposed. Throws as `openEtcdDirectory` rejects. */
-  readState(progress: ImportProgress): KvState;
+  /** Its store reads the database until this object is disposed. Rejects as `openEtcdDirectory`. */
+  readState(progress: ImportProgress): Promise<KvState>;
   /** Rejects if etcd has written anything since the directory was opened. */
   requireUnchanged(): Promise<void>;
 }
@@ -90,9 +91,11 @@ export async function openEtcdDirectory(
       memberId: log.memberId,
       members,
       hasV2Keys: log.hasV2Keys || snapshot.hasV2Keys,
-      readState(progress) {
+      async readState(progress) {
         try {
-          return importDatabase(bolt, progress).state;
+          const imported = importDatabase(bolt, progress);
+          // etcdutl may have restored a snapshot of RaftKV, with passwords that etcd's buckets cannot hold.
+          return { ...imported.state, auth: (await withRaftkvBucket(bolt, imported)).state.auth };
         } catch (error) {
           return refuse(error);
         }

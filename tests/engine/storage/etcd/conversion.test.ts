@@ -21,7 +21,7 @@ async function clusterIn(fs: FileSystem, path: string, isAlone = false): Promise
   return convertedCluster(
     etcd,
     convertedMembers(etcd, isAlone),
-    etcd.readState(() => {}),
+    await etcd.readState(() => {}),
   );
 }
 
@@ -36,7 +36,7 @@ async function convert(
   const cluster = convertedCluster(
     etcd,
     convertedMembers(etcd, false),
-    etcd.readState(() => {}),
+    await etcd.readState(() => {}),
   );
   await meanwhile();
   await replaceEtcdFiles(fs, etcd, () =>

@@ -17,6 +17,7 @@ import {
 } from "../../../../src/engine/storage/etcd/bbolt/bulk-writer.ts";
 import { BoltReader } from "../../../../src/engine/storage/etcd/bbolt/reader.ts";
 import { BUCKETS, CLUSTER_KEYS } from "../../../../src/engine/storage/etcd/schema.ts";
+import { openEtcdDirectory } from "../../../../src/engine/storage/etcd/data-directory.ts";
 import { etcdSnapshot } from "../../../../src/engine/storage/etcd/snapshot-export.ts";
 import { inspectSnapshot } from "../../../../src/engine/storage/inspection.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
@@ -24,6 +25,7 @@ import { put } from "../../kv/command-arbitrary.ts";
 import { applyAll, machineAfter } from "../../kv/machines.ts";
 import { tidy } from "../../kv/stores.ts";
 import { HEADER } from "../sample-snapshot.ts";
+import { etcdDisk } from "./recorded.ts";
 
 const LEASES = [7n, -5n, 2n ** 63n - 1n];
 const ARGON2 = "$argon2id$v=19$m=19456,t=2,p=1$c2FsdA$aGFzaA";
@@ -252,3 +254,10 @@ function entriesIn(bolt: BoltReader, bucket: string): ReturnType<typeof entryOf>
     entryOf(key.toString("latin1"), Buffer.from(value)),
   );
 }
+
+test("B8: a data directory that etcdutl has made from the file keeps passwords that only RaftKV can check", async () => {
+  const fs = (await etcdDisk("3.7.4", "/restored")).mount();
+  await fs.writeFile("/restored/member/snap/db", exported(machineAfter(USERS)).subarray(0, -32));
+  await using etcd = await openEtcdDirectory(fs, "/restored");
+  expect((await etcd.readState(() => {})).auth.users.get("root")?.passwordHash).toBe(ARGON2);
+});
