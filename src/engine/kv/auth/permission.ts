@@ -1,6 +1,5 @@
 import type { ByteString } from "../../../base/byte-string.ts";
-import { encodeMessage } from "../../../base/message-writer.ts";
-import { isInRange, onlyKeyOf, type KeyRange } from "../key-range.ts";
+import { isInRange, type KeyRange } from "../key-range.ts";
 
 export const ACCESS = ["read", "write", "readWrite"] as const;
 
@@ -42,14 +41,4 @@ function isBefore(end: ByteString | null, other: ByteString | null): boolean {
 export function byRange({ range: a }: Permission, { range: b }: Permission): number {
   if (a.start !== b.start) return a.start < b.start ? -1 : 1;
   return Number(isBefore(b.end, a.end)) - Number(isBefore(a.end, b.end));
-}
-
-/** Returns an authpb.Permission of etcd. */
-export function encodePermission({ range, access }: Permission): Buffer {
-  const end = range.end ?? "\0";
-  return encodeMessage([
-    [1, ACCESS.indexOf(access)],
-    [2, range.start],
-    [3, onlyKeyOf(range) === null ? end : ""],
-  ]);
 }
