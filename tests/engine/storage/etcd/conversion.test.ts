@@ -18,11 +18,7 @@ const LOG = "wal/0000000000000000-0000000000000000.wal";
 
 async function clusterIn(fs: FileSystem, path: string, isAlone = false): Promise<ConvertedCluster> {
   await using etcd = await openEtcdDirectory(fs, path);
-  return convertedCluster(
-    etcd,
-    convertedMembers(etcd, isAlone),
-    await etcd.readState(() => {}),
-  );
+  return convertedCluster(etcd, convertedMembers(etcd, isAlone), await etcd.readState(() => {}));
 }
 
 /** Does what a start does, apart from asking the other members. */
@@ -33,11 +29,7 @@ async function convert(
 ): Promise<void> {
   if (!(await needsConversion(fs, path))) return;
   await using etcd = await openEtcdDirectory(fs, path);
-  const cluster = convertedCluster(
-    etcd,
-    convertedMembers(etcd, false),
-    await etcd.readState(() => {}),
-  );
+  const cluster = convertedCluster(etcd, convertedMembers(etcd, false), await etcd.readState(() => {}));
   await meanwhile();
   await replaceEtcdFiles(fs, etcd, () =>
     createServerStore(fs, path, cluster.identity, convertedBeginning(cluster, cluster.state.auth)),
