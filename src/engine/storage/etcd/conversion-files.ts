@@ -4,9 +4,11 @@
  *   1. Write the mark "converting".
  *   2. Create the files of the server.
  *   3. Rename "member" to "member.before-raftkv".
- *   4. Remove the mark. Only then does the server start.
+ *   4. Rename the mark to "member". Only then does the server start.
  *
- * What a start finds:
+ * etcd ends when "member" is a plain file. Without that file, an etcd that is started here by mistake would serve an empty store.
+ *
+ * What a start finds, where "member" is etcd's directory:
  *   the mark and "member"             the server has never run, and etcd may have: erase the server, and begin again
  *   the mark without "member"         make step 4
  *   a server and "member", no mark    refuse: each may have writes that the other lacks
@@ -20,6 +22,10 @@ import { ETCD_FILES, hasEtcdFiles, type EtcdDirectory } from "./data-directory.t
 
 const MARK = "converting";
 const SET_ASIDE = `${ETCD_FILES}.before-raftkv`;
+const MARK_TEXT = `RaftKV has converted this directory. This file keeps etcd from starting here with an empty store.
+To go back to etcd, use "etcdctl snapshot save" and "etcdutl snapshot restore".
+${SET_ASIDE} has etcd's files as they were before the conversion, without any later write.
+`;
 
 /**
  * Finishes an interrupted conversion, if only its last step is missing. Resolves to whether the directory is to be converted.
@@ -29,7 +35,7 @@ export async function needsConversion(fs: FileSystem, directory: string): Promis
   const isMarked = fs.exists(`${directory}/${MARK}`);
   if (!(await hasEtcdFiles(fs, directory))) {
     // The process before may have ended between a change of names and its sync.
-    if (isMarked) await fs.syncDirectory(directory).then(() => removeMark(fs, directory));
+    if (isMarked) await fs.syncDirectory(directory).then(() => lockEtcdOut(fs, directory));
     return false;
   }
   if (isMarked || (await listServers(fs, directory)).length === 0) return true;
@@ -55,7 +61,8 @@ export async function replaceEtcdFiles(
   for (let number = 2; names.includes(aside); number++) aside = `${SET_ASIDE}-${number}`;
   try {
     await eraseServers(fs, path);
-    await fs.writeFile(`${path}/${MARK}`, Buffer.alloc(0));
+    await fs.writeFile(`${path}/${MARK}`, Buffer.from(MARK_TEXT));
+    await fs.syncFile(`${path}/${MARK}`);
     await fs.syncDirectory(path);
     await create();
     await etcd.requireUnchanged();
@@ -65,7 +72,7 @@ export async function replaceEtcdFiles(
     throw error;
   }
   await fs.syncDirectory(path);
-  await removeMark(fs, path);
+  await lockEtcdOut(fs, path);
   return `${path}/${aside}`;
 }
 
@@ -73,7 +80,8 @@ export async function replaceEtcdFiles(
 async function undo(fs: FileSystem, directory: string): Promise<void> {
   if (!(await hasEtcdFiles(fs, directory))) return;
   await eraseServers(fs, directory);
-  await removeMark(fs, directory);
+  await fs.removeFile(`${directory}/${MARK}`);
+  await fs.syncDirectory(directory);
 }
 
 async function eraseServers(fs: FileSystem, directory: string): Promise<void> {
@@ -83,7 +91,7 @@ async function eraseServers(fs: FileSystem, directory: string): Promise<void> {
   }
 }
 
-async function removeMark(fs: FileSystem, directory: string): Promise<void> {
-  await fs.removeFile(`${directory}/${MARK}`);
+async function lockEtcdOut(fs: FileSystem, directory: string): Promise<void> {
+  await fs.rename(`${directory}/${MARK}`, `${directory}/${ETCD_FILES}`);
   await fs.syncDirectory(directory);
 }

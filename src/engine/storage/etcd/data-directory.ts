@@ -49,8 +49,10 @@ export interface EtcdDirectory extends AsyncDisposable {
   requireUnchanged(): Promise<void>;
 }
 
+/** A plain file with the name of etcd's directory does not count: a conversion leaves one (conversion-files.ts). */
 export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<boolean> {
-  return ((await fs.listDirectory(directory)) ?? []).includes(ETCD_FILES);
+  if (!((await fs.listDirectory(directory)) ?? []).includes(ETCD_FILES)) return false;
+  return (await fs.readFile(`${directory}/${ETCD_FILES}`).catch(() => null)) === null;
 }
 
 /** `logDirectory`: --wal-dir. Rejects with RaftKvError "failedPrecondition", which names the snapshot procedure, and "io". */

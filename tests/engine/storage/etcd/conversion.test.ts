@@ -38,7 +38,14 @@ async function convert(
 
 /** Expects that member b is converted. */
 async function expectServer(fs: FileSystem): Promise<void> {
-  expect(await fs.listDirectory("/b")).toEqual(["member.before-raftkv", "server_1", "server_1.json"]);
+  expect(await fs.listDirectory("/b")).toEqual([
+    "member",
+    "member.before-raftkv",
+    "server_1",
+    "server_1.json",
+  ]);
+  expect(`${await bytesOf(fs, "/b/member")}`).toContain("etcdctl snapshot save");
+  expect(await needsConversion(fs, "/b")).toBe(false);
   const { store, recovered } = await openServerStore(fs, "/b", 1);
   expect(recovered.snapshot?.state.store.get("old")).toMatchObject({ value: "4", modRevision: 14 });
   await store.close();
@@ -104,7 +111,7 @@ describe("a conversion", async () => {
       await convert(dying, "/b").catch(() => {});
       // This disk decides on each name by itself, but a rename is atomic.
       const isRenamed = random.chance(0.5);
-      disk.crash(({ path }) => (path.startsWith("/b/member") ? isRenamed : random.chance(0.5)));
+      disk.crash(({ path }) => (/^\/b\/(member|converting)/.test(path) ? isRenamed : random.chance(0.5)));
       const fs = disk.mount();
       await convert(fs, "/b");
       await expectServer(fs);
@@ -138,6 +145,7 @@ describe("a conversion", async () => {
   test("is not repeated when etcd's files are put back beside the server's", async () => {
     const fs = before.durableCopy().mount();
     await convert(fs, "/b");
+    await fs.removeFile("/b/member");
     await fs.rename("/b/member.before-raftkv", "/b/member");
     await expect(convert(fs, "/b")).rejects.toThrow("each may have writes that the other lacks");
     expect(await fs.listDirectory("/b")).toEqual(["member", "server_1", "server_1.json"]);
