@@ -80,6 +80,14 @@ export class ControlPlane implements AsyncDisposable {
     for (const n of machines) await poll(`member ${n} is ready`, () => this.passes(n, "readinessProbe"));
   }
 
+  /** Starts a member that is expected to end by itself. Resolves to its output. */
+  async startInVain(n: number): Promise<string> {
+    await this.#launch(n, []);
+    const ended = this.#running.get(this.#manifest(n, "etcd"))?.ended;
+    await waitFor(`member ${n} ends`, () => Bun.peek.status(ended) === "fulfilled");
+    return (await ended)?.output ?? "";
+  }
+
   /** Stops the members one after the other. */
   async stop(machines: readonly number[], signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
     for (const n of machines) await this.#stop(n, "etcd", signal);

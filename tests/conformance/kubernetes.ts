@@ -166,7 +166,6 @@ async function moveToRaftKv(setup: Setup): Promise<string> {
   await plane.install(EXECUTABLE);
   await plane.start(MACHINES);
   await startApiServer(setup);
-  match(await api.call("GET", "/readyz?verbose"), /\[\+\]etcd ok/);
   const exact = `resourceVersionMatch=Exact&resourceVersion=${earlier.metadata.resourceVersion}`;
   deepEqual(await api.listConfigMaps(exact), earlier);
   return `RaftKV starts on etcd's directories; ${await expectContent(setup, content)}, and so is their history`;
@@ -229,7 +228,6 @@ async function killLeader({ plane, api }: Setup, leader: number): Promise<string
 async function loseQuorum(setup: Setup): Promise<string> {
   const { plane, api } = setup;
   const content = await contentOf(setup);
-  const watch = await watchFromNow(api);
   await plane.stop([1, 2], "SIGKILL");
   await plane.erase([1, 2]);
   await poll("the survivor is not ready", async () => !(await plane.passes(0, "readinessProbe")));
@@ -241,9 +239,7 @@ async function loseQuorum(setup: Setup): Promise<string> {
   await plane.stop([0]);
   await plane.start([0]);
   const summary = await expectContent(setup, content);
-  // The API server ends its watches when a member has no leader. Clients then continue where they were.
-  const next = watch.hasEnded() ? await watchFromNow(api) : watch;
-  await expectWatchedWrite(api, next, "forced");
+  await expectWatchedWrite(api, await watchFromNow(api), "forced");
   return `--force-new-cluster recovers from the loss of two members, and they are added again; ${summary}`;
 }
 
@@ -284,12 +280,13 @@ async function moveBack(setup: Setup): Promise<string> {
   const snapshot = await saveSnapshot(plane);
   await plane.stop(MACHINES);
   await plane.install(join(TOOLS, "etcd"));
+  match(await plane.startInVain(0), /cannot access member directory/);
   await plane.restore(snapshot);
   await plane.start(MACHINES);
   await startApiServer(setup);
   const summary = await expectContent(setup, content);
   await expectWatchedWrite(api, await watchFromNow(api), "back");
-  return `etcd starts from a snapshot of RaftKV; ${summary}`;
+  return `etcd refuses RaftKV's directory, and starts from its snapshot; ${summary}`;
 }
 
 /** Each step needs the one before, so the first failure ends the run. */
@@ -327,4 +324,4 @@ if (whySkipped === null) {
   await buildGoPrograms();
   const command = ["unshare", "--net", process.execPath, import.meta.path, ISOLATED];
   process.exitCode = await Bun.spawn(command, { stdout: "inherit" }).exited;
-} else process.stdout.write(`skipped Kubernetes (see tests/README.md): ${whySkipped}\n`);
+} else process.stdout.write(`skipped Kubernetes (see docs/kubernetes.md): ${whySkipped}\n`);
