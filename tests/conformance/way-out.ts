@@ -75,6 +75,38 @@ async function contentOf(api: EtcdApi, compacted: number): Promise<unknown> {
   ];
 }
 
+/** Makes the directories of these members with etcdutl, and starts them. */
+async function startRestored(
+  tools: string,
+  file: string,
+  members: EtcdMembers,
+  all: readonly number[],
+): Promise<void> {
+  for (const n of all) {
+    const flags = [
+      `--initial-cluster=${all.map((each) => `m${each}=${members.peerUrl(each)}`).join(",")}`,
+      `--initial-advertise-peer-urls=${members.peerUrl(n)}`,
+    ];
+    await $`${tools}/etcdutl snapshot restore ${file} --name=m${n} --data-dir=m${n}.etcd ${flags}`
+      .cwd(members.directory)
+      .quiet();
+  }
+  await Promise.all(all.map((n) => members.start(n, all)));
+}
+
+/** Follows a runbook of etcd with members of RaftKV, which also keep the password that etcd cannot check. Resolves as contentOf. */
+async function restoredAsRaftKv(tools: string, file: string, compacted: number): Promise<unknown> {
+  await using members = await EtcdMembers.create();
+  await startRestored(tools, file, members, [0, 1, 2]);
+  const api = new EtcdApi(members.clientAddress(2));
+  try {
+    await login(api, "long", "x".repeat(73));
+    return await contentOf(api, compacted);
+  } finally {
+    api.close();
+  }
+}
+
 /** `tools` is a directory with etcd and etcdutl of one release. */
 async function leaveForEtcd(tools: string): Promise<void> {
   await using ours = await EtcdMembers.create();
@@ -90,15 +122,10 @@ async function leaveForEtcd(tools: string): Promise<void> {
     match(await $`${TOOLS}/bbolt check ${file}`.text(), /^OK/);
     const status = await $`${tools}/etcdutl snapshot status -w json ${file}`.quiet().json();
     deepStrictEqual(status.revision, compacted + 4);
-    const flags = [
-      `--initial-cluster=m0=${theirs.peerUrl(0)}`,
-      `--initial-advertise-peer-urls=${theirs.peerUrl(0)}`,
-    ];
-    await $`${tools}/etcdutl snapshot restore backup --name=m0 --data-dir=m0.etcd ${flags}`
-      .cwd(theirs.directory)
-      .quiet();
-    await theirs.start(0, [0]);
-    deepStrictEqual(await contentOf(etcd, compacted), await contentOf(raftkv, compacted));
+    await startRestored(tools, file, theirs, [0]);
+    const content = await contentOf(raftkv, compacted);
+    deepStrictEqual(await contentOf(etcd, compacted), content);
+    deepStrictEqual(await restoredAsRaftKv(tools, file, compacted), content);
 
     await rejects(login(etcd, "long", "x".repeat(73)), /authentication failed/);
     const root = await login(etcd, "root", PASSWORDS.root);
