@@ -63,7 +63,11 @@ async function publishOnce({ node, members, addresses, clusterId }: Membership):
 /** Resolves when this server has been removed from its cluster, or `stop` is aborted. */
 export async function removal(membership: Membership, stop: AbortSignal): Promise<void> {
   while (!stop.aborted && !(await isRemoved(membership))) await pause(systemClock, REMOVAL_POLL_MS);
-  if (!stop.aborted) membership.log.warn("this member has been removed from the cluster");
+  if (stop.aborted) return;
+  // Runbooks of etcd often delete only "member", which has none of RaftKV's data.
+  membership.log.warn(
+    "this member has been removed from the cluster. To add it again, empty its whole data directory",
+  );
 }
 
 /** A leader sends a removed server nothing, not even the entry that removes it. So a server without a leader asks the others. */

@@ -102,7 +102,10 @@ test("P9: an added member joins once, and not again after it has lost its files"
     await post(url, "cluster/member/remove", { ID: 3 });
     return (await post(url, "cluster/member/list"))[0].members.length === 1;
   });
-  expect(await voter.ended).toEqual({ code: 0, output: expect.stringContaining("has been removed") });
+  expect(await voter.ended).toEqual({
+    code: 0,
+    output: expect.stringMatching(/has been removed.*empty its whole data directory/),
+  });
 });
 
 test.each([
