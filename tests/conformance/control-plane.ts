@@ -11,6 +11,8 @@ import { waitFor } from "../cluster/waiting.ts";
 import { TOOLS } from "./cases.ts";
 
 export const MACHINES = [0, 1, 2] as const;
+/** As long as the startup probes of the manifests allow. */
+const STARTUP_MS = 240_000;
 
 interface Container {
   readonly command: readonly string[];
@@ -21,7 +23,7 @@ interface Container {
 
 /** Like waitFor, but with pauses, because each attempt starts a process. */
 export function poll<T>(what: string, probe: () => Promise<T>): Promise<NonNullable<Exclude<T, false>>> {
-  return waitFor(what, () => Bun.sleep(250).then(probe));
+  return waitFor(what, () => Bun.sleep(250).then(probe), STARTUP_MS);
 }
 
 export class ControlPlane implements AsyncDisposable {

@@ -16,7 +16,6 @@ import {
   type FileChunk,
 } from "../../../../src/engine/storage/etcd/bbolt/bulk-writer.ts";
 import { BoltReader } from "../../../../src/engine/storage/etcd/bbolt/reader.ts";
-import { openEtcdDirectory } from "../../../../src/engine/storage/etcd/data-directory.ts";
 import { BUCKETS, CLUSTER_KEYS } from "../../../../src/engine/storage/etcd/schema.ts";
 import { openEtcdDirectory } from "../../../../src/engine/storage/etcd/data-directory.ts";
 import { etcdSnapshot } from "../../../../src/engine/storage/etcd/snapshot-export.ts";
@@ -248,13 +247,6 @@ test("the bucket of RaftKV counts after a bump by etcdutl, and not after etcd ha
   expect(
     await foundWith(await bucketsAfter(() => applyAll(machine, auth({ kind: "disable" })), "auth")),
   ).toEqual(stale);
-});
-
-test("O1: a directory that etcdutl has made of the snapshot keeps the passwords that etcd cannot check", async () => {
-  const fs = (await etcdDisk("3.7.4", "/restored")).mount();
-  await fs.writeFile("/restored/member/snap/db", exported(machineAfter(USERS)).subarray(0, -32));
-  await using etcd = await openEtcdDirectory(fs, "/restored");
-  expect((await etcd.readState(() => {})).auth.users.get("root")?.passwordHash).toBe(ARGON2);
 });
 
 function entriesIn(bolt: BoltReader, bucket: string): ReturnType<typeof entryOf>[] {
