@@ -56,14 +56,13 @@ async function readEtcdSnapshot(
 ): Promise<Backup | null> {
   const file = await fs.openRead(path);
   if (file === null) return null;
-  const close = (): Promise<void> => file.close().catch(() => {});
   return orClose(file, async () => {
-    if (!isBoltFile(file)) return close().then(() => null);
+    if (!isBoltFile(file)) return file.close().then(() => null);
     const bolt = new BoltReader(path, file);
     await checkSnapshotHash(bolt, progress);
     return {
       ...(await withRaftkvBucket(bolt, importDatabase(bolt, progress))),
-      [Symbol.asyncDispose]: close,
+      [Symbol.asyncDispose]: () => file.close().catch(() => {}),
     };
   });
 }
