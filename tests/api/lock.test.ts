@@ -140,7 +140,7 @@ test("I2: a leader without a key is refused by every server, and none of them st
 test("I2: a candidate with a value that is too large for the log is refused, and others are not held up", async () => {
   const lease = await grant();
   for (const server of [0, 1, 2].map((id) => cluster.client(id))) {
-    const request = { name: bytes("large"), lease, value: Buffer.alloc(2 * 1024 * 1024, "x") };
+    const request = { name: bytes("large"), lease, value: Buffer.alloc(1792 * 1024, "x") };
     const campaign = server.call("Election/Campaign", request, { timeoutMs: 10_000 });
     expect(await failure(campaign)).toContain("2 etcdserver: request is too large");
   }

@@ -30,7 +30,9 @@ async function untilServing(port: number): Promise<void> {
 async function hasServerEnvironment(pid: number): Promise<boolean> {
   if (process.platform !== "linux") return true;
   const words = (await Bun.file(`/proc/${pid}/environ`).text()).split("\0");
-  return Object.entries(SERVER_ENVIRONMENT).every(([name, value]) => words.includes(`${name}=${value}`));
+  return Object.entries(SERVER_ENVIRONMENT).every(([name, value]) =>
+    words.includes(`${name}=${process.env[name] ?? value}`),
+  );
 }
 
 test("a server that was started by hand is raftserver<id + 1> in the process list, with its absolute state directory", async () => {

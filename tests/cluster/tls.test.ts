@@ -120,12 +120,17 @@ test("a new CA and new certificates are used without a restart, and no call fail
   expect(failures).toEqual([]);
 });
 
+async function refusal(claim: string): Promise<string | undefined> {
+  const metadata = [["raftkv-as", claim]] as const;
+  return (await call(clientWith("public"), "/etcdserverpb.Auth/UserList", "", { metadata })).error?.message;
+}
+
 test("a CA that is only for clients makes nobody a server", async () => {
   await writeCertificate(join(cluster.directory, "public"), oldCa, SERVER);
   const peer = ["--peer-cert=server/tls.crt", "--peer-key=server/tls.key", "--peer-ca=server/ca.crt"];
   await restartFrontend("--tls", "public", ...peer);
   await waitFor("the frontend serves", async () => (await health(oldCa)) === 200);
-  const metadata = [["raftkv-as", "server"]] as const;
-  const { error } = await call(clientWith("public"), "/etcdserverpb.Auth/UserList", "", { metadata });
-  expect(error?.message).toBe("etcdserver: user name is empty");
+  // Its certificate names a user, who is not root.
+  expect(await refusal("server")).toBe("etcdserver: permission denied");
+  expect(await refusal("user root")).toBe("etcdserver: user name is empty");
 });

@@ -44,7 +44,7 @@ describe("StartRaft", () => {
     await (await supervised.supervisor()).startRaft(1);
     const environment = await readFile(`/proc/${await supervised.pid(0)}/environ`, "utf8");
     for (const [name, value] of Object.entries(SERVER_ENVIRONMENT)) {
-      expect(environment.split("\0")).toContain(`${name}=${value}`);
+      expect(environment.split("\0")).toContain(`${name}=${process.env[name] ?? value}`);
     }
   });
 

@@ -66,7 +66,7 @@ describe("a chunk of a snapshot", () => {
     expect(refusal({ totalBytes: 0 })).toMatch(/totalBytes is 0/);
     expect(refusal({ totalBytes: 2 ** 45 })).toMatch(/totalBytes/);
     expect(refusal({ data: new Uint8Array(MAX_CHECKPOINT_CHUNK_BYTES + 1) })).toMatch(
-      /the maximum is 262144/,
+      /the maximum is 2097152/,
     );
     for (const checksum of ["", "00C0FFEE", "00c0ffee0", "zzzzzzzz"]) {
       expect(refusal({ checksum })).toMatch(/checksum/);
