@@ -89,7 +89,7 @@ numbers: build ## Measure failover, restart and other numbers, for twenty minute
 	$(BUN) tests/bench/numbers.ts
 
 compare: build ## Measure RaftKV beside etcd, for ten minutes; needs Go, and root for a private network
-	$(PYTHON) tests/bench/compare/compare.py dist/raftkv --memory $(ARGS)
+	$(PYTHON) tests/bench/compare/compare.py dist/raftkv --memory --api etcd $(ARGS)
 
 scale: build ## Measure large stores beside etcd; needs Go
 	$(BUN) tests/bench/scale.ts $(ARGS)
