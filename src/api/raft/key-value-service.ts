@@ -121,7 +121,7 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
       const reply = await node.handleRequest({ kind: "readIndex" });
       if (reply.kind !== "readIndexReply") throw new TypeError(`ReadIndex answered by ${reply.kind}`);
       if (reply.readIndex === null) return notLeader(otherLeader(node));
-      return { index: reply.readIndex, indexTerm: node.termAt(reply.readIndex) ?? 0 };
+      return { index: reply.readIndex, indexTerm: reply.indexTerm ?? 0 };
     },
 
     TimeoutNow: async (args) => {

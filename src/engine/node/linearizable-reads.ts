@@ -37,7 +37,7 @@ const MAX_BEHIND_MS = 2000;
 
 export interface ReadsParts {
   readonly clock: Pick<Clock, "nowMs">;
-  readonly raft: Pick<Raft, "read" | "status" | "learnCommitted">;
+  readonly raft: Pick<Raft, "read" | "status" | "learnCommitted" | "termAt">;
   readonly transport: Transport;
   readonly appliedIndex: () => LogIndex;
   /** The limit for this server's reads and the ReadIndex requests of other servers together. */
@@ -83,15 +83,15 @@ export class LinearizableReads {
   #confirmed: ConfirmedGroup[] = [];
   #nextId: ReadId = 1;
   #pending = 0;
-  #firstReadIndex: LogIndex | null = null;
+  #lowestReadIndex: LogIndex = Infinity;
 
   constructor(parts: ReadsParts) {
     this.#parts = parts;
   }
 
-  /** The first one that a leader has confirmed to this process; null before that. */
-  get firstReadIndex(): LogIndex | null {
-    return this.#firstReadIndex;
+  /** Of those that leaders have confirmed to this process; Infinity before the first. */
+  get lowestReadIndex(): LogIndex {
+    return this.#lowestReadIndex;
   }
 
   /** Implements Node.read while the server runs. */
@@ -107,7 +107,11 @@ export class LinearizableReads {
     if (this.#isFull) throw new RaftKvError("overloaded", "too many reads wait for this server");
     const { remoteReaders } = this.#join();
     const readIndex = await new Promise<LogIndex | null>((settle) => remoteReaders.push(settle));
-    return { kind: "readIndexReply", readIndex };
+    const { raft } = this.#parts;
+    // A new leader's read index is that of its no-op, which may never be committed (R11).
+    const indexTerm =
+      readIndex !== null && readIndex <= raft.status().commitIndex ? raft.termAt(readIndex) : null;
+    return { kind: "readIndexReply", readIndex, ...(indexTerm === null ? {} : { indexTerm }) };
   }
 
   /** Does step 1. Called in every turn, before the core's batch is taken, so that the batch contains the request. */
@@ -194,7 +198,7 @@ export class LinearizableReads {
   }
 
   #confirm(group: AskedGroup, readIndex: LogIndex): void {
-    this.#firstReadIndex ??= readIndex;
+    this.#lowestReadIndex = Math.min(this.#lowestReadIndex, readIndex);
     this.#answerRemote(group.remoteReaders, readIndex);
     const confirmedMs = this.#parts.clock.nowMs();
     this.#parts.meter?.readConfirmed(confirmedMs - group.askedMs);

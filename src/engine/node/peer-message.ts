@@ -55,7 +55,7 @@ export interface ReadIndexReply {
    * could not confirm that it does.
    */
   readonly readIndex: LogIndex | null;
-  /** The term of that entry. 08cada9 leaves it out. */
+  /** The term of that entry, if it is committed. 08cada9 leaves it out. */
   readonly indexTerm?: Term;
 }
 

@@ -5,7 +5,8 @@
  *
  *   - the index that a clean stop has saved
  *   - the end of the log of the only voter, without whose disk nothing is committed
- *   - any read index since the start, which covers everything that was committed before
+ *   - any read index since the start, which covers everything that was committed before. It can be the index of a no-op that is
+ *     lost with its leader, and an idle log never gets there. So the server asks again until it has reached one
  */
 import { votersOf } from "../raft/configuration.ts";
 import type { LogIndex } from "../raft/entry.ts";
@@ -63,7 +64,8 @@ export class Resumption {
       this.#isReplaying = false;
       this.#replayed.resolve();
     }
-    if (this.#bound === Infinity && status.leaderId !== null) this.#requestReadIndex();
+    if (this.#boundOfFiles === Infinity && !this.hasResumed && status.leaderId !== null)
+      this.#requestReadIndex();
     this.#planHint(status);
   }
 
@@ -84,7 +86,7 @@ export class Resumption {
   }
 
   get #bound(): LogIndex {
-    return Math.min(this.#boundOfFiles, this.#reads.firstReadIndex ?? Infinity);
+    return Math.min(this.#boundOfFiles, this.#reads.lowestReadIndex);
   }
 
   #requestReadIndex(): void {

@@ -285,13 +285,15 @@ export class HealedCluster {
     const servers = cluster.servers.map(({ id, state, node }) => {
       if (node === null) return `server ${id} ${state.kind}`;
       const { role, currentTerm, commitIndex, firstLogIndex, lastLogIndex, snapshotIndex } = node.status();
-      return `server ${id} ${role} term ${currentTerm} commit ${commitIndex} log ${firstLogIndex}..${lastLogIndex} snapshot ${snapshotIndex}`;
+      const waits = node.hasResumed ? "" : " (has not resumed)";
+      return `server ${id} ${role} term ${currentTerm} commit ${commitIndex} log ${firstLogIndex}..${lastLogIndex} snapshot ${snapshotIndex}${waits}`;
     });
     const isIdle = clients.every((client) => client.idle);
     return [
       `members ${describeConfiguration(this.configuration)}`,
       ...servers,
       ...(isIdle ? [] : ["a client waits for an answer"]),
+      ...(this.#parts.randomFaults.isOperatorBusy ? ["the operator waits for an answer"] : []),
     ].join("; ");
   }
 }

@@ -22,6 +22,7 @@ class Server extends FakeContext {
     raft: {
       status: () => this.status,
       learnCommitted: () => {},
+      termAt: () => 1,
       read: (id) => {
         if (this.status.leaderId !== 1) return { kind: "notLeader", leaderId: this.status.leaderId };
         this.accepted.push(id);
@@ -107,6 +108,30 @@ test("a follower does not pass the ReadIndex request of another server on, and a
   server.turn();
   server.turn({ leaderId: 1 });
   expect([server.requests, server.accepted]).toEqual([[], []]);
+});
+
+test.each([
+  [4, {}],
+  [5, { indexTerm: 1 }],
+])(
+  "R11: a leader with commit index %d calls read index 5 committed only if it is",
+  async (commitIndex, term) => {
+    const server = new Server();
+    const reply = server.reads.handle();
+    server.turn({ leaderId: 1 });
+    server.turn({ commitIndex }, { read: 1, readIndex: 5 });
+    expect(await reply).toEqual({ kind: "readIndexReply", readIndex: 5, ...term });
+  },
+);
+
+test("P12: the lowest read index counts, because the no-op of an earlier leader may never be committed", () => {
+  const server = new Server();
+  void server.read();
+  server.reply(6);
+  server.turn({ currentTerm: 2, leaderId: 2 });
+  void server.read();
+  server.reply(5);
+  expect(server.reads.lowestReadIndex).toBe(5);
 });
 
 test("I3: each answered read frees one place", async () => {

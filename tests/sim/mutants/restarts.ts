@@ -21,4 +21,13 @@ export const restartMutants: readonly Mutant[] = [
     replace: "status.lastLogIndex",
     focus: POWER_LOSSES,
   },
+  {
+    name: "read-index-taken-for-committed",
+    rule: "R11",
+    what: "A follower commits the read index that it gets after a start, although it is that of an uncommitted no-op.",
+    file: "src/engine/node/linearizable-reads.ts",
+    find: "readIndex <= raft.status().commitIndex",
+    replace: "true",
+    focus: POWER_LOSSES,
+  },
 ];
