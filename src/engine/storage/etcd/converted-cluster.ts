@@ -62,6 +62,9 @@ export function convertedCluster(
   { serverId, members, attributes }: ConvertedMembers,
   imported: KvState,
 ): ConvertedCluster {
+  // The hash does not cover saved times, and this member may lack the renewal that has undone one (W5).
+  const { leases } = imported.store;
+  for (const { id } of leases.all()) leases.setRemaining(id, null);
   const state = {
     ...imported,
     appliedIndex: FIRST_POSITION.index,

@@ -123,14 +123,15 @@ function firstLacking(
   appliedIndex: number,
 ): number | null {
   const leases = new Set(Array.from(bolt.items(BUCKETS.lease), ({ key }) => key.toString("hex")));
-  /** Of each lease and member only the last change counts. */
+  /** Of each lease and member only the last change counts. But a grant does not bring back the keys of a revoked lease. */
   const decided = new Set<string>();
   const has = (change: EtcdLog["changes"][number]): boolean => {
     if (change.kind === "compaction") return change.revision <= compactedRevisionIn(bolt);
     if (change.kind === "enableAuth") return isAuthEnabledIn(bolt);
     if (change.kind !== "lease" && change.kind !== "member") return false;
     const name = `${change.kind} ${change.id}`;
-    if (decided.has(name)) return true;
+    const isRevocation = change.kind === "lease" && !change.isGrant;
+    if (decided.has(name) && !isRevocation) return true;
     decided.add(name);
     if (change.kind === "lease")
       return leases.has(BigInt.asUintN(64, change.id).toString(16).padStart(16, "0")) === change.isGrant;

@@ -1,4 +1,6 @@
 import { describe, expect, test } from "bun:test";
+import { defined } from "../../../../src/base/assert.ts";
+import { integerTag } from "../../../../src/base/message-cursor.ts";
 import { encodeMessage } from "../../../../src/base/message-writer.ts";
 import { Random } from "../../../../src/base/random.ts";
 import { needsConversion, replaceEtcdFiles } from "../../../../src/engine/storage/etcd/conversion-files.ts";
@@ -9,6 +11,7 @@ import {
   type ConvertedCluster,
 } from "../../../../src/engine/storage/etcd/converted-cluster.ts";
 import { openEtcdDirectory } from "../../../../src/engine/storage/etcd/data-directory.ts";
+import { fieldOf } from "../../../../src/engine/storage/etcd/items.ts";
 import { changeOf } from "../../../../src/engine/storage/etcd/logged-change.ts";
 import type { FileSystem } from "../../../../src/engine/storage/file-system.ts";
 import { createServerStore, openServerStore } from "../../../../src/engine/storage/server-store.ts";
@@ -53,6 +56,49 @@ async function expectServer(fs: FileSystem): Promise<void> {
 
 function etcdFilesIn(fs: FileSystem, directory: string): Promise<readonly Buffer[]> {
   return Promise.all(["snap/db", LOG].map((name) => bytesOf(fs, `${directory}/${name}`)));
+}
+
+/** A field of InternalRaftRequest. */
+type LoggedRequest = readonly [field: number, request: Buffer];
+
+function grant(lease: bigint): LoggedRequest {
+  return [8, encodeMessage([[2, lease]])];
+}
+
+function revoke(lease: bigint): LoggedRequest {
+  return [9, encodeMessage([[1, lease]])];
+}
+
+/** Appends entries to a log of etcd, from index 1000 on. */
+async function appendToLog(fs: FileSystem, path: string, requests: readonly LoggedRequest[]): Promise<void> {
+  const log = await bytesOf(fs, path);
+  let [end, checksum] = [0, 0];
+  while (end < log.length && log.readUInt32LE(end) > 0) {
+    const record = log.subarray(end + 8, end + 8 + log.readUInt32LE(end));
+    checksum = fieldOf(record, integerTag(2))?.integer() ?? 0;
+    end += 8 + record.length + (log.readUInt8(end + 7) & 7);
+  }
+  const frames = requests.flatMap((request, at) => {
+    const entry = encodeMessage([
+      [3, 1000 + at],
+      [4, encodeMessage([request])],
+    ]);
+    let rest = ~checksum;
+    for (const byte of entry) {
+      rest ^= byte;
+      for (let bit = 0; bit < 8; bit++) rest = (rest >>> 1) ^ ((rest & 1) * 0x82f63b78);
+    }
+    checksum = ~rest >>> 0;
+    const record = encodeMessage([
+      [1, 2],
+      [2, checksum],
+      [3, entry],
+    ]);
+    const length = Buffer.alloc(8);
+    length.writeUInt32LE(record.length);
+    return [length, record];
+  });
+  await fs.writeFile(path, Buffer.concat([log.subarray(0, end), ...frames]));
 }
 
 describe.each([...VERSIONS])("data directories of etcd %s", (version) => {
@@ -132,6 +178,25 @@ describe("a conversion", async () => {
       await expectServer(fs);
     },
   );
+
+  test("O5 is refused if only the log has the end of a lease, whose id was then granted again", async () => {
+    const fs = before.durableCopy().mount();
+    const { state, origin } = await clusterIn(fs, "/b");
+    const { id } = defined(state.store.leases.all().next().value, "the recording has a lease");
+    await appendToLog(fs, `/b/member/${LOG}`, [grant(77n), revoke(77n)]);
+    expect((await clusterIn(fs, "/b")).origin).toBe(origin);
+    await appendToLog(fs, `/b/member/${LOG}`, [revoke(id), grant(id)]);
+    await expect(clusterIn(fs, "/b")).rejects.toThrow("has a write that its database lacks (entry 1000;");
+  });
+
+  test("W5 gives a lease its whole time, because another member may know of a renewal", async () => {
+    await using etcd = await openEtcdDirectory(before.durableCopy().mount(), "/b");
+    const imported = await etcd.readState(() => {});
+    imported.store.leases.grant(77n, 900);
+    imported.store.leases.setRemaining(77n, 10);
+    const { state } = convertedCluster(etcd, convertedMembers(etcd, false), imported);
+    expect(state.store.leases.get(77n)).toMatchObject({ ttlSeconds: 900, remainingSeconds: null });
+  });
 
   test("is undone if etcd writes meanwhile", async () => {
     const fs = before.durableCopy().mount();
