@@ -24,6 +24,11 @@ import type { ServerStatus, WireHashStateReply } from "./wire/wire.ts";
 
 /** Enough for a full batch on a busy machine. After that the leader sends the entries again. */
 const APPEND_ENTRIES_TIMEOUT_MS = 1000;
+/**
+ * Entries get more time for their size, as on a link of 2 MiB/s. One entry can be far larger than a batch, and an attempt that is
+ * cut off starts from the beginning: with a fixed deadline, nothing after that entry would ever be committed.
+ */
+const ENTRY_BYTES_PER_MS = 2048;
 /** A leader confirms that it leads within a round trip, or loses leadership soon. */
 const READ_INDEX_TIMEOUT_MS = 500;
 /** A slower transfer is given up. While it lasts, the leader cannot delete the log behind the snapshot. */
@@ -99,10 +104,11 @@ export class PeerTransport implements Transport {
       case "appendEntries": {
         const args = { ...appendEntriesToWire(request, this.#clusterId), to };
         const connection = request.entries.length === 0 ? peer.urgent : peer.entries;
+        const bytes = args.entries.reduce((sum, entry) => sum + entry.length, 0);
         connection.send(
           "AppendEntries",
           args,
-          this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS),
+          this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS) + Math.floor(bytes / ENTRY_BYTES_PER_MS),
           settleWith(appendEntriesReplyFromWire),
         );
         return;

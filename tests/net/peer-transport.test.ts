@@ -1,9 +1,11 @@
-import { afterEach, beforeEach, expect, test } from "bun:test";
+import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
 import { serverCredentials } from "../../src/auth/identity.ts";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import type { PeerReply } from "../../src/engine/node/peer-message.ts";
 import type { Configuration } from "../../src/engine/raft/configuration.ts";
 import { PeerTransport } from "../../src/net/peer-transport.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
+import { MAX_RAISED_REQUEST_BYTES } from "../../src/net/wire/arguments.ts";
 import { RpcServer } from "../../src/api/rpc-server.ts";
 import { freePorts } from "../cluster/free-ports.ts";
 import { FakeMember } from "../server/fake-member.ts";
@@ -77,6 +79,26 @@ test("E1: the deadline of a request is at least the election timeout", async () 
   transport = transportFor(60_000);
   transport.setPeers(at(""));
   expect(await ask(1)).toEqual({ kind: "readIndexReply", readIndex: 4 });
+});
+
+test("the deadline of entries grows with their size, so that a large one does not hold up the log for ever", () => {
+  transport.close();
+  transport = transportFor(300);
+  transport.setPeers(at(""));
+  const send = spyOn(RpcClient.prototype, "send").mockImplementation(() => {});
+  const timeoutMsFor = (bytes: number): number => {
+    const payload = { kind: "command", command: Buffer.alloc(bytes) } as const;
+    const position = { prevLogIndex: 0, prevLogTerm: 0, leaderCommit: 0, round: 0 };
+    const entries = [{ index: 1, term: 1, payload }];
+    transport.send(1, { kind: "appendEntries", term: 1, leaderId: 0, entries, ...position }, () => {});
+    return send.mock.lastCall?.[2] ?? NaN;
+  };
+  const [smallMs, largeMs] = [timeoutMsFor(100), timeoutMsFor(MAX_RAISED_REQUEST_BYTES)];
+  send.mockRestore();
+  expect(smallMs).toBe(1000);
+  // Four followers share 100 Mbit/s.
+  const bytesPerMs = 100_000 / 8 / 4;
+  expect(largeMs).toBeGreaterThan(MAX_RAISED_REQUEST_BYTES / bytesPerMs);
 });
 
 test("a peer that refuses the proof of the secret gets a new connection", async () => {
