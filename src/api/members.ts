@@ -150,5 +150,9 @@ export function peerAddressOf(peerUrls: readonly string[]): string | null {
 
 /** Returns whether a description fits into the log, which has one byte for each character. */
 export function isDescription({ name, clientUrls }: Description): boolean {
-  return /^[ -\xff]{1,1000}$/.test(name) && clientUrls.every((url) => parseUrl(url) !== null);
+  return /^[ -\xff]{1,1000}$/.test(name) && clientUrls.every(isClientUrl);
+}
+
+function isClientUrl(url: string): boolean {
+  return parseUrl(url) !== null || /^unixs?:\/\/[ -\xff]{1,1000}$/.test(url);
 }

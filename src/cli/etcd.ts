@@ -74,7 +74,9 @@ async function optionsOf(flags: Flags, stop: AbortSignal): Promise<ServerOptions
     stateDirectory,
     description: {
       name: Buffer.from(flags.name).toString("latin1"),
-      clientUrls: (flags["advertise-client-urls"] ?? flags["listen-client-urls"]).map(formatUrl),
+      clientUrls: (flags["advertise-client-urls"] ?? flags["listen-client-urls"]).map((url) =>
+        Buffer.from(formatUrl(url)).toString("latin1"),
+      ),
     },
     progressMs: progressMs === 0 ? undefined : Math.max(MIN_PROGRESS_MS, progressMs),
     sites: { origins: flags.cors ?? [], hosts: flags["host-whitelist"] ?? [] },

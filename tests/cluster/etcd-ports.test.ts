@@ -159,6 +159,25 @@ test("serves Unix sockets, both schemes on one port, IPv6 at 0.0.0.0, and severa
   await waitFor("the sockets of the killed member are replaced", check);
 });
 
+test("a leader and a follower advertise Unix sockets with any characters", async () => {
+  await using members = await EtcdMembers.create("http", PROGRAM);
+  const sockets = ["上海", "données"].map((name) => `unix://${members.directory}/${name}`);
+  await Promise.all(
+    sockets.map((url, n) => members.start(n, [0, 1], ...QUICK, `--advertise-client-urls=${url}`)),
+  );
+  await waitFor("both are listed", async () => {
+    const list = await post<{ members: { clientURLs?: string[] }[] }>(
+      members.clientUrl(0),
+      "cluster/member/list",
+      {},
+    );
+    expect(list.members.flatMap(({ clientURLs = [] }) => clientURLs.map(decodeURI)).toSorted()).toEqual(
+      sockets.toSorted(),
+    );
+    return true;
+  });
+});
+
 test("--listen-client-http-urls takes HTTP away from the client URLs", async () => {
   await using members = await EtcdMembers.create("http", PROGRAM);
   await members.start(0, [0], ...QUICK, `--listen-client-http-urls=${members.clientUrl(1)}`);
