@@ -173,6 +173,17 @@ describe("a leadership transfer", () => {
     expect(asked).toEqual([undefined]);
   });
 
+  test("has succeeded if its target leads before the old leader answers", async () => {
+    await using scene = await Scene.create();
+    scene.store(0).onTransfer = () => {
+      scene.store(0).role = "follower";
+      scene.store(1).lead(2);
+      return new Promise(() => {});
+    };
+    const reply = await scene.membership.transfer(1, PATIENT_MS);
+    expect([codeOf(reply), reply.value?.toString()]).toEqual([[false, "OK"], "1"]);
+  });
+
   test("that fails is not tried again, because no write is served meanwhile", async () => {
     await using scene = await Scene.create();
     let attempts = 0;

@@ -56,7 +56,7 @@ export class Membership {
   }
 
   /** Transfers leadership to server `to`; null: to the most up-to-date one. The reply's value is the new leader's id. */
-  transfer(
+  async transfer(
     to: ServerId | null,
     callerMs: number | null,
     credentials = NO_CREDENTIALS,
@@ -66,7 +66,11 @@ export class Membership {
       const settle = (result: GenericResponse | RaftKvError): void => done(transferOutcome(result));
       client.send("TransferLeadership", args, timeoutMs, settle, credentials(client.address));
     };
-    return this.#change(transfer, callerMs);
+    const reply = await this.#change(transfer, callerMs);
+    if (reply.code !== "UNKNOWN_OUTCOME" || to === null) return reply;
+    // An attempt is abandoned when another server leads, which here is the aim.
+    const leader = await this.#current.connection?.waitForLeader(deadlineIn(REFRESH_MS));
+    return leader?.id === to ? { ...OK_REPLY, value: encodeText(String(to)) } : reply;
   }
 
   /**
