@@ -187,10 +187,11 @@ function leaveFollowerBehind(healed: HealedCluster): void {
   void leader.node?.put({ kind: "put", key: "large", value, request: null, routed: null });
   healed.isolate(follower);
   for (const client of clients) client.resume(BUSY_THINK_TIME_US);
-  const isBehind = healed.runUntil(
-    COMPACTION_US,
-    () => (leader.node?.status().firstLogIndex ?? 0) > lastIndex + 1,
-  );
+  const discards = (): boolean =>
+    healed.runUntil(COMPACTION_US, () => (leader.node?.status().firstLogIndex ?? 0) > lastIndex + 1);
+  // A single client loses seconds at the follower, and may not have written enough for a snapshot.
+  const isShort = (): boolean => (leader.node?.status().lastLogIndex ?? 0) < settings.snapshot.everyEntries;
+  const isBehind = discards() || (isShort() && discards());
   check("Bounded log", isBehind, () => {
     return `server ${leader.id} still has entry ${lastIndex + 1} in its log after ${COMPACTION_US / 1e6} s: ${healed.describe()}`;
   });
