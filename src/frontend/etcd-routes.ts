@@ -5,7 +5,8 @@
  *   a call that waits   is made again at the next leader (waiting-calls.ts).
  *   a stream            continues at the next leader where the client has left off (stream-relay.ts).
  */
-import { integerTag, type MessageCursor } from "../base/message-cursor.ts";
+import { bytesTag, integerTag, MessageCursor } from "../base/message-cursor.ts";
+import { OPERATION } from "../engine/kv/transaction-codec.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { ServerCall } from "../net/grpc/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
@@ -15,16 +16,17 @@ import { unary } from "../net/grpc/unary-method.ts";
 import { ANSWER_LOST, etcdError } from "../net/wire/etcd-errors.ts";
 import { answerSizeOfWrite, MAY_BE_LARGE } from "../api/etcd/answer-size.ts";
 import { healthWatch } from "../api/etcd/health-service.ts";
-import { answer, decoded, firstInteger, type EtcdMethod } from "../api/etcd/method.ts";
+import { decoded, firstInteger, type EtcdMethod } from "../api/etcd/method.ts";
 import { RANGE_STREAM } from "../api/etcd/range-stream.ts";
 import { SNAPSHOT } from "../api/etcd/snapshot-service.ts";
 import type { CurrentCluster } from "../api/cluster/current-cluster.ts";
 import type { FrontendReply } from "../api/cluster/frontend-reply.ts";
+import { relayAnswer, type RelayedCall } from "./answer-relay.ts";
 import { ignoreGrpcError, LeaderStreams, type Relay } from "./leader-streams.ts";
 import { pagedRange } from "./paged-range.ts";
 import { RelayedRenewals } from "./relayed-renewals.ts";
 import { RelayedWatches } from "./relayed-watches.ts";
-import { isWrite, type PassedKind, type Router } from "./router.ts";
+import { isWrite, WHOLE, type PassedKind, type Router } from "./router.ts";
 import { relayStream } from "./stream-relay.ts";
 import { relayQueued, relayWaiting } from "./waiting-calls.ts";
 
@@ -70,6 +72,24 @@ const READS = [
 
 const RANGE = "/etcdserverpb.KV/Range";
 
+const TXN = "/etcdserverpb.KV/Txn";
+
+/** Returns whether a TxnRequest, which a server has accepted, has only ranges and such transactions. */
+function onlyReads(request: MessageCursor): boolean {
+  for (let tag = request.nextTag(); tag !== null; tag = request.nextTag()) {
+    if (tag !== bytesTag(2) && tag !== bytesTag(3)) {
+      request.skip(tag & 7);
+      continue;
+    }
+    const operation = request.message();
+    for (let kind = operation.nextTag(); kind !== null; kind = operation.nextTag()) {
+      if (kind === bytesTag(OPERATION.range)) operation.skip(kind & 7);
+      else if (kind !== bytesTag(OPERATION.transaction) || !onlyReads(operation.message())) return false;
+    }
+  }
+  return true;
+}
+
 /** Returns the field `serializable` of a RangeRequest. */
 const isSerializable = (request: MessageCursor): boolean =>
   request.find(integerTag(7)) && request.integer() !== 0;
@@ -95,21 +115,25 @@ const OBSERVE = "/v3electionpb.Election/Observe";
 export function etcdRoutes(router: Router, current: CurrentCluster, queue: TurnQueue): readonly EtcdMethod[] {
   const leaders = new LeaderStreams(current);
   const pass = async (path: string, request: Buffer, call: ServerCall, kind: PassedKind): Promise<Buffer> => {
-    const reply = await router.pass(path, request, call, kind);
+    const reply = await router.pass(path, request, call, kind, WHOLE);
     if (reply.value !== undefined) return reply.value;
     throw reply.status ?? failure(reply, kind);
   };
   const route = (path: string, kindOf: (request: Buffer) => PassedKind): EtcdMethod => {
-    // The frontend gets the whole answer, whether or not its client has room.
+    // An answer begins to arrive whether or not its client has room.
     const answerSize = path === RANGE ? MAY_BE_LARGE : answerSizeOfWrite(path);
-    return [
-      path,
-      unary(
-        (request, call) => void answer(call, pass(path, request, call, kindOf(request))),
-        queue,
-        answerSize,
-      ),
-    ];
+    const serve = (request: Buffer, call: ServerCall): void => {
+      const kind = kindOf(request);
+      const ask: RelayedCall["ask"] = async (asked, taking) => {
+        const reply = await router.pass(path, asked, call, kind, taking);
+        const answer = reply.value ?? reply.arriving;
+        if (answer !== undefined) return answer;
+        throw reply.status ?? failure(reply, kind);
+      };
+      const isRead = (): boolean => !isWrite(kind) || (path === TXN && onlyReads(new MessageCursor(request)));
+      void relayAnswer({ call, request, ask, isRead, isRange: path === RANGE });
+    };
+    return [path, unary(serve, queue, answerSize)];
   };
   const queued = (path: string): EtcdMethod => {
     return [path, relayQueued(leaders, path, (request, call) => pass(LEASE_GRANT, request, call, "write"))];

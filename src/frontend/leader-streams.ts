@@ -1,9 +1,10 @@
 import { deadlineIn } from "../base/deadline.ts";
 import type { GrpcClient } from "../net/grpc/client.ts";
-import { ClientStream } from "../net/grpc/client-stream.ts";
+import type { ClientStream } from "../net/grpc/client-stream.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
 import { GrpcError } from "../net/grpc/status.ts";
 import type { ServerStream } from "../net/grpc/streaming-method.ts";
+import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { credentialsOf } from "../auth/identity.ts";
 import { MAX_CALLS_PER_CONNECTION } from "../api/rpc-server.ts";
 import { newGrpcClient } from "../net/tls.ts";
@@ -13,6 +14,7 @@ import { isUncertain } from "../api/cluster/attempt-outcome.ts";
 import type { ClusterConnection } from "../api/cluster/cluster-connection.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
 import type { CurrentCluster } from "../api/cluster/current-cluster.ts";
+import { Upstream } from "./upstream.ts";
 
 /** How long an election may take before clients that require a leader are told. */
 const LEADER_MS = 5000;
@@ -28,9 +30,13 @@ const MAX_STREAMS = MAX_CALLS_PER_CONNECTION / 2;
 const SILENCE_MS = 1000;
 /** What the frontend holds of the responses to a client that does not read them. */
 const WINDOW_BYTES = 64 * 1024;
+/** Further streams of a client's connection share none with other clients, whose large messages would wait behind unread ones. */
+const MAX_SHARING_STREAMS = 16;
 
 interface Connection {
   readonly client: GrpcClient;
+  /** The connection of the only client that uses it; null: it is shared. */
+  readonly owner: ByteStream | null;
   streams: number;
 }
 
@@ -48,6 +54,8 @@ export type Relay = (upstream: ClientStream) => Promise<void>;
 export class LeaderStreams {
   readonly #current: CurrentCluster;
   readonly #connections = new Set<Connection>();
+  /** How many streams each connection of a client has on shared ones. */
+  readonly #sharing = new WeakMap<ByteStream, number>();
 
   constructor(current: CurrentCluster) {
     this.#current = current;
@@ -106,7 +114,9 @@ export class LeaderStreams {
     relay: Relay,
     needsLeader = true,
   ): Promise<boolean> {
-    const connection = this.#connectionTo(address);
+    const isShared = (this.#sharing.get(call.connection) ?? 0) < MAX_SHARING_STREAMS;
+    const connection = this.#connectionTo(address, isShared ? null : call.connection);
+    if (isShared) this.#countSharing(call.connection, 1);
     connection.streams += 1;
     // A server that has no leader ends the call: it may be cut off from the others.
     const metadata: Metadata = [
@@ -115,7 +125,7 @@ export class LeaderStreams {
       ...credentialsOf(call)(address),
     ];
     const options = { timeoutMs: Infinity, metadata };
-    const upstream = new ClientStream(connection.client, path, options);
+    const upstream = new Upstream(connection.client, path, options, call);
     const cancel = (): void => upstream.call.cancel();
     signal.addEventListener("abort", cancel);
     try {
@@ -127,28 +137,37 @@ export class LeaderStreams {
     } finally {
       signal.removeEventListener("abort", cancel);
       cancel();
+      upstream.releaseRoom();
+      if (isShared) this.#countSharing(call.connection, -1);
       this.#release(connection);
     }
   }
 
-  #connectionTo(address: string): Connection {
+  #countSharing(client: ByteStream, streams: number): void {
+    this.#sharing.set(client, (this.#sharing.get(client) ?? 0) + streams);
+  }
+
+  #connectionTo(address: string, owner: ByteStream | null): Connection {
     for (const connection of this.#connections) {
-      if (connection.client.address === address && connection.streams < MAX_STREAMS) return connection;
+      const isSuitable = connection.owner === owner && connection.client.address === address;
+      if (isSuitable && connection.streams < MAX_STREAMS) return connection;
     }
     const client = newGrpcClient(address, {
       maxMessageBytes: Infinity,
       silenceMs: SILENCE_MS,
       streamWindowBytes: WINDOW_BYTES,
     });
-    const connection = { client, streams: 0 };
+    const connection = { client, owner, streams: 0 };
     this.#connections.add(connection);
     return connection;
   }
 
-  /** Keeps one connection to each server: most locks are free, and those calls end at once. */
+  /** Keeps one shared connection to each server: most locks are free, and those calls end at once. */
   #release(connection: Connection): void {
     connection.streams -= 1;
-    if (connection.streams > 0 || this.#connectionTo(connection.client.address) === connection) return;
+    if (connection.streams > 0) return;
+    if (connection.owner === null && this.#connectionTo(connection.client.address, null) === connection)
+      return;
     this.#connections.delete(connection);
     connection.client.close();
   }

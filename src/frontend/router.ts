@@ -9,8 +9,8 @@ import { RaftKvError } from "../base/errors.ts";
 import { budgetFromNow, deadlineIn, type CallBudget } from "../base/deadline.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
-import type { ServerCall } from "../net/grpc/server-call.ts";
-import { callUnary } from "../net/grpc/unary-call.ts";
+import { ServerCall } from "../net/grpc/server-call.ts";
+import { newGrpcClient } from "../net/tls.ts";
 import { newRouterId } from "../routing/grpc-link.ts";
 import { CallIds, formatCallIds, ROUTED_CALL } from "../routing/call-ids.ts";
 import { parseRequestId } from "../engine/kv/write-ids.ts";
@@ -28,9 +28,11 @@ import {
 } from "../api/cluster/attempt-outcome.ts";
 import type { ClusterConnection } from "../api/cluster/cluster-connection.ts";
 import type { CurrentCluster } from "../api/cluster/current-cluster.ts";
-import { failedReply, refusedReply, type FrontendReply } from "../api/cluster/frontend-reply.ts";
+import { failedReply, OK_REPLY, refusedReply, type FrontendReply } from "../api/cluster/frontend-reply.ts";
 import { callLeader, unservedReply, type CallResult, type SendAttempt } from "../api/cluster/leader-call.ts";
+import type { CallContext } from "../api/rpc-server.ts";
 import type { KeyHandlers } from "../api/raft/frontend-service.ts";
+import { ArrivingAnswer, type TakesWhole } from "./arriving-answer.ts";
 import { LocalReads } from "./local-reads.ts";
 
 export interface RouterLimits extends TextLimits {
@@ -63,6 +65,31 @@ const GIVEN_UP: AttemptOutcome = { kind: "answered", reply: {} };
 
 type Caller = Pick<ServerCall, "remainingMs" | "isOver" | "onCancelled" | "header" | "connection">;
 
+/** An answer up to this size needs no room of its own: the room for serving its call covers it, or nearly. */
+export const UNCLAIMED_BYTES = 32 * 1024;
+
+/** What the frontend holds of an answer that passes through. */
+export const OWN_WINDOW_BYTES = 1024 * 1024;
+/** On a connection for one answer. After this long without any bytes, the server gets a PING, and as long to answer it. */
+const OWN_SILENCE_MS = 2000;
+
+const OWN_CONNECTION = {
+  maxMessageBytes: Infinity,
+  silenceMs: OWN_SILENCE_MS,
+  streamWindowBytes: OWN_WINDOW_BYTES,
+};
+
+/** How the answer to a call of an etcd client is taken from the server. */
+export interface Taking {
+  readonly takesWhole: TakesWhole;
+  readonly hasOwnConnection: boolean;
+}
+
+export const WHOLE: Taking = { takesWhole: () => true, hasOwnConnection: false };
+
+/** `arriving` is an answer that was not taken whole. Its receiver must read or cancel it. */
+export type PassedReply = FrontendReply & { readonly arriving?: ArrivingAnswer };
+
 interface ClientCall {
   /** Approximate memory for its keys and values. */
   readonly bytes: number;
@@ -75,10 +102,30 @@ type WireIds = Pick<KeyValue, "routerId" | "routerCall" | "routerPending">;
 /** Returns the calls of the FrontEnd service that the router serves. */
 export function routedKeys(router: Router): KeyHandlers {
   return {
-    Get: (request, call) => router.get(request, call.remainingMs, credentialsOf(call)),
+    Get: (request, call) => getWhenRoom(router, request, call),
     Put: (request, call) => router.put(request, call.remainingMs, credentialsOf(call)),
     PutMany: (request, call) => router.putMany(request, call.remainingMs, credentialsOf(call)),
   };
+}
+
+function arrivingOutcome(arriving: ArrivingAnswer): AttemptOutcome {
+  const reply: PassedReply = { ...OK_REPLY, arriving };
+  return { kind: "answered", reply };
+}
+
+/** Drops a large value for which the client has no room, and reads it again when there is some. */
+async function getWhenRoom(router: Router, request: GetKey, call: CallContext): Promise<FrontendReply> {
+  const tryGet = async (): Promise<FrontendReply | ServerCall> => {
+    const reply = await router.get(request, call.remainingMs, credentialsOf(call));
+    const bytes = reply.value?.length ?? 0;
+    if (bytes <= UNCLAIMED_BYTES || !(call instanceof ServerCall)) return reply;
+    return call.reserveAnswer(bytes, request.key.length) ? reply : call;
+  };
+  const first = await tryGet();
+  if (!(first instanceof ServerCall)) return first;
+  await first.roomForAnswer(0);
+  const second = first.isOver ? first : await tryGet();
+  return second instanceof ServerCall ? failedReply("UNAVAILABLE", "the call was cancelled") : second;
 }
 
 export class Router {
@@ -157,26 +204,59 @@ export class Router {
   }
 
   /**
-   * Passes a call of an etcd client on, unless the client has given up. The reply has the response as its value, or the error as its
-   * status.
+   * Passes a call of an etcd client on, unless the client has given up. The reply has the response as its value or as `arriving`,
+   * or the error as its status.
    */
-  pass(path: string, request: Buffer, caller: Caller, kind: PassedKind): Promise<FrontendReply> {
-    const { remainingMs: callerMs } = caller;
+  async pass(
+    path: string,
+    request: Buffer,
+    caller: Caller,
+    kind: PassedKind,
+    taking: Taking,
+  ): Promise<PassedReply> {
     const message = frameMessage(request);
+    const attempts: ArrivingAnswer[] = [];
+    caller.onCancelled = () => {
+      for (const { call } of attempts) call.cancel();
+    };
     const sendWith =
       (metadata: Metadata): SendAttempt =>
       (client, timeoutMs, done) => {
         if (caller.isOver) return done(GIVEN_UP);
         const options = { timeoutMs, metadata: [...metadata, ...credentialsOf(caller)(client.address)] };
-        const call = callUnary(client.grpc, path, message, options, (answer, end) => {
-          done(caller.isOver ? GIVEN_UP : passedOutcome(answer, end, isWrite(kind)));
-        });
-        caller.onCancelled = () => call.cancel();
+        const own = taking.hasOwnConnection ? newGrpcClient(client.address, OWN_CONNECTION) : null;
+        const attempt = new ArrivingAnswer(
+          own ?? client.grpc,
+          path,
+          options,
+          taking.takesWhole,
+          (answer, end) => {
+            if (caller.isOver) done(GIVEN_UP);
+            else if (answer instanceof ArrivingAnswer) done(arrivingOutcome(answer));
+            else done(passedOutcome(answer, end, isWrite(kind)));
+          },
+        );
+        if (own !== null) attempt.onEnded = () => own.close();
+        attempts.push(attempt);
+        attempt.call.send(message, true);
       };
-    if (kind === "read") return this.#read(request.length, callerMs, sendWith([]));
-    if (kind === "localRead") return this.#readAnywhere(request.length, callerMs, sendWith([]));
-    if (kind === "writeWithoutIds") return this.#write(request.length, callerMs, () => sendWith([]));
-    return this.#write(request.length, callerMs, ({ routerId, routerCall, routerPending }) => {
+    const reply: PassedReply = await this.#route(kind, request.length, caller.remainingMs, sendWith);
+    // Nobody would read the answer to an attempt that was abandoned.
+    for (const attempt of attempts)
+      if (attempt !== reply.arriving && !attempt.call.isOver) attempt.call.cancel();
+    return reply;
+  }
+
+  #route(
+    kind: PassedKind,
+    bytes: number,
+    callerMs: number | null,
+    sendWith: (metadata: Metadata) => SendAttempt,
+  ): Promise<FrontendReply> {
+    if (kind === "read") return this.#read(bytes, callerMs, sendWith([]));
+    if (kind === "localRead") return this.#readAnywhere(bytes, callerMs, sendWith([]));
+    if (kind === "writeWithoutIds") return this.#write(bytes, callerMs, () => sendWith([]));
+    return this.#write(bytes, callerMs, ({ routerId, routerCall, routerPending }) => {
       return sendWith([[ROUTED_CALL, formatCallIds({ routerId, routerCall, pending: routerPending })]]);
     });
   }

@@ -105,6 +105,11 @@ export class ClientCall implements StreamListener {
     this.send(NO_CONTENT, true);
   }
 
+  /** Lets the call last beyond its deadline. A server that has begun a unary answer does not enforce that. */
+  dropDeadline(): void {
+    if (this.#timer !== null) clearTimeout(this.#timer);
+  }
+
   /** Ends the call with status CANCELLED. */
   cancel(): void {
     this.fail(new GrpcError(STATUS.cancelled, "the call was cancelled"));
@@ -142,6 +147,11 @@ export class ClientCall implements StreamListener {
   /** The messages that have arrived were handled: the server may send more. */
   allowMore(): void {
     this.#stream?.allow();
+  }
+
+  /** Asks the handler again whether it `admits` the message that is arriving. */
+  allowRest(): void {
+    if (!this.#isOver) this.#reader?.allowRest();
   }
 
   headers(fields: readonly HeaderField[], isLast: boolean): void {

@@ -47,6 +47,8 @@ export interface MessageReceiver {
   message(message: Buffer): void;
   /** Like `message`, for one that is compressed. Without this function, those are refused. */
   compressed?(message: Buffer): void;
+  /** Returns whether the rest of a message of this size may arrive. If not, the receiver must call `allowRest` later. */
+  admits?(byteLength: number): boolean;
 }
 
 /** Finds the messages that arrive on a stream. */
@@ -67,8 +69,14 @@ export class MessageReader extends RecordReader {
     const { partialBytes } = this;
     super.read(bytes, start, end);
     if (this.partialBytes !== partialBytes) this.#stream.hold(this.partialBytes - partialBytes);
-    // The window may be smaller than the message.
-    this.#stream.allowRest(this.missingBytes);
+    this.allowRest();
+  }
+
+  /** Lets the rest of a message arrive, if the receiver admits it. The window may be smaller than the message. */
+  allowRest(): void {
+    const { missingBytes } = this;
+    if (missingBytes === 0 || this.#receiver.admits?.(this.partialBytes + missingBytes) !== false)
+      this.#stream.allowRest(missingBytes);
   }
 
   protected override get hasRoom(): boolean {

@@ -43,6 +43,9 @@ export interface LongMessage {
   readonly release?: () => void;
 }
 
+/** What a call takes beside its messages while it is served. A connection can have 1,024 served at a time, and all together 3,072. */
+export const CALL_BYTES = 4096;
+
 const RESPONSE: FixedFields = [
   new HeaderField(":status", "200"),
   new HeaderField("content-type", "application/grpc"),
@@ -81,6 +84,7 @@ export class ServerCall implements StreamListener {
   /** See `claim`. */
   #claim: Claim | null = null;
   #onRoom: (() => void) | null = null;
+  #onDrained: (() => void) | null = null;
   /** Of the long messages with pieces that are not taken yet; null: the call has sent none. */
   #releases: Set<() => void> | null = null;
 
@@ -180,6 +184,34 @@ export class ServerCall implements StreamListener {
       this.#onRoom = resolve;
       if (this.#isOver || this.#stream.claimDeparture(bytes, resolve).isGranted) resolve();
       this.#stream.departure?.growTo(bytes);
+    });
+  }
+
+  /**
+   * Claims room for an answer that comes from elsewhere, until the call is closed. Returns whether there is some now; `roomForAnswer`
+   * waits for it. From now on the client decides how long the call lasts, so its `keptBytes` delay no other client.
+   */
+  reserveAnswer(bytes: number, keptBytes: number): boolean {
+    if (this.#isOver) return false;
+    const stream = this.#stream;
+    stream.keepsDeparture = true;
+    const departure = (stream.departure ??= stream.memory.leaving.claim(bytes, () => this.#onRoom?.()));
+    departure.resize(bytes);
+    this.#claim?.makePrivate();
+    this.#claim?.resize(CALL_BYTES + keptBytes);
+    return departure.isGranted;
+  }
+
+  /** Claims room for one of many messages that come from elsewhere. The caller must release it. */
+  claimMessage(bytes: number, onGranted: () => void): Claim {
+    return this.#stream.claimLeaving(bytes, onGranted);
+  }
+
+  /** Resolves when everything that was sent has left the call's queue, or the call is over. */
+  whenDrained(): Promise<void> {
+    return new Promise((resolve) => {
+      if (this.#isOver || this.isDrained) resolve();
+      else this.#onDrained = resolve;
     });
   }
 
@@ -284,6 +316,7 @@ export class ServerCall implements StreamListener {
   }
 
   drained(): void {
+    this.#onDrained?.();
     if (!this.#isOver) this.#handler?.drained();
   }
 
@@ -310,6 +343,7 @@ export class ServerCall implements StreamListener {
     // The handler may refer to the request, and the client may never read the answer.
     this.onCancelled = null;
     this.#onRoom?.();
+    this.#onDrained?.();
     this.onEnded?.(status);
   }
 
@@ -330,8 +364,8 @@ export class ServerCall implements StreamListener {
 
   #finishWork(): void {
     this.#isWorking = false;
-    const { unsentBytes } = this.#stream;
-    if (unsentBytes === 0 || this.#releases !== null) this.#claim?.release();
+    const { unsentBytes, keepsDeparture } = this.#stream;
+    if (unsentBytes === 0 || this.#releases !== null || keepsDeparture) this.#claim?.release();
     else {
       // A client that does not read the answers that exist already cannot ask for more.
       this.#claim?.makePrivate();

@@ -1,5 +1,5 @@
 import { defined } from "../../base/assert.ts";
-import type { CallHandler, Method, ServerCall } from "./server-call.ts";
+import { CALL_BYTES, type CallHandler, type Method, type ServerCall } from "./server-call.ts";
 import { GrpcError, STATUS } from "./status.ts";
 import type { Task, TurnQueue } from "./turn-queue.ts";
 
@@ -11,9 +11,6 @@ export type ServeUnary = (request: Buffer, call: ServerCall) => void;
 
 /** Returns how large the answer to a request may be expected to be, if it is made before the client has room for it. May throw GrpcError. */
 export type AnswerSize = (request: Buffer) => number;
-
-/** What a call takes beside its messages while it is served. A connection can have 1,024 served at a time, and all together 3,072. */
-const CALL_BYTES = 4096;
 
 /**
  * Returns a method that takes one message and answers with one. With a queue, the request is served when there is room and it is its

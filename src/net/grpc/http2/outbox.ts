@@ -199,13 +199,16 @@ export class Outbox implements Task {
   }
 
   /** Returns whether the stream may make its next piece. If not, it becomes ready when it may. */
-  #takeRoom(stream: Stream, { nextPiece, unmadeBytes }: OutgoingData): boolean {
-    const bytes = nextPiece === null ? PIECE_BYTES : Math.min(PIECE_BYTES, unmadeBytes);
-    const claim = stream.claimDeparture(bytes, () => {
-      this.#addReady(stream);
-      this.flushSoon();
-    });
-    if (!claim.isGranted) return false;
+  #takeRoom(stream: Stream, { nextPiece, unmadeBytes, hasBegun }: OutgoingData): boolean {
+    // A stream that has stalled goes on without room: its peer may finish this message before it reads those that have some.
+    if (!hasBegun) {
+      const bytes = nextPiece === null ? PIECE_BYTES : Math.min(PIECE_BYTES, unmadeBytes);
+      const claim = stream.claimDeparture(bytes, () => {
+        this.#addReady(stream);
+        this.flushSoon();
+      });
+      if (!claim.isGranted) return false;
+    }
     if (this.#takeTime()) return true;
     this.#addReady(stream);
     return false;
@@ -284,10 +287,11 @@ export class Outbox implements Task {
     if (next.nextPiece !== null && next.unmadeBytes > 0) {
       next.content = next.nextPiece;
       next.sentBytes = 0;
+      next.hasBegun = true;
       return;
     }
     stream.queue.shift();
-    stream.departure?.release();
+    if (!stream.keepsDeparture) stream.departure?.release();
     if (next.isLast) this.#listener.ended(stream);
     else if (stream.queue.length === 0) stream.listener?.drained();
   }

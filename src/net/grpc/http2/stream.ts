@@ -41,6 +41,8 @@ export interface OutgoingData {
   readonly nextPiece: (() => Uint8Array) | null;
   /** The size of the pieces that are not made yet. */
   unmadeBytes: number;
+  /** Whether a piece has left. */
+  hasBegun: boolean;
 }
 
 export interface OutgoingTrailers {
@@ -102,6 +104,8 @@ export class Stream {
   keepsArrival = false;
   /** The room for the message that is made as it is sent. */
   departure: Claim | null = null;
+  /** Whether that room is needed until the stream is closed, and not only until the message has left. */
+  keepsDeparture = false;
   traffic: Traffic | null = null;
 
   readonly #owner: StreamOwner;
@@ -126,7 +130,15 @@ export class Stream {
   sendData(content: Content, isLast = false): void {
     if (this.isClosed) return;
     if (typeof content !== "function") this.holdUnsent(content.length);
-    this.#queue({ kind: "data", content, sentBytes: 0, isLast, nextPiece: null, unmadeBytes: 0 });
+    this.#queue({
+      kind: "data",
+      content,
+      sentBytes: 0,
+      isLast,
+      nextPiece: null,
+      unmadeBytes: 0,
+      hasBegun: false,
+    });
   }
 
   /** Sends `byteLength` bytes. `nextPiece` is called whenever there is room for more of them. */
@@ -139,6 +151,7 @@ export class Stream {
       isLast: false,
       nextPiece,
       unmadeBytes: byteLength,
+      hasBegun: false,
     });
   }
 
@@ -171,14 +184,20 @@ export class Stream {
   /** Returns `departure`, which is claimed if the stream has none. */
   claimDeparture(bytes: number, onGranted: () => void): Claim {
     if (this.departure?.isReleased === false) return this.departure;
-    this.departure = this.memory.leaving.claim(bytes, onGranted);
+    this.departure = this.claimLeaving(bytes, onGranted);
+    return this.departure;
+  }
+
+  /** Returns a new claim for a message to the peer. It is released if the peer ignores this stream while other claims wait. */
+  claimLeaving(bytes: number, onGranted: () => void): Claim {
+    const claim = this.memory.leaving.claim(bytes, onGranted);
     let seenFrames = -1;
-    this.departure.isStalled = () => {
+    claim.isStalled = () => {
       const hasMoved = seenFrames !== this.sentFrames;
       seenFrames = this.sentFrames;
       return !hasMoved && this.sendWindowBytes <= 0;
     };
-    return this.departure;
+    return claim;
   }
 
   releaseArrival(): void {

@@ -1,0 +1,145 @@
+/**
+ * Takes the answer to a call of an etcd client from a server when the client has room for it (net/grpc/http2/room.ts). Only the
+ * first bytes of an answer tell its size:
+ *
+ *   up to 4 MiB   It is gathered, so the call can be repeated if the server is lost meanwhile.
+ *   longer        It passes through piece by piece. A Range continues at the next leader; any other call fails with its server.
+ *
+ * All clients share one connection to a server, on which a slow one would delay the large answers of the others. So a read whose
+ * client has no room is cancelled, and repeated when there is some. A long one is repeated on a connection of its own.
+ */
+import { crc32 } from "node:zlib";
+import { bytesTag, MessageCursor } from "../base/message-cursor.ts";
+import { encodeMessage } from "../base/message-writer.ts";
+import { decodeRange } from "../engine/kv/transaction-codec.ts";
+import { prefixOf, sendMessage } from "../net/grpc/message.ts";
+import type { ServerCall } from "../net/grpc/server-call.ts";
+import { GrpcError, STATUS } from "../net/grpc/status.ts";
+import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
+import { revisionOf } from "../api/etcd/header.ts";
+import { decoded } from "../api/etcd/method.ts";
+import type { ArrivingAnswer } from "./arriving-answer.ts";
+import { OWN_WINDOW_BYTES, UNCLAIMED_BYTES, type Taking } from "./router.ts";
+
+const MAX_GATHERED_BYTES = 4 * 1024 * 1024;
+
+/** How often one answer continues at another server. */
+const MAX_CONTINUATIONS = 5;
+
+const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
+
+export interface RelayedCall {
+  readonly call: ServerCall;
+  readonly request: Buffer;
+  /** Sends a request to the cluster. Rejects with GrpcError. */
+  readonly ask: (request: Buffer, taking: Taking) => Promise<Buffer | ArrivingAnswer>;
+  /** Whether the call changes nothing. Asked only of those with large answers. */
+  readonly isRead: () => boolean;
+  readonly isRange: boolean;
+}
+
+/** Answers the call. Any other error than GrpcError is a bug, and ends the process. */
+export async function relayAnswer(relayed: RelayedCall): Promise<void> {
+  const { call, request, ask, isRead } = relayed;
+  const takesWhole = (bytes: number): boolean =>
+    bytes <= UNCLAIMED_BYTES ||
+    (bytes <= MAX_GATHERED_BYTES && (!isRead() || call.reserveAnswer(bytes, request.length)));
+  try {
+    for (let hasOwnConnection = false; ;) {
+      const answer = await ask(request, { takesWhole, hasOwnConnection });
+      if (answer instanceof Uint8Array) {
+        sendMessage(call, answer);
+        break;
+      }
+      const isLong = answer.byteLength > MAX_GATHERED_BYTES;
+      // What has arrived of a write cannot wait for room, so it counts like a request.
+      if (isLong) call.reserveAnswer(OWN_WINDOW_BYTES, request.length + (isRead() ? 0 : OWN_WINDOW_BYTES));
+      if (isLong && (hasOwnConnection || !isRead())) {
+        await passThrough(relayed, answer);
+        break;
+      }
+      answer.call.cancel();
+      await call.roomForAnswer(0);
+      if (call.isOver) throw CANCELLED;
+      hasOwnConnection = isLong;
+    }
+    call.end();
+  } catch (error) {
+    if (!(error instanceof GrpcError)) throw error;
+    call.fail(error);
+  }
+}
+
+/** What a client has got of an answer, without the header: that differs between servers. */
+interface Progress {
+  bytes: number;
+  checksum: number;
+}
+
+async function passThrough(
+  { call, request, ask, isRange }: RelayedCall,
+  first: ArrivingAnswer,
+): Promise<void> {
+  const header = headerOf(first);
+  const sent: Progress = { bytes: 0, checksum: 0 };
+  call.send(Buffer.concat([prefixOf(first.byteLength), header]));
+  for (let answer = first, continuations = 0; !(await sendRest(call, answer, sent)); continuations++) {
+    if (call.isOver || !isRange || continuations === MAX_CONTINUATIONS) throw ANSWER_LOST;
+    const revision = decoded(request, decodeRange).revision > 0 ? 0 : revisionOf(header);
+    // Of a field that occurs twice, the last one counts.
+    const again = Buffer.concat([request, encodeMessage([[4, revision]])]);
+    const next = await ask(again, { takesWhole: () => false, hasOwnConnection: true }).catch(
+      (error: unknown) => {
+        // The client has not asked for the revision, so it must not hear that it is compacted.
+        throw error instanceof GrpcError ? ANSWER_LOST : error;
+      },
+    );
+    if (next instanceof Uint8Array) throw ANSWER_LOST;
+    answer = next;
+    if (next.byteLength - headerOf(next).length === first.byteLength - header.length) continue;
+    next.call.cancel();
+    throw ANSWER_LOST;
+  }
+}
+
+/** Sends what the client lacks. Resolves to false if the server is lost. Rejects if the answer begins otherwise than what was sent. */
+async function sendRest(call: ServerCall, answer: ArrivingAnswer, sent: Progress): Promise<boolean> {
+  let headerBytes = headerOf(answer).length;
+  const skipped: Progress = { bytes: 0, checksum: 0 };
+  const knownBytes = sent.bytes;
+  const knownChecksum = sent.checksum;
+  try {
+    for await (const piece of answer.pieces()) {
+      const body = piece.subarray(headerBytes);
+      headerBytes -= piece.length - body.length;
+      const known = body.subarray(0, knownBytes - skipped.bytes);
+      add(skipped, known);
+      if (known.length === body.length) continue;
+      if (skipped.checksum !== knownChecksum || call.isOver) throw ANSWER_LOST;
+      const rest = body.subarray(known.length);
+      add(sent, rest);
+      call.send(rest);
+      await call.whenDrained();
+    }
+    return true;
+  } catch (error) {
+    if (error instanceof GrpcError && error !== ANSWER_LOST) return false;
+    throw error;
+  } finally {
+    answer.call.cancel();
+  }
+}
+
+function add(progress: Progress, bytes: Buffer): void {
+  if (bytes.length === 0) return;
+  progress.bytes += bytes.length;
+  progress.checksum = crc32(bytes, progress.checksum);
+}
+
+/** Returns the field `header` with its tag. */
+function headerOf({ head }: ArrivingAnswer): Buffer {
+  const cursor = new MessageCursor(head);
+  if (cursor.nextTag() !== bytesTag(1)) return head.subarray(0, 0);
+  cursor.message();
+  return head.subarray(0, cursor.at);
+}

@@ -1,0 +1,103 @@
+import type { CallEnd, CallOptions, ClientCall, ResponseHandler } from "../net/grpc/client-call.ts";
+import type { GrpcClient } from "../net/grpc/client.ts";
+import { PREFIX_BYTES } from "../net/grpc/message.ts";
+import { GrpcError, STATUS } from "../net/grpc/status.ts";
+
+/** Decides whether an answer of this size is gathered. If not, its receiver gets an ArrivingAnswer. */
+export type TakesWhole = (byteLength: number) => boolean;
+
+/** Gets the whole answer, or one that has only begun; null if the call failed. */
+export type AnswerDone = (answer: Buffer | ArrivingAnswer | null, end: CallEnd) => void;
+
+/** How much of an answer has arrived before it is judged. It covers etcd's ResponseHeader. */
+const HEAD_BYTES = 128;
+
+const BEGUN: CallEnd = { error: null, isUnseen: false };
+const WRONG_SIZE = new GrpcError(STATUS.internal, "the answer is not one message");
+
+/** A unary call whose answer is gathered, passed on piece by piece, or refused, as soon as its size is known. */
+export class ArrivingAnswer implements ResponseHandler {
+  readonly call: ClientCall;
+  /** Called when the call has ended for any reason. */
+  onEnded: (() => void) | null = null;
+  /** Of the message; 0 until it is known. */
+  byteLength = 0;
+  readonly #takesWhole: TakesWhole;
+  readonly #done: AnswerDone;
+  #state: "beginning" | "gathering" | "passing" = "beginning";
+  #chunks: Buffer[] = [];
+  #receivedBytes = 0;
+  #end: CallEnd | null = null;
+  #wakeReader: (() => void) | null = null;
+
+  constructor(
+    client: GrpcClient,
+    path: string,
+    options: CallOptions,
+    takesWhole: TakesWhole,
+    done: AnswerDone,
+  ) {
+    this.#takesWhole = takesWhole;
+    this.#done = done;
+    this.call = client.call(path, options, this);
+  }
+
+  /** The first bytes of the message. Only before `pieces`. */
+  get head(): Buffer {
+    return Buffer.concat(this.#chunks, HEAD_BYTES);
+  }
+
+  /** Yields the message. The server may send more only when that has been taken. Throws GrpcError if the rest is lost. */
+  async *pieces(): AsyncGenerator<Buffer> {
+    for (;;) {
+      while (this.#chunks.length > 0) yield* this.#chunks.splice(0);
+      if (this.#end !== null) break;
+      this.call.allowMore();
+      await new Promise<void>((resolve) => (this.#wakeReader = resolve));
+    }
+    if (this.#receivedBytes !== PREFIX_BYTES + this.byteLength) throw this.#end.error ?? WRONG_SIZE;
+  }
+
+  bytes(bytes: Buffer): void {
+    this.#chunks.push(bytes);
+    this.#receivedBytes += bytes.length;
+    if (this.#state === "beginning" && this.#receivedBytes >= PREFIX_BYTES + HEAD_BYTES) this.#judge();
+    if (this.#state === "passing") this.#wakeReader?.();
+    else this.call.allowMore();
+  }
+
+  ended(end: CallEnd): void {
+    this.#end = end;
+    this.onEnded?.();
+    if (this.#state === "passing") return this.#wakeReader?.();
+    if (end.error !== null) return this.#done(null, end);
+    if (this.#state === "beginning" && this.#receivedBytes >= PREFIX_BYTES) this.#readPrefix();
+    if (this.#receivedBytes === PREFIX_BYTES + this.byteLength)
+      this.#done(joined(this.#chunks.splice(0)), end);
+    else this.#done(null, { ...end, error: WRONG_SIZE });
+  }
+
+  message(): void {}
+
+  drained(): void {}
+
+  #judge(): void {
+    this.#readPrefix();
+    this.#state = this.#takesWhole(this.byteLength) ? "gathering" : "passing";
+    if (this.#state === "gathering") return;
+    // From now on the receiver decides how long the call takes.
+    this.call.dropDeadline();
+    this.#done(this, BEGUN);
+  }
+
+  #readPrefix(): void {
+    const bytes = joined(this.#chunks);
+    this.byteLength = bytes.readUInt32BE(1);
+    this.#chunks = [bytes.subarray(PREFIX_BYTES)];
+  }
+}
+
+function joined(chunks: readonly Buffer[]): Buffer {
+  const [first] = chunks;
+  return first !== undefined && chunks.length === 1 ? first : Buffer.concat(chunks);
+}

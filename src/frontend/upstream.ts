@@ -1,0 +1,49 @@
+import type { CallOptions } from "../net/grpc/client-call.ts";
+import { ClientStream } from "../net/grpc/client-stream.ts";
+import type { GrpcClient } from "../net/grpc/client.ts";
+import type { Claim } from "../net/grpc/http2/room.ts";
+import type { ServerCall } from "../net/grpc/server-call.ts";
+
+/** Smaller messages are limited by the window of their stream. */
+const MIN_CLAIMED_BYTES = 64 * 1024;
+
+/**
+ * A server's responses on their way to a client. A large one may arrive when the client has room for it, and keeps that room until
+ * the next one is asked for. Otherwise one put of 1 MB would bring 1 GB for 1,000 watch streams.
+ */
+export class Upstream extends ClientStream {
+  readonly #downstream: ServerCall;
+  /** For the message that is arriving. */
+  #arriving: Claim | null = null;
+  readonly #arrived = new Map<Buffer, Claim>();
+
+  constructor(client: GrpcClient, path: string, options: CallOptions, downstream: ServerCall) {
+    super(client, path, options);
+    this.#downstream = downstream;
+  }
+
+  override async *[Symbol.asyncIterator](): AsyncGenerator<Buffer> {
+    for await (const message of super[Symbol.asyncIterator]()) {
+      yield message;
+      this.#arrived.get(message)?.release();
+      this.#arrived.delete(message);
+    }
+  }
+
+  admits(byteLength: number): boolean {
+    if (byteLength < MIN_CLAIMED_BYTES) return true;
+    this.#arriving ??= this.#downstream.claimMessage(byteLength, () => this.call.allowRest());
+    return this.#arriving.isGranted || this.#arriving.isReleased;
+  }
+
+  override message(message: Buffer): void {
+    if (this.#arriving !== null) this.#arrived.set(message, this.#arriving);
+    this.#arriving = null;
+    super.message(message);
+  }
+
+  /** Must be called after the call has ended. */
+  releaseRoom(): void {
+    for (const claim of [this.#arriving, ...this.#arrived.values()]) claim?.release();
+  }
+}
