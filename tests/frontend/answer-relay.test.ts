@@ -215,7 +215,7 @@ function failAfter(bytes: number, path: string, response: Buffer): void {
         fakes.store(0).role = "follower";
         fakes.store(1).lead(2);
       }
-      call.fail(etcdError("server stopped"));
+      return call.fail(etcdError("server stopped"));
     });
   });
   fakes.store(0).addMethods([[path, method]]);
