@@ -35,6 +35,9 @@ async function requireNoCluster(frontend: FrontendClient): Promise<void> {
     throw error;
   });
   if (cluster === null) return;
+  if (cluster.memberId !== undefined) {
+    throw new RaftKvError("failedPrecondition", "this is a member of a cluster: only a frontend creates one");
+  }
   const what = `there is a cluster of ${cluster.members.length} already`;
   throw new RaftKvError("failedPrecondition", `${what}: give --erase to stop it and to erase all its data`);
 }

@@ -55,6 +55,7 @@ test("commands work at a follower's client port, with TLS and users, although th
   // The CA of the clients does not vouch for servers.
   await expect(as("server", "put", "key", "x")).rejects.toThrow("no role of the user");
   await expect(as("root", "stop-server", "0")).rejects.toThrow("this member stops no servers");
+  await expect(as("root", "new-cluster", "3")).rejects.toThrow("only a frontend creates one");
   await as("root", "transfer-leadership", "--to", String(follower));
 
   started[leaderId]?.signal("SIGKILL");
