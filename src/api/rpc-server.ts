@@ -183,7 +183,7 @@ function methodOf(
   );
 }
 
-/** Long texts and lists are shared with the state machine, and take no memory until they are encoded. Buffers do. */
+/** Long texts and lists are not copied until the client has room for them. */
 function succeed(call: ServerCall, response: object, frame: RpcDefinition["frameResponse"]): void {
   const values: readonly unknown[] = Object.values(response);
   const mayWait = values.some(mayBeLong) && !values.some((value) => value instanceof Uint8Array);

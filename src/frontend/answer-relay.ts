@@ -16,10 +16,11 @@ import { prefixOf, sendMessage } from "../net/grpc/message.ts";
 import type { ServerCall } from "../net/grpc/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
+import { UNCLAIMED_BYTES } from "../api/etcd/answer-size.ts";
 import { revisionOf } from "../api/etcd/header.ts";
 import { decoded } from "../api/etcd/method.ts";
 import type { ArrivingAnswer } from "./arriving-answer.ts";
-import { OWN_WINDOW_BYTES, UNCLAIMED_BYTES, type Taking } from "./router.ts";
+import { OWN_WINDOW_BYTES, type Taking } from "./router.ts";
 
 const MAX_GATHERED_BYTES = 4 * 1024 * 1024;
 

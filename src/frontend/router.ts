@@ -30,6 +30,7 @@ import type { ClusterConnection } from "../api/cluster/cluster-connection.ts";
 import type { CurrentCluster } from "../api/cluster/current-cluster.ts";
 import { failedReply, OK_REPLY, refusedReply, type FrontendReply } from "../api/cluster/frontend-reply.ts";
 import { callLeader, unservedReply, type CallResult, type SendAttempt } from "../api/cluster/leader-call.ts";
+import { UNCLAIMED_BYTES } from "../api/etcd/answer-size.ts";
 import type { CallContext } from "../api/rpc-server.ts";
 import type { KeyHandlers } from "../api/raft/frontend-service.ts";
 import { ArrivingAnswer, type TakesWhole } from "./arriving-answer.ts";
@@ -64,9 +65,6 @@ export function isWrite(kind: PassedKind): boolean {
 const GIVEN_UP: AttemptOutcome = { kind: "answered", reply: {} };
 
 type Caller = Pick<ServerCall, "remainingMs" | "isOver" | "onCancelled" | "header" | "connection">;
-
-/** An answer up to this size needs no room of its own: the room for serving its call covers it, or nearly. */
-export const UNCLAIMED_BYTES = 32 * 1024;
 
 /** What the frontend holds of an answer that passes through. */
 export const OWN_WINDOW_BYTES = 1024 * 1024;

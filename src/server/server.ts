@@ -254,6 +254,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     clock: systemClock,
     version,
     usage: usageMeter(serverFiles(stateDirectory, id).directory, systemClock),
+    valueLength: (key) => machine.store.get(key)?.valueLength ?? 0,
     rightsOf: (call) => callerRights(call, guard, users.auth),
     onTooOld: (call, why) => onServerRefused(clientAddressOf(call), why),
     checkPeer: (call) => ({

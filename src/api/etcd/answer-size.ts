@@ -7,6 +7,9 @@ import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "./request-limits.ts"
 /** So 128 are served for a connection, and 256 for all. */
 const EXPECTED_BYTES = 28 * 1024;
 
+/** An answer up to this size needs no room of its own: the room for serving its call covers it, or nearly. */
+export const UNCLAIMED_BYTES = 32 * 1024;
+
 /** The method checks the size, by the limit that is configured. */
 const ANY_SIZE: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity };
 

@@ -1,8 +1,9 @@
 /** The service KeyValueStore: calls from clients, frontends and the other servers of the cluster. */
-import { holdsText } from "../../base/byte-string.ts";
+import { holdsText, type ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { invalid } from "../../base/received.ts";
 import type { Limits } from "../../base/config/config.ts";
+import { ServerCall } from "../../net/grpc/server-call.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
 import { reportedVersion, SUPPORTED_VERSION, tooOld } from "../../engine/kv/cluster-version.ts";
 import type { Command } from "../../engine/kv/command.ts";
@@ -35,6 +36,7 @@ import { isDescription, type Members } from "../members.ts";
 import { acceptsOnlyTls } from "../../net/tls.ts";
 import { isBetweenServers } from "../../auth/call-rights.ts";
 import { reading, type Rights } from "../../auth/rights.ts";
+import { UNCLAIMED_BYTES } from "../etcd/answer-size.ts";
 import type { Addresses } from "./addresses.ts";
 import { membershipHandlers } from "./membership-service.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
@@ -56,6 +58,8 @@ export interface ServiceContext {
   readonly clock: Clock;
   readonly version: string;
   readonly usage: () => Usage | null;
+  /** Reads nothing from the disk. 0 for a missing key. */
+  readonly valueLength: (key: ByteString) => number;
   readonly rightsOf: (call: CallContext) => CallerRights;
   readonly onTooOld: (call: CallContext, why: string) => void;
   readonly checkPeer: (call: CallContext) => PeerCheck;
@@ -207,7 +211,7 @@ export function serverStatus({
 }
 
 export async function getValue(
-  { node, rights, limits }: ServiceContext,
+  { node, rights, limits, valueLength }: ServiceContext,
   request: StringArg,
   call: CallContext,
 ): Promise<Outgoing<KeyValue>> {
@@ -218,9 +222,21 @@ export async function getValue(
     const refusal = readRefusal(await node.read());
     if (refusal !== null) return { key, ...refusal };
   }
+  const bytes = valueLength(key);
+  if (
+    bytes > UNCLAIMED_BYTES &&
+    call instanceof ServerCall &&
+    !call.reserveAnswer(bytes, request.arg.length)
+  ) {
+    await call.roomForAnswer(0);
+    if (call.isOver) return { key, error: "the call was cancelled", code: "UNAVAILABLE" };
+  }
   const denial = denialOf(() => rights.check(call, () => reading([key])));
   if (denial !== null) return { key, ...denial };
   const value = node.get(key);
+  // The value may have grown while the call waited.
+  if (call instanceof ServerCall && (value?.length ?? 0) > Math.max(bytes, UNCLAIMED_BYTES))
+    call.reserveAnswer(value?.length ?? 0, request.arg.length);
   if (value !== undefined && !holdsText(value)) {
     const error = "the value is not UTF-8 text; clients of etcd can read it";
     return { key, error, code: "FAILED_PRECONDITION" };
