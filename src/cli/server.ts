@@ -9,6 +9,7 @@ import {
   type PeerAddress,
 } from "../base/config/peers.ts";
 import { oneOf, serverId } from "../base/config/value-reader.ts";
+import { createLogger } from "../base/observability/logger.ts";
 import type { Creation } from "../server/creation.ts";
 import { DEFAULT_OPTIONS, type Listening, type ServerOptions } from "../server/options.ts";
 import { startServer } from "../server/server.ts";
@@ -19,6 +20,7 @@ import { OLD_SERVER_OPTIONS } from "./legacy/spellings.ts";
 import { command, flag, option } from "./shared/command.ts";
 import { checkReach, clientPortTls, configure } from "./shared/configuration.ts";
 import { CLIENT_BASE_PORT, INSECURE, SHARED_SECRET, TLS_OPTIONS } from "./shared/options.ts";
+import { hiddenNameWarning } from "./shared/own-name.ts";
 import { UsageError, type Output } from "./shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "./shared/revision-bump.ts";
 import {
@@ -134,6 +136,11 @@ export const serverCommand = command({
       name: "server",
       async start(stop) {
         const isOpen = checkReach("server", config, listening.hosts);
+        // Not awaited, because a slow name server must not delay the start.
+        if (values.listen === null && peers !== null)
+          void hiddenNameWarning(id, peers).then(
+            (text) => text === null || createLogger("server").warn(text),
+          );
         const options: ServerOptions = {
           ...DEFAULT_OPTIONS,
           ...clientPortOf(

@@ -1,0 +1,23 @@
+/** Debian and Ubuntu resolve a machine's own name to 127.0.1.1. A server that listens on that name is hidden from the others. */
+import { lookup } from "node:dns/promises";
+import { parseHostAndPort, type PeerAddress } from "../../base/config/peers.ts";
+import { isLoopback } from "../../base/loopback.ts";
+
+/** Resolves to a warning if the name of server `id` means localhost here, and that of another server does not. Else to null. */
+export async function hiddenNameWarning(
+  id: number,
+  peers: readonly PeerAddress[],
+  resolve: (host: string) => Promise<{ readonly address: string }> = lookup,
+): Promise<string | null> {
+  const addressOf = (peer: PeerAddress): Promise<string> =>
+    resolve(parseHostAndPort(peer.address)?.host ?? "localhost").then(
+      ({ address }) => address,
+      () => "",
+    );
+  const own = peers.find((peer) => peer.id === id);
+  const named = parseHostAndPort(own?.address ?? "");
+  if (own === undefined || named === null || isLoopback(named.host)) return null;
+  const address = await addressOf(own);
+  if (!isLoopback(address) || (await Promise.all(peers.map(addressOf))).every(isLoopback)) return null;
+  return `${named.host} means ${address} on this machine, where other machines cannot connect: add --listen 0.0.0.0:${named.port}, or correct /etc/hosts`;
+}
