@@ -42,7 +42,7 @@ export const importCommand = clientCommand({
       throw new RaftKvError(error.code, message, { cause: error });
     }
     const seconds = (performance.now() - startMs) / 1000;
-    const text = `imported ${lines.toLocaleString("en")} keys in ${seconds.toFixed(1)} s`;
+    const text = `imported ${lines.toLocaleString("en")} ${lines === 1 ? "key" : "keys"} in ${seconds.toFixed(1)} s`;
     const stderr = warnings.map((warning) => `warning: ${warning}`).join("\n") || null;
     const json = { ok: true, file, lines, seconds, warnings };
     return { kind: "done", exitCode: 0, output: { stdout: text, stderr, json } };
