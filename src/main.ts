@@ -6,7 +6,7 @@ import { hasOption, runCommandLine } from "./cli/command-line.ts";
 import { failed, type Job, type Service } from "./cli/shared/result.ts";
 import { print } from "./cli/shared/terminal.ts";
 import { isDamage } from "./base/errors.ts";
-import { notifyReady, takeNotifySocket } from "./cli/shared/service-manager.ts";
+import { extendStartTimeout, notifyReady, takeNotifySocket } from "./cli/shared/service-manager.ts";
 import { createLogger, type Logger } from "./base/observability/logger.ts";
 
 const UNSAFE = "stopping because it is not safe to continue";
@@ -49,6 +49,7 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
   const notifySocket = takeNotifySocket();
   let running;
   try {
+    using _ = extendStartTimeout(notifySocket);
     running = await service.start(signal);
   } catch (error) {
     if (signal.aborted) return 0;

@@ -20,7 +20,8 @@ flag is an error.
 - **Tokens.** Without \`--auth-token-ttl\`, a simple token lasts 24 hours. A new password ends the tokens of its user.
 - **Leases** of two minutes or more keep their remaining time when the leader changes, without any flag. It is saved every 10 s to 5
   minutes, depending on the TTL, and the next renewal waits for a write to the log. Shorter leases get their whole time again.
-- **systemd** gets \`READY=1\` when the member has caught up with a leader.`;
+- **systemd** gets \`READY=1\` when the member has caught up with a leader. The start timeout does not run out while the member
+  reads its files, or waits for the others to create or convert a cluster.`;
 
 export function flagsPage(): string {
   const honoured = Object.entries<Parameters[string]>(HONOURED).map(

@@ -40,7 +40,7 @@ test("a member with a file of settings tells systemd when it is ready, and admit
   const first = new LoggedProcess(command, { directory, logPath: join(directory, "m0.log") });
   try {
     await waitFor("m0 has logged", () => first.output() !== "");
-    expect(systemd.messages()).toEqual([]);
+    expect(systemd.messages()).not.toContain("READY=1");
     members.launch(1, [0, 1], "--enable-grpc-gateway=false", "--max-learners=0");
     await waitFor("m0 is ready", () => systemd.messages().includes("READY=1"));
 
