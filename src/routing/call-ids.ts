@@ -1,4 +1,5 @@
 /** The ids with which members and frontends send a write again, so that it takes effect once (C1, kv/sessions.ts). */
+import { SequenceMap } from "../base/sequence-map.ts";
 import type { RoutedCall } from "../engine/kv/command.ts";
 import { parseRoutedCall } from "../engine/kv/write-ids.ts";
 
@@ -10,7 +11,7 @@ export class CallIds {
   readonly #routerId: number;
   #newest = 0;
   #pending = 1;
-  readonly #unanswered = new Set<number>();
+  readonly #unanswered = new SequenceMap<true>();
 
   /** `routerId` is unique among all processes, past ones included, and never 0. */
   constructor(routerId: number) {
@@ -19,7 +20,7 @@ export class CallIds {
 
   next(): RoutedCall {
     this.#newest += 1;
-    this.#unanswered.add(this.#newest);
+    this.#unanswered.set(this.#newest, true);
     return { routerId: this.#routerId, routerCall: this.#newest, pending: this.#pending };
   }
 
@@ -27,7 +28,7 @@ export class CallIds {
   finished({ routerId, routerCall }: RoutedCall): void {
     if (routerId !== this.#routerId) return;
     this.#unanswered.delete(routerCall);
-    while (this.#pending <= this.#newest && !this.#unanswered.has(this.#pending)) this.#pending += 1;
+    while (this.#pending <= this.#newest && this.#unanswered.get(this.#pending) !== true) this.#pending += 1;
   }
 }
 

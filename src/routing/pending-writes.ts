@@ -1,3 +1,4 @@
+import { SequenceMap } from "../base/sequence-map.ts";
 import type { RoutedCall } from "../engine/kv/command.ts";
 import type { CommandResult } from "../engine/kv/state-machine.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
@@ -46,7 +47,7 @@ export interface PendingWrite extends Proposal {
 
 /** The writes whose callers wait at this member, by their ids. */
 export class PendingWrites {
-  readonly #byRouter = new Map<number, Map<number, PendingWrite>>();
+  readonly #byRouter = new Map<number, SequenceMap<PendingWrite>>();
   #count = 0;
   #bytes = 0;
 
@@ -61,7 +62,7 @@ export class PendingWrites {
   add(write: PendingWrite): void {
     const { routerId, routerCall } = write.ids;
     let calls = this.#byRouter.get(routerId);
-    if (calls === undefined) this.#byRouter.set(routerId, (calls = new Map()));
+    if (calls === undefined) this.#byRouter.set(routerId, (calls = new SequenceMap()));
     write.twin = calls.get(routerCall) ?? null;
     calls.set(routerCall, write);
     this.#count += 1;

@@ -10,6 +10,7 @@
  * A write is sent again when its message is lost or refused, when the term changes, and when a snapshot has replaced its entry.
  * The state machine recognises the repetition (C1). A leader takes the same steps, without messages.
  */
+import { remove } from "../base/remove.ts";
 import { withResultLimit } from "../engine/kv/admission.ts";
 import { encodeCommand } from "../engine/kv/command-codec.ts";
 import type { Command } from "../engine/kv/command.ts";
@@ -57,7 +58,7 @@ export class WriteRouting {
   /** Writes to be sent, oldest first. */
   #queue: PendingWrite[] = [];
   /** Batches that the leader of `#term` has not replied to. */
-  readonly #inFlight = new Set<Batch>();
+  #inFlight: Batch[] = [];
   /** Batches that are committed, and not applied here yet. */
   #committed: (readonly [index: LogIndex, batch: Batch])[] = [];
   #term: Term = 0;
@@ -130,7 +131,7 @@ export class WriteRouting {
         for (const write of batch) this.#passOn(write, leaderId);
         continue;
       }
-      this.#inFlight.add(batch);
+      this.#inFlight.push(batch);
       const settle = (reply: ForwardReply | Silence): void => this.#replied(batch, reply);
       const checkedIndex = node.appliedIndex;
       if (leaderId === id) this.#desk.propose(batch, checkedIndex, settle);
@@ -139,7 +140,7 @@ export class WriteRouting {
   }
 
   get #mayForward(): boolean {
-    const { size } = this.#inFlight;
+    const size = this.#inFlight.length;
     if (size === 0 || size >= MAX_IN_FLIGHT) return size === 0;
     let bytes = 0;
     return (
@@ -154,14 +155,14 @@ export class WriteRouting {
     this.#isLeaderOld = false;
     this.#isPaused = false;
     this.#rightsIndex = 0;
-    this.#requeue([...this.#inFlight].flat());
-    this.#inFlight.clear();
+    this.#requeue(this.#inFlight.splice(0).flat());
   }
 
   #takeBatch(): Batch {
     const nowMs = this.#parts.clock.nowMs();
     const batch: PendingWrite[] = [];
-    let [taken, bytes] = [0, 0];
+    let taken = 0;
+    let bytes = 0;
     for (const write of this.#queue) {
       if (batch.length === MAX_BATCH_WRITES || bytes >= MAX_BATCH_BYTES) break;
       taken += 1;
@@ -182,7 +183,7 @@ export class WriteRouting {
     const accepted = typeof reply === "string" ? Number(reply === "lost") * batch.length : reply.accepted;
     const refused = batch.slice(accepted);
     for (const write of refused) write.doubts -= 1;
-    if (!this.#inFlight.delete(batch)) return;
+    if (!remove(this.#inFlight, batch)) return;
     const { node } = this.#parts;
     if (typeof reply === "string") {
       if (reply === "oldLeader") this.#isLeaderOld = true;
@@ -205,7 +206,7 @@ export class WriteRouting {
 
   #passOn(write: PendingWrite, leaderId: ServerId): void {
     const batch = [write];
-    this.#inFlight.add(batch);
+    this.#inFlight.push(batch);
     const passed = write.writer.passOn?.(leaderId, write.ids) ?? Promise.resolve<PassOutcome>("unseen");
     void passed.then((outcome) => {
       // A committed write stays in flight until this member has applied it: see `#tick`.
@@ -251,9 +252,7 @@ export class WriteRouting {
     this.#queue = this.#queue.filter(({ isOver }) => !isOver);
     // A member that is far behind, or whose disk hangs, would keep every write that it has forwarded meanwhile.
     this.#committed = this.#committed.filter(([, batch]) => batch.some(({ isOver }) => !isOver));
-    if (this.#isLeaderOld) {
-      for (const batch of this.#inFlight) if (batch[0]?.isOver === true) this.#inFlight.delete(batch);
-    }
+    if (this.#isLeaderOld) this.#inFlight = this.#inFlight.filter((batch) => batch[0]?.isOver !== true);
     if (this.#writes.count > 0) this.#setTimer();
     if (this.#queue.length > 0) node.wake();
   }

@@ -77,8 +77,8 @@ export class EventResponses {
   #changes: ChangeList | null = null;
   /** Of `#changes`, by `kindOf`. */
   readonly #selections = new Map<number, Selection>();
-  /** By the number of the piece, oldest first. */
-  readonly #encoded = new Map<number, Buffer>();
+  /** Oldest first. No Map: see remove.ts. */
+  readonly #encoded: { readonly number: number; readonly bytes: Buffer }[] = [];
   #encodedBytes = 0;
   #pieces = 0;
 
@@ -120,19 +120,21 @@ export class EventResponses {
 
   *#piecesOf(start: Buffer, selection: Selection, pieces: readonly Piece[]): Generator<Buffer> {
     yield start;
-    for (const piece of pieces) yield this.#encoded.get(piece.number) ?? this.#encode(selection, piece);
+    for (const piece of pieces) {
+      yield this.#encoded.find(({ number }) => number === piece.number)?.bytes ??
+        this.#encode(selection, piece);
+    }
   }
 
   #encode(selection: Selection, { number, changes, bytes }: Piece): Buffer {
     const out = new MessageWriter(bytes);
     for (const change of [...changes].toReversed())
       writeEvent(out, change, selection.formerOf(changes, change));
-    for (const [oldest, { length }] of this.#encoded) {
-      if (this.#encoded.size < KEPT_PIECES && this.#encodedBytes + bytes <= KEPT_BYTES) break;
-      this.#encoded.delete(oldest);
-      this.#encodedBytes -= length;
+    const encoded = this.#encoded;
+    while (encoded.length >= KEPT_PIECES || (encoded.length > 0 && this.#encodedBytes + bytes > KEPT_BYTES)) {
+      this.#encodedBytes -= encoded.shift()?.bytes.length ?? 0;
     }
-    this.#encoded.set(number, out.buffer);
+    encoded.push({ number, bytes: out.buffer });
     this.#encodedBytes += bytes;
     return out.buffer;
   }

@@ -1,18 +1,15 @@
 import { assert } from "../../base/assert.ts";
+import { FifoList, type Link } from "./fifo-list.ts";
 import { RunningDigest } from "./running-digest.ts";
 
-/**
- * A map of bounded size. Setting a name makes it the newest; when the map is full, the oldest is dropped.
- *
- * It is a linked list because the order of a Map is expensive here: finding the first key of a Map walks over deleted
- * ones, which costs microseconds for every dropped name.
- */
-export class FifoMap<V> {
+type Named<K, V> = readonly [name: K, value: V];
+
+/** A map of bounded size. Setting a name makes it the newest; when the map is full, the oldest is dropped. */
+export class FifoMap<V, K extends string | number = string> {
   readonly capacity: number;
-  readonly #links = new Map<string, Link<V>>();
+  readonly #links = new Map<K, Link<Named<K, V>>>();
+  readonly #list = new FifoList<Named<K, V>>();
   readonly #digest = new RunningDigest();
-  #oldest: Link<V> | null = null;
-  #newest: Link<V> | null = null;
 
   /** `capacity`: the maximum number of names, at least 1. */
   constructor(capacity: number) {
@@ -24,74 +21,57 @@ export class FifoMap<V> {
     return this.#links.size;
   }
 
-  has(name: string): boolean {
+  has(name: K): boolean {
     return this.#links.has(name);
   }
 
-  get(name: string): V | undefined {
-    return this.#links.get(name)?.value;
+  get(name: K): V | undefined {
+    return this.#links.get(name)?.value[1];
   }
 
   /** Returns the value that was dropped; null if none was. */
-  set(name: string, value: V): V | null {
-    this.delete(name);
-    const dropped = this.#links.size === this.capacity ? this.#oldest : null;
-    if (dropped !== null) this.delete(dropped.name);
-    const link = { name, value, older: this.#newest, newer: null };
-    if (this.#newest === null) this.#oldest = link;
-    else this.#newest.newer = link;
-    this.#newest = link;
+  set(name: K, value: V): V | null {
+    const former = this.#links.get(name);
+    if (former !== undefined) this.#remove(former);
+    const dropped = this.#list.size === this.capacity ? this.#list.oldest : null;
+    if (dropped !== null) this.delete(dropped[0]);
+    const link = this.#list.add([name, value]);
     this.#links.set(name, link);
-    this.#digest.toggle(name, () => value);
-    return dropped === null ? null : dropped.value;
+    if (this.#digest.isRead) this.#toggle(link.value);
+    return dropped === null ? null : dropped[1];
   }
 
   /** Sets a name that is not in the map. Returns false and changes nothing if it is, or if the map is full. */
-  add(name: string, value: V): boolean {
+  add(name: K, value: V): boolean {
     if (this.#links.has(name) || this.#links.size === this.capacity) return false;
     this.set(name, value);
     return true;
   }
 
-  delete(name: string): void {
+  delete(name: K): void {
     const link = this.#links.get(name);
     if (link === undefined) return;
     this.#links.delete(name);
-    if (link.older === null) this.#oldest = link.newer;
-    else link.older.newer = link.newer;
-    if (link.newer === null) this.#newest = link.older;
-    else link.newer.older = link.older;
-    this.#digest.toggle(name, () => link.value);
+    this.#remove(link);
   }
 
-  /** Oldest first. */
-  *entries(): IterableIterator<readonly [name: string, value: V]> {
-    for (let link = this.#oldest; link !== null; link = link.newer) yield [link.name, link.value];
-  }
-
-  /** Returns the present entries, oldest first, which can be read later. It copies references: a millisecond or two for 65,536. */
-  freeze(): Iterable<readonly [name: string, value: V]> {
-    const links: Link<V>[] = [];
-    for (let link = this.#oldest; link !== null; link = link.newer) links.push(link);
-    return { [Symbol.iterator]: () => pairsOf(links) };
+  /** Returns the present entries, oldest first. */
+  entries(): readonly Named<K, V>[] {
+    return this.#list.values();
   }
 
   /** The digest of the names and values, but not of their order. */
   digest(): bigint {
-    return this.#digest.read(this.entries());
+    const all = this.#digest.isRead ? [] : this.entries();
+    return this.#digest.read(all.map(([name, value]) => [`${name}`, value]));
   }
-}
 
-function* pairsOf<V>(
-  links: readonly Link<V>[],
-): Generator<readonly [name: string, value: V], void, undefined> {
-  for (const { name, value } of links) yield [name, value];
-}
+  #remove(link: Link<Named<K, V>>): void {
+    this.#list.remove(link);
+    if (this.#digest.isRead) this.#toggle(link.value);
+  }
 
-/** The name and the value of a link never change. */
-interface Link<V> {
-  readonly name: string;
-  readonly value: V;
-  older: Link<V> | null;
-  newer: Link<V> | null;
+  #toggle([name, value]: Named<K, V>): void {
+    this.#digest.toggle(`${name}`, () => value);
+  }
 }

@@ -85,7 +85,7 @@ export class RetryWindow {
 
   /** Returns the present content, which can be read later. */
   freeze(): FrozenRetries {
-    return { requests: this.#requests.freeze(), ...this.sessions.freeze() };
+    return { requests: this.#requests.entries(), ...this.sessions.freeze() };
   }
 
   /** Adds the next request of a snapshot. Returns false if it is there already or there is no space. */

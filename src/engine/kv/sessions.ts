@@ -26,6 +26,7 @@ import type { CommandRefusal, RoutedCall } from "./command.ts";
 import { FifoMap } from "./fifo-map.ts";
 import type { Revision } from "./key-version.ts";
 import { MAX_RELEASED, SESSION_CAPACITY } from "./log-rules.ts";
+import { RememberedCalls } from "./remembered-calls.ts";
 
 /** A call that was new. */
 export interface RememberedCall {
@@ -56,21 +57,20 @@ export interface Session {
 export type Admission = "new" | "repeated" | "expired";
 
 export class Sessions {
-  /** By "routerId/routerCall". */
-  readonly #calls: FifoMap<RememberedCall>;
-  /** By "routerId". */
-  readonly #sessions = new FifoMap<Session>(SESSION_CAPACITY);
+  readonly #capacity: number;
+  readonly #calls = new RememberedCalls();
+  /** By routerId. */
+  readonly #sessions = new FifoMap<Session, number>(SESSION_CAPACITY);
 
   /** `capacity`: how many calls are remembered, at least 1. */
   constructor(capacity: number) {
-    this.#calls = new FifoMap(capacity);
+    this.#capacity = capacity;
   }
 
   /** Decides on a call. If it is new, `remember` must follow. */
   admission({ routerId, routerCall }: RoutedCall): Admission {
-    const name = `${routerId}/${routerCall}`;
-    if (this.#calls.has(name)) return "repeated";
-    const session = this.#sessions.get(`${routerId}`);
+    if (this.#calls.get(routerId, routerCall) !== undefined) return "repeated";
+    const session = this.#sessions.get(routerId);
     if (session === undefined) return "new";
     if (routerCall < session.pending) return "repeated";
     if (routerCall <= session.forgotten) return "expired";
@@ -83,51 +83,49 @@ export class Sessions {
     { routerId, routerCall, pending }: RoutedCall,
     answer: RememberedCall["answer"],
   ): void {
-    this.#advance(routerId, this.#sessions.get(`${routerId}`) ?? { pending, forgotten: 0 }, pending);
-    const dropped = this.#calls.set(`${routerId}/${routerCall}`, { routerId, routerCall, index, answer });
+    this.#advance(routerId, this.#sessions.get(routerId) ?? { pending, forgotten: 0 }, pending);
+    const dropped = this.#calls.size === this.#capacity ? this.#calls.oldest : null;
     if (dropped !== null) this.#forget(dropped);
+    this.#calls.add({ routerId, routerCall, index, answer });
   }
 
   answerTo({ routerId, routerCall }: RoutedCall): RememberedCall["answer"] {
-    return this.#calls.get(`${routerId}/${routerCall}`)?.answer ?? null;
+    return this.#calls.get(routerId, routerCall)?.answer ?? null;
   }
 
   #advance(routerId: number, session: Session, pending: number): void {
     const end = Math.min(pending, session.pending + MAX_RELEASED);
-    for (let call = session.pending; call < end; call += 1) this.#calls.delete(`${routerId}/${call}`);
-    const { forgotten } = session;
-    this.#sessions.set(`${routerId}`, { pending: Math.max(session.pending, pending), forgotten });
+    for (let call = session.pending; call < end; call += 1) this.#calls.delete(routerId, call);
+    this.#sessions.set(
+      routerId,
+      pending > session.pending ? { pending, forgotten: session.forgotten } : session,
+    );
   }
 
   #forget({ routerId, routerCall }: RememberedCall): void {
-    const session = this.#sessions.get(`${routerId}`);
+    this.#calls.delete(routerId, routerCall);
+    const session = this.#sessions.get(routerId);
     if (session === undefined || routerCall < session.pending || routerCall <= session.forgotten) return;
-    this.#sessions.set(`${routerId}`, { pending: session.pending, forgotten: routerCall });
-  }
-
-  /** The remembered calls, oldest first. */
-  calls(): Iterable<readonly [name: string, call: RememberedCall]> {
-    return this.#calls.entries();
-  }
-
-  /** The sessions, the one that was used longest ago first. */
-  sessions(): Iterable<readonly [routerId: string, session: Session]> {
-    return this.#sessions.entries();
+    this.#sessions.set(routerId, { pending: session.pending, forgotten: routerCall });
   }
 
   /** Returns the present content, which can be read later. */
   freeze(): FrozenSessions {
-    return { calls: this.#calls.freeze(), sessions: this.#sessions.freeze() };
+    const sessions = this.#sessions.entries().map(([routerId, session]) => [`${routerId}`, session] as const);
+    return { calls: this.#calls.freeze(), sessions };
   }
 
   /** Adds the next call of a snapshot. Returns false if it is there already or there is no space. */
   restoreCall(call: RememberedCall): boolean {
-    return this.#calls.add(`${call.routerId}/${call.routerCall}`, call);
+    const isKnown = this.#calls.get(call.routerId, call.routerCall) !== undefined;
+    if (isKnown || this.#calls.size === this.#capacity) return false;
+    this.#calls.add(call);
+    return true;
   }
 
   /** Adds the next session of a snapshot. Returns false if it is there already or there is no space. */
   restoreSession(routerId: number, session: Session): boolean {
-    return this.#sessions.add(`${routerId}`, session);
+    return this.#sessions.add(routerId, session);
   }
 
   /** For tests: see RunningDigest. */
@@ -136,7 +134,7 @@ export class Sessions {
   }
 }
 
-/** The content of Sessions at one moment, oldest first. */
+/** The content of Sessions at one moment: the calls oldest first, and the session that was used longest ago first. */
 export interface FrozenSessions {
   readonly calls: Iterable<readonly [name: string, call: RememberedCall]>;
   readonly sessions: Iterable<readonly [routerId: string, session: Session]>;

@@ -13,6 +13,7 @@
  */
 import { unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
+import { SequenceMap } from "../../base/sequence-map.ts";
 import type { ReadId, ReadOutcome } from "../raft/batch.ts";
 import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type { Raft, RaftStatus } from "../raft/raft.ts";
@@ -76,7 +77,7 @@ export class LinearizableReads {
   /** The reads since the last step 1. */
   #next = emptyGroup();
   /** The groups that have asked the core of this server. */
-  readonly #asked = new Map<ReadId, AskedGroup>();
+  #asked = new SequenceMap<AskedGroup>();
   /** The group that has asked the leader, one at a time. */
   #inFlight: AskedGroup | null = null;
   /** In the order in which they were confirmed. */
@@ -155,7 +156,7 @@ export class LinearizableReads {
     const inFlight = this.#inFlight === null ? [] : [this.#inFlight];
     const all = [this.#takeNext(), ...inFlight, ...this.#asked.values(), ...this.#confirmed];
     this.#inFlight = null;
-    this.#asked.clear();
+    this.#asked = new SequenceMap();
     this.#confirmed = [];
     for (const group of all) this.#fail(group, { kind: "stopping" });
   }

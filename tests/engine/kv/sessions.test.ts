@@ -12,7 +12,7 @@ function admissions(calls: readonly Call[], capacity = 100): readonly Admission[
 }
 
 function rememberedBy(sessions: Sessions): readonly string[] {
-  return [...sessions.calls()].map(([name]) => name);
+  return [...sessions.freeze().calls].map(([name]) => name);
 }
 
 describe("a session", () => {
@@ -102,7 +102,7 @@ describe("a session", () => {
     for (let router = 0; router <= SESSION_CAPACITY; router += 1) {
       admit(sessions, router + 1, routedCall(router, 2, 2));
     }
-    const remembered = [...sessions.sessions()].map(([routerId]) => Number(routerId));
+    const remembered = [...sessions.freeze().sessions].map(([routerId]) => Number(routerId));
     expect([remembered[0], remembered.at(-1)]).toEqual([1, SESSION_CAPACITY]);
     expect(admit(sessions, 9999, routedCall(0, 2, 2))).toBe("repeated");
   });
@@ -121,5 +121,5 @@ test("C3: a call can be dropped after its session", () => {
   const sessions = new Sessions(1);
   sessions.restoreCall({ routerId: 4, routerCall: 1, index: 1, answer: null });
   admit(sessions, 2, routedCall(5, 1));
-  expect([...sessions.sessions()]).toEqual([["5", { pending: 1, forgotten: 0 }]]);
+  expect([...sessions.freeze().sessions]).toEqual([["5", { pending: 1, forgotten: 0 }]]);
 });

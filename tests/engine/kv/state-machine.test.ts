@@ -100,11 +100,11 @@ describe("the same log", () => {
         }
         const requests = [...window.requests()].map(([name, { index }]) => ({ name, index }));
         expect(requests).toEqual(double.requests.map(({ name, index }) => ({ name, index })));
-        const calls = [...window.sessions.calls()].map(([, { routerId, routerCall, index }]) => {
+        const calls = [...window.sessions.freeze().calls].map(([, { routerId, routerCall, index }]) => {
           return { routerId, routerCall, index };
         });
         expect(calls).toEqual(double.calls);
-        const sessions = [...window.sessions.sessions()].map(([routerId, { pending, forgotten }]) => {
+        const sessions = [...window.sessions.freeze().sessions].map(([routerId, { pending, forgotten }]) => {
           return { routerId: Number(routerId), pending, forgotten };
         });
         expect(sessions).toEqual(double.sessions);

@@ -10,8 +10,8 @@ export const routingMutants: readonly Mutant[] = [
     rule: "F7",
     what: "A write that waits for the former leader is not sent to the next one.",
     file: WRITES,
-    find: "this.#requeue([...this.#inFlight].flat());",
-    replace: "",
+    find: "this.#requeue(this.#inFlight.splice(0).flat());",
+    replace: "this.#inFlight = [];",
     focus: PARTITIONS,
   },
   {
@@ -71,9 +71,9 @@ export const routingMutants: readonly Mutant[] = [
     rule: "C1",
     what: "A write that waits for the former leader goes to the next one with other ids.",
     file: WRITES,
-    find: "this.#requeue([...this.#inFlight].flat());",
+    find: "this.#requeue(this.#inFlight.splice(0).flat());",
     replace:
-      "for (const old of [...this.#inFlight].flat()) if (!old.isOver) void this.write({ ...old.command, routed: null }, old.writer).then(old.settle);",
+      "for (const old of this.#inFlight.splice(0).flat()) if (!old.isOver) void this.write({ ...old.command, routed: null }, old.writer).then(old.settle);",
     also: [
       { file: WRITES, find: "        twin: null,\n", replace: "        twin: null,\n        command,\n" },
     ],
@@ -84,8 +84,8 @@ export const routingMutants: readonly Mutant[] = [
     rule: "C1",
     what: "A member gives its own ids to a call that a frontend may send again.",
     file: "src/api/etcd/store-access.ts",
-    find: "routed: routedCallOf(call) }",
-    replace: "routed: null }",
+    find: "const routed = routedCallOf(call);",
+    replace: "const routed = null;",
     focus: PARTITIONS,
   },
   {

@@ -124,9 +124,9 @@ export const snapshotMutants: readonly Mutant[] = [
     name: "frozen-requests-change",
     rule: "S4",
     what: "A snapshot contains requests that were done while it was taken.",
-    file: "src/engine/kv/fifo-map.ts",
-    find: "return { [Symbol.iterator]: () => pairsOf(links) };",
-    replace: "return { [Symbol.iterator]: () => this.entries() };",
+    file: "src/engine/kv/retry-window.ts",
+    find: "requests: this.#requests.entries(),",
+    replace: "requests: { [Symbol.iterator]: () => this.#requests.entries().values() },",
   },
   {
     name: "machine-not-restored",

@@ -1,0 +1,72 @@
+const FIRST_SLOTS = 8;
+
+/**
+ * A map for integers of which those that are present at one time are nearly consecutive, such as the numbers of unanswered calls.
+ * A Map would keep what it has lost: see remove.ts.
+ */
+export class SequenceMap<V> {
+  /** A key is in the slot that its lowest bits name, unless another one was there. */
+  #keys: number[] = Array.from({ length: FIRST_SLOTS }, () => 0);
+  #values: (V | undefined)[] = Array.from({ length: FIRST_SLOTS }, () => undefined);
+  #others: Map<number, V> | null = null;
+  #size = 0;
+
+  get size(): number {
+    return this.#size;
+  }
+
+  get(key: number): V | undefined {
+    const slot = key & (this.#keys.length - 1);
+    const value = this.#values[slot];
+    return value !== undefined && this.#keys[slot] === key ? value : this.#others?.get(key);
+  }
+
+  set(key: number, value: V): void {
+    this.delete(key);
+    if (2 * this.#size >= this.#keys.length) this.#grow();
+    this.#size += 1;
+    this.#place(key, value);
+  }
+
+  delete(key: number): void {
+    const slot = key & (this.#keys.length - 1);
+    if (this.#values[slot] !== undefined && this.#keys[slot] === key) this.#values[slot] = undefined;
+    else if (this.#others?.delete(key) !== true) return;
+    else if (this.#others.size === 0) this.#others = null;
+    this.#size -= 1;
+  }
+
+  /** In the order of the keys. The map may change meanwhile. */
+  values(): readonly V[] {
+    return this.#entries()
+      .toSorted(([a], [b]) => a - b)
+      .map(([, value]) => value);
+  }
+
+  #entries(): (readonly [key: number, value: V])[] {
+    const entries: (readonly [number, V])[] = [...(this.#others ?? [])];
+    this.#values.forEach((value, slot) => {
+      if (value !== undefined) entries.push([this.#keys[slot] as number, value]);
+    });
+    return entries;
+  }
+
+  #place(key: number, value: V): void {
+    const slot = key & (this.#keys.length - 1);
+    if (this.#values[slot] === undefined) {
+      this.#keys[slot] = key;
+      this.#values[slot] = value;
+    } else {
+      (this.#others ??= new Map()).set(key, value);
+    }
+  }
+
+  #grow(): void {
+    const entries = this.#entries();
+    const length = 2 * this.#keys.length;
+    this.#keys = Array.from({ length }, () => 0);
+    this.#values = Array.from({ length }, () => undefined);
+    this.#others = null;
+    for (const [key, value] of entries) this.#place(key, value);
+  }
+}

@@ -1,0 +1,51 @@
+/** The place of a value in a FifoList. Its value never changes. */
+export interface Link<V> {
+  readonly value: V;
+  older: Link<V> | null;
+  newer: Link<V> | null;
+}
+
+/**
+ * Values in the order in which they were added. The order of a Map would be expensive: finding its first key walks over deleted
+ * ones, which costs microseconds for every dropped value.
+ */
+export class FifoList<V> {
+  #oldest: Link<V> | null = null;
+  #newest: Link<V> | null = null;
+  #size = 0;
+
+  get size(): number {
+    return this.#size;
+  }
+
+  get oldest(): V | null {
+    return this.#oldest?.value ?? null;
+  }
+
+  add(value: V): Link<V> {
+    const link = { value, older: this.#newest, newer: null };
+    if (this.#newest === null) this.#oldest = link;
+    else this.#newest.newer = link;
+    this.#newest = link;
+    this.#size += 1;
+    return link;
+  }
+
+  remove(link: Link<V>): void {
+    if (link.older === null) this.#oldest = link.newer;
+    else link.older.newer = link.newer;
+    if (link.newer === null) this.#newest = link.older;
+    else link.newer.older = link.older;
+    // A removed link in the old generation would keep all later ones until the next full collection.
+    link.older = null;
+    link.newer = null;
+    this.#size -= 1;
+  }
+
+  /** Returns the present values, oldest first. It takes a millisecond or two for 65,536. */
+  values(): readonly V[] {
+    const values: V[] = [];
+    for (let link = this.#oldest; link !== null; link = link.newer) values.push(link.value);
+    return values;
+  }
+}
