@@ -18,6 +18,8 @@ export class Durability {
   /** The group that is being collected. */
   #hardState: HardState | null = null;
   #writes: LogWrite[] = [];
+  /** The entries of its last append, which later ones join. */
+  #appended: Entry[] = [];
   #takenSequence = 0;
   #persistedSequence = 0;
   /** The group with the latest hard state. */
@@ -46,7 +48,8 @@ export class Durability {
   }
 
   append(entries: readonly Entry[]): void {
-    this.#writes.push({ kind: "append", entries });
+    if (this.#writes.at(-1)?.kind === "append") for (const entry of entries) this.#appended.push(entry);
+    else this.#writes.push({ kind: "append", entries: (this.#appended = entries.slice()) });
     this.#mark(entries.at(-1)?.index ?? 0);
   }
 
@@ -102,9 +105,17 @@ export class Durability {
     return sequence <= this.#persistedSequence;
   }
 
+  /** The first entry of the group that is being collected; null if that is empty, or has more than new entries. */
+  get firstCollectedIndex(): LogIndex | null {
+    const isOnlyAppend =
+      this.#hardState === null && this.#writes.length === 1 && this.#writes[0]?.kind === "append";
+    return isOnlyAppend ? (this.#appended[0]?.index ?? null) : null;
+  }
+
   /** Returns what was collected since the last call, or null if there is nothing to write. */
   take(): (Persist & { readonly sequence: number }) | null {
-    const [hardState, writes] = [this.#hardState, this.#writes];
+    const hardState = this.#hardState;
+    const writes = this.#writes;
     if (hardState === null && writes.length === 0) return null;
     this.#hardState = null;
     this.#writes = [];

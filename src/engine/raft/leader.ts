@@ -145,6 +145,22 @@ export function replicate(state: RaftState, leader: Leader): void {
   }
 }
 
+/**
+ * Returns whether the leader's own write of new entries can wait. While they wait for a voter to take them, an fsync would commit
+ * nothing. Written when they are sent, they share one fsync, which runs beside the voter's.
+ */
+export function mayDelayWrite(state: RaftState, leader: Leader): boolean {
+  const first = state.durability.firstCollectedIndex;
+  if (first === null || state.options.pipelinesOnlyFullBatches !== true) return false;
+  let isAwaited = false;
+  for (const [peer, { state: kind, nextIndex, inflight }] of leader.progress) {
+    if (!state.configurations.voters.includes(peer)) continue;
+    if (kind === "replicate" && nextIndex > first) return false;
+    isAwaited ||= kind === "replicate" && inflight > 0;
+  }
+  return isAwaited;
+}
+
 export function handleAppendEntriesReply(
   state: RaftState,
   from: ServerId,

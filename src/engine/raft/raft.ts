@@ -39,6 +39,7 @@ import {
   advanceCommitIndex,
   handleAppendEntriesLost,
   handleAppendEntriesReply,
+  mayDelayWrite,
   replicate,
   sendHeartbeats,
   tickLeader,
@@ -293,7 +294,8 @@ export class Raft {
     state.events = [];
     state.toInstall = null;
     if (install !== null) this.#returnedIndex = install.index;
-    const persist = state.durability.take();
+    const isDelayed = state.role.kind === "leader" && mayDelayWrite(state, state.role);
+    const persist = isDelayed ? null : state.durability.take();
     return { requests, replies, events, persist, install, reads, committed: this.#takeCommitted() };
   }
 

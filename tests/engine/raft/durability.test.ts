@@ -91,10 +91,7 @@ describe("append replies", () => {
     expect(server.batches.at(-1)?.persist).toEqual({
       sequence: 1,
       hardState: hardState(3, 2),
-      writes: [
-        { kind: "append", entries: entriesOf(0, 1) },
-        { kind: "append", entries: entriesOf(1, 2, 2) },
-      ],
+      writes: [{ kind: "append", entries: [...entriesOf(0, 1), ...entriesOf(1, 2, 2)] }],
     });
   });
 

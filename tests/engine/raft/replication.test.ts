@@ -49,6 +49,27 @@ describe("a follower that lags behind", () => {
     expect(withEntries().map(shapeOf)).toEqual(["80+21"]);
   });
 
+  test("then the leader writes new entries when it sends them, or when no reply is awaited any more", () => {
+    const leader = new TestServer({ options: { pipelinesOnlyFullBatches: true } }).lead();
+    const propose = (key: string) => leader.turn((raft) => void raft.propose(command(key)));
+    const durable = () => {
+      leader.persist();
+      return leader.status.durableIndex;
+    };
+    propose("a");
+    const [first, second] = leader.takeSent();
+    propose("b");
+    propose("c");
+    expect(durable()).toBe(2);
+    leader.receive(1, defined(first, "a batch").request, accepted(1));
+    expect(durable()).toBe(4);
+    propose("d");
+    expect(durable()).toBe(4);
+    for (const { to, request } of [defined(second, "a batch"), ...leader.takeSent()])
+      leader.turn((raft) => raft.handleLost(to, request));
+    expect(durable()).toBe(5);
+  });
+
   test("R7: gets batches of limited bytes, but a larger entry is still sent, alone", () => {
     const fourEntries = 4 * (COMMAND_BYTES + 40);
     const [batch] = sentTo(withEmptyFollower({ maxBatchBytes: fourEntries }), 1);
