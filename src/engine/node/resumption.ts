@@ -19,7 +19,7 @@ import type { LinearizableReads } from "./linearizable-reads.ts";
 import type { NodeContext } from "./node-parts.ts";
 
 /** How far the commit hint may be behind. */
-const HINT_MS = 100;
+const HINT_MS = 1000;
 /** Between two requests for a read index. */
 const RETRY_MS = 50;
 

@@ -41,7 +41,7 @@ export const SERVER_ENVIRONMENT: Readonly<Record<string, string>> = {
   BUN_JSC_heapGrowthMaxIncrease: "0.4",
   BUN_JSC_minEdenToOldGenerationRatio: "0.22",
   BUN_JSC_largeHeapSize: "33554432",
-  BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "300000",
+  BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "1500000",
   MIMALLOC_PURGE_DELAY: "3000",
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "3000",
   BUN_CONFIG_DNS_TIME_TO_LIVE_SECONDS: "1",
