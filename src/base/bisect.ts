@@ -3,7 +3,8 @@
  * condition is true, it must stay so for all higher ones.
  */
 export function firstWhere(low: number, high: number, isTrue: (at: number) => boolean): number {
-  let [from, to] = [low, high];
+  let from = low;
+  let to = high;
   while (from < to) {
     const middle = Math.floor((from + to) / 2);
     if (isTrue(middle)) to = middle;

@@ -18,3 +18,10 @@ export function holdsText(bytes: ByteString): boolean {
 export function textOf(bytes: ByteString): string | null {
   return NOT_ASCII.test(bytes) ? decodeText(Buffer.from(bytes, "latin1")) : bytes;
 }
+
+/** Some bytes of a buffer. It costs far less than a view, or a string. */
+export interface ByteRange {
+  readonly bytes: Buffer;
+  readonly start: number;
+  readonly length: number;
+}

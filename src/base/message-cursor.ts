@@ -53,7 +53,11 @@ export class MessageCursor {
   /** Reads a signed integer of up to 64 bits: groups of 7 bits, the lowest first. It is exact below 2^53. */
   integer(): number {
     const first = this.#byte();
-    if (first < 0x80) return first;
+    return first < 0x80 ? first : this.#longInteger(first);
+  }
+
+  /** Apart, so that the compiler copies only the short case into its callers. */
+  #longInteger(first: number): number {
     let value = first & 0x7f;
     // A negative number is large when read without its sign, and its complement is small.
     let complement = 0x7f - value;

@@ -57,6 +57,11 @@ export class MessageWriter {
 
   /** Writes an integer in groups of 7 bits, the lowest first. A negative one has 64 bits in two's complement. */
   integer(value: number): void {
+    if (value >= 0 && value < 0x80 && this.#start > 0) this.#bytes[--this.#start] = value;
+    else this.#longInteger(value);
+  }
+
+  #longInteger(value: number): void {
     let groups = 1;
     if (value < 0) groups = 10;
     else for (let rest = value; rest >= 0x80; rest = Math.floor(rest / 0x80)) groups += 1;
@@ -143,8 +148,8 @@ const writer = new MessageWriter();
 export function encodeMessage(fields: readonly Field[]): Buffer {
   writer.clear();
   for (let at = fields.length - 1; at >= 0; at--) {
-    const [number, value] = fields[at] ?? [0, 0];
-    writer.field(number, value);
+    const field = fields[at] as Field;
+    writer.field(field[0], field[1]);
   }
   return writer.toBuffer(0);
 }

@@ -6,7 +6,7 @@ import { reportedVersion, SUPPORTED_VERSION } from "../engine/kv/cluster-version
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../engine/node/peer-message.ts";
 import type { ConnectionEnd, Transport } from "../engine/node/transport.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
-import type { Member, ServerId } from "../engine/raft/entry.ts";
+import { entryByteLength, type Member, type ServerId } from "../engine/raft/entry.ts";
 import {
   appendEntriesReplyFromWire,
   appendEntriesToWire,
@@ -104,7 +104,7 @@ export class PeerTransport implements Transport {
       case "appendEntries": {
         const args = { ...appendEntriesToWire(request, this.#clusterId), to };
         const connection = request.entries.length === 0 ? peer.urgent : peer.entries;
-        const bytes = args.entries.reduce((sum, entry) => sum + entry.length, 0);
+        const bytes = request.entries.reduce((sum, entry) => sum + entryByteLength(entry), 0);
         connection.send(
           "AppendEntries",
           args,

@@ -7,12 +7,13 @@ import type { Metadata } from "./grpc/metadata.ts";
 import { STATUS, type GrpcError } from "./grpc/status.ts";
 import { callUnary } from "./grpc/unary-call.ts";
 import { services, type ServiceName } from "./wire/definition.ts";
+import type { Outgoing } from "./wire/message-codec.ts";
 import { NO_CREDENTIALS } from "./credentials.ts";
 import { newGrpcClient, peerUrls } from "./tls.ts";
 import type { Rpc, ServiceRpcs } from "./wire/wire.ts";
 
 export type RequestOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
-  ServiceRpcs[S][M] extends Rpc<infer Request, unknown> ? Partial<Request> : never;
+  ServiceRpcs[S][M] extends Rpc<infer Request, unknown> ? Partial<Outgoing<Request>> : never;
 export type ResponseOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
   ServiceRpcs[S][M] extends Rpc<unknown, infer Response> ? Response : never;
 

@@ -15,7 +15,13 @@ import {
   decodeRange,
   decodeTransaction,
 } from "../../engine/kv/transaction-codec.ts";
-import type { PutOperation, RangeOperation, Transaction } from "../../engine/kv/transaction.ts";
+import type {
+  Operation,
+  OperationResult,
+  PutOperation,
+  RangeOperation,
+  Transaction,
+} from "../../engine/kv/transaction.ts";
 import { pause } from "../../engine/node/clock.ts";
 import { ClientPin } from "../../engine/watch/client-pin.ts";
 import { needsOfOperation, type Need } from "../../auth/rights.ts";
@@ -55,10 +61,12 @@ function write(
   parse: (request: MessageCursor) => CommandContent,
 ): EtcdMethod {
   const path = `/etcdserverpb.KV/${name}`;
-  const serve: Serve = async (_, request, call) => {
+  const serve: Serve = (_, request, call) => {
     const content = decoded(request, parse, context.requestLimits);
-    if (hasLowerLimits(context)) await untilAdmitted(context, () => decoded(request, parse));
-    return change(context, call, path, request, content);
+    if (!hasLowerLimits(context)) return change(context, call, path, request, content);
+    return untilAdmitted(context, () => decoded(request, parse)).then(() =>
+      change(context, call, path, request, content),
+    );
   };
   return [path, method(context, serve, answerSizeOfWrite(path))];
 }
@@ -84,15 +92,27 @@ async function untilAdmitted(context: EtcdContext, checkByDefaults: () => void):
   }
 }
 
-async function change(
+function change(
   context: EtcdContext,
   call: ServerCall,
   path: string,
   request: Buffer,
   content: CommandContent,
 ): Promise<Buffer | LongMessage> {
-  const { revision, response, long } = await context.access.apply(call, path, request, content);
-  if (long === undefined) return context.headers.response(revision, (out) => out.byteString(response));
+  return context.access.apply(call, path, request, content, ({ revision, response }, long) =>
+    long === undefined
+      ? context.headers.response(revision, (out) => out.byteString(response))
+      : longAnswer(context, call, content, revision, long),
+  );
+}
+
+function longAnswer(
+  context: EtcdContext,
+  call: ServerCall,
+  content: CommandContent,
+  revision: Revision,
+  long: OperationResult,
+): Promise<Buffer | LongMessage> {
   // A transaction may have read older revisions.
   const named = content.kind === "operation" ? oldestRevisionOf(content.operation) : Infinity;
   const hasVersions = listsOf(long).some(({ length }) => length > 0);
@@ -158,34 +178,56 @@ function commandOf(operation: PutOperation): CommandContent {
 }
 
 /** A transaction that only reads is not written to the log. */
-const transaction: Serve = async (context, request, call) => {
-  const { machine, access, rights, requestLimits: limits } = context;
+const transaction: Serve = (context, request, call) => {
+  const { requestLimits: limits } = context;
   const operation = decoded(request, (cursor) => decodeTransaction(cursor, limits.maxOperations), limits);
   checkChanges(operation, limits);
+  return hasLowerLimits(context) || comparesRanges(operation)
+    ? admitTransaction(context, call, request, operation).then(() =>
+        serveTransaction(context, call, request, operation),
+      )
+    : serveTransaction(context, call, request, operation);
+};
+
+/** Resolves when the limits of a transaction may be checked. */
+async function admitTransaction(
+  context: EtcdContext,
+  call: ServerCall,
+  request: Buffer,
+  operation: Transaction,
+): Promise<void> {
   if (hasLowerLimits(context) && !isReadOnly(operation)) {
     await untilAdmitted(context, () => checkChanges(decoded(request, (cursor) => decodeTransaction(cursor))));
   }
-  const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
-  if (comparesRanges(operation)) {
-    // The limit reveals how many keys a range has, and thereby their names. So the rights come first.
-    try {
-      rights.check(call, needs);
-    } catch {
-      // This server may not know yet that the right was granted.
-      await access.ready(call, needs);
-    }
+  if (!comparesRanges(operation)) return;
+  // The limit reveals how many keys a range has, and thereby their names. So the rights come first.
+  const needs = (): Iterable<Need> => needsOfOperation(operation, context.machine.store);
+  try {
+    context.rights.check(call, needs);
+  } catch {
+    // This server may not know yet that the right was granted.
+    await context.access.ready(call, needs);
   }
-  checkOverlap(operation, maxScansOf(limits));
+}
+
+function serveTransaction(
+  context: EtcdContext,
+  call: ServerCall,
+  request: Buffer,
+  operation: Transaction,
+): Promise<Buffer | LongMessage> {
+  const { machine, access } = context;
+  checkOverlap(operation, maxScansOf(context.requestLimits));
   checkComparisons(machine, operation);
   if (!isReadOnly(operation)) return change(context, call, TXN, request, { kind: "operation", operation });
-  await (isSerializable(operation) ? access.local(call, needs) : access.ready(call, needs));
-  return read(context, call, operation);
-};
+  const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
+  const isReady = isSerializable(operation) ? access.local(call, needs) : access.ready(call, needs);
+  return isReady.then(() => read(context, call, operation));
+}
 
-function isReadOnly({ success, failure }: Transaction): boolean {
-  return [...success, ...failure].every((operation) => {
-    return operation.kind === "range" || (operation.kind === "transaction" && isReadOnly(operation));
-  });
+function isReadOnly(operation: Operation): boolean {
+  if (operation.kind !== "transaction") return operation.kind === "range";
+  return operation.success.every(isReadOnly) && operation.failure.every(isReadOnly);
 }
 
 const range: Serve = async (context, request, call) => {

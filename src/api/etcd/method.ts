@@ -37,7 +37,7 @@ export interface EtcdContext extends LeaderContext {
 /** `path` is "/package.Service/Method". */
 export type EtcdMethod = readonly [path: string, method: Method];
 
-/** Resolves to the response. May reject with GrpcError. */
+/** Resolves to the response. May throw GrpcError, or reject with it. */
 export type Serve = (
   context: EtcdContext,
   request: Buffer,

@@ -123,29 +123,36 @@ export class StoreAccess {
    * gets that. Rejects with GrpcError, also if the caller lacks a right.
    */
   async write(call: Caller, path: string, request: Buffer, content: CommandContent): Promise<Buffer> {
-    const { revision, response, long } = await this.apply(call, path, request, content);
-    return this.#headers.response(revision, (out) =>
-      long === undefined ? out.byteString(response) : writeResult(out, long),
+    return this.apply(call, path, request, content, ({ revision, response }, long) =>
+      this.#headers.response(revision, (out) =>
+        long === undefined ? out.byteString(response) : writeResult(out, long),
+      ),
     );
   }
 
-  /** Like `write`, but leaves the encoding to the caller. `long` can be read in this turn, or under a pin. */
-  async apply(
+  /** Like `write`, but `respond` encodes the answer. It can read `long` in its turn, or under a pin. May throw GrpcError, too. */
+  apply<R>(
     call: Caller,
     path: string,
     request: Buffer,
     content: CommandContent,
-  ): Promise<Answer & { readonly long?: OperationResult }> {
-    const command = { ...content, request: null, routed: routedCallOf(call) } as Command;
-    const outcome = await this.route(call, command, async (leaderId, ids) => {
+    respond: (answer: Answer, long: OperationResult | undefined) => R | Promise<R>,
+  ): Promise<R> {
+    const routed = routedCallOf(call);
+    // Spreading a put would take as long as encoding it.
+    const command: Command =
+      content.kind === "put"
+        ? { kind: "put", key: content.key, value: content.value, request: null, routed }
+        : ({ ...content, request: null, routed } as Command);
+    const passOn: Writer["passOn"] = async (leaderId, ids) => {
       const passed = await this.#oldLeader.pass(call, leaderId, path, request, ids);
       return Buffer.isBuffer(passed) ? "committed" : passed;
+    };
+    return this.route(call, command, passOn).then((outcome) => {
+      if (outcome.kind !== "done") throw errorOf(outcome);
+      const { result } = outcome;
+      return respond(answerOf(result), result.kind === "applied" ? result.long : undefined);
     });
-    if (outcome.kind !== "done") throw errorOf(outcome);
-    const { result } = outcome;
-    return result.kind === "applied" && result.long !== undefined
-      ? { ...result.answer, long: result.long }
-      : answerOf(result);
   }
 
   /** Like `write`, for callers with other responses than etcd's. Rejects with GrpcError only if nothing was proposed. */
@@ -153,11 +160,7 @@ export class StoreAccess {
     const needs = this.#rights.needsOf(command);
     const capacity = this.#capacity;
     if (capacity !== null && capacity.shortageFor(command) !== null) {
-      // This member may not know yet of a key or a compaction. And a refusal reveals whether a key exists.
-      await this.ready(call, needs);
-      const shortage = capacity.shortageFor(command);
-      const refusal = shortage === null ? null : await capacity.refuse(shortage);
-      if (refusal !== null) throw new GrpcError(STATUS.resourceExhausted, `etcdserver: ${refusal}`);
+      await this.#refuseIfShort(call, needs, command, capacity);
     }
     const writer: Writer = {
       deadlineMs: this.#deadlineOf(call),
@@ -170,6 +173,14 @@ export class StoreAccess {
       const outcome = await this.#routing.writes.write(command, writer);
       if (outcome.kind !== "denied") return outcome;
     }
+  }
+
+  async #refuseIfShort(call: Caller, needs: Needs, command: Command, capacity: Capacity): Promise<void> {
+    // This member may not know yet of a key or a compaction. And a refusal reveals whether a key exists.
+    await this.ready(call, needs);
+    const shortage = capacity.shortageFor(command);
+    const refusal = shortage === null ? null : await capacity.refuse(shortage);
+    if (refusal !== null) throw new GrpcError(STATUS.resourceExhausted, `etcdserver: ${refusal}`);
   }
 
   /** Resolves when `saving` does. Rejects with GrpcError if the disk takes longer than a call may wait. */

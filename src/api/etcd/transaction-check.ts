@@ -28,6 +28,7 @@ export function checkChanges(
   if (countOf(success) + countOf(failure) > maxOperationsInAll(limits)) {
     throw etcdError("too many operations in txn request");
   }
+  if (countOf(success) <= 1 && countOf(failure) <= 1) return;
   const keys = [...success, ...failure].flatMap(putKeysOf).toSorted();
   const rankOf: RankOf = (key) => firstWhere(0, keys.length, (at) => (keys[at] ?? "") >= key);
   changesOf(success, rankOf);
@@ -54,6 +55,9 @@ export function checkOverlap(
   transaction: Transaction,
   maxScans: number = maxScansOf(DEFAULT_REQUEST_LIMITS),
 ): void {
+  const { compare, success, failure } = transaction;
+  const hasNoInner = !success.some(isTransaction) && !failure.some(isTransaction);
+  if (hasNoInner && compare.length + success.length + failure.length <= maxScans) return;
   const ranges = scansOf(transaction).filter((range) => !isEmptyRange(range));
   const starts = ranges.map(({ start }) => start).toSorted();
   const ends = ranges.flatMap(({ end }) => end ?? []).toSorted();
@@ -74,8 +78,18 @@ function scansOf(operation: Operation): readonly KeyRange[] {
   return isOld || onlyKeyOf(operation.range) === null ? [operation.range] : [];
 }
 
-export function comparesRanges(transaction: Transaction): boolean {
-  return comparisonsOf(transaction).some(({ range }) => onlyKeyOf(range) === null);
+function isTransaction({ kind }: Operation): boolean {
+  return kind === "transaction";
+}
+
+export function comparesRanges(operation: Operation): boolean {
+  if (operation.kind !== "transaction") return false;
+  const { compare, success, failure } = operation;
+  return (
+    compare.some(({ range }) => onlyKeyOf(range) === null) ||
+    success.some(comparesRanges) ||
+    failure.some(comparesRanges)
+  );
 }
 
 function* comparisonsOf({ compare, success, failure }: Transaction): Generator<Comparison, void, undefined> {

@@ -14,7 +14,7 @@ export const MAX_RESULT_KEYS = 16 * 1024 * 1024;
 /** Returns the command with the limit that all members will apply to it. Members of version 1 would ignore the limit. */
 export function withResultLimit(command: Command, clusterVersion: number): Command {
   if (command.kind !== "operation" || clusterVersion < 2) return command;
-  const { operation } = command;
+  const { operation, maxResultKeys = MAX_RESULT_KEYS, request, routed } = command;
   const returnsKeys = operation.kind === "transaction" || operation.wantsFormer;
-  return returnsKeys ? { maxResultKeys: MAX_RESULT_KEYS, ...command } : command;
+  return returnsKeys ? { kind: "operation", operation, maxResultKeys, request, routed } : command;
 }

@@ -3,9 +3,9 @@
  * machine handles a command as these bytes: the consensus core, the log on disk and the messages between servers.
  */
 import { unreachable } from "../../base/assert.ts";
-import type { ByteString } from "../../base/byte-string.ts";
+import type { ByteRange, ByteString } from "../../base/byte-string.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../base/message-cursor.ts";
-import { encodeMessage, type Field } from "../../base/message-writer.ts";
+import { encodeMessage, MessageWriter, type Field } from "../../base/message-writer.ts";
 import { invalid } from "../../base/received.ts";
 import { decodeAuthChange, encodeAuthChange, type AuthChange } from "./auth/auth-change.ts";
 import { parseInfoChange, type InfoChange } from "./cluster-info.ts";
@@ -13,7 +13,7 @@ import type { Command, PutCommand, RoutedCall, Write } from "./command.ts";
 import { NO_LEASE } from "./key-version.ts";
 import type { LeaseCheckpoint } from "./leases.ts";
 import { isFingerprint } from "./retry-window.ts";
-import { decodeOperation, encodeOperation } from "./transaction-codec.ts";
+import { decodeOperation, writeOperation } from "./transaction-codec.ts";
 import type { Operation } from "./transaction.ts";
 import { decodeWriteList, encodeWriteList } from "./write-codec.ts";
 import { parseRequestId, parseRoutedCall } from "./write-ids.ts";
@@ -50,25 +50,35 @@ const CLUSTER_INFO = 9;
 const LEASE_TIMES = 10;
 const BASE_WRITES = 15;
 
+const writer = new MessageWriter();
+
 /** `routed` takes the place of the ids that the command has. */
 export function encodeCommand(command: Command, routed: RoutedCall | null = command.routed): Buffer {
-  const fields = contentFields(command);
-  const { request } = command;
-  if (request !== null) fields.push([CLIENT_ID, request.clientId], [REQUEST_ID, request.requestId]);
+  writer.clear();
   if (routed !== null) {
-    const { routerId, routerCall, pending } = routed;
-    fields.push([ROUTER_ID, routerId], [ROUTER_CALL, routerCall], [ROUTER_PENDING, pending]);
+    writer.field(ROUTER_PENDING, routed.pending);
+    writer.field(ROUTER_CALL, routed.routerCall);
+    writer.field(ROUTER_ID, routed.routerId);
   }
-  return encodeMessage(fields);
+  if (command.request !== null) {
+    writer.field(REQUEST_ID, command.request.requestId);
+    writer.field(CLIENT_ID, command.request.clientId);
+  }
+  if (command.kind === "put") {
+    writer.field(VALUE, command.value);
+    writer.field(KEY, command.key);
+  } else if (command.kind === "operation") {
+    writer.field(MAX_RESULT_KEYS, command.maxResultKeys ?? 0);
+    writer.messageField(OPERATION, () => writeOperation(writer, command.operation));
+    writer.field(KIND, OPERATION_KIND);
+  } else {
+    writer.bytes(encodeMessage(rareFields(command)));
+  }
+  return writer.toBuffer(0);
 }
 
-function contentFields(command: Command): Field[] {
+function rareFields(command: Exclude<Command, { readonly kind: "put" | "operation" }>): Field[] {
   switch (command.kind) {
-    case "put":
-      return [
-        [KEY, command.key],
-        [VALUE, command.value],
-      ];
     case "putMany":
       return [
         [KIND, PUT_MANY],
@@ -79,12 +89,6 @@ function contentFields(command: Command): Field[] {
         [KIND, BASE_WRITES],
         [BATCH, encodeWriteList(command.writes)],
         [FINGERPRINT, command.fingerprint],
-      ];
-    case "operation":
-      return [
-        [KIND, OPERATION_KIND],
-        [OPERATION, encodeOperation(command.operation)],
-        [MAX_RESULT_KEYS, command.maxResultKeys ?? 0],
       ];
     case "grantLease":
       return [
@@ -131,7 +135,9 @@ function checkpointField({ id, grantIndex, remainingSeconds }: LeaseCheckpoint):
 }
 
 function decodeCheckpoint(cursor: MessageCursor): LeaseCheckpoint {
-  let [id, grantIndex, seconds] = [NO_LEASE, 0, 0];
+  let id = NO_LEASE;
+  let grantIndex = 0;
+  let seconds = 0;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === integerTag(1)) id = cursor.bigInteger();
     else if (tag === integerTag(2)) grantIndex = cursor.integer();
@@ -146,22 +152,12 @@ function decodeCheckpoint(cursor: MessageCursor): LeaseCheckpoint {
  * sizes: the leader has done so, and its limits may be higher than those of this server.
  */
 export function decodeCommand(bytes: Buffer): Command {
-  return read(bytes, (cursor) => cursor.byteString());
+  return read(bytes, "strings");
 }
 
-/** A string for a longer value would cost more than a view does. */
-const MIN_VIEWED_BYTES = 1024;
-
-/** As `decodeCommand`, for the state machine. A large value of a put stays in `bytes` unless somebody asks for the string. */
+/** As `decodeCommand`, for the state machine. The value of a put stays in `bytes` unless somebody asks for the string. */
 export function decodeForApplying(bytes: Buffer): Command {
-  if (bytes.length < MIN_VIEWED_BYTES) return decodeCommand(bytes);
-  let valueBytes: Buffer | null = null;
-  const command = read(bytes, (cursor, field) => {
-    if (field === KEY) return cursor.byteString();
-    valueBytes = cursor.view();
-    return "";
-  });
-  return command.kind === "put" && valueBytes !== null ? new ViewedPut(command, valueBytes) : command;
+  return read(bytes, "view");
 }
 
 class ViewedPut implements PutCommand {
@@ -169,93 +165,126 @@ class ViewedPut implements PutCommand {
   readonly key: ByteString;
   readonly request: PutCommand["request"];
   readonly routed: PutCommand["routed"];
-  readonly valueBytes: Buffer;
+  readonly valueBytes: ByteRange;
 
-  constructor({ key, request, routed }: PutCommand, valueBytes: Buffer) {
+  constructor(
+    key: ByteString,
+    value: ByteRange,
+    request: PutCommand["request"],
+    routed: PutCommand["routed"],
+  ) {
     this.key = key;
     this.request = request;
     this.routed = routed;
-    this.valueBytes = valueBytes;
+    this.valueBytes = value;
   }
 
   get value(): ByteString {
-    return this.valueBytes.toString("latin1");
+    const { bytes, start, length } = this.valueBytes;
+    return bytes.toString("latin1", start, start + length);
   }
 }
 
 /** Returns the kind. Throws as `decodeCommand` does, but creates no strings for the key and the value of a put. */
 export function checkCommand(bytes: Buffer): Command["kind"] {
-  return read(bytes, (cursor) => {
-    cursor.advance(cursor.integer());
-    return "";
-  }).kind;
+  return read(bytes, "nothing").kind;
 }
 
-function read(bytes: Buffer, readString: (cursor: MessageCursor, field: number) => ByteString): Command {
-  let [key, value, kind] = ["", "", PUT];
-  let [clientId, requestId, routerId, routerCall, routerPending] = [0, 0, 0, 0, 0];
-  let writes: readonly Write[] = [];
-  let fingerprint = "";
+/** `wanted`: of the key and the value of a put. Every member reads every write twice, so the rare fields cost nothing here. */
+function read(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Command {
+  let key = "";
+  let valueStart = 0;
+  let valueLength = 0;
+  let kind = PUT;
+  let clientId = 0;
+  let requestId = 0;
+  let routerId = 0;
+  let routerCall = 0;
+  let routerPending = 0;
   let operation: Operation | null = null;
-  let change: AuthChange | null = null;
-  let infoChange: InfoChange | null = null;
-  let [lease, ttlSeconds, revision] = [NO_LEASE, 0, 0];
   let maxResultKeys = 0;
-  let checkpoints: LeaseCheckpoint[] | null = null;
+  let rare: RareFields | null = null;
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(KEY)) key = readString(cursor, KEY);
-    else if (tag === bytesTag(VALUE)) value = readString(cursor, VALUE);
-    else if (tag === integerTag(CLIENT_ID)) clientId = cursor.integer();
-    else if (tag === integerTag(REQUEST_ID)) requestId = cursor.integer();
-    else if (tag === integerTag(KIND)) kind = cursor.integer();
-    else if (tag === integerTag(ROUTER_ID)) routerId = cursor.integer();
+    if (tag === bytesTag(KEY) && wanted !== "nothing") key = cursor.byteString();
+    else if (tag === bytesTag(KEY)) cursor.advance(cursor.integer());
+    else if (tag === bytesTag(VALUE)) {
+      valueLength = cursor.integer();
+      valueStart = cursor.at;
+      cursor.advance(valueLength);
+    } else if (tag === integerTag(ROUTER_ID)) routerId = cursor.integer();
     else if (tag === integerTag(ROUTER_CALL)) routerCall = cursor.integer();
     else if (tag === integerTag(ROUTER_PENDING)) routerPending = cursor.integer();
-    else if (tag === bytesTag(BATCH)) writes = decodeWriteList(cursor.view());
+    else if (tag === integerTag(KIND)) kind = cursor.integer();
     else if (tag === bytesTag(OPERATION)) operation = decodeOperation(cursor.message(), Infinity);
     else if (tag === integerTag(MAX_RESULT_KEYS)) maxResultKeys = cursor.integer();
-    else if (tag === integerTag(LEASE)) lease = cursor.bigInteger();
-    else if (tag === integerTag(TTL_SECONDS)) ttlSeconds = cursor.integer();
-    else if (tag === integerTag(REVISION)) revision = cursor.integer();
-    else if (tag === bytesTag(AUTH_CHANGE)) change = decodeAuthChange(cursor.message());
-    else if (tag === bytesTag(INFO_CHANGE)) infoChange = parseInfoChange(cursor.byteString());
-    else if (tag === bytesTag(LEASE_CHECKPOINT))
-      (checkpoints ??= []).push(decodeCheckpoint(cursor.message()));
-    else if (tag === bytesTag(FINGERPRINT)) fingerprint = cursor.byteString();
-    else cursor.skip(tag & 7);
+    else if (tag === integerTag(CLIENT_ID)) clientId = cursor.integer();
+    else if (tag === integerTag(REQUEST_ID)) requestId = cursor.integer();
+    else (rare ??= new RareFields()).read(cursor, tag);
   }
   const request = parseRequestId({ clientId, requestId });
   const routed = parseRoutedCall({ routerId, routerCall, routerPending });
-  const ids = { request, routed };
-  switch (kind) {
-    case PUT:
-      return { kind: "put", key, value, request, routed };
-    case PUT_MANY:
-      if (writes.length === 0) throw invalid("the batch of an entry is empty");
-      return { kind: "putMany", writes, ...ids };
-    case BASE_WRITES:
-      if (request !== null && !isFingerprint(fingerprint)) throw invalid("an entry has no fingerprint");
-      return { kind: "baseWrites", writes, fingerprint, ...ids };
-    case OPERATION_KIND:
-      if (operation === null || operation.kind === "range") throw invalid("an entry has no operation");
-      if (maxResultKeys > 0) return { kind: "operation", operation, maxResultKeys, ...ids };
-      return { kind: "operation", operation, ...ids };
-    case GRANT_LEASE:
-      return { kind: "grantLease", lease, ttlSeconds, ...ids };
-    case REVOKE_LEASE:
-      return { kind: "revokeLease", lease, ...ids };
-    case LEASE_TIMES:
-      return { kind: "leaseTimes", checkpoints: checkpoints ?? [], ...ids };
-    case COMPACT:
-      return { kind: "compact", revision, ...ids };
-    case AUTH:
-      if (change === null) throw invalid("an entry has no change of users or roles");
-      return { kind: "auth", change, ...ids };
-    case CLUSTER_INFO:
-      if (infoChange === null) throw invalid("an entry has no change of a member or an alarm");
-      return { kind: "clusterInfo", change: infoChange, ...ids };
-    default:
-      throw invalid(`entry kind ${kind} is not known to this version`);
+  if (kind === PUT) {
+    if (wanted === "view")
+      return new ViewedPut(key, { bytes, start: valueStart, length: valueLength }, request, routed);
+    const value = wanted === "nothing" ? "" : bytes.toString("latin1", valueStart, valueStart + valueLength);
+    return { kind: "put", key, value, request, routed };
+  }
+  if (kind !== OPERATION_KIND) return (rare ?? new RareFields()).command(kind, { request, routed });
+  if (operation === null || operation.kind === "range") throw invalid("an entry has no operation");
+  if (maxResultKeys > 0) return { kind: "operation", operation, maxResultKeys, request, routed };
+  return { kind: "operation", operation, request, routed };
+}
+
+/** The fields of the commands that are neither a put nor an operation. */
+class RareFields {
+  #writes: readonly Write[] = [];
+  #fingerprint = "";
+  #change: AuthChange | null = null;
+  #infoChange: InfoChange | null = null;
+  #lease = NO_LEASE;
+  #ttlSeconds = 0;
+  #revision = 0;
+  readonly #checkpoints: LeaseCheckpoint[] = [];
+
+  read(cursor: MessageCursor, tag: number): void {
+    if (tag === bytesTag(BATCH)) this.#writes = decodeWriteList(cursor.view());
+    else if (tag === integerTag(LEASE)) this.#lease = cursor.bigInteger();
+    else if (tag === integerTag(TTL_SECONDS)) this.#ttlSeconds = cursor.integer();
+    else if (tag === integerTag(REVISION)) this.#revision = cursor.integer();
+    else if (tag === bytesTag(AUTH_CHANGE)) this.#change = decodeAuthChange(cursor.message());
+    else if (tag === bytesTag(INFO_CHANGE)) this.#infoChange = parseInfoChange(cursor.byteString());
+    else if (tag === bytesTag(LEASE_CHECKPOINT)) this.#checkpoints.push(decodeCheckpoint(cursor.message()));
+    else if (tag === bytesTag(FINGERPRINT)) this.#fingerprint = cursor.byteString();
+    else cursor.skip(tag & 7);
+  }
+
+  command(kind: number, ids: Pick<Command, "request" | "routed">): Command {
+    const writes = this.#writes;
+    switch (kind) {
+      case PUT_MANY:
+        if (writes.length === 0) throw invalid("the batch of an entry is empty");
+        return { kind: "putMany", writes, ...ids };
+      case BASE_WRITES:
+        if (ids.request !== null && !isFingerprint(this.#fingerprint))
+          throw invalid("an entry has no fingerprint");
+        return { kind: "baseWrites", writes, fingerprint: this.#fingerprint, ...ids };
+      case GRANT_LEASE:
+        return { kind: "grantLease", lease: this.#lease, ttlSeconds: this.#ttlSeconds, ...ids };
+      case REVOKE_LEASE:
+        return { kind: "revokeLease", lease: this.#lease, ...ids };
+      case LEASE_TIMES:
+        return { kind: "leaseTimes", checkpoints: this.#checkpoints, ...ids };
+      case COMPACT:
+        return { kind: "compact", revision: this.#revision, ...ids };
+      case AUTH:
+        if (this.#change === null) throw invalid("an entry has no change of users or roles");
+        return { kind: "auth", change: this.#change, ...ids };
+      case CLUSTER_INFO:
+        if (this.#infoChange === null) throw invalid("an entry has no change of a member or an alarm");
+        return { kind: "clusterInfo", change: this.#infoChange, ...ids };
+      default:
+        throw invalid(`entry kind ${kind} is not known to this version`);
+    }
   }
 }

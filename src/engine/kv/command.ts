@@ -1,4 +1,4 @@
-import type { ByteString } from "../../base/byte-string.ts";
+import type { ByteRange, ByteString } from "../../base/byte-string.ts";
 import type { AuthChange } from "./auth/auth-change.ts";
 import type { AuthRefusal } from "./auth/auth-state.ts";
 import type { InfoChange } from "./cluster-info.ts";
@@ -29,7 +29,7 @@ export type Command =
 export interface PutCommand extends Write, WriteIds {
   readonly kind: "put";
   /** The same as `value`, if that is quicker to get. */
-  readonly valueBytes?: Buffer;
+  readonly valueBytes?: ByteRange;
 }
 
 /** Sets many keys, or none of them. */

@@ -1,5 +1,6 @@
 /** Encodes the results of operations as the responses of etcd's service KV (proto/etcd/rpc.proto). */
 import { unreachable } from "../../base/assert.ts";
+import type { ByteString } from "../../base/byte-string.ts";
 import { MessageWriter } from "../../base/message-writer.ts";
 import { bytesTag } from "../../base/message-cursor.ts";
 import { NO_LEASE, type LiveVersion } from "./key-version.ts";
@@ -45,16 +46,23 @@ export function writeResult(out: MessageWriter, result: OperationResult): void {
 }
 
 /** Returns what `encodeResult` does; null if that has more than `maxBytes`. Then it reads no long value. */
-export function encodeShortResult(result: OperationResult, maxBytes: number): Buffer | null {
-  let bytes = 0;
-  for (const list of listsOf(result)) {
-    for (let at = 0; at < list.length; at++) {
-      bytes += versionBytes(list.at(at), list.shown);
-      if (bytes > maxBytes) return null;
-    }
+export function encodeShortResult(result: OperationResult, maxBytes: number): ByteString | null {
+  if (roomAfterVersions(result, maxBytes) < 0) return null;
+  writer.clear();
+  writeResult(writer, result);
+  return writer.byteLength <= maxBytes ? writer.buffer.toString("latin1", writer.start) : null;
+}
+
+/** Returns what the versions of a result leave of `room`. It stops counting below 0. */
+function roomAfterVersions(result: OperationResult, room: number): number {
+  let left = room;
+  if (result.kind === "transaction") {
+    for (const each of result.results) left = roomAfterVersions(each, left);
+    return left;
   }
-  const response = encodeResult(result);
-  return response.length <= maxBytes ? response : null;
+  const list = result.kind === "range" ? result.versions : result.former;
+  for (let at = 0; at < list.length && left >= 0; at++) left -= versionBytes(list.at(at), list.shown);
+  return left;
 }
 
 /** Returns all versions of a result. */

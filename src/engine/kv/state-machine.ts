@@ -247,9 +247,7 @@ export class KvStateMachine {
   #appliedWith(result: OperationResult | Buffer): CommandResult {
     if (Buffer.isBuffer(result)) return this.#applied(result.toString("latin1"));
     const response = encodeShortResult(result, MAX_ANSWER_BYTES);
-    return response === null
-      ? { ...this.#applied(""), long: result }
-      : this.#applied(response.toString("latin1"));
+    return response === null ? { ...this.#applied(""), long: result } : this.#applied(response);
   }
 
   #applied(response: ByteString): CommandResult & { readonly kind: "applied" } {

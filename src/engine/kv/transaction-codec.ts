@@ -67,10 +67,19 @@ export function decodeOperation(
 
 /** Decodes a RangeRequest. */
 export function decodeRange(cursor: MessageCursor): RangeOperation {
-  let [key, rangeEnd] = ["", ""];
-  let [revision, limit, order, sortBy] = [0, 0, 0, 0];
-  let [serializable, countOnly, keysOnly] = [false, false, false];
-  let [minModRevision, maxModRevision, minCreateRevision, maxCreateRevision] = [0, 0, 0, 0];
+  let key = "";
+  let rangeEnd = "";
+  let revision = 0;
+  let limit = 0;
+  let order = 0;
+  let sortBy = 0;
+  let serializable = false;
+  let countOnly = false;
+  let keysOnly = false;
+  let minModRevision = 0;
+  let maxModRevision = 0;
+  let minCreateRevision = 0;
+  let maxCreateRevision = 0;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(1)) key = cursor.byteString();
     else if (tag === bytesTag(2)) rangeEnd = cursor.byteString();
@@ -106,8 +115,12 @@ export function decodeRange(cursor: MessageCursor): RangeOperation {
 
 /** Decodes a PutRequest. */
 export function decodePut(cursor: MessageCursor): PutOperation {
-  let [key, value, lease] = ["", "", NO_LEASE];
-  let [wantsFormer, keepsValue, keepsLease] = [false, false, false];
+  let key = "";
+  let value = "";
+  let lease = NO_LEASE;
+  let wantsFormer = false;
+  let keepsValue = false;
+  let keepsLease = false;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(1)) key = cursor.byteString();
     else if (tag === bytesTag(2)) value = cursor.byteString();
@@ -131,7 +144,9 @@ export function decodePut(cursor: MessageCursor): PutOperation {
 
 /** Decodes a DeleteRangeRequest. */
 export function decodeDelete(cursor: MessageCursor): DeleteOperation {
-  let [key, rangeEnd, wantsFormer] = ["", "", false];
+  let key = "";
+  let rangeEnd = "";
+  let wantsFormer = false;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(1)) key = cursor.byteString();
     else if (tag === bytesTag(2)) rangeEnd = cursor.byteString();
@@ -175,7 +190,10 @@ function required(key: ByteString): ByteString {
 }
 
 function decodeComparison(cursor: MessageCursor): Comparison {
-  let [relation, target, key, rangeEnd] = [0, 0, "", ""];
+  let relation = 0;
+  let target = 0;
+  let key = "";
+  let rangeEnd = "";
   const operands: (number | bigint | ByteString)[] = [0, 0, 0, "", NO_LEASE];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === integerTag(1)) relation = cursor.integer();
@@ -190,7 +208,8 @@ function decodeComparison(cursor: MessageCursor): Comparison {
     else cursor.skip(tag & 7);
   }
   const range = rangeOf(required(key), rangeEnd);
-  const [field, comparedWith] = [COMPARED[target], RELATIONS[relation]];
+  const field = COMPARED[target];
+  const comparedWith = RELATIONS[relation];
   // etcd takes an unknown comparison for true.
   if (field === undefined || comparedWith === undefined) throw invalid("unknown comparison in txn request");
   return { range, field, relation: comparedWith, operand: operands[target] ?? 0 };
@@ -209,7 +228,8 @@ export function encodeOperation(operation: Operation): Buffer {
   return writer.toBuffer(0);
 }
 
-function writeOperation(out: MessageWriter, operation: Operation): void {
+/** Writes an operation as a RequestOp. */
+export function writeOperation(out: MessageWriter, operation: Operation): void {
   out.messageField(OPERATION[operation.kind], () => writeRequest(out, operation));
 }
 

@@ -4,7 +4,7 @@
  */
 import { unreachable } from "../../base/assert.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../base/message-cursor.ts";
-import { encodeMessage, MessageWriter } from "../../base/message-writer.ts";
+import { encodeMessage, type MessageWriter } from "../../base/message-writer.ts";
 import { counter, invalid } from "../../base/received.ts";
 import type { Configuration } from "./configuration.ts";
 import type { Entry, LogIndex, Member, Payload } from "./entry.ts";
@@ -27,14 +27,6 @@ const MEMBER_VOTER = 3;
 const MAX_ADDRESS_LENGTH = 300;
 
 const ADDRESS = /^[\x21-\x7e]*$/;
-
-const writer = new MessageWriter();
-
-export function encodeEntry(entry: Entry): Buffer {
-  writer.clear();
-  writeEntry(writer, entry);
-  return writer.toBuffer(0);
-}
 
 export function writeEntry(writer: MessageWriter, { term, payload }: Entry): void {
   writer.bytes(payloadFields(payload));
@@ -62,9 +54,10 @@ function payloadFields(payload: Payload): Buffer {
  * bytes are no entry. The command is not checked.
  */
 export function decodeEntry(index: LogIndex, bytes: Buffer): Entry {
-  let [term, kind] = [0, 0];
+  let term = 0;
+  let kind = 0;
   let commandStart = 0;
-  const members: Member[] = [];
+  let members: Member[] | null = null;
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === integerTag(TERM)) {
@@ -73,13 +66,13 @@ export function decodeEntry(index: LogIndex, bytes: Buffer): Entry {
       // Further on, it is ignored as a part of the command.
       if (isFirst) commandStart = cursor.at;
     } else if (tag === integerTag(KIND)) kind = cursor.integer();
-    else if (tag === bytesTag(MEMBERS)) members.push(decodeMember(cursor.view()));
+    else if (tag === bytesTag(MEMBERS)) (members ??= []).push(decodeMember(cursor.view()));
     else cursor.skip(tag & 7);
   }
   counter("entry term", term);
   if (kind === NOOP) return { index, term, payload: { kind: "noop" } };
   if (kind === CONFIGURATION) {
-    return { index, term, payload: { kind: "configuration", configuration: checked(members) } };
+    return { index, term, payload: { kind: "configuration", configuration: checked(members ?? []) } };
   }
   return { index, term, payload: { kind: "command", command: part(bytes, commandStart, bytes.length) } };
 }
@@ -93,7 +86,9 @@ function encodeMember({ id, address, voter }: Member): Buffer {
 }
 
 function decodeMember(bytes: Buffer): Member {
-  let [id, address, voter] = [0, "", false];
+  let id = 0;
+  let address = "";
+  let voter = false;
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === integerTag(MEMBER_ID)) id = cursor.integer();

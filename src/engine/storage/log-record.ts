@@ -30,16 +30,30 @@ const CHANGED_BIT = 0x20;
 const NEARBY_BYTES = 512;
 
 const CHECKSUM_BYTES = 4;
-/** Stands in for the checksum while it is computed. */
-const NO_CHECKSUM = Buffer.alloc(CHECKSUM_BYTES);
-const CRC_OF_NO_CHECKSUM = crc32(NO_CHECKSUM);
+/** Zeros stand in for the checksum while it is computed. */
+const CRC_OF_NO_CHECKSUM = crc32(Buffer.alloc(CHECKSUM_BYTES));
 const ONLY_END = Buffer.of(END);
 
 const FIRST_BYTES = 16 * 1024;
 /** A larger buffer is not kept for the next records. */
 const KEPT_BYTES = 1024 * 1024;
 
+const SHORT_BYTES = 512;
+
+/** Keeps the view of a buffer until it is asked for another one. */
+class LastView {
+  #bytes: Buffer | null = null;
+  #view = new DataView<ArrayBufferLike>(new ArrayBuffer(0));
+
+  of(bytes: Buffer): DataView {
+    if (bytes !== this.#bytes) this.#view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+    this.#bytes = bytes;
+    return this.#view;
+  }
+}
+
 const writer = new MessageWriter();
+const sourceView = new LastView();
 
 export interface LogRecord {
   readonly entry: Entry;
@@ -50,6 +64,7 @@ export interface LogRecord {
 /** Encodes records one after the other into one buffer, so that a single write appends them all. */
 export class LogRecords {
   #bytes = Buffer.allocUnsafe(FIRST_BYTES);
+  readonly #view = new LastView();
   #size = 0;
 
   /** In bytes. */
@@ -69,26 +84,29 @@ export class LogRecords {
 
   add({ entry, followsSync }: LogRecord): void {
     writer.clear();
-    writer.bytes(ONLY_END);
+    const endAt = writer.reserve(1);
+    writer.buffer[endAt] = END;
     writeEntry(writer, entry);
     writer.integer(2 * entry.index + (followsSync ? 1 : 0));
-    writer.bytes(NO_CHECKSUM);
-    const record = writer.buffer.subarray(writer.start);
+    const start = writer.reserve(CHECKSUM_BYTES);
+    const { buffer } = writer;
+    buffer.writeUInt32LE(0, start);
+    const record = buffer.subarray(start);
     record.writeUInt32LE(crc32(record));
     this.#reserve(2 * record.length);
-    const isPlain =
-      !record.includes(NUL) && !record.includes(ESCAPE) && record.indexOf(END) === record.length - 1;
-    if (isPlain) this.#size += record.copy(this.#bytes, this.#size);
-    else this.#addEscaped(record);
+    // Searching a short record takes longer than copying it in JavaScript does.
+    if (record.length > SHORT_BYTES && isPlain(record)) this.#size += record.copy(this.#bytes, this.#size);
+    else this.#addEscaped(buffer, start);
   }
 
-  #addEscaped(record: Buffer): void {
+  /** The record ends with the buffer. */
+  #addEscaped(record: Buffer, start: number): void {
     const bytes = this.#bytes;
     const end = record.length - 1;
     let size = this.#size;
-    const from = new DataView(record.buffer, record.byteOffset, end);
-    const to = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
-    for (let at = 0; at < end;) {
+    const from = sourceView.of(record);
+    const to = this.#view.of(bytes);
+    for (let at = start; at < end;) {
       // Four bytes at a time, up to one that may need escaping.
       for (; at + 4 <= end; at += 4, size += 4) {
         const word = from.getInt32(at, true);
@@ -115,6 +133,10 @@ export class LogRecords {
     this.#bytes.copy(larger, 0, 0, this.#size);
     this.#bytes = larger;
   }
+}
+
+function isPlain(record: Buffer): boolean {
+  return !record.includes(NUL) && !record.includes(ESCAPE) && record.indexOf(END) === record.length - 1;
 }
 
 /** Returns the content of the record from `start` to its END at `end`; null if it is damaged. */

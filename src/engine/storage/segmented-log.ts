@@ -191,7 +191,8 @@ export class SegmentedLog {
       const { index, term } = entry;
       assert(index === lastIndex + 1, () => `entry ${index} cannot follow ${lastIndex}`);
       assert(term >= lastTerm, () => `entry ${index} has an older term than the one before it`);
-      [lastIndex, lastTerm] = [index, term];
+      lastIndex = index;
+      lastTerm = term;
       offsets.push(start + this.#records.size);
       terms.push(term);
       this.#records.add({ entry, followsSync: !this.#dirty });

@@ -252,5 +252,6 @@ function awaitsServer(received: Buffer): boolean {
 
 /** "application/grpc", also with a suffix such as "+proto", but not "application/grpc-web". */
 function isGrpc(contentType: string | null): boolean {
+  if (contentType === "application/grpc") return true;
   return contentType !== null && /^application\/grpc(?:$|[+;])/.test(contentType);
 }

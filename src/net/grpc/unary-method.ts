@@ -54,7 +54,8 @@ class UnaryCall implements CallHandler, Task {
 
   ended(): void {
     if (this.#request === null) throw new GrpcError(STATUS.internal, "no request message");
-    const [call, queue] = [this.#call, this.#queue];
+    const call = this.#call;
+    const queue = this.#queue;
     const bytes = CALL_BYTES + this.#request.length + (this.#answerSize?.(this.#request) ?? 0);
     call.beginWork();
     if (queue === null) return this.run();

@@ -5,7 +5,7 @@
  */
 import { checkCommand } from "../../engine/kv/command-codec.ts";
 import type { ReadIndexReply } from "../../engine/node/peer-message.ts";
-import { decodeEntry, encodeEntry } from "../../engine/raft/entry-codec.ts";
+import { decodeEntry, writeEntry } from "../../engine/raft/entry-codec.ts";
 import type { Entry, LogIndex } from "../../engine/raft/entry.ts";
 import type {
   AppendEntries,
@@ -16,6 +16,7 @@ import type {
   TimeoutNowReply,
 } from "../../engine/raft/message.ts";
 import { counter } from "../../base/received.ts";
+import type { BytesWriter, Outgoing } from "./message-codec.ts";
 import type {
   AppendEntriesArgs,
   RequestVoteArgs,
@@ -46,9 +47,13 @@ export function requestVoteReplyFromWire(reply: WireRequestVoteReply): RequestVo
   return { kind: "requestVoteReply", term: counter("term", reply.term), voteGranted: reply.voteGranted };
 }
 
-export function appendEntriesToWire(request: AppendEntries, clusterId: string): AppendEntriesArgs {
+export function appendEntriesToWire(request: AppendEntries, clusterId: string): Outgoing<AppendEntriesArgs> {
   const { term, leaderId, prevLogIndex, prevLogTerm, leaderCommit } = request;
-  const entries = request.entries.map(encodeEntry);
+  const entries = request.entries.map(
+    (entry): BytesWriter =>
+      (out) =>
+        writeEntry(out, entry),
+  );
   return { term, leaderId, prevLogIndex, prevLogTerm, entries, leaderCommit, clusterId };
 }
 

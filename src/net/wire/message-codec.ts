@@ -24,6 +24,14 @@ const TOO_MANY_FIELDS = `a message has more than ${MAX_FIELDS} fields`;
 
 type Message = Record<string, unknown>;
 
+/** Stands for the value of a field of type bytes in a message that is sent, and spares a buffer. */
+export type BytesWriter = (out: MessageWriter) => void;
+
+/** A message as it can be sent. */
+export type Outgoing<M> = {
+  readonly [K in keyof M]: M[K] extends readonly Buffer[] ? readonly (Buffer | BytesWriter)[] : M[K];
+};
+
 type Kind = "int64" | "bool" | "enum" | "string" | "bytes" | "message";
 
 /** What a received message has in place of an absent field. */
@@ -107,6 +115,7 @@ export class MessageCodec {
         break;
       case "bytes":
         if (typeof value === "string") writer.byteString(value);
+        else if (typeof value === "function") (value as BytesWriter)(writer);
         else writer.bytes(value as Uint8Array);
         break;
       case "message":

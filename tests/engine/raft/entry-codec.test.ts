@@ -1,8 +1,15 @@
 import { expect, test } from "bun:test";
 import { encodeMessage } from "../../../src/base/message-writer.ts";
-import { decodeEntry, encodeEntry } from "../../../src/engine/raft/entry-codec.ts";
+import { decodeEntry, writeEntry } from "../../../src/engine/raft/entry-codec.ts";
 import type { Entry, Member } from "../../../src/engine/raft/entry.ts";
 import { configurationEntry } from "./raft-values.ts";
+import { MessageWriter } from "../../../src/base/message-writer.ts";
+
+function encodeEntry(entry: Entry) {
+  const writer = new MessageWriter();
+  writeEntry(writer, entry);
+  return writer.toBuffer(0);
+}
 
 const voter = (id: number, address = ""): Member => ({ id, address, voter: true });
 

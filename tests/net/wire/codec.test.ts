@@ -23,6 +23,7 @@ import {
 import { services } from "../../../src/net/wire/definition.ts";
 import type { AppendEntriesArgs, WireAppendEntriesReply, WireMember } from "../../../src/net/wire/wire.ts";
 import { encodeWrite } from "../../../src/engine/kv/write-codec.ts";
+import type { Outgoing } from "../../../src/net/wire/message-codec.ts";
 
 function put(index: number, term: number, command: Omit<PutCommand, "kind">): Entry {
   return entry(index, term, { kind: "put", ...command });
@@ -42,7 +43,7 @@ function encoded(fields: object): Buffer {
 }
 
 /** Encodes and decodes the message. */
-function overTheWire(args: AppendEntriesArgs): AppendEntriesArgs {
+function overTheWire(args: Outgoing<AppendEntriesArgs>): AppendEntriesArgs {
   const rpc = services.KeyValueStore["AppendEntries"];
   if (rpc === undefined) throw new TypeError("no AppendEntries");
   return rpc.requestDeserialize(rpc.requestSerialize(args)) as AppendEntriesArgs;
@@ -223,15 +224,13 @@ describe("messages between servers", () => {
     const args = { ...plainArgs, entries: [Buffer.concat([put, term])] };
     const [received] = appendEntriesFromWire(overTheWire(args)).entries;
     expect(received).toMatchObject({ index: 1, term: 9, payload: { kind: "command" } });
-    const [again] = appendEntriesToWire(
-      { ...request, entries: received === undefined ? [] : [received] },
-      "c",
-    ).entries;
+    const sent = appendEntriesToWire({ ...request, entries: received === undefined ? [] : [received] }, "c");
+    const [again] = overTheWire(sent).entries;
     expect(fieldsOf(again)).toEqual({ term: 9, key: Buffer.from("k") });
   });
 
   test("entries are encoded as raft.proto says", () => {
-    const [noop, , routed, configuration] = appendEntriesToWire(request, "c").entries;
+    const [noop, , routed, configuration] = overTheWire(appendEntriesToWire(request, "c")).entries;
     expect(noop).toEqual(encoded({ term: 2, kind: "NOOP" }));
     const ids = { clientId: -5, routerId: 2 ** 48, routerCall: 9, routerPending: 4 };
     const fields = { term: 7, key: Buffer.from("k"), value: Buffer.from("v"), ...ids };

@@ -25,6 +25,9 @@ export class KeyIndex {
   readonly #liveCounts: number[] = [0];
   /** Whether the last `seek` has found its key. */
   #isExact = false;
+  /** The last `seek`, while its place is valid: a transaction compares a key, and then sets it. */
+  #soughtKey: ByteString | null = null;
+  #soughtPlace: Place = 0;
 
   constructor(keys: KeyTable, versions: VersionTable) {
     this.#keys = keys;
@@ -37,6 +40,12 @@ export class KeyIndex {
 
   /** Returns where the key is, or would be inserted. */
   seek(key: ByteString): Place {
+    if (key !== this.#soughtKey) this.#soughtPlace = this.#search(key);
+    this.#soughtKey = key;
+    return this.#soughtPlace;
+  }
+
+  #search(key: ByteString): Place {
     const bounds = this.#bounds;
     let number = 0;
     for (let end = bounds.length; end - number > 1;) {
@@ -47,15 +56,23 @@ export class KeyIndex {
     const leaf = this.#leaves[number] as Uint32Array;
     let slot = 0;
     this.#isExact = false;
+    // What the key shares with its neighbours on both sides, all keys between them have, too.
+    let sharedBelow = 0;
+    let sharedAbove = 0;
     for (let end = this.#sizes[number] as number; slot < end;) {
       const middle = (slot + end) >>> 1;
-      const order = this.#keys.compare(leaf[2 * middle] as KeyRef, key);
+      const order = this.#keys.compare(leaf[2 * middle] as KeyRef, key, Math.min(sharedBelow, sharedAbove));
       if (order === 0) {
         this.#isExact = true;
         return placeOf(number, middle);
       }
-      if (order < 0) slot = middle + 1;
-      else end = middle;
+      if (order < 0) {
+        slot = middle + 1;
+        sharedBelow = -order - 1;
+      } else {
+        end = middle;
+        sharedAbove = order - 1;
+      }
     }
     return placeOf(number, slot);
   }
@@ -87,6 +104,7 @@ export class KeyIndex {
     const leaf = this.#leaves[number] as Uint32Array;
     const at = 2 * (place & SLOT_MASK);
     const size = this.#sizes[number] as number;
+    this.#soughtKey = null;
     leaf.copyWithin(at + 2, at, 2 * size);
     leaf[at] = this.#versions.get(id, KEY);
     leaf[at + 1] = id;
@@ -100,6 +118,7 @@ export class KeyIndex {
     const number = leafOf(place);
     const at = 2 * (place & SLOT_MASK);
     const size = this.#sizes[number] as number;
+    this.#soughtKey = null;
     (this.#leaves[number] as Uint32Array).copyWithin(at, at + 2, 2 * size);
     this.#sizes[number] = size - 1;
     if (size > 1 || number === 0) return;

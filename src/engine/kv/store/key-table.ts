@@ -67,17 +67,21 @@ export class KeyTable {
     return this.bufferOf(ref).toString("latin1", start, start + this.lengthOf(ref));
   }
 
-  /** Returns a negative number if the stored key comes before `key`, 0 if they are equal. */
-  compare(ref: KeyRef, key: ByteString): number {
+  /**
+   * Returns 0 if the stored key equals `key`. Otherwise 1 more than the number of first bytes that they share, negative if the stored
+   * key comes before `key`. They are known to share `known` bytes.
+   */
+  compare(ref: KeyRef, key: ByteString, known = 0): number {
     const buffer = this.bufferOf(ref);
     const start = cellOf(ref) + LENGTH_BYTES;
     const length = buffer.readUInt32LE(start - LENGTH_BYTES);
-    const shared = Math.min(length, key.length);
-    for (let at = 0; at < shared; at++) {
+    const shorter = Math.min(length, key.length);
+    for (let at = known; at < shorter; at++) {
       const difference = (buffer[start + at] as number) - key.charCodeAt(at);
-      if (difference !== 0) return difference;
+      if (difference !== 0) return difference < 0 ? -at - 1 : at + 1;
     }
-    return length - key.length;
+    if (length === key.length) return 0;
+    return length < key.length ? -shorter - 1 : shorter + 1;
   }
 
   #allocate(size: number): KeyRef {

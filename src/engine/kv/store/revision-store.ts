@@ -13,7 +13,7 @@
  *
  * Only `tidy` frees or moves anything. So what a reader has found stays readable until the turn ends, and longer under a pin.
  */
-import type { ByteString } from "../../../base/byte-string.ts";
+import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import { onlyKeyOf, type KeyRange } from "../key-range.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type LiveVersion, type Revision } from "../key-version.ts";
 import { Leases } from "../leases.ts";
@@ -148,7 +148,7 @@ export class RevisionStore implements Tables {
   }
 
   /** Sets a key in the next revision. The transaction ends with `commit`. */
-  put(key: ByteString, value: ByteString | Buffer, lease: LeaseId): void {
+  put(key: ByteString, value: ByteString | ByteRange, lease: LeaseId): void {
     const { versions } = this;
     const place = this.index.seek(key);
     const former = this.index.found(place);
@@ -279,13 +279,15 @@ export class RevisionStore implements Tables {
   #link(place: Place, id: VersionId, key: ByteString | null, isChange: boolean): void {
     const { versions, history, segments } = this;
     const former = versions.get(id, FORMER);
-    const [isLive, wasLive] = [versions.isLive(id), versions.isLive(former)];
+    const isLive = versions.isLive(id);
+    const wasLive = versions.isLive(former);
     if (former === NO_VERSION) this.index.insert(place, id);
     else this.index.replace(place, id);
     if (isChange) history.add(id);
     history.byteLength += (isLive ? 0 : segments.bytesOf(id)) + (wasLive ? segments.bytesOf(former) : 0);
     this.#reachedSize += Number(isLive) - Number(wasLive);
-    const [from, to] = [wasLive ? versions.lease(former) : NO_LEASE, versions.lease(id)];
+    const from = wasLive ? versions.lease(former) : NO_LEASE;
+    const to = versions.lease(id);
     if (from !== to) this.leases.move(key ?? this.keys.text(versions.get(id, KEY)), from, to);
     if (!this.#digest.isRead) return;
     for (const each of [former, id]) {

@@ -1,7 +1,7 @@
 /** The segments of a store: it appends the records of versions, and moves live ones out of segments that are mostly dead. */
 import { crc32 } from "node:zlib";
 import { defined } from "../../../base/assert.ts";
-import type { ByteString } from "../../../base/byte-string.ts";
+import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import type { Revision } from "../key-version.ts";
 import type { KeyTable } from "./key-table.ts";
 import { Pins } from "./pins.ts";
@@ -106,7 +106,7 @@ export class SegmentSet {
   }
 
   /** Writes the record of a version whose key, revisions and lease are set. */
-  append(id: VersionId, value: ByteString | Buffer, isBase: boolean): void {
+  append(id: VersionId, value: ByteString | ByteRange, isBase: boolean): void {
     const segment = this.#headFor(isBase);
     const { values } = segment;
     const offset = values.size;
@@ -114,7 +114,7 @@ export class SegmentSet {
     if (value.length > 0) {
       const at = values.reserve(value.length, this.tuning.chunkBytes);
       if (typeof value === "string") values.tail.write(value, at, "latin1");
-      else values.tail.set(value, at);
+      else value.bytes.copy(values.tail, at, value.start, value.start + value.length);
       checksum = crc32(values.tail.subarray(at, at + value.length));
     }
     this.#versions.set(id, LENGTH, value.length);

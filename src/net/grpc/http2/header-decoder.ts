@@ -88,7 +88,7 @@ export class HeaderDecoder {
 
   /** Reads the number in the lowest `prefixBits` bits of the next byte, and in what follows (RFC 7541 §5.1). */
   #integer(prefixBits: number): number {
-    const prefix = 2 ** prefixBits - 1;
+    const prefix = (1 << prefixBits) - 1;
     let value = this.#byte() & prefix;
     if (value < prefix) return value;
     for (let shift = 0; shift <= 21; shift += 7) {

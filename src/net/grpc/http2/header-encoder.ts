@@ -70,7 +70,7 @@ function encodeWithoutTable(fields: readonly HeaderField[]): Buffer {
 }
 
 function integer(bytes: number[], pattern: number, prefixBits: number, value: number): void {
-  const prefix = 2 ** prefixBits - 1;
+  const prefix = (1 << prefixBits) - 1;
   if (value < prefix) {
     bytes.push(pattern | value);
     return;
