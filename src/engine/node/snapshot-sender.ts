@@ -102,6 +102,7 @@ export class SnapshotSender {
     let asks = true;
     while (setbacks < MAX_SETBACKS && this.#mayContinue(request)) {
       const data = asks ? NO_DATA : await source.read(offset, chunkBytes);
+      if (!asks && offset + data.length === info.totalBytes && this.#isOutdated(request)) return null;
       const reply = await this.#exchange(to, { kind: "snapshotChunk", term, leaderId, info, offset, data });
       if (reply !== null && reply.term > term) return replyOf(reply.term, false);
       if (reply?.installed === true) {
@@ -120,6 +121,15 @@ export class SnapshotSender {
       }
     }
     return null;
+  }
+
+  /**
+   * Returns whether the log no longer continues a checkpoint. The follower would build its index only to need the next one, and
+   * then have two. The next transfer skips the segments of this one.
+   */
+  #isOutdated({ snapshot }: InstallSnapshot): boolean {
+    const { raft, store } = this.#node;
+    return store.snapshotFile?.hasKeys === false && raft.status().firstLogIndex > snapshot.index + 1;
   }
 
   #chunkBytes(): number {

@@ -149,7 +149,12 @@ export class RunningStore implements Store {
     const { directory, stateFile } = this.#parts;
     const { clusterId } = stateFile.current.identity;
     const path = `${directory}/${receivedSnapshotName(info.position.index)}`;
-    const received = await IncomingSnapshotFile.create({ ...this.#parts, clusterId }, path, info);
+    const received = await IncomingSnapshotFile.create(
+      { ...this.#parts, clusterId },
+      path,
+      info,
+      this.#received,
+    );
     this.#received = received;
     return received;
   }

@@ -122,8 +122,11 @@ export interface IncomingSnapshot {
    * "failedPrecondition" if it is not the snapshot that `info` describes: then abandon it.
    */
   finish(): Promise<SnapshotContent>;
-  /** Deletes the file, finished or not, unless it is in use. */
-  abandon(): Promise<void>;
+  /**
+   * Deletes the file, finished or not, unless it is in use. `isReplaced`: `receiveSnapshot` follows at once, and takes over the
+   * segments that have arrived.
+   */
+  abandon(isReplaced?: boolean): Promise<void>;
 }
 
 /** A snapshot that is open for reading. */

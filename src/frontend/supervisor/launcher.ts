@@ -16,14 +16,12 @@ export interface LauncherOptions {
 /**
  * Environment variables of a server process, unless they are set already. They are read at startup only.
  *
- * `smallHeapGrowthFactor`, and `heapGrowthMaxIncrease` on machines with more than 16 GB: the garbage collector lets the heap grow
- * by 40 %. By default, most of the memory of a busy server is garbage.
+ * `gcMaxHeapSize`: how much is allocated between two collections. By default it follows the heap, in which the index counts.
  *
- * `minEdenToOldGenerationRatio`: a full collection is due when only this share of the heap is left for new objects. With the
- * default of a third, that would be nearly always. With a tenth, the heap grew to 2.7 times the live data.
+ * `smallHeapGrowthFactor` (`heapGrowthMaxIncrease` on machines with more than 16 GB) and `minEdenToOldGenerationRatio`: a full
+ * collection is due when the heap has grown by about a quarter. By default, most of the memory of a busy server is garbage.
  *
- * `largeHeapSize`: the least that is allocated between two collections. With the default of 8 MB, values of 4 KiB cause nine
- * collections a second.
+ * `largeHeapSize`: a heap that is well below this size needs no full collection.
  *
  * `thresholdForFTLOptimizeAfterWarmUp`: only the hottest code gets the last compiler, which otherwise takes a fifth of a busy
  * server's CPU time in its first minute.
@@ -37,10 +35,11 @@ export interface LauncherOptions {
  * `BUN_CONFIG_DNS_TIME_TO_LIVE_SECONDS`: with the default of 30, a member whose name has a new address stays unreachable that long.
  */
 export const SERVER_ENVIRONMENT: Readonly<Record<string, string>> = {
+  BUN_JSC_gcMaxHeapSize: "20971520",
   BUN_JSC_smallHeapGrowthFactor: "1.4",
   BUN_JSC_heapGrowthMaxIncrease: "0.4",
-  BUN_JSC_minEdenToOldGenerationRatio: "0.22",
-  BUN_JSC_largeHeapSize: "33554432",
+  BUN_JSC_minEdenToOldGenerationRatio: "0.24",
+  BUN_JSC_largeHeapSize: "83886080",
   BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "1500000",
   MIMALLOC_PURGE_DELAY: "3000",
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "3000",

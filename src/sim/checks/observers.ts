@@ -220,7 +220,7 @@ function observeIncoming(
       onFinish(content.configuration);
       return content;
     },
-    abandon: () => incoming.abandon(),
+    abandon: (isReplaced) => incoming.abandon(isReplaced),
   };
 }
 
