@@ -1,5 +1,6 @@
 /** The service Watch by itself, with a clock and clients that the tests control. */
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { RaftKvError } from "../../src/base/errors.ts";
 import { encodeMessage } from "../../src/base/message-writer.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../src/base/message-cursor.ts";
 import { ClientStream } from "../../src/net/grpc/client-stream.ts";
@@ -246,5 +247,27 @@ test.each(["goes away", "waits", "waits for a long message"])(
     if (what === "waits") expect((await end()).isCompacted).toBe(true);
     else await expect(end()).rejects.toThrow("the peer reset the stream");
     stream.call.cancel();
+  },
+);
+
+test.each([
+  ["in step", 0],
+  ["behind", 2],
+])(
+  "G6: a watch that is %s and meets a damaged value is sent to another member",
+  async (_, start_revision) => {
+    const [watch, other] = [client.watch(), client.watch()];
+    await other.create("b");
+    put("a", "1");
+    for (const segment of machine.store.segments.all()) {
+      segment.readValue = (_target, _at, length) => {
+        if (length > 0) throw new RaftKvError("corruption", "a value is damaged");
+      };
+    }
+    const ended = failure(watch.create("a", { start_revision }).then(() => (put("a", "2"), watch.next())));
+    expect(await ended).toBe("14 this member stops, because a file of it is damaged");
+    put("b");
+    expect(await other.next()).toStartWith("0: put b=");
+    other.cancel();
   },
 );

@@ -1,3 +1,4 @@
+import { isDamage } from "../../base/errors.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { ChangeList } from "../../engine/watch/change-list.ts";
@@ -6,7 +7,7 @@ import { RangeWatch, type WatchReceiver } from "../../engine/watch/range-watch.t
 import type { WatchHub } from "../../engine/watch/watch-hub.ts";
 import { prefixOf } from "../../net/grpc/message.ts";
 import type { ServerCall } from "../../net/grpc/server-call.ts";
-import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { DAMAGED, GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { EventResponses, Selection } from "./event-responses.ts";
 import { underPin } from "./long-range.ts";
 import { SMALL_BYTES } from "./long-result.ts";
@@ -16,6 +17,9 @@ import type { WatchOutbox } from "./watch-outbox.ts";
 
 /** So many lists of changes may wait in the outbox for one watch. With more, it falls behind and shares no encoding. */
 const MAX_WAITING = 4;
+
+/** With DATA_LOSS, etcd's client would end its watches instead of continuing them at another member. */
+const GONE = new GrpcError(STATUS.unavailable, DAMAGED.message);
 
 /** What the watches of a stream have in common. */
 export interface WatchOwner {
@@ -128,7 +132,12 @@ export class StreamWatch implements WatchReceiver {
       const what = `a response of ${byteLength} bytes, the limit is ${MAX_RESPONSE_BYTES}: set "fragment"`;
       this.#owner.fail(new GrpcError(STATUS.resourceExhausted, what));
     } else if (pin === null || selection.bytes <= SMALL_BYTES) {
-      for (const { pieces } of messages) call.send(Buffer.concat([prefixOf(byteLength), ...pieces]));
+      try {
+        for (const { pieces } of messages) call.send(Buffer.concat([prefixOf(byteLength), ...pieces]));
+      } catch (error) {
+        if (!isDamage(error)) throw error;
+        this.#owner.fail(GONE);
+      }
       pin?.release();
     } else {
       for (const message of messages) {
