@@ -38,6 +38,14 @@ const IDLE_MS = 10_000;
 /** Collected segments are deleted after the next checkpoint. One is taken for that, but not more often than this. */
 const RECLAIM_MS = 1000;
 
+/**
+ * A quiet server drops its whole log, whatever `keepEntries` says, if the files take more than this share of its segments, or of
+ * one segment. Quiet: the log has grown by less than QUIET_SHARE of a segment in QUIET_MS.
+ */
+const BULKY_SHARE = 1 / 8;
+const QUIET_SHARE = 1 / 256;
+const QUIET_MS = 5000;
+
 /** The log is in memory. For a follower that catches up, it may take so many times `bytes`, or this share of the state. */
 const CATCH_UP_FACTOR = 4;
 const CATCH_UP_SHARE = 1 / 32;
@@ -65,6 +73,8 @@ export class SnapshotTaker {
     readonly done: (info: SnapshotInfo) => void;
   } | null = null;
   #callers: Caller[] = [];
+  /** For the snapshot that is being written. */
+  #keepEntries = 0;
   #notBeforeMs = 0;
   /** The bytes of all entries applied since the start, and how many of them the last snapshot covers. */
   #appliedBytes = 0;
@@ -72,6 +82,9 @@ export class SnapshotTaker {
   /** The last turn that found new entries, and `appliedBytes` then. */
   #busyMs = 0;
   #busyBytes = 0;
+  /** Since when the log has hardly grown, and `appliedBytes` then. */
+  #quietMs = 0;
+  #quietBytes = 0;
   /** When the last snapshot was begun, and `collectedBytes` of the segments then. */
   #lastMs = -Infinity;
   #collectedBytes = 0;
@@ -92,16 +105,22 @@ export class SnapshotTaker {
     if (this.#busyBytes !== this.#appliedBytes) {
       [this.#busyMs, this.#busyBytes] = [nowMs, this.#appliedBytes];
     }
+    if (this.#appliedBytes - this.#quietBytes > QUIET_SHARE * machine.store.segments.tuning.segmentBytes) {
+      [this.#quietMs, this.#quietBytes] = [nowMs, this.#appliedBytes];
+    }
     if (this.#waits.isCancelled || this.#running !== null || diskSpace.isFull) return;
     if (nowMs < this.#notBeforeMs || machine.isApplying) return;
     const share = nowMs - this.#busyMs < IDLE_MS ? SHARE : IDLE_SHARE;
-    if (this.#callers.length === 0 && !this.#isDue(status, share) && !this.#freesSpace(nowMs)) return;
+    const dropsLog = this.#mayDropLog(status, nowMs);
+    const isWanted = dropsLog || this.#callers.length > 0;
+    if (!isWanted && !this.#isDue(status, share) && !this.#freesSpace(nowMs)) return;
     const configuration = this.#appliedConfiguration();
     if (configuration.length === 0) {
       const why = "this server has not caught up with a cluster yet; retry later";
       this.#rejectCallers(new RaftKvError("unavailable", why));
       return;
     }
+    this.#keepEntries = dropsLog ? 0 : this.#node.snapshots.keepEntries;
     this.#running = this.#take(configuration).finally(() => (this.#running = null));
   }
 
@@ -184,6 +203,17 @@ export class SnapshotTaker {
     if (!this.#takesCheckpoints || nowMs < this.#lastMs + RECLAIM_MS) return false;
     return (
       machine.store.segments.collectedBytes > this.#collectedBytes || store.snapshotFile?.hasKeys === true
+    );
+  }
+
+  /** The last file of the log goes only with its last entry. If another one comes meanwhile, this is tried again. */
+  #mayDropLog({ lastLogIndex }: RaftStatus, nowMs: number): boolean {
+    const { machine, store, raft } = this.#node;
+    if (!this.#takesCheckpoints || nowMs < Math.max(this.#quietMs, this.#lastMs) + QUIET_MS) return false;
+    const { size, tuning } = machine.store.segments;
+    return (
+      store.logBytes > BULKY_SHARE * Math.max(size, tuning.segmentBytes) &&
+      Math.min(machine.appliedIndex, raft.replicatedIndex) >= lastLogIndex
     );
   }
 
@@ -293,7 +323,7 @@ export class SnapshotTaker {
       bytes += entryByteLength(raft.entryAt(index));
       const isLacking = index > replicatedIndex;
       if (bytes > (isLacking ? snapshotBytes : snapshots.bytes / 2)) break;
-      if (!isLacking && index <= snapshotIndex - snapshots.keepEntries) break;
+      if (!isLacking && index <= snapshotIndex - this.#keepEntries) break;
     }
     return index;
   }

@@ -87,6 +87,10 @@ export class RunningStore implements Store {
     return snapshot === null ? null : { size: snapshot.file.size, hasKeys: snapshot.segments === null };
   }
 
+  get logBytes(): number {
+    return this.#parts.log.byteLength;
+  }
+
   spill(segments: SegmentSet): Promise<void> {
     return this.#parts.valueFiles.spill(segments);
   }

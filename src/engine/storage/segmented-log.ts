@@ -119,6 +119,12 @@ export class SegmentedLog {
     return last === undefined ? this.#base.term : (last.terms.at(-1) ?? last.previousTerm);
   }
 
+  /** About the size of its files. */
+  get byteLength(): number {
+    const full = this.#segments.slice(0, -1);
+    return full.reduce((sum, { offsets }) => sum + (offsets.at(-1) ?? 0), this.#file?.size ?? 0);
+  }
+
   /** Appends entries that follow the last one. They are durable after `sync`. */
   async append(entries: readonly Entry[]): Promise<void> {
     for (let at = 0; at < entries.length;) {

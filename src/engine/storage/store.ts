@@ -82,6 +82,8 @@ export interface Store {
   readonly snapshotInfo: SnapshotInfo | null;
   /** The file of that snapshot: its size, and whether it has the keys itself. */
   readonly snapshotFile: { readonly size: number; readonly hasKeys: boolean } | null;
+  /** About the size of the log's files. They may begin with discarded entries. */
+  readonly logBytes: number;
   /** Writes and closes what `segments.needsStorage` is about, without a sync. Rejects as SnapshotWriter does. */
   spill(segments: SegmentSet): Promise<void>;
   /** Checks the next piece of the value segments. Resolves to whether it was the last. Rejects with RaftKvError. */

@@ -31,7 +31,7 @@ interface SnapshotFile {
 
 /** A store in memory whose delays and failures a test can set. */
 export class FakeStore implements Store {
-  readonly logBytes = 0;
+  logBytes = 0;
   readonly persists: Persist[] = [];
   hardState: HardState = INITIAL_HARD_STATE;
   base: SnapshotPosition = ORIGIN;

@@ -7,13 +7,14 @@ import type { SnapshotPosition } from "../../../src/engine/raft/snapshot-positio
 import { put } from "../kv/command-arbitrary.ts";
 import { applyAll } from "../kv/machines.ts";
 import { MEMBERS, noop } from "../storage/sample-log.ts";
+import { RAISE } from "../storage/sample-member.ts";
 import { FakeContext } from "./fake-context.ts";
 import { tidy } from "../kv/stores.ts";
 
 /** An entry counts 100 bytes when it is applied, and 32 in the log. Each step of the disk takes 1 ms; a snapshot has three. */
 class Server extends FakeContext {
   readonly snapshots = { entries: 1000, bytes: 1000, keepEntries: 0 };
-  readonly status = { snapshotIndex: 0, firstLogIndex: 1 };
+  readonly status = { snapshotIndex: 0, firstLogIndex: 1, lastLogIndex: 0 };
   /** The last discarded entry of each compaction. */
   readonly discarded: number[] = [];
   readonly taker = new SnapshotTaker(this.context);
@@ -39,6 +40,7 @@ class Server extends FakeContext {
       applyAll(this.machine, [null]);
       this.taker.applied(36);
     }
+    this.status.lastLogIndex = this.machine.appliedIndex;
     this.taker.update(this.status as RaftStatus);
     await this.pass(afterMs);
     return this.store.prepareCount;
@@ -82,6 +84,24 @@ test("S2: a log that is shorter than `keepEntries` stays whole", async () => {
   server.snapshots.keepEntries = 50;
   await server.turn(10);
   expect(server.discarded).toEqual([0]);
+});
+
+test.each([
+  ["is dropped after five seconds without writes", 2_000_000, 0, Infinity, [7]],
+  ["is dropped in spite of a few writes", 2_000_000, 2, Infinity, [17]],
+  ["stays during many writes", 2_000_000, 200, Infinity, []],
+  ["stays while a follower needs it", 2_000_000, 0, 3, []],
+  ["stays if it is small itself", 1_000_000, 0, Infinity, []],
+])("G5: the log of a small store %s", async (_, logBytes, entries, replicatedIndex, discarded) => {
+  const server = new Server();
+  Object.assign(server.snapshots, { entries: Infinity, bytes: Infinity, keepEntries: 4096 });
+  server.store.logBytes = logBytes;
+  server.raft.replicatedIndex = replicatedIndex;
+  applyAll(server.machine, [RAISE]);
+  expect(await server.turn(6, 1000)).toBe(0);
+  for (let second = 1; second <= 5; second++) await server.turn(entries, 1000);
+  await server.turn(0);
+  expect(server.discarded).toEqual(discarded);
 });
 
 test.each([0, 1, 2])(

@@ -323,3 +323,33 @@ test("S4: a snapshot that is being sent stays whole while its segments are colle
   await source?.close();
   expect((await snapshotFiles(member.fs)).found).toEqual(held.named);
 });
+
+test("G5: the segment with the compacted revision is collected, and a restart at any step finds its changes", async () => {
+  const range = { start: "c", end: null };
+  const log: readonly Command[] = [
+    RAISE,
+    writes("abcdefghijklmnopqrstuvwxyz", "1"),
+    { kind: "operation", operation: { kind: "delete", range, wantsFormer: false }, ...NO_IDS },
+    writes("a", "2"),
+    compaction(3),
+  ];
+  const later = writes("bc", "3");
+  const expected = new KvStateMachine();
+  applyAll(expected, [...log, later]);
+  const tuning = { segmentBytes: 8000, chunkBytes: 150, stepKeys: 3 };
+  for (let steps = 0, isDone = false; !isDone; steps++) {
+    const disk = new MemoryDisk();
+    const member = await Member.create(disk.mount(), tuning);
+    for (const command of log) await member.write(command);
+    await member.tidy(steps);
+    await member.write(later);
+    await member.checkpoint();
+    isDone = member.machine.store.tidy(true) === null;
+    await member.store.close();
+    const restarted = await Member.start(disk.mount(), tuning);
+    await restarted.tidy();
+    expect(readable(restarted.machine)).toBe(readable(expected));
+    const { segments } = restarted.machine.store;
+    expect(segments.size).toBe(segments.liveBytes);
+  }
+});

@@ -116,10 +116,10 @@ export const segmentMutants: readonly Mutant[] = [
   {
     name: "segment-with-history-collected",
     rule: "G2",
-    what: "A segment is collected although the history has changes in it.",
+    what: "Changes of the history are collected into a base segment.",
     file: "src/engine/kv/store/segment-set.ts",
-    find: "lastRevision < historyStart",
-    replace: "lastRevision < Infinity",
+    find: "isChange ? victim : null",
+    replace: "null",
     focus: CHECKPOINTS,
   },
   {

@@ -28,19 +28,33 @@ const DEAD_SHARE = 1 / 3;
 const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
 /** Each start begins new segments. When so many are small, they are merged. */
 const MAX_SMALL_SEGMENTS = 8;
+/**
+ * The oldest changes of the history will die soon, too. So their segment is collected only if its dead records take this share of
+ * all live bytes.
+ */
+const HISTORY_DEAD_SHARE = 1 / 16;
+
+/** The segment that is being collected. */
+interface Victim {
+  readonly handle: number;
+  /** The next one to be moved. */
+  record: number;
+  /** The handle of the segment that gets its changes; -1 before the first. */
+  heir: number;
+}
 
 export class SegmentSet {
   readonly pins = new Pins();
   tuning: StoreTuning = DEFAULT_TUNING;
   readonly #keys: KeyTable;
   readonly #versions: VersionTable;
-  /** By handle, in the order in which they were begun. */
-  readonly #segments = new Map<number, ValueSegment>();
+  /** By handle, those of changes in the order of their revisions. */
+  #segments = new Map<number, ValueSegment>();
   #nextHandle = 0;
   /** The handles of the segments that get the next change, and the next base version. */
   #changesHead = -1;
   #baseHead = -1;
-  #victim: { readonly handle: number; record: number } | null = null;
+  #victim: Victim | null = null;
   /** Segments that are no longer part of the store, with the number of pins that may still read them. */
   #retired: (readonly [segment: ValueSegment, pins: number])[] = [];
   #size = 0;
@@ -119,7 +133,7 @@ export class SegmentSet {
     }
     this.#versions.set(id, LENGTH, value.length);
     this.#versions.set(id, CHECKSUM, checksum);
-    this.#appendRecord(segment, id, offset);
+    this.#appendRecord(segment, isBase ? this.#baseHead : this.#changesHead, id, offset);
   }
 
   /** Adds a segment whose files exist. Returns its handle. */
@@ -153,8 +167,8 @@ export class SegmentSet {
   }
 
   /**
-   * Moves about a chunk of live records out of a segment that has no change from `historyStart` on. Returns false if no segment
-   * is worth that. Throws RaftKvError if a value is damaged.
+   * Moves about a chunk of live records out of a segment. Changes from `historyStart` on keep their order. Returns false if no
+   * segment is worth that. Throws RaftKvError if a value is damaged.
    */
   collect(historyStart: Revision): boolean {
     const victim = (this.#victim ??= this.#chooseVictim(historyStart));
@@ -165,9 +179,13 @@ export class SegmentSet {
     const endRecord = victim.record + 8 * stepKeys;
     while (segment.liveBytes > Math.max(0, endBytes) && victim.record < endRecord) {
       const id = segment.idOf(victim.record++);
-      if (id !== NO_VERSION) this.#move(id, segment);
+      if (id === NO_VERSION) continue;
+      const isChange = this.#versions.wide(id, MOD) >= historyStart;
+      this.#move(id, segment, isChange ? victim : null);
     }
     if (segment.liveBytes > 0) return true;
+    this.#segments.get(victim.heir)?.seal();
+    this.#hasUnwritten ||= victim.heir !== -1;
     this.#segments.delete(victim.handle);
     this.#retired.push([segment, this.pins.count]);
     this.#size -= segment.size;
@@ -187,15 +205,18 @@ export class SegmentSet {
     return this.#retired.length > 0;
   }
 
-  #chooseVictim(historyStart: Revision): { readonly handle: number; record: number } | null {
+  #chooseVictim(historyStart: Revision): Victim | null {
     if (this.#tidyAt === historyStart) return null;
     const smallBytes = this.tuning.segmentBytes / 8;
     const old = [...this.#segments].filter(([, { lastRevision }]) => lastRevision < historyStart);
     const small = old.filter(([, { isSealed, size }]) => isSealed && size < smallBytes);
     let victim = small.length > MAX_SMALL_SEGMENTS ? small[0] : undefined;
     let mostDead = DEAD_SHARE;
-    for (const each of old) {
-      const [, { size, liveBytes, isSealed }] = each;
+    for (const each of this.#segments) {
+      const [, { size, liveBytes, isSealed, lastRevision }] = each;
+      const hasHistory = lastRevision >= historyStart;
+      if (hasHistory && size - liveBytes < Math.max(smallBytes, HISTORY_DEAD_SHARE * this.#liveBytes))
+        continue;
       const share = 1 - liveBytes / size;
       if (share >= mostDead && (isSealed || size - liveBytes >= smallBytes))
         [victim, mostDead] = [each, share];
@@ -205,12 +226,13 @@ export class SegmentSet {
       return null;
     }
     victim[1].seal();
-    return { handle: victim[0], record: 0 };
+    return { handle: victim[0], record: 0, heir: -1 };
   }
 
-  #move(id: VersionId, from: ValueSegment): void {
+  /** Moves a version to the heir of `victim`, or without one to a base segment. */
+  #move(id: VersionId, from: ValueSegment, victim: Victim | null): void {
     const versions = this.#versions;
-    const to = this.#headFor(true);
+    const to = victim === null ? this.#headFor(true) : this.#heirOf(victim);
     const length = versions.get(id, LENGTH);
     // Read first: a damaged value must leave no gap in the other segment.
     const value = Buffer.allocUnsafe(length);
@@ -221,10 +243,22 @@ export class SegmentSet {
       value.copy(to.values.tail, at);
     }
     this.kill(id);
-    this.#appendRecord(to, id, offset);
+    this.#appendRecord(to, victim?.heir ?? this.#baseHead, id, offset);
   }
 
-  #appendRecord(segment: ValueSegment, id: VersionId, offset: number): void {
+  /** The heir comes right before the victim, so a checkpoint at any step has the changes in their order. */
+  #heirOf(victim: Victim): ValueSegment {
+    const known = this.#segments.get(victim.heir);
+    if (known !== undefined) return known;
+    const heir = new ValueSegment(false);
+    victim.heir = this.#nextHandle++;
+    const segments = [...this.#segments];
+    const at = segments.findIndex(([handle]) => handle === victim.handle);
+    this.#segments = new Map(segments.toSpliced(at, 0, [victim.heir, heir]));
+    return heir;
+  }
+
+  #appendRecord(segment: ValueSegment, handle: number, id: VersionId, offset: number): void {
     const versions = this.#versions;
     const key = versions.get(id, KEY);
     const keyLength = this.#keys.lengthOf(key);
@@ -246,7 +280,7 @@ export class SegmentSet {
     const source = this.#keys.bufferOf(key);
     const start = this.#keys.startOf(key);
     for (let n = 0; n < keyLength; n++) tail[at + RECORD_HEAD_BYTES + n] = source[start + n] as number;
-    this.locate(id, segment, segment.isBase ? this.#baseHead : this.#changesHead, offset);
+    this.locate(id, segment, handle, offset);
     if (!segment.isBase) segment.lastRevision = modRevision;
     this.#size += RECORD_HEAD_BYTES + keyLength + valueLength;
     this.#hasUnwritten ||= keys.hasFullChunk || values.hasFullChunk;
