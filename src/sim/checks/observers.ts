@@ -138,6 +138,9 @@ export function observeStore(store: Store, observer: StoreObserver): Store {
     get snapshotFile() {
       return store.snapshotFile;
     },
+    get logBytes() {
+      return store.logBytes;
+    },
     spill: (segments) => store.spill(segments),
     scrub: () => store.scrub(),
     watchDamage: (listener) =>
