@@ -1,10 +1,11 @@
 /** The service Election of etcd. */
 import type { ByteString } from "../../base/byte-string.ts";
+import { isDamage } from "../../base/errors.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../../base/message-cursor.ts";
 import { encodeMessage } from "../../base/message-writer.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import type { Method } from "../../net/grpc/server-call.ts";
-import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { DAMAGED, GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../../net/grpc/streaming-method.ts";
 import { singleKey, type KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type LiveVersion, type Revision } from "../../engine/kv/key-version.ts";
@@ -168,7 +169,8 @@ class Observer implements WatchReceiver {
   }
 
   /** Takes the steps under a pin. Most have only one, which is taken at once. */
-  #run(store: RevisionStore, revision: Revision, steps: Steps<void>): void {
+  #run(store: RevisionStore, revision: Revision, work: Steps<void>): void {
+    const steps = this.#untilDamage(work);
     if (steps.next().done === true) return;
     const unpin = store.pin(revision);
     const { queue } = this.#context;
@@ -179,6 +181,16 @@ class Observer implements WatchReceiver {
         unpin();
         this.#telling = null;
       });
+  }
+
+  *#untilDamage(steps: Steps<void>): Steps<void> {
+    try {
+      yield* steps;
+    } catch (error) {
+      if (!isDamage(error)) throw error;
+      this.close();
+      this.#stream.call.fail(DAMAGED);
+    }
   }
 
   /** While there is a leader, only a change of its key matters: all new keys are younger. */
