@@ -12,15 +12,15 @@ import { bcryptCost } from "../engine/kv/auth/password-hash.ts";
 import { pause, type Clock } from "../engine/node/clock.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 
-/** As in etcd, which can check no other hash. */
-const BCRYPT = { algorithm: "bcrypt", cost: 10 } as const;
+/** As in etcd, which can check no other hash than bcrypt. */
+export const DEFAULT_BCRYPT_COST = 10;
 /** bcrypt ignores further bytes. */
 const MAX_BCRYPT_BYTES = 72;
 /** For longer passwords, as OWASP recommends. 08cada9 used it for all. */
 const ARGON2 = { algorithm: "argon2id", memoryCost: 19_456, timeCost: 2 } as const;
 
-/** For users that do not exist: their passwords are wrong after the same time as others. */
-const NO_HASH = "$2b$10$/bzvZMrClYFE5PReJmsbCO.924vh9Vdy.oAYF.9JKIzGuG57WYrna";
+/** For users that do not exist: their passwords are wrong after the same time as others. A salt and a digest. */
+const NO_PASSWORD = "/bzvZMrClYFE5PReJmsbCO.924vh9Vdy.oAYF.9JKIzGuG57WYrna";
 
 /** Between two attempts for a user, if the first one was wrong. */
 const PAUSE_MS = 1000;
@@ -73,6 +73,7 @@ class Queues {
 export class Passwords {
   readonly #clock: Clock;
   readonly #processKey: string;
+  readonly #cost: number;
   /** By user, then by address. */
   readonly #attempts = new Map<ByteString, Queues>();
   readonly #hashesOfAddress = new Queues(MAX_HASHES_OF_ADDRESS);
@@ -83,15 +84,17 @@ export class Passwords {
   /** Checks that have not ended. Clients with the same password share one. */
   readonly #checks = new Map<string, Promise<boolean>>();
 
-  /** `processKey` is random. */
-  constructor(clock: Clock, processKey: string) {
+  /** `processKey` is random. `cost` is that of new bcrypt hashes, from 4 to 31. */
+  constructor(clock: Clock, processKey: string, cost: number = DEFAULT_BCRYPT_COST) {
+    this.#cost = cost;
     this.#clock = clock;
     this.#processKey = processKey;
   }
 
   /** Rejects with GrpcError if too many others wait. */
   hash(password: ByteString): Promise<string> {
-    const algorithm = password.length > MAX_BCRYPT_BYTES ? ARGON2 : BCRYPT;
+    const algorithm =
+      password.length > MAX_BCRYPT_BYTES ? ARGON2 : ({ algorithm: "bcrypt", cost: this.#cost } as const);
     return this.#inTurn("", () => Bun.password.hash(Buffer.from(password, "latin1"), algorithm));
   }
 
@@ -111,7 +114,7 @@ export class Passwords {
     const name = `${fast} ${hash} ${user}`;
     let check = this.#checks.get(name);
     if (check === undefined) {
-      check = this.#check(user, address, () => matches(password, hash)).finally(() =>
+      check = this.#check(user, address, () => matches(password, hash, this.#cost)).finally(() =>
         this.#checks.delete(name),
       );
       this.#checks.set(name, check);
@@ -145,12 +148,13 @@ export class Passwords {
   }
 }
 
-async function matches(password: ByteString, hash: string | null): Promise<boolean> {
+async function matches(password: ByteString, hash: string | null, cost: number): Promise<boolean> {
+  const checked = hash ?? `$2b$${String(cost).padStart(2, "0")}$${NO_PASSWORD}`;
   // Bun refuses an empty password. No user has one.
   const given = Buffer.from(password === "" ? "\0" : password, "latin1");
   // Older releases of etcd hashed the beginning of a long password. Bun would check a digest of it instead.
-  const length = bcryptCost(hash ?? NO_HASH) === null ? given.length : MAX_BCRYPT_BYTES;
+  const length = bcryptCost(checked) === null ? given.length : MAX_BCRYPT_BYTES;
   // Bun rejects a malformed hash, which a database of etcd can contain.
-  const isSame = await Bun.password.verify(given.subarray(0, length), hash ?? NO_HASH).catch(() => false);
+  const isSame = await Bun.password.verify(given.subarray(0, length), checked).catch(() => false);
   return isSame && hash !== null && password !== "";
 }

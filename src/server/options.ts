@@ -10,6 +10,7 @@ import type { Pages } from "../api/http/http-service.ts";
 import { NO_SITES, type Sites } from "../api/http/other-sites.ts";
 import type { Description } from "../api/members.ts";
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../api/etcd/request-limits.ts";
+import { DEFAULT_BCRYPT_COST } from "../auth/passwords.ts";
 import type { TokenOptions } from "../auth/tokens.ts";
 import type { Creation } from "./creation.ts";
 import type { ForcedStart } from "../api/cluster/forcing.ts";
@@ -55,6 +56,8 @@ interface FurtherOptions {
   readonly maxLearners: number;
   /** Without a lifetime, `config` has it. */
   readonly tokens: TokenOptions & { readonly lifetimeMs?: number };
+  /** Of the password hashes that this server makes, from 4 to 31. */
+  readonly bcryptCost: number;
   /** Whether etcd's API is also served as JSON. */
   readonly servesJson: boolean;
   /** How often idle watches get a progress notification; undefined: the default of the watch service. */
@@ -76,6 +79,7 @@ export const DEFAULT_OPTIONS: FurtherOptions = {
   requestLimits: DEFAULT_REQUEST_LIMITS,
   maxLearners: Infinity,
   tokens: {},
+  bcryptCost: DEFAULT_BCRYPT_COST,
   servesJson: true,
   progressMs: undefined,
 };

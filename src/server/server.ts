@@ -278,6 +278,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     progressMs: options.progressMs,
     requestLimits: options.requestLimits,
     maxLearners: options.maxLearners,
+    bcryptCost: options.bcryptCost,
     addressOf,
     routing,
     clock: systemClock,

@@ -129,3 +129,11 @@ test("as in etcd, a bcrypt hash covers the first 72 bytes, and a malformed hash 
   expect(await passwords.isCorrect("b", "x".repeat(71), hash, HERE)).toBe(false);
   expect(await passwords.isCorrect("c", "x", hash.replace("$04$", "$99$"), HERE)).toBe(false);
 });
+
+test("new hashes have the chosen cost, and so has the check for a missing user", async () => {
+  const passwords = new Passwords(new StoppedClock(), "k", 4);
+  expect(await passwords.hash("right")).toStartWith("$2b$04$");
+  using verify = spyOn(Bun.password, "verify");
+  expect(await passwords.isCorrect("nobody", "right", null, HERE)).toBe(false);
+  expect(verify.mock.calls[0]?.[1]).toStartWith("$2b$04$");
+});

@@ -93,6 +93,8 @@ test.each<[name: string, text: string, yaml: string, value: unknown]>([
     ["a", "b"],
   ],
   ["peer-cert-allowed-cn", "a", '{"peer-transport-security": {"allowed-cn": ["a"]}}', ["a"]],
+  ["client-cert-allowed-cn", "a,b", "client-transport-security: { allowed-cn: [a, b] }", ["a", "b"]],
+  ["bcrypt-cost", "12", "bcrypt-cost: 12", 12],
   ["peer-client-cert-auth", "1", "peer-transport-security:\n  client-cert-auth: true", true],
   [
     "listen-client-urls",
@@ -239,7 +241,6 @@ test.each([
   ["max-txn-ops: many", /max-txn-ops in .* must be an integer/],
   ["discovery-srv: example.com", /discovery-srv in .* is not supported/],
   ["discovery-config: { endpoints: [a] }", "is not supported"],
-  ["client-transport-security: { allowed-cn: [a] }", "is not supported"],
 ])("the file %j is refused", async (yaml, message) => {
   await expect(readFile(yaml)).rejects.toThrow(message);
 });

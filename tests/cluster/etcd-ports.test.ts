@@ -290,3 +290,24 @@ test.if(PROGRAM === undefined)(
     }
   },
 );
+
+test("a file can allow common names of clients", async () => {
+  await using members = await EtcdMembers.create("https", PROGRAM);
+  const { directory } = members;
+  const ca = await issue(directory, "ca", { isCa: true });
+  const own = await issue(directory, "member", { issuer: ca, hosts });
+  const app = await issue(directory, "app", { issuer: ca });
+  const other = await issue(directory, "other", { issuer: ca, hosts: ["app"] });
+  const [url, peerUrl] = [members.clientUrl(0), members.peerUrl(0).replace("https", "http")];
+  const files = { "cert-file": own.path, "key-file": own.path, "trusted-ca-file": ca.path };
+  const settings = {
+    "listen-client-urls": url,
+    "advertise-client-urls": url,
+    "listen-peer-urls": peerUrl,
+    "client-transport-security": { ...files, "allowed-cn": ["member", "app"] },
+  };
+  await Bun.write(`${directory}/etcd.yml`, Bun.YAML.stringify(settings));
+  await members.start(0, [0], "--config-file=etcd.yml");
+  await waitFor("the port is open", async () => (await isServed(url, own)) || null);
+  expect([await isServed(url, app), await isServed(url, other)]).toEqual([true, false]);
+});

@@ -31,6 +31,8 @@ import { OldLeader } from "./old-leader.ts";
 import type { Routing } from "../../routing/routing.ts";
 
 export interface EtcdServicesOptions {
+  /** Of new password hashes. Default: as in etcd. */
+  readonly bcryptCost?: number;
   readonly node: Node;
   readonly machine: KvStateMachine;
   readonly capacity: Capacity;
@@ -82,6 +84,7 @@ export class EtcdServices {
     maxLearners,
     rights,
     tokens,
+    bcryptCost,
     newSecret,
     usersSaved,
     checkPeers,
@@ -130,7 +133,7 @@ export class EtcdServices {
       ...hashService(context),
       ...authService({
         ...context,
-        passwords: new Passwords(clock, newSecret()),
+        passwords: new Passwords(clock, newSecret(), bcryptCost),
         tokens,
         usersSaved,
         checkPeers,

@@ -1,5 +1,6 @@
 /** Turns the flags that decide what clients may do into options of the server. */
 import { loadJwtKeys } from "../../auth/jwt.ts";
+import { DEFAULT_BCRYPT_COST } from "../../auth/passwords.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { MAX_RAISED_REQUEST_BYTES } from "../../net/wire/arguments.ts";
 import type { ServerOptions } from "../../server/options.ts";
@@ -11,7 +12,7 @@ const DEFAULT_TOKEN_SECONDS = 300;
 /** Rejects with RaftKvError if the keys for tokens cannot be used. */
 export async function clientLimitsOf(
   flags: Flags,
-): Promise<Pick<ServerOptions, "requestLimits" | "maxLearners" | "tokens" | "servesJson">> {
+): Promise<Pick<ServerOptions, "requestLimits" | "maxLearners" | "tokens" | "bcryptCost" | "servesJson">> {
   const maxBytes = Math.min(flags["max-request-bytes"], MAX_RAISED_REQUEST_BYTES);
   if (maxBytes < flags["max-request-bytes"]) {
     createLogger("server").warn(
@@ -23,8 +24,16 @@ export async function clientLimitsOf(
     requestLimits: { maxOperations: flags["max-txn-ops"], maxBytes },
     maxLearners: flags["max-learners"] ?? Infinity,
     tokens: await tokensOf(flags),
+    bcryptCost: bcryptCostOf(flags),
     servesJson: flags["enable-grpc-gateway"],
   };
+}
+
+/** As in etcd, a cost that bcrypt does not have is replaced by the default. */
+function bcryptCostOf({ "bcrypt-cost": given }: Flags): number {
+  if (given >= 4 && given <= 31) return given;
+  createLogger("server").warn("--bcrypt-cost is not from 4 to 31: the default is used", { given });
+  return DEFAULT_BCRYPT_COST;
 }
 
 async function tokensOf({

@@ -87,6 +87,7 @@ export const HONOURED = {
     "simple",
   ),
   "auth-token-ttl": option("SECONDS", goInteger(0), "A simple token ends when it was not used for this long"),
+  "bcrypt-cost": option("N", goInteger(0), "The cost of new password hashes, from 4 to 31", "10"),
   "snapshot-count": option(
     "N",
     goInteger(0),
@@ -147,6 +148,11 @@ export const HONOURED = {
   ),
   "client-key-file": option("FILE", filePath, "The key of --client-cert-file"),
   "client-crl-file": option("FILE", filePath, "Refuse the clients whose certificates this list revokes"),
+  "client-cert-allowed-cn": option(
+    "NAMES",
+    texts,
+    "Serve only clients whose certificate has one of these common names. In etcd, only the file has this: allowed-cn",
+  ),
   "client-cert-allowed-hostname": option(
     "NAMES",
     texts,
@@ -251,7 +257,6 @@ export const WITHOUT_MEANING: readonly WithoutMeaning[] = [
     switches: ["peer-skip-client-san-verification"],
   },
   { reason: "certificates of --auto-tls last ten years", options: ["self-signed-cert-validity"] },
-  { reason: "the cost of password hashes is fixed", options: ["bcrypt-cost"] },
   {
     reason: "there is one logger, and one set of metrics",
     options: ["logger", "metrics", "warning-apply-duration", "warning-unary-request-duration"],
@@ -334,12 +339,6 @@ export interface Refused {
 
 /** With one of these the member does not start. */
 export const REFUSED: readonly Refused[] = [
-  {
-    // Only etcd's file has this setting.
-    instead:
-      "replace client-transport-security.allowed-cn by allowed-hostname, or enable authentication, where common names are users",
-    options: ["client-cert-allowed-cn"],
-  },
   {
     instead: "list the members in --initial-cluster. A member that has data needs neither",
     options: ["discovery", "discovery-endpoints", "discovery-srv", "discovery-token"],

@@ -83,7 +83,12 @@ export async function tlsOptions(flags: Flags, side: Side, directory: string): P
 export function restrictions(flags: Flags, side: Side): readonly string[] {
   const names =
     side === ""
-      ? (["client-cert-auth", "client-crl-file", "client-cert-allowed-hostname"] as const)
+      ? ([
+          "client-cert-auth",
+          "client-crl-file",
+          "client-cert-allowed-cn",
+          "client-cert-allowed-hostname",
+        ] as const)
       : ([
           "peer-client-cert-auth",
           "peer-crl-file",
@@ -94,10 +99,10 @@ export function restrictions(flags: Flags, side: Side): readonly string[] {
 }
 
 function allowedNames(flags: Flags, side: Side): AllowedNames | undefined {
-  const commonNames = side === "" ? null : flags["peer-cert-allowed-cn"];
-  const hosts = flags[`${side || "client-"}cert-allowed-hostname`];
+  const prefix = `${side || "client-"}cert-allowed` as const;
+  const [commonNames, hosts] = [flags[`${prefix}-cn`], flags[`${prefix}-hostname`]];
   if (commonNames !== null && hosts !== null) {
-    throw new UsageError("--peer-cert-allowed-cn and --peer-cert-allowed-hostname exclude each other");
+    throw new UsageError(`--${prefix}-cn and --${prefix}-hostname exclude each other`);
   }
   return (commonNames ?? hosts) === null ? undefined : { commonNames: commonNames ?? [], hosts: hosts ?? [] };
 }

@@ -1,9 +1,14 @@
 /** The connections of clients. */
 import { X509Certificate } from "node:crypto";
-import { checkServerIdentity, connect as connectTls, type PeerCertificate } from "node:tls";
+import {
+  checkServerIdentity,
+  connect as connectTls,
+  type DetailedPeerCertificate,
+  type PeerCertificate,
+} from "node:tls";
 import { socketProblem } from "./socket-problem.ts";
 import { connectTcp, type ByteStream } from "./tcp-socket.ts";
-import { nameRefusal, type AllowedNames } from "./tls-admission.ts";
+import { nameRefusal, type AllowedNames, type RevocationList } from "./tls-admission.ts";
 import type { TlsCredentials } from "./tls-credentials.ts";
 
 export interface ClientTls {
@@ -14,6 +19,8 @@ export interface ClientTls {
   readonly trustsAnyServer?: boolean;
   /** What the certificate of a server needs besides the host. Default: nothing. */
   readonly allowedNames?: AllowedNames | undefined;
+  /** Servers with these certificates are not called. Default: none. */
+  readonly revoked?: RevocationList | undefined;
   /** Called when a connection fails because of TLS. */
   readonly onFailure?: (address: string, problem: string) => void;
 }
@@ -31,10 +38,8 @@ export function openPlain(address: string): ByteStream {
 }
 
 /** Like `openPlain`, but with TLS. The certificate of the server must be for the host in the address. */
-export function openTls(
-  address: string,
-  { credentials, allowsPlain, trustsAnyServer, allowedNames, onFailure }: ClientTls,
-): ByteStream {
+export function openTls(address: string, tls: ClientTls): ByteStream {
+  const { credentials, allowsPlain, trustsAnyServer, onFailure } = tls;
   if (allowsPlain && performance.now() < (plainUntilMs.get(address) ?? 0)) return openPlain(address);
   const pinned = pinnedAddress(address);
   const name = pinned === address ? {} : { servername: "localhost" };
@@ -45,7 +50,7 @@ export function openTls(
     ALPNProtocols: ["h2"],
     rejectUnauthorized: trustsAnyServer !== true,
     checkServerIdentity: (host, certificate) =>
-      checkServerIdentity(host, certificate) ?? nameError(certificate, allowedNames),
+      checkServerIdentity(host, certificate) ?? admissionError(certificate, tls),
   });
   socket.once("error", (error) => {
     const code = "code" in error ? String(error.code) : "";
@@ -59,9 +64,16 @@ export function openTls(
   return socket;
 }
 
-function nameError({ raw }: PeerCertificate, names: AllowedNames | undefined): Error | undefined {
-  const refusal = names === undefined ? null : nameRefusal(new X509Certificate(raw), names);
-  return refusal === null ? undefined : Object.assign(new Error(refusal), { code: "ERR_TLS_NAME_REFUSED" });
+function admissionError(
+  certificate: PeerCertificate,
+  { allowedNames, revoked }: ClientTls,
+): Error | undefined {
+  const refusal =
+    (allowedNames === undefined ? null : nameRefusal(new X509Certificate(certificate.raw), allowedNames)) ??
+    // The certificate comes with its issuers, although its type does not say so.
+    revoked?.refusal(certificate as DetailedPeerCertificate) ??
+    null;
+  return refusal === null ? undefined : Object.assign(new Error(refusal), { code: "ERR_TLS_CERT_REFUSED" });
 }
 
 /** Replaces "localhost" by 127.0.0.1. If a server listens only there, another user of the machine can take its port on ::1. */

@@ -2,6 +2,7 @@
 import type { X509Certificate } from "node:crypto";
 import { readFileSync, statSync } from "node:fs";
 import { isIP } from "node:net";
+import type { DetailedPeerCertificate } from "node:tls";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { revokedSerials, serialKey } from "./tls-der.ts";
 
@@ -51,14 +52,14 @@ export class RevocationList {
     }
   }
 
-  /** Returns why a client with these serial numbers in its chain is refused; null: it is not. */
-  refusal(serials: readonly string[]): string | null {
+  /** Returns why a certificate is refused, for itself or for one of its issuers; null: it is not. */
+  refusal(certificate: DetailedPeerCertificate | undefined): string | null {
     try {
       this.#read();
     } catch {
       return "the server cannot read its certificate revocation list";
     }
-    const revoked = serials.find((serial) => this.#serials.has(serialKey(serial)));
+    const revoked = chainSerials(certificate).find((serial) => this.#serials.has(serialKey(serial)));
     return revoked === undefined ? null : `the certificate with the serial number ${revoked} is revoked`;
   }
 
@@ -69,4 +70,16 @@ export class RevocationList {
     this.#serials = revokedSerials(readFileSync(this.#path));
     this.#version = version;
   }
+}
+
+/** Returns the serial numbers of a certificate and of its issuers. A root is its own issuer. */
+function chainSerials(certificate: DetailedPeerCertificate | undefined): readonly string[] {
+  const chain = new Set<DetailedPeerCertificate>();
+  for (
+    let link = certificate;
+    link?.serialNumber !== undefined && !chain.has(link);
+    link = link.issuerCertificate
+  )
+    chain.add(link);
+  return Array.from(chain, ({ serialNumber }) => serialNumber);
 }

@@ -165,18 +165,14 @@ function certificateProblem(socket: Socket<TcpSocket>, { allowedNames, revoked }
     return socketProblem(socket.getAuthorizationError() ?? new Error("it is not valid"));
   // A resumed session keeps the verdict of its first handshake.
   if (Date.parse(certificate.validTo) < Date.now()) return "certificate has expired";
-  return nameRefusal(certificate, allowedNames) ?? revoked?.refusal(chainSerials(socket)) ?? null;
+  return nameRefusal(certificate, allowedNames) ?? revoked?.refusal(chainOf(socket)) ?? null;
 }
 
 interface WithChain {
   getPeerCertificate(isAbbreviated: false): DetailedPeerCertificate | undefined;
 }
 
-/** Returns the serial numbers of the client's certificate and of its issuers. A root is its own issuer. */
-function chainSerials(socket: Socket<TcpSocket>): readonly string[] {
-  const chain = new Set<DetailedPeerCertificate>();
+function chainOf(socket: Socket<TcpSocket>): DetailedPeerCertificate | undefined {
   // `node:tls` uses the parameter, too. The types of Bun do not have it.
-  let link = (socket as unknown as WithChain).getPeerCertificate(false);
-  for (; link?.serialNumber !== undefined && !chain.has(link); link = link.issuerCertificate) chain.add(link);
-  return Array.from(chain, ({ serialNumber }) => serialNumber);
+  return (socket as unknown as WithChain).getPeerCertificate(false);
 }

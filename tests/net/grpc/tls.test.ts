@@ -12,9 +12,11 @@ import { openPlain, openTls, type ClientTls } from "../../../src/net/grpc/client
 import { PREFACE } from "../../../src/net/grpc/http2/connection.ts";
 import type { ByteStream } from "../../../src/net/grpc/tcp-socket.ts";
 import { GrpcServer } from "../../../src/net/grpc/server.ts";
+import { RevocationList } from "../../../src/net/grpc/tls-admission.ts";
 import { TlsCredentials } from "../../../src/net/grpc/tls-credentials.ts";
 import { listenTls, type ServerTls } from "../../../src/net/grpc/tls-port.ts";
 import { freePorts } from "../../cluster/free-ports.ts";
+import { issue, revocationList } from "../../cluster/issued-certificates.ts";
 import { waitFor } from "../../cluster/waiting.ts";
 import { call, closeAll, ECHO, newClient, onCleanUp, serverOptions } from "./serving.ts";
 
@@ -166,6 +168,23 @@ test("a client does not talk to a server whose certificate is expired, of anothe
       "127.0.0.1: the client ended the TLS handshake: it may not trust the certificate of this server",
     ]);
   }
+});
+
+test("a client does not talk to a server whose certificate, or its issuer, is revoked", async () => {
+  const root = await issue(directory, "root", { isCa: true });
+  const branch = await issue(directory, "branch", { issuer: root, isCa: true });
+  const member = await issue(directory, "member", { issuer: branch, hosts: SUBJECT.hosts });
+  const files = new TlsCredentials({ ca: root.path, cert: member.path, key: member.path }, () => {});
+  const { port } = await listen({ credentials: files });
+  const answers: string[] = [];
+  for (const listed of [[], [member], [branch]]) {
+    await Bun.write(fileAt("crl"), await revocationList(root, listed));
+    const revoked = new RevocationList(fileAt("crl"));
+    const open = openerOf({ credentials: files, allowsPlain: false, revoked });
+    const { message, error } = await call(newClient(port, { open }), ECHO, "x");
+    answers.push(message ?? error?.message ?? "");
+  }
+  expect(answers).toEqual(["x", expect.stringMatching(/is revoked$/), expect.stringMatching(/is revoked$/)]);
 });
 
 test("with TLS on one side only, both sides learn what is wrong", async () => {
