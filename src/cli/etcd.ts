@@ -83,6 +83,7 @@ async function optionsOf(flags: Flags, stop: AbortSignal): Promise<ServerOptions
     isOpen: flags.insecure,
     trustsClients: true,
     stopsWhenRemoved: true,
+    hasStandIn: true,
     version: VERSION,
     pages: pageResponse,
     stop,

@@ -51,6 +51,8 @@ interface FurtherOptions {
   readonly trustsClients: boolean;
   /** Whether the server ends by itself when it has been removed from its cluster. */
   readonly stopsWhenRemoved: boolean;
+  /** Whether the state directory gets etcd's "member", which stands for the server's files (stand-in.ts). */
+  readonly hasStandIn: boolean;
   readonly requestLimits: RequestLimits;
   /** How many learners clients of etcd may add while this server leads. */
   readonly maxLearners: number;
@@ -76,6 +78,7 @@ export const DEFAULT_OPTIONS: FurtherOptions = {
   isOpen: false,
   trustsClients: false,
   stopsWhenRemoved: false,
+  hasStandIn: false,
   requestLimits: DEFAULT_REQUEST_LIMITS,
   maxLearners: Infinity,
   tokens: {},

@@ -54,6 +54,7 @@ import { createOrForce, untilLeftBehind } from "./forcing.ts";
 import type { ServerOptions } from "./options.ts";
 import { caughtUp, publish, removal } from "./publishing.ts";
 import { watchResources } from "./resources.ts";
+import { StandIn } from "./stand-in.ts";
 import { newSecret, randomInt, systemClock, timeOfDay } from "./system.ts";
 import { usageMeter } from "./usage-meter.ts";
 import { GrpcLink, newRouterId } from "../routing/grpc-link.ts";
@@ -126,6 +127,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     failure.reject(reason);
   };
   const machine = new KvStateMachine();
+  const standIn = options.hasStandIn ? new StandIn(fs, stateDirectory, machine, log) : null;
   const users = new KnownUsers(machine, saved, (auth) =>
     saveUsers(fs, stateDirectory, identity, auth).catch((error: unknown) =>
       log.error("users and roles were not saved: after StartRaft they may be old", { error }),
@@ -163,6 +165,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     onApplied: () => {
       users.applied();
       etcd.applied();
+      void standIn?.update();
     },
     onEvent: (event) => {
       metrics.happened(event);
@@ -311,6 +314,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const closePorts = () => Promise.all(rpcServers.map((server) => server.close()));
   try {
     await Promise.race([failure.promise, node.replay()]);
+    await standIn?.update();
     await rpcServer.listen(listening.hosts, listening.port);
     for (const { hosts, port, tls } of listening.further ?? []) {
       const server = newRpcServer(hosts, { tls, guard }, options.pages);
@@ -363,7 +367,10 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
 
   return {
     stopped: failure.promise,
-    untilReady: () => published ?? caughtUp(node, stopping.signal),
+    async untilReady() {
+      await (published ?? caughtUp(node, stopping.signal));
+      await standIn?.update();
+    },
     isJoining: () => node.status().configuration.length === 0,
     async stop() {
       log.info("stopping");
@@ -372,6 +379,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       compaction?.stop();
       // Before the RPC server: the node transfers leadership, which takes messages from the others.
       await node.stop(true);
+      await standIn?.update();
       etcd.stop();
       frontEnd.close();
       await closePorts();

@@ -1,6 +1,6 @@
 /** RaftKV with the command line of etcd. tests/conformance/drop-in.ts has longer cases, which etcd passes, too. */
 import { expect, setDefaultTimeout, test } from "bun:test";
-import { mkdir, rm } from "node:fs/promises";
+import { rename, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { snapshotBytes } from "../engine/storage/sample-snapshot.ts";
 import { EtcdMembers } from "./etcd-members.ts";
@@ -60,6 +60,27 @@ test("a member keeps its data over a restart, and its snapshot bootstraps anothe
   expect((await again.ended).output).toMatch(/nothing was restored: .* already has data/);
 });
 
+test("a member is wiped by moving member/ away, and has its data again when that is put back", async () => {
+  await using members = await EtcdMembers.create();
+  const [url, member] = [members.clientUrl(0), join(members.directory, "m0.etcd/member")];
+  const run = async (path: string) => {
+    const running = await members.start(0, [0]);
+    const [answer] = await post(url, path, { key: KEY });
+    running.signal("SIGTERM");
+    return { count: answer.count, output: (await running.ended).output };
+  };
+  await run("kv/put");
+  expect(await Bun.file(`${member}/snap/db`).text()).toContain("no backup");
+  await rename(member, `${member}.old`);
+  expect(await run("kv/range")).toEqual({
+    count: undefined,
+    output: expect.stringContaining("is set aside"),
+  });
+  await rm(member, { recursive: true });
+  await rename(`${member}.old`, member);
+  expect(await run("kv/range")).toEqual({ count: "1", output: expect.stringContaining("was put back") });
+});
+
 test("B2: members with different bumps form no cluster", async () => {
   await using members = await EtcdMembers.create();
   await Bun.write(join(members.directory, "backup"), await snapshotBytes());
@@ -115,7 +136,7 @@ test.each([
   [["--data-dir=."], "has files of etcd"],
 ])("a member refuses to start with %j", async (flags, text) => {
   await using members = await EtcdMembers.create();
-  await mkdir(join(members.directory, "member"));
+  await Bun.write(join(members.directory, "member/wal/0.wal"), "");
   expect(await members.launch(0, [0], ...flags).ended).toEqual({
     code: 1,
     output: expect.stringContaining(text),

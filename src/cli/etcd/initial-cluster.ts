@@ -9,6 +9,7 @@ import { convertedMembers } from "../../engine/storage/etcd/converted-cluster.ts
 import { openEtcdDirectory } from "../../engine/storage/etcd/data-directory.ts";
 import { OsFileSystem } from "../../engine/storage/os-file-system.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
+import { followMemberDirectory } from "../../server/stand-in.ts";
 import { UsageError } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
 import type { Flags, NamedUrl } from "./flags.ts";
@@ -21,6 +22,7 @@ export async function locateMember(
   stop: AbortSignal,
 ): Promise<LocatedMember> {
   const bump = bumpOf(flags);
+  await followMemberDirectory(new OsFileSystem(), directory);
   if (await needsConversion(new OsFileSystem(), directory)) {
     warnNotRestored(
       flags,

@@ -7,6 +7,7 @@
  *   4. Rename the mark to "member". Only then does the server start.
  *
  * etcd ends when "member" is a plain file. Without that file, an etcd that is started here by mistake would serve an empty store.
+ * The running server replaces the file by its stand-in (member-directory.ts).
  *
  * What a start finds, where "member" is etcd's directory:
  *   the mark and "member"             the server has never run, and etcd may have: erase the server, and begin again
@@ -18,7 +19,8 @@ import type { FileSystem } from "../file-system.ts";
 import { listServers } from "../inspection.ts";
 import { eraseServer } from "../server-store.ts";
 import { usersPath } from "../users-file.ts";
-import { ETCD_FILES, hasEtcdFiles, type EtcdDirectory } from "./data-directory.ts";
+import type { EtcdDirectory } from "./data-directory.ts";
+import { ETCD_FILES, hasEtcdFiles } from "./member-directory.ts";
 
 const MARK = "converting";
 const SET_ASIDE = `${ETCD_FILES}.before-raftkv`;

@@ -18,19 +18,19 @@ import { importMembers, parseMember, readRaftSnapshot } from "./import-members.t
 import { isAuthEnabledIn } from "./import-users.ts";
 import { importDatabase, type ImportProgress } from "./import.ts";
 import { compactedRevisionIn, fieldOf, numberIn, type EtcdId } from "./items.ts";
+import { ETCD_FILES } from "./member-directory.ts";
 import { withRaftkvBucket } from "./raftkv-bucket.ts";
 import { BUCKETS, META_KEYS } from "./schema.ts";
 import { logFilesIn, readLog, type EtcdLog } from "./wal.ts";
 
-export const ETCD_FILES = "member";
-
 const SNAPSHOT_PROCEDURE =
-  'etcd still starts on its files. Start it, stop its clients, run "etcdctl snapshot save FILE", and start each member of ' +
-  "RaftKV with an empty --data-dir and --restore FILE";
+  'stop its clients, run "etcdctl snapshot save FILE", and start each member of RaftKV with an empty --data-dir and --restore FILE';
+const IF_SOUND = `etcd still starts on its files. Start it, ${SNAPSHOT_PROCEDURE}`;
+const IF_DAMAGED = `The files are unchanged, but etcd may not start on them either. Restore a backup, or start etcd at a sound member, ${SNAPSHOT_PROCEDURE}`;
 
 /** Returns the error for a directory that is left as it is. */
-export function notConverted(directory: string, why: string): RaftKvError {
-  const message = `${directory} has files of etcd, which were not converted: ${why}. ${SNAPSHOT_PROCEDURE}`;
+export function notConverted(directory: string, why: string, advice: string = IF_SOUND): RaftKvError {
+  const message = `${directory} has files of etcd, which were not converted: ${why}. ${advice}`;
   return new RaftKvError("failedPrecondition", message);
 }
 
@@ -49,12 +49,6 @@ export interface EtcdDirectory extends AsyncDisposable {
   requireUnchanged(): Promise<void>;
 }
 
-/** A plain file with the name of etcd's directory does not count: a conversion leaves one (conversion-files.ts). */
-export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<boolean> {
-  if (!((await fs.listDirectory(directory)) ?? []).includes(ETCD_FILES)) return false;
-  return (await fs.readFile(`${directory}/${ETCD_FILES}`).catch(() => null)) === null;
-}
-
 /** `logDirectory`: --wal-dir. Rejects with RaftKvError "failedPrecondition", which names the snapshot procedure, and "io". */
 export async function openEtcdDirectory(
   fs: FileSystem,
@@ -63,17 +57,17 @@ export async function openEtcdDirectory(
 ): Promise<EtcdDirectory> {
   const databasePath = `${path}/${ETCD_FILES}/snap/db`;
   const file = await fs.openRead(databasePath);
-  if (file === null) throw notConverted(path, `${databasePath} is missing`);
+  if (file === null) throw notConverted(path, `${databasePath} is missing`, IF_DAMAGED);
   const refuse = (error: unknown): never => {
     const isOfContent =
       error instanceof RaftKvError && ["corruption", "invalidArgument"].includes(error.code);
-    throw isOfContent ? notConverted(path, error.message) : error;
+    throw isOfContent ? notConverted(path, error.message, IF_DAMAGED) : error;
   };
   return orClose(file, async (): Promise<EtcdDirectory> => {
     const bolt = new BoltReader(databasePath, file);
     const logFiles = await logFilesIn(fs, logDirectory);
     if (logFiles.length === 0)
-      throw notConverted(path, `${logDirectory} has no log; if it is elsewhere, give --wal-dir`);
+      throw notConverted(path, `${logDirectory} has no log; if it is elsewhere, give --wal-dir`, IF_DAMAGED);
     const appliedIndex = numberIn(bolt, BUCKETS.meta, META_KEYS.index);
     const log = await readLog(fs, logFiles, appliedIndex);
     const snapshot = await readRaftSnapshot(fs, `${path}/${ETCD_FILES}/snap`, log);
@@ -84,8 +78,9 @@ export async function openEtcdDirectory(
       const why = `its log has a write that its database lacks (entry ${lacking}; the database ends at ${appliedIndex})`;
       throw notConverted(path, why);
     }
-    if (!members.has(log.memberId)) throw notConverted(path, `member ${log.memberId} is not in its cluster`);
-    if (hasCorruptAlarm(bolt)) throw notConverted(path, "its cluster has the alarm CORRUPT");
+    if (!members.has(log.memberId))
+      throw notConverted(path, `member ${log.memberId} is not in its cluster`, IF_DAMAGED);
+    if (hasCorruptAlarm(bolt)) throw notConverted(path, "its cluster has the alarm CORRUPT", IF_DAMAGED);
     return {
       path,
       databasePath,

@@ -198,6 +198,12 @@ describe("a conversion", async () => {
     expect(state.store.leases.get(77n)).toMatchObject({ ttlSeconds: 900, remainingSeconds: null });
   });
 
+  test("does not promise that etcd starts on damaged files", async () => {
+    const fs = before.durableCopy().mount();
+    await fs.writeFile("/b/member/snap/db", (await bytesOf(fs, "/b/member/snap/db")).subarray(0, 9000));
+    await expect(convert(fs, "/b")).rejects.toThrow(/etcd may not start on them either.*a sound member/);
+  });
+
   test("is undone if etcd writes meanwhile", async () => {
     const fs = before.durableCopy().mount();
     const log = await bytesOf(fs, `/b/member/${LOG}`);

@@ -1,0 +1,56 @@
+/** Keeps "member" in the data directory of a server with etcd's flags (storage/etcd/member-directory.ts). */
+import { createLogger, type Logger } from "../base/observability/logger.ts";
+import { FIRST_VERSION } from "../engine/kv/cluster-version.ts";
+import type { KvStateMachine } from "../engine/kv/state-machine.ts";
+import { followStandIn, writeStandIn } from "../engine/storage/etcd/member-directory.ts";
+import type { FileSystem } from "../engine/storage/file-system.ts";
+import { randomId } from "./system.ts";
+
+/** Moves the server's files as "member" was moved, and logs that. Rejects as followStandIn. */
+export async function followMemberDirectory(fs: FileSystem, directory: string): Promise<void> {
+  const { setAside, broughtBack } = await followStandIn(fs, directory, newId());
+  const log = createLogger("server");
+  if (setAside !== null) {
+    const how = 'Put the old "member" back to get it again, or delete it to free the disk space';
+    log.warn(`"member" was deleted or replaced, so the data of this member is set aside. ${how}`, {
+      setAside,
+    });
+  }
+  if (broughtBack !== null) log.warn('"member" was put back, and so is its data', { from: broughtBack });
+}
+
+/** Writes "member" as soon as the cluster version has risen. Until then 08cada9, which refuses it, may need the files. */
+export class StandIn {
+  readonly #fs: FileSystem;
+  readonly #directory: string;
+  readonly #machine: Pick<KvStateMachine, "clusterInfo">;
+  readonly #log: Logger;
+  #written: Promise<void> | null = null;
+
+  constructor(fs: FileSystem, directory: string, machine: Pick<KvStateMachine, "clusterInfo">, log: Logger) {
+    this.#fs = fs;
+    this.#directory = directory;
+    this.#machine = machine;
+    this.#log = log;
+  }
+
+  /** Returns the write, which never rejects; null if it is not due yet. */
+  update(): Promise<void> | null {
+    if (this.#written === null && this.#machine.clusterInfo.version > FIRST_VERSION)
+      this.#written = this.#write();
+    return this.#written;
+  }
+
+  async #write(): Promise<void> {
+    try {
+      await writeStandIn(this.#fs, this.#directory, newId());
+    } catch (error) {
+      const risk = "deleting it does not wipe this member, and etcd would start here with an empty store";
+      this.#log.error(`"member" was not written. Until the next start, ${risk}`, { error });
+    }
+  }
+}
+
+function newId(): string {
+  return randomId().slice(-12);
+}
