@@ -3,7 +3,7 @@ import { dirname, resolve } from "node:path";
 import type { FileSystem } from "../../../../src/engine/storage/file-system.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 
-export const VERSIONS = ["3.4.16", "3.7.4"] as const;
+export const VERSIONS = ["3.4.16", "3.5.21", "3.6.5", "3.7.4"] as const;
 
 export async function archiveOf(version: string): Promise<Bun.Archive> {
   return new Bun.Archive(await Bun.file(`${import.meta.dir}/${version}.tar.gz`).bytes());
