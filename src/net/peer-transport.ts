@@ -52,7 +52,7 @@ export class PeerTransport implements Transport {
   readonly #addressOf: (member: Member) => string;
   readonly #electionTimeoutMs: number;
   readonly #credentials: Credentials;
-  readonly #traffic: Traffic | undefined;
+  readonly #trafficOf: ((id: ServerId) => Traffic) | undefined;
   readonly #peers = new Map<ServerId, Peer>();
 
   /**
@@ -64,10 +64,10 @@ export class PeerTransport implements Transport {
     addressOf: (member: Member) => string,
     electionTimeoutMs: number,
     credentials: Credentials,
-    traffic?: Traffic,
+    trafficOf?: (id: ServerId) => Traffic,
   ) {
     this.#credentials = credentials;
-    this.#traffic = traffic;
+    this.#trafficOf = trafficOf;
     this.#clusterId = clusterId;
     this.#addressOf = addressOf;
     this.#electionTimeoutMs = electionTimeoutMs;
@@ -79,7 +79,8 @@ export class PeerTransport implements Transport {
       if (peer.urgent.address !== addresses.get(id)) this.#disconnect(id, peer);
     }
     for (const [id, address] of addresses) {
-      if (!this.#peers.has(id)) this.#peers.set(id, connect(address, this.#credentials, this.#traffic));
+      if (!this.#peers.has(id))
+        this.#peers.set(id, connect(address, this.#credentials, this.#trafficOf?.(id)));
     }
   }
 
@@ -172,7 +173,7 @@ export class PeerTransport implements Transport {
   #reconnect(id: ServerId, peer: Peer): void {
     if (this.#peers.get(id) !== peer) return;
     this.#disconnect(id, peer);
-    this.#peers.set(id, connect(peer.urgent.address, this.#credentials, this.#traffic));
+    this.#peers.set(id, connect(peer.urgent.address, this.#credentials, this.#trafficOf?.(id)));
   }
 
   /** Calls in flight still end, at their deadlines at the latest. */

@@ -33,7 +33,7 @@ export function newRouterId(): number {
 export class GrpcLink implements LeaderLink {
   readonly #clusterId: string;
   readonly #addressOf: (id: ServerId) => string | null;
-  readonly #connect: (address: string) => Client;
+  readonly #connect: (address: string, id: ServerId) => Client;
   /** Of the server that was last taken for the leader. */
   #client: Client | null = null;
 
@@ -42,11 +42,11 @@ export class GrpcLink implements LeaderLink {
     clusterId: string,
     addressOf: (id: ServerId) => string | null,
     credentials: Credentials,
-    traffic?: Traffic,
+    trafficOf?: (id: ServerId) => Traffic,
   ) {
     this.#clusterId = clusterId;
     this.#addressOf = addressOf;
-    this.#connect = (address) => new RpcClient("KeyValueStore", address, credentials, traffic);
+    this.#connect = (address, id) => new RpcClient("KeyValueStore", address, credentials, trafficOf?.(id));
   }
 
   forward(to: ServerId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {
@@ -74,7 +74,7 @@ export class GrpcLink implements LeaderLink {
   #clientOf(id: ServerId): Client | null {
     const address = this.#addressOf(id);
     if (address !== this.#client?.address) this.close();
-    if (address !== null) this.#client ??= this.#connect(address);
+    if (address !== null) this.#client ??= this.#connect(address, id);
     return this.#client;
   }
 

@@ -154,7 +154,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
         (member) => addresses.reached(member),
         config.raft.electionTimeoutMaxMs,
         serverCredentials,
-        metrics.calls.peerTraffic,
+        metrics.peers.trafficOf,
       ),
     ),
     store,
@@ -188,7 +188,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const routing = createRouting({
     node,
     clock: systemClock,
-    link: new GrpcLink(identity.clusterId, addressOf, serverCredentials, metrics.calls.peerTraffic),
+    link: new GrpcLink(identity.clusterId, addressOf, serverCredentials, metrics.peers.trafficOf),
     routerId: newRouterId(),
     limits: config.limits,
   });

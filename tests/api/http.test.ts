@@ -68,6 +68,12 @@ test("etcd's dashboards and alerts find their metrics", async () => {
     "etcd_network_known_peers",
     "etcd_server_slow_apply_total",
     "etcd_server_slow_read_indexes_total",
+    "etcd_debugging_mvcc_pending_events_total",
+    "etcd_mvcc_db_open_read_transactions",
+    "etcd_debugging_snap_save_total_duration_seconds_count",
+    "etcd_snap_db_fsync_duration_seconds_count",
+    "etcd_snap_db_save_total_duration_seconds_count",
+    "etcd_server_range_duration_seconds_count",
   ];
   expect(expected.filter((name) => !names.has(name))).toEqual([]);
   expect(values.get("etcd_server_has_leader")).toBe(1);
@@ -160,11 +166,37 @@ test.skipIf(IS_ETCD)("a value counts as traffic of clients and of servers", asyn
   };
   const follower = (id + 1) % 3;
   await waitFor("a follower has the value", async () => {
-    return (await copies(follower, "etcd_network_peer_received_bytes_total")) > 0;
+    return (await copies(follower, `etcd_network_peer_received_bytes_total{From="${id + 1}"}`)) > 0;
   });
-  expect(await copies(id, "etcd_network_peer_sent_bytes_total")).toBeGreaterThan(0);
+  expect(await copies(id, `etcd_network_peer_sent_bytes_total{To="${follower + 1}"}`)).toBeGreaterThan(0);
   expect(await copies(id, "etcd_network_client_grpc_received_bytes_total")).toBe(1);
   expect(await copies(id, "etcd_network_client_grpc_sent_bytes_total")).toBe(1);
+});
+
+test.skipIf(IS_ETCD)("a message counts once, whatever its size", async () => {
+  const call = '{grpc_type="unary",grpc_service="etcdserverpb.KV",grpc_method="Range"}';
+  for (const size of [1, 20_000, 500_000]) {
+    await cluster.client().call("KV/Put", { key: bytes("sized"), value: Buffer.alloc(size) });
+    await cluster.client().call("KV/Range", { key: bytes("sized") });
+  }
+  const values = await metrics();
+  const counts = ["msg_received", "msg_sent", "started"].map((name) =>
+    values.get(`grpc_server_${name}_total${call}`),
+  );
+  expect(counts[2]).toBeGreaterThan(2);
+  expect(new Set(counts).size).toBe(1);
+});
+
+test("a compaction is timed", async () => {
+  const { header } = await cluster.client().call("KV/Put", { key: bytes("k") });
+  await cluster.client().call("KV/Compact", { revision: header.revision });
+  await waitFor("its steps and its end are counted", async () => {
+    const values = await metrics();
+    return ["pause", "total"].every(
+      (name) =>
+        (values.get(`etcd_debugging_mvcc_db_compaction_${name}_duration_milliseconds_count`) ?? 0) > 0,
+    );
+  });
 });
 
 test.skipIf(IS_ETCD)("a leader counts its own election as a change of the leader", async () => {

@@ -64,12 +64,12 @@ test("a member is wiped by moving member/ away, and has its data again when that
   await using members = await EtcdMembers.create();
   const [url, member] = [members.clientUrl(0), join(members.directory, "m0.etcd/member")];
   const run = async (path: string) => {
-    const running = await members.start(0, [0]);
+    const running = await members.start(0, [0], "--wal-dir=fast");
     const [answer] = await post(url, path, { key: KEY });
     running.signal("SIGTERM");
     return { count: answer.count, output: (await running.ended).output };
   };
-  await run("kv/put");
+  expect((await run("kv/put")).output).toContain("nothing is written to --wal-dir");
   expect(await Bun.file(`${member}/snap/db`).text()).toContain("no backup");
   await rename(member, `${member}.old`);
   expect(await run("kv/range")).toEqual({

@@ -130,7 +130,7 @@ async function sendChunk(
   fields.field(4, ETCD_VERSION);
   fields.field(2, remainingBytes);
   fields.bytes(prefixOf(fields.byteLength + bytes.length));
-  stream.call.send(fields.toBuffer(0));
+  stream.call.sendPart(fields.toBuffer(0));
   const idle = Promise.withResolvers<never>();
   const timer = clock.setTimer(IDLE_MS, () => {
     idle.reject(new GrpcError(STATUS.deadlineExceeded, "the client has stopped reading the snapshot"));

@@ -44,6 +44,8 @@ export class StreamWatch implements WatchReceiver {
   /** Since the last time that progress was due. */
   #hasSent = false;
   #waiting = 0;
+  /** The changes in the waiting lists, until the watch is closed. */
+  #pendingEvents = 0;
   /** How many of the waiting lists are not sent, because an earlier one was lost. */
   #dropping = 0;
 
@@ -64,6 +66,7 @@ export class StreamWatch implements WatchReceiver {
 
   close(): void {
     this.#watch.close();
+    this.#addPending(-this.#pendingEvents);
   }
 
   knows(revision: Revision): boolean {
@@ -88,6 +91,7 @@ export class StreamWatch implements WatchReceiver {
   caughtUp(): void {}
 
   compacted(compactedRevision: Revision): void {
+    this.#addPending(-this.#pendingEvents);
     this.#owner.compacted(this.#id, compactedRevision);
   }
 
@@ -102,7 +106,18 @@ export class StreamWatch implements WatchReceiver {
     }
     const pin = hub.pinChanges(first);
     this.#waiting += 1;
-    outbox.add(() => this.#sendWaiting(selection, first, revision, pin), pin);
+    const { length } = changes;
+    this.#addPending(length);
+    outbox.add(() => {
+      const isDone = this.#sendWaiting(selection, first, revision, pin);
+      if (isDone) this.#addPending(-Math.min(length, this.#pendingEvents));
+      return isDone;
+    }, pin);
+  }
+
+  #addPending(events: number): void {
+    this.#pendingEvents += events;
+    this.#owner.hub.counts.pendingEvents += events;
   }
 
   /** Returns false if it needs another step. */

@@ -8,7 +8,7 @@ import {
   type Metric,
   type Sample,
 } from "../../base/observability/metrics.ts";
-import type { Traffic } from "../../net/grpc/http2/stream.ts";
+import type { MessageCounts, Traffic } from "../../net/grpc/http2/stream.ts";
 import type { ServerCall } from "../../net/grpc/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
 import { PEER_METHODS } from "../rpc-server.ts";
@@ -36,20 +36,28 @@ interface Calls {
   readonly ended: Map<number, number>;
   readonly succeeded: Histogram;
   readonly failed: Histogram;
-  readonly traffic: Traffic;
+  readonly messages: MessageCounts;
+  /** The name of the method if servers call it; null if clients do. */
+  readonly peerMethod: string | null;
 }
 
 /** Counts the gRPC calls of a process. */
 export class CallMetrics {
-  readonly peerTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
+  readonly #peerTrafficOf: ((method: string) => Traffic) | undefined;
   readonly #clientTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
   readonly #byPath = new Map<string, Calls>();
+
+  /** `peerTrafficOf` returns where the bytes of a call between servers count. */
+  constructor(peerTrafficOf?: (method: string) => Traffic) {
+    this.#peerTrafficOf = peerTrafficOf;
+  }
 
   /** Called when a call begins. Returns what to call when it has ended, with its status. */
   begin(path: string, call: ServerCall): (status: number) => void {
     const calls = this.#callsOf(path);
     calls.started += 1;
-    call.countIn(calls.traffic);
+    const peerTraffic = calls.peerMethod === null ? undefined : this.#peerTrafficOf?.(calls.peerMethod);
+    call.countIn(peerTraffic ?? this.#clientTraffic, calls.messages);
     const elapsedMs = stopwatch();
     return (status) => {
       calls.ended.set(status, (calls.ended.get(status) ?? 0) + 1);
@@ -80,6 +88,14 @@ export class CallMetrics {
         type: "counter",
         samples: ended,
       },
+      ...(["received", "sent"] as const).map((way) =>
+        family(
+          "counter",
+          `grpc_server_msg_${way}_total`,
+          `Messages that were ${way}.`,
+          all.map(({ labels, messages }) => [labels, messages[way]]),
+        ),
+      ),
       {
         name: "grpc_server_handling_seconds",
         help: "How long calls took.",
@@ -120,6 +136,10 @@ export class CallMetrics {
         "How long calls of clients take.",
         durations.filter(([, { count }]) => count > 0),
       ),
+      family("histogram", "etcd_server_range_duration_seconds", "How long Range takes.", [
+        [{ success: "true" }, of("Range")?.succeeded ?? new Histogram()],
+        [{ success: "false" }, of("Range")?.failed ?? new Histogram()],
+      ]),
       duration("etcd_mvcc_hash_duration_seconds", "Hash"),
       duration("etcd_mvcc_hash_rev_duration_seconds", "HashKV"),
       duration("etcd_disk_backend_snapshot_duration_seconds", "Snapshot"),
@@ -145,10 +165,17 @@ export class CallMetrics {
       const [, service = "", method = ""] = path.split("/");
       const type = path === "/grpc.health.v1.Health/Watch" ? "server_stream" : TYPES.get(method);
       const labels = { grpc_type: type ?? "unary", grpc_service: service, grpc_method: method };
-      const traffic = PEER_METHODS.has(method) ? this.peerTraffic : this.#clientTraffic;
       // Dashboards subtract the ended streams from the started ones, and show nothing if one of the series is missing.
       const ended = new Map([[STATUS.ok, 0]]);
-      calls = { labels, started: 0, ended, succeeded: new Histogram(), failed: new Histogram(), traffic };
+      calls = {
+        labels,
+        started: 0,
+        ended,
+        succeeded: new Histogram(),
+        failed: new Histogram(),
+        messages: { sent: 0, received: 0 },
+        peerMethod: PEER_METHODS.has(method) ? method : null,
+      };
       this.#byPath.set(path, calls);
     }
     return calls;

@@ -1,11 +1,20 @@
 /** Counts what a server sends to the others, and the snapshots that pass between them. */
-import { family, Histogram, type Metric } from "../../base/observability/metrics.ts";
+import { family, histogram, Histogram, type Metric } from "../../base/observability/metrics.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Transport } from "../../engine/node/transport.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { RaftStatus } from "../../engine/raft/raft.ts";
+import type { Traffic } from "../../net/grpc/http2/stream.ts";
 import { memberIdOf } from "../etcd/header.ts";
+
+/** The calls that only a leader makes. */
+const LEADER_METHODS: ReadonlySet<string> = new Set([
+  "AppendEntries",
+  "InstallSnapshot",
+  "TimeoutNow",
+  "HashState",
+]);
 
 /** The snapshots to one server, or from it. */
 class Transfers {
@@ -29,6 +38,7 @@ class Transfers {
 }
 
 class Peer {
+  readonly traffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
   readonly roundTrips = new Histogram();
   readonly sent = new Transfers();
   readonly received = new Transfers();
@@ -40,6 +50,16 @@ class Peer {
 
 export class PeerMetrics {
   readonly #peers = new Map<ServerId, Peer>();
+  /** Of calls whose sender is not known. etcd gives that the id 0. */
+  readonly #unnamedTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
+  #leaderTraffic = this.#unnamedTraffic;
+
+  /** Returns where the calls to a server count. */
+  readonly trafficOf = (id: ServerId): Traffic => this.#peerOf(id).traffic;
+
+  /** Returns where a call from another server counts. It is counted before its message is read. */
+  readonly incomingTrafficOf = (method: string): Traffic =>
+    LEADER_METHODS.has(method) ? this.#leaderTraffic : this.#unnamedTraffic;
 
   happened(event: NodeEvent): void {
     switch (event.kind) {
@@ -57,6 +77,8 @@ export class PeerMetrics {
         return;
       case "leaderKnown":
       case "becameLeader":
+        this.#leaderTraffic =
+          event.kind === "leaderKnown" ? this.trafficOf(event.leaderId) : this.#unnamedTraffic;
         for (const { sent, received } of this.#peers.values())
           for (const each of [sent, received]) each.end(false);
         return;
@@ -123,7 +145,28 @@ export class PeerMetrics {
       ),
     ];
     const isReceiving = this.#peers.values().some(({ received }) => received.isRunning);
+    const bytes = (label: string, way: keyof Traffic) => [
+      ...by(label, (peer) => peer.traffic[way]),
+      [{ [label]: "0" }, this.#unnamedTraffic[way]] as const,
+    ];
     return [
+      family(
+        "counter",
+        "etcd_network_peer_sent_bytes_total",
+        "Bytes to other servers.",
+        bytes("To", "sentBytes"),
+      ),
+      family(
+        "counter",
+        "etcd_network_peer_received_bytes_total",
+        "Bytes from other servers.",
+        bytes("From", "receivedBytes"),
+      ),
+      histogram(
+        "etcd_snap_db_save_total_duration_seconds",
+        "How long it takes to receive and save a leader's snapshot.",
+        Histogram.sum(Array.from(this.#peers.values(), ({ received }) => received.durations)),
+      ),
       family(
         "gauge",
         "etcd_network_known_peers",

@@ -18,8 +18,8 @@ interface Services {
 }
 
 export class ServerMetrics {
-  readonly calls = new CallMetrics();
   readonly peers = new PeerMetrics();
+  readonly calls = new CallMetrics(this.peers.incomingTrafficOf);
   readonly work = new WorkMetrics();
   #leaderChanges = 0;
 
@@ -33,7 +33,6 @@ export class ServerMetrics {
     const { store } = machine;
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
     const { pending, failed } = node.proposals;
-    const { sentBytes, receivedBytes } = this.calls.peerTraffic;
     return [
       gauge("etcd_server_id", "The id of this server.", 1, { server_id: hexIdOf(id) }),
       gauge("etcd_server_version", "The etcd whose API this is.", 1, { server_version: ETCD_VERSION }),
@@ -68,8 +67,7 @@ export class ServerMetrics {
       gauge("etcd_debugging_mvcc_keys_total", "Keys.", machine.size),
       gauge("etcd_debugging_mvcc_current_revision", "The last revision.", machine.revision),
       gauge("etcd_debugging_mvcc_compact_revision", "The last compacted revision.", store.compactedRevision),
-      counter("etcd_network_peer_sent_bytes_total", "Bytes to other servers.", sentBytes),
-      counter("etcd_network_peer_received_bytes_total", "Bytes from other servers.", receivedBytes),
+      gauge("etcd_mvcc_db_open_read_transactions", "Readers that hold a revision.", store.segments.pins.size),
       gauge("raftkv_disk_stalled", "Whether a write to the disk hangs.", node.stall === "disk"),
       gauge("raftkv_disk_full", "Whether writes wait for free disk space.", diskFull),
       ...activity(machine, services),
@@ -84,7 +82,7 @@ function activity(
   { store: { counts }, auth }: KvStateMachine,
   { hub, leaseClock }: Services,
 ): readonly Metric[] {
-  const { streams, watches, inStep, events } = hub.counts;
+  const { streams, watches, inStep, events, pendingEvents } = hub.counts;
   return [
     counter("etcd_mvcc_put_total", "Puts.", counts.puts),
     counter("etcd_mvcc_delete_total", "Deletes.", counts.deletes),
@@ -95,6 +93,7 @@ function activity(
     gauge("etcd_debugging_mvcc_watch_stream_total", "Streams of watches.", streams),
     gauge("etcd_debugging_mvcc_watcher_total", "Watches.", watches),
     gauge("etcd_debugging_mvcc_slow_watcher_total", "Watches that read the history.", watches - inStep),
+    gauge("etcd_debugging_mvcc_pending_events_total", "Events that wait for their clients.", pendingEvents),
     counter("etcd_debugging_mvcc_events_total", "Events for watches.", events),
     counter(
       "etcd_debugging_lease_renewed_total",

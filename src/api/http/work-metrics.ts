@@ -23,6 +23,9 @@ const SLOW_READ_MS = 500;
 /** From 1 s to three months. */
 const TTL_BOUNDS = Array.from({ length: 24 }, (_, exponent) => 2 ** exponent);
 
+/** For the histograms that etcd has in milliseconds: from 1 ms to 9 minutes. */
+const MS_BOUNDS = TTL_BOUNDS.slice(0, 20);
+
 /** The names that etcd has for the kinds of commands and operations. */
 const OPERATIONS: Readonly<Record<string, string>> = {
   put: "Put",
@@ -57,6 +60,13 @@ export class WorkMetrics implements NodeMeter {
   readonly #log = new Writes();
   readonly #values = new Writes();
   readonly #snapshots = new Writes();
+  readonly #receivedSnapshots = new Writes();
+  readonly #snapshotSaves = new Histogram();
+  readonly #compactionPauses = new Histogram(MS_BOUNDS);
+  readonly #compactions = new Histogram(MS_BOUNDS);
+  /** null: no compaction is running. */
+  #compactingMs: (() => number) | null = null;
+  #firstPauseMs = 0;
   readonly #applied = new Map<string, Histogram>();
   readonly #refused = new Map<string, Histogram>();
   readonly #ttls = new Histogram(TTL_BOUNDS);
@@ -70,6 +80,7 @@ export class WorkMetrics implements NodeMeter {
   meterOf(path: string): FileMeter {
     const name = basename(path);
     if (isSegment(name)) return this.#log;
+    if (name.endsWith(".part")) return this.#receivedSnapshots;
     return isValueFile(name) ? this.#values : this.#snapshots;
   }
 
@@ -97,6 +108,23 @@ export class WorkMetrics implements NodeMeter {
     this.#failedReads += 1;
   }
 
+  freed(durationMs: number): void {
+    this.#compactionPauses.observe(1000 * durationMs);
+    if (this.#compactingMs !== null) return;
+    this.#compactingMs = stopwatch();
+    this.#firstPauseMs = durationMs;
+  }
+
+  freedAll(): void {
+    if (this.#compactingMs === null) return;
+    this.#compactions.observe(1000 * (this.#firstPauseMs + this.#compactingMs()));
+    this.#compactingMs = null;
+  }
+
+  snapshotSaved(durationMs: number): void {
+    this.#snapshotSaves.observe(durationMs);
+  }
+
   read(): readonly Metric[] {
     const applies = [this.#applied, this.#refused].flatMap((durations) => {
       const success = String(durations === this.#applied);
@@ -119,6 +147,28 @@ export class WorkMetrics implements NodeMeter {
         "etcd_snap_fsync_duration_seconds",
         "How long fsyncs of snapshots take.",
         this.#snapshots.syncs,
+      ),
+      histogram(
+        "etcd_snap_db_fsync_duration_seconds",
+        "How long fsyncs of a leader's snapshots take.",
+        this.#receivedSnapshots.syncs,
+      ),
+      histogram(
+        "etcd_debugging_snap_save_total_duration_seconds",
+        "How long it takes to save a snapshot.",
+        this.#snapshotSaves,
+      ),
+      ...["db", "index"].map((part) =>
+        histogram(
+          `etcd_debugging_mvcc_${part}_compaction_pause_duration_milliseconds`,
+          "How long a step of a compaction takes.",
+          this.#compactionPauses,
+        ),
+      ),
+      histogram(
+        "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
+        "How long compactions take.",
+        this.#compactions,
       ),
       family("histogram", "etcd_server_apply_duration_seconds", "How long entries take to apply.", applies),
       counter("etcd_server_slow_apply_total", "Entries that took more than 100 ms.", this.#slowApplies),

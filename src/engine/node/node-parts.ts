@@ -56,6 +56,11 @@ export interface NodeMeter {
   /** A group of linearizable reads has got its read index. */
   readConfirmed(durationMs: number): void;
   readFailed(): void;
+  /** The store has freed a part of what is compacted. */
+  freed(durationMs: number): void;
+  /** Follows the last of these steps: the store has nothing to free now. */
+  freedAll(): void;
+  snapshotSaved(durationMs: number): void;
 }
 
 /** What a node is created with. */

@@ -239,6 +239,7 @@ export class SnapshotTaker {
       if (info === null) return;
       this.#coveredBytes = Math.max(this.#coveredBytes, appliedBytes);
       if (machine.store.segments === segments) this.#collectedBytes = collectedBytes;
+      this.#node.meter?.snapshotSaved(clock.nowMs() - this.#lastMs);
       onEvent({ kind: "snapshotTaken", ...info.position, bytes: info.totalBytes });
     } catch (error) {
       if (!(error instanceof RaftKvError) || error.code !== "diskFull") {

@@ -41,12 +41,16 @@ export class StoreUpkeep {
 
   /** Called at the beginning of each turn: results of the last one have been read or pinned by then. */
   update(): void {
-    const { machine, clock, wake, diskSpace, fail } = this.#node;
+    const { machine, clock, wake, diskSpace, fail, meter } = this.#node;
     const { store } = machine;
     const isWriting = this.#spilling !== null || this.#retry !== null;
     try {
+      const startMs = clock.nowMs();
       const done = store.tidy(!isWriting && this.#pause === null && !diskSpace.isFull);
-      if (done === "freed") wake();
+      if (done === "freed") {
+        meter?.freed(clock.nowMs() - startMs);
+        wake();
+      } else meter?.freedAll();
       if (done === "collected") {
         this.#pause = clock.setTimer(COLLECT_PAUSE_MS, () => {
           this.#pause = null;

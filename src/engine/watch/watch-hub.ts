@@ -52,7 +52,7 @@ interface Telling {
 export class WatchHub {
   readonly maxSliceBytes: number;
   /** Only metrics read these. */
-  readonly counts = { streams: 0, watches: 0, inStep: 0, events: 0 };
+  readonly counts = { streams: 0, watches: 0, inStep: 0, events: 0, pendingEvents: 0 };
   readonly #machine: KvStateMachine;
   readonly #turns: Turns | null;
   readonly #index = new RangeIndex<Watches>();

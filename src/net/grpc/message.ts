@@ -22,9 +22,12 @@ export function frameMessage(message: Uint8Array): Buffer {
 const MAX_COPIED_BYTES = 16 * 1024;
 
 /** Sends a message that has no prefix yet. It must stay as it is. */
-export function sendMessage(call: { send(content: Uint8Array): void }, message: Uint8Array): void {
+export function sendMessage(
+  call: Record<"send" | "sendPart", (content: Uint8Array) => void>,
+  message: Uint8Array,
+): void {
   if (message.length <= MAX_COPIED_BYTES) return call.send(frameMessage(message));
-  call.send(prefixOf(message.length));
+  call.sendPart(prefixOf(message.length));
   call.send(message);
 }
 
@@ -96,6 +99,7 @@ export class MessageReader extends RecordReader {
   protected record(bytes: Buffer, at: number, end: number): void {
     // An earlier message of the same bytes may have ended the call.
     if (this.#stream.isClosed) return;
+    if (this.#stream.messages !== null) this.#stream.messages.received += 1;
     const message = ownMessage(bytes, at + PREFIX_BYTES, end);
     if (bytes[at] === 0) this.#receiver.message(message);
     else if (bytes[at] === 1 && this.#receiver.compressed !== undefined) this.#receiver.compressed(message);

@@ -6,7 +6,7 @@ import type { FixedFields } from "./http2/header-encoder.ts";
 import { HeaderField } from "./http2/header-table.ts";
 import { checkTrailers, valueOf } from "./http2/request-head.ts";
 import type { Claim } from "./http2/room.ts";
-import type { Content, Stream, StreamEnd, StreamListener, Traffic } from "./http2/stream.ts";
+import type { Content, MessageCounts, Stream, StreamEnd, StreamListener, Traffic } from "./http2/stream.ts";
 import { MessageReader, PREFIX_BYTES, prefixOf, type MessageReceiver } from "./message.ts";
 import { metadataFields, metadataOf, type Metadata } from "./metadata.ts";
 import { callErrorOf, encodeStatusMessage, GrpcError, STATUS } from "./status.ts";
@@ -148,8 +148,9 @@ export class ServerCall implements StreamListener {
     this.#reader = new MessageReader(this.#stream, maxMessageBytes, this.#gzip ?? this.#handler);
   }
 
-  /** Adds the bytes of this call to `traffic` as they pass. */
-  countIn(traffic: Traffic): void {
+  /** Adds the bytes of this call to `traffic`, and its messages to `messages`, as they pass. */
+  countIn(traffic: Traffic, messages: MessageCounts): void {
+    this.#stream.messages = messages;
     this.#stream.traffic = traffic;
   }
 
@@ -229,15 +230,22 @@ export class ServerCall implements StreamListener {
 
   /** Sends a framed message (message.ts). A function is called when there is room for its message. */
   send(message: Content): void {
+    if (!this.#isOver && this.#stream.messages !== null) this.#stream.messages.sent += 1;
+    this.sendPart(message);
+  }
+
+  /** Sends the beginning of a framed message, whose rest `send` gets. */
+  sendPart(part: Content): void {
     if (this.#isOver) return;
     this.sendHeaders();
-    this.#stream.sendData(message);
+    this.#stream.sendData(part);
   }
 
   /** Sends a message piece by piece. Later messages wait for it. */
   sendLong({ byteLength, pieces, release }: LongMessage): void {
     if (this.#isOver) return release?.();
     const stream = this.#stream;
+    if (stream.messages !== null) stream.messages.sent += 1;
     const iterator = pieces[Symbol.iterator]();
     const releases = (this.#releases ??= new Set());
     const finish = (): void => {

@@ -16,6 +16,11 @@ export class Pins {
     return this.#count;
   }
 
+  /** How many pins are held now. */
+  get size(): number {
+    return this.#pins.size;
+  }
+
   /** The oldest revision that a reader needs. */
   get revision(): Revision {
     let oldest = Infinity;

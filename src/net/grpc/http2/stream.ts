@@ -57,6 +57,12 @@ export interface Traffic {
   receivedBytes: number;
 }
 
+/** Whole messages, summed over any number of streams. */
+export interface MessageCounts {
+  sent: number;
+  received: number;
+}
+
 /** What a stream needs of its connection. */
 export interface StreamOwner {
   readonly intake: Intake;
@@ -107,6 +113,7 @@ export class Stream {
   /** Whether that room is needed until the stream is closed, and not only until the message has left. */
   keepsDeparture = false;
   traffic: Traffic | null = null;
+  messages: MessageCounts | null = null;
 
   readonly #owner: StreamOwner;
 
