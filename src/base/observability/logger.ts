@@ -1,6 +1,7 @@
 import { writeSync } from "node:fs";
 import { isatty } from "node:tty";
 import { humanLine, jsonLine, LOG_LEVELS, type LogFields, type LogLevel } from "./log-line.ts";
+import type { RotatedLog } from "./rotated-log.ts";
 
 /** Writes log lines under one name. Its methods never throw. */
 export interface Logger {
@@ -20,6 +21,8 @@ let leastLevel: number = LOG_LEVELS.length;
 
 export interface LogOutputs {
   readonly descriptors: readonly number[];
+  /** A further file, which is never a terminal. */
+  readonly rotated?: Pick<RotatedLog, "write"> | undefined;
   /** null: JSON for programs, and the short form at a terminal. */
   readonly format: "json" | "console" | null;
 }
@@ -46,6 +49,7 @@ export function createLogger(...name: readonly string[]): Logger {
         const isShort = outputs.format === null ? isatty(descriptor) : outputs.format === "console";
         writeAll(descriptor, isShort ? humanLine(line) : jsonLine(line));
       }
+      outputs.rotated?.write(outputs.format === "console" ? humanLine(line) : jsonLine(line));
     };
   return { debug: logAt("debug"), info: logAt("info"), warn: logAt("warn"), error: logAt("error") };
 }

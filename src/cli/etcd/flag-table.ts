@@ -136,6 +136,12 @@ export const HONOURED = {
     oneOf(["json", "console"]),
     "json or console. If not given, console at a terminal",
   ),
+  "enable-log-rotation": flag("Begin a new file when the one in --log-outputs is full"),
+  "log-rotation-config-json": option(
+    "JSON",
+    { expected: "JSON", read: (text) => text },
+    "With maxsize (100 MiB), maxage in days and maxbackups (0: no limit), localtime and compress",
+  ),
   "cert-file": option("FILE", filePath, "The certificate for client URLs with https"),
   "key-file": option("FILE", filePath, "The key of --cert-file"),
   "trusted-ca-file": option("FILE", filePath, "Serve only clients with a certificate of these CAs"),
@@ -261,11 +267,6 @@ export const WITHOUT_MEANING: readonly WithoutMeaning[] = [
     reason: "there is one logger, and one set of metrics",
     options: ["logger", "metrics", "warning-apply-duration", "warning-unary-request-duration"],
     switches: ["debug"],
-  },
-  {
-    reason: "log files are not rotated: use logrotate with copytruncate",
-    options: ["log-rotation-config-json"],
-    switches: ["enable-log-rotation"],
   },
   {
     reason: "RaftKV has neither Go's profiler nor tracing",

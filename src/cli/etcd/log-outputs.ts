@@ -1,7 +1,10 @@
-/** Opens what etcd's flags --log-outputs and --log-format name. */
+/** Opens what etcd's flags --log-outputs, --log-format and --enable-log-rotation name. */
 import { openSync } from "node:fs";
+import { z } from "zod";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { LogOutputs } from "../../base/observability/logger.ts";
+import { RotatedLog, type Rotation } from "../../base/observability/rotated-log.ts";
+import { UsageError } from "../shared/result.ts";
 import type { Flags } from "./flags.ts";
 
 /** Under systemd, stderr leads to the journal. The files in /dev cannot be opened then, because it is a socket. */
@@ -14,18 +17,59 @@ const STREAMS: ReadonlyMap<string, number> = new Map([
   ["systemd/journal", 2],
 ]);
 
-/** Throws RaftKvError "io". */
-export function openLogOutputs(flags: Pick<Flags, "log-outputs" | "log-format">): LogOutputs {
-  const descriptors = flags["log-outputs"].map((target) => STREAMS.get(target) ?? openLog(target));
-  return { descriptors: [...new Set(descriptors)], format: flags["log-format"] };
+const DEFAULT_MAX_MIB = 100;
+const DAY_MS = 86_400_000;
+
+/** Throws UsageError, and RaftKvError "io". */
+export function openLogOutputs(flags: Flags): LogOutputs {
+  const [targets, format] = [flags["log-outputs"], flags["log-format"]];
+  const streams = [...new Set(targets.flatMap((target) => STREAMS.get(target) ?? []))];
+  const files = targets.filter((target) => !STREAMS.has(target));
+  if (!flags["enable-log-rotation"]) {
+    const opened = files.map((file) => openLog(file, (path) => openSync(path, "a", 0o640)));
+    return { descriptors: [...streams, ...opened], format };
+  }
+  const [file] = files;
+  // etcd lets the other targets without a file pass.
+  if (files.length > 1 || ["default", "stderr", "stdout"].includes(targets.join())) {
+    throw new UsageError("--enable-log-rotation needs exactly one file in --log-outputs");
+  }
+  const rotation = rotationOf(flags["log-rotation-config-json"] ?? "{}");
+  const rotated = file === undefined ? undefined : openLog(file, (path) => new RotatedLog(path, rotation));
+  return { descriptors: streams, rotated, format };
 }
 
-function openLog(target: string): number {
+function openLog<T>(target: string, open: (path: string) => T): T {
   try {
-    return openSync(target.replace(/^file:\/\//, ""), "a", 0o640);
+    return open(target.replace(/^file:\/\//, ""));
   } catch (error) {
     throw new RaftKvError("io", `cannot open ${target} for --log-outputs: ${describeError(error)}`, {
       cause: error,
     });
   }
+}
+
+/** As in Go, keys have any letter case, unknown ones are ignored, and 0 means the default. */
+function rotationOf(json: string): Rotation {
+  const refusal = (why: string): UsageError =>
+    new UsageError(`--log-rotation-config-json is not valid: ${why}`);
+  let parsed: unknown;
+  try {
+    parsed = JSON.parse(json.replaceAll(/"\w+"/g, (key) => key.toLowerCase()));
+  } catch (error) {
+    throw refusal(describeError(error));
+  }
+  const [count, choice] = [z.int().min(0).nullish(), z.boolean().nullish()];
+  const shape = { maxsize: count, maxage: count, maxbackups: count, localtime: choice, compress: choice };
+  const { data, error } = z.object(shape).safeParse(parsed);
+  if (error !== undefined) {
+    throw refusal(error.issues.map(({ path, message }) => [...path, message].join(": ")).join("; "));
+  }
+  return {
+    maxBytes: (data.maxsize || DEFAULT_MAX_MIB) * 1024 * 1024,
+    maxAgeMs: (data.maxage || Infinity) * DAY_MS,
+    maxBackups: data.maxbackups || Infinity,
+    isLocalTime: data.localtime === true,
+    compresses: data.compress === true,
+  };
 }

@@ -1,0 +1,122 @@
+/**
+ * A log file of limited size. Full files get the names that etcd gives them, such as etcd-2025-01-31T23-59-59.123.log, with ".gz" if
+ * they are compressed. Lines are written before `write` returns, so that the last ones before an exit are not lost.
+ */
+import {
+  closeSync,
+  createReadStream,
+  createWriteStream,
+  fstatSync,
+  mkdirSync,
+  openSync,
+  renameSync,
+  writeSync,
+} from "node:fs";
+import { readdir, rm } from "node:fs/promises";
+import { dirname, join, parse } from "node:path";
+import { pipeline } from "node:stream/promises";
+import { createGzip } from "node:zlib";
+
+export interface Rotation {
+  readonly maxBytes: number;
+  /** Older files are deleted. Infinity: none are. */
+  readonly maxAgeMs: number;
+  /** How many full files are kept. Infinity: all. */
+  readonly maxBackups: number;
+  /** Whether names have the local time, not UTC. */
+  readonly isLocalTime: boolean;
+  readonly compresses: boolean;
+}
+
+const STAMP = /^(\d{4}-\d\d-\d\dT\d\d)-(\d\d)-(\d\d\.\d{3})$/;
+
+export class RotatedLog {
+  /** Resolves when the full files are compressed, and the surplus ones deleted. */
+  tidied: Promise<void> = Promise.resolve();
+  readonly #path: string;
+  readonly #rotation: Rotation;
+  #descriptor: number;
+  #bytes: number;
+  #rotatedAtMs = 0;
+
+  /** Throws if the file cannot be opened. */
+  constructor(path: string, rotation: Rotation) {
+    this.#path = path;
+    this.#rotation = rotation;
+    this.#descriptor = this.#open(0o600);
+    this.#bytes = fstatSync(this.#descriptor).size;
+    this.#tidyLater();
+  }
+
+  /** Never throws: with a full disk, there is nowhere to report that. */
+  write(line: string): void {
+    try {
+      if (this.#bytes > 0 && this.#bytes + Buffer.byteLength(line) > this.#rotation.maxBytes) this.#rotate();
+    } catch {
+      // The present file grows, and the next line tries again.
+    }
+    try {
+      this.#bytes += writeSync(this.#descriptor, line);
+    } catch {
+      // The line is lost.
+    }
+  }
+
+  #open(mode: number): number {
+    mkdirSync(dirname(this.#path), { recursive: true, mode: 0o755 });
+    return openSync(this.#path, "a", mode);
+  }
+
+  #rotate(): void {
+    // Two files of one millisecond must not get the same name.
+    this.#rotatedAtMs = Math.max(Date.now(), this.#rotatedAtMs + 1);
+    const offsetMs = this.#rotation.isLocalTime ? new Date().getTimezoneOffset() * 60_000 : 0;
+    const stamp = new Date(this.#rotatedAtMs - offsetMs).toISOString().slice(0, -1).replaceAll(":", "-");
+    const { dir, name, ext } = parse(this.#path);
+    try {
+      renameSync(this.#path, join(dir, `${name}-${stamp}${ext}`));
+    } catch (error) {
+      // Another program has moved or deleted the file.
+      if (!(error instanceof Error && "code" in error && error.code === "ENOENT")) throw error;
+    }
+    const full = this.#descriptor;
+    this.#descriptor = this.#open(fstatSync(full).mode & 0o777);
+    this.#bytes = 0;
+    closeSync(full);
+    this.#tidyLater();
+  }
+
+  /** After a failure, the next rotation does what is left. */
+  #tidyLater(): void {
+    this.tidied = this.tidied.then(() => this.#tidy()).catch(() => {});
+  }
+
+  async #tidy(): Promise<void> {
+    const { maxAgeMs, maxBackups, compresses } = this.#rotation;
+    const directory = dirname(this.#path);
+    const files = new Set(await readdir(directory));
+    const backups = [...new Set(Array.from(files, (file) => file.replace(/\.gz$/, "")))]
+      .map((file) => ({ file, timeMs: this.#timeOf(file) }))
+      .filter(({ timeMs }) => !Number.isNaN(timeMs))
+      .toSorted((a, b) => b.timeMs - a.timeMs);
+    const kept = backups.slice(0, maxBackups).filter(({ timeMs }) => Date.now() - timeMs <= maxAgeMs);
+    // Deleting comes first: compressing needs free space.
+    for (const { file } of backups.slice(kept.length)) {
+      for (const each of [file, `${file}.gz`]) await rm(join(directory, each), { force: true });
+    }
+    for (const { file } of kept) {
+      if (!compresses || !files.has(file)) continue;
+      const [path, mode] = [join(directory, file), fstatSync(this.#descriptor).mode & 0o777];
+      await pipeline(createReadStream(path), createGzip(), createWriteStream(`${path}.gz`, { mode }));
+      await rm(path);
+    }
+  }
+
+  /** Returns when a file was rotated; NaN if it is not one of this log. */
+  #timeOf(file: string): number {
+    const { name, ext } = parse(this.#path);
+    const stamp = file.slice(name.length + 1, file.length - ext.length);
+    if (file !== `${name}-${stamp}${ext}` || !STAMP.test(stamp)) return NaN;
+    return Date.parse(stamp.replace(STAMP, this.#rotation.isLocalTime ? "$1:$2:$3" : "$1:$2:$3Z"));
+  }
+}
