@@ -7,7 +7,7 @@
  *   3. The leader promotes it when it has caught up, unless it was added as a learner.
  * So a member that never starts does not endanger the majority (M5).
  */
-import { formatAddress, parseUrl } from "../base/config/peers.ts";
+import { formatAddress, parseUrl, urlOfAddress } from "../base/config/peers.ts";
 import type { InfoChange, MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { KvStateMachine } from "../engine/kv/state-machine.ts";
 import type { Node } from "../engine/node/node.ts";
@@ -138,7 +138,7 @@ export class Members {
   #urlOf(member: Member): string {
     const address = this.#addresses.advertised(member);
     const isTls = chosenUrls()?.usesTls(address) ?? incomingTls() !== null;
-    return `${isTls ? "https" : "http"}://${address}`;
+    return urlOfAddress(address, isTls);
   }
 }
 

@@ -22,6 +22,7 @@ import {
 } from "node:fs";
 import { describeError, RaftKvError } from "../base/errors.ts";
 import { isLoopback } from "../base/loopback.ts";
+import { isSocketPath } from "../net/grpc/tcp-socket.ts";
 import { pinnedAddress, splitAddress } from "../net/grpc/client-socket.ts";
 
 /** In characters. An empty file, as a power failure may leave it, proves nothing. */
@@ -85,7 +86,9 @@ export function copyClusterSecret(source: string, file: string): void {
 export function proofFor(address: string): string | null {
   const { host, port } = splitAddress(pinnedAddress(address));
   const key = readSecret();
-  return key === null || !isLoopback(host) ? null : proofAt(key, host, port, Date.now());
+  return key === null || !(isLoopback(host) || isSocketPath(host))
+    ? null
+    : proofAt(key, host, port, Date.now());
 }
 
 /** Notes that this process has begun to listen on the port. */

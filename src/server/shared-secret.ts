@@ -4,8 +4,7 @@
  * A new server learns where a member keeps its secret, and copies that file. So the operating system decides who gets the secret,
  * and a program of another user cannot fetch it while authentication is still disabled.
  */
-import { isLoopback } from "../base/loopback.ts";
-import { parseHostAndPort } from "../base/config/peers.ts";
+import { isLocalAddress } from "../base/config/peers.ts";
 import { createLogger } from "../base/observability/logger.ts";
 import { copyClusterSecret } from "../auth/cluster-secret.ts";
 import { checkPeer, HOW_TO_SHARE } from "../api/peer-check.ts";
@@ -20,7 +19,7 @@ export async function fetchSecret(
   { fs, stateDirectory, id, secretPath }: NewServer,
   address: string,
 ): Promise<void> {
-  if (fs.exists(secretPath) || !isLoopback(parseHostAndPort(address)?.host ?? "")) return;
+  if (fs.exists(secretPath) || !isLocalAddress(address)) return;
   try {
     const member = await checkPeer(address);
     if (member.secretPath === "") return;

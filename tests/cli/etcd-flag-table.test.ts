@@ -228,7 +228,7 @@ test.each([
   ["--feature-gates=LeaseCheckpoint", "needs LeaseCheckpoint=true"],
   ["--auth-token=jwt,priv-key=/k", "sign-method"],
   ["--max-txn-ops=1e3", "an integer"],
-  ["--listen-peer-urls=unix://a:1", "do not use Unix sockets"],
+  ["--listen-peer-urls=unix://a%20b:1", "no spaces"],
   ["--tls-min-version=TLS1.3 --tls-max-version=TLS1.2", "is above"],
   ["--config-file=/no/such/file", "cannot read --config-file /no/such/file"],
 ])("%s is refused", (args, message) => {

@@ -341,3 +341,36 @@ test("a file can allow common names of clients", async () => {
   await waitFor("the port is open", async () => (await isServed(url, own)) || null);
   expect([await isServed(url, app), await isServed(url, other)]).toEqual([true, false]);
 });
+
+// In etcd, members with unixs:// do not reach each other.
+test.each(PROGRAM === undefined ? ["unix", "unixs"] : ["unix"])(
+  "members with %s:// form a cluster, grow, and enable authentication",
+  async (scheme) => {
+    await using members = await EtcdMembers.create("http", PROGRAM);
+    const ca = await issue(members.directory, "ca", { isCa: true });
+    const own = await issue(members.directory, "member", { issuer: ca, hosts: ["127.0.0.1"] });
+    // The tests of etcd have such numbers, which are no ports.
+    const urls = [0, 1].map((n) => `${scheme}://127.0.0.1:210011234${n}`);
+    const flags = (n: number): readonly string[] => [
+      ...QUICK,
+      ...(scheme === "unixs" ? tlsFlags("peer-", own, ca) : []),
+      `--listen-peer-urls=${urls[n]}`,
+      `--initial-advertise-peer-urls=${urls[n]}`,
+      `--initial-cluster=${urls.slice(0, n + 1).map((url, at) => `m${at}=${url}`)}`,
+      "--bcrypt-cost=4",
+    ];
+    await members.start(0, [], ...flags(0));
+    await post(members.clientUrl(0), "cluster/member/add", { peerURLs: [urls[1]] });
+    await members.start(1, [], ...flags(1), "--initial-cluster-state=existing");
+    const url = members.clientUrl(1);
+    const list = await post<{ members: { peerURLs: string[] }[] }>(url, "cluster/member/list", {});
+    expect(list.members.flatMap(({ peerURLs }) => peerURLs).toSorted()).toEqual(urls);
+    const root = { name: "root", password: "secret" };
+    await post(url, "auth/user/add", root);
+    await post(url, "auth/user/grant", { user: "root", role: "root" });
+    await post(url, "auth/enable", {});
+    const { token } = await post<{ token: string }>(url, "auth/authenticate", root);
+    const put = { method: "POST", body: '{"key": "aw=="}', headers: { authorization: token } };
+    expect((await fetch(`${url}/v3/kv/put`, put)).status).toBe(200);
+  },
+);

@@ -3,6 +3,7 @@
  * A host is an IPv4 address, an IPv6 address in brackets, or a name. The port is required.
  */
 import { isIPv4, isIPv6 } from "node:net";
+import { isLoopback } from "../loopback.ts";
 import { port, serverId, serverIds } from "./value-reader.ts";
 
 export interface PeerAddress {
@@ -78,7 +79,7 @@ export function parseHostAndPort(text: string): HostAndPort | null {
   return looksLikeIp && !isIPv4(plain) ? null : { host: plain.toLowerCase(), port: number };
 }
 
-/** A URL as etcd accepts it: "http://host:port" or "https://host:port". */
+/** A URL as etcd accepts it: "http://host:port", "https://host:port", or that of a Unix socket. */
 export interface ServerUrl extends HostAndPort {
   readonly isTls: boolean;
   /** Only for "unix://PATH" and "unixs://PATH". Only this machine reaches a socket, so the host is localhost, and the port 0. */
@@ -87,6 +88,9 @@ export interface ServerUrl extends HostAndPort {
 
 /** Returns null when the text is no ServerUrl. Port 0 is allowed: to listen there means to take any free port. */
 export function parseUrl(text: string): ServerUrl | null {
+  // The path of a socket has at most 107 bytes. That of a member is sent in headers, and in lists with commas.
+  const [, secure, socketPath] = /^unix(s?):\/\/((?:(?![%,])[!-~]){1,105})$/.exec(text) ?? [];
+  if (socketPath !== undefined) return { host: "localhost", port: 0, isTls: secure !== "", socketPath };
   // A host name has at most 253 characters.
   const [, scheme, host, digits] = /^(https?):\/\/(\S{1,253}):(\d+)$/.exec(text) ?? [];
   const address = parseHostAndPort(`${host}:${digits === "0" ? 1 : digits}`);
@@ -98,10 +102,27 @@ export function formatUrl(url: ServerUrl): string {
   return `${url.isTls ? "https" : "http"}://${formatAddress(url)}`;
 }
 
-/** Returns the address as gRPC writes it: "127.0.0.1:9001", "[::1]:9001". */
-export function formatAddress(address: HostAndPort): string {
+/** Returns the address as gRPC writes it: "127.0.0.1:9001", "[::1]:9001". A socket has its path as the host, and the port 0. */
+export function formatAddress(address: HostAndPort & Pick<ServerUrl, "socketPath">): string {
+  if (address.socketPath !== undefined) return `${socketHost(address.socketPath)}:0`;
   const host = isIPv6(address.host) ? `[${address.host}]` : address.host;
   return `${host}:${address.port}`;
+}
+
+/** Returns a path with a slash, which no other host has. It is not made absolute: it can have only about 100 bytes. */
+export function socketHost(path: string): string {
+  return path.includes("/") ? path : `./${path}`;
+}
+
+/** Returns the URL of an address that `formatAddress` has written. */
+export function urlOfAddress(address: string, isTls: boolean): string {
+  const scheme = `${address.includes("/") ? "unix" : "http"}${isTls ? "s" : ""}`;
+  return `${scheme}://${address.replace(/^(?:\.\/([^/]*)|(.*\/.*)):0$/, "$1$2")}`;
+}
+
+/** Returns whether only processes on this machine can connect to an address. */
+export function isLocalAddress(address: string): boolean {
+  return address.includes("/") || isLoopback(parseHostAndPort(address)?.host ?? "");
 }
 
 /**

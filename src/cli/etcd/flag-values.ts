@@ -1,5 +1,5 @@
 /** The values of etcd's flags, in every spelling that etcd takes. */
-import { parseUrl, type ServerUrl } from "../../base/config/peers.ts";
+import { formatUrl, parseUrl, type ServerUrl } from "../../base/config/peers.ts";
 import { JWT_METHODS, type TokenKind } from "../../base/config/token-kind.ts";
 import { goDurationMs, inAnyCase, oneOf, type ValueReader } from "../../base/config/value-reader.ts";
 import { LOG_LEVELS, type LogLevel } from "../../base/observability/log-line.ts";
@@ -22,8 +22,14 @@ export interface NamedUrl extends ServerUrl {
   readonly name: string;
 }
 
-function parseNetworkUrl(text: string): ServerUrl | null {
-  return parseUrl(text.replace(/^https?:/i, (scheme) => scheme.toLowerCase()));
+function parseAnyUrl(text: string): ServerUrl | null {
+  return parseSocketUrl(text) ?? parseUrl(text.replace(/^https?:/i, (scheme) => scheme.toLowerCase()));
+}
+
+/** The other members must be able to read the URL. */
+function parsePeerUrl(text: string): ServerUrl | null {
+  const url = parseAnyUrl(text);
+  return url === null ? null : parseUrl(formatUrl(url));
 }
 
 /** As in etcd, the host is a part of the path: unix://localhost:2379 is the file "localhost:2379" in the working directory. */
@@ -38,19 +44,19 @@ function parseSocketUrl(text: string): ServerUrl | null {
 
 export const clientUrls: ValueReader<List<ServerUrl>> = listOf(
   "URLs such as http://10.0.0.1:2379 or unix:///run/etcd.sock, separated by commas",
-  (text) => parseNetworkUrl(text) ?? parseSocketUrl(text),
+  parseAnyUrl,
 );
 
 export const peerUrls: ValueReader<List<ServerUrl>> = listOf(
-  "URLs such as http://10.0.0.1:2380, separated by commas (members do not use Unix sockets)",
-  parseNetworkUrl,
+  "URLs such as http://10.0.0.1:2380 or unix://peer:2380 (up to 105 ASCII characters, no spaces), separated by commas",
+  parsePeerUrl,
 );
 
 export const namedUrls: ValueReader<List<NamedUrl>> = listOf(
   "members such as a=http://10.0.0.1:2380,b=http://10.0.0.2:2380",
   (text) => {
     const [, name = "", rest = ""] = /^([^=]*)=(.*)$/.exec(text) ?? [];
-    const url = parseNetworkUrl(rest.trim());
+    const url = parsePeerUrl(rest.trim());
     return url === null ? null : { name, ...url };
   },
 );

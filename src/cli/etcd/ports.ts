@@ -3,7 +3,7 @@ import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { RaftKvError } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
-import { formatUrl, listenHosts, type ServerUrl } from "../../base/config/peers.ts";
+import { formatUrl, listenHosts, socketHost, type ServerUrl } from "../../base/config/peers.ts";
 import { connectionLog } from "../../base/observability/connection-log.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { acceptServersLike } from "../../auth/identity.ts";
@@ -137,8 +137,7 @@ function placeOf(url: ServerUrl): string {
 /** Returns where to listen for `urls`. The hosts of `all` other URLs are left to those. */
 function hostsOf(urls: readonly ServerUrl[], all: readonly ServerUrl[]): readonly string[] {
   return urls.flatMap(({ host, port, socketPath }) => {
-    // Not made absolute: the path of a socket can have only about 100 bytes.
-    if (socketPath !== undefined) return [socketPath.includes("/") ? socketPath : `./${socketPath}`];
+    if (socketPath !== undefined) return [socketHost(socketPath)];
     if (host === "0.0.0.0") return ["::"];
     if (host !== "localhost") return [host];
     const hasIpv6 = all.some((other) => other.host === "::1" && other.port === port);

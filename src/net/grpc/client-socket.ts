@@ -3,11 +3,12 @@ import { X509Certificate } from "node:crypto";
 import {
   checkServerIdentity,
   connect as connectTls,
+  type ConnectionOptions,
   type DetailedPeerCertificate,
   type PeerCertificate,
 } from "node:tls";
 import { socketProblem } from "./socket-problem.ts";
-import { connectTcp, type ByteStream } from "./tcp-socket.ts";
+import { connectTcp, isSocketPath, type ByteStream } from "./tcp-socket.ts";
 import { nameRefusal, type AllowedNames, type RevocationList } from "./tls-admission.ts";
 import type { TlsCredentials } from "./tls-credentials.ts";
 
@@ -31,7 +32,7 @@ const PLAIN_MS = 1000;
 /** Until when addresses count as those of servers without TLS, on the clock of `performance.now()`. */
 const plainUntilMs = new Map<string, number>();
 
-/** Connects to "host:port"; the host may be an IPv6 address in brackets. */
+/** Connects to "host:port"; the host may be an IPv6 address in brackets, or the path of a Unix socket. */
 export function openPlain(address: string): ByteStream {
   const { host, port } = splitAddress(pinnedAddress(address));
   return connectTcp(host, port);
@@ -41,11 +42,8 @@ export function openPlain(address: string): ByteStream {
 export function openTls(address: string, tls: ClientTls): ByteStream {
   const { credentials, allowsPlain, trustsAnyServer, onFailure } = tls;
   if (allowsPlain && performance.now() < (plainUntilMs.get(address) ?? 0)) return openPlain(address);
-  const pinned = pinnedAddress(address);
-  const name = pinned === address ? {} : { servername: "localhost" };
-  const target = { ...splitAddress(pinned), ...name, noDelay: true };
   const socket = connectTls({
-    ...target,
+    ...targetOf(address),
     secureContext: credentials.context,
     ALPNProtocols: ["h2"],
     rejectUnauthorized: trustsAnyServer !== true,
@@ -62,6 +60,15 @@ export function openTls(address: string, tls: ClientTls): ByteStream {
     }
   });
   return socket;
+}
+
+/** As in etcd, a socket with a name like "host:port" needs a certificate for that host. Other sockets need one for localhost. */
+function targetOf(address: string): ConnectionOptions {
+  const pinned = pinnedAddress(address);
+  const { host, port } = splitAddress(pinned);
+  if (isSocketPath(host)) return { path: host, host: /^\.\/([^/]+):\d+$/.exec(host)?.[1] ?? "localhost" };
+  const target = { host, port, noDelay: true };
+  return pinned === address ? target : { ...target, servername: "localhost" };
 }
 
 function admissionError(

@@ -29,13 +29,14 @@ export function withOffers(plain: SocketHandler<TcpSocket>): SocketHandler<TcpSo
     ...plain,
     data(socket, bytes) {
       const { data: connection } = socket;
-      const take = connection.hasBegun || bytes[0] !== 0 ? undefined : takers.get(socket.localPort);
+      const take = connection.hasBegun || bytes[0] !== 0 ? undefined : takers.get(connection.localPort ?? 0);
       connection.hasBegun = true;
       if (take === undefined || bytes.toString("latin1", 0, GREETING.length) !== GREETING) {
         return void connection.emit("data", bytes);
       }
       socket.data = new TcpSocket(socket);
       socket.data.hasBegun = true;
+      socket.data.localPath = connection.localPath;
       // The server of the port lets go of it.
       connection.closed();
       take(socket.data, bytes.toString("latin1", GREETING.length));

@@ -35,6 +35,8 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   refusal: string | null = null;
   /** Whether the first bytes have arrived. On a port with TLS, they tell whether the client uses it. */
   hasBegun = false;
+  /** The path of the Unix socket at which the connection came in; null: it did not. */
+  localPath: string | null = null;
   /** null: the connection is being made. */
   #socket: Socket<TcpSocket> | null;
   /** What the system had no room for, or what was written before there was a connection. */
@@ -52,11 +54,11 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   }
 
   get localAddress(): string | undefined {
-    return this.#socket?.localAddress;
+    return this.localPath ?? this.#socket?.localAddress;
   }
 
   get localPort(): number | undefined {
-    return this.#socket?.localPort;
+    return this.localPath === null ? this.#socket?.localPort : 0;
   }
 
   get certificate(): X509Certificate | null {
@@ -155,12 +157,15 @@ export function connectTcp(host: string, port: number): ByteStream {
     },
     connectError: (_, error) => connection.failed(error),
   };
-  const options = { hostname: host, port, allowHalfOpen: true, data: connection, socket: handler };
-  Bun.connect(options).catch((error: Error) => connection.failed(error));
+  const options = { allowHalfOpen: true, data: connection, socket: handler };
+  const connecting = isSocketPath(host)
+    ? Bun.connect({ ...options, unix: host })
+    : Bun.connect({ ...options, hostname: host, port });
+  connecting.catch((error: Error) => connection.failed(error));
   return connection;
 }
 
-/** Returns whether a host to listen on is the path of a Unix socket. Such a host has no port. */
+/** Returns whether a host is the path of a Unix socket. Such a host has no port. */
 export function isSocketPath(host: string): boolean {
   return host.includes("/");
 }
@@ -177,6 +182,7 @@ export function listenTcp(
     open: (socket) => {
       socket.setNoDelay(true);
       socket.data = new TcpSocket(socket);
+      if (isSocketPath(host)) socket.data.localPath = host;
       accept(socket.data);
     },
   };
