@@ -6,7 +6,7 @@ import { formatUrl } from "../base/config/peers.ts";
 import { retentionOf } from "../base/config/retention.ts";
 import { configureLogging, createLogger } from "../base/observability/logger.ts";
 import { DEFAULT_OPTIONS, type ServerOptions } from "../server/options.ts";
-import { startServer } from "../server/server.ts";
+import { startServer, type RunningServer } from "../server/server.ts";
 import { ETCD_VERSION } from "../api/etcd/header.ts";
 import { SERVER_ENVIRONMENT } from "../frontend/supervisor/launcher.ts";
 import { pageResponse } from "../web/pages.ts";
@@ -17,6 +17,7 @@ import { readFlags, type Flags } from "./etcd/flags.ts";
 import { locateMember } from "./etcd/initial-cluster.ts";
 import { clientPorts, peerPort } from "./etcd/ports.ts";
 import { openLogOutputs } from "./etcd/log-outputs.ts";
+import { checksSourcesByDefault, keepCheckingSources } from "./etcd/source-check.ts";
 import { timingOf } from "./etcd/timing.ts";
 import type { CliCommand } from "./shared/command.ts";
 import { commandHelp } from "./shared/help.ts";
@@ -51,13 +52,22 @@ export const etcdCommand: CliCommand = {
     return {
       kind: "service",
       name: "server",
-      start: async (stop) => ({ ...(await startServer(await optionsOf(flags, stop))), announcement: null }),
+      start: async (stop) => ({ ...(await startMember(flags, stop)), announcement: null }),
     };
   },
 };
 
-async function optionsOf(flags: Flags, stop: AbortSignal): Promise<ServerOptions> {
-  const stateDirectory = resolve(flags["data-dir"] ?? `${flags.name}.etcd`);
+async function startMember(given: Flags, stop: AbortSignal): Promise<RunningServer> {
+  const stateDirectory = resolve(given["data-dir"] ?? `${given.name}.etcd`);
+  const checksSources = await checksSourcesByDefault(given, stateDirectory);
+  const skips = given["peer-skip-client-san-verification"] ?? !checksSources;
+  const flags = { ...given, "peer-skip-client-san-verification": skips };
+  const server = await startServer(await optionsOf(flags, stateDirectory, stop));
+  if (checksSources) await keepCheckingSources(stateDirectory);
+  return server;
+}
+
+async function optionsOf(flags: Flags, stateDirectory: string, stop: AbortSignal): Promise<ServerOptions> {
   const progressMs = flags["watch-progress-notify-interval"];
   const forced = flags["force-new-cluster"] ? { bump: bumpOf(flags) } : null;
   const bumpsNoBackup = forced !== null && flags.restore === null;

@@ -3,7 +3,7 @@ import { isLoopback } from "../base/loopback.ts";
 import { selfCommand } from "../base/self-command.ts";
 import type { Seed } from "../frontend/seed-search.ts";
 import { serverAddress, type Config } from "../base/config/config.ts";
-import { listenHosts } from "../base/config/peers.ts";
+import { formatAddress, listenHosts } from "../base/config/peers.ts";
 import { integer, oneOf } from "../base/config/value-reader.ts";
 import { startFrontend, startPointedFrontend } from "../frontend/frontend.ts";
 import { MAX_MEMBERS } from "../engine/raft/configuration.ts";
@@ -156,8 +156,12 @@ function announcement(config: Config, { servers, examples, end }: Announcement):
     ...(address === DEFAULT_ADDRESS ? [] : ["--address", address]),
     ...(clients === null ? [] : ["--tls", dirname(clients.ca)]),
   ];
+  const [host = ""] = listenHosts(config.baseAddress);
+  const bound = formatAddress({ host, port: config.frontEnd.port });
+  const isEverywhere = host === "0.0.0.0" || host === "::";
+  const places = isEverywhere ? [bound] : new Set([address, bound]);
   const stdout = [
-    `RaftKV ${VERSION}: the frontend listens on ${address}; ${servers}`,
+    `RaftKV ${VERSION}: the frontend listens on ${[...places].join(" and ")}; ${servers}`,
     "",
     ...[...examples, "put greeting hello", "get greeting", "status"].map(
       (line) => `  ${[program, line, ...options].join(" ")}`,

@@ -49,6 +49,11 @@ export class PeerUrls {
     return this.#initial.find((url) => formatAddress(url) === address)?.isTls ?? this.#isOwnTls;
   }
 
+  /** Returns the hosts of the members, and those of the command line. */
+  hosts(): readonly string[] {
+    return [...this.#initial, ...this.members().flatMap(({ urls }) => urls)].map(({ host }) => host);
+  }
+
   /** Connects to the member with this address. */
   open(address: string, connect: (address: string, isTls: boolean) => ByteStream): ByteStream {
     const found = this.#find(address);

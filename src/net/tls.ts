@@ -10,7 +10,7 @@ import { TlsCredentials, type TlsFiles, type TlsProtocol } from "./grpc/tls-cred
 import type { ServerTls } from "./grpc/tls-port.ts";
 import type { PeerUrls } from "./peer-urls.ts";
 
-export interface TlsOptions extends Pick<ServerTls, "allowedNames" | "revoked"> {
+export interface TlsOptions extends Pick<ServerTls, "allowedNames" | "revoked" | "sourceRefusal"> {
   readonly files: TlsFiles;
   readonly protocol?: TlsProtocol;
   /** Also open, or accept, connections without TLS if the other process does not use it. */

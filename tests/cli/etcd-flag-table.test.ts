@@ -204,6 +204,12 @@ test.each<[recipe: string, args: string, variables: string, expected: object]>([
     { "peer-client-cert-auth": true },
   ],
   [
+    "Cilium",
+    "--listen-metrics-urls=http://[10.0.0.1]:9963 --metrics=basic",
+    "ETCDCTL_API=3",
+    { "listen-metrics-urls": [{ host: "10.0.0.1", port: 9963 }] },
+  ],
+  [
     "Bitnami",
     "--",
     "ETCD_AUTH_TOKEN=jwt,priv-key=/k,sign-method=RS256,ttl=10m ETCD_ROOT_PASSWORD=x ETCD_CONF_FILE=/c ETCD_TRUSTED_CA_FILE= ETCD_SNAPSHOTS_DIR=/s",

@@ -30,7 +30,7 @@ async function startFrontend({ directory }: WorkingDirectory, ...args: readonly 
     await frontend.exited;
   });
   const { value } = await frontend.stdout.getReader().read();
-  expect(Buffer.from(value ?? []).toString()).toContain("the frontend listens on");
+  expect(Buffer.from(value ?? []).toString()).toContain("the frontend listens on 0.0.0.0:");
 }
 
 test("without TLS, RaftKV does not listen where other machines can connect", async () => {

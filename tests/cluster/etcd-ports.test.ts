@@ -1,6 +1,6 @@
 /** The ports and the TLS flags of etcd. With ETCD_PROGRAM=/path/to/etcd, the same tests judge etcd itself. */
 import { expect, setDefaultTimeout, test } from "bun:test";
-import { readFileSync } from "node:fs";
+import { readFileSync, rmSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { connect, type ConnectionOptions } from "node:tls";
 import { KeyUsageFlags } from "../../src/cli/shared/x509.ts";
@@ -342,8 +342,7 @@ test("a file can allow common names of clients", async () => {
   expect([await isServed(url, app), await isServed(url, other)]).toEqual([true, false]);
 });
 
-// In etcd, members with unixs:// do not reach each other.
-test.each(PROGRAM === undefined ? ["unix", "unixs"] : ["unix"])(
+test.each(["unix", "unixs"])(
   "members with %s:// form a cluster, grow, and enable authentication",
   async (scheme) => {
     await using members = await EtcdMembers.create("http", PROGRAM);
@@ -374,3 +373,29 @@ test.each(PROGRAM === undefined ? ["unix", "unixs"] : ["unix"])(
     expect((await fetch(`${url}/v3/kv/put`, put)).status).toBe(200);
   },
 );
+
+test("a certificate must be for the address that it calls the peer port from, except where 08cada9 may have made the data", async () => {
+  await using members = await EtcdMembers.create("https", PROGRAM);
+  const { directory } = members;
+  const ca = await issue(directory, "ca", { isCa: true });
+  const own = await issue(directory, "member", { issuer: ca, hosts });
+  const named = await issue(directory, "named", { issuer: ca, hosts: ["localhost"] });
+  const moved = await issue(directory, "moved", { issuer: ca, hosts: ["10.0.0.1"] });
+  const admitsMoved = async (...flags: readonly string[]): Promise<boolean> => {
+    const tls = [...tlsFlags("", own, ca), ...tlsFlags("peer-", own, ca)];
+    const member = await members.start(0, [0], ...QUICK, ...tls, ...flags);
+    expect([await isServed(members.peerUrl(0), named), await isServed(members.clientUrl(0), moved)]).toEqual([
+      true,
+      true,
+    ]);
+    const isAdmitted = await isServed(members.peerUrl(0), moved);
+    member.signal("SIGKILL");
+    await member.ended;
+    return isAdmitted;
+  };
+  const skip = "--peer-skip-client-san-verification";
+  expect([await admitsMoved(), await admitsMoved(skip), await admitsMoved()]).toEqual([false, true, false]);
+  if (PROGRAM !== undefined) return;
+  rmSync(`${directory}/m0.etcd/verify-peer-addresses`);
+  expect([await admitsMoved(), await admitsMoved(`${skip}=false`)]).toEqual([true, false]);
+});

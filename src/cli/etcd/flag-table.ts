@@ -25,6 +25,11 @@ function onUnlessFalse(help: string): Parameter<boolean> {
   return { ...flag(help), default: "true" };
 }
 
+/** null: it is not given. */
+function optionalFlag(help: string): Parameter<boolean | null> {
+  return { ...flag(help), read: (text) => (text === null ? null : true) };
+}
+
 /** The flags that RaftKV adds. They also count beside --config-file, so that etcd's file can stay as it is. */
 export const OWN_FLAGS = {
   insecure: flag("Not in etcd: let other machines connect without a certificate"),
@@ -186,6 +191,9 @@ export const HONOURED = {
     texts,
     "Serve only members whose certificate is valid for one of these hosts",
   ),
+  "peer-skip-client-san-verification": optionalFlag(
+    "Do not compare a member's certificate with the address that it calls from. If not given, only members that bootstrapped a cluster or were converted compare",
+  ),
   "tls-min-version": option("VERSION", tlsVersion, "The oldest version of TLS: TLS1.2 or TLS1.3", "TLS1.2"),
   "tls-max-version": option("VERSION", tlsVersion, "The newest version of TLS"),
   "cipher-suites": option(
@@ -257,10 +265,6 @@ export const WITHOUT_MEANING: readonly WithoutMeaning[] = [
     ],
     switches: ["socket-reuse-address", "socket-reuse-port"],
     gates: ["FastLeaseKeepAlive", "PriorityRequest", "SetMemberLocalAddr"],
-  },
-  {
-    reason: "a member's certificate is not compared with the address that it calls from",
-    switches: ["peer-skip-client-san-verification"],
   },
   { reason: "certificates of --auto-tls last ten years", options: ["self-signed-cert-validity"] },
   {

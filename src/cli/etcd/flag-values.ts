@@ -23,7 +23,9 @@ export interface NamedUrl extends ServerUrl {
 }
 
 function parseAnyUrl(text: string): ServerUrl | null {
-  return parseSocketUrl(text) ?? parseUrl(text.replace(/^https?:/i, (scheme) => scheme.toLowerCase()));
+  // Earlier releases of etcd take any host in brackets, so templates write them for IPv4, too.
+  const bare = text.replace(/^(\w+:\/\/)\[([^:\]]+)\]/, "$1$2");
+  return parseSocketUrl(text) ?? parseUrl(bare.replace(/^https?:/i, (scheme) => scheme.toLowerCase()));
 }
 
 /** The other members must be able to read the URL. */

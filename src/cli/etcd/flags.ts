@@ -145,7 +145,9 @@ function valuesOf(given: ReadonlyMap<string, Setting>): Flags {
     const value = text || parameter.default;
     return [
       name,
-      SWITCHES.has(name) ? isTrue({ name, text: value ?? "", source }) : parameter.read(value, source),
+      SWITCHES.has(name) && value !== null
+        ? isTrue({ name, text: value, source })
+        : parameter.read(value, source),
     ];
   });
   const flags: Flags = Object.fromEntries(values);

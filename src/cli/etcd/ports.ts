@@ -10,12 +10,14 @@ import { acceptServersLike } from "../../auth/identity.ts";
 import { HOW_TO_ALLOW_SIGNATURES } from "../../net/grpc/socket-problem.ts";
 import { forbidsSignatures } from "../../net/grpc/tls-der.ts";
 import type { ServerTls } from "../../net/grpc/tls-port.ts";
+import { isForSource } from "../../net/grpc/tls-source.ts";
 import { PeerUrls } from "../../net/peer-urls.ts";
 import {
   connectByUrls,
   connectWithTls,
   listenAlsoWithoutTls,
   listenWithTls,
+  peerUrls,
   serverTls,
 } from "../../net/tls.ts";
 import type { ClientPort, Listening } from "../../server/options.ts";
@@ -55,7 +57,11 @@ async function peerTls(flags: Flags, directory: string, isMainPort: boolean): Pr
   if (!verifies && flags["peer-cert-file"] !== null) {
     throw new UsageError("--peer-cert-file needs --peer-trusted-ca-file");
   }
-  const options = await tlsOptions(flags, "peer-", directory);
+  const skipsSources = flags["peer-skip-client-san-verification"] === true;
+  const options = {
+    ...(await tlsOptions(flags, "peer-", directory)),
+    sourceRefusal: skipsSources ? undefined : sourceRefusal,
+  };
   const files = {
     ...options.files,
     cert: flags["peer-client-cert-file"] ?? options.files.cert,
@@ -74,6 +80,12 @@ async function peerTls(flags: Flags, directory: string, isMainPort: boolean): Pr
     log.warn(problem);
   }
   return tls;
+}
+
+async function sourceRefusal(certificate: X509Certificate, address: string): Promise<string | null> {
+  if (await isForSource(certificate, address, peerUrls()?.hosts() ?? [])) return null;
+  const how = "add that address to it, or start this member with --peer-skip-client-san-verification";
+  return `the certificate is not for ${address}, where the connection comes from: ${how}`;
 }
 
 /** Returns the ports for clients and for monitoring. Rejects with UsageError and RaftKvError. */

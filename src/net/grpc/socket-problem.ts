@@ -1,4 +1,5 @@
 const UNTRUSTED = "the certificate is not signed by a trusted CA";
+const NOT_ACCEPTED = "the other side does not trust the certificate of this process";
 
 export const HOW_TO_ALLOW_SIGNATURES =
   "the key usage of the certificate lacks digitalSignature: issue it again with that usage (in cfssl: signing)";
@@ -9,6 +10,8 @@ const IN_PLAIN_WORDS: Readonly<Record<string, string>> = {
   "unsupported protocol": "the two sides have no version of TLS in common",
   "self signed certificate": UNTRUSTED,
   "self signed certificate in certificate chain": UNTRUSTED,
+  "sslv3 alert bad certificate": NOT_ACCEPTED,
+  "tlsv1 alert unknown ca": NOT_ACCEPTED,
   "unable to verify the first certificate": UNTRUSTED,
   "unable to get issuer certificate": UNTRUSTED,
   "unable to get local issuer certificate": UNTRUSTED,

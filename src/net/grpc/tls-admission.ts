@@ -19,11 +19,12 @@ export function nameRefusal(certificate: X509Certificate, names: AllowedNames | 
   // Of several common names, Go takes the last.
   const commonName = [certificate.toLegacyObject().subject?.CN ?? ""].flat().at(-1) ?? "";
   const isAllowed =
-    names.commonNames.includes(commonName) || names.hosts.some((host) => isFor(certificate, host));
+    names.commonNames.includes(commonName) || names.hosts.some((host) => isForHost(certificate, host));
   return isAllowed ? null : `the certificate of ${JSON.stringify(commonName)} has none of the allowed names`;
 }
 
-function isFor(certificate: X509Certificate, host: string): boolean {
+/** Returns whether a certificate is valid for a name or an IP address. */
+export function isForHost(certificate: X509Certificate, host: string): boolean {
   const address = host.replace(/^\[(.*)\]$/, "$1");
   if (isIP(address) !== 0) return certificate.checkIP(address) !== undefined;
   // To the TLS library, a leading dot means any subdomain.

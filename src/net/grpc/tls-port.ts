@@ -1,4 +1,5 @@
 /** Ports with TLS. */
+import type { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate } from "node:tls";
 import type { Socket, SocketHandler, TCPSocketListener, TLSOptions, TLSUpgradeOptions } from "bun";
 import { socketProblem } from "./socket-problem.ts";
@@ -17,6 +18,9 @@ export interface ServerTls {
   readonly allowedNames?: AllowedNames | undefined;
   /** With `needsClientCertificate`. Default: none. */
   readonly revoked?: RevocationList | undefined;
+  /** With `needsClientCertificate`: returns why a certificate is refused from an IP address; null: it is not. Must not reject. */
+  readonly sourceRefusal?:
+    ((certificate: X509Certificate, address: string) => Promise<string | null>) | undefined;
 }
 
 /** The first byte of a connection with TLS. No other protocol that we serve begins like this. */
@@ -40,6 +44,9 @@ const refused = new TurnQueue();
 
 /** How many bytes refused connections have sent. */
 const refusedBytes = new WeakMap<TcpSocket, number>();
+
+/** What connections have sent while their source is checked. They are paused, so it is little. */
+const held = new WeakMap<TcpSocket, Buffer[]>();
 
 /** Like `listenTcp`, but the connections use TLS, or are refused. */
 export function listenTls(
@@ -73,6 +80,8 @@ export function listenTls(
 /** Passes received bytes on. Refused connections get few, and in turns: malformed frames on 200 of them stopped a leader for 3 s. */
 function deliver(connection: TcpSocket, bytes: Buffer): void {
   if (connection.refusal === null) return void connection.emit("data", bytes);
+  const waiting = held.get(connection);
+  if (waiting !== undefined) return void waiting.push(Buffer.from(bytes));
   const before = refusedBytes.get(connection) ?? 0;
   if (before >= MAX_REFUSED_BYTES) return;
   refusedBytes.set(connection, before + bytes.length);
@@ -134,9 +143,8 @@ function tlsHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHand
     open() {},
     data: ({ data }, bytes) => deliver(data, bytes),
     handshake(socket, isComplete, error) {
-      const { data: connection } = socket;
-      if (!isComplete) connection.emit("error", handshakeError(error));
-      else connection.refusal = tls.needsClientCertificate ? certificateRefusal(socket, tls) : null;
+      if (isComplete) admit(socket, tls);
+      else if (error !== null && !hasLeft(error)) socket.data.emit("error", error);
     },
     error(socket, error) {
       // The peer has broken the protocol. Anything else was thrown by one of the other functions.
@@ -146,10 +154,27 @@ function tlsHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHand
   };
 }
 
-function handshakeError(error: Error | null): Error {
-  const hasLeft = error !== null && "code" in error && error.code === "ECONNRESET";
-  if (error !== null && !hasLeft) return error;
-  return new Error("the client ended the TLS handshake: it may not trust the certificate of this server");
+/** Healthy clients also leave during a handshake, as kube-apiserver does at its start. One that objects to something sends an alert. */
+function hasLeft(error: Error): boolean {
+  return "code" in error && error.code === "ECONNRESET";
+}
+
+/** Decides whether a connection is served. Its bytes wait until that is known. */
+function admit(socket: Socket<TcpSocket>, tls: ServerTls): void {
+  const { data: connection } = socket;
+  const refusal = tls.needsClientCertificate ? certificateRefusal(socket, tls) : null;
+  const certificate = refusal === null && tls.sourceRefusal !== undefined ? connection.certificate : null;
+  // A Unix socket has no source address.
+  if (certificate === null || connection.localPath !== null) return void (connection.refusal = refusal);
+  const waiting: Buffer[] = [];
+  held.set(connection, waiting);
+  connection.pause();
+  void tls.sourceRefusal?.(certificate, connection.remoteAddress ?? "").then((verdict) => {
+    held.delete(connection);
+    connection.refusal = verdict;
+    connection.resume();
+    for (const bytes of waiting) if (!connection.destroyed) deliver(connection, bytes);
+  });
 }
 
 /** Returns why a client is refused; null: it has shown a certificate of a trusted CA. */

@@ -4,6 +4,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { Duplex } from "node:stream";
 import { connect as connectTls, type SecureVersion } from "node:tls";
 
 import { Client, credentials } from "@grpc/grpc-js";
@@ -146,7 +147,7 @@ test("an expired certificate is refused although the handshake accepts it, as in
 });
 
 test("a client does not talk to a server whose certificate is expired, of another CA or for another host", async () => {
-  const { port, refusals } = await listen();
+  const { port } = await listen();
   const address = `127.0.0.1:${port}`;
   const untrusted = "the certificate is not signed by a trusted CA";
   const failures: string[][] = [];
@@ -162,12 +163,21 @@ test("a client does not talk to a server whose certificate is expired, of anothe
   expect(await echo(expired.port, own)).toEndWith(": certificate has expired");
   const elsewhere = await listen({}, "127.0.0.2");
   expect(await echo(elsewhere.port, own, "127.0.0.2")).toContain("does not match certificate's altnames");
-  for (const each of [refusals, expired.refusals, elsewhere.refusals]) {
-    await waitFor("the server has noticed", () => each.length > 0);
-    expect(each).toEqual([
-      "127.0.0.1: the client ended the TLS handshake: it may not trust the certificate of this server",
-    ]);
+});
+
+test("a client that leaves during the handshake is not logged, but one that objects to the certificate is", async () => {
+  const { port, refusals } = await listen();
+  // A fatal alert bad_certificate, as Go sends it.
+  for (const last of [Buffer.alloc(0), Buffer.from("1503030002022a", "hex")]) {
+    const socket = connect(port, "127.0.0.1").on("error", () => {});
+    const relay = new Duplex({ read() {}, write: (bytes: Buffer, _, done) => socket.write(bytes, done) });
+    const client = connectTls({ socket: relay, maxVersion: "TLSv1.2" }).on("error", () => {});
+    await once(socket, "data");
+    await once(socket.end(last), "close");
+    client.destroy();
   }
+  await waitFor("the server has noticed", () => refusals.length > 0);
+  expect(refusals).toEqual(["127.0.0.1: the other side does not trust the certificate of this process"]);
 });
 
 test("a client does not talk to a server whose certificate, or its issuer, is revoked", async () => {

@@ -1,0 +1,49 @@
+/** Compares the names and addresses in a certificate with the address that its connection comes from, as etcd does between members. */
+import type { X509Certificate } from "node:crypto";
+import { lookup, lookupService, reverse } from "node:dns/promises";
+import { isIP } from "node:net";
+import { isForHost } from "./tls-admission.ts";
+
+export interface NameService {
+  addressesOf(name: string): Promise<readonly string[]>;
+  namesOf(address: string): Promise<readonly string[]>;
+}
+
+const SYSTEM_NAMES: NameService = {
+  addressesOf: async (name) => (await lookup(name, { all: true })).map(({ address }) => address),
+  // Only DNS returns all names of an address, and only the system knows its other sources.
+  namesOf: (address) => reverse(address).catch(async () => [(await lookupService(address, 0)).hostname]),
+};
+
+/**
+ * Returns whether a certificate is for the address. One without names and addresses is for
+ * all. `knownHosts` are tried for wildcards, because many networks cannot look up the names of an address.
+ */
+export async function isForSource(
+  certificate: X509Certificate,
+  source: string,
+  knownHosts: readonly string[],
+  service: NameService = SYSTEM_NAMES,
+): Promise<boolean> {
+  const address = source.replace(/%.*/, "");
+  if (isIP(address) !== 0 && isForHost(certificate, address)) return true;
+  // An entry with a comma is in quotes, and has that comma escaped.
+  const entries = certificate.subjectAltName?.split(", ") ?? [];
+  const names = entries.flatMap((entry) => /^DNS:(.*)$/.exec(entry)?.[1]?.toLowerCase() ?? []);
+  if (names.length === 0) return !entries.some((entry) => entry.startsWith("IP Address:"));
+  const covers = (name: string): boolean =>
+    names.some((own) => (own.startsWith("*.") ? name.endsWith(own.slice(1)) : name === own));
+  const candidates = new Set([
+    ...names.filter((name) => !name.startsWith("*.")),
+    ...knownHosts.filter(covers),
+  ]);
+  const checks = [
+    ...Array.from(candidates, async (name) => (await service.addressesOf(name)).includes(address)),
+    service.namesOf(address).then((all) => all.some((name) => covers(name.toLowerCase().replace(/\.$/, "")))),
+  ];
+  // The first match decides: a name that does not exist can take seconds.
+  return new Promise((resolve) => {
+    const ended = checks.map((check) => check.then((matches) => matches && resolve(true)));
+    void Promise.allSettled(ended).then(() => resolve(false));
+  });
+}
