@@ -85,7 +85,7 @@ function warnNotRestored({ restore, "bump-revision": bump }: Flags, why: string)
 
 function initialUrls(flags: Flags): readonly NamedUrl[] {
   const advertised = flags["initial-advertise-peer-urls"] ?? flags["listen-peer-urls"];
-  return flags["initial-cluster"] ?? advertised.map((url) => ({ ...url, name: flags.name }));
+  return flags["initial-cluster"] ?? Array.from(advertised, (url) => ({ ...url, name: flags.name }));
 }
 
 /** Returns the id of the server whose files are in the directory; null if there are none. */

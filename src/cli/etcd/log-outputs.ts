@@ -51,8 +51,6 @@ function openLog<T>(target: string, open: (path: string) => T): T {
 
 /** As in Go, keys have any letter case, unknown ones are ignored, and 0 means the default. */
 function rotationOf(json: string): Rotation {
-  const refusal = (why: string): UsageError =>
-    new UsageError(`--log-rotation-config-json is not valid: ${why}`);
   let parsed: unknown;
   try {
     parsed = JSON.parse(json.replaceAll(/"\w+"/g, (key) => key.toLowerCase()));
@@ -72,4 +70,8 @@ function rotationOf(json: string): Rotation {
     isLocalTime: data.localtime === true,
     compresses: data.compress === true,
   };
+}
+
+function refusal(why: string): UsageError {
+  return new UsageError(`--log-rotation-config-json is not valid: ${why}`);
 }

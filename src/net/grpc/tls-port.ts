@@ -169,12 +169,13 @@ function admit(socket: Socket<TcpSocket>, tls: ServerTls): void {
   const waiting: Buffer[] = [];
   held.set(connection, waiting);
   connection.pause();
-  void tls.sourceRefusal?.(certificate, connection.remoteAddress ?? "").then((verdict) => {
+  const release = (verdict: string | null): void => {
     held.delete(connection);
     connection.refusal = verdict;
     connection.resume();
     for (const bytes of waiting) if (!connection.destroyed) deliver(connection, bytes);
-  });
+  };
+  void tls.sourceRefusal?.(certificate, connection.remoteAddress ?? "").then(release);
 }
 
 /** Returns why a client is refused; null: it has shown a certificate of a trusted CA. */
