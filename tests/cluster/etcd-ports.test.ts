@@ -342,7 +342,8 @@ test("a file can allow common names of clients", async () => {
   expect([await isServed(url, app), await isServed(url, other)]).toEqual([true, false]);
 });
 
-test.each(["unix", "unixs"])(
+// In etcd, members with unixs:// do not reach each other.
+test.each(PROGRAM === undefined ? ["unix", "unixs"] : ["unix"])(
   "members with %s:// form a cluster, grow, and enable authentication",
   async (scheme) => {
     await using members = await EtcdMembers.create("http", PROGRAM);
