@@ -21,6 +21,7 @@ import { PeerTransport } from "../net/peer-transport.ts";
 import { RpcServer, type RpcServerOptions } from "../api/rpc-server.ts";
 import { acceptsOnlyCertificates, acceptsOnlyTls, incomingTls } from "../net/tls.ts";
 import { CorruptStateError, markCorrupt } from "../engine/storage/corrupt-mark.ts";
+import { planStandIn } from "../engine/storage/etcd/member-directory.ts";
 import { OsFileSystem } from "../engine/storage/os-file-system.ts";
 import { serverFiles } from "../engine/storage/server-files.ts";
 import { openServerStore } from "../engine/storage/server-store.ts";
@@ -100,6 +101,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const newServer = { fs, stateDirectory, secretPath, id, addresses, ...listening, options };
   if (options.forced !== null) await createOrForce(newServer, creation, options.forced, options.stop);
   else if (creation !== null) await createServer(newServer, creation, options.stop);
+  if (options.hasStandIn && creation !== null) await planStandIn(fs, stateDirectory);
   const diskSpace = new DiskSpace(systemClock);
   const { store, recovered } = await openServerStore(fs, stateDirectory, id, {
     whenFull: (error) => diskSpace.whenFull(error),

@@ -11,7 +11,8 @@ export async function followMemberDirectory(fs: FileSystem, directory: string): 
   const { setAside, broughtBack } = await followStandIn(fs, directory, newId());
   const log = createLogger("server");
   if (setAside !== null) {
-    const how = 'Put the old "member" back to get it again, or delete it to free the disk space';
+    const how =
+      'To get the data again, put the old "member" back. To free its disk space, delete the directory in setAside';
     log.warn(`"member" was deleted or replaced, so the data of this member is set aside. ${how}`, {
       setAside,
     });

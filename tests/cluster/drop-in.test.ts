@@ -69,7 +69,8 @@ test("a member is wiped by moving member/ away, and has its data again when that
     running.signal("SIGTERM");
     return { count: answer.count, output: (await running.ended).output };
   };
-  expect((await run("kv/put")).output).toContain("nothing is written to --wal-dir");
+  await Bun.write(join(members.directory, "fast/0000000000000000-0000000000000000.wal"), "");
+  expect((await run("kv/put")).output).toMatch(/nothing is written to --wal-dir.*log in .* is not read/s);
   expect(await Bun.file(`${member}/snap/db`).text()).toContain("no backup");
   await rename(member, `${member}.old`);
   expect(await run("kv/range")).toEqual({

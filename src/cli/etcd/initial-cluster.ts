@@ -7,6 +7,7 @@ import type { ServerId } from "../../engine/raft/entry.ts";
 import { needsConversion } from "../../engine/storage/etcd/conversion-files.ts";
 import { convertedMembers } from "../../engine/storage/etcd/converted-cluster.ts";
 import { openEtcdDirectory } from "../../engine/storage/etcd/data-directory.ts";
+import { logFilesIn } from "../../engine/storage/etcd/wal.ts";
 import { OsFileSystem } from "../../engine/storage/os-file-system.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 import { followMemberDirectory } from "../../server/stand-in.ts";
@@ -41,6 +42,7 @@ export async function locateMember(
     if (flags.rejoin) createLogger("server").warn(`--rejoin has no effect: ${directory} already has data`);
     return { id: existing, creation: null };
   }
+  await warnOfUnusedLog(flags, directory);
   const urls = initialUrls(flags);
   const own = urls.filter(({ name }) => name === flags.name).map(formatAddress);
   if (own.length === 0) throw new UsageError(`--initial-cluster has no member ${JSON.stringify(flags.name)}`);
@@ -81,6 +83,13 @@ export async function locateMember(
 function warnNotRestored({ restore, "bump-revision": bump }: Flags, why: string): void {
   if (restore !== null || bump > 0)
     createLogger("server").warn(`nothing was restored: ${why}`, { restore, bump });
+}
+
+/** etcd may rebuild a member from its log alone. Not an error: a conversion leaves the log there, too. */
+async function warnOfUnusedLog({ "wal-dir": logDirectory }: Flags, directory: string): Promise<void> {
+  if (logDirectory === null || (await logFilesIn(new OsFileSystem(), logDirectory)).length === 0) return;
+  const why = `${directory} has no database of etcd, so this member begins without data`;
+  createLogger("server").warn(`etcd's log in ${logDirectory} is not read: ${why}`);
 }
 
 function initialUrls(flags: Flags): readonly NamedUrl[] {

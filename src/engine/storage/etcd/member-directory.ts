@@ -3,7 +3,7 @@
  * delete, move or replace it.
  *
  *   member/snap/db           the stand-in: a text with a random id. etcd ends on it, and would otherwise serve an empty store
- *   raftkv-id                the same id, written after the stand-in
+ *   raftkv-id                the same id, written after the stand-in. Empty from the creation of the files until then
  *   raftkv-set-aside-<id>/   the files that a stand-in stood for before it was taken away
  *
  * What a start finds:
@@ -51,8 +51,19 @@ export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<b
   return [...(snap ?? []), ...(wal ?? [])].some((name) => name !== "db.tmp");
 }
 
-/** Writes the stand-in, with `newId` unless the files have an id. The caller holds the lock of the server. */
+/** Records that new files are to get a stand-in. */
+export async function planStandIn(fs: FileSystem, directory: string): Promise<void> {
+  const path = `${directory}/${ID_FILE}`;
+  if (!fs.exists(path)) await replaceFile(fs, path, new Uint8Array());
+}
+
+/**
+ * Writes the stand-in, with `newId` unless the files have an id. The caller holds the lock of the server. Files of 08cada9 get
+ * none, unless the operator has made "member": that program must go on naming their format as its reason to refuse them.
+ */
 export async function writeStandIn(fs: FileSystem, directory: string, newId: string): Promise<void> {
+  const names = (await fs.listDirectory(directory)) ?? [];
+  if (!names.includes(ID_FILE) && !names.includes(ETCD_FILES)) return;
   if (await hasEtcdFiles(fs, directory)) return;
   const [own, shown] = [await ownId(fs, directory), await standInId(fs, directory)];
   // The next start decides what became of a stand-in.
@@ -130,7 +141,11 @@ async function hasMemberDirectory(fs: FileSystem, directory: string): Promise<bo
 
 async function ownId(fs: FileSystem, directory: string): Promise<string | null> {
   const bytes = await fs.readFile(`${directory}/${ID_FILE}`);
-  return bytes === null ? null : Buffer.from(bytes).toString("latin1").replaceAll(/\W/g, "");
+  return (
+    Buffer.from(bytes ?? [])
+      .toString("latin1")
+      .replaceAll(/\W/g, "") || null
+  );
 }
 
 /** Resolves to null if there is no stand-in, and to "" for a file that is neither one nor a database. */

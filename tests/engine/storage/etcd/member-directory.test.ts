@@ -2,7 +2,11 @@ import { expect, test } from "bun:test";
 import { createLogger } from "../../../../src/base/observability/logger.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { needsConversion } from "../../../../src/engine/storage/etcd/conversion-files.ts";
-import { followStandIn, writeStandIn } from "../../../../src/engine/storage/etcd/member-directory.ts";
+import {
+  followStandIn,
+  planStandIn,
+  writeStandIn,
+} from "../../../../src/engine/storage/etcd/member-directory.ts";
 import type { FileSystem } from "../../../../src/engine/storage/file-system.ts";
 import { createServerStore, openServerStore } from "../../../../src/engine/storage/server-store.ts";
 import { StandIn } from "../../../../src/server/stand-in.ts";
@@ -17,6 +21,7 @@ function create(fs: FileSystem, clusterId: string): Promise<void> {
 
 async function createWithStandIn(fs: FileSystem, id: string): Promise<FileSystem> {
   await create(fs, id);
+  await planStandIn(fs, "/d");
   await writeStandIn(fs, "/d", id);
   return fs;
 }
@@ -30,9 +35,22 @@ async function clusterIn(fs: FileSystem, directory: string): Promise<string> {
 test("files at cluster version 1 get no member/, which 08cada9 refuses, and are not set aside for that", async () => {
   const fs = new MemoryDisk().mount();
   await create(fs, "a");
+  await planStandIn(fs, "/d");
   await new StandIn(fs, "/d", new KvStateMachine(), createLogger("server")).update();
   expect(await followStandIn(fs, "/d", "x")).toEqual(NO_MOVES);
+  expect(await fs.listDirectory("/d")).toEqual(["raftkv-id", "server_0", "server_0.json"]);
+});
+
+test("files of 08cada9 get a stand-in only in a member/ that the operator has made", async () => {
+  const fs = new MemoryDisk().mount();
+  await create(fs, "a");
+  await writeStandIn(fs, "/d", "a");
+  expect(await followStandIn(fs, "/d", "x")).toEqual(NO_MOVES);
   expect(await fs.listDirectory("/d")).toEqual(["server_0", "server_0.json"]);
+  await fs.makeDirectory("/d/member");
+  expect(await needsConversion(fs, "/d")).toBe(false);
+  await writeStandIn(fs, "/d", "a");
+  expect(fs.exists("/d/member/snap/db")).toBe(true);
 });
 
 test("the files stay while member/ does, and are set aside when it is emptied", async () => {
