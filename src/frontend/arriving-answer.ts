@@ -12,6 +12,10 @@ export type AnswerDone = (answer: Buffer | ArrivingAnswer | null, end: CallEnd) 
 /** How much of an answer has arrived before it is judged. It covers etcd's ResponseHeader. */
 const HEAD_BYTES = 128;
 
+/** An answer that is passed on has no deadline. Its server is taken for frozen if it may send more, and does not for so long. */
+const SILENCE_MS = 10_000;
+const SILENT = new GrpcError(STATUS.unavailable, "the server has stopped within its answer");
+
 const BEGUN: CallEnd = { error: null, isUnseen: false };
 const WRONG_SIZE = new GrpcError(STATUS.internal, "the answer is not one message");
 
@@ -53,7 +57,9 @@ export class ArrivingAnswer implements ResponseHandler {
       while (this.#chunks.length > 0) yield* this.#chunks.splice(0);
       if (this.#end !== null) break;
       this.call.allowMore();
+      const timer = setTimeout(() => this.call.fail(SILENT), SILENCE_MS);
       await new Promise<void>((resolve) => (this.#wakeReader = resolve));
+      clearTimeout(timer);
     }
     if (this.#receivedBytes !== PREFIX_BYTES + this.byteLength) throw this.#end.error ?? WRONG_SIZE;
   }

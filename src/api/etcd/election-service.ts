@@ -134,6 +134,7 @@ class Observer implements WatchReceiver {
     const { hub } = this.#context;
     const { store } = hub;
     this.#run(store, store.revision, this.#tell(store, store.revision));
+    if (this.#isClosed) return;
     this.#watch = new RangeWatch(hub, this.#range, store.revision + 1, this);
     this.#watch.start();
   }
