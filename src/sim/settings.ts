@@ -193,6 +193,7 @@ export function enabledFaults(settings: SimulationSettings): readonly FaultKind[
     segmentDeleted: true,
     checkpointRepeated: hasCheckpoints,
     segmentReused: hasCheckpoints && snapshot.everyEntries > 0 && many,
+    oldEntriesSent: hasCheckpoints && snapshot.everyEntries > 0 && many,
     damageFound: faults.includes("segmentDamage") && servers >= MIN_SERVERS_TO_REPLACE_ONE,
     memberAdded: membership,
     memberPromoted: membership,

@@ -136,7 +136,7 @@ export class SnapshotReceiver {
       }
       const isOlder = info.position.index < incoming.file.info.position.index;
       if (term < incoming.term || (term === incoming.term && isOlder)) return null;
-      await this.#abandon(true);
+      await this.#abandon();
     }
     const file = await store.receiveSnapshot(info);
     this.#incoming = { file, term };
@@ -199,10 +199,10 @@ export class SnapshotReceiver {
     return { kind: "snapshotChunkReply", term, nextOffset, installed: false };
   }
 
-  async #abandon(isReplaced = false): Promise<void> {
+  async #abandon(): Promise<void> {
     const incoming = this.#incoming;
     this.#incoming = null;
-    await incoming?.file.abandon(isReplaced);
+    await incoming?.file.abandon();
   }
 
   #isNeedless({ file }: Incoming): boolean {

@@ -3,6 +3,8 @@
  * and the follower says where the next chunk begins. So a broken transfer resumes, even after a new request of the core,
  * as long as the snapshot is the same.
  *
+ * If the disk still has the entries that the follower lacks, those go out instead (old-entries.ts).
+ *
  * The core gets one reply for the whole transfer: when the follower has installed the snapshot, or knows a later term. It
  * gets none if this server does not lead any more, has a newer snapshot, or the follower makes no progress. Then the core
  * sends another request.
@@ -14,6 +16,7 @@ import type { InstallSnapshot, InstallSnapshotReply } from "../raft/message.ts";
 import type { SnapshotSource } from "../storage/store.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
 import type { NodeContext } from "./node-parts.ts";
+import { sendOldEntries } from "./old-entries.ts";
 import type { PeerReply, SnapshotChunk, SnapshotChunkReply } from "./peer-message.ts";
 
 /** A transfer is given up after this many messages in a row without progress. */
@@ -85,6 +88,12 @@ export class SnapshotSender {
       const { index, term } = source.info.position;
       // The core switches to a new snapshot slightly before the store does. If they disagree, the core asks again.
       if (index !== request.snapshot.index || term !== request.snapshot.term) return null;
+      if (this.#node.store.snapshotFile?.hasKeys === false) {
+        const sent = await sendOldEntries(this.#node, this.#waits, to, request, () =>
+          this.#mayContinue(request),
+        );
+        if (sent !== "unavailable") return sent === "done" ? replyOf(request.term, true) : null;
+      }
       this.#node.onEvent({ kind: "snapshotSending", to, index });
       return await this.#sendChunks(transfer, source);
     } finally {
@@ -102,7 +111,6 @@ export class SnapshotSender {
     let asks = true;
     while (setbacks < MAX_SETBACKS && this.#mayContinue(request)) {
       const data = asks ? NO_DATA : await source.read(offset, chunkBytes);
-      if (!asks && offset + data.length === info.totalBytes && this.#isOutdated(request)) return null;
       const reply = await this.#exchange(to, { kind: "snapshotChunk", term, leaderId, info, offset, data });
       if (reply !== null && reply.term > term) return replyOf(reply.term, false);
       if (reply?.installed === true) {
@@ -121,15 +129,6 @@ export class SnapshotSender {
       }
     }
     return null;
-  }
-
-  /**
-   * Returns whether the log no longer continues a checkpoint. The follower would build its index only to need the next one, and
-   * then have two. The next transfer skips the segments of this one.
-   */
-  #isOutdated({ snapshot }: InstallSnapshot): boolean {
-    const { raft, store } = this.#node;
-    return store.snapshotFile?.hasKeys === false && raft.status().firstLogIndex > snapshot.index + 1;
   }
 
   #chunkBytes(): number {

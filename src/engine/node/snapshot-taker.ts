@@ -46,10 +46,6 @@ const BULKY_SHARE = 1 / 8;
 const QUIET_SHARE = 1 / 256;
 const QUIET_MS = 5000;
 
-/** The log is in memory. For a follower that catches up, it may take so many times `bytes`, or this share of the state. */
-const CATCH_UP_FACTOR = 4;
-const CATCH_UP_SHARE = 1 / 32;
-
 const MAX_CALLERS = 64;
 
 /** A call of `takeNow`. */
@@ -108,6 +104,7 @@ export class SnapshotTaker {
     if (this.#appliedBytes - this.#quietBytes > QUIET_SHARE * machine.store.segments.tuning.segmentBytes) {
       [this.#quietMs, this.#quietBytes] = [nowMs, this.#appliedBytes];
     }
+    if (this.#node.store.keepsLog) this.#keepLog();
     if (this.#waits.isCancelled || this.#running !== null || diskSpace.isFull) return;
     if (nowMs < this.#notBeforeMs || machine.isApplying) return;
     const share = nowMs - this.#busyMs < IDLE_MS ? SHARE : IDLE_SHARE;
@@ -298,25 +295,27 @@ export class SnapshotTaker {
   /** Returns false if the core does not need the snapshot. */
   #compact(snapshot: SnapshotPosition, store: RevisionStore): boolean {
     const { raft, wake, machine } = this.#node;
+    this.#keepLog();
     const compacted = raft.compact(snapshot, this.#lastUnneeded(snapshot.index), store === machine.store);
     wake();
     return compacted;
   }
 
+  #keepLog(): void {
+    const { raft, store, diskSpace, fail } = this.#node;
+    store.keepLog(diskSpace.isFull ? Infinity : raft.firstLackedIndex).catch(fail);
+  }
+
   /**
-   * Returns the last entry that the log need not keep. Followers that reconnect soon need the last `keepEntries` ones before
-   * the snapshot, up to half of `bytes`. Followers that are catching up need all that they lack: without them, a follower under
-   * load needs one snapshot after another. But these entries take no more bytes than the last snapshot, because then a new
-   * snapshot costs the follower less.
+   * Returns the last entry that the log in memory need not keep. Followers that reconnect soon need the last `keepEntries` ones
+   * before the snapshot, up to half of `bytes`. Followers that are catching up need all that they lack: without them, a follower
+   * under load needs one snapshot after another. Beyond `bytes`, a checkpoint leaves those on the disk. With a snapshot of format 4
+   * they take no more bytes than that, because then a new snapshot costs the follower less.
    */
   #lastUnneeded(snapshotIndex: LogIndex): LogIndex {
     const { raft, snapshots, store } = this.#node;
-    const totalBytes = store.snapshotInfo?.totalBytes ?? 0;
-    // A follower that has got a checkpoint gets only the new segments of the next one.
-    const maxBytes = this.#takesCheckpoints
-      ? Math.max(CATCH_UP_FACTOR * snapshots.bytes, CATCH_UP_SHARE * totalBytes)
-      : Infinity;
-    const snapshotBytes = Math.max(snapshots.bytes, Math.min(totalBytes, maxBytes));
+    const totalBytes = this.#takesCheckpoints ? 0 : (store.snapshotInfo?.totalBytes ?? 0);
+    const snapshotBytes = Math.max(snapshots.bytes, totalBytes);
     const { replicatedIndex } = raft;
     const { firstLogIndex } = raft.status();
     let index = snapshotIndex;

@@ -48,7 +48,7 @@ import { changeConfiguration, type ChangeResult } from "./membership.ts";
 import type { Reply, Request } from "./message.ts";
 import { checkOptions, type RaftOptions } from "./options.ts";
 import type { PersistentState } from "./persistent-state.ts";
-import { replicatedIndex } from "./reachability.ts";
+import { firstLackedIndex, replicatedIndex } from "./reachability.ts";
 import { read, type ReadResult, serveReads } from "./reads.ts";
 import type { Leader, Role } from "./role.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
@@ -256,6 +256,12 @@ export class Raft {
   get replicatedIndex(): LogIndex {
     const { role } = this.#state;
     return role.kind === "leader" ? replicatedIndex(this.#state, role) : Infinity;
+  }
+
+  /** On a leader, the first entry that a follower may lack, also if it was discarded. Otherwise Infinity. */
+  get firstLackedIndex(): LogIndex {
+    const { role } = this.#state;
+    return role.kind === "leader" ? firstLackedIndex(this.#state, role) : Infinity;
   }
 
   /**

@@ -38,6 +38,19 @@ export function replicatedIndex(state: RaftState, leader: Leader): LogIndex {
   return Math.min(...promised.filter((index) => index >= state.log.base.index));
 }
 
+/** So many election timeouts of silence do not cost a follower the entries that are kept for it. */
+export const LOG_PATIENCE = 10;
+
+/** Returns the first entry that a follower may lack, also if it was discarded; Infinity if all have been silent for long. */
+export function firstLackedIndex(state: RaftState, leader: Leader): LogIndex {
+  const sinceTick = state.nowTick - LOG_PATIENCE * state.options.electionTimeoutMaxTicks;
+  let first = Infinity;
+  for (const { lastContactTick, matchIndex } of leader.progress.values()) {
+    if (lastContactTick > sinceTick) first = Math.min(first, matchIndex + 1);
+  }
+  return first;
+}
+
 /**
  * Returns whether a majority of `voters` is reachable and holds the leader's no-op and the latest configuration. A
  * server that lacks them may abstain from elections (HardState). If the cluster came to depend on it, and the leader

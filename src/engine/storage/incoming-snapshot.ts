@@ -22,18 +22,11 @@ export interface Destination {
 /** A file of a segment that has to be received, and where it begins in the stream. */
 interface Expected extends StreamedFile {
   readonly start: number;
-  readonly number: number;
-}
-
-/** A segment whose files were received whole. */
-interface Complete {
-  readonly info: SegmentInfo;
-  readonly number: number;
 }
 
 /**
- * Splits the snapshot that a leader sends (snapshot-stream.ts) into its files. It skips segments that this server has already, also
- * from the snapshot that this one replaces. So a follower that has fallen behind again during a long transfer gets only what is new.
+ * Splits the snapshot that a leader sends (snapshot-stream.ts) into its files. It skips segments that this server has already. So a
+ * follower that has fallen behind again during a long transfer gets only what is new.
  */
 export class IncomingSnapshotFile implements IncomingSnapshot {
   readonly info: SnapshotInfo;
@@ -50,34 +43,16 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
   #current: { readonly file: DraftFile; readonly check: SumCheck } | null = null;
   #loaded: readonly OpenSegment[] = [];
 
-  /** From the snapshot that this one has replaced, until the first file says which of them are needed. */
-  #inherited: readonly Complete[];
-  readonly #releaseInherited: () => Promise<void>;
-  /** What the next snapshot inherits, after `abandon`. */
-  #left: readonly Complete[] = [];
-
-  private constructor(to: Destination, info: SnapshotInfo, file: DraftFile, inherited: readonly Complete[]) {
+  private constructor(to: Destination, info: SnapshotInfo, file: DraftFile) {
     this.info = info;
     this.#to = to;
     this.#file = file;
-    this.#inherited = inherited;
-    this.#releaseInherited = to.valueFiles.hold(inherited.map(({ number }) => number));
     this.release = to.valueFiles.hold(this.numbers);
   }
 
-  /** Starts the file at `path`. `former` was abandoned. Rejects with RaftKvError "io" or "diskFull". */
-  static async create(
-    to: Destination,
-    path: string,
-    info: SnapshotInfo,
-    former: IncomingSnapshotFile | null,
-  ): Promise<IncomingSnapshotFile> {
-    const inherited = former === null ? [] : former.#left;
-    try {
-      return new IncomingSnapshotFile(to, info, await DraftFile.create(to.fs, path), inherited);
-    } finally {
-      if (former !== null) await former.#releaseAll();
-    }
+  /** Starts the file at `path`. Rejects with RaftKvError "io" or "diskFull". */
+  static async create(to: Destination, path: string, info: SnapshotInfo): Promise<IncomingSnapshotFile> {
+    return new IncomingSnapshotFile(to, info, await DraftFile.create(to.fs, path));
   }
 
   get path(): string {
@@ -133,22 +108,10 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
     return this.#content;
   }
 
-  async abandon(isReplaced = false): Promise<void> {
+  async abandon(): Promise<void> {
     await this.#current?.file.abandon();
     await this.#file.abandon();
     await this.#to.valueFiles.discard(this.#loaded.map(({ segment }) => segment));
-    if (!isReplaced) return this.#releaseAll();
-    const all = (this.#content?.segmentList?.segments ?? []).map((info, at) => ({
-      info,
-      number: this.numbers[at] ?? 0,
-    }));
-    const missing = new Set(this.#expected.map(({ number }) => number));
-    this.#left = [...this.#inherited, ...all.filter(({ number }) => !missing.has(number))];
-  }
-
-  async #releaseAll(): Promise<void> {
-    this.#left = [];
-    await this.#releaseInherited();
     await this.release();
   }
 
@@ -164,31 +127,21 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
     }
     this.#expect(content.segmentList?.segments ?? []);
     this.#content = content;
-    this.#inherited = [];
-    await this.#releaseInherited();
   }
 
   #expect(segments: readonly SegmentInfo[]): void {
     const { valueFiles } = this.#to;
     let start = this.#file.size;
     for (const info of segments) {
-      const found = this.#findInherited(info) ?? valueFiles.find(info);
+      const found = valueFiles.find(info);
       const number = found ?? valueFiles.newNumber();
       this.numbers.push(number);
       for (const part of SEGMENT_PARTS) {
         if (found === null)
-          this.#expected.push({ path: valueFiles.pathOf(number, part), sum: info[part], start, number });
+          this.#expected.push({ path: valueFiles.pathOf(number, part), sum: info[part], start });
         start += info[part].size;
       }
     }
     this.#expected.reverse();
-  }
-
-  #findInherited(wanted: SegmentInfo): number | null {
-    const isSame = ({ info }: Complete): boolean =>
-      SEGMENT_PARTS.every(
-        (part) => info[part].size === wanted[part].size && info[part].checksum === wanted[part].checksum,
-      );
-    return this.#inherited.find(isSame)?.number ?? null;
   }
 }

@@ -27,6 +27,7 @@ import type {
 import type { ValueFiles } from "./value-files.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import { SEGMENT_PARTS, type FileSum, type SegmentInfo } from "../kv/store/value-segment.ts";
+import type { EntryLimits, OldEntries } from "./kept-log.ts";
 
 const WRITES_PER_CHECK = 16;
 
@@ -91,6 +92,20 @@ export class RunningStore implements Store {
     return this.#parts.log.byteLength;
   }
 
+  get keepsLog(): boolean {
+    return this.#parts.log.kept.segments.length > 0;
+  }
+
+  keepLog(from: LogIndex): Promise<void> {
+    const snapshot = this.#snapshot;
+    const isCheckpoint = snapshot !== null && snapshot.segments !== null;
+    return this.#parts.log.kept.keep(isCheckpoint ? from : Infinity, snapshot?.info.totalBytes ?? 0);
+  }
+
+  readLog(from: LogIndex, limits: EntryLimits): Promise<OldEntries | null> {
+    return this.#parts.log.read(from, limits);
+  }
+
   spill(segments: SegmentSet): Promise<void> {
     return this.#parts.valueFiles.spill(segments);
   }
@@ -153,12 +168,7 @@ export class RunningStore implements Store {
     const { directory, stateFile } = this.#parts;
     const { clusterId } = stateFile.current.identity;
     const path = `${directory}/${receivedSnapshotName(info.position.index)}`;
-    const received = await IncomingSnapshotFile.create(
-      { ...this.#parts, clusterId },
-      path,
-      info,
-      this.#received,
-    );
+    const received = await IncomingSnapshotFile.create({ ...this.#parts, clusterId }, path, info);
     this.#received = received;
     return received;
   }

@@ -7,7 +7,8 @@
  *   append     The entries go to the end of the last segment in one write. They are durable after the next sync.
  *   roll       When the last segment is full: sync it, create the next one and make it durable, name it.
  *   truncate   Name no longer the segments that begin at the entry or after it, and delete them. Then cut the last one.
- *   compact    Name no longer the segments that a snapshot covers completely, and delete them.
+ *   compact    Name no longer the segments that a snapshot covers completely, and delete them, unless a follower lacks
+ *              their entries (kept-log.ts).
  *   replace    Name none, because a received snapshot replaces the log, and delete all.
  *
  * A log without a segment has no entries. It continues after the snapshot, or begins with entry 1.
@@ -16,6 +17,7 @@ import { assert, defined } from "../../base/assert.ts";
 import type { Entry, LogIndex, Term } from "../raft/entry.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import { orClose, type AppendFile, type FileSystem } from "./file-system.ts";
+import { KeptLog, type EntryLimits, type OldEntries } from "./kept-log.ts";
 import { LogRecords } from "./log-record.ts";
 import { encodeSegmentHeader, type LogOwner } from "./segment.ts";
 import { segmentName } from "./server-files.ts";
@@ -60,8 +62,13 @@ export interface LogParts {
   readonly saveNames: (names: readonly string[]) => Promise<void>;
 }
 
+/** Gets segments in place of their deletion. */
+type TakeOver = (segments: readonly Segment[]) => Promise<void>;
+
 /** One call at a time. After a rejection, only `close` may be called. */
 export class SegmentedLog {
+  /** It may be used at any time, and so may `read`. */
+  readonly kept: KeptLog;
   readonly #parts: LogParts;
   readonly #maxSegmentBytes: number;
   /** The entry before the first one. */
@@ -81,6 +88,7 @@ export class SegmentedLog {
     file: AppendFile | null,
     { maxSegmentBytes = DEFAULT_MAX_SEGMENT_BYTES }: LogOptions,
   ) {
+    this.kept = new KeptLog(parts.fs, parts.directory);
     this.#parts = parts;
     this.#base = base;
     this.#segments = segments;
@@ -125,6 +133,14 @@ export class SegmentedLog {
     return full.reduce((sum, { offsets }) => sum + (offsets.at(-1) ?? 0), this.#file?.size ?? 0);
   }
 
+  /** Implements Store.readLog. */
+  async read(from: LogIndex, limits: EntryLimits): Promise<OldEntries | null> {
+    const segment = [...this.kept.segments, ...this.#segments].find(
+      ({ firstIndex, offsets }) => firstIndex <= from && from < firstIndex + offsets.length,
+    );
+    return segment === undefined ? null : this.kept.read(segment, from, limits);
+  }
+
   /** Appends entries that follow the last one. They are durable after `sync`. */
   async append(entries: readonly Entry[]): Promise<void> {
     for (let at = 0; at < entries.length;) {
@@ -154,7 +170,7 @@ export class SegmentedLog {
     const kept = this.#segments.filter(
       ({ firstIndex, offsets }) => firstIndex + offsets.length > through + 1,
     );
-    await this.#keep(kept);
+    await this.#keep(kept, (covered) => this.kept.add(covered));
     const [first] = kept;
     this.#base =
       first === undefined
@@ -178,6 +194,7 @@ export class SegmentedLog {
 
   async close(): Promise<void> {
     await this.#file?.close();
+    await this.kept.keep(Infinity, 0);
   }
 
   get #needsSegment(): boolean {
@@ -233,14 +250,14 @@ export class SegmentedLog {
   }
 
   /** Names only these segments in the state file, then deletes the others. */
-  async #keep(kept: readonly Segment[]): Promise<void> {
+  async #keep(kept: readonly Segment[], takeOver?: TakeOver): Promise<void> {
     if (kept.length === this.#segments.length) return;
     await this.#parts.saveNames(kept.map(({ name }) => name));
-    await this.#drop(kept);
+    await this.#drop(kept, takeOver);
   }
 
   /** Deletes all segments but these, which are the only ones that the state file names. */
-  async #drop(kept: readonly Segment[]): Promise<void> {
+  async #drop(kept: readonly Segment[], takeOver?: TakeOver): Promise<void> {
     const dropped = this.#segments.filter((segment) => !kept.includes(segment));
     const last = kept.at(-1);
     if (last !== this.#segments.at(-1)) {
@@ -250,6 +267,7 @@ export class SegmentedLog {
       this.#dirty = false;
     }
     this.#segments = kept;
+    if (takeOver !== undefined) return takeOver(dropped);
     for (const segment of dropped) await this.#parts.fs.removeFile(pathOf(this.#parts, segment));
   }
 }

@@ -169,7 +169,8 @@ async function requireLatestState(
   unusedSegments: readonly string[],
 ): Promise<void> {
   const lastIndex = base.index + entries.length;
-  for (const name of unusedSegments) {
+  // Those before the log can be gigabytes: see kept-log.ts.
+  for (const name of unusedSegments.filter((each) => each > segmentName(base.index))) {
     const path = `${directory}/${name}`;
     const last = readLastEntry(path, await readNamed(fs, path), identity);
     if (last === null || last.index <= lastIndex || last.term < hardState.currentTerm) continue;

@@ -9,6 +9,7 @@ import type { FrozenSegment } from "../kv/store/frozen-store.ts";
 import type { SegmentList } from "../kv/store/segment-loader.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import type { FileSum } from "../kv/store/value-segment.ts";
+import type { EntryLimits, OldEntries } from "./kept-log.ts";
 
 /** What a server's files belong to. Written when the server is created. Only --force-new-cluster changes it. */
 export interface Identity {
@@ -84,6 +85,15 @@ export interface Store {
   readonly snapshotFile: { readonly size: number; readonly hasKeys: boolean } | null;
   /** About the size of the log's files. They may begin with discarded entries. */
   readonly logBytes: number;
+  /** Whether `keepLog` keeps any file. */
+  readonly keepsLog: boolean;
+  /**
+   * Keeps the files of entries from `from` on when a checkpoint replaces them, as long as they are smaller than the checkpoint.
+   * Infinity: none. Rejects with RaftKvError "io".
+   */
+  keepLog(from: LogIndex): Promise<void>;
+  /** Reads entries that the snapshot in use covers. Resolves to null if no file has the first one. Rejects with RaftKvError. */
+  readLog(from: LogIndex, limits: EntryLimits): Promise<OldEntries | null>;
   /** Writes and closes what `segments.needsStorage` is about, without a sync. Rejects as SnapshotWriter does. */
   spill(segments: SegmentSet): Promise<void>;
   /** Checks the next piece of the value segments. Resolves to whether it was the last. Rejects with RaftKvError. */
@@ -124,11 +134,8 @@ export interface IncomingSnapshot {
    * "failedPrecondition" if it is not the snapshot that `info` describes: then abandon it.
    */
   finish(): Promise<SnapshotContent>;
-  /**
-   * Deletes the file, finished or not, unless it is in use. `isReplaced`: `receiveSnapshot` follows at once, and takes over the
-   * segments that have arrived.
-   */
-  abandon(isReplaced?: boolean): Promise<void>;
+  /** Deletes the file, finished or not, unless it is in use. */
+  abandon(): Promise<void>;
 }
 
 /** A snapshot that is open for reading. */

@@ -141,6 +141,15 @@ export function observeStore(store: Store, observer: StoreObserver): Store {
     get logBytes() {
       return store.logBytes;
     },
+    get keepsLog() {
+      return store.keepsLog;
+    },
+    keepLog: (from) => store.keepLog(from),
+    readLog: async (from, limits) => {
+      const read = await store.readLog(from, limits);
+      if (read !== null) faults.count("oldEntriesSent");
+      return read;
+    },
     spill: (segments) => store.spill(segments),
     scrub: () => store.scrub(),
     watchDamage: (listener) =>
@@ -223,7 +232,7 @@ function observeIncoming(
       onFinish(content.configuration);
       return content;
     },
-    abandon: (isReplaced) => incoming.abandon(isReplaced),
+    abandon: () => incoming.abandon(),
   };
 }
 

@@ -10,7 +10,7 @@ import { describeConfiguration, type Configurations } from "./configurations.ts"
 import { check } from "./violation.ts";
 
 /** The longest election timeout, measured by a clock that runs 10 % slow. */
-const ELECTION_TIMEOUT_US = 300_000 * 1.1;
+export const ELECTION_TIMEOUT_US = 300_000 * 1.1;
 /** A few ticks of the server and a few turns of its event loop. */
 const REACTION_US = 200_000;
 /** A few turns of the event loop. */

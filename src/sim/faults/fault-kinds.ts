@@ -67,6 +67,8 @@ export const FAULT_KINDS = [
   "checkpointRepeated",
   /** A follower did not need a segment of the leader's checkpoint, because it had the same one. */
   "segmentReused",
+  /** A leader read entries from its disk for a follower, in place of sending a checkpoint. */
+  "oldEntriesSent",
   /** A running server found a damaged segment, and ended. */
   "damageFound",
   "memberAdded",

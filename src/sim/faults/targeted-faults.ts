@@ -34,6 +34,8 @@ import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "./healed-
 import { checkIdleServers } from "./idle-servers.ts";
 import { stallDisk } from "./stalled-disk.ts";
 import { makeTargetedMembershipChanges } from "./targeted-membership-changes.ts";
+import { LOG_PATIENCE } from "../../engine/raft/reachability.ts";
+import { ELECTION_TIMEOUT_US } from "../checks/timeouts.ts";
 import { pipelinesOnlyFullBatches } from "../world/node-options.ts";
 
 /** Several election timeouts: how long a fault lasts, and how long it may show an effect afterwards. */
@@ -171,6 +173,8 @@ function cutFollowersLog(healed: HealedCluster): void {
   healed.replaceRefused();
 }
 
+const FORGOTTEN_FOLLOWERS = 0.6;
+
 /** Cuts off a follower until the leader has discarded entries that it needs, and reconnects it while clients work. */
 function leaveFollowerBehind(healed: HealedCluster): void {
   const { clients, cluster } = healed;
@@ -182,7 +186,7 @@ function leaveFollowerBehind(healed: HealedCluster): void {
   const term = leader.node?.status().currentTerm;
   const { installs } = follower;
   const lastIndex = follower.node?.status().lastLogIndex ?? 0;
-  healed.beginPhase(`server ${follower.id} falls behind: it must get a snapshot`);
+  healed.beginPhase(`server ${follower.id} falls behind: it must get a snapshot, or old entries`);
   const value = "-".repeat(SNAPSHOT_CHUNKS * settings.snapshot.maxChunkBytes);
   void leader.node?.put({ kind: "put", key: "large", value, request: null, routed: null });
   healed.isolate(follower);
@@ -197,6 +201,11 @@ function leaveFollowerBehind(healed: HealedCluster): void {
   });
   // Let the messages that were sent before arrive, which means that they are lost.
   healed.run(settings.network.latencyMaxUs);
+  // A leader keeps entries on its disk for a while. Only then is a checkpoint certain.
+  if (random.chance(FORGOTTEN_FOLLOWERS)) {
+    for (const client of clients) client.stop();
+    healed.run((LOG_PATIENCE + 1) * ELECTION_TIMEOUT_US);
+  }
   network.heal();
   // The follower must catch up while clients write, though not faster than a follower can store one entry after the other.
   // Every other operation is a write, which a compaction of the history can follow.
@@ -212,7 +221,7 @@ function leaveFollowerBehind(healed: HealedCluster): void {
     });
     follows ||= isFollower && checks.timeouts.lastContactUs(follower.id) > healedUs;
     const leaderIndex = leader.node?.status().lastLogIndex;
-    return follower.installs > installs && follower.node?.status().durableIndex === leaderIndex;
+    return follower.node?.status().durableIndex === leaderIndex;
   });
   for (const client of clients) client.stop();
   const snapshots = follower.installs - installs;

@@ -32,6 +32,7 @@ interface SnapshotFile {
 /** A store in memory whose delays and failures a test can set. */
 export class FakeStore implements Store {
   logBytes = 0;
+  keepsLog = false;
   readonly persists: Persist[] = [];
   hardState: HardState = INITIAL_HARD_STATE;
   base: SnapshotPosition = ORIGIN;
@@ -68,6 +69,12 @@ export class FakeStore implements Store {
     if (this.snapshot === null) return null;
     const [, segments = ""] = new TextDecoder().decode(this.snapshot.bytes).split("\n");
     return { size: this.snapshot.bytes.length - segments.length, hasKeys: segments === "null" };
+  }
+
+  async keepLog(_from: number): Promise<void> {}
+
+  async readLog(): ReturnType<Store["readLog"]> {
+    return null;
   }
 
   /** The values stay in memory. */

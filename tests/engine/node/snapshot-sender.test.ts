@@ -8,9 +8,9 @@ import { FakeContext } from "./fake-context.ts";
 /** A number is the next offset. */
 type Answer = number | "lost" | "installed" | "later term";
 
-/** The leader of term 2, with a snapshot of 25 bytes. Its follower gives the answers at once, and then no more. */
+/** The leader of term 2, with a snapshot of 25 bytes that is no checkpoint. Its follower gives the answers at once, and then no more. */
 class Leader extends FakeContext {
-  readonly status = { role: "leader", currentTerm: 2, firstLogIndex: 10 };
+  readonly status = { role: "leader", currentTerm: 2 };
   readonly raft = { status: () => this.status };
   readonly snapshots = { chunkBytes: 10, transferBytesPerSecond: Infinity };
   readonly sender = new SnapshotSender(this.context);
@@ -38,7 +38,7 @@ class Leader extends FakeContext {
     super();
     this.answers = answers;
     const info = { position: { index: 9, term: 1 }, totalBytes: 25, checksum: "" };
-    this.store.snapshot = { info, bytes: new Uint8Array(25) };
+    this.store.snapshot = { info, bytes: Buffer.from("\nnull\n".padEnd(25)) };
   }
 
   send(request = installSnapshot(2, [9, 1])): Promise<unknown> {
@@ -54,20 +54,6 @@ test("S6: a transfer asks where to begin, and keeps to the limit of bytes per se
   expect(leader.sent).toEqual(["0+0 at 100", "0+10 at 100", "10+10 at 110", "20+5 at 120"]);
   expect([leader.events, leader.store.openSources]).toEqual([["snapshotSending", "snapshotSent"], 0]);
 });
-
-test.each([
-  [10, installReply(2, true), 4],
-  [11, null, 3],
-])(
-  "the end of a checkpoint is sent only if the log continues it: it begins at %d",
-  async (first, reply, sent) => {
-    const leader = new Leader(0, 10, 20, "installed");
-    Object.defineProperty(leader.store, "snapshotFile", { value: { size: 25, hasKeys: false } });
-    leader.status.firstLogIndex = first;
-    expect(await leader.outcomeOf(leader.send())).toEqual(reply);
-    expect([leader.sent.length, leader.store.openSources]).toEqual([sent, 0]);
-  },
-);
 
 test.each<[string, Answer[], string]>([
   [

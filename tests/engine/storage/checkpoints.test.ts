@@ -277,30 +277,6 @@ test("S3: a transfer with any wrong byte is refused, and leaves no file and noth
   expect(readable(member.machine)).toBe(EXPECTED[4] ?? "");
 });
 
-test("S6: a transfer takes over the whole segments of the one that it replaces, and leaves no other file", async () => {
-  const leader = leaders.get(9) as Member;
-  const source = await leader.store.openSnapshot();
-  if (source === null) throw new Error("the leader has no snapshot");
-  const unsent = [];
-  for (let end = 0; end < source.info.totalBytes; end += 97) {
-    const fs = new MemoryDisk().mount();
-    const openFiles = watchOpenFiles(fs);
-    const member = await Member.create(fs);
-    // The second one is replaced before it knows which segments it needs.
-    for (const bytes of [end, 0]) {
-      const incoming = await member.store.receiveSnapshot(source.info);
-      if (bytes > 0) await incoming.append(await source.read(0, bytes));
-      await incoming.abandon(true);
-    }
-    unsent.push(await member.receive(leader, 1));
-    expect(readable(member.machine)).toBe(EXPECTED[9] ?? "");
-    await expectCleanEnd(member, openFiles);
-  }
-  await source.close();
-  expect(unsent).toEqual(unsent.toSorted((a, b) => a - b));
-  expect([unsent[0], new Set(unsent).size > 2]).toEqual([0, true]);
-});
-
 test("S4: a store that a transfer has replaced writes no more chunks", async () => {
   const fs = new MemoryDisk().mount();
   const openFiles = watchOpenFiles(fs);

@@ -61,6 +61,14 @@ export const snapshotMutants: readonly Mutant[] = [
     focus: FAILING_FSYNCS,
   },
   {
+    name: "old-entries-end-early",
+    rule: "S7",
+    what: "A follower counts as having a checkpoint after the first message with old entries.",
+    file: "src/engine/node/old-entries.ts",
+    find: "reply.success && lastIndex === through",
+    replace: "reply.success",
+  },
+  {
     name: "compact-removes-one-more",
     rule: "S2",
     what: "A compaction also deletes the segment whose last entry must stay.",
