@@ -59,7 +59,7 @@ export const etcdCommand: CliCommand = {
 
 async function startMember(given: Flags, stop: AbortSignal): Promise<RunningServer> {
   const stateDirectory = resolve(given["data-dir"] ?? `${given.name}.etcd`);
-  const checksSources = await checksSourcesByDefault(given, stateDirectory);
+  const checksSources = await checksSourcesByDefault(stateDirectory);
   const skips = given["peer-skip-client-san-verification"] ?? !checksSources;
   const flags = { ...given, "peer-skip-client-san-verification": skips };
   const server = await startServer(await optionsOf(flags, stateDirectory, stop));

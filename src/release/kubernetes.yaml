@@ -108,8 +108,6 @@ spec:
             - --peer-key-file=/run/raftkv-tls/tls.key
             - --peer-trusted-ca-file=/run/raftkv-tls/ca.crt
             - --peer-client-cert-auth
-            # A new pod calls the others before its name has its address.
-            - --peer-skip-client-san-verification
           # Further flags, as ETCD_ variables. A pod reads them when it starts, and a change restarts no pod.
           envFrom:
             - configMapRef: { name: raftkv, optional: true }

@@ -20,9 +20,8 @@ import type { Handlers } from "../api/rpc-server.ts";
 import { createClusterSecret } from "../auth/cluster-secret.ts";
 import { isFromServer } from "../auth/identity.ts";
 import { defined } from "../base/assert.ts";
-import { parseHostAndPort } from "../base/config/peers.ts";
+import { isLocalAddress } from "../base/config/peers.ts";
 import { RaftKvError } from "../base/errors.ts";
-import { isLoopback } from "../base/loopback.ts";
 import { createLogger, type Logger } from "../base/observability/logger.ts";
 import { authItems } from "../engine/kv/auth/auth-sections.ts";
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
@@ -223,7 +222,7 @@ function differenceOf(
 
 /** Without certificates, only servers of one machine can prove that they are members (shared-secret.ts). */
 function requireRecognition({ path }: EtcdDirectory, members: readonly Member[]): void {
-  const areLocal = members.every(({ address }) => isLoopback(parseHostAndPort(address)?.host ?? ""));
+  const areLocal = members.every(({ address }) => isLocalAddress(address));
   if (members.length === 1 || areLocal || acceptsOnlyCertificates()) return;
   const why = "authentication is enabled, and then members on several machines need certificates";
   const how =

@@ -1,6 +1,6 @@
 /** The ports and the TLS flags of etcd. With ETCD_PROGRAM=/path/to/etcd, the same tests judge etcd itself. */
 import { expect, setDefaultTimeout, test } from "bun:test";
-import { readFileSync, rmSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { connect, type ConnectionOptions } from "node:tls";
 import { KeyUsageFlags } from "../../src/cli/shared/x509.ts";
@@ -375,7 +375,7 @@ test.each(PROGRAM === undefined ? ["unix", "unixs"] : ["unix"])(
   },
 );
 
-test("a certificate must be for the address that it calls the peer port from, except where 08cada9 may have made the data", async () => {
+test("a certificate must be for the address that it calls the peer port from, if that is asked for, or etcd has made the data", async () => {
   await using members = await EtcdMembers.create("https", PROGRAM);
   const { directory } = members;
   const ca = await issue(directory, "ca", { isCa: true });
@@ -395,8 +395,8 @@ test("a certificate must be for the address that it calls the peer port from, ex
     return isAdmitted;
   };
   const skip = "--peer-skip-client-san-verification";
-  expect([await admitsMoved(), await admitsMoved(skip), await admitsMoved()]).toEqual([false, true, false]);
-  if (PROGRAM !== undefined) return;
-  rmSync(`${directory}/m0.etcd/verify-peer-addresses`);
-  expect([await admitsMoved(), await admitsMoved(`${skip}=false`)]).toEqual([true, false]);
+  expect([await admitsMoved(), await admitsMoved(`${skip}=false`)]).toEqual([PROGRAM === undefined, false]);
+  // As after a conversion.
+  if (PROGRAM === undefined) writeFileSync(`${directory}/m0.etcd/verify-peer-addresses`, "");
+  expect([await admitsMoved(), await admitsMoved(skip)]).toEqual([false, true]);
 });

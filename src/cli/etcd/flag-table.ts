@@ -192,7 +192,7 @@ export const HONOURED = {
     "Serve only members whose certificate is valid for one of these hosts",
   ),
   "peer-skip-client-san-verification": optionalFlag(
-    "Do not compare a member's certificate with the address that it calls from. If not given, only members that bootstrapped a cluster or were converted compare",
+    "Do not compare a member's certificate with the address that it calls from. If not given, only converted members compare",
   ),
   "tls-min-version": option("VERSION", tlsVersion, "The oldest version of TLS: TLS1.2 or TLS1.3", "TLS1.2"),
   "tls-max-version": option("VERSION", tlsVersion, "The newest version of TLS"),
