@@ -10,6 +10,17 @@ const PROBES = `${RUN_DIRECTORY}/probes.json`;
 /** Randomised or exhaustive tests that take longer than all others of their folder together. */
 const SLOW = /\/(schedule|partition|bounded-disk|crash)\.test\.ts$/;
 
+/** Returns the fast test files of a source file's folder. Throws if there are none: every mutant would seem to survive. */
+export function fastTestsOf(source: string): readonly string[] {
+  const [, , folder] = source.split("/");
+  // A scan finds nothing if its pattern has a slash within braces.
+  const files = [`engine/${folder}`, ...(folder === "raft" ? ["scenarios"] : [])]
+    .flatMap((directory) => Array.from(new Bun.Glob(`tests/${directory}/**/*.test.ts`).scanSync()))
+    .filter((file) => !SLOW.test(file));
+  if (files.length === 0) throw new Error(`no test judges ${source}`);
+  return files;
+}
+
 /** A run of one test file or seed without a mutation. */
 interface Baseline {
   readonly judge: string | number;
@@ -30,14 +41,9 @@ export class Coverage {
 
   /** Returns the fast test files of the mutation's folder: first the one named after its file, then the quickest. */
   async testsOf(mutation: Mutation): Promise<Judges> {
-    const [, , folder] = mutation.file.split("/");
-    const glob = new Bun.Glob(
-      `tests/${folder === "raft" ? "{engine/raft,scenarios}" : `engine/${folder}`}/**/*.test.ts`,
-    );
-    const files = [...glob.scanSync()].filter((file) => !SLOW.test(file));
     const own = `/${basename(mutation.file, ".ts")}.test.ts`;
     const baselines = [];
-    for (const file of files) baselines.push(...(await this.#measure([file])));
+    for (const file of fastTestsOf(mutation.file)) baselines.push(...(await this.#measure([file])));
     return this.#executing(mutation, baselines, ({ judge, cpuSeconds }) =>
       String(judge).endsWith(own) ? 0 : cpuSeconds,
     );
