@@ -265,3 +265,14 @@ test("S6: the history is encoded in parts of 48 KiB", () => {
   const parts: string[] = sections.flatMap(({ changes = [] }) => changes);
   expect(parts.map((part) => Buffer.from(part, "base64").length / 1024)).toEqual([48, 48, 4]);
 });
+
+test("compacted versions give back their rows, and collected segments their size", () => {
+  const store = new RevisionStore();
+  store.segments.tuning = { segmentBytes: 512, chunkBytes: 128, stepKeys: 16 };
+  for (let n = 0; n < 100; n++) change(store, ["a", `${n}`]);
+  store.compact(store.revision);
+  tidy(store);
+  expect(store.versions.count).toBe(1);
+  expect(store.segments.collectedBytes).toBeGreaterThan(0);
+  expect(store.segments.size).toBe(store.segments.all().reduce((sum, { size }) => sum + size, 0));
+});

@@ -151,3 +151,19 @@ test("W6: each of many leases ends at its own time, whatever was renewed or revo
   const left = ids.filter((id) => id % 3 !== 0 && ttlOf(id) > 5);
   expect([...leader.machine.store.leases.all()].map(({ id }) => Number(id))).toEqual(left);
 });
+
+test("only a renewal that succeeds is counted", () => {
+  const leader = new Leader();
+  leader.grant(7n, 2);
+  expect([leader.leases.renew(7n), leader.leases.renew(8n)]).toEqual([2, 0]);
+  expect(leader.leases.counts.renewed).toBe(1);
+});
+
+test("W5: a server that no longer leads does not promise that a renewal will be honoured", async () => {
+  const leader = new Leader();
+  leader.grant(7n, 2);
+  leader.leases.renew(7n);
+  expect(leader.leases.undoCheckpoint(7n)).toBeNull();
+  leader.role = "follower";
+  expect(await leader.leases.undoCheckpoint(7n)).toBe(false);
+});

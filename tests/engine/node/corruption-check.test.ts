@@ -2,9 +2,14 @@ import { expect, spyOn, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import { CORRUPT, type Alarm } from "../../../src/engine/kv/cluster-info.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
+import { CorruptionCheck } from "../../../src/engine/node/corruption-check.ts";
+import type { HashState, PeerReply } from "../../../src/engine/node/peer-message.ts";
+import { StateHasher } from "../../../src/engine/node/state-hasher.ts";
 import { simulate } from "../../../src/sim/simulation.ts";
 import { CorruptStateError } from "../../../src/engine/storage/corrupt-mark.ts";
 import { machineAfter } from "../kv/machines.ts";
+import { members } from "../raft/raft-values.ts";
+import { FakeContext } from "./fake-context.ts";
 import { NodeCluster, put } from "./node-cluster.ts";
 
 /** The `damaged` members have a wrong value in memory, each another one. */
@@ -78,4 +83,29 @@ test("D2: a simulated cluster raises the alarm when every other process hashes a
   } finally {
     hash.mockRestore();
   }
+});
+
+test.each<[string, PeerReply | null, boolean]>([
+  ["is silent", null, false],
+  ["has applied nothing", { kind: "hashStateReply", hash: "", isPast: false }, false],
+  ["runs again", { kind: "hashStateReply", hash: "", isPast: true }, true],
+])("D3: whether a round begins early if the member with an alarm %s", async (_, reply, begins) => {
+  const rounds: number[] = [];
+  const alarm: Alarm = { member: "2", type: CORRUPT, isAutomatic: true, majority: { index: 1, hash: "h" } };
+  const status = { id: 0, role: "leader", currentTerm: 1, lastLogIndex: 5, configuration: members([0, 1]) };
+  const send = (_to: number, { round }: HashState, settle: (reply: PeerReply | null) => void): void => {
+    rounds.push(round);
+    settle(reply);
+  };
+  const node = Object.assign(new FakeContext(), {
+    machine: { appliedIndex: 1, clusterInfo: { version: 2, alarms: [alarm] } },
+    raft: { status: () => status },
+    raftOptions: { id: 0 },
+    transport: { send },
+    corruptCheckMs: 60_000,
+  });
+  new CorruptionCheck(node.context, new StateHasher(node.context), () => {}).start();
+  await node.pass(2000);
+  // A probe has the round 0.
+  expect(rounds).toEqual([0, Number(begins)]);
 });

@@ -1,4 +1,5 @@
 import { describe, expect, test } from "bun:test";
+import { defined } from "../../../src/base/assert.ts";
 import type { SnapshotOptions } from "../../../src/engine/node/node-parts.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import { fill, NodeCluster, put } from "./node-cluster.ts";
@@ -246,4 +247,15 @@ test("P5: a disk error during a snapshot stops the server", async () => {
   cluster.store(0).prepareSnapshot = () => Promise.reject(error);
   await fill(cluster, 0, 3);
   expect(cluster.failures).toEqual([error]);
+});
+
+test("while segments are collected, a checkpoint is taken once a second", async () => {
+  const cluster = new NodeCluster(1);
+  cluster.versions.set(0, 2);
+  cluster.killAndStart(0);
+  const machine = defined(cluster.machines.get(0), "it runs");
+  await cluster.until(() => machine.clusterInfo.version === 2);
+  Object.defineProperty(machine.store.segments, "collectedBytes", { get: () => cluster.clock.nowMs() });
+  await cluster.clock.advance(2500);
+  expect(cluster.count("snapshotTaken")).toBe(3);
 });

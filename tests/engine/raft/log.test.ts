@@ -147,3 +147,10 @@ describe("the log", () => {
     expect(() => log.entryAt(3)).toThrow(AssertionError);
   });
 });
+
+test("it is an error to ask for an entry that was discarded, or that is not there yet", () => {
+  const log = logFrom(logOf(1, 1, 2));
+  log.compact(2);
+  expect(log.entryAt(3).term).toBe(2);
+  for (const index of [2, 4]) expect(() => log.entryAt(index)).toThrow(`no entry ${index} in a log of 3..3`);
+});

@@ -3,6 +3,7 @@ import { defined } from "../../../../src/base/assert.ts";
 import { integerTag } from "../../../../src/base/message-cursor.ts";
 import { encodeMessage } from "../../../../src/base/message-writer.ts";
 import { Random } from "../../../../src/base/random.ts";
+import { META, metaChecksum, PAGE_HEADER_BYTES } from "../../../../src/engine/storage/etcd/bbolt/page.ts";
 import { needsConversion, replaceEtcdFiles } from "../../../../src/engine/storage/etcd/conversion-files.ts";
 import {
   convertedBeginning,
@@ -211,6 +212,31 @@ describe("a conversion", async () => {
       fs.writeFile(`/b/member/${LOG}`, log.fill(1, log.indexOf(Buffer.alloc(64), 64)));
     await expect(convert(fs, "/b", grow)).rejects.toThrow("etcd is still writing");
     expect(await fs.listDirectory("/b")).toEqual(["member"]);
+  });
+
+  test("is undone if etcd begins another file of its log meanwhile", async () => {
+    const fs = before.durableCopy().mount();
+    const begin = (): Promise<void> =>
+      fs.writeFile("/b/member/wal/0000000000000001-0000000000001000.wal", Buffer.alloc(64));
+    await expect(convert(fs, "/b", begin)).rejects.toThrow("etcd is still writing");
+    expect(await fs.listDirectory("/b")).toEqual(["member"]);
+  });
+
+  test("is undone if etcd commits to its database meanwhile", async () => {
+    const fs = before.durableCopy().mount();
+    const database = await bytesOf(fs, "/b/member/snap/db");
+    const meta = database.subarray(PAGE_HEADER_BYTES);
+    meta.writeBigUInt64LE(meta.readBigUInt64LE(META.transaction) + 2n, META.transaction);
+    meta.writeBigUInt64LE(metaChecksum(meta), META.checksum);
+    const commit = (): Promise<void> => fs.writeFile("/b/member/snap/db", database);
+    await expect(convert(fs, "/b", commit)).rejects.toThrow("etcd is still writing");
+    expect(await fs.listDirectory("/b")).toEqual(["member"]);
+  });
+
+  test("is refused if a file in the middle of the log is missing", async () => {
+    const fs = before.durableCopy().mount();
+    await fs.writeFile("/b/member/wal/0000000000000002-0000000000001000.wal", Buffer.alloc(64));
+    await expect(convert(fs, "/b")).rejects.toThrow("a file of the log is missing");
   });
 
   test("is not repeated when etcd's files are put back beside the server's", async () => {

@@ -19,11 +19,12 @@ import {
   PAGE_HEADER_BYTES,
 } from "../../../../src/engine/storage/etcd/bbolt/page.ts";
 import { BoltReader } from "../../../../src/engine/storage/etcd/bbolt/reader.ts";
-import { BUCKETS, CLUSTER_KEYS } from "../../../../src/engine/storage/etcd/schema.ts";
+import { BUCKETS, CLUSTER_KEYS, META_KEYS } from "../../../../src/engine/storage/etcd/schema.ts";
 import type { FileSystem } from "../../../../src/engine/storage/file-system.ts";
 import { readBumpedBackup, restoredBeginning } from "../../../../src/engine/storage/restored-state.ts";
 import { createServerStore, openServerStore } from "../../../../src/engine/storage/server-store.ts";
 import type { KvState } from "../../../../src/engine/kv/kv-state.ts";
+import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { bytesOf, etcdDisk, VERSIONS } from "./recorded.ts";
 
 const PAGE_BYTES = 4096;
@@ -191,6 +192,21 @@ describe("a database without a SHA-256", async () => {
   });
 });
 
+test.each([0, 0xffff])("a leaf that claims %d items is refused, not skipped", async (count) => {
+  const entries = Array.from({ length: 200 }, (_, n) =>
+    entryOf(`${1000 + n}`, Buffer.from(`value ${n}`.padEnd(100))),
+  );
+  const bytes = Buffer.concat(
+    [...bboltFile({ items: () => entries }, 1000)].flatMap((chunk) => chunk?.bytes ?? []),
+  );
+  const page = Math.floor(bytes.indexOf("value 100") / PAGE_BYTES) * PAGE_BYTES;
+  bytes.writeUInt16LE(count, page + PAGE.count);
+  const fs = new MemoryDisk().mount();
+  await fs.writeFile("/db", bytes);
+  const bolt = new BoltReader("/db", defined(await fs.openRead("/db"), "it was written"));
+  expect(() => [...bolt.items("items")]).toThrow(`byte ${page}: this is not a page of a tree`);
+});
+
 test("a database with pages of 64 KiB has the same keys", async () => {
   const fs = (await etcdDisk("3.7.4", "/answers")).mount();
   // The buckets of snapshot.db, copied by bbolt's Compact.
@@ -237,6 +253,40 @@ describe("a database with other items", () => {
     await expect(changed(BUCKETS.key, (items) => items.toSpliced(50, 1))).rejects.toThrow(
       "changes before revision 12 are missing",
     );
+  });
+
+  test.each(["3.8.0", "4.0.0"])("is refused if etcd %s wrote it", async (version) => {
+    const newer = (items: Items): Items =>
+      items.map(([key, value]) => [key, key === META_KEYS.storageVersion ? Buffer.from(version) : value]);
+    await expect(changed(BUCKETS.meta, newer)).rejects.toThrow(`etcd "${version}" wrote it`);
+  });
+
+  test("is refused if a permission has an unknown type", async () => {
+    const role = encodeMessage([
+      [1, "reader"],
+      [
+        2,
+        encodeMessage([
+          [1, 3],
+          [2, "a"],
+        ]),
+      ],
+    ]);
+    await expect(changed(BUCKETS.roles, () => [["reader", role]])).rejects.toThrow(
+      "this item of authRoles is damaged",
+    );
+  });
+
+  test.each([0, 1])("keeps the hash of a user only without the option no_password: %d", async (option) => {
+    const hash = `$2a$04$${"a".repeat(53)}`;
+    const root = encodeMessage([
+      [1, "root"],
+      [2, hash],
+      [3, "root"],
+      [4, encodeMessage([[1, option]])],
+    ]);
+    const { auth } = await changed(BUCKETS.users, () => [["root", root]]);
+    expect(auth.users.get("root")?.passwordHash).toBe(option === 0 ? hash : null);
   });
 
   test("accepts no token while no user has a password, because anybody could derive its key", async () => {

@@ -131,6 +131,11 @@ test.each<[string, Change]>([
   ["a lost last file", (fs) => changeLog(fs, (log) => Buffer.concat([log, FOOTER]))],
   ["a lost log", (fs) => fs.removeFile(LOG)],
   ["an older state file", (fs) => changeState(fs, { currentTerm: 1 })],
+  [
+    "a state file that is older than the log only",
+    (fs) =>
+      changeLog(fs, (log) => Buffer.concat([log, encodeTextRecord('{"index":28,"term":3,"kind":"noop"}')])),
+  ],
 ])("P4: %s is refused, and nothing is changed", async (_, change) => {
   const fs = DISK.durableCopy().mount();
   await change(fs);

@@ -1,0 +1,24 @@
+import { expect, test } from "bun:test";
+import { defined } from "../../../src/base/assert.ts";
+import { Random } from "../../../src/base/random.ts";
+import { Deadlines, type Deadline } from "../../../src/engine/lease/deadlines.ts";
+
+test("the earliest deadline is first after any additions, moves and removals", () => {
+  const random = new Random(1);
+  const deadlines = new Deadlines<Deadline>();
+  const items = Array.from({ length: 20 }, () => ({ endsAtMs: 0, position: -1 }));
+  const present = new Set<Deadline>();
+  for (let step = 0; step < 2000; step++) {
+    const item = defined(items[random.int(0, items.length - 1)], "an item");
+    if (random.int(0, 2) === 0) {
+      deadlines.delete(item);
+      present.delete(item);
+    } else {
+      item.endsAtMs = random.int(0, 100);
+      deadlines.set(item);
+      present.add(item);
+    }
+    const earliestMs = Math.min(...Array.from(present, ({ endsAtMs }) => endsAtMs));
+    expect(deadlines.earliest?.endsAtMs ?? Infinity).toBe(earliestMs);
+  }
+});
