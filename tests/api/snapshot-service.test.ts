@@ -50,6 +50,7 @@ async function outcomeIn(situation: Situation): Promise<string> {
     header: () => `${needsLeader}`,
     beginWork() {},
     send() {},
+    sendPart() {},
     end: () => resolve("sent"),
     fail: ({ message }: Error) => resolve(message),
   };
