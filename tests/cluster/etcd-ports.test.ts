@@ -193,36 +193,6 @@ test("--listen-client-http-urls takes HTTP away from the client URLs", async () 
   expect(await Promise.all(answers)).toEqual([true, false]);
 });
 
-test("the follower of two members gets a wrong URL, then a right one, and moves there", async () => {
-  await using members = await EtcdMembers.create("http", PROGRAM);
-  const all = [0, 1];
-  const running = await Promise.all(all.map((n) => members.start(n, all, ...QUICK)));
-  type Status = { header: { member_id: string }; leader: string };
-  const statuses = await Promise.all(
-    all.map((n) => post<Status>(members.clientUrl(n), "maintenance/status", {})),
-  );
-  const follower = statuses.findIndex(({ header, leader }) => header.member_id !== leader);
-  const write = (n: number) =>
-    waitFor(`m${n} serves`, () => post(members.clientUrl(n), "kv/put", { key: "YQ==" }));
-  const url = members.peerUrl(3);
-  for (const each of [members.peerUrl(2), url]) {
-    const request = { ID: statuses[follower]?.header.member_id, peerURLs: [each] };
-    const answer = await post(members.clientUrl(1 - follower), "cluster/member/update", request);
-    expect(JSON.stringify(answer)).toContain(each);
-    await Promise.all(all.map(write));
-  }
-  running[follower]?.signal("SIGTERM");
-  await running[follower]?.ended;
-  members.launch(
-    follower,
-    all,
-    ...QUICK,
-    `--listen-peer-urls=${url}`,
-    `--initial-advertise-peer-urls=${url}`,
-  );
-  await Promise.all(all.map(write));
-});
-
 test("members go to https on other ports and back, one at a time, and each serves after every step", async () => {
   await using members = await EtcdMembers.create("http", PROGRAM);
   const ca = await issue(members.directory, "ca", { isCa: true });

@@ -7,7 +7,6 @@ import { pause } from "../../engine/node/clock.ts";
 import type { ChangeRefusal, ConfigurationChange } from "../../engine/raft/configuration.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import { askStatus } from "../../net/probe.ts";
-import { peerUrls as chosenUrls } from "../../net/tls.ts";
 import { commitChange } from "../configuration-change.ts";
 import { peerAddressOf, UNSTARTED } from "../members.ts";
 import { NO_NEEDS } from "../../auth/rights.ts";
@@ -101,7 +100,7 @@ const update: Change = async (context, request) => {
   await recordSchemes(context, peerUrls);
   if (member.address !== address) {
     await requireFreeAddress(context, id, address);
-    await commit(context, { kind: "move", id, address, keepsFormer: chosenUrls() !== null });
+    await commit(context, { kind: "move", id, address });
   }
   await record(context, id, { peerUrls });
   return memberFields(2, context.members.list());

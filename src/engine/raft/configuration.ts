@@ -14,8 +14,8 @@ export type ConfigurationChange =
   | { readonly kind: "add"; readonly id: ServerId; readonly address: string }
   /** Makes a voter of a non-voter that has caught up. */
   | { readonly kind: "promote"; readonly id: ServerId }
-  /** Gives a member another address. The voters stay the same. `keepsFormer`: the old one is used until the new one answers. */
-  | { readonly kind: "move"; readonly id: ServerId; readonly address: string; readonly keepsFormer?: boolean }
+  /** Gives a member another address. The voters stay the same. */
+  | { readonly kind: "move"; readonly id: ServerId; readonly address: string }
   | { readonly kind: "remove"; readonly id: ServerId };
 
 /** Why a change was refused. Nothing was changed. */

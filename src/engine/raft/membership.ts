@@ -42,7 +42,7 @@ export function changeConfiguration(state: RaftState, change: ConfigurationChang
   const configuration = changed(state.configurations.latest, change);
   const voters = votersOf(configuration);
   if (!reachesMajority(state, leader, voters)) return { kind: "refused", why: "noQuorum" };
-  if (change.kind === "move" && change.keepsFormer !== true && !commitsWithout(state, leader, change.id))
+  if (change.kind === "move" && !commitsWithout(state, leader, change.id))
     return { kind: "refused", why: "noQuorum" };
   if (!isHeldByMajority(state, leader, voters)) return { kind: "refused", why: "notReady" };
   state.append({ kind: "configuration", configuration });

@@ -78,12 +78,6 @@ describe("configuration changes", () => {
     commit(leader, { kind: "move", id: 0, address: "new:0" });
   });
 
-  test("a follower that the majority depends on moves if its former address stays in use", () => {
-    const leader = new TestServer({ voters: [0, 1] }).lead();
-    const change = { kind: "move", id: 1, address: "new:1", keepsFormer: true } as const;
-    expect(leader.change(change)).toMatchObject({ kind: "accepted" });
-  });
-
   test("M2: a change is refused while the previous one is uncommitted", () => {
     const leader = new TestServer().lead();
     expect(leader.change(add(3))).toMatchObject({ kind: "accepted" });
