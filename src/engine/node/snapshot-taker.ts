@@ -239,7 +239,7 @@ export class SnapshotTaker {
       this.#node.meter?.snapshotSaved(clock.nowMs() - this.#lastMs);
       onEvent({ kind: "snapshotTaken", ...info.position, bytes: info.totalBytes });
     } catch (error) {
-      if (!(error instanceof RaftKvError) || error.code !== "diskFull") {
+      if (!isDiskFull(error)) {
         fail(error);
         return;
       }
@@ -268,6 +268,8 @@ export class SnapshotTaker {
         return await this.#waits.until((done) => (this.#onUsed = { index: position.index, before, done }));
       }
     } catch (error) {
+      // At once: after a failed fsync of the directory, the log's next one would succeed in vain (P5).
+      if (!isDiskFull(error)) this.#node.fail(error);
       await writer.abandon();
       throw error;
     } finally {
@@ -338,6 +340,10 @@ export class SnapshotTaker {
     this.#callers = [];
     for (const { reject } of callers) reject(error);
   }
+}
+
+function isDiskFull(error: unknown): error is RaftKvError {
+  return error instanceof RaftKvError && error.code === "diskFull";
 }
 
 function diskFull(): RaftKvError {

@@ -309,6 +309,8 @@ function fillLeadersDisk(healed: HealedCluster): void {
   const { state } = leader;
   healed.beginPhase(`the disk of server ${leader.id}, the leader, is full`);
   leader.disk.fill(0);
+  // Only a write shows that the disk is full, and a single client may wait for seconds at a removed server.
+  void leader.node?.put({ kind: "put", key: "end", value: "full", request: null, routed: null });
   for (const client of healed.clients) client.resume(BUSY_THINK_TIME_US);
   if (others.length >= majority(votersOf(healed.configuration).length)) {
     const hasNewLeader = (): boolean => {

@@ -57,8 +57,8 @@ export const fullDiskMutants: readonly Mutant[] = [
     rule: "P6",
     what: "A server ends when there is no space for a snapshot.",
     file: "src/engine/node/snapshot-taker.ts",
-    find: 'if (!(error instanceof RaftKvError) || error.code !== "diskFull") {',
-    replace: 'if (!(error instanceof RaftKvError) || error.code === "diskFull") {',
+    find: 'return error instanceof RaftKvError && error.code === "diskFull";',
+    replace: 'return error instanceof RaftKvError && error.code !== "diskFull";',
     focus: FULL_DISKS,
   },
   {
