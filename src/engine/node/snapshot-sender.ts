@@ -89,9 +89,12 @@ export class SnapshotSender {
       // The core switches to a new snapshot slightly before the store does. If they disagree, the core asks again.
       if (index !== request.snapshot.index || term !== request.snapshot.term) return null;
       if (this.#node.store.snapshotFile?.hasKeys === false) {
-        const sent = await sendOldEntries(this.#node, this.#waits, to, request, () =>
-          this.#mayContinue(request),
-        );
+        const sent = await sendOldEntries(this.#node, to, request, {
+          waits: this.#waits,
+          maxBytes: this.#chunkBytes(),
+          mayContinue: () => this.#mayContinue(request),
+          pace: (bytes) => this.#pause(this.#reserve(bytes)),
+        });
         if (sent !== "unavailable") return sent === "done" ? replyOf(request.term, true) : null;
       }
       this.#node.onEvent({ kind: "snapshotSending", to, index });

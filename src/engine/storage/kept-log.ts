@@ -23,6 +23,7 @@ export interface EntryLimits {
 
 export class KeptLog {
   readonly #fs: FileSystem;
+  readonly #readingFs: FileSystem;
   readonly #directory: string;
   /** Oldest first. */
   #segments: readonly Segment[] = [];
@@ -30,7 +31,9 @@ export class KeptLog {
   #maxBytes = 0;
   #deleting = Promise.resolve();
 
-  constructor(fs: FileSystem, directory: string) {
+  /** `readingFs` does not wait for a free descriptor: that would count as a full disk. */
+  constructor(fs: FileSystem, readingFs: FileSystem, directory: string) {
+    this.#readingFs = readingFs;
     this.#fs = fs;
     this.#directory = directory;
   }
@@ -41,31 +44,36 @@ export class KeptLog {
 
   /** From now on, keeps the entries from `from` on, unless they take more than `maxBytes`. Deletes the others. */
   keep(from: LogIndex, maxBytes: number): Promise<void> {
-    if (from === this.#from && maxBytes === this.#maxBytes) return Promise.resolve();
+    if (from === this.#from && maxBytes === this.#maxBytes) return this.#deleting;
     this.#from = from;
     this.#maxBytes = maxBytes;
-    return this.add([]);
+    this.#select(this.#segments);
+    return this.#deleting;
   }
 
-  /** Takes over segments that a snapshot covers, and deletes those that are not wanted. */
+  /** Takes over segments that a snapshot covers, and deletes those that are not wanted. The log does not wait for older ones. */
   add(segments: readonly Segment[]): Promise<void> {
-    const all = [...this.#segments, ...segments];
+    this.#select([...this.#segments, ...segments], segments);
+    return this.#delete(segments.filter((segment) => !this.#segments.includes(segment)));
+  }
+
+  /** Keeps what is wanted of `all`, and begins to delete the rest, except `left`. `keep` reports a failure of that. */
+  #select(all: readonly Segment[], left: readonly Segment[] = []): void {
     const lacked = all.filter(
       ({ firstIndex, offsets }) => offsets.length > 0 && firstIndex + offsets.length > this.#from,
     );
     const bytes = lacked.reduce((sum, { offsets }) => sum + (offsets.at(-1) ?? 0), 0);
-    const kept = bytes > this.#maxBytes ? [] : lacked;
-    this.#segments = kept;
-    this.#deleting = this.#deleting.then(() =>
-      this.#delete(all.filter((segment) => !kept.includes(segment))),
-    );
-    return this.#deleting;
+    this.#segments = bytes > this.#maxBytes ? [] : lacked;
+    const unwanted = all.filter((segment) => !this.#segments.includes(segment) && !left.includes(segment));
+    if (unwanted.length === 0) return;
+    this.#deleting = this.#deleting.then(() => this.#delete(unwanted));
+    this.#deleting.catch(() => {});
   }
 
   /** Resolves to null if the segment is gone or damaged. Its entries from `from` to `through` must be written. */
   async read(segment: Segment, from: LogIndex, limits: EntryLimits): Promise<OldEntries | null> {
     const { name, firstIndex, previousTerm, offsets, terms } = segment;
-    const file = await this.#fs.openRead(`${this.#directory}/${name}`);
+    const file = await this.#readingFs.openRead(`${this.#directory}/${name}`);
     if (file === null) return null;
     const first = from - firstIndex;
     const start = offsets[first] ?? 0;

@@ -56,6 +56,8 @@ export interface LogContent {
 
 export interface LogParts {
   readonly fs: FileSystem;
+  /** For `read`, in place of `fs`. */
+  readonly readingFs?: FileSystem;
   readonly directory: string;
   readonly owner: LogOwner;
   /** Replaces the list of segments in the state file. */
@@ -88,7 +90,7 @@ export class SegmentedLog {
     file: AppendFile | null,
     { maxSegmentBytes = DEFAULT_MAX_SEGMENT_BYTES }: LogOptions,
   ) {
-    this.kept = new KeptLog(parts.fs, parts.directory);
+    this.kept = new KeptLog(parts.fs, parts.readingFs ?? parts.fs, parts.directory);
     this.#parts = parts;
     this.#base = base;
     this.#segments = segments;

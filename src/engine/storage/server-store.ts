@@ -166,7 +166,7 @@ export async function openServerStore(
     const stateFile = new StateFile(patientFs, files.stateFile, state);
     const saveNames = (log: readonly string[]): Promise<void> => stateFile.save({ log });
     const log = await SegmentedLog.open(
-      { fs: patientFs, directory, owner: identity, saveNames },
+      { fs: patientFs, readingFs: fs, directory, owner: identity, saveNames },
       found,
       options,
     );

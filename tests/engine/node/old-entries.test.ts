@@ -25,10 +25,14 @@ async function run(replies: (AppendEntriesReply | null)[], turns = Infinity) {
     raft: { handleReply },
     wake: () => {},
     raftOptions: { maxBatchEntries: 4, maxBatchBytes: 1000 },
-    snapshots: {},
   } as unknown as NodeContext;
   const request = installSnapshot(2, [9, 1]);
-  const outcome = await sendOldEntries(node, new CancellableWaits(), 1, request, () => sent.length < turns);
+  const outcome = await sendOldEntries(node, 1, request, {
+    waits: new CancellableWaits(),
+    maxBytes: 8000,
+    mayContinue: () => sent.length < turns,
+    pace: async () => {},
+  });
   return { outcome, sent, toCore: handleReply.mock.calls.length };
 }
 
