@@ -24,6 +24,8 @@ import { commandHelp } from "./shared/help.ts";
 import { done } from "./shared/result.ts";
 import { bumpOf } from "./shared/revision-bump.ts";
 import { VERSION } from "./version.ts";
+import { followMemberDirectory } from "../server/stand-in.ts";
+import { OsFileSystem } from "../engine/storage/os-file-system.ts";
 
 /** As in etcd. */
 const MIN_PROGRESS_MS = 100;
@@ -59,6 +61,7 @@ export const etcdCommand: CliCommand = {
 
 async function startMember(given: Flags, stop: AbortSignal): Promise<RunningServer> {
   const stateDirectory = resolve(given["data-dir"] ?? `${given.name}.etcd`);
+  await followMemberDirectory(new OsFileSystem(), stateDirectory, given["force-new-cluster"]);
   const checksSources = await checksSourcesByDefault(stateDirectory);
   const skips = given["peer-skip-client-san-verification"] ?? !checksSources;
   const flags = { ...given, "peer-skip-client-san-verification": skips };

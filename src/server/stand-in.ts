@@ -7,12 +7,16 @@ import type { FileSystem } from "../engine/storage/file-system.ts";
 import { randomId } from "./system.ts";
 
 /** Moves the server's files as "member" was moved, and logs that. Rejects as followStandIn. */
-export async function followMemberDirectory(fs: FileSystem, directory: string): Promise<void> {
-  const { setAside, broughtBack } = await followStandIn(fs, directory, newId());
+export async function followMemberDirectory(
+  fs: FileSystem,
+  directory: string,
+  needsData: boolean,
+): Promise<void> {
+  const { setAside, broughtBack } = await followStandIn(fs, directory, newId(), needsData);
   const log = createLogger("server");
   if (setAside !== null) {
     const how =
-      'To get the data again, put the old "member" back. To free its disk space, delete the directory in setAside';
+      'To get the data again, put the old "member" back, or see "Runbooks" in the manual. To free its disk space, delete the directory in setAside';
     log.warn(`"member" was deleted or replaced, so the data of this member is set aside. ${how}`, {
       setAside,
     });

@@ -10,7 +10,6 @@ import { openEtcdDirectory } from "../../engine/storage/etcd/data-directory.ts";
 import { logFilesIn } from "../../engine/storage/etcd/wal.ts";
 import { OsFileSystem } from "../../engine/storage/os-file-system.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
-import { followMemberDirectory } from "../../server/stand-in.ts";
 import { UsageError } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
 import type { Flags, NamedUrl } from "./flags.ts";
@@ -23,7 +22,6 @@ export async function locateMember(
   stop: AbortSignal,
 ): Promise<LocatedMember> {
   const bump = bumpOf(flags);
-  await followMemberDirectory(new OsFileSystem(), directory);
   if (await needsConversion(new OsFileSystem(), directory)) {
     warnNotRestored(
       flags,

@@ -21,6 +21,7 @@ import { listServers } from "../inspection.ts";
 import { unusable } from "../refusal.ts";
 import { serverFiles } from "../server-files.ts";
 import { takeLock } from "../server-store.ts";
+import { readIdentities } from "../state-file.ts";
 
 export const ETCD_FILES = "member";
 
@@ -77,20 +78,31 @@ export async function writeStandIn(fs: FileSystem, directory: string, newId: str
 }
 
 /**
- * Does to the files of the server what was done to "member". `newId` is for files without an id. Rejects with RaftKvError
+ * Does to the files of the server what was done to "member". `newId` is for files without an id. `needsData`: the
+ * start is meant for the data that is here, so it must not begin without. Rejects with RaftKvError
  * "failedPrecondition" for a stand-in of other files and while the server runs; "io"; "diskFull".
  */
-export async function followStandIn(fs: FileSystem, directory: string, newId: string): Promise<Moves> {
+export async function followStandIn(
+  fs: FileSystem,
+  directory: string,
+  newId: string,
+  needsData = false,
+): Promise<Moves> {
   const [own, shown] = [await ownId(fs, directory), await standInId(fs, directory)];
   const former = `${directory}/${SET_ASIDE}${shown}`;
   const formerNames = shown ? await fs.listDirectory(former) : null;
   if (formerNames !== null) {
+    if (own !== shown) await refuseOlderCopy(fs, directory, former);
     const setAside = own === shown ? null : await setFilesAside(fs, directory, own ?? newId);
     const idFirst = formerNames.toSorted((a, b) => Number(b === ID_FILE) - Number(a === ID_FILE));
     await move(fs, idFirst, former, directory);
     await fs.removeDirectory(former);
     await fs.syncDirectory(directory);
     return { setAside, broughtBack: former };
+  }
+  if (shown === null && own !== null && needsData && !(await hasEtcdFiles(fs, directory))) {
+    const how = `To go on with the data that is here, delete "${ETCD_FILES}" and "${ID_FILE}"`;
+    throw unusable(`${directory}/${STAND_IN}`, `it is missing, so the data would be set aside. ${how}`);
   }
   if (shown === null)
     return { setAside: own === null ? null : await setFilesAside(fs, directory, own), broughtBack: null };
@@ -99,6 +111,19 @@ export async function followStandIn(fs: FileSystem, directory: string, newId: st
   if (!isOfOtherFiles) return { setAside: null, broughtBack: null };
   const why = "it is damaged, or stands for files of RaftKV that are not here, and has no data itself";
   const how = `Copy the whole data directory, or use a snapshot. To go on with what is here, delete "${ETCD_FILES}" and "${ID_FILE}"`;
+  throw unusable(`${directory}/${STAND_IN}`, `${why}. ${how}`);
+}
+
+/** A server that has run with other files since has acknowledged writes and votes that the former ones lack. */
+async function refuseOlderCopy(fs: FileSystem, directory: string, former: string): Promise<void> {
+  const [present, older] = [await readIdentities(fs, directory), await readIdentities(fs, former)];
+  const isSame = older.some(({ clusterId, serverId }) =>
+    present.some((each) => each.clusterId === clusterId && each.serverId === serverId),
+  );
+  if (!isSame) return;
+  const why =
+    "it stands for older files of the member that has run here since, and writes could be lost with them";
+  const how = `To go on with the present files, delete "${ETCD_FILES}" and "${ID_FILE}"`;
   throw unusable(`${directory}/${STAND_IN}`, `${why}. ${how}`);
 }
 

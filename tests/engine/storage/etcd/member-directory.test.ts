@@ -74,6 +74,27 @@ test("files of etcd in the place of member/ are converted", async () => {
   expect(await needsConversion(fs, "/d")).toBe(true);
 });
 
+test("a member that has rejoined does not get its older files back", async () => {
+  const fs = await createWithStandIn(new MemoryDisk().mount(), "a");
+  await fs.rename("/d/member", "/old");
+  await followStandIn(fs, "/d", "x");
+  await create(fs, "a");
+  await planStandIn(fs, "/d");
+  await writeStandIn(fs, "/d", "b");
+  await fs.rename("/d/member", "/new");
+  await fs.rename("/old", "/d/member");
+  await expect(followStandIn(fs, "/d", "x")).rejects.toThrow("writes could be lost");
+  expect([await clusterIn(fs, "/d"), await clusterIn(fs, "/d/raftkv-set-aside-a")]).toEqual(["a", "a"]);
+});
+
+test("a start that needs the data does not set it aside", async () => {
+  const fs = await createWithStandIn(new MemoryDisk().mount(), "a");
+  await fs.rename("/d/member", "/old");
+  await expect(followStandIn(fs, "/d", "x", true)).rejects.toThrow('delete "member" and "raftkv-id"');
+  await fs.removeFile("/d/raftkv-id");
+  expect([await followStandIn(fs, "/d", "x", true), await clusterIn(fs, "/d")]).toEqual([NO_MOVES, "a"]);
+});
+
 test("a copy of member/ alone is refused, and so is a damaged one", async () => {
   const fs = await createWithStandIn(new MemoryDisk().mount(), "a");
   await fs.makeDirectory("/e");
