@@ -249,6 +249,16 @@ test("P5: a disk error during a snapshot stops the server", async () => {
   expect(cluster.failures).toEqual([error]);
 });
 
+test("P5: the server stops before it deletes the unfinished snapshot, so that no later fsync counts", async () => {
+  const cluster = await singleServer({ entries: 3 });
+  const error = new Error("EIO");
+  const fail = () => Promise.reject(error);
+  const abandon = () => new Promise<void>(() => {});
+  cluster.store(0).prepareSnapshot = async () => ({ include: fail, append: fail, finish: fail, abandon });
+  await fill(cluster, 0, 3);
+  expect(cluster.failures).toEqual([error]);
+});
+
 test("while segments are collected, a checkpoint is taken once a second", async () => {
   const cluster = new NodeCluster(1);
   cluster.versions.set(0, 2);
