@@ -271,7 +271,8 @@ export class SnapshotTaker {
       // At once: after a failed fsync of the directory, the log's next one would succeed in vain (P5).
       if (!isDiskFull(error)) this.#node.fail(error);
       await writer.abandon();
-      throw error;
+      if (isDiskFull(error)) throw error;
+      return null;
     } finally {
       this.#onUsed = null;
     }
