@@ -280,7 +280,7 @@ async function moveBack(setup: Setup): Promise<string> {
   const snapshot = await saveSnapshot(plane);
   await plane.stop(MACHINES);
   await plane.install(join(TOOLS, "etcd"));
-  match(await plane.startInVain(0), /cannot access member directory/);
+  match(await plane.startInVain(0), /failed to open database/);
   await plane.restore(snapshot);
   await plane.start(MACHINES);
   await startApiServer(setup);
