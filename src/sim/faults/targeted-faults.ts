@@ -194,7 +194,8 @@ function leaveFollowerBehind(healed: HealedCluster): void {
   const discards = (): boolean =>
     healed.runUntil(COMPACTION_US, () => (leader.node?.status().firstLogIndex ?? 0) > lastIndex + 1);
   // A single client loses seconds at the follower, and may not have written enough for a snapshot.
-  const isShort = (): boolean => (leader.node?.status().lastLogIndex ?? 0) < settings.snapshot.everyEntries;
+  const isShort = (): boolean =>
+    (leader.node?.status().lastLogIndex ?? 0) < lastIndex + settings.snapshot.everyEntries;
   const isBehind = discards() || (isShort() && discards());
   check("Bounded log", isBehind, () => {
     return `server ${leader.id} still has entry ${lastIndex + 1} in its log after ${COMPACTION_US / 1e6} s: ${healed.describe()}`;
