@@ -142,6 +142,12 @@ async function testAetcd(address: string): Promise<void> {
   // This test knows only one port.
   const auth = Bun.file(join(directory, "tests/integration/test_auth.py"));
   await auth.write((await auth.text()).replace(/Client\(.*/, `Client(port=${splitAddress(address).port},`));
+  // Since 3.6, only etcdutl has this command.
+  const maintenance = Bun.file(join(directory, "tests/integration/test_maintenance.py"));
+  const status = "__import__('subprocess').run(['etcdutl', 'snapshot', 'status', f.name], check=True)";
+  await maintenance.write(
+    (await maintenance.text()).replace("await etcdctl('snapshot', 'status', f.name)", status),
+  );
   const env = { TEST_ETCD_HTTP_URL: `http://${address}`, PATH: `${TOOLS}:${process.env["PATH"]}` };
   const pytest = [python, "-m", "pytest", "-o", "addopts="];
   for (const name of AETCD_TESTS) {
