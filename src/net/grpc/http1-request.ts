@@ -28,9 +28,10 @@ export interface Head {
 /** A request after which the connection cannot go on, because nobody knows where the next one begins. */
 export class BadRequest extends Error {
   override readonly name = "BadRequest";
-  readonly status: number;
+  /** null: the client speaks another protocol, and gets no answer. One of HTTP/2 would take it for a frame. */
+  readonly status: number | null;
 
-  constructor(status: number, message: string) {
+  constructor(status: number | null, message: string) {
     super(message);
     this.status = status;
   }
@@ -151,7 +152,7 @@ function parseHead(text: string): Head {
   // Some clients send an empty line after a body.
   const [first = "", ...lines] = text.replace(/^\r\n/, "").split("\r\n");
   const [, method, target, minor] = /^([A-Z]+) (\S+) HTTP\/1\.([01])$/.exec(first) ?? [];
-  if (method === undefined || target === undefined) throw new BadRequest(400, "this is not HTTP/1");
+  if (method === undefined || target === undefined) throw new BadRequest(null, "this is not HTTP/1");
   const fields = new Map<string, string>();
   for (const line of lines) {
     const [, given, value] = FIELD.exec(line) ?? [];

@@ -211,6 +211,7 @@ export class Http1Connection {
   }
 
   #refuse({ status, message }: BadRequest): void {
+    if (status === null) return this.#end();
     const lines = ["connection: close", `content-length: ${message.length + 1}`];
     this.#write(Buffer.concat([headOf(new Response(null, { status }), lines), Buffer.from(`${message}\n`)]));
     this.#end();

@@ -218,6 +218,7 @@ test("anything else closes the connection", async () => {
     "GET / HTTP/1.1\r\nauthorization: a\nb\r\n\r\n",
   ];
   for (const beginning of beginnings) expect(await exchange(port, [beginning])).not.toContain("200");
+  expect(await exchange(port, ["INVALID CONNECTION PREFACE\r\n\r\n"])).toBe("");
 });
 
 test("a client that sends nonsense sees the end of the connection, not an error of the network", async () => {
