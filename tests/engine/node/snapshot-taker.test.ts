@@ -253,8 +253,8 @@ test("P5: the server stops before it deletes the unfinished snapshot, so that no
   const cluster = await singleServer({ entries: 3 });
   const error = new Error("EIO");
   const fail = () => Promise.reject(error);
-  const abandon = () => new Promise<void>(() => {});
-  cluster.store(0).prepareSnapshot = async () => ({ include: fail, append: fail, finish: fail, abandon });
+  const writer = { include: fail, append: fail, finish: fail, abandon: () => new Promise<void>(() => {}) };
+  cluster.store(0).prepareSnapshot = async () => writer;
   await fill(cluster, 0, 3);
   expect(cluster.failures).toEqual([error]);
 });
