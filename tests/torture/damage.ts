@@ -2,13 +2,14 @@
  * Damages a file of one stopped server, and starts it while the others serve (P3, P4, P7). Either it catches up, or it
  * refuses to start with one clear line. It must never return a wrong value, or make the others return one.
  */
-import { cp, open, readdir, rm, stat, truncate } from "node:fs/promises";
+import { cp, open, readdir, rm, truncate } from "node:fs/promises";
 import { basename, join } from "node:path";
 import type { Random } from "../../src/base/random.ts";
 import { bootstrapFlags, Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../cluster/deployment.ts";
 import type { ProcessEnd } from "../cluster/processes.ts";
 import { Reader } from "./reader.ts";
 import { SHORT_HISTORY, TortureRun, type TortureTest } from "./torture-run.ts";
+import { withoutPadding } from "../../src/engine/storage/segment.ts";
 
 const SERVERS = [0, 1, 2] as const;
 const LOAD = { clients: 4, usesFrontend: false, keys: 64, valueBytes: () => 100, pauseMs: 5 };
@@ -79,7 +80,8 @@ async function damageRandomFile(random: Random, stateDirectory: string, id: numb
   // The state file is beside the directory. Damage it, too, when there is no snapshot yet.
   const [first = `${directory}.json`, ...more] = paths.filter((path) => basename(path).startsWith(kind));
   const path = random.pick([first, ...more]);
-  const { size } = await stat(path);
+  const content = await Bun.file(path).bytes();
+  const size = (kind === "log-" ? withoutPadding(content) : content).length;
   const offset = random.int(0, Math.max(0, size - 1));
   const where = `${basename(path)}, byte ${offset}`;
   switch (random.pick(["truncate", "zero", "flip"] as const)) {

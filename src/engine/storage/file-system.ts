@@ -33,8 +33,8 @@ export interface FileSystem {
   syncDirectory(path: string): Promise<void>;
   /** Resolves to null if the file does not exist. An open file stays readable after it is removed. */
   openRead(path: string): Promise<ReadFile | null>;
-  /** Opens a file for appending. Creates it if it does not exist. */
-  openAppend(path: string): Promise<AppendFile>;
+  /** Opens a file for appending. Creates it if it does not exist. Its last `paddingBytes` are from `pad`. */
+  openAppend(path: string, paddingBytes?: number): Promise<AppendFile>;
   /**
    * Takes a lock, which ends with this process at the latest. Resolves to null if it is taken, by this process or another.
    * Creates a file at `path`, which must not be opened.
@@ -54,13 +54,18 @@ export interface ReadFile {
 
 /** A file that is open for appending. One call at a time. */
 export interface AppendFile {
-  /** In bytes. */
+  /** In bytes, without what `pad` has written. */
   readonly size: number;
   /**
    * Appends the data, strings as UTF-8. It is in the page cache before this returns. After a rejection, a part of the data
    * may be in the file.
    */
   append(data: Uint8Array | string): Promise<void>;
+  /**
+   * Writes NULs after the end, which later appends overwrite. Readers see them, and `truncate` removes them. Writes fewer, or none, if
+   * the disk is full.
+   */
+  pad(byteLength: number): Promise<void>;
   /**
    * Makes everything durable that was appended before the call. Also rejects if the file was deleted, moved or replaced
    * since it was opened, and at least 5 ms ago: a restart would not find the data.

@@ -26,6 +26,8 @@ const CHECK_PATH_MS = 5;
 
 /** Without O_NONBLOCK, opening a named pipe would wait until another process writes to it. */
 const READ = constants.O_RDONLY | constants.O_NONBLOCK;
+/** Without O_APPEND, which would put every write behind the padding. */
+const WRITE = constants.O_WRONLY | constants.O_CREAT;
 
 /** The C library of macOS; null on other systems. See flushDriveCache. */
 const MACOS =
@@ -33,6 +35,8 @@ const MACOS =
     ? dlopen("libSystem.B.dylib", { fcntl: { args: ["i32", "i32"], returns: "i32" } })
     : null;
 const F_FULLFSYNC = 51;
+
+let nuls = Buffer.alloc(0);
 
 export class OsFileSystem implements FileSystem {
   readonly #meterOf: (path: string) => FileMeter | null;
@@ -99,10 +103,10 @@ export class OsFileSystem implements FileSystem {
     });
   }
 
-  async openAppend(path: string): Promise<AppendFile> {
+  async openAppend(path: string, paddingBytes = 0): Promise<AppendFile> {
     return attempt(`cannot open ${path}`, async () => {
       const { handle, size, inode } = await openFile(path, "a");
-      return new OsAppendFile(path, handle, size, inode, this.#meterOf(path));
+      return new OsAppendFile(path, handle, size - paddingBytes, inode, this.#meterOf(path));
     });
   }
 
@@ -151,13 +155,23 @@ class OsAppendFile implements AppendFile {
     try {
       // The kernel may write only a part, for example when the disk is nearly full.
       for (let written = 0; written < bytes.length;) {
-        const count = writeSync(this.#handle.fd, bytes, written, bytes.length - written);
+        const count = writeSync(this.#handle.fd, bytes, written, bytes.length - written, this.#size);
         written += count;
         this.#size += count;
       }
       this.#meter?.appended(bytes.length, performance.now() - startMs);
     } catch (error) {
       throw asRaftKvError(`cannot write ${this.#path}`, error);
+    }
+  }
+
+  async pad(byteLength: number): Promise<void> {
+    if (nuls.length < byteLength) nuls = Buffer.alloc(byteLength);
+    try {
+      writeSync(this.#handle.fd, nuls, 0, byteLength, this.#size);
+    } catch (cause) {
+      const error = asRaftKvError(`cannot write ${this.#path}`, cause);
+      if (error.code !== "diskFull") throw error;
     }
   }
 
@@ -231,7 +245,7 @@ async function openFile(
   path: string,
   flags: "r" | "a",
 ): Promise<{ readonly handle: FileHandle; readonly size: number; readonly inode: number }> {
-  const handle = await open(path, flags === "r" ? READ : flags);
+  const handle = await open(path, flags === "r" ? READ : WRITE);
   try {
     const stats = await handle.stat();
     if (stats.isDirectory()) throw new Error("EISDIR: it is a directory");

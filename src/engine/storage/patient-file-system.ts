@@ -23,7 +23,8 @@ export function patientFileSystem(fs: FileSystem, whenFull: WhenFull): FileSyste
     listDirectory: (path) => repeat(() => fs.listDirectory(path)),
     syncDirectory: (path) => repeat(() => fs.syncDirectory(path)),
     openRead: (path) => repeat(() => fs.openRead(path)),
-    openAppend: async (path) => patientFile(await repeat(() => fs.openAppend(path)), whenFull),
+    openAppend: async (path, paddingBytes) =>
+      patientFile(await repeat(() => fs.openAppend(path, paddingBytes)), whenFull),
     lock: (path) => repeat(() => fs.lock(path)),
   };
 }
@@ -36,6 +37,7 @@ function patientFile(file: AppendFile, whenFull: WhenFull): AppendFile {
       return file.size;
     },
     append: (data) => repeatWhileFull(whenFull, () => appendOrUndo(file, data, truncate)),
+    pad: (byteLength) => file.pad(byteLength),
     sync: () => file.sync(),
     truncate,
     close: () => file.close(),

@@ -4,6 +4,8 @@
  *
  *   <crc> {"format":4,"clusterId":"…","serverId":0,"firstIndex":1,"previousTerm":0}
  *
+ * NULs may follow the last record: see `pad` in segmented-log.ts. They count for nothing.
+ *
  * This file decides whether a record that cannot be read is a torn write or corruption:
  *   torn write   The power failed during the last write, which was not acknowledged. Recovery cuts it off.
  *   corruption   The record was complete once and has changed. Recovery refuses the log.
@@ -52,6 +54,8 @@ export interface SegmentContent {
   readonly end: number;
   /** The size of a torn write after `end`; mostly 0. */
   readonly tornBytes: number;
+  /** The NULs after that. */
+  readonly paddingBytes: number;
 }
 
 /** Returns the header line of a new segment. */
@@ -65,7 +69,8 @@ export function encodeSegmentHeader(owner: LogOwner, firstIndex: LogIndex, previ
  * Reads a whole segment. Throws RaftKvError "corruption" with the byte offset of the first damaged record, or
  * "failedPrecondition" for a segment of another format, cluster or server.
  */
-export function readSegment(path: string, bytes: Buffer, owner: LogOwner): SegmentContent {
+export function readSegment(path: string, file: Buffer, owner: LogOwner): SegmentContent {
+  const bytes = withoutPadding(file);
   const { header, headerEnd } = readHeader(path, bytes);
   const { clusterId, serverId } = header;
   if (clusterId !== owner.clusterId) {
@@ -80,13 +85,26 @@ export function readSegment(path: string, bytes: Buffer, owner: LogOwner): Segme
     entries.push(entry);
     offsets.push(offset);
   });
-  return { header, entries, offsets, end, tornBytes: bytes.length - end };
+  return {
+    header,
+    entries,
+    offsets,
+    end,
+    tornBytes: bytes.length - end,
+    paddingBytes: file.length - bytes.length,
+  };
 }
 
 /** Calls `onEntry` for each entry before the first damage, whatever server the segment belongs to. Throws as readSegment. */
-export function scanSegment(path: string, bytes: Buffer, onEntry: (entry: Entry) => void): void {
+export function scanSegment(path: string, file: Buffer, onEntry: (entry: Entry) => void): void {
+  const bytes = withoutPadding(file);
   const { header, headerEnd } = readHeader(path, bytes);
   readEntries(path, bytes, headerEnd, header, onEntry);
+}
+
+/** Returns a segment without the NULs at its end. */
+export function withoutPadding<Bytes extends Uint8Array>(file: Bytes): Bytes {
+  return file.subarray(0, file.findLastIndex((byte) => byte !== NUL) + 1) as Bytes;
 }
 
 function readHeader(

@@ -5,6 +5,8 @@
  * deletes it. So a change of the segments takes effect when the state file is replaced, all at once:
  *
  *   append     The entries go to the end of the last segment in one write. They are durable after the next sync.
+ *   pad        After a small append, NULs are written ahead. An fsync of bytes that replace them changes neither the size of the file
+ *              nor its blocks, which halves its cost. The padding ends where the segment is full, so only the last one has any.
  *   roll       When the last segment is full: sync it, create the next one and make it durable, name it.
  *   truncate   Name no longer the segments that begin at the entry or after it, and delete them. Then cut the last one.
  *   compact    Name no longer the segments that a snapshot covers completely, and delete them, unless a follower lacks
@@ -23,6 +25,9 @@ import { encodeSegmentHeader, type LogOwner } from "./segment.ts";
 import { segmentName } from "./server-files.ts";
 
 const DEFAULT_MAX_SEGMENT_BYTES = 16 * 1024 * 1024;
+/** The padding is as long as the segment so far, up to this. It pays only if it lasts for several appends. */
+const MAX_PADDING_BYTES = 512 * 1024;
+const MIN_PADDED_APPENDS = 8;
 
 export interface LogOptions {
   /** A segment of this size is full. At least 1. */
@@ -52,6 +57,8 @@ export interface LogContent {
   readonly end: number;
   /** The size of a torn write after it; mostly 0. */
   readonly tornBytes: number;
+  /** The NULs after that. */
+  readonly paddingBytes: number;
 }
 
 export interface LogParts {
@@ -80,6 +87,8 @@ export class SegmentedLog {
   #file: AppendFile | null;
   /** Whether entries were appended since the last sync. */
   #dirty = false;
+  /** Where the padding of the last segment ends; 0: none was written since it was opened or cut. */
+  #paddingEnd = 0;
   /** The records that are being appended. */
   readonly #records = new LogRecords();
 
@@ -104,12 +113,12 @@ export class SegmentedLog {
    */
   static async open(
     parts: LogParts,
-    { base, segments, end, tornBytes }: LogContent,
+    { base, segments, end, tornBytes, paddingBytes }: LogContent,
     options: LogOptions,
   ): Promise<SegmentedLog> {
     const last = segments.at(-1);
     if (last === undefined) return new SegmentedLog(parts, base, segments, null, options);
-    const file = await parts.fs.openAppend(pathOf(parts, last));
+    const file = await parts.fs.openAppend(pathOf(parts, last), paddingBytes);
     return orClose(file, async () => {
       if (tornBytes > 0) await file.truncate(end);
       await file.sync();
@@ -163,6 +172,7 @@ export class SegmentedLog {
     await file.sync();
     offsets.length = kept;
     terms.length = kept;
+    this.#paddingEnd = 0;
     this.#dirty = false;
   }
 
@@ -228,7 +238,15 @@ export class SegmentedLog {
     await file.append(bytes);
     assert(file.size === start + bytes.length, "the file is as long as its records");
     this.#records.clear();
+    if (file.size >= this.#paddingEnd) await this.#pad(file, bytes.length);
     return next;
+  }
+
+  async #pad(file: AppendFile, appendedBytes: number): Promise<void> {
+    const byteLength = Math.min(MAX_PADDING_BYTES, file.size, this.#maxSegmentBytes - file.size);
+    if (byteLength < MIN_PADDED_APPENDS * appendedBytes) return;
+    this.#paddingEnd = file.size + byteLength;
+    await file.pad(byteLength);
   }
 
   /** Begins a new segment after the last entry. */
@@ -249,6 +267,7 @@ export class SegmentedLog {
     await this.#file?.close();
     this.#segments = [...this.#segments, next];
     this.#file = file;
+    this.#paddingEnd = 0;
   }
 
   /** Names only these segments in the state file, then deletes the others. */
@@ -267,6 +286,7 @@ export class SegmentedLog {
       this.#file = last === undefined ? null : await this.#parts.fs.openAppend(pathOf(this.#parts, last));
       // Every segment but the last was synced when it was full.
       this.#dirty = false;
+      this.#paddingEnd = 0;
     }
     this.#segments = kept;
     if (takeOver !== undefined) return takeOver(dropped);

@@ -123,7 +123,7 @@ async function readLog(
   const entries: Entry[] = [];
   let base = snapshot;
   let last = snapshot;
-  let [end, tornBytes] = [0, 0];
+  let [end, tornBytes, paddingBytes] = [0, 0, 0];
   for (const name of names) {
     const path = `${directory}/${name}`;
     const segment = readSegment(path, await readNamed(fs, path), identity);
@@ -136,7 +136,7 @@ async function readLog(
     const terms = segment.entries.map(({ term }) => term);
     last = { index: last.index + terms.length, term: terms.at(-1) ?? previousTerm };
     requireKnownTerm(path, last, hardState.currentTerm);
-    ({ end, tornBytes } = segment);
+    ({ end, tornBytes, paddingBytes } = segment);
     if (tornBytes > 0 && name !== names.at(-1)) {
       throw corrupted(path, end, "the file is cut short, but it is not the last one of the log");
     }
@@ -153,7 +153,7 @@ async function readLog(
       `the log lacks entry ${index} of term ${term}, which the snapshot proves to be durable`,
     );
   }
-  return { base, entries, segments, end, tornBytes };
+  return { base, entries, segments, end, tornBytes, paddingBytes };
 }
 
 /**

@@ -1,14 +1,14 @@
 /** Damage to the files of a server. It must notice that at its next start (P4, P7, P9), or while it runs (G6, G7). */
 import { drainMicrotasks } from "bun:jsc";
-import { dirname } from "node:path";
+import { basename, dirname } from "node:path";
 import { defined } from "../../base/assert.ts";
 import type { Random } from "../../base/random.ts";
 import { votersOf, type Configuration } from "../../engine/raft/configuration.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { decodeLogRecord, END } from "../../engine/storage/log-record.ts";
-import { SECTOR_BYTES } from "../../engine/storage/segment.ts";
-import { isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
+import { SECTOR_BYTES, withoutPadding } from "../../engine/storage/segment.ts";
+import { isSegment, isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
 import { readServer } from "../../engine/storage/server-recovery.ts";
 import { encodeStateFile } from "../../engine/storage/state-file.ts";
 import { STATE_DIRECTORY, type SimDisk } from "../world/disk.ts";
@@ -203,14 +203,17 @@ function changeFile(
   change: (bytes: Uint8Array) => FileChange | null,
 ): string | null {
   const { files } = disk;
-  const bytes = path === null ? null : runNow(() => files.readFile(path));
-  if (path === null || bytes === null || bytes.length === 0) return null;
-  const result = change(bytes);
+  const whole = path === null ? null : runNow(() => files.readFile(path));
+  if (path === null || whole === null) return null;
+  // Damage to the padding of the log does no harm, and no server need notice it.
+  const bytes = isSegment(basename(path)) ? withoutPadding(whole) : whole;
+  const result = bytes.length === 0 ? null : change(bytes);
   if (result === null) return null;
   const { what, changed } = result;
   disk.ignoringCapacity(() =>
     runNow(async () => {
-      await files.writeFile(path, changed);
+      const isCut = changed.length < bytes.length;
+      await files.writeFile(path, isCut ? changed : Buffer.concat([changed, whole.subarray(bytes.length)]));
       await files.syncFile(path);
     }),
   );

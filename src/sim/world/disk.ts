@@ -75,11 +75,12 @@ export class SimDisk {
     return this.#disk.capacityBytes !== Infinity;
   }
 
-  /** Leaves only so much free space. */
+  /** Leaves only so much free space. With none, the padding of the log is of no use either. */
   fill(freeBytes: number): void {
     this.#foundFull = false;
     this.#disk.capacityBytes = this.#disk.usedBytes + freeBytes;
     this.#disk.copiesOnWrite = this.#environment.random.chance(0.5);
+    this.#disk.overwritesNeedSpace = this.#disk.copiesOnWrite || freeBytes === 0;
   }
 
   /** Takes the space that became free since `fill`, as another program may. */
@@ -242,9 +243,9 @@ class DelayedFileSystem implements FileSystem {
     };
   }
 
-  async openAppend(path: string): Promise<AppendFile> {
+  async openAppend(path: string, paddingBytes?: number): Promise<AppendFile> {
     const delayed = this.#delayed;
-    const file = await delayed(() => this.#inner.openAppend(path));
+    const file = await delayed(() => this.#inner.openAppend(path, paddingBytes));
     const onClose = this.#onOpen();
     return {
       get size() {
@@ -252,6 +253,7 @@ class DelayedFileSystem implements FileSystem {
       },
       // A write to the page cache takes no time worth simulating.
       append: (data) => file.append(data),
+      pad: (byteLength) => file.pad(byteLength),
       sync: () => delayed(() => this.#sync(path, () => file.sync())),
       truncate: (size) => delayed(() => file.truncate(size)),
       close: () => delayed(() => file.close()).finally(onClose),

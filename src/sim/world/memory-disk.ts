@@ -50,6 +50,14 @@ export class MemoryFile {
     this.#size += data.length;
   }
 
+  /** Replaces bytes that the file has. */
+  overwrite(offset: number, data: Uint8Array): void {
+    if (data.length === 0) return;
+    if (this.#cached.buffer === this.#durable.buffer) this.#cached = this.#cached.slice();
+    this.#cached.set(data, offset);
+    this.#dirtyFrom = Math.min(this.#dirtyFrom, offset);
+  }
+
   truncate(size: number): void {
     if (size === this.#size) return;
     this.#cached = this.#cached.slice(0, size);
@@ -72,7 +80,7 @@ export class MemoryFile {
   durableCopy(): MemoryFile {
     const copy = new MemoryFile();
     // Neither file ever changes these bytes in place.
-    copy.#cached = this.#durable.subarray(0, this.#durableSize);
+    copy.#cached = copy.#durable = this.#durable.subarray(0, this.#durableSize);
     copy.#size = this.#durableSize;
     return copy;
   }

@@ -41,6 +41,8 @@ export class MemoryDisk {
   /** Can be changed at any time, also to less than `usedBytes`. */
   capacityBytes = Number.POSITIVE_INFINITY;
   copiesOnWrite = false;
+  /** Whether overwriting padding needs a free byte. */
+  overwritesNeedSpace = false;
   /** Called when an operation is refused because the disk is full. */
   onFull: () => void = () => {};
 
@@ -227,9 +229,21 @@ export class MemoryFileSystem implements FileSystem {
     };
   }
 
-  async openAppend(path: string): Promise<AppendFile> {
+  async openAppend(path: string, oldPaddingBytes = 0): Promise<AppendFile> {
     const file = this.#run("openAppend", path, () => this.#fileAt(path));
-    const append = (bytes: Uint8Array) => this.#append(path, file, bytes);
+    let paddingBytes = oldPaddingBytes;
+    const write = (bytes: Uint8Array): void => {
+      const overwritten = Math.min(paddingBytes, bytes.length);
+      if (overwritten > 0 && this.#disk.overwritesNeedSpace) this.#requireFreeByte(path);
+      file.overwrite(file.size - paddingBytes, bytes.subarray(0, overwritten));
+      paddingBytes -= overwritten;
+      this.#append(path, file, bytes.subarray(overwritten));
+    };
+    const pad = (byteLength: number): void => {
+      const added = Math.max(0, Math.min(byteLength - paddingBytes, this.#disk.freeBytes));
+      file.append(new Uint8Array(added));
+      paddingBytes += added;
+    };
     let open = true;
     const run = (name: keyof AppendFile, effect: () => void, short?: (bytes: number) => void) => {
       assert(open, `${path} is open`);
@@ -237,15 +251,22 @@ export class MemoryFileSystem implements FileSystem {
     };
     return {
       get size() {
-        return file.size;
+        return file.size - paddingBytes;
       },
       async append(data) {
         const bytes = typeof data === "string" ? Buffer.from(data) : data;
         run(
           "append",
-          () => append(bytes),
-          (landed) => file.append(bytes.subarray(0, landed)),
+          () => write(bytes),
+          (landed) => write(bytes.subarray(0, landed)),
         );
+      },
+      async pad(byteLength) {
+        try {
+          run("pad", () => pad(byteLength), pad);
+        } catch (error) {
+          if (!(error instanceof RaftKvError) || error.code !== "diskFull") throw error;
+        }
       },
       sync: async () =>
         run("sync", () => {
@@ -257,6 +278,7 @@ export class MemoryFileSystem implements FileSystem {
         run("truncate", () => {
           if (this.#disk.copiesOnWrite) this.#requireFreeByte(path);
           file.truncate(size);
+          paddingBytes = 0;
         }),
       close: async () => run("close", () => (open = false)),
     };

@@ -43,6 +43,27 @@ onBothFileSystems((fresh) => {
     await again.close();
   });
 
+  test("appends overwrite the padding, and a truncation removes it", async () => {
+    const { fs, directory } = await fresh();
+    const path = `${directory}/log`;
+    const file = await fs.openAppend(path);
+    const seen = async () => [file.size, text(await fs.readFile(path))];
+    await file.append("a");
+    await file.pad(3);
+    await file.append("b");
+    expect(await seen()).toEqual([2, "ab\0\0"]);
+    await file.append("cde");
+    expect(await seen()).toEqual([5, "abcde"]);
+    await file.pad(3);
+    await file.close();
+    const again = await fs.openAppend(path, 3);
+    await again.append("f");
+    expect(text(await fs.readFile(path))).toBe("abcdef\0\0");
+    await again.truncate(6);
+    expect([again.size, text(await fs.readFile(path))]).toEqual([6, "abcdef"]);
+    await again.close();
+  });
+
   test("P5: a file that was deleted, moved or replaced since it was opened cannot be synced", async () => {
     const { fs, directory } = await fresh();
     const path = `${directory}/log`;

@@ -16,7 +16,14 @@ async function filledLog() {
   const fs = new MemoryDisk().mount();
   await fs.makeDirectory("/log");
   const parts = { fs, directory: "/log", owner: { clusterId: "c", serverId: 0 }, saveNames: async () => {} };
-  const content = { base: { index: 0, term: 0 }, entries: [], segments: [], end: 0, tornBytes: 0 };
+  const content = {
+    base: { index: 0, term: 0 },
+    entries: [],
+    segments: [],
+    end: 0,
+    tornBytes: 0,
+    paddingBytes: 0,
+  };
   const log = await SegmentedLog.open(parts, content, { maxSegmentBytes: 200 });
   await log.append(ENTRIES);
   await log.sync();

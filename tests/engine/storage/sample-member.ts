@@ -180,7 +180,7 @@ export function watchOpenFiles(fs: FileSystem): readonly string[] {
   }
   const [openRead, openAppend] = [fs.openRead.bind(fs), fs.openAppend.bind(fs)];
   fs.openRead = async (path) => watched(path, await openRead(path));
-  fs.openAppend = async (path) => watched(path, await openAppend(path));
+  fs.openAppend = async (path, paddingBytes) => watched(path, await openAppend(path, paddingBytes));
   return open;
 }
 

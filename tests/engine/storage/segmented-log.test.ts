@@ -25,7 +25,7 @@ async function logOf(entries = ENTRIES, maxSegmentBytes = 450) {
   };
   const log = await SegmentedLog.open(
     parts,
-    { base: ORIGIN, entries: [], segments: [], end: 0, tornBytes: 0 },
+    { base: ORIGIN, entries: [], segments: [], end: 0, tornBytes: 0, paddingBytes: 0 },
     { maxSegmentBytes },
   );
   await log.append(entries);

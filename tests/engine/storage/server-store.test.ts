@@ -278,6 +278,7 @@ test("the hard state is durable before the log changes", async () => {
     "rename",
     "syncDirectory",
     "append.append",
+    "append.pad",
     "append.sync",
   ]);
 });

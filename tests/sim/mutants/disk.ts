@@ -258,9 +258,9 @@ export const diskMutants: readonly Mutant[] = [
     rule: "P8",
     what: "A log with an empty last segment is recovered without its last entry.",
     file: "src/engine/storage/server-recovery.ts",
-    find: "  return { base, entries, segments, end, tornBytes };",
+    find: "  return { base, entries, segments, end, tornBytes, paddingBytes };",
     replace:
-      "  if (segments.at(-1)?.terms.length === 0) entries.pop();\n  return { base, entries, segments, end, tornBytes };",
+      "  if (segments.at(-1)?.terms.length === 0) entries.pop();\n  return { base, entries, segments, end, tornBytes, paddingBytes };",
   },
   {
     name: "recovered-entry-not-applied",
