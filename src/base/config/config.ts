@@ -76,6 +76,8 @@ export interface SnapshotSettings {
   readonly bytes: number;
   /** Entries that stay in the log behind a snapshot, so that a slow follower needs no snapshot. */
   readonly keepEntries: number;
+  /** Whether a quiet server keeps them, too. Whoever asks for more than the default wants that. */
+  readonly keepsWhenQuiet: boolean;
   /** The limit for sending snapshots, to all followers together. */
   readonly transferBytesPerSecond: number;
 }
@@ -191,6 +193,7 @@ function configOf(values: SettingValues, path: string): Config {
       entries: Snapshot.entries,
       bytes: Snapshot.bytes,
       keepEntries: Snapshot.keep_entries,
+      keepsWhenQuiet: Snapshot.keep_entries > Number(SETTINGS.Snapshot.keep_entries.default),
       transferBytesPerSecond: Snapshot.transfer_bytes_per_second,
     },
     history: { revisions: History.revisions, bytes: History.bytes },

@@ -40,6 +40,8 @@ export interface SnapshotOptions {
    * most half of `bytes`, or half the size of the last snapshot.
    */
   readonly keepEntries: number;
+  /** Whether a quiet server keeps them, too. */
+  readonly keepsWhenQuiet?: boolean;
   /** The limit for all transfers to followers together. */
   readonly transferBytesPerSecond: number;
   /** At most MAX_CHUNK_BYTES. */

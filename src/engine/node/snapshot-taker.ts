@@ -39,7 +39,7 @@ const IDLE_MS = 10_000;
 const RECLAIM_MS = 1000;
 
 /**
- * A quiet server drops its whole log, whatever `keepEntries` says, if the files take more than this share of its segments, or of
+ * A quiet server drops its whole log, unless it `keepsWhenQuiet`, if the files take more than this share of its segments, or of
  * one segment. Quiet: the log has grown by less than QUIET_SHARE of a segment in QUIET_MS.
  */
 const BULKY_SHARE = 1 / 8;
@@ -205,7 +205,8 @@ export class SnapshotTaker {
 
   /** The last file of the log goes only with its last entry. If another one comes meanwhile, this is tried again. */
   #mayDropLog({ lastLogIndex }: RaftStatus, nowMs: number): boolean {
-    const { machine, store, raft } = this.#node;
+    const { machine, store, raft, snapshots } = this.#node;
+    if (snapshots.keepsWhenQuiet === true) return false;
     if (!this.#takesCheckpoints || nowMs < Math.max(this.#quietMs, this.#lastMs) + QUIET_MS) return false;
     const { size, tuning } = machine.store.segments;
     return (

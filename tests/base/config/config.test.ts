@@ -23,7 +23,13 @@ const DEFAULTS: Config = {
     maxPendingProposals: 4096,
     maxPendingBytes: 67_108_864,
   },
-  snapshot: { entries: 100_000, bytes: 33_554_432, keepEntries: 4096, transferBytesPerSecond: 67_108_864 },
+  snapshot: {
+    entries: 100_000,
+    bytes: 33_554_432,
+    keepEntries: 4096,
+    keepsWhenQuiet: false,
+    transferBytesPerSecond: 67_108_864,
+  },
   history: { revisions: 2_000_000, bytes: 8_589_934_592 },
   retention: null,
   space: { quotaBytes: null, maxIndexBytes: null },
@@ -171,7 +177,13 @@ describe("a valid file", () => {
         maxPendingProposals: 1,
         maxPendingBytes: 5_000_000,
       },
-      snapshot: { entries: 500, bytes: 65_536, keepEntries: 0, transferBytesPerSecond: 65_536 },
+      snapshot: {
+        entries: 500,
+        bytes: 65_536,
+        keepEntries: 0,
+        keepsWhenQuiet: false,
+        transferBytesPerSecond: 65_536,
+      },
       history: { revisions: 5, bytes: 6 },
       retention: { mode: "revision", revisions: 7 },
       space: { quotaBytes: 8, maxIndexBytes: 9 },
@@ -474,4 +486,9 @@ describe("loading", () => {
       message: expect.stringContaining(`${directory}: cannot be read: `),
     });
   });
+});
+
+test("a quiet server keeps its log if keep_entries is raised", () => {
+  const { snapshot } = parseConfig(file({}, "[Snapshot]\nkeep_entries = 4097"), "config.ini");
+  expect(snapshot.keepsWhenQuiet).toBeTrue();
 });

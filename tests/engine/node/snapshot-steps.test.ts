@@ -104,6 +104,16 @@ test.each([
   expect(server.discarded).toEqual(discarded);
 });
 
+test("a quiet server keeps its log if it is told to", async () => {
+  const server = new Server();
+  Object.assign(server.snapshots, { entries: Infinity, bytes: Infinity, keepsWhenQuiet: true });
+  server.store.logBytes = 2_000_000;
+  applyAll(server.machine, [RAISE]);
+  await server.turn(6, 1000);
+  for (let second = 1; second <= 6; second++) await server.turn(0, 1000);
+  expect(server.discarded).toEqual([]);
+});
+
 test.each([0, 1, 2])(
   "a snapshot that is stopped after %d steps ends with the next one, and leaves nothing",
   async (steps) => {
