@@ -125,7 +125,12 @@ export class PeerTransport implements Transport {
         return;
       }
       case "readIndex": {
-        const args = { clusterId: this.#clusterId, supportedVersion: SUPPORTED_VERSION };
+        const args = {
+          clusterId: this.#clusterId,
+          supportedVersion: SUPPORTED_VERSION,
+          askerId: request.asker?.id ?? 0,
+          askerTerm: request.asker?.term ?? 0,
+        };
         peer.urgent.send(
           "ReadIndex",
           args,

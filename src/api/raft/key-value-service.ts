@@ -14,6 +14,7 @@ import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
 import {
   appendEntriesFromWire,
   appendEntriesReplyToWire,
+  readIndexFromWire,
   requestVoteFromWire,
   timeoutNowFromWire,
   timeoutNowReplyToWire,
@@ -122,7 +123,7 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
         context.onTooOld(call, refusal.message);
         return { error: refusal.message, code: "FAILED_PRECONDITION" };
       }
-      const reply = await node.handleRequest({ kind: "readIndex" });
+      const reply = await node.handleRequest(readIndexFromWire(args));
       if (reply.kind !== "readIndexReply") throw new TypeError(`ReadIndex answered by ${reply.kind}`);
       if (reply.readIndex === null) return notLeader(otherLeader(node));
       return { index: reply.readIndex, indexTerm: reply.indexTerm ?? 0 };

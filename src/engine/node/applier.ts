@@ -13,6 +13,9 @@ export interface AppliedCommand {
 /** Gets each entry when it is applied. null: it has no command. Returns false to stop. */
 type OnApplied = (entry: Entry, applied: AppliedCommand | null) => boolean;
 
+/** Fewer entries are applied sooner than another turn would come. */
+const MIN_POSTPONED_ENTRIES = 4;
+
 /** Applies committed entries in their order. One that concerns many keys takes a step in each turn, and the later ones wait. */
 export class Applier {
   readonly #node: Pick<NodeContext, "machine" | "onApplied" | "fail" | "meter">;
@@ -39,11 +42,15 @@ export class Applier {
     this.#running = null;
   }
 
-  /** Does one turn's work. Returns whether any entry was applied. */
-  apply(committed: readonly Entry[]): boolean {
+  /**
+   * Does one turn's work. Returns whether any entry was applied. `hasOutput`: the turn has written or sent something. The disk and
+   * the sockets get that only when the turn ends, so many new entries wait for the next one.
+   */
+  apply(committed: readonly Entry[], hasOutput: boolean): boolean {
     const { machine, fail } = this.#node;
     const before = machine.appliedIndex;
     if (committed.length > 0) this.#batches.push(committed);
+    if (hasOutput && committed.length >= MIN_POSTPONED_ENTRIES && this.#batches.length === 1) return false;
     try {
       this.#applyBatch(this.#batches[0] ?? []);
     } catch (error) {

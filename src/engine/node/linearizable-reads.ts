@@ -19,7 +19,7 @@ import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type { Raft, RaftStatus } from "../raft/raft.ts";
 import type { Clock } from "./clock.ts";
 import type { NodeMeter } from "./node-parts.ts";
-import type { PeerReply, ReadIndexReply } from "./peer-message.ts";
+import type { PeerReply, ReadIndex, ReadIndexReply } from "./peer-message.ts";
 import type { Transport } from "./transport.ts";
 
 /** Whether the state machine can be read now. In all cases but "ready", the caller may try again. */
@@ -38,7 +38,7 @@ const MAX_BEHIND_MS = 2000;
 
 export interface ReadsParts {
   readonly clock: Pick<Clock, "nowMs">;
-  readonly raft: Pick<Raft, "read" | "status" | "learnCommitted" | "termAt">;
+  readonly raft: Pick<Raft, "read" | "readIndexFor" | "status" | "learnCommitted" | "termAt">;
   readonly transport: Transport;
   readonly appliedIndex: () => LogIndex;
   /** The limit for this server's reads and the ReadIndex requests of other servers together. */
@@ -104,11 +104,12 @@ export class LinearizableReads {
   }
 
   /** Handles a ReadIndex request of another server. Rejects with RaftKvError "overloaded". */
-  async handle(): Promise<ReadIndexReply> {
+  async handle({ asker }: ReadIndex): Promise<ReadIndexReply> {
     if (this.#isFull) throw new RaftKvError("overloaded", "too many reads wait for this server");
-    const { remoteReaders } = this.#join();
-    const readIndex = await new Promise<LogIndex | null>((settle) => remoteReaders.push(settle));
     const { raft } = this.#parts;
+    const readIndex =
+      (asker === undefined ? null : raft.readIndexFor(asker)) ??
+      (await new Promise<LogIndex | null>((settle) => this.#join().remoteReaders.push(settle)));
     // A new leader's read index is that of its no-op, which may never be committed (R11).
     const indexTerm =
       readIndex !== null && readIndex <= raft.status().commitIndex ? raft.termAt(readIndex) : null;
@@ -133,7 +134,7 @@ export class LinearizableReads {
       this.#fail(this.#takeNext(), read);
     } else {
       this.#answerRemote(remoteReaders, null);
-      if (this.#inFlight === null && readers > 0) this.#askLeader(read.leaderId, term);
+      if (this.#inFlight === null && readers > 0) this.#askLeader(id, read.leaderId, term);
     }
   }
 
@@ -177,11 +178,11 @@ export class LinearizableReads {
     return group;
   }
 
-  #askLeader(leaderId: ServerId, term: Term): void {
+  #askLeader(id: ServerId, leaderId: ServerId, term: Term): void {
     const { transport, wake, clock } = this.#parts;
     const group = { ...this.#takeNext(), leaderId, term, askedMs: clock.nowMs() };
     this.#inFlight = group;
-    transport.send(leaderId, { kind: "readIndex" }, (reply) => {
+    transport.send(leaderId, { kind: "readIndex", asker: { id, term } }, (reply) => {
       if (this.#inFlight !== group) return;
       this.#inFlight = null;
       this.#handleReply(group, reply);

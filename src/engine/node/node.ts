@@ -5,6 +5,7 @@
  *   1. Write: hand entries, term and vote to the persister, which starts one fsync for everything that waits.
  *   2. Send requests and replies, in parallel with that fsync. The core only includes what does not depend on it.
  *   3. Apply: take over a snapshot from the leader, or apply committed entries, and answer the callers that wait for them.
+ *      Many entries wait for the next turn if steps 1 and 2 had work, so that the disk and the other servers are not kept idle.
  *   4. Answer reads, and begin a snapshot if one is due.
  *
  * When the fsync is done, the persister reports it to the core. A later turn sends the votes and append replies that had
@@ -302,7 +303,7 @@ export class Node {
       return Promise.reject(new RaftKvError("unavailable", "the server is stopping"));
     }
     if (request.kind === "snapshotChunk") return this.#snapshotReceiver.handle(request);
-    if (request.kind === "readIndex") return this.#reads.handle();
+    if (request.kind === "readIndex") return this.#reads.handle(request);
     if (request.kind === "versions") return Promise.resolve(this.#versionCheck.reply());
     if (request.kind === "hashState") return Promise.resolve(this.#hasher.handle(request));
     return this.#rpcs
@@ -351,7 +352,10 @@ export class Node {
     if (batch.persist !== null) this.#persister.add(batch.persist);
     this.#send(batch);
     if (batch.install !== null) this.#install(batch.install);
-    const hasApplied = this.#applier.apply(batch.committed);
+    const hasApplied = this.#applier.apply(
+      batch.committed,
+      batch.persist !== null || batch.requests.length > 0,
+    );
     if (this.#state === "failed") return;
     if (this.#hasher.isProvenWrong())
       return this.#fail(new CorruptStateError(status.id), "the server is corrupt");

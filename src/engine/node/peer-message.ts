@@ -14,6 +14,7 @@ import type {
   TimeoutNowReply,
 } from "../raft/message.ts";
 import type { SnapshotInfo } from "../storage/store.ts";
+import type { Asker } from "../raft/reads.ts";
 
 /** Of a snapshot of format 4, and of a backup: 08cada9 refuses more. */
 export const MAX_CHUNK_BYTES = 256 * 1024;
@@ -46,6 +47,8 @@ export interface SnapshotChunkReply {
 /** Asks the leader for a read index (dissertation §6.4, last paragraphs). */
 export interface ReadIndex {
   readonly kind: "readIndex";
+  /** Only from a follower whose readers have come before it has sent this. 08cada9 leaves it out. */
+  readonly asker?: Asker;
 }
 
 export interface ReadIndexReply {

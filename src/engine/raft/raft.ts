@@ -49,7 +49,7 @@ import type { Reply, Request } from "./message.ts";
 import { checkOptions, type RaftOptions } from "./options.ts";
 import type { PersistentState } from "./persistent-state.ts";
 import { firstLackedIndex, replicatedIndex } from "./reachability.ts";
-import { read, type ReadResult, serveReads } from "./reads.ts";
+import { read, readIndexFor, type Asker, type ReadResult, serveReads } from "./reads.ts";
 import type { Leader, Role } from "./role.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
 import {
@@ -212,6 +212,11 @@ export class Raft {
    */
   read(id: ReadId): ReadResult {
     return read(this.#state, id);
+  }
+
+  /** Returns the read index for another server's readers if that needs no round (reads.ts); otherwise null. */
+  readIndexFor(asker: Asker): LogIndex | null {
+    return readIndexFor(this.#state, asker);
   }
 
   /** Transfers leadership to `to`, or, if that is null, to the follower with the longest log (transfer.ts). */

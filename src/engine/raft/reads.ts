@@ -11,11 +11,14 @@
  * One round runs at a time, for all reads that wait when it begins. Asking only a majority instead of everyone raised
  * throughput by about 20 % with three servers. If a request was lost or a server has died, the read does not fail: every
  * regular heartbeat is a new round as well, and goes to all voters.
+ *
+ * A follower that asks for a read index names its term. That is as good as its reply to a heartbeat, because its readers came
+ * before it asked. So with up to three voters, its reads need no round (L6).
  */
 import type { ReadId } from "./batch.ts";
-import type { ServerId } from "./entry.ts";
+import type { LogIndex, ServerId, Term } from "./entry.ts";
 import { sendReadRound } from "./leader.ts";
-import { reachedByMajority } from "./quorum.ts";
+import { hasMajority, reachedByMajority } from "./quorum.ts";
 import type { Leader } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
@@ -25,8 +28,26 @@ export type ReadResult =
 export function read(state: RaftState, id: ReadId): ReadResult {
   const { role } = state;
   if (role.kind !== "leader") return { kind: "notLeader", leaderId: state.leaderId };
-  role.reads.add(id, Math.max(state.commitIndex, role.noopIndex));
+  role.reads.add(id, readIndexOf(state, role));
   return { kind: "accepted" };
+}
+
+/** A server that asks for a read index, and its term at that moment. */
+export interface Asker {
+  readonly id: ServerId;
+  readonly term: Term;
+}
+
+/** Returns the read index for the readers of `asker`; null unless it and this leader are a majority in one term. */
+export function readIndexFor(state: RaftState, asker: Asker): LogIndex | null {
+  const { role } = state;
+  if (role.kind !== "leader" || asker.term !== state.currentTerm) return null;
+  const isConfirmed = hasMajority(state.configurations.voters, new Set([state.id, asker.id]));
+  return isConfirmed ? readIndexOf(state, role) : null;
+}
+
+function readIndexOf(state: RaftState, leader: Leader): LogIndex {
+  return Math.max(state.commitIndex, leader.noopIndex);
 }
 
 /** Releases the confirmed reads, then begins a round if others wait. Called once per turn. */

@@ -4,7 +4,7 @@
  * "invalidArgument".
  */
 import { checkCommand } from "../../engine/kv/command-codec.ts";
-import type { ReadIndexReply } from "../../engine/node/peer-message.ts";
+import type { ReadIndex, ReadIndexReply } from "../../engine/node/peer-message.ts";
 import { decodeEntry, writeEntry } from "../../engine/raft/entry-codec.ts";
 import type { Entry, LogIndex } from "../../engine/raft/entry.ts";
 import type {
@@ -19,6 +19,7 @@ import { counter } from "../../base/received.ts";
 import type { BytesWriter, Outgoing } from "./message-codec.ts";
 import type {
   AppendEntriesArgs,
+  ReadIndexArgs,
   RequestVoteArgs,
   TimeoutNowArgs,
   WireAppendEntriesReply,
@@ -45,6 +46,10 @@ export function requestVoteFromWire(args: RequestVoteArgs): RequestVote {
 
 export function requestVoteReplyFromWire(reply: WireRequestVoteReply): RequestVoteReply {
   return { kind: "requestVoteReply", term: counter("term", reply.term), voteGranted: reply.voteGranted };
+}
+
+export function readIndexFromWire({ askerId: id, askerTerm: term }: ReadIndexArgs): ReadIndex {
+  return term === 0 ? { kind: "readIndex" } : { kind: "readIndex", asker: { id, term } };
 }
 
 export function appendEntriesToWire(request: AppendEntries, clusterId: string): Outgoing<AppendEntriesArgs> {

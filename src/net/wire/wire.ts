@@ -186,6 +186,8 @@ export interface WireLeaderReply {
 export interface ReadIndexArgs {
   readonly clusterId: string;
   readonly supportedVersion?: number;
+  readonly askerId: number;
+  readonly askerTerm: number;
 }
 
 export interface WireReadIndexReply {

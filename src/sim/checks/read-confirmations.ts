@@ -1,13 +1,15 @@
 /**
  * A leader answers a ReadIndex request only if it still leads (L1). It knows that when a majority has replied to messages
  * that it sent after the request arrived. Replies to earlier messages do not count, however late they come: a later leader
- * may have been elected and may have committed writes since (L3).
+ * may have been elected and may have committed writes since (L3). A follower that asks in the leader's term counts as one that has
+ * replied (L6).
  */
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import { votersOf } from "../../engine/raft/configuration.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import { hasMajority } from "../../engine/raft/quorum.ts";
 import type { RaftStatus } from "../../engine/raft/raft.ts";
+import type { Asker } from "../../engine/raft/reads.ts";
 import { check } from "./violation.ts";
 
 export class ReadConfirmations {
@@ -38,11 +40,18 @@ export class ReadConfirmations {
    * A server answers a ReadIndex request. `sentBefore` is `sent` when the request arrived. `hasLed`: the server led then, or
    * leads now.
    */
-  confirming({ id, configuration }: RaftStatus, sentBefore: number, hasLed: boolean): void {
+  confirming(
+    { id, configuration, currentTerm }: RaftStatus,
+    sentBefore: number,
+    hasLed: boolean,
+    asker?: Asker,
+  ): void {
     check("Linearizable reads", hasLed, () => `server ${id} confirms a read index and does not lead`);
     const voters = votersOf(configuration);
     const replied = [...(this.#replied.get(id) ?? [])].filter(([, place]) => place > sentBefore);
-    check("Linearizable reads", hasMajority(voters, new Set([id, ...replied.map(([to]) => to)])), () => {
+    const confirmers = new Set([id, ...replied.map(([to]) => to)]);
+    if (asker?.term === currentTerm) confirmers.add(asker.id);
+    check("Linearizable reads", hasMajority(voters, confirmers), () => {
       return `server ${id} confirms a read index, but no majority of ${voters.join(" ")} has replied to messages that it sent after the request`;
     });
   }

@@ -423,13 +423,13 @@ export class SimServer implements Endpoint {
     const { checks, fail } = this.#parts;
     const requests = this.#requests;
     requests.set(request, this.#parts.timeline.nowUs);
-    const hasLed = request.kind === "readIndex" && this.#leads;
+    const hasLed = this.#leads;
     const { sent } = checks.reads;
     try {
       const answer = await answered;
       const status = this.node?.status();
-      if (answer.kind === "readIndexReply" && answer.readIndex !== null && status !== undefined)
-        checks.reads.confirming(status, sent, hasLed || this.#leads);
+      if (request.kind === "readIndex" && "readIndex" in answer && answer.readIndex !== null && status)
+        checks.reads.confirming(status, sent, hasLed || this.#leads, request.asker);
       checks.replying(this.id, request, answer, status?.currentTerm ?? 0);
       reply(answer);
     } catch (error) {

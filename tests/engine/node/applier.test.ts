@@ -3,6 +3,7 @@ import { encodeCommand } from "../../../src/engine/kv/command-codec.ts";
 import { Applier } from "../../../src/engine/node/applier.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { machineAfter } from "../kv/machines.ts";
+import { noop } from "../storage/sample-log.ts";
 import { FakeContext } from "./fake-context.ts";
 import { put } from "./node-cluster.ts";
 
@@ -17,8 +18,26 @@ test("a long entry takes several turns, and the next one begins in a turn of its
   const applied: number[] = [];
   const applier = new Applier(node.context, ({ index }) => applied.push(index) > 0);
   const turns = [entries, [], [], []].map((committed) => {
-    applier.apply(committed);
+    applier.apply(committed, false);
     return applied.splice(0);
   });
   expect([turns, applier.hasMore]).toEqual([[[], [1], [], [2]], false]);
 });
+
+test.each([
+  [3, true, [3, 6, 6]],
+  [4, false, [4, 8, 8]],
+  [4, true, [0, 4, 8]],
+])(
+  "two turns with %d entries each, and output: %p, and an empty one apply up to %j",
+  (count, hasOutput, applied) => {
+    const node = new FakeContext();
+    const applier = new Applier(node.context, () => true);
+    const from = (first: number) => Array.from({ length: count }, (_, at) => noop(first + at, 1));
+    const turns = [from(1), from(count + 1), []].map((committed) => {
+      applier.apply(committed, hasOutput);
+      return node.machine.appliedIndex;
+    });
+    expect([turns, applier.hasMore]).toEqual([applied, false]);
+  },
+);

@@ -23,6 +23,7 @@ class Server extends FakeContext {
       status: () => this.status,
       learnCommitted: () => {},
       termAt: () => 1,
+      readIndexFor: () => null,
       read: (id) => {
         if (this.status.leaderId !== 1) return { kind: "notLeader", leaderId: this.status.leaderId };
         this.accepted.push(id);
@@ -104,7 +105,7 @@ test("I3: a confirmed read waits for the log for exactly two seconds", async () 
 
 test("a follower does not pass the ReadIndex request of another server on, and an idle leader asks nothing", () => {
   const server = new Server();
-  void server.reads.handle();
+  void server.reads.handle({ kind: "readIndex" });
   server.turn();
   server.turn({ leaderId: 1 });
   expect([server.requests, server.accepted]).toEqual([[], []]);
@@ -117,7 +118,7 @@ test.each([
   "R11: a leader with commit index %d calls read index 5 committed only if it is",
   async (commitIndex, term) => {
     const server = new Server();
-    const reply = server.reads.handle();
+    const reply = server.reads.handle({ kind: "readIndex" });
     server.turn({ leaderId: 1 });
     server.turn({ commitIndex }, { read: 1, readIndex: 5 });
     expect(await reply).toEqual({ kind: "readIndexReply", readIndex: 5, ...term });
@@ -146,7 +147,7 @@ test("I3: each answered read frees one place", async () => {
 test("C5: a leader that stops answers its confirmed reads, and the requests of other servers", async () => {
   const server = new Server();
   server.turn({ leaderId: 1 });
-  const reads = Promise.all([server.read(), server.reads.handle()]);
+  const reads = Promise.all([server.read(), server.reads.handle({ kind: "readIndex" })]);
   server.turn({}, { read: 1, readIndex: 5 });
   server.reads.stop();
   expect(await server.outcomeOf(reads)).toMatchObject([{ kind: "stopping" }, { readIndex: null }]);

@@ -94,6 +94,13 @@ describe("a linearizable read", () => {
     expect(requests.length).toBeLessThanOrEqual(id === 0 ? 0 : rounds);
   });
 
+  test("L6: at a follower of three servers needs no heartbeat", async () => {
+    const cluster = await ledByServer0(3);
+    await write(cluster, 0, "k", "v");
+    cluster.intercept = (_from, _to, request) => (request.kind === "appendEntries" ? null : request);
+    expect(await read(cluster, 1, "k")).toBe("v");
+  });
+
   test("I3: is refused at once over the limit, also if another server requests it", async () => {
     const cluster = await ledByServer0(3);
     const reads = Array.from({ length: 300 }, () => cluster.node(0).read());

@@ -19,6 +19,10 @@ function answerHeartbeats(leader: TestServer, count: number, from: ServerId): vo
   }
 }
 
+function indexFor(server: TestServer, id: ServerId, term = 1) {
+  return server.turn((raft) => raft.readIndexFor({ id, term }));
+}
+
 function askedIn(sent: readonly OutgoingRequest[]): readonly ServerId[] {
   return sent.map(({ to }) => to);
 }
@@ -35,6 +39,16 @@ describe("linearizable reads", () => {
     expect(leader.readIndices.has(read)).toBe(false);
     answer(leader, round, 2);
     expect(leader.readIndices.get(read)).toBe(1);
+  });
+
+  test("L6: a follower that asks in the leader's term confirms it, if the two are a majority of the voters", () => {
+    const leader = new TestServer({ configuration: members([0, 1, 2], [3]) }).lead();
+    expect([0, 1, 2, 3, 4].map((id) => indexFor(leader, id))).toEqual([null, 1, 1, null, null]);
+    expect([0, 2].map((term) => indexFor(leader, 1, term))).toEqual([null, null]);
+    expect(indexFor(new TestServer(fiveVoters).lead(), 1)).toBeNull();
+    expect(indexFor(new TestServer({ term: 1 }), 1)).toBeNull();
+    leader.change({ kind: "remove", id: 0 });
+    expect(indexFor(leader, 1)).toBeNull();
   });
 
   test("L1: only a leader accepts a read", () => {

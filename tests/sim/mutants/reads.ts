@@ -1,15 +1,15 @@
 import type { Mutant } from "./mutant.ts";
 import { PARTITIONS, SLOW_NETWORK } from "./focus.ts";
 
-/** Rules L1 to L4: linearizable reads. */
+/** Rules L1 to L6: linearizable reads. */
 export const readMutants: readonly Mutant[] = [
   {
     name: "read-without-round",
     rule: "L1",
     what: "A leader answers a read without confirming that it still leads.",
     file: "src/engine/raft/reads.ts",
-    find: "role.reads.add(id, Math.max(state.commitIndex, role.noopIndex));",
-    replace: "state.reads.push({ read: id, readIndex: Math.max(state.commitIndex, role.noopIndex) });",
+    find: "role.reads.add(id, readIndexOf(state, role));",
+    replace: "state.reads.push({ read: id, readIndex: readIndexOf(state, role) });",
     focus: PARTITIONS,
   },
   {
@@ -17,8 +17,17 @@ export const readMutants: readonly Mutant[] = [
     rule: "L2",
     what: "A read at a new leader does not wait for the leader's no-op.",
     file: "src/engine/raft/reads.ts",
-    find: "Math.max(state.commitIndex, role.noopIndex)",
+    find: "Math.max(state.commitIndex, leader.noopIndex)",
     replace: "state.commitIndex",
+    focus: PARTITIONS,
+  },
+  {
+    name: "asker-is-majority",
+    rule: "L6",
+    what: "One follower's request confirms the leader, however many voters there are.",
+    file: "src/engine/raft/reads.ts",
+    find: "return isConfirmed ? readIndexOf(state, role) : null;",
+    replace: "return readIndexOf(state, role);",
     focus: PARTITIONS,
   },
   {
@@ -51,8 +60,8 @@ export const readMutants: readonly Mutant[] = [
     rule: "L4",
     what: "A read sees only what was committed when the leader was elected.",
     file: "src/engine/raft/reads.ts",
-    find: "Math.max(state.commitIndex, role.noopIndex)",
-    replace: "role.noopIndex",
+    find: "Math.max(state.commitIndex, leader.noopIndex)",
+    replace: "leader.noopIndex",
   },
   {
     name: "read-before-applied",
