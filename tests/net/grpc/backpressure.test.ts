@@ -1,7 +1,7 @@
 /** Clients that ask for more than a server can hold are slowed down, and get everything. */
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { ClientStream } from "../../../src/net/grpc/client-stream.ts";
-import { ERROR } from "../../../src/net/grpc/http2/frame.ts";
+import { ERROR, FRAME } from "../../../src/net/grpc/http2/frame.ts";
 import { SETTING } from "../../../src/net/grpc/http2/settings.ts";
 import { frameMessage, prefixOf } from "../../../src/net/grpc/message.ts";
 import type { Method, ServerCall } from "../../../src/net/grpc/server-call.ts";
@@ -165,4 +165,17 @@ test("a client that never reads is closed when memory is short, and that is repo
   peer.flush();
   await waitFor("the connection is closed", () => peer.isClosed);
   expect(reasons).toEqual([expect.stringMatching(/^127.0.0.1: .* the client does not read its answers/)]);
+});
+
+test("a peer sends a batch of entries without waiting for a window", async () => {
+  const { port } = await startServer({}, { isUrgent: (path) => path === ECHO });
+  const peer = rawClient(port);
+  peer.call(1, ECHO);
+  peer.flush();
+  await waitFor("the answer", () => peer.headersOf(1)["grpc-status"] === "0");
+  const settings = peer.received.findLast(
+    ({ type, byteLength }) => type === FRAME.settings && byteLength > 0,
+  );
+  expect(settings?.payload.readUInt16BE(0)).toBe(SETTING.initialWindowBytes);
+  expect(settings?.payload.readUInt32BE(2)).toBeGreaterThan(MEBIBYTE);
 });

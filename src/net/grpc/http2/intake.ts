@@ -9,6 +9,9 @@ import type { StreamTable } from "./stream-table.ts";
 const CLIENT_SENDS_BYTES = 1024 * 1024;
 const TRUSTED_SENDS_BYTES = 16 * 1024 * 1024;
 
+/** The window of a new stream on an urgent connection. A batch of entries that does not fit would take a second round trip. */
+export const URGENT_WINDOW_BYTES = 2 * 1024 * 1024;
+
 /** The window of a new stream while the connection holds much: 1,000 calls would otherwise bring 64 MiB unasked. */
 const NARROW_WINDOW_BYTES = 1024;
 
@@ -56,7 +59,7 @@ export class Intake {
     const heldBytes = isTrusted ? 0 : this.#memory.heldBytes - this.#streams.size * IDLE_STREAM_BYTES;
     if (heldBytes > (this.#memory.budget.isTight ? LITTLE_BYTES : MUCH_BYTES))
       this.#resize(NARROW_WINDOW_BYTES);
-    else if (heldBytes <= 0) this.#resize(this.#wideBytes);
+    else if (heldBytes <= 0) this.#resize(this.#memory.isUrgent ? URGENT_WINDOW_BYTES : this.#wideBytes);
     this.#windowBytes -= byteLength;
     const fullBytes = isTrusted ? TRUSTED_SENDS_BYTES : CLIENT_SENDS_BYTES;
     if (2 * this.#windowBytes > fullBytes) return;
