@@ -34,8 +34,10 @@ export const RETRY_MS = 20;
 
 const MAX_BATCH_WRITES = 256;
 const MAX_BATCH_BYTES = 256 * 1024;
-/** Messages to the leader without a reply. A second one is sent only if it is full: a message costs as much as several writes. */
+/** Messages to the leader without a reply. */
 const MAX_IN_FLIGHT = 4;
+/** Fewer writes wait for the reply to the last message, unless they fill one: a message costs as much as several writes. */
+const MIN_PIPELINED_WRITES = 6;
 /** Writes may wait here for room in the leader's queue: so many times what that holds. */
 const WAITING_BYTES_FACTOR = 8;
 
@@ -144,7 +146,7 @@ export class WriteRouting {
     if (size === 0 || size >= MAX_IN_FLIGHT) return size === 0;
     let bytes = 0;
     return (
-      this.#queue.length >= MAX_BATCH_WRITES ||
+      this.#queue.length >= MIN_PIPELINED_WRITES ||
       this.#queue.some((write) => (bytes += write.bytes.length) >= MAX_BATCH_BYTES)
     );
   }

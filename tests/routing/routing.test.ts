@@ -71,6 +71,19 @@ test("the writes of a turn reach the leader in one message, and are applied at t
   expect(forwards.map(({ commands }) => commands.length)).toEqual([3, 3, 3]);
 });
 
+test.each([
+  [5, [1]],
+  [6, [1, 6]],
+])("%d writes behind a message without a reply make the messages %j", async (count, sizes) => {
+  const { clock, forwards, net, write } = await start();
+  net.fate = () => "frozen";
+  void write(1, put("first"));
+  await clock.advance(1);
+  for (let n = 0; n < count; n++) void write(1, put(`${n}`));
+  await clock.advance(1);
+  expect(forwards.map(({ commands }) => commands.length)).toEqual(sizes);
+});
+
 test("C1: a write whose reply is lost takes effect once", async () => {
   const { cluster, forwards, net, write, versionAt } = await start();
   cluster.intercept = (_, to, request) => (to === 1 && forwards.length < 3 ? null : request);
