@@ -3,22 +3,21 @@
  * first bytes of an answer tell its size:
  *
  *   up to 4 MiB   It is gathered, so the call can be repeated if the server is lost meanwhile.
- *   longer        It passes through piece by piece. A Range continues at the next leader; any other call fails with its server.
+ *   longer        It passes through piece by piece. A Range, or a Txn that only reads, continues at the next leader. A write
+ *                 fails with its server, which alone has its answer. Other reads cannot continue, so they are gathered.
  *
  * All clients share one connection to a server, on which a slow one would delay the large answers of the others. So a read whose
  * client has no room is cancelled, and repeated when there is some. A long one is repeated on a connection of its own.
  */
 import { crc32 } from "node:zlib";
 import { bytesTag, MessageCursor } from "../base/message-cursor.ts";
-import { encodeMessage } from "../base/message-writer.ts";
-import { decodeRange } from "../engine/kv/transaction-codec.ts";
 import { prefixOf, sendMessage } from "../net/grpc/message.ts";
 import type { ServerCall } from "../net/grpc/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
 import { UNCLAIMED_BYTES } from "../api/etcd/answer-size.ts";
 import { revisionOf } from "../api/etcd/header.ts";
-import { decoded } from "../api/etcd/method.ts";
+import type { Repeat } from "../api/etcd/repeated-read.ts";
 import type { ArrivingAnswer } from "./arriving-answer.ts";
 import { OWN_WINDOW_BYTES, type Taking } from "./router.ts";
 
@@ -36,15 +35,17 @@ export interface RelayedCall {
   readonly ask: (request: Buffer, taking: Taking) => Promise<Buffer | ArrivingAnswer>;
   /** Whether the call changes nothing. Asked only of those with large answers. */
   readonly isRead: () => boolean;
-  readonly isRange: boolean;
+  /** null: no read of this method can continue at another server. */
+  readonly repeat: Repeat | null;
 }
 
 /** Answers the call. Any other error than GrpcError is a bug, and ends the process. */
 export async function relayAnswer(relayed: RelayedCall): Promise<void> {
-  const { call, request, ask, isRead } = relayed;
+  const { call, request, ask, isRead, repeat } = relayed;
+  const isGathered = (bytes: number): boolean => bytes <= MAX_GATHERED_BYTES || (repeat === null && isRead());
   const takesWhole = (bytes: number): boolean =>
     bytes <= UNCLAIMED_BYTES ||
-    (bytes <= MAX_GATHERED_BYTES && (!isRead() || call.reserveAnswer(bytes, request.length)));
+    (isGathered(bytes) && (!isRead() || call.reserveAnswer(bytes, request.length)));
   try {
     for (let hasOwnConnection = false; ;) {
       const answer = await ask(request, { takesWhole, hasOwnConnection });
@@ -52,7 +53,7 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
         sendMessage(call, answer);
         break;
       }
-      const isLong = answer.byteLength > MAX_GATHERED_BYTES;
+      const isLong = !isGathered(answer.byteLength);
       // What has arrived of a write cannot wait for room, so it counts like a request.
       if (isLong) call.reserveAnswer(OWN_WINDOW_BYTES, request.length + (isRead() ? 0 : OWN_WINDOW_BYTES));
       if (isLong && (hasOwnConnection || !isRead())) {
@@ -78,17 +79,15 @@ interface Progress {
 }
 
 async function passThrough(
-  { call, request, ask, isRange }: RelayedCall,
+  { call, request, ask, isRead, repeat }: RelayedCall,
   first: ArrivingAnswer,
 ): Promise<void> {
   const header = headerOf(first);
   const sent: Progress = { bytes: 0, checksum: 0 };
   call.send(Buffer.concat([prefixOf(first.byteLength), header]));
   for (let answer = first, continuations = 0; !(await sendRest(call, answer, sent)); continuations++) {
-    if (call.isOver || !isRange || continuations === MAX_CONTINUATIONS) throw ANSWER_LOST;
-    const revision = decoded(request, decodeRange).revision > 0 ? 0 : revisionOf(header);
-    // Of a field that occurs twice, the last one counts.
-    const again = Buffer.concat([request, encodeMessage([[4, revision]])]);
+    if (call.isOver || repeat === null || !isRead() || continuations === MAX_CONTINUATIONS) throw ANSWER_LOST;
+    const again = repeat(request, revisionOf(header));
     const next = await ask(again, { takesWhole: () => false, hasOwnConnection: true }).catch(
       (error: unknown) => {
         // The client has not asked for the revision, so it must not hear that it is compacted.

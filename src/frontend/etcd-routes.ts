@@ -21,6 +21,7 @@ import { RANGE_STREAM } from "../api/etcd/range-stream.ts";
 import { SNAPSHOT } from "../api/etcd/snapshot-service.ts";
 import type { CurrentCluster } from "../api/cluster/current-cluster.ts";
 import type { FrontendReply } from "../api/cluster/frontend-reply.ts";
+import { repeatedRange, repeatedTransaction, type Repeat } from "../api/etcd/repeated-read.ts";
 import { relayAnswer, type RelayedCall } from "./answer-relay.ts";
 import { ignoreGrpcError, LeaderStreams, type Relay } from "./leader-streams.ts";
 import { pagedRange } from "./paged-range.ts";
@@ -112,6 +113,11 @@ const KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive";
 const WATCH = "/etcdserverpb.Watch/Watch";
 const OBSERVE = "/v3electionpb.Election/Observe";
 
+const REPEATS: ReadonlyMap<string, Repeat> = new Map([
+  [RANGE, repeatedRange],
+  [TXN, repeatedTransaction],
+]);
+
 export function etcdRoutes(router: Router, current: CurrentCluster, queue: TurnQueue): readonly EtcdMethod[] {
   const leaders = new LeaderStreams(current);
   const pass = async (path: string, request: Buffer, call: ServerCall, kind: PassedKind): Promise<Buffer> => {
@@ -131,7 +137,7 @@ export function etcdRoutes(router: Router, current: CurrentCluster, queue: TurnQ
         throw reply.status ?? failure(reply, kind);
       };
       const isRead = (): boolean => !isWrite(kind) || (path === TXN && onlyReads(new MessageCursor(request)));
-      void relayAnswer({ call, request, ask, isRead, isRange: path === RANGE });
+      void relayAnswer({ call, request, ask, isRead, repeat: REPEATS.get(path) ?? null });
     };
     return [path, unary(serve, queue, answerSize)];
   };

@@ -1,14 +1,19 @@
-import { expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { encodeMessage } from "../../src/base/message-writer.ts";
 import type { LongMessage, ServerCall } from "../../src/net/grpc/server-call.ts";
 import { TurnQueue } from "../../src/net/grpc/turn-queue.ts";
 import { ResponseHeaders } from "../../src/api/etcd/header.ts";
+import { repeatedTransaction } from "../../src/api/etcd/repeated-read.ts";
 import { DEFAULT_REQUEST_LIMITS } from "../../src/api/etcd/request-limits.ts";
 import { kvService } from "../../src/api/etcd/kv-service.ts";
 import type { EtcdContext } from "../../src/api/etcd/method.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { machineAfter } from "../engine/kv/machines.ts";
+import { put } from "../engine/node/node-cluster.ts";
 import { VirtualClock } from "../engine/node/virtual-clock.ts";
+import { call as callOnce, closeAll, newClient, startServer } from "../net/grpc/serving.ts";
+
+afterEach(closeAll);
 
 const CALLS = 1000;
 const KEY = encodeMessage([[1, "k"]]);
@@ -60,3 +65,38 @@ test.each([
     expect(counts.long).toBe(CALLS);
   },
 );
+
+test("a transaction that a frontend repeats compares and reads as it did the first time", async () => {
+  const machine = machineAfter([put("k", "old")]);
+  const context = {
+    machine,
+    headers: new ResponseHeaders("c", 0, () => 1),
+    queue: new TurnQueue(),
+    requestLimits: DEFAULT_REQUEST_LIMITS,
+    clock: new VirtualClock(),
+    access: { ready: async () => {} },
+  };
+  const { port } = await startServer(Object.fromEntries(kvService(context as unknown as EtcdContext)));
+  const client = newClient(port);
+  const ask = async (request: Buffer) => {
+    const { message, error } = await callOnce(client, "/etcdserverpb.KV/Txn", request);
+    return message ?? error?.message;
+  };
+  const isOld = encodeMessage([
+    [2, 3],
+    [3, "k"],
+    [7, "old"],
+  ]);
+  const request = encodeMessage([
+    [1, isOld],
+    [2, encodeMessage([[1, KEY]])],
+  ]);
+  const first = await ask(request);
+  expect(first).toContain("old");
+  machine.apply(2, put("k", "new"));
+  expect(await ask(request)).not.toContain("old");
+  expect(await ask(repeatedTransaction(request, 2))).toBe(first);
+  expect(await ask(repeatedTransaction(request, 4))).toContain("future revision");
+  machine.store.compact(3);
+  expect(await ask(repeatedTransaction(request, 2))).toContain("has been compacted");
+});

@@ -3,6 +3,7 @@ import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test
 import { integerTag, MessageCursor } from "../../src/base/message-cursor.ts";
 import { encodeMessage } from "../../src/base/message-writer.ts";
 import { CurrentCluster } from "../../src/api/cluster/current-cluster.ts";
+import { repeatedAt } from "../../src/api/etcd/repeated-read.ts";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
 import { etcdRoutes } from "../../src/frontend/etcd-routes.ts";
 import { routedKeys, Router } from "../../src/frontend/router.ts";
@@ -244,6 +245,42 @@ test.each([
   fakes.store(1).addMethods([[RANGE, method]]);
   expect(await new SlowCall(connect(), RANGE, KEY).read(response)).toBe(outcome);
   expect(revisions).toEqual([42]);
+});
+
+test("a long transaction that reads continues at the next leader, at the same revision", async () => {
+  const response = responseOf(6 * MIB);
+  failAfter(3 * MIB, TXN, response);
+  const method = unary((request, call) => {
+    sendInPieces(call, responseOf(repeatedAt(request) === 42 ? 6 * MIB : 0, 1000));
+    call.end();
+  });
+  fakes.store(1).addMethods([[TXN, method]]);
+  expect(await new SlowCall(connect(), TXN, READING_TXN).read(response)).toBe("whole");
+});
+
+test("any other long read comes whole from the next leader", async () => {
+  const path = "/etcdserverpb.Lease/LeaseLeases";
+  const response = responseOf(7 * MIB, 2, "x");
+  failAfter(3 * MIB, path, responseOf(6 * MIB));
+  serve(1, path, response);
+  expect(await new SlowCall(connect(), path, Buffer.alloc(0)).read(response)).toBe("whole");
+});
+
+test("a long range continues at the next leader if its server falls silent", async () => {
+  const response = responseOf(6 * MIB);
+  const freeze = unary((_, call) => {
+    call.send(prefixOf(response.length));
+    call.send(response.subarray(0, 3 * MIB));
+    void call.whenDrained().then(() => {
+      if (call.isOver) return call.end();
+      fakes.store(0).role = "follower";
+      fakes.store(0).addMethods([[RANGE, unary((__, next) => next.fail(etcdError("server stopped")))]]);
+      return fakes.store(1).lead(2);
+    });
+  });
+  fakes.store(0).addMethods([[RANGE, freeze]]);
+  serve(1, RANGE, response);
+  expect(await new SlowCall(connect(), RANGE, KEY).read(response)).toBe("whole");
 });
 
 test("C2: a long answer to a write that is cut off is an unknown outcome", async () => {

@@ -3,7 +3,7 @@ import { isDamage } from "../../base/errors.ts";
 import type { MessageCursor } from "../../base/message-cursor.ts";
 import { MAX_RESULT_KEYS } from "../../engine/kv/admission.ts";
 import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
-import { readKey } from "../../engine/kv/range-read.ts";
+import { readKey, revisionRefusal } from "../../engine/kv/range-read.ts";
 import { Pace } from "../../engine/kv/steps.ts";
 import { oldestRevisionOf, runTransaction } from "../../engine/kv/transaction-run.ts";
 import type { CommandContent } from "../../engine/kv/command.ts";
@@ -32,6 +32,7 @@ import { inTurns, underPin } from "./long-range.ts";
 import { responseInSteps, SMALL_BYTES } from "./long-result.ts";
 import { decoded, firstInteger, method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
 import { RANGE_STREAM, rangeStream } from "./range-stream.ts";
+import { repeatedAt } from "./repeated-read.ts";
 import { isRaised } from "./request-limits.ts";
 import { REFUSALS } from "./store-access.ts";
 import {
@@ -144,14 +145,17 @@ async function pinned(
   }
 }
 
-/** Answers a range, or a transaction that only reads, by the present state. */
+/** Answers a range, or a transaction that only reads, by the state at `repeated`; 0: the present one. */
 function read(
   context: EtcdContext,
   call: ServerCall,
   operation: RangeOperation | Transaction,
+  repeated: Revision = 0,
 ): Promise<Buffer | LongMessage> {
   const { store } = context.machine;
-  const { revision } = store;
+  const refusal = revisionRefusal(store, repeated);
+  if (refusal !== null) throw etcdError(REFUSALS[refusal]);
+  const revision = repeated > 0 ? repeated : store.revision;
   const run = { store, revision, pace: new Pace(store.segments.tuning.stepKeys) };
   function* steps(): Generator<number | void, Buffer | LongMessage, void> {
     const all: Transaction =
@@ -222,7 +226,7 @@ function serveTransaction(
   if (!isReadOnly(operation)) return change(context, call, TXN, request, { kind: "operation", operation });
   const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
   const isReady = isSerializable(operation) ? access.local(call, needs) : access.ready(call, needs);
-  return isReady.then(() => read(context, call, operation));
+  return isReady.then(() => read(context, call, operation, repeatedAt(request)));
 }
 
 function isReadOnly(operation: Operation): boolean {
