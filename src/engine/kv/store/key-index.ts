@@ -4,7 +4,7 @@
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
-import type { KeyRef, KeyTable } from "./key-table.ts";
+import { KeyTable, type KeyRef } from "./key-table.ts";
 import { KEY, NO_VERSION, type VersionId, type VersionTable } from "./version-table.ts";
 
 const LEAF_BITS = 7;
@@ -19,8 +19,10 @@ export class KeyIndex {
   readonly #versions: VersionTable;
   /** Pairs of a KeyRef and a VersionId. */
   readonly #leaves: Uint32Array[] = [new Uint32Array(2 * LEAF_KEYS)];
-  /** No key of a leaf is before its bound, and all keys of the leaf before it are. */
-  readonly #bounds: ByteString[] = [""];
+  /** A table of their own keeps the bounds close together, and so in the CPU's cache. */
+  readonly #boundKeys = new KeyTable();
+  /** No key of a leaf is before its bound, and all keys of the leaf before it are. That of the first leaf is never read. */
+  readonly #bounds: KeyRef[] = [0];
   readonly #sizes: number[] = [0];
   readonly #liveCounts: number[] = [0];
   /** Whether the last `seek` has found its key. */
@@ -48,17 +50,27 @@ export class KeyIndex {
   #search(key: ByteString): Place {
     const bounds = this.#bounds;
     let number = 0;
+    // What the key shares with its neighbours on both sides, all keys between them have, too.
+    let sharedBelow = 0;
+    let sharedAbove = 0;
     for (let end = bounds.length; end - number > 1;) {
       const middle = (number + end) >>> 1;
-      if ((bounds[middle] as string) <= key) number = middle;
-      else end = middle;
+      const order = this.#boundKeys.compare(
+        bounds[middle] as KeyRef,
+        key,
+        Math.min(sharedBelow, sharedAbove),
+      );
+      if (order <= 0) {
+        number = middle;
+        sharedBelow = order === 0 ? key.length : -order - 1;
+      } else {
+        end = middle;
+        sharedAbove = order - 1;
+      }
     }
     const leaf = this.#leaves[number] as Uint32Array;
     let slot = 0;
     this.#isExact = false;
-    // What the key shares with its neighbours on both sides, all keys between them have, too.
-    let sharedBelow = 0;
-    let sharedAbove = 0;
     for (let end = this.#sizes[number] as number; slot < end;) {
       const middle = (slot + end) >>> 1;
       const order = this.#keys.compare(leaf[2 * middle] as KeyRef, key, Math.min(sharedBelow, sharedAbove));
@@ -122,6 +134,7 @@ export class KeyIndex {
     (this.#leaves[number] as Uint32Array).copyWithin(at, at + 2, 2 * size);
     this.#sizes[number] = size - 1;
     if (size > 1 || number === 0) return;
+    this.#boundKeys.free(this.#bounds[number] as KeyRef);
     for (const list of [this.#leaves, this.#bounds, this.#sizes, this.#liveCounts]) list.splice(number, 1);
   }
 
@@ -192,7 +205,7 @@ export class KeyIndex {
     next.set((this.#leaves[number] as Uint32Array).subarray(2 * half));
     const live = this.#liveBefore(placeOf(number, half));
     this.#leaves.splice(number + 1, 0, next);
-    this.#bounds.splice(number + 1, 0, this.#keys.text(next[0] as KeyRef));
+    this.#bounds.splice(number + 1, 0, this.#boundKeys.add(this.#keys.text(next[0] as KeyRef)));
     this.#sizes.splice(number, 1, half, half);
     this.#liveCounts.splice(number, 1, live, (this.#liveCounts[number] as number) - live);
   }
