@@ -85,6 +85,9 @@ export function readSegment(path: string, file: Buffer, owner: LogOwner): Segmen
     entries.push(entry);
     offsets.push(offset);
   });
+  if (bytes.length < file.length && lacksOnlyEnd(bytes, end)) {
+    throw corrupted(path, end, `the end of entry ${header.firstIndex + entries.length} is damaged`);
+  }
   return {
     header,
     entries,
@@ -159,6 +162,11 @@ function requireTorn(path: string, bytes: Buffer, offset: number, index: LogInde
   if (decodeLogRecord(bytes, offset, next - 1) !== null) {
     throw corrupted(path, offset, `the end of entry ${index} is damaged`);
   }
+}
+
+/** Returns whether the record at `offset` is whole but for its END, in the middle of a sector. No write is torn there. */
+function lacksOnlyEnd(bytes: Buffer, offset: number): boolean {
+  return bytes.length % SECTOR_BYTES !== 0 && decodeLogRecord(bytes, offset, bytes.length) !== null;
 }
 
 /** Returns whether a good record after `offset` proves that everything before it was durable. */

@@ -58,6 +58,13 @@ test.each([1, 2, 10])("P4: a flipped bit %d bytes before the padding is no torn 
   expect((await refusal(readServer(fs, "raft_state"))).code).toBe("corruption");
 });
 
+test("P4: a last record whose end has become a NUL is no torn write", async () => {
+  const fs = await killedServer(GROUPS);
+  const bytes = (await fs.readFile(FIRST)) ?? expect.unreachable();
+  await fs.writeFile(FIRST, bytes.with(withoutPadding(bytes).length - 1, 0));
+  expect((await refusal(readServer(fs, "raft_state"))).message).toContain("the end of entry 100 is damaged");
+});
+
 test("P1, P3: a power loss while padding is overwritten loses nothing that was persisted", async () => {
   const lengths = new Set<number>();
   for (let seed = 1; seed <= 40; seed++) {
