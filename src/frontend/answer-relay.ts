@@ -4,7 +4,7 @@
  *
  *   up to 4 MiB   It is gathered, so the call can be repeated if the server is lost meanwhile.
  *   longer        It passes through piece by piece. A Range, or a Txn that only reads, continues at the next leader. A write
- *                 fails with its server, which alone has its answer. Other reads cannot continue, so they are gathered.
+ *                 fails with its server, which alone has its answer. Other reads cannot continue, so they are gathered up to 64 MiB.
  *
  * All clients share one connection to a server, on which a slow one would delay the large answers of the others. So a read whose
  * client has no room is cancelled, and repeated when there is some. A long one is repeated on a connection of its own.
@@ -22,6 +22,7 @@ import type { ArrivingAnswer } from "./arriving-answer.ts";
 import { OWN_WINDOW_BYTES, type Taking } from "./router.ts";
 
 const MAX_GATHERED_BYTES = 4 * 1024 * 1024;
+const MAX_UNREPEATABLE_BYTES = 64 * 1024 * 1024;
 
 /** How often one answer continues at another server. */
 const MAX_CONTINUATIONS = 5;
@@ -42,7 +43,8 @@ export interface RelayedCall {
 /** Answers the call. Any other error than GrpcError is a bug, and ends the process. */
 export async function relayAnswer(relayed: RelayedCall): Promise<void> {
   const { call, request, ask, isRead, repeat } = relayed;
-  const isGathered = (bytes: number): boolean => bytes <= MAX_GATHERED_BYTES || (repeat === null && isRead());
+  const isGathered = (bytes: number): boolean =>
+    bytes <= MAX_GATHERED_BYTES || (bytes <= MAX_UNREPEATABLE_BYTES && repeat === null && isRead());
   const takesWhole = (bytes: number): boolean =>
     bytes <= UNCLAIMED_BYTES ||
     (isGathered(bytes) && (!isRead() || call.reserveAnswer(bytes, request.length)));
