@@ -23,6 +23,8 @@ export class Applier {
   /** Batches of entries, and how many of the first one are applied. */
   readonly #batches: (readonly Entry[])[] = [];
   #done = 0;
+  /** The entries of the last turn, if it has left all of them to this one. */
+  #postponed: readonly Entry[] | null = null;
   /** Of the next entry, if it was begun. */
   #running: Command | null = null;
 
@@ -32,25 +34,31 @@ export class Applier {
   }
 
   get hasMore(): boolean {
-    return this.#batches.length > 0;
+    return this.#batches.length > 0 || this.#postponed !== null;
   }
 
   /** Called before a snapshot replaces the state. */
   clear(): void {
     this.#batches.length = 0;
+    this.#postponed = null;
     this.#done = 0;
     this.#running = null;
   }
 
   /**
-   * Does one turn's work. Returns whether any entry was applied. `hasOutput`: the turn has written or sent something. The disk and
+   * Does one turn's work. Returns whether any entry was applied. `mayPostpone`: the turn has written or sent something. The disk and
    * the sockets get that only when the turn ends, so many new entries wait for the next one.
    */
-  apply(committed: readonly Entry[], hasOutput: boolean): boolean {
+  apply(committed: readonly Entry[], mayPostpone: boolean): boolean {
     const { machine, fail } = this.#node;
     const before = machine.appliedIndex;
-    if (committed.length > 0) this.#batches.push(committed);
-    if (hasOutput && committed.length >= MIN_POSTPONED_ENTRIES && this.#batches.length === 1) return false;
+    if (mayPostpone && committed.length >= MIN_POSTPONED_ENTRIES && !this.hasMore) {
+      this.#postponed = committed;
+      return false;
+    }
+    const entries = this.#postponed?.concat(committed) ?? committed;
+    this.#postponed = null;
+    if (entries.length > 0) this.#batches.push(entries);
     try {
       this.#applyBatch(this.#batches[0] ?? []);
     } catch (error) {

@@ -352,16 +352,14 @@ export class Node {
     if (batch.persist !== null) this.#persister.add(batch.persist);
     this.#send(batch);
     if (batch.install !== null) this.#install(batch.install);
-    const hasApplied = this.#applier.apply(
-      batch.committed,
-      batch.persist !== null || batch.requests.length > 0,
-    );
+    const hasOutput = batch.persist !== null || batch.requests.length > 0;
+    const hasApplied = this.#applier.apply(batch.committed, hasOutput && !this.#mustGiveUp);
     if (this.#state === "failed") return;
     if (this.#hasher.isProvenWrong())
       return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
     if (batch.install !== null || hasApplied) this.#context.onApplied?.();
     for (const event of batch.events) this.#context.onEvent(event);
-    this.#giveUpWithoutLeadership();
+    if (this.#mustGiveUp) this.#giveUp("leadership was lost before it was committed");
     this.#reads.settle(batch.reads, status);
     this.#resumption.update(status);
     this.#transfers.update(status);
@@ -424,9 +422,8 @@ export class Node {
   }
 
   /** Callers wait only while this server leads in the term in which it accepted their entries (C5). */
-  #giveUpWithoutLeadership(): void {
-    if (this.#puts.count + this.#changes.count === 0) return;
-    if (this.#raft.status().role !== "leader") this.#giveUp("leadership was lost before it was committed");
+  get #mustGiveUp(): boolean {
+    return this.#puts.count + this.#changes.count > 0 && this.#raft.status().role !== "leader";
   }
 
   #persisted(sequence: number): void {

@@ -27,7 +27,7 @@ test("a long entry takes several turns, and the next one begins in a turn of its
 test.each([
   [3, true, [3, 6, 6]],
   [4, false, [4, 8, 8]],
-  [4, true, [0, 4, 8]],
+  [4, true, [0, 8, 8]],
 ])(
   "two turns with %d entries each, and output: %p, and an empty one apply up to %j",
   (count, hasOutput, applied) => {

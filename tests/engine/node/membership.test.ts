@@ -181,6 +181,15 @@ describe("membership", () => {
     expect((await cluster.finish(cluster.node(0).read())).kind).not.toBe("ready");
   });
 
+  test("M4: a leader that removes itself answers the writes that are committed with the change", async () => {
+    const cluster = await ledByServer0(3);
+    await fill(cluster, 0, 10);
+    const writes = Array.from({ length: 8 }, (_, n) => cluster.node(0).put(put(`k${n}`, "v")));
+    const removal = cluster.node(0).changeConfiguration({ kind: "remove", id: 0 });
+    const outcomes = await cluster.finish(Promise.all([...writes, removal]));
+    expect(outcomes.map(({ kind }) => kind)).toEqual(outcomes.map(() => "done"));
+  });
+
   test("M4: a removed server does not disturb the others, even after a restart", async () => {
     const cluster = await ledByServer0(3);
     cluster.isolate(2);

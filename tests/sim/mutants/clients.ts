@@ -91,7 +91,7 @@ export const clientMutants: readonly Mutant[] = [
     rule: "C5",
     what: "Pending puts get no answer when the leader steps down.",
     file: "src/engine/node/node.ts",
-    find: "    this.#giveUpWithoutLeadership();\n",
+    find: '    if (this.#mustGiveUp) this.#giveUp("leadership was lost before it was committed");\n',
     replace: "",
   },
   {
