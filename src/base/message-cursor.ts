@@ -58,10 +58,26 @@ export class MessageCursor {
 
   /** Apart, so that the compiler copies only the short case into its callers. */
   #longInteger(first: number): number {
+    const start = this.at - 1;
     let value = first & 0x7f;
+    for (let shift = 7; shift < 28; shift += 7) {
+      const byte = this.#byte();
+      value |= (byte & 0x7f) << shift;
+      if (byte < 0x80) return value;
+    }
+    this.at = start;
+    return this.wideInteger();
+  }
+
+  /**
+   * As `integer`, for fields that mostly have more than 28 bits. Once `integer` has returned such numbers, the compiler lets it return
+   * lengths as doubles, too, and those slow down everything that gets them.
+   */
+  wideInteger(): number {
+    let value = 0;
     // A negative number is large when read without its sign, and its complement is small.
-    let complement = 0x7f - value;
-    for (let scale = 0x80; scale < 2 ** 63; scale *= 0x80) {
+    let complement = 0;
+    for (let scale = 1; scale < 2 ** 63; scale *= 0x80) {
       const byte = this.#byte();
       const group = byte & 0x7f;
       value += group * scale;
@@ -121,14 +137,14 @@ export class MessageCursor {
 
   advance(byteLength: number): void {
     if (byteLength < 0 || byteLength > this.end - this.at) throw malformed("a field ends after the message");
-    this.at += byteLength;
+    this.at = (this.at + byteLength) | 0;
   }
 
   /** Skips the value of an unknown field. */
   skip(wireType: number): void {
     let openGroups = 0;
     for (let type = wireType; ; type = this.integer() & 7) {
-      if (type === INTEGER) this.integer();
+      if (type === INTEGER) this.wideInteger();
       else if (type === EIGHT_BYTES) this.advance(8);
       else if (type === WITH_LENGTH) this.#skipBytes();
       else if (type === FOUR_BYTES) this.advance(4);

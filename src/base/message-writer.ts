@@ -25,7 +25,7 @@ export class MessageWriter {
   /** The buffer grows beyond `capacity` if necessary. */
   constructor(capacity = FIRST_BYTES) {
     this.#bytes = Buffer.allocUnsafe(capacity);
-    this.#start = capacity;
+    this.#start = this.#bytes.length;
   }
 
   /** The size of what was written. */
@@ -58,10 +58,18 @@ export class MessageWriter {
   /** Writes an integer in groups of 7 bits, the lowest first. A negative one has 64 bits in two's complement. */
   integer(value: number): void {
     if (value >= 0 && value < 0x80 && this.#start > 0) this.#bytes[--this.#start] = value;
-    else this.#longInteger(value);
+    else if (value >= 0 && value < 2 ** 31) this.#longInteger(value | 0);
+    else this.#hugeInteger(value);
   }
 
   #longInteger(value: number): void {
+    let at = this.reserve(((38 - Math.clz32(value | 1)) / 7) | 0);
+    let rest = value;
+    for (; rest >= 0x80; rest >>= 7) this.#bytes[at++] = rest | 0x80;
+    this.#bytes[at] = rest;
+  }
+
+  #hugeInteger(value: number): void {
     let groups = 1;
     if (value < 0) groups = 10;
     else for (let rest = value; rest >= 0x80; rest = Math.floor(rest / 0x80)) groups += 1;

@@ -212,14 +212,14 @@ function read(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Command {
       valueLength = cursor.integer();
       valueStart = cursor.at;
       cursor.advance(valueLength);
-    } else if (tag === integerTag(ROUTER_ID)) routerId = cursor.integer();
+    } else if (tag === integerTag(ROUTER_ID)) routerId = cursor.wideInteger();
     else if (tag === integerTag(ROUTER_CALL)) routerCall = cursor.integer();
     else if (tag === integerTag(ROUTER_PENDING)) routerPending = cursor.integer();
     else if (tag === integerTag(KIND)) kind = cursor.integer();
     else if (tag === bytesTag(OPERATION)) operation = decodeOperation(cursor.message(), Infinity);
     else if (tag === integerTag(MAX_RESULT_KEYS)) maxResultKeys = cursor.integer();
-    else if (tag === integerTag(CLIENT_ID)) clientId = cursor.integer();
-    else if (tag === integerTag(REQUEST_ID)) requestId = cursor.integer();
+    else if (tag === integerTag(CLIENT_ID)) clientId = cursor.wideInteger();
+    else if (tag === integerTag(REQUEST_ID)) requestId = cursor.wideInteger();
     else (rare ??= new RareFields()).read(cursor, tag);
   }
   const request = parseRequestId({ clientId, requestId });

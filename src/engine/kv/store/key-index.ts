@@ -62,7 +62,7 @@ export class KeyIndex {
       );
       if (order <= 0) {
         number = middle;
-        sharedBelow = order === 0 ? key.length : -order - 1;
+        sharedBelow = order === 0 ? key.length : ~order;
       } else {
         end = middle;
         sharedAbove = order - 1;
@@ -80,7 +80,7 @@ export class KeyIndex {
       }
       if (order < 0) {
         slot = middle + 1;
-        sharedBelow = -order - 1;
+        sharedBelow = ~order;
       } else {
         end = middle;
         sharedAbove = order - 1;

@@ -76,12 +76,13 @@ export class KeyTable {
     const start = cellOf(ref) + LENGTH_BYTES;
     const length = buffer.readUInt32LE(start - LENGTH_BYTES);
     const shorter = Math.min(length, key.length);
+    // `-at - 1` would pass through -0, after which the compiler takes all these numbers for doubles. That doubled a search's time.
     for (let at = known; at < shorter; at++) {
       const difference = (buffer[start + at] as number) - key.charCodeAt(at);
-      if (difference !== 0) return difference < 0 ? -at - 1 : at + 1;
+      if (difference !== 0) return difference < 0 ? ~at : at + 1;
     }
     if (length === key.length) return 0;
-    return length < key.length ? -shorter - 1 : shorter + 1;
+    return length < key.length ? ~shorter : shorter + 1;
   }
 
   #allocate(size: number): KeyRef {

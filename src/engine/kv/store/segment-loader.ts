@@ -72,7 +72,7 @@ export class SegmentLoader {
     if (history.length > 0 && modRevision < history.revisionOf(history.end - 1)) return false;
     const locate = (id: VersionId): void => {
       versions.set(id, LENGTH, head.valueLength);
-      versions.set(id, CHECKSUM, head.valueChecksum);
+      versions.set(id, CHECKSUM, head.valueChecksum | 0);
       store.segments.locate(id, this.segment, this.#handle, this.#valueOffset);
     };
     const former = versions.get(store.restore(key, head, locate, isChange), FORMER);

@@ -132,7 +132,7 @@ export class SegmentSet {
       checksum = crc32(values.tail.subarray(at, at + value.length));
     }
     this.#versions.set(id, LENGTH, value.length);
-    this.#versions.set(id, CHECKSUM, checksum);
+    this.#versions.set(id, CHECKSUM, checksum | 0);
     this.#appendRecord(segment, isBase ? this.#baseHead : this.#changesHead, id, offset);
   }
 
@@ -236,7 +236,7 @@ export class SegmentSet {
     const length = versions.get(id, LENGTH);
     // Read first: a damaged value must leave no gap in the other segment.
     const value = Buffer.allocUnsafe(length);
-    from.readValue(value, 0, length, versions.get(id, OFFSET), versions.get(id, CHECKSUM));
+    from.readValue(value, 0, length, versions.get(id, OFFSET), versions.checksum(id));
     const offset = to.values.size;
     if (length > 0) {
       const at = to.values.reserve(length, this.tuning.chunkBytes);
@@ -273,7 +273,7 @@ export class SegmentSet {
       version: versions.wide(id, VERSION),
       lease: versions.lease(id),
       valueLength,
-      valueChecksum: versions.get(id, CHECKSUM),
+      valueChecksum: versions.checksum(id),
       keyLength,
     });
     // For short keys, a loop is quicker than a call of `copy`.

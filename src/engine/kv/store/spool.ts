@@ -58,7 +58,8 @@ export class Spool {
     const last = this.#chunks.at(-1);
     if (last !== undefined && this.#summedBytes < this.#size) {
       const added = last.bytes.subarray(this.#summedBytes - last.offset, this.#size - last.offset);
-      [this.#checksum, this.#summedBytes] = [crc32(added, this.#checksum), this.#size];
+      this.#checksum = crc32(added, this.#checksum);
+      this.#summedBytes = this.#size;
     }
     return this.#checksum;
   }

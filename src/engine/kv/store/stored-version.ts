@@ -4,7 +4,6 @@ import type { KeyTable } from "./key-table.ts";
 import type { SegmentSet } from "./segment-set.ts";
 import type { ValueSegment } from "./value-segment.ts";
 import {
-  CHECKSUM,
   CREATE,
   KEY,
   LENGTH,
@@ -45,7 +44,7 @@ export class StoredVersion implements KeyVersion {
     this.version = versions.wide(id, VERSION);
     this.lease = versions.lease(id);
     this.valueLength = versions.get(id, LENGTH);
-    this.valueChecksum = versions.get(id, CHECKSUM);
+    this.valueChecksum = versions.checksum(id);
     this.id = id;
     this.#segment = segments.segmentOf(id);
     this.#offset = versions.get(id, OFFSET);

@@ -75,6 +75,11 @@ export class VersionTable {
     (this.#narrow[id >>> PAGE_BITS] as Uint32Array)[((id & PAGE_MASK) << 4) | field] = value;
   }
 
+  /** As `get`. Numbers from 2^31 on are doubles: had `get` returned one, the compiler would take all its results for doubles. */
+  checksum(id: VersionId): number {
+    return (this.#narrow[id >>> PAGE_BITS] as Uint32Array)[((id & PAGE_MASK) << 4) | CHECKSUM] as number;
+  }
+
   wide(id: VersionId, field: WideField): number {
     const value = (this.#wide[id >>> PAGE_BITS] as Float64Array)[((id & PAGE_MASK) << 3) | field] as number;
     // As an integer where it is one: a double slows down everything that gets it.
@@ -91,14 +96,15 @@ export class VersionTable {
   }
 
   lease(id: VersionId): LeaseId {
-    const low = this.get(id, LEASE_LOW);
-    const high = this.get(id, LEASE_HIGH);
+    const page = this.#narrow[id >>> PAGE_BITS] as Uint32Array;
+    const low = page[((id & PAGE_MASK) << 4) | LEASE_LOW] as number;
+    const high = page[((id & PAGE_MASK) << 4) | LEASE_HIGH] as number;
     return low === 0 && high === 0 ? NO_LEASE : (BigInt(high | 0) << 32n) | BigInt(low);
   }
 
   setLease(id: VersionId, lease: LeaseId): void {
     const isNone = lease === NO_LEASE;
-    this.set(id, LEASE_LOW, isNone ? 0 : Number(lease & 0xffffffffn));
+    this.set(id, LEASE_LOW, isNone ? 0 : Number(lease & 0xffffffffn) | 0);
     this.set(id, LEASE_HIGH, isNone ? 0 : Number(lease >> 32n));
   }
 }
