@@ -276,3 +276,22 @@ test("compacted versions give back their rows, and collected segments their size
   expect(store.segments.collectedBytes).toBeGreaterThan(0);
   expect(store.segments.size).toBe(store.segments.all().reduce((sum, { size }) => sum + size, 0));
 });
+
+test("O2: a write of revision 1 leaves nothing of the version that it replaces", () => {
+  const store = new RevisionStore();
+  for (const value of ["1", "2", "3"]) store.putBase("a", value);
+  expect([at(store, 1), store.history.byteLength]).toEqual(["a3", 0]);
+});
+
+test("B8: the versions from before the compacted revision come in the order of their revisions", () => {
+  const store = new RevisionStore();
+  for (const key of "dbeac") change(store, [key, "1"]);
+  store.compact(store.revision);
+  const versions = complete(new FrozenStore(store, "history").baseVersions(paceOf(store)));
+  expect(Array.from(versions, ({ key, modRevision }) => `${key}@${modRevision}`)).toEqual([
+    "d@2",
+    "b@3",
+    "e@4",
+    "a@5",
+  ]);
+});

@@ -6,7 +6,7 @@ import { digestOf } from "../../../src/engine/kv/running-digest.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { anyBytes, collidingLog, collidingCommand, put } from "./command-arbitrary.ts";
 import { KvDouble } from "./kv-double.ts";
-import { applyAll, entriesOf, inOrder, machineAfter } from "./machines.ts";
+import { applyAll, entriesOf, inOrder, loaded, machineAfter, sectionsOf } from "./machines.ts";
 
 const capacity = fc.integer({ min: 1, max: 8 });
 
@@ -170,4 +170,11 @@ test("C3: the digest follows leases, and a lease without an id gets the first fr
   expect(Array.from(machine.store.leases.all(), ({ id }) => id)).toEqual([4n, 5n]);
   expect(machine.digest()).toBe(digestAfter(...log));
   expect(machine.digest()).not.toBe(digestAfter(null, null, null, null));
+});
+
+test("the counts for metrics go on when a snapshot replaces the state", () => {
+  const machine = machineAfter([put("a", "1"), put("a", "2")]);
+  machine.restore(loaded(sectionsOf(machine), 2));
+  applyAll(machine, [put("b", "3")]);
+  expect(machine.store.counts).toMatchObject({ puts: 3, putBytes: 6 });
 });

@@ -1,6 +1,7 @@
 import { expect, spyOn, test } from "bun:test";
+import { setImmediate } from "node:timers/promises";
 import { defined } from "../../../src/base/assert.ts";
-import { CORRUPT, type Alarm } from "../../../src/engine/kv/cluster-info.ts";
+import { CORRUPT, WHOLE_CLUSTER, type Alarm } from "../../../src/engine/kv/cluster-info.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { CorruptionCheck } from "../../../src/engine/node/corruption-check.ts";
 import type { HashState, PeerReply } from "../../../src/engine/node/peer-message.ts";
@@ -10,7 +11,7 @@ import { CorruptStateError } from "../../../src/engine/storage/corrupt-mark.ts";
 import { machineAfter } from "../kv/machines.ts";
 import { members } from "../raft/raft-values.ts";
 import { FakeContext } from "./fake-context.ts";
-import { NodeCluster, put } from "./node-cluster.ts";
+import { ledByServer0, NodeCluster, put } from "./node-cluster.ts";
 
 /** The `damaged` members have a wrong value in memory, each another one. */
 async function clusterWith(damaged: readonly number[]): Promise<NodeCluster> {
@@ -85,13 +86,9 @@ test("D2: a simulated cluster raises the alarm when every other process hashes a
   }
 });
 
-test.each<[string, PeerReply | null, boolean]>([
-  ["is silent", null, false],
-  ["has applied nothing", { kind: "hashStateReply", hash: "", isPast: false }, false],
-  ["runs again", { kind: "hashStateReply", hash: "", isPast: true }, true],
-])("D3: whether a round begins early if the member with an alarm %s", async (_, reply, begins) => {
+/** Resolves to the rounds of the requests that a leader sends in two seconds. A probe has the round 0. */
+async function roundsWith(alarm: Alarm, reply: PeerReply | null): Promise<readonly number[]> {
   const rounds: number[] = [];
-  const alarm: Alarm = { member: "2", type: CORRUPT, isAutomatic: true, majority: { index: 1, hash: "h" } };
   const status = { id: 0, role: "leader", currentTerm: 1, lastLogIndex: 5, configuration: members([0, 1]) };
   const send = (_to: number, { round }: HashState, settle: (reply: PeerReply | null) => void): void => {
     rounds.push(round);
@@ -106,6 +103,33 @@ test.each<[string, PeerReply | null, boolean]>([
   });
   new CorruptionCheck(node.context, new StateHasher(node.context), () => {}).start();
   await node.pass(2000);
-  // A probe has the round 0.
-  expect(rounds).toEqual([0, Number(begins)]);
+  return rounds;
+}
+
+test.each<[string, PeerReply | null, boolean]>([
+  ["is silent", null, false],
+  ["has applied nothing", { kind: "hashStateReply", hash: "", isPast: false }, false],
+  ["runs again", { kind: "hashStateReply", hash: "", isPast: true }, true],
+])("D3: whether a round begins early if the member with an alarm %s", async (_, reply, begins) => {
+  const alarm: Alarm = { member: "2", type: CORRUPT, isAutomatic: true, majority: { index: 1, hash: "h" } };
+  expect(await roundsWith(alarm, reply)).toEqual([0, Number(begins)]);
+});
+
+test.each<[string, Alarm]>([
+  ["names no member", { member: WHOLE_CLUSTER, type: CORRUPT, isAutomatic: true }],
+  ["a client has activated", { member: "2", type: CORRUPT, majority: { index: 1, hash: "h" } }],
+])("D4: an alarm that %s causes no probe and no early round", async (_, alarm) => {
+  expect(await roundsWith(alarm, null)).toEqual([]);
+});
+
+test("a member that stops gives up the hash that it has begun", async () => {
+  const cluster = await ledByServer0(3);
+  const node = cluster.node(1);
+  const { pins } = defined(cluster.machines.get(1), "a member").store.segments;
+  await node.handleRequest({ kind: "hashState", index: node.appliedIndex, round: 1 });
+  expect(pins.size).toBe(1);
+  const stopped = node.stop();
+  await setImmediate();
+  expect(pins.size).toBe(0);
+  await cluster.finish(stopped);
 });

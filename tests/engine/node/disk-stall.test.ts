@@ -31,6 +31,7 @@ test("P11: a single server reports the stall, ends a write after seven seconds, 
   await cluster.clock.advance(1000);
   expect([node.stall, node.get("k"), node.proposals]).toEqual([null, "v", { pending: 0, failed: 1 }]);
   await fill(cluster, 0, 3);
+  expect([cluster.count("diskStalled"), cluster.count("diskResponds")]).toEqual([1, 1]);
 });
 
 test.each([0, 2])("P11: the others go on without server %d, which catches up later", async (id) => {

@@ -27,6 +27,18 @@ describe("the driver", () => {
     expect(cluster.node(0).get("k")).toBe("v");
   });
 
+  test("an observer is called before and after the turn that applies an entry", async () => {
+    const cluster = await withLeader(1);
+    const node = cluster.node(0);
+    const calls: string[] = [];
+    node.observe({
+      beforeTurn: () => calls.push(`before ${node.keyCount}`),
+      afterTurn: () => calls.push(`after ${node.keyCount}`),
+    });
+    await cluster.finish(node.put(put("k", "v")));
+    expect(calls.join()).toContain("before 0,after 1");
+  });
+
   test("followers apply an entry before the next heartbeat", async () => {
     const cluster = await withLeader(3);
     await cluster.clock.advance(51);

@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import type { LinearizableReads } from "../../../src/engine/node/linearizable-reads.ts";
 import { Resumption } from "../../../src/engine/node/resumption.ts";
 import type { Recovered } from "../../../src/engine/storage/store.ts";
@@ -32,3 +32,23 @@ test.each<[string, object, boolean]>([
   reads.lowestReadIndex = 1;
   expect(resumption.hasResumed).toBe(true);
 });
+
+test.each([
+  ["has reached its read index saves that this covers what it has served", 3, [3, true]],
+  ["has not reached its read index saves only what it has applied", 4, [1, false]],
+  ["has no read index saves only what it has applied", Infinity, [1, false]],
+] as const)(
+  "P12: after a crash, the clean stop of a server that %s",
+  async (_, lowestReadIndex, [index, coversServed]) => {
+    const status = { ...ONLY_VOTER, configuration: members([0, 1, 2]) };
+    const { context, machine } = Object.assign(new FakeContext(), {
+      raft: { status: () => status, termAt: () => 1 },
+    });
+    const save = spyOn(context.store, "saveCommitted");
+    const resumption = new Resumption(context, { lowestReadIndex } as LinearizableReads, {} as Recovered);
+    status.commitIndex = 3;
+    machine.skip(1);
+    await resumption.saveStop();
+    expect(save.mock.calls).toEqual([[{ index, term: 1 }, coversServed]]);
+  },
+);

@@ -224,3 +224,14 @@ describe("durability compared with a simple model", () => {
     expect(() => server.turn((raft) => raft.persisted(sequence + 1))).toThrow("never taken");
   });
 });
+
+test.each<[string, (durability: Durability) => void]>([
+  ["a hard state", (durability) => durability.saveHardState(hardState(2))],
+  ["a compaction", (durability) => durability.compact({ index: 1, term: 1 }, 1)],
+])("a group with %s has more than new entries, so its write cannot wait", (_, add) => {
+  const durability = new Durability(1);
+  durability.append(entriesOf(1, 1, 1));
+  expect(durability.firstCollectedIndex).toBe(2);
+  add(durability);
+  expect(durability.firstCollectedIndex).toBeNull();
+});

@@ -183,3 +183,13 @@ test("a request of an earlier term is refused without an event", () => {
   const server = new TestServer({ term: 2 });
   expect([server.answerTo(appendEntries(1, [0, 0])), server.events]).toEqual([refused(2), []]);
 });
+
+test("R11: the latest entry that a leader has called committed is committed when it arrives", () => {
+  const server = new TestServer({ log: logOf(1), term: 1 });
+  server.turn((raft) => {
+    for (const index of [3, 2]) raft.learnCommitted({ index, term: 1 });
+  });
+  expect(server.status.commitIndex).toBe(0);
+  server.answerTo(appendEntries(1, [1, 1], { terms: [1, 1, 1] }));
+  expect(server.status.commitIndex).toBe(3);
+});

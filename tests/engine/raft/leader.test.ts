@@ -318,3 +318,10 @@ test("a leader reports the last entry that all its followers hold", () => {
   leader.propose("x");
   expect(leader.turn((raft) => raft.replicatedIndex)).toBe(1);
 });
+
+test("a reply of another kind than its request is an error", () => {
+  const leader = new TestServer().elect();
+  const append = theAppend(leader, 1);
+  expect(() => leader.receive(1, append, voteReply(1, true))).toThrow("a reply of another kind");
+  expect(() => leader.receive(1, requestVote(1, 0, [0, 0]), accepted(1))).toThrow("a reply of another kind");
+});

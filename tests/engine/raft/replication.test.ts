@@ -70,6 +70,13 @@ describe("a follower that lags behind", () => {
     expect(durable()).toBe(5);
   });
 
+  test("a leader that is not set so writes new entries at once, also those that it cannot send yet", () => {
+    const leader = new TestServer({ options: { maxInflight: 1 } }).lead();
+    for (const key of ["a", "b"]) leader.turn((raft) => void raft.propose(command(key)));
+    leader.persist();
+    expect([sentTo(leader, 1).map(shapeOf), leader.status.durableIndex]).toEqual([["1+1"], 3]);
+  });
+
   test("R7: gets batches of limited bytes, but a larger entry is still sent, alone", () => {
     const fourEntries = 4 * (COMMAND_BYTES + 40);
     const [batch] = sentTo(withEmptyFollower({ maxBatchBytes: fourEntries }), 1);

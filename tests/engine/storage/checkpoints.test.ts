@@ -1,14 +1,19 @@
 /** Crashes, full disks and damage at checkpoints, collections and transfers. */
 import { beforeAll, describe, expect, test } from "bun:test";
+import { crc32 } from "node:zlib";
 import { Random } from "../../../src/base/random.ts";
 import type { Command } from "../../../src/engine/kv/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
+import { FrozenStore } from "../../../src/engine/kv/store/frozen-store.ts";
 import { ALL_KEYS } from "../../../src/engine/kv/store/revision-store.ts";
 import { readBackupFile } from "../../../src/engine/storage/backup-file.ts";
 import type { FileSystem } from "../../../src/engine/storage/file-system.ts";
+import { openPart, PIECE_BYTES, spoolFileOf } from "../../../src/engine/storage/segment-reading.ts";
+import { valueFileName } from "../../../src/engine/storage/server-files.ts";
+import { copySegments } from "../../../src/engine/storage/value-files.ts";
 import { MemoryDisk, type FaultPlan, type FileOperation } from "../../../src/sim/world/memory-file-system.ts";
 import { putMany } from "../kv/command-arbitrary.ts";
-import { applyAll } from "../kv/machines.ts";
+import { applyAll, machineAfter } from "../kv/machines.ts";
 import { changesFrom, pairOf, type Pair } from "../kv/stores.ts";
 import { contents, refusal } from "./sample-log.ts";
 import { FILES, Member, NO_IDS, RAISE, snapshotFiles, STATE_DIR, watchOpenFiles } from "./sample-member.ts";
@@ -328,4 +333,42 @@ test("G5: the segment with the compacted revision is collected, and a restart at
     const { segments } = restarted.machine.store;
     expect(segments.size).toBe(segments.liveBytes);
   }
+});
+
+test("G5: a checkpoint that could not be opened for a transfer does not keep its segments", async () => {
+  let isRefused = false;
+  const fs = new MemoryDisk().mount(({ name }) =>
+    isRefused && name === "openRead" ? { kind: "refuse", message: "EIO: failed" } : null,
+  );
+  const member = await memberAt(4, fs);
+  const { named: before } = await snapshotFiles(fs);
+  isRefused = true;
+  await expect(member.store.openSnapshot()).rejects.toThrow("EIO");
+  isRefused = false;
+  await writeUpTo(member, LOG.length);
+  await member.checkpoint();
+  await member.settled();
+  const { found, named } = await snapshotFiles(fs);
+  expect(before.filter((name) => name.startsWith("segment-") && !named.includes(name))).not.toEqual([]);
+  expect(found).toEqual(named);
+});
+
+test("G6: a value that is cut short is reported with the place where its file ends", async () => {
+  const fs = new MemoryDisk().mount();
+  await fs.writeFile("/values", Buffer.alloc(100));
+  const file = spoolFileOf({ ...(await openPart(fs, "/values", 0)), start: 20 });
+  expect(() => file.readInto(Buffer.alloc(50), 0, 50, 70)).toThrow(/byte 100\b.*cut short/);
+});
+
+test("a segment that takes several pieces is copied exactly", async () => {
+  const fs = new MemoryDisk().mount();
+  const value = "0123456".repeat(PIECE_BYTES / 4);
+  const { segments } = new FrozenStore(machineAfter([putMany([["a", value]])]).store, "segments");
+  await fs.makeDirectory("/copy");
+  expect(await copySegments(fs, "/copy", segments ?? [])).toEqual([1]);
+  const copy = (await fs.readFile(`/copy/${valueFileName(1, "values")}`)) ?? new Uint8Array();
+  expect({ size: copy.length, checksum: crc32(copy) }).toEqual({
+    size: value.length,
+    checksum: crc32(value),
+  });
 });

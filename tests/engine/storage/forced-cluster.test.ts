@@ -1,6 +1,7 @@
 /** What is made from the files of a stopped server: a cluster of one, and a backup. */
 import { describe, expect, test } from "bun:test";
 import { Random } from "../../../src/base/random.ts";
+import { SUPPORTED_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../src/engine/kv/command.ts";
 import type { KvState } from "../../../src/engine/kv/kv-state.ts";
 import { ALL_KEYS } from "../../../src/engine/kv/store/revision-store.ts";
@@ -146,6 +147,21 @@ describe("B5: a forced cluster", () => {
       snapshot: { configuration: [{ id: 7, address: "[2001:db8::7]:9008", voter: true }] },
     });
   });
+});
+
+test("V4: a log that raises the cluster version too far gives neither a backup nor a forced cluster", async () => {
+  const disk = new MemoryDisk();
+  const member = await Member.create(disk.mount());
+  await member.write({
+    kind: "clusterInfo",
+    change: { kind: "version", version: SUPPORTED_VERSION + 1 },
+    ...NO_IDS,
+  });
+  disk.killAll();
+  await expect(backupOf(disk.mount(), STATE_DIR, 1)).rejects.toThrow("too old for its cluster");
+  await expect(forceServerStore(disk.mount(), STATE_DIR, 1, FORCING)).rejects.toThrow(
+    "too old for its cluster",
+  );
 });
 
 test("B5: a backup of a directory has the whole log, and only reads", async () => {

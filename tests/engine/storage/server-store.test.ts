@@ -6,6 +6,7 @@ import type { Persist } from "../../../src/engine/raft/batch.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
 import { MemoryDisk, type FileOperation } from "../../../src/sim/world/memory-file-system.ts";
+import { COMMIT_HINT } from "../../../src/engine/storage/commit-files.ts";
 import { makeDirectoryDurably } from "../../../src/engine/storage/durable-files.ts";
 import type { LogOptions } from "../../../src/engine/storage/segmented-log.ts";
 import { createServerStore, eraseServer, openServerStore } from "../../../src/engine/storage/server-store.ts";
@@ -148,7 +149,11 @@ onBothFileSystems((fresh) => {
     ];
     for (const name of foreign) await fs.writeFile(`${directory}/${name}`, Buffer.from("foreign"));
     const snapshots = ["snapshot-7.jsonl", "snapshot-9.jsonl.tmp", "snapshot-12.jsonl.part"];
-    for (const name of ["server_1.json.tmp", ...snapshots.map((each) => `server_1/${each}`)]) {
+    for (const name of [
+      "server_1.json.tmp",
+      `server_1/${COMMIT_HINT}`,
+      ...snapshots.map((each) => `server_1/${each}`),
+    ]) {
       await fs.writeFile(`${directory}/${name}`, Buffer.from("ours"));
     }
     await eraseServer(fs, directory, 1);
@@ -373,6 +378,17 @@ test("P2: a server in directories that an operator has just created survives a p
   await eraseServer(disk.mount(), "raft_state", 1);
   disk.crash(() => false);
   expect(await disk.mount().listDirectory("raft_state")).toEqual([]);
+});
+
+test("P12: a power loss does not give a new server the commit hint of an earlier one", async () => {
+  const disk = new MemoryDisk();
+  const hint = `raft_state/server_1/${COMMIT_HINT}`;
+  await disk.mount().makeDirectory("raft_state/server_1");
+  await disk.mount().writeFile(hint, Buffer.from("earlier"));
+  disk.crash(() => true);
+  await createServerStore(disk.mount(), "raft_state", IDENTITY);
+  disk.crash(() => false);
+  expect(disk.mount().exists(hint)).toBe(false);
 });
 
 /** Returns a running server with one entry, which is killed after its next operation of this name on a path with this ending. */

@@ -55,6 +55,11 @@ class Fixture {
     return watch;
   }
 
+  /** Lets the waiting watch take one step. */
+  step(): void {
+    this.#wake();
+  }
+
   drain(): void {
     this.isDrained = true;
     this.#wake();
@@ -288,4 +293,36 @@ test("a watch that is closed as soon as it has caught up gets no change", () => 
   watch.start();
   fixture.put("a");
   expect(receiver.send).not.toHaveBeenCalled();
+});
+
+test("a watch is counted until it is closed, however often", () => {
+  const fixture = new Fixture();
+  const [watch] = [fixture.watch("a", 0), fixture.watch("b", 0)];
+  expect(fixture.hub.counts.watches).toBe(2);
+  watch.close();
+  watch.close();
+  expect(fixture.hub.counts.watches).toBe(1);
+});
+
+test("W1: a watch that is in step sends again what its receiver has dropped", () => {
+  const fixture = new Fixture();
+  const watch = fixture.watch("a", 0);
+  fixture.put("a1", "a2");
+  watch.rewind(3);
+  fixture.put("a3");
+  expect(fixture.got).toEqual(["caught up", "a1@2,a2@3", "a2@3", "caught up", "a3@4"]);
+});
+
+test("W1: so does a watch that is in the middle of a part of the history", () => {
+  const fixture = new Fixture();
+  const { segments } = fixture.machine.store;
+  segments.tuning = { ...segments.tuning, stepKeys: 1 };
+  fixture.put("a1", "a2", "a3");
+  fixture.isDrained = false;
+  const watch = fixture.watch("a", 3);
+  fixture.step();
+  expect(fixture.got).toEqual([]);
+  watch.rewind(2);
+  fixture.drain();
+  expect(fixture.got).toEqual(["a1@2,a2@3,a3@4", "caught up"]);
 });

@@ -233,6 +233,31 @@ describe("a conversion", async () => {
     expect(await fs.listDirectory("/b")).toEqual(["member"]);
   });
 
+  test("O3 can be repeated after a crash at every step of undoing it", async () => {
+    const small = await etcdDisk("3.7.4", "/b/member/snap/db");
+    const etcd = { path: "/b", requireUnchanged: () => Promise.reject(new Error("etcd is still writing")) };
+    for (let step = 0, isDone = false; !isDone; step++) {
+      const disk = small.durableCopy();
+      const fs = disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null));
+      const create = (): Promise<void> =>
+        createServerStore(fs, "/b", { clusterId: "c", serverId: 1, members: [] });
+      await expect(replaceEtcdFiles(fs, etcd, create)).rejects.toThrow();
+      isDone = fs.operations <= step;
+      disk.crash(() => true);
+      expect(await needsConversion(disk.mount(), "/b")).toBe(true);
+    }
+  });
+
+  test("is refused if the log ends before its first snapshot record", async () => {
+    const fs = before.durableCopy().mount();
+    const log = await bytesOf(fs, `/b/member/${LOG}`);
+    const after = (start: number): number =>
+      start + 8 + log.readUInt32LE(start) + (log.readUInt8(start + 7) & 7);
+    // The first two records are a checksum and the metadata.
+    await fs.writeFile(`/b/member/${LOG}`, log.subarray(0, after(after(0))));
+    await expect(convert(fs, "/b")).rejects.toThrow("the log has no beginning");
+  });
+
   test("is refused if a file in the middle of the log is missing", async () => {
     const fs = before.durableCopy().mount();
     await fs.writeFile("/b/member/wal/0000000000000002-0000000000001000.wal", Buffer.alloc(64));

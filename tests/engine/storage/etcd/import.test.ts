@@ -12,6 +12,7 @@ import {
   BRANCH_ELEMENT,
   BRANCH_PAGE,
   FREELIST_PAGE,
+  LEAF_ELEMENT,
   META,
   META_PAGE,
   NO_FREELIST,
@@ -205,6 +206,34 @@ test.each([0, 0xffff])("a leaf that claims %d items is refused, not skipped", as
   await fs.writeFile("/db", bytes);
   const bolt = new BoltReader("/db", defined(await fs.openRead("/db"), "it was written"));
   expect(() => [...bolt.items("items")]).toThrow(`byte ${page}: this is not a page of a tree`);
+});
+
+test.each([
+  ["is not marked as a bucket", LEAF_ELEMENT.flags],
+  ["is too short for a bucket", LEAF_ELEMENT.valueLength],
+])("an item of the root that %s is refused", async (_, field) => {
+  const bytes = Buffer.concat(
+    [...bboltFile({ items: () => [] }, 1000)].flatMap((chunk) => chunk?.bytes ?? []),
+  );
+  const root = Number(bytes.readBigUInt64LE(PAGE_HEADER_BYTES + META.root));
+  bytes.writeUInt32LE(0, root * PAGE_BYTES + PAGE_HEADER_BYTES + field);
+  const fs = new MemoryDisk().mount();
+  await fs.writeFile("/db", bytes);
+  const file = defined(await fs.openRead("/db"), "it was written");
+  expect(() => new BoltReader("/db", file)).toThrow("this is not a bucket");
+});
+
+test("B2: databases that differ in one value have different checksums", async () => {
+  const fs = (await etcdDisk("3.7.4", "/snapshot.db")).mount();
+  const text = (await bytesOf(fs, "/snapshot.db")).subarray(0, -32).toString("latin1");
+  const checksumWith = async (value: string): Promise<string> => {
+    await fs.writeFile("/db", Buffer.from(text.replaceAll("49995000", value), "latin1"));
+    await using backup = await readBackupFile(fs, "/db");
+    return backup.info.checksum;
+  };
+  const checksum = await checksumWith("49995000");
+  expect(await checksumWith("49995000")).toBe(checksum);
+  expect(await checksumWith("49995001")).not.toBe(checksum);
 });
 
 test("a database with pages of 64 KiB has the same keys", async () => {

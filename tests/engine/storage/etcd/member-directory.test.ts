@@ -101,12 +101,17 @@ test("a copy of member/ alone is refused, and so is a damaged one", async () => 
   await fs.rename("/d/member", "/e/member");
   await expect(followStandIn(fs, "/e", "x")).rejects.toThrow("has no data itself");
   await fs.rename("/e/member", "/d/member");
-  await fs.writeFile("/d/member/snap/db", new Uint8Array());
-  await expect(followStandIn(fs, "/d", "x")).rejects.toThrow("is damaged");
+  for (const size of [0, 1024]) {
+    await fs.writeFile("/d/member/snap/db", new Uint8Array(size));
+    await expect(followStandIn(fs, "/d", "x")).rejects.toThrow("is damaged");
+  }
   expect(await clusterIn(fs, "/d")).toBe("a");
 });
 
-test("O3 an old member/ brings its files back, whenever the process dies", async () => {
+test.each([
+  ["the process dies", true],
+  ["the power fails", false],
+])("O3 an old member/ brings its files back, whenever %s", async (_, keepsUnsynced) => {
   for (let step = 0, isDone = false; !isDone; step++) {
     const disk = new MemoryDisk();
     const first = await createWithStandIn(disk.mount(), "a");
@@ -118,7 +123,7 @@ test("O3 an old member/ brings its files back, whenever the process dies", async
     disk.crash(() => true);
     const dying = disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null));
     isDone = (await followStandIn(dying, "/d", "x").catch(() => null)) !== null;
-    disk.crash(() => true);
+    disk.crash(() => keepsUnsynced);
     const fs = disk.mount();
     await followStandIn(fs, "/d", "y");
     expect(await followStandIn(fs, "/d", "z")).toEqual(NO_MOVES);

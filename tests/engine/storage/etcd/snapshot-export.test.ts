@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { hash } from "node:crypto";
 import * as fc from "fast-check";
 import { RaftKvError } from "../../../../src/base/errors.ts";
+import { bytesTag, integerTag } from "../../../../src/base/message-cursor.ts";
 import type { AuthChange } from "../../../../src/engine/kv/auth/auth-change.ts";
 import type { Command, CommandContent } from "../../../../src/engine/kv/command.ts";
 import { singleKey } from "../../../../src/engine/kv/key-range.ts";
@@ -18,6 +19,7 @@ import {
 import { BoltReader } from "../../../../src/engine/storage/etcd/bbolt/reader.ts";
 import { BUCKETS, CLUSTER_KEYS } from "../../../../src/engine/storage/etcd/schema.ts";
 import { openEtcdDirectory } from "../../../../src/engine/storage/etcd/data-directory.ts";
+import { fieldOf } from "../../../../src/engine/storage/etcd/items.ts";
 import { etcdSnapshot } from "../../../../src/engine/storage/etcd/snapshot-export.ts";
 import { inspectSnapshot } from "../../../../src/engine/storage/inspection.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
@@ -201,6 +203,15 @@ test("an inspection names the users who need a new password for etcd", async () 
     exported(machineAfter([...USERS, ...auth({ kind: "addUser", user: "bob", passwordHash })])),
   );
   expect((await inspectSnapshot(fs, "/backup")).content).toMatchObject({ usersWithoutBcrypt: ["root"] });
+});
+
+test("only a user without a password has etcd's option no_password", async () => {
+  const bolt = await readerOf(exported(machineAfter(USERS)));
+  const options = Array.from(bolt.items(BUCKETS.users), ({ key, value }) => {
+    const fields = fieldOf(value, bytesTag(4))?.view() ?? Buffer.alloc(0);
+    return `${key} ${fieldOf(fields, integerTag(1))?.integer() ?? 0}`;
+  });
+  expect(options).toEqual(["ann 1", "root 0"]);
 });
 
 test("G6: a damaged value ends the snapshot before its hash", () => {

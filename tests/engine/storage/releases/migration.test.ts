@@ -93,6 +93,11 @@ type Change = (fs: FileSystem) => Promise<void>;
 test.each<[string, number, Change]>([
   ["half a record", 26, (fs) => changeLog(fs, (log) => log.subarray(0, -9))],
   ["unwritten sectors", 27, (fs) => changeLog(fs, (log) => Buffer.concat([log, Buffer.alloc(900)]))],
+  [
+    "unwritten sectors and a seal that names no further entry",
+    27,
+    (fs) => changeLog(fs, (log) => Buffer.concat([log, Buffer.alloc(900), FOOTER])),
+  ],
   ["an empty next file", 27, (fs) => fs.writeFile(NEXT_LOG, Buffer.alloc(0))],
   [
     "a second file",
@@ -125,6 +130,7 @@ test.each<[string, number, Change]>([
 
 test.each<[string, Change]>([
   ["a changed last record", (fs) => changeLog(fs, (log) => log.fill("#", log.length - 9, log.length - 8))],
+  ["a changed last newline", (fs) => changeLog(fs, (log) => log.fill("#", log.length - 1))],
   ["a lost sector", (fs) => changeLog(fs, (log) => log.fill(0, 2048, 2560))],
   ["a log that ends before the snapshot", (fs) => changeLog(fs, (log) => log.subarray(0, 500))],
   ["a lost end", (fs) => changeState(fs, { logReaches: { index: 28, term: 2 } })],
