@@ -5,7 +5,6 @@
  *        | compressed | length | message, `length` bytes |
  */
 import { DEFAULT_MAX_FRAME_BYTES } from "./http2/frame.ts";
-import { URGENT_WINDOW_BYTES } from "./http2/intake.ts";
 import { RecordReader } from "./http2/record-reader.ts";
 import type { Stream } from "./http2/stream.ts";
 import { GrpcError, STATUS } from "./status.ts";
@@ -83,9 +82,8 @@ export class MessageReader extends RecordReader {
       this.#stream.allowRest(missingBytes);
   }
 
-  protected override hasRoomFor(byteLength: number): boolean {
-    const { arrival, memory } = this.#stream;
-    return arrival?.isGranted === true || (memory.isUrgent && byteLength <= URGENT_WINDOW_BYTES);
+  protected override get hasRoom(): boolean {
+    return this.#stream.arrival?.isGranted === true;
   }
 
   protected recordBytes(bytes: Buffer, at: number): number {

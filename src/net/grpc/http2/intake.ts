@@ -10,7 +10,7 @@ const CLIENT_SENDS_BYTES = 1024 * 1024;
 const TRUSTED_SENDS_BYTES = 16 * 1024 * 1024;
 
 /** The window of a new stream on an urgent connection. A batch of entries that does not fit would take a second round trip. */
-export const URGENT_WINDOW_BYTES = 2 * 1024 * 1024;
+const URGENT_WINDOW_BYTES = 2 * 1024 * 1024;
 
 /** The window of a new stream while the connection holds much: 1,000 calls would otherwise bring 64 MiB unasked. */
 const NARROW_WINDOW_BYTES = 1024;

@@ -4,7 +4,7 @@ const MIN_CAPACITY_BYTES = 256;
 /**
  * Cuts bytes that arrive in pieces of any size into records: HTTP/2 frames, or gRPC messages. A record begins with a
  * header of fixed size that says how long the record is. A partial record takes at most twice the memory of what has
- * arrived, whatever length its header announces and however small the pieces are, unless it has room.
+ * arrived, whatever length its header announces and however small the pieces are, unless it `hasRoom`.
  */
 export abstract class RecordReader {
   readonly #headerBytes: number;
@@ -45,8 +45,8 @@ export abstract class RecordReader {
     this.#append(bytes, at, end);
   }
 
-  /** Returns whether memory was set aside for all of the partial record. Then it is not copied as it grows. */
-  protected hasRoomFor(_byteLength: number): boolean {
+  /** Whether memory was set aside for all of the partial record. Then it is not copied as it grows. */
+  protected get hasRoom(): boolean {
     return false;
   }
 
@@ -79,9 +79,7 @@ export abstract class RecordReader {
     const byteLength = Math.min(end - at, this.#neededBytes - this.#partialBytes);
     const partialBytes = this.#partialBytes + byteLength;
     if (this.#partial === null || this.#partial.length < partialBytes) {
-      const wantedBytes = this.hasRoomFor(this.#neededBytes)
-        ? this.#neededBytes
-        : Math.min(2 * partialBytes, this.#neededBytes);
+      const wantedBytes = this.hasRoom ? this.#neededBytes : Math.min(2 * partialBytes, this.#neededBytes);
       const capacity = Math.max(MIN_CAPACITY_BYTES, wantedBytes);
       const larger = Buffer.allocUnsafe(capacity);
       this.#partial?.copy(larger, 0, 0, this.#partialBytes);
