@@ -266,6 +266,14 @@ test("any other long read comes whole from the next leader", async () => {
   expect(await new SlowCall(connect(), path, Buffer.alloc(0)).read(response)).toBe("whole");
 });
 
+test("I3: such a read is not gathered beyond 64 MiB, so it fails with its server", async () => {
+  const path = "/etcdserverpb.Lease/LeaseLeases";
+  const response = responseOf(64 * MIB);
+  failAfter(3 * MIB, path, response);
+  serve(1, path, response);
+  expect(await new SlowCall(connect(), path, Buffer.alloc(0)).read(response)).toBe(ANSWER_LOST.message);
+});
+
 test("a long range continues at the next leader if its server falls silent", async () => {
   const response = responseOf(6 * MIB);
   const freeze = unary((_, call) => {
