@@ -3,8 +3,8 @@
  * first bytes of an answer tell its size:
  *
  *   up to 4 MiB   It is gathered, so the call can be repeated if the server is lost meanwhile.
- *   longer        It passes through piece by piece. A Range, or a Txn that only reads, continues at the next leader. A write
- *                 fails with its server, which alone has its answer. Other reads cannot continue, so they are gathered up to 64 MiB.
+ *   longer        It passes through piece by piece. If the server is lost, a Range or a read-only Txn continues at the next leader,
+ *                 and a write fails. Other reads cannot continue, so they are gathered up to 64 MiB.
  *
  * All clients share one connection to a server, on which a slow one would delay the large answers of the others. So a read whose
  * client has no room is cancelled, and repeated when there is some. A long one is repeated on a connection of its own.

@@ -76,7 +76,7 @@ export interface SnapshotSettings {
   readonly bytes: number;
   /** Entries that stay in the log behind a snapshot, so that a slow follower needs no snapshot. */
   readonly keepEntries: number;
-  /** Whether a quiet server keeps them, too. Whoever asks for more than the default wants that. */
+  /** Whether a quiet server keeps these entries, too. True if `keep_entries` is above its default. */
   readonly keepsWhenQuiet: boolean;
   /** The limit for sending snapshots, to all followers together. */
   readonly transferBytesPerSecond: number;

@@ -47,7 +47,7 @@ export interface SnapshotChunkReply {
 /** Asks the leader for a read index (dissertation §6.4, last paragraphs). */
 export interface ReadIndex {
   readonly kind: "readIndex";
-  /** Only from a follower whose readers have come before it has sent this. 08cada9 leaves it out. */
+  /** Set by a follower that asks for reads which began before this request. 08cada9 leaves it out. */
   readonly asker?: Asker;
 }
 

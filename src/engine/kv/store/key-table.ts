@@ -76,7 +76,7 @@ export class KeyTable {
     const start = cellOf(ref) + LENGTH_BYTES;
     const length = buffer.readUInt32LE(start - LENGTH_BYTES);
     const shorter = Math.min(length, key.length);
-    // `-at - 1` would pass through -0, after which the compiler takes all these numbers for doubles. That doubled a search's time.
+    // `~at` equals `-at - 1`, but avoids -0. That would make the compiler use doubles here, and a search twice as slow.
     for (let at = known; at < shorter; at++) {
       const difference = (buffer[start + at] as number) - key.charCodeAt(at);
       if (difference !== 0) return difference < 0 ? ~at : at + 1;
