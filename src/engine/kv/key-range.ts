@@ -7,8 +7,19 @@ export interface KeyRange {
   readonly end: ByteString | null;
 }
 
+/** It is recognised without a look at `end`, which would make the runtime join the two parts in new memory. */
+class SingleKey implements KeyRange {
+  readonly start: ByteString;
+  readonly end: ByteString;
+
+  constructor(key: ByteString) {
+    this.start = key;
+    this.end = `${key}\0`;
+  }
+}
+
 export function singleKey(key: ByteString): KeyRange {
-  return { start: key, end: `${key}\0` };
+  return new SingleKey(key);
 }
 
 export function keysWithPrefix(prefix: ByteString): KeyRange {
@@ -20,7 +31,9 @@ export function keysWithPrefix(prefix: ByteString): KeyRange {
 }
 
 /** Returns the only key of the range; null if it may contain several. */
-export function onlyKeyOf({ start, end }: KeyRange): ByteString | null {
+export function onlyKeyOf(range: KeyRange): ByteString | null {
+  if (range instanceof SingleKey) return range.start;
+  const { start, end } = range;
   return end?.length === start.length + 1 && end.endsWith("\0") && end.startsWith(start) ? start : null;
 }
 

@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { singleKey, type KeyRange } from "../../../src/engine/kv/key-range.ts";
 import { complete } from "../../../src/engine/kv/steps.ts";
+import { KeyTable } from "../../../src/engine/kv/store/key-table.ts";
 import { ALL_KEYS, RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
 import { EVERY_KEY } from "./command-arbitrary.ts";
 import { paceOf, rangeIn, tidy } from "./stores.ts";
@@ -72,4 +73,45 @@ test("a visit finds each key that stays once, while leaves are divided and remov
     if (stayed.includes("0100")) change(store, ALL.slice(200, 1500), null);
   }
   expect(found).toEqual([...staying]);
+});
+
+test("a key that was just read is found after it has moved, and not after it is gone", () => {
+  const store = new RevisionStore();
+  const valuesOf = (keys: readonly string[]) => keys.map((key) => store.get(key)?.value);
+  const late = ALL.slice(2800);
+  change(store, late, "a");
+  expect(valuesOf(late)).toEqual(late.map(() => "a"));
+  change(store, ALL.slice(2790, 2800), "b");
+  expect(valuesOf(late)).toEqual(late.map(() => "a"));
+  // The leaves still have these keys behind their ends.
+  change(store, late.slice(20).toReversed(), null);
+  expect(valuesOf(late)).toEqual(late.map((_, at) => (at < 20 ? "a" : undefined)));
+  change(store, late, "c");
+  expect(valuesOf(late)).toEqual(late.map(() => "c"));
+  expect(store.size).toBe(211);
+});
+
+test("keys that differ only long before their end are told apart", () => {
+  const store = new RevisionStore();
+  const keys = ["a", "b", "c"].map((first) => first + "x".repeat(200));
+  for (const key of keys.slice(0, 2)) change(store, [key], key.slice(0, 1));
+  expect([...keys, ...keys].map((key) => store.get(key)?.value)).toEqual([
+    "a",
+    "b",
+    undefined,
+    "a",
+    "b",
+    undefined,
+  ]);
+});
+
+test.each([
+  [5, 5],
+  [512, 513],
+])("a key of %d bytes leaves no trace in the next key of its cell, of %d", (before, after) => {
+  const keys = new KeyTable();
+  const ref = keys.add("a".repeat(before));
+  keys.free(ref);
+  expect(keys.add("b".repeat(after))).toBe(ref);
+  expect(keys.text(ref)).toBe("b".repeat(after));
 });

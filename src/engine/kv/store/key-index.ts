@@ -5,6 +5,7 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
 import { KeyTable, type KeyRef } from "./key-table.ts";
+import { hashOf, PlaceHints } from "./place-hints.ts";
 import { KEY, NO_VERSION, type VersionId, type VersionTable } from "./version-table.ts";
 
 const LEAF_BITS = 7;
@@ -25,6 +26,7 @@ export class KeyIndex {
   readonly #bounds: KeyRef[] = [0];
   readonly #sizes: number[] = [0];
   readonly #liveCounts: number[] = [0];
+  readonly #hints = new PlaceHints();
   /** Whether the last `seek` has found its key. */
   #isExact = false;
   /** The last `seek`, while its place is valid: a transaction compares a key, and then sets it. */
@@ -42,9 +44,29 @@ export class KeyIndex {
 
   /** Returns where the key is, or would be inserted. */
   seek(key: ByteString): Place {
-    if (key !== this.#soughtKey) this.#soughtPlace = this.#search(key);
+    if (key !== this.#soughtKey) this.#soughtPlace = this.#find(key);
     this.#soughtKey = key;
     return this.#soughtPlace;
+  }
+
+  #find(key: ByteString): Place {
+    const hash = hashOf(key);
+    let place = this.#hints.get(hash);
+    this.#isExact = place >= 0 && this.#isAt(place, key);
+    if (!this.#isExact) place = this.#search(key);
+    if (!this.#isExact) return place;
+    this.#hints.set(hash, place);
+    this.#keys.keepText(this.#keyAt(place), key);
+    return place;
+  }
+
+  #isAt(place: Place, key: ByteString): boolean {
+    const isUsed = (place & SLOT_MASK) < (this.#sizes[leafOf(place)] ?? 0);
+    return isUsed && this.#keys.compare(this.#keyAt(place), key, 0) === 0;
+  }
+
+  #keyAt(place: Place): KeyRef {
+    return (this.#leaves[leafOf(place)] as Uint32Array)[2 * (place & SLOT_MASK)] as KeyRef;
   }
 
   #search(key: ByteString): Place {
@@ -70,7 +92,6 @@ export class KeyIndex {
     }
     const leaf = this.#leaves[number] as Uint32Array;
     let slot = 0;
-    this.#isExact = false;
     for (let end = this.#sizes[number] as number; slot < end;) {
       const middle = (slot + end) >>> 1;
       const order = this.#keys.compare(leaf[2 * middle] as KeyRef, key, Math.min(sharedBelow, sharedAbove));
@@ -208,6 +229,7 @@ export class KeyIndex {
     this.#bounds.splice(number + 1, 0, this.#boundKeys.add(this.#keys.text(next[0] as KeyRef)));
     this.#sizes.splice(number, 1, half, half);
     this.#liveCounts.splice(number, 1, live, (this.#liveCounts[number] as number) - live);
+    this.#hints.fit(LEAF_KEYS * this.#leaves.length);
   }
 }
 
