@@ -1,4 +1,6 @@
 const FIRST_SLOTS = 8;
+const NO_KEYS = Array.from({ length: FIRST_SLOTS }, () => 0);
+const NO_VALUES = Array.from({ length: FIRST_SLOTS }, () => undefined);
 
 /**
  * A map for integers of which those that are present at one time are nearly consecutive, such as the numbers of unanswered calls.
@@ -6,8 +8,8 @@ const FIRST_SLOTS = 8;
  */
 export class SequenceMap<V> {
   /** A key is in the slot that its lowest bits name, unless another one was there. */
-  #keys: number[] = Array.from({ length: FIRST_SLOTS }, () => 0);
-  #values: (V | undefined)[] = Array.from({ length: FIRST_SLOTS }, () => undefined);
+  #keys: number[] = NO_KEYS.slice();
+  #values: (V | undefined)[] = NO_VALUES.slice();
   #others: Map<number, V> | null = null;
   #size = 0;
 

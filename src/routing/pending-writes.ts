@@ -1,4 +1,4 @@
-import { SequenceMap } from "../base/sequence-map.ts";
+import { CallMap } from "../engine/kv/call-map.ts";
 import type { RoutedCall } from "../engine/kv/command.ts";
 import type { CommandResult } from "../engine/kv/state-machine.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
@@ -47,7 +47,7 @@ export interface PendingWrite extends Proposal {
 
 /** The writes whose callers wait at this member, by their ids. */
 export class PendingWrites {
-  readonly #byRouter = new Map<number, SequenceMap<PendingWrite>>();
+  readonly #newest = new CallMap<PendingWrite>();
   #count = 0;
   #bytes = 0;
 
@@ -61,17 +61,16 @@ export class PendingWrites {
 
   add(write: PendingWrite): void {
     const { routerId, routerCall } = write.ids;
-    let calls = this.#byRouter.get(routerId);
-    if (calls === undefined) this.#byRouter.set(routerId, (calls = new SequenceMap()));
-    write.twin = calls.get(routerCall) ?? null;
-    calls.set(routerCall, write);
+    write.twin = this.#newest.get(routerId, routerCall) ?? null;
+    this.#newest.set(routerId, routerCall, write);
     this.#count += 1;
     this.#bytes += write.bytes.length;
   }
 
   /** Answers the callers of a command that this member has applied. */
   applied({ routerId, routerCall }: RoutedCall, result: CommandResult): void {
-    let write = this.#byRouter.get(routerId)?.get(routerCall) ?? null;
+    if (this.#count === 0) return;
+    let write = this.#newest.get(routerId, routerCall) ?? null;
     for (; write !== null; write = write.twin) this.#finish(write, { kind: "done", result });
   }
 
@@ -81,11 +80,9 @@ export class PendingWrites {
   }
 
   *all(): Generator<PendingWrite, void, undefined> {
-    for (const calls of this.#byRouter.values()) {
-      for (const newest of calls.values()) {
-        for (let write: PendingWrite | null = newest; write !== null; write = write.twin) {
-          if (!write.isOver) yield write;
-        }
+    for (const newest of this.#newest.values()) {
+      for (let write: PendingWrite | null = newest; write !== null; write = write.twin) {
+        if (!write.isOver) yield write;
       }
     }
   }
@@ -96,11 +93,9 @@ export class PendingWrites {
     this.#count -= 1;
     this.#bytes -= write.bytes.length;
     const { routerId, routerCall } = write.ids;
-    const calls = this.#byRouter.get(routerId);
-    let waiting = calls?.get(routerCall) ?? null;
+    let waiting = this.#newest.get(routerId, routerCall) ?? null;
     while (waiting?.isOver === true) waiting = waiting.twin;
-    if (waiting === null) calls?.delete(routerCall);
-    if (calls?.size === 0) this.#byRouter.delete(routerId);
+    if (waiting === null) this.#newest.delete(routerId, routerCall);
     write.settle(outcome);
   }
 }

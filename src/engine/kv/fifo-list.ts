@@ -1,6 +1,6 @@
-/** The place of a value in a FifoList. Its value never changes. */
+/** The place of a value in a FifoList. */
 export interface Link<V> {
-  readonly value: V;
+  value: V;
   older: Link<V> | null;
   newer: Link<V> | null;
 }
@@ -20,6 +20,10 @@ export class FifoList<V> {
 
   get oldest(): V | null {
     return this.#oldest?.value ?? null;
+  }
+
+  get newestLink(): Link<V> | null {
+    return this.#newest;
   }
 
   add(value: V): Link<V> {

@@ -26,11 +26,13 @@ export class FifoMap<V, K extends string | number = string> {
   }
 
   get(name: K): V | undefined {
-    return this.#links.get(name)?.value[1];
+    return (this.#newestIfNamed(name) ?? this.#links.get(name))?.value[1];
   }
 
   /** Returns the value that was dropped; null if none was. */
   set(name: K, value: V): V | null {
+    const newest = this.#newestIfNamed(name);
+    if (newest !== null) return this.#replace(newest, [name, value]);
     const former = this.#links.get(name);
     if (former !== undefined) this.#remove(former);
     const dropped = this.#list.size === this.capacity ? this.#list.oldest : null;
@@ -64,6 +66,18 @@ export class FifoMap<V, K extends string | number = string> {
   digest(): bigint {
     const all = this.#digest.isRead ? [] : this.entries();
     return this.#digest.read(all.map(([name, value]) => [`${name}`, value]));
+  }
+
+  /** A name is often used several times in a row. */
+  #newestIfNamed(name: K): Link<Named<K, V>> | null {
+    const link = this.#list.newestLink;
+    return link?.value[0] === name ? link : null;
+  }
+
+  #replace(link: Link<Named<K, V>>, named: Named<K, V>): null {
+    if (this.#digest.isRead) for (const each of [link.value, named]) this.#toggle(each);
+    link.value = named;
+    return null;
   }
 
   #remove(link: Link<Named<K, V>>): void {

@@ -1,11 +1,11 @@
-import { SequenceMap } from "../../base/sequence-map.ts";
+import { CallMap } from "./call-map.ts";
 import { FifoList, type Link } from "./fifo-list.ts";
 import { RunningDigest } from "./running-digest.ts";
 import type { RememberedCall } from "./sessions.ts";
 
 /** The calls that Sessions remembers, in the order of the log. Every routed write passes through here, so it builds no names. */
 export class RememberedCalls {
-  readonly #byRouter = new Map<number, SequenceMap<Link<RememberedCall>>>();
+  readonly #links = new CallMap<Link<RememberedCall>>();
   readonly #list = new FifoList<RememberedCall>();
   readonly #digest = new RunningDigest();
 
@@ -18,23 +18,19 @@ export class RememberedCalls {
   }
 
   get(routerId: number, routerCall: number): RememberedCall | undefined {
-    return this.#byRouter.get(routerId)?.get(routerCall)?.value;
+    return this.#links.get(routerId, routerCall)?.value;
   }
 
   /** Adds a call that is not remembered. */
   add(call: RememberedCall): void {
-    let calls = this.#byRouter.get(call.routerId);
-    if (calls === undefined) this.#byRouter.set(call.routerId, (calls = new SequenceMap()));
-    calls.set(call.routerCall, this.#list.add(call));
+    this.#links.set(call.routerId, call.routerCall, this.#list.add(call));
     if (this.#digest.isRead) this.#toggle(call);
   }
 
   delete(routerId: number, routerCall: number): void {
-    const calls = this.#byRouter.get(routerId);
-    const link = calls?.get(routerCall);
-    if (calls === undefined || link === undefined) return;
-    calls.delete(routerCall);
-    if (calls.size === 0) this.#byRouter.delete(routerId);
+    const link = this.#links.get(routerId, routerCall);
+    if (link === undefined) return;
+    this.#links.delete(routerId, routerCall);
     this.#list.remove(link);
     if (this.#digest.isRead) this.#toggle(link.value);
   }
