@@ -161,7 +161,7 @@ export class RpcServer {
 }
 
 function methodOf(
-  { path, requestDeserialize, frameResponse }: RpcDefinition,
+  { path, requestDeserialize, responseSerialize, frameResponse }: RpcDefinition,
   handler: UnaryHandler,
   queue: TurnQueue | null,
 ): Method {
@@ -174,7 +174,8 @@ function methodOf(
         throw new GrpcError(STATUS.internal, `the request cannot be decoded: ${describeError(error)}`);
       }
       void handler(request, call).then(
-        (response) => succeed(call, response, frameResponse),
+        (response) =>
+          queue === null ? call.reply(responseSerialize(response)) : succeed(call, response, frameResponse),
         (error: unknown) => fail(call, error),
       );
     },

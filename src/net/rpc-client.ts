@@ -17,6 +17,9 @@ export type RequestOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
 export type ResponseOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
   ServiceRpcs[S][M] extends Rpc<unknown, infer Response> ? Response : never;
 
+/** The frequent calls between servers. They wait in no queue, so their server has no use for a deadline. */
+const SERVED_AT_ONCE: ReadonlySet<string> = new Set(["AppendEntries", "ReadIndex", "Forward"]);
+
 /** Calls one service of one process. It connects with the first call, and again when the connection is lost. */
 export class RpcClient<S extends ServiceName> {
   /** "host:port". */
@@ -76,7 +79,8 @@ export class RpcClient<S extends ServiceName> {
     const definition = defined(services[this.#service][method], `no RPC ${this.#service}.${method}`);
     const message = definition.frameRequest(request);
     this.#traffic.sentBytes += message.length;
-    callUnary(this.grpc, definition.path, message, { timeoutMs, metadata: credentials }, (answer, end) => {
+    const options = { timeoutMs, keepsTimeout: SERVED_AT_ONCE.has(method), metadata: credentials };
+    callUnary(this.grpc, definition.path, message, options, (answer, end) => {
       this.#traffic.receivedBytes += answer?.length ?? 0;
       done(answer === null ? this.#errorOf(end) : this.#decoded(answer, definition.responseDeserialize));
     });

@@ -7,7 +7,7 @@ import { HeaderField } from "./http2/header-table.ts";
 import { checkTrailers, valueOf } from "./http2/request-head.ts";
 import type { Claim } from "./http2/room.ts";
 import type { Content, MessageCounts, Stream, StreamEnd, StreamListener, Traffic } from "./http2/stream.ts";
-import { MessageReader, PREFIX_BYTES, prefixOf, type MessageReceiver } from "./message.ts";
+import { MessageReader, PREFIX_BYTES, prefixOf, sendMessage, type MessageReceiver } from "./message.ts";
 import { metadataFields, metadataOf, type Metadata } from "./metadata.ts";
 import { callErrorOf, encodeStatusMessage, GrpcError, STATUS } from "./status.ts";
 import type { ByteStream } from "./tcp-socket.ts";
@@ -35,8 +35,8 @@ export interface LongMessage {
   /** Of all pieces together. */
   readonly byteLength: number;
   /**
-   * The next piece is taken when the client has room for it, and is not copied before it is written: it must stay as it is. About 256 KiB
-   * is a good size. If taking one throws GrpcError, the call is reset.
+   * The next piece is taken when the client has room for it. A piece must stay as it is until then, and no longer. About 256 KiB is
+   * a good size. If taking one throws GrpcError, the call is reset.
    */
   readonly pieces: Iterable<Uint8Array>;
   /** Called once, when the last piece was taken, or the call has ended for any reason and no piece will be taken any more. */
@@ -277,6 +277,18 @@ export class ServerCall implements StreamListener {
     });
   }
 
+  /** Sends a message that has no prefix yet and must stay as it is, and ends the call successfully. */
+  reply(message: Uint8Array): void {
+    if (!this.#isOver) {
+      const stream = this.#stream;
+      this.sendHeaders();
+      PREFIX.writeUInt32BE(message.length, 1);
+      if (!stream.sendAtOnce(PREFIX, message)) sendMessage(this, message);
+      else if (stream.messages !== null) stream.messages.sent += 1;
+    }
+    this.end();
+  }
+
   /** Ends the call successfully. */
   end(trailers: Metadata = []): void {
     if (!this.#isOver) {
@@ -395,5 +407,7 @@ export class ServerCall implements StreamListener {
   }
 }
 
+/** Used by every `reply`. */
+const PREFIX = Buffer.alloc(PREFIX_BYTES);
 const NO_FIELDS: FixedFields = [];
 const NO_DATA = Buffer.alloc(0);

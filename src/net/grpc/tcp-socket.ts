@@ -18,8 +18,8 @@ export interface ByteStream extends EventEmitter {
   readonly certificate?: X509Certificate | null;
   /** Returns false if not all bytes could leave. "drain" follows when they have. */
   write(bytes: Uint8Array): boolean;
-  /** Whether the bytes may be changed when `write` has returned. */
-  readonly copiesWrites?: boolean;
+  /** As `write`, for the first bytes of a buffer that may be changed afterwards. */
+  writeCopy?(bytes: Uint8Array, byteLength: number): boolean;
   /** Stops "data" until `resume`, so that the other side has to wait. */
   pause?(): void;
   resume?(): void;
@@ -30,7 +30,6 @@ export interface ByteStream extends EventEmitter {
 }
 
 export class TcpSocket extends EventEmitter implements ByteStream {
-  readonly copiesWrites = true;
   destroyed = false;
   refusal: string | null = null;
   /** Whether the first bytes have arrived. On a port with TLS, they tell whether the client uses it. */
@@ -78,20 +77,25 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   }
 
   write(bytes: Uint8Array): boolean {
+    return this.writeCopy(bytes, bytes.length);
+  }
+
+  writeCopy(bytes: Uint8Array, byteLength: number): boolean {
     if (this.#unsent !== null || this.#socket === null) {
-      this.#unsent = Buffer.concat(this.#unsent === null ? [bytes] : [this.#unsent, bytes]);
+      const added = bytes.subarray(0, byteLength);
+      this.#unsent = Buffer.concat(this.#unsent === null ? [added] : [this.#unsent, added]);
       return false;
     }
-    const rest = this.#send(bytes);
+    const rest = this.#send(bytes, byteLength);
     if (rest !== null) this.#unsent = Buffer.from(rest);
     return rest === null;
   }
 
   /** Returns what the system has no room for. */
-  #send(bytes: Uint8Array): Uint8Array | null {
+  #send(bytes: Uint8Array, byteLength: number): Uint8Array | null {
     // -1: the connection is closed, and "close" follows.
-    const sentBytes = Math.max(0, this.#socket?.write(bytes) ?? 0);
-    return sentBytes === bytes.length ? null : bytes.subarray(sentBytes);
+    const sentBytes = Math.max(0, this.#socket?.write(bytes, 0, byteLength) ?? 0);
+    return sentBytes === byteLength ? null : bytes.subarray(sentBytes, byteLength);
   }
 
   pause(): void {
@@ -117,7 +121,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   flush(): void {
     const unsent = this.#unsent;
     if (unsent === null) return;
-    this.#unsent = this.#send(unsent);
+    this.#unsent = this.#send(unsent, unsent.length);
     if (this.#unsent !== null) return;
     if (this.#isEnding) this.#socket?.shutdown();
     this.emit("drain");

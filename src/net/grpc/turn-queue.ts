@@ -3,6 +3,9 @@ import { firstWhere } from "../../base/bisect.ts";
 /** How long queued tasks may run in one turn of the event loop. */
 const TURN_MS = 5;
 
+/** See `rest`. A turn without work takes some microseconds. */
+const RESTING_TURNS = 3;
+
 export interface Task {
   run(): void;
 }
@@ -48,7 +51,12 @@ export class TurnQueue {
   #running: Lane | null = null;
   /** When the time for tasks in this turn is over; null: no task has run in it. */
   #endsAtMs: number | null = null;
+  #restingTurns = 0;
   readonly #nextTurn = (): void => {
+    if (this.#restingTurns > 0) {
+      this.#restingTurns -= 1;
+      return this.clock.defer(this.#nextTurn);
+    }
     this.#endsAtMs = null;
     if (this.#due.length > 0) this.#runTasks();
   };
@@ -68,6 +76,16 @@ export class TurnQueue {
     lane.tasks.push(task);
     if (lane.tasks.length === 1 && lane !== this.#running) this.#enter(lane);
     this.#turnEndsAtMs();
+  }
+
+  /**
+   * Runs no more tasks in this turn and the next few. It follows bulk work, which gains nothing from long turns. A write of another
+   * client takes two or three turns at each server that it passes, and would wait in each.
+   */
+  rest(): void {
+    this.#turnEndsAtMs();
+    this.#endsAtMs = -Infinity;
+    this.#restingTurns = RESTING_TURNS;
   }
 
   /** Queues `work`, and settles with its outcome. */
@@ -94,8 +112,8 @@ export class TurnQueue {
   }
 
   #runTasks(): void {
-    const endsAtMs = this.#turnEndsAtMs();
-    for (let nowMs = this.clock.nowMs(); nowMs < endsAtMs;) {
+    this.#turnEndsAtMs();
+    for (let nowMs = this.clock.nowMs(); nowMs < this.#turnEndsAtMs();) {
       const lane = this.#due.shift();
       if (lane === undefined) return;
       this.#usedMs = lane.usedMs;

@@ -5,7 +5,7 @@ import type { RoutedCall } from "../../engine/kv/command.ts";
 import type { Content } from "../../net/grpc/http2/stream.ts";
 import { PREFIX_BYTES, prefixOf } from "../../net/grpc/message.ts";
 import type { CallHandler, LongMessage, ServerCall } from "../../net/grpc/server-call.ts";
-import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { callErrorOf, GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { formatCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
 import { check } from "../checks/violation.ts";
 import type { SimCluster } from "./cluster.ts";
@@ -178,8 +178,20 @@ export class MemoryCall {
   }
 
   sendLong({ byteLength, pieces, release }: LongMessage): void {
-    for (const piece of [prefixOf(byteLength), ...pieces]) this.send(piece);
+    this.send(prefixOf(byteLength));
+    try {
+      for (const piece of pieces) this.send(piece);
+    } catch (error) {
+      const known = callErrorOf(error);
+      if (known === null) throw error;
+      this.fail(known);
+    }
     release?.();
+  }
+
+  reply(message: Uint8Array): void {
+    this.sendLong({ byteLength: message.length, pieces: [message] });
+    this.end();
   }
 
   end(): void {

@@ -48,3 +48,23 @@ test("I4: an owner that asks for little does not wait for those that ask for muc
   expect(Math.max(...waits)).toBeLessThan(100);
   expect(nowMs).toBe(10_000);
 });
+
+test("I4: after bulk work, other work gets three turns in a row, and then the queue goes on", () => {
+  const deferred: (() => void)[] = [];
+  const defer = (action: () => void) => void deferred.push(action);
+  const queue = new TurnQueue({ nowMs: () => 0, defer, setTimer: () => ({ cancel() {} }) });
+  const events: string[] = [];
+  const other = (left: number): void => {
+    events.push("other");
+    if (left > 1) defer(() => other(left - 1));
+  };
+  const bulk = (): void => {
+    if (events.push("bulk") === 1) defer(() => other(3));
+    queue.rest();
+    expect(queue.hasTime).toBe(false);
+  };
+  for (let n = 0; n < 2; n += 1) queue.add({ run: bulk });
+  while (deferred.length > 0) for (const action of deferred.splice(0)) action();
+  expect(events).toEqual(["bulk", "other", "other", "other", "bulk"]);
+  expect(queue.hasTime).toBe(true);
+});

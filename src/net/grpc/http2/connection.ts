@@ -24,7 +24,6 @@ import {
 import { FrameReader } from "./frame-reader.ts";
 import { HeaderCollector, MAX_HEADER_BYTES } from "./header-collector.ts";
 import { HeaderDecoder } from "./header-decoder.ts";
-import type { FixedFields } from "./header-encoder.ts";
 import type { HeaderField } from "./header-table.ts";
 import { Inbox } from "./inbox.ts";
 import { Intake } from "./intake.ts";
@@ -72,12 +71,12 @@ export interface ConnectionOptions extends LivenessOptions {
 
 export class Connection implements StreamOwner {
   readonly intake: Intake;
+  readonly outbox: Outbox;
   readonly memory: MemoryAccount;
   readonly #socket: ByteStream;
   readonly #options: ConnectionOptions;
   readonly #inbox: Inbox;
   readonly #reader = new FrameReader((frame) => this.#handleFrame(frame));
-  readonly #outbox: Outbox;
   readonly #headers = new HeaderCollector();
   readonly #decoder = new HeaderDecoder(MAX_HEADER_BYTES);
   readonly #flood = new FloodGuard();
@@ -100,12 +99,12 @@ export class Connection implements StreamOwner {
     this.#streams = new StreamTable(isClient);
     // Clients would take ENHANCE_YOUR_CALM for a refusal of their calls, but some may have been processed.
     this.memory = options.memory.open((reason) => this.#drop(ERROR.none, reason));
-    this.#outbox = new Outbox(socket, this.#peer, this.memory, options.turns ?? null, {
+    this.outbox = new Outbox(socket, this.#peer, this.memory, options.turns ?? null, {
       ended: (stream) => this.#endedLocally(stream),
       progressed: () => this.#flood.forgive(),
       overflowed: () => this.#drop(ERROR.enhanceYourCalm, "the peer does not read"),
     });
-    this.intake = new Intake(this.#outbox, this.#streams, this.memory, options.streamWindowBytes, isClient);
+    this.intake = new Intake(this.outbox, this.#streams, this.memory, options.streamWindowBytes, isClient);
     this.#inbox = new Inbox(socket, options.turns ?? null, this.memory, (bytes, at) => this.#read(bytes, at));
     this.#missingPreface = isClient ? 0 : PREFACE.length;
     this.#liveness = new Liveness(
@@ -141,8 +140,8 @@ export class Connection implements StreamOwner {
   /** Refuses new streams, and closes the connection when the open ones have ended. */
   drain(): void {
     if (this.#isDraining) return;
-    this.#outbox.frames.goAway(this.#lastAcceptedId, ERROR.none, "");
-    this.#outbox.flushSoon();
+    this.outbox.frames.goAway(this.#lastAcceptedId, ERROR.none, "");
+    this.outbox.flushSoon();
     this.#startDraining();
   }
 
@@ -177,17 +176,9 @@ export class Connection implements StreamOwner {
 
   // What streams ask for.
 
-  sendHeaders(stream: Stream, fixed: FixedFields, others: readonly HeaderField[], isLast: boolean): void {
-    this.#outbox.headers(stream, fixed, others, isLast);
-  }
-
-  queued(stream: Stream): void {
-    this.#outbox.ready(stream);
-  }
-
   reset(stream: Stream, code: number, reason: string): void {
-    this.#outbox.frames.resetStream(stream.id, code);
-    this.#outbox.flushSoon();
+    this.outbox.frames.resetStream(stream.id, code);
+    this.outbox.flushSoon();
     this.#closeStream(stream, { kind: "reset", code, reason });
   }
 
@@ -340,9 +331,9 @@ export class Connection implements StreamOwner {
     }
     const windowBefore = this.#peer.initialWindowBytes;
     applySettings(this.#peer, frame.payload);
-    this.#outbox.settingsChanged();
-    this.#outbox.frames.frame(FRAME.settings, FLAG.ack, 0, NO_PAYLOAD);
-    this.#outbox.flushSoon();
+    this.outbox.settingsChanged();
+    this.outbox.frames.frame(FRAME.settings, FLAG.ack, 0, NO_PAYLOAD);
+    this.outbox.flushSoon();
     // The new window applies to open streams, too (RFC 9113 §6.9.2).
     const growth = this.#peer.initialWindowBytes - windowBefore;
     if (growth !== 0) {
@@ -350,7 +341,7 @@ export class Connection implements StreamOwner {
       for (const stream of this.#streams) {
         stream.sendWindowBytes = grownWindow(stream.sendWindowBytes, growth);
       }
-      this.#outbox.allReady(this.#streams);
+      this.outbox.allReady(this.#streams);
     }
     if (this.#hasPeerSettings) return;
     this.#hasPeerSettings = true;
@@ -360,7 +351,7 @@ export class Connection implements StreamOwner {
 
   #handlePing(frame: Frame): void {
     this.#flood.count();
-    if (!hasFlag(frame, FLAG.ack)) this.#outbox.answerPing(frame.payload);
+    if (!hasFlag(frame, FLAG.ack)) this.outbox.answerPing(frame.payload);
   }
 
   #handleGoAway({ payload }: Frame): void {
@@ -380,7 +371,7 @@ export class Connection implements StreamOwner {
     if (increment < MIN_USEFUL_BYTES) this.#flood.count();
     if (streamId === 0) {
       if (increment === 0) throw new ConnectionError(ERROR.protocol, "WINDOW_UPDATE of 0");
-      return this.#outbox.growWindow(increment, this.#streams);
+      return this.outbox.growWindow(increment, this.#streams);
     }
     const stream = this.#streams.get(streamId);
     // The peer may have sent it before it knew that the stream was over.
@@ -389,13 +380,13 @@ export class Connection implements StreamOwner {
     stream.sendWindowBytes += increment;
     if (stream.sendWindowBytes > MAX_WINDOW_BYTES)
       throw new StreamError(ERROR.flowControl, "the window is too large");
-    if (stream.queue.length > 0) this.#outbox.ready(stream);
+    if (stream.queue.length > 0) this.outbox.ready(stream);
   }
 
   // Streams and the connection begin and end.
 
   #sendPreface(isClient: boolean): void {
-    const { frames } = this.#outbox;
+    const { frames } = this.outbox;
     if (isClient) frames.raw(PREFACE);
     frames.settings([
       [SETTING.enablePush, 0],
@@ -407,8 +398,8 @@ export class Connection implements StreamOwner {
   }
 
   #ping(): void {
-    this.#outbox.frames.frame(FRAME.ping, 0, 0, PING_PAYLOAD);
-    this.#outbox.flushSoon();
+    this.outbox.frames.frame(FRAME.ping, 0, 0, PING_PAYLOAD);
+    this.outbox.flushSoon();
   }
 
   #addStream(streamId: number): Stream {
@@ -423,8 +414,8 @@ export class Connection implements StreamOwner {
     this.#flood.count();
     const stream = this.#streams.get(streamId);
     if (stream !== undefined) return this.reset(stream, code, message);
-    this.#outbox.frames.resetStream(streamId, code);
-    this.#outbox.flushSoon();
+    this.outbox.frames.resetStream(streamId, code);
+    this.outbox.flushSoon();
   }
 
   #endedLocally(stream: Stream): void {
@@ -432,7 +423,7 @@ export class Connection implements StreamOwner {
     this.#flood.forgive();
     if (this.#options.role === "server" && !stream.isRemoteEnded) {
       // The request was answered before it was complete, and the rest is not wanted (RFC 9113 §8.1).
-      this.#outbox.frames.resetStream(stream.id, ERROR.none);
+      this.outbox.frames.resetStream(stream.id, ERROR.none);
       this.#closeStream(stream, COMPLETE);
     } else {
       this.#closeIfComplete(stream);
@@ -470,12 +461,12 @@ export class Connection implements StreamOwner {
     if (this.#isClosed) return;
     this.#isClosed = true;
     this.#liveness.close();
-    if (code !== null) this.#outbox.frames.goAway(this.#lastAcceptedId, code, reason);
+    if (code !== null) this.outbox.frames.goAway(this.#lastAcceptedId, code, reason);
     this.#startDraining();
     for (const stream of this.#streams) this.#closeStream(stream, { kind: "lost", reason });
     this.memory.close();
     this.#options.onClose?.(reason);
-    this.#outbox.close();
+    this.outbox.close();
     if (this.#socket.destroyed) return;
     // The peer may never read the rest, or never close its side.
     const timer = setTimeout(() => this.#socket.destroy(), LINGER_MS);

@@ -1,27 +1,33 @@
 import { part } from "../../../base/part.ts";
+import type { ByteStream } from "../tcp-socket.ts";
 import { FLAG, FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
 
 /** Room for the answers to a few small calls. Larger buffers take measurably longer to allocate. */
 const MIN_CAPACITY_BYTES = 256;
 
-/** A small write after a large one must not take as much memory. */
-const MAX_EXPECTED_BYTES = 4096;
-
 /** An idle connection keeps no buffer. */
 const EMPTY = Buffer.alloc(0);
 
-/** Large writes reuse a few buffers of this size. New ones would miss the CPU's cache, and keep the garbage collector busy. */
-const SHARED_BYTES = 384 * 1024;
-const MAX_SHARED = 4;
-const shared: Buffer[] = [];
+/** Buffers that wait for the next write. New ones would miss the CPU's cache, and keep the garbage collector busy. */
+interface Pool {
+  readonly byteLength: number;
+  readonly maxCount: number;
+  readonly buffers: Buffer[];
+}
+
+const SMALL: Pool = { byteLength: 16 * 1024, maxCount: 32, buffers: [] };
+const LARGE: Pool = { byteLength: 384 * 1024, maxCount: 4, buffers: [] };
+
+function poolFor(byteLength: number): Pool {
+  return byteLength <= SMALL.byteLength ? SMALL : LARGE;
+}
 
 /** Gathers the frames that a connection sends in one write. */
 export class FrameWriter {
   #bytes: Buffer = EMPTY;
-  #isShared = false;
+  /** Where `#bytes` is from; null: it is new. */
+  #pool: Pool | null = null;
   #length = 0;
-  /** The size of the last write. A buffer that begins with it seldom has to grow, which would copy all frames. */
-  #expectedBytes = MIN_CAPACITY_BYTES;
 
   /** Bytes that wait for `take`. */
   get length(): number {
@@ -30,27 +36,24 @@ export class FrameWriter {
 
   /** Returns everything written since the last call. */
   take(): Buffer {
-    return this.#isShared ? this.lend((bytes) => Buffer.from(bytes)) : this.#take();
-  }
-
-  #take(): Buffer {
-    const taken = part(this.#bytes, 0, this.#length);
-    this.#expectedBytes = Math.min(Math.max(MIN_CAPACITY_BYTES, this.#length), MAX_EXPECTED_BYTES);
-    this.#bytes = EMPTY;
-    this.#isShared = false;
+    const [bytes, length] = [this.#bytes, this.#length];
+    const taken = this.#pool === null ? part(bytes, 0, length) : Buffer.copyBytesFrom(bytes, 0, length);
     this.#length = 0;
+    this.#replace(EMPTY, null);
     return taken;
   }
 
-  /** Passes everything written since the last call to `write`, which must not keep the bytes. */
-  lend<R>(write: (bytes: Buffer) => R): R {
-    const bytes = this.#bytes;
-    const isShared = this.#isShared;
-    const isLarge = isShared || this.#length > MAX_EXPECTED_BYTES;
-    const result = write(this.#take());
-    if (isLarge && shared.length < MAX_SHARED)
-      shared.push(isShared ? bytes : Buffer.allocUnsafeSlow(SHARED_BYTES));
-    return result;
+  /** Writes everything since the last call. Returns whether the socket could take all of it. */
+  writeTo(socket: ByteStream): boolean {
+    if (socket.writeCopy === undefined) return socket.write(this.take());
+    const [bytes, length, pool] = [this.#bytes, this.#length, this.#pool];
+    this.#bytes = EMPTY;
+    this.#pool = null;
+    this.#length = 0;
+    const isSent = socket.writeCopy(bytes, length);
+    const { buffers, maxCount, byteLength } = pool ?? poolFor(length);
+    if (buffers.length < maxCount) buffers.push(pool === null ? Buffer.allocUnsafeSlow(byteLength) : bytes);
+    return isSent;
   }
 
   /** Makes room for what follows, so that it is not copied again whenever the buffer grows. */
@@ -64,8 +67,14 @@ export class FrameWriter {
   }
 
   frame(type: number, flags: number, streamId: number, payload: Uint8Array): void {
-    const at = this.#header(type, flags, streamId, payload.length);
-    this.#bytes.set(payload, at);
+    this.#copy(payload, this.#header(type, flags, streamId, payload.length));
+  }
+
+  /** Writes a DATA frame whose payload has two parts. */
+  data(streamId: number, head: Uint8Array, rest: Uint8Array): void {
+    const at = this.#header(FRAME.data, 0, streamId, head.length + rest.length);
+    this.#copy(head, at);
+    this.#copy(rest, at + head.length);
   }
 
   /** Writes a HEADERS frame, and CONTINUATION frames for what exceeds `maxFrameBytes`. */
@@ -109,6 +118,13 @@ export class FrameWriter {
     }
   }
 
+  #copy(source: Uint8Array, at: number): void {
+    const bytes = this.#bytes;
+    // Most header blocks have a byte or two, for which a loop is quicker than a call.
+    if (source.length > 16) bytes.set(source, at);
+    else for (let n = 0; n < source.length; n++) bytes[at + n] = source[n] as number;
+  }
+
   #integer(type: number, streamId: number, value: number): void {
     const at = this.#header(type, 0, streamId, 4);
     this.#bytes.writeUInt32BE(value, at);
@@ -128,15 +144,23 @@ export class FrameWriter {
   #grow(byteLength: number): number {
     const at = this.#length;
     this.#length += byteLength;
-    if (this.#length > this.#bytes.length) {
-      const fits = this.#length > MAX_EXPECTED_BYTES && this.#length <= SHARED_BYTES;
-      const spare = fits ? shared.pop() : undefined;
-      const larger =
-        spare ?? Buffer.allocUnsafe(Math.max(this.#expectedBytes, this.#length, 2 * this.#bytes.length));
-      this.#bytes.copy(larger, 0, 0, at);
-      this.#bytes = larger;
-      this.#isShared = spare !== undefined;
-    }
+    if (this.#length > this.#bytes.length) this.#enlarge(at);
     return at;
+  }
+
+  #enlarge(usedBytes: number): void {
+    const pool = poolFor(this.#length);
+    const spare = this.#length <= pool.byteLength ? pool.buffers.pop() : undefined;
+    const larger =
+      spare ?? Buffer.allocUnsafe(Math.max(MIN_CAPACITY_BYTES, this.#length, 2 * this.#bytes.length));
+    if (usedBytes > 0) this.#bytes.copy(larger, 0, 0, usedBytes);
+    this.#replace(larger, spare === undefined ? null : pool);
+  }
+
+  #replace(bytes: Buffer, pool: Pool | null): void {
+    const former = this.#pool;
+    if (former !== null && former.buffers.length < former.maxCount) former.buffers.push(this.#bytes);
+    this.#bytes = bytes;
+    this.#pool = pool;
   }
 }

@@ -5,7 +5,7 @@
  */
 import type { ByteStream } from "../tcp-socket.ts";
 import type { Task, TurnQueue } from "../turn-queue.ts";
-import { FLAG, FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
+import { DEFAULT_MAX_FRAME_BYTES, FLAG, FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
 import { MIN_USEFUL_BYTES } from "./flood-guard.ts";
 import { FrameWriter } from "./frame-writer.ts";
 import { HeaderEncoder, type FixedFields } from "./header-encoder.ts";
@@ -102,6 +102,24 @@ export class Outbox implements Task {
     if (isLast) this.#listener.ended(stream);
   }
 
+  /** Whether a small frame can be gathered now: nothing waits before it, and the write has room. */
+  get isFree(): boolean {
+    return this.#ready.length === 0 && !this.#isFull && this.#writeBytes < PROMPT_BYTES;
+  }
+
+  /** Gathers a DATA frame of two parts, for a stream with an empty queue. Returns false if that is large, or would have to wait. */
+  dataAtOnce(stream: Stream, head: Uint8Array, rest: Uint8Array): boolean {
+    const byteLength = head.length + rest.length;
+    if (
+      !this.isFree ||
+      byteLength > Math.min(stream.sendWindowBytes, this.#windowBytes, DEFAULT_MAX_FRAME_BYTES)
+    )
+      return false;
+    this.frames.data(stream.id, head, rest);
+    this.#gathered(stream, byteLength, true);
+    return true;
+  }
+
   /** The stream has a new entry in its queue, or a larger window. */
   ready(stream: Stream): void {
     this.#addReady(stream);
@@ -142,6 +160,7 @@ export class Outbox implements Task {
       if (this.#sendSome(stream)) this.#addReady(stream);
     }
     this.#isSending = false;
+    if (this.#writeBytes >= MAX_WRITE_BYTES && !this.#memory.isUrgent) this.#turns?.rest();
   }
 
   /** Writes what was gathered at the end of this turn of the event loop. */
@@ -251,20 +270,24 @@ export class Outbox implements Task {
     const part = sentBytes === 0 && isComplete ? content : content.subarray(sentBytes, end);
     if (!isComplete && this.frames.length < PROMPT_BYTES) this.#reserve(stream, content.length - sentBytes);
     this.frames.frame(FRAME.data, isLast ? FLAG.endStream : 0, stream.id, part);
-    this.flushSoon();
     const byteLength = end - sentBytes;
     next.sentBytes = end;
+    this.#gathered(stream, byteLength, isComplete);
+    if (isComplete) this.#sent(stream, next, content.length);
+    return byteLength;
+  }
+
+  /** Counts a DATA frame. `isComplete`: it ends a message or a piece. */
+  #gathered(stream: Stream, byteLength: number, isComplete: boolean): void {
+    this.flushSoon();
     if (stream.traffic !== null) stream.traffic.sentBytes += byteLength;
     stream.sendWindowBytes -= byteLength;
     this.#windowBytes -= byteLength;
     this.#writeBytes += byteLength;
-    if (isComplete || byteLength >= MIN_USEFUL_BYTES) {
-      stream.sentFrames += 1;
-      this.#memory.hasRead = true;
-      this.#listener.progressed();
-    }
-    if (isComplete) this.#sent(stream, next, content.length);
-    return byteLength;
+    if (!isComplete && byteLength < MIN_USEFUL_BYTES) return;
+    stream.sentFrames += 1;
+    this.#memory.hasRead = true;
+    this.#listener.progressed();
   }
 
   /** Lets the next write take as much of `restBytes` as it can without being copied on the way. */
@@ -304,16 +327,10 @@ export class Outbox implements Task {
       if (this.frames.length > MAX_UNREAD_BYTES) this.#listener.overflowed();
       return;
     }
-    if (this.frames.length > 0) {
-      const [socket, { length }] = [this.#socket, this.frames];
-      const isSent =
-        socket.copiesWrites === true
-          ? this.frames.lend((bytes) => socket.write(bytes))
-          : socket.write(this.frames.take());
-      if (!isSent) {
-        this.#congestedBytes = length;
-        this.#memory.addUnsent(length);
-      }
+    const { length } = this.frames;
+    if (length > 0 && !this.frames.writeTo(this.#socket)) {
+      this.#congestedBytes = length;
+      this.#memory.addUnsent(length);
     }
     this.send();
   }

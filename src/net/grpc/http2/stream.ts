@@ -2,6 +2,7 @@ import type { HeaderField } from "./header-table.ts";
 import type { FixedFields } from "./header-encoder.ts";
 import type { Intake } from "./intake.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
+import type { Outbox } from "./outbox.ts";
 import type { Claim } from "./room.ts";
 
 /** How a stream ended. */
@@ -66,10 +67,8 @@ export interface MessageCounts {
 /** What a stream needs of its connection. */
 export interface StreamOwner {
   readonly intake: Intake;
+  readonly outbox: Pick<Outbox, "headers" | "ready" | "isFree" | "dataAtOnce">;
   readonly memory: MemoryAccount;
-  sendHeaders(stream: Stream, fixed: FixedFields, others: readonly HeaderField[], isLast: boolean): void;
-  /** `stream.queue` has a new entry. */
-  queued(stream: Stream): void;
   reset(stream: Stream, code: number, reason: string): void;
   /** The stream makes us hold `bytes` more, or less if below 0. */
   hold(stream: Stream, bytes: number): void;
@@ -131,7 +130,7 @@ export class Stream {
 
   /** Sends the first headers. `fixed` must be an array that is used again and again (header-encoder.ts). */
   sendHeaders(fixed: FixedFields, others: readonly HeaderField[] = [], isLast = false): void {
-    if (!this.isClosed) this.#owner.sendHeaders(this, fixed, others, isLast);
+    if (!this.isClosed) this.#owner.outbox.headers(this, fixed, others, isLast);
   }
 
   sendData(content: Content, isLast = false): void {
@@ -146,6 +145,11 @@ export class Stream {
       unmadeBytes: 0,
       hasBegun: false,
     });
+  }
+
+  /** Sends both parts, which may change afterwards, if they need not wait. Returns false otherwise. `drained` does not follow. */
+  sendAtOnce(head: Uint8Array, rest: Uint8Array): boolean {
+    return !this.isClosed && this.queue.length === 0 && this.#owner.outbox.dataAtOnce(this, head, rest);
   }
 
   /** Sends `byteLength` bytes. `nextPiece` is called whenever there is room for more of them. */
@@ -164,7 +168,9 @@ export class Stream {
 
   /** Ends our side of the stream with headers. */
   sendTrailers(fixed: FixedFields, others: readonly HeaderField[] = []): void {
-    if (!this.isClosed) this.#queue({ kind: "trailers", fixed, others });
+    if (this.isClosed) return;
+    if (this.queue.length === 0 && this.#owner.outbox.isFree) this.sendHeaders(fixed, others, true);
+    else this.#queue({ kind: "trailers", fixed, others });
   }
 
   /**
@@ -263,6 +269,6 @@ export class Stream {
 
   #queue(outgoing: OutgoingData | OutgoingTrailers): void {
     this.queue.push(outgoing);
-    this.#owner.queued(this);
+    this.#owner.outbox.ready(this);
   }
 }
