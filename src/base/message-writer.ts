@@ -1,4 +1,4 @@
-import type { ByteString } from "./byte-string.ts";
+import type { ByteRange, ByteString } from "./byte-string.ts";
 import { bytesTag, integerTag } from "./message-cursor.ts";
 
 /**
@@ -103,6 +103,11 @@ export class MessageWriter {
   messageField(number: number, writeFields: () => void): void {
     const before = this.byteLength;
     writeFields();
+    this.beginField(number, before);
+  }
+
+  /** Makes a field of what was written since `byteLength` was `before`. */
+  beginField(number: number, before: number): void {
     this.integer(this.byteLength - before);
     this.integer(bytesTag(number));
   }
@@ -123,7 +128,15 @@ export class MessageWriter {
     const before = this.byteLength;
     if (typeof value === "string") this.byteString(value);
     else this.bytes(value);
-    this.integer(this.byteLength - before);
+    this.beginField(number, before);
+  }
+
+  /** As `field`. */
+  rangeField(number: number, { bytes, start, length }: ByteRange): void {
+    if (length === 0) return;
+    const at = this.reserve(length);
+    bytes.copy(this.#bytes, at, start, start + length);
+    this.integer(length);
     this.integer(bytesTag(number));
   }
 

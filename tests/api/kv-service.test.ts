@@ -7,6 +7,8 @@ import { repeatedTransaction } from "../../src/api/etcd/repeated-read.ts";
 import { DEFAULT_REQUEST_LIMITS } from "../../src/api/etcd/request-limits.ts";
 import { kvService } from "../../src/api/etcd/kv-service.ts";
 import type { EtcdContext } from "../../src/api/etcd/method.ts";
+import { decodeCommand, encodeCommand, ViewedPut } from "../../src/engine/kv/command-codec.ts";
+import type { CommandContent } from "../../src/engine/kv/command.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { machineAfter } from "../engine/kv/machines.ts";
 import { put } from "../engine/node/node-cluster.ts";
@@ -36,6 +38,9 @@ test.each([
       requestLimits: DEFAULT_REQUEST_LIMITS,
       clock: new VirtualClock(),
       access: {
+        whenReady(_call: ServerCall, _needs: unknown, read: () => unknown) {
+          return this.ready().then(read);
+        },
         ready() {
           counts.waiting += 1;
           return confirmation.promise;
@@ -99,4 +104,35 @@ test("a transaction that a frontend repeats compares and reads as it did the fir
   expect(await ask(repeatedTransaction(request, 4))).toContain("future revision");
   machine.store.compact(3);
   expect(await ask(repeatedTransaction(request, 2))).toContain("has been compacted");
+});
+
+test.each<[string, Buffer, object | string]>([
+  ["a key and a value", Buffer.from("\n\x01k\x12\x02vw"), { kind: "put", key: "k", value: "vw" }],
+  ["an empty value", Buffer.from("\n\x01k\x12\x00"), { kind: "put", key: "k", value: "" }],
+  ["no value", KEY, { kind: "put", key: "k", value: "" }],
+  ["the value first", Buffer.from("\x12\x01v\n\x01k"), { kind: "put", key: "k", value: "v" }],
+  ["two values", Buffer.from("\n\x01k\x12\x01v\x12\x01w"), { kind: "put", key: "k", value: "w" }],
+  ["a lease", Buffer.from("\n\x01k\x12\x01v\x18\x07"), { operation: { key: "k", value: "v", lease: 7n } }],
+  ["an empty key", Buffer.from("\n\x00\x12\x01v"), "key is not provided"],
+  ["a value that is cut off", Buffer.from("\n\x01k\x12\x03vw"), "malformed"],
+])("I5: a put with %s is proposed as it was meant, or refused", async (_, request, expected) => {
+  const proposed: object[] = [];
+  const access = {
+    async apply(_call: ServerCall, _path: string, _request: Buffer, content: CommandContent) {
+      const command = content instanceof ViewedPut ? content : { ...content, request: null, routed: null };
+      proposed.push(decodeCommand(encodeCommand(command)));
+      return Buffer.alloc(0);
+    },
+  };
+  const context = {
+    machine: machineAfter([]),
+    queue: new TurnQueue(),
+    requestLimits: DEFAULT_REQUEST_LIMITS,
+    access,
+  };
+  const { port } = await startServer(Object.fromEntries(kvService(context as unknown as EtcdContext)));
+  const { error } = await callOnce(newClient(port), "/etcdserverpb.KV/Put", request);
+  if (typeof expected === "string")
+    expect([error?.message, proposed]).toEqual([expect.stringContaining(expected), []]);
+  else expect([error, proposed]).toMatchObject([null, [expected]]);
 });

@@ -34,6 +34,7 @@ test.each([
   ["few keys", resultOf(20, 10)],
   ["many keys", resultOf(40_000, 10)],
   ["large values", resultOf(10, 700_000)],
+  ["values of which a few fill a piece", resultOf(100, 50_000)],
   ["values whose length needs one more byte", resultOf(10, 16_384)],
   [
     "transactions",
@@ -42,7 +43,8 @@ test.each([
 ] as const)("a result with %s is encoded completely, in small pieces", async (_, result) => {
   const call = { hold() {}, async roomForAnswer() {} } as unknown as ServerCall;
   const response = await inTurns(new TurnQueue(), call, responseInSteps(HEADER, result));
-  const pieces = "pieces" in response ? [...response.pieces] : [response];
+  const pieces =
+    "pieces" in response ? Array.from(response.pieces, (piece) => Buffer.from(piece)) : [response];
   const bytes = Buffer.concat(pieces);
   expect(bytes.equals(Buffer.concat([HEADER, encodeResult(result)]))).toBe(true);
   expect(response.byteLength).toBe(bytes.length);

@@ -54,8 +54,7 @@ export class ResponseHeaders {
     writer.field(4, this.#term());
     writer.field(3, revision);
     writer.bytes(this.#identity);
-    writer.integer(writer.byteLength - before);
-    writer.integer(bytesTag(1));
+    writer.beginField(1, before);
     return writer.toBuffer(0);
   }
 }

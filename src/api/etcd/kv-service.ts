@@ -1,11 +1,12 @@
 /** The service KV of etcd. */
 import { isDamage } from "../../base/errors.ts";
-import type { MessageCursor } from "../../base/message-cursor.ts";
+import { bytesTag, MessageCursor } from "../../base/message-cursor.ts";
 import { MAX_RESULT_KEYS } from "../../engine/kv/admission.ts";
 import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
 import { readKey, revisionRefusal } from "../../engine/kv/range-read.ts";
 import { Pace } from "../../engine/kv/steps.ts";
 import { oldestRevisionOf, runTransaction } from "../../engine/kv/transaction-run.ts";
+import { ViewedPut } from "../../engine/kv/command-codec.ts";
 import type { CommandContent } from "../../engine/kv/command.ts";
 import { NO_LEASE, type Revision } from "../../engine/kv/key-version.ts";
 import { listsOf, writeResult } from "../../engine/kv/result-codec.ts";
@@ -49,7 +50,7 @@ export function kvService(context: EtcdContext): readonly EtcdMethod[] {
   return [
     ["/etcdserverpb.KV/Range", method(context, range)],
     [RANGE_STREAM, rangeStream(context)],
-    write(context, "Put", (request) => commandOf(decodePut(request))),
+    write(context, "Put", (request) => plainPut(request) ?? commandOf(decodePut(request))),
     write(context, "DeleteRange", (request) => ({ kind: "operation", operation: decodeDelete(request) })),
     [TXN, method(context, transaction, answerSizeOfWrite(TXN))],
     write(context, "Compact", (request) => ({ kind: "compact", revision: firstInteger(request) })),
@@ -174,6 +175,18 @@ function read(
   return pinned(context, call, oldest, steps());
 }
 
+/** Returns null unless the request is a key and then a value, as clients send most puts. Leaves the cursor where it is. */
+function plainPut({ bytes, at, end }: MessageCursor): CommandContent | null {
+  const cursor = new MessageCursor(bytes, at, end);
+  if (cursor.nextTag() !== bytesTag(1)) return null;
+  const key = cursor.byteString();
+  if (key === "" || cursor.nextTag() !== bytesTag(2)) return null;
+  const length = cursor.integer();
+  return cursor.at + length === end
+    ? new ViewedPut(key, { bytes, start: cursor.at, length }, null, null)
+    : null;
+}
+
 /** Most puts have no options. Their short form halves the time to apply them. */
 function commandOf(operation: PutOperation): CommandContent {
   const { key, value, lease, wantsFormer } = operation;
@@ -234,19 +247,28 @@ function isReadOnly(operation: Operation): boolean {
   return operation.success.every(isReadOnly) && operation.failure.every(isReadOnly);
 }
 
-const range: Serve = async (context, request, call) => {
-  const { machine, access, headers } = context;
+const range: Serve = (context, request, call) => {
+  const { machine, access } = context;
   const operation = decoded(request, decodeRange);
   const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
-  await (operation.serializable ? access.local(call, needs) : access.ready(call, needs));
+  const respond = (): Buffer | Promise<Buffer | LongMessage> => readRange(context, call, operation);
+  return operation.serializable
+    ? access.local(call, needs).then(respond)
+    : access.whenReady(call, needs, respond);
+};
+
+function readRange(
+  context: EtcdContext,
+  call: ServerCall,
+  operation: RangeOperation,
+): Buffer | Promise<Buffer | LongMessage> {
+  const { machine, headers } = context;
   // Most ranges are one key, which would take 2 µs longer to read and encode in steps.
   const found = operation.revision === 0 ? readKey(machine.store, operation, machine.revision) : null;
-  if (found !== null && (found.versions.length === 0 || found.versions.at(0).valueLength <= SMALL_BYTES)) {
-    machine.store.counts.ranges += 1;
-    return headers.response(found.revision, (out) => writeResult(out, found));
-  }
-  return read(context, call, operation);
-};
+  if (found === null || !found.versions.haveValuesUpTo(SMALL_BYTES)) return read(context, call, operation);
+  machine.store.counts.ranges += 1;
+  return headers.response(found.revision, (out) => writeResult(out, found));
+}
 
 /** True without operations, too: then etcd compares with the state of the server, which may be out of date. */
 function isSerializable({ success, failure }: Transaction): boolean {

@@ -71,7 +71,9 @@ function* measureList(field: number, versions: VersionList): Generator<number, L
   return { byteLength, pieces: piecesOf(field, versions) };
 }
 
+/** A piece that `gathered` does not keep is overwritten by the next one. New buffers took a tenth of a busy server's time. */
 function* piecesOf(field: number, versions: VersionList): Generator<Buffer> {
+  let reused: MessageWriter | null = null;
   for (let at = 0; at < versions.length;) {
     const run: LiveVersion[] = [];
     let bytes = 0;
@@ -80,9 +82,13 @@ function* piecesOf(field: number, versions: VersionList): Generator<Buffer> {
       run.push(version);
       bytes += versionBytes(version, versions.shown);
     }
-    const out = new MessageWriter(bytes);
+    const isReused = bytes >= LARGE_PIECE_BYTES && bytes <= 2 * PIECE_BYTES;
+    // Pieces differ a little in size.
+    if (isReused && bytes > (reused?.buffer.length ?? 0)) reused = new MessageWriter(bytes + (bytes >> 3));
+    reused?.clear();
+    const out = (isReused ? reused : null) ?? new MessageWriter(bytes);
     for (const version of run.toReversed()) writeVersion(out, field, version, versions.shown);
-    yield out.buffer;
+    yield out.buffer.subarray(out.start);
   }
 }
 

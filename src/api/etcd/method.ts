@@ -1,7 +1,7 @@
 /** What the services of etcd have in common: each method turns the bytes of a request into those of its response. */
 import { RaftKvError } from "../../base/errors.ts";
 import { integerTag, type MessageCursor } from "../../base/message-cursor.ts";
-import { frameMessage, sendMessage } from "../../net/grpc/message.ts";
+import { frameMessage } from "../../net/grpc/message.ts";
 import type { LongMessage, Method, ServerCall } from "../../net/grpc/server-call.ts";
 import { callErrorOf, GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ServerStream } from "../../net/grpc/streaming-method.ts";
@@ -63,24 +63,27 @@ const PIECE_BYTES = 256 * 1024;
 export const MAX_RESPONSE_BYTES = 2 ** 31 - 1;
 
 /** Answers a call that expects one response. An error other than GrpcError or a damaged file is a bug, and ends the process. */
-export async function answer(call: ServerCall, response: Promise<Buffer | LongMessage>): Promise<void> {
-  try {
-    const message = await response;
-    if (message.byteLength > MAX_RESPONSE_BYTES) {
-      if ("pieces" in message) message.release?.();
-      const what = `a response of ${message.byteLength} bytes, the limit is ${MAX_RESPONSE_BYTES}: set "limit"`;
-      throw new GrpcError(STATUS.resourceExhausted, what);
-    }
-    if ("pieces" in message) call.sendLong(message);
-    else if (message.length > MAX_HELD_BYTES)
-      call.sendLong({ byteLength: message.length, pieces: piecesOf(message) });
-    else sendMessage(call, message);
-    call.end();
-  } catch (error) {
-    const known = callErrorOf(error);
-    if (known === null) throw error;
-    call.fail(known);
+export function answer(call: ServerCall, response: Promise<Buffer | LongMessage>): Promise<void> {
+  return response.then(
+    (message) => succeed(call, message),
+    (error: unknown) => {
+      const known = callErrorOf(error);
+      if (known === null) throw error;
+      call.fail(known);
+    },
+  );
+}
+
+function succeed(call: ServerCall, message: Buffer | LongMessage): void {
+  const isWhole = message instanceof Uint8Array;
+  if (isWhole && message.length <= MAX_HELD_BYTES) return call.reply(message);
+  if (message.byteLength > MAX_RESPONSE_BYTES) {
+    if (!isWhole) message.release?.();
+    const what = `a response of ${message.byteLength} bytes, the limit is ${MAX_RESPONSE_BYTES}: set "limit"`;
+    return call.fail(new GrpcError(STATUS.resourceExhausted, what));
   }
+  call.sendLong(isWhole ? { byteLength: message.length, pieces: piecesOf(message) } : message);
+  call.end();
 }
 
 function* piecesOf(message: Buffer): Generator<Buffer> {

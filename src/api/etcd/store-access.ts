@@ -5,6 +5,7 @@
 import { unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { namesLease, type Caller as Origin, type Needs, type Rights } from "../../auth/rights.ts";
+import { ViewedPut } from "../../engine/kv/command-codec.ts";
 import type { Command, CommandContent, CommandRefusal, RoutedCall } from "../../engine/kv/command.ts";
 import type { Answer } from "../../engine/kv/sessions.ts";
 import type { CommandResult } from "../../engine/kv/state-machine.ts";
@@ -62,19 +63,27 @@ export class StoreAccess {
    * Resolves when this server has applied everything that was acknowledged before. Rejects with GrpcError, also if the caller lacks a
    * right.
    */
-  async ready(call: Caller, needs: Needs): Promise<void> {
-    const deadlineMs = this.#deadlineOf(call);
-    for (;;) {
-      const readiness = await this.#node.read();
-      if (readiness.kind === "ready") {
+  ready(call: Caller, needs: Needs): Promise<void> {
+    return this.whenReady(call, needs, () => {});
+  }
+
+  /** As `ready`, and then resolves to what `read` returns. It takes one promise, and `await` would take several. */
+  whenReady<R>(
+    call: Caller,
+    needs: Needs,
+    read: () => R | Promise<R>,
+    deadlineMs = this.#deadlineOf(call),
+  ): Promise<R> {
+    return this.#node.read().then(({ kind }) => {
+      if (kind === "ready") {
         this.#rights.check(call, needs);
-        return;
+        return read();
       }
-      if (readiness.kind === "overloaded") throw etcdError("too many requests");
-      if (readiness.kind === "stopping") throw etcdError("server stopped");
+      if (kind === "overloaded") throw etcdError("too many requests");
+      if (kind === "stopping") throw etcdError("server stopped");
       if (this.#clock.nowMs() >= deadlineMs) throw etcdError("request timed out");
-      await pause(this.#clock, RETRY_MS);
-    }
+      return pause(this.#clock, RETRY_MS).then(() => this.whenReady(call, needs, read, deadlineMs));
+    });
   }
 
   /** Resolves when the applied state may be read, however old it is. Rejects if the caller lacks a right. */
@@ -139,16 +148,15 @@ export class StoreAccess {
     respond: (answer: Answer, long: OperationResult | undefined) => R | Promise<R>,
   ): Promise<R> {
     const routed = routedCallOf(call);
-    // Spreading a put would take as long as encoding it.
     const command: Command =
-      content.kind === "put"
-        ? { kind: "put", key: content.key, value: content.value, request: null, routed }
+      content instanceof ViewedPut
+        ? new ViewedPut(content.key, content.valueBytes, null, routed)
         : ({ ...content, request: null, routed } as Command);
     const passOn: Writer["passOn"] = async (leaderId, ids) => {
       const passed = await this.#oldLeader.pass(call, leaderId, path, request, ids);
       return Buffer.isBuffer(passed) ? "committed" : passed;
     };
-    return this.route(call, command, passOn).then((outcome) => {
+    return this.#route(call, command, passOn, (outcome) => {
       if (outcome.kind !== "done") throw errorOf(outcome);
       const { result } = outcome;
       return respond(answerOf(result), result.kind === "applied" ? result.long : undefined);
@@ -156,23 +164,38 @@ export class StoreAccess {
   }
 
   /** Like `write`, for callers with other responses than etcd's. Rejects with GrpcError only if nothing was proposed. */
-  async route(call: Caller, command: Command, passOn?: Writer["passOn"]): Promise<RoutedOutcome> {
+  route(call: Caller, command: Command, passOn?: Writer["passOn"]): Promise<RoutedOutcome> {
+    return this.#route(call, command, passOn, (outcome) => outcome);
+  }
+
+  #route<R>(call: Caller, command: Command, passOn: Writer["passOn"], use: UseOutcome<R>): Promise<R> {
     const needs = this.#rights.needsOf(command);
     const capacity = this.#capacity;
-    if (capacity !== null && capacity.shortageFor(command) !== null) {
-      await this.#refuseIfShort(call, needs, command, capacity);
-    }
+    if (capacity === null || capacity.shortageFor(command) === null)
+      return this.#write(call, needs, command, passOn, use);
+    return this.#refuseIfShort(call, needs, command, capacity).then(() =>
+      this.#write(call, needs, command, passOn, use),
+    );
+  }
+
+  #write<R>(
+    call: Caller,
+    needs: Needs,
+    command: Command,
+    passOn: Writer["passOn"],
+    use: UseOutcome<R>,
+  ): Promise<R> {
     const writer: Writer = {
       deadlineMs: this.#deadlineOf(call),
       isAllowed: () => this.#rights.allows(call, needs),
       passOn,
     };
     // This member may not know yet that a right was granted, or which keys a lease has.
-    for (let mustCatchUp = this.#rights.isEnabled && namesLease(command); ; mustCatchUp = true) {
-      if (mustCatchUp) await this.ready(call, needs);
-      const outcome = await this.#routing.writes.write(command, writer);
-      if (outcome.kind !== "denied") return outcome;
-    }
+    const attempt = (): Promise<R> =>
+      this.#routing.writes
+        .write(command, writer)
+        .then((outcome) => (outcome.kind === "denied" ? this.whenReady(call, needs, attempt) : use(outcome)));
+    return this.#rights.isEnabled && namesLease(command) ? this.whenReady(call, needs, attempt) : attempt();
   }
 
   async #refuseIfShort(call: Caller, needs: Needs, command: Command, capacity: Capacity): Promise<void> {
@@ -196,6 +219,8 @@ export class StoreAccess {
 }
 
 type RoutedOutcome = Exclude<WriteOutcome, { readonly kind: "denied" }>;
+
+type UseOutcome<R> = (outcome: RoutedOutcome) => R | Promise<R>;
 
 function errorOf(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): GrpcError {
   switch (outcome.kind) {

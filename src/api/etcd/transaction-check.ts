@@ -4,7 +4,12 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
 import { isEmptyRange, onlyKeyOf, type KeyRange } from "../../engine/kv/key-range.ts";
 import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
-import type { Comparison, Operation, Transaction } from "../../engine/kv/transaction.ts";
+import {
+  isTransaction,
+  type Comparison,
+  type Operation,
+  type Transaction,
+} from "../../engine/kv/transaction.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
 import { DEFAULT_REQUEST_LIMITS, maxOperationsInAll, type RequestLimits } from "./request-limits.ts";
 
@@ -76,10 +81,6 @@ function scansOf(operation: Operation): readonly KeyRange[] {
   }
   const isOld = operation.kind === "range" && operation.revision > 0;
   return isOld || onlyKeyOf(operation.range) === null ? [operation.range] : [];
-}
-
-function isTransaction({ kind }: Operation): boolean {
-  return kind === "transaction";
 }
 
 export function comparesRanges(operation: Operation): boolean {

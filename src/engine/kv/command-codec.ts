@@ -14,7 +14,7 @@ import { NO_LEASE } from "./key-version.ts";
 import type { LeaseCheckpoint } from "./leases.ts";
 import { isFingerprint } from "./retry-window.ts";
 import { decodeOperation, writeOperation } from "./transaction-codec.ts";
-import type { Operation } from "./transaction.ts";
+import { isTransaction, type Operation } from "./transaction.ts";
 import { decodeWriteList, encodeWriteList } from "./write-codec.ts";
 import { parseRequestId, parseRoutedCall } from "./write-ids.ts";
 
@@ -50,6 +50,10 @@ const CLUSTER_INFO = 9;
 const LEASE_TIMES = 10;
 const BASE_WRITES = 15;
 
+/** A larger command is decoded again: no limit counts what is kept, and an operation can take 30 times its encoded size. */
+const MAX_KEPT_BYTES = 16 * 1024;
+const MAX_KEPT_PARTS = 4;
+
 const writer = new MessageWriter();
 
 /** `routed` takes the place of the ids that the command has. */
@@ -65,7 +69,8 @@ export function encodeCommand(command: Command, routed: RoutedCall | null = comm
     writer.field(CLIENT_ID, command.request.clientId);
   }
   if (command.kind === "put") {
-    writer.field(VALUE, command.value);
+    if (command.valueBytes === undefined) writer.field(VALUE, command.value);
+    else writer.rangeField(VALUE, command.valueBytes);
     writer.field(KEY, command.key);
   } else if (command.kind === "operation") {
     writer.field(MAX_RESULT_KEYS, command.maxResultKeys ?? 0);
@@ -157,10 +162,17 @@ export function decodeCommand(bytes: Buffer): Command {
 
 /** As `decodeCommand`, for the state machine. The value of a put stays in `bytes` unless somebody asks for the string. */
 export function decodeForApplying(bytes: Buffer): Command {
-  return read(bytes, "view");
+  const command = checked.get(bytes);
+  if (command === undefined) return read(bytes, "view");
+  checked.delete(bytes);
+  return command;
 }
 
-class ViewedPut implements PutCommand {
+/** Operations that were checked and are not applied yet. Checking one is decoding it. */
+const checked = new WeakMap<Buffer, Command>();
+
+/** A put whose value stays in the message that has brought it. */
+export class ViewedPut implements PutCommand {
   readonly kind = "put";
   readonly key: ByteString;
   readonly request: PutCommand["request"];
@@ -187,7 +199,17 @@ class ViewedPut implements PutCommand {
 
 /** Returns the kind. Throws as `decodeCommand` does, but creates no strings for the key and the value of a put. */
 export function checkCommand(bytes: Buffer): Command["kind"] {
-  return read(bytes, "nothing").kind;
+  const command = read(bytes, "nothing");
+  if (command.kind === "operation" && bytes.length <= MAX_KEPT_BYTES && isSimple(command.operation))
+    checked.set(bytes, command);
+  return command.kind;
+}
+
+function isSimple(operation: Operation): boolean {
+  if (operation.kind !== "transaction") return true;
+  const { compare, success, failure } = operation;
+  const isFlat = !success.some(isTransaction) && !failure.some(isTransaction);
+  return isFlat && compare.length + success.length + failure.length <= MAX_KEPT_PARTS;
 }
 
 /** `wanted`: of the key and the value of a put. Every member reads every write twice, so the rare fields cost nothing here. */

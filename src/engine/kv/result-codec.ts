@@ -30,19 +30,23 @@ export function writeResult(out: MessageWriter, result: OperationResult): void {
       out.field(3, Number(result.more));
       return writeVersions(out, 2, result.versions);
     case "transaction":
-      for (const each of result.results.toReversed()) {
-        out.messageField(3, () => {
-          out.messageField(OPERATION[each.kind], () => {
-            writeResult(out, each);
-            // The header of a transaction within another one is empty, as in etcd.
-            out.messageField(1, () => out.field(3, each.kind === "transaction" ? 0 : each.revision));
-          });
-        });
-      }
+      for (let at = result.results.length - 1; at >= 0; at--)
+        writeResponseOp(out, result.results[at] as OperationResult);
       return out.field(2, Number(result.succeeded));
     default:
       return unreachable(result);
   }
+}
+
+function writeResponseOp(out: MessageWriter, result: OperationResult): void {
+  const before = out.byteLength;
+  writeResult(out, result);
+  const beforeHeader = out.byteLength;
+  // The header of a transaction within another one is empty, as in etcd.
+  if (result.kind !== "transaction") out.field(3, result.revision);
+  out.beginField(1, beforeHeader);
+  out.beginField(OPERATION[result.kind], before);
+  out.beginField(3, before);
 }
 
 /** Returns what `encodeResult` does; null if that has more than `maxBytes`. Then it reads no long value. */
@@ -102,8 +106,7 @@ export function writeVersion(
   out.field(3, version.modRevision);
   out.field(2, version.createRevision);
   out.field(1, version.key);
-  out.integer(out.byteLength - before);
-  out.integer(bytesTag(field));
+  out.beginField(field, before);
 }
 
 /** Returns how many bytes `writeVersion` writes, for a field up to 15. */

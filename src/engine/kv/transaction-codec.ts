@@ -230,7 +230,9 @@ export function encodeOperation(operation: Operation): Buffer {
 
 /** Writes an operation as a RequestOp. */
 export function writeOperation(out: MessageWriter, operation: Operation): void {
-  out.messageField(OPERATION[operation.kind], () => writeRequest(out, operation));
+  const before = out.byteLength;
+  writeRequest(out, operation);
+  out.beginField(OPERATION[operation.kind], before);
 }
 
 function writeRequest(out: MessageWriter, operation: Operation): void {
@@ -250,13 +252,24 @@ function writeRequest(out: MessageWriter, operation: Operation): void {
     case "range":
       return writeRange(out, operation);
     case "transaction":
-      for (const each of operation.failure.toReversed()) out.messageField(3, () => writeOperation(out, each));
-      for (const each of operation.success.toReversed()) out.messageField(2, () => writeOperation(out, each));
-      for (const each of operation.compare.toReversed())
-        out.messageField(1, () => writeComparison(out, each));
-      return;
+      writeAll(out, 3, operation.failure, writeOperation);
+      writeAll(out, 2, operation.success, writeOperation);
+      return writeAll(out, 1, operation.compare, writeComparison);
     default:
       return unreachable(operation);
+  }
+}
+
+function writeAll<T>(
+  out: MessageWriter,
+  field: number,
+  items: readonly T[],
+  write: (out: MessageWriter, item: T) => void,
+): void {
+  for (let at = items.length - 1; at >= 0; at--) {
+    const before = out.byteLength;
+    write(out, items[at] as T);
+    out.beginField(field, before);
   }
 }
 

@@ -70,7 +70,9 @@ export function* runTransaction(run: Run, transaction: Transaction): Steps<Trans
   const isTooLarge =
     maxResultKeys === null
       ? exceedsImpliedLimit(store, operations)
-      : maxResultKeys < Infinity && (yield* resultKeys(run, operations)) > maxResultKeys;
+      : maxResultKeys < Infinity &&
+        operations.some(returnsRange) &&
+        (yield* resultKeys(run, operations)) > maxResultKeys;
   if (isTooLarge) return { kind: "refused", why: "resultTooLarge" };
   if (operations.length > 1) store.counts.transactions += 1;
   for (const { kind } of operations) if (kind === "range") store.counts.ranges += 1;
@@ -86,7 +88,16 @@ export function oldestRevisionOf(operation: Operation): Revision {
 
 function* decide(run: Run, { compare, success, failure }: Transaction): Steps<Decided> {
   let succeeded = true;
-  for (const comparison of compare) succeeded &&= yield* isTrue(run, comparison);
+  for (const comparison of compare) {
+    const key = onlyKeyOf(comparison.range);
+    if (key === null) succeeded = yield* isTrueOfRange(run, comparison);
+    else {
+      const version = run.store.at(key, run.revision);
+      succeeded = matches(version, comparison);
+      if (run.pace.spend(costOf(version, comparison))) yield;
+    }
+    if (!succeeded) break;
+  }
   const operations: DecidedOperation[] = [];
   for (const operation of succeeded ? success : failure) {
     operations.push(operation.kind === "transaction" ? yield* decide(run, operation) : operation);
@@ -94,18 +105,19 @@ function* decide(run: Run, { compare, success, failure }: Transaction): Steps<De
   return { kind: "decided", succeeded, operations };
 }
 
-function* isTrue({ store, revision, pace }: Run, comparison: Comparison): Steps<boolean> {
-  const key = onlyKeyOf(comparison.range);
+function* isTrueOfRange({ store, revision, pace }: Run, comparison: Comparison): Steps<boolean> {
   let isEmpty = true;
-  for (const version of key === null
-    ? store.versionsAt(comparison.range, revision)
-    : [store.at(key, revision)]) {
+  for (const version of store.versionsAt(comparison.range, revision)) {
     if (version !== null && !matches(version, comparison)) return false;
     isEmpty &&= version === null;
-    const readBytes = comparison.field === "value" ? (version?.valueLength ?? 0) : 0;
-    if (pace.spend(1 + readBytes / BYTES_PER_KEY)) yield;
+    if (pace.spend(costOf(version, comparison))) yield;
   }
   return !isEmpty || matches(null, comparison);
+}
+
+/** Returns what a comparison counts, in keys. */
+function costOf(version: LiveVersion | null, { field }: Comparison): number {
+  return field === "value" && version !== null ? 1 + version.valueLength / BYTES_PER_KEY : 1;
 }
 
 function matches(version: LiveVersion | null, { field, relation, operand }: Comparison): boolean {
@@ -143,13 +155,17 @@ function refusalOf(
   return (value === null || lease === null) && store.get(key) === null ? "keyNotFound" : null;
 }
 
+function returnsRange(operation: Single): boolean {
+  if (operation.kind === "put" || onlyKeyOf(operation.range) !== null) return false;
+  return operation.kind === "range" ? !operation.countOnly : operation.wantsFormer;
+}
+
 /** Returns how many keys the ranges of the result can have, by the store before the transaction. Single keys do not count. */
 function* resultKeys({ store, revision, pace }: Run, operations: readonly Single[]): Steps<number> {
   let sum = 0;
   for (const operation of operations) {
-    if (operation.kind === "put" || onlyKeyOf(operation.range) !== null) continue;
+    if (operation.kind === "put" || !returnsRange(operation)) continue;
     const isRange = operation.kind === "range";
-    if (isRange ? operation.countOnly : !operation.wantsFormer) continue;
     const at = isRange && operation.revision > 0 ? operation.revision : Math.min(revision, store.revision);
     const count = yield* countAt(store, operation.range, at, pace);
     sum += isRange && operation.limit > 0 ? Math.min(count, operation.limit) : count;

@@ -17,6 +17,10 @@ export interface Transaction {
 
 export type Operation = PutOperation | DeleteOperation | RangeOperation | Transaction;
 
+export function isTransaction({ kind }: Operation): boolean {
+  return kind === "transaction";
+}
+
 export interface PutOperation {
   readonly kind: "put";
   readonly key: ByteString;

@@ -50,18 +50,18 @@ function payloadFields(payload: Payload): Buffer {
 }
 
 /**
- * Decodes the entry at `index`, whose command may be a view of the bytes. Throws RaftKvError "invalidArgument" if the
+ * Decodes the entry at `index` from the rest of a message, of which its command may be a view. Throws RaftKvError "invalidArgument" if the
  * bytes are no entry. The command is not checked.
  */
-export function decodeEntry(index: LogIndex, bytes: Buffer): Entry {
+export function decodeEntry(index: LogIndex, cursor: MessageCursor): Entry {
+  const { bytes, at: start, end } = cursor;
   let term = 0;
   let kind = 0;
-  let commandStart = 0;
+  let commandStart = start;
   let members: Member[] | null = null;
-  const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === integerTag(TERM)) {
-      const isFirst = cursor.at === 1;
+      const isFirst = cursor.at === start + 1;
       term = cursor.integer();
       // Further on, it is ignored as a part of the command.
       if (isFirst) commandStart = cursor.at;
@@ -74,7 +74,7 @@ export function decodeEntry(index: LogIndex, bytes: Buffer): Entry {
   if (kind === CONFIGURATION) {
     return { index, term, payload: { kind: "configuration", configuration: checked(members ?? []) } };
   }
-  return { index, term, payload: { kind: "command", command: part(bytes, commandStart, bytes.length) } };
+  return { index, term, payload: { kind: "command", command: part(bytes, commandStart, end) } };
 }
 
 function encodeMember({ id, address, voter }: Member): Buffer {

@@ -15,6 +15,7 @@
  */
 import { crc32 } from "node:zlib";
 
+import { crcOfRange } from "../../base/crc-range.ts";
 import { MessageCursor } from "../../base/message-cursor.ts";
 import { MessageWriter } from "../../base/message-writer.ts";
 import { decodeEntry, writeEntry } from "../raft/entry-codec.ts";
@@ -91,11 +92,11 @@ export class LogRecords {
     const start = writer.reserve(CHECKSUM_BYTES);
     const { buffer } = writer;
     buffer.writeUInt32LE(0, start);
-    const record = buffer.subarray(start);
-    record.writeUInt32LE(crc32(record));
-    this.#reserve(2 * record.length);
+    buffer.writeUInt32LE(crcOfRange(buffer, start, buffer.length), start);
+    this.#reserve(2 * writer.byteLength);
     // Searching a short record takes longer than copying it in JavaScript does.
-    if (record.length > SHORT_BYTES && isPlain(record)) this.#size += record.copy(this.#bytes, this.#size);
+    if (writer.byteLength > SHORT_BYTES && isPlain(buffer.subarray(start)))
+      this.#size += buffer.copy(this.#bytes, this.#size, start);
     else this.#addEscaped(buffer, start);
   }
 
@@ -148,7 +149,7 @@ export function decodeLogRecord(bytes: Buffer, start: number, end: number): LogR
   if (content.readUInt32LE() !== checksum) return null;
   const cursor = new MessageCursor(content, CHECKSUM_BYTES);
   const position = cursor.integer();
-  const entry = decodeEntry(Math.floor(position / 2), content.subarray(cursor.at));
+  const entry = decodeEntry(Math.floor(position / 2), cursor);
   return { entry, followsSync: position % 2 === 1 };
 }
 

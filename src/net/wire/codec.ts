@@ -15,6 +15,7 @@ import type {
   TimeoutNow,
   TimeoutNowReply,
 } from "../../engine/raft/message.ts";
+import type { MessageCursor } from "../../base/message-cursor.ts";
 import { counter } from "../../base/received.ts";
 import type { BytesWriter, Outgoing } from "./message-codec.ts";
 import type {
@@ -70,7 +71,7 @@ export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
     leaderId: counter("leaderId", args.leaderId),
     prevLogIndex,
     prevLogTerm: counter("prevLogTerm", args.prevLogTerm),
-    entries: args.entries.map((bytes, position) => entryFromWire(prevLogIndex + 1 + position, bytes)),
+    entries: args.entries.map((cursor, position) => entryFromWire(prevLogIndex + 1 + position, cursor)),
     leaderCommit: counter("leaderCommit", args.leaderCommit),
     // Only the sender uses the round, so it is not transmitted.
     round: 0,
@@ -116,8 +117,8 @@ export function readIndexReplyFromWire({ index, indexTerm, code }: WireReadIndex
 }
 
 /** Also checks the command, which nobody does afterwards. */
-function entryFromWire(index: LogIndex, bytes: Buffer): Entry {
-  const entry = decodeEntry(index, bytes);
+function entryFromWire(index: LogIndex, cursor: MessageCursor): Entry {
+  const entry = decodeEntry(index, cursor);
   if (entry.payload.kind === "command") checkCommand(entry.payload.command);
   return entry;
 }

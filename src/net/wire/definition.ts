@@ -4,7 +4,7 @@ import { fillPrefix, PREFIX_BYTES } from "../grpc/message.ts";
 import protoText from "../../../proto/raft.proto" with { type: "text" };
 import { MAX_WRITES } from "./arguments.ts";
 import { firstWrites } from "../../engine/kv/write-codec.ts";
-import { MessageCodec } from "./message-codec.ts";
+import { AS_CURSOR, MessageCodec } from "./message-codec.ts";
 
 /**
  * Strings and messages that are read as bytes, which have the same encoding. For keys and values, the decoder of strings
@@ -60,6 +60,7 @@ function loadSchema(): protobuf.Root {
     defined(root.lookupType(`raft.${message}`).fields[field], `raft.proto has no ${message}.${field}`).type =
       "bytes";
   }
+  root.lookupType("raft.AppendEntriesArgs").fields["entries"]?.setOption(AS_CURSOR, true);
   return root;
 }
 

@@ -22,6 +22,9 @@ const WITH_LENGTH = 2;
 const MAX_FIELDS = 10_000;
 const TOO_MANY_FIELDS = `a message has more than ${MAX_FIELDS} fields`;
 
+/** The option of a field of type bytes that is received as a MessageCursor, which spares a copy. */
+export const AS_CURSOR = "asCursor";
+
 type Message = Record<string, unknown>;
 
 /** Stands for the value of a field of type bytes in a message that is sent, and spares a buffer. */
@@ -29,10 +32,12 @@ export type BytesWriter = (out: MessageWriter) => void;
 
 /** A message as it can be sent. */
 export type Outgoing<M> = {
-  readonly [K in keyof M]: M[K] extends readonly Buffer[] ? readonly (Buffer | BytesWriter)[] : M[K];
+  readonly [K in keyof M]: M[K] extends readonly (Buffer | MessageCursor)[]
+    ? readonly (Buffer | BytesWriter)[]
+    : M[K];
 };
 
-type Kind = "int64" | "bool" | "enum" | "string" | "bytes" | "message";
+type Kind = "int64" | "bool" | "enum" | "string" | "bytes" | "cursor" | "message";
 
 /** What a received message has in place of an absent field. */
 const ABSENT: Readonly<Record<Kind, unknown>> = {
@@ -41,6 +46,7 @@ const ABSENT: Readonly<Record<Kind, unknown>> = {
   enum: 0,
   string: "",
   bytes: Buffer.alloc(0),
+  cursor: null,
   message: null,
 };
 
@@ -114,6 +120,7 @@ export class MessageCodec {
         writer.text(value as string);
         break;
       case "bytes":
+      case "cursor":
         if (typeof value === "string") writer.byteString(value);
         else if (typeof value === "function") (value as BytesWriter)(writer);
         else writer.bytes(value as Uint8Array);
@@ -154,6 +161,7 @@ export class MessageCodec {
     cursor.advance(value);
     if (field.kind === "string") return cursor.bytes.toString("utf8", start, cursor.at);
     if (field.kind === "bytes") return part(cursor.bytes, start, cursor.at);
+    if (field.kind === "cursor") return new MessageCursor(cursor.bytes, start, cursor.at);
     return field.message === null
       ? null
       : field.message.#read(new MessageCursor(cursor.bytes, start, cursor.at));
@@ -167,7 +175,8 @@ function fieldOf(field: protobuf.Field): Field {
   let kind = field.type as Kind;
   if (values !== null) kind = "enum";
   if (message !== null) kind = "message";
-  const hasLength = kind === "string" || kind === "bytes" || kind === "message";
+  if (field.getOption(AS_CURSOR) === true) kind = "cursor";
+  const hasLength = kind === "string" || kind === "bytes" || kind === "cursor" || kind === "message";
   assert(kind in ABSENT && (hasLength || !field.repeated), `${field.fullName} has an unsupported type`);
   const names = values?.valuesById ?? {};
   let absent = kind === "enum" ? names[0] : ABSENT[kind];

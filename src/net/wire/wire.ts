@@ -6,6 +6,7 @@
 
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Access } from "../../engine/kv/auth/permission.ts";
+import type { MessageCursor } from "../../base/message-cursor.ts";
 
 export type WireCode =
   | "OK"
@@ -108,7 +109,7 @@ export interface AppendEntriesArgs extends Recipient {
   readonly prevLogIndex: number;
   readonly prevLogTerm: number;
   /** Each is an encoded message LogEntry: see raft/entry-codec.ts. */
-  readonly entries: readonly Buffer[];
+  readonly entries: readonly MessageCursor[];
   readonly leaderCommit: number;
 }
 

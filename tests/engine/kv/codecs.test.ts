@@ -2,7 +2,12 @@ import { expect, test } from "bun:test";
 import { loadSync } from "protobufjs";
 import { MessageCursor } from "../../../src/base/message-cursor.ts";
 import { encodeMessage, type Field } from "../../../src/base/message-writer.ts";
-import { checkCommand, decodeCommand, encodeCommand } from "../../../src/engine/kv/command-codec.ts";
+import {
+  checkCommand,
+  decodeCommand,
+  decodeForApplying,
+  encodeCommand,
+} from "../../../src/engine/kv/command-codec.ts";
 import type { CommandContent } from "../../../src/engine/kv/command.ts";
 import { encodeResult, encodeVersion } from "../../../src/engine/kv/result-codec.ts";
 import { decodeOperation } from "../../../src/engine/kv/transaction-codec.ts";
@@ -135,3 +140,25 @@ test("protobufjs reads every field of a result, with the definitions of etcd", (
     ],
   });
 });
+
+test.each([1, 100])(
+  "a transaction of %d puts is applied as it is encoded, whether it was checked or not",
+  (length) => {
+    const put = { kind: "put", key: "k", value: "v", lease: 0n, wantsFormer: false } as const;
+    const operation = {
+      kind: "transaction",
+      compare: [],
+      success: Array.from({ length }, () => put),
+      failure: [],
+    } as const;
+    const command = {
+      kind: "operation",
+      operation,
+      request: null,
+      routed: { routerId: 1, routerCall: 2, pending: 2 },
+    } as const;
+    const bytes = encodeCommand(command);
+    expect(checkCommand(bytes)).toBe("operation");
+    expect([decodeForApplying(bytes), decodeForApplying(bytes)]).toEqual([command, command]);
+  },
+);

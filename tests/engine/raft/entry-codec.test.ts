@@ -4,6 +4,9 @@ import { decodeEntry, writeEntry } from "../../../src/engine/raft/entry-codec.ts
 import type { Entry, Member } from "../../../src/engine/raft/entry.ts";
 import { configurationEntry } from "./raft-values.ts";
 import { MessageWriter } from "../../../src/base/message-writer.ts";
+import { MessageCursor } from "../../../src/base/message-cursor.ts";
+
+const decode = (index: number, bytes: Buffer) => decodeEntry(index, new MessageCursor(bytes));
 
 function encodeEntry(entry: Entry) {
   const writer = new MessageWriter();
@@ -19,7 +22,7 @@ test("entries of every kind survive their encoding", () => {
     configurationEntry(2, 300, [voter(0), voter(1, "h".repeat(300)), { ...voter(7, "db:1"), voter: false }]),
     { index: 3, term: 2 ** 40, payload: { kind: "command", command: Buffer.from("\x12\x01k") } },
   ];
-  for (const entry of entries) expect(decodeEntry(entry.index, encodeEntry(entry))).toEqual(entry);
+  for (const entry of entries) expect(decode(entry.index, encodeEntry(entry))).toEqual(entry);
 });
 
 test.each<[string, readonly Member[]]>([
@@ -30,7 +33,7 @@ test.each<[string, readonly Member[]]>([
   ["invalid address", [voter(0, "a b")]],
   ["invalid address", [voter(0, "h".repeat(301))]],
 ])("I2: an invalid configuration is refused: %s", (why, configuration) => {
-  expect(() => decodeEntry(1, encodeEntry(configurationEntry(1, 1, configuration)))).toThrow(why);
+  expect(() => decode(1, encodeEntry(configurationEntry(1, 1, configuration)))).toThrow(why);
 });
 
 test("unknown fields are skipped, the term may come last, and a negative one is refused", () => {
@@ -44,11 +47,11 @@ test("unknown fields are skipped, the term may come last, and a negative one is 
     [19, member],
     [1, 4],
   ]);
-  expect(decodeEntry(1, configuration)).toEqual(configurationEntry(1, 4, [voter(0)]));
+  expect(decode(1, configuration)).toEqual(configurationEntry(1, 4, [voter(0)]));
   const command = encodeMessage([
     [2, "k"],
     [1, 4],
   ]);
-  expect(decodeEntry(1, command)).toEqual({ index: 1, term: 4, payload: { kind: "command", command } });
-  expect(() => decodeEntry(1, encodeMessage([[1, -1]]))).toThrow("entry term");
+  expect(decode(1, command)).toEqual({ index: 1, term: 4, payload: { kind: "command", command } });
+  expect(() => decode(1, encodeMessage([[1, -1]]))).toThrow("entry term");
 });

@@ -49,6 +49,10 @@ function overTheWire(args: Outgoing<AppendEntriesArgs>): AppendEntriesArgs {
   return rpc.requestDeserialize(rpc.requestSerialize(args)) as AppendEntriesArgs;
 }
 
+function encodedEntries(args: Outgoing<AppendEntriesArgs>): Buffer[] {
+  return overTheWire(args).entries.map(({ bytes, at, end }) => bytes.subarray(at, end));
+}
+
 function replyOverTheWire(reply: Partial<WireAppendEntriesReply>): WireAppendEntriesReply {
   const rpc = services.KeyValueStore["AppendEntries"];
   if (rpc === undefined) throw new TypeError("no AppendEntries");
@@ -115,7 +119,7 @@ const request: AppendEntries = {
   ],
 };
 
-const plainArgs: AppendEntriesArgs = {
+const plainArgs: Outgoing<AppendEntriesArgs> = {
   term: 2,
   leaderId: 1,
   prevLogIndex: 0,
@@ -125,7 +129,7 @@ const plainArgs: AppendEntriesArgs = {
   clusterId: "",
 };
 
-function refusal(args: Partial<AppendEntriesArgs>): string {
+function refusal(args: Partial<Outgoing<AppendEntriesArgs>>): string {
   try {
     appendEntriesFromWire(overTheWire({ ...plainArgs, ...args }));
   } catch (error) {
@@ -225,12 +229,12 @@ describe("messages between servers", () => {
     const [received] = appendEntriesFromWire(overTheWire(args)).entries;
     expect(received).toMatchObject({ index: 1, term: 9, payload: { kind: "command" } });
     const sent = appendEntriesToWire({ ...request, entries: received === undefined ? [] : [received] }, "c");
-    const [again] = overTheWire(sent).entries;
+    const [again] = encodedEntries(sent);
     expect(fieldsOf(again)).toEqual({ term: 9, key: Buffer.from("k") });
   });
 
   test("entries are encoded as raft.proto says", () => {
-    const [noop, , routed, configuration] = overTheWire(appendEntriesToWire(request, "c")).entries;
+    const [noop, , routed, configuration] = encodedEntries(appendEntriesToWire(request, "c"));
     expect(noop).toEqual(encoded({ term: 2, kind: "NOOP" }));
     const ids = { clientId: -5, routerId: 2 ** 48, routerCall: 9, routerPending: 4 };
     const fields = { term: 7, key: Buffer.from("k"), value: Buffer.from("v"), ...ids };

@@ -151,8 +151,8 @@ export const storeMutants: readonly Mutant[] = [
     rule: "C1",
     what: "A transaction does not look at the value that it compares.",
     file: "src/engine/kv/transaction-run.ts",
-    find: "for (const comparison of compare) succeeded &&= yield* isTrue(run, comparison);",
-    replace: "",
+    find: "for (const comparison of compare) {",
+    replace: "for (const comparison of compare.slice(0, 0)) {",
   },
   {
     name: "empty-value-not-put",

@@ -11,8 +11,8 @@
  * Segments of changes are in the order of their revisions. A base segment has versions from before the history, in any order,
  * and all of them together have at most one live record of a key.
  */
-import { crc32 } from "node:zlib";
 import { defined } from "../../../base/assert.ts";
+import { crcOfRange } from "../../../base/crc-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../key-version.ts";
 import { Spool } from "./spool.ts";
 import { NO_VERSION, type VersionId } from "./version-table.ts";
@@ -142,7 +142,7 @@ export class ValueSegment {
   readValue(target: Buffer, at: number, length: number, offset: number, checksum: number): void {
     if (length === 0) return;
     this.values.readInto(target, at, length, offset);
-    if (crc32(target.subarray(at, at + length)) === checksum) return;
+    if (crcOfRange(target, at, at + length) === checksum) return;
     defined(this.values.file, "a value in memory has its checksum").damaged(offset);
   }
 

@@ -1,6 +1,6 @@
 import type { LiveVersion } from "../key-version.ts";
 import type { RevisionStore } from "./revision-store.ts";
-import type { VersionId } from "./version-table.ts";
+import { LENGTH, type VersionId } from "./version-table.ts";
 
 /** What a response shows of its versions. */
 export type Shown = "all" | "keysAndLeases" | "keys";
@@ -23,6 +23,12 @@ export class VersionList {
 
   at(position: number): LiveVersion {
     return this.#store.live(this.#ids[position] as VersionId);
+  }
+
+  /** Returns whether no value is longer. */
+  haveValuesUpTo(byteLength: number): boolean {
+    for (const id of this.#ids) if (this.#store.versions.get(id, LENGTH) > byteLength) return false;
+    return true;
   }
 
   slice(start: number, end: number): VersionList {
