@@ -251,7 +251,7 @@ const range: Serve = (context, request, call) => {
   const { machine, access } = context;
   const operation = decoded(request, decodeRange);
   const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
-  const respond = (): Buffer | Promise<Buffer | LongMessage> => readRange(context, call, operation);
+  const respond = (): ReturnType<Serve> | null => readRange(context, call, operation);
   return operation.serializable
     ? access.local(call, needs).then(respond)
     : access.whenReady(call, needs, respond);
@@ -261,13 +261,15 @@ function readRange(
   context: EtcdContext,
   call: ServerCall,
   operation: RangeOperation,
-): Buffer | Promise<Buffer | LongMessage> {
+): ReturnType<Serve> | null {
   const { machine, headers } = context;
   // Most ranges are one key, which would take 2 µs longer to read and encode in steps.
   const found = operation.revision === 0 ? readKey(machine.store, operation, machine.revision) : null;
   if (found === null || !found.versions.haveValuesUpTo(SMALL_BYTES)) return read(context, call, operation);
   machine.store.counts.ranges += 1;
-  return headers.response(found.revision, (out) => writeResult(out, found));
+  // Through a promise, the answer would wait for those of all reads that were confirmed with it.
+  call.reply(headers.response(found.revision, (out) => writeResult(out, found)));
+  return null;
 }
 
 /** True without operations, too: then etcd compares with the state of the server, which may be out of date. */

@@ -37,12 +37,12 @@ export interface EtcdContext extends LeaderContext {
 /** `path` is "/package.Service/Method". */
 export type EtcdMethod = readonly [path: string, method: Method];
 
-/** Resolves to the response. May throw GrpcError, or reject with it. */
+/** Resolves to the response, or to null if it has replied itself. May throw GrpcError, or reject with it. */
 export type Serve = (
   context: EtcdContext,
   request: Buffer,
   call: ServerCall,
-) => Promise<Buffer | LongMessage>;
+) => Promise<Buffer | LongMessage | null>;
 
 export function method(context: EtcdContext, serve: Serve, answerSize: AnswerSize | null = null): Method {
   return unary(
@@ -63,9 +63,9 @@ const PIECE_BYTES = 256 * 1024;
 export const MAX_RESPONSE_BYTES = 2 ** 31 - 1;
 
 /** Answers a call that expects one response. An error other than GrpcError or a damaged file is a bug, and ends the process. */
-export function answer(call: ServerCall, response: Promise<Buffer | LongMessage>): Promise<void> {
+export function answer(call: ServerCall, response: ReturnType<Serve>): Promise<void> {
   return response.then(
-    (message) => succeed(call, message),
+    (message) => (message === null ? undefined : succeed(call, message)),
     (error: unknown) => {
       const known = callErrorOf(error);
       if (known === null) throw error;

@@ -1,5 +1,5 @@
 /**
- * The sending half of a connection. Frames are gathered and leave in one write per turn of the event loop: a write and
+ * The sending half of a connection. Frames are gathered and leave in about one write per turn of the event loop: a write and
  * the wake-up of the peer cost more than the bytes. Data and trailers wait in the queue of their stream until the
  * peer's windows (RFC 9113 §5.2) and the socket have room for them.
  */
@@ -35,6 +35,12 @@ const PING_DELAY_MS = 25;
  */
 const MAX_UNREAD_BYTES = 256 * 1024;
 
+/** So many bytes of small answers are worth a write of their own, when the next answer is for another connection. */
+const EARLY_WRITE_BYTES = 1024;
+
+/** Of the connection that was answered last in this turn of the event loop. */
+let writeLastAnswers: (() => void) | null = null;
+
 export interface OutboxListener {
   /** The last frame of the stream has been written. */
   ended(stream: Stream): void;
@@ -58,6 +64,9 @@ export class Outbox implements Task {
   readonly #turns: TurnQueue | null;
   #turn: "none" | "awaited" | "own" = "none";
   readonly #flush = (): void => this.#write();
+  readonly #writeEarly = (): void => {
+    if (this.frames.length >= EARLY_WRITE_BYTES) this.#writeFrames();
+  };
   /** What all streams together may send. */
   #windowBytes = DEFAULT_WINDOW_BYTES;
   #isSending = false;
@@ -117,6 +126,9 @@ export class Outbox implements Task {
       return false;
     this.frames.data(stream.id, head, rest);
     this.#gathered(stream, byteLength, true);
+    // The other client can read its answers while the rest of this turn's are made.
+    if (writeLastAnswers !== this.#writeEarly) writeLastAnswers?.();
+    writeLastAnswers = this.#writeEarly;
     return true;
   }
 
@@ -322,16 +334,21 @@ export class Outbox implements Task {
   #write(): void {
     this.#isFlushDue = false;
     this.#writeBytes = 0;
+    writeLastAnswers = null;
     if (this.#isClosed || this.#socket.destroyed) return;
     if (this.#congestedBytes > 0) {
       if (this.frames.length > MAX_UNREAD_BYTES) this.#listener.overflowed();
       return;
     }
-    const { length } = this.frames;
-    if (length > 0 && !this.frames.writeTo(this.#socket)) {
-      this.#congestedBytes = length;
-      this.#memory.addUnsent(length);
-    }
+    this.#writeFrames();
     this.send();
+  }
+
+  #writeFrames(): void {
+    const { length } = this.frames;
+    if (length === 0 || this.#isClosed || this.#socket.destroyed || this.#congestedBytes > 0) return;
+    if (this.frames.writeTo(this.#socket)) return;
+    this.#congestedBytes = length;
+    this.#memory.addUnsent(length);
   }
 }
