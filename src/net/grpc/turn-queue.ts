@@ -3,8 +3,12 @@ import { firstWhere } from "../../base/bisect.ts";
 /** How long queued tasks may run in one turn of the event loop. */
 const TURN_MS = 5;
 
-/** See `rest`. A turn without work takes some microseconds. */
-const RESTING_TURNS = 3;
+/** A rest ends after so many turns, or sooner if they have much other work. */
+const REST_TURNS = 3;
+const REST_MS = 1;
+
+/** Tasks do not rest before they have run so many times as long as the other work between two of their turns. */
+const TASK_SHARE = 2;
 
 export interface Task {
   run(): void;
@@ -52,13 +56,23 @@ export class TurnQueue {
   /** When the time for tasks in this turn is over; null: no task has run in it. */
   #endsAtMs: number | null = null;
   #restingTurns = 0;
+  /** When tasks ran last. */
+  #leftAtMs = 0;
+  /** The last two pauses between turns with tasks. The shorter one counts: the system may have paused the whole process. */
+  #pauseMs = 0;
+  #earlierPauseMs = 0;
   readonly #nextTurn = (): void => {
-    if (this.#restingTurns > 0) {
+    const pauseMs = this.clock.nowMs() - this.#leftAtMs;
+    if (this.#restingTurns > 0 && pauseMs < REST_MS) {
       this.#restingTurns -= 1;
       return this.clock.defer(this.#nextTurn);
     }
+    this.#restingTurns = 0;
     this.#endsAtMs = null;
-    if (this.#due.length > 0) this.#runTasks();
+    if (this.#due.length === 0) return;
+    this.#earlierPauseMs = this.#pauseMs;
+    this.#pauseMs = pauseMs;
+    this.#runTasks();
   };
 
   constructor(clock: TurnClock = EVENT_LOOP) {
@@ -79,13 +93,16 @@ export class TurnQueue {
   }
 
   /**
-   * Runs no more tasks in this turn and the next few. It follows bulk work, which gains nothing from long turns. A write of another
-   * client takes two or three turns at each server that it passes, and would wait in each.
+   * Runs no more tasks in this turn and the next few, unless other work fills those. It follows bulk work, which gains nothing from long
+   * turns. A write of another client takes two or three turns at each server that it passes, and would wait in each.
    */
   rest(): void {
-    this.#turnEndsAtMs();
+    const startMs = this.#turnEndsAtMs() - TURN_MS;
+    const nowMs = this.clock.nowMs();
+    if (nowMs - startMs < TASK_SHARE * Math.min(this.#pauseMs, this.#earlierPauseMs)) return;
     this.#endsAtMs = -Infinity;
-    this.#restingTurns = RESTING_TURNS;
+    this.#restingTurns = REST_TURNS;
+    this.#leftAtMs = nowMs;
   }
 
   /** Queues `work`, and settles with its outcome. */
@@ -112,7 +129,6 @@ export class TurnQueue {
   }
 
   #runTasks(): void {
-    this.#turnEndsAtMs();
     for (let nowMs = this.clock.nowMs(); nowMs < this.#turnEndsAtMs();) {
       const lane = this.#due.shift();
       if (lane === undefined) return;
@@ -122,6 +138,7 @@ export class TurnQueue {
       this.#running = null;
       const startMs = nowMs;
       nowMs = this.clock.nowMs();
+      this.#leftAtMs = nowMs;
       lane.usedMs += nowMs - startMs;
       if (lane.tasks.length > 0) this.#enter(lane);
     }

@@ -68,3 +68,30 @@ test("I4: after bulk work, other work gets three turns in a row, and then the qu
   expect(events).toEqual(["bulk", "other", "other", "other", "bulk"]);
   expect(queue.hasTime).toBe(true);
 });
+
+test.each([0.02, 0.2, 1, 3])(
+  "I4: beside other work of %d ms in each turn, bulk work still gets more than half of the time",
+  (otherMs) => {
+    let [nowMs, bulkMs] = [0, 0];
+    const deferred: (() => void)[] = [];
+    const queue = new TurnQueue({
+      nowMs: () => nowMs,
+      defer: (action) => void deferred.push(action),
+      setTimer: () => ({ cancel() {} }),
+    });
+    const bulk = {
+      run() {
+        nowMs += 0.3;
+        bulkMs += 0.3;
+        queue.rest();
+        queue.add(bulk, bulk);
+      },
+    };
+    queue.add(bulk, bulk);
+    for (let turn = 0; turn < 1000; turn += 1) {
+      nowMs += otherMs;
+      for (const action of deferred.splice(0)) action();
+    }
+    expect(bulkMs / nowMs).toBeGreaterThan(0.6);
+  },
+);
