@@ -96,5 +96,5 @@ test("the parser agrees with JSON.parse, also when a character is missing", () =
       expect(orNull(() => parseJson(text).map(plain))).toEqual(orNull(() => [JSON.parse(text)]));
     }
   });
-  fc.assert(agrees, { seed: 1, numRuns: 300 });
+  fc.assert(agrees, { numRuns: 300 });
 });

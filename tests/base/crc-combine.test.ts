@@ -12,7 +12,6 @@ test("two checksums combine to that of both byte sequences, also of empty ones",
       );
     }),
     {
-      seed: 1,
       examples: [
         [new Uint8Array(), Uint8Array.of(1)],
         [Uint8Array.of(1), new Uint8Array()],

@@ -58,6 +58,6 @@ test("I2: bytes are text exactly if they can be decoded", () => {
       const bytes = Buffer.from(hex.join(""), "hex");
       expect(isText(bytes)).toBe(decodeText(bytes) !== null);
     }),
-    { numRuns: 2000, seed: 1 },
+    { numRuns: 2000 },
   );
 });

@@ -207,7 +207,7 @@ test("W1: a client gets each event once and in order, wherever its servers are l
     }
     expect(received).toEqual(all);
   });
-  fc.assert(property, { numRuns: 500, seed: 1 });
+  fc.assert(property, { numRuns: 500 });
 });
 
 test("a watch whose request begins with an unknown field is continued like any other", () => {

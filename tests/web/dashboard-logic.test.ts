@@ -50,7 +50,6 @@ test("after any changes, a listing has the right count and the first keys withou
         );
       }
     }),
-    { seed: 1 },
   );
 });
 

@@ -30,7 +30,7 @@ test("a list of thousands of entries has what was added and not removed", () => 
       expect(expected.map(({ index }) => list.get(index))).toEqual(expected);
     }
   });
-  fc.assert(check, { numRuns: 20, seed: 1 });
+  fc.assert(check, { numRuns: 20 });
 });
 
 test("a removed entry is gone, even if the last ones are packed", () => {

@@ -195,7 +195,7 @@ onBothFileSystems((fresh) => {
         await store.close();
         expect((await readServer(fs, directory)).log.entries).toEqual(expected);
       }),
-      { numRuns: 8, seed: 1 },
+      { numRuns: 8 },
     );
   }, 60_000);
 });

@@ -29,7 +29,7 @@ test("the index finds exactly the ranges that contain a key, as they come and go
     }
     expect(index.values().toSorted()).toEqual([...model.keys()].toSorted());
   });
-  fc.assert(property, { seed: 1, numRuns: 30 });
+  fc.assert(property, { numRuns: 30 });
 });
 
 /** A hub whose turns the test gives. */

@@ -134,7 +134,7 @@ test("a range is permitted exactly if each of its keys is, by one permission or 
       const expected = concerned.every((each) => readable.some((one) => isInRange(each, one)));
       expect(new PermittedKeys(permissions, "read").include(asked)).toBe(expected);
     }),
-    { numRuns: 2000, seed: 1 },
+    { numRuns: 2000 },
   );
 });
 
@@ -151,7 +151,6 @@ test("the log encodes every change without loss", () => {
     fc.property(authChange, (change) => {
       expect(decodeCommand(encodeCommand(authCommand(change)))).toEqual(authCommand(change));
     }),
-    { seed: 1 },
   );
 });
 
@@ -170,7 +169,7 @@ test("S5: users and roles are restored from a snapshot exactly, and go on in the
         machineAfter(before.map(authCommand)).digest(),
       );
     }),
-    { numRuns: 300, seed: 1 },
+    { numRuns: 300 },
   );
 });
 
