@@ -1,4 +1,4 @@
-import { expect, spyOn, test } from "bun:test";
+import { expect, mock, spyOn, test } from "bun:test";
 import { encodeCommand } from "../../../src/engine/kv/command-codec.ts";
 import { Applier } from "../../../src/engine/node/applier.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
@@ -41,3 +41,23 @@ test.each([
     expect([turns, applier.hasMore]).toEqual([applied, false]);
   },
 );
+
+test("the meter times a long entry once, from its first step to its last", () => {
+  const meter = { applying: mock(), applied: mock() };
+  const node = Object.assign(new FakeContext(), { meter });
+  const command = put("a", "1");
+  const result = machineAfter([]).apply(1, command);
+  spyOn(node.machine, "begin").mockReturnValue(null);
+  spyOn(node.machine, "resume").mockReturnValue(result);
+  const applier = new Applier(node.context, () => true);
+  applier.apply(
+    [{ index: 1, term: 1, payload: { kind: "command", command: encodeCommand(command) } }],
+    false,
+  );
+  expect(meter.applied).not.toHaveBeenCalled();
+  applier.apply([], false);
+  expect([meter.applying.mock.calls, meter.applied.mock.calls]).toMatchObject([
+    [[]],
+    [[{ kind: "put" }, result]],
+  ]);
+});

@@ -1,5 +1,5 @@
 /** The groups of LinearizableReads, with a fake core. reads.test.ts has whole servers. */
-import { expect, test } from "bun:test";
+import { expect, mock, test } from "bun:test";
 import {
   LinearizableReads,
   requireReady,
@@ -17,11 +17,12 @@ class Server extends FakeContext {
   /** The callbacks of the ReadIndex requests, and the reads that the core has accepted. */
   readonly requests: ((reply: PeerReply) => void)[] = [];
   readonly accepted: number[] = [];
+  readonly learnCommitted = mock();
   readonly reads = new LinearizableReads({
     clock: this.clock,
     raft: {
       status: () => this.status,
-      learnCommitted: () => {},
+      learnCommitted: this.learnCommitted,
       termAt: () => 1,
       readIndexFor: () => null,
       read: (id) => {
@@ -160,4 +161,14 @@ test.each<[Readiness, string]>([
   [{ kind: "unavailable", why: "" }, "unavailable"],
 ])("a read that ends as %j is the error %s", (readiness, code) => {
   expect(() => requireReady(readiness)).toThrow(expect.objectContaining({ code }));
+});
+
+test.each([
+  [{}, []],
+  [{ indexTerm: 1 }, [[{ index: 5, term: 1 }]]],
+])("R11: a read index counts as committed only if the reply has its term: %j", (term, learned) => {
+  const server = new Server();
+  void server.read();
+  server.requests.shift()?.({ kind: "readIndexReply", readIndex: 5, ...term });
+  expect(server.learnCommitted.mock.calls).toEqual(learned);
 });

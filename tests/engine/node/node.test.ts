@@ -1,5 +1,6 @@
 import { describe, expect, spyOn, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
+import { encodeCommand } from "../../../src/engine/kv/command-codec.ts";
 import { pause } from "../../../src/engine/node/clock.ts";
 import type { Node } from "../../../src/engine/node/node.ts";
 import type { PutOutcome } from "../../../src/engine/node/pending-proposals.ts";
@@ -279,4 +280,14 @@ test("P5: a server halts before it reports a failure, and reports only the first
   await cluster.finish(cluster.node(0).put(put("k", "v")));
   await cluster.finish(cluster.node(0).stop());
   expect(reported).toEqual([[error, true]]);
+});
+
+test("no entry after the rights index changes rights: it is the leader's no-op or last change, and 0 on others", async () => {
+  const cluster = await ledByServer0(3);
+  const node = cluster.node(0);
+  await fill(cluster, 0, 1);
+  expect([node.rightsIndex, cluster.node(1).rightsIndex]).toEqual([1, 0]);
+  node.propose(encodeCommand(put("k", "v")), true, () => {});
+  await fill(cluster, 0, 1);
+  expect(node.rightsIndex).toBe(3);
 });

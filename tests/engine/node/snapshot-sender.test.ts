@@ -1,8 +1,13 @@
 import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import type { SnapshotChunk, SnapshotChunkReply } from "../../../src/engine/node/peer-message.ts";
+import type {
+  PeerReply,
+  PeerRequest,
+  SnapshotChunk,
+  SnapshotChunkReply,
+} from "../../../src/engine/node/peer-message.ts";
 import { SnapshotSender } from "../../../src/engine/node/snapshot-sender.ts";
-import { installReply, installSnapshot } from "../raft/raft-values.ts";
+import { accepted, installReply, installSnapshot } from "../raft/raft-values.ts";
 import { FakeContext } from "./fake-context.ts";
 
 /** A number is the next offset. */
@@ -117,4 +122,21 @@ test("S4: transfers to one follower run one after the other, and stopping waits 
   expect(leader.sent).toEqual(["0+0 at 0", "0+0 at 50", "0+0 at 50"]);
   expect(await leader.outcomeOf(leader.sender.stop().then(() => leader.store.openSources))).toBe(0);
   expect([await second, await third]).toEqual([null, null]);
+});
+
+test("S7: a follower that entries bring up to a checkpoint gets no chunks", async () => {
+  const kinds: string[] = [];
+  const leader = Object.assign(new Leader(), {
+    raftOptions: { maxBatchEntries: 4, maxBatchBytes: 1000 },
+    transport: {
+      send: (_to: number, { kind }: PeerRequest, settle: (reply: PeerReply) => void) => {
+        kinds.push(kind);
+        if (kind === "appendEntries") settle(accepted(2));
+      },
+    },
+  });
+  const info = { position: { index: 9, term: 1 }, totalBytes: 25, checksum: "" };
+  leader.store.snapshot = { info, bytes: Buffer.from("\n[]\n".padEnd(25)) };
+  expect(await leader.outcomeOf(leader.send())).toEqual(installReply(2, true));
+  expect([kinds, leader.events, leader.store.openSources]).toEqual([["appendEntries"], [], 0]);
 });

@@ -1,5 +1,8 @@
-import { expect, test } from "bun:test";
+import { expect, mock, test } from "bun:test";
 import { tooOld } from "../../../src/engine/kv/cluster-version.ts";
+import type { Transport } from "../../../src/engine/node/transport.ts";
+import { VersionCheck } from "../../../src/engine/node/version-check.ts";
+import { FakeContext } from "./fake-context.ts";
 import { fill, ledByServer0, NodeCluster } from "./node-cluster.ts";
 
 function install(cluster: NodeCluster, version: number, ...ids: readonly number[]): void {
@@ -85,4 +88,24 @@ test.each(["entry", "leader"])("V4: a program stops when the %s shows that it is
   await cluster.until(() => cluster.failures.length > 0);
   expect(cluster.failures).toEqual([tooOld(3, 2)]);
   expect(cluster.node(2).keyCount).toBe(0);
+});
+
+test("V2: a round begins only when the previous one has ended", async () => {
+  const send = mock<Transport["send"]>();
+  const status = { role: "leader", noopIndex: 0, commitIndex: 0, configuration: [{ id: 1 }] };
+  const node = Object.assign(new FakeContext(), {
+    raft: { status: () => status },
+    raftOptions: { id: 0 },
+    transport: { send },
+    supportedVersion: () => 2,
+  });
+  const check = new VersionCheck(node.context, async () => {});
+  const askedAfterPause = async (): Promise<number> => {
+    await node.pass(1000);
+    check.update(node.context.raft.status());
+    return send.mock.calls.length;
+  };
+  expect([await askedAfterPause(), await askedAfterPause()]).toEqual([1, 1]);
+  send.mock.lastCall?.[2](null);
+  expect(await askedAfterPause()).toBe(2);
 });

@@ -182,3 +182,13 @@ describe("P6: a leader whose follower has a full disk", () => {
     expect(appendsIn(leader.takeSent(), 2).map(shapeOf)).toEqual(["0+0", "3+1"]);
   });
 });
+
+test("P11: a server whose disk hangs refuses the entries that wait for it, and accepts them when it responds", () => {
+  const server = new TestServer({ term: 1 });
+  const request = appendEntries(1, [0, 0], { terms: [1] });
+  const rpc = server.ask(request);
+  server.turn((raft) => raft.setDiskStalled(true));
+  expect(server.replies.get(rpc)).toEqual(refusedForSpace(1));
+  server.turn((raft) => raft.setDiskStalled(false));
+  expect(server.answerTo(request)).toEqual(accepted(1));
+});
