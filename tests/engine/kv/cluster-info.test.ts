@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { NO_SPACE, parseInfoChange, type InfoChange } from "../../../src/engine/kv/cluster-info.ts";
+import { CORRUPT, NO_SPACE, parseInfoChange, type InfoChange } from "../../../src/engine/kv/cluster-info.ts";
 import { decodeCommand, encodeCommand } from "../../../src/engine/kv/command-codec.ts";
 import { type Command, type CommandContent } from "../../../src/engine/kv/command.ts";
 import { put } from "./command-arbitrary.ts";
@@ -71,4 +71,19 @@ test.each<[string, "refused" | "applied", CommandContent]>([
   expect(machineAfter([alarm("0", true)]).apply(2, { ...content, request: null, routed: null }).kind).toBe(
     kind,
   );
+});
+
+test.each<[string, "corrupt" | "applied", CommandContent]>([
+  ["a put", "corrupt", { kind: "put", key: "k", value: "" }],
+  ["a deletion", "corrupt", { kind: "operation", operation: DELETE }],
+  ["a new lease", "corrupt", { kind: "grantLease", lease: 1n, ttlSeconds: 1 }],
+  ["a compaction", "corrupt", { kind: "compact", revision: 1 }],
+  ["a checkpoint of leases", "applied", { kind: "leaseTimes", checkpoints: [] }],
+])("D4: during an alarm CORRUPT, the outcome of %s is %p", (_, outcome, content) => {
+  const machine = machineAfter([
+    logged({ kind: "version", version: 2 }),
+    logged({ kind: "alarm", alarm: { member: "0", type: CORRUPT }, isActive: true }),
+  ]);
+  const result = machine.apply(3, { ...content, request: null, routed: null });
+  expect(result.kind === "refused" ? result.why : result.kind).toBe(outcome);
 });

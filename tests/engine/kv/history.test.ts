@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { Random } from "../../../src/base/random.ts";
 import { singleKey } from "../../../src/engine/kv/key-range.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
-import { applyAll, machineFrom, sectionsOf } from "./machines.ts";
+import { applyAll, machineAfter, machineFrom, sectionsOf } from "./machines.ts";
 import { EVERY_KEY, put } from "./command-arbitrary.ts";
 import { changesFrom, paceOf, rangeIn, tidy } from "./stores.ts";
 import { complete } from "../../../src/engine/kv/steps.ts";
@@ -113,4 +113,15 @@ test("V3: a key that was deleted in the compacted revision and created again has
     machine.digest(),
     sectionsOf(machine),
   ]);
+});
+
+test("W3: a change that a compaction has freed has no former version, though a reader still holds it", () => {
+  const machine = machineAfter(["1", "2", "3", "4"].map((value) => put("k", value)));
+  const { store } = machine;
+  const held = changesFrom(store, 2);
+  const formers = (): unknown[] => held.map((change) => store.history.formerOf(change)?.modRevision ?? null);
+  expect(formers()).toEqual([null, 2, 3, 4]);
+  store.compact(store.revision);
+  tidy(store);
+  expect(formers()).toEqual([null, null, null, null]);
 });

@@ -147,3 +147,16 @@ test("writesOf returns the writes of any command", () => {
   expect(writesOf(put("a", "1"))).toMatchObject([{ key: "a", value: "1" }]);
   expect(writesOf(putMany([["bb", "22"]]))).toEqual([{ key: "bb", value: "22" }]);
 });
+
+test("O2: the writes of a converted entry belong to revision 1, and the last write to a key wins", () => {
+  const writes = ["a1", "b2", "a3"].map((write) => ({ key: write.slice(0, 1), value: write.slice(1) }));
+  const machine = machineAfter([
+    { kind: "baseWrites", writes, fingerprint: "", request: null, routed: null },
+  ]);
+  expect(entriesOf(machine)).toEqual([
+    ["a", "3"],
+    ["b", "2"],
+  ]);
+  expect(machine.revision).toBe(1);
+  expect(machine.store.get("a")).toMatchObject({ createRevision: 1, modRevision: 1, version: 1 });
+});

@@ -3,7 +3,7 @@ import { readRange, revisionRefusal } from "../../../src/engine/kv/range-read.ts
 import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
 import type { RangeOperation } from "../../../src/engine/kv/transaction.ts";
 import { EVERY_KEY } from "./command-arbitrary.ts";
-import { rangeIn } from "./stores.ts";
+import { outcomeIn, rangeIn } from "./stores.ts";
 import { Pace } from "../../../src/engine/kv/steps.ts";
 
 /** Returns a store after these puts, one per revision from 2 on. The last character of each is its value. */
@@ -63,4 +63,30 @@ test("I4: many keys are read and sorted in steps, a page in one, and equal ones 
   expect(Array.from(rangeIn(store, byValue).versions, ({ key, value }) => key + value)).toEqual(
     [..."012"].flatMap((value) => puts.filter((put) => put.endsWith(value))),
   );
+});
+
+/** Deletes all keys, and returns how often that has paused. */
+function pausesOfDeleting(store: RevisionStore): number {
+  const { length } = [...store.deleteRange(EVERY_KEY.range, new Pace(16), () => {})];
+  store.commit();
+  return length;
+}
+
+test("I4: deleting a range pauses among many keys, also if they are deleted already, and not among a few", () => {
+  expect(pausesOfDeleting(storeAfter(["a1", "b2"]))).toBe(0);
+  const store = storeAfter(Array.from({ length: 200 }, (_, at) => `${at}v`));
+  expect(pausesOfDeleting(store)).toBeGreaterThan(1);
+  expect(store.size).toBe(0);
+  expect(pausesOfDeleting(store)).toBeGreaterThan(1);
+});
+
+test("the metric of ranges counts those that a transaction runs, but not its comparisons", () => {
+  const store = storeAfter(["a1"]);
+  outcomeIn(store, {
+    kind: "transaction",
+    compare: [{ range: EVERY_KEY.range, field: "version", relation: "equal", operand: 1 }],
+    success: [EVERY_KEY, { kind: "put", key: "b", value: "", lease: 0n, wantsFormer: false }, EVERY_KEY],
+    failure: [EVERY_KEY],
+  });
+  expect(store.counts.ranges).toBe(2);
 });
