@@ -3,6 +3,7 @@ import { heapStats } from "bun:jsc";
 import * as fc from "fast-check";
 import { encodeChange } from "../../../src/engine/kv/legacy/format4-change.ts";
 import { KvStateLoader } from "../../../src/engine/kv/kv-state-loader.ts";
+import { RECORD_HEAD_BYTES } from "../../../src/engine/kv/store/value-segment.ts";
 import { collidingLog, put } from "./command-arbitrary.ts";
 import { entriesOf, loaded, machineAfter, machineFrom, sectionsOf } from "./machines.ts";
 import { changesFrom, versionOf } from "./stores.ts";
@@ -261,6 +262,7 @@ test("S5: a section is refused if any one of its values has another type", () =>
   const valid = Object.entries({
     revisions: [1, 1],
     leases: ["7", 60],
+    leaseTimes: ["7", 3, 30],
     keys: ["k", "v", 1, 1, 1, "7"],
     requests: ["1/1", FINGERPRINT, 100],
     routedCalls: ["1/1", 100, 1, ""],
@@ -303,4 +305,14 @@ test.each([
 
 test("S5: a history that ends before the present revision is incomplete", () => {
   expect(refusal([FIRST, REVISIONS, changes([4, "a"], [5, "b"])])).toBe("sections are missing");
+});
+
+test("S5: a segment without records, or with more than its keys have room for, is refused", () => {
+  const refusals = [0, 1, 2, 3].map((records) => {
+    const segments = JSON.stringify({ segments: [0, records, 2 * RECORD_HEAD_BYTES, 0, 0, 0, ""] });
+    const raised = JSON.stringify({ clusterInfo: ['{"kind":"version","version":2}'] });
+    return refusal([FIRST, REVISIONS, '{"history":[4]}', segments, raised]);
+  });
+  const invalid = 'section "segments" has invalid content';
+  expect(refusals).toEqual([invalid, null, null, invalid]);
 });

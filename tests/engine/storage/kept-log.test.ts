@@ -85,3 +85,9 @@ test("P4: a damaged or missing record is never returned", async () => {
     expect(await log.read(1, ANY)).toBeNull();
   }
 });
+
+test("a segment whose file is gone gives no entries, and no error", async () => {
+  const { fs, log, files } = await filledLog();
+  await fs.removeFile(`/log/${(await files())[0]}`);
+  expect(await log.read(1, ANY)).toBeNull();
+});

@@ -166,6 +166,17 @@ describe("a conversion", async () => {
     }
   });
 
+  test("O3 makes the new name of etcd's files durable before the mark takes the old one", async () => {
+    const disk = before.durableCopy();
+    disk.crash(() => true);
+    const dying = disk.mount(({ name, path }) =>
+      name === "rename" && path === "/b/converting" ? { kind: "die", when: "after" } : null,
+    );
+    await expect(convert(dying, "/b")).rejects.toThrow();
+    disk.crash(({ path }) => path !== "/b/member.before-raftkv");
+    expect(await etcdFilesIn(disk.mount(), "/b/member.before-raftkv")).toEqual(original);
+  });
+
   test.each([0, 100, 10_000, 25_000])(
     "O3 with only %d free bytes leaves nothing, and can be repeated",
     async (bytes) => {

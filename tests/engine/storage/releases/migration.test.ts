@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
+import { RaftKvError } from "../../../../src/base/errors.ts";
 import { readBackupFile } from "../../../../src/engine/storage/backup-file.ts";
 import type { FileSystem } from "../../../../src/engine/storage/file-system.ts";
 import { Format1Retries } from "../../../../src/engine/storage/legacy/format1-retries.ts";
@@ -86,6 +87,19 @@ test("O3: without room for the new files, the start says so and gives the space 
     await expect(start(disk.mount())).rejects.toThrow("The old files are unchanged");
     expect([await filesOf(disk.mount()), disk.freeBytes]).toEqual([OLD, free]);
   }
+});
+
+test("O3: the new files stay if the descriptors run out after the state file was replaced", async () => {
+  const disk = DISK.durableCopy();
+  let isReplaced = false;
+  const fs = disk.mount(({ name }) => ((isReplaced ||= name === "rename"), null));
+  const syncDirectory = fs.syncDirectory.bind(fs);
+  const error = new RaftKvError("diskFull", "EMFILE: too many open files");
+  fs.syncDirectory = (path) => (isReplaced ? Promise.reject(error) : syncDirectory(path));
+  await expect(start(fs)).rejects.toBe(error);
+  disk.killAll();
+  expect(await filesOf(disk.mount())).toMatchObject(NEW);
+  await expectWhole(disk.mount());
 });
 
 type Change = (fs: FileSystem) => Promise<void>;
@@ -177,4 +191,11 @@ test("O2: a retried call whose session has expired has no effect, as in d319305"
     retries.admit({ routerId, routerCall, routerPending: 1, routerRetried }, "");
   expect([admit(7, 1, true), admit(8, 1, false), admit(7, 1, true)]).toEqual([true, true, false]);
   expect([admit(7, 2, false), admit(7, 1, true)]).toEqual([true, false]);
+});
+
+test("O2: answered calls make room, so that a late call of another router takes effect, as in d319305", () => {
+  const retries = new Format1Retries(2);
+  const admit = (routerId: number, routerCall: number, routerPending: number): boolean =>
+    retries.admit({ routerId, routerCall, routerPending }, "");
+  expect([admit(7, 2, 1), admit(8, 1, 1), admit(8, 2, 2), admit(7, 1, 1)]).toEqual([true, true, true, true]);
 });
