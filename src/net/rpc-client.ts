@@ -79,7 +79,7 @@ export class RpcClient<S extends ServiceName> {
     const definition = defined(services[this.#service][method], `no RPC ${this.#service}.${method}`);
     const message = definition.frameRequest(request);
     this.#traffic.sentBytes += message.length;
-    const options = { timeoutMs, keepsTimeout: SERVED_AT_ONCE.has(method), metadata: credentials };
+    const options = { timeoutMs, hidesTimeout: SERVED_AT_ONCE.has(method), metadata: credentials };
     callUnary(this.grpc, definition.path, message, options, (answer, end) => {
       this.#traffic.receivedBytes += answer?.length ?? 0;
       done(answer === null ? this.#errorOf(end) : this.#decoded(answer, definition.responseDeserialize));

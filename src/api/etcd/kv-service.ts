@@ -251,13 +251,13 @@ const range: Serve = (context, request, call) => {
   const { machine, access } = context;
   const operation = decoded(request, decodeRange);
   const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
-  const respond = (): ReturnType<Serve> | null => readRange(context, call, operation);
+  const respond = (): ReturnType<Serve> | null => answerRange(context, call, operation);
   return operation.serializable
     ? access.local(call, needs).then(respond)
     : access.whenReady(call, needs, respond);
 };
 
-function readRange(
+function answerRange(
   context: EtcdContext,
   call: ServerCall,
   operation: RangeOperation,

@@ -71,7 +71,7 @@ function* measureList(field: number, versions: VersionList): Generator<number, L
   return { byteLength, pieces: piecesOf(field, versions) };
 }
 
-/** A piece that `gathered` does not keep is overwritten by the next one. New buffers took a tenth of a busy server's time. */
+/** A piece that `gathered` does not keep is overwritten by the next one. New buffers would take a tenth of a busy server's time. */
 function* piecesOf(field: number, versions: VersionList): Generator<Buffer> {
   let reused: MessageWriter | null = null;
   for (let at = 0; at < versions.length;) {

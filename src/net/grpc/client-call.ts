@@ -14,7 +14,7 @@ export interface CallOptions {
   /** After this time the call ends with DEADLINE_EXCEEDED. Infinity: never. */
   readonly timeoutMs: number;
   /** The server is not told the timeout, which spares both ends a header that is new each time. */
-  readonly keepsTimeout?: boolean;
+  readonly hidesTimeout?: boolean;
   readonly metadata?: Metadata;
 }
 
@@ -126,7 +126,7 @@ export class ClientCall implements StreamListener {
     const remainingMs = this.#deadlineMs - this.#sentAtMs;
     stream.sendHeaders(
       fixed,
-      remainingMs === Infinity || this.#options.keepsTimeout === true
+      remainingMs === Infinity || this.#options.hidesTimeout === true
         ? fields
         : [new HeaderField("grpc-timeout", formatTimeout(remainingMs)), ...fields],
     );
