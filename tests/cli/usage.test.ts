@@ -145,9 +145,9 @@ test("`raftkv help put` is `raftkv put --help`, and --version is a command, too"
   expect(await runCommand(["help"])).toEqual(await runCommand(["--help"]));
   expect(await runCommand(["help", "put"])).toEqual(await runCommand(["put", "--help"]));
   expect((await runCommand(["--version"])).output).toEqual({
-    stdout: "raftkv dev (file format 5, cluster version 2)",
+    stdout: "raftkv dev (file format 5, cluster version 3)",
     stderr: null,
-    json: { version: "dev", commit: null, fileFormat: 5, clusterVersion: 2 },
+    json: { version: "dev", commit: null, fileFormat: 5, clusterVersion: 3 },
   });
 });
 

@@ -3,8 +3,9 @@
  * never falls. Whatever an earlier release would refuse or read differently waits for `ClusterInfo.version` (V1).
  *
  *   1   08cada9
- *   2   entries carry their result limit, members compare their states, and the alarm CORRUPT refuses writes; snapshots are
+ *   2   c2b57a4: entries carry their result limit, members compare their states, and the alarm CORRUPT refuses writes; snapshots are
  *       checkpoints, and can have a bumped revision; leaders save the remaining time of leases; requests can exceed etcd's default limits
+ *   3   this program
  */
 import { RaftKvError } from "../../base/errors.ts";
 
@@ -15,7 +16,7 @@ export const FIRST_VERSION = 1;
 export const SEGMENTS_VERSION = 2;
 
 /** The highest cluster version that this program understands. */
-export const SUPPORTED_VERSION = 2;
+export const SUPPORTED_VERSION = 3;
 
 /** Returns the version in a field of a message, which 08cada9 leaves out. */
 export function reportedVersion(field: number | undefined): number {

@@ -1,15 +1,17 @@
-import { FIRST_VERSION, SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
+import { FIRST_VERSION, SEGMENTS_VERSION, SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
 import { SECTION_LENGTH } from "../../engine/kv/sections.ts";
 import type { NodeLimits, NodeParts } from "../../engine/node/node-parts.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Environment } from "../environment.ts";
-import type { SimulationSettings } from "../settings.ts";
+import { NEVER_US, type SimulationSettings } from "../settings.ts";
 
 /** Fast enough that the pauses between the chunks of a snapshot hardly matter. */
 const TRANSFER_BYTES_PER_SECOND = 1_000_000;
 
 /** Some values are larger. */
 const MAX_BATCH_BYTES = 10_000;
+
+const SLOW_UPGRADE_US = 5_000_000;
 
 /** Low enough to be reached. */
 export const LIMITS: NodeLimits = {
@@ -33,6 +35,9 @@ export function nodeOptions(
   const upgradedUs = isRolling
     ? (upgradeAtUs * (id + 1)) / (settings.servers + settings.spares)
     : upgradeAtUs;
+  // A slow upgrade passes through the release in between, so the cluster version can rise twice.
+  const isSlow = upgradeAtUs >= SLOW_UPGRADE_US && upgradeAtUs < NEVER_US;
+  const secondUs = isSlow ? upgradedUs / 2 : upgradedUs;
   return {
     tickMs: 50,
     raftOptions: {
@@ -50,7 +55,10 @@ export function nodeOptions(
     limits: LIMITS,
     history,
     corruptCheckMs: 2000,
-    supportedVersion: () => (timeline.nowUs < upgradedUs ? FIRST_VERSION : SUPPORTED_VERSION),
+    supportedVersion: () => {
+      if (timeline.nowUs >= upgradedUs) return SUPPORTED_VERSION;
+      return timeline.nowUs < secondUs ? FIRST_VERSION : SEGMENTS_VERSION;
+    },
     snapshots: {
       entries: snapshot.everyEntries || Infinity,
       bytes: Infinity,
