@@ -11,11 +11,13 @@ BUN := .bun/node_modules/.bin/bun
 BUN_STAMP := .bun/$(BUN_VERSION).stamp
 endif
 
-BUILD := dist/.build
+# One for each make, because the workers of a test run may build at the same time.
+BUILD := dist/.build-$(shell echo $$PPID)
 REPORTS := dist/reports
 MODULES_STAMP := node_modules/.install.stamp
 VENV_STAMP := .venv/install.stamp
-SOURCES := $(shell find src proto -type f) $(wildcard tests/scenarios/*.txt) package.json bun.lock Makefile
+# With directories, whose time changes when a file is deleted or renamed.
+SOURCES := $(shell find src proto) $(wildcard tests/scenarios/*.txt) package.json bun.lock tsconfig.json Makefile
 COMPILE := src/release/compile.sh $(BUN)
 
 PLATFORMS := linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl darwin-x64 darwin-arm64
@@ -114,7 +116,7 @@ clean: ## Remove everything that these targets have created; keeps raft_state/
 # Build into another directory first: servers may be running from the old executable.
 dist/raftkv: $(SOURCES) $(MODULES_STAMP)
 	@rm -rf $(BUILD) && mkdir -p $(BUILD)
-	$(COMPILE) --outfile $(BUILD)/raftkv
+	$(COMPILE) --outfile $(BUILD)/raftkv || { rm -rf $(BUILD); exit 1; }
 	@mv $(BUILD)/raftkv $@ && rm -rf $(BUILD)
 
 # An earlier release, built by its own Makefile with its own dependencies.

@@ -4,12 +4,13 @@ import { join } from "node:path";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { decodeText, encodeText } from "../../src/base/text.ts";
 import type { GenericResponse, ServerStatus, WireReply } from "../../src/net/wire/wire.ts";
+import { builtExecutable } from "./built-executable.ts";
 import { freePorts } from "./free-ports.ts";
 import { hasEnded, killAllIn, LoggedProcess, processesIn, type ProcessEnd } from "./processes.ts";
 import { waitFor } from "./waiting.ts";
 
-/** The executable under test: RAFTKV_EXECUTABLE, or else the one that `make build` creates. */
-export const EXECUTABLE = process.env["RAFTKV_EXECUTABLE"] ?? join(import.meta.dir, "../../dist/raftkv");
+/** The executable under test: RAFTKV_EXECUTABLE, or else dist/raftkv, built from the present sources. */
+export const EXECUTABLE = process.env["RAFTKV_EXECUTABLE"] ?? builtExecutable();
 
 const MAX_SERVERS = 9;
 const CALL_TIMEOUT_MS = 30_000;

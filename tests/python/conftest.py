@@ -8,8 +8,8 @@
 The clients are compiled from contract.proto, the API that the first users know. What it says must
 never change. Each docstring begins with the rules of src/README.md that the test covers, if any.
 
-The suite starts dist/raftkv in temporary directories, with ports of their own. A failed test prints
-the last lines of all logs and keeps its directory.
+The suite builds dist/raftkv, and starts it in temporary directories, with ports of their own. A failed
+test prints the last lines of all logs and keeps its directory.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 import shutil
 import signal
+import subprocess
 import tempfile
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
@@ -114,10 +115,12 @@ def new_cluster(
 
 
 def pytest_sessionstart() -> None:
-    """Stops at once when there is nothing to test, and lets SIGTERM end the session in order."""
+    """Builds the executable from the present sources, and lets SIGTERM end the session in order."""
     signal.signal(signal.SIGTERM, lambda *_: pytest.exit("terminated", returncode=1))
-    if not os.access(EXECUTABLE, os.X_OK):
-        pytest.exit(f"{EXECUTABLE} does not exist: run make build", returncode=1)
+    # Without the flags of a make that runs the tests, such as -B.
+    env = {**os.environ, "MAKEFLAGS": ""}
+    if subprocess.run(["make", "-s", "build"], cwd=EXECUTABLE.parents[1], env=env, check=False).returncode:
+        pytest.exit("make build has failed", returncode=1)
 
 
 @pytest.hookimpl(wrapper=True)
