@@ -1,0 +1,100 @@
+/**
+ * Measures which lines of the engine, the routing and etcd's services the simulator executes:
+ *
+ *   [SEEDS=300] bun tests/sim/executed-lines.ts
+ *
+ * Prints the lines that no seed executes, and then the share of each folder. A line counts if a statement or the body of an arrow
+ * function begins on it, and as executed if all of those on it have run. Files that are never loaded count, too.
+ */
+import { readFileSync } from "node:fs";
+import { dirname, relative, resolve } from "node:path";
+import { parseSync, Visitor, type Span } from "oxc-parser";
+
+const SEEDS = Number(Bun.env["SEEDS"] ?? 300);
+const FOLDERS = ["src/engine", "src/routing", "src/api/etcd"];
+const ROOT = resolve(import.meta.dir, "../..");
+
+interface Probe {
+  readonly file: string;
+  readonly line: number;
+}
+
+const probes: Probe[] = [];
+
+/** Returns the source with a probe before each statement, which marks its place in `globalThis.executed`. */
+function instrument(file: string): string {
+  const source = readFileSync(resolve(ROOT, file), "utf8");
+  const insertions: { readonly at: number; readonly text: string }[] = [];
+  const mark = ({ start }: Span): string => {
+    return `executed[${probes.push({ file, line: source.slice(0, start).split("\n").length }) - 1}]=1`;
+  };
+  const inList = (statements: readonly Span[]): void => {
+    for (const each of statements) insertions.push({ at: each.start, text: `${mark(each)};` });
+  };
+  const alone = (body: (Span & { readonly type: string }) | null): void => {
+    if (body === null || body.type === "BlockStatement") return;
+    insertions.push({ at: body.start, text: `{${mark(body)};` }, { at: body.end, text: "}" });
+  };
+  new Visitor({
+    BlockStatement: ({ body }) => inList(body),
+    SwitchCase: ({ consequent }) => inList(consequent),
+    IfStatement: ({ consequent, alternate }) => [consequent, alternate].forEach(alone),
+    ForStatement: ({ body }) => alone(body),
+    ForOfStatement: ({ body }) => alone(body),
+    WhileStatement: ({ body }) => alone(body),
+    ArrowFunctionExpression: ({ body }) => {
+      if (body.type === "BlockStatement") return;
+      insertions.push({ at: body.start, text: `(${mark(body)},` }, { at: body.end, text: ")" });
+    },
+  }).visit(parseSync(file, source).program);
+  // At one place, what was inserted for an inner node ends first, and everything ends before the next begins.
+  const lastFirst = insertions
+    .map((each, order) => ({ ...each, rank: each.text.length === 1 ? -order : order }))
+    .toSorted((a, b) => b.at - a.at || b.rank - a.rank);
+  return lastFirst.reduce((all, { at, text }) => all.slice(0, at) + text + all.slice(at), source);
+}
+
+const files = FOLDERS.flatMap((folder) => [...new Bun.Glob(`${folder}/**/*.ts`).scanSync(ROOT)].toSorted());
+const instrumented = new Map(files.map((file) => [file, instrument(file)]));
+const executed = new Uint8Array(probes.length);
+Object.assign(globalThis, { executed });
+
+Bun.plugin({
+  name: "probes",
+  setup(build) {
+    build.onLoad({ filter: new RegExp(`^${ROOT}/(${FOLDERS.join("|")})/.*\\.ts$`) }, ({ path }) => {
+      return { contents: instrumented.get(relative(ROOT, path)) ?? "", loader: "ts" };
+    });
+  },
+});
+
+const { simulate } = await import("../../src/sim/simulation.ts");
+for (let seed = 1; seed <= SEEDS; seed += 1) {
+  const { violation } = simulate({ seed });
+  if (violation === null) continue;
+  process.stderr.write(`seed ${seed}: ${violation.property}: ${violation.message}\n`);
+  process.exitCode = 1;
+}
+
+const lines = [...Map.groupBy(probes.entries(), ([, { file, line }]) => `${file}:${line}`).values()].flatMap(
+  (onLine) =>
+    onLine.slice(0, 1).map(([, probe]) => ({ ...probe, isExecuted: onLine.every(([at]) => executed[at]) })),
+);
+const missed = lines.filter(({ isExecuted }) => !isExecuted);
+for (const [file, inFile] of Map.groupBy(missed, (each) => each.file)) {
+  const numbers = inFile.map(({ line }) => line).toSorted((a, b) => a - b);
+  process.stdout.write(`${file}: ${numbers.join(" ")}\n`);
+}
+const folders = new Set([
+  ...FOLDERS,
+  ...files.map(dirname).filter((folder) => folder.split("/").length === 3),
+]);
+for (const folder of [...[...folders].toSorted(), "src"]) {
+  const [all = 0, not = 0] = [lines, missed].map(
+    (some) => some.filter(({ file }) => file.startsWith(`${folder}/`)).length,
+  );
+  const share = ((100 * (all - not)) / all).toFixed(1);
+  process.stdout.write(
+    `${(folder === "src" ? "all" : folder).padEnd(20)} ${share} %  ${all - not} of ${all}\n`,
+  );
+}
