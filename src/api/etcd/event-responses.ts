@@ -4,7 +4,7 @@ import { Pace, type Steps } from "../../engine/kv/steps.ts";
 import type { ChangeList } from "../../engine/watch/change-list.ts";
 import type { LongMessage } from "../../net/grpc/server-call.ts";
 import type { ResponseHeaders } from "./header.ts";
-import { PIECE_BYTES, PIECE_KEYS } from "./long-result.ts";
+import { PIECE_KEYS } from "./long-result.ts";
 import {
   encodeEventsStart,
   eventBytes,
@@ -12,9 +12,6 @@ import {
   type WatchCreation,
   type WatchId,
 } from "./watch-messages.ts";
-
-/** The size at which a response is split, if the client allows that. */
-const MAX_FRAGMENT_BYTES = 512 * 1024;
 
 /** How many encoded pieces are kept for other watches, and how much they may take. */
 const KEPT_PIECES = 16;
@@ -32,9 +29,11 @@ export class Selection {
   readonly pieces: Piece[] = [];
   readonly wantsFormer: boolean;
   bytes = 0;
+  readonly #pieceBytes: number;
   #steps: Steps<void> | null;
 
-  constructor(changes: ChangeList, creation: WatchCreation, newNumber: () => number) {
+  constructor(changes: ChangeList, creation: WatchCreation, pieceBytes: number, newNumber: () => number) {
+    this.#pieceBytes = pieceBytes;
     this.wantsFormer = creation.wantsFormer;
     this.#steps = this.#measure(changes, creation, newNumber);
   }
@@ -55,7 +54,7 @@ export class Selection {
     for (const change of changes) {
       if (isLive(change) ? creation.wantsPuts : creation.wantsDeletions) {
         const bytes = eventBytes(change, this.formerOf(changes, change));
-        if (piece === null || piece.bytes + bytes > PIECE_BYTES || piece.changes.length === PIECE_KEYS) {
+        if (piece === null || piece.bytes + bytes > this.#pieceBytes || piece.changes.length === PIECE_KEYS) {
           piece = { number: newNumber(), changes: changes.empty(), bytes: 0 };
           this.pieces.push(piece);
         }
@@ -74,6 +73,7 @@ export class Selection {
  */
 export class EventResponses {
   readonly #headers: ResponseHeaders;
+  readonly #fragmentBytes: number;
   #changes: ChangeList | null = null;
   /** Of `#changes`, by `kindOf`. */
   readonly #selections = new Map<number, Selection>();
@@ -82,7 +82,9 @@ export class EventResponses {
   #encodedBytes = 0;
   #pieces = 0;
 
-  constructor(headers: ResponseHeaders) {
+  /** `fragmentBytes`: the size at which a response is split, if the client allows that. A piece has half of it. */
+  constructor(headers: ResponseHeaders, fragmentBytes: number) {
+    this.#fragmentBytes = fragmentBytes;
     this.#headers = headers;
   }
 
@@ -91,7 +93,8 @@ export class EventResponses {
     if (changes !== this.#changes) this.#selections.clear();
     this.#changes = changes;
     const selection =
-      this.#selections.get(kindOf(creation)) ?? new Selection(changes, creation, () => this.#pieces++);
+      this.#selections.get(kindOf(creation)) ??
+      new Selection(changes, creation, this.#fragmentBytes / 2, () => this.#pieces++);
     this.#selections.set(kindOf(creation), selection);
     return selection;
   }
@@ -109,7 +112,7 @@ export class EventResponses {
     for (const [at, piece] of selection.pieces.entries()) {
       bytes += piece.bytes;
       const next = selection.pieces[at + 1];
-      if (next !== undefined && !(mayBeSplit && bytes + next.bytes > MAX_FRAGMENT_BYTES)) continue;
+      if (next !== undefined && !(mayBeSplit && bytes + next.bytes > this.#fragmentBytes)) continue;
       const start = encodeEventsStart(header, watchId, next !== undefined);
       const pieces = this.#piecesOf(start, selection, selection.pieces.slice(first, at + 1));
       messages.push({ byteLength: start.length + bytes, pieces });

@@ -42,7 +42,7 @@ const PROGRESS_MS = 10 * 60_000;
 const NO_WATCH = -1;
 
 export function watchMethod(context: WatchContext): Method {
-  const responses = new EventResponses(context.headers);
+  const responses = new EventResponses(context.headers, context.hub.maxSliceBytes);
   return streaming(async (stream) => {
     const watches = new WatchStream(context, responses, stream);
     context.hub.counts.streams += 1;

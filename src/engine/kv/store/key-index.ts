@@ -16,6 +16,8 @@ const SLOT_MASK = 2 * LEAF_KEYS - 1;
 export type Place = number;
 
 export class KeyIndex {
+  /** A leaf is split when it has this many keys, from 2 to 128. Only the simulator lowers it. */
+  leafKeys: number = LEAF_KEYS;
   readonly #keys: KeyTable;
   readonly #versions: VersionTable;
   /** Pairs of a KeyRef and a VersionId. */
@@ -143,7 +145,7 @@ export class KeyIndex {
     leaf[at + 1] = id;
     this.#sizes[number] = size + 1;
     this.#count(number, Number(this.#versions.isLive(id)));
-    if (size + 1 === LEAF_KEYS) this.#split(number);
+    if (size + 1 >= this.leafKeys) this.#split(number, size + 1);
   }
 
   /** Removes a key whose latest version is a deletion. */
@@ -220,14 +222,14 @@ export class KeyIndex {
     this.#liveCounts[number] = (this.#liveCounts[number] as number) + change;
   }
 
-  #split(number: number): void {
-    const half = LEAF_KEYS / 2;
+  #split(number: number, size: number): void {
+    const half = size >> 1;
     const next = new Uint32Array(2 * LEAF_KEYS);
     next.set((this.#leaves[number] as Uint32Array).subarray(2 * half));
     const live = this.#liveBefore(placeOf(number, half));
     this.#leaves.splice(number + 1, 0, next);
     this.#bounds.splice(number + 1, 0, this.#boundKeys.add(this.#keys.text(next[0] as KeyRef)));
-    this.#sizes.splice(number, 1, half, half);
+    this.#sizes.splice(number, 1, half, size - half);
     this.#liveCounts.splice(number, 1, live, (this.#liveCounts[number] as number) - live);
     this.#hints.fit(LEAF_KEYS * this.#leaves.length);
   }
