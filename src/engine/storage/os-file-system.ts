@@ -4,6 +4,7 @@ import { Database, SQLiteError } from "bun:sqlite";
 import { constants, existsSync, readSync, statSync, writeSync } from "node:fs";
 import { mkdir, open, readdir, rename, rm, rmdir, stat, type FileHandle } from "node:fs/promises";
 
+import { assert } from "../../base/assert.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { AppendFile, FileSystem, Lock, ReadFile } from "./file-system.ts";
 
@@ -224,6 +225,7 @@ class OsReadFile implements ReadFile {
   }
 
   readInto(target: Uint8Array, at: number, maxBytes: number, offset: number): number {
+    assert(this.#handle.fd >= 0, () => `${this.#path} is read after it was closed`);
     try {
       let filled = 0;
       for (let count = -1; count !== 0 && filled < maxBytes; filled += count) {
@@ -231,6 +233,8 @@ class OsReadFile implements ReadFile {
       }
       return filled;
     } catch (error) {
+      // Callers take an error of the system for damage. Any other one is a bug.
+      if ((error as NodeJS.ErrnoException).syscall === undefined) throw error;
       throw ioError(`cannot read ${this.#path}`, error);
     }
   }

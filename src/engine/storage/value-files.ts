@@ -6,7 +6,7 @@
  */
 import { assert } from "../../base/assert.ts";
 import type { RaftKvError } from "../../base/errors.ts";
-import type { FrozenSegment } from "../kv/store/frozen-store.ts";
+import { holdSegments, type FrozenSegment } from "../kv/store/frozen-store.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import {
   SEGMENT_PARTS,
@@ -115,6 +115,8 @@ export class ValueFiles {
 
   /** Makes the segments durable as far as they were frozen, and adds their numbers to `numbers`. Rejects as AppendFile. */
   makeDurable(frozen: readonly FrozenSegment[], numbers: number[]): Promise<void> {
+    // The checkpoint may be given up while this waits behind a spill, which closes what nothing holds.
+    const release = holdSegments(frozen);
     return this.#enqueue(async () => {
       for (const { segment, info } of frozen) {
         const filed = await this.#write(segment, info);
@@ -123,7 +125,7 @@ export class ValueFiles {
       }
       if (this.#hasNewNames) await this.#fs.syncDirectory(this.#directory);
       this.#hasNewNames = false;
-    });
+    }).finally(release);
   }
 
   /** Closes segments of a store that was never used. */

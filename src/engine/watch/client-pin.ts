@@ -10,8 +10,8 @@ const MAX_OVERDUE_CHECKS = 5;
 
 /**
  * A pin that lasts as long as a client takes to read. So that a slow client keeps neither history nor disk space for ever, it expires
- * about five minutes after its revision was compacted, or a snapshot has replaced its store. Values may move meanwhile: the holder
- * keeps the numbers of versions across turns, not KeyVersions.
+ * about five minutes after its revision was compacted, or a snapshot has replaced its store. It ends sooner when the store comes
+ * near a limit (node/pin-limit.ts).
  */
 export class ClientPin {
   readonly store: RevisionStore;
@@ -21,6 +21,7 @@ export class ClientPin {
   #unpin: (() => void) | null;
   #timer: Timer | null = null;
   #overdueChecks = 0;
+  readonly #giveWay = (): void => this.release();
 
   /** Pins a revision of the present store. Without a clock, the pin does not expire. */
   constructor(
@@ -32,7 +33,7 @@ export class ClientPin {
     this.#machine = machine;
     this.#clock = clock;
     this.#revision = revision;
-    this.#unpin = this.store.pin(revision);
+    this.#unpin = this.store.pin(revision, this.#giveWay);
     this.#planCheck();
   }
 
@@ -41,12 +42,12 @@ export class ClientPin {
     return this.#unpin !== null;
   }
 
-  /** Lets go of what only earlier revisions need, and of the segments that were collected so far. */
+  /** Lets go of what only earlier revisions need. */
   moveTo(revision: Revision): void {
-    // The files of a replaced store stay open only for the pins that it had.
-    if (this.#unpin === null || this.store !== this.#machine.store) return;
-    this.#unpin();
-    this.#unpin = this.store.pin(revision);
+    const unpin = this.#unpin;
+    if (unpin === null) return;
+    this.#unpin = this.store.pin(revision, this.#giveWay);
+    unpin();
     this.#revision = revision;
   }
 
@@ -64,7 +65,6 @@ export class ClientPin {
     const isOverdue = this.store !== this.#machine.store || this.#revision < this.store.compactedRevision;
     this.#overdueChecks = isOverdue ? this.#overdueChecks + 1 : 0;
     if (this.#overdueChecks > MAX_OVERDUE_CHECKS) return this.release();
-    this.moveTo(this.#revision);
     this.#planCheck();
   }
 }

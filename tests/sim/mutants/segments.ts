@@ -161,10 +161,10 @@ export const segmentMutants: readonly Mutant[] = [
   {
     name: "pinned-segment-closed",
     rule: "G4",
-    what: "A collected segment is closed while a reader has pinned it.",
-    file: "src/engine/kv/store/pins.ts",
-    find: "return number >= count;",
-    replace: "return number >= 0;",
+    what: "A collected segment is closed while a checkpoint holds it.",
+    file: "src/engine/kv/store/value-segment.ts",
+    find: "return this.#holds > 0;",
+    replace: "return false;",
     focus: CHECKPOINTS,
   },
   {

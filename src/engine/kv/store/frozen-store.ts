@@ -1,6 +1,7 @@
 import type { KeyVersion, LiveVersion, Revision } from "../key-version.ts";
 import type { Lease } from "../leases.ts";
 import type { Pace, Steps } from "../steps.ts";
+import type { GiveWay } from "./pins.ts";
 import { ALL_KEYS, type RevisionStore } from "./revision-store.ts";
 import type { SegmentInfo, ValueSegment } from "./value-segment.ts";
 import { MOD, type VersionId } from "./version-table.ts";
@@ -12,6 +13,12 @@ const RADIX = 4096;
 export interface FrozenSegment {
   readonly segment: ValueSegment;
   readonly info: SegmentInfo;
+}
+
+/** Keeps the files of the segments open until the returned function is called. */
+export function holdSegments(frozen: readonly FrozenSegment[]): () => void {
+  const releases = frozen.map(({ segment }) => segment.hold());
+  return () => releases.forEach((release) => release());
 }
 
 /** The content of a store at one moment, to be read while it changes. Freezing takes no longer for many keys. */
@@ -32,7 +39,7 @@ export class FrozenStore {
   readonly #store: RevisionStore;
 
   /** `needs`: what will be read. For "segments", no transaction may be running. */
-  constructor(store: RevisionStore, needs: "keys" | "history" | "segments") {
+  constructor(store: RevisionStore, needs: "keys" | "history" | "segments", giveWay: GiveWay | null = null) {
     this.#store = store;
     this.revision = store.revision;
     this.compactedRevision = store.compactedRevision;
@@ -45,9 +52,10 @@ export class FrozenStore {
       needs === "segments"
         ? store.segments.all().map((segment) => ({ segment, info: segment.info() }))
         : null;
-    this.release = store.pin(
-      { keys: store.revision, history: store.compactedRevision, segments: Infinity }[needs],
-    );
+    this.release =
+      this.segments === null
+        ? store.pin(needs === "keys" ? store.revision : store.compactedRevision, giveWay)
+        : holdSegments(this.segments);
   }
 
   /** Returns the versions of the keys, in order; null for a key that has none. */

@@ -11,7 +11,8 @@
  * Reads at the compacted revision still work, and so do watches that start there. A transaction makes its changes in the next
  * revision, which readers see only after `commit`. So it can take many turns.
  *
- * Only `tidy` frees or moves anything. So what a reader has found stays readable until the turn ends, and longer under a pin.
+ * Only `tidy` frees anything. So what a reader has found stays readable until the turn ends, and longer under a pin. Readers have
+ * the ids of versions. Only the segments know where a value is, so moving it concerns no reader.
  */
 import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import { onlyKeyOf, type KeyRange } from "../key-range.ts";
@@ -22,6 +23,7 @@ import type { Pace, Steps } from "../steps.ts";
 import { History } from "./history.ts";
 import { KeyIndex, type Place } from "./key-index.ts";
 import { KeyTable } from "./key-table.ts";
+import type { GiveWay } from "./pins.ts";
 import { SegmentSet } from "./segment-set.ts";
 import { StoreCounts } from "./store-counts.ts";
 import { StoredVersion, type Tables } from "./stored-version.ts";
@@ -216,11 +218,11 @@ export class RevisionStore implements Tables {
   }
 
   /**
-   * Keeps a readable revision and all later changes readable, until the returned function is called. Infinity keeps only the
-   * values of versions that the caller has already.
+   * Keeps a readable revision and all later changes readable, until the returned function is called. A reader that waits for a
+   * client must have `giveWay`.
    */
-  pin(revision: Revision): () => void {
-    return this.segments.pins.add(revision);
+  pin(revision: Revision, giveWay: GiveWay | null = null): () => void {
+    return this.segments.pins.add(revision, giveWay);
   }
 
   /**

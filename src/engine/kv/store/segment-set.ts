@@ -55,8 +55,8 @@ export class SegmentSet {
   #changesHead = -1;
   #baseHead = -1;
   #victim: Victim | null = null;
-  /** Segments that are no longer part of the store, with the number of pins that may still read them. */
-  #retired: (readonly [segment: ValueSegment, pins: number])[] = [];
+  /** Segments that were collected, or whose store was replaced, until storage closes them. */
+  #retired: ValueSegment[] = [];
   #size = 0;
   #liveBytes = 0;
   #collectedBytes = 0;
@@ -91,8 +91,7 @@ export class SegmentSet {
 
   /** Whether storage has something to write or to close. */
   get needsStorage(): boolean {
-    const [oldest] = this.#retired;
-    return this.#hasUnwritten || (oldest !== undefined && this.pins.areReleased(oldest[1]));
+    return this.#hasUnwritten || this.#retired.some((segment) => this.#isUnused(segment));
   }
 
   /** Returns the segments with full chunks. The caller writes those, or calls `writeFailed`. */
@@ -110,13 +109,16 @@ export class SegmentSet {
 
   /** Returns the retired segments that nothing reads any more, each once. */
   takeUnused(): readonly ValueSegment[] {
-    const unused = this.#retired.filter(([, pins]) => this.pins.areReleased(pins));
-    this.#retired = this.#retired.slice(unused.length);
-    return unused.map(([segment]) => segment);
+    const unused = this.#retired.filter((segment) => this.#isUnused(segment));
+    this.#retired = this.#retired.filter((segment) => !this.#isUnused(segment));
+    return unused;
   }
 
-  segmentOf(id: VersionId): ValueSegment {
-    return defined(this.#segments.get(this.#versions.get(id, SEGMENT)), "a version has a segment");
+  /** Reads a value from where it is now. Throws RaftKvError if it is damaged. */
+  readValue(id: VersionId, target: Buffer, at: number): void {
+    const versions = this.#versions;
+    const segment = this.#segmentOf(id);
+    segment.readValue(target, at, versions.get(id, LENGTH), versions.get(id, OFFSET), versions.checksum(id));
   }
 
   /** Writes the record of a version whose key, revisions and lease are set. */
@@ -155,7 +157,7 @@ export class SegmentSet {
 
   kill(id: VersionId): void {
     const bytes = this.bytesOf(id);
-    this.segmentOf(id).kill(this.#versions.get(id, RECORD), bytes);
+    this.#segmentOf(id).kill(this.#versions.get(id, RECORD), bytes);
     this.#liveBytes -= bytes;
     this.#tidyAt = null;
   }
@@ -182,13 +184,13 @@ export class SegmentSet {
       const id = segment.idOf(victim.record++);
       if (id === NO_VERSION) continue;
       const isChange = this.#versions.wide(id, MOD) >= historyStart;
-      this.#move(id, segment, isChange ? victim : null);
+      this.#move(id, isChange ? victim : null);
     }
     if (segment.liveBytes > 0) return true;
     this.#segments.get(victim.heir)?.seal();
     this.#hasUnwritten ||= victim.heir !== -1;
     this.#segments.delete(victim.handle);
-    this.#retired.push([segment, this.pins.count]);
+    this.#retired.push(segment);
     this.#size -= segment.size;
     this.#collectedBytes += segment.size;
     this.#victim = null;
@@ -197,13 +199,23 @@ export class SegmentSet {
 
   /** Called when another store takes the place of this one. Its pinned readers go on. */
   retireAll(): void {
-    for (const segment of this.#segments.values()) this.#retired.push([segment, this.pins.count]);
+    this.#retired = this.#retired.concat([...this.#segments.values()]);
+    this.pins.endWithLast();
     this.#isReplaced = true;
     this.#hasUnwritten = false;
   }
 
   get hasRetired(): boolean {
     return this.#retired.length > 0;
+  }
+
+  /** No version is in a collected segment, so only the readers of a replaced store need retired ones. */
+  #isUnused(segment: ValueSegment): boolean {
+    return !segment.isHeld && (!this.#isReplaced || this.pins.size === 0);
+  }
+
+  #segmentOf(id: VersionId): ValueSegment {
+    return defined(this.#segments.get(this.#versions.get(id, SEGMENT)), "a version has a segment");
   }
 
   #chooseVictim(historyStart: Revision): Victim | null {
@@ -231,13 +243,13 @@ export class SegmentSet {
   }
 
   /** Moves a version to the heir of `victim`, or without one to a base segment. */
-  #move(id: VersionId, from: ValueSegment, victim: Victim | null): void {
+  #move(id: VersionId, victim: Victim | null): void {
     const versions = this.#versions;
     const to = victim === null ? this.#headFor(true) : this.#heirOf(victim);
     const length = versions.get(id, LENGTH);
     // Read first: a damaged value must leave no gap in the other segment.
     const value = Buffer.allocUnsafe(length);
-    from.readValue(value, 0, length, versions.get(id, OFFSET), versions.checksum(id));
+    this.readValue(id, value, 0);
     const offset = to.values.size;
     if (length > 0) {
       const at = to.values.reserve(length, this.tuning.chunkBytes);

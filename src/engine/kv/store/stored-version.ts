@@ -1,18 +1,9 @@
+import { assert } from "../../../base/assert.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyVersion, LeaseId, Revision } from "../key-version.ts";
 import type { KeyTable } from "./key-table.ts";
 import type { SegmentSet } from "./segment-set.ts";
-import type { ValueSegment } from "./value-segment.ts";
-import {
-  CREATE,
-  KEY,
-  LENGTH,
-  MOD,
-  OFFSET,
-  VERSION,
-  type VersionId,
-  type VersionTable,
-} from "./version-table.ts";
+import { CREATE, KEY, LENGTH, MOD, VERSION, type VersionId, type VersionTable } from "./version-table.ts";
 
 /** What a store consists of. */
 export interface Tables {
@@ -23,7 +14,10 @@ export interface Tables {
 
 const scratch = Buffer.allocUnsafeSlow(64 * 1024);
 
-/** A copy of a row. Its value is read when it is asked for: in the same turn, or under a pin. */
+/**
+ * A copy of a row, without the place of its value: a collection can move that at any time. The value is read when it is asked for,
+ * which is possible until the version is freed.
+ */
 export class StoredVersion implements KeyVersion {
   readonly key: ByteString;
   readonly createRevision: Revision;
@@ -33,11 +27,11 @@ export class StoredVersion implements KeyVersion {
   readonly valueLength: number;
   readonly valueChecksum: number;
   readonly id: VersionId;
-  readonly #segment: ValueSegment;
-  readonly #offset: number;
+  readonly #tables: Tables;
 
   /** `key` spares creating the string. */
-  constructor({ keys, versions, segments }: Tables, id: VersionId, key?: ByteString) {
+  constructor(tables: Tables, id: VersionId, key?: ByteString) {
+    const { keys, versions } = tables;
     this.key = key ?? keys.text(versions.get(id, KEY));
     this.createRevision = versions.wide(id, CREATE);
     this.modRevision = versions.wide(id, MOD);
@@ -46,8 +40,7 @@ export class StoredVersion implements KeyVersion {
     this.valueLength = versions.get(id, LENGTH);
     this.valueChecksum = versions.checksum(id);
     this.id = id;
-    this.#segment = segments.segmentOf(id);
-    this.#offset = versions.get(id, OFFSET);
+    this.#tables = tables;
   }
 
   get value(): ByteString | null {
@@ -58,6 +51,8 @@ export class StoredVersion implements KeyVersion {
   }
 
   readValue(target: Buffer, at: number): void {
-    this.#segment.readValue(target, at, this.valueLength, this.#offset, this.valueChecksum);
+    const { versions, segments } = this.#tables;
+    assert(versions.wide(this.id, MOD) === this.modRevision, "a version is read before it is freed");
+    segments.readValue(this.id, target, at);
   }
 }

@@ -11,7 +11,7 @@
  * Segments of changes are in the order of their revisions. A base segment has versions from before the history, in any order,
  * and all of them together have at most one live record of a key.
  */
-import { defined } from "../../../base/assert.ts";
+import { assert, defined } from "../../../base/assert.ts";
 import { crcOfRange } from "../../../base/crc-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../key-version.ts";
 import { Spool } from "./spool.ts";
@@ -86,6 +86,7 @@ export class ValueSegment {
   #dead: Buffer;
   #records = 0;
   #liveBytes = 0;
+  #holds = 0;
 
   /** With `info`, it is one whose files exist. Its records must then be added again. */
   constructor(isBase: boolean, info: SegmentInfo | null = null) {
@@ -107,6 +108,10 @@ export class ValueSegment {
 
   get liveBytes(): number {
     return this.#liveBytes;
+  }
+
+  get isHeld(): boolean {
+    return this.#holds > 0;
   }
 
   idOf(record: number): VersionId {
@@ -132,6 +137,16 @@ export class ValueSegment {
     this.#liveBytes -= bytes;
   }
 
+  /** Keeps the files open, also after a collection, until the returned function is called. That can be called twice. */
+  hold(): () => void {
+    let isHeld = true;
+    this.#holds += 1;
+    return () => {
+      this.#holds -= Number(isHeld);
+      isHeld = false;
+    };
+  }
+
   seal(): void {
     this.isSealed = true;
     this.keys.closeChunk();
@@ -143,7 +158,8 @@ export class ValueSegment {
     if (length === 0) return;
     this.values.readInto(target, at, length, offset);
     if (crcOfRange(target, at, at + length) === checksum) return;
-    defined(this.values.file, "a value in memory has its checksum").damaged(offset);
+    assert(offset < this.values.writtenBytes, "a value in memory has its checksum");
+    defined(this.values.file, "what was written has a file").damaged(offset);
   }
 
   info(): SegmentInfo {
