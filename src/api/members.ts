@@ -16,6 +16,8 @@ import type { Member, ServerId } from "../engine/raft/entry.ts";
 import { incomingTls, peerUrls as chosenUrls } from "../net/tls.ts";
 import type { PeerWithUrls } from "../net/peer-urls.ts";
 import type { Addresses } from "./raft/addresses.ts";
+import { memberIdOf, serverIdOf } from "../engine/storage/member-ids.ts";
+import type { Identity } from "../engine/storage/store.ts";
 
 /** The attributes that a server chooses itself. */
 export type Description = Pick<MemberAttributes, "name" | "clientUrls">;
@@ -23,6 +25,7 @@ export type Description = Pick<MemberAttributes, "name" | "clientUrls">;
 export const UNSTARTED: Description = { name: "", clientUrls: [] };
 
 export class Members {
+  readonly cluster: Pick<Identity, "clusterId" | "longIds">;
   readonly #node: Node;
   readonly #machine: Pick<KvStateMachine, "clusterInfo">;
   readonly #addresses: Addresses;
@@ -34,7 +37,9 @@ export class Members {
     machine: Pick<KvStateMachine, "clusterInfo">,
     addresses: Addresses,
     own: Partial<Description>,
+    cluster: Members["cluster"],
   ) {
+    this.cluster = cluster;
     this.#node = node;
     this.#machine = machine;
     this.#addresses = addresses;
@@ -51,6 +56,16 @@ export class Members {
       ...(member.id === id ? this.#ownDescription(member) : {}),
     });
     return configuration.map(describe);
+  }
+
+  /** Returns the id of a server in etcd's API. */
+  memberIdOf(id: ServerId): bigint {
+    return memberIdOf(this.cluster, id);
+  }
+
+  /** Returns the member or former member with this id of etcd's API; null if there is none, as for an id of another cluster. */
+  serverIdOf(memberId: bigint): ServerId | null {
+    return serverIdOf(this.cluster, this.#usedIds(), memberId);
   }
 
   /** Returns all members with their peer URLs. */
@@ -78,8 +93,7 @@ export class Members {
 
   /** Returns an id above those of all members, and of all former members with attributes. */
   unusedId(): ServerId {
-    const ids = this.#node.status().configuration.map(({ id }) => id);
-    return Math.max(...ids, ...this.#machine.clusterInfo.members.keys()) + 1;
+    return Math.max(...this.#usedIds()) + 1;
   }
 
   /** Returns what this server still has to pass to the leader's `publish`; null: nothing. */
@@ -100,6 +114,13 @@ export class Members {
     } else if (this.#awaitsVote(member)) {
       await this.#node.changeConfiguration({ kind: "promote", id });
     }
+  }
+
+  #usedIds(): readonly ServerId[] {
+    return [
+      ...this.#node.status().configuration.map(({ id }) => id),
+      ...this.#machine.clusterInfo.members.keys(),
+    ];
   }
 
   #recorded(member: Member): MemberAttributes {

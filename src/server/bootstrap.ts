@@ -30,7 +30,7 @@ import { createClusterSecret } from "../auth/cluster-secret.ts";
 import { serverCredentials } from "../auth/identity.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import type { Handlers } from "../api/rpc-server.ts";
-import type { ServerStatus } from "../net/wire/wire.ts";
+import type { BootstrapArgs, ServerStatus } from "../net/wire/wire.ts";
 import { makeDirectoryDurably } from "../engine/storage/durable-files.ts";
 import { readBumpedBackup, restoredBeginning, UNBUMPED_RISK } from "../engine/storage/restored-state.ts";
 import { isServerData, serverFiles } from "../engine/storage/server-files.ts";
@@ -42,6 +42,8 @@ import { holdingPort, type NewServer } from "./new-server.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
 import { fetchSecret } from "./shared-secret.ts";
 import { randomId, systemClock } from "./system.ts";
+import { NEW_LONG_IDS } from "../engine/storage/member-ids.ts";
+import { LONG_IDS_VERSION, reportedVersion, SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 const CREATE_TIMEOUT_MS = 10_000;
@@ -140,6 +142,13 @@ export async function absentMembers(
   return others.flatMap(({ id }, at) => (typeof reasons[at] === "string" ? [{ id, why: reasons[at] }] : []));
 }
 
+type DrawnIds = Omit<BootstrapArgs, "peers">;
+
+/** Beside a server of an earlier release, all use small member ids, so that their answers agree. */
+function knowsLongIds(status: ServerStatus | RaftKvError): boolean {
+  return !(status instanceof RaftKvError) && reportedVersion(status.supportedVersion) >= LONG_IDS_VERSION;
+}
+
 class WaitingServer {
   readonly #server: NewServer;
   readonly #members: Configuration;
@@ -183,7 +192,10 @@ class WaitingServer {
       );
       if (this.#creation !== null) return this.#creation;
       const missing = answers.filter(({ member, status }) => !this.#isWaiting(member, status));
-      if (isLowest && missing.length === 0) return this.#createCluster(polled, clusterId);
+      if (isLowest && missing.length === 0) {
+        const hasLongIds = answers.every(({ status }) => knowsLongIds(status));
+        return this.#createCluster(polled, { clusterId, hasLongIds });
+      }
       if (stop.aborted) throw new RaftKvError("unavailable", "stopped before the cluster was created");
       if (systemClock.nowMs() >= logAtMs) {
         void this.#logAbsent(stop);
@@ -224,24 +236,25 @@ class WaitingServer {
     ].join("; ");
   }
 
-  async #createCluster(others: Configuration, clusterId: string): Promise<void> {
+  async #createCluster(others: Configuration, drawn: DrawnIds): Promise<void> {
+    const { clusterId } = drawn;
     createClusterSecret(this.#server.secretPath);
     this.#log.info("creating the cluster", { clusterId, servers: this.#members.map(({ id }) => id) });
-    await Promise.all(others.map((member) => this.#sendClusterId(member, clusterId)));
-    return this.#create(clusterId);
+    await Promise.all(others.map((member) => this.#sendClusterId(member, drawn)));
+    return this.#create(drawn);
   }
 
   /**
    * Repeats only a call that has certainly not arrived, as on a busy machine: a server that receives the id twice could
    * have lost its disk in between.
    */
-  async #sendClusterId(member: Member, clusterId: string): Promise<void> {
+  async #sendClusterId(member: Member, drawn: DrawnIds): Promise<void> {
     const client = new RpcClient("KeyValueStore", this.#server.addresses.reached(member), serverCredentials);
     const deadlineMs = systemClock.nowMs() + CREATE_TIMEOUT_MS;
     try {
       for (;;) {
         const error = await client
-          .call("Bootstrap", { clusterId, peers: this.#peers }, CREATE_TIMEOUT_MS)
+          .call("Bootstrap", { ...drawn, peers: this.#peers }, CREATE_TIMEOUT_MS)
           .then(
             () => null,
             (reason: unknown) => reason,
@@ -259,10 +272,15 @@ class WaitingServer {
     }
   }
 
-  #create(clusterId: string): Promise<void> {
+  #create({ clusterId, hasLongIds }: DrawnIds): Promise<void> {
     const { id, addresses } = this.#server;
     const lowest = defined(this.#members[0], "a cluster has members");
-    const identity = { clusterId, serverId: id, members: this.#members };
+    const identity = {
+      clusterId,
+      serverId: id,
+      members: this.#members,
+      ...(hasLongIds ? { longIds: NEW_LONG_IDS } : {}),
+    };
     const beginning = this.#backup === null ? {} : restoredBeginning(this.#backup, identity);
     this.#creation = fetchSecret(this.#server, addresses.reached(lowest)).then(() =>
       createOrLeaveNothing(this.#server, identity, beginning),
@@ -274,12 +292,18 @@ class WaitingServer {
     const { id, secretPath } = this.#server;
     return {
       CheckPeer: async () => ({ secretPath }),
-      Status: async () => ({ id, role: "waiting", peers: this.#peers, pid: process.pid }),
-      Bootstrap: async ({ clusterId, peers }) => {
+      Status: async () => ({
+        id,
+        role: "waiting",
+        peers: this.#peers,
+        pid: process.pid,
+        supportedVersion: SUPPORTED_VERSION,
+      }),
+      Bootstrap: async ({ peers, ...drawn }) => {
         if (this.#creation !== null || peers !== this.#peers) {
           throw this.#refusal("it has received an id already, or was started with other --peers");
         }
-        await this.#create(clusterId);
+        await this.#create(drawn);
         return { success: true };
       },
     };

@@ -32,6 +32,7 @@ import { fetchUsers } from "./first-users.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "./shared-secret.ts";
 import { systemClock } from "./system.ts";
+import { longIdsField } from "../engine/storage/member-ids.ts";
 
 /** Enough for an election, if a majority of the cluster is running. */
 const FIND_LEADER_MS = 10_000;
@@ -60,7 +61,7 @@ export async function join(server: NewServer, contacts: readonly string[], stop:
       throw refusal(id, `cluster ${clusterId} has a member of this id, but its files are not here: ${how}`);
     }
     await fetchUsers(server, clusterId, address);
-    const identity = { clusterId, serverId: id, members: [] };
+    const identity = { clusterId, serverId: id, members: [], ...longIdsField(status) };
     const hardState = hardStateOfJoiner(term, id, readIndex);
     await createServerStore(fs, stateDirectory, identity, { hardState });
   });

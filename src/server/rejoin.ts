@@ -33,6 +33,7 @@ import { probe } from "../net/probe.ts";
 import { fetchUsers } from "./first-users.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "./shared-secret.ts";
+import { longIdsField } from "../engine/storage/member-ids.ts";
 
 /** With fewer voters, the others may not have every committed entry. */
 export const MIN_VOTERS = 3;
@@ -67,7 +68,7 @@ export async function rejoin(server: NewServer, { clusterId, members }: DamagedC
     const hardState = hardStateAfterLoss(Math.max(...statuses.map(({ term }) => term)), id);
     const membersFrom = Math.max(...statuses.map(({ configurationIndex }) => configurationIndex));
     const since = membersFrom === 0 ? {} : { membersFrom };
-    const identity = { clusterId, serverId: id, members: configuration, ...since };
+    const identity = { clusterId, serverId: id, members: configuration, ...since, ...longIdsField(latest) };
     await createServerStore(fs, stateDirectory, identity, { hardState });
   });
 }

@@ -230,7 +230,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
             // As in etcd, a port for metrics has no list of hosts.
             sites: pages === undefined ? NO_SITES : options.sites,
             ...memberHealth(node, machine, systemClock),
-            metrics: () => metrics.read(node, machine, capacity, etcd),
+            metrics: () => metrics.read(node, machine, capacity, etcd, identity),
             serve: (connection) => server.serve(connection),
             servesJson: options.servesJson,
             pages,
@@ -244,7 +244,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const rpcServer = newRpcServer(listening.hosts, { tls: incomingTls(), guard }, options.pages);
   const rights = new Rights(guard, node, machine, users);
   if (!arePeersProven) warnOfUnprovenPeers(log, rights, users);
-  const members = new Members(node, machine, addresses, description);
+  const members = new Members(node, machine, addresses, description, identity);
   const snapshots = new OpenSnapshots(systemClock);
   const context: ServiceContext = {
     node,

@@ -175,8 +175,9 @@ test.skipIf(IS_ETCD)("any server moves the leadership, and removes a member", as
     expect((await client.call("Maintenance/MoveLeader", { targetID: target + 1 })).header).toBeNull();
     expect((await cluster.leader()).id).toBe(target);
   }
-  const { members } = await cluster.client(1).call("Cluster/MemberRemove", { ID: 3 });
-  expect(members.map(({ ID }) => ID)).toEqual(["1", "2"]);
+  const ids = (await client.call("Cluster/MemberList")).members.map(({ ID }) => ID);
+  const { members } = await cluster.client(1).call("Cluster/MemberRemove", { ID: ids[2] });
+  expect(members.map(({ ID }) => ID)).toEqual(ids.slice(0, 2));
   await waitFor("server 1 knows it", async () => {
     return (await cluster.client(1).call("Cluster/MemberList")).members.length === 2;
   });

@@ -41,6 +41,10 @@ async function metrics(id = 0): Promise<ReadonlyMap<string, number>> {
   return values;
 }
 
+async function hexIdOf(server: number): Promise<string> {
+  return BigInt((await cluster.client(server).call("Maintenance/Status")).header.member_id).toString(16);
+}
+
 test("etcd's dashboards and alerts find their metrics", async () => {
   const client = cluster.client();
   await client.call("KV/Put", { key: bytes("k") });
@@ -166,9 +170,13 @@ test.skipIf(IS_ETCD)("a value counts as traffic of clients and of servers", asyn
   };
   const follower = (id + 1) % 3;
   await waitFor("a follower has the value", async () => {
-    return (await copies(follower, `etcd_network_peer_received_bytes_total{From="${id + 1}"}`)) > 0;
+    return (
+      (await copies(follower, `etcd_network_peer_received_bytes_total{From="${await hexIdOf(id)}"}`)) > 0
+    );
   });
-  expect(await copies(id, `etcd_network_peer_sent_bytes_total{To="${follower + 1}"}`)).toBeGreaterThan(0);
+  expect(
+    await copies(id, `etcd_network_peer_sent_bytes_total{To="${await hexIdOf(follower)}"}`),
+  ).toBeGreaterThan(0);
   expect(await copies(id, "etcd_network_client_grpc_received_bytes_total")).toBe(1);
   expect(await copies(id, "etcd_network_client_grpc_sent_bytes_total")).toBe(1);
 });
@@ -260,7 +268,7 @@ test("properties that every object has are not paths", async () => {
 test.skipIf(IS_ETCD)("a server without a majority is alive, but not ready", async () => {
   const { id } = await cluster.leader();
   const others = [0, 1, 2].filter((other) => other !== id);
-  const peer = `etcd_network_peer_sent_failures_total{To="${(others[0] ?? 0) + 1}"}`;
+  const peer = `etcd_network_peer_sent_failures_total{To="${await hexIdOf(others[0] ?? 0)}"}`;
   expect((await metrics(id)).get("etcd_server_is_leader")).toBe(1);
   await cluster.deployment.kill(others);
   await waitFor("the server notices", async () => (await get("/readyz", id))[0] === 503);

@@ -34,7 +34,7 @@ interface WireResponse {
 }
 
 /** Rejects with "CODE text". */
-export async function send(api: EtcdApi, request: Request): Promise<{ reply: Reply; memberId: number }> {
+export async function send(api: EtcdApi, request: Request): Promise<{ reply: Reply; memberId: bigint }> {
   const { comparisons, success, failure } = request;
   const single = comparisons.length === 0 && success.length === 1 ? success[0] : undefined;
   const message =
@@ -50,7 +50,7 @@ export async function send(api: EtcdApi, request: Request): Promise<{ reply: Rep
   const results = (parts ?? [response]).map(resultOf);
   return {
     reply: { revision: Number(header.revision), succeeded, results },
-    memberId: Number(header.member_id),
+    memberId: BigInt(header.member_id ?? 0),
   };
 }
 

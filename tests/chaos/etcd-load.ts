@@ -1,4 +1,4 @@
-import { memberIdOf } from "../../src/api/etcd/header.ts";
+import { memberIdOf, type ClusterIds } from "../../src/engine/storage/member-ids.ts";
 import type { Random } from "../../src/base/random.ts";
 import type { ServerId } from "../../src/engine/raft/entry.ts";
 import { EtcdApi } from "../api/etcd-api.ts";
@@ -30,6 +30,7 @@ interface Client {
 export class EtcdLoad {
   readonly counts: EtcdCounts = { ok: 0, unknown: 0, refused: 0, failedAtSurvivors: new Map() };
   readonly #cluster: ChaosCluster;
+  readonly #ids: ClusterIds;
   readonly #log: (line: string) => void;
   readonly #requests = new EtcdRequests();
   readonly #calls: Call[] = [];
@@ -40,10 +41,16 @@ export class EtcdLoad {
   #isStopped = false;
 
   /** Starts the clients. Client i draws from `randomOf(i)`. */
-  constructor(cluster: ChaosCluster, randomOf: (client: number) => Random, log: (line: string) => void) {
+  constructor(
+    cluster: ChaosCluster,
+    ids: ClusterIds,
+    randomOf: (client: number) => Random,
+    log: (line: string) => void,
+  ) {
     this.#cluster = cluster;
+    this.#ids = ids;
     this.#log = log;
-    this.#watchers = cluster.ids.map((id) => new EtcdWatcher(id, cluster.address(id)));
+    this.#watchers = cluster.ids.map((id) => new EtcdWatcher(id, memberIdOf(ids, id), cluster.address(id)));
     const servers = cluster.ids.flatMap((id) => Array<ServerId>(CLIENTS_PER_SERVER).fill(id));
     this.#clients = servers.map((server, id) => ({ id, server, api: null }));
     this.#running = Promise.all(this.#clients.map((client) => this.#run(client, randomOf(client.id))));
@@ -109,9 +116,9 @@ export class EtcdLoad {
     const ended = Math.ceil(performance.now() * 1000);
     if (typeof answer !== "string") {
       const { reply, memberId } = answer;
-      if (memberId !== memberIdOf(server)) {
+      if (memberId !== memberIdOf(this.#ids, server)) {
         this.#errors.add(
-          `server ${server}, member ${memberIdOf(server)}, sent a header of member ${memberId}`,
+          `server ${server}, member ${memberIdOf(this.#ids, server)}, sent a header of member ${memberId}`,
         );
       }
       this.counts.ok += 1;

@@ -1,4 +1,3 @@
-import { memberIdOf } from "../../src/api/etcd/header.ts";
 import type { ServerId } from "../../src/engine/raft/entry.ts";
 import { bytes, EtcdApi, type WatchResponse, type WatchStream } from "../api/etcd-api.ts";
 import { keyValueOf } from "./etcd-calls.ts";
@@ -12,10 +11,12 @@ export class EtcdWatcher {
   readonly events: KeyValue[] = [];
   readonly errors = new Set<string>();
   #watch: WatchStream | null = null;
+  readonly #memberId: bigint;
   #isStopped = false;
 
-  constructor(id: ServerId, address: string) {
+  constructor(id: ServerId, memberId: bigint, address: string) {
     this.id = id;
+    this.#memberId = memberId;
     void this.#run(address);
   }
 
@@ -52,8 +53,8 @@ export class EtcdWatcher {
     compact_revision: compacted,
   }: WatchResponse): void {
     const fault = (what: string): void => void this.errors.add(`the watch at server ${this.id} ${what}`);
-    const memberId = Number((header as { readonly member_id?: string }).member_id);
-    if (memberId !== memberIdOf(this.id)) fault(`got a header of member ${memberId}`);
+    const memberId = BigInt((header as { readonly member_id?: string }).member_id ?? 0);
+    if (memberId !== this.#memberId) fault(`got a header of member ${memberId}`);
     if (canceled) fault(`was cancelled: "${reason}", compacted at ${compacted}`);
     const before = this.revision;
     for (const { type, kv } of events) {

@@ -17,6 +17,7 @@ import { ChaosObserver } from "./observer.ts";
 import { chaosPlan, type Episode } from "./plan.ts";
 import { ChaosRecord, type OperationCounts } from "./record.ts";
 import { findErrors } from "./verdict.ts";
+import { askStatus } from "../../src/net/probe.ts";
 
 export interface ChaosOptions {
   readonly seed: number;
@@ -104,7 +105,9 @@ class ChaosRun {
     this.#clients = this.#startClients();
     if (this.#options.callsEtcdApi === true) {
       const randomOf = (client: number): Random => new Random(seed, STREAM.etcdClients + client);
-      this.#etcdLoad = new EtcdLoad(this.#cluster, randomOf, (line) => this.#log(line));
+      const ids = await askStatus(this.#cluster.address(0), 10_000);
+      if (ids instanceof Error) throw ids;
+      this.#etcdLoad = new EtcdLoad(this.#cluster, ids, randomOf, (line) => this.#log(line));
     }
     const fromMs = performance.now();
     let reportAtMs = REPORT_MS;

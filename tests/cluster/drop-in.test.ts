@@ -109,11 +109,11 @@ test("P9: an added member joins once, and not again after it has lost its files"
   });
 
   await post(url, "cluster/member/remove", { ID: 2 });
-  await post(url, "cluster/member/add", { peerURLs: [members.peerUrl(1)] });
+  const [added] = await post(url, "cluster/member/add", { peerURLs: [members.peerUrl(1)] });
   const voter = await members.start(1, [0, 1], EXISTING);
   const [list] = await post(url, "cluster/member/list");
   expect(list.members[1]).toEqual({
-    ID: "3",
+    ID: added.member.ID,
     name: "m1",
     peerURLs: [members.peerUrl(1)],
     clientURLs: [members.clientUrl(1)],

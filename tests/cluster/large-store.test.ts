@@ -30,9 +30,10 @@ test("results beyond 32 MiB, the quota and its recovery, and a damaged value", a
   });
 
   expect(await put("k40").catch(String)).toContain("8 etcdserver: mvcc: database space exceeded");
-  expect(await api.call("Maintenance/Status")).toMatchObject({
+  const status = await api.call("Maintenance/Status");
+  expect(status).toMatchObject({
     dbSizeQuota: "40500000",
-    errors: ["memberID:1 alarm:NOSPACE"],
+    errors: [`memberID:${status.header.member_id} alarm:NOSPACE`],
   });
   const deleted = await api.call("KV/DeleteRange", { ...prefix("k"), prev_kv: true });
   expect(deleted).toMatchObject({ prev_kvs: { length: 40 } });

@@ -6,7 +6,8 @@ import { isSameAlarm, NO_SPACE, type Alarm } from "../../engine/kv/cluster-info.
 import type { Node } from "../../engine/node/node.ts";
 import { NO_NEEDS } from "../../auth/rights.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
-import { memberIdOf } from "./header.ts";
+import { alarmMemberOf } from "../../engine/node/corruption-alarms.ts";
+import type { Members } from "../members.ts";
 import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
 
 const ALARM = "/etcdserverpb.Maintenance/Alarm";
@@ -19,31 +20,36 @@ const DEACTIVATE = 2;
 const TYPES = ["NONE", "NOSPACE", "CORRUPT"];
 const NONE = 0;
 
+type MemberIds = Pick<Members, "memberIdOf" | "serverIdOf">;
+
 export interface AlarmContext extends EtcdContext {
+  readonly members: MemberIds;
   readonly node: Pick<Node, "status" | "stall">;
 }
 
 export function alarmMethod(context: AlarmContext): EtcdMethod {
-  const { headers, node, machine, access, rights } = context;
+  const { headers, node, machine, access, rights, members } = context;
+  const fieldOf = (alarm: Alarm): Field => alarmField(members, alarm);
   const respond = (alarms: readonly Alarm[]): Buffer =>
-    Buffer.concat([headers.field(machine.revision), encodeMessage(alarms.map(alarmField))]);
+    Buffer.concat([headers.field(machine.revision), encodeMessage(alarms.map(fieldOf))]);
 
   const list = (request: Buffer): Buffer => {
     const wanted = decoded(request, decodeRequest).alarm.type;
     const { id, diskFull } = node.status();
-    const ofDisk = { member: String(memberIdOf(id)), type: NO_SPACE };
+    const ofDisk = { member: alarmMemberOf(id), type: NO_SPACE };
     const { alarms } = diskFull
       ? machine.clusterInfo.after({ kind: "alarm", alarm: ofDisk, isActive: true })
       : machine.clusterInfo;
-    return encodeMessage(alarms.filter(({ type }) => wanted === NONE || type === wanted).map(alarmField));
+    return encodeMessage(alarms.filter(({ type }) => wanted === NONE || type === wanted).map(fieldOf));
   };
   const listAtLeader = access.atLeader(ALARM, list);
 
   const serve: Serve = async (_, request, call) => {
-    const { action, alarm } = decoded(request, decodeRequest);
+    const { action, alarm: asked } = decoded(request, decodeRequest);
     const isActive = action === ACTIVATE;
     if (isActive || action === DEACTIVATE) {
       await access.ready(call, () => ["root"]);
+      const alarm = asLogged(members, asked);
       const wasActive = machine.clusterInfo.alarms.some((each) => isSameAlarm(each, alarm));
       if (alarm.type === NONE || (!isActive && !wasActive)) return respond([]);
       await access.write(call, ALARM, request, {
@@ -65,14 +71,26 @@ export function alarmMethod(context: AlarmContext): EtcdMethod {
 }
 
 /** Returns an alarm as etcd lists it among the errors of Status. */
-export function alarmText({ member, type }: Alarm): string {
-  return `${member === "0" ? "" : `memberID:${member} `}alarm:${TYPES[type] ?? type}`;
+export function alarmText(members: MemberIds, alarm: Alarm): string {
+  const memberId = shownMember(members, alarm);
+  return `${memberId === 0n ? "" : `memberID:${memberId} `}alarm:${TYPES[alarm.type] ?? alarm.type}`;
 }
 
-function alarmField({ member, type }: Alarm): Field {
+/** As at etcd, an alarm can have an id that no member has. That one stays as it is, here and in `shownMember`. */
+function asLogged(members: MemberIds, alarm: Alarm): Alarm {
+  const id = members.serverIdOf(BigInt(alarm.member));
+  return id === null ? alarm : { ...alarm, member: alarmMemberOf(id) };
+}
+
+function shownMember(members: MemberIds, { member }: Alarm): bigint {
+  const id = members.serverIdOf(BigInt(member));
+  return id === null ? BigInt(member) : members.memberIdOf(id);
+}
+
+function alarmField(members: MemberIds, alarm: Alarm): Field {
   const fields: readonly Field[] = [
-    [1, BigInt(member)],
-    [2, type],
+    [1, shownMember(members, alarm)],
+    [2, alarm.type],
   ];
   return [2, encodeMessage(fields)];
 }

@@ -12,8 +12,7 @@ import { peerAddressOf, UNSTARTED } from "../members.ts";
 import { NO_NEEDS } from "../../auth/rights.ts";
 import { memberFields, type ClusterContext } from "./cluster-service.ts";
 import { etcdError, type EtcdErrorText } from "../../net/wire/etcd-errors.ts";
-import { serverIdOf } from "./header.ts";
-import { decoded, firstInteger, method, type EtcdMethod, type Serve } from "./method.ts";
+import { decoded, method, type EtcdMethod, type Serve } from "./method.ts";
 import type { Answerer } from "../../routing/leader-desk.ts";
 
 const MOVE_LEADER = "/etcdserverpb.Maintenance/MoveLeader";
@@ -61,7 +60,7 @@ export function clusterChanges(context: ClusterContext): readonly EtcdMethod[] {
   };
 
   const transfer: Answerer = async (request) => {
-    const outcome = await node.transferLeadership(serverIdOf(decoded(request, firstInteger)));
+    const outcome = await node.transferLeadership(namedServer(context, request, "bad leader transferee"));
     if (outcome.kind === "done" || (outcome.kind === "refused" && outcome.why === "self")) return NO_FIELDS;
     throw etcdError(outcome.kind === "refused" ? "bad leader transferee" : "request timed out");
   };
@@ -87,13 +86,12 @@ const add: Change = async (context, request) => {
   await recordSchemes(context, peerUrls);
   await record(context, id, { ...UNSTARTED, peerUrls, isLearner });
   await commit(context, { kind: "add", id, address });
-  const all = context.members.list();
-  const added = all.filter((member) => member.id === id);
-  return [...memberFields(2, added), ...memberFields(3, all)];
+  const added = context.members.list().filter((member) => member.id === id);
+  return [...memberFields(2, context.members, added), ...memberFields(3, context.members)];
 };
 
 const update: Change = async (context, request) => {
-  const id = serverIdOf(decoded(request, firstInteger));
+  const id = namedServer(context, request);
   const { address, peerUrls } = decodePeerUrls(request, 2);
   const member = context.members.list().find((each) => each.id === id);
   if (member === undefined) throw etcdError("member not found");
@@ -103,20 +101,35 @@ const update: Change = async (context, request) => {
     await commit(context, { kind: "move", id, address });
   }
   await record(context, id, { peerUrls });
-  return memberFields(2, context.members.list());
+  return memberFields(2, context.members);
 };
 
 const promote: Change = async (context, request) => {
-  const id = serverIdOf(decoded(request, firstInteger));
+  const id = namedServer(context, request);
   if (context.members.unstarted().some((member) => member.id === id)) throw etcdError(REFUSALS.notCaughtUp);
   await commit(context, { kind: "promote", id });
-  return memberFields(2, context.members.list());
+  return memberFields(2, context.members);
 };
 
 const remove: Change = async (context, request) => {
-  await commit(context, { kind: "remove", id: serverIdOf(decoded(request, firstInteger)) });
-  return memberFields(2, context.members.list());
+  const id = namedServer(context, request);
+  // The record keeps the id from the next new member, which a repeated request would remove.
+  if (!context.machine.clusterInfo.members.has(id)) await record(context, id, {});
+  await commit(context, { kind: "remove", id });
+  return memberFields(2, context.members);
 };
+
+/** Returns the server whose member id is field 1 of the request. Throws GrpcError. */
+function namedServer(
+  { members }: ClusterContext,
+  request: Buffer,
+  ifUnknown: EtcdErrorText = "member not found",
+): ServerId {
+  const memberId = decoded(request, (cursor) => (cursor.find(integerTag(1)) ? cursor.bigInteger() : 0n));
+  const id = members.serverIdOf(BigInt.asUintN(64, memberId));
+  if (id === null) throw etcdError(ifUnknown);
+  return id;
+}
 
 async function commit(context: ChangeContext, change: ConfigurationChange): Promise<void> {
   const outcome = await commitChange(context, change, context.deadlineMs);

@@ -7,7 +7,7 @@ import type { Node } from "../../engine/node/node.ts";
 import type { Members } from "../members.ts";
 import { NO_NEEDS } from "../../auth/rights.ts";
 import { alarmText } from "./alarm-service.ts";
-import { ETCD_VERSION, memberIdOf } from "./header.ts";
+import { ETCD_VERSION } from "./header.ts";
 import { healthService } from "./health-service.ts";
 import { method, type EtcdContext, type EtcdMethod, type Serve } from "./method.ts";
 
@@ -35,7 +35,7 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
     if (request.length > 0) await access.ready(call, NO_NEEDS);
     else await access.resumed(call);
     rights.check(call, NO_NEEDS);
-    return Buffer.concat([headers.field(0), encodeMessage(memberFields(2, members.list()))]);
+    return Buffer.concat([headers.field(0), encodeMessage(memberFields(2, members))]);
   };
 
   const status: Serve = async (_context, _request, call) => {
@@ -47,14 +47,14 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
     const fields: readonly Field[] = [
       [2, ETCD_VERSION],
       [3, Math.max(1, size)],
-      [4, leaderId === null ? 0 : memberIdOf(leaderId)],
+      [4, leaderId === null ? 0 : members.memberIdOf(leaderId)],
       [5, lastLogIndex],
       [6, currentTerm],
       [7, machine.appliedIndex],
       ...(leaderId === null ? [[8, "etcdserver: no leader"] as const] : []),
       ...(node.stall === "disk" ? [[8, "the disk hangs"] as const] : []),
       ...(diskFull ? [[8, "the disk is full"] as const] : []),
-      ...machine.clusterInfo.alarms.map((alarm) => [8, alarmText(alarm)] as const),
+      ...machine.clusterInfo.alarms.map((alarm) => [8, alarmText(members, alarm)] as const),
       [9, Math.max(1, liveBytes)],
       [10, Number(isLearner)],
       [11, ETCD_VERSION],
@@ -86,10 +86,14 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
 }
 
 /** Returns members as the field `number` of a response. */
-export function memberFields(number: number, members: ReturnType<Members["list"]>): readonly Field[] {
-  return members.map(({ id, name, peerUrls, clientUrls, isLearner }) => {
+export function memberFields(
+  number: number,
+  members: Members,
+  listed: ReturnType<Members["list"]> = members.list(),
+): readonly Field[] {
+  return listed.map(({ id, name, peerUrls, clientUrls, isLearner }) => {
     const fields: readonly Field[] = [
-      [1, memberIdOf(id)],
+      [1, members.memberIdOf(id)],
       [2, name],
       ...peerUrls.map((url) => [3, url] as const),
       ...clientUrls.map((url) => [4, url] as const),

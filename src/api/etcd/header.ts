@@ -1,20 +1,11 @@
-import { createHash } from "node:crypto";
 import { bytesTag, integerTag, MessageCursor } from "../../base/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../base/message-writer.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
+import { etcdClusterIdOf, memberIdOf, type LongIds } from "../../engine/storage/member-ids.ts";
 
 /** The etcd whose API this is. Some clients turn each part into a number. */
 export const ETCD_VERSION = "3.7.0";
-
-/** Clients take 0 for "no member". */
-export function memberIdOf(id: ServerId): number {
-  return id + 1;
-}
-
-export function serverIdOf(memberId: number): ServerId {
-  return memberId - 1;
-}
 
 /** Returns the revision in the header of a response. */
 export function revisionOf(response: Buffer): Revision {
@@ -32,11 +23,10 @@ export class ResponseHeaders {
   readonly #identity: Buffer;
   readonly #term: () => number;
 
-  constructor(clusterId: string, id: ServerId, term: () => number) {
-    const digest = createHash("sha256").update(clusterId).digest();
+  constructor(clusterId: string, id: ServerId, term: () => number, longIds?: LongIds) {
     this.#identity = encodeMessage([
-      [1, digest.readBigUInt64BE() | 1n],
-      [2, memberIdOf(id)],
+      [1, etcdClusterIdOf({ clusterId, longIds })],
+      [2, memberIdOf({ clusterId, longIds }, id)],
     ]);
     this.#term = term;
   }

@@ -89,7 +89,12 @@ export class EtcdServices {
     usersSaved,
     checkPeers,
   }: EtcdServicesOptions) {
-    const headers = new ResponseHeaders(clusterId, id, () => node.status().currentTerm);
+    const headers = new ResponseHeaders(
+      clusterId,
+      id,
+      () => node.status().currentTerm,
+      members.cluster.longIds,
+    );
     const oldLeader = new OldLeader(addressOf);
     const hub = new WatchHub(machine, undefined, queue);
     const leaseClock = new LeaseClock(node, machine, clock);

@@ -6,7 +6,7 @@ import type { Transport } from "../../engine/node/transport.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { RaftStatus } from "../../engine/raft/raft.ts";
 import type { Traffic } from "../../net/grpc/http2/stream.ts";
-import { memberIdOf } from "../etcd/header.ts";
+import { hexIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
 
 /** The calls that only a leader makes. */
 const LEADER_METHODS: ReadonlySet<string> = new Set([
@@ -108,12 +108,12 @@ export class PeerMetrics {
     };
   }
 
-  read({ id, leaderId, configuration }: RaftStatus): readonly Metric[] {
-    const pair = (other: ServerId) => ({ Local: hexIdOf(id), Remote: hexIdOf(other) });
+  read({ id, leaderId, configuration }: RaftStatus, cluster: ClusterIds): readonly Metric[] {
+    const pair = (other: ServerId) => ({ Local: hexIdOf(cluster, id), Remote: hexIdOf(cluster, other) });
     const members = configuration.map((member) => member.id);
     const others = members.filter((other) => other !== id);
     const by = (label: string, valueOf: (peer: Peer) => number | Histogram) =>
-      others.map((other) => [{ [label]: hexIdOf(other) }, valueOf(this.#peerOf(other))] as const);
+      others.map((other) => [{ [label]: hexIdOf(cluster, other) }, valueOf(this.#peerOf(other))] as const);
     // Followers do not talk to each other.
     const active = others
       .filter((other) => leaderId === id || leaderId === other)
@@ -218,9 +218,4 @@ const newPeer = (): Peer => new Peer();
 /** Other requests wait for the disk. */
 function isHeartbeat(request: PeerRequest): boolean {
   return request.kind === "appendEntries" && request.entries.length === 0;
-}
-
-/** As etcd prints the ids of members. */
-export function hexIdOf(id: ServerId): string {
-  return memberIdOf(id).toString(16);
 }

@@ -8,8 +8,9 @@ import type { WatchHub } from "../../engine/watch/watch-hub.ts";
 import { counter, gauge, type Metric } from "../../base/observability/metrics.ts";
 import { ETCD_VERSION } from "../etcd/header.ts";
 import { CallMetrics } from "./call-metrics.ts";
-import { hexIdOf, PeerMetrics } from "./peer-metrics.ts";
+import { PeerMetrics } from "./peer-metrics.ts";
 import { WorkMetrics } from "./work-metrics.ts";
+import { hexIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
 
 /** What counts watches and leases. */
 interface Services {
@@ -28,13 +29,19 @@ export class ServerMetrics {
     this.peers.happened(event);
   }
 
-  read(node: Node, machine: KvStateMachine, capacity: Capacity, services: Services): readonly Metric[] {
+  read(
+    node: Node,
+    machine: KvStateMachine,
+    capacity: Capacity,
+    services: Services,
+    cluster: ClusterIds,
+  ): readonly Metric[] {
     const { id, role, leaderId, commitIndex, configuration, diskFull } = node.status();
     const { store } = machine;
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
     const { pending, failed } = node.proposals;
     return [
-      gauge("etcd_server_id", "The id of this server.", 1, { server_id: hexIdOf(id) }),
+      gauge("etcd_server_id", "The id of this server.", 1, { server_id: hexIdOf(cluster, id) }),
       gauge("etcd_server_version", "The etcd whose API this is.", 1, { server_version: ETCD_VERSION }),
       gauge("etcd_cluster_version", "The etcd whose API the cluster has.", 1, {
         cluster_version: ETCD_VERSION.replace(/\.\d+$/, ""),
@@ -72,7 +79,7 @@ export class ServerMetrics {
       gauge("raftkv_disk_full", "Whether writes wait for free disk space.", diskFull),
       ...activity(machine, services),
       ...this.work.read(),
-      ...this.peers.read(node.status()),
+      ...this.peers.read(node.status(), cluster),
       ...this.calls.read(),
     ];
   }

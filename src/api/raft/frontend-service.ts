@@ -9,6 +9,7 @@ import type { CallerRights, ClusterStatus, MemberStatus, WireReply } from "../..
 import type { CurrentCluster } from "../cluster/current-cluster.ts";
 import { failedStartReply, OK_REPLY, type FrontendReply } from "../cluster/frontend-reply.ts";
 import type { Membership } from "../cluster/membership.ts";
+import { withNames } from "../cluster/member-names.ts";
 
 /** How long WhoAmI waits for the first answer of a server. */
 const RIGHTS_TIMEOUT_MS = 2000;
@@ -149,7 +150,12 @@ async function clusterStatus({
   const members: MemberStatus[] = [];
   for (const member of await connection.observe())
     members.push({ ...member, supervised: servers.supervises(member) });
-  return { clusterId: connection.cluster.clusterId, members, version, events: connection.events.latest };
+  return {
+    clusterId: connection.cluster.clusterId,
+    members: withNames(members),
+    version,
+    events: connection.events.latest,
+  };
 }
 
 /** Asks the servers, because a frontend that only routes knows no users. */

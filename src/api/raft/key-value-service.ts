@@ -45,6 +45,7 @@ import { notLeader, otherLeader, putRefusal, readRefusal, type Refusal } from ".
 import { snapshotHandlers } from "./snapshot-service.ts";
 import { leaderReplyToWire } from "../../routing/grpc-link.ts";
 import type { LeaderDesk } from "../../routing/leader-desk.ts";
+import { longIdsField } from "../../engine/storage/member-ids.ts";
 
 export interface ServiceContext {
   readonly node: Node;
@@ -208,6 +209,8 @@ export function serverStatus({
     configurationIndex: more.configurationIndex,
     usage: usage(),
     unstarted: members.unstarted(),
+    ...longIdsField(identity),
+    names: members.list().map(({ id, name }) => ({ id, name: Buffer.from(name, "latin1").toString() })),
   };
 }
 

@@ -10,6 +10,7 @@ import type { Handlers } from "../rpc-server.ts";
 import { frontEndService, noServerManager } from "./frontend-service.ts";
 import { serverStatus } from "./key-value-service.ts";
 import { memberKeys, type KeysContext } from "./member-keys.ts";
+import { withNames } from "../cluster/member-names.ts";
 
 interface MemberContext extends KeysContext {
   /** Servers that this one reaches at another address than the others do. */
@@ -46,7 +47,11 @@ export class MemberFrontEnd {
       Status: this.#connected(async (request, call) => {
         const { members = [], ...status } = await service.Status(request, call);
         const memberId = context.identity.serverId;
-        return { ...status, memberId, members: members.map((member) => this.#withOwnStatus(member)) };
+        return {
+          ...status,
+          memberId,
+          members: withNames(members.map((member) => this.#withOwnStatus(member))),
+        };
       }),
       WhoAmI: async (_, call) => context.rightsOf(call),
       AddMember: this.#connected(service.AddMember),

@@ -25,6 +25,7 @@ import { saveUsers, usersPath } from "../../engine/storage/users-file.ts";
 import { writeClusterRecord } from "../../frontend/supervisor/cluster-record.ts";
 import { FrontendLock } from "../../frontend/supervisor/frontend-lock.ts";
 import { eraseServers } from "../../frontend/supervisor/stopped-servers.ts";
+import { NEW_LONG_IDS } from "../../engine/storage/member-ids.ts";
 
 export interface RestoredCluster {
   readonly clusterId: string;
@@ -88,12 +89,13 @@ async function createCluster(
 ): Promise<string> {
   const clusterId = randomUUID();
   const members = initialConfiguration([...Array(servers).keys()]);
-  const beginning = restoredBeginning(backup, { clusterId, members });
+  const cluster = { clusterId, members, longIds: NEW_LONG_IDS };
+  const beginning = restoredBeginning(backup, cluster);
   const { auth } = beginning.snapshot.state;
   try {
     await writeClusterRecord(fs, stateDir, { state: "starting", clusterId, members });
     for (const { id: serverId } of members) {
-      await createServerStore(fs, stateDir, { clusterId, serverId, members }, beginning);
+      await createServerStore(fs, stateDir, { ...cluster, serverId }, beginning);
     }
     if (!auth.isInitial) await saveUsers(fs, stateDir, { clusterId, serverId: 0 }, auth);
     await writeClusterRecord(fs, stateDir, { state: "started", clusterId, members });

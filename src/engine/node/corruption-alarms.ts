@@ -2,10 +2,11 @@
 import { CORRUPT, WHOLE_CLUSTER, type Alarm, type InfoChange } from "../kv/cluster-info.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { LogIndex, ServerId } from "../raft/entry.ts";
+import { smallIdOf } from "../storage/member-ids.ts";
 
-/** Alarms name members as etcd's API does, where 0 means nobody. */
+/** In the log, alarms name members by their small ids. */
 export function alarmMemberOf(id: ServerId): string {
-  return String(id + 1);
+  return String(smallIdOf(id));
 }
 
 /** `hashes` lacks the members that did not answer. Alarms that a client has activated are never ended. */

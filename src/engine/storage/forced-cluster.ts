@@ -33,6 +33,7 @@ import { applyWholeLog, readStoppedServer, type StoppedServer } from "./stopped-
 import { saveUsers } from "./users-file.ts";
 import { ValueFiles } from "./value-files.ts";
 import { SEGMENT_PARTS } from "../kv/store/value-segment.ts";
+import { forcedIds } from "./member-ids.ts";
 
 export interface FormerCluster {
   readonly clusterId: string;
@@ -101,7 +102,13 @@ async function force(
   const position = { index: state.appliedIndex, term: server.hardState.currentTerm + 1 };
   const header = { clusterId, position, configuration: members, isRaised: true };
   const named = await writeCheckpoint(fs, files, valueFiles, header, state);
-  const identity = { clusterId, serverId, members, formerClusters: [...formerClusters, former.clusterId] };
+  const identity = {
+    clusterId,
+    serverId,
+    members,
+    formerClusters: [...formerClusters, former.clusterId],
+    ...forcedIds(server.identity, serverId),
+  };
   const hardState = { currentTerm: position.term, votedFor: null, abstainsUntil: null };
   const content = { identity, hardState, ...named, log: [], raisedAt: position.index };
   await replaceFile(fs, files.stateFile, encodeStateFile(content));

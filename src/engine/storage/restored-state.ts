@@ -3,7 +3,7 @@ import { createHmac } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
 import { AuthState, NO_TOKEN_KEY } from "../kv/auth/auth-state.ts";
 import { ClusterInfo } from "../kv/cluster-info.ts";
-import { SEGMENTS_VERSION } from "../kv/cluster-version.ts";
+import { LONG_IDS_VERSION, SEGMENTS_VERSION } from "../kv/cluster-version.ts";
 import type { KvState } from "../kv/kv-state.ts";
 import { readBackupFile, type Backup } from "./backup-file.ts";
 import type { ImportProgress } from "./etcd/import.ts";
@@ -44,10 +44,11 @@ export async function readBumpedBackup(
 /** Returns what each server of a restored cluster starts with. The old cluster's member attributes and alarms are left out. */
 export function restoredBeginning(
   { info: { position }, state }: { readonly info: Pick<SnapshotInfo, "position">; readonly state: KvState },
-  { clusterId, members }: Pick<Identity, "clusterId" | "members">,
+  { clusterId, members, longIds }: Pick<Identity, "clusterId" | "members" | "longIds">,
 ): Required<Beginning> {
   const auth = withOwnTokenKey(state.auth, clusterId);
-  const clusterInfo = new ClusterInfo(new Map(), [], SEGMENTS_VERSION);
+  // An earlier program would answer with small ids.
+  const clusterInfo = new ClusterInfo(new Map(), [], longIds ? LONG_IDS_VERSION : SEGMENTS_VERSION);
   return {
     hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },
     snapshot: { position, configuration: members, state: { ...state, auth, clusterInfo } },

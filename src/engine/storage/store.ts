@@ -10,6 +10,7 @@ import type { SegmentList } from "../kv/store/segment-loader.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import type { FileSum } from "../kv/store/value-segment.ts";
 import type { EntryLimits, OldEntries } from "./kept-log.ts";
+import type { LongIds } from "./member-ids.ts";
 
 /** What a server's files belong to. Written when the server is created. Only --force-new-cluster changes it. */
 export interface Identity {
@@ -22,6 +23,8 @@ export interface Identity {
   readonly membersFrom?: LogIndex;
   /** The clusters that this server has survived (forced-cluster.ts), the oldest first; absent if there are none. */
   readonly formerClusters?: readonly string[];
+  /** See member-ids.ts. Absent: the members have small ids. */
+  readonly longIds?: LongIds;
 }
 
 /** What a server finds in its files when it starts. */

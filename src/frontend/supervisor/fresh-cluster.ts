@@ -25,6 +25,7 @@ import type { LocalServers } from "./local-servers.ts";
 import type { ServerProcess } from "./process-table.ts";
 import { eraseServers } from "./stopped-servers.ts";
 import { describeRoles, hasOneLeader } from "./server-statuses.ts";
+import { NEW_LONG_IDS } from "../../engine/storage/member-ids.ts";
 
 const STATUS_TIMEOUT_MS = 500;
 
@@ -104,7 +105,7 @@ async function createCluster(
   try {
     await eraseServers(local.fs, local.stateDirectory);
     for (const { id } of members) {
-      const identity = { clusterId, serverId: id, members };
+      const identity = { clusterId, serverId: id, members, longIds: NEW_LONG_IDS };
       await createServerStore(local.fs, local.stateDirectory, identity, beginningWith(users, members));
       launched.push(await local.launch(id));
     }

@@ -7,6 +7,7 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Access } from "../../engine/kv/auth/permission.ts";
 import type { MessageCursor } from "../../base/message-cursor.ts";
+import type { LongIds } from "../../engine/storage/member-ids.ts";
 
 export type WireCode =
   | "OK"
@@ -270,6 +271,8 @@ export interface ServerStatus {
   readonly peers: string;
   readonly usage: Usage | null;
   readonly unstarted: readonly WireMember[];
+  readonly longIds?: LongIds | null;
+  readonly names?: readonly { readonly id: number; readonly name: string }[];
 }
 
 export interface Usage {
@@ -288,6 +291,7 @@ interface PublishArgs {
 export interface BootstrapArgs {
   readonly clusterId: string;
   readonly peers: string;
+  readonly hasLongIds?: boolean;
 }
 
 export interface PeerCheck {
@@ -306,6 +310,9 @@ export interface MemberStatus {
   readonly server: ServerStatus | null;
   readonly voter: boolean;
   readonly supervised: boolean;
+  /** As etcdctl shows them. Absent or "": not known. */
+  readonly name?: string;
+  readonly etcdId?: string;
 }
 
 export interface ClusterEvent {

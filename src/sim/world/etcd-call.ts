@@ -1,5 +1,5 @@
 /** A call of etcd's API without gRPC: the bytes of the messages travel over the simulated network to the real method. */
-import { memberIdOf } from "../../api/etcd/header.ts";
+import { smallIdOf } from "../../engine/storage/member-ids.ts";
 import { defined } from "../../base/assert.ts";
 import type { RoutedCall } from "../../engine/kv/command.ts";
 import type { Content } from "../../net/grpc/http2/stream.ts";
@@ -233,9 +233,13 @@ export class MemoryCall {
     const { node, machine } = this.#server;
     const { id } = node.status();
     const { memberId, revision } = headerOf(response);
-    check("Revisions", memberId === memberIdOf(id) && revision >= 1 && revision <= machine.revision, () => {
-      return `server ${id}, at revision ${machine.revision}, answers as member ${memberId} with revision ${revision}`;
-    });
+    check(
+      "Revisions",
+      memberId === Number(smallIdOf(id)) && revision >= 1 && revision <= machine.revision,
+      () => {
+        return `server ${id}, at revision ${machine.revision}, answers as member ${memberId} with revision ${revision}`;
+      },
+    );
   }
 
   #post(action: () => void): void {

@@ -16,6 +16,7 @@ import { temporaryDirectory } from "../temporary-directory.ts";
 import { authCommand } from "../../engine/kv/auth/auth-arbitrary.ts";
 import { SPREAD } from "../../engine/storage/sample-log.ts";
 import { HEADER, sampleMachine, snapshotBytes, writeSnapshot } from "../../engine/storage/sample-snapshot.ts";
+import { NEW_LONG_IDS } from "../../../src/engine/storage/member-ids.ts";
 
 setDefaultTimeout(300_000);
 
@@ -39,7 +40,12 @@ test("S5: each restored server starts with the data and the known requests, in a
   for (const serverId of [0, 1, 2]) {
     const { store, recovered } = await openServerStore(fs, stateDir, serverId);
     await store.close();
-    expect(recovered.identity).toEqual({ clusterId: record?.clusterId ?? "", serverId, members: MEMBERS });
+    expect(recovered.identity).toEqual({
+      clusterId: record?.clusterId ?? "",
+      serverId,
+      members: MEMBERS,
+      longIds: NEW_LONG_IDS,
+    });
     expect(recovered.snapshot?.configuration).toEqual(MEMBERS);
     expect(recovered.hardState).toMatchObject({ currentTerm: 2, votedFor: null });
     expect(recovered.log).toEqual({ base: { index: 5, term: 2 }, entries: [] });

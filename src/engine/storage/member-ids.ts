@@ -1,0 +1,78 @@
+/**
+ * The ids by which etcd's API names a cluster and its members. Raft, the log and the files use server ids (0, 1, 2, …).
+ *
+ *   a cluster of 08cada9 or c2b57a4    small ids: the server id plus one, because clients take 0 for "no member"
+ *   a later cluster                    long ids: 64 bits of a hash of the cluster id and the server id
+ *   kept from before                   those of etcd after a conversion, and the survivor's after --force-new-cluster
+ *
+ * All of them follow from a server's identity. So a server knows them before it has any entry, and they never change (M9).
+ * Requests may name a member by its small id in every cluster.
+ */
+import { createHash } from "node:crypto";
+import type { ServerId } from "../raft/entry.ts";
+
+/** The same at all members. The ids in it are hexadecimal, as etcdctl prints them. */
+export interface LongIds {
+  /** "": it follows from the cluster id. */
+  readonly keptCluster: string;
+  readonly keptMembers: readonly { readonly id: ServerId; readonly etcdId: string }[];
+}
+
+export interface ClusterIds {
+  readonly clusterId: string;
+  /** Absent or null: the members have small ids. */
+  readonly longIds?: LongIds | null | undefined;
+}
+
+export const NEW_LONG_IDS: LongIds = { keptCluster: "", keptMembers: [] };
+
+/** With this bit, an id has 16 hexadecimal digits: it is no small id, and no part of another id. */
+const LONG = 1n << 60n;
+
+export function smallIdOf(id: ServerId): bigint {
+  return BigInt(id + 1);
+}
+
+export function memberIdOf({ clusterId, longIds }: ClusterIds, id: ServerId): bigint {
+  if (!longIds) return smallIdOf(id);
+  const kept = longIds.keptMembers.find((member) => member.id === id);
+  return kept === undefined ? hashOf(`${clusterId} member ${id}`) | LONG : BigInt(`0x${kept.etcdId}`);
+}
+
+/** Returns a member's id as etcdctl and etcd's metrics print it. */
+export function hexIdOf(cluster: ClusterIds, id: ServerId): string {
+  return memberIdOf(cluster, id).toString(16);
+}
+
+/** Returns the one of `servers` that has this id or small id; null if there is none. */
+export function serverIdOf(
+  cluster: ClusterIds,
+  servers: readonly ServerId[],
+  memberId: bigint,
+): ServerId | null {
+  return (
+    servers.find((id) => memberIdOf(cluster, id) === memberId) ??
+    servers.find((id) => smallIdOf(id) === memberId) ??
+    null
+  );
+}
+
+/** Returns `cluster_id` of response headers. */
+export function etcdClusterIdOf({ clusterId, longIds }: ClusterIds): bigint {
+  return longIds?.keptCluster ? BigInt(`0x${longIds.keptCluster}`) : hashOf(clusterId) | 1n;
+}
+
+/** Returns the field of the identity of a server that becomes a member of the cluster. */
+export function longIdsField({ longIds }: Pick<ClusterIds, "longIds">): { readonly longIds?: LongIds } {
+  return longIds ? { longIds } : {};
+}
+
+/** Returns the ids of the cluster that `survivor` forces. It keeps its own id, as at etcd. Later members get new ones. */
+export function forcedIds(former: ClusterIds, survivor: ServerId): { readonly longIds?: LongIds } {
+  const keptMembers = [{ id: survivor, etcdId: hexIdOf(former, survivor) }];
+  return former.longIds ? { longIds: { keptCluster: "", keptMembers } } : {};
+}
+
+function hashOf(text: string): bigint {
+  return createHash("sha256").update(text).digest().readBigUInt64BE();
+}
