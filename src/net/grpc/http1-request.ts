@@ -2,6 +2,8 @@
  * Reads one request of HTTP/1 (RFC 9112) from bytes that arrive in pieces of any size. The body has a length, or comes in chunks:
  *
  *   head  CRLF  ( size in hex  CRLF  bytes  CRLF )*  0  CRLF  trailers  CRLF
+ *
+ * As in Go, the lines of the head may end with a bare LF. Those of chunks may not: a proxy could see another end of the body there.
  */
 
 /** Tokens and the cookies of other programs on localhost fit. */
@@ -12,6 +14,9 @@ const MAX_CHUNKS = 32 * 1024;
 
 /** What a piece of the body takes in memory beside its bytes. */
 export const CHUNK_BYTES = 128;
+
+const CR = 0x0d;
+const LF = 0x0a;
 
 const NOTHING: Buffer = Buffer.alloc(0);
 
@@ -89,15 +94,15 @@ export class RequestReader {
   }
 
   #readText(bytes: Buffer, at: number): number {
-    const mark = this.#part === "head" ? "\r\n\r\n" : "\r\n";
-    const end = bytes.indexOf(mark, at, "latin1");
+    const end = this.#part === "head" ? endOfHead(bytes, at) : bytes.indexOf(LF, at);
     if ((end === -1 ? bytes.length : end) - at > MAX_HEAD_BYTES)
       throw new BadRequest(431, `the headers have more than ${MAX_HEAD_BYTES} bytes`);
     if (end === -1) return at;
     const text = bytes.toString("latin1", at, end);
     if (this.#part === "head") this.#beginBody(parseHead(text));
-    else this.#readLine(text);
-    return end + mark.length;
+    else if (text.endsWith("\r")) this.#readLine(text.slice(0, -1));
+    else throw new BadRequest(400, "the lines of a chunked body must end with CRLF");
+    return end + 1;
   }
 
   #beginBody(head: Head): void {
@@ -148,9 +153,18 @@ export class RequestReader {
 /** As over HTTP/2, headers have values that can be passed on. */
 const FIELD = /^([\w!#$%&'*+.^`|~-]+):([^\0\r\n]*)$/;
 
+/** Returns the position of the LF of the first empty line after `start`; -1: it has not arrived. */
+function endOfHead(bytes: Buffer, start: number): number {
+  for (let at = bytes.indexOf(LF, start); at !== -1; at = bytes.indexOf(LF, at + 1)) {
+    const next = bytes[at + 1] === CR ? at + 2 : at + 1;
+    if (bytes[next] === LF) return next;
+  }
+  return -1;
+}
+
 function parseHead(text: string): Head {
   // Some clients send an empty line after a body.
-  const [first = "", ...lines] = text.replace(/^\r\n/, "").split("\r\n");
+  const [first = "", ...lines] = text.replace(/^\r?\n|\r?\n\r?$/g, "").split(/\r?\n/);
   const [, method, target, minor] = /^([A-Z]+) (\S+) HTTP\/1\.([01])$/.exec(first) ?? [];
   if (method === undefined || target === undefined) throw new BadRequest(null, "this is not HTTP/1");
   const fields = new Map<string, string>();

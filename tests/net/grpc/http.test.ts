@@ -94,10 +94,12 @@ test("a connection takes one request after another, with a length or in chunks, 
     "POST /a HTTP/1.1\r\ncontent-length: 3\r\n\r\none",
     `${CHUNKED}1;x=y\r\nt\r\nA\r\nwo\r\n456789\r\n0\r\ntrailer: 1\r\n\r\n`,
     "\r\nGET /c HTTP/1.0\r\nConnection: Keep-Alive\r\n\r\n",
+    "POST /lf HTTP/1.1\ncontent-length: 2\n\n\r\n",
+    "\nGET /mixed HTTP/1.1\r\na: b\n\r\n",
     "GET /d HTTP/1.1\r\nConnection: close\r\n\r\n",
     "GET /never HTTP/1.1\r\n\r\n",
   ].join("");
-  const expected = ["</a one>", "</b two\r\n456789>", "</c >", "</d >"];
+  const expected = ["</a one>", "</b two\r\n456789>", "</c >", "</lf \r\n>", "</mixed >", "</d >"];
   expect<unknown>((await exchange(port, [text])).match(/<[^>]*>/g)).toEqual(expected);
   for (const size of [1, 2, 7, 50]) {
     const { client, server: socket } = memoryConnection({});
@@ -130,6 +132,7 @@ test.each([
   ["POST / HTTP/1.1\r\ncontent-length: 0x1\r\n\r\n", 400],
   ["POST / HTTP/1.1\r\ncontent-length : 1\r\n\r\n", 400],
   ["POST / HTTP/1.1\r\ntransfer-encoding: gzip\r\n\r\n", 501],
+  [`${CHUNKED}1;x\ny\r\na\r\n0\r\n\r\n`, 400],
   [`${CHUNKED}-1\r\n`, 400],
   [`${CHUNKED}1\r\nab\r\n`, 400],
   [`${CHUNKED}ffffffffffffffffff\r\n`, 413],
