@@ -1,5 +1,6 @@
 /** The API of etcd with JSON. With ETCD=host:port of a new etcd, the tests judge it instead of RaftKV. */
 import { connect } from "node:http2";
+import { connect as connectTcp, type Socket } from "node:net";
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { encodeMessage } from "../../src/base/message-writer.ts";
 import { memoryConnection } from "../../src/net/grpc/memory-socket.ts";
@@ -267,6 +268,41 @@ test.skipIf(IS_ETCD)("a client that gives up over HTTP/2 does not get the lock",
   request.close(8);
   await waitFor("it has given up", async () => (await waiting()) === "1");
   session.close();
+});
+
+/** Sends a request over HTTP/1. `answer` resolves to all that the server has sent when it closes the connection. */
+function sendRaw(
+  path: string,
+  request: object,
+): { readonly socket: Socket; readonly answer: Promise<string> } {
+  const [host = "", port] = cluster.addressOf(0).split(":");
+  const socket = connectTcp({ host, port: Number(port), allowHalfOpen: true });
+  const body = JSON.stringify(request);
+  socket.write(`POST /v3/${path} HTTP/1.1\r\nhost: ${host}\r\ncontent-length: ${body.length}\r\n\r\n${body}`);
+  let received = "";
+  socket.on("data", (bytes) => (received += bytes.toString()));
+  return { socket, answer: new Promise((resolve) => socket.once("close", () => resolve(received))) };
+}
+
+test.each(["lock/lock", "election/campaign"])("%s ends when an HTTP/1 client hangs up", async (path) => {
+  const name = base64(`json/${path}`);
+  const range = { key: base64(`json/${path}/`), range_end: base64(`json/${path}0`), count_only: true };
+  const queueHas = (count: string): Promise<unknown> =>
+    waitFor(`${count} in the queue`, async () => {
+      return ((await call("kv/range", range))[1] as { readonly count?: string }).count === count;
+    });
+  expect((await call(path, { name }))[0]).toBe(200);
+  const { socket, answer } = sendRaw(path, { name });
+  await queueHas("2");
+  socket.end();
+  expect(await answer).toStartWith("HTTP/1.1 499");
+  await queueHas("1");
+});
+
+test.skipIf(IS_ETCD)("a put is answered although its client has closed the sending side", async () => {
+  const { socket, answer } = sendRaw("kv/put", { key: base64("json/half") });
+  socket.end();
+  expect(await answer).toStartWith("HTTP/1.1 200");
 });
 
 test("a lease is renewed once by each request", async () => {

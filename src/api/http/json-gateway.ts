@@ -101,6 +101,12 @@ const HTTP_STATUS: ReadonlyMap<number, number> = new Map([
   [STATUS.unavailable, 503],
 ]);
 
+/**
+ * These calls can wait without end, so they are cancelled when an HTTP/1 client closes its sending side. Other calls are still answered:
+ * `nc` closes that side after its request.
+ */
+const WAITS = /\/(Lock|Campaign|Observe|Watch)$/;
+
 /** What the server may send of an answer before its client has taken the earlier parts. */
 const WINDOW_BYTES = 256 * 1024;
 
@@ -204,6 +210,7 @@ async function call(
   };
   request.exchange.once("close", close);
   responses.call.send(requests, true);
+  if (WAITS.test(name)) request.onHangUp?.(close);
   const isStream = requestStream === true || responseStream === true;
   const body = new Body(responses, isStream, request.hold, close);
   // An error before the first piece has a status of its own.

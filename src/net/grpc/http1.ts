@@ -15,6 +15,11 @@ export interface HttpRequest {
   readonly connection: ByteStream;
   /** Emits "close" when the client gives up, or has got the answer. */
   readonly exchange: Receiver;
+  /**
+   * Calls `listener`, now or later, if the client closes its sending side before it has the answer. Only HTTP/1 has this: there, a
+   * client that has given up looks like one that still reads.
+   */
+  readonly onHangUp?: (listener: () => void) => void;
   /** Counts bytes that are kept for this request; negative when they are not kept any more. */
   readonly hold: (bytes: number) => void;
 }
@@ -132,6 +137,7 @@ export class Http1Connection {
 
   #hungUp(): void {
     this.#hasHungUp = true;
+    this.#exchange?.emit("hangUp");
     if (this.#exchange === null) this.#end();
     // A watch without events writes nothing, and would never notice that its client is gone.
     else if (this.#exchange.isOpenEnded) this.#socket.destroy();
@@ -149,7 +155,9 @@ export class Http1Connection {
     };
     exchange.heldBytes = reader.heldBytes;
     closeAfter(this.#hasHungUp ? REQUEST_MS : null);
-    const request = { ...head, body: reader.takeBody(), connection: this.#socket, exchange, hold };
+    const onHangUp = (listener: () => void): void =>
+      this.#hasHungUp ? listener() : void exchange.once("hangUp", listener);
+    const request = { ...head, body: reader.takeBody(), connection: this.#socket, exchange, onHangUp, hold };
     const goesOn = await this.#answer(head, await handle(request), exchange);
     if (!goesOn) {
       this.#closeExchange();
