@@ -10,6 +10,20 @@ import type { Forward, ForwardReply, LeaderRefusal, Question, QuestionReply } fr
 /** Runs at a leader that has just confirmed its leadership. May reject with GrpcError. */
 export type Answerer = (body: Buffer, timeoutMs: number) => Promise<Buffer> | Buffer;
 
+/** Of questions that must not wait while a long entry is applied. */
+export interface Urgency {
+  /** Called when the question reaches a leader, before anything is confirmed or checked. */
+  arrived(body: Buffer): void;
+  /** Returns whether the answer depends on entries that are not applied yet. */
+  needsApplied(body: Buffer): boolean;
+}
+
+/** Both resolve to whether this server leads: when a majority has confirmed it, and when it has applied all that was acknowledged. */
+interface Confirmation {
+  readonly majority: Promise<boolean>;
+  readonly applied: Promise<boolean>;
+}
+
 /** A command whose kind is known. */
 export interface Proposal {
   readonly bytes: Buffer;
@@ -38,9 +52,10 @@ export class LeaderDesk {
   readonly #node: Node;
   readonly #clock: Clock;
   readonly #answerers = new Map<string, Answerer>();
+  readonly #urgencies = new Map<string, Urgency>();
   /** How many questions wait for `#confirmation`, which has not begun yet. */
   #unconfirmed = 0;
-  #confirmation: Promise<boolean> | null = null;
+  #confirmation: Promise<Confirmation> | null = null;
   #nextConfirmationMs = 0;
 
   constructor(node: Node, clock: Clock) {
@@ -48,8 +63,9 @@ export class LeaderDesk {
     this.#clock = clock;
   }
 
-  serve(topic: string, answerer: Answerer): void {
+  serve(topic: string, answerer: Answerer, urgency: Urgency | null = null): void {
     this.#answerers.set(topic, answerer);
+    if (urgency !== null) this.#urgencies.set(topic, urgency);
   }
 
   /** Handles the message of another member. Throws RaftKvError "invalidArgument" for a command that would stop every server. */
@@ -89,7 +105,14 @@ export class LeaderDesk {
 
   async answer({ topic, body, checkedIndex, timeoutMs }: Question): Promise<QuestionReply> {
     const node = this.#node;
-    const leads = node.status().role === "leader" && (await this.#confirmLeadership());
+    const urgency = this.#urgencies.get(topic);
+    let leads = node.status().role === "leader";
+    if (leads) {
+      urgency?.arrived(body);
+      const { majority, applied } = await this.#confirmLeadership();
+      leads = await majority;
+      if (leads && (urgency?.needsApplied(body) ?? true)) leads = await applied;
+    }
     const refusal = leads ? this.#refusalOf(checkedIndex) : "notLeader";
     const answer = refusal === null ? await this.#run(topic, body, timeoutMs) : NO_ANSWER;
     const index = node.appliedIndex;
@@ -115,14 +138,14 @@ export class LeaderDesk {
     return checkedIndex < this.#node.rightsIndex ? "behind" : null;
   }
 
-  #confirmLeadership(): Promise<boolean> {
+  #confirmLeadership(): Promise<Confirmation> {
     this.#unconfirmed += 1;
     this.#confirmation ??= pause(this.#clock, this.#nextConfirmationMs - this.#clock.nowMs()).then(() => {
       const pauseMs = this.#unconfirmed > 1 ? SHARED_CONFIRMATION_MS : SINGLE_CONFIRMATION_MS;
       this.#nextConfirmationMs = this.#clock.nowMs() + pauseMs;
       this.#unconfirmed = 0;
       this.#confirmation = null;
-      return this.#node.confirmLeadership();
+      return { majority: this.#node.confirmMajority(), applied: this.#node.confirmLeadership() };
     });
     return this.#confirmation;
   }

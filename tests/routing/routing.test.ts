@@ -1,6 +1,7 @@
 /** Real nodes and their routing, in virtual time. Server 0 leads first. */
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import type { Command } from "../../src/engine/kv/command.ts";
+import type { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
 import { GrpcError } from "../../src/net/grpc/status.ts";
 import type { Forward, LeaderLink } from "../../src/routing/leader-link.ts";
 import type { Writer } from "../../src/routing/pending-writes.ts";
@@ -56,7 +57,7 @@ async function start(snapshots = {}) {
   const asked: number[] = [];
   for (const id of [0, 1, 2]) at(id).desk.serve("who", () => Buffer.from([asked.push(id) && id]));
   const versionAt = (id: number, key: string) => cluster.machines.get(id)?.store.get(key)?.version;
-  return { cluster, clock, forwards, net, write, ask, asked, versionAt };
+  return { cluster, clock, forwards, net, write, ask, asked, versionAt, at };
 }
 
 test("the writes of a turn reach the leader in one message, and are applied at their member without a heartbeat", async () => {
@@ -195,4 +196,24 @@ test("C8: a change whose reply is lost is not made again", async () => {
   const { cluster, net, ask, asked } = await start();
   net.fate = () => "replyLost";
   expect([await cluster.finish(ask(1, true)), asked]).toEqual(["timedOut", [0]]);
+});
+
+test("W5: an urgent question is answered while a long entry is applied, unless it needs that entry", async () => {
+  const { cluster, clock, write, ask, at } = await start();
+  const leader = cluster.machines.get(0) as KvStateMachine;
+  const [arrivals, urgency] = [[] as number[], { isNeeded: false }];
+  at(0).desk.serve("who", () => Buffer.from([Number(leader.isApplying)]), {
+    arrived: () => void arrivals.push(clock.nowMs()),
+    needsApplied: () => urgency.isNeeded,
+  });
+  const resume = spyOn(leader, "resume").mockImplementation(() => (clock.stall(1), null));
+  void write(0, { kind: "compact", revision: 1, request: null, routed: null });
+  await cluster.until(() => leader.isApplying);
+  expect(await cluster.finish(ask(1, false))).toEqual(Buffer.from([1]));
+  urgency.isNeeded = true;
+  const waiting = ask(1, false);
+  await clock.advance(100);
+  expect(arrivals).toHaveLength(2);
+  resume.mockRestore();
+  expect(await cluster.finish(waiting)).toEqual(Buffer.from([0]));
 });

@@ -7,6 +7,7 @@ import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
 import { Pace, sortedInSteps, type Steps } from "../../engine/kv/steps.ts";
 import { reading, writingKeysOf, type Need } from "../../auth/rights.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
+import type { Answerer, Urgency } from "../../routing/leader-desk.ts";
 import { lossOfLeader } from "./leader-requirement.ts";
 import { GRANT, grantLease } from "./lease-grant.ts";
 import { inSteps } from "./long-range.ts";
@@ -105,7 +106,7 @@ function* fieldsInSteps<T>(items: Iterable<T>, count: number, fieldOf: (item: T)
 
 function keepAlive(context: EtcdContext): Method {
   const { access, machine, headers, leaseClock } = context;
-  const ask = access.atLeader(KEEP_ALIVE, (request) => {
+  const answer: Answerer = (request) => {
     const id = decoded(request, decodeId);
     const seconds = leaseClock.renew(id);
     const fields = encodeMessage([
@@ -114,7 +115,13 @@ function keepAlive(context: EtcdContext): Method {
     ]);
     const undoing = seconds > 0 ? leaseClock.undoCheckpoint(id) : null;
     return undoing?.then((isDone) => (isDone ? fields : ASK_AGAIN)) ?? fields;
-  });
+  };
+  // The time of a lease runs on while a long write is applied, so its renewals must not wait for that (W5).
+  const urgency: Urgency = {
+    arrived: (request) => leaseClock.extend(renewedId(request)),
+    needsApplied: (request) => !leaseClock.isSettled(renewedId(request)),
+  };
+  const ask = access.atLeader(KEEP_ALIVE, answer, { urgency });
   const renew = async (request: Buffer, call: ServerCall): Promise<Buffer> => {
     const id = decoded(request, decodeId);
     for (let attempts = 0; attempts < MAX_RENEWAL_ATTEMPTS; attempts++) {
@@ -143,6 +150,15 @@ function decodeGrant(cursor: MessageCursor): { readonly ttl: number; readonly id
 
 function decodeId(cursor: MessageCursor): LeaseId {
   return cursor.find(integerTag(1)) ? cursor.bigInteger() : NO_LEASE;
+}
+
+/** A malformed request of another member names no lease here, and gets its error with the answer. */
+function renewedId(request: Buffer): LeaseId {
+  try {
+    return decoded(request, decodeId);
+  } catch {
+    return NO_LEASE;
+  }
 }
 
 function wantsKeys(cursor: MessageCursor): boolean {

@@ -16,7 +16,7 @@ import type { ServerCall } from "../../net/grpc/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { ANSWER_LOST, etcdError, type EtcdErrorText } from "../../net/wire/etcd-errors.ts";
 import { parseCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
-import type { Answerer } from "../../routing/leader-desk.ts";
+import type { Answerer, Urgency } from "../../routing/leader-desk.ts";
 import type { WriteOutcome, Writer } from "../../routing/pending-writes.ts";
 import type { Asker } from "../../routing/question-routing.ts";
 import type { Routing } from "../../routing/routing.ts";
@@ -105,9 +105,12 @@ export class StoreAccess {
   atLeader(
     path: string,
     answerer: Answerer,
-    { isChange = false } = {},
+    {
+      isChange = false,
+      urgency = null,
+    }: { readonly isChange?: boolean; readonly urgency?: Urgency | null } = {},
   ): (call: Caller, request: Buffer, needs: Needs) => Promise<Buffer> {
-    this.#routing.desk.serve(path, answerer);
+    this.#routing.desk.serve(path, answerer, urgency);
     return async (call, request, needs) => {
       const asker: Asker = {
         deadlineMs: this.#deadlineOf(call),
@@ -115,8 +118,8 @@ export class StoreAccess {
         isAllowed: () => this.#rights.allows(call, needs),
         passOn: (leaderId) => this.#oldLeader.pass(call, leaderId, path, request, null),
       };
-      // What the caller needs may depend on the keys of a lease.
-      for (let mustCatchUp = this.#rights.isEnabled; ; mustCatchUp = true) {
+      // What the caller needs may depend on the keys of a lease. An urgent question goes by those that this member knows.
+      for (let mustCatchUp = this.#rights.isEnabled && urgency === null; ; mustCatchUp = true) {
         if (mustCatchUp) await this.ready(call, needs);
         const outcome = await this.#routing.questions.ask(path, request, asker);
         if (outcome === "denied") continue;

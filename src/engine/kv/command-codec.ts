@@ -10,7 +10,7 @@ import { invalid } from "../../base/received.ts";
 import { decodeAuthChange, encodeAuthChange, type AuthChange } from "./auth/auth-change.ts";
 import { parseInfoChange, type InfoChange } from "./cluster-info.ts";
 import type { Command, PutCommand, RoutedCall, Write } from "./command.ts";
-import { NO_LEASE } from "./key-version.ts";
+import { NO_LEASE, type LeaseId } from "./key-version.ts";
 import type { LeaseCheckpoint } from "./leases.ts";
 import { isFingerprint } from "./retry-window.ts";
 import { decodeOperation, writeOperation } from "./transaction-codec.ts";
@@ -203,6 +203,14 @@ export function checkCommand(bytes: Buffer): Command["kind"] {
   if (command.kind === "operation" && bytes.length <= MAX_KEPT_BYTES && isSimple(command.operation))
     checked.set(bytes, command);
   return command.kind;
+}
+
+/** Returns the lease that a valid command revokes; null for any other command. Skips the rest without decoding it. */
+export function revokedLeaseOf(bytes: Buffer): LeaseId | null {
+  const cursor = new MessageCursor(bytes);
+  if (!cursor.find(integerTag(KIND)) || cursor.integer() !== REVOKE_LEASE) return null;
+  const command = decodeCommand(bytes);
+  return command.kind === "revokeLease" ? command.lease : null;
 }
 
 function isSimple(operation: Operation): boolean {

@@ -5,9 +5,13 @@ import type { KvStateMachine } from "../kv/state-machine.ts";
 import type { Clock, Timer } from "../node/clock.ts";
 import type { Node } from "../node/node.ts";
 import { LeaseCheckpoints } from "./lease-checkpoints.ts";
-import { LeaseTimes } from "./lease-times.ts";
+import { LeaseTimes, type LeaseTime } from "./lease-times.ts";
+import { PendingRevocations } from "./pending-revocations.ts";
 
 const CHECK_MS = 500;
+
+/** A longer time between two checks does not count: the process was stalled, and renewals may be waiting in its sockets. */
+const MAX_COUNTED_MS = 2 * CHECK_MS;
 
 /** How many leases a new leader looks at in one turn, and how long it pauses then. */
 const STEP_LEASES = 2048;
@@ -26,10 +30,14 @@ const MAX_REVOKING = 1000;
 export class LeaseClock {
   /** Only metrics read these. */
   readonly counts = { renewed: 0, expired: 0 };
-  readonly #node: Pick<Node, "status" | "put">;
+  readonly #node: Pick<Node, "status" | "put" | "entryAt">;
   readonly #machine: Pick<KvStateMachine, "store" | "clusterInfo" | "appliedIndex">;
   readonly #clock: Clock;
   readonly #checkpoints: LeaseCheckpoints;
+  readonly #revocations: PendingRevocations;
+  /** When the last check ran, and how much of the time until then does not count. */
+  #checkedMs = Infinity;
+  #stalledMs = 0;
   /** null while this server does not lead. */
   #times: LeaseTimes | null = null;
   /** The term for which `#times` holds. */
@@ -39,7 +47,7 @@ export class LeaseClock {
   #timer: Timer | null = null;
 
   constructor(
-    node: Pick<Node, "status" | "put">,
+    node: Pick<Node, "status" | "put" | "entryAt">,
     machine: Pick<KvStateMachine, "store" | "clusterInfo" | "appliedIndex">,
     clock: Clock,
   ) {
@@ -47,6 +55,7 @@ export class LeaseClock {
     this.#machine = machine;
     this.#clock = clock;
     this.#checkpoints = new LeaseCheckpoints(node);
+    this.#revocations = new PendingRevocations(node);
   }
 
   start(): void {
@@ -57,16 +66,34 @@ export class LeaseClock {
     this.#timer?.cancel();
   }
 
+  /** Returns whether this leader can renew the lease without applying more entries: it exists, and nothing revokes it. */
+  isSettled(id: LeaseId): boolean {
+    const { store, appliedIndex } = this.#machine;
+    return (
+      this.#leadingTerm() !== null && store.leases.has(id) && !this.#revocations.after(appliedIndex).has(id)
+    );
+  }
+
+  /** Keeps a lease from ending while its renewal waits for an answer. This promises nothing, so any leader may do it. */
+  extend(id: LeaseId): void {
+    if (this.#leadingTerm() !== null) this.#beginAgain(id);
+  }
+
   /**
    * Gives the lease its whole time again. Returns the time in seconds; 0 if the lease does not exist or has ended. Only a
    * server that has just confirmed its leadership may call this, and it must wait for `undoCheckpoint` before it answers.
    */
   renew(id: LeaseId): number {
+    const seconds = this.#beginAgain(id);
+    this.counts.renewed += Number(seconds > 0);
+    return seconds;
+  }
+
+  #beginAgain(id: LeaseId): number {
     const lease = this.#machine.store.leases.get(id);
     if (lease === null || this.#remainingMs(lease) <= 0) return 0;
     const times = this.#presentTimes();
     times.begin(times.of(lease), lease.ttlSeconds);
-    this.counts.renewed += 1;
     return lease.ttlSeconds;
   }
 
@@ -88,7 +115,10 @@ export class LeaseClock {
   }
 
   #planCheck(delayMs: number): void {
+    this.#checkedMs = this.#clock.nowMs();
     this.#timer = this.#clock.setTimer(delayMs, () => {
+      this.#stalledMs = this.#clock.nowMs() - this.#nowMs();
+      this.#checkedMs = this.#clock.nowMs();
       const isLeader = this.#leadingTerm() !== null;
       if (!isLeader) this.#forgetTimes();
       const hasMore = isLeader && this.#presentTimes().discover(STEP_LEASES);
@@ -100,9 +130,17 @@ export class LeaseClock {
   }
 
   #revokeEnded(times: LeaseTimes): void {
+    let revoked: ReadonlySet<LeaseId> | null = null;
+    const skipped: LeaseTime[] = [];
     while (this.#revoking < MAX_REVOKING) {
       const time = times.takeEnded();
-      if (time === null) return;
+      if (time === null) break;
+      // The command names only the id. Behind another revocation, it could end a newer lease with that id.
+      revoked ??= this.#revocations.after(this.#machine.appliedIndex);
+      if (revoked.has(time.lease.id)) {
+        skipped.push(time);
+        continue;
+      }
       this.#revoking += 1;
       void this.#node
         .put({ kind: "revokeLease", lease: time.lease.id, request: null, routed: null })
@@ -115,10 +153,16 @@ export class LeaseClock {
           times.putBack(time);
         });
     }
+    for (const each of skipped) times.putBack(each);
+  }
+
+  /** Returns the time as leases count it. */
+  #nowMs(): number {
+    return Math.min(this.#clock.nowMs(), this.#checkedMs + MAX_COUNTED_MS) - this.#stalledMs;
   }
 
   #remainingMs(lease: Lease): number {
-    return this.#presentTimes().of(lease).endsAtMs - this.#clock.nowMs();
+    return this.#presentTimes().of(lease).endsAtMs - this.#nowMs();
   }
 
   /** null also until this leader has applied its no-op: it may know a checkpoint, but not the entry that has undone it. */
@@ -132,7 +176,7 @@ export class LeaseClock {
     const { leases } = this.#machine.store;
     if (currentTerm !== this.#term || leases !== this.#times?.leases) this.#forgetTimes();
     this.#term = currentTerm;
-    return (this.#times ??= new LeaseTimes(leases, this.#clock));
+    return (this.#times ??= new LeaseTimes(leases, { nowMs: () => this.#nowMs() }));
   }
 
   #forgetTimes(): void {

@@ -103,6 +103,13 @@ export class LinearizableReads {
     return group.readiness.promise;
   }
 
+  /** Implements Node.confirmMajority: steps 1 and 2, on a leader. */
+  confirmMajority(): Promise<boolean> {
+    return new Promise((settle) =>
+      this.#join().remoteReaders.push((readIndex) => settle(readIndex !== null)),
+    );
+  }
+
   /** Handles a ReadIndex request of another server. Rejects with RaftKvError "overloaded". */
   async handle({ asker }: ReadIndex): Promise<ReadIndexReply> {
     if (this.#isFull) throw new RaftKvError("overloaded", "too many reads wait for this server");

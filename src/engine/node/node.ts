@@ -176,7 +176,7 @@ export class Node {
     return this.#raft.status();
   }
 
-  /** Returns an entry from firstLogIndex to lastLogIndex. Only for checks and reports. */
+  /** Returns an entry from firstLogIndex to lastLogIndex. */
   entryAt(index: LogIndex): Entry {
     return this.#raft.entryAt(index);
   }
@@ -226,6 +226,11 @@ export class Node {
     if (this.#raft.status().role !== "leader") return false;
     // A server that loses the leadership meanwhile is ready when it has asked the next leader.
     return (await this.read()).kind === "ready" && this.#raft.status().role === "leader";
+  }
+
+  /** Resolves to whether a majority has followed this server after the call. It waits for no entry to be applied. */
+  confirmMajority(): Promise<boolean> {
+    return this.#state === "running" ? this.#reads.confirmMajority() : Promise.resolve(false);
   }
 
   /** Resolves when the command is applied on this server, or when its outcome cannot be known any more. */

@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { encodeCommand } from "../../../src/engine/kv/command-codec.ts";
 import type { Command } from "../../../src/engine/kv/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { LeaseClock } from "../../../src/engine/lease/lease-clock.ts";
@@ -13,13 +14,23 @@ class Leader {
   readonly clock = new VirtualClock();
   readonly machine = new KvStateMachine();
   losesCommands = false;
+  /** The log after the applied entry; null: commands are applied at once. */
+  waiting: Command[] | null = null;
   role = "leader";
   term = 1;
   readonly leases: LeaseClock;
 
   constructor() {
     const node = {
-      status: () => ({ role: this.role, currentTerm: this.term }),
+      status: () => ({
+        role: this.role,
+        currentTerm: this.term,
+        lastLogIndex: this.machine.appliedIndex + (this.waiting?.length ?? 0),
+      }),
+      entryAt: (index: number) => {
+        const command = encodeCommand(this.waiting?.[index - this.machine.appliedIndex - 1] as Command);
+        return { payload: { kind: "command", command } };
+      },
       put: (command: Command) => Promise.resolve(this.put(command)),
     };
     this.leases = new LeaseClock(node as unknown as Node, this.machine, this.clock);
@@ -27,8 +38,15 @@ class Leader {
   }
 
   put(command: Command): PutOutcome {
-    if (this.losesCommands) return { kind: "unknown", why: "" };
+    this.waiting?.push(command);
+    if (this.losesCommands || this.waiting !== null) return { kind: "unknown", why: "" };
     return { kind: "done", result: this.machine.apply(this.machine.appliedIndex + 1, command) };
+  }
+
+  applyWaiting(): void {
+    const commands = this.waiting ?? [];
+    this.waiting = null;
+    for (const command of commands) this.put(command);
   }
 
   grant(lease: bigint, ttlSeconds: number): void {
@@ -80,6 +98,43 @@ test("a lease that is granted again with the same id has its whole time", async 
   leader.grant(7n, 60);
   await leader.clock.advance(3000);
   expect(leader.leaseCount).toBe(1);
+});
+
+test.each([
+  ["a client's revocation", true],
+  ["an expiry whose outcome is unknown", false],
+])("W5: an expiry behind %s does not revoke a newer lease with the same id", async (_, isByClient) => {
+  const leader = new Leader();
+  leader.grant(7n, 2);
+  leader.waiting = [];
+  if (isByClient) leader.put({ kind: "revokeLease", lease: 7n, ...NO_IDS });
+  else await leader.clock.advance(2500);
+  leader.grant(7n, 60);
+  await leader.clock.advance(4000);
+  leader.applyWaiting();
+  expect(leader.machine.store.leases.get(7n)?.ttlSeconds).toBe(60);
+});
+
+test("W5: a renewal waits for entries only if its lease is missing, or one of them revokes it", () => {
+  const leader = new Leader();
+  for (const id of [7n, 8n]) leader.grant(id, 2);
+  leader.waiting = [];
+  leader.put({ kind: "put", key: "k", value: "v", ...NO_IDS });
+  expect(leader.leases.isSettled(8n)).toBe(true);
+  leader.put({ kind: "revokeLease", lease: 8n, ...NO_IDS });
+  leader.grant(9n, 2);
+  expect([7n, 8n, 9n].map((id) => leader.leases.isSettled(id))).toEqual([true, false, false]);
+});
+
+test("W5: a stalled process reads the renewals in its sockets before it ends leases", async () => {
+  const leader = new Leader();
+  for (const id of [7n, 8n]) leader.grant(id, 2);
+  await leader.clock.advance(600);
+  leader.clock.stall(5000);
+  await leader.clock.advance(0);
+  expect(leader.leases.renew(7n)).toBe(2);
+  await leader.clock.advance(1500);
+  expect([7n, 8n].map((id) => leader.machine.store.leases.has(id))).toEqual([true, false]);
 });
 
 test("I3: leases that end together leave room for the writes of clients", async () => {

@@ -1,0 +1,32 @@
+import { revokedLeaseOf } from "../kv/command-codec.ts";
+import type { LeaseId } from "../kv/key-version.ts";
+import type { Node } from "../node/node.ts";
+import type { LogIndex } from "../raft/entry.ts";
+
+/**
+ * Finds the leases that a leader's log revokes after the applied entry. Any other lease of the applied state is still the same
+ * one at the end of the log, because only a revocation frees its id.
+ */
+export class PendingRevocations {
+  readonly #node: Pick<Node, "status" | "entryAt">;
+  /** The term and the entries for which `#ids` holds. */
+  #name = "";
+  #ids = new Set<LeaseId>();
+
+  constructor(node: Pick<Node, "status" | "entryAt">) {
+    this.#node = node;
+  }
+
+  after(appliedIndex: LogIndex): ReadonlySet<LeaseId> {
+    const { currentTerm, lastLogIndex } = this.#node.status();
+    const name = `${currentTerm} ${appliedIndex} ${lastLogIndex}`;
+    if (name === this.#name) return this.#ids;
+    [this.#name, this.#ids] = [name, new Set()];
+    for (let index = appliedIndex + 1; index <= lastLogIndex; index++) {
+      const { payload } = this.#node.entryAt(index);
+      const id = payload.kind === "command" ? revokedLeaseOf(payload.command) : null;
+      if (id !== null) this.#ids.add(id);
+    }
+    return this.#ids;
+  }
+}
