@@ -135,9 +135,14 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       log.error("users and roles were not saved: after StartRaft they may be old", { error }),
     ),
   );
-  const capacity = new Capacity(id, machine, config, (command): Promise<unknown> =>
-    routing.writes.write(command, { deadlineMs: systemClock.nowMs() + ALARM_WAIT_MS, isAllowed: () => true }),
-  );
+  const capacity = new Capacity(id, machine, config, {
+    propose: (command): Promise<unknown> =>
+      routing.writes.write(command, {
+        deadlineMs: systemClock.nowMs() + ALARM_WAIT_MS,
+        isAllowed: () => true,
+      }),
+    freeCompacted: (): Promise<void> => node.freeCompacted(),
+  });
   const node: Node = new Node({
     raftOptions: raftOptions(config, id),
     tickMs: config.raft.tickMs,
@@ -463,6 +468,8 @@ function logEvent(log: Logger, event: NodeEvent): void {
     case "diskStalled":
     case "followerLostEntries":
       return log.error(kind, fields);
+    case "slowClientsDropped":
+      return log.warn("space is short: clients that read slowly have lost compacted revisions", fields);
     case "snapshotFailed":
     case "snapshotRefused":
     case "snapshotUnreadable":

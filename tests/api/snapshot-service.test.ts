@@ -13,6 +13,8 @@ interface Situation extends Partial<RaftStatus> {
   readonly isCatchingUp?: boolean;
   readonly isDrained?: boolean;
   readonly needsLeader?: boolean;
+  /** The store asks for its space so long after the client's last chunk. */
+  readonly pressed?: readonly [pressure: "near" | "reached", afterMs: number];
 }
 
 /** Resolves to the warnings, and then the outcome. Timers fire as soon as nothing else happens. */
@@ -50,7 +52,11 @@ async function outcomeIn(situation: Situation): Promise<string> {
     header: () => `${needsLeader}`,
     beginWork() {},
     send() {},
-    sendPart() {},
+    sendPart() {
+      const [pressure, afterMs = 0] = situation.pressed ?? [];
+      nowMs += afterMs;
+      if (pressure !== undefined) machine.store.segments.pins.press(Infinity, pressure);
+    },
     end: () => resolve("sent"),
     fail: ({ message }: Error) => resolve(message),
   };
@@ -68,6 +74,9 @@ test.each<readonly [string, Situation, RegExp]>([
   ["for a client that requires a leader", { needsLeader: true }, /^etcdserver: no leader$/],
   ["behind a leader", { leaderId: 1, diskFull: true }, /^this member lacks .* its disk is full/],
   ["at a member that has lost its data", { isCatchingUp: true }, /^this member lacks .* not caught up/],
+  ["near a limit", { isReady: true, pressed: ["near", 100] }, /^sent$/],
+  ["near a limit, for a slow client (W8)", { isReady: true, pressed: ["near", 3000] }, /was given up/],
+  ["at a limit (W8)", { isReady: true, pressed: ["reached", 0] }, /was given up/],
   ["for a client that does not read (W8)", { isReady: true, isDrained: false }, /^the client has stopped/],
 ])("a snapshot %s", async (_, situation, expected) => {
   expect(await outcomeIn(situation)).toMatch(expected);

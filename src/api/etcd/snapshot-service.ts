@@ -12,6 +12,7 @@ import { streaming, type ServerStream } from "../../net/grpc/streaming-method.ts
 import { etcdError } from "../../net/wire/etcd-errors.ts";
 import { NEW_PASSWORD_NEEDED, usersWithoutBcrypt } from "../../engine/kv/auth/password-hash.ts";
 import type { StateParts } from "../../engine/kv/kv-state.ts";
+import type { GiveWay } from "../../engine/kv/store/pins.ts";
 import { pause } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { FileChunk } from "../../engine/storage/etcd/bbolt/bulk-writer.ts";
@@ -31,6 +32,13 @@ const LEADER_MS = 2000;
 const CATCH_UP_MS = 7000;
 /** A client that does not read keeps the history from being freed (W8). */
 const IDLE_MS = 5 * 60_000;
+/** While the store is only near a limit, a backup goes on if its client has taken a chunk within this time. */
+const PROGRESS_MS = 2000;
+
+const GAVE_WAY = new GrpcError(
+  STATUS.unavailable,
+  "the snapshot was given up: this member needs the space of the compacted revisions that it has. Save another one",
+);
 
 export interface SnapshotContext extends Pick<
   EtcdContext,
@@ -50,12 +58,17 @@ export function snapshotMethod(context: SnapshotContext): EtcdMethod {
 }
 
 async function sendBackup(context: SnapshotContext, stream: ServerStream): Promise<void> {
-  const { rights, queue, log } = context;
+  const { rights, queue, log, clock } = context;
   const { call } = stream;
   checkLeader(context, call);
   const isCurrent = await catchUp(context, stream);
   rights.check(call, NO_NEEDS);
-  const { header, state } = await freeze(context);
+  let progressMs = clock.nowMs();
+  const { header, state } = await freeze(context, (pressure) => {
+    if (pressure === "near" && clock.nowMs() - progressMs < PROGRESS_MS) return;
+    state.store.release();
+    call.fail(GAVE_WAY);
+  });
   try {
     const { revision } = state.store;
     if (!isCurrent)
@@ -64,9 +77,10 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
     if (users.length > 0) log.warn(NEW_PASSWORD_NEEDED, { users });
     const chunks = etcdSnapshot(header, state);
     for (;;) {
-      const { done, value } = await queue.run(() => chunks.next(), call.connection);
-      if (done === true || stream.signal.aborted) return;
-      if (value !== null) await sendChunk(context, stream, value);
+      const step = await queue.run(() => (call.isOver ? null : chunks.next()), call.connection);
+      if (step === null || step.done === true) return;
+      if (step.value !== null) await sendChunk(context, stream, step.value);
+      progressMs = clock.nowMs();
     }
   } finally {
     state.store.release();
@@ -101,6 +115,7 @@ async function catchUp({ node, rights, clock }: SnapshotContext, stream: ServerS
 /** Waits until the state is between two entries. */
 async function freeze(
   context: SnapshotContext,
+  giveWay: GiveWay,
 ): Promise<{ readonly header: SnapshotHeader; readonly state: StateParts }> {
   const { node, machine, clusterId, clock } = context;
   for (;;) {
@@ -112,7 +127,7 @@ async function freeze(
     const term = node.termAt(index);
     if (term !== null && !machine.isApplying) {
       const header = { clusterId, position: { index, term }, configuration };
-      return { header, state: machine.freezeWithHistory() };
+      return { header, state: machine.freezeWithHistory(giveWay) };
     }
     await pause(clock, 1);
   }

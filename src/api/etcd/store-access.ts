@@ -204,8 +204,7 @@ export class StoreAccess {
   async #refuseIfShort(call: Caller, needs: Needs, command: Command, capacity: Capacity): Promise<void> {
     // This member may not know yet of a key or a compaction. And a refusal reveals whether a key exists.
     await this.ready(call, needs);
-    const shortage = capacity.shortageFor(command);
-    const refusal = shortage === null ? null : await capacity.refuse(shortage);
+    const refusal = await capacity.refusalOf(command);
     if (refusal !== null) throw new GrpcError(STATUS.resourceExhausted, `etcdserver: ${refusal}`);
   }
 

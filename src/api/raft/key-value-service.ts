@@ -271,9 +271,8 @@ async function put(
   if (remainingMs !== null && remainingMs <= 0) {
     return { error: "the deadline had passed when the request arrived", code: "UNAVAILABLE" };
   }
-  const shortage = capacity.shortageFor(command);
-  if (shortage !== null && node.status().role === "leader") {
-    const error = await capacity.refuse(shortage);
+  if (capacity.shortageFor(command) !== null && node.status().role === "leader") {
+    const error = await capacity.refusalOf(command);
     if (error !== null) return { error, code: "FAILED_PRECONDITION" };
   }
   return putRefusal(await node.put(command)) ?? { success: true };

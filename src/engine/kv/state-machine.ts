@@ -14,6 +14,7 @@ import type { Answer, RememberedCall } from "./sessions.ts";
 import { StateHash } from "./state-hash.ts";
 import type { Steps } from "./steps.ts";
 import { FrozenStore } from "./store/frozen-store.ts";
+import type { GiveWay } from "./store/pins.ts";
 import { RevisionStore } from "./store/revision-store.ts";
 import { DEFAULT_TUNING, type StoreTuning } from "./store/tuning.ts";
 import type { OperationResult } from "./transaction.ts";
@@ -138,8 +139,8 @@ export class KvStateMachine {
   }
 
   /** Like `freeze`, for a reader of versions instead of segments. The caller releases the store. */
-  freezeWithHistory(): StateParts {
-    return partsOf(this.#settledState(), new FrozenStore(this.#store, "history"));
+  freezeWithHistory(giveWay: GiveWay | null = null): StateParts {
+    return partsOf(this.#settledState(), new FrozenStore(this.#store, "history", giveWay));
   }
 
   #settledState(): KvState {

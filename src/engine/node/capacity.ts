@@ -34,27 +34,34 @@ const MIN_HISTORY_SHARE = 0.05;
 /** A disk that something else has filled does not take the last changes from the watches. */
 const MIN_HISTORY_BYTES = 16 * 1024 * 1024;
 
+/** What Capacity needs of its member. */
+export interface CapacityActions {
+  /** Gets a command to the leader, and resolves when it is applied or given up. */
+  propose(command: Command): Promise<unknown>;
+  /** See PinLimit. */
+  freeCompacted(): Promise<void>;
+}
+
 export class Capacity implements HistoryOptions {
   readonly #id: ServerId;
   readonly #machine: KvStateMachine;
   readonly #config: Pick<Config, "history" | "retention" | "space">;
-  readonly #propose: (command: Command) => Promise<unknown>;
+  readonly #actions: CapacityActions;
   #alarming: Promise<unknown> | null = null;
   #memoryBytes = Infinity;
   /** What the segments and the history could take at the last measurement; null: not known. */
   #diskRoom: { readonly segments: number; readonly history: number } | null = null;
 
-  /** `propose` gets a command to the leader, and resolves when it is applied or given up. */
   constructor(
     id: ServerId,
     machine: KvStateMachine,
     config: Pick<Config, "history" | "retention" | "space">,
-    propose: (command: Command) => Promise<unknown>,
+    actions: CapacityActions,
   ) {
     this.#id = id;
     this.#machine = machine;
     this.#config = config;
-    this.#propose = propose;
+    this.#actions = actions;
   }
 
   measured({ memoryBytes, freeDiskBytes: free }: Resources): void {
@@ -94,6 +101,15 @@ export class Capacity implements HistoryOptions {
     );
   }
 
+  get usedShare(): number {
+    const { byteLength, memoryBytes, history } = this.#machine.store;
+    return Math.max(
+      byteLength / (this.#config.space.quotaBytes ?? Infinity),
+      memoryBytes / this.maxIndexBytes,
+      history.byteLength / Math.max(MIN_HISTORY_BYTES, this.#diskRoom?.history ?? Infinity),
+    );
+  }
+
   /** Returns why a command must not be proposed; null if it may. */
   shortageFor(command: Command): Shortage | null {
     const { store, clusterInfo } = this.#machine;
@@ -109,19 +125,23 @@ export class Capacity implements HistoryOptions {
   }
 
   /**
-   * Resolves to the message for a client whose command is refused. For the quota it raises the alarm NOSPACE, and then resolves to
-   * null: the state machine refuses the command, unless it repeats one that has taken effect (C8).
+   * Resolves to the message for a client whose command is refused; null: it may be proposed. Compacted versions do not count. For
+   * the quota it raises the alarm NOSPACE, and then resolves to null: the state machine refuses the command, unless it repeats one
+   * that has taken effect (C8).
    */
-  async refuse(shortage: Shortage): Promise<string | null> {
+  async refusalOf(command: Command): Promise<string | null> {
+    if (this.shortageFor(command) !== null) await this.#actions.freeCompacted();
+    const shortage = this.shortageFor(command);
+    if (shortage === null) return null;
     if (shortage === "memory") {
       const what = `the index of server ${this.#id} has reached its limit of ${this.maxIndexBytes} bytes of memory`;
       return `no new keys: ${what}. Delete keys and compact, or add memory`;
     }
     const alarm = { member: alarmMemberOf(this.#id), type: NO_SPACE };
     const change = { kind: "alarm", alarm, isActive: true } as const;
-    this.#alarming ??= this.#propose({ kind: "clusterInfo", change, request: null, routed: null }).finally(
-      () => (this.#alarming = null),
-    );
+    this.#alarming ??= this.#actions
+      .propose({ kind: "clusterInfo", change, request: null, routed: null })
+      .finally(() => (this.#alarming = null));
     await this.#alarming;
     return this.#machine.clusterInfo.isOutOfSpace ? null : "mvcc: database space exceeded";
   }
@@ -138,7 +158,7 @@ export class Capacity implements HistoryOptions {
       : memoryBytes;
   }
 
-  #wanted(limit: keyof HistoryOptions): number {
+  #wanted(limit: "revisions" | "bytes"): number {
     const { history, retention } = this.#config;
     const hasOldMembers = this.#machine.clusterInfo.version < SEGMENTS_VERSION;
     if (hasOldMembers && history[limit] === DEFAULT_HISTORY[limit]) return FIRST_VERSION_HISTORY[limit];

@@ -18,6 +18,8 @@ export type NodeEvent =
   /** A received snapshot was dropped: it is damaged, or the disk is full. */
   | { readonly kind: "snapshotRefused"; readonly from: ServerId; readonly why: string }
   | { readonly kind: "clusterVersionRaised"; readonly version: number }
+  /** So many watches, ranges and backups have lost the compacted revisions that they had pinned. */
+  | { readonly kind: "slowClientsDropped"; readonly readers: number; readonly compactedRevision: number }
   /** A write hangs until `diskResponds`. */
   | { readonly kind: "diskStalled" }
   | { readonly kind: "diskResponds" }

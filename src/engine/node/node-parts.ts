@@ -25,6 +25,8 @@ export interface HistoryOptions {
   readonly revisions: number;
   /** What the versions that they have replaced take on disk. */
   readonly bytes: number;
+  /** How much of this member's quota, memory or disk the store takes, whichever share is highest. Absent: 0. */
+  readonly usedShare?: number;
 }
 
 export interface SnapshotOptions {

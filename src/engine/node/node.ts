@@ -233,6 +233,11 @@ export class Node {
     return this.#state === "running" ? this.#reads.confirmMajority() : Promise.resolve(false);
   }
 
+  /** See PinLimit. */
+  freeCompacted(): Promise<void> {
+    return this.#upkeep.pinLimit.freeCompacted();
+  }
+
   /** Resolves when the command is applied on this server, or when its outcome cannot be known any more. */
   put(command: Command): Promise<PutOutcome> {
     const bytes = encodeCommand(withResultLimit(command, this.clusterVersion));

@@ -6,6 +6,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import type { Timer } from "./clock.ts";
 import type { NodeContext } from "./node-parts.ts";
+import { PinLimit } from "./pin-limit.ts";
 
 /** Between two chunks that are collected: at most 128 MB/s. */
 const COLLECT_PAUSE_MS = 2;
@@ -19,6 +20,7 @@ const MIN_SCRUB_REST_MS = 10_000;
 const SCRUB_REST_FACTOR = 5;
 
 export class StoreUpkeep {
+  readonly pinLimit: PinLimit;
   readonly #node: NodeContext;
   /** Of stores that a snapshot has replaced, until their last readers have ended. */
   #retired: SegmentSet[] = [];
@@ -32,6 +34,7 @@ export class StoreUpkeep {
 
   constructor(node: NodeContext) {
     this.#node = node;
+    this.pinLimit = new PinLimit(node);
     node.store.watchDamage(node.fail);
   }
 
@@ -61,6 +64,7 @@ export class StoreUpkeep {
       if (!(error instanceof RaftKvError)) throw error;
       return fail(error);
     }
+    this.pinLimit.update();
     if (isWriting) return;
     const segments = store.segments.needsStorage
       ? store.segments
@@ -72,12 +76,14 @@ export class StoreUpkeep {
   retire(): void {
     const { segments } = this.#node.machine.store;
     segments.retireAll();
+    this.pinLimit.retire();
     if (segments.hasRetired) this.#retired.push(segments);
   }
 
   /** Resolves when this object no longer uses the store. */
   async stop(): Promise<void> {
     this.#isStopped = true;
+    this.pinLimit.stop();
     for (const timer of [this.#retry, this.#pause, this.#nextScrub]) timer?.cancel();
     await Promise.all([this.#spilling, this.#scrubbing]);
   }

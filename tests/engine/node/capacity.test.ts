@@ -6,6 +6,7 @@ import { AutoCompaction } from "../../../src/engine/node/auto-compaction.ts";
 import { Capacity } from "../../../src/engine/node/capacity.ts";
 import type { Clock } from "../../../src/engine/node/clock.ts";
 import type { Node } from "../../../src/engine/node/node.ts";
+import { tidy } from "../kv/stores.ts";
 
 const [MIB, GIB] = [2 ** 20, 2 ** 30];
 const IDS = { request: null, routed: null };
@@ -17,7 +18,9 @@ function member(settings: string) {
   const config = parseConfig(settings, "config.ini");
   const apply = async (command: Command): Promise<unknown> =>
     machine.apply(machine.appliedIndex + 1, command);
-  return { machine, config, apply, capacity: new Capacity(0, machine, config, apply) };
+  const freeCompacted = async (): Promise<void> => tidy(machine.store);
+  const capacity = new Capacity(0, machine, config, { propose: apply, freeCompacted });
+  return { machine, config, apply, capacity };
 }
 
 test("the default history grows at cluster version 2, and shrinks for a small disk", () => {
@@ -44,8 +47,18 @@ test("a write beyond the quota raises NOSPACE, and the state machine refuses it"
     capacity.shortageFor(large),
     capacity.shortageFor({ kind: "compact", revision: 2, ...IDS }),
   ]).toEqual(["quota", null]);
-  expect(await capacity.refuse("quota")).toBeNull();
+  expect(await capacity.refusalOf(large)).toBeNull();
   expect(await apply(large)).toEqual({ kind: "refused", why: "noSpace" });
+});
+
+test("I7: compacted versions do not count against the quota, although they are not freed yet", async () => {
+  const { machine, capacity, apply } = member("[Limits]\nquota_backend_bytes = 1000");
+  const large = put("a", "x".repeat(400));
+  for (const command of [large, large, { kind: "compact", revision: 3, ...IDS } as const])
+    await apply(command);
+  expect([capacity.shortageFor(large), capacity.usedShare]).toEqual(["quota", 0.89]);
+  expect(await capacity.refusalOf(large)).toBeNull();
+  expect(machine.clusterInfo.alarms).toEqual([]);
 });
 
 test("D1: before the index is full the history must shrink; then only new keys are refused", () => {
