@@ -49,7 +49,7 @@ function instrument(file: string): string {
   }).visit(parseSync(file, source).program);
   // At one place, what was inserted for an inner node ends first, and everything ends before the next begins.
   const lastFirst = insertions
-    .map((each, order) => ({ ...each, rank: each.text.length === 1 ? -order : order }))
+    .map(({ at, text }, order) => ({ at, text, rank: text.length === 1 ? -order : order }))
     .toSorted((a, b) => b.at - a.at || b.rank - a.rank);
   return lastFirst.reduce((all, { at, text }) => all.slice(0, at) + text + all.slice(at), source);
 }
@@ -76,11 +76,11 @@ for (let seed = 1; seed <= SEEDS; seed += 1) {
   process.exitCode = 1;
 }
 
-const lines = [...Map.groupBy(probes.entries(), ([, { file, line }]) => `${file}:${line}`).values()].flatMap(
-  (onLine) =>
-    onLine.slice(0, 1).map(([, probe]) => ({ ...probe, isExecuted: onLine.every(([at]) => executed[at]) })),
-);
-const missed = lines.filter(({ isExecuted }) => !isExecuted);
+const linesOf = (some: readonly Probe[]): readonly Probe[] => [
+  ...new Map(some.map((probe) => [`${probe.file}:${probe.line}`, probe])).values(),
+];
+const lines = linesOf(probes);
+const missed = linesOf(probes.filter((_, at) => executed[at] === 0));
 for (const [file, inFile] of Map.groupBy(missed, (each) => each.file)) {
   const numbers = inFile.map(({ line }) => line).toSorted((a, b) => a - b);
   process.stdout.write(`${file}: ${numbers.join(" ")}\n`);
