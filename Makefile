@@ -84,8 +84,9 @@ torture: build ## Kill real servers, damage their files and fill their disks, fo
 chaos: build ## Run real clusters under faults and check what clients saw, for an hour; needs Go
 	$(BUN) tests/chaos/chaos.ts $(ARGS)
 
-upgrade: build dist/raftkv-08cada9 ## Upgrade clusters of the last release under load, for a minute; needs the git history
+upgrade: build dist/raftkv-08cada9 dist/raftkv-c2b57a4 ## Upgrade clusters of the last two releases under load, for two minutes; needs the git history
 	$(BUN) tests/upgrade/upgrade.ts dist/raftkv-08cada9
+	$(BUN) tests/upgrade/upgrade.ts dist/raftkv-c2b57a4
 
 numbers: build ## Measure failover, restart and other numbers, for twenty minutes
 	$(BUN) tests/bench/numbers.ts

@@ -1,6 +1,7 @@
-/** `make upgrade`: upgrades three members one by one under load (V1 to V4). The argument is the executable of 08cada9. */
+/** `make upgrade`: upgrades three members one by one under load (V1 to V4). The argument is the executable of a release. */
 import assert from "node:assert/strict";
 import { resolve } from "node:path";
+import { $ } from "bun";
 import { defined } from "../../src/base/assert.ts";
 import { FIRST_VERSION, reportedVersion, SUPPORTED_VERSION } from "../../src/engine/kv/cluster-version.ts";
 import { EXECUTABLE } from "../cluster/deployment.ts";
@@ -12,6 +13,10 @@ import { MEMBERS, MixedCluster, type Program } from "./mixed-cluster.ts";
 import { Workload } from "./workload.ts";
 
 const OLD: Program = { path: resolve(defined(Bun.argv[2], "the old executable is named")), flags: [] };
+/** 08cada9 reports none. */
+const OLD_VERSION = reportedVersion((await $`${OLD.path} version --json`.json()).clusterVersion);
+const IS_FIRST = OLD_VERSION === FIRST_VERSION;
+const TOO_OLD = /is too old for its cluster/;
 const NEW: Program = { path: EXECUTABLE, flags: ["--corrupt-check-time=1s"] };
 
 /** Runs an action, and then checks the service, the cluster version and the hashes of the keys at all members. */
@@ -30,7 +35,7 @@ const straight: Plan = async (cluster, step) => {
       await expectRefusal(
         cluster,
         1,
-        /server_\d+\.json: has format \d+; this version of raftkv reads format 4/,
+        !IS_FIRST ? TOO_OLD : /server_\d+\.json: has format \d+; this version of raftkv reads format 4/,
       );
       await cluster.start(1, NEW);
     },
@@ -43,7 +48,7 @@ const straight: Plan = async (cluster, step) => {
       const request = { peerURLs: [cluster.members.peerUrl(3)], isLearner: true };
       const { member } = await cluster.insist(0, "Cluster/MemberAdd", request);
       await expectRefusal(cluster, 3, /cannot join/);
-      assert.match(MEMBERS.map((n) => cluster.output(n)).join("\n"), /too old for its cluster/);
+      assert.match([...MEMBERS, 3].map((n) => cluster.output(n)).join("\n"), TOO_OLD);
       await cluster.start(3, NEW);
       await cluster.stop(3);
       await cluster.insist(0, "Cluster/MemberRemove", { ID: member.ID });
@@ -61,16 +66,22 @@ const withRollback: Plan = async (cluster, step, load) => {
     const [writer = 0] = others;
     await history.extend(writer);
     await history.compact(writer);
+    // From version 2 on, a leader sends entries from its log files if it can. So the first file must fill up, and be deleted.
+    const ballast = { key: bytes("ballast"), value: Buffer.alloc(1_000_000) };
+    for (let count = 0; count < (IS_FIRST ? 0 : 18); count++) await cluster.insist(writer, "KV/Put", ballast);
     const statuses = () => Promise.all(others.map((other) => cluster.status(other)));
     const missed = Math.max(...(await statuses()).map(({ lastLogIndex }) => lastLogIndex)) + 100;
     await waitFor("the log is compacted", async () => {
       await Promise.all(others.flatMap((other) => Array.from({ length: 100 }, () => load.write(other))));
       return (await statuses()).every(({ firstLogIndex }) => firstLogIndex > missed);
     });
+    // Only the leader keeps the files that a follower lacks.
+    const follower = (await statuses()).findIndex(({ role }) => role !== "leader");
+    await cluster.lead(others[follower] ?? writer);
     await cluster.start(n, program);
     await cluster.logs(n, /installed/);
     await history.check(n);
-    for (const each of MEMBERS)
+    for (const each of IS_FIRST ? MEMBERS : [])
       assert.equal(await cluster.hasCheckpoint(each), false, `m${each} has left format 4`);
   };
   await step("a key gets a history", () => history.extend(0));
@@ -114,7 +125,9 @@ async function restart(
 async function expectRefusal(cluster: MixedCluster, n: number, reason: RegExp): Promise<void> {
   const { ended } = cluster.launch(n, OLD);
   await cluster.logs(n, reason);
-  assert.notEqual((await ended).code, 0);
+  const { code, output } = await ended;
+  assert.notEqual(code, 0);
+  assert.doesNotMatch(output, /damaged/);
 }
 
 async function checkMembers(cluster: MixedCluster, version: number): Promise<void> {
@@ -125,7 +138,9 @@ async function checkMembers(cluster: MixedCluster, version: number): Promise<voi
       `m${n} has cluster version ${version}`,
       async () => reportedVersion((await cluster.status(n)).clusterVersion) === version,
     );
-    hashes.add((await cluster.insist(n, "Maintenance/HashKV", { revision })).hash);
+    const { hash, header } = await cluster.insist(n, "Maintenance/HashKV", { revision });
+    assert.equal(header.member_id, String(n + 1), `m${n} has not kept its member id`);
+    hashes.add(hash);
   }
   assert.equal(hashes.size, 1, `the hashes of revision ${revision} differ`);
 }
@@ -137,7 +152,7 @@ async function run(title: string, plan: Plan): Promise<void> {
   using load = new Workload(cluster);
   await Promise.all(MEMBERS.map((n) => cluster.start(n, OLD)));
   await load.start();
-  const step: Step = async (what, action, version = FIRST_VERSION) => {
+  const step: Step = async (what, action, version = OLD_VERSION) => {
     process.stdout.write(`  ${what} (cluster version ${version})\n`);
     await action();
     await load.checkService();
@@ -152,5 +167,5 @@ async function run(title: string, plan: Plan): Promise<void> {
   process.stdout.write(`  ok: ${summary}, and the hashes are equal\n`);
 }
 
-await run("An upgrade", straight);
+await run(`An upgrade from cluster version ${OLD_VERSION}`, straight);
 await run("An upgrade with a rollback halfway", withRollback);

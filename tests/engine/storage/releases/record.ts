@@ -56,7 +56,8 @@ const frontend = Bun.spawn([raftkv, "--start", "3"], { cwd });
 try {
   const isFirst = commit === "d319305";
   while ((await $`${raftkv} put greeting hello`.nothrow().quiet()).exitCode !== 0) await Bun.sleep(500);
-  await $`${raftkv} ${isFirst ? "transfer" : "transfer-leadership"} --to 0`;
+  // It fails if server 0 leads already.
+  await $`${raftkv} ${isFirst ? "transfer" : "transfer-leadership"} --to 0`.nothrow();
   await put("plain", "first", { clientId: 1, requestId: 1 });
   await put("schlüssel", "é😀", { clientId: 1, requestId: 2 });
   const routed = { routerId: 7, routerCall: 1, routerPending: 1 };

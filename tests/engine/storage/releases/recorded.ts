@@ -28,7 +28,8 @@ export async function replay(
   id: number,
 ): Promise<Recovered & { readonly machine: KvStateMachine }> {
   const { store, recovered } = await openServerStore(fs, stateDir, id);
-  await store.close();
+  // The values of a checkpoint are read from its open segments.
+  if (!recovered.snapshot?.segmentList) await store.close();
   const machine = new KvStateMachine();
   if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
   for (const { index, payload } of recovered.log.entries) {

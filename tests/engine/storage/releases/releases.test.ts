@@ -13,7 +13,11 @@ import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts"
 import { inspectStateDirectory } from "../../../../src/frontend/supervisor/inspection.ts";
 import { recordedDisk, replay } from "./recorded.ts";
 
-const DISKS = { d319305: await recordedDisk("d319305"), "08cada9": await recordedDisk("08cada9") };
+const DISKS = {
+  d319305: await recordedDisk("d319305"),
+  "08cada9": await recordedDisk("08cada9"),
+  c2b57a4: await recordedDisk("c2b57a4"),
+};
 const bytes = (text: string): string => Buffer.from(text).toString("latin1");
 const FIRST_KEYS = {
   greeting: "hello",
@@ -50,9 +54,9 @@ function expectRetryIds(machine: KvStateMachine): void {
   expect(put(machine, "schlüssel", "another", 2)).toBe("applied");
 }
 
-describe.each(["d319305", "08cada9"] as const)("the files of %s", (commit) => {
+describe.each(["d319305", "08cada9", "c2b57a4"] as const)("the files of %s", (commit) => {
   const disk = DISKS[commit];
-  const allKeys = { ...FIRST_KEYS, counter: "12", ...(commit === "08cada9" ? { leased: "yes" } : {}) };
+  const allKeys = { ...FIRST_KEYS, counter: "12", ...(commit === "d319305" ? {} : { leased: "yes" }) };
 
   test.each([
     ["/log-only", [0, 1, 2], FIRST_KEYS, 1],
@@ -74,7 +78,10 @@ describe.each(["d319305", "08cada9"] as const)("the files of %s", (commit) => {
         expect(members).toMatchObject(ids.map((id) => ({ id, voter: true })));
         expect<unknown>(log.entries).toEqual(servers[0]?.log.entries.slice(log.base.index));
       }
-      expect(new Set(servers.map(({ machine }) => [...machine.freeze().sections()].join())).size).toBe(1);
+      // Each server lays out its segments in its own way.
+      const stateOf = ({ machine }: { machine: KvStateMachine }): unknown =>
+        commit === "c2b57a4" ? machine.digest() : [...machine.freeze().sections()].join();
+      expect(new Set(servers.map(stateOf)).size).toBe(1);
     },
   );
 
@@ -88,7 +95,7 @@ describe.each(["d319305", "08cada9"] as const)("the files of %s", (commit) => {
 
   test("O1: backups and exports open", async () => {
     const fs = disk.durableCopy().mount();
-    for (const path of commit === "08cada9" ? ["/backup", "/etcdctl-backup"] : ["/backup"]) {
+    for (const path of commit === "d319305" ? ["/backup"] : ["/backup", "/etcdctl-backup"]) {
       const machine = new KvStateMachine();
       await using backup = await readBackupFile(fs, path);
       machine.restore(backup.state);
@@ -105,9 +112,15 @@ describe.each(["d319305", "08cada9"] as const)("the files of %s", (commit) => {
       .mount(({ name }) => (/read|list/i.test(name) ? null : { kind: "die", when: "before" }));
     const { sound, cluster, servers } = await inspectStateDirectory(fs, "/snapshots", new Set());
     expect([sound, cluster?.members]).toEqual([true, initialConfiguration([0, 1, 2, 3])]);
-    expect(servers[1]?.files.map(({ content }) => content?.kind)).toEqual(["state", "snapshot", "log"]);
+    const segment = commit === "c2b57a4" ? ["keys", "values"] : [];
+    expect<unknown>(servers[1]?.files.map(({ content }) => content?.kind)).toEqual([
+      "state",
+      "snapshot",
+      "log",
+      ...segment,
+    ]);
     const { entries, damage } = await inspectLog(fs, servers[1]?.files[2]?.path ?? "");
-    expect([entries.length, damage]).toEqual([commit === "d319305" ? 27 : 32, null]);
+    expect([entries.length, damage]).toEqual([{ d319305: 27, "08cada9": 32, c2b57a4: 33 }[commit], null]);
   });
 
   test("a new cluster erases them", async () => {
@@ -117,8 +130,8 @@ describe.each(["d319305", "08cada9"] as const)("the files of %s", (commit) => {
   });
 });
 
-test("O1: 08cada9 keeps its history, leases and users", async () => {
-  const { store, auth } = (await replay(DISKS["08cada9"].durableCopy().mount(), "/snapshots", 1)).machine;
+test.each(["08cada9", "c2b57a4"] as const)("O1: %s keeps its history, leases and users", async (commit) => {
+  const { store, auth } = (await replay(DISKS[commit].durableCopy().mount(), "/snapshots", 1)).machine;
   expect(store.at("deleted", store.revision - 1)?.value).toBe("soon");
   expect(store.at("counter", store.get("counter")?.createRevision ?? 0)?.value).toBe("1");
   expect(store.leases.get(store.get("leased")?.lease ?? 0n)?.ttlSeconds).toBe(3600);
