@@ -26,6 +26,7 @@ export type Kind = keyof typeof KINDS;
 const KIND_OF: Readonly<Record<string, Readonly<Record<string, Kind>>>> = {
   "raft.FrontEnd": {
     StartRaft: "cluster",
+    NewCluster: "cluster",
     StartServer: "cluster",
     StopServer: "cluster",
     ReplaceServer: "cluster",

@@ -60,7 +60,7 @@ export interface Frontend {
 /**
  * Starts a frontend that supervises servers. Resolves when it serves, with its initial cluster if there is one. It takes
  * its port first, so that a second frontend changes nothing. Rejects with RaftKvError "io" if the port is in use, as
- * Supervisor.adopt, or as Supervisor.startRaft.
+ * Supervisor.adopt, or as Supervisor.newCluster.
  */
 export async function startFrontend(options: FrontendOptions): Promise<Frontend> {
   const { config, initialServers, stop, forced = null } = options;
@@ -83,7 +83,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Frontend>
     const cluster = await supervisor.adopt(forced);
     if (cluster === null) {
       if (initialServers === null) current.set(null);
-      else await supervisor.startRaft(initialServers);
+      else await supervisor.newCluster(initialServers);
     } else if (initialServers !== null || forced !== null) {
       await supervisor.startMembers(deadlineIn(START_MEMBERS_MS));
     }
@@ -146,6 +146,7 @@ export async function startPointedFrontend(options: PointedFrontendOptions): Pro
 /** The calls of the FrontEnd service that start or stop servers here. Their handlers check the rights. */
 const STARTING = [
   "/raft.FrontEnd/StartRaft",
+  "/raft.FrontEnd/NewCluster",
   "/raft.FrontEnd/StartServer",
   "/raft.FrontEnd/StopServer",
   "/raft.FrontEnd/ReplaceServer",

@@ -131,25 +131,6 @@ test("member add, promote and remove send the server's id and options", async ()
   ]);
 });
 
-test("new-cluster erases an existing cluster only with --erase", async () => {
-  const started: number[] = [];
-  let hasCluster = false;
-  await using frontend = await fakeFrontend({
-    Status: async () => (hasCluster ? CLUSTER : { code: "NO_CLUSTER", error: "no cluster" }),
-    async StartRaft({ arg }) {
-      started.push(arg);
-      hasCluster = true;
-      return {};
-    },
-  });
-  expect((await succeed(frontend, "new-cluster", "5")).stdout).toBe("a cluster of 5 servers is running");
-  expect(await failureLine(["new-cluster", "3", "--address", frontend.address])).toBe(
-    "there is a cluster of 4 already: give --erase to stop it and to erase all its data",
-  );
-  await succeed(frontend, "new-cluster", "3", "--erase");
-  expect(started).toEqual([5, 3]);
-});
-
 test("replace prints where the old files are", async () => {
   await using frontend = await fakeFrontend({
     ReplaceServer: async ({ arg }) => ({

@@ -10,6 +10,7 @@ export async function fakeFrontend(handlers: Partial<Handlers<"FrontEnd">>): Pro
   const server = new RpcServer();
   server.add("FrontEnd", {
     StartRaft: missing,
+    NewCluster: missing,
     StartServer: missing,
     StopServer: missing,
     WhoAmI: missing,

@@ -4,7 +4,8 @@ import { parseConfig } from "../../src/base/config/config.ts";
 import { runCommand } from "./command-answer.ts";
 
 test.each([
-  ["start 3", "new-cluster --erase 3"],
+  ["start 3", "new-cluster --set-aside 3"],
+  ["start 3 --erase", "new-cluster 3 --erase"],
   ["transfer --to 1", "transfer-leadership --to 1"],
   ["export --force -- --force", "export -- --force"],
   ["snapshot save f --force", "snapshot save f"],

@@ -38,7 +38,7 @@ afterAll(async () => {
 
 /** Returns how the frontend refuses each call that starts servers, if nobody has logged in. */
 async function anonymousRefusals(): Promise<readonly string[]> {
-  const methods = ["StartRaft", "StartServer", "StopServer", "ReplaceServer"] as const;
+  const methods = ["StartRaft", "NewCluster", "StartServer", "StopServer", "ReplaceServer"] as const;
   return Promise.all(
     methods.map((method) =>
       cluster.frontend.call(method, { arg: 1 }, 60_000).then(
@@ -49,7 +49,7 @@ async function anonymousRefusals(): Promise<readonly string[]> {
   );
 }
 
-const REFUSED = ["StartRaft", "StartServer", "StopServer", "ReplaceServer"].map((method) =>
+const REFUSED = ["StartRaft", "NewCluster", "StartServer", "StopServer", "ReplaceServer"].map((method) =>
   expect.stringContaining(`${method} needs the user root`),
 );
 

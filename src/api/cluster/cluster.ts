@@ -15,6 +15,7 @@ export type AddressOf = (id: ServerId) => string;
 /** Addresses given on the command line, by server id. They override those in the cluster's configuration. */
 export type AddressOverrides = ReadonlyMap<ServerId, string>;
 
+export const CHANGING_MESSAGE = "the cluster is being started or searched for";
 export const NO_CLUSTER_MESSAGE = 'there is no cluster: create one with "raftkv new-cluster 3" or StartRaft';
 
 /** Returns a new cluster of servers 0 to `servers - 1`. */

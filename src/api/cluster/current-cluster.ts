@@ -1,4 +1,4 @@
-import { NO_CLUSTER_MESSAGE, type Cluster } from "./cluster.ts";
+import { CHANGING_MESSAGE, NO_CLUSTER_MESSAGE, type Cluster } from "./cluster.ts";
 import { deadlineIn, remainingMs, type Deadline } from "../../base/deadline.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import type { WireCode } from "../../net/wire/wire.ts";
@@ -55,7 +55,7 @@ export class CurrentCluster {
   /** Why there is no connection now. */
   get absence(): { readonly code: WireCode; readonly error: string } {
     return this.#isChanging
-      ? { code: "UNAVAILABLE", error: "the cluster is being started or searched for" }
+      ? { code: "UNAVAILABLE", error: CHANGING_MESSAGE }
       : { code: "NO_CLUSTER", error: NO_CLUSTER_MESSAGE };
   }
 

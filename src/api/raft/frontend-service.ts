@@ -19,6 +19,8 @@ const START_TIMEOUT_MS = 30_000;
 /** Starts and stops the server processes of this machine. Every method may reject with RaftKvError. */
 export interface ServerManager {
   startRaft(servers: number): Promise<void>;
+  /** Resolves to the directory that the files of the previous cluster were moved to; null if there were none. */
+  newCluster(servers: number): Promise<string | null>;
   /** Resolves to whether a process was started; false if the server was running. */
   startServer(id: ServerId, deadline: Deadline): Promise<boolean>;
   stopServer(id: ServerId, kill: boolean): Promise<void>;
@@ -39,6 +41,7 @@ export function noServerManager(who: "frontend" | "member"): ServerManager {
   );
   return {
     startRaft: refuseToStart,
+    newCluster: refuseToStart,
     startServer: refuseToStart,
     stopServer: refuse("stops no servers"),
     supervises: () => false,
@@ -75,6 +78,8 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
   };
   return {
     StartRaft: ({ arg }, call) => start(call, () => servers.startRaft(arg)),
+    NewCluster: ({ arg }, call) =>
+      start(call, async () => ({ value: encodeText((await servers.newCluster(arg)) ?? "") })),
     StartServer: ({ arg }, call) => start(call, () => startServer(options, arg, call.remainingMs)),
     StopServer: ({ id, kill }, call) => start(call, () => servers.stopServer(id, kill)),
     ReplaceServer: ({ arg }, call) =>

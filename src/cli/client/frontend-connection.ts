@@ -206,6 +206,11 @@ export class FrontendConnection implements Disposable {
   }
 }
 
+/** Returns whether a call has failed because the other side does not have it, as one of an earlier release. */
+export function isUnknownCall(error: unknown): boolean {
+  return error instanceof RaftKvError && Object(error.cause).code === status.UNIMPLEMENTED;
+}
+
 function credentialsFor(host: string): ChannelCredentials {
   const context = outgoingContext();
   if (context === null) return credentials.createInsecure();

@@ -27,7 +27,9 @@ export function currentSpelling(args: readonly string[]): readonly string[] {
   const tail = args.slice(end);
   const [first = "", second] = head;
   const name = first === "snapshot" ? `snapshot ${second}` : first;
-  if (name === "start") head.splice(0, 1, "new-cluster", "--erase");
+  // A slip for "--start 3" or "start-server 2" must not erase a cluster.
+  if (name === "start")
+    head.splice(0, 1, "new-cluster", ...(head.includes("--erase") ? [] : ["--set-aside"]));
   if (name === "transfer") head[0] = "transfer-leadership";
   if (name === "bench") respellBench(head);
   if (name.startsWith("-")) respellServer(head);

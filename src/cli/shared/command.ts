@@ -127,9 +127,9 @@ export function option<T>(
   };
 }
 
-/** Declares an option without a value, which is false when it is not given. */
+/** Declares an option without a value, which is false when it is not given, and as --NAME=false or --no-NAME. */
 export function flag(help: string): Parameter<boolean> {
-  return { help, placeholder: null, default: null, read: (text) => text !== null };
+  return { help, placeholder: null, default: null, read: (text) => text !== null && text !== "false" };
 }
 
 /** Keeps an option out of --help and completion. */
@@ -173,11 +173,20 @@ function parse(command: Omit<CliCommand, "run">, args: readonly string[]): Reado
   ]);
 }
 
+/** citty takes every value but "false" for true, so --erase=no would erase. */
+function checkFlagValue(parameters: Parameters, arg: string): void {
+  const [, name = "", value = ""] = /^--([^=]+)=(.*)$/s.exec(arg) ?? [];
+  if (parameters[name]?.placeholder !== null || /^(?:false|true|True|TRUE|yes|on|1)$/.test(value)) return;
+  throw new UsageError(`--${name} must be true or false, or have no value, not ${JSON.stringify(value)}`);
+}
+
 /** Splits the arguments into options and the rest. citty accepts anything, so unknown options are refused here. */
 function tokenize(program: string, parameters: Parameters, args: readonly string[]) {
   const definitions = Object.entries(parameters).map(
     ([name, { placeholder }]) => [name, { type: placeholder === null ? "boolean" : "string" }] as const,
   );
+  for (const arg of args.slice(0, args.includes("--") ? args.indexOf("--") : args.length))
+    checkFlagValue(parameters, arg);
   const { _: positionals, ...values } = parseArgs([...args], Object.fromEntries(definitions));
   for (const [name, value] of Object.entries(values)) {
     // citty adds an option such as --value-size as valueSize, too.

@@ -1,3 +1,4 @@
+import { RaftKvError } from "../../base/errors.ts";
 import type { Output } from "./result.ts";
 
 /** Prints the output as text or JSON. Resolves when all of it is written, so that the process may exit. */
@@ -13,6 +14,13 @@ export async function print({ stdout, stderr, json }: Output, asJson: boolean): 
 /** Prints a part of the output of a command that is still running. Resolves to false if nobody reads it any more. */
 export function printText(text: string): Promise<boolean> {
   return write(Bun.stdout, text);
+}
+
+/** Asks a person, and throws RaftKvError unless the answer is yes. A program that gives the input or takes the output is not asked. */
+export function confirmAtTerminal(question: string): void {
+  if (!process.stdin.isTTY || !process.stdout.isTTY) return;
+  if (/^y(es)?$/i.test(prompt(`${question} [y/N]:`)?.trim() ?? "")) return;
+  throw new RaftKvError("failedPrecondition", "cancelled: nothing was changed");
 }
 
 async function write(stream: Bun.BunFile, text: string | Uint8Array): Promise<boolean> {

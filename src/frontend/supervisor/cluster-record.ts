@@ -44,7 +44,7 @@ const recordShape = z.strictObject({
   members: membersShape,
 });
 
-function clusterRecordPath(stateDirectory: string): string {
+export function clusterRecordPath(stateDirectory: string): string {
   return `${stateDirectory}/cluster.json`;
 }
 

@@ -1,11 +1,12 @@
 /**
- * StartRaft replaces the cluster by a fresh one, which keeps only the users and roles:
+ * StartRaft and NewCluster replace the cluster by a fresh one, which keeps only the users and roles:
  *
  *   1. Check that the new servers' ports are free, and write the next record beside the current one.
  *      On failure nothing has changed.
  *   2. Kill every server.
  *   3. Put the next record in place, in state "starting". On failure so far, the old servers are started again.
- *   4. Erase the old servers' files, create those of the new servers, start them, and wait until all serve and one leads.
+ *   4. Erase the old servers' files, or for NewCluster move them aside (replaced-cluster.ts). Create those of the new
+ *      servers, start them, and wait until all serve and one leads.
  *   5. Write the record in state "started". On failure since step 3 there is no cluster.
  */
 import { RaftKvError } from "../../base/errors.ts";
@@ -23,6 +24,7 @@ import { latestUsers } from "../../engine/storage/users-file.ts";
 import type { LaunchedServer } from "./launcher.ts";
 import type { LocalServers } from "./local-servers.ts";
 import type { ServerProcess } from "./process-table.ts";
+import { moveServers, prepareReplacedCluster } from "./replaced-cluster.ts";
 import { eraseServers } from "./stopped-servers.ts";
 import { describeRoles, hasOneLeader } from "./server-statuses.ts";
 import { NEW_LONG_IDS } from "../../engine/storage/member-ids.ts";
@@ -33,6 +35,8 @@ export interface ClusterReplacement {
   /** null: there is no cluster yet. */
   readonly old: Cluster | null;
   readonly next: Cluster;
+  /** Whether the old files are moved aside instead of erased. */
+  readonly keepsFiles: boolean;
   readonly deadline: Deadline;
   /** Cancels the start with its reason. */
   readonly signal: AbortSignal;
@@ -40,42 +44,56 @@ export interface ClusterReplacement {
   readonly onCluster: (cluster: Cluster | "changing" | null) => void;
 }
 
-/** Rejects with RaftKvError. Code "noCluster" means that the old cluster was erased; otherwise it goes on. */
+/**
+ * Resolves to the directory with the old files; null if none were kept. Rejects with RaftKvError. Code "noCluster" means that
+ * the old cluster has ended; otherwise it goes on.
+ */
 export async function replaceCluster(
   local: LocalServers,
-  { old, next, deadline, signal, onCluster }: ClusterReplacement,
-): Promise<void> {
+  { old, next, keepsFiles, deadline, signal, onCluster }: ClusterReplacement,
+): Promise<string | null> {
+  const { fs, stateDirectory, logger } = local;
   const running = await local.processes.find();
   const vacant = next.members.filter(({ id }) => !running.some((server) => server.id === id));
   await Promise.all(vacant.map(({ id }) => local.waitForPort(id)));
   const commitRecord = await local.prepareRecord(next, "starting");
   onCluster("changing");
   let users: AuthState;
+  let aside: string | null = null;
   try {
-    // Without a grace period: their files are erased next.
+    // Without a grace period: nobody is left to take over.
     await local.processes.endAll(0);
     // After the last server that could have changed them has ended.
-    users = await latestUsers(local.fs, local.stateDirectory);
+    users = await latestUsers(fs, stateDirectory);
+    if (keepsFiles) aside = await prepareReplacedCluster(fs, stateDirectory, new Date());
     await commitRecord();
   } catch (error) {
     await restart(local, running);
     // The next record may be in place already, if only syncing the directory has failed.
     if (old !== null) {
       await local.record(old).catch((reason: unknown) => {
-        local.logger.error("the old cluster was not recorded again", { error: reason });
+        logger.error("the old cluster was not recorded again", { error: reason });
       });
     }
     onCluster(old);
     throw error;
   }
   try {
+    if (aside !== null) {
+      logger.warn("the previous cluster is set aside", { oldFiles: aside });
+      await moveServers(fs, stateDirectory, aside);
+    }
     await createCluster(local, next, users, deadline, signal);
     onCluster(next);
+    return aside;
   } catch (error) {
     onCluster(null);
     if (old === null || !(error instanceof RaftKvError)) throw error;
-    const what = `${error.message}; the old cluster was erased before: call StartRaft again`;
-    throw new RaftKvError("noCluster", what, { cause: error });
+    const fate =
+      aside === null
+        ? "the old cluster was erased before: call StartRaft again"
+        : `the old cluster was stopped before, and its files are kept in ${aside}`;
+    throw new RaftKvError("noCluster", `${error.message}; ${fate}`, { cause: error });
   }
 }
 

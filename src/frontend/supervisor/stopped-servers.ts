@@ -46,12 +46,27 @@ export async function setServerAside(
   id: ServerId,
   now: Date,
 ): Promise<string | null> {
+  const aside = replacedPath(serverFiles(stateDirectory, id).directory, now);
+  return (await moveServer(fs, stateDirectory, id, aside)) ? aside : null;
+}
+
+/** Returns the name for what was at `path` until `now`. */
+export function replacedPath(path: string, now: Date): string {
+  return `${path}.replaced-${now.toISOString().replaceAll(":", "-")}`;
+}
+
+/** Moves a server's files into the directory `aside`, as setServerAside. Resolves to whether there were any. */
+export async function moveServer(
+  fs: FileSystem,
+  stateDirectory: string,
+  id: ServerId,
+  aside: string,
+): Promise<boolean> {
   const { directory, stateFile, stateFileTemporary, lock: lockPath } = serverFiles(stateDirectory, id);
   const names = (await fs.listDirectory(stateDirectory)) ?? [];
   const present = new Set(names.map((name) => `${stateDirectory}/${name}`));
   const files = [stateFileTemporary, stateFile, directory].filter((path) => present.has(path));
-  if (files.length === 0) return null;
-  const aside = `${directory}.replaced-${now.toISOString().replaceAll(":", "-")}`;
+  if (files.length === 0) return false;
   const lock = present.has(directory) ? await fs.lock(lockPath) : { release: async () => {} };
   if (lock === null) {
     const what = `${lockPath}: another process holds it; stop server ${id} first`;
@@ -68,5 +83,5 @@ export async function setServerAside(
   } finally {
     await lock.release();
   }
-  return aside;
+  return true;
 }

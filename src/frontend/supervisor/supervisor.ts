@@ -104,7 +104,16 @@ export class Supervisor {
    * Replaces any cluster by a fresh one of servers 0 to `servers - 1`. Resolves when all of them serve and one leads.
    * Rejects as replaceCluster.
    */
-  startRaft(servers: number): Promise<void> {
+  async startRaft(servers: number): Promise<void> {
+    await this.#replaceCluster(servers, false);
+  }
+
+  /** As startRaft, but keeps the old files. Resolves to their directory; null if there were none. */
+  newCluster(servers: number): Promise<string | null> {
+    return this.#replaceCluster(servers, true);
+  }
+
+  #replaceCluster(servers: number, keepsFiles: boolean): Promise<string | null> {
     const deadline = deadlineIn(this.#timings.startRaftMs);
     return this.#inTurn(async () => {
       if (!Number.isSafeInteger(servers) || servers < 1 || servers > MAX_MEMBERS) {
@@ -117,9 +126,10 @@ export class Supervisor {
         throw new RaftKvError("unavailable", "another operation took too long: try again");
       }
       await this.#lock.take();
-      await replaceCluster(this.#local, {
+      return replaceCluster(this.#local, {
         old: this.#cluster,
         next,
+        keepsFiles,
         deadline,
         signal: this.#stop.signal,
         onCluster: (cluster) => this.#setCluster(cluster),

@@ -265,6 +265,9 @@ export interface ServerStatus {
   readonly stall?: string;
   readonly clusterVersion?: number;
   readonly supportedVersion?: number;
+  readonly alarms?: readonly string[];
+  readonly diverged?: readonly WireMember[];
+  readonly indexFull?: boolean;
   readonly abstains: boolean;
   readonly members: readonly WireMember[];
   readonly configurationIndex: number;
@@ -348,6 +351,7 @@ export interface Rpc<Request, Response> {
 
 export interface FrontEndRpcs {
   readonly StartRaft: Rpc<IntegerArg, WireReply>;
+  readonly NewCluster: Rpc<IntegerArg, WireReply>;
   readonly StartServer: Rpc<IntegerArg, WireReply>;
   readonly StopServer: Rpc<StopServerArgs, WireReply>;
   readonly Get: Rpc<GetKey, WireReply>;

@@ -1,0 +1,53 @@
+/**
+ * NewCluster keeps the files of the cluster that it replaces. `<state directory>/cluster.replaced-<time>` is a complete state
+ * directory, on which a frontend starts the old cluster again:
+ *
+ *   cluster.json, secret, users_<i>.jsonl         copies, because the new cluster changes or needs the originals
+ *   server_<i>.json, server_<i>/, server_<i>.log  moved, which takes no time and no disk space
+ *
+ * After a crash during the move there is no cluster, and the next NewCluster moves the rest to a second directory.
+ */
+import { basename } from "node:path";
+import { clusterSecretPath } from "../../auth/cluster-secret.ts";
+import type { FileSystem } from "../../engine/storage/file-system.ts";
+import { serverFiles } from "../../engine/storage/server-files.ts";
+import { usersPath } from "../../engine/storage/users-file.ts";
+import { clusterRecordPath } from "./cluster-record.ts";
+import { serverLogPath } from "./launcher.ts";
+import { moveServer, replacedPath, serversWithFiles } from "./stopped-servers.ts";
+
+/**
+ * Creates the directory with the copies, and changes nothing else. No server may be running. Resolves to null if no server has
+ * data.
+ */
+export async function prepareReplacedCluster(
+  fs: FileSystem,
+  stateDirectory: string,
+  now: Date,
+): Promise<string | null> {
+  const ids = await serversWithFiles(fs, stateDirectory);
+  const files = ids.map((id) => serverFiles(stateDirectory, id));
+  if (!files.some(({ stateFile, directory }) => fs.exists(stateFile) || fs.exists(directory))) return null;
+  const aside = replacedPath(`${stateDirectory}/cluster`, now);
+  await fs.makeDirectory(aside);
+  const users = ids.map((id) => usersPath(stateDirectory, id));
+  for (const path of [clusterRecordPath(stateDirectory), clusterSecretPath(stateDirectory), ...users]) {
+    const bytes = await fs.readFile(path);
+    if (bytes === null) continue;
+    const copy = `${aside}/${basename(path)}`;
+    await fs.writeFile(copy, bytes);
+    await fs.syncFile(copy);
+  }
+  await fs.syncDirectory(aside);
+  await fs.syncDirectory(stateDirectory);
+  return aside;
+}
+
+/** Moves the files of every server to the prepared directory. Rejects as moveServer. */
+export async function moveServers(fs: FileSystem, stateDirectory: string, aside: string): Promise<void> {
+  for (const id of await serversWithFiles(fs, stateDirectory)) {
+    await moveServer(fs, stateDirectory, id, aside);
+    const log = serverLogPath(stateDirectory, id);
+    if (fs.exists(log)) await fs.rename(log, serverLogPath(aside, id));
+  }
+}
