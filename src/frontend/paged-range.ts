@@ -1,6 +1,7 @@
 /**
  * Serves RangeStream with one Range for each chunk, all at the revision of the first. So the stream outlives a leader, and the
- * frontend holds one chunk at a time. As in etcd, a compaction beyond that revision ends the stream.
+ * frontend holds one chunk at a time. As in etcd, a compaction beyond that revision ends the stream. A sorted range has no
+ * pages: it is read as a whole.
  */
 import { bytesTag, integerTag, MessageCursor } from "../base/message-cursor.ts";
 import { encodeMessage } from "../base/message-writer.ts";
@@ -19,9 +20,6 @@ import {
 /** Sends a RangeRequest. */
 type ReadRange = (request: Buffer, call: ServerCall) => Promise<Buffer>;
 
-/** Sets `sort_target` to KEY. `encodeMessage` would leave out the 0. */
-const BY_KEY = Buffer.from([integerTag(6), 0]);
-
 export function pagedRange(read: ReadRange): Method {
   return streaming(async (stream) => {
     for await (const request of stream) return sendPages(read, stream, request);
@@ -31,6 +29,7 @@ export function pagedRange(read: ReadRange): Method {
 
 async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer): Promise<void> {
   const operation = decodeStreamedRange(request);
+  if (operation.sortBy !== "key") return sendSorted(read, stream, request);
   let left = operation.limit > 0 ? operation.limit : Infinity;
   let [start, revision, maxKeys] = ["", operation.revision, FIRST_CHUNK_KEYS];
   let first: Page | null = null;
@@ -43,18 +42,13 @@ async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer)
       [3, Math.min(maxKeys, left)],
       [4, revision],
     ]);
-    const response = await read(Buffer.concat([request, changed, BY_KEY]), stream.call);
+    const response = await read(Buffer.concat([request, changed]), stream.call);
     const page = pageOf(response);
     first ??= page;
     if (revision <= 0) revision = revisionOf(response);
     left -= page.keys;
     const isLast = !page.more || left === 0;
-    const end = encodeMessage([
-      [3, Number(page.more)],
-      [4, first.count],
-    ]);
-    const chunk = Buffer.concat(isLast ? [first.header, ...page.fields, end] : page.fields);
-    stream.call.send(frameMessage(encodeMessage([[1, chunk]])));
+    sendChunk(stream, page.fields, isLast ? { ...first, more: page.more } : null);
     if (isLast) return;
     start = `${page.lastKey}\0`;
     const fitting = Math.floor((page.keys * CHUNK_BYTES) / response.length);
@@ -62,6 +56,33 @@ async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer)
     // A copy of the header only, so that the first response is not kept.
     first = { ...first, header: Buffer.from(first.header), fields: [] };
   }
+}
+
+async function sendSorted(read: ReadRange, stream: ServerStream, request: Buffer): Promise<void> {
+  await stream.call.roomForAnswer(CHUNK_BYTES);
+  const page = pageOf(await read(request, stream.call));
+  const fields: Buffer[] = [];
+  let [bytes, maxKeys] = [0, FIRST_CHUNK_KEYS];
+  for (const field of page.fields) {
+    if (fields.length === maxKeys || (bytes > 0 && bytes + field.length > CHUNK_BYTES)) {
+      sendChunk(stream, fields.splice(0), null);
+      [bytes, maxKeys] = [0, Math.min(2 * maxKeys, MAX_CHUNK_KEYS)];
+      await stream.room();
+    }
+    fields.push(field);
+    bytes += field.length;
+  }
+  sendChunk(stream, fields, page);
+}
+
+/** `last` has what only the last chunk says. */
+function sendChunk({ call }: ServerStream, fields: readonly Buffer[], last: Page | null): void {
+  const end = encodeMessage([
+    [3, Number(last?.more ?? false)],
+    [4, last?.count ?? 0],
+  ]);
+  const chunk = Buffer.concat(last === null ? fields : [last.header, ...fields, end]);
+  call.send(frameMessage(encodeMessage([[1, chunk]])));
 }
 
 /** A RangeResponse. `header` and `fields`, which are its keys, have their tags. */

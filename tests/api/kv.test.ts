@@ -88,8 +88,20 @@ test("a range can be read as a stream", async () => {
 });
 
 test("a stream has many chunks, and only the last one has the header and the count", async () => {
-  await Promise.all(Array.from({ length: 45 }, (_, n) => client.put(`chunks/${n}`, "v".repeat(1000))));
-  for (const more of [{}, { limit: 30 }, { limit: 45 }, { keys_only: true }, { count_only: true }]) {
+  const value = (n: number): string => `${(7 * n) % 45}`.padEnd(1000, "v");
+  await Promise.all(Array.from({ length: 45 }, (_, n) => client.put(`chunks/${n}`, value(n))));
+  // etcd sorts each chunk by itself, and then loses or repeats keys.
+  const sorted = IS_ETCD
+    ? []
+    : [{ sort_target: "VALUE" }, { sort_target: "MOD", limit: 30, keys_only: true }];
+  for (const more of [
+    {},
+    { limit: 30 },
+    { limit: 45 },
+    { keys_only: true },
+    { count_only: true },
+    ...sorted,
+  ]) {
     const request = { ...prefix("chunks/"), ...more };
     const chunks = await client.rangeStream(request);
     const kvs: Response["kvs"] = chunks.flatMap((chunk) => chunk.kvs);

@@ -190,8 +190,16 @@ test("C2: a write that is sent again gets its first answer, or an error at once 
 });
 
 test("the frontend streams a range in chunks", async () => {
-  await Promise.all(Array.from({ length: 45 }, (_, n) => client.put(`chunks/${n}`, "v")));
-  for (const more of [{}, { limit: 30 }, { limit: 45 }, { keys_only: true }, { count_only: true }]) {
+  await Promise.all(Array.from({ length: 45 }, (_, n) => client.put(`chunks/${n}`, `${(7 * n) % 45}`)));
+  const sorted = [{ sort_target: "VALUE" }, { sort_target: "MOD", limit: 30 }];
+  for (const more of [
+    {},
+    { limit: 30 },
+    { limit: 45 },
+    { keys_only: true },
+    { count_only: true },
+    ...sorted,
+  ]) {
     const request = { ...prefix("chunks/"), ...more };
     const chunks = await client.rangeStream(request);
     const { kvs, count, more: hasMore } = await client.call("KV/Range", request);

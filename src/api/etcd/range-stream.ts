@@ -1,14 +1,14 @@
 /** RangeStream of etcd: the keys of a range at one revision, in chunks. Only the last chunk has the header, `more` and `count`. */
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
-import { revisionRefusal } from "../../engine/kv/range-read.ts";
+import { readRange, revisionRefusal } from "../../engine/kv/range-read.ts";
 import { Pace, type Steps } from "../../engine/kv/steps.ts";
 import type { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 import { countAt, visitAt } from "../../engine/kv/store/store-queries.ts";
 import { VersionList } from "../../engine/kv/store/version-list.ts";
 import { KEY, LENGTH, type VersionId } from "../../engine/kv/store/version-table.ts";
 import { decodeRange } from "../../engine/kv/transaction-codec.ts";
-import type { RangeOperation } from "../../engine/kv/transaction.ts";
+import type { RangeOperation, RangeResult } from "../../engine/kv/transaction.ts";
 import { ClientPin } from "../../engine/watch/client-pin.ts";
 import { needsOfOperation, type Need } from "../../auth/rights.ts";
 import type { Method } from "../../net/grpc/server-call.ts";
@@ -53,7 +53,8 @@ export function rangeStream(context: EtcdContext): Method {
       if (refusal !== null) throw etcdError(REFUSALS[refusal]);
       const revision = operation.revision > 0 ? operation.revision : machine.revision;
       const pin = new ClientPin(machine, clock, revision);
-      return sendChunks(context, stream, { ...operation, revision }, pin).finally(() => pin.release());
+      const send = operation.sortBy === "key" ? sendChunks : sendSorted;
+      return send(context, stream, { ...operation, revision }, pin).finally(() => pin.release());
     }
     throw new GrpcError(STATUS.internal, "no request message");
   });
@@ -84,14 +85,13 @@ async function sendChunks(
     sent += ids.length;
     const isLast = next === null || sent === maxCount;
     const unsent = isLast && next !== null ? yield* countAt(store, next, revision, pace) : 0;
-    const response = yield* responseInSteps(isLast ? header : Buffer.alloc(0), {
+    yield* respond(stream, isLast ? header : null, pin, {
       kind: "range",
       revision,
       versions: new VersionList(store, ids, keysOnly ? "keys" : "all"),
       more: unsent > 0 && !countOnly,
       count: isLast ? sent + unsent : 0,
     });
-    call.sendLong(underPin(asField(1, "pieces" in response ? response : whole(response)), pin));
     return isLast ? null : next;
   }
   for (let maxKeys = FIRST_CHUNK_KEYS; rest !== null; maxKeys = Math.min(2 * maxKeys, MAX_CHUNK_KEYS)) {
@@ -99,6 +99,48 @@ async function sendChunks(
     rest = await inSteps(queue, call, sendChunk(rest, maxKeys), pin);
     await stream.room();
   }
+}
+
+/** A sort target without an order sorts ascending, as in Range. That needs all versions before the first chunk. */
+async function sendSorted(
+  { queue, headers }: EtcdContext,
+  stream: ServerStream,
+  operation: RangeOperation,
+  pin: ClientPin,
+): Promise<void> {
+  const { store } = pin;
+  const header = headers.field(store.revision);
+  const reading = readRange(store, operation, store.revision, new Pace(store.segments.tuning.stepKeys));
+  const result = await inSteps(queue, stream.call, reading, pin);
+  const { versions } = result;
+  let end = 0;
+  function* sendChunk(maxKeys: number): Generator<number, boolean, void> {
+    const start = end;
+    for (let bytes = 0; end < Math.min(versions.length, start + maxKeys); end++) {
+      const { key, valueLength } = versions.at(end);
+      bytes += key.length + (operation.keysOnly ? 0 : valueLength);
+      if (end > start && bytes > CHUNK_BYTES) break;
+    }
+    const isLast = end === versions.length;
+    const chunk = { ...result, versions: versions.slice(start, end) };
+    yield* respond(stream, isLast ? header : null, pin, isLast ? chunk : { ...chunk, more: false, count: 0 });
+    return isLast;
+  }
+  for (let maxKeys = FIRST_CHUNK_KEYS; ; maxKeys = Math.min(2 * maxKeys, MAX_CHUNK_KEYS)) {
+    await queue.run(() => {}, stream.call.connection);
+    if (await inSteps(queue, stream.call, sendChunk(maxKeys), pin)) return;
+    await stream.room();
+  }
+}
+
+function* respond(
+  { call }: ServerStream,
+  header: Buffer | null,
+  pin: ClientPin,
+  chunk: RangeResult,
+): Generator<number, void, void> {
+  const response = yield* responseInSteps(header ?? Buffer.alloc(0), chunk);
+  call.sendLong(underPin(asField(1, "pieces" in response ? response : whole(response)), pin));
 }
 
 /** Returns the first versions of a range, and the range from the next one on; null if there is none. */
