@@ -42,8 +42,8 @@ test("all servers have the same hash at a revision, also after a compaction", as
   expect(at4[0]).toMatchObject({ compact_revision: "-1", hash_revision: "4" });
   expect(await hashes("0")).toEqual(await hashes(header.revision));
   await client.call("KV/Compact", { revision: 4, physical: true });
-  const compacted = { ...at4[0], compact_revision: "4" };
-  if (!IS_ETCD) expect(await hashes("4")).toEqual(SERVERS.map(() => compacted));
+  const compacted = await hashes("4");
+  expect(compacted).toEqual(SERVERS.map(() => ({ ...compacted[0], compact_revision: "4" })));
   expect(await failure(client.call("Maintenance/HashKV", { revision: 3 }))).toBe(
     "11 etcdserver: mvcc: required revision has been compacted",
   );

@@ -5,7 +5,7 @@
  *   1   08cada9
  *   2   c2b57a4: entries carry their result limit, members compare their states, and the alarm CORRUPT refuses writes; snapshots are
  *       checkpoints, and can have a bumped revision; leaders save the remaining time of leases; requests can exceed etcd's default limits
- *   3   this program
+ *   3   this program: HashKV is etcd's number
  */
 import { RaftKvError } from "../../base/errors.ts";
 
@@ -17,6 +17,9 @@ export const SEGMENTS_VERSION = 2;
 
 /** Programs from here on know long member ids (storage/member-ids.ts). */
 export const LONG_IDS_VERSION = 3;
+
+/** From here on, HashKV is etcd's number. */
+export const ETCD_HASH_VERSION = 3;
 
 /** The highest cluster version that this program understands. */
 export const SUPPORTED_VERSION = 3;

@@ -9,8 +9,14 @@ import { REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE } from "./schema.ts";
 
 const writer = new MessageWriter();
 
+export interface KeyEntry extends Entry {
+  readonly revision: Revision;
+  /** null: a deletion. */
+  readonly version: LiveVersion | null;
+}
+
 /** `base`: what `store.baseVersions` has returned. */
-export function* keyEntries(store: FrozenStore, base: Iterable<KeyVersion>): Generator<Entry, void, void> {
+export function* keyEntries(store: FrozenStore, base: Iterable<KeyVersion>): Generator<KeyEntry, void, void> {
   let [revision, sub] = [0, 0];
   for (const versions of [base, store.changes()]) {
     for (const version of versions) {
@@ -32,34 +38,38 @@ export function writeRevision(target: Buffer, at: number, revision: Revision, su
   target.writeUInt32BE(sub, at + 13);
 }
 
-class PutEntry implements Entry {
+class PutEntry implements KeyEntry {
   readonly keyBytes = REVISION_BYTES;
   readonly valueBytes: number;
-  readonly #version: LiveVersion;
+  readonly revision: Revision;
+  readonly version: LiveVersion;
   readonly #sub: number;
 
   constructor(version: LiveVersion, sub: number) {
     this.valueBytes = keyValueBytes(version);
-    this.#version = version;
+    this.revision = version.modRevision;
+    this.version = version;
     this.#sub = sub;
   }
 
   writeKey(target: Buffer, at: number): void {
-    writeRevision(target, at, this.#version.modRevision, this.#sub);
+    writeRevision(target, at, this.revision, this.#sub);
   }
 
   /** Throws RaftKvError if the value is damaged. */
   writeValue(target: Buffer, at: number): void {
     writer.clear();
-    writeVersion(writer, 1, this.#version);
+    writeVersion(writer, 1, this.version);
     // Without the tag and the length of the field.
     writer.buffer.copy(target, at, writer.buffer.length - this.valueBytes);
   }
 }
 
-function deletionEntry(key: ByteString, revision: Revision, sub: number): Entry {
+function deletionEntry(key: ByteString, revision: Revision, sub: number): KeyEntry {
   const value = encodeMessage([[1, key]]);
   return {
+    revision,
+    version: null,
     keyBytes: REVISION_BYTES + 1,
     valueBytes: value.length,
     writeKey(target, at) {

@@ -1,0 +1,29 @@
+/** CRC-32C, which etcd uses. Bun has only the other CRC-32. */
+
+/** Eight tables of 256 entries: the nth has the effect of a byte that n more bytes follow. */
+const TABLES = new Int32Array(8 * 256);
+for (let at = 0; at < TABLES.length; at++) {
+  let rest = at < 256 ? at : (TABLES[at - 256] as number);
+  for (let bit = 0; bit < 8; bit++) rest = (rest >>> 1) ^ ((rest & 1) === 1 ? 0x82f63b78 : 0);
+  TABLES[at] = rest;
+}
+
+/** Returns the checksum of `bytes` behind bytes whose checksum is `before`. */
+export function crc32c(bytes: Uint8Array, before: number = 0): number {
+  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+  let rest = ~before;
+  let at = 0;
+  for (; at + 8 <= bytes.length; at += 8)
+    rest = effectOf(rest ^ view.getInt32(at, true), 4 * 256) ^ effectOf(view.getInt32(at + 4, true), 0);
+  for (; at < bytes.length; at++) rest = (rest >>> 8) ^ (TABLES[(rest ^ view.getUint8(at)) & 0xff] as number);
+  return ~rest >>> 0;
+}
+
+function effectOf(word: number, table: number): number {
+  return (
+    (TABLES[table + 768 + (word & 0xff)] as number) ^
+    (TABLES[table + 512 + ((word >>> 8) & 0xff)] as number) ^
+    (TABLES[table + 256 + ((word >>> 16) & 0xff)] as number) ^
+    (TABLES[table + (word >>> 24)] as number)
+  );
+}

@@ -1,0 +1,24 @@
+/** The number of HashKV before cluster version 3, which members of earlier releases answer, too. */
+import { crc32 } from "node:zlib";
+import type { Revision } from "../key-version.ts";
+import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
+import { ALL_KEYS, type RevisionStore } from "../store/revision-store.ts";
+
+/** Hashes the keys of a revision, which must be readable in the first step. Throws RaftKvError if a value is damaged. */
+export function* earlierKeyHash(store: RevisionStore, revision: Revision, pace: Pace): Steps<number> {
+  let checksum = crc32(String(revision));
+  const release = store.pin(revision);
+  try {
+    for (const found of store.versionsAt(ALL_KEYS, revision)) {
+      if (pace.spend(1 + (2 * (found?.valueLength ?? 0)) / BYTES_PER_KEY)) yield;
+      if (found === null) continue;
+      const { key, value, lease, version, createRevision, modRevision } = found;
+      const numbers = [key.length, value.length, lease, version, createRevision, modRevision].join(" ");
+      checksum = crc32(`${numbers} ${key}${value}`, checksum);
+    }
+  } finally {
+    release();
+  }
+  // Some clients take 0 for "no hash".
+  return checksum || 1;
+}
