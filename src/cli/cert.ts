@@ -1,6 +1,9 @@
 /** `raftkv cert …`: certificates for TLS. */
+import { X509Certificate } from "node:crypto";
 import { join } from "node:path";
 import { RaftKvError } from "../base/errors.ts";
+import { isForServers } from "../auth/identity.ts";
+import { replacedPath } from "../frontend/supervisor/stopped-servers.ts";
 import { writeOutputFile } from "./backup/output-file.ts";
 import { integer } from "../base/config/value-reader.ts";
 import { makeDirectoryDurably } from "../engine/storage/durable-files.ts";
@@ -8,7 +11,7 @@ import { OsFileSystem } from "../engine/storage/os-file-system.ts";
 import { createCa, createCertificate, type Certificate, type Subject } from "./shared/certificates.ts";
 import { argument, command, option } from "./shared/command.ts";
 import { done, type CommandResult } from "./shared/result.ts";
-import { clientName, filePath, hostList } from "./shared/values.ts";
+import { clientName, directoryPath, hostList } from "./shared/values.ts";
 
 const CA_DIRECTORY = "ca";
 const CA_CERT = join(CA_DIRECTORY, "ca.crt");
@@ -31,7 +34,7 @@ export const certServerCommand = command({
     hosts: argument(hostList, "The IP addresses and host names of the machines, separated by commas"),
   },
   options: {
-    out: option("DIRECTORY", filePath, "Where to write ca.crt, tls.crt and tls.key", "server"),
+    out: option("DIRECTORY", directoryPath, "Where to write ca.crt, tls.crt and tls.key", "server"),
     // If nobody thinks of it in time, the cluster stops.
     days: option("N", days, "How long the certificate is valid", "3650"),
   },
@@ -62,23 +65,70 @@ export const certCaCommand = command({
     const fs = new OsFileSystem();
     const old = (await readText(fs, CA_CERT)) ?? "";
     const ca = await createCa();
+    const oldFiles = old === "" ? null : await keepCopies(fs, CA_DIRECTORY, ["ca.key", "ca.crt"]);
     await write(fs, CA_DIRECTORY, { "ca.key": ca.key, "ca.crt": ca.cert + old });
     const next = old === "" ? "" : ': "raftkv cert ca --help" tells how to change to it';
-    return done(`created a CA in ${CA_DIRECTORY}/${next}`, { ok: true, directory: CA_DIRECTORY });
+    const kept = oldFiles === null ? "" : `\nthe old CA is in ${oldFiles}/: delete it after the change`;
+    return done(`created a CA in ${CA_DIRECTORY}/${next}${kept}`, {
+      ok: true,
+      directory: CA_DIRECTORY,
+      oldFiles,
+    });
   },
 });
 
 async function create(directory: string, subject: Subject): Promise<CommandResult> {
   const fs = new OsFileSystem();
+  const old = await certificateIn(fs, directory);
+  // Running servers would notice the new files, and lose each other.
+  if (old !== null && isForServers(old) && subject.hosts.length === 0) {
+    throw new RaftKvError(
+      "failedPrecondition",
+      `${directory}/ has the certificate of a server: choose another name`,
+    );
+  }
   const { ca, isNew } = await findOrCreateCa(fs);
   const { cert, key } = await createCertificate(ca, subject);
+  // Without its CA, the old certificate cannot be created again.
+  const isForeign = old !== null && !isIssuedByOneOf(old, ca.cert);
+  const oldFiles = isForeign ? await keepCopies(fs, directory, ["ca.crt", "tls.key", "tls.crt"]) : null;
   await write(fs, directory, { "ca.crt": ca.cert, "tls.key": key, "tls.crt": cert });
   const until = new Date(Date.now() + subject.days * 86_400_000).toISOString().slice(0, 10);
   const lines = [
     ...(isNew ? [`created a CA: keep ${CA_KEY} secret`] : []),
     `created ${directory}/, valid until ${until}: use it with --tls ${directory}`,
+    ...(oldFiles === null
+      ? []
+      : [
+          `the previous certificate has another CA, whose servers refuse the new one: its files are in ${oldFiles}/`,
+        ]),
   ];
-  return done(lines.join("\n"), { ok: true, directory, until });
+  return done(lines.join("\n"), { ok: true, directory, until, oldFiles });
+}
+
+/** Resolves to null if there is none that can be read. */
+async function certificateIn(fs: OsFileSystem, directory: string): Promise<X509Certificate | null> {
+  const text = await readText(fs, join(directory, "tls.crt"));
+  try {
+    return text === null ? null : new X509Certificate(text);
+  } catch {
+    return null;
+  }
+}
+
+function isIssuedByOneOf(certificate: X509Certificate, cas: string): boolean {
+  const all = cas.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
+  return all.some((ca) => certificate.verify(new X509Certificate(ca).publicKey));
+}
+
+/** Copies files that are about to be replaced, and resolves to the directory of the copies. */
+async function keepCopies(fs: OsFileSystem, directory: string, names: readonly string[]): Promise<string> {
+  const aside = replacedPath(directory, new Date());
+  for (const name of names) {
+    const text = await readText(fs, join(directory, name));
+    if (text !== null) await write(fs, aside, { [name]: text });
+  }
+  return aside;
 }
 
 async function findOrCreateCa(

@@ -1,13 +1,13 @@
 import { dirname } from "node:path";
+import { spoolDirectory } from "./backup/backup-input.ts";
+import { backupOutput, isStdout, writeBackup } from "./backup/backup-output.ts";
 import { exportLines } from "./backup/export.ts";
 import { takeLeaderSnapshot } from "./backup/leader-snapshot.ts";
-import { writeOutputFile } from "./backup/output-file.ts";
 import { FrontendClient } from "./client/frontend-client.ts";
 import { OsFileSystem } from "../engine/storage/os-file-system.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument } from "./shared/command.ts";
 import { showingBytes } from "./shared/live-line.ts";
-import { done } from "./shared/result.ts";
 import { filePath } from "./shared/values.ts";
 
 export const exportCommand = clientCommand({
@@ -29,26 +29,16 @@ export const exportCommand = clientCommand({
       using snapshot = await takeLeaderSnapshot(frontend, timeout);
       const { position, totalBytes } = snapshot.info;
       let entries = 0;
-      // /tmp is often in memory.
-      const directory = file === "-" ? process.env["TMPDIR"] || "/var/tmp" : dirname(file);
+      const directory = isStdout(file) ? spoolDirectory() : dirname(file);
       const lines = exportLines(
         showingBytes(snapshot.chunks(signal), totalBytes),
         directory,
         () => (entries += 1),
       );
-      const text = `exported the state at entry ${position.index}`;
-      if (file !== "-") {
-        await writeOutputFile(new OsFileSystem(), file, lines);
-        return done(`${text} to ${file}`, {
-          ok: true,
-          file,
-          index: position.index,
-          entries,
-          leaderId: snapshot.serverId,
-        });
-      }
-      for await (const some of lines) await Bun.write(Bun.stdout, some);
-      return { kind: "done", exitCode: 0, output: { stdout: null, stderr: text, json: null } };
+      const warnings = await writeBackup(new OsFileSystem(), file, lines);
+      const text = `exported the state at entry ${position.index}${isStdout(file) ? "" : ` to ${file}`}`;
+      const json = { ok: true, file, index: position.index, entries, leaderId: snapshot.serverId };
+      return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, json) };
     },
   }),
 });

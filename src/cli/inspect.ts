@@ -20,6 +20,7 @@ import { isSegment } from "../engine/storage/server-files.ts";
 import { inspectStateDirectory, type DirectoryInspection } from "../frontend/supervisor/inspection.ts";
 import { ProcessTable } from "../frontend/supervisor/process-table.ts";
 import { fileRecords, textRecords } from "./inspect/file-records.ts";
+import { inputFile } from "./backup/backup-input.ts";
 import { argument, command } from "./shared/command.ts";
 import type { Done } from "./shared/result.ts";
 import { renderTable, type Cell } from "./shared/table.ts";
@@ -33,14 +34,18 @@ export const inspectCommand = command({
     "For each server the command says whether it would start, and what it would repair. It changes nothing, and the " +
     "servers may be running. Of a log file, a checkpoint, a segment or another file of a server it prints the records, each as a line of JSON. The exit code is 1 if anything " +
     "is damaged. --json gives more details.",
-  arguments: { path: argument(filePath, "A state directory, a file in it, or a backup") },
+  arguments: {
+    path: argument(filePath, 'A state directory, a file in it, or a backup. "-" reads a backup from stdin'),
+  },
   examples: [
     "inspect raft_state",
     "inspect backup.json",
     "inspect raft_state/server_0/log-0000000000000001.bin",
     "inspect raft_state/server_0/segment-00000001.values",
   ],
-  async run({ path, json }) {
+  async run({ path: name, json }) {
+    await using input = await inputFile(name);
+    const { path } = input;
     const fs = new OsFileSystem();
     if ((await stat(path)).isDirectory()) {
       const running = await new ProcessTable(resolve(path)).find();
@@ -65,7 +70,7 @@ export const inspectCommand = command({
     const snapshot = await inspectSnapshot(fs, path);
     const { content, damage } = snapshot;
     const text =
-      content === null ? faultLine(damage ?? path) : `${path}: ${contentText(content)}; not damaged`;
+      content === null ? faultLine(damage ?? path) : `${name}: ${contentText(content)}; not damaged`;
     const users = content?.kind === "snapshot" ? content.usersWithoutBcrypt : undefined;
     const advice = users === undefined ? "" : `\n${NEW_PASSWORD_NEEDED}: ${JSON.stringify(users)}`;
     return verdict(content !== null, text + advice, snapshot);

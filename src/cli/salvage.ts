@@ -11,8 +11,8 @@ import { stateFileServer } from "../engine/storage/server-files.ts";
 import { readNamed } from "../engine/storage/server-recovery.ts";
 import { readSnapshotFile } from "../engine/storage/snapshot-file.ts";
 import { decodeStateFile, type ServerState } from "../engine/storage/state-file.ts";
+import { backupOutput, outputName, writeBackup } from "./backup/backup-output.ts";
 import { storeLines } from "./backup/export.ts";
-import { writeOutputFile } from "./backup/output-file.ts";
 import { argument, command } from "./shared/command.ts";
 import { UsageError } from "./shared/result.ts";
 import { filePath } from "./shared/values.ts";
@@ -25,7 +25,7 @@ export const salvageCommand = command({
     "cluster. The command lists the keys that are lost, and then has the exit code 1. It changes none of the server's files.",
   arguments: {
     server: argument(filePath, "The state file of the server"),
-    file: argument(filePath, "The file to write"),
+    file: argument(filePath, 'The file to write. "-" writes to stdout'),
   },
   examples: ["salvage raft_state/server_0.json data.jsonl"],
   async run({ server, file }) {
@@ -48,15 +48,17 @@ export const salvageCommand = command({
       () => (keys += 1),
       (key) => lost.push(bytesToJson(key)),
     );
-    await writeOutputFile(fs, file, lines).finally(() => closeSegments(segments));
+    const warnings = await writeBackup(fs, file, lines).finally(() => closeSegments(segments));
     const index = machine.appliedIndex;
     const losses = [
       ...lost.map((key) => `lost: ${JSON.stringify(key)}`),
       ...(logDamage === null ? [] : [`lost: the writes after entry ${index}: ${logDamage}`]),
     ];
-    const stdout = [`saved ${keys} keys of the state at entry ${index} to ${file}`, ...losses].join("\n");
+    const text = [`saved ${keys} keys of the state at entry ${index} to ${outputName(file)}`, ...losses].join(
+      "\n",
+    );
     const json = { ok: losses.length === 0, file, index, keys, lost, logDamage };
-    return { kind: "done", exitCode: json.ok ? 0 : 1, output: { stdout, stderr: null, json } };
+    return { kind: "done", exitCode: json.ok ? 0 : 1, output: backupOutput(file, text, warnings, json) };
   },
 });
 

@@ -1,7 +1,8 @@
 /** `raftkv snapshot …`: backups of a whole cluster. */
+import { inputFile } from "./backup/backup-input.ts";
+import { backupOutput, isStdout, outputName, writeBackup } from "./backup/backup-output.ts";
 import { saveDirectory } from "./backup/directory-snapshot.ts";
 import { takeLeaderSnapshot } from "./backup/leader-snapshot.ts";
-import { writeOutputFile } from "./backup/output-file.ts";
 import { restoreCluster } from "./backup/restore.ts";
 import { FrontendClient } from "./client/frontend-client.ts";
 import { integer } from "../base/config/value-reader.ts";
@@ -12,8 +13,9 @@ import { UNBUMPED_RISK } from "../engine/storage/restored-state.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { argument, command, option } from "./shared/command.ts";
 import { LiveLine, showingBytes } from "./shared/live-line.ts";
+import { UsageError } from "./shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "./shared/revision-bump.ts";
-import { filePath } from "./shared/values.ts";
+import { directoryPath, filePath } from "./shared/values.ts";
 
 export const snapshotSaveCommand = clientCommand({
   name: "snapshot save",
@@ -22,7 +24,7 @@ export const snapshotSaveCommand = clientCommand({
     "The file has every write that was acknowledged before the command started, and what the servers need to recognise " +
     "retries of those writes. The cluster keeps serving. The file appears, or replaces an older one, when it is complete.\n\n" +
     "Without a leader, the file has what one server has applied, and a warning says so.",
-  arguments: { file: argument(filePath, "The file to write") },
+  arguments: { file: argument(filePath, 'The file to write. "-" writes to stdout') },
   options: {
     "data-dir": option(
       "DIRECTORY",
@@ -31,18 +33,28 @@ export const snapshotSaveCommand = clientCommand({
     ),
   },
   timeoutSeconds: 30,
-  examples: ["snapshot save backup.json", "snapshot save --data-dir raft_state backup.json"],
+  examples: [
+    "snapshot save backup.json",
+    "snapshot save --data-dir raft_state backup.json",
+    "snapshot save - | gzip > backup.gz",
+  ],
   run: async ({ file, address, timeout, json, "data-dir": directory }) => ({
     kind: "job",
     async run(signal) {
+      if (isStdout(file) && process.stdout.isTTY)
+        throw new UsageError("a snapshot is not for a terminal: redirect stdout, or name a file");
       if (directory !== null) return saveDirectory(new OsFileSystem(), directory, file, signal);
       using frontend = new FrontendClient(address, timeout);
       using snapshot = await takeLeaderSnapshot(frontend, timeout, false);
       const { position, totalBytes, checksum } = snapshot.info;
-      await writeOutputFile(new OsFileSystem(), file, showingBytes(snapshot.chunks(signal), totalBytes));
-      const text = `saved the state at entry ${position.index} to ${file}, ${totalBytes} bytes`;
+      const fileWarnings = await writeBackup(
+        new OsFileSystem(),
+        file,
+        showingBytes(snapshot.chunks(signal), totalBytes),
+      );
+      const text = `saved the state at entry ${position.index} to ${outputName(file)}, ${totalBytes} bytes`;
       // Counting the keys loads the whole file, so only --json does it.
-      await using saved = json ? await readBackupFile(new OsFileSystem(), file) : null;
+      await using saved = json && !isStdout(file) ? await readBackupFile(new OsFileSystem(), file) : null;
       const { serverId, isConfirmed } = snapshot;
       const warning = `the cluster has no leader, so the file has what server ${serverId} has applied. It may lack acknowledged writes. With --data-dir, it also gets the rest of a stopped server's log`;
       const fields = {
@@ -51,12 +63,12 @@ export const snapshotSaveCommand = clientCommand({
         ...position,
         bytes: totalBytes,
         checksum,
-        ...(isConfirmed ? { leaderId: serverId } : { leaderId: null, serverId, warning }),
+        ...(isConfirmed ? { leaderId: serverId } : { leaderId: null, serverId }),
         clusterId: saved?.clusterId,
         keys: saved?.state.store.size,
       };
-      const stderr = isConfirmed ? null : `warning: ${warning}`;
-      return { kind: "done", exitCode: 0, output: { stdout: text, stderr, json: fields } };
+      const warnings = [...(isConfirmed ? [] : [warning]), ...fileWarnings];
+      return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, fields) };
     },
   }),
 });
@@ -68,8 +80,8 @@ export const snapshotRestoreCommand = command({
     "The command checks the file and writes the files of all servers. Then start the cluster where config.ini names the " +
     "directory as persistent_state_path: raftkv --start 3.",
   arguments: {
-    file: argument(filePath, 'A file that "snapshot save" of raftkv or etcdctl has written'),
-    directory: argument(filePath, "The state directory of the new cluster. It must be empty or missing"),
+    file: argument(filePath, 'A file that "snapshot save" of raftkv or etcdctl has written. "-" reads stdin'),
+    directory: argument(directoryPath, "The state directory of the new cluster. It must be empty or missing"),
   },
   options: {
     servers: option("N", integer(1, MAX_MEMBERS), "Number of servers of the new cluster", "3"),
@@ -78,10 +90,11 @@ export const snapshotRestoreCommand = command({
   examples: ["snapshot restore backup.json raft_state --bump-revision 1000000000 --mark-compacted"],
   async run({ file, directory, servers, ...flags }) {
     const bump = bumpOf(flags);
+    await using input = await inputFile(file);
     using line = new LiveLine();
     const { clusterId, position, keys, revision } = await restoreCluster(
       new OsFileSystem(),
-      file,
+      input.path,
       directory,
       servers,
       bump,

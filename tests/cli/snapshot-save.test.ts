@@ -7,7 +7,7 @@ import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import { snapshotBytes } from "../engine/storage/sample-snapshot.ts";
 import { failureLine, runCommand } from "./command-answer.ts";
 import { fakeCluster, leaderWith, snapshotReply } from "./fake-cluster.ts";
-import { spawnRaftkv } from "./raftkv-process.ts";
+import { raftkv, spawnRaftkv } from "./raftkv-process.ts";
 import { temporaryDirectory } from "./temporary-directory.ts";
 
 setDefaultTimeout(300_000);
@@ -105,6 +105,49 @@ test("a directory and a device are refused", async () => {
     expect(await failureLine(args)).toContain("is not a regular file");
   }
   expect((await readdir(directory.path)).toSorted()).toEqual(["d", "device"]);
+});
+
+test("a snapshot goes through stdout and stdin, and leaves no file", async () => {
+  await using directory = await temporaryDirectory();
+  await using cluster = await fakeCluster(leaderWith(BYTES));
+  const options = { cwd: directory.path, env: { TMPDIR: directory.path } };
+  const saving = spawnRaftkv(["snapshot", "save", "-", "--address", cluster.address], options);
+  const stdin = await saving.stdout.bytes();
+  expect(Buffer.compare(stdin, BYTES)).toBe(0);
+  expect(await saving.stderr.text()).toBe(`saved the state at entry 5 to stdout, ${BYTES.length} bytes\n`);
+  expect((await raftkv(["snapshot", "restore", "-", "state"], { ...options, stdin })).exitCode).toBe(0);
+  expect(await readdir(directory.path)).toEqual(["state"]);
+});
+
+test.each(["snapshot save", "export"])("%s keeps a much larger file that it replaces", async (command) => {
+  await using directory = await temporaryDirectory();
+  await using cluster = await fakeCluster(leaderWith(BYTES));
+  const file = join(directory.path, "backup");
+  const old = "x".repeat(10 * BYTES.length);
+  await Bun.write(file, old);
+  const args = [...command.split(" "), file, "--address", cluster.address];
+  expect((await runCommand(args)).output.stderr).toEndWith(`the old one is kept as ${file}.previous`);
+  expect((await runCommand(args)).output.stderr).toBeNull();
+  expect(await Bun.file(`${file}.previous`).text()).toBe(old);
+});
+
+test("a backup does not replace a file of a server", async () => {
+  await using directory = await temporaryDirectory();
+  await using cluster = await fakeCluster(leaderWith(BYTES));
+  const names = [
+    "server_0.json",
+    "cluster.json",
+    "server_0/lock",
+    "server_0/snapshot-5.jsonl",
+    "member/snap/db",
+  ];
+  for (const file of names.map((name) => join(directory.path, name))) {
+    await Bun.write(file, "data");
+    expect(await failureLine(["export", file, "--address", cluster.address])).toContain(
+      "is a file of a server",
+    );
+    expect(await Bun.file(file).text()).toBe("data");
+  }
 });
 
 async function* endlessChunks(): AsyncGenerator<string> {

@@ -5,9 +5,9 @@ import type { FileSystem } from "../../engine/storage/file-system.ts";
 import { findSurvivor } from "../../engine/storage/stopped-server.ts";
 import { checksumText } from "../../engine/storage/text-record.ts";
 import type { Done } from "../shared/result.ts";
-import { writeOutputFile } from "./output-file.ts";
+import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
 
-/** Runs `snapshot save --data-dir`. Rejects as findSurvivor, openDirectoryBackup and writeOutputFile. */
+/** Runs `snapshot save --data-dir`. Rejects as findSurvivor, openDirectoryBackup and writeBackup. */
 export async function saveDirectory(
   fs: FileSystem,
   directory: string,
@@ -24,27 +24,24 @@ export async function saveDirectory(
       yield chunk;
     }
   }
-  await writeOutputFile(fs, file, counted());
+  const fileWarnings = await writeBackup(fs, file, counted());
   const { position, clusterId, keys } = backup;
   const warnings = [
     `the file has the whole log of server ${serverId}, but no write that only other servers have`,
     ...unreadable.map((reason) => `a server was left out: ${reason}`),
+    ...fileWarnings,
   ];
-  const output = {
-    stdout: `saved the state at entry ${position.index} to ${file}, ${bytes} bytes`,
-    stderr: warnings.map((warning) => `warning: ${warning}`).join("\n"),
-    json: {
-      ok: true,
-      file,
-      ...position,
-      bytes,
-      checksum: checksumText(checksum),
-      leaderId: null,
-      serverId,
-      warning: warnings.join("; "),
-      clusterId,
-      keys,
-    },
+  const text = `saved the state at entry ${position.index} to ${outputName(file)}, ${bytes} bytes`;
+  const json = {
+    ok: true,
+    file,
+    ...position,
+    bytes,
+    checksum: checksumText(checksum),
+    leaderId: null,
+    serverId,
+    clusterId,
+    keys,
   };
-  return { kind: "done", exitCode: 0, output };
+  return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, json) };
 }

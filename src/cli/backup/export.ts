@@ -1,10 +1,9 @@
-import { randomUUID } from "node:crypto";
-import { open, rm } from "node:fs/promises";
 import type { ByteString } from "../../base/byte-string.ts";
 import { isDamage } from "../../base/errors.ts";
 import { ALL_KEYS, type RevisionStore } from "../../engine/kv/store/revision-store.ts";
 import { readBackupFile } from "../../engine/storage/backup-file.ts";
 import { OsFileSystem } from "../../engine/storage/os-file-system.ts";
+import { spool } from "./backup-input.ts";
 import { formatLine } from "./json-lines.ts";
 
 /** How many characters are yielded at a time. */
@@ -19,18 +18,12 @@ export async function* exportLines(
   directory: string,
   onKey: () => void = () => {},
 ): AsyncGenerator<string> {
-  const path = `${directory}/raftkv-export-${randomUUID().slice(0, 8)}.tmp`;
+  const file = await spool(chunks, directory);
   // The file stays readable when it is removed.
-  await using backup = await save(path, chunks)
-    .then(() => readBackupFile(new OsFileSystem(), path))
-    .finally(() => rm(path, { force: true }));
+  await using backup = await readBackupFile(new OsFileSystem(), file.path).finally(() =>
+    file[Symbol.asyncDispose](),
+  );
   yield* storeLines(backup.state.store, onKey);
-}
-
-async function save(path: string, chunks: AsyncIterable<Uint8Array>): Promise<void> {
-  // It has the key that signs tokens.
-  await using file = await open(path, "ax", 0o600);
-  for await (const chunk of chunks) await file.appendFile(chunk);
 }
 
 /** Yields the present keys and values as JSON lines. With `onDamaged`, a key whose value is damaged is left out. */

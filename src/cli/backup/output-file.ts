@@ -7,18 +7,22 @@ import type { FileSystem } from "../../engine/storage/file-system.ts";
 
 /**
  * Writes the chunks to a file. `path` keeps its old content, if any, until the new content is complete and durable. Before
- * that, the new content is in FILE.<random>.tmp, which is removed after a failure. Rejects as `chunks` and `FileSystem`.
+ * that, the new content is in FILE.<random>.tmp, which is removed after a failure. `beforeReplacing` gets the size of
+ * the complete content. Rejects as `chunks` and `FileSystem`.
  */
 export async function writeOutputFile(
   fs: FileSystem,
   path: string,
   chunks: AsyncIterable<Uint8Array | string>,
+  beforeReplacing?: (bytes: number) => Promise<void>,
 ): Promise<void> {
   await requireReplaceable(path);
   const draft = await DraftFile.create(fs, `${path}.${randomUUID().slice(0, 8)}.tmp`);
   try {
     for await (const chunk of chunks) await draft.append(chunk);
+    const { size } = draft;
     await draft.finish();
+    await beforeReplacing?.(size);
     await fs.rename(draft.path, path);
     await fs.syncDirectory(dirname(path));
   } catch (error) {

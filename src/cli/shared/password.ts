@@ -8,9 +8,9 @@ const CTRL_U = "\u0015";
 const LINE_ENDS = new Set(["\r", "\n", "\u0004"]);
 const ERASERS = new Set(["\u007F", "\b"]);
 
-/** Resolves to the first line of the file. */
+/** Resolves to the first line of the file; of stdin for "-". */
 export async function passwordIn(file: string): Promise<string> {
-  const [line = ""] = (await Bun.file(file).text()).split(/\r?\n/, 1);
+  const [line = ""] = (await (file === "-" ? Bun.stdin : Bun.file(file)).text()).split(/\r?\n/, 1);
   return notEmpty(line);
 }
 

@@ -35,6 +35,12 @@ export const filePath: ValueReader<string> = {
   read: (text) => text.replace(/(?<=.)\/+$/, "") || null,
 };
 
+/** Refuses "-", which asks for stdout. */
+export const directoryPath: ValueReader<string> = {
+  expected: "the path of a directory",
+  read: (text) => (text === "-" ? null : filePath.read(text)),
+};
+
 /** Seconds on the command line, such as "2.5", and milliseconds in the program. */
 export const seconds: ValueReader<number> = {
   expected: `a number of seconds up to ${MAX_SECONDS}`,
