@@ -45,12 +45,20 @@ export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): Convert
       return { etcdId, address: formatAddress(url), attributes: { ...attributes, isLearner } };
     })
     .toSorted((a, b) => (a.address < b.address ? -1 : 1));
-  const isVoter = ({ name, isLearner }: MemberAttributes): boolean => isAlone || (name !== "" && !isLearner);
-  if (!sorted.some(({ attributes }) => isVoter(attributes)))
-    throw notConverted(etcd.path, "no voter has ever started");
+  const shared = sorted.find(({ address }, at) => address === sorted[at + 1]?.address)?.address;
+  if (shared !== undefined) {
+    const how = 'etcd still starts on its files: correct that with "etcdctl member update"';
+    throw notConverted(etcd.path, `two members have the peer address ${shared}`, how);
+  }
+  // A voter without a name has never started, and gets its vote when it has caught up (M5). That is safe only while each majority
+  // includes a voter with a name: their logs then have every write.
+  const voters = sorted.filter(({ attributes }) => !attributes.isLearner);
+  const needsUnnamed = 2 * voters.filter(({ attributes }) => attributes.name === "").length > voters.length;
+  const isVoter = ({ name, isLearner }: MemberAttributes): boolean =>
+    !isLearner && (name !== "" || needsUnnamed);
+  if (voters.length === 0) throw notConverted(etcd.path, "its cluster has no voter");
   return {
     serverId: sorted.findIndex(({ etcdId }) => etcdId === etcd.memberId),
-    // A member without a name has never started. It gets its vote when it has caught up (M5).
     members: sorted.map(({ address, attributes }, id) => ({ id, address, voter: isVoter(attributes) })),
     attributes: new Map(sorted.map(({ attributes }, id) => [id, attributes])),
   };

@@ -14,11 +14,12 @@ import { CORRUPT, type MemberAttributes } from "../../kv/cluster-info.ts";
 import type { KvState } from "../../kv/kv-state.ts";
 import { orClose, type FileSystem } from "../file-system.ts";
 import { BoltReader } from "./bbolt/reader.ts";
-import { importMembers, parseMember, readRaftSnapshot } from "./import-members.ts";
+import { importMembers, wasStored } from "./import-members.ts";
 import { isAuthEnabledIn } from "./import-users.ts";
 import { importDatabase, type ImportProgress } from "./import.ts";
 import { compactedRevisionIn, fieldOf, numberIn, type EtcdId } from "./items.ts";
 import { ETCD_FILES } from "./member-directory.ts";
+import { readRaftSnapshot } from "./raft-snapshot.ts";
 import { withRaftkvBucket } from "./raftkv-bucket.ts";
 import { BUCKETS, META_KEYS } from "./schema.ts";
 import { logFilesIn, readLog, type EtcdLog } from "./wal.ts";
@@ -70,10 +71,11 @@ export async function openEtcdDirectory(
       throw notConverted(path, `${logDirectory} has no log; if it is elsewhere, give --wal-dir`, IF_DAMAGED);
     const appliedIndex = numberIn(bolt, BUCKETS.meta, META_KEYS.index);
     const log = await readLog(fs, logFiles, appliedIndex);
-    const snapshot = await readRaftSnapshot(fs, `${path}/${ETCD_FILES}/snap`, log);
+    // From 3.6 on, etcd itself takes names and URLs from its database.
+    const needsSnapshotFile = bolt.get(BUCKETS.meta, META_KEYS.storageVersion) === null;
+    const snapshot = await readRaftSnapshot(fs, `${path}/${ETCD_FILES}/snap`, log, needsSnapshotFile);
     const members = importMembers(bolt, log, snapshot);
-    const lacking =
-      snapshot.index > appliedIndex ? snapshot.index : firstLacking(bolt, log, members, appliedIndex);
+    const lacking = snapshot.index > appliedIndex ? snapshot.index : firstLacking(bolt, log, appliedIndex);
     if (lacking !== null) {
       const why = `its log has a write that its database lacks (entry ${lacking}; the database ends at ${appliedIndex})`;
       throw notConverted(path, why);
@@ -113,28 +115,23 @@ export async function openEtcdDirectory(
  */
 function firstLacking(
   bolt: BoltReader,
-  { changes }: EtcdLog,
-  members: ReadonlyMap<EtcdId, MemberAttributes>,
+  { changes, commitIndex }: EtcdLog,
   appliedIndex: number,
 ): number | null {
   const leases = new Set(Array.from(bolt.items(BUCKETS.lease), ({ key }) => key.toString("hex")));
-  /** Of each lease and member only the last change counts. But a grant does not bring back the keys of a revoked lease. */
-  const decided = new Set<string>();
+  /** Of each lease only the last change counts. But a grant does not bring back the keys of a revoked lease. */
+  const decided = new Set<bigint>();
   const has = (change: EtcdLog["changes"][number]): boolean => {
     if (change.kind === "compaction") return change.revision <= compactedRevisionIn(bolt);
     if (change.kind === "enableAuth") return isAuthEnabledIn(bolt);
-    if (change.kind !== "lease" && change.kind !== "member") return false;
-    const name = `${change.kind} ${change.id}`;
-    const isRevocation = change.kind === "lease" && !change.isGrant;
-    if (decided.has(name) && !isRevocation) return true;
-    decided.add(name);
-    if (change.kind === "lease")
-      return leases.has(BigInt.asUintN(64, change.id).toString(16).padStart(16, "0")) === change.isGrant;
-    const member = members.get(change.id);
-    if (change.how === "remove") return member === undefined;
-    if (change.how === "update")
-      return member?.peerUrls.join() === parseMember(change.member)?.peerUrls.join();
-    return member?.isLearner === (change.how === "addLearner");
+    // Members are taken from the log (import-members.ts).
+    if (change.kind === "published") return true;
+    if (change.kind === "member")
+      return change.index <= commitIndex && (change.how !== "addLearner" || wasStored(bolt, change.id));
+    if (change.kind !== "lease") return false;
+    if (decided.has(change.id) && change.isGrant) return true;
+    decided.add(change.id);
+    return leases.has(BigInt.asUintN(64, change.id).toString(16).padStart(16, "0")) === change.isGrant;
   };
   const later = changes.filter(({ index }) => index > appliedIndex);
   return later.findLast((change) => !has(change))?.index ?? null;

@@ -65,6 +65,11 @@ export function fieldOf(message: Buffer, tag: number): MessageCursor | null {
   return cursor.find(tag) ? cursor : null;
 }
 
+/** Returns 0 if the message lacks the field. Throws as MessageCursor. */
+export function numberAt(message: Buffer, field: number): number {
+  return fieldOf(message, integerTag(field))?.integer() ?? 0;
+}
+
 /** Throws as MessageCursor. */
 export function idOf(message: Buffer, field: number): EtcdId {
   return etcdIdOf(fieldOf(message, integerTag(field))?.bigInteger() ?? 0n);

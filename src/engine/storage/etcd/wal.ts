@@ -9,7 +9,7 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { bytesTag, integerTag } from "../../../base/message-cursor.ts";
 import type { FileSystem, ReadFile } from "../file-system.ts";
 import { PIECE_BYTES } from "../segment-reading.ts";
-import { fieldOf, idOf, type EtcdId } from "./items.ts";
+import { fieldOf, idOf, numberAt, type EtcdId } from "./items.ts";
 import { changeOf, type LoggedChange } from "./logged-change.ts";
 
 const FILE_NAME = /^[0-9a-f]{16}-([0-9a-f]{16})\.wal$/;
@@ -19,9 +19,11 @@ const RECORD = { metadata: 1, entry: 2, hardState: 3, checksum: 4, snapshot: 5 }
 export interface EtcdLog {
   readonly memberId: EtcdId;
   readonly clusterId: EtcdId;
-  /** The last walpb.Snapshot: index, term, and from 3.5 on the members. */
+  /** The newest walpb.Snapshot: index, term, and from 3.5 on the members. */
   readonly snapshot: Buffer;
-  /** All changes of members, and the other changes after the database's index. */
+  /** The entries up to this one are known to be committed. */
+  readonly commitIndex: number;
+  /** All changes of members and of their names, and the other changes after the database's index. */
   readonly changes: readonly (LoggedChange & { readonly index: number })[];
   /** Whether a client has written a key of the API v2, which the database does not have. */
   readonly hasV2Keys: boolean;
@@ -60,9 +62,17 @@ export async function readLog(
       await file?.close();
     }
   }
-  const { metadata, snapshot, changes, hasV2Keys } = reader;
+  const { metadata, snapshot, commitIndex, changes, hasV2Keys } = reader;
   if (metadata === null || snapshot === null) throw damaged(end.path, 0, "the log has no beginning");
-  return { memberId: idOf(metadata, 1), clusterId: idOf(metadata, 2), snapshot, changes, hasV2Keys, end };
+  return {
+    memberId: idOf(metadata, 1),
+    clusterId: idOf(metadata, 2),
+    snapshot,
+    commitIndex,
+    changes,
+    hasV2Keys,
+    end,
+  };
 }
 
 function damaged(path: string, offset: number, what: string): RaftKvError {
@@ -74,12 +84,14 @@ class LogReader {
   snapshot: Buffer | null = null;
   readonly changes: (LoggedChange & { readonly index: number })[] = [];
   hasV2Keys = false;
+  commitIndex: number;
   readonly #appliedIndex: number;
   /** null: the file before was not checked. */
   #checksum: number | null = null;
 
   constructor(appliedIndex: number) {
     this.#appliedIndex = appliedIndex;
+    this.commitIndex = appliedIndex;
   }
 
   /** Resolves to where the records end. */
@@ -116,9 +128,10 @@ class LogReader {
         if (this.#checksum !== checksum) return false;
       }
       if (type === RECORD.metadata) this.metadata = Buffer.from(data);
-      else if (type === RECORD.snapshot) this.snapshot = Buffer.from(data);
+      else if (type === RECORD.snapshot) this.#addSnapshot(data);
       else if (type === RECORD.entry) this.#addEntry(data);
-      else return type === RECORD.hardState || type === RECORD.checksum;
+      else if (type === RECORD.hardState) this.commitIndex = Math.max(this.commitIndex, numberAt(data, 3));
+      else return type === RECORD.checksum;
       return true;
     } catch (error) {
       if (error instanceof RaftKvError) return false;
@@ -126,13 +139,22 @@ class LogReader {
     }
   }
 
+  /** A snapshot that the member takes can be logged after a newer one from the leader. */
+  #addSnapshot(snapshot: Buffer): void {
+    if (this.snapshot === null || numberAt(snapshot, 1) >= numberAt(this.snapshot, 1))
+      this.snapshot = Buffer.from(snapshot);
+  }
+
   #addEntry(entry: Buffer): void {
-    const index = fieldOf(entry, integerTag(3))?.integer() ?? 0;
+    const index = numberAt(entry, 3);
     // A leader has replaced the entries from this one on.
     while ((this.changes.at(-1)?.index ?? -1) >= index) this.changes.pop();
     const change = changeOf(entry);
     if (change?.kind === "v2") this.hasV2Keys = true;
-    else if (change !== null && (change.kind === "member" || index > this.#appliedIndex))
+    else if (
+      change !== null &&
+      (change.kind === "member" || change.kind === "published" || index > this.#appliedIndex)
+    )
       this.changes.push({ ...change, index });
   }
 }
@@ -144,7 +166,7 @@ const CASTAGNOLI = Int32Array.from({ length: 256 }, (_, byte) => {
 });
 
 /** Bun has only the other CRC-32. */
-function crc32c(bytes: Buffer, before: number): number {
+export function crc32c(bytes: Buffer, before: number): number {
   let rest = ~before;
   for (let at = 0; at < bytes.length; at++)
     rest = (rest >>> 8) ^ (CASTAGNOLI[(rest ^ (bytes[at] as number)) & 0xff] as number);
