@@ -1,5 +1,5 @@
 import { SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
-import { RAISED_FORMAT } from "../engine/storage/server-files.ts";
+import { NEWEST_FORMAT } from "../engine/storage/raised-format.ts";
 import { command } from "./shared/command.ts";
 import { done } from "./shared/result.ts";
 
@@ -17,11 +17,11 @@ export const versionCommand = command({
   async run() {
     const commit = COMMIT === null ? "" : `commit ${COMMIT}, `;
     return done(
-      `raftkv ${VERSION} (${commit}file format ${RAISED_FORMAT}, cluster version ${SUPPORTED_VERSION})`,
+      `raftkv ${VERSION} (${commit}file format ${NEWEST_FORMAT}, cluster version ${SUPPORTED_VERSION})`,
       {
         version: VERSION,
         commit: COMMIT,
-        fileFormat: RAISED_FORMAT,
+        fileFormat: NEWEST_FORMAT,
         clusterVersion: SUPPORTED_VERSION,
       },
     );

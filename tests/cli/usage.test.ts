@@ -58,7 +58,7 @@ const WRONG: readonly (readonly [args: string, error: string])[] = [
   ["member frob", 'unknown command "member frob": there are member list'],
   ["member add x", "ID must be an integer from 0 to 65534"],
   ["member add 3 --at 0.0.0.0:9001", "--at must be a reachable host:port"],
-  ["transfer-leadership --to two", "--to must be an integer"],
+  ["transfer-leadership --to 70000", "--to must be an integer"],
   ["new-cluster 0", "SERVERS must be an integer from 1 to 15"],
   ["user frob", 'unknown command "user frob": there are user list, user get, user add'],
   ["user add alice secret", 'unexpected argument "secret": raftkv user add NAME'],
@@ -145,9 +145,9 @@ test("`raftkv help put` is `raftkv put --help`, and --version is a command, too"
   expect(await runCommand(["help"])).toEqual(await runCommand(["--help"]));
   expect(await runCommand(["help", "put"])).toEqual(await runCommand(["put", "--help"]));
   expect((await runCommand(["--version"])).output).toEqual({
-    stdout: "raftkv dev (file format 5, cluster version 3)",
+    stdout: "raftkv dev (file format 6, cluster version 3)",
     stderr: null,
-    json: { version: "dev", commit: null, fileFormat: 5, clusterVersion: 3 },
+    json: { version: "dev", commit: null, fileFormat: 6, clusterVersion: 3 },
   });
 });
 

@@ -16,7 +16,6 @@ const OLD: Program = { path: resolve(defined(Bun.argv[2], "the old executable is
 /** 08cada9 reports none. */
 const OLD_VERSION = reportedVersion((await $`${OLD.path} version --json`.json()).clusterVersion);
 const IS_FIRST = OLD_VERSION === FIRST_VERSION;
-const TOO_OLD = /is too old for its cluster/;
 const NEW: Program = { path: EXECUTABLE, flags: ["--corrupt-check-time=1s"] };
 
 /** Runs an action, and then checks the service, the cluster version and the hashes of the keys at all members. */
@@ -35,7 +34,7 @@ const straight: Plan = async (cluster, step) => {
       await expectRefusal(
         cluster,
         1,
-        !IS_FIRST ? TOO_OLD : /server_\d+\.json: has format \d+; this version of raftkv reads format 4/,
+        /server_\d+\.json: has format \d+; this version of raftkv reads format [45]/,
       );
       await cluster.start(1, NEW);
     },
@@ -48,7 +47,7 @@ const straight: Plan = async (cluster, step) => {
       const request = { peerURLs: [cluster.members.peerUrl(3)], isLearner: true };
       const { member } = await cluster.insist(0, "Cluster/MemberAdd", request);
       await expectRefusal(cluster, 3, /cannot join/);
-      assert.match([...MEMBERS, 3].map((n) => cluster.output(n)).join("\n"), TOO_OLD);
+      assert.match([...MEMBERS, 3].map((n) => cluster.output(n)).join("\n"), /too old for its cluster/);
       await cluster.start(3, NEW);
       await cluster.stop(3);
       await cluster.insist(0, "Cluster/MemberRemove", { ID: member.ID });

@@ -1,6 +1,5 @@
 /** Makes a backup (backup-file.ts) from the files of a stopped server, with its whole log. Writes nothing to its directory. */
 import { crc32 } from "node:zlib";
-import { FIRST_VERSION } from "../kv/cluster-version.ts";
 import { freezeState, type KvState } from "../kv/kv-state.ts";
 import type { FrozenSegment } from "../kv/store/frozen-store.ts";
 import { SEGMENT_PARTS, type SegmentPart } from "../kv/store/value-segment.ts";
@@ -60,7 +59,7 @@ async function* chunksOf(fs: FileSystem, server: StoppedServer, state: KvState):
     position: server.last,
     // A restore replaces the members.
     configuration: server.configurations[0] ?? [{ id, address: "", voter: true }],
-    isRaised: state.clusterInfo.version > FIRST_VERSION,
+    version: state.clusterInfo.version,
   });
   const frozen = freezeState(state);
   try {

@@ -34,6 +34,7 @@ import { saveUsers } from "./users-file.ts";
 import { ValueFiles } from "./value-files.ts";
 import { SEGMENT_PARTS } from "../kv/store/value-segment.ts";
 import { forcedIds } from "./member-ids.ts";
+import { raisedTo } from "./raised-format.ts";
 
 export interface FormerCluster {
   readonly clusterId: string;
@@ -100,7 +101,8 @@ async function force(
   const state = forcedState(old, serverId, clusterId, bump);
   // One entry further, as after an election: the checkpoint gets a name of its own, also if the log is empty.
   const position = { index: state.appliedIndex, term: server.hardState.currentTerm + 1 };
-  const header = { clusterId, position, configuration: members, isRaised: true };
+  const { version } = state.clusterInfo;
+  const header = { clusterId, position, configuration: members, version };
   const named = await writeCheckpoint(fs, files, valueFiles, header, state);
   const identity = {
     clusterId,
@@ -110,7 +112,7 @@ async function force(
     ...forcedIds(server.identity, serverId),
   };
   const hardState = { currentTerm: position.term, votedFor: null, abstainsUntil: null };
-  const content = { identity, hardState, ...named, log: [], raisedAt: position.index };
+  const content = { identity, hardState, ...named, log: [], raisedAt: raisedTo(version, position.index) };
   await replaceFile(fs, files.stateFile, encodeStateFile(content));
   if (!state.auth.isInitial) await saveUsers(fs, files.stateDir, identity, state.auth);
   await removeUnnamed(fs, files);

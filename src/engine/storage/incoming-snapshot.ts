@@ -1,6 +1,5 @@
 import { defined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { FIRST_VERSION } from "../kv/cluster-version.ts";
 import { SEGMENT_PARTS, type SegmentInfo } from "../kv/store/value-segment.ts";
 import { loadCheckpoint } from "./checkpoint-loading.ts";
 import { DraftFile } from "./draft-file.ts";
@@ -64,8 +63,8 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
   }
 
   /** Whether the finished snapshot has a cluster version above the first. */
-  get isRaised(): boolean {
-    return this.content.state.clusterInfo.version > FIRST_VERSION;
+  get version(): number {
+    return this.content.state.clusterInfo.version;
   }
 
   get size(): number {

@@ -1,24 +1,52 @@
 /**
- * 08cada9 knows no cluster version, but it refuses other formats. So the state file has RAISED_FORMAT while the log or the
- * snapshot has a version above the first (V3). It changes before the entry is appended, and back if a leader replaces the entry.
+ * Each cluster version has a file format, because that is what earlier programs check first: they then call a file newer, not
+ * damaged. The state file has the format of the highest version in the log or the snapshot (V3). It changes before the entry is
+ * appended, and back if a leader replaces the entry.
  */
+import { FIRST_VERSION, SUPPORTED_VERSION } from "../kv/cluster-version.ts";
 import { decodeCommand } from "../kv/command-codec.ts";
 import type { Entry, LogIndex } from "../raft/entry.ts";
+import { FORMAT } from "./server-files.ts";
+
+/** For each cluster version above the first, the first entry or the snapshot that has reached it. */
+export type RaisedAt = readonly LogIndex[];
 
 /** Spares the decoding of nearly all other commands. */
 const HINT = Buffer.from('"kind":"version"');
 
-/** Returns `ServerState.raisedAt` for a log that goes on with `entries`. */
-export function raisedAtAfter(
-  raisedAt: LogIndex | undefined,
-  entries: readonly Entry[],
-): LogIndex | undefined {
-  if (raisedAt !== undefined && raisedAt < (entries[0]?.index ?? Infinity)) return raisedAt;
-  return entries.find(raisesVersion)?.index;
+export function formatOf(version: number): number {
+  return FORMAT + version - FIRST_VERSION;
 }
 
-function raisesVersion({ payload }: Entry): boolean {
-  if (payload.kind !== "command" || !payload.command.includes(HINT)) return false;
-  const command = decodeCommand(payload.command);
-  return command.kind === "clusterInfo" && command.change.kind === "version";
+export const NEWEST_FORMAT = formatOf(SUPPORTED_VERSION);
+
+/** Returns the cluster version after the entry at `index`. */
+export function versionAt(raisedAt: RaisedAt = [], index: LogIndex = Infinity): number {
+  return FIRST_VERSION + raisedAt.filter((at) => at <= index).length;
+}
+
+/** Returns `before`, or more of it if the entry or snapshot at `index` has a higher version. */
+export function raisedTo(version: number, index: LogIndex, before?: RaisedAt): RaisedAt | undefined {
+  const steps = Math.min(version, SUPPORTED_VERSION) - versionAt(before);
+  return steps > 0 ? [...(before ?? []), ...Array<LogIndex>(steps).fill(index)] : before;
+}
+
+/** Returns `ServerState.raisedAt` for a log that goes on with `entries`: the same object if nothing changes. */
+export function raisedAtAfter(
+  raisedAt: RaisedAt | undefined,
+  entries: readonly Entry[],
+): RaisedAt | undefined {
+  const first = entries[0]?.index ?? Infinity;
+  let after = raisedAt;
+  if (after !== undefined && (after.at(-1) ?? 0) >= first) {
+    const kept = after.filter((at) => at < first);
+    after = kept.length === 0 ? undefined : kept;
+  }
+  for (const { index, payload } of entries) {
+    if (payload.kind !== "command" || !payload.command.includes(HINT)) continue;
+    const command = decodeCommand(payload.command);
+    if (command.kind === "clusterInfo" && command.change.kind === "version")
+      after = raisedTo(command.change.version, index, after);
+  }
+  return after;
 }

@@ -7,7 +7,7 @@ import type { HardState } from "../raft/hard-state.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import type { CommitFiles } from "./commit-files.ts";
 import type { FileSystem, Lock } from "./file-system.ts";
-import { raisedAtAfter } from "./raised-format.ts";
+import { raisedAtAfter, raisedTo, versionAt } from "./raised-format.ts";
 import { Scrubber } from "./scrubber.ts";
 import { openPart } from "./segment-reading.ts";
 import type { SegmentedLog } from "./segmented-log.ts";
@@ -139,12 +139,12 @@ export class RunningStore implements Store {
     const { fs, directory, stateFile, valueFiles } = this.#parts;
     const { clusterId } = stateFile.current.identity;
     const path = `${directory}/${preparedSnapshotName(position.index)}`;
-    const isRaised = position.index >= (stateFile.current.raisedAt ?? Infinity);
+    const version = versionAt(stateFile.current.raisedAt, position.index);
     const writer = await SnapshotFileWriter.create(fs, path, {
       clusterId,
       position,
       configuration,
-      isRaised,
+      version,
     });
     const numbers: number[] = [];
     const release = valueFiles.hold(numbers);
@@ -261,8 +261,8 @@ export class RunningStore implements Store {
 
   async #install(snapshot: SnapshotPosition): Promise<void> {
     const { log, stateFile } = this.#parts;
-    const { content, numbers, path, release, isRaised } = defined(this.#received, "a snapshot was received");
-    const raisedAt = isRaised ? snapshot.index : undefined;
+    const { content, numbers, path, release, version } = defined(this.#received, "a snapshot was received");
+    const raisedAt = raisedTo(version, snapshot.index);
     this.#received = null;
     await this.#useSnapshot({ ...snapshotOf(content, numbers), path, release }, snapshot, (named) =>
       log.replace(snapshot, (names) => stateFile.save({ ...named, log: names, raisedAt })),

@@ -4,11 +4,8 @@ import { temporaryPath } from "./durable-files.ts";
 import { isFormat1Data } from "./legacy/format1-names.ts";
 import type { SegmentPart } from "../kv/store/value-segment.ts";
 
-/** The format of all files at cluster version 1. A server refuses files of a format that it does not know. */
+/** The format of all files at cluster version 1 (see raised-format.ts). A server refuses files of a format that it does not know. */
 export const FORMAT = 4;
-
-/** The format of the state file and of snapshots from cluster version 2 on (raised-format.ts). */
-export const RAISED_FORMAT = 5;
 
 export interface ServerFiles {
   readonly stateDir: string;

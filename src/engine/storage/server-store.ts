@@ -47,7 +47,6 @@
  * A start that refuses changes nothing, and names the file.
  */
 import { assert } from "../../base/assert.ts";
-import { FIRST_VERSION } from "../kv/cluster-version.ts";
 import { freezeState, type KvState } from "../kv/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { ServerId } from "../raft/entry.ts";
@@ -69,6 +68,7 @@ import { encodeStateFile, StateFile, type ServerState } from "./state-file.ts";
 import type { Identity, Recovered, Store } from "./store.ts";
 import { copySegments, ValueFiles, type OpenSegment } from "./value-files.ts";
 import { SEGMENT_PARTS } from "../kv/store/value-segment.ts";
+import { raisedTo } from "./raised-format.ts";
 
 /** What a new server starts with. By default it has never taken part in anything, and its state is empty. */
 export interface Beginning {
@@ -112,8 +112,7 @@ export async function createServerStore(
     }
     const named =
       snapshot === undefined ? { snapshot: null } : await writeFirstSnapshot(fs, files, identity, snapshot);
-    const isRaised = snapshot !== undefined && snapshot.state.clusterInfo.version > FIRST_VERSION;
-    const raisedAt = isRaised ? snapshot.position.index : undefined;
+    const raisedAt = snapshot && raisedTo(snapshot.state.clusterInfo.version, snapshot.position.index);
     const state = { identity, hardState, ...named, log: [], raisedAt };
     await replaceFile(fs, files.stateFile, encodeStateFile(state));
   } finally {
@@ -240,7 +239,7 @@ async function writeFirstSnapshot(
   assert(state.appliedIndex === position.index, "a snapshot is the state at its position");
   const name = snapshotName(position.index);
   const frozen = freezeState(state);
-  const header = { clusterId, position, configuration, isRaised: state.clusterInfo.version > FIRST_VERSION };
+  const header = { clusterId, position, configuration, version: state.clusterInfo.version };
   const writer = await SnapshotFileWriter.create(fs, `${directory}/${name}`, header);
   try {
     const segments =

@@ -15,16 +15,17 @@ import { crc32 } from "node:zlib";
 import { z } from "zod";
 
 import { defined } from "../../base/assert.ts";
-import { tooOld } from "../kv/cluster-version.ts";
+import { FIRST_VERSION, tooOld } from "../kv/cluster-version.ts";
 import { KvStateLoader } from "../kv/kv-state-loader.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import type { FileSystem } from "./file-system.ts";
 import { checksumText, decodeTextRecord, encodeTextRecord } from "./text-record.ts";
 import { corrupted, unusable, wrongFormat } from "./refusal.ts";
-import { FORMAT, RAISED_FORMAT } from "./server-files.ts";
+import { FORMAT } from "./server-files.ts";
 import type { SnapshotContent } from "./store.ts";
 import { snapshotInfoOf } from "./snapshot-stream.ts";
+import { formatOf, NEWEST_FORMAT } from "./raised-format.ts";
 
 export interface SnapshotHeader {
   readonly clusterId: string;
@@ -32,8 +33,8 @@ export interface SnapshotHeader {
   readonly position: SnapshotPosition;
   /** The members at that position. */
   readonly configuration: Configuration;
-  /** For writing: the state has a cluster version above the first. */
-  readonly isRaised?: boolean;
+  /** For writing: the cluster version of the state. Absent: the first. */
+  readonly version?: number;
 }
 
 const formatShape = z.object({ format: z.int() });
@@ -62,9 +63,9 @@ export function encodeSnapshotHeader({
   clusterId,
   position,
   configuration,
-  isRaised,
+  version = FIRST_VERSION,
 }: SnapshotHeader): Buffer {
-  const format = isRaised === true ? RAISED_FORMAT : FORMAT;
+  const format = formatOf(version);
   return encodeTextRecord(JSON.stringify({ format, clusterId, position, configuration }));
 }
 
@@ -201,7 +202,7 @@ export async function* decodeSnapshot(
 function decodeHeader(path: string, json: string): SnapshotHeader {
   const value = parseJson(json);
   const format = formatShape.safeParse(value).data?.format ?? FORMAT;
-  if (format !== FORMAT && format !== RAISED_FORMAT) throw unusable(path, wrongFormat(format, RAISED_FORMAT));
+  if (format < FORMAT || format > NEWEST_FORMAT) throw unusable(path, wrongFormat(format, NEWEST_FORMAT));
   const header = headerShape.safeParse(value);
   if (!header.success) throw corrupted(path, 0, "this is not the header of a snapshot");
   return header.data;

@@ -11,8 +11,8 @@
  *     "hardState": { "currentTerm": 7, "votedFor": null, "abstainsUntil": null },
  *     "snapshot": "snapshot-812.jsonl",         null if there is none
  *     "log": ["log-0000000000000801.bin"],    in order
- *     "raisedAt": 2,                            only in format 5 (raised-format.ts)
- *     "segments": [3, 1, 2],                    only in format 5: the numbers of the snapshot's value segments
+ *     "raisedAt": [2, 9],                       in format 6 (raised-format.ts); one number in format 5
+ *     "segments": [3, 1, 2],                    from format 5 on: the numbers of the snapshot's value segments
  *     "checksum": "5f6c2c1e"                    CRC-32 of the other fields as compact JSON, in this order
  *   }
  *
@@ -31,8 +31,9 @@ import type { FileSystem } from "./file-system.ts";
 import { decodeFormat1State } from "./legacy/format1-state.ts";
 import { checksumText } from "./text-record.ts";
 import { corrupted, unusable, wrongFormat } from "./refusal.ts";
-import { FORMAT, RAISED_FORMAT, serverFiles, stateFileServer } from "./server-files.ts";
+import { FORMAT, serverFiles, stateFileServer } from "./server-files.ts";
 import type { Identity } from "./store.ts";
+import { formatOf, NEWEST_FORMAT, versionAt, type RaisedAt } from "./raised-format.ts";
 
 export interface ServerState {
   readonly identity: Identity;
@@ -41,8 +42,8 @@ export interface ServerState {
   readonly snapshot: string | null;
   /** The names of the files that make up the log, in order. */
   readonly log: readonly string[];
-  /** The first entry, or the snapshot, with a cluster version above the first. Absent: there is none. */
-  readonly raisedAt?: LogIndex | undefined;
+  /** Absent at the first cluster version. */
+  readonly raisedAt?: RaisedAt | undefined;
   /** The numbers of the value segments that the snapshot names, in its order. Absent: it has the keys itself. */
   readonly segments?: readonly number[] | undefined;
 }
@@ -81,8 +82,9 @@ export function encodeStateFile({
   raisedAt,
   segments,
 }: ServerState): Uint8Array {
-  const format = raisedAt === undefined ? FORMAT : RAISED_FORMAT;
-  const fields = { format, identity, hardState, snapshot, log, raisedAt, segments };
+  const format = formatOf(versionAt(raisedAt));
+  const raised = raisedAt?.length === 1 ? raisedAt[0] : raisedAt;
+  const fields = { format, identity, hardState, snapshot, log, raisedAt: raised, segments };
   return Buffer.from(`${JSON.stringify({ ...fields, checksum: checksumOf(fields) }, null, 2)}\n`);
 }
 
@@ -91,8 +93,8 @@ export function decodeStateFile(path: string, bytes: Uint8Array): ServerState {
   if (bytes.length === 0) throw corrupted(path, 0, "the file is empty");
   const { checksum, ...fields } = parseObject(path, bytes);
   const { format } = fields;
-  if (Number.isInteger(format) && format !== FORMAT && format !== RAISED_FORMAT)
-    throw unusable(path, wrongFormat(format, RAISED_FORMAT));
+  if (Number.isInteger(format) && (format < FORMAT || format > NEWEST_FORMAT))
+    throw unusable(path, wrongFormat(format, NEWEST_FORMAT));
   if (checksum !== checksumOf(fields)) throw corrupted(path, null, "the checksum does not match");
   const { identity, hardState, snapshot, log, raisedAt, segments } = fields;
   return {
@@ -100,7 +102,7 @@ export function decodeStateFile(path: string, bytes: Uint8Array): ServerState {
     hardState,
     snapshot,
     log,
-    ...(raisedAt === undefined ? {} : { raisedAt }),
+    ...(raisedAt === undefined ? {} : { raisedAt: [raisedAt].flat() }),
     ...(segments === undefined ? {} : { segments }),
   };
 }
@@ -128,7 +130,8 @@ export async function readIdentities(fs: FileSystem, stateDir: string): Promise<
 }
 
 /** The fields as they are in the file; none of them is known to be right before the checksum is. */
-interface StateFileFields extends ServerState {
+interface StateFileFields extends Omit<ServerState, "raisedAt"> {
+  readonly raisedAt?: LogIndex | RaisedAt;
   readonly format: number;
   readonly checksum: string;
 }

@@ -65,7 +65,7 @@ test("B2: old watchers are told of a bump, also after a checkpoint and another r
 
 test("V3: a restored cluster begins with a checkpoint, with or without a bump", async () => {
   const old = machineAfter([put("a"), { kind: "compact", revision: 2, request: null, routed: null }]);
-  expect([(await restored(old, 0)).format, (await restored(old, 1)).format]).toEqual([5, 5]);
+  expect([(await restored(old, 0)).format, (await restored(old, 1)).format]).toEqual([6, 6]);
 });
 
 test("B3: a token of the old cluster is not valid in the restored one", async () => {

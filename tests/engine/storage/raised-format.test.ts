@@ -24,8 +24,8 @@ function raising(version: number): Command {
   return { kind: "clusterInfo", change: { kind: "version", version }, request: null, routed: null };
 }
 
-function raisingAt(index: number): Entry {
-  return { index, term: 1, payload: { kind: "command", command: encodeCommand(raising(2)) } };
+function raisingAt(index: number, version: number = 2): Entry {
+  return { index, term: 1, payload: { kind: "command", command: encodeCommand(raising(version)) } };
 }
 
 async function newServer(): Promise<{ readonly store: Store; readonly format: () => Promise<number> }> {
@@ -40,7 +40,7 @@ async function newServer(): Promise<{ readonly store: Store; readonly format: ()
 /** Resolves to the text of the snapshot. */
 async function installSnapshot(follower: Store, version: number): Promise<string> {
   const { store } = await newServer();
-  await store.persist(group(null, append(raisingAt(1))));
+  await store.persist(group(null, append(raisingAt(1, version))));
   const writer = await store.prepareSnapshot({ index: 1, term: 1 }, MEMBERS);
   for (const section of sectionsOf(machineAfter([raising(version)]))) await writer.append(section);
   await writer.finish();
@@ -69,12 +69,33 @@ test("V3: the state file has format 5 just while the log has an entry that raise
   expect(formats).toEqual([4, 5, 5, 4]);
 });
 
-test("V3: a snapshot of version 2 has format 5, and so has the server that installs it", async () => {
+test("V3: the format follows the version up and down, in one step or in two", async () => {
   const { store, format } = await newServer();
-  expect(await installSnapshot(store, 2)).toContain('{"format":5,');
-  await store.persist(group(null, append(noop(2, 1))));
-  expect(await format()).toBe(5);
+  const formats: number[] = [];
+  for (const writes of [
+    [append(raisingAt(1, 3))],
+    [truncate(1), append(raisingAt(1, 2))],
+    [append(noop(2, 1), raisingAt(3, 3))],
+    [truncate(3), append(noop(3, 2))],
+  ]) {
+    await store.persist(group(null, ...writes));
+    formats.push(await format());
+  }
+  expect(formats).toEqual([6, 5, 6, 5]);
 });
+
+test.each([
+  [2, 5],
+  [3, 6],
+])(
+  "V3: a snapshot of version %d has format %d, and so has the server that installs it",
+  async (version, expected) => {
+    const { store, format } = await newServer();
+    expect(await installSnapshot(store, version)).toContain(`{"format":${expected},`);
+    await store.persist(group(null, append(noop(2, 1))));
+    expect(await format()).toBe(expected);
+  },
+);
 
 test("V4: a snapshot of a later version is refused", async () => {
   const { store } = await newServer();

@@ -5,7 +5,6 @@ import * as fc from "fast-check";
 
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
-import { RAISED_FORMAT } from "../../../src/engine/storage/server-files.ts";
 import { encodeTextRecord } from "../../../src/engine/storage/text-record.ts";
 import {
   decodeSnapshot,
@@ -19,6 +18,7 @@ import { SnapshotFileWriter } from "../../../src/engine/storage/snapshot-writer.
 import { onBothFileSystems } from "./both-file-systems.ts";
 import { refusal, SPREAD } from "./sample-log.ts";
 import { HEADER, sampleMachine, snapshotBytes, writeSnapshot } from "./sample-snapshot.ts";
+import { NEWEST_FORMAT } from "../../../src/engine/storage/raised-format.ts";
 
 /** Decodes a file that is read in chunks of this size. */
 async function decode(bytes: Uint8Array, chunkBytes = bytes.length): Promise<readonly SnapshotPart[]> {
@@ -91,7 +91,7 @@ onBothFileSystems((fresh) => {
     await fs.writeFile(path, Buffer.from(encodeTextRecord('{"format":9}')));
     expect(await refusal(readSnapshotFile(fs, path))).toMatchObject({
       code: "failedPrecondition",
-      message: `${path}: has format 9; this version of raftkv reads format ${RAISED_FORMAT}. A newer raftkv wrote it: use that version or a later one`,
+      message: `${path}: has format 9; this version of raftkv reads format ${NEWEST_FORMAT}. A newer raftkv wrote it: use that version or a later one`,
     });
     expect((await refusal(readSnapshotFile(fs, directory))).code).toBe("io");
   });

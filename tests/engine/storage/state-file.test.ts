@@ -1,13 +1,14 @@
 import { expect, test } from "bun:test";
 
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { FORMAT, RAISED_FORMAT } from "../../../src/engine/storage/server-files.ts";
+import { FORMAT } from "../../../src/engine/storage/server-files.ts";
 import {
   decodeStateFile,
   encodeStateFile,
   type ServerState,
 } from "../../../src/engine/storage/state-file.ts";
 import { IDENTITY, SPREAD, term } from "./sample-log.ts";
+import { NEWEST_FORMAT } from "../../../src/engine/storage/raised-format.ts";
 
 const PATH = "raft_state/server_1.json";
 const STATE: ServerState = {
@@ -82,11 +83,11 @@ test("P7: an empty, cut, edited or garbage state file is corruption, with the fi
 });
 
 test("P10: a state file of another format is refused", () => {
-  for (const format of [FORMAT - 1, RAISED_FORMAT + 1]) {
+  for (const format of [FORMAT - 1, NEWEST_FORMAT + 1]) {
     const error = refused(Buffer.from(JSON.stringify({ format, somethingElse: true })));
     expect(error?.code).toBe("failedPrecondition");
     expect(error?.message).toBe(
-      `${PATH}: has format ${format}; this version of raftkv reads format ${RAISED_FORMAT}${format > FORMAT ? ". A newer raftkv wrote it: use that version or a later one" : ""}`,
+      `${PATH}: has format ${format}; this version of raftkv reads format ${NEWEST_FORMAT}${format > FORMAT ? ". A newer raftkv wrote it: use that version or a later one" : ""}`,
     );
   }
 });

@@ -6,7 +6,6 @@
  *   revision          the store's revision when the bucket was written, in decimal digits
  */
 import { crc32 } from "node:zlib";
-import { FIRST_VERSION } from "../../kv/cluster-version.ts";
 import { sectionsWithoutStore, type StateParts } from "../../kv/kv-state.ts";
 import {
   encodeEnd,
@@ -37,7 +36,7 @@ export function* raftkvEntries(
     checksum = crc32(line, checksum);
     return entryOf(LINE + `${count++}`.padStart(8, "0"), line);
   };
-  yield lineEntry(encodeSnapshotHeader({ ...header, isRaised: state.clusterInfo.version > FIRST_VERSION }));
+  yield lineEntry(encodeSnapshotHeader({ ...header, version: state.clusterInfo.version }));
   for (const section of sectionsWithoutStore(state)) yield* [lineEntry(encodeSection(section)), null];
   yield lineEntry(encodeEnd(count - 1, checksum));
   yield entryOf(REVISION, Buffer.from(`${state.store.revision}`));
