@@ -66,6 +66,12 @@ const MESSAGE_SLACK_BYTES = 512 * 1024;
 /** How long calls in flight may take to end when the server closes. */
 const CLOSE_GRACE_MS = 500;
 
+/** How long `drain` waits for unary calls. A frontend kills a server that has not ended 3 s after SIGTERM. */
+const DRAIN_MS = 1500;
+
+/** After `drain`, only last answers and errors are left to send. */
+const DRAINED_GRACE_MS = 100;
+
 export interface RpcServerOptions {
   /** Answers requests that are not gRPC. */
   readonly http?: HttpHandler;
@@ -90,6 +96,7 @@ export class RpcServer {
   readonly queue = new TurnQueue();
   readonly #peerPaths = new Set<string>();
   readonly #server: GrpcServer;
+  #graceMs = CLOSE_GRACE_MS;
 
   /**
    * `onRefused` gets the address of a client that could not connect because of TLS, and the reason. Without a guard, anybody may
@@ -154,9 +161,15 @@ export class RpcServer {
     listensOn(port);
   }
 
+  /** Sends clients elsewhere, and resolves when their calls in flight are answered. Other servers are served until `close`. */
+  drain(): Promise<void> {
+    this.#graceMs = DRAINED_GRACE_MS;
+    return this.#server.drain(CLOSE_GRACE_MS, DRAIN_MS);
+  }
+
   /** Refuses new calls, lets calls in flight end for a moment, then cuts them off. */
   close(): Promise<void> {
-    return this.#server.close(CLOSE_GRACE_MS);
+    return this.#server.close(this.#graceMs);
   }
 }
 

@@ -5,6 +5,7 @@ import { isDamage } from "../base/errors.ts";
 import { KvStateMachine } from "../engine/kv/state-machine.ts";
 import { AutoCompaction } from "../engine/node/auto-compaction.ts";
 import { Capacity } from "../engine/node/capacity.ts";
+import { pause } from "../engine/node/clock.ts";
 import { DiskSpace } from "../engine/node/disk-space.ts";
 import type { NodeEvent } from "../engine/node/node-event.ts";
 import { Node } from "../engine/node/node.ts";
@@ -68,7 +69,7 @@ export interface RunningServer {
   untilReady(): Promise<void>;
   /** Returns whether the server still has to be added to its cluster. */
   isJoining(): boolean;
-  /** Transfers leadership first, if this server leads. */
+  /** Transfers leadership first, if this server leads. Then answers the calls in flight. */
   stop(): Promise<void>;
 }
 
@@ -82,6 +83,8 @@ const MAX_PENDING_RPCS = 1024;
 const MAX_PENDING_READS = 8192;
 /** How long a write that exceeds the quota waits for its alarm. */
 const ALARM_WAIT_MS = 2000;
+/** How long a leader that stops waits for the first entry of its successor. */
+const NEW_LEADER_MS = 300;
 
 const ONLY_GRPC = "this port serves only gRPC: see --listen-client-http-urls\n";
 
@@ -385,7 +388,11 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       unwatch();
       compaction?.stop();
       // Before the RPC server: the node transfers leadership, which takes messages from the others.
-      await node.stop(true);
+      await node.stop(true, async (transfer) => {
+        // A new leader must connect before the ports close. A read completes when its first entry has arrived.
+        if (transfer.kind === "done") await Promise.race([node.read(), pause(systemClock, NEW_LEADER_MS)]);
+        await Promise.all(rpcServers.map((server) => server.drain()));
+      });
       await standIn?.update();
       etcd.stop();
       frontEnd.close();

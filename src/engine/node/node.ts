@@ -165,10 +165,10 @@ export class Node {
   /**
    * A leader first transfers its leadership, for up to half a second. Then the pending writes are finished, unless they
    * wait for disk space, and the store is closed. Callers whose entries are not applied by then get the outcome "unknown".
-   * `keepsValues`: see `Store.close`.
+   * `keepsValues`: see `Store.close`. `drain` is awaited after the transfer, while the node still runs.
    */
-  stop(keepsValues = false): Promise<void> {
-    this.#stopped ??= this.#stop(keepsValues);
+  stop(keepsValues = false, drain?: (transfer: TransferOutcome) => Promise<void>): Promise<void> {
+    this.#stopped ??= this.#stop(keepsValues, drain);
     return this.#stopped;
   }
 
@@ -483,11 +483,11 @@ export class Node {
     this.#changes.giveUp(why);
   }
 
-  async #stop(keepsValues: boolean): Promise<void> {
+  async #stop(keepsValues: boolean, drain?: (transfer: TransferOutcome) => Promise<void>): Promise<void> {
     if (this.#state === "running") {
       const transferred = this.#transfers.begin(null, STOPPING_TRANSFER_MS);
       this.wake();
-      await transferred;
+      await (drain === undefined ? transferred : transferred.then(drain));
     }
     // The disk may have failed in the meantime.
     if (this.#state === "running") this.#halt("stopping", "the server is stopping");

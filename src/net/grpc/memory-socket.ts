@@ -7,6 +7,7 @@ type Origin = Pick<ByteStream, "remoteAddress" | "certificate">;
 
 class MemorySocket extends EventEmitter implements ByteStream {
   destroyed = false;
+  readonly isInternal = true;
   readonly remoteAddress: string | undefined;
   readonly certificate: X509Certificate | null;
   #other: MemorySocket | null = null;

@@ -22,6 +22,8 @@ export type Method = (call: ServerCall) => CallHandler;
 
 /** `message` and `ended` may throw GrpcError, which ends the call with its status. */
 export interface CallHandler extends MessageReceiver {
+  /** Whether the call has one request and one answer, and so ends by itself. */
+  readonly isUnary?: boolean;
   /** The client has sent its last message. */
   ended(): void;
   /** The client gave up, or the connection was lost. Answers go nowhere from now on. */
@@ -116,6 +118,10 @@ export class ServerCall implements StreamListener {
   /** Whether the call has been answered or cancelled. */
   get isOver(): boolean {
     return this.#isOver;
+  }
+
+  get isUnary(): boolean {
+    return this.#handler?.isUnary === true;
   }
 
   /** Whether everything that was sent has left the call's queue. */

@@ -72,14 +72,16 @@ const HANDSHAKE_MS = 10_000;
 /** No HTTP/1 method begins like the preface of HTTP/2. */
 const HTTP2_START = PREFACE.subarray(0, 3);
 
+const DRAIN_CHECK_MS = 5;
+
 export class GrpcServer {
   readonly #options: GrpcServerOptions;
   readonly #listener: Listener;
-  readonly #connections = new Set<{ drain(): void }>();
+  readonly #connections = new Map<{ drain(): void }, ByteStream>();
   readonly #memory: MemoryBudget;
   readonly #turns: TurnQueue;
   readonly #maxBodyBytes: number;
-  #isClosing = false;
+  #state: "serving" | "draining" | "closing" = "serving";
 
   constructor(options: GrpcServerOptions) {
     this.#options = options;
@@ -154,22 +156,43 @@ export class GrpcServer {
         });
         this.#keepUntilClosed(socket, connection);
         connection.receive(received);
-        if (refusal !== null || this.#isClosing) connection.drain();
+        if (refusal !== null || this.#state !== "serving") connection.drain();
       }
     };
     socket.on("data", detectProtocol);
   }
 
+  /**
+   * Closes the ports and sends clients elsewhere, but goes on serving the calls that they have sent, and urgent connections. Resolves
+   * when the clients have left. It waits `unaryMs` at most for unary calls, and `streamsMs` for others, which may never end.
+   */
+  async drain(streamsMs: number, unaryMs: number): Promise<void> {
+    if (this.#state !== "serving") return;
+    this.#state = "draining";
+    this.#listener.close();
+    for (const [connection, socket] of this.#connections) {
+      if (!(connection instanceof Connection)) connection.drain();
+      // An internal connection belongs to a request that is being served.
+      else if (!connection.memory.isUrgent && socket.isInternal !== true) connection.announceDrain();
+    }
+    const startMs = performance.now();
+    for (let waitedMs = 0; waitedMs < unaryMs; waitedMs = performance.now() - startMs) {
+      const clients = this.#connections.keys().filter((each) => !isUrgent(each));
+      if (!clients.some((each) => waitedMs < streamsMs || hasUnaryCall(each))) return;
+      await Bun.sleep(DRAIN_CHECK_MS);
+    }
+  }
+
   /** Refuses new calls, lets open ones end for `graceMs`, then cuts them off. */
   async close(graceMs: number): Promise<void> {
-    this.#isClosing = true;
+    this.#state = "closing";
     this.#listener.close();
-    for (const connection of this.#connections) connection.drain();
+    for (const connection of this.#connections.keys()) connection.drain();
     await this.#listener.allClosed(graceMs);
   }
 
   #keepUntilClosed(socket: ByteStream, connection: { drain(): void }): void {
-    this.#connections.add(connection);
+    this.#connections.set(connection, socket);
     socket.once("close", () => this.#connections.delete(connection));
   }
 
@@ -202,8 +225,9 @@ export class GrpcServer {
       },
       onClose: () => this.#connections.delete(connection),
     });
-    this.#connections.add(connection);
-    if (this.#isClosing) connection.drain();
+    this.#connections.set(connection, socket);
+    if (this.#state === "closing") connection.drain();
+    else if (this.#state === "draining" && socket.isInternal !== true) connection.announceDrain();
     return connection;
   }
 
@@ -238,6 +262,15 @@ export class GrpcServer {
     this.#options.authorize?.(call, path);
     return method;
   }
+}
+
+function isUrgent(connection: object): boolean {
+  return connection instanceof Connection && connection.memory.isUrgent;
+}
+
+function hasUnaryCall(connection: object): boolean {
+  if (!(connection instanceof Connection)) return false;
+  return [...connection.streams].some(({ listener }) => listener instanceof ServerCall && listener.isUnary);
 }
 
 /** Returns whether the first bytes of a connection are HTTP/2 without a request. */

@@ -16,6 +16,8 @@ export interface ByteStream extends EventEmitter {
   readonly refusal?: string | null;
   /** The certificate of a trusted CA that the client has; null or missing: it has shown none. */
   readonly certificate?: X509Certificate | null;
+  /** Whether both ends are in this process (memory-socket.ts). */
+  readonly isInternal?: boolean;
   /** Returns false if not all bytes could leave. "drain" follows when they have. */
   write(bytes: Uint8Array): boolean;
   /** As `write`, for the first bytes of a buffer that may be changed afterwards. */

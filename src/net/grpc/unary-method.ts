@@ -44,6 +44,10 @@ class UnaryCall implements CallHandler, Task {
     if (queue !== null) call.keepArrival();
   }
 
+  get isUnary(): boolean {
+    return true;
+  }
+
   message(message: Buffer): void {
     if (this.#request !== null) throw new GrpcError(STATUS.internal, "more than one request message");
     this.#request = message;

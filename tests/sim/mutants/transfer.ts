@@ -72,7 +72,7 @@ export const transferMutants: readonly Mutant[] = [
     rule: "F4",
     what: "A leader stops without transferring leadership.",
     file: "src/engine/node/node.ts",
-    find: "      await transferred;\n",
+    find: "      await (drain === undefined ? transferred : transferred.then(drain));\n",
     replace: "      void transferred;\n",
   },
 ];

@@ -32,7 +32,7 @@ import type { MemoryAccount, MemoryBudget } from "./memory-budget.ts";
 import { Outbox } from "./outbox.ts";
 import { applySettings, defaultPeerSettings, grownWindow, MAX_WINDOW_BYTES, SETTING } from "./settings.ts";
 import { COMPLETE, Stream, type StreamEnd, type StreamListener, type StreamOwner } from "./stream.ts";
-import { StreamTable } from "./stream-table.ts";
+import { MAX_STREAM_ID, StreamTable } from "./stream-table.ts";
 
 /** What a client sends first (RFC 9113 §3.4). */
 export const PREFACE = Buffer.from("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "latin1");
@@ -109,7 +109,7 @@ export class Connection implements StreamOwner {
     this.#missingPreface = isClient ? 0 : PREFACE.length;
     this.#liveness = new Liveness(
       options,
-      () => this.#ping(),
+      () => this.outbox.ping(),
       (reason) => this.#end(ERROR.none, reason),
     );
     this.#sendPreface(isClient);
@@ -122,6 +122,10 @@ export class Connection implements StreamOwner {
   /** When bytes last arrived, on the clock of `performance.now()`. */
   get receivedAtMs(): number {
     return this.#liveness.receivedAtMs;
+  }
+
+  get streams(): Iterable<Stream> {
+    return this.#streams;
   }
 
   /** Whether a client can open a new stream now. */
@@ -143,6 +147,13 @@ export class Connection implements StreamOwner {
     this.outbox.frames.goAway(this.#lastAcceptedId, ERROR.none, "");
     this.outbox.flushSoon();
     this.#startDraining();
+  }
+
+  /** Like `drain`, but accepts the streams that the client opens before it learns of that (RFC 9113 §6.8). */
+  announceDrain(): void {
+    if (this.#isDraining) return;
+    this.outbox.frames.goAway(MAX_STREAM_ID, ERROR.none, "");
+    this.outbox.ping(() => this.drain());
   }
 
   /** Closes the connection and all its streams. */
@@ -351,7 +362,8 @@ export class Connection implements StreamOwner {
 
   #handlePing(frame: Frame): void {
     this.#flood.count();
-    if (!hasFlag(frame, FLAG.ack)) this.outbox.answerPing(frame.payload);
+    if (hasFlag(frame, FLAG.ack)) this.outbox.pingAnswered();
+    else this.outbox.answerPing(frame.payload);
   }
 
   #handleGoAway({ payload }: Frame): void {
@@ -395,11 +407,6 @@ export class Connection implements StreamOwner {
       [SETTING.maxHeaderListBytes, MAX_HEADER_BYTES],
     ]);
     this.intake.received(0);
-  }
-
-  #ping(): void {
-    this.outbox.frames.frame(FRAME.ping, 0, 0, PING_PAYLOAD);
-    this.outbox.flushSoon();
   }
 
   #addStream(streamId: number): Stream {
@@ -475,5 +482,4 @@ export class Connection implements StreamOwner {
 }
 
 const NO_PAYLOAD = Buffer.alloc(0);
-const PING_PAYLOAD = Buffer.alloc(8);
 const DRAINED = "the connection was shut down";

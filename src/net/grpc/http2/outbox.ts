@@ -29,6 +29,8 @@ const MAX_TURN_BYTES = 64 * 1024;
 /** How long an answer to a PING waits. Clients that check whether a connection is alive wait for seconds. */
 const PING_DELAY_MS = 25;
 
+const PING_PAYLOAD = Buffer.alloc(8);
+
 /**
  * Frames other than data that may wait for a peer that does not read. They are small, and a peer causes few of them
  * unless it means to (CVE-2019-9512).
@@ -73,6 +75,8 @@ export class Outbox implements Task {
   #isFlushDue = false;
   /** The payload of the PING that is not answered yet. */
   #ping: Buffer | null = null;
+  /** For each PING that the peer has not answered, oldest first. */
+  readonly #pingCallbacks: (() => void)[] = [];
   /** Data that was encoded or sent since the last write. */
   #writeBytes = 0;
   /** Size of the last write if the socket could not take all of it at once; 0: the socket takes more. */
@@ -190,6 +194,17 @@ export class Outbox implements Task {
     if (this.#ping === null) setTimeout(() => this.#acknowledgePing(), PING_DELAY_MS);
     else this.#acknowledgePing();
     this.#ping = Buffer.from(payload);
+  }
+
+  /** Sends a PING. When `onAnswer` is called, the peer has seen all earlier frames. */
+  ping(onAnswer: () => void = (): void => {}): void {
+    this.#pingCallbacks.push(onAnswer);
+    this.frames.frame(FRAME.ping, 0, 0, PING_PAYLOAD);
+    this.flushSoon();
+  }
+
+  pingAnswered(): void {
+    this.#pingCallbacks.shift()?.();
   }
 
   #acknowledgePing(): void {

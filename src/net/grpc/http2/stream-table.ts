@@ -3,7 +3,7 @@ import { ConnectionError, ERROR } from "./frame.ts";
 import type { Stream } from "./stream.ts";
 
 /** Ids have 31 bits. The client replaces a connection that has used them up, which takes a billion calls. */
-const MAX_STREAM_ID = 2 ** 31 - 1;
+export const MAX_STREAM_ID = 2 ** 31 - 1;
 
 /**
  * The streams of a connection. Each side numbers the streams that it opens upwards: the client with odd ids, the
