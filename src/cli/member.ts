@@ -4,10 +4,11 @@ import { leaderOf } from "../net/wire/leader-of.ts";
 import type { MemberStatus } from "../net/wire/wire.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { flag, option } from "./shared/command.ts";
-import { SERVER_ID } from "./shared/options.ts";
+import { MEMBER, SERVER_ID } from "./shared/options.ts";
 import { done } from "./shared/result.ts";
 import { renderTable, type Cell } from "./shared/table.ts";
 import { reachableAddress } from "./shared/values.ts";
+import { detailsOf, NAME_HEADINGS, nameCells, namesToJson, serverOf } from "./client/named-member.ts";
 
 export const memberListCommand = clientCommand({
   name: "member list",
@@ -18,13 +19,8 @@ export const memberListCommand = clientCommand({
     const { clusterId, members } = await frontend.call("Status", {});
     const leaderId = leaderOf({ members });
     const rows = members.map((member) => memberRow(member, leaderId));
-    const json = members.map(({ id, address: at, voter, reachable }) => ({
-      id,
-      address: at,
-      voter,
-      reachable,
-    }));
-    return done(renderTable(["ID", "ADDRESS", "VOTER", "STATE"], rows), {
+    const json = members.map(memberToJson);
+    return done(renderTable(["ID", "ADDRESS", "VOTER", "STATE", ...NAME_HEADINGS], rows), {
       clusterId,
       leaderId,
       members: json,
@@ -32,12 +28,21 @@ export const memberListCommand = clientCommand({
   },
 });
 
-function memberRow(
-  { id, address, voter, reachable }: MemberStatus,
-  leaderId: number | null,
-): readonly Cell[] {
+function memberToJson(member: MemberStatus): object {
+  const { id, address, voter, reachable } = member;
+  return { id, address, voter, reachable, ...namesToJson(member) };
+}
+
+function memberRow(member: MemberStatus, leaderId: number | null): readonly Cell[] {
+  const { id, address, voter, reachable } = member;
   const state = id === leaderId ? "leader" : "running";
-  return [id, address, voter ? "yes" : "no", reachable ? state : { text: "unreachable", colour: "red" }];
+  return [
+    id,
+    address,
+    voter ? "yes" : "no",
+    reachable ? state : { text: "unreachable", colour: "red" },
+    ...nameCells(member),
+  ];
 }
 
 export const memberAddCommand = clientCommand({
@@ -56,10 +61,12 @@ export const memberAddCommand = clientCommand({
   async run({ id, at, "non-voter": nonVoter, address, timeout }) {
     using frontend = new FrontendClient(address, timeout);
     await frontend.call("AddMember", { id, address: at ?? "", nonVoter });
-    return done(`server ${id} is a ${nonVoter ? "non-voting " : ""}member now`, {
+    const { text, json } = await detailsOf(frontend, id);
+    return done(`server ${id} is a ${nonVoter ? "non-voting " : ""}member now${text}`, {
       ok: true,
       id,
       voter: !nonVoter,
+      ...json,
     });
   },
 });
@@ -67,12 +74,14 @@ export const memberAddCommand = clientCommand({
 export const memberPromoteCommand = clientCommand({
   name: "member promote",
   summary: "Give a non-voting server a vote",
-  arguments: { id: SERVER_ID },
+  arguments: { id: MEMBER },
   timeoutSeconds: 10,
-  async run({ id, address, timeout }) {
+  async run({ id: given, address, timeout }) {
     using frontend = new FrontendClient(address, timeout);
+    const id = await serverOf(frontend, given);
     await frontend.call("PromoteMember", { arg: id });
-    return done(`server ${id} has a vote now`, { ok: true, id });
+    const { text, json } = await detailsOf(frontend, id);
+    return done(`server ${id} has a vote now${text}`, { ok: true, id, ...json });
   },
 });
 
@@ -81,12 +90,15 @@ export const memberRemoveCommand = clientCommand({
   summary: "Remove a server from the cluster, also one that is lost for good",
   details:
     "The files of the server are kept. The frontend stops the server if it runs on the frontend's machine. Elsewhere, " +
-    "stop it yourself.",
-  arguments: { id: SERVER_ID },
+    'stop it yourself. A number is a server id, which counts from 0: "etcdctl member remove 2" removes server 1.',
+  arguments: { id: MEMBER },
   timeoutSeconds: 10,
-  async run({ id, address, timeout }) {
+  examples: ["member remove infra2", "member remove 8e9e05c52164694d", "member remove 2"],
+  async run({ id: given, address, timeout }) {
     using frontend = new FrontendClient(address, timeout);
+    const id = await serverOf(frontend, given);
+    const { text, json } = await detailsOf(frontend, id);
     await frontend.call("RemoveMember", { arg: id });
-    return done(`server ${id} is no longer a member`, { ok: true, id });
+    return done(`server ${id} is no longer a member${text}`, { ok: true, id, ...json });
   },
 });

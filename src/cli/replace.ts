@@ -1,8 +1,9 @@
 import { FrontendClient } from "./client/frontend-client.ts";
 import { decodeText } from "../base/text.ts";
 import { clientCommand } from "./shared/client-command.ts";
-import { SERVER_ID } from "./shared/options.ts";
+import { MEMBER } from "./shared/options.ts";
 import { done } from "./shared/result.ts";
+import { serverOf } from "./client/named-member.ts";
 
 export const replaceCommand = clientCommand({
   name: "replace",
@@ -13,11 +14,12 @@ export const replaceCommand = clientCommand({
     "server_<id>.replaced-<time>, until you remove them.\n\n" +
     "Do not restore a server from an older copy of its files: it would have forgotten votes and writes that it has " +
     "acknowledged. On other machines, start the server with --rejoin (raftkv --mode server --help).",
-  arguments: { id: SERVER_ID },
+  arguments: { id: MEMBER },
   timeoutSeconds: 30,
   examples: ["replace 2"],
-  async run({ id, address, timeout }) {
+  async run({ id: given, address, timeout }) {
     using frontend = new FrontendClient(address, timeout);
+    const id = await serverOf(frontend, given);
     const { value } = await frontend.call("ReplaceServer", { arg: id });
     const oldFiles = decodeText(value) || null;
     const kept = oldFiles === null ? "it had no files" : `its old files are in ${oldFiles}`;

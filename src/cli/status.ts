@@ -5,8 +5,20 @@ import type { MemberStatus } from "../net/wire/wire.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { done } from "./shared/result.ts";
 import { renderTable, type Cell } from "./shared/table.ts";
+import { NAME_HEADINGS, nameCells } from "./client/named-member.ts";
 
-const HEADINGS = ["ID", "ADDRESS", "ROLE", "TERM", "COMMIT", "APPLIED", "SNAPSHOT", "KEYS", "PID"];
+const HEADINGS = [
+  "ID",
+  "ADDRESS",
+  "ROLE",
+  "TERM",
+  "COMMIT",
+  "APPLIED",
+  "SNAPSHOT",
+  "KEYS",
+  "PID",
+  ...NAME_HEADINGS,
+];
 
 export const statusCommand = clientCommand({
   name: "status",
@@ -19,7 +31,7 @@ export const statusCommand = clientCommand({
     using frontend = new FrontendClient(address, timeout);
     const { clusterId, version, members } = await frontend.call("Status", {});
     const leaderId = leaderOf({ members });
-    const rows = members.map((member) => memberRow(member, leaderId));
+    const rows = members.map((member) => memberRow(member, leaderId).concat(nameCells(member)));
     const heading = `cluster ${clusterId}, ${leaderId === null ? "no leader" : `leader ${leaderId}`}`;
     const servers = members.flatMap(({ server }) => server ?? []);
     const versions = servers.map((server) => reportedVersion(server.clusterVersion));

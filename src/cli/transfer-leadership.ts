@@ -5,6 +5,7 @@ import { decodeText } from "../base/text.ts";
 import { clientCommand } from "./shared/client-command.ts";
 import { option } from "./shared/command.ts";
 import { done } from "./shared/result.ts";
+import { detailsOf, givenMember, serverOf } from "./client/named-member.ts";
 
 export const transferLeadershipCommand = clientCommand({
   name: "transfer-leadership",
@@ -13,18 +14,24 @@ export const transferLeadershipCommand = clientCommand({
     "Clients are served without a pause, unlike after a failure. A server that is stopped with SIGTERM transfers its " +
     "leadership by itself.",
   options: {
-    to: option("ID", serverId, "The new leader. If not given, the server with the most complete log"),
+    to: option(
+      "ID",
+      givenMember,
+      "The new leader: its id, name or id of etcdctl. If not given, the server with the most complete log",
+    ),
   },
   timeoutSeconds: 10,
   examples: ["transfer-leadership", "transfer-leadership --to 2"],
-  async run({ to, address, timeout }) {
+  async run({ to: given, address, timeout }) {
     using frontend = new FrontendClient(address, timeout);
+    const to = given === null ? null : await serverOf(frontend, given);
     const { value } = await frontend.call("TransferLeadership", to === null ? {} : { to });
     const leaderId = serverId.read(decodeText(value) ?? "");
     const leader = leaderId === null ? "another server" : `server ${leaderId}`;
     if (to !== null && leaderId !== to) {
       throw new RaftKvError("failedPrecondition", `${leader} became the leader, not server ${to}: try again`);
     }
-    return done(`${leader} is the leader now`, { ok: true, leaderId });
+    const { text, json } = await detailsOf(frontend, leaderId);
+    return done(`${leader} is the leader now${text}`, { ok: true, leaderId, ...json });
   },
 });

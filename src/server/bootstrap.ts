@@ -38,12 +38,12 @@ import { createServerStore, eraseServer, type Beginning } from "../engine/storag
 import type { Identity, SnapshotContent } from "../engine/storage/store.ts";
 import { askStatus } from "../net/probe.ts";
 import { loggedProgress } from "./import-progress.ts";
-import { holdingPort, type NewServer } from "./new-server.ts";
+import { holdingPort, usesLongIds, type NewServer } from "./new-server.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
 import { fetchSecret } from "./shared-secret.ts";
 import { randomId, systemClock } from "./system.ts";
 import { NEW_LONG_IDS } from "../engine/storage/member-ids.ts";
-import { LONG_IDS_VERSION, reportedVersion, SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
+import { SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 const CREATE_TIMEOUT_MS = 10_000;
@@ -144,11 +144,6 @@ export async function absentMembers(
 
 type DrawnIds = Omit<BootstrapArgs, "peers">;
 
-/** Beside a server of an earlier release, all use small member ids, so that their answers agree. */
-function knowsLongIds(status: ServerStatus | RaftKvError): boolean {
-  return !(status instanceof RaftKvError) && reportedVersion(status.supportedVersion) >= LONG_IDS_VERSION;
-}
-
 class WaitingServer {
   readonly #server: NewServer;
   readonly #members: Configuration;
@@ -193,7 +188,9 @@ class WaitingServer {
       if (this.#creation !== null) return this.#creation;
       const missing = answers.filter(({ member, status }) => !this.#isWaiting(member, status));
       if (isLowest && missing.length === 0) {
-        const hasLongIds = answers.every(({ status }) => knowsLongIds(status));
+        const hasLongIds = answers.every(
+          ({ status }) => !(status instanceof RaftKvError) && usesLongIds(status),
+        );
         return this.#createCluster(polled, { clusterId, hasLongIds });
       }
       if (stop.aborted) throw new RaftKvError("unavailable", "stopped before the cluster was created");

@@ -42,10 +42,13 @@ import { acceptsOnlyCertificates } from "../net/tls.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import { decodeUsers, fetchUsers } from "./first-users.ts";
 import { loggedProgress } from "./import-progress.ts";
-import { holdingPort, type NewServer } from "./new-server.ts";
+import { holdingPort, usesLongIds, type NewServer } from "./new-server.ts";
 import { rejoin } from "./rejoin.ts";
 import { fetchSecret } from "./shared-secret.ts";
 import { systemClock } from "./system.ts";
+import { SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
+import { longIdsField } from "../engine/storage/member-ids.ts";
+import type { Identity } from "../engine/storage/store.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 const POLL_MS = 50;
@@ -82,6 +85,7 @@ class ConvertingServer {
   readonly #voters: readonly Member[];
   /** null during step 1. */
   #cluster: ConvertedCluster | null = null;
+  #keepsEtcdIds = true;
 
   constructor(server: NewServer, conversion: Conversion, log: Logger, stop: AbortSignal) {
     this.#server = server;
@@ -96,7 +100,7 @@ class ConvertingServer {
     const [server, { etcd }] = [this.#server, this.#conversion];
     const setAside = await holdingPort(server, () => this.#convertOwnData(), this.#handlers());
     if (setAside !== null) return setAside;
-    const { identity } = defined(this.#cluster, "the files were read");
+    const identity = this.#identity();
     const { clusterId } = identity;
     return replaceEtcdFiles(server.fs, etcd, async () => {
       if (this.#isVoter()) return rejoin(server, { clusterId, members: this.#voters });
@@ -124,6 +128,7 @@ class ConvertingServer {
     await this.#askVoters(
       "run RaftKV; until then, etcd still starts on its files",
       async (status, member) => {
+        this.#keepsEtcdIds &&= usesLongIds(status);
         isLate ||= status.commitIndex > FIRST_POSITION.index;
         if (member !== this.#firstVoter()) return true;
         const address = this.#server.addresses.reached(member);
@@ -142,7 +147,7 @@ class ConvertingServer {
     }
     const beginning = convertedBeginning(cluster, auth);
     return replaceEtcdFiles(fs, etcd, () =>
-      createServerStore(fs, stateDirectory, cluster.identity, beginning),
+      createServerStore(fs, stateDirectory, this.#identity(), beginning),
     );
   }
 
@@ -183,7 +188,13 @@ class ConvertingServer {
       return this.#cluster;
     };
     return {
-      Status: async () => ({ id, role: "waiting", peers: read().origin, pid: process.pid }),
+      Status: async () => ({
+        id,
+        role: "waiting",
+        peers: read().origin,
+        pid: process.pid,
+        supportedVersion: SUPPORTED_VERSION,
+      }),
       CheckPeer: async (_, call) => {
         const { auth } = read().state;
         // Without authentication and certificates, this port will serve a whole snapshot to anybody.
@@ -191,6 +202,11 @@ class ConvertingServer {
         return { secretPath, users: mayKnow ? JSON.stringify(authItems(auth)) : "" };
       },
     };
+  }
+
+  #identity(): Identity {
+    const { longIds, ...identity } = defined(this.#cluster, "the files were read").identity;
+    return { ...identity, ...longIdsField({ longIds: this.#keepsEtcdIds ? longIds : null }) };
   }
 
   #firstVoter(): Member {

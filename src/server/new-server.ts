@@ -14,6 +14,8 @@ import { httpService } from "../api/http/http-service.ts";
 import { NO_SITES } from "../api/http/other-sites.ts";
 import { gauge } from "../base/observability/metrics.ts";
 import type { ClientPort, ServerOptions } from "./options.ts";
+import { LONG_IDS_VERSION, reportedVersion } from "../engine/kv/cluster-version.ts";
+import type { ServerStatus } from "../net/wire/wire.ts";
 
 /** A server whose files do not exist yet. */
 export interface NewServer {
@@ -83,6 +85,14 @@ export async function holdingPort<T>(
   } finally {
     await Promise.all(rpcServers.map((server) => server.close()));
   }
+}
+
+/**
+ * Returns whether a server has long member ids, or can have them once it is created. If one of the first members runs an earlier
+ * release, all use small ids, so that their answers agree.
+ */
+export function usesLongIds({ clusterId, longIds, supportedVersion }: ServerStatus): boolean {
+  return clusterId === "" ? reportedVersion(supportedVersion) >= LONG_IDS_VERSION : Boolean(longIds);
 }
 
 /** Clients of etcd try again after this error. After UNIMPLEMENTED they would give up. */

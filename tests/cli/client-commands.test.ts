@@ -13,6 +13,8 @@ const MEMBERS: ClusterStatus["members"] = [
   {
     id: 0,
     address: "127.0.0.1:9001",
+    name: "a\u001bz",
+    etcdId: "1",
     voter: true,
     reachable: true,
     supervised: true,
@@ -21,6 +23,8 @@ const MEMBERS: ClusterStatus["members"] = [
   {
     id: 1,
     address: "127.0.0.1:9002",
+    name: "twin",
+    etcdId: "8e9e05c52164694d",
     voter: true,
     reachable: true,
     supervised: true,
@@ -30,6 +34,8 @@ const MEMBERS: ClusterStatus["members"] = [
   {
     id: 3,
     address: "127.0.0.1:9004",
+    name: "twin",
+    etcdId: "1234567890123456",
     voter: false,
     reachable: true,
     supervised: true,
@@ -81,11 +87,11 @@ test("status shows the leader of the highest term, and which servers are unreach
   const { stdout } = await raftkv(["status", "--address", frontend.address]);
   expect(stdout).toBe(`cluster c1, leader 1, cluster version 1
 
-ID  ADDRESS         ROLE                              TERM  COMMIT  APPLIED  SNAPSHOT  KEYS   PID
- 0  127.0.0.1:9001  leader, disk full                    2       5        5         -     3  4000
- 1  127.0.0.1:9002  leader *                             3       5        5         5     3  4000
- 2  127.0.0.1:9003  unreachable                          -       -        -         -     -     -
- 3  127.0.0.1:9004  follower, non-voter, catching up     3       5        5         -     3  4000
+ID  ADDRESS         ROLE                              TERM  COMMIT  APPLIED  SNAPSHOT  KEYS   PID  NAME      ETCD ID
+ 0  127.0.0.1:9001  leader, disk full                    2       5        5         -     3  4000  a\\u001bz  1
+ 1  127.0.0.1:9002  leader *                             3       5        5         5     3  4000  twin      8e9e05c52164694d
+ 2  127.0.0.1:9003  unreachable                          -       -        -         -     -     -  -         -
+ 3  127.0.0.1:9004  follower, non-voter, catching up     3       5        5         -     3  4000  twin      1234567890123456
 `);
   expect((await succeed(frontend, "status")).json).toMatchObject({
     clusterId: "c1",
@@ -103,11 +109,11 @@ ID  ADDRESS         ROLE                              TERM  COMMIT  APPLIED  SNA
 test("member list shows which servers vote", async () => {
   await using frontend = await fakeFrontend({ Status: async () => CLUSTER });
   const { stdout } = await raftkv(["member", "list", "--address", frontend.address]);
-  expect(stdout).toBe(`ID  ADDRESS         VOTER  STATE
- 0  127.0.0.1:9001  yes    running
- 1  127.0.0.1:9002  yes    leader
- 2  127.0.0.1:9003  yes    unreachable
- 3  127.0.0.1:9004  no     running
+  expect(stdout).toBe(`ID  ADDRESS         VOTER  STATE        NAME      ETCD ID
+ 0  127.0.0.1:9001  yes    running      a\\u001bz  1
+ 1  127.0.0.1:9002  yes    leader       twin      8e9e05c52164694d
+ 2  127.0.0.1:9003  yes    unreachable  -         -
+ 3  127.0.0.1:9004  no     running      twin      1234567890123456
 `);
 });
 
@@ -117,17 +123,36 @@ test("member add, promote and remove send the server's id and options", async ()
     requests.push(request);
     return {};
   };
-  await using frontend = await fakeFrontend({ AddMember: keep, PromoteMember: keep, RemoveMember: keep });
-  expect((await succeed(frontend, "member", "add", "3")).stdout).toBe("server 3 is a member now");
+  await using frontend = await fakeFrontend({
+    Status: async () => CLUSTER,
+    AddMember: keep,
+    PromoteMember: keep,
+    RemoveMember: keep,
+  });
+  expect((await succeed(frontend, "member", "add", "3")).stdout).toBe(
+    "server 3 is a member now (twin at 127.0.0.1:9004, etcd id 1234567890123456)",
+  );
   const nonVoter = await succeed(frontend, "member", "add", "4", "--at", "db-5:9001", "--non-voter");
   expect(nonVoter.json).toEqual({ ok: true, id: 4, voter: false });
   expect((await succeed(frontend, "member", "promote", "4")).stdout).toBe("server 4 has a vote now");
-  expect((await succeed(frontend, "member", "remove", "0")).stdout).toBe("server 0 is no longer a member");
+  expect((await succeed(frontend, "member", "remove", "0")).stdout).toBe(
+    "server 0 is no longer a member (a\\u001bz at 127.0.0.1:9001, etcd id 1)",
+  );
+  await succeed(frontend, "member", "remove", "1234567890123456");
+  await succeed(frontend, "member", "remove", "8E9E05C52164694D");
+  // The etcd id of server 0, but a number is a server id.
+  await succeed(frontend, "member", "remove", "1");
+  expect(await failureLine(["member", "remove", "twin", "--address", frontend.address])).toStartWith(
+    '"twin" names several members: use one of the servers 1 (twin at',
+  );
   expect(requests).toEqual([
     { id: 3, address: "", nonVoter: false },
     { id: 4, address: "db-5:9001", nonVoter: true },
     { arg: 4 },
     { arg: 0 },
+    { arg: 3 },
+    { arg: 1 },
+    { arg: 1 },
   ]);
 });
 
@@ -145,6 +170,7 @@ test("replace prints where the old files are", async () => {
 test("transfer-leadership prints the new leader, and fails if that is another server than asked for", async () => {
   const targets: (number | undefined)[] = [];
   await using frontend = await fakeFrontend({
+    Status: async () => ({ code: "UNAVAILABLE", error: "a change does not depend on it" }),
     async TransferLeadership({ to }) {
       targets.push(to);
       return { value: Buffer.from(to === undefined ? "2" : "0") };

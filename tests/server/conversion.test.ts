@@ -13,8 +13,11 @@ import { convert } from "../../src/server/conversion.ts";
 import { holdingPort, type NewServer } from "../../src/server/new-server.ts";
 import { freePorts } from "../cluster/free-ports.ts";
 import { archiveOf } from "../engine/storage/etcd/recorded.ts";
+import { etcdClusterIdOf, hexIdOf, longIdsField } from "../../src/engine/storage/member-ids.ts";
 
 const fs = new OsFileSystem();
+/** By directory: the ids of the cluster and of the member in etcd's log. */
+const recordedIds: Record<string, string[]> = {};
 let [directory, basePort] = ["", 0];
 
 beforeEach(async () => {
@@ -30,6 +33,7 @@ afterEach(() => rm(directory, { recursive: true }));
 async function converted(name: string, stop: AbortSignal = new AbortController().signal): Promise<NewServer> {
   const stateDirectory = `${directory}/${name}`;
   const etcd = await openEtcdDirectory(fs, stateDirectory);
+  recordedIds[name] = [etcd.clusterId, etcd.memberId];
   const members = convertedMembers(etcd, false);
   const via = [0, 1, 2].map((id) => ({ id, address: `127.0.0.1:${basePort + id}` }));
   const id = members.serverId;
@@ -57,7 +61,11 @@ test("members of etcd with equal data begin with one state, also if their hashes
   const others = ["b", "c"].map(async (name) => {
     const server = await converted(name);
     const recovered = await recoveredBy(server);
-    const status = { id: server.id, clusterId: recovered.identity.clusterId };
+    const status = {
+      id: server.id,
+      clusterId: recovered.identity.clusterId,
+      ...longIdsField(recovered.identity),
+    };
     await holdingPort(server, () => first, { Status: async () => status });
     return recovered;
   });
@@ -68,6 +76,11 @@ test("members of etcd with equal data begin with one state, also if their hashes
   );
   expect(new Set(states).size).toBe(1);
   expect(all[1]?.snapshot?.state.auth.isEnabled).toBe(true);
+  for (const [id, name] of ["a", "b", "c"].entries()) {
+    const etcd = recordedIds[name];
+    for (const { identity } of all)
+      expect([etcdClusterIdOf(identity).toString(16), hexIdOf(identity, id)]).toEqual(etcd ?? []);
+  }
 });
 
 test("all members refuse if one has other data, and keep etcd's files in use", async () => {

@@ -5,7 +5,7 @@
  *   a later cluster                    long ids: 64 bits of a hash of the cluster id and the server id
  *   kept from before                   those of etcd after a conversion, and the survivor's after --force-new-cluster
  *
- * All of them follow from a server's identity. So a server knows them before it has any entry, and they never change (M9).
+ * All of them follow from a server's identity. So a server knows them before it has any entry, and they never change (B1).
  * Requests may name a member by its small id in every cluster.
  */
 import { createHash } from "node:crypto";

@@ -1,4 +1,4 @@
-import type { ClusterEvent } from "../../net/wire/wire.ts";
+import type { ClusterEvent, MemberStatus } from "../../net/wire/wire.ts";
 import { Chart, type Series } from "./chart.tsx";
 import { formatMoment } from "./format.ts";
 import { healthOf, type Tone } from "./health.ts";
@@ -29,6 +29,12 @@ interface ClusterViewProps extends ClusterProps {
   /** The last poll has failed. */
   readonly isStale: boolean;
   readonly samples: readonly Sample[];
+}
+
+/** Returns what follows "Server 2". A default name would only repeat that. */
+function nameOf(members: readonly MemberStatus[], id: number): string {
+  const name = members.find((member) => member.id === id)?.name;
+  return name && name !== `server-${id}` ? ` (${name})` : "";
 }
 
 export function ClusterView({ isStale, samples, ...cluster }: ClusterViewProps) {
@@ -81,7 +87,8 @@ export function ClusterView({ isStale, samples, ...cluster }: ClusterViewProps) 
             <li key={`${timeMs} ${kind} ${id}`}>
               <span class={`dot ${EVENTS[kind][0]}`} />
               <span class="grow">
-                Server {id} {EVENTS[kind][1]} {kind === "elected" && term}
+                Server {id}
+                {nameOf(members, id)} {EVENTS[kind][1]} {kind === "elected" && term}
               </span>
               <span class="muted">{formatMoment(timeMs)}</span>
             </li>

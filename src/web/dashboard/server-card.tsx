@@ -31,7 +31,7 @@ const FACTS: Readonly<Record<string, (server: ServerStatus) => string | null>> =
 
 export function ServerCard(props: ServerProps) {
   const { status, member, mayManage } = props;
-  const { id, address, voter, server } = member;
+  const { id, address, voter, server, name, etcdId } = member;
   const isLeader = leaderOf(status) === id;
   const [tone, role] = roleOf(server, isLeader);
   const committed = Math.max(...status.members.map((each) => each.server?.commitIndex ?? 0));
@@ -46,6 +46,12 @@ export function ServerCard(props: ServerProps) {
           {server?.diskFull && <span class="badge bad">Disk full</span>}
           <span class={`badge ${tone}`}>{role}</span>
         </div>
+        {etcdId && (
+          <p class="row muted small">
+            <span class="grow">{name || "not started"}</span>
+            <span title="The id that etcdctl shows">etcd id {etcdId}</span>
+          </p>
+        )}
         <p class="row muted small">
           <span class="grow">{address}</span>
           {server !== null && (behind > 0 ? `${formatCount(behind)} behind` : "up to date")}

@@ -13,6 +13,7 @@ import { restoredBeginning } from "../restored-state.ts";
 import type { Beginning } from "../server-store.ts";
 import type { Identity } from "../store.ts";
 import { notConverted, type EtcdDirectory } from "./data-directory.ts";
+import type { LongIds } from "../member-ids.ts";
 
 /** Members that are stopped one after the other have equal data at different indexes and terms. So the log begins again. */
 export const FIRST_POSITION = { index: 1, term: 1 } as const;
@@ -21,6 +22,8 @@ export interface ConvertedMembers {
   readonly serverId: ServerId;
   readonly members: Configuration;
   readonly attributes: ReadonlyMap<ServerId, MemberAttributes>;
+  /** The ids that etcd gave the cluster and its members. */
+  readonly longIds: LongIds;
 }
 
 export interface ConvertedCluster {
@@ -61,13 +64,14 @@ export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): Convert
     serverId: sorted.findIndex(({ etcdId }) => etcdId === etcd.memberId),
     members: sorted.map(({ address, attributes }, id) => ({ id, address, voter: isVoter(attributes) })),
     attributes: new Map(sorted.map(({ attributes }, id) => [id, attributes])),
+    longIds: { keptCluster: etcd.clusterId, keptMembers: sorted.map(({ etcdId }, id) => ({ id, etcdId })) },
   };
 }
 
 /** The id of the cluster follows from its origin, so that a member can repeat an interrupted conversion. */
 export function convertedCluster(
   etcd: EtcdDirectory,
-  { serverId, members, attributes }: ConvertedMembers,
+  { serverId, members, attributes, longIds }: ConvertedMembers,
   imported: KvState,
 ): ConvertedCluster {
   // The hash does not cover saved times, and this member may lack the renewal that has undone one (W5).
@@ -82,7 +86,7 @@ export function convertedCluster(
   const addresses = members.map(({ address, voter }) => (voter ? address : `${address} (no vote)`));
   const origin = `revision ${state.store.revision}, hash ${hashOf(state)}, cluster ${etcd.clusterId} of ${addresses.join(", ")}`;
   const clusterId = createHash("sha256").update(origin).digest("hex").slice(0, 32);
-  return { origin, identity: { clusterId, serverId, members }, state };
+  return { origin, identity: { clusterId, serverId, members, longIds }, state };
 }
 
 /** `auth`: the users and roles that all members begin with. */

@@ -1,0 +1,139 @@
+/** The ids of members in etcd's API, through the life of one cluster. */
+import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { rm } from "node:fs/promises";
+import { join } from "node:path";
+import { failureLine, runCommand } from "../cli/command-answer.ts";
+import { EtcdMembers } from "./etcd-members.ts";
+import type { LoggedProcess } from "./processes.ts";
+import { waitFor } from "./waiting.ts";
+
+setDefaultTimeout(300_000);
+
+const FIRST = [0, 1, 2];
+const FAST = ["--election-timeout=500", "--heartbeat-interval=50"];
+
+let members: EtcdMembers;
+let processes: LoggedProcess[];
+/** Decimal, by server id. */
+let ids: string[];
+
+async function post(n: number, path: string, request: object | string = {}) {
+  const body = typeof request === "string" ? request : JSON.stringify(request);
+  return JSON.parse(
+    await (await fetch(`${members.clientUrl(n)}/v3/${path}`, { method: "POST", body })).text(),
+  );
+}
+
+const ownId = async (n: number): Promise<string> => (await post(n, "maintenance/status")).header.member_id;
+const alarm = (action: string, memberID?: string) =>
+  post(0, "maintenance/alarm", { action, memberID, alarm: "NOSPACE" });
+const hex = (id: string = ""): string => BigInt(id).toString(16);
+
+async function listedAt(n: number): Promise<string[]> {
+  return (await post(n, "cluster/member/list")).members.map(({ ID }: { ID: string }) => ID);
+}
+
+async function kill(n: number): Promise<void> {
+  processes[n]?.signal("SIGKILL");
+  await processes[n]?.ended;
+}
+
+beforeAll(async () => {
+  members = await EtcdMembers.create();
+  processes = await Promise.all(FIRST.map((n) => members.start(n, FIRST, ...FAST)));
+  ids = await Promise.all(FIRST.map(ownId));
+});
+
+afterAll(() => members[Symbol.asyncDispose]());
+
+test("B1: all members, their headers and their metrics have the same long ids", async () => {
+  for (const n of FIRST) {
+    expect(hex(ids[n])).toHaveLength(16);
+    expect(await listedAt(n)).toEqual(ids);
+    const metrics = await (await fetch(`${members.clientUrl(n)}/metrics`)).text();
+    expect(metrics).toContain(`etcd_server_id{server_id="${hex(ids[n])}"} 1`);
+  }
+  // A JSON number is not rounded either.
+  await post(0, "maintenance/transfer-leadership", `{"targetID":${ids[2]}}`);
+  expect((await post(2, "maintenance/status")).leader).toBe(ids[2]);
+});
+
+test("B1: an id that is off by one names no member", async () => {
+  const ID = String(BigInt(ids[1] ?? 0) ^ 1n);
+  for (const change of ["remove", "promote", "update"]) {
+    const { message } = await post(0, `cluster/member/${change}`, { ID, peerURLs: [members.peerUrl(4)] });
+    expect(message).toBe("etcdserver: member not found");
+  }
+  const { message } = await post(0, "maintenance/transfer-leadership", { targetID: ID });
+  expect(message).toBe("etcdserver: bad leader transferee");
+});
+
+test("an alarm is listed with the long id, and ends with either id", async () => {
+  for (const [raised, ended] of [
+    ["2", ids[1]],
+    [ids[1], "2"],
+  ]) {
+    await alarm("ACTIVATE", raised);
+    expect((await alarm("GET")).alarms).toEqual([{ memberID: ids[1], alarm: "NOSPACE" }]);
+    await alarm("DEACTIVATE", ended);
+    expect((await alarm("GET")).alarms).toBeUndefined();
+  }
+});
+
+test("B1: a member that rejoins has its id again, and one that is added has the id that it was given", async () => {
+  await kill(1);
+  await rm(join(members.directory, "m1.etcd"), { recursive: true });
+  processes[1] = await members.start(1, FIRST, ...FAST, "--rejoin");
+  expect(await ownId(1)).toBe(ids[1] ?? "");
+
+  const { member } = await waitFor("a member is added", async () => {
+    const answer = await post(0, "cluster/member/add", { peerURLs: [members.peerUrl(3)], isLearner: true });
+    return answer.member !== undefined && answer;
+  });
+  processes[3] = await members.start(3, [...FIRST, 3], ...FAST, "--initial-cluster-state=existing");
+  ids.push(member.ID);
+  expect([await ownId(3), await listedAt(3), new Set(ids).size]).toEqual([member.ID, ids, 4]);
+});
+
+test("commands take names and the ids of etcdctl, and say which member they changed", async () => {
+  const at = ["--address", members.clientAddress(0)];
+  const run = async (...args: string[]) => (await runCommand([...args, ...at])).output;
+  const described = (n: number): string =>
+    `(m${n} at ${new URL(members.peerUrl(n)).host}, etcd id ${hex(ids[n])})`;
+  await waitFor("m3 has its name", async () => String((await run("member", "list")).stdout).includes("m3"));
+  expect((await run("member", "list")).stdout).toMatch(new RegExp(`^ 1 .* m1 +${hex(ids[1])}$`, "m"));
+  expect((await run("transfer-leadership", "--to", "m0")).stdout).toBe(
+    `server 0 is the leader now ${described(0)}`,
+  );
+  expect(await failureLine(["member", "remove", "m9", ...at])).toStartWith(
+    `no member has the name or id "m9": use one of the servers 0 ${described(0)}, 1 `,
+  );
+  await kill(3);
+  expect(await run("member", "remove", hex(ids[3]))).toMatchObject({
+    stdout: `server 3 is no longer a member ${described(3)}`,
+    json: { ok: true, id: 3, name: "m3", etcdId: hex(ids[3]) },
+  });
+  expect((await run("member", "remove", "2")).stdout).toBe(`server 2 is no longer a member ${described(2)}`);
+  expect(await listedAt(0)).toEqual(ids.slice(0, 2));
+});
+
+test("B1: the survivor of --force-new-cluster keeps its id, and a restored cluster has other ones", async () => {
+  await Promise.all(FIRST.map(kill));
+  await runCommand([
+    "snapshot",
+    "save",
+    join(members.directory, "backup"),
+    "--data-dir",
+    join(members.directory, "m0.etcd"),
+  ]);
+  await Promise.all([
+    members.start(0, FIRST, ...FAST, "--force-new-cluster"),
+    members.start(4, [4], ...FAST, "--restore=backup"),
+  ]);
+  expect(await listedAt(0)).toEqual(ids.slice(0, 1));
+  const restored = await ownId(4);
+  expect([hex(restored).length, ids.includes(restored)]).toEqual([16, false]);
+  expect((await post(0, "cluster/member/remove", { ID: restored })).message).toBe(
+    "etcdserver: member not found",
+  );
+});
