@@ -7,6 +7,7 @@ import { NO_SPACE } from "../kv/cluster-info.ts";
 import { SEGMENTS_VERSION } from "../kv/cluster-version.ts";
 import { needsSpace, writesOf, type Command } from "../kv/command.ts";
 import type { KvStateMachine } from "../kv/state-machine.ts";
+import { MAX_KEY_BUFFERS } from "../kv/store/key-table.ts";
 import type { Operation } from "../kv/transaction.ts";
 import type { ServerId } from "../raft/entry.ts";
 import { alarmMemberOf } from "./corruption-alarms.ts";
@@ -19,13 +20,17 @@ export interface Resources {
   readonly freeDiskBytes: number | null;
 }
 
-export type Shortage = "quota" | "memory";
+export type Shortage = "quota" | "memory" | "keyBuffers";
 
 /** The defaults of 08cada9, whose members hold the history in memory. */
 const FIRST_VERSION_HISTORY: HistoryOptions = { revisions: 1_000_000, bytes: 256 * 1024 * 1024 };
 
 /** For the runtime, the log and the buffers of clients. */
 const RESERVED_MEMORY_BYTES = 256 * 1024 * 1024;
+/** The ids of versions have 32 bits. */
+const MAX_INDEX_BYTES = 256 * 1024 ** 3;
+/** The rest is for writes that are on their way. */
+const USABLE_KEY_BUFFERS = (7 / 8) * MAX_KEY_BUFFERS;
 /** What a change takes in the index. */
 const CHANGE_BYTES = 72;
 /** From this share of the index's limit on, the history makes room for keys. It keeps MIN_HISTORY_SHARE, for watches. */
@@ -74,10 +79,8 @@ export class Capacity implements HistoryOptions {
   /** The limit of the index. Half of the memory, because a follower that receives a snapshot has two indexes for a moment. */
   get maxIndexBytes(): number {
     const memory = this.#memoryBytes;
-    return (
-      this.#config.space.maxIndexBytes ??
-      Math.floor(Math.max(memory / 8, (memory - RESERVED_MEMORY_BYTES) / 2))
-    );
+    const fitting = Math.floor(Math.max(memory / 8, (memory - RESERVED_MEMORY_BYTES) / 2));
+    return Math.min(this.#config.space.maxIndexBytes ?? fitting, MAX_INDEX_BYTES);
   }
 
   /** The quota. Without one, what the disk has room for: etcd's alerts divide by this number. */
@@ -115,13 +118,19 @@ export class Capacity implements HistoryOptions {
     const { store, clusterInfo } = this.#machine;
     const { quotaBytes } = this.#config.space;
     const isIndexFull = store.memoryBytes >= this.maxIndexBytes && this.#lastingBytes() >= this.maxIndexBytes;
+    const lacksBuffers = store.keys.bufferCount >= USABLE_KEY_BUFFERS;
     // During the alarm the state machine refuses, which also recognises repetitions.
-    if ((quotaBytes === null && !isIndexFull) || clusterInfo.isOutOfSpace || !needsSpace(command))
+    if (
+      (quotaBytes === null && !isIndexFull && !lacksBuffers) ||
+      clusterInfo.isOutOfSpace ||
+      !needsSpace(command)
+    )
       return null;
     const puts = command.kind === "operation" ? putsOf(command.operation) : writesOf(command);
     const bytes = puts.reduce((sum, { key, value }) => sum + key.length + (value?.length ?? 0), 0);
     if (store.byteLength + bytes > (quotaBytes ?? Infinity)) return "quota";
-    return isIndexFull && puts.some(({ key }) => store.get(key) === null) ? "memory" : null;
+    const shortage = lacksBuffers ? "keyBuffers" : isIndexFull ? "memory" : null;
+    return shortage !== null && puts.some(({ key }) => store.get(key) === null) ? shortage : null;
   }
 
   /**
@@ -133,6 +142,10 @@ export class Capacity implements HistoryOptions {
     if (this.shortageFor(command) !== null) await this.#actions.freeCompacted();
     const shortage = this.shortageFor(command);
     if (shortage === null) return null;
+    if (shortage === "keyBuffers") {
+      const limit = `${USABLE_KEY_BUFFERS} buffers, each for 64 KiB of keys or one key above 16 KiB`;
+      return `no new keys: the index of server ${this.#id} has reached its limit of ${limit}. Delete keys and compact`;
+    }
     if (shortage === "memory") {
       const what = `the index of server ${this.#id} has reached its limit of ${this.maxIndexBytes} bytes of memory`;
       return `no new keys: ${what}. Delete keys and compact, or add memory`;

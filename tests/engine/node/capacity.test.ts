@@ -35,7 +35,8 @@ test("the default history grows at cluster version 2, and shrinks for a small di
 test("a retention takes the place of the limits of the history", () => {
   const { capacity, apply } = member("[History]\nauto_compaction_retention = 72");
   void apply(RAISE);
-  expect([capacity.revisions, capacity.bytes]).toEqual([Infinity, Infinity]);
+  // Only the largest index that a member can have is left.
+  expect([capacity.revisions > 3e9, capacity.bytes]).toEqual([true, Infinity]);
 });
 
 test("a write beyond the quota raises NOSPACE, and the state machine refuses it", async () => {
@@ -59,6 +60,17 @@ test("I7: compacted versions do not count against the quota, although they are n
   expect([capacity.shortageFor(large), capacity.usedShare]).toEqual(["quota", 0.89]);
   expect(await capacity.refusalOf(large)).toBeNull();
   expect(machine.clusterInfo.alarms).toEqual([]);
+});
+
+test("I7: new keys are refused before their references run out, however much memory there is", async () => {
+  const { machine, capacity, apply } = member("");
+  const { keys } = machine.store;
+  for (const letter of "abc") await apply(put(letter.repeat(20_000)));
+  await apply(put("short"));
+  expect([keys.bufferCount, capacity.maxIndexBytes]).toEqual([5, 256 * GIB]);
+  Object.defineProperty(keys, "bufferCount", { value: 2 ** 19 - 2 ** 16 });
+  expect(await capacity.refusalOf(put("new"))).toMatch(/^no new keys: .* 458752 buffers/);
+  expect(await capacity.refusalOf(put("short"))).toBeNull();
 });
 
 test("D1: before the index is full the history must shrink; then only new keys are refused", () => {

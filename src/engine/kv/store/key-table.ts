@@ -2,6 +2,7 @@
  * The bytes of all keys, each once, in large buffers. A key takes a cell: its length in 4 bytes, then its bytes. Freed cells are
  * used again for keys of about the same length.
  */
+import { assert } from "../../../base/assert.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 
 /** The buffer's number, and the cell's offset in it in units of 8 bytes. Never 0. */
@@ -10,6 +11,8 @@ export type KeyRef = number;
 const UNIT_BITS = 13;
 const UNIT_MASK = (1 << UNIT_BITS) - 1;
 const BUFFER_BYTES = 8 << UNIT_BITS;
+/** A KeyRef has 32 bits. */
+export const MAX_KEY_BUFFERS = 2 ** (32 - UNIT_BITS);
 const LENGTH_BYTES = 4;
 /** A longer key has a buffer of its own. */
 const MAX_CELL_BYTES = BUFFER_BYTES / 4;
@@ -35,6 +38,11 @@ export class KeyTable {
   /** What the present keys take in memory. */
   get usedBytes(): number {
     return this.#usedBytes;
+  }
+
+  /** Each has 64 KiB of short keys, or one key of more than 16 KiB. */
+  get bufferCount(): number {
+    return this.#buffers.length - this.#unusedNumbers.length;
   }
 
   add(key: ByteString): KeyRef {
@@ -118,6 +126,7 @@ export class KeyTable {
 
   #addBuffer(size: number): number {
     const number = this.#unusedNumbers.pop() ?? this.#buffers.length;
+    assert(number < MAX_KEY_BUFFERS, "new keys are refused before their references run out");
     this.#buffers[number] = Buffer.allocUnsafeSlow(size);
     return number;
   }
