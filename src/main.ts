@@ -6,12 +6,14 @@ import { hasOption, runCommandLine } from "./cli/command-line.ts";
 import { failed, type Job, type Service } from "./cli/shared/result.ts";
 import { print } from "./cli/shared/terminal.ts";
 import { isDamage } from "./base/errors.ts";
-import { extendStartTimeout, notifyReady, takeNotifySocket } from "./cli/shared/service-manager.ts";
+import { extendStartTimeout, lacksJit, notifyReady, takeNotifySocket } from "./cli/shared/service-manager.ts";
 import { createLogger, type Logger } from "./base/observability/logger.ts";
 
 const UNSAFE = "stopping because it is not safe to continue";
 const DAMAGE_REMEDY =
   "Replace this member: the others have the data. In a cluster of one, restore a backup, or save the intact keys with raftkv salvage";
+const NO_JIT =
+  "executable memory is forbidden, as by systemd's MemoryDenyWriteExecute=yes. That triples the CPU time, because no code is compiled: remove the setting";
 
 // A function, because a compiled executable may not be able to await at the top level of a module.
 void main();
@@ -45,8 +47,10 @@ async function runJob(job: Job, asJson: boolean): Promise<number> {
 async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
   const log = createLogger(service.name);
   exitOnBugs((error) => logEnd(log, "stopping because of a bug", error));
-  const signal = firstSignal();
+  const socketName = process.env["NOTIFY_SOCKET"];
   const notifySocket = takeNotifySocket();
+  if (lacksJit()) log.warn(NO_JIT);
+  const signal = firstSignal();
   let running;
   try {
     using _ = extendStartTimeout(notifySocket);
@@ -64,7 +68,7 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
     void Promise.resolve(running.untilReady?.())
       .then(() => (signal.aborted ? undefined : notifyReady(notifySocket)))
       .catch((error: unknown) =>
-        log.error("cannot send READY=1 to NOTIFY_SOCKET", { socket: notifySocket, error }),
+        log.error("cannot send READY=1 to NOTIFY_SOCKET", { socket: socketName, error }),
       );
   }
   try {

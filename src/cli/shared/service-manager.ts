@@ -1,6 +1,7 @@
 /** Tells systemd how far the start of a service of Type=notify is. Bun has no datagram sockets of this kind, so this calls the C library. */
 import { dlopen } from "bun:ffi";
 import { RaftKvError } from "../../base/errors.ts";
+import { senderWithoutJit, type Send } from "./notify-without-jit.ts";
 
 /** As on Linux. */
 const AF_UNIX = 1;
@@ -16,16 +17,31 @@ const EXTEND_INTERVAL_MS = 5000;
 /** systemd's default of TimeoutStartSec. A longer setting stays in effect. */
 const EXTENSION = "EXTEND_TIMEOUT_USEC=90000000";
 
-/** Returns the socket of the service manager, if any. Processes that this one starts must not speak for it, so they do not get it. */
-export function takeNotifySocket(): string | null {
-  const socket = process.env["NOTIFY_SOCKET"] || null;
-  delete process.env["NOTIFY_SOCKET"];
-  return process.platform === "linux" ? socket : null;
+/** Returns whether this process may not create executable memory, so that JavaScript is only interpreted. */
+export function lacksJit(): boolean {
+  if (process.platform !== "linux") return false;
+  try {
+    loadLibc();
+    return false;
+  } catch (error) {
+    return String(error).includes("JIT");
+  }
 }
 
-/** `socket` is a path, or "@" and an abstract name. Rejects if the message cannot be sent. */
-export function notifyReady(socket: string): Promise<void> {
-  return notify(socket, "READY=1");
+/**
+ * Returns how to send to the service manager, if there is one. Processes that this one starts must not speak for it, so they do not
+ * get its socket. Without a JIT, this may start the program again.
+ */
+export function takeNotifySocket(): Send | null {
+  const socket = process.env["NOTIFY_SOCKET"] || null;
+  delete process.env["NOTIFY_SOCKET"];
+  if (socket === null || process.platform !== "linux") return null;
+  return lacksJit() ? senderWithoutJit(socket) : senderTo(socket);
+}
+
+/** Rejects if the message cannot be sent. */
+export function notifyReady(send: Send): Promise<void> {
+  return notify(send, "READY=1");
 }
 
 /**
@@ -33,33 +49,43 @@ export function notifyReady(socket: string): Promise<void> {
  * longer than the 90 s of etcd's units, and would be stopped and begun again for ever.
  */
 export function extendStartTimeout(
-  socket: string | null,
+  send: Send | null,
   intervalMs: number = EXTEND_INTERVAL_MS,
 ): Disposable | null {
-  if (socket === null) return null;
+  if (send === null) return null;
   // `notifyReady` reports a socket that does not work.
-  const timer = setInterval(() => void notify(socket, EXTENSION).catch(() => {}), intervalMs);
+  const timer = setInterval(() => void notify(send, EXTENSION).catch(() => {}), intervalMs);
   return { [Symbol.dispose]: () => clearInterval(timer) };
 }
 
-async function notify(socket: string, text: string): Promise<void> {
+/** `socket` is a path, or "@" and an abstract name. */
+export function senderTo(socket: string): Send {
   const path = Buffer.from(socket.replace(/^@/, "\0"));
-  if (path.length > MAX_PATH_BYTES)
-    throw new RaftKvError("invalidArgument", "the path of the socket is too long");
   // Both supported architectures are little-endian. An abstract name ends with the address, not with a zero.
   const address = Buffer.concat([Buffer.from([AF_UNIX, 0]), path]);
-  const message = Buffer.from(text);
-  // The loader of musl answers to this name, too.
-  const { symbols: libc } = dlopen("libc.so.6", {
-    socket: { args: ["i32", "i32", "i32"], returns: "i32" },
-    sendto: { args: ["i32", "ptr", "u64", "i32", "ptr", "u32"], returns: "i64" },
-    close: { args: ["i32"], returns: "i32" },
-  });
-  for (let attempts = 0; attempts < MAX_ATTEMPTS; attempts++) {
+  return (text) => {
+    if (path.length > MAX_PATH_BYTES)
+      throw new RaftKvError("invalidArgument", "the path of the socket is too long");
+    const [libc, message] = [loadLibc(), Buffer.from(text)];
     const descriptor = libc.socket(AF_UNIX, SOCK_DGRAM, 0);
     const sent = libc.sendto(descriptor, message, message.length, MSG_DONTWAIT, address, address.length);
     libc.close(descriptor);
-    if (Number(sent) === message.length) return;
+    return Number(sent) === message.length;
+  };
+}
+
+function loadLibc() {
+  // The loader of musl answers to this name, too.
+  return dlopen("libc.so.6", {
+    socket: { args: ["i32", "i32", "i32"], returns: "i32" },
+    sendto: { args: ["i32", "ptr", "u64", "i32", "ptr", "u32"], returns: "i64" },
+    close: { args: ["i32"], returns: "i32" },
+  }).symbols;
+}
+
+async function notify(send: Send, text: string): Promise<void> {
+  for (let attempts = 0; attempts < MAX_ATTEMPTS; attempts++) {
+    if (send(text)) return;
     await Bun.sleep(PAUSE_MS);
   }
   throw new RaftKvError("io", "the socket does not exist, is forbidden, or takes no messages");

@@ -1,0 +1,72 @@
+/**
+ * Reaches systemd where executable memory is forbidden, as by MemoryDenyWriteExecute=yes. Bun cannot call the C library there, and
+ * has no datagram sockets of this kind. Unless a unit has NotifyAccess=all, systemd accepts messages only from its main process.
+ *
+ * So this process becomes Perl or Python for a moment, which connects a socket and becomes this program again, with the same pid.
+ * Without either, systemd-notify sends the messages. systemd accepts those if the service runs as root.
+ */
+import { writeSync } from "node:fs";
+import { createLogger } from "../../base/observability/logger.ts";
+import { selfCommand } from "../../base/self-command.ts";
+
+/** Has the descriptor of the connected socket after the exec; empty if the connection has failed. */
+const DESCRIPTOR = "RAFTKV_NOTIFY_FD";
+
+/** Each gets the path of the program and its argv. 1 is AF_UNIX, and 2050 is SOCK_DGRAM with SOCK_NONBLOCK. */
+const CONNECTORS: Readonly<Record<string, readonly string[]>> = {
+  perl: [
+    "-e",
+    `$^F = 1 << 20; ($name = $ENV{NOTIFY_SOCKET}) =~ s/^@/\\0/;
+     $ENV{${DESCRIPTOR}} = socket(S, 1, 2050, 0) && connect(S, pack("S", 1) . $name) ? fileno(S) : "";
+     $path = shift; exec { $path } @ARGV; exit 1`,
+    "--",
+  ],
+  python3: [
+    "-Ic",
+    [
+      "import os, re, socket, sys",
+      "s = socket.socket(1, 2050); s.set_inheritable(True)",
+      'failed = s.connect_ex(re.sub("^@", "\\0", os.environ["NOTIFY_SOCKET"]))',
+      `os.execve(sys.argv[1], sys.argv[2:], {**os.environ, "${DESCRIPTOR}": "" if failed else str(s.fileno())})`,
+    ].join("\n"),
+  ],
+};
+
+/** Sends one message, and returns whether the socket has taken it. */
+export type Send = (text: string) => boolean;
+
+/** Returns how to send to `socket`. May start this program again instead, so call it before the service starts. */
+export function senderWithoutJit(socket: string): Send {
+  const descriptor = process.env[DESCRIPTOR];
+  delete process.env[DESCRIPTOR];
+  if (descriptor === undefined) restartConnected(socket);
+  if (descriptor !== undefined)
+    return (text) => descriptor !== "" && succeeds(() => writeSync(Number(descriptor), text) > 0);
+  createLogger("server").warn(
+    "READY=1 is sent with systemd-notify. Unless the service runs as root, set NotifyAccess=all, or install perl or python3",
+  );
+  const env = { ...process.env, NOTIFY_SOCKET: socket };
+  return (text) => succeeds(() => Bun.spawnSync(["systemd-notify", "--no-block", text], { env }).success);
+}
+
+/** Returns only if no connector works here. */
+function restartConnected(socket: string): void {
+  const env = { ...process.env, NOTIFY_SOCKET: socket };
+  for (const [name, script] of Object.entries(CONNECTORS)) {
+    const path = Bun.which(name);
+    if (path === null) continue;
+    // After a failed exec there is no way back, so a trial comes first.
+    const trial = [path, ...script, process.execPath, ...selfCommand(), "--version"];
+    if (!succeeds(() => Bun.spawnSync(trial, { env }).success)) continue;
+    const argv = [process.argv0, ...selfCommand().slice(1), ...process.argv.slice(2)];
+    process.execve?.(path, [name, ...script, process.execPath, ...argv], env);
+  }
+}
+
+function succeeds(attempt: () => boolean): boolean {
+  try {
+    return attempt();
+  } catch {
+    return false;
+  }
+}
