@@ -346,6 +346,10 @@ export class ServerCall implements StreamListener {
     if (!this.#isOver) this.#handler?.drained();
   }
 
+  refuse(reason: string): void {
+    this.#refuse(new GrpcError(STATUS.resourceExhausted, reason));
+  }
+
   closed({ kind }: StreamEnd): void {
     if (this.#releases !== null) for (const finish of this.#releases) finish();
     if (!this.#isWorking) this.#claim?.release();

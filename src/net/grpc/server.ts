@@ -40,7 +40,7 @@ export interface GrpcServerOptions {
   readonly maxCallsPerConnection?: number;
   /** Default: connections without TLS. */
   readonly tls?: ServerTls | null;
-  /** Called when a client could not connect because of TLS. */
+  /** Called when a client could not connect because of TLS, or its requests do not fit into memory. */
   readonly onRefused?: (clientAddress: string, reason: string) => void;
   /** Further connections are closed at once. Default: 10,000. With few file descriptors it is less: see listener.ts. */
   readonly maxConnections?: number;
@@ -49,7 +49,7 @@ export interface GrpcServerOptions {
    * connections that read nothing for `stallMs` are closed; above all of it, the one that holds most. Default: 512 MiB.
    */
   readonly maxHeldBytes?: number;
-  /** Default: 10 s. */
+  /** Default: 10 s. Requests that block each other are refused after a fifth of it (http2/stall-watch.ts). */
   readonly stallMs?: number;
   /** Called when the server closes a connection because of what its client did, or did not. */
   readonly onDropped?: (clientAddress: string, reason: string) => void;
@@ -225,6 +225,7 @@ export class GrpcServer {
       },
       onClose: () => this.#connections.delete(connection),
     });
+    connection.intake.stalls.onRefused = (reason) => this.#refused(socket, reason);
     this.#connections.set(connection, socket);
     if (this.#state === "closing") connection.drain();
     else if (this.#state === "draining" && socket.isInternal !== true) connection.announceDrain();

@@ -2,6 +2,7 @@
 import type { MemoryAccount } from "./memory-budget.ts";
 import type { Outbox } from "./outbox.ts";
 import { DEFAULT_WINDOW_BYTES, SETTING } from "./settings.ts";
+import { StallWatch } from "./stall-watch.ts";
 import type { Stream } from "./stream.ts";
 import type { StreamTable } from "./stream-table.ts";
 
@@ -30,6 +31,7 @@ export class Intake {
   streamWindowBytes: number;
   /** How far the peer may exceed a window, because it does not know yet that it has become narrow. */
   slackBytes = 0;
+  readonly stalls: StallWatch;
   readonly #outbox: Outbox;
   readonly #streams: StreamTable;
   readonly #memory: MemoryAccount;
@@ -45,6 +47,7 @@ export class Intake {
     streamWindowBytes: number,
     isClient: boolean,
   ) {
+    this.stalls = new StallWatch(memory, streams, outbox);
     this.#outbox = outbox;
     this.#streams = streams;
     this.#memory = memory;
@@ -74,13 +77,18 @@ export class Intake {
 
   /** Lets the rest of a message arrive that does not fit into the window of its stream, when there is room for it. */
   claimRest(stream: Stream): void {
-    const open = (): void => stream.openWindow(stream.missingBytes);
-    if (this.#memory.isUrgent) return open();
+    if (this.#memory.isUrgent) return stream.openWindow(stream.missingBytes);
     if (stream.arrival?.isGranted === false) return;
     // That was for the message before.
     stream.releaseArrival();
+    const open = (): void => {
+      stream.openWindow(stream.missingBytes);
+      this.stalls.progressed();
+    };
+    this.stalls.beforeClaim();
     stream.arrival = this.#memory.arriving.claim(Math.max(stream.missingBytes, MIN_CLAIM_BYTES), open);
     if (stream.arrival.isGranted) open();
+    else this.stalls.waiting();
   }
 
   /** Changes the windows of all streams (RFC 9113 §6.9.2). */

@@ -27,8 +27,8 @@ export class MemoryBudget {
     shareBytes: 4 * MEBIBYTE,
     patienceMs: PATIENCE_MS,
   });
-  readonly #maxBytes: number;
-  readonly #stallMs: number;
+  readonly maxBytes: number;
+  readonly stallMs: number;
   readonly #accounts = new Set<MemoryAccount>();
   #heldBytes = 0;
   #isCheckDue = false;
@@ -36,8 +36,8 @@ export class MemoryBudget {
 
   /** See `maxHeldBytes` and `stallMs` of GrpcServerOptions. */
   constructor(maxBytes: number, stallMs = 10_000) {
-    this.#maxBytes = maxBytes;
-    this.#stallMs = stallMs;
+    this.maxBytes = maxBytes;
+    this.stallMs = stallMs;
     this.arriving = new Room({ totalBytes: maxBytes / 32, shareBytes: MEBIBYTE, patienceMs: PATIENCE_MS });
     this.leaving = new Room({
       totalBytes: maxBytes / 16,
@@ -53,7 +53,7 @@ export class MemoryBudget {
 
   /** Whether clients should send as little as possible without asking. */
   get isTight(): boolean {
-    return 8 * this.#heldBytes > this.#maxBytes;
+    return 8 * this.#heldBytes > this.maxBytes;
   }
 
   /** Opens the account of a connection. `close` must close the connection. */
@@ -68,12 +68,12 @@ export class MemoryBudget {
     this.#heldBytes += bytes;
     if (!this.#isShort) return;
     this.#watch();
-    if (this.#heldBytes <= this.#maxBytes || this.#isCheckDue) return;
+    if (this.#heldBytes <= this.maxBytes || this.#isCheckDue) return;
     this.#isCheckDue = true;
     // Not at once: the connection that is over the limit may be in the middle of handling a frame.
     queueMicrotask(() => {
       this.#isCheckDue = false;
-      this.#closeLargest([...this.#accounts], this.#maxBytes, "its connection holds most of it");
+      this.#closeLargest([...this.#accounts], this.maxBytes, "its connection holds most of it");
     });
   }
 
@@ -83,7 +83,7 @@ export class MemoryBudget {
   }
 
   get #isShort(): boolean {
-    return 4 * this.#heldBytes > this.#maxBytes;
+    return 4 * this.#heldBytes > this.maxBytes;
   }
 
   /** While memory is short, closes connections that read nothing of much that waits for them. */
@@ -91,13 +91,13 @@ export class MemoryBudget {
     if (this.#isWatching) return;
     this.#isWatching = true;
     for (const account of this.#accounts) account.hasRead = false;
-    const unread = [...this.#accounts].filter(({ unsentBytes }) => unsentBytes >= this.#maxBytes / 1024);
+    const unread = [...this.#accounts].filter(({ unsentBytes }) => unsentBytes >= this.maxBytes / 1024);
     setTimeout(() => {
       const stalled = unread.filter(({ hasRead, unsentBytes }) => !hasRead && unsentBytes > 0);
-      this.#closeLargest(stalled, this.#maxBytes / 4, "the client does not read its answers");
+      this.#closeLargest(stalled, this.maxBytes / 4, "the client does not read its answers");
       this.#isWatching = false;
       if (this.#isShort) this.#watch();
-    }, this.#stallMs).unref();
+    }, this.stallMs).unref();
   }
 
   /** Closes those of `accounts` that hold most until the rest fits into `maxBytes`. */

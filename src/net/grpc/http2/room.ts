@@ -21,6 +21,8 @@ export interface RoomLimits {
 /** Memory for one purpose, which clients claim before it is used. When it is full they wait, and get what becomes free in turns. */
 export class Room {
   readonly limits: RoomLimits;
+  /** Of the claims that count only in their shares. */
+  privateBytes = 0;
   /** The fields and methods from here on are only for Share and Claim. */
   claimedBytes = 0;
   waitingClaims = 0;
@@ -59,7 +61,7 @@ export class Room {
 /** What one client has of a room. Its claims are granted in order. */
 export class Share {
   readonly room: Room;
-  /** Only for Claim. */
+  /** Only Claim changes it. */
   claimedBytes = 0;
   readonly #waiting: Claim[] = [];
   #isDue = false;
@@ -83,6 +85,19 @@ export class Share {
       this.room.watch();
     }
     return claim;
+  }
+
+  get isWaiting(): boolean {
+    return this.#waiting.length > 0;
+  }
+
+  /** Grants waiting claims out of turn, as private ones, while `mayGrant` returns true. */
+  overdraw(mayGrant: () => boolean): void {
+    while (this.isWaiting && mayGrant()) {
+      const claim = this.#waiting.shift();
+      claim?.grant();
+      claim?.makePrivate();
+    }
   }
 
   /** Only for Room: it is the turn of this share. */
@@ -148,6 +163,7 @@ export class Claim {
   makePrivate(): void {
     if (this.#state !== "granted") return;
     this.#share.room.claimedBytes -= this.#bytes;
+    this.#share.room.privateBytes += this.#bytes;
     this.#state = "private";
     this.#share.changed();
   }
@@ -196,5 +212,6 @@ export class Claim {
   #count(bytes: number): void {
     if (this.isGranted) this.#share.claimedBytes += bytes;
     if (this.#state === "granted") this.#share.room.claimedBytes += bytes;
+    else if (this.#state === "private") this.#share.room.privateBytes += bytes;
   }
 }

@@ -26,6 +26,8 @@ export interface StreamListener {
   data(bytes: Buffer, start: number, end: number, isLast: boolean): void;
   /** Everything that was queued has been sent: a good moment to send more. */
   drained(): void;
+  /** There is no memory for the message that is arriving: the listener must end the stream. */
+  refuse?(reason: string): void;
   /** The stream is over. */
   closed(end: StreamEnd): void;
 }
@@ -188,6 +190,8 @@ export class Stream {
    * the number of bytes that are missing whenever some have arrived; 0: the message is complete.
    */
   allowRest(missingBytes: number): void {
+    if (this.arrival?.isGranted === true && missingBytes !== this.missingBytes)
+      this.#owner.intake.stalls.progressed();
     this.missingBytes = missingBytes;
     if (missingBytes === 0) {
       if (this.arrival?.isGranted === false || !this.keepsArrival) this.releaseArrival();
