@@ -33,7 +33,7 @@ async function votersIn(fs: FileSystem, path: string): Promise<readonly string[]
   return convertedMembers(etcd, false).members.flatMap(({ voter, address }) => (voter ? [address] : []));
 }
 
-describe.each(["3.4.23", "3.5.16", "3.6.5"])("etcd %s", async (version) => {
+describe.each(["3.4.23", "3.5.16", "3.6.5", "3.7.4"])("etcd %s", async (version) => {
   const fs = (await etcdDisk(`members-${version}`)).mount();
 
   test.each(RECORDINGS)(
