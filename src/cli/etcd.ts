@@ -13,12 +13,19 @@ import { pageResponse } from "../web/pages.ts";
 import { clientLimitsOf } from "./etcd/client-limits.ts";
 import { FLAG_DETAILS } from "./etcd/flag-help.ts";
 import { HONOURED } from "./etcd/flag-table.ts";
-import { readFlags, type Flags } from "./etcd/flags.ts";
+import { readFlags, type Flags, type Settings } from "./etcd/flags.ts";
 import { locateMember } from "./etcd/initial-cluster.ts";
 import { clientPorts, peerPort } from "./etcd/ports.ts";
-import { openLogOutputs } from "./etcd/log-outputs.ts";
+import { openLogOutputs, withUsableLogFlags } from "./etcd/log-outputs.ts";
 import { checksSourcesByDefault, keepCheckingSources } from "./etcd/source-check.ts";
 import { timingOf } from "./etcd/timing.ts";
+import {
+  CLIENT_PORT_FLAGS,
+  PEER_PORT_FLAGS,
+  TOKEN_FLAGS,
+  tolerating,
+  warnOfUnused,
+} from "./etcd/tolerance.ts";
 import type { CliCommand } from "./shared/command.ts";
 import { commandHelp } from "./shared/help.ts";
 import { done } from "./shared/result.ts";
@@ -39,38 +46,45 @@ export const etcdCommand: CliCommand = {
   examples: ["etcd --data-dir /var/lib/raftkv"],
   async run(args) {
     if (args.includes("-help")) return done(commandHelp(etcdCommand), {});
-    const { flags, ignored } = readFlags(args, process.env);
+    const settings = readFlags(args, process.env);
+    const { flags, ignored } = settings;
     if (flags.version) return done(`etcd Version: ${ETCD_VERSION}\nRaftKV Version: ${VERSION}`, {});
     takeServerEnvironment();
-    configureLogging(flags["log-level"], openLogOutputs(flags));
+    await withUsableLogFlags(settings, (usable) =>
+      configureLogging(flags["log-level"], openLogOutputs(usable)),
+    );
     if (flags["wal-dir"] !== null) {
       createLogger("server").warn(
         "nothing is written to --wal-dir: the log is in --data-dir, which needs the fast disk",
       );
     }
-    for (const [reason, names] of ignored) {
-      createLogger("server").warn("these flags have no effect", { flags: names, reason });
-    }
+    for (const [reason, names] of ignored) warnOfUnused(names, reason);
     return {
       kind: "service",
       name: "server",
-      start: async (stop) => ({ ...(await startMember(flags, stop)), announcement: null }),
+      start: async (stop) => ({ ...(await startMember(settings, stop)), announcement: null }),
     };
   },
 };
 
-async function startMember(given: Flags, stop: AbortSignal): Promise<RunningServer> {
+async function startMember(settings: Settings, stop: AbortSignal): Promise<RunningServer> {
+  const given = settings.flags;
   const stateDirectory = resolve(given["data-dir"] ?? `${given.name}.etcd`);
   await followMemberDirectory(new OsFileSystem(), stateDirectory, given["force-new-cluster"]);
   const checksSources = await checksSourcesByDefault(stateDirectory);
   const skips = given["peer-skip-client-san-verification"] ?? !checksSources;
   const flags = { ...given, "peer-skip-client-san-verification": skips };
-  const server = await startServer(await optionsOf(flags, stateDirectory, stop));
+  const server = await startServer(await optionsOf({ ...settings, flags }, stateDirectory, stop));
   if (checksSources) await keepCheckingSources(stateDirectory);
   return server;
 }
 
-async function optionsOf(flags: Flags, stateDirectory: string, stop: AbortSignal): Promise<ServerOptions> {
+async function optionsOf(
+  settings: Settings,
+  stateDirectory: string,
+  stop: AbortSignal,
+): Promise<ServerOptions> {
+  const { flags } = settings;
   const progressMs = flags["watch-progress-notify-interval"];
   const forced = flags["force-new-cluster"] ? { bump: bumpOf(flags) } : null;
   const bumpsNoBackup = forced !== null && flags.restore === null;
@@ -78,10 +92,12 @@ async function optionsOf(flags: Flags, stateDirectory: string, stop: AbortSignal
   return {
     ...DEFAULT_OPTIONS,
     forced,
-    ...(await clientLimitsOf(flags)),
+    ...(await tolerating(settings, TOKEN_FLAGS, clientLimitsOf)),
     // This also configures TLS between the members, which `locateMember` needs.
-    listening: await peerPort(flags, stateDirectory),
-    clientPorts: await clientPorts(flags, stateDirectory),
+    listening: await tolerating(settings, PEER_PORT_FLAGS, (usable) => peerPort(usable, stateDirectory)),
+    clientPorts: await tolerating(settings, CLIENT_PORT_FLAGS, (usable) =>
+      clientPorts(usable, stateDirectory),
+    ),
     ...(await locateMember(restoring, stateDirectory, stop)),
     config: configOf(flags),
     stateDirectory,

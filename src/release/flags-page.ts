@@ -7,14 +7,17 @@ const INTRODUCTION = `<!-- Made from src/cli/etcd/flag-table.ts: bun src/release
 
 # The flags of etcd
 
-\`raftkv etcd\`, or a link named \`etcd\`, knows every flag of etcd 3.5 to 3.7, with or without the prefix \`experimental-\`. An unknown
+\`raftkv etcd\`, or a link named \`etcd\`, knows every flag of etcd 3.4 to 3.7, with or without the prefix \`experimental-\`. An unknown
 flag is an error.
 
 - **Variables.** \`--data-dir\` can also be \`ETCD_DATA_DIR\`. The flag wins. Unknown variables are skipped.
 - **The file** of \`--config-file\` has the flags as keys, and etcd's sections, such as \`client-transport-security\`. A duration without
   a unit counts nanoseconds. As in etcd, the file replaces all flags and variables, except those that etcd lacks, from \`--insecure\`
-  on. Unknown keys are logged.
+  on. Unknown keys are logged. Only the first document of the file counts.
 - **An empty value** means the default.
+- **A value that cannot be used** is an error. But flags and variables that \`08cada9\` ignored never stop a member: it logs why they
+  have no effect, and uses the default. These are the flags for tokens, compaction, the quota, limits, heartbeats, gates, and the log's
+  format and outputs. Values in \`--config-file\` are always checked.
 - **Limits** are those of the member that a client calls; for learners, those of the leader. \`--max-request-bytes\` counts up to 64 MiB.
   While a member runs \`08cada9\`, writes keep the default limits. Raise \`--election-timeout\` for requests of many megabytes.
 - **Tokens.** Without \`--auth-token-ttl\`, a simple token lasts 24 hours. A new password ends the tokens of its user.

@@ -5,7 +5,7 @@ import { flagsPage } from "../../src/release/flags-page.ts";
 import { runCommand } from "./command-answer.ts";
 import { temporaryDirectory } from "./temporary-directory.ts";
 
-/** The flags that etcd 3.5.21, 3.6.4 and 3.7.4 define. */
+/** The flags that etcd 3.4, 3.5.21, 3.6.4 and 3.7.4 define. */
 const SWITCHES = `
 auto-tls client-cert-auth discovery-insecure-skip-tls-verify discovery-insecure-transport enable-distributed-tracing
 enable-grpc-gateway enable-log-rotation enable-pprof enable-v2 experimental-compact-hash-check-enabled
@@ -14,7 +14,7 @@ experimental-enable-lease-checkpoint-persist experimental-initial-corrupt-check 
 experimental-peer-skip-client-san-verification experimental-stop-grpc-service-on-defrag
 experimental-txn-mode-write-with-shared-buffer force-new-cluster initial-election-tick-advance memory-mlock
 peer-auto-tls peer-client-cert-auth peer-skip-client-san-verification pre-vote socket-reuse-address socket-reuse-port
-strict-reconfig-check unsafe-no-fsync version`;
+strict-reconfig-check unsafe-no-fsync version debug next-cluster-version-compatible`;
 
 const OPTIONS = `
 advertise-client-urls auth-token auth-token-ttl auto-compaction-mode auto-compaction-retention backend-batch-interval
@@ -40,13 +40,13 @@ peer-cert-file peer-client-cert-file peer-client-key-file peer-crl-file peer-key
 proxy-dial-timeout proxy-failure-wait proxy-read-timeout proxy-refresh-interval proxy-write-timeout quota-backend-bytes
 raft-read-timeout raft-write-timeout self-signed-cert-validity snapshot-catchup-entries snapshot-count tls-max-version
 tls-min-version trusted-ca-file v2-deprecation wal-dir warning-apply-duration warning-unary-request-duration
-watch-progress-notify-interval`;
+watch-progress-notify-interval experimental-backend-bbolt-freelist-type log-output log-package-levels`;
 
 function words(text: string): readonly string[] {
   return text.trim().split(/\s+/);
 }
 
-async function readFile(yaml: string, args: readonly string[] = [], variables = {}) {
+async function readFile(yaml: string | Buffer, args: readonly string[] = [], variables = {}) {
   await using directory = await temporaryDirectory();
   const path = join(directory.path, "etcd.yml");
   await Bun.write(path, yaml);
@@ -73,6 +73,7 @@ test.each(["--help", "-help"])("%s names flags of all three kinds", async (flag)
 
 test.each<[name: string, text: string, yaml: string, value: unknown]>([
   ["max-txn-ops", "0x400", "max-txn-ops: 1024", 1024],
+  ["max-txn-ops", "0", "max-txn-ops: 0", 0],
   ["max-request-bytes", "10_485_760", "Max-Request-Bytes: 10485760", 10_485_760],
   ["snapshot-count", "010", "snapshot-count: 8", 8],
   ["quota-backend-bytes", "8000000000", "quota-backend-bytes: 8.0e+9", 8e9],
@@ -150,6 +151,19 @@ force-new-cluster: false
 tls-min-version: 'TLS1.2'
 `);
   expect({ ...flags, "config-file": null }).toEqual(readFlags([], {}).flags as never);
+});
+
+test.each<[string | Buffer]>([
+  ["name: a\n---\n"],
+  ["---\r\nname: a\r\n---"],
+  ["\uFEFF%YAML 1.1\n# first\n--- # second\nname: a\n...\nnot: [yaml"],
+  ["name: a\n---\nname: b\n"],
+  ['name: "a"# comment\n'],
+  ['cipher-suites: [\nA,\nB\n]\nlisten-client-urls: "http://a:1,\nhttp://b:2"\nname: a\n'],
+  [Buffer.from("\uFEFFname: a\r\n", "utf16le")],
+  [Buffer.from("\uFEFFname: a\r\n", "utf16le").swap16()],
+])("the file %j is read as etcd reads it", async (yaml) => {
+  expect((await readFile(yaml)).flags.name).toBe("a");
 });
 
 test("the file of RKE2 and k3s", async () => {
@@ -230,10 +244,7 @@ test.each([
   ["gateway start", '"etcd gateway" is not supported: give clients'],
   ["grpc-proxy start", '"etcd grpc-proxy" is not supported'],
   ["--discovery=https://d.example/x", "list the members in --initial-cluster"],
-  ["--feature-gates=Nope=true", 'unknown gate "Nope"'],
-  ["--feature-gates=LeaseCheckpoint", "needs LeaseCheckpoint=true"],
-  ["--auth-token=jwt,priv-key=/k", "sign-method"],
-  ["--max-txn-ops=1e3", "an integer"],
+  ["--cors=example.com", "origins such as"],
   ["--listen-peer-urls=unix://a%20b:1", "no spaces"],
   ["--tls-min-version=TLS1.3 --tls-max-version=TLS1.2", "is above"],
   ["--config-file=/no/such/file", "cannot read --config-file /no/such/file"],
@@ -243,6 +254,8 @@ test.each([
 
 test.each([
   ["name: [", "cannot read --config-file"],
+  ["feature-gates: Nope=true", 'unknown gate "Nope"'],
+  ["auth-token: jwt,priv-key=/k", "sign-method"],
   ["- a", "must have keys with values"],
   ["max-txn-ops: many", /max-txn-ops in .* must be an integer/],
   ["discovery-srv: example.com", /discovery-srv in .* is not supported/],

@@ -20,6 +20,10 @@ export async function clientLimitsOf(
       { maxBytes },
     );
   }
+  if (flags["max-txn-ops"] === 0)
+    createLogger("server").warn(
+      "--max-txn-ops is 0: as in etcd, every transaction with an operation is refused",
+    );
   return {
     requestLimits: { maxOperations: flags["max-txn-ops"], maxBytes },
     maxLearners: flags["max-learners"] ?? Infinity,

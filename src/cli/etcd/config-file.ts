@@ -1,8 +1,8 @@
 /** Turns etcd's configuration file, in YAML or JSON, into the flags that say the same. */
-import { readFileSync } from "node:fs";
 import type { Parameters } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
 import { HONOURED } from "./flag-table.ts";
+import { readYamlFile } from "./yaml-file.ts";
 
 export interface Setting {
   /** Of the flag, without dashes in front. */
@@ -11,6 +11,8 @@ export interface Setting {
   readonly text: string;
   /** What error messages call it. */
   readonly source: string;
+  /** Whether a bad value is only logged (tolerance.ts). */
+  readonly isTolerated?: boolean;
 }
 
 const PARAMETERS: Parameters = HONOURED;
@@ -47,7 +49,7 @@ export function settingsInFile(path: string): readonly Setting[] {
 
 function parseFile(path: string): unknown {
   try {
-    return Bun.YAML.parse(readFileSync(path, "utf8"));
+    return readYamlFile(path);
   } catch (error) {
     throw new UsageError(
       `cannot read --config-file ${path}: ${error instanceof Error ? error.message : error}`,

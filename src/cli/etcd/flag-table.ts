@@ -1,5 +1,5 @@
 /**
- * Every flag of etcd 3.5 to 3.7: honoured, without meaning here, or refused. --help and docs/etcd-flags.md are made from this. Names
+ * Every flag of etcd 3.4 to 3.7: honoured, without meaning here, or refused. --help and docs/etcd-flags.md are made from this. Names
  * are written without the prefix "experimental-", which several had before 3.6.
  */
 import { COMPACTION_MODES, retentionValue } from "../../base/config/retention.ts";
@@ -83,7 +83,7 @@ export const HONOURED = {
   "initial-cluster-token": option("TEXT", label, "The same for all members of a new cluster", "etcd-cluster"),
   "force-new-cluster": flag("Make this member a cluster of one, with all its data"),
   "max-learners": option("N", goInteger(0), "Refuse to add more learners than this"),
-  "max-txn-ops": option("N", goInteger(1), "Refuse transactions with more operations", "128"),
+  "max-txn-ops": option("N", goInteger(0), "Refuse transactions with more operations", "128"),
   "max-request-bytes": option("BYTES", goInteger(1), "Refuse larger writes and transactions", "1572864"),
   "auth-token": option(
     "KIND",
@@ -136,6 +136,7 @@ export const HONOURED = {
     "Log to stderr, stdout or files. default and systemd/journal mean stderr",
     "default",
   ),
+  "log-output": option("TARGETS", texts, "As in etcd 3.4: counts if --log-outputs is default"),
   "log-format": option(
     "FORMAT",
     oneOf(["json", "console"]),
@@ -269,7 +270,13 @@ export const WITHOUT_MEANING: readonly WithoutMeaning[] = [
   { reason: "certificates of --auto-tls last ten years", options: ["self-signed-cert-validity"] },
   {
     reason: "there is one logger, and one set of metrics",
-    options: ["logger", "metrics", "warning-apply-duration", "warning-unary-request-duration"],
+    options: [
+      "log-package-levels",
+      "logger",
+      "metrics",
+      "warning-apply-duration",
+      "warning-unary-request-duration",
+    ],
     switches: ["debug"],
   },
   {
@@ -282,7 +289,11 @@ export const WITHOUT_MEANING: readonly WithoutMeaning[] = [
     ],
     switches: ["enable-distributed-tracing", "enable-pprof"],
   },
-  { reason: "the way back to etcd is a snapshot, not a downgrade", options: ["downgrade-check-time"] },
+  {
+    reason: "the way back to etcd is a snapshot, not a downgrade",
+    options: ["downgrade-check-time"],
+    switches: ["next-cluster-version-compatible"],
+  },
   {
     reason: "as in etcd 3.6, the API v2 is not served: clients must use v3",
     options: ["enable-v2v3", "v2-deprecation"],

@@ -3,10 +3,19 @@ import type { Parameters, ValuesOf } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
 import { settingsInFile, type Setting } from "./config-file.ts";
 import { HONOURED, OWN_FLAGS, REFUSED, WITHOUT_MEANING } from "./flag-table.ts";
+import { IGNORED_SWITCHES, isToleratedFlag, isToleratedVariable, isUnsetVariable } from "./tolerance.ts";
 
 export type { NamedUrl } from "./flag-values.ts";
 
 export type Flags = ValuesOf<typeof HONOURED>;
+
+export interface Settings {
+  readonly flags: Flags;
+  /** The names of the settings that have no effect, by the reason. */
+  readonly ignored: ReadonlyMap<string, readonly string[]>;
+  /** The names of those that must not keep the member from starting (tolerance.ts). */
+  readonly tolerated: ReadonlySet<string>;
+}
 
 type Environment = Readonly<Record<string, string | undefined>>;
 
@@ -35,14 +44,8 @@ const KNOWN: ReadonlySet<string> = new Set([
 /** etcd takes this value as "not given", whatever the member's name and URLs are. */
 const DEFAULT_CLUSTER = "default=http://localhost:2380";
 
-/**
- * Returns the values, and the names of the settings that have no effect, by the reason. Flags win over variables, and a file
- * replaces both. Throws UsageError.
- */
-export function readFlags(
-  args: readonly string[],
-  environment: Environment,
-): { readonly flags: Flags; readonly ignored: ReadonlyMap<string, readonly string[]> } {
+/** Flags win over variables, and a file replaces both. Throws UsageError. */
+export function readFlags(args: readonly string[], environment: Environment): Settings {
   const typed = byName(fromArguments(args));
   // The version is printed whatever else is wrong.
   const isVersion = isTrue(typed.get("version"));
@@ -58,7 +61,9 @@ export function readFlags(
   ) {
     given.delete("initial-cluster");
   }
+  const unusable = dropUnusable(given);
   const unused = [
+    ...unusable,
     ...given.values().flatMap(withoutEffect),
     ...outer
       .values()
@@ -67,7 +72,23 @@ export function readFlags(
   ];
   const ignored = new Map<string, readonly string[]>();
   for (const [name, reason] of unused) ignored.set(reason, [...(ignored.get(reason) ?? []), name]);
-  return { flags: valuesOf(given), ignored };
+  const tolerated = new Set(given.values().flatMap(({ name, isTolerated }) => (isTolerated ? [name] : [])));
+  return { flags: valuesOf(given), ignored, tolerated };
+}
+
+/** Removes the tolerated settings that would be refused. Returns their names, and why. */
+function dropUnusable(given: Map<string, Setting>): readonly (readonly [name: string, reason: string])[] {
+  return [...given.values()].flatMap((setting) => {
+    try {
+      withoutEffect(setting);
+      valuesOf(new Map([[setting.name, setting]]));
+      return [];
+    } catch (error) {
+      if (!(setting.isTolerated && error instanceof UsageError)) throw error;
+      given.delete(setting.name);
+      return [[setting.name, error.message] as const];
+    }
+  });
 }
 
 /** Later settings win. Several flags had a prefix before etcd 3.6. */
@@ -89,10 +110,11 @@ function currentName(name: string): string {
 function* fromEnvironment(environment: Environment): Generator<Setting> {
   for (const [variable, text = ""] of Object.entries(environment)) {
     // Container images set ETCD_VERSION to a number.
-    if (!/^ETCD_[A-Z\d_]+$/.test(variable) || variable === "ETCD_VERSION" || text === "") continue;
+    if (!/^ETCD_[A-Z\d_]+$/.test(variable) || variable === "ETCD_VERSION") continue;
     const name = variable.slice("ETCD_".length).toLowerCase().replaceAll("_", "-");
     // Other programs set variables such as ETCD_IMAGE and ETCD_SERVICE_HOST.
-    if (KNOWN.has(currentName(name))) yield { name, text, source: variable };
+    if (!KNOWN.has(currentName(name)) || isUnsetVariable(currentName(name), text)) continue;
+    yield { name, text, source: variable, isTolerated: isToleratedVariable(currentName(name)) };
   }
 }
 
@@ -105,12 +127,14 @@ function* fromArguments(args: readonly string[]): Generator<Setting> {
     if (word === undefined) return;
     const [, name, value] = /^--?([^=-][^=]*)(?:=(.*))?$/s.exec(arg) ?? [];
     if (name === undefined) throw new UsageError(`unexpected argument ${JSON.stringify(word)}`);
-    if (!KNOWN.has(currentName(name))) {
+    const isTolerated = isToleratedFlag(currentName(name));
+    if (!KNOWN.has(currentName(name)) && !isTolerated) {
       throw new UsageError(`--${name} is not supported: "raftkv etcd --help" lists the flags`);
     }
-    const text = value ?? (SWITCHES.has(currentName(name)) ? "true" : rest.next().value);
+    const isSwitch = SWITCHES.has(currentName(name)) || IGNORED_SWITCHES.test(currentName(name));
+    const text = value ?? (isSwitch ? "true" : rest.next().value);
     if (text === undefined) throw new UsageError(`--${name} needs a value`);
-    yield { name, text, source: `--${name}` };
+    yield { name, text, source: `--${name}`, isTolerated };
   }
 }
 
@@ -123,7 +147,7 @@ function withoutEffect({
   if (text === "" || Object.hasOwn(PARAMETERS, name)) return [];
   if (name === GATES) return gatesIn(text, source);
   const refused = REFUSED.find(({ options }) => options?.includes(name));
-  if (refused === undefined) return [[name, REASONS.get(name) ?? "etcd 3.5 to 3.7 have no such setting"]];
+  if (refused === undefined) return [[name, REASONS.get(name) ?? "etcd 3.4 to 3.7 have no such setting"]];
   if (refused.harmless?.includes(text)) return [];
   throw new UsageError(`${source} is not supported: ${refused.instead}`);
 }

@@ -1,6 +1,7 @@
 /** Finds out which server a member of etcd's command line is. As in etcd, the --initial flags count only until it has files. */
+import { lookup } from "node:dns/promises";
 import { RaftKvError } from "../../base/errors.ts";
-import { formatAddress } from "../../base/config/peers.ts";
+import { formatAddress, type ServerUrl } from "../../base/config/peers.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
@@ -15,13 +16,18 @@ import { bumpOf } from "../shared/revision-bump.ts";
 import type { Flags, NamedUrl } from "./flags.ts";
 import { findAddedMember, findLostMember, HOW_TO_REPLACE, type LocatedMember } from "./running-cluster.ts";
 
+/** As in etcd: the name of a new pod can take a while to appear in DNS. */
+const RESOLVE_MS = 30_000;
+const RESOLVE_PAUSE_MS = 1000;
+
 /** Returns the member's id, and how it gets its files. Rejects with UsageError and RaftKvError. */
 export async function locateMember(
   flags: Flags,
   directory: string,
   stop: AbortSignal,
 ): Promise<LocatedMember> {
-  const bump = bumpOf(flags);
+  // Refuses half of a bump, also where the bump would have no effect.
+  bumpOf(flags);
   if (await needsConversion(new OsFileSystem(), directory)) {
     warnNotRestored(
       flags,
@@ -41,14 +47,18 @@ export async function locateMember(
     return { id: existing, creation: null };
   }
   await warnOfUnusedLog(flags, directory);
-  const urls = initialUrls(flags);
-  const own = urls.filter(({ name }) => name === flags.name).map(formatAddress);
-  if (own.length === 0) throw new UsageError(`--initial-cluster has no member ${JSON.stringify(flags.name)}`);
-  if (flags["initial-advertise-peer-urls"]?.some((url) => !own.includes(formatAddress(url)))) {
-    throw new UsageError(
-      `--initial-cluster has other URLs for ${flags.name} than --initial-advertise-peer-urls`,
-    );
-  }
+  return locateNewMember(flags, stop);
+}
+
+/** Does the same for a member without files. Only one that joins or rejoins calls other members. */
+export async function locateNewMember(flags: Flags, stop: AbortSignal): Promise<LocatedMember> {
+  const [urls, bump] = [initialUrls(flags), bumpOf(flags)];
+  const listed = urls.filter(({ name }) => name === flags.name);
+  if (listed.length === 0)
+    throw new UsageError(`--initial-cluster has no member ${JSON.stringify(flags.name)}`);
+  const advertised = flags["initial-advertise-peer-urls"] ?? [];
+  await Promise.all(Array.from(advertised, (url) => requireListed(url, listed, flags.name, stop)));
+  const own = [...new Set([...listed, ...advertised].map(formatAddress))];
   if (flags.rejoin || flags["initial-cluster-state"] === "existing") {
     const cause = flags.rejoin ? "--rejoin" : "--initial-cluster-state existing";
     warnNotRestored(flags, `with ${cause}, the data comes from the other members`);
@@ -75,6 +85,36 @@ export async function locateMember(
       howToReplace: () => HOW_TO_REPLACE,
     },
   };
+}
+
+/** As in etcd, a host name stands for its addresses. Rejects with UsageError. */
+async function requireListed(
+  url: ServerUrl,
+  listed: readonly ServerUrl[],
+  name: string,
+  stop: AbortSignal,
+): Promise<void> {
+  if (listed.map(formatAddress).includes(formatAddress(url))) return;
+  const others = listed.filter(({ port, socketPath }) => port === url.port && socketPath === undefined);
+  const hosts = others.length === 0 ? [] : [url, ...others].map(({ host }) => host);
+  for (const giveUpAtMs = performance.now() + RESOLVE_MS; ; await Bun.sleep(RESOLVE_PAUSE_MS)) {
+    const found = await Promise.all(hosts.map(addressesOf));
+    const [own = [], ...rest] = found;
+    if (rest.flat().some((address) => own.includes(address))) return;
+    const unknown = hosts.filter((_, at) => found[at]?.length === 0);
+    if (unknown.length === 0 || stop.aborted || performance.now() > giveUpAtMs) {
+      const why = unknown.length === 0 ? "" : `: cannot resolve ${unknown.join(", ")}`;
+      throw new UsageError(
+        `--initial-cluster has other URLs for ${name} than --initial-advertise-peer-urls${why}`,
+      );
+    }
+    createLogger("server").warn("waiting until the host names of this member resolve", { hosts: unknown });
+  }
+}
+
+async function addressesOf(host: string): Promise<readonly string[]> {
+  const found = await lookup(host, { all: true }).catch(() => []);
+  return found.map(({ address }) => address);
 }
 
 /** Not an error: a service manager starts a member with the same flags every time (B4). */

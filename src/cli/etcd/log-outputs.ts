@@ -1,11 +1,13 @@
 /** Opens what etcd's flags --log-outputs, --log-format and --enable-log-rotation name. */
-import { openSync } from "node:fs";
+import { accessSync, constants, existsSync, openSync } from "node:fs";
+import { dirname } from "node:path";
 import { z } from "zod";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { LogOutputs } from "../../base/observability/logger.ts";
 import { RotatedLog, type Rotation } from "../../base/observability/rotated-log.ts";
 import { UsageError } from "../shared/result.ts";
-import type { Flags } from "./flags.ts";
+import type { Flags, Settings } from "./flags.ts";
+import { tolerating } from "./tolerance.ts";
 
 /** Under systemd, stderr leads to the journal. The files in /dev cannot be opened then, because it is a socket. */
 const STREAMS: ReadonlyMap<string, number> = new Map([
@@ -20,23 +22,53 @@ const STREAMS: ReadonlyMap<string, number> = new Map([
 const DEFAULT_MAX_MIB = 100;
 const DAY_MS = 86_400_000;
 
+/** Resolves to what `use` makes of the flags, without those for logging that it refuses and that are tolerated. */
+export function withUsableLogFlags<T>(settings: Settings, use: (flags: Flags) => T): Promise<T> {
+  return tolerating(settings, ["log-outputs", "log-output", "enable-log-rotation"], (flags) =>
+    tolerating({ ...settings, flags }, ["enable-log-rotation"], use),
+  );
+}
+
 /** Throws UsageError, and RaftKvError "io". */
 export function openLogOutputs(flags: Flags): LogOutputs {
-  const [targets, format] = [flags["log-outputs"], flags["log-format"]];
-  const streams = [...new Set(targets.flatMap((target) => STREAMS.get(target) ?? []))];
-  const files = targets.filter((target) => !STREAMS.has(target));
-  if (!flags["enable-log-rotation"]) {
+  const [{ streams, files, rotation }, format] = [targetsOf(flags), flags["log-format"]];
+  if (rotation === null) {
     const opened = files.map((file) => openLog(file, (path) => openSync(path, "a", 0o640)));
     return { descriptors: [...streams, ...opened], format };
   }
-  const [file] = files;
+  const [rotated] = files.map((file) => openLog(file, (path) => new RotatedLog(path, rotation)));
+  return { descriptors: streams, rotated, format };
+}
+
+/** Throws as `openLogOutputs`, but opens nothing. */
+export function checkLogOutputs(flags: Flags): void {
+  const { files, rotation } = targetsOf(flags);
+  const check = (path: string): void => {
+    // Rotation creates directories.
+    if (existsSync(path)) accessSync(path, constants.W_OK);
+    else if (rotation === null) accessSync(dirname(path), constants.W_OK);
+    else check(dirname(path));
+  };
+  for (const file of files) openLog(file, check);
+}
+
+interface Targets {
+  readonly streams: readonly number[];
+  readonly files: readonly string[];
+  readonly rotation: Rotation | null;
+}
+
+function targetsOf(flags: Flags): Targets {
+  const given = flags["log-outputs"];
+  const targets = given.join() === "default" ? (flags["log-output"] ?? given) : given;
+  const streams = [...new Set(targets.flatMap((target) => STREAMS.get(target) ?? []))];
+  const files = targets.filter((target) => !STREAMS.has(target));
+  if (!flags["enable-log-rotation"]) return { streams, files, rotation: null };
   // etcd lets the other targets without a file pass.
   if (files.length > 1 || ["default", "stderr", "stdout"].includes(targets.join())) {
     throw new UsageError("--enable-log-rotation needs exactly one file in --log-outputs");
   }
-  const rotation = rotationOf(flags["log-rotation-config-json"] ?? "{}");
-  const rotated = file === undefined ? undefined : openLog(file, (path) => new RotatedLog(path, rotation));
-  return { descriptors: streams, rotated, format };
+  return { streams, files, rotation: rotationOf(flags["log-rotation-config-json"] ?? "{}") };
 }
 
 function openLog<T>(target: string, open: (path: string) => T): T {

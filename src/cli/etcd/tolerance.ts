@@ -1,0 +1,64 @@
+/**
+ * 08cada9 ignored many settings that take effect now. A member that started with one of them must still start, so a value that
+ * cannot be used is logged, and the default applies. That release had no --config-file, whose values are refused as in etcd.
+ */
+import { RaftKvError } from "../../base/errors.ts";
+import { createLogger } from "../../base/observability/logger.ts";
+import type { Parameters } from "../shared/command.ts";
+import { UsageError } from "../shared/result.ts";
+import { HONOURED } from "./flag-table.ts";
+import type { Flags, Settings } from "./flags.ts";
+
+/** As patterns, they also cover flags that etcd does not have. */
+const IGNORED_OPTIONS =
+  /^(?:auth-token(?:-ttl)?|(?:auto-compaction|backend|grpc-keepalive|max|warning)-.+|bcrypt-cost|compact.+|corrupt-check-time|feature-gates|heartbeat-interval|log-(?:format|outputs)|quota-backend-bytes)$/;
+
+export const IGNORED_SWITCHES: RegExp = /^(?:enable-grpc-gateway|socket-reuse-.+)$/;
+
+/** It refused these as flags. */
+const IGNORED_VARIABLES =
+  /^(?:(?:peer-)?client-(?:cert|key)-file|cors|discovery-token|enable-log-rotation|listen-client-http-urls|log-output|log-rotation-config-json|peer-skip-client-san-verification|proxy)$/;
+
+/** It refused these variables unless they were "false". */
+const IGNORED_IF_FALSE =
+  /^(?:cipher-suites|config-file|discovery(?:-srv|-endpoints)?|host-whitelist|tls-m..-version|wal-dir|.+-allowed-.+|.+-crl-file)$/;
+
+/** Their values can be well-formed and still unusable, such as the path of a missing file. */
+export const TOKEN_FLAGS = ["auth-token"] as const;
+export const PEER_PORT_FLAGS = ["peer-client-cert-file", "peer-client-key-file"] as const;
+export const CLIENT_PORT_FLAGS = ["client-cert-file", "client-key-file", "listen-client-http-urls"] as const;
+
+export function isToleratedFlag(name: string): boolean {
+  return IGNORED_OPTIONS.test(name) || IGNORED_SWITCHES.test(name);
+}
+
+export function isToleratedVariable(name: string): boolean {
+  return isToleratedFlag(name) || IGNORED_VARIABLES.test(name);
+}
+
+export function isUnsetVariable(name: string, text: string): boolean {
+  return text === "" || (text === "false" && IGNORED_IF_FALSE.test(name));
+}
+
+/** Resolves to what `use` makes of the flags. If it refuses them, tries again with the defaults of the tolerated ones among `names`. */
+export async function tolerating<T>(
+  { flags, tolerated }: Pick<Settings, "flags" | "tolerated">,
+  names: readonly (keyof Flags)[],
+  use: (flags: Flags) => T | Promise<T>,
+): Promise<T> {
+  try {
+    return await use(flags);
+  } catch (error) {
+    const dropped = names.filter((name) => tolerated.has(name));
+    if (dropped.length === 0 || !(error instanceof UsageError || error instanceof RaftKvError)) throw error;
+    const parameters: Parameters = HONOURED;
+    const defaults = dropped.map((name) => [name, parameters[name]?.read(HONOURED[name].default, name)]);
+    const result = await use({ ...flags, ...Object.fromEntries(defaults) });
+    warnOfUnused(dropped, error.message);
+    return result;
+  }
+}
+
+export function warnOfUnused(names: readonly string[], reason: string): void {
+  createLogger("server").warn("these flags have no effect", { flags: names, reason });
+}

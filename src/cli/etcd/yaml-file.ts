@@ -1,0 +1,36 @@
+/** Reads a file as Go's library for YAML does, which accepts more than the standard. */
+import { readFileSync } from "node:fs";
+
+/** Directives, comments and empty lines, and the "---" that may follow them. */
+const PREAMBLE = /^(?:(?:%.*|[ \t]*(?:#.*)?)\n)*(?:---(?=\s|$))?/;
+const DOCUMENT_END = /^(?:---|\.\.\.)(?=\s|$)/m;
+
+/** A line that is no key, item or comment, and so continues a list in brackets or a quoted text. */
+const CONTINUATION = /^(?![ \t]*(?:#|-\s|$)|---|%|.*:(?:\s|$))/gm;
+const DEEP_INDENT = " ".repeat(64);
+const QUOTE_BEFORE_COMMENT = /^([^"'#\n]*(?:"[^"\n]*"|'[^'\n]*'))#/gm;
+
+/** Returns the first document. Throws if the file cannot be read or is not YAML. */
+export function readYamlFile(path: string): unknown {
+  const text = firstDocument(decode(readFileSync(path)).replaceAll(/\r\n?/g, "\n"));
+  try {
+    return Bun.YAML.parse(text);
+  } catch {
+    return Bun.YAML.parse(
+      text.replaceAll(CONTINUATION, DEEP_INDENT).replaceAll(QUOTE_BEFORE_COMMENT, "$1 #"),
+    );
+  }
+}
+
+/** PowerShell writes UTF-16, with a byte order mark. */
+function decode(bytes: Buffer): string {
+  const mark = bytes.toString("hex", 0, 2);
+  if (mark === "feff") bytes.swap16();
+  return bytes.toString(mark === "feff" || mark === "fffe" ? "utf16le" : "utf8").replace(/^\uFEFF/, "");
+}
+
+function firstDocument(text: string): string {
+  const start = PREAMBLE.exec(text)?.[0].length ?? 0;
+  const length = text.slice(start).search(DOCUMENT_END);
+  return length < 0 ? text : text.slice(0, start + length);
+}
