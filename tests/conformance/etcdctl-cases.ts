@@ -60,8 +60,10 @@ const STEPS: Readonly<Record<string, readonly Step[]>> = {
     ["compaction {revision}", /required revision has been compacted$/],
     ["get compaction/a --rev=1", /required revision has been compacted$/],
   ],
-  "member list": [["member list", /^1, started, server-0, http:\S+, http:\S+, false\n2, .*\n3, .*$/]],
-  "endpoint status": [["endpoint status --cluster", /^(http:\S+, [123], 3\.7\.0, .*\n?){3}$/]],
+  "member list": [
+    ["member list", /^(?:[0-9a-f]{16}, started, server-[012], http:\S+, http:\S+, false\n?){3}$/],
+  ],
+  "endpoint status": [["endpoint status --cluster", /^(http:\S+, [0-9a-f]{16}, 3\.7\.0, .*\n?){3}$/]],
   "endpoint health": [["endpoint health --cluster", /^(http:\S+ is healthy: .*\n?){3}$/]],
   "users and roles": [
     ["user add root:secret", "User root created"],
