@@ -46,6 +46,10 @@ export interface SimulationSettings {
   readonly maxSegmentBytes: number;
   readonly snapshot: SnapshotSettings;
   readonly store: StoreTuning;
+  /** The index splits a leaf at this many keys. */
+  readonly leafKeys: number;
+  /** How long a step of a long write takes, at most. */
+  readonly stepUs: number;
   /** How much of the past the servers keep readable. */
   readonly history: HistoryOptions;
   /** Clients that watch, that hold leases, that read old revisions and compact, and that change users and roles. */
@@ -53,8 +57,11 @@ export interface SimulationSettings {
   readonly leaseholders: number;
   readonly historians: number;
   readonly administrators: number;
-  /** Clients that put, delete and read many keys at once. */
+  /** Clients that send every kind of operation on ranges of keys, and about how long their values can be. */
   readonly rangeClients: number;
+  readonly maxValueBytes: number;
+  /** The time of leases runs so many times too fast. Only then do they live long enough to have it saved. */
+  readonly leaseSpeed: number;
   /** The number of frontends. The clients share them. */
   readonly frontends: number;
   /** The probability that a frontend is restarted before a call. */
@@ -167,7 +174,11 @@ export function settingsOf(seed: number): SimulationSettings {
       chunkBytes: random.pick([64, 256, 4096]),
       stepKeys: random.pick([1, 3, 2048]),
     },
-    rangeClients: random.pick([0, 0, 1, 2]),
+    rangeClients: random.pick([0, 1, 1, 2]),
+    maxValueBytes: random.pick([10, 100, 100, 100, 3000]),
+    leafKeys: random.pick([2, 3, 6, 128]),
+    stepUs: random.pick([0, 1000]),
+    leaseSpeed: random.pick([1, 20]),
   };
 }
 

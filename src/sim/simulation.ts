@@ -279,10 +279,10 @@ class Simulation {
 
   /** C1, C2: a write takes effect once at most, and never after a definite error, also if nobody has read it. */
   #checkWrites(): void {
-    const { changes } = this.#cluster.checks.stateMachine;
+    const { model } = this.#cluster.checks.stateMachine;
     for (const operation of this.#history.operations) {
       if (operation.kind === "get" || operation.value === null) continue;
-      const times = changes.timesPut(operation.value);
+      const times = model.timesPut(operation.value);
       check("Applied once", times <= (operation.outcome.kind === "failed" ? 0 : 1), () => {
         return `${describeOperation(operation)} has taken effect ${times} times`;
       });

@@ -148,7 +148,7 @@ export class StreamWatch implements WatchReceiver {
       this.#owner.fail(new GrpcError(STATUS.resourceExhausted, what));
     } else if (pin === null || selection.bytes <= SMALL_BYTES) {
       try {
-        for (const { pieces } of messages) call.send(Buffer.concat([prefixOf(byteLength), ...pieces]));
+        for (const each of messages) call.send(Buffer.concat([prefixOf(each.byteLength), ...each.pieces]));
       } catch (error) {
         if (!isDamage(error)) throw error;
         this.#owner.fail(GONE);

@@ -43,6 +43,7 @@ interface CheckOptions {
   /** The configuration of the new cluster. */
   readonly initial: Configuration;
   readonly retryWindow: number;
+  readonly leaseSpeed: number;
 }
 
 export class Checks {
@@ -67,14 +68,14 @@ export class Checks {
   readonly timeouts: Timeouts;
   readonly leases: LeaseTimes;
 
-  constructor({ timeline, initial, retryWindow }: CheckOptions) {
+  constructor({ timeline, initial, retryWindow, leaseSpeed }: CheckOptions) {
     this.configurations = new Configurations(initial);
     this.elections = new ElectionSafety(this.#committed, this.configurations, this.diskOf);
     this.stateMachine = new StateMachineSafety(this.#committed, retryWindow);
     this.#appliedOnce = new AppliedOnce(retryWindow);
     this.answers = new ClientAnswers(this.#appliedOnce);
     this.timeouts = new Timeouts(timeline, this.configurations);
-    this.leases = new LeaseTimes(timeline);
+    this.leases = new LeaseTimes(timeline, this.stateMachine.model, leaseSpeed);
     this.#membership = new MembershipRules(this.configurations, this.diskOf, this.timeouts);
     this.membershipAnswers = new MembershipAnswers(this.#committed, this.configurations);
   }
@@ -198,12 +199,17 @@ export class Checks {
     this.#durability.committed(id, entry, this.configurations.votersOf(id));
   }
 
+  /** A server begins to apply a command. Its effects may show from now on. */
+  beginning(index: LogIndex, command: Command): void {
+    const { now } = this.leases;
+    if (this.stateMachine.beginning(index, command)) this.leases.applied(command, now);
+  }
+
   /** Server `id` applied a command. */
   applied(id: ServerId, index: LogIndex, command: Command, result: CommandResult): void {
+    this.beginning(index, command);
     const isFirst = this.stateMachine.applied(id, index, command, result);
-    if (!isFirst) return;
-    this.#appliedOnce.applied(index, command, result);
-    if (result.kind === "applied") this.leases.applied(command);
+    if (isFirst) this.#appliedOnce.applied(index, command, result);
   }
 }
 

@@ -32,12 +32,15 @@ export class ObservedMachine extends KvStateMachine {
   #begun: Command | null = null;
 
   readonly #faults: FaultCounter;
+  readonly #leafKeys: number;
 
   constructor(id: ServerId, checks: Checks, { settings, faults }: Pick<Environment, "settings" | "faults">) {
     super(settings.retryWindow, settings.store);
     this.#id = id;
     this.#checks = checks;
     this.#faults = faults;
+    this.#leafKeys = settings.leafKeys;
+    this.store.index.leafKeys = settings.leafKeys;
   }
 
   override begin(index: LogIndex, command: Command): CommandResult | null {
@@ -48,6 +51,7 @@ export class ObservedMachine extends KvStateMachine {
       return result;
     }
     this.#begun = command;
+    this.#checks.beginning(index, command);
     this.#faults.count("appliedInSteps");
     this.#checkUnchanged(revision);
     return null;
@@ -102,6 +106,7 @@ export class ObservedMachine extends KvStateMachine {
       return `server ${this.#id} has applied entry ${this.appliedIndex} and goes back to snapshot ${state.appliedIndex}`;
     });
     super.restore(state);
+    this.store.index.leafKeys = this.#leafKeys;
     this.#begun = null;
     this.restores += 1;
     this.#checks.stateMachine.checkState(this.#id, this.appliedIndex, this.digest());

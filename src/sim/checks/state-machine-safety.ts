@@ -1,16 +1,17 @@
 /**
  * State Machine Safety (Raft §5.4.3): all servers commit the same entry at each index, get the same result when they apply
  * it, and have the same state afterwards. A state machine of our own applies every entry once and keeps the digest of each
- * state, so that every snapshot can be compared.
+ * state, so that every snapshot can be compared. What it makes of each entry is compared with the model.
  */
 import type { Command } from "../../engine/kv/command.ts";
 import type { KvState } from "../../engine/kv/kv-state.ts";
 import { KvStateMachine, type CommandResult } from "../../engine/kv/state-machine.ts";
 import type { Entry, LogIndex, ServerId } from "../../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import { StoreModel } from "../model/store-model.ts";
 import type { CommittedLog } from "./committed-log.ts";
-import { isSameCommand, isSameEntry } from "./log-matching.ts";
-import { StoreChanges } from "./store-changes.ts";
+import { describeCommand, isSameCommand, isSameEntry } from "./log-matching.ts";
+import { hasChanges, hasHistory } from "./store-changes.ts";
 import { check } from "./violation.ts";
 
 interface Applied {
@@ -24,7 +25,7 @@ export class StateMachineSafety {
   /** The digest of the state after each entry; the first is that of the empty state. */
   readonly #digests: string[];
   readonly #applied = new Map<LogIndex, Applied>();
-  readonly changes = new StoreChanges();
+  readonly model = new StoreModel();
 
   constructor(committed: CommittedLog, retryWindow: number) {
     this.#committed = committed;
@@ -61,7 +62,7 @@ export class StateMachineSafety {
     const isAtIndex = this.#digests[index]?.startsWith(
       `${index}-${store.revision}-${store.compactedRevision}-`,
     );
-    check("State Machine Safety", isAtIndex === true && this.changes.matches(store), () => {
+    check("State Machine Safety", isAtIndex === true && hasHistory(store, this.model.history), () => {
       return `server ${id}: checkpoint ${index} has other keys or another history than the log up to there`;
     });
     if (!withDigest) return;
@@ -77,16 +78,27 @@ export class StateMachineSafety {
     this.#digests.push(this.#machine.digest());
   }
 
+  /** A server begins to apply a command. Returns whether it is the first one, and the command takes effect. */
+  beginning(index: LogIndex, command: Command): boolean {
+    if (index !== this.#machine.appliedIndex + 1) return false;
+    const { model } = this;
+    const next = model.revision + 1;
+    const { kind } = this.#machine.apply(index, command);
+    this.#digests.push(this.#machine.digest());
+    // AppliedOnce judges which commands are new.
+    const isNew = kind === "applied" || kind === "refused";
+    const isRefused = isNew && typeof model.apply(index, command) === "string";
+    const { store } = this.#machine;
+    const found = [kind === "refused" && command.kind !== "auth", store.revision, store.compactedRevision];
+    const expected = [isRefused, model.revision, model.compactedRevision];
+    check("Revisions", found.join() === expected.join() && hasChanges(store, model.history, next), () => {
+      return `entry ${index} (${describeCommand(command)}) is ${kind} at revision ${store.revision}, and does not do what the model does`;
+    });
+    return kind === "applied";
+  }
+
   /** Server `id` applied a command. Returns whether it is the first server to do so. */
   applied(id: ServerId, index: LogIndex, command: Command, { kind: result }: CommandResult): boolean {
-    if (index === this.#machine.appliedIndex + 1) {
-      const { kind } = this.#machine.apply(index, command);
-      // A revocation or a delete that comes too late for its ids deletes nothing.
-      const isVoid =
-        (kind === "repeated" || kind === "expired") && this.#machine.revision === this.changes.revision;
-      if (!isVoid) this.changes.applied(command, this.#machine.store);
-      this.#digests.push(this.#machine.digest());
-    }
     const known = this.#applied.get(index);
     if (known === undefined) {
       this.#applied.set(index, { command, result });

@@ -9,6 +9,7 @@ import { PHASE } from "../trace.ts";
 import { ETCD_ATTEMPT_MAX_US, type SimClient } from "../world/client.ts";
 import type { SimCluster } from "../world/cluster.ts";
 import type { DirectClient } from "../world/direct-client.ts";
+import { MAX_LEASE_US } from "../world/leaseholder.ts";
 import type { SimServer } from "../world/server.ts";
 import type { SimWatcher } from "../world/watcher.ts";
 import { awaitLatentDamage } from "./latent-damage.ts";
@@ -80,7 +81,7 @@ export class HealedCluster {
         ),
       );
     if (leases() === 0) return;
-    const haveEnded = this.runUntil(CONVERGENCE_US + this.catchUpUs, () => leases() === 0);
+    const haveEnded = this.runUntil(MAX_LEASE_US + CONVERGENCE_US + this.catchUpUs, () => leases() === 0);
     check("Leases", haveEnded, () => `${leases()} leases do not end: ${this.describe()}`);
     this.converge("after the leases have ended");
   }

@@ -18,7 +18,7 @@ const LOOK_EVERY_US = 200_000;
 export function reclaimSpace(healed: HealedCluster): void {
   const { leader, members, cluster } = healed;
   if (leader === null) return;
-  const { changes } = cluster.checks.stateMachine;
+  const { model } = cluster.checks.stateMachine;
   const sizes = (): number[] => members.map(({ server }) => valueFileBytes(server.disk, server.id));
   const segmentBytes = Math.max(cluster.settings.store.segmentBytes, ...sizes().map((size) => size / 64));
   healed.beginPhase("most keys are deleted: their disk space must come back");
@@ -33,11 +33,11 @@ export function reclaimSpace(healed: HealedCluster): void {
     leader.node.put({ kind: "put", key: "end", value: "reclaimed", ...NO_IDS }),
   ];
   healed.outcomeOf(Promise.all(writes));
-  const { revision } = changes;
+  const { revision } = model;
   healed.outcomeOf(leader.node.put({ kind: "compact", revision, ...NO_IDS }));
-  const liveBytes = changes
+  const liveBytes = model.history
     .rangeAt(ALL_KEYS, revision)
-    .reduce((sum, { key, valueLength }) => sum + RECORD_HEAD_BYTES + key.length + valueLength, 0);
+    .reduce((sum, { key, value }) => sum + RECORD_HEAD_BYTES + key.length + value.length, 0);
   // The segment with the last change stays, and so does the one that is being filled with collected values.
   const maxBytes = MAX_FACTOR * liveBytes + 2 * segmentBytes;
   const endUs = cluster.timeline.nowUs + CONVERGENCE_US + healed.catchUpUs;

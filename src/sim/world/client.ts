@@ -231,10 +231,11 @@ export class SimClient {
       {
         onDone: (response) => {
           const { revision } = etcd.headerOf(response);
-          const { changes } = checks.stateMachine;
+          const { history } = checks.stateMachine.model;
           for (const { key, value } of puts) {
+            const pair = history.at(key, revision);
             const isItsOwn =
-              changes.valueAt(key, revision) === value && changes.valueAt(key, revision - 1) !== value;
+              pair?.value === value && pair.former?.value !== value && pair.modRevision === revision;
             check(
               "Revisions",
               isItsOwn,

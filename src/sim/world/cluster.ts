@@ -17,7 +17,8 @@ export interface SimCluster extends Environment {
 export function createCluster(environment: Environment, hooks: ServerHooks): SimCluster {
   const { timeline, settings, random, faults } = environment;
   const members = initialConfiguration(range(settings.servers));
-  const checks = new Checks({ timeline, initial: members, retryWindow: settings.retryWindow });
+  const { retryWindow, leaseSpeed } = settings;
+  const checks = new Checks({ timeline, initial: members, retryWindow, leaseSpeed });
   const servers = new Map<ServerId, SimServer>();
   const network = new SimNetwork(environment, settings.network, (id) => {
     const server = servers.get(id);

@@ -18,6 +18,9 @@ const MAX_UNREAD = 2;
 /** The share of a client's time that the server gets. The rest lets its error arrive. */
 const DEADLINE_SHARE = 0.9;
 
+/** How long it takes until the client has room for the next piece of a long message, at most. */
+const MAX_PIECE_US = 50_000;
+
 const REFUSED_CONNECTION = new GrpcError(STATUS.unavailable, "connection refused");
 
 export interface CallOptions {
@@ -60,6 +63,11 @@ export class EtcdCall {
     this.#cluster.network.sendForClient(() => this.#served?.input((handler) => handler.message(message)));
   }
 
+  /** The client reads nothing for this long. */
+  stall(durationUs: number): void {
+    if (this.#served !== null) this.#served.readsFromUs = this.#cluster.timeline.nowUs + durationUs;
+  }
+
   close(): void {
     this.#isOpen = false;
     this.#served?.cancel();
@@ -92,10 +100,25 @@ export function isUnknownOutcome({ message }: GrpcError): boolean {
   return message.startsWith("etcdserver: request timed out");
 }
 
+/** Faults cause these errors. A server that reports damage without a fault fails the run by itself. */
+const PASSING: ReadonlySet<number> = new Set([
+  STATUS.unavailable,
+  STATUS.deadlineExceeded,
+  STATUS.resourceExhausted,
+  STATUS.dataLoss,
+]);
+
+/** Returns the text of an error that depends on the request and the store; null for any other. */
+export function refusalOf({ status, message }: GrpcError): string | null {
+  return PASSING.has(status) ? null : message.replace("etcdserver: ", "");
+}
+
 /** The server's end: what the services use of ServerCall. Memory is not limited here. */
 export class MemoryCall {
   readonly connection = {};
   isOver = false;
+  /** The client reads nothing until then. */
+  readsFromUs = 0;
   readonly #cluster: SimCluster;
   readonly #server: RunningServer;
   readonly #options: CallOptions;
@@ -104,6 +127,10 @@ export class MemoryCall {
   #handler: CallHandler | null = null;
   /** The beginning of a message that is sent in parts. */
   #partial: Buffer = Buffer.alloc(0);
+  /** A long message, and what was sent after it. */
+  #queue: { readonly pieces: Iterator<Uint8Array>; readonly release?: (() => void) | undefined }[] = [];
+  /** The chunks of a RangeStream so far, which together are one RangeResponse. null: this is another method. */
+  #chunks: string | null = null;
   /** What is on its way to the client. */
   readonly #unread: (() => void)[] = [];
   /** How often the server has had to wait for the client. */
@@ -130,7 +157,8 @@ export class MemoryCall {
   }
 
   begin({ method, body }: EtcdRequest): void {
-    const serve = defined(this.#server.services.methods.get(`/etcdserverpb.${method}`), method);
+    const serve = defined(this.#server.services.methods.get(pathOf(method)), method);
+    if (method === "KV/RangeStream") this.#chunks = "";
     this.#handler = serve(this as unknown as ServerCall);
     this.#handler.message(body);
     if (this.#options.isUnary) this.#handler.ended();
@@ -146,6 +174,7 @@ export class MemoryCall {
   cancel(): void {
     this.input((handler) => {
       this.isOver = true;
+      this.#dropQueue();
       handler.cancelled();
     });
   }
@@ -155,7 +184,7 @@ export class MemoryCall {
   }
 
   get isDrained(): boolean {
-    if (this.#unread.length <= MAX_UNREAD) return true;
+    if (this.#unread.length <= MAX_UNREAD && this.#queue.length === 0) return true;
     this.#stalls += 1;
     return false;
   }
@@ -167,30 +196,20 @@ export class MemoryCall {
 
   send(content: Content): void {
     if (this.isOver) return;
-    let bytes: Buffer = Buffer.concat([this.#partial, typeof content === "function" ? content() : content]);
-    while (bytes.length >= PREFIX_BYTES) {
-      const end = PREFIX_BYTES + bytes.readUInt32BE(1);
-      if (end > bytes.length) break;
-      this.#respond(new Fields(bytes.subarray(PREFIX_BYTES, end)));
-      bytes = bytes.subarray(end);
-    }
-    this.#partial = bytes;
+    const bytes = typeof content === "function" ? content() : content;
+    if (this.#queue.length === 0) this.#write(bytes);
+    else this.#queue.push({ pieces: [Buffer.from(bytes)].values() });
   }
 
   sendLong({ byteLength, pieces, release }: LongMessage): void {
+    if (this.isOver) return release?.();
     this.send(prefixOf(byteLength));
-    try {
-      for (const piece of pieces) this.send(piece);
-    } catch (error) {
-      const known = callErrorOf(error);
-      if (known === null) throw error;
-      this.fail(known);
-    }
-    release?.();
+    if (this.#queue.push({ pieces: pieces[Symbol.iterator](), release }) === 1) this.#planPiece();
   }
 
   reply(message: Uint8Array): void {
-    this.sendLong({ byteLength: message.length, pieces: [message] });
+    this.send(prefixOf(message.length));
+    this.send(message);
     this.end();
   }
 
@@ -202,6 +221,7 @@ export class MemoryCall {
     const isBug = error.status === STATUS.internal;
     if (isBug) this.#cluster.fail(error);
     else if (!this.isOver) this.#post(() => this.#options.onError(error));
+    if (!this.isOver) this.#dropQueue();
     this.isOver = true;
   }
 
@@ -219,7 +239,47 @@ export class MemoryCall {
 
   async roomForAnswer(): Promise<void> {}
 
-  #respond(response: Fields): void {
+  /** Takes a piece when the client has room. So the store may have changed since the message was sent. */
+  #planPiece(): void {
+    const { random, timeline } = this.#cluster;
+    const delayUs = Math.max(random.skewed(1, MAX_PIECE_US), this.readsFromUs - timeline.nowUs);
+    this.#server.process.input(delayUs, () => {
+      try {
+        const piece = this.#queue[0]?.pieces.next();
+        if (piece?.done === false) this.#write(piece.value);
+        else this.#queue.shift()?.release?.();
+      } catch (error) {
+        const known = callErrorOf(error);
+        if (known === null) throw error;
+        this.#post(() => this.#options.onError(known));
+        this.#dropQueue();
+        return this.cancel();
+      }
+      if (this.#queue.length > 0) this.#planPiece();
+      else if (this.#unread.length <= MAX_UNREAD) this.input((handler) => handler.drained());
+    });
+  }
+
+  #dropQueue(): void {
+    for (const { release } of this.#queue.splice(0)) release?.();
+  }
+
+  #write(piece: Uint8Array): void {
+    let bytes: Buffer = Buffer.concat([this.#partial, piece]);
+    while (bytes.length >= PREFIX_BYTES) {
+      const end = PREFIX_BYTES + bytes.readUInt32BE(1);
+      if (end > bytes.length) break;
+      this.#respond(new Fields(bytes.subarray(PREFIX_BYTES, end)));
+      bytes = bytes.subarray(end);
+    }
+    this.#partial = bytes;
+  }
+
+  #respond(message: Fields): void {
+    if (this.#chunks !== null) this.#chunks += message.bytes(1);
+    const response = this.#chunks === null ? message : new Fields(Buffer.from(this.#chunks, "latin1"));
+    // Only the last chunk has a header.
+    if (this.#chunks !== null && response.messages(1).length === 0) return this.#post(() => {});
     // The service would take a violation for a bug of its own.
     try {
       this.#checkHeader(response);
@@ -244,9 +304,18 @@ export class MemoryCall {
 
   #post(action: () => void): void {
     this.#unread.push(action);
-    this.#cluster.network.sendForClient(() => {
-      this.#arrive(defined(this.#unread.shift(), "each message arrives once"));
-      if (this.#unread.length === MAX_UNREAD) this.input((handler) => handler.drained());
-    });
+    this.#cluster.network.sendForClient(() => this.#read());
   }
+
+  #read(): void {
+    const { timeline } = this.#cluster;
+    if (timeline.nowUs < this.readsFromUs)
+      return timeline.schedule(this.readsFromUs - timeline.nowUs, () => this.#read());
+    this.#arrive(defined(this.#unread.shift(), "each message arrives once"));
+    if (this.#unread.length === MAX_UNREAD) this.input((handler) => handler.drained());
+  }
+}
+
+function pathOf(method: string): string {
+  return `/${method.includes(".") ? "" : "etcdserverpb."}${method}`;
 }

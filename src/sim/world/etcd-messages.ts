@@ -3,8 +3,8 @@ import { bytesTag, integerTag, MessageCursor } from "../../base/message-cursor.t
 import { encodeMessage, type Field } from "../../base/message-writer.ts";
 import { onlyKeyOf, type KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
-import type { WatchedChange } from "../checks/store-changes.ts";
 import type { Value } from "../linearizability/history.ts";
+import type { KeyValue } from "../model/key-history.ts";
 
 export interface EtcdRequest {
   /** "Service/Method". */
@@ -19,12 +19,12 @@ interface Put {
   readonly lease?: LeaseId;
 }
 
-function request(method: string, ...fields: readonly Field[]): EtcdRequest {
+export function request(method: string, ...fields: readonly Field[]): EtcdRequest {
   return { method, body: encodeMessage(fields) };
 }
 
 /** Returns a field that is a message. */
-function nested(number: number, ...fields: readonly Field[]): Field {
+export function nested(number: number, ...fields: readonly Field[]): Field {
   return [number, encodeMessage(fields)];
 }
 
@@ -53,49 +53,20 @@ export function swap(key: string, expected: Value, value: string): EtcdRequest {
   );
 }
 
-/** `revision` 0: the latest. */
-export function get(key: string, revision: Revision = 0): EtcdRequest {
-  return request("KV/Range", [1, key], [4, revision]);
+export function get(key: string): EtcdRequest {
+  return request("KV/Range", [1, key]);
 }
 
 export function remove(key: string): EtcdRequest {
   return request("KV/DeleteRange", [1, key]);
 }
 
-export interface Page {
-  readonly range: KeyRange;
-  /** 0: the latest. */
-  readonly revision: Revision;
-  readonly limit: number;
-  readonly isDescending: boolean;
-  readonly isSerializable: boolean;
-  readonly countOnly: boolean;
-}
-
-export function getRange({
-  range,
-  revision,
-  limit,
-  isDescending,
-  isSerializable,
-  countOnly,
-}: Page): EtcdRequest {
-  const DESCEND = 2;
-  return request(
-    "KV/Range",
-    [1, range.start],
-    [2, range.end ?? "\0"],
-    [3, limit],
-    [4, revision],
-    [5, isDescending ? DESCEND : 0],
-    [7, Number(isSerializable)],
-    [9, Number(countOnly)],
-  );
-}
-
-/** The response has the deleted keys. */
-export function removeRange({ start, end }: KeyRange): EtcdRequest {
-  return request("KV/DeleteRange", [1, start], [2, end ?? "\0"], [3, 1]);
+/** Returns the fields `key` and `range_end`. */
+export function rangeFields(range: KeyRange, keyField = 1, endField = 2): readonly Field[] {
+  return [
+    [keyField, range.start],
+    [endField, onlyKeyOf(range) === null ? (range.end ?? "\0") : ""],
+  ];
 }
 
 export function compact(revision: Revision): EtcdRequest {
@@ -114,18 +85,6 @@ export function revoke(lease: LeaseId): EtcdRequest {
   return request("Lease/LeaseRevoke", [1, lease]);
 }
 
-/** `range` is one key or all. `startRevision` 0: from now on. */
-export function watch(range: KeyRange, startRevision: Revision): EtcdRequest {
-  const key = onlyKeyOf(range);
-  return request(
-    "Watch/Watch",
-    nested(1, [1, key ?? "\0"], [2, key === null ? "\0" : ""], [3, startRevision]),
-  );
-}
-
-/** Asks a watch stream how far it is. */
-export const PROGRESS = Buffer.from([bytesTag(3), 0]);
-
 /** A response, or a message in one. A field that is left out reads as 0 or "". */
 export class Fields {
   readonly #cursor: MessageCursor;
@@ -139,9 +98,21 @@ export class Fields {
     return cursor.find(integerTag(field)) ? cursor.integer() : 0;
   }
 
+  bigInteger(field: number): bigint {
+    const cursor = this.#start();
+    return cursor.find(integerTag(field)) ? cursor.bigInteger() : 0n;
+  }
+
   bytes(field: number): string {
     const cursor = this.#start();
     return cursor.find(bytesTag(field)) ? cursor.byteString() : "";
+  }
+
+  /** Reads a repeated field. */
+  allBytes(field: number): readonly string[] {
+    const found: string[] = [];
+    for (const cursor = this.#start(); cursor.find(bytesTag(field));) found.push(cursor.byteString());
+    return found;
   }
 
   messages(field: number): readonly Fields[] {
@@ -167,14 +138,14 @@ export function valueOf(response: Fields | undefined): Value {
   return response?.messages(2)[0]?.bytes(5) ?? null;
 }
 
-/** Reads a KeyValue. */
-export function versionOf(version: Fields, isDeletion: boolean): WatchedChange {
+export function keyValueOf(pair: Fields): KeyValue {
   return {
-    key: version.bytes(1),
-    createRevision: version.integer(2),
-    modRevision: version.integer(3),
-    version: version.integer(4),
-    value: isDeletion ? null : version.bytes(5),
+    key: pair.bytes(1),
+    createRevision: pair.integer(2),
+    modRevision: pair.integer(3),
+    version: pair.integer(4),
+    value: pair.bytes(5),
+    lease: pair.bigInteger(6),
   };
 }
 
@@ -186,19 +157,4 @@ export function swapOf(response: Fields): { readonly swapped: boolean; readonly 
 /** Reads a LeaseKeepAliveResponse. 0: the lease has ended. */
 export function secondsOf(response: Fields): number {
   return response.integer(3);
-}
-
-export type WatchMessage =
-  | { readonly kind: "changed"; readonly changes: readonly WatchedChange[] }
-  | { readonly kind: "created" | "progress" | "cancelled"; readonly revision: Revision };
-
-/** Reads a WatchResponse. The revision of a cancelled watch is the compacted one. */
-export function watchMessageOf(response: Fields): WatchMessage {
-  if (response.integer(4) !== 0) return { kind: "cancelled", revision: response.integer(5) };
-  const changes = response.messages(11).flatMap((event) => {
-    const isDeletion = event.integer(1) !== 0;
-    return event.messages(2).map((version) => versionOf(version, isDeletion));
-  });
-  if (changes.length > 0) return { kind: "changed", changes };
-  return { kind: response.integer(3) === 0 ? "progress" : "created", revision: headerOf(response).revision };
 }

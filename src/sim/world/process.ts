@@ -11,6 +11,8 @@ const TURN_US = 20;
  * that arrived meanwhile: a real event loop may choose this order, and it is the harder one for an election (E11).
  */
 export class SimProcess implements Clock {
+  /** Returns how much longer than usual the present turn takes. */
+  busyUs: () => number = () => 0;
   readonly #timeline: Timeline;
   readonly #rate: number;
   readonly #onRan: () => void;
@@ -45,7 +47,7 @@ export class SimProcess implements Clock {
   }
 
   defer(action: () => void): void {
-    this.input(TURN_US, action);
+    this.input(TURN_US + this.busyUs(), action);
   }
 
   /** Runs `action` in the process after `delayUs`: a message arrives, or a disk operation ends. */

@@ -10,6 +10,7 @@ import { Rights } from "../../auth/rights.ts";
 import type { Random } from "../../base/random.ts";
 import { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import { LeaseClock } from "../../engine/lease/lease-clock.ts";
+import type { Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { WatchHub } from "../../engine/watch/watch-hub.ts";
 import type { Method } from "../../net/grpc/server-call.ts";
@@ -27,6 +28,9 @@ const MAX_SLICE_BYTES = 100;
 
 /** How long a busy server takes until its next turn, at most. */
 const MAX_BUSY_US = 2000;
+
+/** Most connections of watchers last longer. */
+const PROGRESS_MS = 100;
 
 /** Ids below this are those of frontends. */
 const FIRST_ROUTER_ID = 2 ** 32;
@@ -55,6 +59,14 @@ class BusyQueue extends TurnQueue {
   }
 }
 
+function faster(clock: Clock, speed: number): Clock {
+  return {
+    nowMs: () => speed * clock.nowMs(),
+    setTimer: (delayMs, action) => clock.setTimer(delayMs / speed, action),
+    defer: (action) => clock.defer(action),
+  };
+}
+
 export interface SimServices {
   readonly routing: Routing;
   /** By path. */
@@ -73,6 +85,7 @@ export function startServices(
 ): SimServices {
   const { random, settings, fail } = parts;
   const { id } = node.status();
+  clock.busyUs = () => (machine.isApplying ? random.int(0, settings.stepUs) : 0);
   const routerId = FIRST_ROUTER_ID + random.int(0, 2 ** 24) * 2 ** 24 + random.int(0, 2 ** 24 - 1);
   const routing = createRouting({
     node,
@@ -92,7 +105,8 @@ export function startServices(
     rights,
     access: new StoreAccess(node, routing, NO_OLD_LEADER, headers, clock, rights),
     hub: new WatchHub(machine, MAX_SLICE_BYTES, queue),
-    leaseClock: new LeaseClock(node, machine, clock),
+    leaseClock: new LeaseClock(node, machine, faster(clock, settings.leaseSpeed)),
+    progressMs: PROGRESS_MS,
     requestLimits: DEFAULT_REQUEST_LIMITS,
     queue,
     hasLeader: () => node.status().leaderId !== null,

@@ -1,121 +1,107 @@
 /**
- * A client that watches a key or all keys. Its connection breaks again and again. Then it continues at another server, after
- * the last revision that it has got. Everything that it gets is compared with the committed log.
+ * A client with a few watches of every kind. Its connection breaks again and again. Then it continues at another server, after the last
+ * revision that each watch has got. On a connection it may stop reading, and cancel a watch.
  */
-import { keysWithPrefix, singleKey, type KeyRange } from "../../engine/kv/key-range.ts";
-import type { Revision } from "../../engine/kv/key-version.ts";
-import type { ExpectedChanges } from "../checks/store-changes.ts";
-import { check } from "../checks/violation.ts";
-import type { SimCluster } from "./cluster.ts";
-import { EtcdCall } from "./etcd-call.ts";
-import { PROGRESS, watch, watchMessageOf, type WatchMessage } from "./etcd-messages.ts";
+import { isEmptyRange, singleKey } from "../../engine/kv/key-range.ts";
+import { ExpectedEvents } from "../checks/expected-events.ts";
+import { range, type SimCluster } from "./cluster.ts";
+import { RandomOperations } from "./random-operations.ts";
 import type { SimServer } from "./server.ts";
+import { WatchConnection, type ClientWatch } from "./watch-connection.ts";
+import { PROGRESS, type WatchOptions } from "./watch-messages.ts";
 
 /** How long a connection lasts, at most. Most are shorter. */
-const MAX_CONNECTION_US = 1_000_000;
-const MIN_CONNECTION_US = 50_000;
+const MAX_CONNECTION_US = 2_000_000;
+const MIN_CONNECTION_US = 100_000;
+const MAX_WATCHES = 4;
 /** How often a client begins a new watch, instead of continuing the last one. */
 const NEW_WATCHES = 0.1;
+/** The share of the connections on which the client does each of the unusual things. */
+const UNUSUAL = 0.25;
 
 export class SimWatcher {
   readonly #id: number;
   readonly #cluster: SimCluster;
+  readonly #operations: RandomOperations;
   /** Counts the connections. */
   #connections: number;
   /** The servers that the client uses while it must get every change; null: all servers, and it begins new watches, too. */
   reliableServers: readonly SimServer[] | null = null;
-  #range: KeyRange;
-  /** null: the client does not know yet where its watch begins. */
-  #expected: ExpectedChanges | null = null;
+  #watches: readonly ClientWatch[];
 
   constructor(id: number, cluster: SimCluster) {
     this.#id = id;
     this.#cluster = cluster;
+    this.#operations = new RandomOperations(cluster);
     this.#connections = cluster.random.int(0, cluster.servers.length - 1);
-    this.#range = this.#pickRange();
+    this.#watches = range(cluster.random.int(1, MAX_WATCHES)).map(() => this.#newWatch());
     this.#connect();
   }
 
   /** Whether the client has got everything so far. */
   get isComplete(): boolean {
-    return this.#expected?.isComplete ?? false;
+    return this.#watches.every(({ expected }) => expected?.isComplete ?? false);
   }
 
   #connect(): void {
     const { timeline, random } = this.#cluster;
-    const { changes } = this.#cluster.checks.stateMachine;
     this.#connections += 1;
+    const isFree = this.reliableServers === null;
     const servers = this.reliableServers ?? this.#cluster.servers;
     const server = servers[this.#connections % servers.length] ?? this.#cluster.servers[0];
-    if (this.reliableServers === null && random.chance(NEW_WATCHES)) {
-      this.#range = this.#pickRange();
-      const start = random.int(1, changes.revision);
-      this.#expected = random.chance(0.5) ? null : changes.expect(this.#range, start);
-    }
-    this.#record("watches", { server: server.id, ...this.#range, from: this.#expected?.nextRevision });
-    const call = this.#open(server);
+    this.#watches = this.#watches.map((watch) =>
+      isFree && random.chance(NEW_WATCHES) ? this.#newWatch() : watch,
+    );
+    const [first = this.#newWatch(), ...others] = random.shuffle(this.#watches);
+    const connection = new WatchConnection(this.#cluster, server, first, (what, detail) =>
+      this.#cluster.record({
+        subject: `watcher ${this.#id}`,
+        what: `${what} at server ${server.id}`,
+        detail,
+      }),
+    );
+    const { call } = connection;
     const lastsUs = random.skewed(MIN_CONNECTION_US, MAX_CONNECTION_US);
+    const sometime = (action: () => void): void => timeline.schedule(random.int(0, lastsUs), action);
+    for (const watch of others) timeline.schedule(random.int(0, lastsUs / 2), () => connection.add(watch));
     // Without asking, the client would not notice a watch that falls silent: its next connection reads the history.
     for (const share of [0.2, 0.8]) timeline.schedule(share * lastsUs, () => call.send(PROGRESS));
+    if (isFree && random.chance(UNUSUAL)) sometime(() => call.stall(random.int(1, lastsUs / 2)));
+    if (isFree && random.chance(UNUSUAL)) sometime(() => connection.cancelOne());
+    if (random.chance(UNUSUAL)) sometime(() => connection.addInvalid(this.#options()));
     timeline.schedule(lastsUs, () => {
       call.close();
       this.#connect();
     });
   }
 
-  #open(server: SimServer): EtcdCall {
-    const startRevision = this.#expected?.nextRevision ?? 0;
-    /** The setbacks of the call when the watch last had every change. */
-    let inStepAt: number | null = null;
-    return new EtcdCall(this.#cluster, server, watch(this.#range, startRevision), {
-      isUnary: false,
-      onSent: (response, { setbacks }) => {
-        const message = watchMessageOf(response);
-        if (message.kind === "progress" || (message.kind === "created" && startRevision === 0))
-          inStepAt = setbacks;
-        check("Watches", message.kind !== "cancelled" || inStepAt !== setbacks, () => {
-          return `server ${server.id} ends a watch that had every change`;
-        });
-        return () => this.#receive(message);
-      },
-      onError: ({ message }) => this.#record("cannot watch", message),
-    });
+  /** It begins now, in the past, or in the near future. */
+  #newWatch(): ClientWatch {
+    const { random, checks } = this.#cluster;
+    const { model } = checks.stateMachine;
+    const options = this.#options();
+    if (isEmptyRange(options.range)) return this.#newWatch();
+    const start = random.pick([
+      0,
+      0,
+      random.int(1, model.revision),
+      this.#operations.revision(),
+      model.revision + 3,
+    ]);
+    return { options, expected: start === 0 ? null : new ExpectedEvents(model, options, start) };
   }
 
-  #receive(message: WatchMessage): void {
-    switch (message.kind) {
-      case "created":
-        this.#expected ??= this.#cluster.checks.stateMachine.changes.expect(
-          this.#range,
-          message.revision + 1,
-        );
-        return;
-      case "changed":
-        this.#record("gets", message.changes.map(({ key, modRevision }) => `${key}@${modRevision}`).join());
-        return this.#expected?.received(message.changes);
-      case "progress":
-        return this.#expected?.progressed(message.revision);
-      case "cancelled":
-        return this.#compacted(message.revision);
-    }
-  }
-
-  #compacted(revision: Revision): void {
-    const { changes } = this.#cluster.checks.stateMachine;
-    const next = this.#expected?.nextRevision ?? Infinity;
-    check("Watches", next < revision && revision <= changes.compactedRevision, () => {
-      return `a watch from revision ${next} on is told that ${revision} was compacted; it is ${changes.compactedRevision}`;
-    });
-    this.#record("is told that its revision was compacted", { next, revision });
-    this.#expected?.skipTo(revision);
-  }
-
-  #pickRange(): KeyRange {
+  #options(): WatchOptions {
     const { random, settings } = this.#cluster;
-    return random.chance(0.5) ? keysWithPrefix("") : singleKey(`k${random.int(1, settings.keys)}`);
-  }
-
-  #record(what: string, detail: unknown): void {
-    this.#cluster.record({ subject: `watcher ${this.#id}`, what, detail });
+    const key = singleKey(`k${random.int(1, settings.keys)}`);
+    const some = settings.rangeClients > 0 ? this.#operations.anyRange() : key;
+    return {
+      range: random.pick([{ start: "\0", end: null }, key, some, some]),
+      wantsPuts: random.chance(0.85),
+      wantsDeletions: random.chance(0.85),
+      wantsFormer: random.chance(0.5),
+      wantsProgress: random.chance(0.3),
+      mayBeSplit: random.chance(0.3),
+    };
   }
 }

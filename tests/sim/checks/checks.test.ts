@@ -11,7 +11,7 @@ import { Timeline } from "../../../src/sim/world/timeline.ts";
 import type { Recovered } from "../../../src/engine/storage/store.ts";
 
 function newChecks(initial: Configuration): Checks {
-  return new Checks({ timeline: new Timeline(), initial, retryWindow: 9 });
+  return new Checks({ timeline: new Timeline(), initial, retryWindow: 9, leaseSpeed: 1 });
 }
 
 const ALONE = initialConfiguration([0]);

@@ -1,0 +1,103 @@
+import type { KeyRange } from "../../engine/kv/key-range.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
+import { contains, describeKeyValue, type KeyValue, type ModelChange } from "../model/key-history.ts";
+import type { StoreModel } from "../model/store-model.ts";
+import { check } from "./violation.ts";
+
+/** Which events a watch asks for. */
+export interface WatchFilter {
+  readonly range: KeyRange;
+  readonly wantsPuts: boolean;
+  readonly wantsDeletions: boolean;
+  readonly wantsFormer: boolean;
+}
+
+export interface WatchEvent {
+  readonly isDeletion: boolean;
+  readonly pair: KeyValue;
+  readonly former: KeyValue | null;
+}
+
+/** What one watch must get: each change that it asks for once, in order, and never a part of a revision. */
+export class ExpectedEvents {
+  readonly #model: StoreModel;
+  readonly #filter: WatchFilter;
+  #start: Revision;
+  /** The place of the first change that may be missing. */
+  #place = 0;
+
+  constructor(model: StoreModel, filter: WatchFilter, startRevision: Revision) {
+    this.#model = model;
+    this.#filter = filter;
+    this.#start = startRevision;
+  }
+
+  /** The first revision that was not received. */
+  get nextRevision(): Revision {
+    return this.#start;
+  }
+
+  /** Whether nothing is missing at present. */
+  get isComplete(): boolean {
+    return this.#next() === null;
+  }
+
+  /** Throws a Violation if these are not the next events. `revision` is in their header. */
+  received(events: readonly WatchEvent[], revision: Revision): void {
+    for (const event of events) {
+      this.#checkEvent(event);
+      this.#place += 1;
+    }
+    const last = events.at(-1)?.pair.modRevision ?? 0;
+    const following = this.#next();
+    check("Watches", following === null || following.modRevision > last, () => {
+      return `a watch gets revision ${last} without ${describeKeyValue(following)}`;
+    });
+    check("Watches", revision >= last, () => `a watch gets revision ${last} under the header ${revision}`);
+    this.#start = last + 1;
+  }
+
+  /** Throws a Violation if a change up to `revision` is missing, or if a client that continues there would get one twice. */
+  progressed(revision: Revision): void {
+    const missing = this.#next();
+    check("Watches", missing === null || missing.modRevision > revision, () => {
+      return `a watch is told that it has everything up to revision ${revision}, and lacks ${describeKeyValue(missing)}`;
+    });
+    check("Watches", revision + 1 >= this.#start, () => {
+      return `a watch from revision ${this.#start} on is told that it has everything up to ${revision}`;
+    });
+    this.#start = revision + 1;
+  }
+
+  /** The watch continues later: what comes before `revision` was compacted. */
+  compacted(revision: Revision): void {
+    const { compactedRevision } = this.#model;
+    check("Watches", this.#start < revision && revision <= compactedRevision, () => {
+      return `a watch from revision ${this.#start} on is told that ${revision} was compacted; it is ${compactedRevision}`;
+    });
+    this.#start = revision;
+  }
+
+  #checkEvent({ isDeletion, pair, former }: WatchEvent): void {
+    const change = this.#next();
+    const [found, expected] = [describeKeyValue(pair), describeKeyValue(change)];
+    check("Watches", found === expected && isDeletion === (pair.version === 0), () => {
+      return `a watch from revision ${this.#start} on gets ${isDeletion ? "the deletion" : "the put"} ${found} instead of ${expected}`;
+    });
+    if (former === null && pair.modRevision <= this.#model.compactedRevision) return;
+    const expectedFormer = describeKeyValue(this.#filter.wantsFormer ? (change?.former ?? null) : null);
+    check("Watches", describeKeyValue(former) === expectedFormer, () => {
+      return `a watch is told that ${found} has replaced ${describeKeyValue(former)} instead of ${expectedFormer}`;
+    });
+  }
+
+  #next(): ModelChange | null {
+    const { changes } = this.#model.history;
+    const { range, wantsPuts, wantsDeletions } = this.#filter;
+    for (let change = changes[this.#place]; change !== undefined; change = changes[++this.#place]) {
+      const isWanted = change.version === 0 ? wantsDeletions : wantsPuts;
+      if (isWanted && change.modRevision >= this.#start && contains(range, change.key)) return change;
+    }
+    return null;
+  }
+}

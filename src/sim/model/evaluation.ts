@@ -1,0 +1,202 @@
+/** What etcd answers to an operation, and what it changes. Written for plainness: every range is a sorted list of all its keys. */
+import { unreachable } from "../../base/assert.ts";
+import type { KeyRange } from "../../engine/kv/key-range.ts";
+import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
+import type {
+  Comparison,
+  DeleteOperation,
+  Operation,
+  PutOperation,
+  RangeOperation,
+} from "../../engine/kv/transaction.ts";
+import { byKey, contains, describeKeyValue, type KeyHistory, type KeyValue } from "./key-history.ts";
+
+export const COMPACTED = "mvcc: required revision has been compacted";
+export const FUTURE_REVISION = "mvcc: required revision is a future revision";
+export const LEASE_NOT_FOUND = "requested lease not found";
+
+/** A response of any kind. What it does not have is 0, false or empty. */
+export interface ModelResponse {
+  readonly revision: Revision;
+  /** What a range has found, or what a put or a delete has replaced. */
+  readonly pairs: readonly KeyValue[];
+  readonly count: number;
+  readonly more: boolean;
+  readonly succeeded: boolean;
+  readonly responses: readonly ModelResponse[];
+}
+
+export const EMPTY_RESPONSE: ModelResponse = {
+  revision: 0,
+  pairs: [],
+  count: 0,
+  more: false,
+  succeeded: false,
+  responses: [],
+};
+
+/** A string is the text of etcd's error. Then nothing changes. */
+export type ModelOutcome =
+  string | { readonly response: ModelResponse; readonly changes: readonly KeyValue[] };
+
+/** The store before an operation. */
+export interface ModelState {
+  readonly history: KeyHistory;
+  readonly revision: Revision;
+  readonly compactedRevision: Revision;
+  readonly leases: { has(lease: LeaseId): boolean };
+}
+
+export function evaluate(state: ModelState, operation: Operation): ModelOutcome {
+  const evaluation = new Evaluation(state);
+  const response = evaluation.run(operation);
+  const { refusal, changes, revision } = evaluation;
+  return refusal ?? { response: { ...response, revision }, changes };
+}
+
+/** Returns whether etcd refuses a request because two operations of one branch may change the same key, except by deleting it twice. */
+export function changesKeyTwice(operation: Operation): boolean {
+  if (operation.kind !== "transaction") return false;
+  return [operation.success, operation.failure].some((branch) =>
+    branch.some((a) => changesKeyTwice(a) || branch.some((b) => a !== b && clash(a, b))),
+  );
+}
+
+/** Returns the puts, deletes and ranges of all branches. */
+export function leavesOf(operation: Operation): readonly Operation[] {
+  if (operation.kind !== "transaction") return [operation];
+  return [...operation.success, ...operation.failure].flatMap(leavesOf);
+}
+
+function clash(a: Operation, b: Operation): boolean {
+  return leavesOf(a).some(
+    (put) => put.kind === "put" && leavesOf(b).some((other) => mayChange(other, put.key)),
+  );
+}
+
+function mayChange(operation: Operation, key: string): boolean {
+  if (operation.kind === "put") return operation.key === key;
+  return operation.kind === "delete" && contains(operation.range, key);
+}
+
+/** Returns a text that differs if any field does. */
+export function describeResponse(response: ModelResponse): string {
+  const { revision, pairs, count, more, succeeded, responses } = response;
+  const parts = [...pairs.map(describeKeyValue), ...responses.map(describeResponse)];
+  const flags = `${more ? ", more" : ""}${succeeded ? ", succeeded" : ""}`;
+  return `{revision ${revision}, count ${count}${flags}: ${parts.join(", ")}}`;
+}
+
+const MISSING: KeyValue = { key: "", value: "", createRevision: 0, modRevision: 0, version: 0, lease: 0n };
+
+class Evaluation {
+  readonly changes: KeyValue[] = [];
+  /** The first one. */
+  refusal: string | null = null;
+  readonly #state: ModelState;
+
+  constructor(state: ModelState) {
+    this.#state = state;
+  }
+
+  get revision(): Revision {
+    return this.#state.revision + Math.min(1, this.changes.length);
+  }
+
+  run(operation: Operation): ModelResponse {
+    switch (operation.kind) {
+      case "put":
+        return this.#put(operation);
+      case "delete":
+        return this.#delete(operation);
+      case "range":
+        return this.#range(operation);
+      case "transaction": {
+        const succeeded = operation.compare.every((comparison) => this.#holds(comparison));
+        const responses = (succeeded ? operation.success : operation.failure).map((each) => this.run(each));
+        return { ...EMPTY_RESPONSE, succeeded, responses };
+      }
+      default:
+        return unreachable(operation);
+    }
+  }
+
+  /** Comparisons see no change of their transaction, also those of an inner one. */
+  #holds({ range, field, relation, operand }: Comparison): boolean {
+    const pairs = this.#state.history.rangeAt(range, this.#state.revision);
+    if (pairs.length === 0 && field === "value") return false;
+    return (pairs.length === 0 ? [MISSING] : pairs).every(({ [field]: found }) => {
+      const actual = found < operand ? "less" : found > operand ? "greater" : "equal";
+      return relation === "notEqual" ? actual !== "equal" : actual === relation;
+    });
+  }
+
+  #put({ key, value, lease, wantsFormer }: PutOperation): ModelResponse {
+    const { history, revision, leases } = this.#state;
+    const former = history.at(key, revision);
+    if (lease !== null && lease !== 0n && !leases.has(lease)) this.refusal ??= LEASE_NOT_FOUND;
+    if (former === null && (value === null || lease === null)) this.refusal ??= "key not found";
+    this.changes.push({
+      key,
+      value: value ?? former?.value ?? "",
+      createRevision: former?.createRevision ?? revision + 1,
+      modRevision: revision + 1,
+      version: (former?.version ?? 0) + 1,
+      lease: lease ?? former?.lease ?? 0n,
+    });
+    return {
+      ...EMPTY_RESPONSE,
+      revision: this.revision,
+      pairs: wantsFormer && former !== null ? [former] : [],
+    };
+  }
+
+  #delete({ range, wantsFormer }: DeleteOperation): ModelResponse {
+    const pairs = this.#present(range);
+    for (const { key } of pairs)
+      this.changes.push({ ...MISSING, key, modRevision: this.#state.revision + 1 });
+    return {
+      ...EMPTY_RESPONSE,
+      revision: this.revision,
+      count: pairs.length,
+      pairs: wantsFormer ? pairs : [],
+    };
+  }
+
+  #range(operation: RangeOperation): ModelResponse {
+    const { range, revision, limit, countOnly, keysOnly, sortBy } = operation;
+    if (revision > this.#state.revision) this.refusal ??= FUTURE_REVISION;
+    if (revision > 0 && revision < this.#state.compactedRevision) this.refusal ??= COMPACTED;
+    const all = revision > 0 ? this.#state.history.rangeAt(range, revision) : this.#present(range);
+    const chosen = countOnly ? [] : filteredAndSorted(all, operation);
+    const page = chosen.slice(0, limit > 0 ? limit : Infinity);
+    // etcd answers from its index, which has no leases, unless it needs the values for the order.
+    const withoutValue = (pair: KeyValue): KeyValue => {
+      return { ...pair, value: "", lease: sortBy === "value" ? pair.lease : 0n };
+    };
+    const pairs = keysOnly ? page.map(withoutValue) : page;
+    const more = page.length < chosen.length;
+    return { ...EMPTY_RESPONSE, revision: this.revision, pairs, count: all.length, more };
+  }
+
+  /** Returns the keys of a range with the changes so far. */
+  #present(range: KeyRange): readonly KeyValue[] {
+    const before = this.#state.history.rangeAt(range, this.#state.revision);
+    const changed = this.changes.filter(({ key }) => contains(range, key));
+    const latest = new Map([...before, ...changed].map((pair) => [pair.key, pair]));
+    return [...latest.values()].filter(({ version }) => version > 0).toSorted(byKey);
+  }
+}
+
+function filteredAndSorted(all: readonly KeyValue[], operation: RangeOperation): readonly KeyValue[] {
+  const { limit, order, sortBy, minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } =
+    operation;
+  const hasBounds = minModRevision + maxModRevision + minCreateRevision + maxCreateRevision > 0;
+  // Without an order and bounds, etcd reads one key more than the limit, and sorts only those.
+  const read = order === "none" && !hasBounds && limit > 0 ? all.slice(0, limit + 1) : all;
+  const direction = order === "descending" ? -1 : 1;
+  return read
+    .filter(({ modRevision: at }) => at >= minModRevision && at <= (maxModRevision || Infinity))
+    .filter(({ createRevision: at }) => at >= minCreateRevision && at <= (maxCreateRevision || Infinity))
+    .toSorted(({ [sortBy]: a }, { [sortBy]: b }) => (a < b ? -direction : a > b ? direction : 0));
+}

@@ -1,0 +1,86 @@
+/** Every version that any key has had, in plain lists. Unlike the servers, this forgets nothing. */
+import { crc32 } from "node:zlib";
+import type { ByteString } from "../../base/byte-string.ts";
+import type { KeyRange } from "../../engine/kv/key-range.ts";
+import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
+
+/** etcd's KeyValue. A deletion has the version 0, and only a key and a `modRevision`. */
+export interface KeyValue {
+  readonly key: ByteString;
+  readonly value: ByteString;
+  readonly createRevision: Revision;
+  readonly modRevision: Revision;
+  readonly version: number;
+  readonly lease: LeaseId;
+}
+
+export interface ModelChange extends KeyValue {
+  readonly valueChecksum: number;
+  /** What the change has replaced; null: the key was missing. */
+  readonly former: KeyValue | null;
+}
+
+export function contains({ start, end }: KeyRange, key: ByteString): boolean {
+  return key >= start && (end === null || key < end);
+}
+
+export function byKey(a: KeyValue, b: KeyValue): number {
+  return a.key < b.key ? -1 : 1;
+}
+
+/** Returns a text that differs if any field does. */
+export function describeKeyValue(pair: KeyValue | null): string {
+  if (pair === null) return "nothing";
+  const { key, value, createRevision, modRevision, version, lease } = pair;
+  return `${key}@${modRevision}=${value} (created ${createRevision}, version ${version}, lease ${lease})`;
+}
+
+export class KeyHistory {
+  readonly #changes: ModelChange[] = [];
+  readonly #byKey = new Map<ByteString, ModelChange[]>();
+  #revision: Revision = 1;
+
+  get revision(): Revision {
+    return this.#revision;
+  }
+
+  /** In their order. The list grows. */
+  get changes(): readonly ModelChange[] {
+    return this.#changes;
+  }
+
+  /** Adds the changes of the next revision. Without any, the revision stays. */
+  add(changes: readonly KeyValue[]): void {
+    for (const pair of changes) {
+      const versions = this.#byKey.get(pair.key) ?? [];
+      const last = versions.at(-1);
+      const former = last === undefined || last.version === 0 ? null : last;
+      const change = { ...pair, former, valueChecksum: crc32(Buffer.from(pair.value, "latin1")) };
+      versions.push(change);
+      this.#byKey.set(pair.key, versions);
+      this.#changes.push(change);
+      this.#revision = pair.modRevision;
+    }
+  }
+
+  /** Returns null if the key was missing at the revision. */
+  at(key: ByteString, revision: Revision): ModelChange | null {
+    const last = this.#byKey.get(key)?.findLast(({ modRevision }) => modRevision <= revision);
+    return last === undefined || last.version === 0 ? null : last;
+  }
+
+  /** Returns the keys of a range at a revision, in order. */
+  rangeAt(range: KeyRange, revision: Revision): readonly ModelChange[] {
+    const found: ModelChange[] = [];
+    for (const key of this.#byKey.keys()) {
+      const pair = contains(range, key) ? this.at(key, revision) : null;
+      if (pair !== null) found.push(pair);
+    }
+    return found.toSorted(byKey);
+  }
+
+  /** Returns the keys that had a lease at a revision, in order. */
+  keysOf(lease: LeaseId, revision: Revision): readonly ByteString[] {
+    return [...this.#byKey.keys()].filter((key) => this.at(key, revision)?.lease === lease).toSorted();
+  }
+}

@@ -1,0 +1,143 @@
+/**
+ * The store that the committed log must make, by the rules of etcd. Everything that servers store or answer is compared with it.
+ * So this folder takes only types from the engine: a bug in shared code would be on both sides.
+ */
+import type { ByteString } from "../../base/byte-string.ts";
+import type { Command, CommandContent, Write } from "../../engine/kv/command.ts";
+import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
+import type { Operation } from "../../engine/kv/transaction.ts";
+import type { LogIndex } from "../../engine/raft/entry.ts";
+import {
+  COMPACTED,
+  EMPTY_RESPONSE,
+  evaluate,
+  FUTURE_REVISION,
+  LEASE_NOT_FOUND,
+  leavesOf,
+  type ModelOutcome,
+  type ModelState,
+} from "./evaluation.ts";
+import { KeyHistory } from "./key-history.ts";
+
+/** The value of etcd's AlarmType. */
+export const NOSPACE = 1;
+
+export interface ModelLease {
+  readonly ttlSeconds: number;
+  readonly grantIndex: LogIndex;
+  /** What a leader has saved of its time; null: nothing. */
+  savedSeconds: number | null;
+}
+
+export interface ModelEntry {
+  readonly command: CommandContent;
+  readonly outcome: ModelOutcome;
+}
+
+export class StoreModel implements ModelState {
+  readonly history = new KeyHistory();
+  readonly leases = new Map<LeaseId, ModelLease>();
+  /** The members that have the alarm NOSPACE. */
+  readonly alarms = new Set<string>();
+  /** The commands so far, without repetitions. */
+  readonly entries: ModelEntry[] = [];
+  readonly #timesPut = new Map<ByteString, number>();
+  #compactedRevision: Revision = 0;
+  #clusterVersion = 1;
+
+  get revision(): Revision {
+    return this.history.revision;
+  }
+
+  get compactedRevision(): Revision {
+    return this.#compactedRevision;
+  }
+
+  get clusterVersion(): number {
+    return this.#clusterVersion;
+  }
+
+  /** Returns how many keys were changed to this value. */
+  timesPut(value: ByteString): number {
+    return this.#timesPut.get(value) ?? 0;
+  }
+
+  /** Applies the command of an entry that repeats no earlier one. */
+  apply(index: LogIndex, command: Command): ModelOutcome {
+    const outcome =
+      this.alarms.size > 0 && addsData(command) ? "mvcc: database space exceeded" : this.#run(index, command);
+    this.entries.push({ command, outcome });
+    if (typeof outcome === "string") return outcome;
+    this.history.add(outcome.changes);
+    const operation = command.kind === "operation" ? command.operation : null;
+    const keepsValue = operation?.kind === "put" && operation.value === null;
+    for (const { value } of keepsValue ? [] : outcome.changes)
+      this.#timesPut.set(value, this.timesPut(value) + 1);
+    return outcome;
+  }
+
+  #run(index: LogIndex, command: Command): ModelOutcome {
+    switch (command.kind) {
+      case "put":
+        return evaluate(this, plainPut(command));
+      case "putMany":
+        return this.#all([...new Map(command.writes.map((write) => [write.key, plainPut(write)])).values()]);
+      case "operation":
+        return evaluate(this, command.operation);
+      case "grantLease":
+        if (this.leases.has(command.lease)) return "lease already exists";
+        this.leases.set(command.lease, {
+          ttlSeconds: command.ttlSeconds,
+          grantIndex: this.#clusterVersion > 1 ? index : 0,
+          savedSeconds: null,
+        });
+        break;
+      case "revokeLease":
+        return this.#revoke(command.lease);
+      case "leaseTimes":
+        for (const { id, grantIndex, remainingSeconds } of command.checkpoints) {
+          const lease = this.leases.get(id);
+          if (lease?.grantIndex === grantIndex) lease.savedSeconds = remainingSeconds;
+        }
+        break;
+      case "compact":
+        if (command.revision <= this.#compactedRevision) return COMPACTED;
+        if (command.revision > this.revision) return FUTURE_REVISION;
+        this.#compactedRevision = command.revision;
+        break;
+      case "clusterInfo": {
+        const { change } = command;
+        if (change.kind === "version") this.#clusterVersion = Math.max(this.#clusterVersion, change.version);
+        if (change.kind === "alarm" && change.alarm.type === NOSPACE)
+          this.alarms[change.isActive ? "add" : "delete"](change.alarm.member);
+        break;
+      }
+      default:
+    }
+    return { response: { ...EMPTY_RESPONSE, revision: this.revision }, changes: [] };
+  }
+
+  #revoke(lease: LeaseId): ModelOutcome {
+    if (!this.leases.delete(lease)) return LEASE_NOT_FOUND;
+    const keys = this.history.keysOf(lease, this.revision);
+    return this.#all(
+      keys.map((key) => ({ kind: "delete", range: { start: key, end: `${key}\0` }, wantsFormer: false })),
+    );
+  }
+
+  /** Does operations in one revision. The response has only a header. */
+  #all(success: readonly Operation[]): ModelOutcome {
+    const outcome = evaluate(this, { kind: "transaction", compare: [], success, failure: [] });
+    if (typeof outcome === "string") return outcome;
+    return { response: { ...EMPTY_RESPONSE, revision: outcome.response.revision }, changes: outcome.changes };
+  }
+}
+
+export function plainPut({ key, value }: Write): Operation {
+  return { kind: "put", key, value, lease: 0n, wantsFormer: false };
+}
+
+function addsData(command: Command): boolean {
+  if (command.kind === "operation") return leavesOf(command.operation).some(({ kind }) => kind === "put");
+  return command.kind === "put" || command.kind === "putMany" || command.kind === "grantLease";
+}
