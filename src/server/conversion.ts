@@ -22,6 +22,7 @@ import { isFromServer } from "../auth/identity.ts";
 import { defined } from "../base/assert.ts";
 import { isLocalAddress } from "../base/config/peers.ts";
 import { RaftKvError } from "../base/errors.ts";
+import { reportLongWork } from "../base/long-work.ts";
 import { createLogger, type Logger } from "../base/observability/logger.ts";
 import { authItems } from "../engine/kv/auth/auth-sections.ts";
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
@@ -114,7 +115,7 @@ class ConvertingServer {
     const { fs, stateDirectory, id, secretPath } = this.#server;
     const { etcd, members } = this.#conversion;
     const state = await etcd.readState(loggedProgress(this.#log));
-    const cluster = convertedCluster(etcd, this.#conversion, state);
+    const cluster = convertedCluster(etcd, this.#conversion, state, reportLongWork);
     if (cluster.state.auth.isEnabled) requireRecognition(etcd, members);
     await etcd.requireUnchanged();
     const isFirst = this.#firstVoter().id === id;

@@ -1,3 +1,4 @@
+import { reportLongWork } from "../base/long-work.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import type { ImportProgress } from "../engine/storage/etcd/import.ts";
 import { systemClock } from "./system.ts";
@@ -8,6 +9,7 @@ const INTERVAL_MS = 2000;
 export function loggedProgress(log: Logger): ImportProgress {
   let logAtMs = systemClock.nowMs() + INTERVAL_MS;
   return (step, bytes, totalBytes) => {
+    reportLongWork();
     if (systemClock.nowMs() < logAtMs) return;
     log.info(`${step} the data of etcd`, { bytes, totalBytes });
     logAtMs = systemClock.nowMs() + INTERVAL_MS;

@@ -2,6 +2,10 @@ import { expect, test } from "bun:test";
 import { symlink } from "node:fs/promises";
 import { join } from "node:path";
 import { extendStartTimeout, notifyReady, senderTo } from "../../src/cli/shared/service-manager.ts";
+import { createLogger } from "../../src/base/observability/logger.ts";
+import { openEtcdDirectory } from "../../src/engine/storage/etcd/data-directory.ts";
+import { loggedProgress } from "../../src/server/import-progress.ts";
+import { etcdDisk } from "../engine/storage/etcd/recorded.ts";
 import { spawnRaftkv } from "./raftkv-process.ts";
 import { workingDirectory } from "./working-directory.ts";
 import { temporaryDirectory } from "./temporary-directory.ts";
@@ -23,6 +27,17 @@ test("a long start extends systemd's timeout again and again", async () => {
   using _ = extendStartTimeout(senderTo(name), 5);
   await waitFor("two messages have arrived", () => systemd.messages().length >= 2);
   expect(new Set(systemd.messages())).toEqual(new Set(["EXTEND_TIMEOUT_USEC=90000000"]));
+});
+
+test("the timeout is extended while etcd's data is read, during which no timer fires", async () => {
+  await using etcd = await openEtcdDirectory((await etcdDisk("3.7.4", "/a/")).mount(), "/a");
+  const sent: string[] = [];
+  const extending = extendStartTimeout((text) => sent.push(text) > 0, 0);
+  // The keys are read before this call returns.
+  const reading = etcd.readState(loggedProgress(createLogger("server")));
+  extending?.[Symbol.dispose]();
+  expect(new Set(sent)).toEqual(new Set(["EXTEND_TIMEOUT_USEC=90000000"]));
+  await reading;
 });
 
 // As with MemoryDenyWriteExecute=yes.

@@ -1,6 +1,7 @@
 /** Tells systemd how far the start of a service of Type=notify is. Bun has no datagram sockets of this kind, so this calls the C library. */
 import { dlopen } from "bun:ffi";
 import { RaftKvError } from "../../base/errors.ts";
+import { onLongWork } from "../../base/long-work.ts";
 import { senderWithoutJit, type Send } from "./notify-without-jit.ts";
 
 /** As on Linux. */
@@ -53,9 +54,22 @@ export function extendStartTimeout(
   intervalMs: number = EXTEND_INTERVAL_MS,
 ): Disposable | null {
   if (send === null) return null;
-  // `notifyReady` reports a socket that does not work.
-  const timer = setInterval(() => void notify(send, EXTENSION).catch(() => {}), intervalMs);
-  return { [Symbol.dispose]: () => clearInterval(timer) };
+  let dueAtMs = performance.now() + intervalMs;
+  const extend = (): void => {
+    dueAtMs = performance.now() + intervalMs;
+    // The first attempt is made before this returns. `notifyReady` reports a socket that does not work.
+    notify(send, EXTENSION).catch(() => {});
+  };
+  const timer = setInterval(extend, intervalMs);
+  const listening = onLongWork(() => {
+    if (performance.now() >= dueAtMs) extend();
+  });
+  return {
+    [Symbol.dispose]() {
+      clearInterval(timer);
+      listening[Symbol.dispose]();
+    },
+  };
 }
 
 /** `socket` is a path, or "@" and an abstract name. */

@@ -73,6 +73,7 @@ export function convertedCluster(
   etcd: EtcdDirectory,
   { serverId, members, attributes, longIds }: ConvertedMembers,
   imported: KvState,
+  onHashStep: () => void = () => {},
 ): ConvertedCluster {
   // The hash does not cover saved times, and this member may lack the renewal that has undone one (W5).
   const { leases } = imported.store;
@@ -84,7 +85,7 @@ export function convertedCluster(
     retries: new RetryWindow(imported.retries.capacity),
   };
   const addresses = members.map(({ address, voter }) => (voter ? address : `${address} (no vote)`));
-  const origin = `revision ${state.store.revision}, hash ${hashOf(state)}, cluster ${etcd.clusterId} of ${addresses.join(", ")}`;
+  const origin = `revision ${state.store.revision}, hash ${hashOf(state, onHashStep)}, cluster ${etcd.clusterId} of ${addresses.join(", ")}`;
   const clusterId = createHash("sha256").update(origin).digest("hex").slice(0, 32);
   return { origin, identity: { clusterId, serverId, members, longIds }, state };
 }
@@ -102,7 +103,7 @@ export function convertedBeginning({ identity, state }: ConvertedCluster, auth: 
 }
 
 /** Leaves out the hashes of passwords: each member of etcd 3.4 draws its own salts, and keeps them in later versions. */
-function hashOf({ store, auth: own, retries }: KvState): string {
+function hashOf({ store, auth: own, retries }: KvState, onStep: () => void): string {
   const users = new Map(
     Array.from(own.users, ([name, user]) => [name, { ...user, passwordHash: user.passwordHash && "some" }]),
   );
@@ -114,7 +115,7 @@ function hashOf({ store, auth: own, retries }: KvState): string {
   });
   const hash = new StateHash({ store: new FrozenStore(store, "keys"), auth, ...retries.freeze() });
   let result = hash.step();
-  while (result === null) result = hash.step();
+  for (; result === null; result = hash.step()) onStep();
   hash.release();
   return result;
 }

@@ -61,8 +61,9 @@ export function importKeys(bolt: BoltReader, store: RevisionStore, progress: Key
     segment = new ImportedSegment(bolt, progress.copied);
   }
   if (segment.size > 0) segment.loadInto(store, last.revision);
+  progress.indexed(segment.size);
   store.restoreRevisions(Math.max(last.revision, compacted), compacted);
-  while (store.tidy(false) !== null);
+  while (store.tidy(false) !== null) progress.indexed(0);
 }
 
 /** After the compacted revision, no change is missing. */
