@@ -1,5 +1,4 @@
 /** `raftkv etcd`, or a link named etcd: one server with the command line and the ports of etcd. */
-import { resolve } from "node:path";
 import { selfCommand } from "../base/self-command.ts";
 import { defaultConfig, type Config } from "../base/config/config.ts";
 import { formatUrl } from "../base/config/peers.ts";
@@ -10,10 +9,11 @@ import { startServer, type RunningServer } from "../server/server.ts";
 import { ETCD_VERSION } from "../api/etcd/header.ts";
 import { SERVER_ENVIRONMENT } from "../frontend/supervisor/launcher.ts";
 import { pageResponse } from "../web/pages.ts";
+import { CHECK_FLAG, checkStart, isCheckFlag } from "./etcd/check.ts";
 import { clientLimitsOf } from "./etcd/client-limits.ts";
 import { FLAG_DETAILS } from "./etcd/flag-help.ts";
 import { HONOURED } from "./etcd/flag-table.ts";
-import { readFlags, type Flags, type Settings } from "./etcd/flags.ts";
+import { dataDirectoryOf, readFlags, type Flags, type Settings } from "./etcd/flags.ts";
 import { locateMember } from "./etcd/initial-cluster.ts";
 import { clientPorts, peerPort } from "./etcd/ports.ts";
 import { openLogOutputs, withUsableLogFlags } from "./etcd/log-outputs.ts";
@@ -42,10 +42,11 @@ export const etcdCommand: CliCommand = {
   summary: "Run one server with the flags and the ports of etcd",
   details: FLAG_DETAILS,
   arguments: {},
-  options: HONOURED,
-  examples: ["etcd --data-dir /var/lib/raftkv"],
+  options: { ...HONOURED, check: CHECK_FLAG },
+  examples: ["etcd --data-dir /var/lib/raftkv", "etcd --check --data-dir /var/lib/etcd"],
   async run(args) {
     if (args.includes("-help")) return done(commandHelp(etcdCommand), {});
+    if (args.some(isCheckFlag)) return checkStart(args);
     const settings = readFlags(args, process.env);
     const { flags, ignored } = settings;
     if (flags.version) return done(`etcd Version: ${ETCD_VERSION}\nRaftKV Version: ${VERSION}`, {});
@@ -69,7 +70,7 @@ export const etcdCommand: CliCommand = {
 
 async function startMember(settings: Settings, stop: AbortSignal): Promise<RunningServer> {
   const given = settings.flags;
-  const stateDirectory = resolve(given["data-dir"] ?? `${given.name}.etcd`);
+  const stateDirectory = dataDirectoryOf(given);
   await followMemberDirectory(new OsFileSystem(), stateDirectory, given["force-new-cluster"]);
   const checksSources = await checksSourcesByDefault(stateDirectory);
   const skips = given["peer-skip-client-san-verification"] ?? !checksSources;

@@ -14,6 +14,7 @@ flag is an error.
 - **The file** of \`--config-file\` has the flags as keys, and etcd's sections, such as \`client-transport-security\`. A duration without
   a unit counts nanoseconds. As in etcd, the file replaces all flags and variables, except those that etcd lacks, from \`--insecure\`
   on. Unknown keys are logged. Only the first document of the file counts.
+- **\`--check\`** is not in etcd, and is no variable or key. It [reports what a start would refuse](moving-from-etcd.md#checking-first).
 - **An empty value** means the default.
 - **A value that cannot be used** is an error. But flags and variables that \`08cada9\` ignored never stop a member: it logs why they
   have no effect, and uses the default. These are the flags for tokens, compaction, the quota, limits, heartbeats, gates, and the log's

@@ -238,7 +238,7 @@ function differenceOf(
 }
 
 /** Without certificates, only servers of one machine can prove that they are members (shared-secret.ts). */
-function requireRecognition({ path }: EtcdDirectory, members: readonly Member[]): void {
+export function requireRecognition({ path }: Pick<EtcdDirectory, "path">, members: readonly Member[]): void {
   const areLocal = members.every(({ address }) => isLocalAddress(address));
   if (members.length === 1 || areLocal || acceptsOnlyCertificates()) return;
   const why = "authentication is enabled, and then members on several machines need certificates";
@@ -248,7 +248,7 @@ function requireRecognition({ path }: EtcdDirectory, members: readonly Member[])
 }
 
 /** etcd holds a lock on its database, which only Linux shows. Elsewhere its port and `requireUnchanged` must do. */
-async function isLocked(path: string): Promise<boolean> {
+export async function isLocked(path: string): Promise<boolean> {
   const [locks, { dev, ino }] = await Promise.all([
     readFile("/proc/locks", "utf8").catch(() => ""),
     stat(path, { bigint: true }),

@@ -1,4 +1,5 @@
 /** Reads flags as etcd does: with one dash or two, from variables such as ETCD_DATA_DIR, or from the file of --config-file. */
+import { resolve } from "node:path";
 import type { Parameters, ValuesOf } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
 import { settingsInFile, type Setting } from "./config-file.ts";
@@ -74,6 +75,10 @@ export function readFlags(args: readonly string[], environment: Environment): Se
   for (const [name, reason] of unused) ignored.set(reason, [...(ignored.get(reason) ?? []), name]);
   const tolerated = new Set(given.values().flatMap(({ name, isTolerated }) => (isTolerated ? [name] : [])));
   return { flags: valuesOf(given), ignored, tolerated };
+}
+
+export function dataDirectoryOf(flags: Flags): string {
+  return resolve(flags["data-dir"] ?? `${flags.name}.etcd`);
 }
 
 /** Removes the tolerated settings that would be refused. Returns their names, and why. */

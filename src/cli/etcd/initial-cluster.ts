@@ -136,7 +136,7 @@ function initialUrls(flags: Flags): readonly NamedUrl[] {
 }
 
 /** Returns the id of the server whose files are in the directory; null if there are none. */
-async function serverIn(directory: string): Promise<ServerId | null> {
+export async function serverIn(directory: string): Promise<ServerId | null> {
   const fs = new OsFileSystem();
   const [identity, ...others] = await readIdentities(fs, directory);
   if (others.length > 0 || identity?.members.some(({ address }) => address === "")) {

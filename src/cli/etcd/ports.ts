@@ -92,11 +92,7 @@ async function sourceRefusal(certificate: X509Certificate, address: string): Pro
 export async function clientPorts(flags: Flags, directory: string): Promise<readonly ClientPort[]> {
   const clients = flags["listen-client-urls"];
   const [http, metrics] = [flags["listen-client-http-urls"] ?? [], flags["listen-metrics-urls"] ?? []];
-  checkReach(flags, "", [...clients, ...http]);
-  const shared = http.find((url) => clients.some((other) => placeOf(other) === placeOf(url)));
-  if (shared !== undefined) {
-    throw new UsageError(`--listen-client-urls and --listen-client-http-urls both have ${placeOf(shared)}`);
-  }
+  checkClientUrls(flags);
   const all = [...clients, ...http, ...metrics];
   const tls = all.some(({ isTls }) => isTls) ? await clientTls(flags, directory) : null;
   // As in etcd, a misspelled cipher suite is refused also without TLS.
@@ -115,6 +111,32 @@ export async function clientPorts(flags: Flags, directory: string): Promise<read
     ...portsOf(http, "http"),
     ...portsOf(metrics, "metrics"),
   ];
+}
+
+/** Rejects as `peerPort`, but creates no certificate. */
+export async function checkPeerPort(flags: Flags, directory: string): Promise<void> {
+  if (createsCertificate(flags, "peer-")) checkReach(flags, "peer-", flags["listen-peer-urls"]);
+  else await peerPort(flags, directory);
+}
+
+/** Rejects as `clientPorts`, but creates no certificate. */
+export async function checkClientPorts(flags: Flags, directory: string): Promise<void> {
+  if (!createsCertificate(flags, "")) return void (await clientPorts(flags, directory));
+  checkClientUrls(flags);
+  protocolOf(flags);
+}
+
+function createsCertificate(flags: Flags, side: Side): boolean {
+  return flags[`${side}auto-tls`] && flags[`${side}cert-file`] === null;
+}
+
+function checkClientUrls(flags: Flags): void {
+  const [clients, http] = [flags["listen-client-urls"], flags["listen-client-http-urls"] ?? []];
+  checkReach(flags, "", [...clients, ...http]);
+  const shared = http.find((url) => clients.some((other) => placeOf(other) === placeOf(url)));
+  if (shared !== undefined) {
+    throw new UsageError(`--listen-client-urls and --listen-client-http-urls both have ${placeOf(shared)}`);
+  }
 }
 
 async function clientTls(flags: Flags, directory: string): Promise<ServerTls> {

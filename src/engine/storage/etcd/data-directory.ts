@@ -44,6 +44,11 @@ export interface EtcdDirectory extends AsyncDisposable {
   readonly members: ReadonlyMap<EtcdId, MemberAttributes>;
   /** They are not converted. */
   readonly hasV2Keys: boolean;
+  readonly isAuthEnabled: boolean;
+  /** Whether a clean stop leaves the index of the last entry in the database, as from 3.5 on. */
+  readonly recordsEveryEntry: boolean;
+  /** Throws if the log has a write that the database lacks. */
+  requireWholeLog(): void;
   /** Its store reads the database until this object is disposed. Rejects as `openEtcdDirectory`. */
   readState(progress: ImportProgress): Promise<KvState>;
   /** Rejects if etcd has written anything since the directory was opened. */
@@ -52,6 +57,22 @@ export interface EtcdDirectory extends AsyncDisposable {
 
 /** `logDirectory`: --wal-dir. Rejects with RaftKvError "failedPrecondition", which names the snapshot procedure, and "io". */
 export async function openEtcdDirectory(
+  fs: FileSystem,
+  path: string,
+  logDirectory?: string,
+): Promise<EtcdDirectory> {
+  const etcd = await inspectEtcdDirectory(fs, path, logDirectory);
+  try {
+    etcd.requireWholeLog();
+    return etcd;
+  } catch (error) {
+    await etcd[Symbol.asyncDispose]();
+    throw error;
+  }
+}
+
+/** Opens a directory as `openEtcdDirectory` does, also if its database is behind its log, as while etcd runs. */
+export async function inspectEtcdDirectory(
   fs: FileSystem,
   path: string,
   logDirectory: string = `${path}/${ETCD_FILES}/wal`,
@@ -75,11 +96,6 @@ export async function openEtcdDirectory(
     const needsSnapshotFile = bolt.get(BUCKETS.meta, META_KEYS.storageVersion) === null;
     const snapshot = await readRaftSnapshot(fs, `${path}/${ETCD_FILES}/snap`, log, needsSnapshotFile);
     const members = importMembers(bolt, log, snapshot);
-    const lacking = snapshot.index > appliedIndex ? snapshot.index : firstLacking(bolt, log, appliedIndex);
-    if (lacking !== null) {
-      const why = `its log has a write that its database lacks (entry ${lacking}; the database ends at ${appliedIndex})`;
-      throw notConverted(path, why);
-    }
     if (!members.has(log.memberId))
       throw notConverted(path, `member ${log.memberId} is not in its cluster`, IF_DAMAGED);
     if (hasCorruptAlarm(bolt)) throw notConverted(path, "its cluster has the alarm CORRUPT", IF_DAMAGED);
@@ -90,6 +106,19 @@ export async function openEtcdDirectory(
       memberId: log.memberId,
       members,
       hasV2Keys: log.hasV2Keys || snapshot.hasV2Keys,
+      isAuthEnabled: isAuthEnabledIn(bolt),
+      recordsEveryEntry: bolt.get(BUCKETS.meta, META_KEYS.term) !== null,
+      requireWholeLog() {
+        try {
+          const lacking =
+            snapshot.index > appliedIndex ? snapshot.index : firstLacking(bolt, log, appliedIndex);
+          if (lacking === null) return;
+          const why = `its log has a write that its database lacks (entry ${lacking}; the database ends at ${appliedIndex})`;
+          throw notConverted(path, why);
+        } catch (error) {
+          refuse(error);
+        }
+      },
       async readState(progress) {
         try {
           const imported = importDatabase(bolt, progress);

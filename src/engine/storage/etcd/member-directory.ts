@@ -164,7 +164,8 @@ async function hasMemberDirectory(fs: FileSystem, directory: string): Promise<bo
   return (await fs.readFile(`${directory}/${ETCD_FILES}`).catch(() => null)) === null;
 }
 
-async function ownId(fs: FileSystem, directory: string): Promise<string | null> {
+/** Resolves to the id of the server's files; null if they have had no stand-in. */
+export async function ownId(fs: FileSystem, directory: string): Promise<string | null> {
   const bytes = await fs.readFile(`${directory}/${ID_FILE}`);
   return (
     Buffer.from(bytes ?? [])

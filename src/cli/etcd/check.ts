@@ -1,0 +1,111 @@
+/** `raftkv etcd --check`: reports what a start with the same flags would refuse. It writes no file, takes no lock, and opens no port. */
+import { describeError, RaftKvError } from "../../base/errors.ts";
+import { configureLogging } from "../../base/observability/logger.ts";
+import { hasEtcdFiles } from "../../engine/storage/etcd/member-directory.ts";
+import { OsFileSystem } from "../../engine/storage/os-file-system.ts";
+import { checkConversion, type ConversionPlan, type Findings } from "../../server/conversion-check.ts";
+import { flag, type Parameter } from "../shared/command.ts";
+import { UsageError, type Done } from "../shared/result.ts";
+import { bumpOf } from "../shared/revision-bump.ts";
+import { clientLimitsOf } from "./client-limits.ts";
+import { dataDirectoryOf, readFlags, type Flags, type Settings } from "./flags.ts";
+import { locateNewMember, serverIn } from "./initial-cluster.ts";
+import { checkLogOutputs, withUsableLogFlags } from "./log-outputs.ts";
+import { checkClientPorts, checkPeerPort } from "./ports.ts";
+import { CLIENT_PORT_FLAGS, PEER_PORT_FLAGS, TOKEN_FLAGS, tolerating, warnOfUnused } from "./tolerance.ts";
+
+export const CHECK_FLAG: Parameter<boolean> = flag(
+  "Not in etcd: report what a start with these flags would refuse, and change nothing. etcd may be running",
+);
+
+const NO_PLAN: ConversionPlan = { cluster: null, data: null };
+
+/** Also where a flag before it lacks its value: a slip must not start a conversion. */
+export function isCheckFlag(arg: string): boolean {
+  return /^--?check(?:=(?:1|t|true))?$/i.test(arg);
+}
+
+/** The exit code is 1 if anything would be refused. The warnings of a start go to stderr. */
+export async function checkStart(args: readonly string[]): Promise<Done> {
+  configureLogging("warn", { descriptors: [process.stderr.fd], format: "console" });
+  const findings: Findings = { refusals: [], warnings: [] };
+  const flagArgs = args.filter((arg) => !isCheckFlag(arg) && arg !== "--json");
+  const settings = await attempt(findings, () => readFlags(flagArgs, process.env));
+  if (settings === null) return report(findings, NO_PLAN);
+  // This configures TLS between the members, on which the check of the files depends.
+  await checkFlags(settings, findings);
+  return report(findings, (await attempt(findings, () => checkFiles(settings.flags, findings))) ?? NO_PLAN);
+}
+
+async function checkFlags(settings: Settings, findings: Findings): Promise<void> {
+  const directory = dataDirectoryOf(settings.flags);
+  for (const [reason, names] of settings.ignored) warnOfUnused(names, reason);
+  for (const step of [
+    () => withUsableLogFlags(settings, checkLogOutputs),
+    () => bumpOf(settings.flags),
+    () => tolerating(settings, TOKEN_FLAGS, clientLimitsOf),
+    () => tolerating(settings, PEER_PORT_FLAGS, (flags) => checkPeerPort(flags, directory)),
+    () => tolerating(settings, CLIENT_PORT_FLAGS, (flags) => checkClientPorts(flags, directory)),
+  ])
+    await attempt<unknown>(findings, step);
+}
+
+async function checkFiles(flags: Flags, findings: Findings): Promise<ConversionPlan> {
+  const [fs, path] = [new OsFileSystem(), dataDirectoryOf(flags)];
+  if (await hasEtcdFiles(fs, path)) {
+    const directory = { fs, path, logDirectory: flags["wal-dir"], isAlone: flags["force-new-cluster"] };
+    return checkConversion(directory, findings);
+  }
+  if ((await serverIn(path)) !== null) {
+    findings.warnings.push(
+      `${path} has files of RaftKV, so nothing would be converted. "raftkv inspect" checks those`,
+    );
+    return NO_PLAN;
+  }
+  findings.warnings.push(`${path} has no files of etcd, so nothing would be converted. Is --data-dir right?`);
+  const callsOthers = flags.rejoin || flags["initial-cluster-state"] === "existing";
+  if (!callsOthers) await locateNewMember(flags, new AbortController().signal);
+  return NO_PLAN;
+}
+
+/** Resolves to null after adding a refusal. */
+async function attempt<T>(findings: Findings, step: () => T | Promise<T>): Promise<T | null> {
+  try {
+    return await step();
+  } catch (error) {
+    const isRefusal =
+      error instanceof UsageError ||
+      error instanceof RaftKvError ||
+      (error instanceof Error && "syscall" in error);
+    if (!isRefusal) throw error;
+    findings.refusals.push(describeError(error));
+    return null;
+  }
+}
+
+function report(findings: Findings, { cluster, data }: ConversionPlan): Done {
+  // Two steps can fail for one reason.
+  const [refusals, warnings] = [[...new Set(findings.refusals)], findings.warnings];
+  const members = (cluster?.members ?? []).map(({ id, address, voter }) => ({
+    name: Buffer.from(cluster?.attributes.get(id)?.name ?? "", "latin1").toString(),
+    address,
+    isVoter: voter,
+    isThisMember: id === cluster?.serverId,
+  }));
+  const lines = [
+    ...members.map(({ name, address, isVoter, isThisMember }) => {
+      const role = isVoter ? "a voter, which must take part" : "no vote";
+      return `member: ${name || "(never started)"} at ${address}, ${isThisMember ? "this one" : role}`;
+    }),
+    ...(data === null ? [] : [`data: revision ${data.revision}, ${data.keys} keys, ${data.bytes} bytes`]),
+    ...warnings.map((warning) => `warning: ${warning}`),
+    ...refusals.map((refusal) => `refused: ${refusal}`),
+    refusals.length === 0 ? "Nothing would be refused." : "This member would not start.",
+  ];
+  const json = { refusals, warnings, members, data };
+  return {
+    kind: "done",
+    exitCode: refusals.length === 0 ? 0 : 1,
+    output: { stdout: lines.join("\n"), stderr: null, json },
+  };
+}
