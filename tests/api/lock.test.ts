@@ -28,7 +28,7 @@ async function grant(): Promise<string> {
 }
 
 function keyOf(name: string, lease: string): string {
-  return `${name}/${BigInt.asUintN(64, BigInt(lease)).toString(16)}`;
+  return `${name}/${BigInt(lease).toString(16)}`;
 }
 
 async function lock(name: string, lease: string, settings: object = {}): Promise<string> {
@@ -63,6 +63,20 @@ test("a lock goes to one client after the other, in the order of their calls", a
     expect(got).toEqual(keys.slice(0, at + 1));
     await client.call("Lock/Unlock", { key: bytes(key) });
   }
+});
+
+test("the key of a negative lease has a minus sign, like that of a Go client", async () => {
+  await client.call("Lease/LeaseGrant", { ID: "-255", TTL: 60 });
+  expect(await lock("negative", "-255")).toBe("negative/-ff");
+});
+
+test("a campaign that has waited answers with the revision at which it began", async () => {
+  const first = await campaign("began", await grant(), "a");
+  const second = client.call("Election/Campaign", { name: bytes("began"), lease: await grant() });
+  await queueHas("began", 2);
+  await client.call("Election/Resign", { leader: first });
+  const { header, leader } = await second;
+  expect(header.revision).toBe(leader.rev);
 });
 
 test("a client without a lease gets one of a minute", async () => {

@@ -40,7 +40,7 @@ export function electionService(context: EtcdContext): readonly EtcdMethod[] {
       [3, place.createRevision],
       [4, place.lease],
     ]);
-    return Buffer.concat([headers.field(machine.revision), encodeMessage([[2, leader]])]);
+    return Buffer.concat([headers.field(place.enteredRevision), encodeMessage([[2, leader]])]);
   });
 
   const proclaim = immediate(context, async (_, request, call) => {

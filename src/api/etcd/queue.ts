@@ -20,6 +20,7 @@ import type { Watch } from "../../engine/watch/watch-hub.ts";
 import { NO_NEEDS } from "../../auth/rights.ts";
 import { ROUTED_CALL } from "../../routing/call-ids.ts";
 import type { Caller } from "./store-access.ts";
+import { revisionOf } from "./header.ts";
 import { lossOfLeader } from "./leader-requirement.ts";
 import { grantLease } from "./lease-grant.ts";
 import { inSteps } from "./long-range.ts";
@@ -46,6 +47,8 @@ export interface Place {
   readonly key: ByteString;
   readonly createRevision: Revision;
   readonly lease: LeaseId;
+  /** Of the store, when the call had entered the queue. */
+  readonly enteredRevision: Revision;
 }
 
 /** Returns the keys under "<name>/". `keysWithPrefix` takes quadratic time: 4.7 s for a name of 80,000 bytes 0xff. */
@@ -103,8 +106,8 @@ export async function takeTurn(
   const { machine, access, rights } = context;
   const caller = withoutDeadline(stream);
   const lease = givenLease === NO_LEASE ? await newLease(context, caller) : givenLease;
-  const key = `${name}/${BigInt.asUintN(64, lease).toString(16)}`;
-  await transact(context, caller, entering(key, value, lease));
+  const key = `${name}/${lease.toString(16)}`;
+  const enteredRevision = revisionOf(await transact(context, caller, entering(key, value, lease)));
   let createRevision: Revision | undefined;
   for (;;) {
     // A server that is behind does not know yet that the client's lease has ended.
@@ -127,7 +130,7 @@ export async function takeTurn(
         await transact(context, ITSELF, leaving(key, createRevision));
         throw error;
       }
-      return { key, createRevision, lease };
+      return { key, createRevision, lease, enteredRevision };
     }
     await changeOf(context, stream, [key, before.key]);
   }
@@ -164,7 +167,7 @@ function newestOf(
   store: RevisionStore,
   range: KeyRange,
   before: Revision,
-): Steps<Omit<Place, "lease"> | null> {
+): Steps<Pick<Place, "key" | "createRevision"> | null> {
   const rank = (createRevision: Revision): number => (createRevision < before ? -createRevision : Infinity);
   return firstOf(store, range, store.revision, rank, ({ key, createRevision }) => ({ key, createRevision }));
 }
