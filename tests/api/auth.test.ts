@@ -263,6 +263,9 @@ describe("while authentication is enabled", () => {
       [true, "Lease/LeaseTimeToLive", { ID: readable, keys: true }],
       [false, "Lease/LeaseLeases", {}],
     ]);
+    const tooLong = { TTL: 9_000_000_001 };
+    expect(await outcome("Lease/LeaseGrant", tooLong, ann)).toBe("11 etcdserver: too large lease TTL");
+    expect(await outcome("Lease/LeaseGrant", tooLong, stranger)).toBe("16 etcdserver: invalid auth token");
     expect(await renewal(writable, ann)).toBe("600");
     expect(await renewal("7777", ann)).toBe("0");
     for (const lease of [mixed, readable]) {

@@ -5,7 +5,7 @@ import type { Method, ServerCall } from "../../net/grpc/server-call.ts";
 import { streaming } from "../../net/grpc/streaming-method.ts";
 import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
 import { Pace, sortedInSteps, type Steps } from "../../engine/kv/steps.ts";
-import { reading, writingKeysOf, type Need } from "../../auth/rights.ts";
+import { NO_NEEDS, reading, writingKeysOf, type Need } from "../../auth/rights.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
 import type { Answerer, Urgency } from "../../routing/leader-desk.ts";
 import { lossOfLeader } from "./leader-requirement.ts";
@@ -39,7 +39,11 @@ export function leaseService(context: EtcdContext): readonly EtcdMethod[] {
 
 const grant: Serve = async (context, request, call) => {
   const { ttl, id } = decoded(request, decodeGrant);
-  if (ttl > MAX_TTL_SECONDS) throw etcdError("too large lease TTL");
+  if (ttl > MAX_TTL_SECONDS) {
+    // As in etcd, a caller without a valid token learns of that first.
+    await context.access.ready(call, NO_NEEDS);
+    throw etcdError("too large lease TTL");
+  }
   return grantLease(context, call, Math.max(ttl, MIN_TTL_SECONDS), id);
 };
 
