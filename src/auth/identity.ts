@@ -178,7 +178,7 @@ function hasProof(call: CallOrigin, client: ProvenClient): boolean {
 }
 
 /** Returns the token that Authenticate has given to the client. Some clients send it as `authorization`. */
-function tokenOf(call: CallOrigin): string | null {
+export function tokenOf(call: Pick<CallOrigin, "header">): string | null {
   return call.header("token") ?? call.header("authorization")?.replace(/^Bearer /, "") ?? null;
 }
 

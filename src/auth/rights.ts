@@ -19,7 +19,7 @@ import type { KvStateMachine } from "../engine/kv/state-machine.ts";
 import type { Operation } from "../engine/kv/transaction.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { Authority, Guard } from "./guard.ts";
-import { identityOf, type CallOrigin, type Identity } from "./identity.ts";
+import { identityOf, tokenOf, type CallOrigin, type Identity } from "./identity.ts";
 
 /** A right that a call needs besides those in auth/call-rights.ts. "root": the caller must have the role root. */
 export type Need = { readonly access: "read" | "write"; readonly range: KeyRange } | "root";
@@ -142,9 +142,9 @@ export class Rights {
     this.check(call, this.needsOf(content));
   }
 
-  /** Resolves when this server knows the latest rights, or cannot. */
-  async latest(): Promise<void> {
-    if (this.#users.auth.isEnabled) await this.#node.read();
+  /** Resolves when this server knows the latest rights, or cannot. A token can be from an AuthEnable that it has not applied yet. */
+  async latest(call: Caller): Promise<void> {
+    if (this.isEnabled || tokenOf(call) !== null) await this.#node.read();
   }
 
   /** Calls `listener` after each change of users and roles. Returns a function that ends that. */

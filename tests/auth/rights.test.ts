@@ -118,6 +118,14 @@ test("a follower that is behind does not read for a user whose right was revoked
   await expect(access.ready(ANN, needs)).rejects.toThrow("permission denied");
 });
 
+test("a follower that has missed AuthEnable catches up before a watch with a token begins", async () => {
+  const { rights } = serverAfter([{ kind: "disable" }], [{ kind: "enable", tokenKey: "k" }], "follower");
+  await rights.latest({ ...ANN, header: () => null });
+  expect(rights.isEnabled).toBe(false);
+  await rights.latest(ANN);
+  expect(rights.isEnabled).toBe(true);
+});
+
 test("a caller that was checked loses its right with its role, and with a new password", () => {
   for (const loss of [REVOKED, { kind: "setPassword", user: "ann", passwordHash: "h" } as const]) {
     const { rights, refusals, change } = serverAfter([], [], "leader");

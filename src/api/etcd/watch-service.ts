@@ -88,7 +88,7 @@ class WatchStream implements WatchOwner {
     await this.#context.access.resumed(this.#stream.call);
     if (this.#context.rights.isCatchingUp) await this.#context.access.ready(this.#stream.call, NO_NEEDS);
     for await (const message of this.#stream) {
-      await this.#context.rights.latest();
+      await this.#context.rights.latest(this.#stream.call);
       if (this.call.isOver) return;
       await this.#handle(message);
       // A client that does not read the answers cannot ask for more.
