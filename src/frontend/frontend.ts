@@ -53,7 +53,7 @@ export interface FrontendOptions {
 }
 
 export interface Frontend {
-  /** Stops the supervised servers, if any, then the frontend. */
+  /** Answers the calls in flight. Then stops the supervised servers, if any, and the frontend. */
   stop(): Promise<void>;
 }
 
@@ -101,6 +101,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Frontend>
   return {
     stop: async () => {
       try {
+        await serving.drain();
         await Promise.all([serving.close(), supervisor.stopAll()]);
       } finally {
         await supervisor.release();
@@ -137,6 +138,7 @@ export async function startPointedFrontend(options: PointedFrontendOptions): Pro
   return {
     stop: async () => {
       stop.abort();
+      await serving.drain();
       await Promise.all([serving.close(), searching]);
       current.set(null);
     },
@@ -168,7 +170,7 @@ async function serve(
   { config, version, pages }: Pick<FrontendOptions, "config" | "version" | "pages">,
   current: CurrentCluster,
   servers: ServerManager,
-): Promise<{ close(): Promise<void> }> {
+): Promise<Pick<RpcServer, "drain" | "close">> {
   const router = new Router({ current, limits: config.limits, ...config.frontEnd });
   const membership = new Membership(current);
   const calls = new CallMetrics();
@@ -225,6 +227,7 @@ async function serve(
   await rpcServer.listen(hosts, config.frontEnd.port);
   const refreshing = setInterval(() => void current.refresh(), REFRESH_MS);
   return {
+    drain: () => rpcServer.drain(),
     close: () => {
       clearInterval(refreshing);
       return rpcServer.close();
