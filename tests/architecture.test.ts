@@ -63,6 +63,7 @@ const EDGES: Readonly<Record<string, string>> = {
   "api/cluster/": "deadlines of calls to servers, times of events",
   "base/self-command.ts": "the path of this executable",
   "base/deadline.ts": "deadlines of calls",
+  "base/umask.ts": "the modes of real files",
   "frontend/": "real processes, deadlines and names of calls",
   "sim/campaign/": "progress and speed of a campaign, worker processes",
   "web/": "polling, animations",

@@ -1,6 +1,6 @@
 /** The ports and the TLS flags of etcd. With ETCD_PROGRAM=/path/to/etcd, the same tests judge etcd itself. */
 import { expect, setDefaultTimeout, test } from "bun:test";
-import { readFileSync, writeFileSync } from "node:fs";
+import { readFileSync, statSync, writeFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { connect, type ConnectionOptions } from "node:tls";
 import { KeyUsageFlags } from "../../src/cli/shared/x509.ts";
@@ -130,7 +130,8 @@ test("serves Unix sockets, both schemes on one port, IPv6 at 0.0.0.0, and severa
     "--listen-metrics-urls=unix://metrics:1",
     `--listen-peer-urls=${securePeer},${members.peerUrl(0)}`,
   ];
-  const member = await members.start(0, [0], ...flags);
+  const umask = process.umask(0o007);
+  const member = await members.start(0, [0], ...flags).finally(() => process.umask(umask));
   const hasIpv6 = Object.values(networkInterfaces())
     .flat()
     .some((each) => each?.address === "::1");
@@ -150,6 +151,7 @@ test("serves Unix sockets, both schemes on one port, IPv6 at 0.0.0.0, and severa
     return true;
   };
   await waitFor("all ports serve", check);
+  expect(statSync(`${directory}/plain`).mode & 0o777).toBe(0o770);
   expect(await isServed("https://localhost", undefined, `${directory}/localhost:1`)).toBe(false);
   expect(await handshake(`https://${both}`, { ...filesOf(own), maxVersion: "TLSv1.2" })).toBe("refused");
 

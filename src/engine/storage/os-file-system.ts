@@ -6,6 +6,7 @@ import { mkdir, open, readdir, rename, rm, rmdir, stat, type FileHandle } from "
 
 import { assert } from "../../base/assert.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
+import { restrictUmask } from "../../base/umask.ts";
 import type { AppendFile, FileSystem, Lock, ReadFile } from "./file-system.ts";
 
 export interface FileMeter {
@@ -46,7 +47,7 @@ export class OsFileSystem implements FileSystem {
   constructor(meterOf: (path: string) => FileMeter | null = () => null) {
     this.#meterOf = meterOf;
     // The files have keys and values. Other users of the machine must not read them, nor the logs of the servers.
-    process.umask(0o077);
+    restrictUmask();
   }
 
   exists(path: string): boolean {

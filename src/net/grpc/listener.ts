@@ -1,6 +1,7 @@
-import { lstatSync, rmSync } from "node:fs";
+import { chmodSync, lstatSync, rmSync } from "node:fs";
 import type { TCPSocketListener } from "bun";
 import { describeError, RaftKvError } from "../../base/errors.ts";
+import { INHERITED_UMASK } from "../../base/umask.ts";
 import { withOffers } from "./offered-connection.ts";
 import { isSocketPath, listenTcp, type ByteStream } from "./tcp-socket.ts";
 import { listenTls, type ServerTls } from "./tls-port.ts";
@@ -35,6 +36,8 @@ export class Listener {
     for (const [position, host] of hosts.entries()) {
       try {
         this.#ports.push(this.#open(host, port));
+        // As in etcd, the operator's umask decides who may connect.
+        if (isSocketPath(host)) chmodSync(host, 0o777 & ~INHERITED_UMASK);
       } catch (error) {
         if (position > 0 && !isTaken(error)) continue;
         this.close();
