@@ -10,6 +10,7 @@ import { createHmac } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
 import { bcryptCost } from "../engine/kv/auth/password-hash.ts";
 import { pause, type Clock } from "../engine/node/clock.ts";
+import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 
 /** As in etcd, which can check no other hash than bcrypt. */
@@ -24,10 +25,9 @@ const NO_PASSWORD = "/bzvZMrClYFE5PReJmsbCO.924vh9Vdy.oAYF.9JKIzGuG57WYrna";
 
 /** Between two attempts for a user, if the first one was wrong. */
 const PAUSE_MS = 1000;
-/** Slow hashes for one address. Together they take some 6 s, which clients wait. */
-const MAX_HASHES_OF_ADDRESS = 100;
-/** Addresses that wait for a slow hash. */
-const MAX_ADDRESSES = 100;
+/** Slow hashes that may wait, for one address and for all. They limit only the memory: each client decides how long it waits. */
+const MAX_HASHES_OF_ADDRESS = 10_000;
+const MAX_HASHES = 50_000;
 /** For one user from one address, a pause apart. */
 const MAX_ATTEMPTS = 5;
 /** With attempts for a user from this many addresses, the fast hash is not used: one machine can have millions of addresses. */
@@ -70,6 +70,18 @@ class Queues {
   }
 }
 
+/** The call of a client that logs in. */
+interface Login {
+  readonly isOver: boolean;
+}
+
+interface Check {
+  readonly result: Promise<boolean>;
+  readonly logins: Login[];
+}
+
+const GIVEN_UP = new GrpcError(STATUS.cancelled, "the call was cancelled");
+
 export class Passwords {
   readonly #clock: Clock;
   readonly #processKey: string;
@@ -78,11 +90,12 @@ export class Passwords {
   readonly #attempts = new Map<ByteString, Queues>();
   readonly #hashesOfAddress = new Queues(MAX_HASHES_OF_ADDRESS);
   /** One queue, with the next hash of each address. */
-  readonly #hashes = new Queues(MAX_ADDRESSES);
+  readonly #hashes = new Queues(MAX_HASHES);
+  #waitingHashes = 0;
   /** Fast hashes of passwords that were correct, by the slow one. */
   readonly #known = new Map<string, string>();
   /** Checks that have not ended. Clients with the same password share one. */
-  readonly #checks = new Map<string, Promise<boolean>>();
+  readonly #checks = new Map<string, Check>();
 
   /** `processKey` is random. `cost` is that of new bcrypt hashes, from 4 to 31. */
   constructor(clock: Clock, processKey: string, cost: number = DEFAULT_BCRYPT_COST) {
@@ -98,12 +111,16 @@ export class Passwords {
     return this.#inTurn("", () => Bun.password.hash(Buffer.from(password, "latin1"), algorithm));
   }
 
-  /** `hash` null: the user does not exist, or has no password. `address` is that of the client. Rejects with GrpcError if too many others wait. */
+  /**
+   * `hash` null: the user does not exist, or has no password. `address` is that of the client. Rejects with GrpcError if too many others
+   * wait, or if `login` is over before its turn.
+   */
   async isCorrect(
     user: ByteString,
     password: ByteString,
     hash: string | null,
     address: string,
+    login: Login = { isOver: false },
   ): Promise<boolean> {
     const attempts = this.#attempts.get(user);
     // Before the fast hash: if only wrong passwords were refused, each refusal would answer a guess.
@@ -114,12 +131,15 @@ export class Passwords {
     const name = `${fast} ${hash} ${user}`;
     let check = this.#checks.get(name);
     if (check === undefined) {
-      check = this.#check(user, address, () => matches(password, hash, this.#cost)).finally(() =>
-        this.#checks.delete(name),
-      );
+      const logins: Login[] = [];
+      // The pause follows a skipped hash, too: the client has learnt that the fast hash does not match.
+      const verify = (): Promise<boolean> =>
+        logins.every(({ isOver }) => isOver) ? Promise.reject(GIVEN_UP) : matches(password, hash, this.#cost);
+      check = { logins, result: this.#check(user, address, verify).finally(() => this.#checks.delete(name)) };
       this.#checks.set(name, check);
     }
-    const isCorrect = await check;
+    check.logins.push(login);
+    const isCorrect = await check.result;
     if (isCorrect && hash !== null) {
       if (this.#known.size >= MAX_KNOWN) this.#known.clear();
       this.#known.set(hash, fast);
@@ -143,8 +163,14 @@ export class Passwords {
     });
   }
 
-  #inTurn<R>(address: string, hash: () => Promise<R>): Promise<R> {
-    return this.#hashesOfAddress.run(address, () => this.#hashes.run("", hash));
+  async #inTurn<R>(address: string, hash: () => Promise<R>): Promise<R> {
+    if (this.#waitingHashes >= MAX_HASHES) throw etcdError("too many requests");
+    this.#waitingHashes += 1;
+    try {
+      return await this.#hashesOfAddress.run(address, () => this.#hashes.run("", hash));
+    } finally {
+      this.#waitingHashes -= 1;
+    }
   }
 }
 

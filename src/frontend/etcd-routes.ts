@@ -8,13 +8,14 @@
 import { bytesTag, integerTag, MessageCursor } from "../base/message-cursor.ts";
 import { OPERATION } from "../engine/kv/transaction-codec.ts";
 import { frameMessage } from "../net/grpc/message.ts";
-import type { ServerCall } from "../net/grpc/server-call.ts";
+import { CALL_BYTES, type ServerCall } from "../net/grpc/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../net/grpc/streaming-method.ts";
 import type { TurnQueue } from "../net/grpc/turn-queue.ts";
 import { unary } from "../net/grpc/unary-method.ts";
 import { ANSWER_LOST, etcdError } from "../net/wire/etcd-errors.ts";
 import { answerSizeOfWrite, MAY_BE_LARGE } from "../api/etcd/answer-size.ts";
+import { AUTHENTICATE } from "../api/etcd/auth-service.ts";
 import { healthWatch } from "../api/etcd/health-service.ts";
 import { decoded, firstInteger, type EtcdMethod } from "../api/etcd/method.ts";
 import { RANGE_STREAM } from "../api/etcd/range-stream.ts";
@@ -64,7 +65,7 @@ const READS = [
   "/etcdserverpb.Lease/LeaseTimeToLive",
   "/v3electionpb.Election/Leader",
   "/etcdserverpb.Auth/AuthStatus",
-  "/etcdserverpb.Auth/Authenticate",
+  AUTHENTICATE,
   "/etcdserverpb.Auth/UserGet",
   "/etcdserverpb.Auth/UserList",
   "/etcdserverpb.Auth/RoleGet",
@@ -130,6 +131,7 @@ export function etcdRoutes(router: Router, current: CurrentCluster, queue: TurnQ
     const answerSize = path === RANGE ? MAY_BE_LARGE : answerSizeOfWrite(path);
     const serve = (request: Buffer, call: ServerCall): void => {
       const kind = kindOf(request);
+      if (path === AUTHENTICATE && request.length < CALL_BYTES) call.releaseClaim();
       const ask: RelayedCall["ask"] = async (asked, taking) => {
         const reply = await router.pass(path, asked, call, kind, taking);
         const answer = reply.value ?? reply.arriving;

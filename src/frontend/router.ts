@@ -7,6 +7,7 @@
  */
 import { RaftKvError } from "../base/errors.ts";
 import { budgetFromNow, deadlineIn, type CallBudget } from "../base/deadline.ts";
+import { AUTHENTICATE } from "../api/etcd/auth-service.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
 import { ServerCall } from "../net/grpc/server-call.ts";
@@ -60,6 +61,9 @@ export type PassedKind = "write" | "writeWithoutIds" | "read" | "localRead";
 export function isWrite(kind: PassedKind): boolean {
   return kind === "write" || kind === "writeWithoutIds";
 }
+
+/** For a login without a deadline, which may wait for the password checks of hundreds of others. */
+const LOGIN_MS = 60_000;
 
 /** The client does not wait any more, which says nothing about the leader. */
 const GIVEN_UP: AttemptOutcome = { kind: "answered", reply: {} };
@@ -238,7 +242,8 @@ export class Router {
         attempts.push(attempt);
         attempt.call.send(message, true);
       };
-    const reply: PassedReply = await this.#route(kind, request.length, caller.remainingMs, sendWith);
+    const callerMs = caller.remainingMs ?? (path === AUTHENTICATE ? LOGIN_MS : null);
+    const reply: PassedReply = await this.#route(kind, request.length, callerMs, sendWith);
     // Nobody would read the answer to an attempt that was abandoned.
     for (const attempt of attempts)
       if (attempt !== reply.arriving && !attempt.call.isOver) attempt.call.cancel();

@@ -137,3 +137,27 @@ test("new hashes have the chosen cost, and so has the check for a missing user",
   expect(await passwords.isCorrect("nobody", "right", null, HERE)).toBe(false);
   expect(verify.mock.calls[0]?.[1]).toStartWith("$2b$04$");
 });
+
+test.each([1, 300])("300 users who log in at once from %d addresses all get in", async (addresses) => {
+  const passwords = new Passwords(new StoppedClock(), "k");
+  using verify = spyOn(Bun.password, "verify").mockResolvedValue(true);
+  const logins = Array.from({ length: 300 }, (_, n) =>
+    passwords.isCorrect(`${n}`, "right", `hash ${n}`, `${n % addresses}`),
+  );
+  expect(new Set(await Promise.all(logins))).toEqual(new Set([true]));
+  expect(verify).toHaveBeenCalledTimes(300);
+});
+
+test("a login that is given up costs no hash unless it is repeated, and pauses the next guess", async () => {
+  const clock = new StoppedClock();
+  const passwords = new Passwords(clock, "k");
+  using verify = spyOn(Bun.password, "verify").mockResolvedValue(true);
+  const logins = await Promise.allSettled([
+    passwords.isCorrect("ann", "guess", "hers", HERE, { isOver: true }),
+    passwords.isCorrect("bob", "right", "his", HERE, { isOver: true }),
+    passwords.isCorrect("bob", "right", "his", HERE),
+  ]);
+  expect(logins.map(({ status }) => status)).toEqual(["rejected", "fulfilled", "fulfilled"]);
+  expect(verify.mock.calls.map(([, hash]) => hash)).toEqual(["his"]);
+  expect(clock.timers).toHaveLength(1);
+});

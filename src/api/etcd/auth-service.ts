@@ -76,6 +76,8 @@ const CHANGES: Readonly<Record<string, ChangeOf>> = {
   },
 };
 
+export const AUTHENTICATE = "/etcdserverpb.Auth/Authenticate";
+
 export function authService(context: AuthContext): readonly EtcdMethod[] {
   const { headers, machine, access } = context;
 
@@ -120,7 +122,11 @@ export function authService(context: AuthContext): readonly EtcdMethod[] {
     const { auth } = machine;
     if (!auth.isEnabled) throw etcdError("authentication is not enabled");
     const { passwordHash = null, passwordRevision = 0 } = auth.users.get(user) ?? {};
-    if (!(await context.passwords.isCorrect(user, password, passwordHash, clientAddressOf(call)))) {
+    call.releaseClaim();
+    const isCorrect = await context.passwords
+      .isCorrect(user, password, passwordHash, clientAddressOf(call), call)
+      .catch((error: GrpcError) => Promise.reject(call.isOver ? error : context.rights.refused(call, error)));
+    if (!isCorrect) {
       throw context.rights.refused(call, etcdError("authentication failed, invalid user ID or password"));
     }
     const token = context.tokens.issue(user, passwordRevision);
@@ -129,7 +135,7 @@ export function authService(context: AuthContext): readonly EtcdMethod[] {
 
   return [
     ...Object.entries(CHANGES).map(([name, changeOf]) => change(name, changeOf)),
-    ["/etcdserverpb.Auth/Authenticate", method(context, authenticate)],
+    [AUTHENTICATE, method(context, authenticate)],
     read("AuthStatus", () => [
       [2, Number(machine.auth.isEnabled)],
       [3, machine.auth.revision],

@@ -185,6 +185,11 @@ export class ServerCall implements StreamListener {
     return this.#claim.isGranted;
   }
 
+  /** Gives back the room of `claim`. For a small call that waits long, so that thousands of them delay no other call. */
+  releaseClaim(): void {
+    this.#claim?.release();
+  }
+
   /** Resolves when there is room to gather what a long answer needs, or the call is over. The room lasts until the answer has left. */
   roomForAnswer(bytes: number): Promise<void> {
     return new Promise((resolve) => {
