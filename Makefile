@@ -25,7 +25,7 @@ ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help install build release run verify lint fix test mutants soak torture chaos upgrade numbers compare scale conformance kubernetes npm clean
+.PHONY: help install build release run verify lint fix test mutants soak torture chaos differ upgrade numbers compare scale conformance kubernetes npm clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -75,7 +75,7 @@ fix: install ## Format the code and fix lint errors where possible
 mutants: install ## Change the engine in 200 places and count what the tests find; continues a run of the same commit
 	$(BUN) tests/mutation/mutants.ts $(ARGS)
 
-soak: build ## Run all long tests, for two hours; do it after every change of the engine
+soak: build ## Run all long tests, for two and a half hours; do it after every change of the engine
 	$(BUN) tests/soak.ts
 
 torture: build ## Kill real servers, damage their files and fill their disks, for half an hour
@@ -83,6 +83,9 @@ torture: build ## Kill real servers, damage their files and fill their disks, fo
 
 chaos: build ## Run real clusters under faults and check what clients saw, for an hour; needs Go
 	$(BUN) tests/chaos/chaos.ts $(ARGS)
+
+differ: build ## Compare random calls with etcd while members are killed; ARGS="-for 10m -seed 7"; needs Go
+	$(BUN) tests/conformance/differ.ts $(ARGS)
 
 upgrade: build dist/raftkv-08cada9 dist/raftkv-c2b57a4 ## Upgrade clusters of the last two releases under load, for two minutes; needs the git history
 	$(BUN) tests/upgrade/upgrade.ts dist/raftkv-08cada9

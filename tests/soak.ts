@@ -1,5 +1,5 @@
 /**
- * Runs all long tests, one after the other, also when one of them fails. `make soak` takes about two hours on two cores.
+ * Runs all long tests, one after the other, also when one of them fails. `make soak` takes about two and a half hours on two cores.
  *
  *   bun tests/soak.ts [PART...]       only these parts, for example: bun tests/soak.ts torture chaos
  */
@@ -52,6 +52,11 @@ const PARTS: Readonly<Record<string, Part>> = {
     what: "real clusters under faults, with a checked history (needs Go)",
     minutes: 30,
     command: [BUN, "tests/chaos/chaos.ts", "--runs", "3"],
+  },
+  differ: {
+    what: "random calls with a new seed, compared with etcd (needs Go)",
+    minutes: 20,
+    command: [BUN, "tests/conformance/differ.ts", "-for", "20m"],
   },
 };
 

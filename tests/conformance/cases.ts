@@ -1,5 +1,6 @@
 /** Prints a line for each case of `make conformance`, and runs the programs that it needs. */
 import { join } from "node:path";
+import { EXECUTABLE } from "../cluster/deployment.ts";
 
 const ROOT = join(import.meta.dir, "../..");
 
@@ -65,12 +66,23 @@ export async function prepare(
   }
 }
 
+const GO_INSTALL = ["go", "install", "-C", join(import.meta.dir, "go")];
+const INTO_TOOLS = { env: { GOBIN: TOOLS } };
+
 /** Builds etcd, its tools and the Go clients into TOOLS. */
 export async function buildGoPrograms(): Promise<void> {
-  const options = { env: { GOBIN: TOOLS } };
-  const own = join(import.meta.dir, "go");
-  await prepare("etcdctl", [["go", "install", "-C", own, "./etcdctl", "./concurrency", "./login"]], options);
-  await prepare("etcdutl and bbolt", [["go", "install", "-C", own, "tool"]], options);
+  await prepare("etcdctl", [[...GO_INSTALL, "./etcdctl", "./concurrency", "./login"]], INTO_TOOLS);
+  await prepare("etcdutl and bbolt", [[...GO_INSTALL, "tool"]], INTO_TOOLS);
+  await buildDiffer();
+}
+
+/** Builds etcd, and the program that compares RaftKV with it, into TOOLS. */
+export async function buildDiffer(): Promise<void> {
   const etcd = join(import.meta.dir, "../bench/compare/etcd");
   await prepare("etcd", [["go", "build", "-C", etcd, "-o", join(TOOLS, "etcd"), "."]]);
+  await prepare("differ", [[...GO_INSTALL, "./differ"]], INTO_TOOLS);
+}
+
+export function differCommand(flags: readonly string[]): readonly string[] {
+  return [join(TOOLS, "differ"), ...flags, join(TOOLS, "etcd"), EXECUTABLE];
 }

@@ -14,12 +14,12 @@ import { dirname, join } from "node:path";
 import { $ } from "bun";
 import { splitAddress } from "../../src/net/grpc/client-socket.ts";
 import { Deployment, PATIENT } from "../cluster/deployment.ts";
-import { EtcdMembers } from "../cluster/etcd-members.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { EtcdApi } from "../api/etcd-api.ts";
 import { testGoAuth, testNodeAuth } from "./auth-suites.ts";
 import {
   buildGoPrograms,
+  differCommand,
   finish,
   prepare,
   PYTHON,
@@ -29,7 +29,6 @@ import {
   TOOLS,
   type RunOptions,
 } from "./cases.ts";
-import { compareAnswers } from "./comparison.ts";
 import { testDropIn, testJson, underPifpaf } from "./drop-in.ts";
 import { Etcdctl } from "./etcdctl-cases.ts";
 import { testLogins } from "./logins.ts";
@@ -75,14 +74,6 @@ const ETCD_CLIENT_TESTS = [
 /** The last two tests expect a token to expire within four seconds. */
 const SHORT_TOKENS = "[Auth]\ntoken_lifetime_ms = 3500\n";
 
-/** Starts an empty etcd, runs `then` with a client of it, and ends it. */
-async function withEtcd(then: (etcd: EtcdApi) => Promise<void>): Promise<void> {
-  await using members = await EtcdMembers.create("http", join(TOOLS, "etcd"));
-  await members.start(0, [0]);
-  const api = new EtcdApi(members.clientAddress(0));
-  await then(api).finally(() => api.close());
-}
-
 /** Starts three servers and a frontend, runs `then` with its address, and ends them. */
 async function withCluster(
   then: (address: string, cluster: Deployment) => Promise<void>,
@@ -98,28 +89,8 @@ async function withCluster(
   }
 }
 
-/** Compares our answers with those of etcd, once for each way that a call can take. */
 async function compareWithEtcd(): Promise<void> {
-  const addresses: Readonly<Record<string, (cluster: Deployment) => Promise<string>>> = {
-    "the frontend": async (cluster) => cluster.frontendAddress,
-    "a follower": async (cluster) => {
-      return `127.0.0.1:${cluster.basePort + (((await cluster.leader(3)).id + 1) % 3)}`;
-    },
-  };
-  for (const [name, addressOf] of Object.entries(addresses)) {
-    await reportCase(`${name} answers like etcd`, () =>
-      withEtcd((etcd) =>
-        withCluster(async (_, cluster) => {
-          const raftkv = new EtcdApi(await addressOf(cluster));
-          try {
-            await compareAnswers(etcd, raftkv);
-          } finally {
-            raftkv.close();
-          }
-        }),
-      ),
-    );
-  }
+  report("random calls get the answers of etcd", await run(differCommand(["-for", "1m", "-seed", "1"])));
 }
 
 /** Runs the tests of the Python package aetcd, which are in its source archive. */
