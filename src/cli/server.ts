@@ -46,7 +46,7 @@ export const serverCommand = command({
     "Where all servers are on one machine, the frontend starts them. Use this command to spread a cluster over several " +
     "machines.\n\n" +
     "A new cluster starts when all its servers have been started with --bootstrap. Use the same options again after a " +
-    "reboot: a server that has files continues with them, and ignores --bootstrap, --restore and --join.",
+    "reboot: a server that has files continues with them, and ignores --bootstrap, --restore, --join and --rejoin.",
   options: {
     mode: option("MODE", oneOf(["server"]), "Run a server instead of a frontend", "server"),
     id: option("ID", serverId, "Id of this server: 0, 1, 2, … Required"),

@@ -1,6 +1,8 @@
 /** `raftkv snapshot …`: backups of a whole cluster. */
 import { inputFile } from "./backup/backup-input.ts";
 import { backupOutput, isStdout, outputName, writeBackup } from "./backup/backup-output.ts";
+import { resolve } from "node:path";
+import { SETTINGS } from "../base/config/settings.ts";
 import { saveDirectory } from "./backup/directory-snapshot.ts";
 import { takeLeaderSnapshot } from "./backup/leader-snapshot.ts";
 import { restoreCluster } from "./backup/restore.ts";
@@ -100,7 +102,10 @@ export const snapshotRestoreCommand = command({
       bump,
       (step, bytes, totalBytes) => line.show(`${step}: ${Math.floor((100 * bytes) / totalBytes)} %`),
     );
-    const text = `created a cluster of ${servers} with ${keys} keys in ${directory}: start it with raftkv --start ${servers}`;
+    // Otherwise --start would create an empty cluster in the default directory.
+    const isDefault = resolve(directory) === resolve(SETTINGS.Servers.persistent_state_path.default);
+    const setting = isDefault ? "" : "name it as persistent_state_path in config.ini, and ";
+    const text = `created a cluster of ${servers} with ${keys} keys in ${directory}: ${setting}start it with raftkv --start ${servers}`;
     const warning = bump === 0 ? UNBUMPED_RISK : null;
     const json = { ok: true, file, directory, clusterId, servers, ...position, keys, revision, warning };
     const stderr = warning === null ? null : `warning: ${warning}`;

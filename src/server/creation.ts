@@ -1,6 +1,10 @@
 import { createLogger } from "../base/observability/logger.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
+import { decodeFormat1State } from "../engine/storage/legacy/format1-state.ts";
+import { unusable } from "../engine/storage/refusal.ts";
 import { serverFiles } from "../engine/storage/server-files.ts";
+import { readNamed } from "../engine/storage/server-recovery.ts";
+import { decodeStateFile } from "../engine/storage/state-file.ts";
 import { bootstrap, type NewCluster } from "./bootstrap.ts";
 import { convert, type Conversion } from "./conversion.ts";
 import { join } from "./joining.ts";
@@ -19,8 +23,8 @@ export type Creation =
   | { readonly kind: "join"; readonly contacts: readonly string[] };
 
 /**
- * Creates the server's files. Does nothing if they exist and `creation` is one that people start a server with after
- * every reboot: "join" or "bootstrap". Rejects with the RaftKvErrors of `bootstrap`, `convert`, `rejoin` and `join`. Waiting for other
+ * Creates the server's files. Does nothing if they exist, unless `creation` is "convert": a service manager starts a server
+ * with the same flags every time. Rejects with the RaftKvErrors of `bootstrap`, `convert`, `rejoin` and `join`. Waiting for other
  * servers ends when `stop` is aborted.
  */
 export async function createServer(server: NewServer, creation: Creation, stop: AbortSignal): Promise<void> {
@@ -30,7 +34,9 @@ export async function createServer(server: NewServer, creation: Creation, stop: 
     case "convert":
       return convert(server, creation, stop);
     case "rejoin":
-      return rejoin(server, creation);
+      return (await hasFiles(server))
+        ? warnNotRejoined(server, creation.clusterId)
+        : rejoin(server, creation);
     case "join":
       return (await hasFiles(server)) ? undefined : join(server, creation.contacts, stop);
   }
@@ -41,6 +47,18 @@ function warnNotRestored({ id, stateDirectory }: NewServer, { origin }: NewClust
   if (origin === undefined || origin.backupPath === null) return;
   const why = `${stateDirectory} already has data, which is served. A restore needs an empty directory`;
   createLogger("server", String(id)).warn(`nothing was restored: ${why}`, { restore: origin.backupPath });
+}
+
+/** Rejects with RaftKvError "failedPrecondition" if the files are those of another cluster. */
+async function warnNotRejoined({ fs, id, stateDirectory }: NewServer, clusterId: string): Promise<void> {
+  const { stateFile } = serverFiles(stateDirectory, id);
+  const bytes = await readNamed(fs, stateFile);
+  const { identity } = decodeFormat1State(stateFile, bytes) ?? decodeStateFile(stateFile, bytes);
+  if (identity.clusterId !== clusterId && identity.formerClusters?.includes(clusterId) !== true) {
+    const how = "check --state-dir and --cluster-id, or remove --rejoin to start that cluster's server";
+    throw unusable(stateFile, `belongs to cluster ${identity.clusterId}, not to ${clusterId}: ${how}`);
+  }
+  createLogger("server", String(id)).warn(`--rejoin has no effect: ${stateDirectory} already has data`);
 }
 
 async function hasFiles({ fs, stateDirectory, id }: NewServer): Promise<boolean> {

@@ -57,7 +57,7 @@ export async function join(server: NewServer, contacts: readonly string[], stop:
     const { address, status, readIndex } = await findLeader(server, contacts, stop);
     const { clusterId, members, unstarted, term } = status;
     if (memberOf(members, id) !== null && memberOf(unstarted, id) === null) {
-      const how = `remove it first (raftkv member remove ${id}), or replace it (raftkv replace ${id})`;
+      const how = `check --id and the directory. If its disk was lost, remove it first (raftkv member remove ${id}), or replace it (raftkv replace ${id})`;
       throw refusal(id, `cluster ${clusterId} has a member of this id, but its files are not here: ${how}`);
     }
     await fetchUsers(server, clusterId, address);

@@ -3,6 +3,8 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { memoryConnection } from "../../src/net/grpc/memory-socket.ts";
 import { httpService } from "../../src/api/http/http-service.ts";
 import { probes, type HealthSource } from "../../src/api/http/probes.ts";
+import { serverProblems } from "../../src/api/problems.ts";
+import { serverStatus } from "../cli/fake-server.ts";
 import { waitFor } from "../cluster/waiting.ts";
 import { bytes } from "./etcd-api.ts";
 import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
@@ -94,6 +96,18 @@ test("etcd's dashboards and alerts find their metrics", async () => {
   expect(values.get(`grpc_server_handling_seconds_count{${call}}`)).toBe(1);
 });
 
+test.skipIf(IS_ETCD)("etcd's alerts see no calls between servers, and no waits for a lock", async () => {
+  await cluster.client().call("Lock/Lock", { name: bytes("lock") });
+  const series = (await Promise.all([0, 1, 2].map((id) => metrics(id)))).flatMap((all) =>
+    all.keys().toArray(),
+  );
+  const count = (pattern: RegExp): number => series.filter((name) => pattern.test(name)).length;
+  expect(count(/^grpc_server_.*"(?:AppendEntries|RequestVote|ReadIndex|Forward|Publish)"/)).toBe(0);
+  expect(count(/^grpc_server_started_total.*"Lock"/)).toBe(1);
+  expect(count(/_seconds_bucket.*"Lock"/)).toBe(0);
+  await cluster.client().call("KV/DeleteRange", { key: bytes("lock/"), range_end: bytes("lock0") });
+});
+
 test("operations, leases and watches are counted", async () => {
   const before = await metrics();
   const growth = async (): Promise<readonly number[]> => {
@@ -137,7 +151,7 @@ test("probes list their checks, leave some out, and run single ones", async () =
 });
 
 const answerTo = async (source: Partial<HealthSource>, path: string, query = ""): Promise<unknown> => {
-  const response = await probes({ hasLeader: () => true, ...source }).get(path)?.(new URLSearchParams(query));
+  const response = await probes({ problems: () => [], ...source }).get(path)?.(new URLSearchParams(query));
   return [response?.status, await response?.text()];
 };
 
@@ -230,8 +244,7 @@ test("P11: a server whose disk hangs is alive, but neither healthy nor ready", a
   const handle = httpService({
     version: "",
     hosts: [],
-    hasLeader: () => true,
-    stall: () => "disk",
+    problems: () => serverProblems(serverStatus({ leaderId: 0, stall: "disk" })),
     metrics: () => [],
     serve: () => {},
   });
@@ -253,7 +266,7 @@ test("properties that every object has are not paths", async () => {
   const handle = httpService({
     version: "",
     hosts: [],
-    hasLeader: () => true,
+    problems: () => [],
     metrics: () => [],
     serve: () => {},
   });
@@ -287,7 +300,7 @@ test("requests for metrics that arrive together are answered in separate turns o
     setImmediate(() => events.push("turn"));
     return [];
   };
-  const handle = httpService({ version: "", hosts: [], hasLeader: () => true, metrics, serve: () => {} });
+  const handle = httpService({ version: "", hosts: [], problems: () => [], metrics, serve: () => {} });
   const { server: connection } = memoryConnection({});
   const request = {
     method: "GET",

@@ -182,7 +182,7 @@ test("P9, P10: when all servers have lost their disks, the same flags create ano
 test("P9: the error in a cluster of two does not suggest --rejoin, which needs three voters", async () => {
   await fake(0, { clusterId: "old", role: "follower" });
   expect(await bootstrap(newServer(basePort, 1), [0, 1])).toMatchObject({
-    message: expect.stringMatching(/no files; if the cluster has never been used, delete the files/),
+    message: expect.stringMatching(/no files; if the cluster has never been used, move the files/),
   });
 });
 

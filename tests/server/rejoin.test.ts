@@ -1,6 +1,7 @@
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { createServer } from "node:net";
 import { initialConfiguration } from "../../src/engine/raft/configuration.ts";
+import { createServer as createFiles } from "../../src/server/creation.ts";
 import type { NewServer } from "../../src/server/new-server.ts";
 import { rejoin } from "../../src/server/rejoin.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
@@ -130,6 +131,16 @@ test("P10: existing files are not overwritten", async () => {
   const server = lostServer();
   await createServerStore(server.fs, STATE_DIR, IDENTITY);
   await expectRefusal(server, "failedPrecondition", /already exists/);
+  expect((await recover(server)).hardState).toMatchObject({ currentTerm: 0, abstainsUntil: null });
+});
+
+test("--rejoin that is left in a command keeps the files, and refuses those of another cluster", async () => {
+  const server = lostServer();
+  await createServerStore(server.fs, STATE_DIR, IDENTITY);
+  const start = (clusterId: string): Promise<void> =>
+    createFiles(server, { ...CLUSTER, kind: "rejoin", clusterId }, new AbortController().signal);
+  await start(CLUSTER_ID);
+  await expect(start("other")).rejects.toThrow("belongs to cluster c, not to other");
   expect((await recover(server)).hardState).toMatchObject({ currentTerm: 0, abstainsUntil: null });
 });
 

@@ -151,6 +151,8 @@ export class FrontendConnection implements Disposable {
     const details = error.details.replace(/^etcdserver: /, "");
     const explain = (code: ErrorCode, message: string) => new RaftKvError(code, message, { cause: error });
     const unanswered = (message: string) => {
+      if (path === "/raft.FrontEnd/Status")
+        return explain("unavailable", `${message}: see the log of that process`);
       return READS.has(path)
         ? explain("unavailable", `${message}: see "raftkv status"`)
         : explain("unknownOutcome", `${message}: a change may still take effect`);

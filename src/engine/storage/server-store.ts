@@ -100,7 +100,8 @@ export async function createServerStore(
   const files = serverFiles(stateDir, serverId);
   const names = (await fs.listDirectory(files.directory)) ?? [];
   if (fs.exists(files.stateFile) || names.some(isServerData)) {
-    throw unusable(files.directory, `server ${serverId} already exists; erase it first`);
+    const how = `if ${files.stateFile} was lost, put it back. To begin without this data, move the server's files away`;
+    throw unusable(files.directory, `server ${serverId} already exists: ${how}`);
   }
   await makeDirectoryDurably(fs, stateDir);
   await makeDirectoryDurably(fs, files.directory);

@@ -33,7 +33,7 @@ async function findByStateFiles(fs: FileSystem, stateDirectory: string): Promise
   if (clusterId === undefined) return null;
   if (others.length > 0) {
     const what = `${stateDirectory}: the server_<i>.json files belong to different clusters`;
-    const advice = "restore cluster.json, or remove the files of the other clusters";
+    const advice = "restore cluster.json, or move the files of the other clusters away";
     throw new RaftKvError("failedPrecondition", `${what}: ${advice}`);
   }
   const members = new Map<ServerId, Member>();

@@ -1,0 +1,153 @@
+/**
+ * What is wrong with a cluster, in plain words. `raftkv status`, the dashboard and the probes of members and frontends all take their
+ * verdict from here. It runs in the browser, too.
+ */
+import { majority } from "../engine/raft/quorum.ts";
+import { leaderOf } from "../net/wire/leader-of.ts";
+import type { MemberStatus, ServerStatus } from "../net/wire/wire.ts";
+
+/** The most severe first. An error means that writes fail, at one server or at all. */
+const KINDS = {
+  noMajority: { severity: "error", title: "No majority" },
+  corrupt: { severity: "error", title: "Alarm CORRUPT" },
+  noSpace: { severity: "error", title: "Alarm NOSPACE" },
+  diskHangs: { severity: "error", title: "Disk hangs" },
+  diskFull: { severity: "error", title: "Disk full" },
+  commitHangs: { severity: "error", title: "Writes hang" },
+  indexFull: { severity: "error", title: "Memory full" },
+  noLeader: { severity: "error", title: "No leader" },
+  diverged: { severity: "warning", title: "Alarm CORRUPT" },
+  unreachable: { severity: "warning", title: "Degraded" },
+  cutOff: { severity: "warning", title: "Degraded" },
+  catchingUp: { severity: "warning", title: "Degraded" },
+} as const;
+
+export type ProblemKind = keyof typeof KINDS;
+
+export interface Problem {
+  readonly kind: ProblemKind;
+  readonly severity: "error" | "warning";
+  /** The state of a cluster whose most severe problem this is. */
+  readonly title: string;
+  /** null: it is a problem of the whole cluster. */
+  readonly serverId: number | null;
+  /** What is wrong, and what to do. */
+  readonly text: string;
+}
+
+/** The part of a server's status that tells its problems. Servers of earlier releases report no alarms. */
+export type ServerHealth = Pick<
+  ServerStatus,
+  "id" | "leaderId" | "diskFull" | "stall" | "abstains" | "alarms" | "diverged" | "indexFull"
+>;
+
+/** Returns how a sentence names a server. */
+type Naming = (id: number) => string;
+
+const byId: Naming = (id) => `Server ${id}`;
+
+export const NO_LEADER: Problem = problem(
+  "noLeader",
+  null,
+  "There is no leader, so writes wait for an election.",
+);
+
+/** Returns the problems that a client of this one server meets. */
+export function serverProblems(server: ServerHealth): readonly Problem[] {
+  const leader = server.leaderId === undefined ? [NO_LEADER] : [];
+  return sorted([...leader, ...alarmProblems(server, byId), ...ownProblems(server, byId)]);
+}
+
+/** Returns all problems of a cluster, the most severe first. It is healthy if there are none. */
+export function clusterProblems(members: readonly MemberStatus[]): readonly Problem[] {
+  const named: Naming = (id) => `${byId(id)}${nameSuffix(members, id)}`;
+  const leaderId = leaderOf({ members });
+  const servers = members.flatMap(({ server }) => server ?? []);
+  // A server that is behind may still have an alarm that has ended.
+  const [latest] = servers.toSorted((a, b) => b.lastApplied - a.lastApplied);
+  const memberProblems = ({ id, address, server }: MemberStatus): readonly Problem[] => {
+    if (server === null)
+      return [
+        problem("unreachable", id, `${named(id)} does not respond at ${address}. Start it, or read its log.`),
+      ];
+    if (leaderId === null || leaderId === id || leaderId === server.leaderId)
+      return ownProblems(server, named);
+    const text = `${named(id)} has no contact with the leader. If that lasts, check the network between them.`;
+    return [problem("cutOff", id, text), ...ownProblems(server, named)];
+  };
+  return sorted([
+    ...(leaderId === null ? [withoutLeader(spareVoters(members))] : []),
+    ...(latest === undefined ? [] : alarmProblems(latest, named)),
+    ...members.flatMap(memberProblems),
+  ]);
+}
+
+export function canVote({ voter, server }: MemberStatus): boolean {
+  return voter && server !== null && !server.abstains;
+}
+
+/** Returns how many more voters the cluster can lose. Negative: it has no majority. */
+export function spareVoters(members: readonly MemberStatus[]): number {
+  const voters = members.filter(({ voter }) => voter);
+  return voters.filter(canVote).length - majority(voters.length);
+}
+
+/** Returns what follows "Server 2". A default name would only repeat that. */
+export function nameSuffix(members: readonly MemberStatus[], id: number): string {
+  const name = members.find((member) => member.id === id)?.name;
+  return name && name !== `server-${id}` ? ` (${name})` : "";
+}
+
+function withoutLeader(spare: number): Problem {
+  if (spare >= 0) return NO_LEADER;
+  const missing = `${-spare} more ${spare === -1 ? "server" : "servers"}`;
+  return problem("noMajority", null, `There is no majority. Writes need ${missing}.`);
+}
+
+const CORRUPT =
+  'The alarm CORRUPT refuses all writes: the data of the members differs, or a client has raised it. See "The alarm CORRUPT" in the manual.';
+const NO_SPACE =
+  'The alarm NOSPACE refuses puts and new leases. Delete keys and compact, or raise the quota. Then run "etcdctl alarm disarm".';
+
+function alarmProblems({ alarms = [], diverged = [] }: ServerHealth, named: Naming): readonly Problem[] {
+  return [
+    ...(alarms.includes("CORRUPT") ? [problem("corrupt", null, CORRUPT)] : []),
+    ...(alarms.includes("NOSPACE") ? [problem("noSpace", null, NO_SPACE)] : []),
+    ...diverged.map(({ id }) =>
+      problem(
+        "diverged",
+        id,
+        `${named(id)} has the alarm CORRUPT: its data differs from that of the majority. Replace it.`,
+      ),
+    ),
+  ];
+}
+
+function ownProblems(
+  { id, diskFull, stall, indexFull, abstains }: ServerHealth,
+  named: Naming,
+): readonly Problem[] {
+  const all: readonly (readonly [boolean, ProblemKind, string])[] = [
+    [stall === "disk", "diskHangs", "waits for a write to its disk, which hangs. Check the disk."],
+    [
+      stall === "commit",
+      "commitHangs",
+      "leads, but no majority saves its writes. Check the disks of the others.",
+    ],
+    [diskFull, "diskFull", "has a full disk, and saves no writes. It continues when you free disk space."],
+    [indexFull === true, "indexFull", "has no memory for new keys. Delete keys and compact, or add memory."],
+    [abstains, "catchingUp", "is catching up, and does not vote until then."],
+  ];
+  return all
+    .filter(([applies]) => applies)
+    .map(([, kind, text]) => problem(kind, id, `${named(id)} ${text}`));
+}
+
+function problem(kind: ProblemKind, serverId: number | null, text: string): Problem {
+  return { kind, ...KINDS[kind], serverId, text };
+}
+
+function sorted(problems: readonly Problem[]): readonly Problem[] {
+  const order = Object.keys(KINDS);
+  return problems.toSorted((a, b) => order.indexOf(a.kind) - order.indexOf(b.kind));
+}
