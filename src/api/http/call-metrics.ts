@@ -11,7 +11,7 @@ import {
 import type { MessageCounts, Traffic } from "../../net/grpc/http2/stream.ts";
 import type { ServerCall } from "../../net/grpc/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
-import { PEER_METHODS } from "../rpc-server.ts";
+import { isBetweenServers } from "../../auth/call-rights.ts";
 
 /** The names of gRPC's statuses in the metrics of other servers. */
 const CODES: ReadonlyMap<number, string> = new Map(
@@ -30,6 +30,22 @@ const TYPES: ReadonlyMap<string, string> = new Map([
   ["Snapshot", "server_stream"],
 ]);
 
+/** Members and frontends poll each other with this call. */
+const SERVER_STATUS = "/raft.KeyValueStore/Status";
+
+/** These wait by design: for a lock, a process or a transfer of data. Their time would raise etcd's alert for slow requests. */
+const WAITING: ReadonlySet<string> = new Set([
+  "Lock",
+  "Campaign",
+  "StartRaft",
+  "NewCluster",
+  "StartServer",
+  "StopServer",
+  "ReplaceServer",
+  "AddMember",
+  "TakeSnapshot",
+]);
+
 interface Calls {
   readonly labels: Readonly<Record<string, string>>;
   started: number;
@@ -41,7 +57,9 @@ interface Calls {
   readonly peerMethod: string | null;
 }
 
-/** Counts the gRPC calls of a process. */
+const isTimed = ({ labels }: Calls): boolean => !WAITING.has(labels["grpc_method"] ?? "");
+
+/** Counts the gRPC calls of a process. Of calls between servers it reports only the bytes, as etcd does. */
 export class CallMetrics {
   readonly #peerTrafficOf: ((method: string) => Traffic) | undefined;
   readonly #clientTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
@@ -66,7 +84,7 @@ export class CallMetrics {
   }
 
   read(): readonly Metric[] {
-    const all = [...this.#byPath.values()];
+    const all = [...this.#byPath.values()].filter(({ peerMethod }) => peerMethod === null);
     const ended = all.flatMap(({ labels, ended }) =>
       Array.from(ended, ([status, value]): Sample => {
         return { labels: { ...labels, grpc_code: CODES.get(status) ?? String(status) }, value };
@@ -100,7 +118,7 @@ export class CallMetrics {
         name: "grpc_server_handling_seconds",
         help: "How long calls took.",
         type: "histogram",
-        samples: all.map(({ labels, succeeded, failed }) => ({
+        samples: all.filter(isTimed).map(({ labels, succeeded, failed }) => ({
           labels,
           value: Histogram.sum([succeeded, failed]),
         })),
@@ -117,7 +135,7 @@ export class CallMetrics {
       histogram(name, `How long ${method} takes.`, of(method)?.succeeded ?? new Histogram());
     const unary = all.filter(({ labels }) => labels["grpc_type"] === "unary");
     const started = (calls: readonly Calls[]): number => calls.reduce((sum, each) => sum + each.started, 0);
-    const durations = unary.flatMap(({ labels, succeeded, failed }) => {
+    const durations = unary.filter(isTimed).flatMap(({ labels, succeeded, failed }) => {
       const type = labels["grpc_method"] === "Compact" ? "Compaction" : (labels["grpc_method"] ?? "");
       return [succeeded, failed].map(
         (value) => [{ success: String(value === succeeded), type }, value] as const,
@@ -174,7 +192,7 @@ export class CallMetrics {
         succeeded: new Histogram(),
         failed: new Histogram(),
         messages: { sent: 0, received: 0 },
-        peerMethod: PEER_METHODS.has(method) ? method : null,
+        peerMethod: isBetweenServers(path) || path === SERVER_STATUS ? method : null,
       };
       this.#byPath.set(path, calls);
     }

@@ -54,11 +54,8 @@ export class ServerMetrics {
       gauge("etcd_server_proposals_applied_total", "The last applied entry.", machine.appliedIndex),
       gauge("etcd_server_proposals_pending", "Writes that are not committed yet.", pending),
       counter("etcd_server_proposals_failed_total", "Writes with an unknown outcome.", failed),
-      gauge(
-        "etcd_mvcc_db_total_size_in_bytes",
-        "The segments, with their dead records.",
-        store.segments.size,
-      ),
+      gauge("etcd_mvcc_db_total_size_in_bytes", "What counts against the quota.", capacity.countedBytes),
+      gauge("raftkv_segment_bytes", "The segments, with their dead records.", store.segments.size),
       gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Keys and their history.", store.byteLength),
       gauge(
         "etcd_server_quota_backend_bytes",

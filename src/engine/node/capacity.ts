@@ -113,23 +113,32 @@ export class Capacity implements HistoryOptions {
     );
   }
 
+  /** What counts against `quotaBytes`. Dead records take disk space, but no quota. */
+  get countedBytes(): number {
+    const { byteLength, segments } = this.#machine.store;
+    return this.#config.space.quotaBytes === null ? segments.size : byteLength;
+  }
+
+  /** Why new keys are refused; null if they are not. */
+  get keyShortage(): Shortage | null {
+    const { store } = this.#machine;
+    if (store.keys.bufferCount >= USABLE_KEY_BUFFERS) return "keyBuffers";
+    return store.memoryBytes >= this.maxIndexBytes && this.#lastingBytes() >= this.maxIndexBytes
+      ? "memory"
+      : null;
+  }
+
   /** Returns why a command must not be proposed; null if it may. */
   shortageFor(command: Command): Shortage | null {
     const { store, clusterInfo } = this.#machine;
     const { quotaBytes } = this.#config.space;
-    const isIndexFull = store.memoryBytes >= this.maxIndexBytes && this.#lastingBytes() >= this.maxIndexBytes;
-    const lacksBuffers = store.keys.bufferCount >= USABLE_KEY_BUFFERS;
+    const shortage = this.keyShortage;
     // During the alarm the state machine refuses, which also recognises repetitions.
-    if (
-      (quotaBytes === null && !isIndexFull && !lacksBuffers) ||
-      clusterInfo.isOutOfSpace ||
-      !needsSpace(command)
-    )
+    if ((quotaBytes === null && shortage === null) || clusterInfo.isOutOfSpace || !needsSpace(command))
       return null;
     const puts = command.kind === "operation" ? putsOf(command.operation) : writesOf(command);
     const bytes = puts.reduce((sum, { key, value }) => sum + key.length + (value?.length ?? 0), 0);
     if (store.byteLength + bytes > (quotaBytes ?? Infinity)) return "quota";
-    const shortage = lacksBuffers ? "keyBuffers" : isIndexFull ? "memory" : null;
     return shortage !== null && puts.some(({ key }) => store.get(key) === null) ? shortage : null;
   }
 

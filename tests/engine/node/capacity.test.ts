@@ -39,6 +39,18 @@ test("a retention takes the place of the limits of the history", () => {
   expect([capacity.revisions > 3e9, capacity.bytes]).toEqual([true, Infinity]);
 });
 
+test("dead records count against the disk, but not against a quota", () => {
+  const counted = ["", "[Limits]\nquota_backend_bytes = 100000"].map((settings) => {
+    const { machine, capacity, apply } = member(settings);
+    for (const command of [put("a", "x".repeat(10_000)), put("a"), put("b", "x".repeat(40_000))])
+      void apply(command);
+    void apply({ kind: "compact", revision: machine.revision, ...IDS });
+    tidy(machine.store);
+    return Math.floor(capacity.countedBytes / 10_000);
+  });
+  expect(counted).toEqual([5, 4]);
+});
+
 test("a write beyond the quota raises NOSPACE, and the state machine refuses it", async () => {
   const { capacity, apply } = member("[Limits]\nquota_backend_bytes = 1000");
   const large = put("a", "x".repeat(600));
