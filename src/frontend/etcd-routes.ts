@@ -16,6 +16,7 @@ import { unary } from "../net/grpc/unary-method.ts";
 import { ANSWER_LOST, etcdError } from "../net/wire/etcd-errors.ts";
 import { answerSizeOfWrite, MAY_BE_LARGE } from "../api/etcd/answer-size.ts";
 import { AUTHENTICATE } from "../api/etcd/auth-service.ts";
+import { isServing } from "../api/http/probes.ts";
 import { healthWatch } from "../api/etcd/health-service.ts";
 import { decoded, firstInteger, type EtcdMethod } from "../api/etcd/method.ts";
 import { RANGE_STREAM } from "../api/etcd/range-stream.ts";
@@ -162,7 +163,7 @@ export function etcdRoutes(router: Router, current: CurrentCluster, queue: TurnQ
     route("/etcdserverpb.Maintenance/Alarm", (request) =>
       decoded(request, firstInteger) === 0 ? "read" : "writeWithoutIds",
     ),
-    healthWatch(async () => (await current.hasLeader()) && (await current.stall()) === null, queue),
+    healthWatch(() => isServing(current), queue),
     queued("/v3lockpb.Lock/Lock"),
     queued("/v3electionpb.Election/Campaign"),
     [OBSERVE, relayWaiting(leaders, OBSERVE)],

@@ -178,8 +178,7 @@ async function serve(
   const http = httpService({
     version,
     hosts,
-    hasLeader: () => current.hasLeader(),
-    stall: () => current.stall(),
+    problems: (isUrgent) => current.problems(isUrgent),
     metrics: () => calls.read(),
     serve: (connection) => rpcServer.serve(connection),
     pages,

@@ -93,7 +93,12 @@ export async function bootstrap(server: NewServer, cluster: NewCluster, stop: Ab
   await using backup =
     path === null ? null : await readBumpedBackup(server.fs, path, bump, loggedProgress(log));
   const waiting = new WaitingServer(server, cluster, backup);
-  await holdingPort(server, () => waiting.untilCreated(stop, clusterId), waiting.handlers());
+  await holdingPort(
+    server,
+    () => waiting.untilCreated(stop, clusterId),
+    waiting.handlers(),
+    () => waiting.whyWaiting,
+  );
   if (backup === null) return;
   const { size: keys, revision } = backup.state.store;
   log.info("restored a backup", { path, keys, revision });
@@ -154,6 +159,8 @@ class WaitingServer {
   readonly #log: Logger;
   /** null until the id of the cluster is known. */
   #creation: Promise<void> | null = null;
+  /** As of the last log line. */
+  #absent: readonly string[] = [];
 
   constructor(server: NewServer, cluster: NewCluster, backup: SnapshotContent | null) {
     const { members, origin: { token, bump } = EMPTY_ORIGIN } = cluster;
@@ -202,8 +209,14 @@ class WaitingServer {
     }
   }
 
+  get whyWaiting(): string {
+    const absent = this.#absent.length === 0 ? "" : `: ${this.#absent.join("; ")}`;
+    return `waits for the other members of a new cluster${absent}. ${WHY_ALL}`;
+  }
+
   async #logAbsent(stop: AbortSignal): Promise<void> {
     const absent = await absentMembers(this.#server, this.#members);
+    this.#absent = absent.map(({ id, why }) => `server ${id} at ${why}`);
     if (absent.length === 0 || this.#creation !== null || stop.aborted) return;
     this.#log.warn(`waiting for other servers to create the cluster. ${WHY_ALL}`, {
       servers: absent.map(({ id }) => id),
@@ -229,7 +242,7 @@ class WaitingServer {
     return [
       `cluster ${clusterId} is running at ${address}, but this server has no files`,
       ...(count < MIN_VOTERS ? [] : [lostDisk]),
-      "if the cluster has never been used, delete the files of all its servers and start them again",
+      "if the cluster has never been used, move the files of all its servers away and start them again",
     ].join("; ");
   }
 

@@ -12,6 +12,7 @@ import { etcdError } from "../net/wire/etcd-errors.ts";
 import type { Addresses } from "../api/raft/addresses.ts";
 import { httpService } from "../api/http/http-service.ts";
 import { NO_SITES } from "../api/http/other-sites.ts";
+import { NO_LEADER } from "../api/problems.ts";
 import { gauge } from "../base/observability/metrics.ts";
 import type { ClientPort, ServerOptions } from "./options.ts";
 import { LONG_IDS_VERSION, reportedVersion } from "../engine/kv/cluster-version.ts";
@@ -36,12 +37,13 @@ export interface NewServer {
  * Runs `create` while listening on the server's port. This proves that an earlier process of the server has ended, and
  * keeps another one from starting. Rejects with RaftKvError "io" if the port is in use. Calls without a handler are
  * refused with "unavailable", so that a frontend which still takes this server for the leader looks for another one.
- * All ports answer health checks: the server is alive, and not ready.
+ * All ports answer health checks: the server is alive, and not ready. `whyWaiting` completes "server 1 …" for `raftkv status`.
  */
 export async function holdingPort<T>(
   { id, hosts, port, options }: NewServer,
   create: () => Promise<T>,
   handlers: Partial<Handlers<"KeyValueStore">> = {},
+  whyWaiting: () => string = () => "is being created: its log tells what it waits for",
 ): Promise<T> {
   const refuse = async (): Promise<never> => {
     throw new RaftKvError("unavailable", `server ${id} is being created`);
@@ -60,7 +62,7 @@ export async function holdingPort<T>(
         hosts: at.hosts,
         isEncrypted: at.tls?.allowsPlain === false,
         sites: (at.serves !== "metrics" ? options?.sites : null) ?? NO_SITES,
-        hasLeader: () => false,
+        problems: () => [NO_LEADER],
         isBehind: () => true,
         metrics: () => [gauge("etcd_server_has_leader", "Whether this server knows a leader.", false)],
         serve: (connection) => rpcServer.serve(connection),
@@ -75,7 +77,10 @@ export async function holdingPort<T>(
   };
   const rpcServer: RpcServer = newRpcServer({ hosts, tls: incomingTls(), serves: "all" }, false);
   rpcServer.add("KeyValueStore", { ...refusals("KeyValueStore"), ...handlers } as Handlers<"KeyValueStore">);
-  rpcServer.add("FrontEnd", refusals("FrontEnd") as unknown as Handlers<"FrontEnd">);
+  rpcServer.add("FrontEnd", {
+    ...(refusals("FrontEnd") as unknown as Handlers<"FrontEnd">),
+    Status: async () => ({ code: "UNAVAILABLE", error: `server ${id} ${whyWaiting()}` }),
+  });
   await rpcServer.listen(hosts, port);
   try {
     // As at etcd, clients of gRPC go on waiting for these ports, or use another member.

@@ -32,7 +32,7 @@ import { callerRights } from "../auth/caller-rights.ts";
 import { EtcdServices } from "../api/etcd/services.ts";
 import { Tokens } from "../auth/tokens.ts";
 import { httpService, type Pages } from "../api/http/http-service.ts";
-import { memberHealth } from "../api/http/member-health.ts";
+import { memberHealth, serverHealth } from "../api/http/member-health.ts";
 import { NO_SITES } from "../api/http/other-sites.ts";
 import { ServerMetrics } from "../api/http/server-metrics.ts";
 import { Addresses } from "../api/raft/addresses.ts";
@@ -221,6 +221,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   });
   const onServerRefused = connectionLog(log, "server refused");
   const onRefused = connectionLog(log, "connection refused");
+  const health = () => serverHealth(node, machine, capacity);
   const newRpcServer = (
     hosts: readonly string[],
     port: Required<Pick<RpcServerOptions, "guard" | "tls">> & { readonly isOnlyGrpc?: boolean },
@@ -237,7 +238,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
             isEncrypted: port.tls?.allowsPlain === false,
             // As in etcd, a port for metrics has no list of hosts.
             sites: pages === undefined ? NO_SITES : options.sites,
-            ...memberHealth(node, machine, systemClock),
+            ...memberHealth(node, health, systemClock),
             metrics: () => metrics.read(node, machine, capacity, etcd, identity),
             serve: (connection) => server.serve(connection),
             servesJson: options.servesJson,
@@ -266,6 +267,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     limits: config.limits,
     clock: systemClock,
     version,
+    health,
     usage: usageMeter(serverFiles(stateDirectory, id).directory, systemClock),
     valueLength: (key) => machine.store.get(key)?.valueLength ?? 0,
     rightsOf: (call) => callerRights(call, guard, users.auth),

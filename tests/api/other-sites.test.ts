@@ -44,7 +44,7 @@ test.each([
       hosts: ["127.0.0.1"],
       isEncrypted: false,
       sites: { origins, hosts },
-      hasLeader: () => true,
+      problems: () => [],
       metrics: () => [],
       serve() {},
     });

@@ -1,6 +1,7 @@
 /** How calls of etcd's clients reach the leader, and what the clients get when there is none. */
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { encodeMessage } from "../../src/base/message-writer.ts";
+import { isServing } from "../../src/api/http/probes.ts";
 import { CurrentCluster } from "../../src/api/cluster/current-cluster.ts";
 import { etcdRoutes } from "../../src/frontend/etcd-routes.ts";
 import { Router } from "../../src/frontend/router.ts";
@@ -185,10 +186,10 @@ test("C7: a follower does not relay the 'leader changed' of an earlier release",
 });
 
 test("an idle frontend stays healthy when another server takes the leadership", async () => {
-  expect(await current.hasLeader()).toBe(true);
+  expect(await isServing(current)).toBe(true);
   fakes.store(0).role = "follower";
   fakes.store(1).lead(2);
-  await waitFor("the frontend finds the next leader", () => current.hasLeader());
+  await waitFor("the frontend finds the next leader", () => isServing(current));
 });
 
 test("I4: a put is answered while more than a thousand watches on its connection stay open", async () => {

@@ -126,7 +126,7 @@ export class FakeStore {
     const { id, clusterId, role, term, abstains, configurationIndex, commitIndex } = this;
     const members = [...this.members];
     const status = { id, clusterId, role, term, abstains, members, configurationIndex, commitIndex };
-    return { ...status, pid: process.pid, version: "fake" };
+    return { ...status, ...(role === "leader" ? { leaderId: id } : {}), pid: process.pid, version: "fake" };
   }
 }
 

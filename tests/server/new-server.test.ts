@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { connect } from "node:http2";
 import { NO_SITES } from "../../src/api/http/other-sites.ts";
 import { holdingPort, type NewServer } from "../../src/server/new-server.ts";
+import { failureLine } from "../cli/command-answer.ts";
 import { call, closeAll, newClient } from "../net/grpc/serving.ts";
 import { freePorts } from "../cluster/free-ports.ts";
 
@@ -39,5 +40,9 @@ test("a server that waits for its cluster is alive on all ports, and its clients
     expect(headers).toMatchObject({ ":status": 200 });
     const { isUnseen } = await call(newClient(client), "/etcdserverpb.KV/Put", "", { timeoutMs: 100 });
     expect(isUnseen).toBe(true);
+    for (const each of [port, client]) {
+      const line = await failureLine(["status", "--address", `127.0.0.1:${each}`, "--timeout", "0.3"]);
+      expect(line).toBe("server 0 is being created: its log tells what it waits for");
+    }
   }).finally(closeAll);
 });

@@ -2,10 +2,13 @@ import { CHANGING_MESSAGE, NO_CLUSTER_MESSAGE, type Cluster } from "./cluster.ts
 import { deadlineIn, remainingMs, type Deadline } from "../../base/deadline.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import type { WireCode } from "../../net/wire/wire.ts";
+import { NO_LEADER, serverProblems, type Problem } from "../problems.ts";
 import { ClusterConnection, type ClusterConnectionOptions } from "./cluster-connection.ts";
 import { failedReply, type FrontendReply } from "./frontend-reply.ts";
 
 const STATUS_TIMEOUT_MS = 500;
+/** Well below the 1 s that a liveness probe of Kubernetes waits. */
+const URGENT_MS = 300;
 
 /** The cluster that calls are routed to. StartRaft replaces it; calls wait meanwhile. */
 export class CurrentCluster {
@@ -69,14 +72,12 @@ export class CurrentCluster {
     );
   }
 
-  /** Asks the leader what hangs there. */
-  async stall(): Promise<"disk" | "commit" | null> {
-    const stall = (await this.#leaderStatus())?.stall;
-    return stall === "disk" || stall === "commit" ? stall : null;
-  }
-
-  async hasLeader(): Promise<boolean> {
-    return (await this.#leaderStatus()) !== null;
+  /** Asks the leader for its problems, which are those of a frontend's clients. With `isUrgent`, a silent leader has none. */
+  problems(isUrgent: boolean): Promise<readonly Problem[]> {
+    const asked = this.#leaderStatus().then((leader) =>
+      leader === null ? [NO_LEADER] : serverProblems(leader),
+    );
+    return isUrgent ? Promise.race([asked, Bun.sleep(URGENT_MS).then(() => [])]) : asked;
   }
 
   /** Asks the server that is known to lead. If it no longer does, asks its successor. */

@@ -79,6 +79,7 @@ const METHODS: Readonly<Record<string, string>> = {
   "/v3/raftkv/Status": "raft.FrontEnd/Status",
   "/v3/raftkv/WhoAmI": "raft.FrontEnd/WhoAmI",
   "/v3/raftkv/StartRaft": "raft.FrontEnd/StartRaft",
+  "/v3/raftkv/NewCluster": "raft.FrontEnd/NewCluster",
   "/v3/raftkv/StartServer": "raft.FrontEnd/StartServer",
   "/v3/raftkv/StopServer": "raft.FrontEnd/StopServer",
   "/v3/raftkv/TransferLeadership": "raft.FrontEnd/TransferLeadership",

@@ -1,7 +1,11 @@
-/** What the probes ask of a running server. */
+/** What a running server knows of its health. */
+import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
+import type { Capacity } from "../../engine/node/capacity.ts";
+import { alarmMemberOf } from "../../engine/node/corruption-alarms.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
+import { serverProblems, type ServerHealth } from "../problems.ts";
 import type { HealthSource } from "./probes.ts";
 
 /** A read is repeated for so long, so that a change of leaders fails no probe. */
@@ -10,8 +14,24 @@ const RETRY_MS = 50;
 
 const TIMED_OUT = "etcdserver: request timed out";
 
-export function memberHealth(node: Node, machine: KvStateMachine, clock: Clock): HealthSource {
-  const hasLeader = (): boolean => node.status().leaderId !== null;
+export function serverHealth(node: Node, { clusterInfo }: KvStateMachine, capacity: Capacity): ServerHealth {
+  const { id, leaderId, diskFull, abstains, configuration } = node.status();
+  const outvoted = clusterInfo.alarms.filter(({ type, isAutomatic }) => type === CORRUPT && isAutomatic);
+  return {
+    id,
+    ...(leaderId === null ? {} : { leaderId }),
+    diskFull,
+    ...(node.stall === null ? {} : { stall: node.stall }),
+    abstains,
+    alarms: [...(clusterInfo.isOutOfSpace ? ["NOSPACE"] : []), ...(clusterInfo.isCorrupt ? ["CORRUPT"] : [])],
+    diverged: configuration.filter((each) =>
+      outvoted.some(({ member }) => member === alarmMemberOf(each.id)),
+    ),
+    ...(capacity.keyShortage === null ? {} : { indexFull: true }),
+  };
+}
+
+export function memberHealth(node: Node, health: () => ServerHealth, clock: Clock): HealthSource {
   const read = async (endMs: number): Promise<string | null> => {
     for (; clock.nowMs() < endMs; await pause(clock, RETRY_MS)) {
       const { kind } = await node.read();
@@ -21,7 +41,7 @@ export function memberHealth(node: Node, machine: KvStateMachine, clock: Clock):
     return TIMED_OUT;
   };
   return {
-    hasLeader,
+    problems: () => serverProblems(health()),
     read() {
       const late = Promise.withResolvers<string>();
       const timer = clock.setTimer(READ_MS, () => late.resolve(TIMED_OUT));
@@ -33,8 +53,5 @@ export function memberHealth(node: Node, machine: KvStateMachine, clock: Clock):
       // A server that waits to be added has no vote either.
       return !configuration.some((member) => member.id === id && member.voter);
     },
-    isOutOfSpace: () => machine.clusterInfo.isOutOfSpace,
-    isCorrupt: () => machine.clusterInfo.isCorrupt,
-    stall: () => node.stall,
   };
 }

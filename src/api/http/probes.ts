@@ -1,31 +1,53 @@
 /** Answers /health, /livez and /readyz with the checks and the texts of etcd. */
 import { counter, family, type Metric } from "../../base/observability/metrics.ts";
-import type { Stall } from "../../engine/node/node.ts";
+import type { Problem, ProblemKind } from "../problems.ts";
 
 /** What a process knows of its health. What is missing does not apply to it. */
 export interface HealthSource {
-  readonly hasLeader: () => boolean | Promise<boolean>;
+  /** Returns those that the clients of this process meet. With `isUrgent`, it may leave out what it cannot learn at once. */
+  readonly problems: (isUrgent: boolean) => readonly Problem[] | Promise<readonly Problem[]>;
   /** Resolves to why a linearizable read has failed; null if it has not. */
   readonly read?: () => Promise<string | null>;
   /** Returns whether the server has not caught up since its start. */
   readonly isBehind?: () => boolean;
   readonly isLearner?: () => boolean;
-  /** Returns whether the alarm NOSPACE is active. */
-  readonly isOutOfSpace?: () => boolean;
-  /** Returns whether the alarm CORRUPT refuses writes. */
-  readonly isCorrupt?: () => boolean;
-  readonly stall?: () => Stall | null | Promise<Stall | null>;
 }
 
 export type Answer = (query: URLSearchParams) => Response | Promise<Response>;
 
 /** Returns why the check fails; null if it passes. */
-type Check = () => string | null | Promise<string | null>;
+type Check = (kinds: ReadonlySet<ProblemKind>) => string | null | Promise<string | null>;
 
-const STALLS: Readonly<Record<Stall, string>> = {
-  disk: "a write to the disk hangs",
-  commit: "no majority saves the writes",
-};
+type Texts = readonly (readonly [ProblemKind, string])[];
+
+const STALLS: Texts = [
+  ["diskHangs", "a write to the disk hangs"],
+  ["commitHangs", "no majority saves the writes"],
+];
+
+/** As in the list of alarms, a full disk counts as NOSPACE. */
+const ALARMS: Texts = [
+  ["corrupt", "CORRUPT"],
+  ["noSpace", "NOSPACE"],
+  ["diskFull", "NOSPACE"],
+];
+
+function firstOf(texts: Texts, kinds: ReadonlySet<ProblemKind>): string | null {
+  return texts.find(([kind]) => kinds.has(kind))?.[1] ?? null;
+}
+
+async function kindsOf(
+  source: Pick<HealthSource, "problems">,
+  isUrgent = false,
+): Promise<ReadonlySet<ProblemKind>> {
+  return new Set((await source.problems(isUrgent)).map(({ kind }) => kind));
+}
+
+/** Resolves to the status for gRPC's health service. As in etcd, alarms do not count: clients must reach a member to end them. */
+export async function isServing(source: Pick<HealthSource, "problems">): Promise<boolean> {
+  const kinds = await kindsOf(source);
+  return !kinds.has("noLeader") && firstOf(STALLS, kinds) === null;
+}
 
 const BEHIND = "this member has not caught up since its start";
 
@@ -41,35 +63,36 @@ const checkCounts = new Map<
 
 /** Returns the answers by their paths. */
 export function probes(source: HealthSource): ReadonlyMap<string, Answer> {
-  const { hasLeader, read, isBehind, isLearner, isCorrupt, stall } = source;
+  const { read, isBehind, isLearner } = source;
   const ready: Readonly<Record<string, Check>> = {
-    data_corruption: () => (isCorrupt?.() === true ? "alarm activated: CORRUPT" : null),
+    data_corruption: (kinds) => (kinds.has("corrupt") ? "alarm activated: CORRUPT" : null),
     serializable_read: () => (isBehind?.() === true ? BEHIND : null),
-    linearizable_read: async () =>
-      (await hasLeader()) ? ((await read?.()) ?? null) : "etcdserver: no leader",
+    linearizable_read: async (kinds) =>
+      kinds.has("noLeader") ? "etcdserver: no leader" : ((await read?.()) ?? null),
     non_learner: () => (isLearner?.() === true ? "not supported for learner" : null),
-    async [WRITE]() {
-      const stalled = await stall?.();
-      return stalled ? STALLS[stalled] : null;
-    },
+    [WRITE]: (kinds) => firstOf([...STALLS, ["diskFull", "the disk is full"]], kinds),
   };
   return new Map([
     ["/health", (query) => health(source, query)],
     // A restart does not help a member that waits for its cluster, so it is alive.
-    ...answersOf("livez", { serializable_read: () => null }),
-    ...answersOf("readyz", ready),
+    ...answersOf("livez", { serializable_read: () => null }, { problems: () => [] }),
+    ...answersOf("readyz", ready, source),
   ]);
 }
 
-function answersOf(type: string, checks: Readonly<Record<string, Check>>): (readonly [string, Answer])[] {
+function answersOf(
+  type: string,
+  checks: Readonly<Record<string, Check>>,
+  source: HealthSource,
+): (readonly [string, Answer])[] {
   const all = Object.entries(checks);
   const included = (query: URLSearchParams) =>
     all.filter(([name]) => !query.getAll("exclude").includes(name));
   return [
-    [`/${type}`, (query) => run(type, included(query), query)],
+    [`/${type}`, async (query) => run(type, included(query), await kindsOf(source), query)],
     ...all.map((one): readonly [string, Answer] => [
       `/${type}/${one[0]}`,
-      (query) => run(type, [one], query),
+      async (query) => run(type, [one], await kindsOf(source), query),
     ]),
   ];
 }
@@ -77,9 +100,10 @@ function answersOf(type: string, checks: Readonly<Record<string, Check>>): (read
 async function run(
   type: string,
   checks: readonly (readonly [string, Check])[],
+  kinds: ReadonlySet<ProblemKind>,
   query: URLSearchParams,
 ): Promise<Response> {
-  const failures = await Promise.all(checks.map(async ([, check]) => check()));
+  const failures = await Promise.all(checks.map(async ([, check]) => check(kinds)));
   const lines = checks.map(([name], at) => {
     const failure = failures[at] ?? null;
     count(type, name, failure === null);
@@ -98,14 +122,16 @@ async function health(source: HealthSource, query: URLSearchParams): Promise<Res
 
 /** Resolves to "" if there is none. */
 async function illness(source: HealthSource, query: URLSearchParams): Promise<string> {
-  const excluded = query.getAll("exclude");
-  if (source.isCorrupt?.() === true && !excluded.includes("CORRUPT")) return "ALARM CORRUPT";
-  if (source.isOutOfSpace?.() === true && !excluded.includes("NOSPACE")) return "ALARM NOSPACE";
+  const isSerializable = query.get("serializable") === "true";
+  const kinds = await kindsOf(source, isSerializable);
+  const included = ALARMS.filter(([, name]) => !query.getAll("exclude").includes(name));
+  const alarm = firstOf(included, kinds);
+  if (alarm !== null) return `ALARM ${alarm}`;
   // The process only has to answer.
-  if (query.get("serializable") === "true") return "";
-  const [hasLeader, stalled] = await Promise.all([source.hasLeader(), source.stall?.()]);
-  if (stalled) return `STALLED: ${STALLS[stalled]}`;
-  if (!hasLeader) return "RAFT NO LEADER";
+  if (isSerializable) return "";
+  const stall = firstOf(STALLS, kinds);
+  if (stall !== null) return `STALLED: ${stall}`;
+  if (kinds.has("noLeader")) return "RAFT NO LEADER";
   if (source.isBehind?.() === true) return `BEHIND: ${BEHIND}`;
   const failure = (await source.read?.()) ?? null;
   return failure === null ? "" : `RANGE ERROR:${failure}`;

@@ -33,6 +33,7 @@ import type {
 } from "../../net/wire/wire.ts";
 import type { Identity } from "../../engine/storage/store.ts";
 import { probe } from "../../net/probe.ts";
+import type { ServerHealth } from "../problems.ts";
 import { isDescription, type Members } from "../members.ts";
 import { acceptsOnlyTls } from "../../net/tls.ts";
 import { isBetweenServers } from "../../auth/call-rights.ts";
@@ -59,6 +60,7 @@ export interface ServiceContext {
   readonly limits: Limits;
   readonly clock: Clock;
   readonly version: string;
+  readonly health: () => ServerHealth;
   readonly usage: () => Usage | null;
   /** Reads nothing from the disk. 0 for a missing key. */
   readonly valueLength: (key: ByteString) => number;
@@ -183,15 +185,15 @@ export function serverStatus({
   addresses,
   members,
   version,
+  health,
   usage,
 }: ServiceContext): Partial<ServerStatus> {
-  const { role, currentTerm, leaderId, commitIndex, lastLogIndex, ...more } = node.status();
+  const { role, currentTerm, commitIndex, lastLogIndex, ...more } = node.status();
   return {
-    id: identity.serverId,
+    ...health(),
     clusterId: identity.clusterId,
     role,
     term: currentTerm,
-    ...(leaderId === null ? {} : { leaderId }),
     commitIndex,
     lastApplied: node.appliedIndex,
     lastLogIndex,
@@ -202,9 +204,6 @@ export function serverStatus({
     supportedVersion: SUPPORTED_VERSION,
     snapshotIndex: more.snapshotIndex,
     firstLogIndex: more.firstLogIndex,
-    diskFull: more.diskFull,
-    ...(node.stall === null ? {} : { stall: node.stall }),
-    abstains: more.abstains,
     members: more.configuration.map((member) => ({ ...member, address: addresses.advertised(member) })),
     configurationIndex: more.configurationIndex,
     usage: usage(),

@@ -39,7 +39,7 @@ export async function call<Answer>(
 }
 
 /** Changes the cluster. Rejects if the reply has an error. */
-export async function manage<M extends "StartRaft" | "StartServer" | "StopServer" | "TransferLeadership">(
+export async function manage<M extends "NewCluster" | "StartServer" | "StopServer" | "TransferLeadership">(
   method: M,
   request: FrontEndRpcs[M]["request"],
 ): Promise<void> {

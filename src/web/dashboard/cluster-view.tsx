@@ -1,7 +1,8 @@
-import type { ClusterEvent, MemberStatus } from "../../net/wire/wire.ts";
+import { clusterProblems, nameSuffix } from "../../api/problems.ts";
+import type { ClusterEvent } from "../../net/wire/wire.ts";
 import { Chart, type Series } from "./chart.tsx";
 import { formatMoment } from "./format.ts";
-import { healthOf, type Tone } from "./health.ts";
+import { healthOf, toneOf, type Tone } from "./health.ts";
 import { ServerCard, type ClusterProps } from "./server-card.tsx";
 import type { Sample } from "./traffic.ts";
 
@@ -31,18 +32,13 @@ interface ClusterViewProps extends ClusterProps {
   readonly samples: readonly Sample[];
 }
 
-/** Returns what follows "Server 2". A default name would only repeat that. */
-function nameOf(members: readonly MemberStatus[], id: number): string {
-  const name = members.find((member) => member.id === id)?.name;
-  return name && name !== `server-${id}` ? ` (${name})` : "";
-}
-
 export function ClusterView({ isStale, samples, ...cluster }: ClusterViewProps) {
   const { members, events, clusterId, version, memberId } = cluster.status;
   const source = memberId === undefined ? "this frontend" : `server ${memberId}`;
+  const problems = isStale ? [] : clusterProblems(members);
   const [tone, label, detail] = isStale
     ? ["muted", "Unknown", "This is the last known state."]
-    : healthOf(members);
+    : healthOf(members, problems);
   return (
     <>
       <div class="row title">
@@ -56,6 +52,16 @@ export function ClusterView({ isStale, samples, ...cluster }: ClusterViewProps) 
           <ServerCard key={member.id} member={member} {...cluster} />
         ))}
       </div>
+      {/* Below the cards, so that a new problem moves no button under the pointer. */}
+      {problems.length > 0 && (
+        <section class="stack" aria-label="Problems">
+          {problems.map((problem) => (
+            <p key={problem.text} class={`notice ${toneOf(problem)}`}>
+              {problem.text}
+            </p>
+          ))}
+        </section>
+      )}
       {memberId !== undefined && (
         <p class="muted small">
           Server {memberId} serves this page. It cannot start or stop servers, and notes events only while a
@@ -88,7 +94,7 @@ export function ClusterView({ isStale, samples, ...cluster }: ClusterViewProps) 
               <span class={`dot ${EVENTS[kind][0]}`} />
               <span class="grow">
                 Server {id}
-                {nameOf(members, id)} {EVENTS[kind][1]} {kind === "elected" && term}
+                {nameSuffix(members, id)} {EVENTS[kind][1]} {kind === "elected" && term}
               </span>
               <span class="muted">{formatMoment(timeMs)}</span>
             </li>

@@ -1,9 +1,10 @@
+import { canVote, spareVoters } from "../../api/problems.ts";
 import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
 import { Alert } from "./alert.tsx";
 import { manage } from "./api.ts";
 import { formatCount, formatSize } from "./format.ts";
-import { canVote, spareVoters, type Tone } from "./health.ts";
+import type { Tone } from "./health.ts";
 import { useAction } from "./hooks.ts";
 
 export interface ClusterProps {
