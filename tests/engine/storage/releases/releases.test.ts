@@ -57,6 +57,9 @@ function expectRetryIds(machine: KvStateMachine): void {
 describe.each(["d319305", "08cada9", "c2b57a4"] as const)("the files of %s", (commit) => {
   const disk = DISKS[commit];
   const allKeys = { ...FIRST_KEYS, counter: "12", ...(commit === "d319305" ? {} : { leased: "yes" }) };
+  // From format 5 on, each server lays out its segments in its own way.
+  const stateOf = ({ machine }: { machine: KvStateMachine }): unknown =>
+    commit === "c2b57a4" ? machine.digest() : [...machine.freeze().sections()].join();
 
   test.each([
     ["/log-only", [0, 1, 2], FIRST_KEYS, 1],
@@ -78,9 +81,6 @@ describe.each(["d319305", "08cada9", "c2b57a4"] as const)("the files of %s", (co
         expect(members).toMatchObject(ids.map((id) => ({ id, voter: true })));
         expect<unknown>(log.entries).toEqual(servers[0]?.log.entries.slice(log.base.index));
       }
-      // Each server lays out its segments in its own way.
-      const stateOf = ({ machine }: { machine: KvStateMachine }): unknown =>
-        commit === "c2b57a4" ? machine.digest() : [...machine.freeze().sections()].join();
       expect(new Set(servers.map(stateOf)).size).toBe(1);
     },
   );
