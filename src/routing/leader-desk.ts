@@ -1,6 +1,7 @@
 /** The leader's side of routing. It serves the other members, and this one, in the same way. */
 import { checkCommand } from "../engine/kv/command-codec.ts";
 import { pause, type Clock } from "../engine/node/clock.ts";
+import type { Confirmation } from "../engine/node/linearizable-reads.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { ProposalRefusal } from "../engine/node/pending-proposals.ts";
 import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
@@ -16,12 +17,6 @@ export interface Urgency {
   arrived(body: Buffer): void;
   /** Returns whether the answer depends on entries that are not applied yet. */
   needsApplied(body: Buffer): boolean;
-}
-
-/** Both resolve to whether this server leads: when a majority has confirmed it, and when it has applied all that was acknowledged. */
-interface Confirmation {
-  readonly majority: Promise<boolean>;
-  readonly applied: Promise<boolean>;
 }
 
 /** A command whose kind is known. */
@@ -145,7 +140,7 @@ export class LeaderDesk {
       this.#nextConfirmationMs = this.#clock.nowMs() + pauseMs;
       this.#unconfirmed = 0;
       this.#confirmation = null;
-      return { majority: this.#node.confirmMajority(), applied: this.#node.confirmLeadership() };
+      return this.#node.confirmLeadership();
     });
     return this.#confirmation;
   }

@@ -43,7 +43,7 @@ test("all servers have the same hash at a revision, also after a compaction", as
   expect(await hashes("0")).toEqual(await hashes(header.revision));
   await client.call("KV/Compact", { revision: 4, physical: true });
   const compacted = await hashes("4");
-  expect(compacted).toEqual(SERVERS.map(() => ({ ...compacted[0], compact_revision: "4" })));
+  for (const each of compacted) expect(each).toEqual({ ...compacted[0], compact_revision: "4" });
   expect(await failure(client.call("Maintenance/HashKV", { revision: 3 }))).toBe(
     "11 etcdserver: mvcc: required revision has been compacted",
   );

@@ -88,8 +88,8 @@ test("a range can be read as a stream", async () => {
 });
 
 test("a stream has many chunks, and only the last one has the header and the count", async () => {
-  const value = (n: number): string => `${(7 * n) % 45}`.padEnd(1000, "v");
-  await Promise.all(Array.from({ length: 45 }, (_, n) => client.put(`chunks/${n}`, value(n))));
+  const values = Array.from({ length: 45 }, (_, n) => `${(7 * n) % 45}`.padEnd(1000, "v"));
+  await Promise.all(values.map((value, n) => client.put(`chunks/${n}`, value)));
   // etcd sorts each chunk by itself, and then loses or repeats keys.
   const sorted = IS_ETCD
     ? []

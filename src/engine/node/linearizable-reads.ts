@@ -33,6 +33,19 @@ export type Readiness =
   /** The leader does not reply, or this server is too far behind it. */
   | { readonly kind: "unavailable"; readonly why: string };
 
+/** Both promises resolve to whether this server leads. */
+export interface Confirmation {
+  /** When a majority has followed it after the call. */
+  readonly majority: Promise<boolean>;
+  /** When it has also applied everything that was acknowledged before the call. */
+  readonly applied: Promise<boolean>;
+}
+
+const UNCONFIRMED: Confirmation = {
+  majority: Promise.resolve(false),
+  applied: Promise.resolve(false),
+};
+
 /** How long a read waits for the log to be applied. Longer than that usually takes, but shorter than callers wait. */
 const MAX_BEHIND_MS = 2000;
 
@@ -84,6 +97,7 @@ export class LinearizableReads {
   #confirmed: ConfirmedGroup[] = [];
   #nextId: ReadId = 1;
   #pending = 0;
+  #isStopped = false;
   #lowestReadIndex: LogIndex = Infinity;
 
   constructor(parts: ReadsParts) {
@@ -95,19 +109,24 @@ export class LinearizableReads {
     return this.#lowestReadIndex;
   }
 
-  /** Implements Node.read while the server runs. */
+  /** Implements Node.read. */
   read(): Promise<Readiness> {
+    if (this.#isStopped) return Promise.resolve({ kind: "stopping" });
     if (this.#isFull) return Promise.resolve({ kind: "overloaded" });
     const group = this.#join();
     group.readers += 1;
     return group.readiness.promise;
   }
 
-  /** Implements Node.confirmMajority: steps 1 and 2, on a leader. */
-  confirmMajority(): Promise<boolean> {
-    return new Promise((settle) =>
-      this.#join().remoteReaders.push((readIndex) => settle(readIndex !== null)),
-    );
+  /** Implements Node.confirmLeadership. */
+  confirmLeadership(): Confirmation {
+    const leads = (): boolean => this.#parts.raft.status().role === "leader";
+    if (this.#isStopped || !leads()) return UNCONFIRMED;
+    return {
+      majority: new Promise((settle) => this.#join().remoteReaders.push((index) => settle(index !== null))),
+      // A server that loses the leadership meanwhile is ready when it has asked the next leader.
+      applied: this.read().then(({ kind }) => kind === "ready" && leads()),
+    };
   }
 
   /** Handles a ReadIndex request of another server. Rejects with RaftKvError "overloaded". */
@@ -161,6 +180,7 @@ export class LinearizableReads {
 
   /** Answers "stopping" to all readers. */
   stop(): void {
+    this.#isStopped = true;
     const inFlight = this.#inFlight === null ? [] : [this.#inFlight];
     const all = [this.#takeNext(), ...inFlight, ...this.#asked.values(), ...this.#confirmed];
     this.#inFlight = null;

@@ -28,7 +28,7 @@ import { CorruptionCheck } from "./corruption-check.ts";
 import { DiskStall } from "./disk-stall.ts";
 import { HistoryLimit } from "./history-limit.ts";
 import { LeaderWatch } from "./leader-watch.ts";
-import { LinearizableReads, requireReady, type Readiness } from "./linearizable-reads.ts";
+import { LinearizableReads, requireReady, type Confirmation, type Readiness } from "./linearizable-reads.ts";
 import type { NodeContext, NodeObserver, NodeParts } from "./node-parts.ts";
 import { asCoreReply, asPeerReply, type PeerReply, type PeerRequest } from "./peer-message.ts";
 import {
@@ -218,19 +218,11 @@ export class Node {
    * the call. Then `get` reads linearizably (dissertation §6.4).
    */
   read(): Promise<Readiness> {
-    return this.#state === "running" ? this.#reads.read() : Promise.resolve({ kind: "stopping" });
+    return this.#reads.read();
   }
 
-  /** Resolves to whether this server leads, and has applied everything that was acknowledged before the call. */
-  async confirmLeadership(): Promise<boolean> {
-    if (this.#raft.status().role !== "leader") return false;
-    // A server that loses the leadership meanwhile is ready when it has asked the next leader.
-    return (await this.read()).kind === "ready" && this.#raft.status().role === "leader";
-  }
-
-  /** Resolves to whether a majority has followed this server after the call. It waits for no entry to be applied. */
-  confirmMajority(): Promise<boolean> {
-    return this.#state === "running" ? this.#reads.confirmMajority() : Promise.resolve(false);
+  confirmLeadership(): Confirmation {
+    return this.#reads.confirmLeadership();
   }
 
   /** See PinLimit. */

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { RetryWindow } from "../../../src/engine/kv/retry-window.ts";
 import { Pins } from "../../../src/engine/kv/store/pins.ts";
 import { PinLimit } from "../../../src/engine/node/pin-limit.ts";

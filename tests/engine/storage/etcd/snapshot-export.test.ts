@@ -218,9 +218,10 @@ test("G6: a damaged value ends the snapshot before its hash", () => {
   const machine = machineAfter([put("a", "value")]);
   const [segment] = machine.store.segments.all();
   if (segment === undefined) throw new Error("no segment");
-  segment.values.tail[0] = 0;
+  segment.seal();
+  segment.values.wrote(segment.values.size);
   segment.values.file = {
-    readInto() {},
+    readInto: (target, at, length) => void target.fill(0, at, at + length),
     damaged() {
       throw new RaftKvError("corruption", "a value is damaged");
     },
