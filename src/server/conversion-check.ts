@@ -41,6 +41,8 @@ export interface ConversionPlan {
   readonly cluster: ConvertedMembers | null;
   /** null: the keys could not be read. */
   readonly data: { readonly revision: number; readonly keys: number; readonly bytes: number } | null;
+  /** Whether etcd's writes have kept a step from being checked. */
+  readonly isIncomplete: boolean;
 }
 
 /** Adds to `findings`. */
@@ -53,6 +55,7 @@ class ConversionCheck {
   readonly #findings: Findings;
   readonly #databasePath: string;
   readonly #logDirectory: string;
+  #isIncomplete = false;
 
   constructor(directory: CheckedDirectory, findings: Findings) {
     this.#directory = directory;
@@ -68,7 +71,7 @@ class ConversionCheck {
       if (etcd.hasV2Keys) this.#findings.warnings.push("keys of etcd's API v2 would not be converted");
       return { cluster: convertedMembers(etcd, isAlone), isAuthEnabled: etcd.isAuthEnabled };
     });
-    if (found === null) return { cluster: null, data: null };
+    if (found === null) return { cluster: null, data: null, isIncomplete: this.#isIncomplete };
     try {
       if (found.isAuthEnabled) requireRecognition(this.#directory, found.cluster.members);
     } catch (error) {
@@ -84,7 +87,7 @@ class ConversionCheck {
       return { revision: store.revision, keys: store.size, bytes: store.segments.size };
     });
     if (data !== null) await this.#checkSpace(data.bytes);
-    return { cluster: found.cluster, data };
+    return { cluster: found.cluster, data, isIncomplete: this.#isIncomplete };
   }
 
   async #checkPlace(): Promise<void> {
@@ -124,6 +127,7 @@ class ConversionCheck {
           return null;
         }
         if (attempts < MAX_ATTEMPTS) continue;
+        this.#isIncomplete = true;
         this.#findings.warnings.push(
           `not checked, because etcd kept writing: ${what}. Check again without clients`,
         );

@@ -18,7 +18,8 @@ export const CHECK_FLAG: Parameter<boolean> = flag(
   "Not in etcd: report what a start with these flags would refuse, and change nothing. etcd may be running",
 );
 
-const NO_PLAN: ConversionPlan = { cluster: null, data: null };
+const STDERR = 2;
+const NO_PLAN: ConversionPlan = { cluster: null, data: null, isIncomplete: false };
 
 /** Also where a flag before it lacks its value: a slip must not start a conversion. */
 export function isCheckFlag(arg: string): boolean {
@@ -27,7 +28,7 @@ export function isCheckFlag(arg: string): boolean {
 
 /** The exit code is 1 if anything would be refused. The warnings of a start go to stderr. */
 export async function checkStart(args: readonly string[]): Promise<Done> {
-  configureLogging("warn", { descriptors: [process.stderr.fd], format: "console" });
+  configureLogging("warn", { descriptors: [STDERR], format: "console" });
   const findings: Findings = { refusals: [], warnings: [] };
   const flagArgs = args.filter((arg) => !isCheckFlag(arg) && arg !== "--json");
   const settings = await attempt(findings, () => readFlags(flagArgs, process.env));
@@ -83,7 +84,7 @@ async function attempt<T>(findings: Findings, step: () => T | Promise<T>): Promi
   }
 }
 
-function report(findings: Findings, { cluster, data }: ConversionPlan): Done {
+function report(findings: Findings, { cluster, data, isIncomplete }: ConversionPlan): Done {
   // Two steps can fail for one reason.
   const [refusals, warnings] = [[...new Set(findings.refusals)], findings.warnings];
   const members = (cluster?.members ?? []).map(({ id, address, voter }) => ({
@@ -92,6 +93,9 @@ function report(findings: Findings, { cluster, data }: ConversionPlan): Done {
     isVoter: voter,
     isThisMember: id === cluster?.serverId,
   }));
+  const verdict = isIncomplete
+    ? "Nothing that could be checked would be refused."
+    : "Nothing would be refused.";
   const lines = [
     ...members.map(({ name, address, isVoter, isThisMember }) => {
       const role = isVoter ? "a voter, which must take part" : "no vote";
@@ -100,9 +104,9 @@ function report(findings: Findings, { cluster, data }: ConversionPlan): Done {
     ...(data === null ? [] : [`data: revision ${data.revision}, ${data.keys} keys, ${data.bytes} bytes`]),
     ...warnings.map((warning) => `warning: ${warning}`),
     ...refusals.map((refusal) => `refused: ${refusal}`),
-    refusals.length === 0 ? "Nothing would be refused." : "This member would not start.",
+    refusals.length === 0 ? verdict : "This member would not start.",
   ];
-  const json = { refusals, warnings, members, data };
+  const json = { refusals, warnings, members, data, isIncomplete };
   return {
     kind: "done",
     exitCode: refusals.length === 0 ? 0 : 1,
