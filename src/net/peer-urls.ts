@@ -2,7 +2,8 @@
  * Chooses the URL at which a member with etcd's flags is called. Callers name a member by its address, that of its first URL.
  *
  * The URLs of a member change before it is restarted with them. So it is called where it last answered, until that fails. Then
- * its URLs are tried in turn, and the former one is forgotten as soon as one of them answers.
+ * its URLs are tried in turn, and the former one is forgotten as soon as one of them answers. A member that is restarted first
+ * reports its new URL, which is then treated like a former one.
  */
 import { formatAddress, formatUrl, type ServerUrl } from "../base/config/peers.ts";
 import type { ByteStream } from "./grpc/tcp-socket.ts";
@@ -22,13 +23,15 @@ export const MAX_OFFERS = 8;
 interface Route {
   /** For the next connection. */
   next: ServerUrl;
-  /** null: none has answered. */
+  /** Where the member has last answered, or has reported to be; null: nowhere. */
   answered: ServerUrl | null;
 }
 
 export class PeerUrls {
   /** Returns the members. Until a server has its files, it knows none. */
   members: () => readonly PeerWithUrls[] = () => [];
+  /** The URLs that the flags of this member advertise. */
+  readonly own: readonly ServerUrl[];
   readonly #initial: readonly ServerUrl[];
   readonly #isOwnTls: boolean;
   readonly #hasCertificate: boolean;
@@ -38,7 +41,13 @@ export class PeerUrls {
   readonly #offers = new Map<number, Set<ByteStream>>();
 
   /** `initial` are the URLs of the command line. `hasCertificate`: this process can connect with TLS. */
-  constructor(initial: readonly ServerUrl[], isOwnTls: boolean, hasCertificate: boolean) {
+  constructor(
+    initial: readonly ServerUrl[],
+    isOwnTls: boolean,
+    hasCertificate: boolean,
+    own: readonly ServerUrl[] = [],
+  ) {
+    this.own = own;
     this.#initial = initial;
     this.#isOwnTls = isOwnTls;
     this.#hasCertificate = hasCertificate;
@@ -87,12 +96,27 @@ export class PeerUrls {
     this.#leave(address, ({ isTls }) => !isTls);
   }
 
-  /** Notes that another server may have answered. Returns whether that was at a former URL, which is given up. */
+  /** Notes that a member runs at a URL that is not listed. As in `#find`, a member with only https is not called without. */
+  reported(id: number, url: ServerUrl): void {
+    const member = this.members().find((each) => each.id === id);
+    if (member === undefined || (!url.isTls && member.urls.every(({ isTls }) => isTls))) return;
+    const found = this.#find(member.address);
+    if (found !== null) found.route.answered = url;
+  }
+
+  /** Notes that another server may have answered. Returns whether the next connection goes to another URL. */
   mistaken(address: string): boolean {
     const found = this.#find(address);
-    if (found === null || found.current.some((url) => isSame(url, found.route.next))) return false;
-    found.route.answered = null;
-    return true;
+    if (found === null) return false;
+    const { route, current, choices } = found;
+    const isListed = (url: ServerUrl): boolean => current.some((other) => isSame(other, url));
+    if (!isListed(route.next)) {
+      route.answered = null;
+      return true;
+    }
+    const unlisted = choices.find((url) => !isListed(url));
+    route.next = unlisted ?? route.next;
+    return unlisted !== undefined;
   }
 
   /** Keeps a connection that a member has offered, until it is needed or closed. */

@@ -12,6 +12,7 @@ import { offerConnection, takeOffers } from "../net/grpc/offered-connection.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { MAX_OFFERS, type PeerUrls } from "../net/peer-urls.ts";
 import { incomingTls, peerUrls } from "../net/tls.ts";
+import { reportMove } from "./moved-member.ts";
 import { systemClock } from "./system.ts";
 
 const REFILL_MS = 100;
@@ -34,6 +35,7 @@ export function followPeerUrls(member: Member, stop: AbortSignal): void {
   const urls = peerUrls();
   if (urls === null) return;
   urls.members = () => member.members.withUrls();
+  void reportMove(urls, member.id, member.clusterId, stop);
   if (incomingTls() === null) takeOffers(member.port, (offer, text) => take(urls, member, offer, text));
   else keepOffering(urls, member, stop);
 }

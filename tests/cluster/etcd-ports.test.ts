@@ -245,6 +245,29 @@ test("members go to https on other ports and back, one at a time, and each serve
   }
 });
 
+test("a member that restarts at a new peer URL serves, and takes the update of that URL", async () => {
+  await using members = await EtcdMembers.create("http", PROGRAM);
+  const all = [0, 1, 2];
+  const [moved] = await Promise.all(all.map((n) => members.start(n, all, ...QUICK)));
+  moved?.signal("SIGKILL");
+  await moved?.ended;
+  const [client, peerURLs] = [members.clientUrl(0), [members.peerUrl(3)]];
+  members.launch(
+    0,
+    all,
+    ...QUICK,
+    `--listen-peer-urls=${peerURLs}`,
+    `--initial-advertise-peer-urls=${peerURLs}`,
+  );
+  const put = () => post<{ header: { member_id: string } }>(client, "kv/put", { key: btoa("a") });
+  const { header } = await waitFor("the member serves", put);
+  await waitFor("the URL is updated", () =>
+    post(client, "cluster/member/update", { ID: header.member_id, peerURLs }),
+  );
+  const list = await post<{ members: object[] }>(client, "cluster/member/list", { linearizable: true });
+  expect(list.members).toContainEqual(expect.objectContaining({ name: "m0", peerURLs }));
+});
+
 test.if(PROGRAM === undefined)(
   "settings that cannot take effect are refused at the start, with the remedy",
   async () => {

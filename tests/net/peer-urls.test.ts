@@ -52,3 +52,31 @@ test("all URLs of a member are tried, and https in place of http, but not the re
   const tried = Array.from({ length: 4 }, () => attempt(urls, "a:1", "error"));
   expect(tried).toEqual(["https://a:1", "http://b:2", "https://b:2", "https://a:1"]);
 });
+
+test("a URL that a member has reported is called when the listed one fails, or leads to another server", () => {
+  for (const event of ["error", "data"] as const) {
+    const urls = new PeerUrls([], false, false);
+    setUrls(urls, "http://a:1");
+    urls.reported(0, defined(parseUrl("http://b:2"), "a URL"));
+    expect(attempt(urls, "a:1", event)).toBe("http://a:1");
+    if (event === "data") {
+      expect(urls.mistaken("a:1")).toBe(false);
+      urls.reported(0, defined(parseUrl("http://b:2"), "a URL"));
+      expect(urls.mistaken("a:1")).toBe(true);
+    }
+    expect(attempt(urls, "a:1", "data")).toBe("http://b:2");
+  }
+});
+
+test.each(["http://b:2", "https://c:3"])(
+  "the report %s gives up encryption or names another member, and is not used",
+  (text) => {
+    const urls = new PeerUrls([], true, true);
+    setUrls(urls, "https://a:1", "https://c:3");
+    urls.reported(0, defined(parseUrl(text), text));
+    expect([attempt(urls, "a:1", "error"), attempt(urls, "a:1", "error")]).toEqual([
+      "https://a:1",
+      "https://a:1",
+    ]);
+  },
+);

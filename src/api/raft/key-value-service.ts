@@ -3,6 +3,8 @@ import { holdsText, type ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { invalid } from "../../base/received.ts";
 import type { Limits } from "../../base/config/config.ts";
+import { parseUrl } from "../../base/config/peers.ts";
+import { peerUrls } from "../../net/tls.ts";
 import { ServerCall } from "../../net/grpc/server-call.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
 import { reportedVersion, SUPPORTED_VERSION, tooOld } from "../../engine/kv/cluster-version.ts";
@@ -160,8 +162,13 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
       throw new RaftKvError("failedPrecondition", `this server belongs to cluster ${identity.clusterId}`);
     },
 
-    Publish: async ({ clusterId, id, name, clientUrls }) => {
+    Publish: async ({ clusterId, id, name, clientUrls, peerUrl }) => {
       checkRecipient(identity, { clusterId });
+      const url = parseUrl(peerUrl);
+      if (url !== null) {
+        peerUrls()?.reported(id, url);
+        return {};
+      }
       if (!isDescription({ name, clientUrls })) throw invalid("the name or a client URL is not valid");
       await context.members.publish(id, { name, clientUrls });
       return {};

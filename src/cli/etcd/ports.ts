@@ -44,7 +44,7 @@ export async function peerPort(flags: Flags, directory: string): Promise<Listeni
     flags["peer-auto-tls"] || (flags["peer-cert-file"] !== null && hasCa(flags, "peer-"));
   const tls = hasCertificate || urls.some(hasTls) ? await peerTls(flags, directory, isTls) : null;
   if (urls.some((url) => !url.isTls)) listenAlsoWithoutTls();
-  connectByUrls(new PeerUrls(initial, isTls, tls !== null));
+  connectByUrls(new PeerUrls(initial, isTls, tls !== null, flags["initial-advertise-peer-urls"] ?? urls));
   const further = urls
     .filter((url) => !isMain(url))
     .map((url) => ({ hosts: hostsOf([url], urls), port: url.port, tls: url.isTls ? tls : null }));

@@ -289,6 +289,7 @@ interface PublishArgs {
   readonly id: number;
   readonly name: string;
   readonly clientUrls: readonly string[];
+  readonly peerUrl: string;
 }
 
 export interface BootstrapArgs {
