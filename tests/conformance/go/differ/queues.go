@@ -150,7 +150,13 @@ func (q *queue) awaitKey(p *place, count int64) {
 }
 
 func (q *queue) awaitTurn(p *place) {
-	same(q.c, p.request, q.await(p.outcomes[0]), q.await(p.outcomes[1]))
+	want, got := q.await(p.outcomes[0]), q.await(p.outcomes[1])
+	// A frontend calls again at a new leader. Like a client of etcd that does so, it gets the revision of the last attempt.
+	if r, ok := want.response.(*v3electionpb.CampaignResponse); ok && q.c.member == q.frontend {
+		r.Header.Revision = min(max(got.revision, want.revision), q.revision)
+		want = outcomeOf(p.request, r, nil)
+	}
+	same(q.c, p.request, want, got)
 	count("turns at locks and elections", 1)
 }
 
