@@ -276,6 +276,14 @@ describe("while authentication is enabled", () => {
     expect(await outcome("Lease/LeaseRevoke", { ID: writable }, ann)).toBe("");
   });
 
+  test("a stream of JSON that is refused at once has a status, and a line with the error", async () => {
+    const url = `http://${cluster.addressOf(0)}/v3/lease/keepalive`;
+    const body = JSON.stringify({ ID: await leaseWith("other/b") });
+    const response = await fetch(url, { method: "POST", body, keepalive: false });
+    const error = { code: 3, message: "etcdserver: user name is empty" };
+    expect([response.status, await response.json()]).toEqual([400, { error }]);
+  });
+
   test("locks and elections need a right to their keys", async () => {
     const [a, b] = [await leaseWith(), await leaseWith()];
     await check([

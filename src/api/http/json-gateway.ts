@@ -214,8 +214,14 @@ async function call(
   if (WAITS.test(name)) request.onHangUp?.(close);
   const isStream = requestStream === true || responseStream === true;
   const body = new Body(responses, isStream, request.hold, close);
-  // An error before the first piece has a status of its own.
-  const first = await body.begin();
+  let first: string | null;
+  try {
+    first = await body.begin();
+  } catch (error) {
+    // An error before the first piece has a status of its own.
+    if (isStream && error instanceof GrpcError) return failure(error, errorLine(error));
+    throw error;
+  }
   const headers = { "content-type": "application/json" };
   if (isStream || responses.isWithinMessage) {
     const pieces = new ReadableStream(body, { highWaterMark: 0 });
@@ -264,7 +270,7 @@ class Body {
       else controller.enqueue(Buffer.from(piece));
     } catch (error) {
       if (!(error instanceof GrpcError) || this.#isCut || !this.#isStream) throw error;
-      controller.enqueue(Buffer.from(`{"error":${errorText(error)}}\n`));
+      controller.enqueue(Buffer.from(errorLine(error)));
       controller.close();
     }
   }
@@ -319,9 +325,14 @@ function encode({ name, resolvedRequestType, requestStream }: protobuf.Method, b
 }
 
 /** Returns an error as JSON, with the HTTP status that fits it. */
-export function failure(error: GrpcError): Response {
+export function failure(error: GrpcError, text: string = errorText(error)): Response {
   const status = HTTP_STATUS.get(error.status) ?? 500;
-  return new Response(errorText(error), { status, headers: { "content-type": "application/json" } });
+  return new Response(text, { status, headers: { "content-type": "application/json" } });
+}
+
+/** Returns the last line of a stream that has failed. */
+function errorLine(error: GrpcError): string {
+  return `{"error":${errorText(error)}}\n`;
 }
 
 function errorText({ status, message }: GrpcError): string {
