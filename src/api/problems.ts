@@ -17,6 +17,7 @@ const KINDS = {
   indexFull: { severity: "error", title: "Memory full" },
   noLeader: { severity: "error", title: "No leader" },
   diverged: { severity: "warning", title: "Alarm CORRUPT" },
+  diskLow: { severity: "warning", title: "Disk almost full" },
   unreachable: { severity: "warning", title: "Degraded" },
   cutOff: { severity: "warning", title: "Degraded" },
   catchingUp: { severity: "warning", title: "Degraded" },
@@ -40,6 +41,9 @@ export type ServerHealth = Pick<
   ServerStatus,
   "id" | "leaderId" | "diskFull" | "stall" | "abstains" | "alarms" | "diverged" | "indexFull"
 >;
+
+/** A server learns of a full disk from its next write. Below this much free space, that is near. */
+const LOW_DISK_BYTES = 16 * 1024 * 1024;
 
 /** Returns how a sentence names a server. */
 type Naming = (id: number) => string;
@@ -70,10 +74,15 @@ export function clusterProblems(members: readonly MemberStatus[]): readonly Prob
       return [
         problem("unreachable", id, `${named(id)} does not respond at ${address}. Start it, or read its log.`),
       ];
-    if (leaderId === null || leaderId === id || leaderId === server.leaderId)
-      return ownProblems(server, named);
-    const text = `${named(id)} has no contact with the leader. If that lasts, check the network between them.`;
-    return [problem("cutOff", id, text), ...ownProblems(server, named)];
+    const isCutOff = leaderId !== null && leaderId !== id && leaderId !== server.leaderId;
+    const cutOff = `${named(id)} has no contact with the leader. If that lasts, check the network between them.`;
+    const isLow = !server.diskFull && (server.usage?.freeDiskBytes ?? Infinity) < LOW_DISK_BYTES;
+    const low = `${named(id)} has less than ${LOW_DISK_BYTES / 2 ** 20} MiB of free disk space. Free some before writes stop.`;
+    return [
+      ...(isCutOff ? [problem("cutOff", id, cutOff)] : []),
+      ...(isLow ? [problem("diskLow", id, low)] : []),
+      ...ownProblems(server, named),
+    ];
   };
   return sorted([
     ...(leaderId === null ? [withoutLeader(spareVoters(members))] : []),

@@ -23,6 +23,7 @@ test.each<[string, readonly MemberStatus[]]>([
     members({ stall: "commit" }, { diskFull: true }, { stall: "disk" }),
   ],
   ["indexFull 0, cutOff 2, catchingUp 1", members({ indexFull: true }, { abstains: true }, { leaderId: 1 })],
+  ["diskLow 1", members({}, { usage: { memoryBytes: 1, diskBytes: 1, freeDiskBytes: 0 } }, {})],
   ["noLeader, unreachable 0", members(null, {}, {})],
   ["noMajority, unreachable 0, unreachable 1", members(null, null, {})],
 ])("the problems of a cluster are: %s", (expected, all) => {

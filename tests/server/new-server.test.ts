@@ -44,5 +44,8 @@ test("a server that waits for its cluster is alive on all ports, and its clients
       const line = await failureLine(["status", "--address", `127.0.0.1:${each}`, "--timeout", "0.3"]);
       expect(line).toBe("server 0 is being created: its log tells what it waits for");
     }
+    expect(await failureLine(["get", "k", "--address", `127.0.0.1:${client}`, "--timeout", "0.3"])).toEndWith(
+      'nothing was done; see "raftkv status"',
+    );
   }).finally(closeAll);
 });

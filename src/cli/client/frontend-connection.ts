@@ -150,11 +150,10 @@ export class FrontendConnection implements Disposable {
     const address = this.#address;
     const details = error.details.replace(/^etcdserver: /, "");
     const explain = (code: ErrorCode, message: string) => new RaftKvError(code, message, { cause: error });
+    const see = path === "/raft.FrontEnd/Status" ? "see the log of that process" : 'see "raftkv status"';
     const unanswered = (message: string) => {
-      if (path === "/raft.FrontEnd/Status")
-        return explain("unavailable", `${message}: see the log of that process`);
       return READS.has(path)
-        ? explain("unavailable", `${message}: see "raftkv status"`)
+        ? explain("unavailable", `${message}: ${see}`)
         : explain("unknownOutcome", `${message}: a change may still take effect`);
     };
     const failure = /^No connection established. Last error: Error(?: \[\w+\])?: (.*)\. Resolution/.exec(
@@ -165,9 +164,16 @@ export class FrontendConnection implements Disposable {
       return explain("unavailable", `cannot connect to ${address} with TLS: ${problem}`);
     }
     // These texts are the library's for calls that it never sent.
-    if (/^No connection established|Waiting for LB pick|ECONNREFUSED|Name resolution failed/.test(details)) {
+    if (/^No connection established|ECONNREFUSED|Name resolution failed/.test(details)) {
       const advice = 'start one with "raftkv --start 3", or give its address with --address';
       return explain("unavailable", `no frontend answers at ${address}: ${advice}`);
+    }
+    // A member that waits for its cluster accepts the connection, and stays silent.
+    if (details.includes("Waiting for LB pick")) {
+      return explain(
+        "unavailable",
+        `no answer from ${address} within ${timeoutMs / 1000} s: nothing was done; ${see}`,
+      );
     }
     // This text is etcd's for a call without a user. Commands refuse empty names themselves.
     if (details === "user name is empty") {
