@@ -57,6 +57,8 @@ export interface SimulationSettings {
   readonly leaseholders: number;
   readonly historians: number;
   readonly administrators: number;
+  /** Clients that take locks and stand in elections. */
+  readonly contenders: number;
   /** Clients that send every kind of operation on ranges of keys, and about how long their values can be. */
   readonly rangeClients: number;
   readonly maxValueBytes: number;
@@ -179,6 +181,7 @@ export function settingsOf(seed: number): SimulationSettings {
     leafKeys: random.pick([2, 3, 6, 128]),
     stepUs: random.pick([0, 1000]),
     leaseSpeed: random.pick([1, 20]),
+    contenders: random.pick([0, 0, 0, 0, 3]),
   };
 }
 

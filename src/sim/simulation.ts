@@ -24,6 +24,7 @@ import { PHASE, Trace, type TraceEvent } from "./trace.ts";
 import { administrate } from "./world/administrator.ts";
 import { SimClient, type ClientKind } from "./world/client.ts";
 import { createCluster, range, type SimCluster } from "./world/cluster.ts";
+import { contend } from "./world/contender.ts";
 import { DirectClient } from "./world/direct-client.ts";
 import { SimFrontend } from "./world/frontend.ts";
 import { readHistory } from "./world/historian.ts";
@@ -197,7 +198,7 @@ class Simulation {
   }
 
   #newDirectClients(): readonly DirectClient[] {
-    const { leaseholders, historians, administrators, rangeClients } = this.#settings;
+    const { leaseholders, historians, administrators, rangeClients, contenders } = this.#settings;
     const begin = (name: string, work: (client: DirectClient) => Promise<void>): DirectClient => {
       const client = new DirectClient(name, this.#cluster);
       work(client).catch(this.#cluster.fail);
@@ -210,6 +211,7 @@ class Simulation {
       ...range(historians).map((id) => begin(`historian ${id}`, readHistory)),
       ...range(administrators).map((id) => begin(`administrator ${id}`, administrate)),
       ...range(rangeClients).map((id) => begin(`range client ${id}`, changeRanges)),
+      ...range(contenders).map((id) => begin(`contender ${id}`, contend)),
     ];
   }
 

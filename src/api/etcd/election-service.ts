@@ -109,7 +109,7 @@ function observe(context: EtcdContext): Method {
       }
       return;
     }
-  });
+  }, context.queue);
 }
 
 class Observer implements WatchReceiver {

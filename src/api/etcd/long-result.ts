@@ -13,7 +13,7 @@ import type { LongMessage } from "../../net/grpc/server-call.ts";
 
 /** A piece takes well under a millisecond to encode. */
 export const PIECE_KEYS = 1024;
-export const PIECE_BYTES = 256 * 1024;
+const PIECE_BYTES = 256 * 1024;
 
 /** A piece of this size is not joined with others, which saves a copy. */
 const LARGE_PIECE_BYTES = 8192;

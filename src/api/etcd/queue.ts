@@ -66,7 +66,7 @@ export function waiting(
       const response = withoutCodes(serve(stream, request));
       return stream.send(frameMessage(await Promise.race([response, lossOfLeader(context, stream.call)])));
     }
-  });
+  }, context.queue);
 }
 
 /** Serves one request at once. */

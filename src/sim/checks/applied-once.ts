@@ -46,11 +46,12 @@ export class AppliedOnce {
   applied(index: LogIndex, command: Command, { kind }: CommandResult): void {
     // A refused command took its only turn, too.
     const result = kind === "refused" ? "applied" : kind;
-    const allowed = this.allowedResults(command, result);
+    // The ids of a client do not count for a write that an alarm refuses: its retry must take effect.
+    const allowed = this.allowedResults(kind === "refused" ? { ...command, request: null } : command, result);
     check("Applied once", allowed.includes(result), () => {
       return `entry ${index} (${describeCommand(command)}) was ${result}, not ${allowed.join(" or ")}`;
     });
-    if (result !== "applied") return;
+    if (kind !== "applied") return;
     for (const { key, value } of writesOf(command)) {
       const earlier = this.#writtenAt.get(value);
       check("Applied once", earlier === undefined, () => {

@@ -26,8 +26,8 @@ import { check } from "./violation.ts";
 export class ObservedMachine extends KvStateMachine {
   readonly #id: ServerId;
   readonly #checks: Checks;
-  /** How often a snapshot has replaced the state. */
-  restores = 0;
+  /** How often a snapshot has replaced the state, or readers had to give up their pins (W8). */
+  setbacks = 0;
   /** The command that takes more steps. */
   #begun: Command | null = null;
 
@@ -108,7 +108,7 @@ export class ObservedMachine extends KvStateMachine {
     super.restore(state);
     this.store.index.leafKeys = this.#leafKeys;
     this.#begun = null;
-    this.restores += 1;
+    this.setbacks += 1;
     this.#checks.stateMachine.checkState(this.#id, this.appliedIndex, this.digest());
   }
 }

@@ -89,7 +89,7 @@ export class StateMachineSafety {
     const isNew = kind === "applied" || kind === "refused";
     const isRefused = isNew && typeof model.apply(index, command) === "string";
     const { store } = this.#machine;
-    const found = [kind === "refused" && command.kind !== "auth", store.revision, store.compactedRevision];
+    const found = [kind === "refused", store.revision, store.compactedRevision];
     const expected = [isRefused, model.revision, model.compactedRevision];
     check("Revisions", found.join() === expected.join() && hasChanges(store, model.history, next), () => {
       return `entry ${index} (${describeCommand(command)}) is ${kind} at revision ${store.revision}, and does not do what the model does`;

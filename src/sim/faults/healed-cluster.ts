@@ -4,6 +4,7 @@ import { votersOf, type Configuration, type ConfigurationChange } from "../../en
 import { majority } from "../../engine/raft/quorum.ts";
 import { describeConfiguration } from "../checks/configurations.ts";
 import { check } from "../checks/violation.ts";
+import { NOSPACE } from "../model/store-model.ts";
 import type { DiskSettings, NetworkSettings } from "../settings.ts";
 import { PHASE } from "../trace.ts";
 import { ETCD_ATTEMPT_MAX_US, type SimClient } from "../world/client.ts";
@@ -67,13 +68,23 @@ export class HealedCluster {
     randomFaults.end();
     awaitLatentDamage(this);
     this.converge("after healing");
-    this.#endLeases();
+    this.#endAlarms();
+    this.endLeases();
     this.replaceRefused();
     this.#removeEmptyMembers();
   }
 
+  /** An administrator may have stopped before it has ended its alarm. */
+  #endAlarms(): void {
+    for (const member of this.cluster.checks.stateMachine.model.alarms) {
+      const change = { kind: "alarm", alarm: { member, type: NOSPACE }, isActive: false } as const;
+      this.outcomeOf(this.leader?.node.put({ kind: "clusterInfo", change, request: null, routed: null }));
+      this.converge("after the alarm has ended");
+    }
+  }
+
   /** Nobody renews the leases any more. */
-  #endLeases(): void {
+  endLeases(): void {
     const leases = (): number =>
       Math.max(
         ...this.members.map(({ server: { state } }) =>

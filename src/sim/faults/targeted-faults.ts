@@ -21,6 +21,7 @@
  *   the only voter restarts with a slow disk                    it leads, although it takes longer to save its vote than an
  *                                                               election timeout
  *   a frontend repeats calls that the servers have forgotten    they do not take effect again (C1)
+ *   clients wait for leases and locks                           see waiting-clients.ts
  *   nothing                                                     see idle-servers.ts
  */
 import { votersOf } from "../../engine/raft/configuration.ts";
@@ -34,6 +35,7 @@ import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "./healed-
 import { checkIdleServers } from "./idle-servers.ts";
 import { stallDisk } from "./stalled-disk.ts";
 import { makeTargetedMembershipChanges } from "./targeted-membership-changes.ts";
+import { serveWaitingClients } from "./waiting-clients.ts";
 import { LOG_PATIENCE } from "../../engine/raft/reachability.ts";
 import { ELECTION_TIMEOUT_US } from "../checks/timeouts.ts";
 import { pipelinesOnlyFullBatches } from "../world/node-options.ts";
@@ -102,6 +104,7 @@ export function injectTargetedFaults(healed: HealedCluster): void {
   else killLeader(healed);
   restartOnSlowDisk(healed);
   repeatForgottenCalls(healed);
+  serveWaitingClients(healed);
   checkIdleServers(healed);
   if (healed.cluster.random.chance(STALLED_DISKS)) stallDisk(healed);
 }

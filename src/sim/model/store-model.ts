@@ -18,6 +18,7 @@ import {
   type ModelState,
 } from "./evaluation.ts";
 import { KeyHistory } from "./key-history.ts";
+import { changeUsers, type Users } from "./users.ts";
 
 /** The value of etcd's AlarmType. */
 export const NOSPACE = 1;
@@ -39,6 +40,8 @@ export class StoreModel implements ModelState {
   readonly leases = new Map<LeaseId, ModelLease>();
   /** The members that have the alarm NOSPACE. */
   readonly alarms = new Set<string>();
+  /** After each change of users and roles. */
+  readonly userStates: Users[] = [{ isEnabled: false, users: new Map(), roles: new Map() }];
   /** The commands so far, without repetitions. */
   readonly entries: ModelEntry[] = [];
   readonly #timesPut = new Map<ByteString, number>();
@@ -105,6 +108,13 @@ export class StoreModel implements ModelState {
         if (command.revision > this.revision) return FUTURE_REVISION;
         this.#compactedRevision = command.revision;
         break;
+      case "auth": {
+        const state = structuredClone(this.userStates.at(-1) as Users);
+        const refusal = changeUsers(state, command.change);
+        if (refusal !== null) return refusal;
+        this.userStates.push(state);
+        break;
+      }
       case "clusterInfo": {
         const { change } = command;
         if (change.kind === "version") this.#clusterVersion = Math.max(this.#clusterVersion, change.version);

@@ -1,6 +1,7 @@
 /** The calls of clients, and how a server answers those of raft.proto. */
 import { unreachable } from "../../base/assert.ts";
 import type { Command, RoutedCall } from "../../engine/kv/command.ts";
+import type { CommandResult } from "../../engine/kv/state-machine.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
@@ -65,6 +66,7 @@ async function answerPut(
   switch (outcome.kind) {
     case "done":
       if (outcome.result.kind === "expired") return { kind: "expired" };
+      if (isRefused(outcome.result)) return REFUSED;
       checks.answers.acknowledging(server.id, command, outcome.result, node.appliedIndex);
       return { kind: "done", value: null };
     case "unknown":
@@ -76,6 +78,11 @@ async function answerPut(
     default:
       return REFUSED;
   }
+}
+
+/** Only an alarm refuses a put. */
+function isRefused(result: CommandResult): boolean {
+  return result.kind === "refused" || (result.kind === "repeated" && typeof result.answer === "string");
 }
 
 async function answerGet(server: SimServer, node: Node, key: string, checks: Checks): Promise<ClientAnswer> {

@@ -1,4 +1,3 @@
-import type { Command } from "../../engine/kv/command.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
 import type { SimCluster } from "./cluster.ts";
 import { callOnce } from "./etcd-call.ts";
@@ -10,11 +9,20 @@ const TIMEOUT_US = 1_000_000;
 /** A client that calls servers without a frontend. It gives up a call without an answer, and never repeats one. */
 export class DirectClient {
   readonly cluster: SimCluster;
+  readonly servers: readonly SimServer[];
+  readonly #timeoutUs: number;
   readonly #name: string;
   #calls = 0;
   #isStopped = false;
 
-  constructor(name: string, cluster: SimCluster) {
+  constructor(
+    name: string,
+    cluster: SimCluster,
+    servers: readonly SimServer[] = cluster.servers,
+    timeoutUs: number = TIMEOUT_US,
+  ) {
+    this.servers = servers;
+    this.#timeoutUs = timeoutUs;
     this.#name = name;
     this.cluster = cluster;
   }
@@ -36,10 +44,10 @@ export class DirectClient {
 
   /** Calls any server. Resolves to null if the client got no answer. `detail` is for the trace. */
   async call(request: EtcdRequest, detail: object): Promise<Fields | GrpcError | null> {
-    const server = this.#pickServer();
+    const server = this.pickServer();
     this.#calls += 1;
     const answer = await new Promise<Fields | GrpcError | null>((resolve) => {
-      callOnce(this.cluster, server, request, { timeoutUs: TIMEOUT_US }, resolve);
+      callOnce(this.cluster, server, request, { timeoutUs: this.#timeoutUs }, resolve);
     });
     this.#calls -= 1;
     const outcome = answer instanceof GrpcError ? answer.message : answer === null ? "no answer" : "done";
@@ -47,27 +55,9 @@ export class DirectClient {
     return answer;
   }
 
-  /** Gives a command to the routing of any server, as the services do that are not simulated. */
-  async route(command: Command): Promise<void> {
-    const { timeline } = this.cluster;
-    const { state } = this.#pickServer();
-    if (state.kind !== "running") return;
-    this.#calls += 1;
-    const outcome = await new Promise<{ readonly kind: string }>((resolve) => {
-      timeline.schedule(TIMEOUT_US, () => resolve({ kind: "no answer" }));
-      state.process.input(0, () => {
-        const writer = { deadlineMs: state.process.nowMs() + TIMEOUT_US / 1000, isAllowed: () => true };
-        void state.services.routing.writes.write(command, writer).then(resolve);
-      });
-    });
-    this.#calls -= 1;
-    this.record(`${command.kind}: ${outcome.kind}`, command);
-  }
-
-  #pickServer(): SimServer {
-    const { servers, random } = this.cluster;
-    const [running] = random.shuffle(servers.filter(({ node }) => node !== null));
-    return running ?? servers[0];
+  pickServer(): SimServer {
+    const [running] = this.cluster.random.shuffle(this.servers.filter(({ node }) => node !== null));
+    return running ?? this.cluster.servers[0];
   }
 
   record(what: string, detail: unknown): void {

@@ -151,9 +151,9 @@ export class MemoryCall {
       timeoutUs === undefined ? null : server.process.nowMs() + (DEADLINE_SHARE * timeoutUs) / 1000;
   }
 
-  /** Grows with everything that lets a watch fall behind: a slow client, or a snapshot from the leader. */
+  /** Grows with everything that lets a watch fall behind: a slow client, a snapshot from the leader, or a full history. */
   get setbacks(): number {
-    return this.#stalls + this.#server.machine.restores;
+    return this.#stalls + this.#server.machine.setbacks;
   }
 
   begin({ method, body }: EtcdRequest): void {

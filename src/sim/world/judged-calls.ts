@@ -11,6 +11,7 @@ import {
   type ModelOutcome,
 } from "../model/evaluation.ts";
 import { plainPut } from "../model/store-model.ts";
+import { authRequest } from "./auth-messages.ts";
 import type { DirectClient } from "./direct-client.ts";
 import { refusalOf } from "./etcd-call.ts";
 import { compact, grant, headerOf, revoke, type EtcdRequest, type Fields } from "./etcd-messages.ts";
@@ -79,6 +80,8 @@ function requestOf(command: CommandContent): EtcdRequest | null {
       return operationRequest(plainPut(command));
     case "operation":
       return operationRequest(command.operation);
+    case "auth":
+      return authRequest(command.change);
     case "compact":
       return compact(command.revision);
     case "grantLease":

@@ -58,7 +58,8 @@ async function grantNamed(client: DirectClient, lease: LeaseId, ttlSeconds: numb
   return lease;
 }
 
-async function grantUnnamed(client: DirectClient, ttlSeconds: number): Promise<LeaseId | null> {
+/** Resolves to the id that a server has chosen; null if there is no response. */
+export async function grantUnnamed(client: DirectClient, ttlSeconds: number): Promise<LeaseId | null> {
   const { entries } = client.cluster.checks.stateMachine.model;
   const first = entries.length;
   // Servers raise a time that is too short.

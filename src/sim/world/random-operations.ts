@@ -23,7 +23,7 @@ export const RANGE_KEYS: readonly [ByteString, ...ByteString[]] = [
     ["", "\0", "a", "ab", "\xff"].map((rest) => `r/${first}${rest}`),
   ),
 ];
-export const ALL_RANGE_KEYS: KeyRange = keysWithPrefix("r/");
+const ALL_RANGE_KEYS: KeyRange = keysWithPrefix("r/");
 
 const MAX_NESTING = 2;
 const UNKNOWN_LEASE = 999n;

@@ -278,17 +278,8 @@ export class SimServer implements Endpoint {
       onFailure: (error) => this.#diskFailed(error),
     });
     const services = startServices({ node, machine, process }, this.#parts);
-    this.#state = {
-      kind: "running",
-      process,
-      node,
-      store,
-      machine,
-      queues,
-      services,
-      pendingClients: new Set(),
-      stopping: false,
-    };
+    const running = { process, node, store, machine, queues, services };
+    this.#state = { kind: "running", ...running, pendingClients: new Set(), stopping: false };
     checks.timeouts.started(this.id);
     this.#requests = new Map();
     void node.replay();
@@ -326,6 +317,9 @@ export class SimServer implements Endpoint {
       case "transferFailed":
         faults.count("transferFailed");
         checks.timeouts.transferFailed(this.id);
+        break;
+      case "slowClientsDropped":
+        if (this.#state.kind === "running") this.#state.machine.setbacks += 1;
         break;
       case "installed":
         faults.count("snapshotInstalled");

@@ -1,7 +1,12 @@
-/** What a real server builds on its node for the clients of etcd: the routing, and the services KV, Watch and Lease. */
+/** What a real server builds on its node for the clients of etcd: the routing, and all services but those for members and backups. */
+import { alarmMethod } from "../../api/etcd/alarm-service.ts";
+import { authService, type AuthContext } from "../../api/etcd/auth-service.ts";
+import { electionService } from "../../api/etcd/election-service.ts";
+import { hashService } from "../../api/etcd/hash-service.ts";
 import { ResponseHeaders } from "../../api/etcd/header.ts";
 import { kvService } from "../../api/etcd/kv-service.ts";
 import { leaseService } from "../../api/etcd/lease-service.ts";
+import { lockService } from "../../api/etcd/lock-service.ts";
 import { DEFAULT_REQUEST_LIMITS } from "../../api/etcd/request-limits.ts";
 import { StoreAccess } from "../../api/etcd/store-access.ts";
 import { watchMethod } from "../../api/etcd/watch-service.ts";
@@ -12,6 +17,7 @@ import { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
+import { smallIdOf } from "../../engine/storage/member-ids.ts";
 import { WatchHub } from "../../engine/watch/watch-hub.ts";
 import type { Method } from "../../net/grpc/server-call.ts";
 import { TurnQueue } from "../../net/grpc/turn-queue.ts";
@@ -38,6 +44,17 @@ const FIRST_ROUTER_ID = 2 ** 32;
 /** What the administrators do to users and roles holds up the routing, but locks no client out. */
 const NOBODY = { auth: new KvStateMachine().auth };
 const GUARD = new Guard({ isEncrypted: false, authority: () => NO_USERS });
+
+/** Nobody logs in, and bcrypt would take real time. */
+const NO_LOGINS = {
+  passwords: { hash: (password: string) => Promise.resolve(password) } as AuthContext["passwords"],
+  tokens: {} as AuthContext["tokens"],
+  usersSaved: () => Promise.resolve(),
+  checkPeers: () => Promise.resolve(),
+};
+
+/** Alarms name no server. */
+const NO_MEMBERS = { memberIdOf: smallIdOf, serverIdOf: () => null };
 
 const NO_OLD_LEADER = { pass: () => Promise.resolve("unseen" as const) };
 
@@ -112,12 +129,17 @@ export function startServices(
     hasLeader: () => node.status().leaderId !== null,
     newSecret: () => `${random.int(0, 2 ** 30)}`,
   };
-  if (settings.leaseholders > 0) context.leaseClock.start();
+  if (settings.leaseholders + settings.contenders > 0) context.leaseClock.start();
   return {
     routing,
     methods: new Map([
       ...kvService(context),
       ...leaseService(context),
+      ...lockService(context),
+      ...electionService(context),
+      ...hashService(context),
+      ...authService({ ...context, ...NO_LOGINS }),
+      alarmMethod({ ...context, node, members: NO_MEMBERS }),
       ["/etcdserverpb.Watch/Watch", watchMethod(context)],
     ]),
     applied: () => {

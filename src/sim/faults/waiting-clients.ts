@@ -1,0 +1,156 @@
+/** What clients wait for in a healthy cluster, and must get in time: the end of a lease, its renewal, and a lock. */
+import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
+import { check } from "../checks/violation.ts";
+import { lock, unlock } from "../world/contender.ts";
+import { DirectClient } from "../world/direct-client.ts";
+import { operate } from "../world/judged-calls.ts";
+import { grantUnnamed, renew, timeToLive } from "../world/leaseholder.ts";
+import { RANGE_KEYS, RandomOperations } from "../world/random-operations.ts";
+import type { HealedCluster } from "./healed-cluster.ts";
+
+/** A second by the slowest clock. */
+const SECOND_US = 1_000_000 / 0.9;
+/** A leader looks for ended leases every half second. The rest is for a busy turn. */
+const EXPIRY_DELAY_US = 600_000;
+/** A leader saves the time of a long lease this often, and leaves it this much at least. */
+const SAVED_EVERY_SECONDS = 10;
+const LONG_SECONDS = 120;
+const RENEWAL_PAUSE_US = 400_000;
+/** Longer than a short lease and the delay of its expiry. */
+const LONG_WRITE_US = 3_500_000;
+/** Nearly as many as a cluster of version 1 accepts. */
+const SCANS = 30;
+
+/** Each run does one of them at most, to keep runs short. */
+export function serveWaitingClients(healed: HealedCluster): void {
+  const { random, settings, checks } = healed.cluster;
+  if (healed.leader === null) return;
+  const hasLeases = settings.leaseholders > 0;
+  const savesTimes = settings.leaseSpeed > 1 && checks.stateMachine.model.clusterVersion > 1;
+  const scenario = random.pick([
+    settings.contenders > 0 ? handOverLock : null,
+    hasLeases ? endLeasesInTime : null,
+    hasLeases && savesTimes ? continueSavedTime : null,
+    hasLeases && settings.store.stepKeys < 10 ? renewDuringLongWrite : null,
+  ]);
+  if (scenario === null) return;
+  const client = new DirectClient(
+    "waiting client",
+    healed.cluster,
+    healed.members.map(({ server }) => server),
+  );
+  scenario(healed, client);
+  healed.endLeases();
+  healed.converge("after a client has waited");
+}
+
+/** Resolves to null if the disks are too slow for the client. */
+function grant(healed: HealedCluster, client: DirectClient, seconds: number): LeaseId | null {
+  return healed.outcomeOf(grantUnnamed(client, seconds * healed.cluster.settings.leaseSpeed));
+}
+
+/** W6 */
+function endLeasesInTime(healed: HealedCluster, client: DirectClient): void {
+  const { random, timeline, checks } = healed.cluster;
+  healed.beginPhase("leases are not renewed, or only once: each must end in time");
+  const ends = new Map<LeaseId, number>();
+  const granted = random.shuffle([2, 2, 3, 4, 5]).flatMap((seconds) => {
+    const lease = grant(healed, client, seconds);
+    if (lease !== null) ends.set(lease, timeline.nowUs + seconds * SECOND_US);
+    return lease === null ? [] : [{ lease, seconds }];
+  });
+  for (const { lease, seconds } of random.some(granted, 0.3)) {
+    if (healed.outcomeOf(renew(client, lease)) === null) ends.delete(lease);
+    else ends.set(lease, timeline.nowUs + seconds * SECOND_US);
+  }
+  for (const [lease, endUs] of [...ends].toSorted((a, b) => a[1] - b[1])) {
+    const allowedUs = endUs + EXPIRY_DELAY_US + 5 * healed.replicationUs - timeline.nowUs;
+    const hasEnded = (): boolean => !checks.stateMachine.model.leases.has(lease);
+    check(
+      "Leases",
+      hasEnded() || healed.runUntil(allowedUs, hasEnded),
+      () => `lease ${lease} outlives its time`,
+    );
+  }
+}
+
+/** W6: the next leader does not give a long lease its whole time again. */
+function continueSavedTime(healed: HealedCluster, client: DirectClient): void {
+  const { settings, checks } = healed.cluster;
+  healed.beginPhase("the leader restarts: a long lease must go on with the time that it had left");
+  const lease = grant(healed, client, Math.ceil(LONG_SECONDS / settings.leaseSpeed));
+  if (lease === null) return;
+  healed.run((LONG_SECONDS / 3 / settings.leaseSpeed) * SECOND_US);
+  const before = healed.outcomeOf(timeToLive(client, lease));
+  const savedSeconds = (): number => checks.stateMachine.model.leases.get(lease)?.savedSeconds ?? Infinity;
+  const maxSeconds = (before ?? LONG_SECONDS) + SAVED_EVERY_SECONDS;
+  check(
+    "Leases",
+    healed.runUntil(SECOND_US, () => savedSeconds() <= maxSeconds),
+    () => {
+      return `lease ${lease} has ${before} s left, and ${savedSeconds()} s are saved`;
+    },
+  );
+  // After a renewal, LeaseTimes checks that the lease has its whole time.
+  const isRenewed = healed.cluster.random.chance(0.5);
+  if (isRenewed) healed.outcomeOf(renew(client, lease));
+  const { server } = healed.leader ?? {};
+  server?.kill();
+  server?.start();
+  healed.converge("after the leader has restarted");
+  const after = healed.outcomeOf(timeToLive(client, lease)) ?? 0;
+  check(
+    "Leases",
+    isRenewed || after <= maxSeconds,
+    () => `lease ${lease} had ${before} s left, and now ${after} s`,
+  );
+}
+
+/** W5 */
+function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void {
+  const { settings, timeline, checks, fail } = healed.cluster;
+  healed.beginPhase("a write takes seconds to apply: a lease that is renewed meanwhile must not end");
+  const success = RANGE_KEYS.map(
+    (key) => ({ kind: "put", key, value: "", lease: NO_LEASE, wantsFormer: false }) as const,
+  );
+  healed.outcomeOf(operate(client, { kind: "transaction", compare: [], success, failure: [] }));
+  const lease = grant(healed, client, 2);
+  if (lease === null) return;
+  const stepUs = (LONG_WRITE_US * settings.store.stepKeys) / (SCANS * RANGE_KEYS.length);
+  const untilUs = timeline.nowUs + LONG_WRITE_US;
+  for (const { server } of healed.members) {
+    if (server.state.kind !== "running") continue;
+    const { process: clock, machine } = server.state;
+    clock.busyUs = () => (machine.isApplying && timeline.nowUs < untilUs ? stepUs : 0);
+  }
+  operate(client, new RandomOperations(healed.cluster).scan(SCANS)).catch(fail);
+  while (timeline.nowUs < untilUs + EXPIRY_DELAY_US) {
+    renew(client, lease).catch(fail);
+    healed.run(RENEWAL_PAUSE_US);
+  }
+  check(
+    "Leases",
+    checks.stateMachine.model.leases.has(lease),
+    () => `lease ${lease} was renewed in time, and has ended`,
+  );
+}
+
+function handOverLock(healed: HealedCluster, client: DirectClient): void {
+  const { fail } = healed.cluster;
+  healed.beginPhase("a lock is released: the client that waits must get it");
+  const [first = null, second = null] = [6, 6].map((seconds) => grant(healed, client, seconds));
+  const key = first === null ? null : healed.outcomeOf(lock(client, first));
+  if (key === null || second === null) return;
+  const waiting = lock(
+    new DirectClient("next client", healed.cluster, client.servers, 3 * SECOND_US),
+    second,
+  );
+  waiting.catch(fail);
+  healed.run(5 * healed.replicationUs);
+  healed.outcomeOf(unlock(client, key));
+  check(
+    "Locks",
+    healed.outcomeOf(waiting) !== null,
+    () => `${key} is unlocked, and the next client still waits`,
+  );
+}

@@ -1,0 +1,46 @@
+/** The numbers that HashKV answers. */
+import { crc32 } from "node:zlib";
+import { crc32c } from "../../base/crc32c.ts";
+import { encodeMessage } from "../../base/message-writer.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
+import type { KeyHistory, KeyValue } from "./key-history.ts";
+
+const EVERYTHING = { start: "", end: null };
+
+/** Before cluster version 3: a hash of the keys of the revision. */
+export function hashOfKeys(history: KeyHistory, revision: Revision): number {
+  const texts = history.rangeAt(EVERYTHING, revision).map((pair) => {
+    const { key, value, lease, version, createRevision, modRevision } = pair;
+    return `${key.length} ${value.length} ${lease} ${version} ${createRevision} ${modRevision} ${key}${value}`;
+  });
+  return crc32(`${revision}${texts.join("")}`) || 1;
+}
+
+/** As etcd: a hash of the entries of a snapshot, of which the compacted ones count only if `revision` still has them. */
+export function hashOfEntries(history: KeyHistory, revision: Revision, compacted: Revision): number {
+  const present = history.rangeAt(EVERYTHING, revision);
+  const entries = [
+    ...history
+      .rangeAt(EVERYTHING, compacted)
+      .filter(({ modRevision }) => modRevision < compacted)
+      .toSorted((a, b) => a.modRevision - b.modRevision),
+    ...history.changes.filter(({ modRevision }) => modRevision >= compacted && modRevision <= revision),
+  ];
+  let [hash, sub] = [crc32c(Buffer.from("key")), 0];
+  for (const [at, pair] of entries.entries()) {
+    sub = entries[at - 1]?.modRevision === pair.modRevision ? sub + 1 : 0;
+    const isKept = present.length === 0 ? pair.version > 0 : present.includes(pair);
+    if (pair.modRevision > compacted || isKept) hash = crc32c(entryOf(pair, sub), hash);
+  }
+  return hash;
+}
+
+/** Returns the key and the value of a change in etcd's bucket "key". `sub` is its place in its revision. */
+function entryOf({ key, value, createRevision, modRevision, version, lease }: KeyValue, sub: number): Buffer {
+  const name = Buffer.alloc(17, "_");
+  name.writeBigUInt64BE(BigInt(modRevision), 0);
+  name.writeBigUInt64BE(BigInt(sub), 9);
+  if (version === 0) return Buffer.concat([name, Buffer.from("t"), encodeMessage([[1, key]])]);
+  const fields = [key, createRevision, modRevision, version, value, lease];
+  return Buffer.concat([name, encodeMessage(fields.map((field, at) => [at + 1, field]))]);
+}

@@ -1,0 +1,69 @@
+/** Users and roles by the rules of etcd. */
+import { unreachable } from "../../base/assert.ts";
+import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
+
+export interface Users {
+  isEnabled: boolean;
+  /** The roles of each user. */
+  readonly users: Map<string, Set<string>>;
+  /** For each role, its access to the prefixes of keys. */
+  readonly roles: Map<string, Map<string, string>>;
+}
+
+export const USER_NOT_FOUND = "user name not found";
+export const ROLE_NOT_FOUND = "role name not found";
+const ROOT_NEEDED = "invalid auth management";
+
+/** Makes a change. Returns the text of etcd's error, or null. */
+export function changeUsers(state: Users, change: AuthChange): string | null {
+  const { isEnabled, users, roles } = state;
+  const held = "user" in change ? users.get(change.user) : users.get("root");
+  const permissions = "role" in change ? roles.get(change.role) : undefined;
+  const concernsRoot =
+    (!("user" in change) || change.user === "root") && (!("role" in change) || change.role === "root");
+  switch (change.kind) {
+    case "enable":
+      if (held === undefined) return "root user does not exist";
+      if (!held.has("root")) return "root user does not have root role";
+      state.isEnabled = true;
+      return null;
+    case "disable":
+      state.isEnabled = false;
+      return null;
+    case "addUser":
+      if (held !== undefined) return "user name already exists";
+      users.set(change.user, new Set());
+      return null;
+    case "setPassword":
+      return held === undefined ? USER_NOT_FOUND : null;
+    case "deleteUser":
+      if (isEnabled && concernsRoot) return ROOT_NEEDED;
+      return users.delete(change.user) ? null : USER_NOT_FOUND;
+    case "grantRole":
+      if (held === undefined) return USER_NOT_FOUND;
+      if (permissions === undefined && change.role !== "root") return ROLE_NOT_FOUND;
+      held.add(change.role);
+      return null;
+    case "revokeRole":
+      if (isEnabled && concernsRoot) return ROOT_NEEDED;
+      if (held === undefined) return USER_NOT_FOUND;
+      return held.delete(change.role) ? null : "role is not granted to the user";
+    case "addRole":
+      if (permissions !== undefined) return "role name already exists";
+      roles.set(change.role, new Map());
+      return null;
+    case "deleteRole":
+      if (isEnabled && concernsRoot) return ROOT_NEEDED;
+      if (!roles.delete(change.role)) return ROLE_NOT_FOUND;
+      for (const ofUser of users.values()) ofUser.delete(change.role);
+      return null;
+    case "grantPermission":
+      permissions?.set(change.range.start, change.access);
+      return permissions === undefined ? ROLE_NOT_FOUND : null;
+    case "revokePermission":
+      if (permissions === undefined) return ROLE_NOT_FOUND;
+      return permissions.delete(change.range.start) ? null : "permission is not granted to the role";
+    default:
+      return unreachable(change);
+  }
+}
