@@ -34,7 +34,7 @@ export type Handlers<S extends ServiceName> = {
 type UnaryHandler = (request: unknown, context: CallContext) => Promise<object>;
 
 /** Calls between servers, served at once. Clients' calls wait for their turn, so that a flood of them delays no heartbeat. */
-export const PEER_METHODS: ReadonlySet<string> = new Set([
+const PEER_METHODS: ReadonlySet<string> = new Set([
   "AppendEntries",
   "RequestVote",
   "InstallSnapshot",

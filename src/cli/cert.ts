@@ -60,7 +60,8 @@ export const certCaCommand = command({
     "The old CA stays in ca/ca.crt, so that a running cluster can change to the new one:\n\n" +
     "1. Copy ca/ca.crt to every directory that --tls names, on all machines.\n" +
     "2. Create new certificates, and copy them to the same places.\n" +
-    "3. Delete the second certificate in every ca.crt. The old CA is not trusted any more.",
+    "3. Delete the second certificate in every ca.crt. The old CA is not trusted any more.\n\n" +
+    "The key of the old CA is kept in ca.replaced-<time>. Delete that directory after the change.",
   async run() {
     const fs = new OsFileSystem();
     const old = (await readText(fs, CA_CERT)) ?? "";
