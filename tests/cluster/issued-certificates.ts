@@ -27,24 +27,32 @@ export interface Profile {
   readonly hosts?: readonly string[];
   readonly usage?: x509.KeyUsageFlags;
   readonly isOnlyForClients?: boolean;
+  /** Default: the name of the file. */
+  readonly commonName?: string;
+  readonly serialNumber?: string;
+  readonly maxPathLength?: number;
+  readonly isExpired?: boolean;
+  readonly extensions?: readonly x509.Extension[];
 }
 
 export async function issue(directory: string, name: string, profile: Profile): Promise<Issued> {
-  const { issuer, isCa = false, hosts = [], usage } = profile;
+  const { issuer, isCa = false, hosts = [], usage, commonName = name } = profile;
   const algorithm = profile.isRsa ? RSA : EC;
   const keys = (await crypto.subtle.generateKey(algorithm, true, ["sign", "verify"])) as CryptoKeyPair;
   const names = hosts.map((value) => ({ type: isIP(value) === 0 ? "dns" : "ip", value }) as const);
   const certificate = await x509.X509CertificateGenerator.create({
     // DER puts a zero byte before this first byte.
-    serialNumber: `f0${randomBytes(8).toString("hex")}`,
-    subject: `CN=${name}`,
-    issuer: issuer?.certificate.subject ?? `CN=${name}`,
+    serialNumber: profile.serialNumber ?? `f0${randomBytes(8).toString("hex")}`,
+    subject: `CN=${commonName}`,
+    issuer: issuer?.certificate.subject ?? `CN=${commonName}`,
     notBefore: new Date(Date.now() - 60_000),
+    ...(profile.isExpired ? { notAfter: new Date(Date.now() - 30_000) } : {}),
     publicKey: keys.publicKey,
     signingKey: (issuer ?? keys).privateKey,
     signingAlgorithm: EC,
     extensions: [
-      new x509.BasicConstraintsExtension(isCa, undefined, true),
+      new x509.BasicConstraintsExtension(isCa, profile.maxPathLength, true),
+      ...(profile.extensions ?? []),
       ...(usage === undefined ? [] : [new x509.KeyUsagesExtension(usage, true)]),
       ...(names.length === 0 ? [] : [new x509.SubjectAlternativeNameExtension(names)]),
       ...(profile.isOnlyForClients

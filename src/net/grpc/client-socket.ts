@@ -1,15 +1,9 @@
 /** The connections of clients. */
-import { X509Certificate } from "node:crypto";
-import {
-  checkServerIdentity,
-  connect as connectTls,
-  type ConnectionOptions,
-  type DetailedPeerCertificate,
-  type PeerCertificate,
-} from "node:tls";
+import { checkServerIdentity, connect as connectTls, type ConnectionOptions, type TLSSocket } from "node:tls";
 import { socketProblem } from "./socket-problem.ts";
 import { connectTcp, isSocketPath, type ByteStream } from "./tcp-socket.ts";
-import { nameRefusal, type AllowedNames, type RevocationList } from "./tls-admission.ts";
+import { isForHost, nameRefusal, type AllowedNames, type RevocationList } from "./tls-admission.ts";
+import { presentedChain, verifiedChain } from "./tls-chain.ts";
 import type { TlsCredentials } from "./tls-credentials.ts";
 
 export interface ClientTls {
@@ -40,16 +34,10 @@ export function openPlain(address: string): ByteStream {
 
 /** Like `openPlain`, but with TLS. The certificate of the server must be for the host in the address. */
 export function openTls(address: string, tls: ClientTls): ByteStream {
-  const { credentials, allowsPlain, trustsAnyServer, onFailure } = tls;
+  const { allowsPlain, onFailure } = tls;
   if (allowsPlain && performance.now() < (plainUntilMs.get(address) ?? 0)) return openPlain(address);
-  const socket = connectTls({
-    ...targetOf(address),
-    secureContext: credentials.context,
-    ALPNProtocols: ["h2"],
-    rejectUnauthorized: trustsAnyServer !== true,
-    checkServerIdentity: (host, certificate) =>
-      checkServerIdentity(host, certificate) ?? admissionError(certificate, tls),
-  });
+  const target = targetOf(address);
+  const socket = connectVerified(target, target.servername ?? target.host ?? "", tls);
   socket.once("error", (error) => {
     const code = "code" in error ? String(error.code) : "";
     if (allowsPlain && code === "ERR_SSL_WRONG_VERSION_NUMBER") {
@@ -71,16 +59,40 @@ function targetOf(address: string): ConnectionOptions {
   return pinned === address ? target : { ...target, servername: "localhost" };
 }
 
-function admissionError(
-  certificate: PeerCertificate,
-  { allowedNames, revoked }: ClientTls,
-): Error | undefined {
-  const refusal =
-    (allowedNames === undefined ? null : nameRefusal(new X509Certificate(certificate.raw), allowedNames)) ??
-    // The certificate comes with its issuers, although its type does not say so.
-    revoked?.refusal(certificate as DetailedPeerCertificate) ??
-    null;
-  return refusal === null ? undefined : Object.assign(new Error(refusal), { code: "ERR_TLS_CERT_REFUSED" });
+/**
+ * Begins a TLS connection to a server that needs a certificate for `host`. One that is refused is destroyed with an error, before later
+ * listeners of "secureConnect" run. Write nothing secret before that event.
+ */
+export function connectVerified(target: ConnectionOptions, host: string, tls: ClientTls): TLSSocket {
+  const socket = connectTls({
+    ...target,
+    secureContext: tls.credentials.context,
+    ALPNProtocols: ["h2"],
+    // `serverRefusal` does both.
+    rejectUnauthorized: false,
+    checkServerIdentity: () => undefined,
+  });
+  socket.once("secureConnect", () => {
+    const refusal = tls.trustsAnyServer === true ? null : serverRefusal(socket, host, tls);
+    if (refusal !== null) socket.destroy(Object.assign(new Error(refusal), { code: "ERR_TLS_CERT_REFUSED" }));
+  });
+  return socket;
+}
+
+/** Returns why a server is not called; null: it is. */
+function serverRefusal(socket: TLSSocket, host: string, tls: ClientTls): string | null {
+  const certificate = socket.getPeerCertificate(true);
+  const presented = presentedChain(certificate);
+  const chain = socket.authorized ? presented : verifiedChain(presented, tls.credentials.trusted, "server");
+  if (typeof chain === "string") return chain;
+  const [leaf] = chain;
+  if (leaf === undefined) return "there was no certificate";
+  const mismatch = checkServerIdentity(host, certificate);
+  if (mismatch !== undefined) return mismatch.message;
+  // `checkServerIdentity` also takes the common name, which `verifiedChain` has not compared with name constraints.
+  if (!socket.authorized && !isForHost(leaf, host))
+    return `the certificate lacks the alternative name ${host}`;
+  return nameRefusal(leaf, tls.allowedNames) ?? tls.revoked?.refusal(chain) ?? null;
 }
 
 /** Replaces "localhost" by 127.0.0.1. If a server listens only there, another user of the machine can take its port on ::1. */

@@ -1,4 +1,4 @@
-const UNTRUSTED = "the certificate is not signed by a trusted CA";
+export const UNTRUSTED = "the certificate is not signed by a trusted CA";
 const NOT_ACCEPTED = "the other side does not trust the certificate of this process";
 
 export const HOW_TO_ALLOW_SIGNATURES =
@@ -8,13 +8,8 @@ const IN_PLAIN_WORDS: Readonly<Record<string, string>> = {
   "key usage bit incorrect": HOW_TO_ALLOW_SIGNATURES,
   "no shared cipher": "the two sides have no cipher suite in common",
   "unsupported protocol": "the two sides have no version of TLS in common",
-  "self signed certificate": UNTRUSTED,
-  "self signed certificate in certificate chain": UNTRUSTED,
   "sslv3 alert bad certificate": NOT_ACCEPTED,
   "tlsv1 alert unknown ca": NOT_ACCEPTED,
-  "unable to verify the first certificate": UNTRUSTED,
-  "unable to get issuer certificate": UNTRUSTED,
-  "unable to get local issuer certificate": UNTRUSTED,
   "wrong version number": "the other side does not use TLS",
 };
 

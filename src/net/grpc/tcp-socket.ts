@@ -34,6 +34,7 @@ export interface ByteStream extends EventEmitter {
 export class TcpSocket extends EventEmitter implements ByteStream {
   destroyed = false;
   refusal: string | null = null;
+  certificate: X509Certificate | null = null;
   /** Whether the first bytes have arrived. On a port with TLS, they tell whether the client uses it. */
   hasBegun = false;
   /** The path of the Unix socket at which the connection came in; null: it did not. */
@@ -60,10 +61,6 @@ export class TcpSocket extends EventEmitter implements ByteStream {
 
   get localPort(): number | undefined {
     return this.localPath === null ? this.#socket?.localPort : 0;
-  }
-
-  get certificate(): X509Certificate | null {
-    return this.#socket?.authorized === true ? (this.#socket.getPeerX509Certificate() ?? null) : null;
   }
 
   /** Continues with TLS on the same connection. */

@@ -2,9 +2,9 @@
 import type { X509Certificate } from "node:crypto";
 import { readFileSync, statSync } from "node:fs";
 import { isIP } from "node:net";
-import type { DetailedPeerCertificate } from "node:tls";
 import { describeError, RaftKvError } from "../../base/errors.ts";
-import { revokedSerials, serialKey } from "./tls-der.ts";
+import type { Chain } from "./tls-chain.ts";
+import { fieldsOf, revokedSerials, serialKey, type RevokedSerials } from "./tls-der.ts";
 
 /** A certificate must have one of these names, unless there are none. */
 export interface AllowedNames {
@@ -34,13 +34,15 @@ export function isForHost(certificate: X509Certificate, host: string): boolean {
 }
 
 /**
- * A file of revoked certificates. Each handshake uses its present content. As in etcd, only the serial numbers count: neither
- * the issuer of the list nor its expiry does, and nobody is admitted while it cannot be read.
+ * A file of revoked certificates. Each handshake uses its present content. As in etcd, only the serial number of a leaf counts,
+ * the expiry of a list does not, and nobody is admitted while the file cannot be read.
+ *
+ * A CA is revoked only by a list of its own issuer, and a root by none: many tools give the first leaf the serial number of its CA.
  */
 export class RevocationList {
   readonly #path: string;
   #version = "";
-  #serials: ReadonlySet<string> = new Set();
+  #lists: readonly RevokedSerials[] = [];
 
   /** Throws RaftKvError "failedPrecondition" if the file cannot be used. */
   constructor(path: string) {
@@ -54,33 +56,38 @@ export class RevocationList {
   }
 
   /** Returns why a certificate is refused, for itself or for one of its issuers; null: it is not. */
-  refusal(certificate: DetailedPeerCertificate | undefined): string | null {
+  refusal(chain: Chain): string | null {
     try {
       this.#read();
     } catch {
       return "the server cannot read its certificate revocation list";
     }
-    const revoked = chainSerials(certificate).find((serial) => this.#serials.has(serialKey(serial)));
-    return revoked === undefined ? null : `the certificate with the serial number ${revoked} is revoked`;
+    const revoked = chain.find((each, at) => this.#lists.some((list) => isRevoked(each, at === 0, list)));
+    return revoked === undefined
+      ? null
+      : `the certificate with the serial number ${revoked.serialNumber} is revoked`;
   }
 
   #read(): void {
     const { ino, size, ctimeMs } = statSync(this.#path);
     const version = `${ino} ${size} ${ctimeMs}`;
     if (version === this.#version) return;
-    this.#serials = revokedSerials(readFileSync(this.#path));
+    this.#lists = revokedSerials(readFileSync(this.#path));
     this.#version = version;
   }
 }
 
-/** Returns the serial numbers of a certificate and of its issuers. A root is its own issuer. */
-function chainSerials(certificate: DetailedPeerCertificate | undefined): readonly string[] {
-  const chain = new Set<DetailedPeerCertificate>();
-  for (
-    let link = certificate;
-    link?.serialNumber !== undefined && !chain.has(link);
-    link = link.issuerCertificate
-  )
-    chain.add(link);
-  return Array.from(chain, ({ serialNumber }) => serialNumber);
+function isRevoked(
+  certificate: X509Certificate,
+  isLeaf: boolean,
+  { issuer, serials }: RevokedSerials,
+): boolean {
+  if (!serials.has(serialKey(certificate.serialNumber))) return false;
+  if (isLeaf) return true;
+  try {
+    const isRoot = certificate.subject === certificate.issuer && certificate.verify(certificate.publicKey);
+    return !isRoot && fieldsOf(certificate).issuer === issuer;
+  } catch {
+    return true;
+  }
 }

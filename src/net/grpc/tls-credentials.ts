@@ -3,6 +3,7 @@ import { readFileSync } from "node:fs";
 import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { HOW_TO_ALLOW_SIGNATURES } from "./socket-problem.ts";
+import type { Chain } from "./tls-chain.ts";
 import { forbidsSignatures } from "./tls-der.ts";
 
 /** The paths of PEM files. */
@@ -21,6 +22,8 @@ export type TlsProtocol = Pick<SecureContextOptions, "minVersion" | "maxVersion"
 /** How long new files may stay unnoticed. */
 const READ_INTERVAL_MS = 1000;
 
+const PEM_CERTIFICATES = /^-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----/gm;
+
 /**
  * The certificate of this process and the CAs that it trusts. New connections use the present content of the files, so
  * renewed certificates and CAs need no restart.
@@ -31,6 +34,8 @@ export class TlsCredentials {
   readonly #protocol: TlsProtocol;
   #texts: readonly string[];
   #context: SecureContext;
+  /** null: nothing has needed them yet. */
+  #trusted: Chain | null = null;
   #nextReadAtMs: number;
   /** How often in a row the files could not be used. */
   #failures = 0;
@@ -54,6 +59,12 @@ export class TlsCredentials {
     return this.#context;
   }
 
+  /** The CAs of `context`. */
+  get trusted(): Chain {
+    this.#trusted ??= (this.#texts[0]?.match(PEM_CERTIFICATES) ?? []).flatMap(readable);
+    return this.#trusted;
+  }
+
   #readAgain(): void {
     this.#nextReadAtMs = performance.now() + READ_INTERVAL_MS;
     try {
@@ -61,6 +72,7 @@ export class TlsCredentials {
       if (texts.some((text, at) => text !== this.#texts[at])) {
         this.#context = contextOf(this.#files, texts, this.#protocol);
         this.#texts = texts;
+        this.#trusted = null;
       }
       this.#failures = 0;
     } catch (error) {
@@ -96,6 +108,14 @@ function contextOf(
     throw new RaftKvError("failedPrecondition", `${files.cert} cannot be used: ${HOW_TO_ALLOW_SIGNATURES}`);
   }
   return usable(files.cert, () => createSecureContext({ ...options, cert, key }));
+}
+
+function readable(pem: string): Chain {
+  try {
+    return [new X509Certificate(pem)];
+  } catch {
+    return [];
+  }
 }
 
 function usable<T>(path: string, use: () => T): T {

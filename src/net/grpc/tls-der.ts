@@ -1,34 +1,84 @@
-/** Reads the two things of X.509 (RFC 5280) that `node:crypto` does not show: key usages, and revocation lists. */
+/** Reads the parts of X.509 (RFC 5280) that `node:crypto` does not show: extensions, and revocation lists. */
 import type { X509Certificate } from "node:crypto";
 
 const INTEGER = 0x02;
 const SEQUENCE = 0x30;
 const TIMES: ReadonlySet<number> = new Set([0x17, 0x18]);
 const EXTENSIONS = 0xa3;
-const KEY_USAGE = Buffer.of(0x55, 0x1d, 0x0f);
 const DIGITAL_SIGNATURE = 0x80;
+const COMMON_NAME = "550403";
 
-interface Element {
+/** Object identifiers in hexadecimal DER. */
+export const EXTENSION = {
+  keyUsage: "551d0f",
+  alternativeNames: "551d11",
+  basicConstraints: "551d13",
+  nameConstraints: "551d1e",
+  policies: "551d20",
+  extendedKeyUsage: "551d25",
+} as const;
+
+export interface Element {
   readonly tag: number;
   readonly content: Buffer;
 }
 
+interface Extension {
+  readonly isCritical: boolean;
+  readonly value: Element | undefined;
+}
+
+export interface CertificateFields {
+  /** The content of the signature's AlgorithmIdentifier, in hexadecimal digits. */
+  readonly algorithm: string;
+  /** As `RevokedSerials.issuer`. */
+  readonly issuer: string;
+  readonly extensions: ReadonlyMap<string, Extension>;
+}
+
+/** One revocation list. */
+export interface RevokedSerials {
+  /** The common name, or else all values of the name. Tools differ in how they copy the rest from the certificate of the CA. */
+  readonly issuer: string;
+  /** As `serialKey` writes them. */
+  readonly serials: ReadonlySet<string>;
+}
+
+/** Throws if the certificate is malformed. */
+export function fieldsOf({ raw }: X509Certificate): CertificateFields {
+  const fields = signedFields(elementsOf(raw)[0]);
+  const [algorithm, issuer] = fields.filter(({ tag }) => tag === SEQUENCE);
+  const [list] = childrenOf(fields.find(({ tag }) => tag === EXTENSIONS));
+  const extensions = new Map<string, Extension>();
+  for (const [id, ...rest] of childrenOf(list).map(childrenOf)) {
+    const name = id?.content.toString("hex") ?? "";
+    if (extensions.has(name)) throw new Error("it has an extension twice");
+    extensions.set(name, {
+      isCritical: rest.length > 1 && rest[0]?.content[0] !== 0,
+      // Not read ahead, because private extensions need not be DER.
+      get value(): Element | undefined {
+        return childrenOf(rest.at(-1))[0];
+      },
+    });
+  }
+  return { algorithm: algorithm?.content.toString("hex") ?? "", issuer: nameKey(issuer), extensions };
+}
+
 /** Returns whether a certificate has a key usage, and `digitalSignature` is not part of it. */
-export function forbidsSignatures({ raw }: X509Certificate): boolean {
-  const [list] = childrenOf(signedFields(elementsOf(raw)[0]).find(({ tag }) => tag === EXTENSIONS));
-  const usage = childrenOf(list)
-    .map(childrenOf)
-    .find(([id]) => id?.content.equals(KEY_USAGE));
-  const [bits] = childrenOf(usage?.at(-1));
+export function forbidsSignatures(certificate: X509Certificate): boolean {
+  const bits = fieldsOf(certificate).extensions.get(EXTENSION.keyUsage)?.value;
   return bits !== undefined && ((bits.content[1] ?? 0) & DIGITAL_SIGNATURE) === 0;
 }
 
-/** Returns the serial numbers, as `serialKey` writes them, of all lists in a DER or PEM file. Throws if it has anything else. */
-export function revokedSerials(file: Buffer): ReadonlySet<string> {
+/** Returns all lists in a DER or PEM file. Throws if it has anything else. */
+export function revokedSerials(file: Buffer): readonly RevokedSerials[] {
   const blocks = [...file.toString("latin1").matchAll(/-----BEGIN X509 CRL-----([^-]*)-----END/g)];
   const encoded = blocks.length === 0 ? [file] : blocks.map(([, text = ""]) => Buffer.from(text, "base64"));
   if (encoded.some((bytes) => bytes[0] !== SEQUENCE)) throw new Error(NO_LIST);
-  return new Set(encoded.flatMap(elementsOf).flatMap(serialsOf));
+  return encoded.flatMap(elementsOf).map((list) => {
+    const [, issuer] = signedFields(list).filter(({ tag }) => tag === SEQUENCE);
+    return { serials: new Set(serialsOf(list)), issuer: nameKey(issuer) };
+  });
 }
 
 /** Returns one spelling for each serial number in hexadecimal digits. */
@@ -51,11 +101,20 @@ function serialsOf(list: Element): readonly string[] {
   });
 }
 
+function nameKey(name: Element | undefined): string {
+  const attributes = childrenOf(name).flatMap(childrenOf).map(childrenOf);
+  const common = attributes.filter(([id]) => id?.content.toString("hex") === COMMON_NAME);
+  const values = (common.length > 0 ? common : attributes).map(([, value]) =>
+    String(value?.content).toLowerCase(),
+  );
+  return values.toSorted().join("\n");
+}
+
 function signedFields(signed: Element | undefined): readonly Element[] {
   return childrenOf(childrenOf(signed)[0]);
 }
 
-function childrenOf(element: Element | undefined): readonly Element[] {
+export function childrenOf(element: Element | undefined): readonly Element[] {
   return element === undefined ? [] : elementsOf(element.content);
 }
 

@@ -2,9 +2,9 @@
 import type { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate } from "node:tls";
 import type { Socket, SocketHandler, TCPSocketListener, TLSOptions, TLSUpgradeOptions } from "bun";
-import { socketProblem } from "./socket-problem.ts";
 import { listenTcp, raise, TcpSocket, type ByteStream } from "./tcp-socket.ts";
 import { nameRefusal, type AllowedNames, type RevocationList } from "./tls-admission.ts";
+import { presentedChain, verifiedChain, type Chain } from "./tls-chain.ts";
 import type { TlsCredentials } from "./tls-credentials.ts";
 import { TurnQueue } from "./turn-queue.ts";
 
@@ -162,10 +162,14 @@ function hasLeft(error: Error): boolean {
 /** Decides whether a connection is served. Its bytes wait until that is known. */
 function admit(socket: Socket<TcpSocket>, tls: ServerTls): void {
   const { data: connection } = socket;
-  const refusal = tls.needsClientCertificate ? certificateRefusal(socket, tls) : null;
-  const certificate = refusal === null && tls.sourceRefusal !== undefined ? connection.certificate : null;
+  if (!tls.needsClientCertificate) return void (connection.refusal = null);
+  const certificate = admittedCertificate(socket, tls);
+  if (typeof certificate === "string")
+    return void (connection.refusal = `this port needs a client certificate: ${certificate}`);
+  connection.certificate = certificate;
   // A Unix socket has no source address.
-  if (certificate === null || connection.localPath !== null) return void (connection.refusal = refusal);
+  if (tls.sourceRefusal === undefined || connection.localPath !== null)
+    return void (connection.refusal = null);
   const waiting: Buffer[] = [];
   held.set(connection, waiting);
   connection.pause();
@@ -175,30 +179,31 @@ function admit(socket: Socket<TcpSocket>, tls: ServerTls): void {
     connection.resume();
     for (const bytes of waiting) if (!connection.destroyed) deliver(connection, bytes);
   };
-  void tls.sourceRefusal?.(certificate, connection.remoteAddress ?? "").then(release);
+  void tls.sourceRefusal(certificate, connection.remoteAddress ?? "").then(release);
 }
 
-/** Returns why a client is refused; null: it has shown a certificate of a trusted CA. */
-function certificateRefusal(socket: Socket<TcpSocket>, tls: ServerTls): string | null {
-  const problem = certificateProblem(socket, tls);
-  return problem === null ? null : `this port needs a client certificate: ${problem}`;
-}
-
-function certificateProblem(socket: Socket<TcpSocket>, { allowedNames, revoked }: ServerTls): string | null {
+/** Returns the certificate of a client that is admitted, or why it is refused. */
+function admittedCertificate(socket: Socket<TcpSocket>, tls: ServerTls): X509Certificate | string {
   const certificate = socket.getPeerX509Certificate();
   if (certificate === undefined) return "there was none";
-  if (!socket.authorized)
-    return socketProblem(socket.getAuthorizationError() ?? new Error("it is not valid"));
+  const verified = socket.authorized
+    ? null
+    : verifiedChain(chainOf(socket), tls.credentials.trusted, "client");
+  if (typeof verified === "string") return verified;
   // A resumed session keeps the verdict of its first handshake.
   if (Date.parse(certificate.validTo) < Date.now()) return "certificate has expired";
-  return nameRefusal(certificate, allowedNames) ?? revoked?.refusal(chainOf(socket)) ?? null;
+  return (
+    nameRefusal(certificate, tls.allowedNames) ??
+    tls.revoked?.refusal(verified ?? chainOf(socket)) ??
+    certificate
+  );
 }
 
 interface WithChain {
   getPeerCertificate(isAbbreviated: false): DetailedPeerCertificate | undefined;
 }
 
-function chainOf(socket: Socket<TcpSocket>): DetailedPeerCertificate | undefined {
+function chainOf(socket: Socket<TcpSocket>): Chain {
   // `node:tls` uses the parameter, too. The types of Bun do not have it.
-  return (socket as unknown as WithChain).getPeerCertificate(false);
+  return presentedChain((socket as unknown as WithChain).getPeerCertificate(false));
 }

@@ -1,0 +1,59 @@
+/** The name constraints of a CA (RFC 5280 §4.2.1.10). Those for host names and IP addresses are compared; others allow no name of their type. */
+import { childrenOf, EXTENSION, type CertificateFields, type Element } from "./tls-der.ts";
+
+const PERMITTED = 0xa0;
+const EXCLUDED = 0xa1;
+
+/** The tags of a GeneralName. */
+const HOST = 0x82;
+const DIRECTORY = 0xa4;
+const ADDRESS = 0x87;
+const TYPE_BITS = 0x1f;
+
+const WELL_FORMED_HOST = /^(?:\*\.)?[\w-]+(?:\.[\w-]+)*$/;
+
+const VIOLATED = "a certificate has a name that the name constraints of its CA do not allow";
+const UNSUPPORTED =
+  "the name constraints of a CA cannot be checked: constrain only host names and IP addresses";
+
+/** Returns why `ca` may not issue one of the certificates below it; null: it may. */
+export function constraintProblem(ca: CertificateFields, below: readonly CertificateFields[]): string | null {
+  const names = below.flatMap(({ extensions }) =>
+    childrenOf(extensions.get(EXTENSION.alternativeNames)?.value),
+  );
+  for (const list of childrenOf(ca.extensions.get(EXTENSION.nameConstraints)?.value)) {
+    const subtrees = childrenOf(list).map(childrenOf);
+    const bases = subtrees.flat();
+    const isKnown = list.tag === PERMITTED || list.tag === EXCLUDED;
+    // A directory name constrains the subject, which every certificate has.
+    if (!isKnown || subtrees.some(({ length }) => length !== 1) || bases.some(({ tag }) => tag === DIRECTORY))
+      return UNSUPPORTED;
+    for (const name of names) {
+      const ofType = bases.filter(({ tag }) => (tag & TYPE_BITS) === (name.tag & TYPE_BITS));
+      if (ofType.length === 0) continue;
+      if (!isComparable(name) || ofType.some(({ tag }) => tag !== name.tag)) return UNSUPPORTED;
+      const isExclusion = list.tag === EXCLUDED;
+      if (ofType.some((base) => covers(base, name, isExclusion)) === isExclusion) return VIOLATED;
+    }
+  }
+  return null;
+}
+
+function isComparable({ tag, content }: Element): boolean {
+  return tag === ADDRESS || (tag === HOST && WELL_FORMED_HOST.test(content.toString("latin1")));
+}
+
+/** `mayBePart`: it is enough that `base` covers one of the hosts that a wildcard stands for. */
+function covers({ content: base }: Element, { tag, content: name }: Element, mayBePart: boolean): boolean {
+  // The base is an address followed by its mask.
+  if (tag === ADDRESS)
+    return (
+      base.length === 2 * name.length &&
+      name.every((byte, at) => ((byte ^ base.readUInt8(at)) & base.readUInt8(name.length + at)) === 0)
+    );
+  const [domain, host] = [base.toString("latin1").toLowerCase(), name.toString("latin1").toLowerCase()];
+  if (domain === "" || domain.startsWith(".")) return host.endsWith(domain);
+  return (
+    host === domain || host.endsWith(`.${domain}`) || (mayBePart && host === domain.replace(/^[^.]+/, "*"))
+  );
+}
