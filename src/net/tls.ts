@@ -2,7 +2,6 @@
  * How this process uses TLS: with one certificate for all connections that it opens, and one for those that it accepts.
  * Until this is configured, connections are not encrypted.
  */
-import type { SecureContext } from "node:tls";
 import { GrpcClient, type GrpcClientOptions } from "./grpc/client.ts";
 import { openPlain, openTls, type ClientTls } from "./grpc/client-socket.ts";
 import type { ByteStream } from "./grpc/tcp-socket.ts";
@@ -85,8 +84,8 @@ export function connectsWithTls(): boolean {
 }
 
 /** Returns what another library needs for a connection; null: do not use TLS. */
-export function outgoingContext(): SecureContext | null {
-  return outgoing?.credentials.context ?? null;
+export function outgoingTls(): ClientTls | null {
+  return outgoing;
 }
 
 /** Returns a client of another process of RaftKV. */

@@ -1,13 +1,9 @@
-import { isIP } from "node:net";
-import { checkServerIdentity } from "node:tls";
 import {
   Client,
-  credentials,
   logVerbosity,
   Metadata,
   setLogVerbosity,
   status,
-  type ChannelCredentials,
   type ServiceDefinition,
   type ServiceError,
 } from "@grpc/grpc-js";
@@ -17,7 +13,7 @@ import { pinnedAddress, splitAddress } from "../../net/grpc/client-socket.ts";
 import { socketProblem } from "../../net/grpc/socket-problem.ts";
 import { MAX_MESSAGE_BYTES } from "../../net/wire/definition.ts";
 import { ownCredentials } from "../../auth/identity.ts";
-import { outgoingContext } from "../../net/tls.ts";
+import { channelCredentials } from "./channel-credentials.ts";
 
 export type RpcDefinition = Pick<
   ServiceDefinition[string],
@@ -71,9 +67,7 @@ export class FrontendConnection implements Disposable {
     this.#address = address;
     const { host } = splitAddress(address);
     const target = pinnedAddress(address);
-    this.#client = new Client(target, credentialsFor(host), {
-      // The name that is sent to the server must not be an IP address. `credentialsFor` checks the address itself.
-      ...(isIP(splitAddress(target).host) === 0 ? {} : { "grpc.ssl_target_name_override": "localhost" }),
+    this.#client = new Client(target, channelCredentials(host), {
       "grpc.max_receive_message_length": MAX_MESSAGE_BYTES,
       "grpc.max_send_message_length": MAX_MESSAGE_BYTES,
       "grpc.enable_http_proxy": 0,
@@ -217,12 +211,4 @@ export class FrontendConnection implements Disposable {
 /** Returns whether a call has failed because the other side does not have it, as one of an earlier release. */
 export function isUnknownCall(error: unknown): boolean {
   return error instanceof RaftKvError && Object(error.cause).code === status.UNIMPLEMENTED;
-}
-
-function credentialsFor(host: string): ChannelCredentials {
-  const context = outgoingContext();
-  if (context === null) return credentials.createInsecure();
-  return credentials.createFromSecureContext(context, {
-    checkServerIdentity: (_, certificate) => checkServerIdentity(host, certificate),
-  });
 }
