@@ -18,7 +18,7 @@ flag is an error.
 - **An empty value** means the default.
 - **A value that cannot be used** is an error. But flags and variables that \`08cada9\` ignored never stop a member: it logs why they
   have no effect, and uses the default. These are the flags for tokens, compaction, the quota, limits, heartbeats, gates, and the log's
-  format and outputs. Values in \`--config-file\` are always checked.
+  format and outputs; in \`--config-file\` they are errors. Peer certificates that cannot be used are only logged if no peer URL has https.
 - **Limits** are those of the member that a client calls; for learners, those of the leader. \`--max-request-bytes\` counts up to 64 MiB.
   While a member runs \`08cada9\`, writes keep the default limits. Raise \`--election-timeout\` for requests of many megabytes.
 - **Tokens.** Without \`--auth-token-ttl\`, a simple token lasts 24 hours. A new password ends the tokens of its user.

@@ -42,7 +42,15 @@ export async function peerPort(flags: Flags, directory: string): Promise<Listeni
   // With http, the certificate is for calling the members that have https already.
   const hasCertificate =
     flags["peer-auto-tls"] || (flags["peer-cert-file"] !== null && hasCa(flags, "peer-"));
-  const tls = hasCertificate || urls.some(hasTls) ? await peerTls(flags, directory, isTls) : null;
+  const withoutTls = (error: unknown): null => {
+    // 08cada9 started with any flags for peer certificates if no peer URL had https.
+    const isRefusal = error instanceof UsageError || error instanceof RaftKvError;
+    if (!isRefusal || [...urls, ...initial].some(hasTls)) throw error;
+    log.warn("the flags for peer certificates have no effect", { reason: error.message });
+    return null;
+  };
+  const tls =
+    hasCertificate || urls.some(hasTls) ? await peerTls(flags, directory, isTls).catch(withoutTls) : null;
   if (urls.some((url) => !url.isTls)) listenAlsoWithoutTls();
   connectByUrls(new PeerUrls(initial, isTls, tls !== null, flags["initial-advertise-peer-urls"] ?? urls));
   const further = urls

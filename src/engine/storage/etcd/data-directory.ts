@@ -99,6 +99,7 @@ export async function inspectEtcdDirectory(
     if (!members.has(log.memberId))
       throw notConverted(path, `member ${log.memberId} is not in its cluster`, IF_DAMAGED);
     if (hasCorruptAlarm(bolt)) throw notConverted(path, "its cluster has the alarm CORRUPT", IF_DAMAGED);
+    const recordsEveryEntry = bolt.get(BUCKETS.meta, META_KEYS.term) !== null;
     return {
       path,
       databasePath,
@@ -107,14 +108,16 @@ export async function inspectEtcdDirectory(
       members,
       hasV2Keys: log.hasV2Keys || snapshot.hasV2Keys,
       isAuthEnabled: isAuthEnabledIn(bolt),
-      recordsEveryEntry: bolt.get(BUCKETS.meta, META_KEYS.term) !== null,
+      recordsEveryEntry,
       requireWholeLog() {
         try {
           const lacking =
             snapshot.index > appliedIndex ? snapshot.index : firstLacking(bolt, log, appliedIndex);
           if (lacking === null) return;
           const why = `its log has a write that its database lacks (entry ${lacking}; the database ends at ${appliedIndex})`;
-          throw notConverted(path, why);
+          const hint =
+            ". etcd 3.4 does not record a write that changed nothing, so put a key before you stop it";
+          throw notConverted(path, recordsEveryEntry ? why : why + hint);
         } catch (error) {
           refuse(error);
         }
