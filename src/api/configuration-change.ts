@@ -1,10 +1,11 @@
 import { pause, type Clock } from "../engine/node/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { ChangeOutcome } from "../engine/node/pending-proposals.ts";
-import type { ConfigurationChange } from "../engine/raft/configuration.ts";
+import { memberOf, type ConfigurationChange } from "../engine/raft/configuration.ts";
+import type { ServerId } from "../engine/raft/entry.ts";
 
 interface ChangeContext {
-  readonly node: Pick<Node, "changeConfiguration">;
+  readonly node: Pick<Node, "status" | "put" | "changeConfiguration">;
   readonly clock: Clock;
 }
 
@@ -16,12 +17,23 @@ export async function commitChange(
   wanted: ConfigurationChange,
   deadlineMs: number,
 ): Promise<ChangeOutcome> {
+  if (wanted.kind === "remove") reserveId(context, wanted.id);
   for (;;) {
     const outcome = await tryChange(context, wanted, deadlineMs);
     const isTooEarly = outcome.kind === "refused" && outcome.why === "notReady";
     if (!isTooEarly || context.clock.nowMs() + POLL_MS >= deadlineMs) return outcome;
     await pause(context.clock, POLL_MS);
   }
+}
+
+/**
+ * Keeps the id of a member from the next new one, which a repeated removal would hit. The record is in the log before the removal,
+ * so nothing waits for it.
+ */
+function reserveId({ node }: ChangeContext, id: ServerId): void {
+  if (memberOf(node.status().configuration, id) === null) return;
+  const change = { kind: "member", id, attributes: {} } as const;
+  void node.put({ kind: "clusterInfo", change, request: null, routed: null });
 }
 
 async function tryChange(

@@ -112,10 +112,7 @@ const promote: Change = async (context, request) => {
 };
 
 const remove: Change = async (context, request) => {
-  const id = namedServer(context, request);
-  // The record keeps the id from the next new member, which a repeated request would remove.
-  if (!context.machine.clusterInfo.members.has(id)) await record(context, id, {});
-  await commit(context, { kind: "remove", id });
+  await commit(context, { kind: "remove", id: namedServer(context, request) });
   return memberFields(2, context.members);
 };
 

@@ -25,7 +25,10 @@ import type { Addresses } from "./addresses.ts";
 import { changeRefusal, notLeader, refusedChange, transferRefusal, type Refusal } from "./refusal.ts";
 
 export interface MembershipContext {
-  readonly node: Pick<Node, "status" | "clusterVersion" | "changeConfiguration" | "transferLeadership">;
+  readonly node: Pick<
+    Node,
+    "status" | "clusterVersion" | "put" | "changeConfiguration" | "transferLeadership"
+  >;
   readonly identity: Identity;
   readonly addresses: Addresses;
   readonly clock: Clock;

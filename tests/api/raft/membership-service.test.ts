@@ -167,6 +167,12 @@ test("M4: a leader can remove itself, and another server is elected", async () =
   expect(service.cluster.node(0).status().role).not.toBe("leader");
 });
 
+test("a removed server stays recorded, so that no new member gets its id in etcd's API", async () => {
+  const service = await Service.start();
+  for (const id of [2, 7]) await service.call("RemoveMember", { arg: id });
+  expect([...(service.cluster.machines.get(0)?.clusterInfo.members.keys() ?? [])]).toEqual([2]);
+});
+
 test("the last voter and an unknown server cannot be removed", async () => {
   const service = await Service.start();
   expect(await service.call("RemoveMember", { arg: 7 })).toMatchObject({ error: "server 7 is not a member" });
