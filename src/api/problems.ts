@@ -91,6 +91,11 @@ export function clusterProblems(members: readonly MemberStatus[]): readonly Prob
   ]);
 }
 
+/** Returns whether one of the problems makes calls wait without end. Only then is a member NOT_SERVING in gRPC's health service. */
+export function hangs(problems: readonly Problem[]): boolean {
+  return problems.some(({ kind }) => kind === "diskHangs" || kind === "commitHangs");
+}
+
 export function canVote({ voter, server }: MemberStatus): boolean {
   return voter && server !== null && !server.abstains;
 }

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { probes } from "../../src/api/http/probes.ts";
-import { clusterProblems, serverProblems } from "../../src/api/problems.ts";
+import { clusterProblems, hangs, serverProblems } from "../../src/api/problems.ts";
 import type { MemberStatus, ServerStatus } from "../../src/net/wire/wire.ts";
 import { serverStatus } from "../cli/fake-server.ts";
 
@@ -50,4 +50,12 @@ test.each<[Partial<ServerStatus>, readonly number[]]>([
     return (await answers.get(pathname)?.(searchParams))?.status;
   };
   expect(await Promise.all(PROBES.map(statusOf))).toEqual([...expected]);
+});
+
+test.each<[Partial<ServerStatus>, boolean]>([
+  [{ alarms: ["NOSPACE", "CORRUPT"], diskFull: true }, false],
+  [{ stall: "disk" }, true],
+  [{ stall: "commit" }, true],
+])("whether a server with %j hangs is %j", (parts, expected) => {
+  expect(hangs(serverProblems(serverStatus(parts)))).toBe(expected);
 });

@@ -4,7 +4,9 @@ import { encodeMessage, type Field } from "../../base/message-writer.ts";
 import type { Capacity } from "../../engine/node/capacity.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
+import { serverHealth } from "../http/member-health.ts";
 import type { Members } from "../members.ts";
+import { hangs, serverProblems } from "../problems.ts";
 import { NO_NEEDS } from "../../auth/rights.ts";
 import { alarmText } from "./alarm-service.ts";
 import { ETCD_VERSION } from "./header.ts";
@@ -76,12 +78,16 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
     return Buffer.alloc(0);
   };
 
+  // As in etcd, neither an alarm nor a missing leader counts: a liveness probe would restart the member in vain.
+  const isServing = async (): Promise<boolean> =>
+    !hangs(serverProblems(serverHealth(node, machine, capacity)));
+
   return [
     ["/etcdserverpb.Cluster/MemberList", method(context, memberList)],
     ["/etcdserverpb.Maintenance/Status", method(context, status)],
     // etcd answers this one without a header.
     ["/etcdserverpb.Maintenance/Defragment", method(context, defragment)],
-    ...healthService(async () => node.stall === null, context.queue),
+    ...healthService(isServing, context.queue),
   ];
 }
 

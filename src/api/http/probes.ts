@@ -1,6 +1,6 @@
 /** Answers /health, /livez and /readyz with the checks and the texts of etcd. */
 import { counter, family, type Metric } from "../../base/observability/metrics.ts";
-import type { Problem, ProblemKind } from "../problems.ts";
+import { hangs, type Problem, type ProblemKind } from "../problems.ts";
 
 /** What a process knows of its health. What is missing does not apply to it. */
 export interface HealthSource {
@@ -43,10 +43,10 @@ async function kindsOf(
   return new Set((await source.problems(isUrgent)).map(({ kind }) => kind));
 }
 
-/** Resolves to the status for gRPC's health service. As in etcd, alarms do not count: clients must reach a member to end them. */
+/** Resolves to a frontend's status in gRPC's health service. As in etcd, alarms do not count: clients must reach a member to end them. */
 export async function isServing(source: Pick<HealthSource, "problems">): Promise<boolean> {
-  const kinds = await kindsOf(source);
-  return !kinds.has("noLeader") && firstOf(STALLS, kinds) === null;
+  const problems = await source.problems(false);
+  return !hangs(problems) && problems.every(({ kind }) => kind !== "noLeader");
 }
 
 const BEHIND = "this member has not caught up since its start";
