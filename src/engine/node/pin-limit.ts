@@ -9,6 +9,9 @@ import type { NodeContext } from "./node-parts.ts";
 /** Of the quota, the memory or the disk. Above the share at which the history is compacted, and below that of etcd's alert. */
 const NEAR_SHARE = 0.92;
 
+/** How much of its remaining room a store may use up under a pin. So one that is almost full anyway still serves large answers. */
+const ROOM_SHARE = 1 / 4;
+
 /**
  * How much a full history may grow under a pin, as a share of its limit. One revision can exceed the limit by itself, and
  * watches need time to send it (W7).
@@ -32,8 +35,8 @@ export class PinLimit {
   readonly #node: Parts;
   /** Of stores that a snapshot has replaced. */
   #retired: Pins[] = [];
-  /** The history when pins began to keep compacted versions; null: they keep none. */
-  #whenPinned: HistorySize | null = null;
+  /** The store when pins began to keep compacted versions; null: they keep none. */
+  #whenPinned: (HistorySize & { readonly usedShare: number }) | null = null;
   #waiting: { readonly freed: PromiseWithResolvers<void>; readonly timer: Timer } | null = null;
   #nextPressMs = 0;
 
@@ -68,12 +71,17 @@ export class PinLimit {
 
   /** Called at the beginning of each turn, after the store's upkeep. */
   update(): void {
-    const { machine, clock, wake, onEvent } = this.#node;
+    const { machine, history: limits, clock, wake, onEvent } = this.#node;
     const { isFreeing, compactedRevision, history, segments } = machine.store;
     if (!isFreeing) this.stop();
     const isPinned = isFreeing && segments.pins.revision < compactedRevision;
     if (!isPinned) this.#whenPinned = null;
-    else this.#whenPinned ??= { length: history.length, byteLength: history.byteLength };
+    else
+      this.#whenPinned ??= {
+        length: history.length,
+        byteLength: history.byteLength,
+        usedShare: limits.usedShare ?? 0,
+      };
     if (this.#retired.length > 0) this.#retired = this.#retired.filter(({ size }) => size > 0);
     if (!isPinned && this.#retired.length === 0) return;
     const pressure = this.#pressure();
@@ -96,8 +104,10 @@ export class PinLimit {
     const before = this.#whenPinned ?? history;
     const isBeyond = (size: keyof HistorySize, limit: number): boolean =>
       history[size] > Math.max(limit, before[size] + GROWTH_SHARE * limit);
+    const shareBefore = this.#whenPinned?.usedShare ?? 0;
+    const nearShare = Math.max(NEAR_SHARE, shareBefore + ROOM_SHARE * (1 - shareBefore));
     const isNear =
-      usedShare >= NEAR_SHARE || isBeyond("length", limits.revisions) || isBeyond("byteLength", limits.bytes);
+      usedShare >= nearShare || isBeyond("length", limits.revisions) || isBeyond("byteLength", limits.bytes);
     return isNear ? "near" : null;
   }
 }

@@ -59,6 +59,18 @@ test("W8: near the quota, only pins of compacted revisions give way, and that is
   expect([node.held, node.events]).toEqual([[false, true], ["slowClientsDropped"]]);
 });
 
+test("W7: in a store that is almost full anyway, pins give way only when it grows under them", () => {
+  const node = new Pinned();
+  node.history.usedShare = 0.96;
+  node.compact();
+  node.history.usedShare = 0.965;
+  node.turn();
+  expect(node.held).toEqual([true, true]);
+  node.history.usedShare = 0.975;
+  node.turn();
+  expect(node.held).toEqual([false, true]);
+});
+
 test.each(["revisions", "bytes"] as const)("W8: pins give way when the history exceeds its %s", (limit) => {
   const node = new Pinned();
   node.compact();
