@@ -114,6 +114,13 @@ test("a stream has many chunks, and only the last one has the header and the cou
   );
 });
 
+test("the last chunk of a sorted stream may be larger than the client's window", async () => {
+  await Promise.all(["b", "a", "c"].map((value, n) => client.put(`wide/${n}`, value.repeat(300_000))));
+  const chunks = await client.rangeStream({ ...prefix("wide/"), sort_target: "VALUE" });
+  const kvs: Response["kvs"] = chunks.flatMap((chunk) => chunk.kvs);
+  expect(kvs.map(({ key }: Response) => String(key))).toEqual(["wide/1", "wide/0", "wide/2"]);
+});
+
 test("broken messages, and methods that do not exist, end in errors", async () => {
   const address = cluster.addressOf(0);
   const raw = new Client(address, credentials.createInsecure());

@@ -128,8 +128,10 @@ async function sendSorted(
   }
   for (let maxKeys = FIRST_CHUNK_KEYS; ; maxKeys = Math.min(2 * maxKeys, MAX_CHUNK_KEYS)) {
     await queue.run(() => {}, stream.call.connection);
-    if (await inSteps(queue, stream.call, sendChunk(maxKeys), pin)) return;
+    const isLast = await inSteps(queue, stream.call, sendChunk(maxKeys), pin);
+    // The last chunk, too, reads its values under the pin while it is sent.
     await stream.room();
+    if (isLast) return;
   }
 }
 
