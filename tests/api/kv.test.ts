@@ -118,7 +118,7 @@ test("the last chunk of a sorted stream may be larger than the client's window",
   await Promise.all(["b", "a", "c"].map((value, n) => client.put(`wide/${n}`, value.repeat(300_000))));
   const chunks = await client.rangeStream({ ...prefix("wide/"), sort_target: "VALUE" });
   const kvs: Response["kvs"] = chunks.flatMap((chunk) => chunk.kvs);
-  expect(kvs.map(({ key }: Response) => String(key))).toEqual(["wide/1", "wide/0", "wide/2"]);
+  expect(kvs.map(({ key }) => String(key))).toEqual(["wide/1", "wide/0", "wide/2"]);
 });
 
 test("broken messages, and methods that do not exist, end in errors", async () => {
