@@ -102,8 +102,9 @@ test("commands take names and the ids of etcdctl, and say which member they chan
     `(m${n} at ${new URL(members.peerUrl(n)).host}, etcd id ${hex(ids[n])})`;
   await waitFor("m3 has its name", async () => String((await run("member", "list")).stdout).includes("m3"));
   expect((await run("member", "list")).stdout).toMatch(new RegExp(`^ 1 .* m1 +${hex(ids[1])}$`, "m"));
-  expect((await run("transfer-leadership", "--to", "m0")).stdout).toBe(
-    `server 0 is the leader now ${described(0)}`,
+  const next = (await post(0, "maintenance/status", {})).leader === ids[0] ? 1 : 0;
+  expect((await run("transfer-leadership", "--to", `m${next}`)).stdout).toBe(
+    `server ${next} is the leader now ${described(next)}`,
   );
   expect(await failureLine(["member", "remove", "m9", ...at])).toStartWith(
     `no member has the name or id "m9": use one of the servers 0 ${described(0)}, 1 `,
