@@ -180,7 +180,7 @@ export function settingsOf(seed: number): SimulationSettings {
     maxValueBytes: random.pick([10, 100, 100, 100, 3000]),
     leafKeys: random.pick([2, 3, 6, 128]),
     stepUs: random.pick([0, 1000]),
-    leaseSpeed: random.pick([1, 20]),
+    leaseSpeed: random.pick([1, 20, 20]),
     contenders: random.pick([0, 0, 0, 0, 3]),
   };
 }

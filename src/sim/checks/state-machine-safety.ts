@@ -94,6 +94,14 @@ export class StateMachineSafety {
     check("Revisions", found.join() === expected.join() && hasChanges(store, model.history, next), () => {
       return `entry ${index} (${describeCommand(command)}) is ${kind} at revision ${store.revision}, and does not do what the model does`;
     });
+    for (const [id, { savedSeconds }] of command.kind === "leaseTimes" ? model.leases : []) {
+      const saved = store.leases.get(id)?.remainingSeconds;
+      check(
+        "Leases",
+        saved === savedSeconds,
+        () => `entry ${index} saves ${saved} s for lease ${id}, not ${savedSeconds}`,
+      );
+    }
     return kind === "applied";
   }
 

@@ -22,6 +22,7 @@
  *                                                               election timeout
  *   a frontend repeats calls that the servers have forgotten    they do not take effect again (C1)
  *   clients wait for leases and locks                           see waiting-clients.ts
+ *   keys are compacted while a server reads them slowly         see slow-readers.ts
  *   nothing                                                     see idle-servers.ts
  */
 import { votersOf } from "../../engine/raft/configuration.ts";
@@ -33,6 +34,7 @@ import type { SimServer } from "../world/server.ts";
 import { flipBitAtLogEnd, loseDisk, loseLogEnd, restoreOldState } from "./file-damage.ts";
 import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "./healed-cluster.ts";
 import { checkIdleServers } from "./idle-servers.ts";
+import { compactUnderReaders } from "./slow-readers.ts";
 import { stallDisk } from "./stalled-disk.ts";
 import { makeTargetedMembershipChanges } from "./targeted-membership-changes.ts";
 import { serveWaitingClients } from "./waiting-clients.ts";
@@ -105,6 +107,7 @@ export function injectTargetedFaults(healed: HealedCluster): void {
   restartOnSlowDisk(healed);
   repeatForgottenCalls(healed);
   serveWaitingClients(healed);
+  compactUnderReaders(healed);
   checkIdleServers(healed);
   if (healed.cluster.random.chance(STALLED_DISKS)) stallDisk(healed);
 }

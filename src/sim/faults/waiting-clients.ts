@@ -1,9 +1,10 @@
 /** What clients wait for in a healthy cluster, and must get in time: the end of a lease, its renewal, and a lock. */
+import type { CommandContent } from "../../engine/kv/command.ts";
 import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
 import { check } from "../checks/violation.ts";
 import { lock, unlock } from "../world/contender.ts";
 import { DirectClient } from "../world/direct-client.ts";
-import { operate } from "../world/judged-calls.ts";
+import { operate, write } from "../world/judged-calls.ts";
 import { grantUnnamed, renew, timeToLive } from "../world/leaseholder.ts";
 import { RANGE_KEYS, RandomOperations } from "../world/random-operations.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
@@ -20,6 +21,8 @@ const RENEWAL_PAUSE_US = 400_000;
 const LONG_WRITE_US = 3_500_000;
 /** Nearly as many as a cluster of version 1 accepts. */
 const SCANS = 30;
+/** No other frontend has it. */
+const ROUTER_ID = 1_000_003;
 
 /** Each run does one of them at most, to keep runs short. */
 export function serveWaitingClients(healed: HealedCluster): void {
@@ -27,19 +30,24 @@ export function serveWaitingClients(healed: HealedCluster): void {
   if (healed.leader === null) return;
   const hasLeases = settings.leaseholders > 0;
   const savesTimes = settings.leaseSpeed > 1 && checks.stateMachine.model.clusterVersion > 1;
-  const scenario = random.pick([
-    settings.contenders > 0 ? handOverLock : null,
-    hasLeases ? endLeasesInTime : null,
-    hasLeases && savesTimes ? continueSavedTime : null,
-    hasLeases && settings.store.stepKeys < 10 ? renewDuringLongWrite : null,
+  const [scenario] = random.shuffle([
+    ...(settings.contenders > 0 ? [handOverLock] : []),
+    ...(hasLeases ? [endLeasesInTime] : []),
+    ...(hasLeases && savesTimes ? [continueSavedTimes, continueSavedTimes] : []),
+    ...(hasLeases && settings.store.stepKeys < 10 ? [renewDuringLongWrite, renewDuringLongWrite] : []),
   ]);
-  if (scenario === null) return;
+  if (scenario === undefined) return;
   const client = new DirectClient(
     "waiting client",
     healed.cluster,
     healed.members.map(({ server }) => server),
   );
   scenario(healed, client);
+  // Waiting for the end of the leases would make the run longer.
+  const { leases } = checks.stateMachine.model;
+  healed.outcomeOf(
+    Promise.all([...leases.keys()].map((lease) => write(client, { kind: "revokeLease", lease }))),
+  );
   healed.endLeases();
   healed.converge("after a client has waited");
 }
@@ -74,39 +82,38 @@ function endLeasesInTime(healed: HealedCluster, client: DirectClient): void {
   }
 }
 
-/** W6: the next leader does not give a long lease its whole time again. */
-function continueSavedTime(healed: HealedCluster, client: DirectClient): void {
-  const { settings, checks } = healed.cluster;
-  healed.beginPhase("the leader restarts: a long lease must go on with the time that it had left");
-  const lease = grant(healed, client, Math.ceil(LONG_SECONDS / settings.leaseSpeed));
-  if (lease === null) return;
+/** W6: the next leader gives a long lease the time that it had left, or its whole time after a renewal. LeaseTimes checks the latter. */
+function continueSavedTimes(healed: HealedCluster, client: DirectClient): void {
+  const { settings, checks, fail } = healed.cluster;
+  healed.beginPhase("the leader restarts twice: long leases must go on with the time that they had left");
+  const leases = [1, 2, 3].map(() => grant(healed, client, Math.ceil(LONG_SECONDS / settings.leaseSpeed)));
+  const [idle = null, ...renewed] = leases;
+  if (idle === null) return;
   healed.run((LONG_SECONDS / 3 / settings.leaseSpeed) * SECOND_US);
-  const before = healed.outcomeOf(timeToLive(client, lease));
-  const savedSeconds = (): number => checks.stateMachine.model.leases.get(lease)?.savedSeconds ?? Infinity;
+  const before = healed.outcomeOf(timeToLive(client, idle));
+  const savedSeconds = (): number => checks.stateMachine.model.leases.get(idle)?.savedSeconds ?? Infinity;
   const maxSeconds = (before ?? LONG_SECONDS) + SAVED_EVERY_SECONDS;
   check(
     "Leases",
     healed.runUntil(SECOND_US, () => savedSeconds() <= maxSeconds),
     () => {
-      return `lease ${lease} has ${before} s left, and ${savedSeconds()} s are saved`;
+      return `lease ${idle} has ${before} s left, and ${savedSeconds()} s are saved`;
     },
   );
-  // After a renewal, LeaseTimes checks that the lease has its whole time.
-  const isRenewed = healed.cluster.random.chance(0.5);
-  if (isRenewed) healed.outcomeOf(renew(client, lease));
-  const { server } = healed.leader ?? {};
-  server?.kill();
-  server?.start();
-  healed.converge("after the leader has restarted");
-  const after = healed.outcomeOf(timeToLive(client, lease)) ?? 0;
-  check(
-    "Leases",
-    isRenewed || after <= maxSeconds,
-    () => `lease ${lease} had ${before} s left, and now ${after} s`,
-  );
+  // The second renewal must undo what an earlier leader has saved.
+  for (const lease of renewed.filter((each) => each !== null)) {
+    healed.outcomeOf(renew(client, lease));
+    const { server } = healed.leader ?? {};
+    server?.kill();
+    server?.start();
+    healed.converge("after the leader has restarted");
+    timeToLive(client, lease).catch(fail);
+    const after = healed.outcomeOf(timeToLive(client, idle)) ?? 0;
+    check("Leases", after <= maxSeconds, () => `lease ${idle} had ${before} s left, and now ${after} s`);
+  }
 }
 
-/** W5 */
+/** W5. Two other leases are revoked and granted again behind the write, while the leader still counts their old time. */
 function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void {
   const { settings, timeline, checks, fail } = healed.cluster;
   healed.beginPhase("a write takes seconds to apply: a lease that is renewed meanwhile must not end");
@@ -114,6 +121,7 @@ function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void
     (key) => ({ kind: "put", key, value: "", lease: NO_LEASE, wantsFormer: false }) as const,
   );
   healed.outcomeOf(operate(client, { kind: "transaction", compare: [], success, failure: [] }));
+  const reused = [2, 6].map((seconds) => grant(healed, client, seconds));
   const lease = grant(healed, client, 2);
   if (lease === null) return;
   const stepUs = (LONG_WRITE_US * settings.store.stepKeys) / (SCANS * RANGE_KEYS.length);
@@ -123,7 +131,20 @@ function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void
     const { process: clock, machine } = server.state;
     clock.busyUs = () => (machine.isApplying && timeline.nowUs < untilUs ? stepUs : 0);
   }
-  operate(client, new RandomOperations(healed.cluster).scan(SCANS)).catch(fail);
+  const commands: readonly CommandContent[] = [
+    { kind: "operation", operation: new RandomOperations(healed.cluster).scan(SCANS) },
+    ...reused.flatMap((id): CommandContent[] => {
+      if (id === null) return [];
+      return [
+        { kind: "revokeLease", lease: id },
+        { kind: "grantLease", lease: id, ttlSeconds: 5 * settings.leaseSpeed },
+      ];
+    }),
+  ];
+  for (const [at, content] of commands.entries()) {
+    const routed = { routerId: ROUTER_ID, routerCall: at + 1, pending: 1 };
+    healed.leader?.node.put({ ...content, request: null, routed }).catch(fail);
+  }
   while (timeline.nowUs < untilUs + EXPIRY_DELAY_US) {
     renew(client, lease).catch(fail);
     healed.run(RENEWAL_PAUSE_US);

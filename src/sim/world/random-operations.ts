@@ -69,13 +69,14 @@ export class RandomOperations {
     return Math.max(1, this.#random.pick([readable, readable, revision, compactedRevision]) + this.#offset());
   }
 
-  /** Its value is unique, unless the put has options. */
-  put(key: ByteString = this.#random.pick(RANGE_KEYS)): PutOperation {
+  /** Its value is unique, unless the put has options. `withOptions` is the probability of that. */
+  put(key: ByteString = this.#random.pick(RANGE_KEYS), withOptions: number = 0.5): PutOperation {
     const random = this.#random;
     const { timeline, settings } = this.#cluster;
     const padding = ".".repeat(random.skewed(0, settings.maxValueBytes));
     const unique = `${random.int(0, 2 ** 30)}r${timeline.nowUs}${padding}`;
-    if (random.chance(0.5)) return { kind: "put", key, value: unique, lease: NO_LEASE, wantsFormer: false };
+    if (!random.chance(withOptions))
+      return { kind: "put", key, value: unique, lease: NO_LEASE, wantsFormer: false };
     // A missing key would refuse the whole transaction.
     const keeps = this.#model.history.at(key, Infinity) === null ? 0.02 : 0.25;
     const value = random.chance(keeps) ? null : random.pick([unique, "", "5", "\xff"]);
@@ -84,10 +85,23 @@ export class RandomOperations {
     return { kind: "put", key, value, lease, wantsFormer };
   }
 
-  /** Returns a transaction that puts many keys. */
-  fill(): Transaction {
-    const keys = this.#random.shuffle(this.#random.some(RANGE_KEYS, 0.4));
-    return { kind: "transaction", compare: [], success: keys.map((key) => this.put(key)), failure: [] };
+  /** Returns a transaction that puts this share of the keys. */
+  fill(share: number): Transaction {
+    const keys = this.#random.shuffle(this.#random.some(RANGE_KEYS, share));
+    return { kind: "transaction", compare: [], success: keys.map((key) => this.put(key, 0.2)), failure: [] };
+  }
+
+  /** Returns a transaction whose answer is too long to be remembered, and has versions that it has deleted. */
+  exchange(): Transaction {
+    const reads = [this.range(), this.range()].map((range) =>
+      Object.assign(range, { range: ALL_RANGE_KEYS }),
+    );
+    return {
+      kind: "transaction",
+      compare: [],
+      success: [...reads, { ...this.delete(), wantsFormer: true }],
+      failure: [],
+    };
   }
 
   delete(): DeleteOperation {
@@ -140,7 +154,7 @@ export class RandomOperations {
     };
     return {
       kind: "transaction",
-      compare: Array.from({ length: random.pick([0, 1, 1, 1, 2]) }, () => this.#comparison()),
+      compare: Array.from({ length: random.pick([0, 1, 1, 2, 2]) }, () => this.#comparison()),
       success: Array.from({ length: random.int(0, 3) }, operation),
       failure: Array.from({ length: random.int(0, 3) }, operation),
     };

@@ -32,7 +32,7 @@ export async function changeRanges(client: DirectClient): Promise<void> {
 
 function writeSome(client: DirectClient, operations: RandomOperations): Promise<void> {
   const draw = client.cluster.random.pick([
-    () => operations.fill(),
+    () => operations.fill(0.4),
     () => operations.put(),
     () => operations.delete(),
     () => operations.transaction(true),
@@ -41,7 +41,7 @@ function writeSome(client: DirectClient, operations: RandomOperations): Promise<
   return operate(client, draw());
 }
 
-function readSome(client: DirectClient, operations: RandomOperations): Promise<void> {
+export function readSome(client: DirectClient, operations: RandomOperations): Promise<void> {
   const { random } = client.cluster;
   if (random.chance(0.4)) return operate(client, operations.transaction(false));
   if (random.chance(0.7)) return operate(client, operations.range());

@@ -15,12 +15,12 @@ import { Rights } from "../../auth/rights.ts";
 import type { Random } from "../../base/random.ts";
 import { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import { LeaseClock } from "../../engine/lease/lease-clock.ts";
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock, Timer } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { smallIdOf } from "../../engine/storage/member-ids.ts";
 import { WatchHub } from "../../engine/watch/watch-hub.ts";
 import type { Method } from "../../net/grpc/server-call.ts";
-import { TurnQueue } from "../../net/grpc/turn-queue.ts";
+import { TurnQueue, type TurnClock } from "../../net/grpc/turn-queue.ts";
 import { createRouting, type Routing } from "../../routing/routing.ts";
 import { observeWrites } from "../checks/waiting-writes.ts";
 import type { Environment } from "../environment.ts";
@@ -34,6 +34,8 @@ const MAX_SLICE_BYTES = 100;
 
 /** How long a busy server takes until its next turn, at most. */
 const MAX_BUSY_US = 2000;
+/** More than the tasks of one turn may take. */
+const MAX_TASK_MS = 10;
 
 /** Most connections of watchers last longer. */
 const PROGRESS_MS = 100;
@@ -58,21 +60,30 @@ const NO_MEMBERS = { memberIdOf: smallIdOf, serverIdOf: () => null };
 
 const NO_OLD_LEADER = { pass: () => Promise.resolve("unseen" as const) };
 
-/** Work takes no virtual time, so a plain queue would finish every long read in one turn. */
-class BusyQueue extends TurnQueue {
+/** Work takes no virtual time, so a plain queue would finish every long read in one turn. This clock advances whenever it is read. */
+class BusyClock implements TurnClock {
+  /** How long each turn takes. It has time for one task then. null: it varies. */
+  turnUs: number | null = null;
+  readonly #clock: SimProcess;
   readonly #random: Random;
+  #spentMs = 0;
 
   constructor(clock: SimProcess, random: Random) {
-    super({
-      nowMs: () => clock.nowMs(),
-      setTimer: (delayMs, action) => clock.setTimer(delayMs, action),
-      defer: (action) => clock.input(random.skewed(1, MAX_BUSY_US), action),
-    });
+    this.#clock = clock;
     this.#random = random;
   }
 
-  override get hasTime(): boolean {
-    return super.hasTime && this.#random.chance(0.5);
+  nowMs(): number {
+    this.#spentMs += this.turnUs === null ? this.#random.skewed(0, MAX_TASK_MS) : MAX_TASK_MS;
+    return this.#clock.nowMs() + this.#spentMs;
+  }
+
+  setTimer(delayMs: number, action: () => void): Timer {
+    return this.#clock.setTimer(delayMs, action);
+  }
+
+  defer(action: () => void): void {
+    this.#clock.input(this.turnUs ?? this.#random.skewed(1, MAX_BUSY_US), action);
   }
 }
 
@@ -86,6 +97,8 @@ function faster(clock: Clock, speed: number): Clock {
 
 export interface SimServices {
   readonly routing: Routing;
+  /** Of the queue of tasks, in seeds with clients of ranges. */
+  readonly busyClock: Pick<BusyClock, "turnUs">;
   /** By path. */
   readonly methods: ReadonlyMap<string, Method>;
   /** Called when entries were applied. */
@@ -114,7 +127,8 @@ export function startServices(
   observeWrites(routing.writes, { id, clock, linkTimeoutMs: LINK_TIMEOUT_MS, fail });
   const headers = new ResponseHeaders("simulated", id, () => node.status().currentTerm);
   const rights = new Rights(GUARD, node, machine, NOBODY);
-  const queue = settings.rangeClients > 0 ? new BusyQueue(clock, random) : new TurnQueue(clock);
+  const busyClock = new BusyClock(clock, random);
+  const queue = new TurnQueue(settings.rangeClients > 0 ? busyClock : clock);
   const context = {
     machine,
     clock,
@@ -132,6 +146,7 @@ export function startServices(
   if (settings.leaseholders + settings.contenders > 0) context.leaseClock.start();
   return {
     routing,
+    busyClock,
     methods: new Map([
       ...kvService(context),
       ...leaseService(context),

@@ -25,16 +25,25 @@ export class SimWatcher {
   readonly #operations: RandomOperations;
   /** Counts the connections. */
   #connections: number;
-  /** The servers that the client uses while it must get every change; null: all servers, and it begins new watches, too. */
+  /** The servers that the client uses while it must get every change; null: its usual ones, and it begins new watches, too. */
   reliableServers: readonly SimServer[] | null = null;
   #watches: readonly ClientWatch[];
 
-  constructor(id: number, cluster: SimCluster) {
+  readonly #servers: readonly SimServer[];
+  #isStopped = false;
+
+  constructor(
+    id: number,
+    cluster: SimCluster,
+    servers: readonly SimServer[] = cluster.servers,
+    watches: number = cluster.random.int(1, MAX_WATCHES),
+  ) {
+    this.#servers = servers;
     this.#id = id;
     this.#cluster = cluster;
     this.#operations = new RandomOperations(cluster);
     this.#connections = cluster.random.int(0, cluster.servers.length - 1);
-    this.#watches = range(cluster.random.int(1, MAX_WATCHES)).map(() => this.#newWatch());
+    this.#watches = range(watches).map(() => this.#newWatch());
     this.#connect();
   }
 
@@ -43,11 +52,16 @@ export class SimWatcher {
     return this.#watches.every(({ expected }) => expected?.isComplete ?? false);
   }
 
+  /** The present connection is its last. */
+  stop(): void {
+    this.#isStopped = true;
+  }
+
   #connect(): void {
     const { timeline, random } = this.#cluster;
     this.#connections += 1;
     const isFree = this.reliableServers === null;
-    const servers = this.reliableServers ?? this.#cluster.servers;
+    const servers = this.reliableServers ?? this.#servers;
     const server = servers[this.#connections % servers.length] ?? this.#cluster.servers[0];
     this.#watches = this.#watches.map((watch) =>
       isFree && random.chance(NEW_WATCHES) ? this.#newWatch() : watch,
@@ -71,7 +85,7 @@ export class SimWatcher {
     if (random.chance(UNUSUAL)) sometime(() => connection.addInvalid(this.#options()));
     timeline.schedule(lastsUs, () => {
       call.close();
-      this.#connect();
+      if (!this.#isStopped) this.#connect();
     });
   }
 

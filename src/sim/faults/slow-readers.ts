@@ -1,0 +1,45 @@
+/**
+ * A server takes long between the steps of its reads, answers and watches, while all keys are overwritten and compacted again and
+ * again. A reader without the right pin then meets versions that were freed (G9).
+ */
+import type { CommandContent } from "../../engine/kv/command.ts";
+import { DirectClient } from "../world/direct-client.ts";
+import { operate } from "../world/judged-calls.ts";
+import { RandomOperations } from "../world/random-operations.ts";
+import { readSome } from "../world/range-client.ts";
+import { SimWatcher } from "../world/watcher.ts";
+import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
+
+/** The share of the runs with small steps that do this. */
+const SHARE = 0.5;
+const ROUNDS = 8;
+const READS_PER_ROUND = 3;
+const WATCHES = 10;
+
+export function compactUnderReaders(healed: HealedCluster): void {
+  const { cluster, leader } = healed;
+  const { random, settings, checks, fail } = cluster;
+  if (leader === null || settings.rangeClients === 0 || settings.store.stepKeys >= 10) return;
+  const { server } = random.pick([leader, ...healed.voters]);
+  if (server.state.kind !== "running" || !random.chance(SHARE)) return;
+  healed.beginPhase(`server ${server.id} reads slowly while keys are compacted: its answers must stay right`);
+  const { busyClock } = server.state.services;
+  const client = new DirectClient("slow reader", cluster, [server], CONVERGENCE_US);
+  const watcher = new SimWatcher(settings.watchers, cluster, [server], WATCHES);
+  const operations = new RandomOperations(cluster);
+  const commit = (content: CommandContent): unknown =>
+    healed.outcomeOf(leader.node.put({ ...content, request: null, routed: null }));
+  for (let round = 0; round < ROUNDS; round += 1) {
+    commit({ kind: "operation", operation: operations.fill(0.8) });
+    busyClock.turnUs = healed.replicationUs * random.pick([0.02, 0.1, 0.5]);
+    for (let read = 0; read < READS_PER_ROUND; read += 1) readSome(client, operations).catch(fail);
+    operate(client, operations.exchange()).catch(fail);
+    healed.run(random.int(1, 3 * healed.replicationUs));
+    commit({ kind: "operation", operation: random.chance(0.3) ? operations.delete() : operations.fill(0.5) });
+    commit({ kind: "compact", revision: checks.stateMachine.model.revision });
+  }
+  busyClock.turnUs = null;
+  healed.runUntil(CONVERGENCE_US, () => client.idle);
+  watcher.stop();
+  healed.converge("after the slow reads");
+}
