@@ -12,6 +12,8 @@ import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
 
 /** The share of the runs with small steps that do this. */
 const SHARE = 0.5;
+/** The share of those in which the history has no limit meanwhile. */
+const UNLIMITED = 0.8;
 const ROUNDS = 8;
 const READS_PER_ROUND = 3;
 const WATCHES = 10;
@@ -29,6 +31,8 @@ export function compactUnderReaders(healed: HealedCluster): void {
   const operations = new RandomOperations(cluster);
   const commit = (content: CommandContent): unknown =>
     healed.outcomeOf(leader.node.put({ ...content, request: null, routed: null }));
+  // Otherwise most readers have to give up their pins (W8).
+  if (random.chance(UNLIMITED)) Object.assign(cluster.history, { revisions: Infinity, bytes: Infinity });
   for (let round = 0; round < ROUNDS; round += 1) {
     commit({ kind: "operation", operation: operations.fill(0.8) });
     busyClock.turnUs = healed.replicationUs * random.pick([0.02, 0.1, 0.5]);
@@ -41,5 +45,6 @@ export function compactUnderReaders(healed: HealedCluster): void {
   busyClock.turnUs = null;
   healed.runUntil(CONVERGENCE_US, () => client.idle);
   watcher.stop();
+  Object.assign(cluster.history, settings.history);
   healed.converge("after the slow reads");
 }

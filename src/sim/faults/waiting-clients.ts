@@ -137,7 +137,7 @@ function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void
       if (id === null) return [];
       return [
         { kind: "revokeLease", lease: id },
-        { kind: "grantLease", lease: id, ttlSeconds: 5 * settings.leaseSpeed },
+        { kind: "grantLease", lease: id, ttlSeconds: 6 * settings.leaseSpeed },
       ];
     }),
   ];

@@ -11,6 +11,8 @@ export interface SimCluster extends Environment {
   /** The members of the new cluster, then the spare servers. The id of each server is its place here. */
   readonly servers: readonly [SimServer, ...SimServer[]];
   readonly checks: Checks;
+  /** The limits that all servers use now. */
+  readonly history: { revisions: number; bytes: number };
 }
 
 /** Creates the network and the servers. The members of the new cluster have their files; no server runs yet. */
@@ -19,6 +21,7 @@ export function createCluster(environment: Environment, hooks: ServerHooks): Sim
   const members = initialConfiguration(range(settings.servers));
   const { retryWindow, leaseSpeed } = settings;
   const checks = new Checks({ timeline, initial: members, retryWindow, leaseSpeed });
+  const history = { ...settings.history };
   const servers = new Map<ServerId, SimServer>();
   const network = new SimNetwork(environment, settings.network, (id) => {
     const server = servers.get(id);
@@ -27,7 +30,7 @@ export function createCluster(environment: Environment, hooks: ServerHooks): Sim
   const newServer = (id: ServerId): SimServer => {
     const clockRate = 1 + (settings.clockDrift * random.int(-100, 100)) / 100;
     if (clockRate !== 1) faults.count("clockDrift");
-    const server = new SimServer(id, clockRate, { ...environment, ...hooks, network, checks });
+    const server = new SimServer(id, clockRate, { ...environment, ...hooks, network, checks, history });
     servers.set(id, server);
     return server;
   };
@@ -36,7 +39,7 @@ export function createCluster(environment: Environment, hooks: ServerHooks): Sim
     .slice(1)
     .map(newServer);
   for (const { id } of members) servers.get(id)?.create(members);
-  return { ...environment, network, checks, servers: [first, ...others] };
+  return { ...environment, network, checks, history, servers: [first, ...others] };
 }
 
 /** Returns the numbers from 0 to `count` - 1. */

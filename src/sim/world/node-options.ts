@@ -24,12 +24,12 @@ export const LIMITS: NodeLimits = {
 /** Returns the options of a node: those of a real server, but for the ones that the settings vary. */
 export function nodeOptions(
   id: ServerId,
-  { settings, random, timeline }: Environment,
+  { settings, random, timeline, history }: Environment & Pick<NodeParts, "history">,
 ): Pick<
   NodeParts,
   "raftOptions" | "tickMs" | "limits" | "snapshots" | "history" | "corruptCheckMs" | "supportedVersion"
 > {
-  const { maxBatchEntries, maxInflight, snapshot, history, upgradeAtUs } = settings;
+  const { maxBatchEntries, maxInflight, snapshot, upgradeAtUs } = settings;
   // The simulated operators would add a server that is too old for its cluster.
   const isRolling = !settings.faults.includes("membership") && upgradeAtUs <= settings.faultPhaseUs;
   const upgradedUs = isRolling

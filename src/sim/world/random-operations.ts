@@ -25,6 +25,13 @@ export const RANGE_KEYS: readonly [ByteString, ...ByteString[]] = [
 ];
 const ALL_RANGE_KEYS: KeyRange = keysWithPrefix("r/");
 
+export const NO_BOUNDS = {
+  minModRevision: 0,
+  maxModRevision: 0,
+  minCreateRevision: 0,
+  maxCreateRevision: 0,
+} as const;
+
 const MAX_NESTING = 2;
 const UNKNOWN_LEASE = 999n;
 
@@ -93,9 +100,18 @@ export class RandomOperations {
 
   /** Returns a transaction whose answer is too long to be remembered, and has versions that it has deleted. */
   exchange(): Transaction {
-    const reads = [this.range(), this.range()].map((range) =>
-      Object.assign(range, { range: ALL_RANGE_KEYS }),
-    );
+    const whole = {
+      ...NO_BOUNDS,
+      range: ALL_RANGE_KEYS,
+      revision: 0,
+      limit: 0,
+      countOnly: false,
+      keysOnly: false,
+    };
+    const reads = [
+      { ...this.range(), ...whole },
+      { ...this.range(), ...whole },
+    ];
     return {
       kind: "transaction",
       compare: [],

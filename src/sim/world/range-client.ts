@@ -1,7 +1,7 @@
 import type { DirectClient } from "./direct-client.ts";
 import { operate, read, write } from "./judged-calls.ts";
 import { operationRequest } from "./operation-messages.ts";
-import { RandomOperations } from "./random-operations.ts";
+import { NO_BOUNDS, RandomOperations } from "./random-operations.ts";
 
 const MAX_PAUSE_US = 200_000;
 /** Other calls follow a write at this distance at most. Most are much closer, so that they arrive while it is applied. */
@@ -45,7 +45,6 @@ export function readSome(client: DirectClient, operations: RandomOperations): Pr
   const { random } = client.cluster;
   if (random.chance(0.4)) return operate(client, operations.transaction(false));
   if (random.chance(0.7)) return operate(client, operations.range());
-  const noBounds = { minModRevision: 0, maxModRevision: 0, minCreateRevision: 0, maxCreateRevision: 0 };
-  const streamed = { ...operations.range(), ...noBounds, order: "none" } as const;
+  const streamed = { ...operations.range(), ...NO_BOUNDS, order: "none" } as const;
   return read(client, streamed, { ...operationRequest(streamed), method: "KV/RangeStream" });
 }

@@ -12,6 +12,7 @@ import { drainMicrotasks } from "bun:jsc";
 import { RaftKvError } from "../../base/errors.ts";
 import { DiskSpace } from "../../engine/node/disk-space.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
+import type { NodeParts } from "../../engine/node/node-parts.ts";
 import { Node } from "../../engine/node/node.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
@@ -49,7 +50,7 @@ export interface ServerHooks {
   readonly onCaughtUp: (server: SimServer) => void;
 }
 
-interface ServerParts extends Environment, ServerHooks {
+interface ServerParts extends Environment, ServerHooks, Pick<NodeParts, "history"> {
   readonly network: SimNetwork;
   readonly checks: Checks;
 }

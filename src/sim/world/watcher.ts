@@ -100,7 +100,7 @@ export class SimWatcher {
       0,
       random.int(1, model.revision),
       this.#operations.revision(),
-      model.revision + 3,
+      model.revision + random.int(1, 4),
     ]);
     return { options, expected: start === 0 ? null : new ExpectedEvents(model, options, start) };
   }
