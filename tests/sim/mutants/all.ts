@@ -4,6 +4,7 @@ import { electionMutants } from "./election.ts";
 import { fullDiskMutants } from "./full-disk.ts";
 import { membershipMutants } from "./membership.ts";
 import type { Mutant } from "./mutant.ts";
+import { operationMutants } from "./operations.ts";
 import { readMutants } from "./reads.ts";
 import { rejoinMutants } from "./replaced-servers.ts";
 import { replicationMutants } from "./replication.ts";
@@ -28,6 +29,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...clientMutants,
   ...storeMutants,
   ...segmentMutants,
+  ...operationMutants,
   ...routingMutants,
 ];
 
