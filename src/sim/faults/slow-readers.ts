@@ -35,7 +35,7 @@ export function compactUnderReaders(healed: HealedCluster): void {
   if (random.chance(UNLIMITED)) Object.assign(cluster.history, { revisions: Infinity, bytes: Infinity });
   for (let round = 0; round < ROUNDS; round += 1) {
     commit({ kind: "operation", operation: operations.fill(0.8) });
-    busyClock.turnUs = healed.replicationUs * random.pick([0.02, 0.1, 0.5]);
+    busyClock.turnUs = healed.replicationUs * random.pick([0.02, 0.1, 0.5, 4]);
     for (let read = 0; read < READS_PER_ROUND; read += 1) readSome(client, operations).catch(fail);
     operate(client, operations.exchange()).catch(fail);
     healed.run(random.int(1, 3 * healed.replicationUs));

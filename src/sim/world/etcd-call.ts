@@ -133,8 +133,7 @@ export class MemoryCall {
   #chunks: string | null = null;
   /** What is on its way to the client. */
   readonly #unread: (() => void)[] = [];
-  /** How often the server has had to wait for the client. */
-  #stalls = 0;
+  readonly #setbacksBefore: number;
 
   constructor(
     cluster: SimCluster,
@@ -146,14 +145,15 @@ export class MemoryCall {
     this.#server = server;
     this.#options = options;
     this.#arrive = arrive;
+    this.#setbacksBefore = server.machine.setbacks;
     const { timeoutUs } = options;
     this.#deadlineMs =
       timeoutUs === undefined ? null : server.process.nowMs() + (DEADLINE_SHARE * timeoutUs) / 1000;
   }
 
-  /** Grows with everything that lets a watch fall behind: a slow client, a snapshot from the leader, or a full history. */
-  get setbacks(): number {
-    return this.#stalls + this.#server.machine.setbacks;
+  /** Whether a watch may have lost its changes: to a snapshot from the leader, or to the limit of the history. */
+  get hasSetback(): boolean {
+    return this.#server.machine.setbacks > this.#setbacksBefore;
   }
 
   begin({ method, body }: EtcdRequest): void {
@@ -184,9 +184,7 @@ export class MemoryCall {
   }
 
   get isDrained(): boolean {
-    if (this.#unread.length <= MAX_UNREAD && this.#queue.length === 0) return true;
-    this.#stalls += 1;
-    return false;
+    return this.#unread.length <= MAX_UNREAD && this.#queue.length === 0;
   }
 
   header(name: string): string | null {

@@ -3,7 +3,7 @@ import { operate, read, write } from "./judged-calls.ts";
 import { operationRequest } from "./operation-messages.ts";
 import { NO_BOUNDS, RandomOperations } from "./random-operations.ts";
 
-const MAX_PAUSE_US = 200_000;
+const MAX_PAUSE_US = 300_000;
 /** Other calls follow a write at this distance at most. Most are much closer, so that they arrive while it is applied. */
 const MAX_DELAY_US = 30_000;
 const COMPACTIONS = 0.1;

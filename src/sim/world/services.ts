@@ -29,8 +29,8 @@ import type { SimNetwork } from "./network.ts";
 import { LIMITS } from "./node-options.ts";
 import type { SimProcess } from "./process.ts";
 
-/** So little that a watch which is behind sends several messages. */
-const MAX_SLICE_BYTES = 100;
+/** Mostly so little that a watch which is behind sends several messages, and that a revision has several fragments. */
+const SLICE_BYTES = [100, 100, 3000] as const;
 
 /** How long a busy server takes until its next turn, at most. */
 const MAX_BUSY_US = 2000;
@@ -135,7 +135,7 @@ export function startServices(
     headers,
     rights,
     access: new StoreAccess(node, routing, NO_OLD_LEADER, headers, clock, rights),
-    hub: new WatchHub(machine, MAX_SLICE_BYTES, queue),
+    hub: new WatchHub(machine, random.pick(SLICE_BYTES), queue),
     leaseClock: new LeaseClock(node, machine, faster(clock, settings.leaseSpeed)),
     progressMs: PROGRESS_MS,
     requestLimits: DEFAULT_REQUEST_LIMITS,

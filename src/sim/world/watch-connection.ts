@@ -29,8 +29,8 @@ interface Opened {
   mayBeCancelled: boolean;
   /** The events of the fragments so far. */
   readonly fragments: WatchEvent[];
-  /** The setbacks of the call when the server last said that the watch has every change. */
-  inStepAt: number | null;
+  /** Whether the server has said that the watch has every change. */
+  wasInStep: boolean;
 }
 
 /** The server gives the first two watches the ids 0 and 1. The client chooses the others, which may overtake them. */
@@ -59,9 +59,9 @@ export class WatchConnection {
       { method: "Watch/Watch", body: this.#request(first) },
       {
         isUnary: false,
-        onSent: (response, { setbacks }) => {
+        onSent: (response, { hasSetback }) => {
           const message = watchMessageOf(response);
-          this.#sent(message, setbacks);
+          this.#sent(message, hasSetback);
           return () => this.#receive(message);
         },
         onError: ({ message }) => record("cannot watch", message),
@@ -99,19 +99,19 @@ export class WatchConnection {
       state: "requested",
       mayBeCancelled: false,
       fragments: [],
-      inStepAt: null,
+      wasInStep: false,
     });
     this.#record("watches", { id, ...watch.options, from });
     return creation(size < 2 ? 0 : id, watch.options, from);
   }
 
-  /** W3: only a watch that has fallen behind is ended by a compaction. */
-  #sent({ kind, id }: WatchMessage, setbacks: number): void {
+  /** W7: once a watch has had every change, a pin keeps the next ones. */
+  #sent({ kind, id }: WatchMessage, hasSetback: boolean): void {
     for (const [openedId, opened] of this.#opened) {
       const isTold = id === openedId || (id === NO_WATCH && opened.state === "created");
       if (!isTold) continue;
-      if (kind === "progress" || (kind === "created" && opened.isFromNow)) opened.inStepAt = setbacks;
-      check("Watches", kind !== "compacted" || opened.inStepAt !== setbacks, () => {
+      if (kind === "progress" || (kind === "created" && opened.isFromNow)) opened.wasInStep = true;
+      check("Watches", kind !== "compacted" || !opened.wasInStep || hasSetback, () => {
         return "a server ends a watch that had every change";
       });
     }
