@@ -25,6 +25,10 @@ func (t *test) burst(meanwhile ...func(called *member)) {
 	calls := make([]call, pick(t.generator, 8, 40, 150))
 	for i := range calls {
 		calls[i].request = t.keyCall()
+		// The leader holds the calls of a frontend, and may be stopped. The next one does not know the long answer to a write.
+		for m == t.frontend && len(meanwhile) > 0 && mayLoseAnswer(calls[i].request) {
+			calls[i].request = t.keyCall()
+		}
 	}
 	t.sure = false
 	var running sync.WaitGroup
@@ -126,4 +130,18 @@ func (t *test) victim(called *member, leader int) *member {
 		return t.ours[leader]
 	}
 	return t.ours[(slices.Index(t.ours, called)+1)%len(t.ours)]
+}
+
+// mayLoseAnswer returns whether a request may write, and have a long answer.
+func mayLoseAnswer(request proto.Message) bool {
+	switch r := request.(type) {
+	case *pb.PutRequest:
+		return r.PrevKv
+	case *pb.DeleteRangeRequest:
+		return r.PrevKv
+	case *pb.TxnRequest:
+		operations := leaves(&pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: r}})
+		return slices.ContainsFunc(operations, func(op *pb.RequestOp) bool { return op.GetRequestRange() == nil })
+	}
+	return false
 }
