@@ -102,7 +102,7 @@ scale: build ## Measure large stores beside etcd; needs Go
 
 conformance: build $(VENV_STAMP) ## Test gRPC, the API of etcd, Kubernetes and the web pages; needs Go, Rust and Chromium
 	RAFTKV_LONG_TESTS=1 $(BUN) test tests/web; web=$$?; \
-	$(BUN) tests/net/grpc/conformance.ts; grpc=$$?; $(BUN) tests/conformance/kubernetes.ts; kubernetes=$$?; \
+	$(BUN) tests/net/grpc/interop/conformance.ts; grpc=$$?; $(BUN) tests/conformance/kubernetes.ts; kubernetes=$$?; \
 	$(BUN) tests/conformance/etcd.ts && exit $$((web || grpc || kubernetes))
 
 kubernetes: build ## Check the manifests, and run their pods; needs root, and the programs of Kubernetes

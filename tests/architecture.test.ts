@@ -55,7 +55,7 @@ const TIME_OR_CHANCE =
 /** The edges: these files and folders may read a clock or a random number, or set a timer. */
 const EDGES: Readonly<Record<string, string>> = {
   "server/system.ts": "the clock, timers and random numbers of a real server",
-  "engine/storage/os-file-system.ts": "real files",
+  "engine/storage/fs/os-file-system.ts": "real files",
   "net/": "deadlines of calls, sockets",
   "auth/cluster-secret.ts": "draws the secret",
   "routing/grpc-link.ts": "draws the id of a process",

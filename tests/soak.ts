@@ -36,7 +36,15 @@ const PARTS: Readonly<Record<string, Part>> = {
   "crash-points": {
     what: "crashes of a server at every operation on its disk",
     minutes: 2,
-    command: ["env", "SOAK=1", BUN, "test", "--timeout", "1800000", "tests/engine/storage/crash.test.ts"],
+    command: [
+      "env",
+      "SOAK=1",
+      BUN,
+      "test",
+      "--timeout",
+      "1800000",
+      "tests/engine/storage/recovery/crash.test.ts",
+    ],
   },
   properties: {
     what: "property tests with a new seed",

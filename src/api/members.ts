@@ -3,7 +3,7 @@
  *
  * With etcd's API a member is added first, and started later:
  *   1. MemberAdd records its peer URLs under an unused id, and adds it as a non-voter.
- *   2. The server joins (server/joining.ts), and publishes its name and client URLs (server/publishing.ts).
+ *   2. The server joins (server/start/joining.ts), and publishes its name and client URLs (server/publishing.ts).
  *   3. The leader promotes it when it has caught up, unless it was added as a learner.
  * So a member that never starts does not endanger the majority (M5).
  */
@@ -15,9 +15,9 @@ import { memberOf } from "../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../engine/raft/entry.ts";
 import { incomingTls, peerUrls as chosenUrls } from "../net/tls.ts";
 import type { PeerWithUrls } from "../net/peer-urls.ts";
-import type { Addresses } from "./raft/addresses.ts";
+import type { Addresses } from "../client/addresses.ts";
 import { memberIdOf, serverIdOf } from "../engine/storage/member-ids.ts";
-import type { Identity } from "../engine/storage/store.ts";
+import type { Identity } from "../engine/storage/storage.ts";
 
 /** The attributes that a server chooses itself. */
 export type Description = Pick<MemberAttributes, "name" | "clientUrls">;

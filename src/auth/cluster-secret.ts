@@ -23,7 +23,7 @@ import {
 import { describeError, RaftKvError } from "../base/errors.ts";
 import { isLoopback } from "../base/loopback.ts";
 import { isSocketPath } from "../net/grpc/tcp-socket.ts";
-import { pinnedAddress, splitAddress } from "../net/grpc/client-socket.ts";
+import { pinnedAddress, splitAddress } from "../net/grpc/client/client-socket.ts";
 
 /** In characters. An empty file, as a power failure may leave it, proves nothing. */
 const MIN_LENGTH = 32;

@@ -15,7 +15,7 @@
 import type { X509Certificate } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
-import type { ServerCall } from "../net/grpc/server-call.ts";
+import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { NO_CREDENTIALS, type Credentials } from "../net/credentials.ts";

@@ -5,8 +5,8 @@
  */
 import { createHmac, hash, timingSafeEqual } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
-import { bytesTag, integerTag, MessageCursor } from "../base/message-cursor.ts";
-import { encodeMessage } from "../base/message-writer.ts";
+import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { encodeMessage } from "../base/protobuf/message-writer.ts";
 import { NO_TOKEN_KEY, type AuthState } from "../engine/kv/auth/auth-state.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";

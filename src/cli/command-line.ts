@@ -1,22 +1,27 @@
-import { authDisableCommand, authEnableCommand, authStatusCommand } from "./auth.ts";
-import { benchCommand } from "./bench.ts";
-import { certCaCommand, certClientCommand, certServerCommand } from "./cert.ts";
-import { completionCommand } from "./completion.ts";
-import { deleteCommand } from "./delete.ts";
-import { etcdCommand } from "./etcd.ts";
-import { exportCommand } from "./export.ts";
-import { frontendCommand } from "./frontend.ts";
-import { getCommand } from "./get.ts";
-import { importCommand } from "./import.ts";
-import { inspectCommand } from "./inspect.ts";
+import { authDisableCommand, authEnableCommand, authStatusCommand } from "./commands/users/auth.ts";
+import { benchCommand } from "./commands/bench/bench.ts";
+import { certCaCommand, certClientCommand, certServerCommand } from "./commands/users/cert.ts";
+import { completionCommand } from "./commands/completion.ts";
+import { deleteCommand } from "./commands/keys/delete.ts";
+import { etcdCommand } from "./commands/serve/etcd.ts";
+import { exportCommand } from "./commands/files/export.ts";
+import { frontendCommand } from "./commands/serve/frontend.ts";
+import { getCommand } from "./commands/keys/get.ts";
+import { importCommand } from "./commands/files/import.ts";
+import { inspectCommand } from "./commands/files/inspect.ts";
 import { withOldFields } from "./legacy/json-fields.ts";
 import { currentSpelling } from "./legacy/spellings.ts";
-import { listCommand } from "./list.ts";
-import { lockCommand } from "./lock.ts";
-import { memberAddCommand, memberListCommand, memberPromoteCommand, memberRemoveCommand } from "./member.ts";
-import { newClusterCommand } from "./new-cluster.ts";
-import { putCommand } from "./put.ts";
-import { replaceCommand } from "./replace.ts";
+import { listCommand } from "./commands/keys/list.ts";
+import { lockCommand } from "./commands/keys/lock.ts";
+import {
+  memberAddCommand,
+  memberListCommand,
+  memberPromoteCommand,
+  memberRemoveCommand,
+} from "./commands/cluster/member.ts";
+import { newClusterCommand } from "./commands/cluster/new-cluster.ts";
+import { putCommand } from "./commands/keys/put.ts";
+import { replaceCommand } from "./commands/cluster/replace.ts";
 import {
   roleAddCommand,
   roleDeleteCommand,
@@ -24,19 +29,19 @@ import {
   roleGrantCommand,
   roleListCommand,
   roleRevokeCommand,
-} from "./role.ts";
-import { salvageCommand } from "./salvage.ts";
-import { serverCommand } from "./server.ts";
+} from "./commands/users/role.ts";
+import { salvageCommand } from "./commands/files/salvage.ts";
+import { serverCommand } from "./commands/serve/server.ts";
 import type { CliCommand } from "./shared/command.ts";
 import { commandHelp, groupHelp, programHelp, type CommandGroups } from "./shared/help.ts";
 import { done, UsageError, type CommandResult } from "./shared/result.ts";
-import { simulateWorkerCommand } from "./simulate-worker.ts";
-import { simulateCommand } from "./simulate.ts";
-import { snapshotRestoreCommand, snapshotSaveCommand } from "./snapshot.ts";
-import { startServerCommand } from "./start-server.ts";
-import { statusCommand } from "./status.ts";
-import { stopServerCommand } from "./stop-server.ts";
-import { transferLeadershipCommand } from "./transfer-leadership.ts";
+import { simulateWorkerCommand } from "./commands/simulate/simulate-worker.ts";
+import { simulateCommand } from "./commands/simulate/simulate.ts";
+import { snapshotRestoreCommand, snapshotSaveCommand } from "./commands/files/snapshot.ts";
+import { startServerCommand } from "./commands/cluster/start-server.ts";
+import { statusCommand } from "./commands/cluster/status.ts";
+import { stopServerCommand } from "./commands/cluster/stop-server.ts";
+import { transferLeadershipCommand } from "./commands/cluster/transfer-leadership.ts";
 import {
   userAddCommand,
   userDeleteCommand,
@@ -45,9 +50,9 @@ import {
   userListCommand,
   userPasswordCommand,
   userRevokeCommand,
-} from "./user.ts";
-import { versionCommand } from "./version.ts";
-import { watchCommand } from "./watch.ts";
+} from "./commands/users/user.ts";
+import { versionCommand } from "./commands/version.ts";
+import { watchCommand } from "./commands/keys/watch.ts";
 
 /** All commands that `raftkv --help` lists. */
 const COMMANDS: CommandGroups = {

@@ -10,14 +10,14 @@
  * client has no room is cancelled, and repeated when there is some. A long one is repeated on a connection of its own.
  */
 import { crc32 } from "node:zlib";
-import { bytesTag, MessageCursor } from "../base/message-cursor.ts";
+import { bytesTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { prefixOf, sendMessage } from "../net/grpc/message.ts";
-import type { ServerCall } from "../net/grpc/server-call.ts";
+import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
-import { UNCLAIMED_BYTES } from "../api/etcd/answer-size.ts";
+import { UNCLAIMED_BYTES } from "../api/etcd/kv/answer-size.ts";
 import { revisionOf } from "../api/etcd/header.ts";
-import type { Repeat } from "../api/etcd/repeated-read.ts";
+import type { Repeat } from "../api/etcd/kv/repeated-read.ts";
 import type { ArrivingAnswer } from "./arriving-answer.ts";
 import { OWN_WINDOW_BYTES, type Taking } from "./router.ts";
 

@@ -1,5 +1,5 @@
-import type { CallEnd, CallOptions, ClientCall, ResponseHandler } from "../net/grpc/client-call.ts";
-import type { GrpcClient } from "../net/grpc/client.ts";
+import type { CallEnd, CallOptions, ClientCall, ResponseHandler } from "../net/grpc/client/client-call.ts";
+import type { GrpcClient } from "../net/grpc/client/client.ts";
 import { PREFIX_BYTES } from "../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 

@@ -5,25 +5,25 @@
  *   a call that waits   is made again at the next leader (waiting-calls.ts).
  *   a stream            continues at the next leader where the client has left off (stream-relay.ts).
  */
-import { bytesTag, integerTag, MessageCursor } from "../base/message-cursor.ts";
-import { OPERATION } from "../engine/kv/transaction-codec.ts";
+import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { OPERATION } from "../engine/kv/txn/transaction-codec.ts";
 import { frameMessage } from "../net/grpc/message.ts";
-import { CALL_BYTES, type ServerCall } from "../net/grpc/server-call.ts";
+import { CALL_BYTES, type ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
-import { streaming, type ServerStream } from "../net/grpc/streaming-method.ts";
-import type { TurnQueue } from "../net/grpc/turn-queue.ts";
-import { unary } from "../net/grpc/unary-method.ts";
+import { streaming, type ServerStream } from "../net/grpc/server/streaming-method.ts";
+import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
+import { unary } from "../net/grpc/server/unary-method.ts";
 import { ANSWER_LOST, etcdError } from "../net/wire/etcd-errors.ts";
-import { answerSizeOfWrite, MAY_BE_LARGE } from "../api/etcd/answer-size.ts";
-import { AUTHENTICATE } from "../api/etcd/auth-service.ts";
+import { answerSizeOfWrite, MAY_BE_LARGE } from "../api/etcd/kv/answer-size.ts";
+import { AUTHENTICATE } from "../api/etcd/auth/auth-service.ts";
 import { isServing } from "../api/http/probes.ts";
-import { healthWatch } from "../api/etcd/health-service.ts";
+import { healthWatch } from "../api/etcd/cluster/health-service.ts";
 import { decoded, firstInteger, type EtcdMethod } from "../api/etcd/method.ts";
-import { RANGE_STREAM } from "../api/etcd/range-stream.ts";
-import { SNAPSHOT } from "../api/etcd/snapshot-service.ts";
-import type { CurrentCluster } from "../api/cluster/current-cluster.ts";
-import type { FrontendReply } from "../api/cluster/frontend-reply.ts";
-import { repeatedRange, repeatedTransaction, type Repeat } from "../api/etcd/repeated-read.ts";
+import { RANGE_STREAM } from "../api/etcd/kv/range-stream.ts";
+import { SNAPSHOT } from "../api/etcd/cluster/snapshot-service.ts";
+import type { CurrentCluster } from "../client/current-cluster.ts";
+import type { FrontendReply } from "../client/frontend-reply.ts";
+import { repeatedRange, repeatedTransaction, type Repeat } from "../api/etcd/kv/repeated-read.ts";
 import { relayAnswer, type RelayedCall } from "./answer-relay.ts";
 import { ignoreGrpcError, LeaderStreams, type Relay } from "./leader-streams.ts";
 import { pagedRange } from "./paged-range.ts";

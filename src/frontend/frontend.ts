@@ -16,18 +16,18 @@ import { acceptsOnlyTls } from "../net/tls.ts";
 import type { CallerRights } from "../net/wire/wire.ts";
 import { callerRights } from "../auth/caller-rights.ts";
 import { Tokens } from "../auth/tokens.ts";
-import { CallMetrics } from "../api/http/call-metrics.ts";
+import { CallMetrics } from "../api/metrics/call-metrics.ts";
 import { httpService, type Pages } from "../api/http/http-service.ts";
 import { authorityOf } from "../auth/rights.ts";
-import { OsFileSystem } from "../engine/storage/os-file-system.ts";
+import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { latestUsers } from "../engine/storage/users-file.ts";
 import { Supervisor, type SupervisorTimings } from "./supervisor/supervisor.ts";
-import { CurrentCluster } from "../api/cluster/current-cluster.ts";
+import { CurrentCluster } from "../client/current-cluster.ts";
 import { etcdRoutes } from "./etcd-routes.ts";
-import { frontEndService, noServerManager, type ServerManager } from "../api/raft/frontend-service.ts";
-import { Membership } from "../api/cluster/membership.ts";
+import { frontEndService, noServerManager, type ServerManager } from "../api/native/frontend-service.ts";
+import { Membership } from "../client/membership.ts";
 import { routedKeys, Router } from "./router.ts";
-import type { ForcedStart } from "../api/cluster/forcing.ts";
+import type { ForcedStart } from "../client/forcing.ts";
 
 /** How often to ask the servers for the cluster's members while no call needs them. */
 const REFRESH_MS = 2000;

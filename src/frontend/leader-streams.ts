@@ -1,19 +1,19 @@
 import { deadlineIn } from "../base/deadline.ts";
-import type { GrpcClient } from "../net/grpc/client.ts";
-import type { ClientStream } from "../net/grpc/client-stream.ts";
+import type { GrpcClient } from "../net/grpc/client/client.ts";
+import type { ClientStream } from "../net/grpc/client/client-stream.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
 import { GrpcError } from "../net/grpc/status.ts";
-import type { ServerStream } from "../net/grpc/streaming-method.ts";
+import type { ServerStream } from "../net/grpc/server/streaming-method.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { credentialsOf } from "../auth/identity.ts";
 import { MAX_CALLS_PER_CONNECTION } from "../api/rpc-server.ts";
 import { newGrpcClient } from "../net/tls.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
-import { CALLS_AGAIN } from "../api/etcd/queue.ts";
-import { isUncertain } from "../api/cluster/attempt-outcome.ts";
-import type { ClusterConnection } from "../api/cluster/cluster-connection.ts";
+import { CALLS_AGAIN } from "../api/etcd/locks/queue.ts";
+import { isUncertain } from "../client/attempt-outcome.ts";
+import type { ClusterConnection } from "../client/cluster-connection.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
-import type { CurrentCluster } from "../api/cluster/current-cluster.ts";
+import type { CurrentCluster } from "../client/current-cluster.ts";
 import { Upstream } from "./upstream.ts";
 
 /** How long an election may take before clients that require a leader are told. */

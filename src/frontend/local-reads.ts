@@ -1,9 +1,9 @@
 import { remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
-import type { ServerClient } from "../api/cluster/server-clients.ts";
+import type { ServerClient } from "../client/server-clients.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
-import type { AttemptOutcome } from "../api/cluster/attempt-outcome.ts";
-import type { ClusterConnection } from "../api/cluster/cluster-connection.ts";
-import type { CallResult, SendAttempt } from "../api/cluster/leader-call.ts";
+import type { AttemptOutcome } from "../client/attempt-outcome.ts";
+import type { ClusterConnection } from "../client/cluster-connection.ts";
+import type { CallResult, SendAttempt } from "../client/leader-call.ts";
 
 /** How long a server counts as healthy or unhealthy after its last answer. */
 const HEALTH_MS = 1000;

@@ -3,19 +3,19 @@
  * frontend holds one chunk at a time. As in etcd, a compaction beyond that revision ends the stream. A sorted range has no
  * pages: it is read as a whole.
  */
-import { bytesTag, integerTag, MessageCursor } from "../base/message-cursor.ts";
-import { encodeMessage } from "../base/message-writer.ts";
+import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { encodeMessage } from "../base/protobuf/message-writer.ts";
 import { frameMessage } from "../net/grpc/message.ts";
-import type { Method, ServerCall } from "../net/grpc/server-call.ts";
+import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
-import { streaming, type ServerStream } from "../net/grpc/streaming-method.ts";
+import { streaming, type ServerStream } from "../net/grpc/server/streaming-method.ts";
 import { revisionOf } from "../api/etcd/header.ts";
 import {
   CHUNK_BYTES,
   decodeStreamedRange,
   FIRST_CHUNK_KEYS,
   MAX_CHUNK_KEYS,
-} from "../api/etcd/range-stream.ts";
+} from "../api/etcd/kv/range-stream.ts";
 
 /** Sends a RangeRequest. */
 type ReadRange = (request: Buffer, call: ServerCall) => Promise<Buffer>;

@@ -1,8 +1,8 @@
-import { bytesTag, integerTag, MessageCursor } from "../base/message-cursor.ts";
-import { encodeMessage } from "../base/message-writer.ts";
+import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { encodeMessage } from "../base/protobuf/message-writer.ts";
 import { RaftKvError } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { decodeWatchRequest, type WatchId, type WatchRequest } from "../api/etcd/watch-messages.ts";
+import { decodeWatchRequest, type WatchId, type WatchRequest } from "../api/etcd/watch/watch-messages.ts";
 import type { RelayedStream } from "./stream-relay.ts";
 
 /** Fields of WatchRequest, WatchCreateRequest and WatchResponse. */

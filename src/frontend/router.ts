@@ -7,14 +7,14 @@
  */
 import { RaftKvError } from "../base/errors.ts";
 import { budgetFromNow, deadlineIn, type CallBudget } from "../base/deadline.ts";
-import { AUTHENTICATE } from "../api/etcd/auth-service.ts";
+import { AUTHENTICATE } from "../api/etcd/auth/auth-service.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
-import { ServerCall } from "../net/grpc/server-call.ts";
+import { ServerCall } from "../net/grpc/server/server-call.ts";
 import { newGrpcClient } from "../net/tls.ts";
 import { newRouterId } from "../routing/grpc-link.ts";
 import { CallIds, formatCallIds, ROUTED_CALL } from "../routing/call-ids.ts";
-import { parseRequestId } from "../engine/kv/write-ids.ts";
+import { parseRequestId } from "../engine/kv/commands/write-ids.ts";
 import { checkPut, checkPutMany, parseKey, type TextLimits } from "../net/wire/arguments.ts";
 import { credentialsOf } from "../auth/identity.ts";
 import { NO_CREDENTIALS } from "../net/credentials.ts";
@@ -26,14 +26,14 @@ import {
   passedOutcome,
   putOutcome,
   type AttemptOutcome,
-} from "../api/cluster/attempt-outcome.ts";
-import type { ClusterConnection } from "../api/cluster/cluster-connection.ts";
-import type { CurrentCluster } from "../api/cluster/current-cluster.ts";
-import { failedReply, OK_REPLY, refusedReply, type FrontendReply } from "../api/cluster/frontend-reply.ts";
-import { callLeader, unservedReply, type CallResult, type SendAttempt } from "../api/cluster/leader-call.ts";
-import { UNCLAIMED_BYTES } from "../api/etcd/answer-size.ts";
+} from "../client/attempt-outcome.ts";
+import type { ClusterConnection } from "../client/cluster-connection.ts";
+import type { CurrentCluster } from "../client/current-cluster.ts";
+import { failedReply, OK_REPLY, refusedReply, type FrontendReply } from "../client/frontend-reply.ts";
+import { callLeader, unservedReply, type CallResult, type SendAttempt } from "../client/leader-call.ts";
+import { UNCLAIMED_BYTES } from "../api/etcd/kv/answer-size.ts";
 import type { CallContext } from "../api/rpc-server.ts";
-import type { KeyHandlers } from "../api/raft/frontend-service.ts";
+import type { KeyHandlers } from "../api/native/frontend-service.ts";
 import { ArrivingAnswer, type TakesWhole } from "./arriving-answer.ts";
 import { LocalReads } from "./local-reads.ts";
 

@@ -4,7 +4,7 @@ import type { Logger } from "../base/observability/logger.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
-import type { AddressOverrides, Cluster } from "../api/cluster/cluster.ts";
+import type { AddressOverrides, Cluster } from "../client/cluster.ts";
 
 /** An address at which to look for a server of the cluster. */
 export interface Seed {

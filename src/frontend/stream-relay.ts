@@ -1,7 +1,7 @@
-import type { ClientStream } from "../net/grpc/client-stream.ts";
+import type { ClientStream } from "../net/grpc/client/client-stream.ts";
 import { frameMessage, sendMessage } from "../net/grpc/message.ts";
-import type { Method } from "../net/grpc/server-call.ts";
-import { streaming } from "../net/grpc/streaming-method.ts";
+import type { Method } from "../net/grpc/server/server-call.ts";
+import { streaming } from "../net/grpc/server/streaming-method.ts";
 import { ignoreGrpcError, type LeaderStreams } from "./leader-streams.ts";
 
 /** What the frontend knows of a call with any number of messages, so that the next leader can continue it. */

@@ -2,17 +2,17 @@
  * Relays calls that wait for their turn, such as Lock. When the server is lost, the next leader gets the same request. A client
  * keeps its place in the queue, because the place has the name of its lease.
  */
-import { bytesTag, integerTag, MessageCursor } from "../base/message-cursor.ts";
-import { encodeMessage } from "../base/message-writer.ts";
+import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { encodeMessage } from "../base/protobuf/message-writer.ts";
 import { frameMessage } from "../net/grpc/message.ts";
-import type { Method, ServerCall } from "../net/grpc/server-call.ts";
+import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError } from "../net/grpc/status.ts";
-import { streaming } from "../net/grpc/streaming-method.ts";
+import { streaming } from "../net/grpc/server/streaming-method.ts";
 import { NO_LEASE, type LeaseId } from "../engine/kv/key-version.ts";
 import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
 import { decoded } from "../api/etcd/method.ts";
-import { NEW_LEASE_SECONDS } from "../api/etcd/queue.ts";
-import { coversEarlierAttempts, isUncertain } from "../api/cluster/attempt-outcome.ts";
+import { NEW_LEASE_SECONDS } from "../api/etcd/locks/queue.ts";
+import { coversEarlierAttempts, isUncertain } from "../client/attempt-outcome.ts";
 import { ignoreGrpcError, type LeaderStreams } from "./leader-streams.ts";
 
 /** Sends a LeaseGrantRequest. */

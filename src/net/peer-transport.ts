@@ -1,6 +1,6 @@
 import { unreachable } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
-import { holdConnection } from "./grpc/client-hold.ts";
+import { holdConnection } from "./grpc/server/client-hold.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
 import { reportedVersion, SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../engine/node/peer-message.ts";

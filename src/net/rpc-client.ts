@@ -1,11 +1,11 @@
 import { defined } from "../base/assert.ts";
 import { RaftKvError, type ErrorCode } from "../base/errors.ts";
-import type { CallEnd } from "./grpc/client-call.ts";
-import type { GrpcClient } from "./grpc/client.ts";
+import type { CallEnd } from "./grpc/client/client-call.ts";
+import type { GrpcClient } from "./grpc/client/client.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
 import type { Metadata } from "./grpc/metadata.ts";
 import { STATUS, type GrpcError } from "./grpc/status.ts";
-import { callUnary } from "./grpc/unary-call.ts";
+import { callUnary } from "./grpc/server/unary-call.ts";
 import { services, type ServiceName } from "./wire/definition.ts";
 import type { Outgoing } from "./wire/message-codec.ts";
 import { NO_CREDENTIALS } from "./credentials.ts";

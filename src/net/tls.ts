@@ -2,11 +2,11 @@
  * How this process uses TLS: with one certificate for all connections that it opens, and one for those that it accepts.
  * Until this is configured, connections are not encrypted.
  */
-import { GrpcClient, type GrpcClientOptions } from "./grpc/client.ts";
-import { openPlain, openTls, type ClientTls } from "./grpc/client-socket.ts";
+import { GrpcClient, type GrpcClientOptions } from "./grpc/client/client.ts";
+import { openPlain, openTls, type ClientTls } from "./grpc/client/client-socket.ts";
 import type { ByteStream } from "./grpc/tcp-socket.ts";
-import { TlsCredentials, type TlsFiles, type TlsProtocol } from "./grpc/tls-credentials.ts";
-import type { ServerTls } from "./grpc/tls-port.ts";
+import { TlsCredentials, type TlsFiles, type TlsProtocol } from "./grpc/tls/tls-credentials.ts";
+import type { ServerTls } from "./grpc/tls/tls-port.ts";
 import type { PeerUrls } from "./peer-urls.ts";
 
 export interface TlsOptions extends Pick<ServerTls, "allowedNames" | "revoked" | "sourceRefusal"> {

@@ -1,7 +1,7 @@
-/** The ids with which members and frontends send a write again, so that it takes effect once (C1, kv/sessions.ts). */
+/** The ids with which members and frontends send a write again, so that it takes effect once (C1, kv/retries/sessions.ts). */
 import { SequenceMap } from "../base/sequence-map.ts";
-import type { RoutedCall } from "../engine/kv/command.ts";
-import { parseRoutedCall } from "../engine/kv/write-ids.ts";
+import type { RoutedCall } from "../engine/kv/commands/command.ts";
+import { parseRoutedCall } from "../engine/kv/commands/write-ids.ts";
 
 /** Metadata of a call that has ids already. */
 export const ROUTED_CALL = "raftkv-call";

@@ -1,5 +1,5 @@
 /** The leader's side of routing. It serves the other members, and this one, in the same way. */
-import { checkCommand } from "../engine/kv/command-codec.ts";
+import { checkCommand } from "../engine/kv/commands/command-codec.ts";
 import { pause, type Clock } from "../engine/node/clock.ts";
 import type { Confirmation } from "../engine/node/linearizable-reads.ts";
 import type { Node } from "../engine/node/node.ts";

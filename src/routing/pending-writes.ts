@@ -1,5 +1,5 @@
-import { CallMap } from "../engine/kv/call-map.ts";
-import type { RoutedCall } from "../engine/kv/command.ts";
+import { CallMap } from "../engine/kv/retries/call-map.ts";
+import type { RoutedCall } from "../engine/kv/commands/command.ts";
 import type { CommandResult } from "../engine/kv/state-machine.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
 import type { GrpcError } from "../net/grpc/status.ts";

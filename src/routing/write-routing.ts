@@ -11,9 +11,9 @@
  * The state machine recognises the repetition (C1). A leader takes the same steps, without messages.
  */
 import { remove } from "../base/remove.ts";
-import { withResultLimit } from "../engine/kv/admission.ts";
-import { encodeCommand } from "../engine/kv/command-codec.ts";
-import type { Command } from "../engine/kv/command.ts";
+import { withResultLimit } from "../engine/kv/commands/admission.ts";
+import { encodeCommand } from "../engine/kv/commands/command-codec.ts";
+import type { Command } from "../engine/kv/commands/command.ts";
 import type { Clock, Timer } from "../engine/node/clock.ts";
 import type { NodeLimits } from "../engine/node/node-parts.ts";
 import type { Node } from "../engine/node/node.ts";

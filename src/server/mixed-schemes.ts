@@ -8,11 +8,11 @@ import { isProven, proofFor } from "../auth/cluster-secret.ts";
 import { takeForServer } from "../auth/identity.ts";
 import type { Members } from "../api/members.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
-import { offerConnection, takeOffers } from "../net/grpc/offered-connection.ts";
+import { offerConnection, takeOffers } from "../net/grpc/server/offered-connection.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { MAX_OFFERS, type PeerUrls } from "../net/peer-urls.ts";
 import { incomingTls, peerUrls } from "../net/tls.ts";
-import { reportMove } from "./moved-member.ts";
+import { reportMove } from "./start/moved-member.ts";
 import { systemClock } from "./system.ts";
 
 const REFILL_MS = 100;

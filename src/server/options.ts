@@ -5,15 +5,15 @@
 import type { Config } from "../base/config/config.ts";
 import type { PeerAddress } from "../base/config/peers.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
-import type { ServerTls } from "../net/grpc/tls-port.ts";
+import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
 import type { Pages } from "../api/http/http-service.ts";
 import { NO_SITES, type Sites } from "../api/http/other-sites.ts";
 import type { Description } from "../api/members.ts";
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../api/etcd/request-limits.ts";
 import { DEFAULT_BCRYPT_COST } from "../auth/passwords.ts";
 import type { TokenOptions } from "../auth/tokens.ts";
-import type { Creation } from "./creation.ts";
-import type { ForcedStart } from "../api/cluster/forcing.ts";
+import type { Creation } from "./start/creation.ts";
+import type { ForcedStart } from "../client/forcing.ts";
 
 /** What every start must give. */
 interface RequiredOptions {
@@ -33,7 +33,7 @@ interface RequiredOptions {
 }
 
 interface FurtherOptions {
-  /** Makes this server a cluster of one first (api/cluster/forcing.ts); null: it stays in its cluster. */
+  /** Makes this server a cluster of one first (client/forcing.ts); null: it stays in its cluster. */
   readonly forced: ForcedStart | null;
   /** Ports besides `listening`. */
   readonly clientPorts: readonly ClientPort[];

@@ -8,7 +8,7 @@ import { serverCredentials } from "../auth/identity.ts";
 import { probe } from "../net/probe.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import type { Members } from "../api/members.ts";
-import type { Addresses } from "../api/raft/addresses.ts";
+import type { Addresses } from "../client/addresses.ts";
 import { systemClock } from "./system.ts";
 
 const RETRY_MS = 50;

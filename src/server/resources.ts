@@ -1,7 +1,7 @@
 /** Measures the memory and the disk space that a server can use. */
 import { readFile, statfs } from "node:fs/promises";
 import { totalmem } from "node:os";
-import type { Resources } from "../engine/node/capacity.ts";
+import type { Resources } from "../engine/node/upkeep/capacity.ts";
 import type { Clock, Timer } from "../engine/node/clock.ts";
 
 const INTERVAL_MS = 2000;

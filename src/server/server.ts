@@ -3,10 +3,10 @@ import { resolve } from "node:path";
 import { serverAddress, type Config } from "../base/config/config.ts";
 import { isDamage } from "../base/errors.ts";
 import { KvStateMachine } from "../engine/kv/state-machine.ts";
-import { AutoCompaction } from "../engine/node/auto-compaction.ts";
-import { Capacity } from "../engine/node/capacity.ts";
+import { AutoCompaction } from "../engine/node/upkeep/auto-compaction.ts";
+import { Capacity } from "../engine/node/upkeep/capacity.ts";
 import { pause } from "../engine/node/clock.ts";
-import { DiskSpace } from "../engine/node/disk-space.ts";
+import { DiskSpace } from "../engine/node/upkeep/disk-space.ts";
 import type { NodeEvent } from "../engine/node/node-event.ts";
 import { Node } from "../engine/node/node.ts";
 import { MAX_CHECKPOINT_CHUNK_BYTES, MAX_CHUNK_BYTES } from "../engine/node/peer-message.ts";
@@ -21,12 +21,12 @@ import { clientAddressOf, isFromServer, serverCredentials } from "../auth/identi
 import { PeerTransport } from "../net/peer-transport.ts";
 import { RpcServer, type RpcServerOptions } from "../api/rpc-server.ts";
 import { acceptsOnlyCertificates, acceptsOnlyTls, incomingTls } from "../net/tls.ts";
-import { CorruptStateError, markCorrupt } from "../engine/storage/corrupt-mark.ts";
-import { planStandIn } from "../engine/storage/etcd/member-directory.ts";
-import { OsFileSystem } from "../engine/storage/os-file-system.ts";
+import { CorruptStateError, markCorrupt } from "../engine/storage/recovery/corrupt-mark.ts";
+import { planStandIn } from "../etcd-files/member-directory.ts";
+import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { serverFiles } from "../engine/storage/server-files.ts";
-import { openServerStore } from "../engine/storage/server-store.ts";
-import type { Recovered } from "../engine/storage/store.ts";
+import { openServerStore } from "../engine/storage/server-storage.ts";
+import type { Recovered } from "../engine/storage/storage.ts";
 import { latestUsers, savedUsers, saveUsers } from "../engine/storage/users-file.ts";
 import { callerRights } from "../auth/caller-rights.ts";
 import { EtcdServices } from "../api/etcd/services.ts";
@@ -34,25 +34,25 @@ import { Tokens } from "../auth/tokens.ts";
 import { httpService, type Pages } from "../api/http/http-service.ts";
 import { memberHealth, serverHealth } from "../api/http/member-health.ts";
 import { NO_SITES } from "../api/http/other-sites.ts";
-import { ServerMetrics } from "../api/http/server-metrics.ts";
-import { Addresses } from "../api/raft/addresses.ts";
+import { ServerMetrics } from "../api/metrics/server-metrics.ts";
+import { Addresses } from "../client/addresses.ts";
 import {
   CHECKED_LATER,
   clientCalls,
   keyValueService,
   type ServiceContext,
-} from "../api/raft/key-value-service.ts";
-import { MemberFrontEnd } from "../api/raft/member-frontend.ts";
-import { OpenSnapshots } from "../api/raft/open-snapshots.ts";
+} from "../api/native/key-value-service.ts";
+import { MemberFrontEnd } from "../api/native/member-frontend.ts";
+import { OpenSnapshots } from "../api/native/open-snapshots.ts";
 import { KnownUsers } from "../auth/known-users.ts";
 import { Members } from "../api/members.ts";
-import { checkPeers } from "../api/peer-check.ts";
+import { checkPeers } from "../api/peer/peer-check.ts";
 import { authorityOf, Rights } from "../auth/rights.ts";
-import { createServer } from "./creation.ts";
-import { encodeUsers } from "./first-users.ts";
+import { createServer } from "./start/creation.ts";
+import { encodeUsers } from "./start/first-users.ts";
 import { followPeerUrls } from "./mixed-schemes.ts";
-import { ForceMark } from "../api/cluster/forcing.ts";
-import { createOrForce, untilLeftBehind } from "./forcing.ts";
+import { ForceMark } from "../client/forcing.ts";
+import { createOrForce, untilLeftBehind } from "./start/forcing.ts";
 import type { ServerOptions } from "./options.ts";
 import { caughtUp, publish, removal } from "./publishing.ts";
 import { watchResources } from "./resources.ts";

@@ -7,9 +7,9 @@
 import { isLocalAddress } from "../base/config/peers.ts";
 import { createLogger } from "../base/observability/logger.ts";
 import { copyClusterSecret } from "../auth/cluster-secret.ts";
-import { checkPeer, HOW_TO_SHARE } from "../api/peer-check.ts";
-import { makeDirectoryDurably } from "../engine/storage/durable-files.ts";
-import type { NewServer } from "./new-server.ts";
+import { checkPeer, HOW_TO_SHARE } from "../api/peer/peer-check.ts";
+import { makeDirectoryDurably } from "../engine/storage/fs/durable-files.ts";
+import type { NewServer } from "./start/new-server.ts";
 
 /** A joining server tries again many times per second. */
 let hasWarned = false;

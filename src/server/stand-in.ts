@@ -1,9 +1,9 @@
-/** Keeps "member" in the data directory of a server with etcd's flags (storage/etcd/member-directory.ts). */
+/** Keeps "member" in the data directory of a server with etcd's flags (etcd-files/member-directory.ts). */
 import { createLogger, type Logger } from "../base/observability/logger.ts";
 import { FIRST_VERSION } from "../engine/kv/cluster-version.ts";
 import type { KvStateMachine } from "../engine/kv/state-machine.ts";
-import { followStandIn, writeStandIn } from "../engine/storage/etcd/member-directory.ts";
-import type { FileSystem } from "../engine/storage/file-system.ts";
+import { followStandIn, writeStandIn } from "../etcd-files/member-directory.ts";
+import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { randomId } from "./system.ts";
 
 /** Moves the server's files as "member" was moved, and logs that. Rejects as followStandIn. */

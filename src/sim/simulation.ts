@@ -21,19 +21,19 @@ import { describeOperation, History } from "./linearizability/history.ts";
 import { checkLinearizability } from "./linearizability/linearizability.ts";
 import { enabledFaults, settingsOf, UNLIMITED_RETRY_WINDOW, type SimulationSettings } from "./settings.ts";
 import { PHASE, Trace, type TraceEvent } from "./trace.ts";
-import { administrate } from "./world/administrator.ts";
-import { SimClient, type ClientKind } from "./world/client.ts";
+import { administrate } from "./world/clients/administrator.ts";
+import { SimClient, type ClientKind } from "./world/clients/client.ts";
 import { createCluster, range, type SimCluster } from "./world/cluster.ts";
-import { contend } from "./world/contender.ts";
-import { DirectClient } from "./world/direct-client.ts";
-import { SimFrontend } from "./world/frontend.ts";
-import { readHistory } from "./world/historian.ts";
-import { holdLeases } from "./world/leaseholder.ts";
+import { contend } from "./world/clients/contender.ts";
+import { DirectClient } from "./world/clients/direct-client.ts";
+import { SimFrontend } from "./world/clients/frontend.ts";
+import { readHistory } from "./world/clients/historian.ts";
+import { holdLeases } from "./world/clients/leaseholder.ts";
 import { PROCESS_END } from "./world/process-end.ts";
-import { changeRanges } from "./world/range-client.ts";
+import { changeRanges } from "./world/clients/range-client.ts";
 import type { SimServer } from "./world/server.ts";
 import { Timeline } from "./world/timeline.ts";
-import { SimWatcher } from "./world/watcher.ts";
+import { SimWatcher } from "./world/clients/watcher.ts";
 
 /** No run needs nearly as many. */
 const MAX_EVENTS = 3_000_000;

@@ -5,8 +5,8 @@ import { SETTING } from "../../src/net/grpc/http2/settings.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
 import { encodeText } from "../../src/base/text.ts";
-import { freePorts } from "../cluster/free-ports.ts";
-import { waitFor } from "../cluster/waiting.ts";
+import { freePorts } from "../cluster/harness/free-ports.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
 import { rawClient } from "../net/grpc/raw-peer.ts";
 import { closeAll } from "../net/grpc/serving.ts";
 

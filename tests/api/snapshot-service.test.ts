@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
-import { snapshotMethod, type SnapshotContext } from "../../src/api/etcd/snapshot-service.ts";
+import { snapshotMethod, type SnapshotContext } from "../../src/api/etcd/cluster/snapshot-service.ts";
 import type { Readiness } from "../../src/engine/node/linearizable-reads.ts";
 import type { RaftStatus } from "../../src/engine/raft/raft.ts";
-import type { ServerCall } from "../../src/net/grpc/server-call.ts";
-import { TurnQueue } from "../../src/net/grpc/turn-queue.ts";
+import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
+import { TurnQueue } from "../../src/net/grpc/server/turn-queue.ts";
 import { put } from "../engine/kv/command-arbitrary.ts";
 import { machineAfter } from "../engine/kv/machines.ts";
 import { MEMBERS } from "../engine/storage/sample-log.ts";

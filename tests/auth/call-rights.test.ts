@@ -4,20 +4,20 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:f
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createCa, createCertificate, type Subject } from "../../src/cli/shared/certificates.ts";
-import { openTls } from "../../src/net/grpc/client-socket.ts";
-import type { GrpcClient } from "../../src/net/grpc/client.ts";
+import { openTls } from "../../src/net/grpc/client/client-socket.ts";
+import type { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
 import type { Metadata } from "../../src/net/grpc/metadata.ts";
-import type { ServerCall } from "../../src/net/grpc/server-call.ts";
-import { GrpcServer } from "../../src/net/grpc/server.ts";
+import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
+import { GrpcServer } from "../../src/net/grpc/server/server.ts";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
-import { TlsCredentials } from "../../src/net/grpc/tls-credentials.ts";
-import { unary } from "../../src/net/grpc/unary-method.ts";
+import { TlsCredentials } from "../../src/net/grpc/tls/tls-credentials.ts";
+import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { createClusterSecret, listensOn, useClusterSecret } from "../../src/auth/cluster-secret.ts";
 import { Guard, NO_USERS, type Authority, type GuardOptions } from "../../src/auth/guard.ts";
 import { credentialsOf, identityOf, serverCredentials, type Identity } from "../../src/auth/identity.ts";
 import { CALLS, KINDS, type Caller } from "../../src/auth/call-rights.ts";
-import { freePorts } from "../cluster/free-ports.ts";
+import { freePorts } from "../cluster/harness/free-ports.ts";
 import { call, closeAll, newClient, onCleanUp, serverOptions } from "../net/grpc/serving.ts";
 
 const CERTIFICATES: Readonly<Record<string, Omit<Subject, "days">>> = {

@@ -1,10 +1,10 @@
 /** What watches and leases cost. */
-import { encodeMessage } from "../../src/base/message-writer.ts";
-import { ClientStream } from "../../src/net/grpc/client-stream.ts";
-import { GrpcClient } from "../../src/net/grpc/client.ts";
+import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
+import { ClientStream } from "../../src/net/grpc/client/client-stream.ts";
+import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
-import type { Deployment } from "../cluster/deployment.ts";
-import { EtcdApi } from "../api/etcd-api.ts";
+import type { Deployment } from "../cluster/harness/deployment.ts";
+import { EtcdApi } from "../any-etcd/etcd-api.ts";
 import { percentile } from "./load.ts";
 import type { NumberTable } from "./number-table.ts";
 import { cpuSeconds } from "./process-usage.ts";

@@ -4,12 +4,12 @@
  *   bun tests/bench/watch-load.ts 127.0.0.1:2379        8 clients write as fast as they can
  *   bun tests/bench/watch-load.ts 127.0.0.1:2379 200    200 changes per second
  */
-import { encodeMessage } from "../../src/base/message-writer.ts";
-import { ClientStream } from "../../src/net/grpc/client-stream.ts";
-import { GrpcClient } from "../../src/net/grpc/client.ts";
+import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
+import { ClientStream } from "../../src/net/grpc/client/client-stream.ts";
+import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
-import { callUnary } from "../../src/net/grpc/unary-call.ts";
-import { waitFor } from "../cluster/waiting.ts";
+import { callUnary } from "../../src/net/grpc/server/unary-call.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
 import { percentile } from "./load.ts";
 import { formatMs } from "./number-table.ts";
 

@@ -1,6 +1,6 @@
 /** A short run of what `make chaos` does for an hour. */
 import { expect, setDefaultTimeout, test } from "bun:test";
-import { PATIENT } from "../cluster/deployment.ts";
+import { PATIENT } from "../cluster/harness/deployment.ts";
 import { chaosRun } from "./run.ts";
 
 setDefaultTimeout(600_000);

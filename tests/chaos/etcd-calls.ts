@@ -1,5 +1,5 @@
 /** Translates between the history and the messages of etcd's API. */
-import { bytes, type EtcdApi } from "../api/etcd-api.ts";
+import { bytes, type EtcdApi } from "../any-etcd/etcd-api.ts";
 import type { Comparison, KeyValue, Operation, Reply, Request } from "./etcd-history.ts";
 
 /** Longer than a server waits for a commit, so that its own errors show. */

@@ -1,8 +1,8 @@
 import { memberIdOf, type ClusterIds } from "../../src/engine/storage/member-ids.ts";
 import type { Random } from "../../src/base/random.ts";
 import type { ServerId } from "../../src/engine/raft/entry.ts";
-import { EtcdApi } from "../api/etcd-api.ts";
-import { waitFor } from "../cluster/waiting.ts";
+import { EtcdApi } from "../any-etcd/etcd-api.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
 import type { ChaosCluster } from "./cluster.ts";
 import { isRefusal, send } from "./etcd-calls.ts";
 import { judgeHistory, type Call, type Reply, type Request } from "./etcd-history.ts";

@@ -1,5 +1,5 @@
 import type { ServerId } from "../../src/engine/raft/entry.ts";
-import { bytes, EtcdApi, type WatchResponse, type WatchStream } from "../api/etcd-api.ts";
+import { bytes, EtcdApi, type WatchResponse, type WatchStream } from "../any-etcd/etcd-api.ts";
 import { keyValueOf } from "./etcd-calls.ts";
 import type { KeyValue } from "./etcd-history.ts";
 

@@ -8,7 +8,7 @@
 import { appendFileSync } from "node:fs";
 import { join } from "node:path";
 import { Random } from "../../src/base/random.ts";
-import { frontendClient, serversClient } from "../cluster/kv-client.ts";
+import { frontendClient, serversClient } from "../cluster/harness/kv-client.ts";
 import { ChaosClient, ChaosKeys } from "./client.ts";
 import { ChaosCluster } from "./cluster.ts";
 import { EtcdLoad, type EtcdCounts } from "./etcd-load.ts";

@@ -1,4 +1,4 @@
-import { EXECUTABLE } from "../cluster/deployment.ts";
+import { EXECUTABLE } from "../cluster/harness/deployment.ts";
 
 interface TerminalSession {
   readonly exitCode: number;

@@ -1,11 +1,11 @@
 /** `raftkv import` and `raftkv export` with a real cluster. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
-import { formatLine } from "../../src/cli/backup/json-lines.ts";
-import type { LineContent } from "../../src/cli/backup/records.ts";
+import { formatLine } from "../../src/backup/json-lines.ts";
+import type { LineContent } from "../../src/backup/records.ts";
 import { encodeText } from "../../src/base/text.ts";
-import { Deployment, EXECUTABLE, PATIENT } from "./deployment.ts";
-import { waitFor } from "./waiting.ts";
+import { Deployment, EXECUTABLE, PATIENT } from "./harness/deployment.ts";
+import { waitFor } from "./harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

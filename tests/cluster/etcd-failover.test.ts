@@ -8,9 +8,9 @@ import {
   type Response,
   type Stream,
   type WatchStream,
-} from "../api/etcd-api.ts";
-import { Deployment, PATIENT } from "./deployment.ts";
-import { waitFor } from "./waiting.ts";
+} from "../any-etcd/etcd-api.ts";
+import { Deployment, PATIENT } from "./harness/deployment.ts";
+import { waitFor } from "./harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

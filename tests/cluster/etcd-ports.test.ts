@@ -4,11 +4,11 @@ import { readFileSync, statSync, writeFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { connect, type ConnectionOptions } from "node:tls";
 import { KeyUsageFlags } from "../../src/cli/shared/x509.ts";
-import { GrpcClient } from "../../src/net/grpc/client.ts";
+import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { call } from "../net/grpc/serving.ts";
-import { EtcdMembers } from "./etcd-members.ts";
-import { issue, revocationList, type Issued } from "./issued-certificates.ts";
-import { waitFor } from "./waiting.ts";
+import { EtcdMembers } from "./harness/etcd-members.ts";
+import { issue, revocationList, type Issued } from "./harness/issued-certificates.ts";
+import { waitFor } from "./harness/waiting.ts";
 
 setDefaultTimeout(120_000);
 

@@ -1,15 +1,15 @@
 /** Callers try to get more than their rights, at real processes with TLS and users. */
 import { afterAll, beforeAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { connect } from "node:tls";
-import { encodeMessage } from "../../src/base/message-writer.ts";
-import { splitAddress } from "../../src/net/grpc/client-socket.ts";
-import { ClientStream } from "../../src/net/grpc/client-stream.ts";
-import { GrpcClient } from "../../src/net/grpc/client.ts";
+import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
+import { splitAddress } from "../../src/net/grpc/client/client-socket.ts";
+import { ClientStream } from "../../src/net/grpc/client/client-stream.ts";
+import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
 import type { Metadata } from "../../src/net/grpc/metadata.ts";
 import { CALLS, KINDS, type Caller } from "../../src/auth/call-rights.ts";
-import { FRONTEND, messageOf, SecureCluster } from "./secure-cluster.ts";
-import { waitFor } from "./waiting.ts";
+import { FRONTEND, messageOf, SecureCluster } from "./harness/secure-cluster.ts";
+import { waitFor } from "./harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

@@ -2,10 +2,10 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { open, readdir } from "node:fs/promises";
 import { join } from "node:path";
-import { bytes, EtcdApi, prefix } from "../api/etcd-api.ts";
+import { bytes, EtcdApi, prefix } from "../any-etcd/etcd-api.ts";
 import { raftkv } from "../cli/raftkv-process.ts";
-import { EtcdMembers } from "./etcd-members.ts";
-import { waitFor } from "./waiting.ts";
+import { EtcdMembers } from "./harness/etcd-members.ts";
+import { waitFor } from "./harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

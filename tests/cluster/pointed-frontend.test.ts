@@ -1,12 +1,12 @@
 /** A frontend with --servers: it routes to servers that were started by hand, and starts none. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
-import { readBackupFile } from "../../src/engine/storage/backup-file.ts";
-import { OsFileSystem } from "../../src/engine/storage/os-file-system.ts";
-import { EtcdApi } from "../api/etcd-api.ts";
-import { bootstrapFlags, Deployment, PATIENT } from "./deployment.ts";
-import { SteadyLoad } from "./steady-load.ts";
-import { waitFor } from "./waiting.ts";
+import { readBackupFile } from "../../src/backup/backup-file.ts";
+import { OsFileSystem } from "../../src/engine/storage/fs/os-file-system.ts";
+import { EtcdApi } from "../any-etcd/etcd-api.ts";
+import { bootstrapFlags, Deployment, PATIENT } from "./harness/deployment.ts";
+import { SteadyLoad } from "./harness/steady-load.ts";
+import { waitFor } from "./harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

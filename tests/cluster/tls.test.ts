@@ -2,12 +2,12 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
 import { createCa, createCertificate, type Certificate } from "../../src/cli/shared/certificates.ts";
-import type { GrpcClient } from "../../src/net/grpc/client.ts";
+import type { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { STATUS } from "../../src/net/grpc/status.ts";
 import { call, closeAll, newClient, onCleanUp } from "../net/grpc/serving.ts";
-import { bootstrapFlags, Deployment, PATIENT, writeConfig } from "./deployment.ts";
-import { messageOf, SERVER_HOSTS, tlsClient, writeCertificate } from "./secure-cluster.ts";
-import { waitFor } from "./waiting.ts";
+import { bootstrapFlags, Deployment, PATIENT, writeConfig } from "./harness/deployment.ts";
+import { messageOf, SERVER_HOSTS, tlsClient, writeCertificate } from "./harness/secure-cluster.ts";
+import { waitFor } from "./harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

@@ -4,12 +4,12 @@ import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { encodeText } from "../../src/base/text.ts";
 import { AuthState } from "../../src/engine/kv/auth/auth-state.ts";
-import { OsFileSystem } from "../../src/engine/storage/os-file-system.ts";
+import { OsFileSystem } from "../../src/engine/storage/fs/os-file-system.ts";
 import { savedUsers, saveUsers } from "../../src/engine/storage/users-file.ts";
-import { EtcdApi, failure } from "../api/etcd-api.ts";
-import { Deployment, PATIENT } from "./deployment.ts";
-import { freePorts } from "./free-ports.ts";
-import { waitFor } from "./waiting.ts";
+import { EtcdApi, failure } from "../any-etcd/etcd-api.ts";
+import { Deployment, PATIENT } from "./harness/deployment.ts";
+import { freePorts } from "./harness/free-ports.ts";
+import { waitFor } from "./harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

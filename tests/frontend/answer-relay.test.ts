@@ -1,23 +1,23 @@
 /** A frontend takes large answers from its servers only when their clients have room. */
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
-import { integerTag, MessageCursor } from "../../src/base/message-cursor.ts";
-import { encodeMessage } from "../../src/base/message-writer.ts";
-import { CurrentCluster } from "../../src/api/cluster/current-cluster.ts";
-import { repeatedAt } from "../../src/api/etcd/repeated-read.ts";
+import { integerTag, MessageCursor } from "../../src/base/protobuf/message-cursor.ts";
+import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
+import { CurrentCluster } from "../../src/client/current-cluster.ts";
+import { repeatedAt } from "../../src/api/etcd/kv/repeated-read.ts";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
 import { etcdRoutes } from "../../src/frontend/etcd-routes.ts";
 import { routedKeys, Router } from "../../src/frontend/router.ts";
-import type { ClientCall } from "../../src/net/grpc/client-call.ts";
-import { GrpcClient } from "../../src/net/grpc/client.ts";
+import type { ClientCall } from "../../src/net/grpc/client/client-call.ts";
+import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { frameMessage, PREFIX_BYTES, prefixOf } from "../../src/net/grpc/message.ts";
-import type { ServerCall } from "../../src/net/grpc/server-call.ts";
-import { streaming } from "../../src/net/grpc/streaming-method.ts";
-import { unary } from "../../src/net/grpc/unary-method.ts";
-import { OK_REPLY } from "../../src/api/cluster/frontend-reply.ts";
+import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
+import { streaming } from "../../src/net/grpc/server/streaming-method.ts";
+import { unary } from "../../src/net/grpc/server/unary-method.ts";
+import { OK_REPLY } from "../../src/client/frontend-reply.ts";
 import { services } from "../../src/net/wire/definition.ts";
 import { ANSWER_LOST, etcdError } from "../../src/net/wire/etcd-errors.ts";
-import { freePorts } from "../cluster/free-ports.ts";
-import { waitFor } from "../cluster/waiting.ts";
+import { freePorts } from "../cluster/harness/free-ports.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
 import { FakeCluster } from "./fake-store.ts";
 
 setDefaultTimeout(60_000);

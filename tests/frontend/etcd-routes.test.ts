@@ -1,24 +1,24 @@
 /** How calls of etcd's clients reach the leader, and what the clients get when there is none. */
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
-import { encodeMessage } from "../../src/base/message-writer.ts";
+import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { isServing } from "../../src/api/http/probes.ts";
-import { CurrentCluster } from "../../src/api/cluster/current-cluster.ts";
+import { CurrentCluster } from "../../src/client/current-cluster.ts";
 import { etcdRoutes } from "../../src/frontend/etcd-routes.ts";
 import { Router } from "../../src/frontend/router.ts";
-import { GrpcClient } from "../../src/net/grpc/client.ts";
-import { ClientStream } from "../../src/net/grpc/client-stream.ts";
+import { GrpcClient } from "../../src/net/grpc/client/client.ts";
+import { ClientStream } from "../../src/net/grpc/client/client-stream.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
-import type { ServerCall } from "../../src/net/grpc/server-call.ts";
-import { streaming, type ServeStream } from "../../src/net/grpc/streaming-method.ts";
-import { unary } from "../../src/net/grpc/unary-method.ts";
+import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
+import { streaming, type ServeStream } from "../../src/net/grpc/server/streaming-method.ts";
+import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
 import { MAX_CALLS_PER_CONNECTION, RpcServer } from "../../src/api/rpc-server.ts";
 import { etcdError } from "../../src/net/wire/etcd-errors.ts";
 import { OldLeader } from "../../src/api/etcd/old-leader.ts";
 import { answer } from "../../src/api/etcd/method.ts";
-import { freePorts } from "../cluster/free-ports.ts";
-import { waitFor } from "../cluster/waiting.ts";
-import { bytes, EtcdApi, failure, type Response } from "../api/etcd-api.ts";
+import { freePorts } from "../cluster/harness/free-ports.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
+import { bytes, EtcdApi, failure, type Response } from "../any-etcd/etcd-api.ts";
 import { FakeCluster } from "./fake-store.ts";
 
 setDefaultTimeout(300_000);

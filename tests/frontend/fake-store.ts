@@ -1,4 +1,4 @@
-import { newCluster, type Cluster } from "../../src/api/cluster/cluster.ts";
+import { newCluster, type Cluster } from "../../src/client/cluster.ts";
 import type { Configuration } from "../../src/engine/raft/configuration.ts";
 import { RpcServer } from "../../src/api/rpc-server.ts";
 import type {
@@ -11,7 +11,7 @@ import type {
   TransferArgs,
 } from "../../src/net/wire/wire.ts";
 import type { EtcdMethod } from "../../src/api/etcd/method.ts";
-import { freePorts } from "../cluster/free-ports.ts";
+import { freePorts } from "../cluster/harness/free-ports.ts";
 
 /** The answer of a paused process. */
 export function never(): Promise<never> {

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { RaftKvError, type ErrorCode } from "../../src/base/errors.ts";
-import { CurrentCluster } from "../../src/api/cluster/current-cluster.ts";
-import { frontEndService, noServerManager } from "../../src/api/raft/frontend-service.ts";
-import { Membership } from "../../src/api/cluster/membership.ts";
+import { CurrentCluster } from "../../src/client/current-cluster.ts";
+import { frontEndService, noServerManager } from "../../src/api/native/frontend-service.ts";
+import { Membership } from "../../src/client/membership.ts";
 import { routedKeys, Router } from "../../src/frontend/router.ts";
 import { anonymousCall } from "../api/call-context.ts";
 import { FakeCluster } from "./fake-store.ts";

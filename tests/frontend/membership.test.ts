@@ -1,9 +1,9 @@
 import { describe, expect, setDefaultTimeout, test } from "bun:test";
-import type { Cluster } from "../../src/api/cluster/cluster.ts";
+import type { Cluster } from "../../src/client/cluster.ts";
 import { deadlineIn } from "../../src/base/deadline.ts";
-import { CurrentCluster } from "../../src/api/cluster/current-cluster.ts";
-import type { FrontendReply } from "../../src/api/cluster/frontend-reply.ts";
-import { Membership } from "../../src/api/cluster/membership.ts";
+import { CurrentCluster } from "../../src/client/current-cluster.ts";
+import type { FrontendReply } from "../../src/client/frontend-reply.ts";
+import { Membership } from "../../src/client/membership.ts";
 import type { Member } from "../../src/engine/raft/entry.ts";
 import type { GenericResponse } from "../../src/net/wire/wire.ts";
 import { FakeCluster, never, type FakeStore } from "./fake-store.ts";

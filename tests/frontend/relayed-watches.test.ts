@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { bytesTag, integerTag, MessageCursor } from "../../src/base/message-cursor.ts";
-import { encodeMessage, MessageWriter } from "../../src/base/message-writer.ts";
+import { bytesTag, integerTag, MessageCursor } from "../../src/base/protobuf/message-cursor.ts";
+import { encodeMessage, MessageWriter } from "../../src/base/protobuf/message-writer.ts";
 import { RelayedWatches } from "../../src/frontend/relayed-watches.ts";
 import {
   decodeWatchRequest,
@@ -9,7 +9,7 @@ import {
   encodeNotice,
   writeEvent,
   type WatchNotice,
-} from "../../src/api/etcd/watch-messages.ts";
+} from "../../src/api/etcd/watch/watch-messages.ts";
 import { versionOf } from "../engine/kv/stores.ts";
 
 const PROGRESS = Buffer.from([bytesTag(3), 0]);

@@ -1,11 +1,11 @@
 /** PutMany is routed, retried and limited like Put. Its writes are not decoded. */
 import { expect, setDefaultTimeout, test } from "bun:test";
-import { CurrentCluster } from "../../src/api/cluster/current-cluster.ts";
+import { CurrentCluster } from "../../src/client/current-cluster.ts";
 import { Router } from "../../src/frontend/router.ts";
 import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
 import type { PutManyArgs } from "../../src/net/wire/wire.ts";
-import { encodeWrite } from "../../src/engine/kv/write-codec.ts";
-import { waitFor } from "../cluster/waiting.ts";
+import { encodeWrite } from "../../src/engine/kv/commands/write-codec.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
 import { FakeCluster, never } from "./fake-store.ts";
 
 setDefaultTimeout(300_000);

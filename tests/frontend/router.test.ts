@@ -1,12 +1,12 @@
 import { describe, expect, setDefaultTimeout, test } from "bun:test";
 import { budgetMs } from "../../src/base/deadline.ts";
-import type { Cluster } from "../../src/api/cluster/cluster.ts";
-import { CurrentCluster } from "../../src/api/cluster/current-cluster.ts";
+import type { Cluster } from "../../src/client/cluster.ts";
+import { CurrentCluster } from "../../src/client/current-cluster.ts";
 import { MAX_CALLS, Router } from "../../src/frontend/router.ts";
-import type { FrontendReply } from "../../src/api/cluster/frontend-reply.ts";
+import type { FrontendReply } from "../../src/client/frontend-reply.ts";
 import type { GetKey, KeyValue } from "../../src/net/wire/wire.ts";
-import { freePorts } from "../cluster/free-ports.ts";
-import { waitFor } from "../cluster/waiting.ts";
+import { freePorts } from "../cluster/harness/free-ports.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
 import { FakeCluster, never } from "./fake-store.ts";
 
 setDefaultTimeout(300_000);

@@ -2,8 +2,8 @@ import { expect, test } from "bun:test";
 import type { LeaderStreams } from "../../src/frontend/leader-streams.ts";
 import { RelayedRenewals } from "../../src/frontend/relayed-renewals.ts";
 import { relayStream } from "../../src/frontend/stream-relay.ts";
-import type { ServerCall } from "../../src/net/grpc/server-call.ts";
-import { waitFor } from "../cluster/waiting.ts";
+import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
 
 test("I4: the frontend keeps no further requests of a client that does not read its answers", async () => {
   const end = Promise.withResolvers<{ done: true }>();

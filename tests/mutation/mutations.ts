@@ -33,7 +33,7 @@ export function engineMutations(): readonly Mutation[] {
   const files = [...new Bun.Glob("src/engine/**/*.ts").scanSync()];
   // `raftkv inspect` only reads: durability does not depend on it.
   return files
-    .filter((file) => file !== "src/engine/storage/inspection.ts")
+    .filter((file) => file !== "src/backup/inspection.ts")
     .flatMap((file) => mutationsOf(file, readFileSync(file, "utf8")))
     .toSorted((a, b) => (a.id < b.id ? -1 : 1));
 }

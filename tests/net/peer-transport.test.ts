@@ -7,8 +7,8 @@ import { PeerTransport } from "../../src/net/peer-transport.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { MAX_RAISED_REQUEST_BYTES } from "../../src/net/wire/arguments.ts";
 import { RpcServer } from "../../src/api/rpc-server.ts";
-import { freePorts } from "../cluster/free-ports.ts";
-import { FakeMember } from "../server/fake-member.ts";
+import { freePorts } from "../cluster/harness/free-ports.ts";
+import { FakeMember } from "../server/start/fake-member.ts";
 
 let port: number;
 /** Server 1 at its first and at its second address. */

@@ -1,9 +1,9 @@
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { createConnection, createServer, type Server, type Socket } from "node:net";
 import { RpcClient } from "../../src/net/rpc-client.ts";
-import { freePorts } from "../cluster/free-ports.ts";
-import { waitFor } from "../cluster/waiting.ts";
-import { FakeMember } from "../server/fake-member.ts";
+import { freePorts } from "../cluster/harness/free-ports.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
+import { FakeMember } from "../server/start/fake-member.ts";
 
 setDefaultTimeout(300_000);
 

@@ -1,6 +1,6 @@
 /** Real nodes and their routing, in virtual time. Server 0 leads first. */
 import { expect, spyOn, test } from "bun:test";
-import type { Command } from "../../src/engine/kv/command.ts";
+import type { Command } from "../../src/engine/kv/commands/command.ts";
 import type { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
 import { GrpcError } from "../../src/net/grpc/status.ts";
 import type { Forward, LeaderLink } from "../../src/routing/leader-link.ts";

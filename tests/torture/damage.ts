@@ -5,11 +5,11 @@
 import { cp, open, readdir, rm, truncate } from "node:fs/promises";
 import { basename, join } from "node:path";
 import type { Random } from "../../src/base/random.ts";
-import { bootstrapFlags, Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../cluster/deployment.ts";
-import type { ProcessEnd } from "../cluster/processes.ts";
+import { bootstrapFlags, Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../cluster/harness/deployment.ts";
+import type { ProcessEnd } from "../cluster/harness/processes.ts";
 import { Reader } from "./reader.ts";
 import { SHORT_HISTORY, TortureRun, type TortureTest } from "./torture-run.ts";
-import { withoutPadding } from "../../src/engine/storage/segment.ts";
+import { withoutPadding } from "../../src/engine/storage/log/log-file.ts";
 
 const SERVERS = [0, 1, 2] as const;
 const LOAD = { clients: 4, usesFrontend: false, keys: 64, valueBytes: () => 100, pauseMs: 5 };

@@ -5,9 +5,9 @@
  */
 import { join } from "node:path";
 import { encodeText } from "../../src/base/text.ts";
-import { bootstrapFlags, Deployment, PATIENT } from "../cluster/deployment.ts";
-import { SmallDisk } from "../cluster/small-disk.ts";
-import { waitFor } from "../cluster/waiting.ts";
+import { bootstrapFlags, Deployment, PATIENT } from "../cluster/harness/deployment.ts";
+import { SmallDisk } from "../cluster/harness/small-disk.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
 import type { Ledger } from "./ledger.ts";
 import { TortureRun, type TortureTest } from "./torture-run.ts";
 

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { bytes, type Response } from "../api/etcd-api.ts";
+import { bytes, type Response } from "../any-etcd/etcd-api.ts";
 import type { MixedCluster } from "./mixed-cluster.ts";
 
 const KEY = bytes("history");

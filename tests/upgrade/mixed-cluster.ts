@@ -5,10 +5,10 @@ import { defined } from "../../src/base/assert.ts";
 import { RaftKvError } from "../../src/base/errors.ts";
 import { askStatus } from "../../src/net/probe.ts";
 import type { ServerStatus } from "../../src/net/wire/wire.ts";
-import type { EtcdMembers } from "../cluster/etcd-members.ts";
-import type { LoggedProcess } from "../cluster/processes.ts";
-import { waitFor } from "../cluster/waiting.ts";
-import { EtcdApi, type Response } from "../api/etcd-api.ts";
+import type { EtcdMembers } from "../cluster/harness/etcd-members.ts";
+import type { LoggedProcess } from "../cluster/harness/processes.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
+import { EtcdApi, type Response } from "../any-etcd/etcd-api.ts";
 
 export const MEMBERS: readonly number[] = [0, 1, 2];
 const TIMEOUT_MS = 5000;

@@ -1,8 +1,8 @@
 import { expect } from "bun:test";
 import type { Locator, Page } from "playwright-core";
-import { Deployment, PATIENT } from "../cluster/deployment.ts";
-import { waitFor } from "../cluster/waiting.ts";
-import { EtcdApi } from "../api/etcd-api.ts";
+import { Deployment, PATIENT } from "../cluster/harness/deployment.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
+import { EtcdApi } from "../any-etcd/etcd-api.ts";
 import { saveScreenshots } from "./browser.ts";
 
 /** Starts a frontend, and a cluster unless `servers` is 0. */

@@ -2,10 +2,10 @@ import { expect } from "bun:test";
 import { join } from "node:path";
 import type { Page } from "playwright-core";
 import { createCa, createCertificate } from "../../src/cli/shared/certificates.ts";
-import { EXECUTABLE, PATIENT, writeConfig } from "../cluster/deployment.ts";
-import { LoggedProcess } from "../cluster/processes.ts";
-import { waitFor } from "../cluster/waiting.ts";
-import { prefix } from "../api/etcd-api.ts";
+import { EXECUTABLE, PATIENT, writeConfig } from "../cluster/harness/deployment.ts";
+import { LoggedProcess } from "../cluster/harness/processes.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
+import { prefix } from "../any-etcd/etcd-api.ts";
 import { browserTests } from "./browser.ts";
 import { button, deploy, forgetFailedRequests, inspect, region, shows } from "./dashboard-page.ts";
 

@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
-import { waitFor } from "../cluster/waiting.ts";
-import { bytes } from "../api/etcd-api.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
+import { bytes } from "../any-etcd/etcd-api.ts";
 import { browserTests, saveScreenshots } from "./browser.ts";
 import {
   button,

@@ -1,5 +1,5 @@
-import { bytesTag, integerTag, MessageCursor } from "../../base/message-cursor.ts";
-import { encodeMessage, MessageWriter } from "../../base/message-writer.ts";
+import { bytesTag, integerTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
+import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import { etcdClusterIdOf, memberIdOf, type LongIds } from "../../engine/storage/member-ids.ts";

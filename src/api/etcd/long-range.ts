@@ -1,8 +1,8 @@
 /** Lets a server do other things while it answers a range of many keys. */
 import type { ClientPin } from "../../engine/watch/client-pin.ts";
-import type { LongMessage, ServerCall } from "../../net/grpc/server-call.ts";
+import type { LongMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import type { TurnQueue } from "../../net/grpc/turn-queue.ts";
+import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 
 /** The least that work of several steps claims. So a connection has four at a time, and its others wait without growing. */
 const LONG_WORK_BYTES = 1024 * 1024;

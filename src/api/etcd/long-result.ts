@@ -1,15 +1,15 @@
 /**
- * Encodes the results of operations piece by piece, as their client takes them. The bytes are those of kv/result-codec.ts. Sizes come
+ * Encodes the results of operations piece by piece, as their client takes them. The bytes are those of kv/txn/result-codec.ts. Sizes come
  * first in protobuf, so they are computed without encoding anything.
  */
-import { bytesTag } from "../../base/message-cursor.ts";
-import { encodeMessage, MessageWriter } from "../../base/message-writer.ts";
+import { bytesTag } from "../../base/protobuf/message-cursor.ts";
+import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";
 import type { LiveVersion } from "../../engine/kv/key-version.ts";
-import { encodeResult, versionBytes, writeVersion } from "../../engine/kv/result-codec.ts";
+import { encodeResult, versionBytes, writeVersion } from "../../engine/kv/txn/result-codec.ts";
 import type { VersionList } from "../../engine/kv/store/version-list.ts";
-import { OPERATION } from "../../engine/kv/transaction-codec.ts";
-import type { OperationResult } from "../../engine/kv/transaction.ts";
-import type { LongMessage } from "../../net/grpc/server-call.ts";
+import { OPERATION } from "../../engine/kv/txn/transaction-codec.ts";
+import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
+import type { LongMessage } from "../../net/grpc/server/server-call.ts";
 
 /** A piece takes well under a millisecond to encode. */
 export const PIECE_KEYS = 1024;

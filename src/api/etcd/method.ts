@@ -1,12 +1,12 @@
 /** What the services of etcd have in common: each method turns the bytes of a request into those of its response. */
 import { RaftKvError } from "../../base/errors.ts";
-import { integerTag, type MessageCursor } from "../../base/message-cursor.ts";
+import { integerTag, type MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
-import type { LongMessage, Method, ServerCall } from "../../net/grpc/server-call.ts";
+import type { LongMessage, Method, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { callErrorOf, GrpcError, STATUS } from "../../net/grpc/status.ts";
-import type { ServerStream } from "../../net/grpc/streaming-method.ts";
-import type { TurnQueue } from "../../net/grpc/turn-queue.ts";
-import { unary, type AnswerSize } from "../../net/grpc/unary-method.ts";
+import type { ServerStream } from "../../net/grpc/server/streaming-method.ts";
+import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
+import { unary, type AnswerSize } from "../../net/grpc/server/unary-method.ts";
 import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import type { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { WatchHub } from "../../engine/watch/watch-hub.ts";

@@ -1,19 +1,19 @@
 /** During a rolling upgrade, a leader of 08cada9 gets the requests of clients as they are: it knows no other way. */
-import { bytesTag, MessageCursor } from "../../base/message-cursor.ts";
+import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { credentialsOf, serverCredentials } from "../../auth/identity.ts";
-import type { RoutedCall } from "../../engine/kv/command.ts";
+import type { RoutedCall } from "../../engine/kv/commands/command.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Credentials } from "../../net/credentials.ts";
-import type { GrpcClient } from "../../net/grpc/client.ts";
+import type { GrpcClient } from "../../net/grpc/client/client.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import type { Metadata } from "../../net/grpc/metadata.ts";
 import { STATUS, type GrpcError } from "../../net/grpc/status.ts";
-import { callUnary } from "../../net/grpc/unary-call.ts";
+import { callUnary } from "../../net/grpc/server/unary-call.ts";
 import { newGrpcClient } from "../../net/tls.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
 import { formatCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
 import type { Caller } from "../../auth/rights.ts";
-import type { ServerCall } from "../../net/grpc/server-call.ts";
+import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 
 /** Keeps the receiver from passing the call on again. */
 const PASSED = "raftkv-passed";

@@ -1,5 +1,5 @@
 /** Limits the work of decoding a request, which is done before the rights of its client are known. */
-import { MessageCursor } from "../../base/message-cursor.ts";
+import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { invalid } from "../../base/received.ts";
 import { DEFAULT_REQUEST_LIMITS, maxOperationsInAll, type RequestLimits } from "./request-limits.ts";
 

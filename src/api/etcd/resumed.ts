@@ -2,7 +2,7 @@
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
-import type { ServerCall } from "../../net/grpc/server-call.ts";
+import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 
 /** Enough for an election. */
 const MAX_WAIT_MS = 3000;

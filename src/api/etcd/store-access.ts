@@ -5,14 +5,19 @@
 import { unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { namesLease, type Caller as Origin, type Needs, type Rights } from "../../auth/rights.ts";
-import { ViewedPut } from "../../engine/kv/command-codec.ts";
-import type { Command, CommandContent, CommandRefusal, RoutedCall } from "../../engine/kv/command.ts";
-import type { Answer } from "../../engine/kv/sessions.ts";
+import { ViewedPut } from "../../engine/kv/commands/command-codec.ts";
+import type {
+  Command,
+  CommandContent,
+  CommandRefusal,
+  RoutedCall,
+} from "../../engine/kv/commands/command.ts";
+import type { Answer } from "../../engine/kv/retries/sessions.ts";
 import type { CommandResult } from "../../engine/kv/state-machine.ts";
-import type { Capacity } from "../../engine/node/capacity.ts";
+import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
-import type { ServerCall } from "../../net/grpc/server-call.ts";
+import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { ANSWER_LOST, etcdError, type EtcdErrorText } from "../../net/wire/etcd-errors.ts";
 import { parseCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
@@ -24,8 +29,8 @@ import { RETRY_MS } from "../../routing/write-routing.ts";
 import type { ResponseHeaders } from "./header.ts";
 import type { OldLeader } from "./old-leader.ts";
 import { untilResumed } from "./resumed.ts";
-import { writeResult } from "../../engine/kv/result-codec.ts";
-import type { OperationResult } from "../../engine/kv/transaction.ts";
+import { writeResult } from "../../engine/kv/txn/result-codec.ts";
+import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 
 const MAX_WAIT_MS = 7000;
 

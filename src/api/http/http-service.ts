@@ -1,9 +1,9 @@
 /** What every port answers over HTTP, as etcd does: to load balancers, Kubernetes and Prometheus. */
-import type { HttpHandler } from "../../net/grpc/http1.ts";
+import type { HttpHandler } from "../../net/grpc/http1/http1.ts";
 import { metricsResponse, processMetrics, type Metric } from "../../base/observability/metrics.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
-import { ownTurn } from "../../net/grpc/turn-queue.ts";
+import { ownTurn } from "../../net/grpc/server/turn-queue.ts";
 import { ETCD_VERSION } from "../etcd/header.ts";
 import { failure, jsonGateway } from "./json-gateway.ts";
 import { corsHeaders, isMisdirected, NO_SITES, otherSiteRefusal, type Sites } from "./other-sites.ts";

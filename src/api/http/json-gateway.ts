@@ -10,14 +10,14 @@
 import protobuf from "protobufjs";
 import { defined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { GrpcClient } from "../../net/grpc/client.ts";
-import type { HttpHandler, HttpRequest } from "../../net/grpc/http1.ts";
+import { GrpcClient } from "../../net/grpc/client/client.ts";
+import type { HttpHandler, HttpRequest } from "../../net/grpc/http1/http1.ts";
 import { Room, Share, type Claim } from "../../net/grpc/http2/room.ts";
 import { memoryConnection } from "../../net/grpc/memory-socket.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
-import { TurnQueue } from "../../net/grpc/turn-queue.ts";
+import { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import { schema } from "../../net/wire/definition.ts";
 import { etcdSchema } from "../../net/wire/etcd-schema.ts";
 import { encodeJson } from "./json-request.ts";

@@ -5,8 +5,8 @@
 import { isUtf8 } from "node:buffer";
 import protobuf from "protobufjs";
 import { defined } from "../../base/assert.ts";
-import { integerTag } from "../../base/message-cursor.ts";
-import { MessageWriter } from "../../base/message-writer.ts";
+import { integerTag } from "../../base/protobuf/message-cursor.ts";
+import { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { invalid } from "../../base/received.ts";
 import { parseJson, type Json } from "./json-text.ts";
 

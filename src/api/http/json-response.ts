@@ -3,8 +3,8 @@
  * nor memory of its size. The elements of a list must follow each other, as every encoder writes them.
  */
 import protobuf from "protobufjs";
-import { MessageCursor } from "../../base/message-cursor.ts";
-import type { CallEnd, ClientCall, ResponseHandler } from "../../net/grpc/client-call.ts";
+import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
+import type { CallEnd, ClientCall, ResponseHandler } from "../../net/grpc/client/client-call.ts";
 import { PREFIX_BYTES } from "../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 

@@ -1,11 +1,11 @@
 /** What a running server knows of its health. */
 import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
-import type { Capacity } from "../../engine/node/capacity.ts";
-import { alarmMemberOf } from "../../engine/node/corruption-alarms.ts";
+import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
+import { alarmMemberOf } from "../../engine/node/checks/corruption-alarms.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
-import { serverProblems, type ServerHealth } from "../problems.ts";
+import { serverProblems, type ServerHealth } from "../../client/problems.ts";
 import type { HealthSource } from "./probes.ts";
 
 /** A read is repeated for so long, so that a change of leaders fails no probe. */

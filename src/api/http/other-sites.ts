@@ -5,7 +5,7 @@
  *   by DNS rebinding   The website points its own name at this machine, so the header Host has that name. TLS prevents this.
  */
 import { isLoopback } from "../../base/loopback.ts";
-import type { HttpRequest } from "../../net/grpc/http1.ts";
+import type { HttpRequest } from "../../net/grpc/http1/http1.ts";
 import { acceptsOnlyTls } from "../../net/tls.ts";
 
 /** What the operator has allowed: --cors and --host-whitelist. In both, "*" stands for all. */

@@ -1,6 +1,6 @@
 /** Answers /health, /livez and /readyz with the checks and the texts of etcd. */
 import { counter, family, type Metric } from "../../base/observability/metrics.ts";
-import { hangs, type Problem, type ProblemKind } from "../problems.ts";
+import { hangs, type Problem, type ProblemKind } from "../../client/problems.ts";
 
 /** What a process knows of its health. What is missing does not apply to it. */
 export interface HealthSource {

@@ -1,9 +1,9 @@
 /** `raftkv etcd --check`: reports what a start with the same flags would refuse. It writes no file, takes no lock, and opens no port. */
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { configureLogging } from "../../base/observability/logger.ts";
-import { hasEtcdFiles } from "../../engine/storage/etcd/member-directory.ts";
-import { OsFileSystem } from "../../engine/storage/os-file-system.ts";
-import { checkConversion, type ConversionPlan, type Findings } from "../../server/conversion-check.ts";
+import { hasEtcdFiles } from "../../etcd-files/member-directory.ts";
+import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
+import { checkConversion, type ConversionPlan, type Findings } from "../../server/start/conversion-check.ts";
 import { flag, type Parameter } from "../shared/command.ts";
 import { UsageError, type Done } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";

@@ -8,9 +8,9 @@ import { connectionLog } from "../../base/observability/connection-log.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { acceptServersLike } from "../../auth/identity.ts";
 import { HOW_TO_ALLOW_SIGNATURES } from "../../net/grpc/socket-problem.ts";
-import { forbidsSignatures } from "../../net/grpc/tls-der.ts";
-import type { ServerTls } from "../../net/grpc/tls-port.ts";
-import { isForSource } from "../../net/grpc/tls-source.ts";
+import { forbidsSignatures } from "../../net/grpc/tls/tls-der.ts";
+import type { ServerTls } from "../../net/grpc/tls/tls-port.ts";
+import { isForSource } from "../../net/grpc/tls/tls-source.ts";
 import { PeerUrls } from "../../net/peer-urls.ts";
 import {
   connectByUrls,

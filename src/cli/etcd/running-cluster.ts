@@ -3,7 +3,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import { askStatus } from "../../net/probe.ts";
 import type { ServerStatus, WireMember } from "../../net/wire/wire.ts";
-import type { Creation } from "../../server/creation.ts";
+import type { Creation } from "../../server/start/creation.ts";
 
 /** Enough for an election, if a majority of the cluster is running. */
 const SEARCH_MS = 10_000;

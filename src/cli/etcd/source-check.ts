@@ -5,9 +5,9 @@
  */
 import { join } from "node:path";
 import { createLogger } from "../../base/observability/logger.ts";
-import { replaceFile } from "../../engine/storage/durable-files.ts";
-import { needsConversion } from "../../engine/storage/etcd/conversion-files.ts";
-import { OsFileSystem } from "../../engine/storage/os-file-system.ts";
+import { replaceFile } from "../../engine/storage/fs/durable-files.ts";
+import { needsConversion } from "../../etcd-files/conversion-files.ts";
+import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 
 const MARK = "verify-peer-addresses";
 

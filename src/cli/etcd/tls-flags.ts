@@ -2,10 +2,10 @@
 import { existsSync } from "node:fs";
 import { getCiphers } from "node:tls";
 import { createLogger } from "../../base/observability/logger.ts";
-import { makeDirectoryDurably, replaceFile } from "../../engine/storage/durable-files.ts";
-import { OsFileSystem } from "../../engine/storage/os-file-system.ts";
-import { RevocationList, type AllowedNames } from "../../net/grpc/tls-admission.ts";
-import type { TlsFiles, TlsProtocol } from "../../net/grpc/tls-credentials.ts";
+import { makeDirectoryDurably, replaceFile } from "../../engine/storage/fs/durable-files.ts";
+import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
+import { RevocationList, type AllowedNames } from "../../net/grpc/tls/tls-admission.ts";
+import type { TlsFiles, TlsProtocol } from "../../net/grpc/tls/tls-credentials.ts";
 import type { TlsOptions } from "../../net/tls.ts";
 import { createCa, createCertificate } from "../shared/certificates.ts";
 import { UsageError } from "../shared/result.ts";

@@ -2,7 +2,7 @@
 import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { RaftKvError } from "../../base/errors.ts";
-import { EtcdClient } from "../client/etcd-client.ts";
+import { EtcdClient } from "../../client/etcd-client.ts";
 import { SETTINGS } from "../../base/config/settings.ts";
 import { clientFilesIn } from "../../base/config/tls.ts";
 import { clusterSecretPath, proofFor, useClusterSecret } from "../../auth/cluster-secret.ts";

@@ -5,7 +5,7 @@ import { withCertificatesIn, type CertificateFiles, type TlsConfig } from "../..
 import { connectionLog } from "../../base/observability/connection-log.ts";
 import { configureLogging, createLogger } from "../../base/observability/logger.ts";
 import { connectWithTls, incomingTls, listenWithTls, serverTls, type TlsOptions } from "../../net/tls.ts";
-import type { ServerTls } from "../../net/grpc/tls-port.ts";
+import type { ServerTls } from "../../net/grpc/tls/tls-port.ts";
 import type { ValuesOf } from "./command.ts";
 import type { TLS_OPTIONS } from "./options.ts";
 import { UsageError } from "./result.ts";

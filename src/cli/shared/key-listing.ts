@@ -1,5 +1,5 @@
 import { RaftKvError } from "../../base/errors.ts";
-import type { EtcdClient, EtcdKeyValue } from "../client/etcd-client.ts";
+import type { EtcdClient, EtcdKeyValue } from "../../client/etcd-client.ts";
 import { MAX_MESSAGE_BYTES } from "../../net/wire/definition.ts";
 import { keyToJson, keyToText, rangeFields, valueToText } from "./keys.ts";
 import { done, type CommandResult } from "./result.ts";

@@ -2,7 +2,7 @@
 import { port, serverId } from "../../base/config/value-reader.ts";
 import { argument, flag, option } from "./command.ts";
 import { filePath } from "./values.ts";
-import { givenMember } from "../client/named-member.ts";
+import { givenMember } from "./named-member.ts";
 
 /** Of a frontend. */
 export const DEFAULT_ADDRESS = "127.0.0.1:8001";

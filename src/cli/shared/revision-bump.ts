@@ -1,6 +1,6 @@
 /** The flags of `etcdutl snapshot restore` that every command has which restores. */
 import { integer } from "../../base/config/value-reader.ts";
-import { MAX_BUMPED_REVISION } from "../../engine/storage/restored-state.ts";
+import { MAX_BUMPED_REVISION } from "../../engine/storage/recovery/restored-state.ts";
 import { flag, option, type Parameters, type ValuesOf } from "./command.ts";
 import { UsageError } from "./result.ts";
 

@@ -1,7 +1,7 @@
 /** What is known of a cluster beyond Raft's configuration: the names and URLs of members, alarms, and its version. */
 import type { ByteString } from "../../base/byte-string.ts";
 import { FIRST_VERSION } from "./cluster-version.ts";
-import { digestOf } from "./running-digest.ts";
+import { digestOf } from "./state/running-digest.ts";
 
 export interface MemberAttributes {
   /** "": the member was added, and has not started yet. */

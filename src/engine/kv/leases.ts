@@ -1,6 +1,6 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { NO_LEASE, type LeaseId } from "./key-version.ts";
-import { RunningDigest } from "./running-digest.ts";
+import { RunningDigest } from "./state/running-digest.ts";
 
 /**
  * A lease deletes its keys when it is revoked. The state machine knows no time: the leader revokes a lease that its client

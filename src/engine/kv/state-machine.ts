@@ -2,22 +2,28 @@ import { assert, defined } from "../../base/assert.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { AuthChange } from "./auth/auth-change.ts";
 import { AuthState } from "./auth/auth-state.ts";
-import { change, type ChangeOutcome } from "./change.ts";
+import { change, type ChangeOutcome } from "./commands/change.ts";
 import { ClusterInfo } from "./cluster-info.ts";
-import { changesStore, needsSpace, type Command, type CommandRefusal, type Write } from "./command.ts";
+import {
+  changesStore,
+  needsSpace,
+  type Command,
+  type CommandRefusal,
+  type Write,
+} from "./commands/command.ts";
 import { NO_LEASE, type Revision } from "./key-version.ts";
-import { freezeState, partsOf, type FrozenState, type KvState, type StateParts } from "./kv-state.ts";
+import { freezeState, partsOf, type FrozenState, type KvState, type StateParts } from "./state/kv-state.ts";
 import { MAX_ANSWER_BYTES, RETRY_WINDOW_CAPACITY } from "./log-rules.ts";
-import { encodeShortResult } from "./result-codec.ts";
-import { RetryWindow } from "./retry-window.ts";
-import type { Answer, RememberedCall } from "./sessions.ts";
-import { StateHash } from "./state-hash.ts";
+import { encodeShortResult } from "./txn/result-codec.ts";
+import { RetryWindow } from "./retries/retry-window.ts";
+import type { Answer, RememberedCall } from "./retries/sessions.ts";
+import { StateHash } from "./state/state-hash.ts";
 import type { Steps } from "./steps.ts";
 import { FrozenStore } from "./store/frozen-store.ts";
 import type { GiveWay } from "./store/pins.ts";
 import { RevisionStore } from "./store/revision-store.ts";
 import { DEFAULT_TUNING, type StoreTuning } from "./store/tuning.ts";
-import type { OperationResult } from "./transaction.ts";
+import type { OperationResult } from "./txn/transaction.ts";
 
 /** The result of a command. For the client, the first two are success. */
 export type CommandResult =

@@ -4,7 +4,7 @@ import type { Lease } from "../kv/leases.ts";
 import type { KvStateMachine } from "../kv/state-machine.ts";
 import type { Clock, Timer } from "../node/clock.ts";
 import type { Node } from "../node/node.ts";
-import { LeaseCheckpoints } from "./lease-checkpoints.ts";
+import { LeaseCheckpoints } from "./saved-ttls.ts";
 import { LeaseTimes, type LeaseTime } from "./lease-times.ts";
 import { PendingRevocations } from "./pending-revocations.ts";
 

@@ -1,4 +1,4 @@
-import { revokedLeaseOf } from "../kv/command-codec.ts";
+import { revokedLeaseOf } from "../kv/commands/command-codec.ts";
 import type { LeaseId } from "../kv/key-version.ts";
 import type { Node } from "../node/node.ts";
 import type { LogIndex } from "../raft/entry.ts";

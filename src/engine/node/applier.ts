@@ -1,6 +1,6 @@
 import { RaftKvError } from "../../base/errors.ts";
-import { decodeForApplying } from "../kv/command-codec.ts";
-import type { Command } from "../kv/command.ts";
+import { decodeForApplying } from "../kv/commands/command-codec.ts";
+import type { Command } from "../kv/commands/command.ts";
 import type { CommandResult } from "../kv/state-machine.ts";
 import type { Entry } from "../raft/entry.ts";
 import type { NodeContext } from "./node-parts.ts";

@@ -1,10 +1,10 @@
-import type { Command, RoutedCall } from "../kv/command.ts";
+import type { Command, RoutedCall } from "../kv/commands/command.ts";
 import type { CommandResult, KvStateMachine } from "../kv/state-machine.ts";
 import type { RaftOptions } from "../raft/options.ts";
 import type { Raft } from "../raft/raft.ts";
-import type { Recovered, Store } from "../storage/store.ts";
+import type { Recovered, Store } from "../storage/storage.ts";
 import type { Clock } from "./clock.ts";
-import type { DiskSpace } from "./disk-space.ts";
+import type { DiskSpace } from "./upkeep/disk-space.ts";
 import type { NodeEvent } from "./node-event.ts";
 import type { Transport } from "./transport.ts";
 

@@ -12,9 +12,9 @@
  * to wait for it.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { withResultLimit } from "../kv/admission.ts";
-import { encodeCommand } from "../kv/command-codec.ts";
-import type { Command } from "../kv/command.ts";
+import { withResultLimit } from "../kv/commands/admission.ts";
+import { encodeCommand } from "../kv/commands/command-codec.ts";
+import type { Command } from "../kv/commands/command.ts";
 import type { CommandResult } from "../kv/state-machine.ts";
 import type { Batch } from "../raft/batch.ts";
 import type { Configuration, ConfigurationChange } from "../raft/configuration.ts";
@@ -22,12 +22,12 @@ import type { Entry, LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type { Reply, Request } from "../raft/message.ts";
 import type { ProposeResult, Raft, RaftStatus } from "../raft/raft.ts";
 import { ORIGIN, type SnapshotPosition } from "../raft/snapshot-position.ts";
-import { CorruptStateError } from "../storage/corrupt-mark.ts";
-import type { SnapshotInfo, SnapshotSource } from "../storage/store.ts";
-import { CorruptionCheck } from "./corruption-check.ts";
-import { DiskStall } from "./disk-stall.ts";
-import { HistoryLimit } from "./history-limit.ts";
-import { LeaderWatch } from "./leader-watch.ts";
+import { CorruptStateError } from "../storage/recovery/corrupt-mark.ts";
+import type { SnapshotInfo, SnapshotSource } from "../storage/storage.ts";
+import { CorruptionCheck } from "./checks/corruption-check.ts";
+import { DiskStall } from "./checks/disk-stall.ts";
+import { HistoryLimit } from "./upkeep/history-limit.ts";
+import { LeaderWatch } from "./checks/leader-watch.ts";
 import { LinearizableReads, requireReady, type Confirmation, type Readiness } from "./linearizable-reads.ts";
 import type { NodeContext, NodeObserver, NodeParts } from "./node-parts.ts";
 import { asCoreReply, asPeerReply, type PeerReply, type PeerRequest } from "./peer-message.ts";
@@ -41,14 +41,14 @@ import { PendingRpcs } from "./pending-rpcs.ts";
 import { PendingTransfers, type TransferOutcome } from "./pending-transfers.ts";
 import { Persister } from "./persister.ts";
 import { recoveredRaft, Resumption } from "./resumption.ts";
-import { SnapshotReceiver } from "./snapshot-receiver.ts";
-import { SnapshotSender } from "./snapshot-sender.ts";
-import { SnapshotTaker } from "./snapshot-taker.ts";
-import { StateHasher } from "./state-hasher.ts";
+import { SnapshotReceiver } from "./snapshots/snapshot-receiver.ts";
+import { SnapshotSender } from "./snapshots/snapshot-sender.ts";
+import { SnapshotTaker } from "./snapshots/snapshot-taker.ts";
+import { StateHasher } from "./checks/state-hasher.ts";
 import { Ticker } from "./ticker.ts";
-import { VersionCheck } from "./version-check.ts";
+import { VersionCheck } from "./checks/version-check.ts";
 import { Applier, type AppliedCommand } from "./applier.ts";
-import { StoreUpkeep } from "./store-upkeep.ts";
+import { StoreUpkeep } from "./upkeep/store-upkeep.ts";
 
 /** The core gives up a transfer after one election timeout. The election that follows it takes a few more. */
 const TRANSFER_ELECTION_TIMEOUTS = 4;

@@ -13,7 +13,7 @@ import type {
   TimeoutNow,
   TimeoutNowReply,
 } from "../raft/message.ts";
-import type { SnapshotInfo } from "../storage/store.ts";
+import type { SnapshotInfo } from "../storage/storage.ts";
 import type { Asker } from "../raft/reads.ts";
 
 /** Of a snapshot of format 4, and of a backup: 08cada9 refuses more. */

@@ -1,7 +1,7 @@
 import type { Batch, LogWrite } from "../raft/batch.ts";
 import type { Entry } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
-import type { Store } from "../storage/store.ts";
+import type { Store } from "../storage/storage.ts";
 
 type Group = NonNullable<Batch["persist"]>;
 

@@ -13,7 +13,7 @@ import type { LogIndex } from "../raft/entry.ts";
 import type { RaftOptions } from "../raft/options.ts";
 import { Raft, type RaftStatus } from "../raft/raft.ts";
 import { ORIGIN } from "../raft/snapshot-position.ts";
-import type { Recovered } from "../storage/store.ts";
+import type { Recovered } from "../storage/storage.ts";
 import type { Timer } from "./clock.ts";
 import type { LinearizableReads } from "./linearizable-reads.ts";
 import type { NodeContext } from "./node-parts.ts";

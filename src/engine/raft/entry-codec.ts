@@ -3,8 +3,8 @@
  * a part of that message already: it follows the term as it is.
  */
 import { unreachable } from "../../base/assert.ts";
-import { bytesTag, integerTag, MessageCursor } from "../../base/message-cursor.ts";
-import { encodeMessage, type MessageWriter } from "../../base/message-writer.ts";
+import { bytesTag, integerTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
+import { encodeMessage, type MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { counter, invalid } from "../../base/received.ts";
 import type { Configuration } from "./configuration.ts";
 import type { Entry, LogIndex, Member, Payload } from "./entry.ts";

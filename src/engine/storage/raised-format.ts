@@ -4,7 +4,7 @@
  * appended, and back if a leader replaces the entry.
  */
 import { FIRST_VERSION, SUPPORTED_VERSION } from "../kv/cluster-version.ts";
-import { decodeCommand } from "../kv/command-codec.ts";
+import { decodeCommand } from "../kv/commands/command-codec.ts";
 import type { Entry, LogIndex } from "../raft/entry.ts";
 import { FORMAT } from "./server-files.ts";
 

@@ -1,6 +1,6 @@
-/** The names of a server's files. server-store.ts describes their content. */
+/** The names of a server's files. server-storage.ts describes their content. */
 import type { LogIndex, ServerId } from "../raft/entry.ts";
-import { temporaryPath } from "./durable-files.ts";
+import { temporaryPath } from "./fs/durable-files.ts";
 import { isFormat1Data } from "./legacy/format1-names.ts";
 import type { SegmentPart } from "../kv/store/value-segment.ts";
 

@@ -26,13 +26,13 @@ import { crc32 } from "node:zlib";
 
 import type { LogIndex } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
-import { replaceFile } from "./durable-files.ts";
-import type { FileSystem } from "./file-system.ts";
+import { replaceFile } from "./fs/durable-files.ts";
+import type { FileSystem } from "./fs/file-system.ts";
 import { decodeFormat1State } from "./legacy/format1-state.ts";
 import { checksumText } from "./text-record.ts";
 import { corrupted, unusable, wrongFormat } from "./refusal.ts";
 import { FORMAT, serverFiles, stateFileServer } from "./server-files.ts";
-import type { Identity } from "./store.ts";
+import type { Identity } from "./storage.ts";
 import { formatOf, NEWEST_FORMAT, versionAt, type RaisedAt } from "./raised-format.ts";
 
 export interface ServerState {

@@ -13,9 +13,9 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { authItems, AuthLoader, type AuthSection } from "../kv/auth/auth-sections.ts";
 import { AuthState } from "../kv/auth/auth-state.ts";
-import { replaceFile } from "./durable-files.ts";
-import type { FileSystem } from "./file-system.ts";
-import type { Identity } from "./store.ts";
+import { replaceFile } from "./fs/durable-files.ts";
+import type { FileSystem } from "./fs/file-system.ts";
+import type { Identity } from "./storage.ts";
 import { decodeTextRecord, encodeTextRecord } from "./text-record.ts";
 
 /** Whose users they are. */

@@ -17,8 +17,8 @@
 import { z } from "zod";
 import { RaftKvError } from "../../base/errors.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
-import { temporaryPath } from "../../engine/storage/durable-files.ts";
-import type { FileSystem } from "../../engine/storage/file-system.ts";
+import { temporaryPath } from "../../engine/storage/fs/durable-files.ts";
+import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { withListedMembers } from "../../engine/storage/legacy/format1-cluster-record.ts";
 import { unusable, wrongFormat } from "../../engine/storage/refusal.ts";
 

@@ -1,7 +1,7 @@
 /**
  * --force-new-cluster in a state directory that a frontend supervises:
  *
- *   1. Stop the servers. Make the one with the most complete log a cluster of one (api/cluster/forcing.ts).
+ *   1. Stop the servers. Make the one with the most complete log a cluster of one (client/forcing.ts).
  *   2. Set the files of all others aside, so that their ids can be used for new members.
  *   3. Record the new cluster.
  *
@@ -9,17 +9,17 @@
  * `raftkv --mode server --force-new-cluster`.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { withAddresses } from "../../api/cluster/cluster.ts";
-import { Addresses } from "../../api/raft/addresses.ts";
+import { withAddresses } from "../../client/cluster.ts";
+import { Addresses } from "../../client/addresses.ts";
 import type { Config } from "../../base/config/config.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
-import { readNamed } from "../../engine/storage/server-recovery.ts";
+import { readNamed } from "../../engine/storage/recovery/server-recovery.ts";
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
-import { findSurvivor, serversIn } from "../../engine/storage/stopped-server.ts";
-import type { Identity } from "../../engine/storage/store.ts";
+import { findSurvivor, serversIn } from "../../engine/storage/recovery/stopped-server.ts";
+import type { Identity } from "../../engine/storage/storage.ts";
 import { usersPath } from "../../engine/storage/users-file.ts";
-import { ForceMark, forceNewCluster, type ForcedStart } from "../../api/cluster/forcing.ts";
+import { ForceMark, forceNewCluster, type ForcedStart } from "../../client/forcing.ts";
 import { readClusterRecord } from "./cluster-record.ts";
 import type { LocalServers } from "./local-servers.ts";
 import { serversWithFiles, setServerAside } from "./stopped-servers.ts";

@@ -10,16 +10,16 @@
  *   5. Write the record in state "started". On failure since step 3 there is no cluster.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { withoutAddresses, type Cluster } from "../../api/cluster/cluster.ts";
+import { withoutAddresses, type Cluster } from "../../client/cluster.ts";
 import { waitUntil, type Deadline } from "../../base/deadline.ts";
-import { ServerClients } from "../../api/cluster/server-clients.ts";
+import { ServerClients } from "../../client/server-clients.ts";
 import type { AuthState } from "../../engine/kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../engine/kv/cluster-info.ts";
 import { RETRY_WINDOW_CAPACITY } from "../../engine/kv/log-rules.ts";
-import { RetryWindow } from "../../engine/kv/retry-window.ts";
+import { RetryWindow } from "../../engine/kv/retries/retry-window.ts";
 import { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
-import { createServerStore, type Beginning } from "../../engine/storage/server-store.ts";
+import { createServerStore, type Beginning } from "../../engine/storage/server-storage.ts";
 import { latestUsers } from "../../engine/storage/users-file.ts";
 import type { LaunchedServer } from "./launcher.ts";
 import type { LocalServers } from "./local-servers.ts";

@@ -1,6 +1,6 @@
 import { RaftKvError } from "../../base/errors.ts";
-import { makeDirectoryDurably } from "../../engine/storage/durable-files.ts";
-import type { FileSystem, Lock } from "../../engine/storage/file-system.ts";
+import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
+import type { FileSystem, Lock } from "../../engine/storage/fs/file-system.ts";
 
 /**
  * `<state directory>/frontend.lock`, locked while a frontend supervises the servers of that directory. It keeps two

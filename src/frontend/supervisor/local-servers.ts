@@ -1,12 +1,12 @@
 import { resolve } from "node:path";
 import { RaftKvError } from "../../base/errors.ts";
-import { withoutAddresses, type Cluster } from "../../api/cluster/cluster.ts";
+import { withoutAddresses, type Cluster } from "../../client/cluster.ts";
 import { deadlineIn, waitUntil } from "../../base/deadline.ts";
 import { serverAddress, serverPort, type Config } from "../../base/config/config.ts";
 import { listenHosts } from "../../base/config/peers.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
-import type { FileSystem } from "../../engine/storage/file-system.ts";
+import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { prepareClusterRecord, type ClusterRecord } from "./cluster-record.ts";
 import { launchServer, type LaunchedServer } from "./launcher.ts";
 import { isPortTaken } from "./port-check.ts";

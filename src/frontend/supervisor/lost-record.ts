@@ -1,9 +1,9 @@
 import { RaftKvError } from "../../base/errors.ts";
-import type { Cluster } from "../../api/cluster/cluster.ts";
+import type { Cluster } from "../../client/cluster.ts";
 import { askSeeds, type Seed } from "../seed-search.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Member, ServerId } from "../../engine/raft/entry.ts";
-import type { FileSystem } from "../../engine/storage/file-system.ts";
+import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 
 /** Long, so that a busy server is not taken for an absent one. A port without a listener refuses at once. */

@@ -9,7 +9,7 @@
  */
 import { basename } from "node:path";
 import { clusterSecretPath } from "../../auth/cluster-secret.ts";
-import type { FileSystem } from "../../engine/storage/file-system.ts";
+import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
 import { usersPath } from "../../engine/storage/users-file.ts";
 import { clusterRecordPath } from "./cluster-record.ts";

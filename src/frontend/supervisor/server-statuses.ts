@@ -1,7 +1,7 @@
 /** What the servers' answers to Status mean for StartRaft and ReplaceServer. */
 import { RaftKvError } from "../../base/errors.ts";
-import type { Cluster } from "../../api/cluster/cluster.ts";
-import type { StatusAnswer } from "../../api/cluster/server-clients.ts";
+import type { Cluster } from "../../client/cluster.ts";
+import type { StatusAnswer } from "../../client/server-clients.ts";
 import { votersOf } from "../../engine/raft/configuration.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 

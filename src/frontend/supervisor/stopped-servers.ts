@@ -1,9 +1,9 @@
 /** What the frontend does with servers' files while no server uses them. */
 import { RaftKvError } from "../../base/errors.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
-import type { FileSystem } from "../../engine/storage/file-system.ts";
+import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { serverFiles, stateFileServer } from "../../engine/storage/server-files.ts";
-import { eraseServer } from "../../engine/storage/server-store.ts";
+import { eraseServer } from "../../engine/storage/server-storage.ts";
 import { serverLogPath } from "./launcher.ts";
 
 /** All names of server files. Nothing else in the state directory is touched. */

@@ -6,14 +6,14 @@ import {
   NO_CLUSTER_MESSAGE,
   withAddresses,
   type Cluster,
-} from "../../api/cluster/cluster.ts";
+} from "../../client/cluster.ts";
 import { deadlineIn, remainingMs, waitUntil, type Deadline } from "../../base/deadline.ts";
-import { ServerClients } from "../../api/cluster/server-clients.ts";
+import { ServerClients } from "../../client/server-clients.ts";
 import { formatPeers } from "../../base/config/peers.ts";
 import { MAX_MEMBERS, memberOf } from "../../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../../engine/raft/entry.ts";
 import { readClusterRecord } from "./cluster-record.ts";
-import type { ForcedStart } from "../../api/cluster/forcing.ts";
+import type { ForcedStart } from "../../client/forcing.ts";
 import { settleForcing } from "./forced-cluster.ts";
 import { replaceCluster } from "./fresh-cluster.ts";
 import { FrontendLock } from "./frontend-lock.ts";
@@ -185,7 +185,7 @@ export class Supervisor {
   /**
    * Starts a stopped server without the files that it left, which are set aside. Resolves when it serves, to the
    * directory with its old files; null if it had none. It then gets its data from the others, and votes once it has
-   * caught up (src/server/rejoin.ts). Rejects with RaftKvError, "failedPrecondition" if the server runs or another one
+   * caught up (src/server/start/rejoin.ts). Rejects with RaftKvError, "failedPrecondition" if the server runs or another one
    * does not.
    */
   async replaceServer(id: ServerId, deadline: Deadline): Promise<string | null> {

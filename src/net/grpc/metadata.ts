@@ -3,7 +3,7 @@
  * with "-bin", any bytes, which travel as base64.
  */
 import { assert } from "../../base/assert.ts";
-import { HeaderField } from "./http2/header-table.ts";
+import { HeaderField } from "./http2/hpack/header-table.ts";
 
 export type MetadataValue = string | Uint8Array;
 

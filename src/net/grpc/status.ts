@@ -1,6 +1,6 @@
 /** How gRPC calls end (https://grpc.io/docs/guides/status-codes). */
 import { isDamage } from "../../base/errors.ts";
-import type { HeaderField } from "./http2/header-table.ts";
+import type { HeaderField } from "./http2/hpack/header-table.ts";
 
 export const STATUS = {
   ok: 0,

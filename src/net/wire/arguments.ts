@@ -1,12 +1,12 @@
 /** Checks what clients send, and turns it into the types that the rest of the program uses. */
 import type { ByteString } from "../../base/byte-string.ts";
 import { describeError } from "../../base/errors.ts";
-import type { PutCommand, PutManyCommand, Write } from "../../engine/kv/command.ts";
+import type { PutCommand, PutManyCommand, Write } from "../../engine/kv/commands/command.ts";
 import { invalid } from "../../base/received.ts";
 import { isText } from "../../base/text.ts";
 import type { KeyValue, PutManyArgs } from "./wire.ts";
-import { splitWrite, type EncodedWrite } from "../../engine/kv/write-codec.ts";
-import { parseRequestId, parseRoutedCall } from "../../engine/kv/write-ids.ts";
+import { splitWrite, type EncodedWrite } from "../../engine/kv/commands/write-codec.ts";
+import { parseRequestId, parseRoutedCall } from "../../engine/kv/commands/write-ids.ts";
 
 /** The maximum number of writes in a PutMany. A server does nothing else while it applies them. */
 export const MAX_WRITES = 4096;

@@ -3,7 +3,7 @@
  * requests are checked here, so that the core can rely on them: an impossible number or entry is refused with RaftKvError
  * "invalidArgument".
  */
-import { checkCommand } from "../../engine/kv/command-codec.ts";
+import { checkCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { ReadIndex, ReadIndexReply } from "../../engine/node/peer-message.ts";
 import { decodeEntry, writeEntry } from "../../engine/raft/entry-codec.ts";
 import type { Entry, LogIndex } from "../../engine/raft/entry.ts";
@@ -15,7 +15,7 @@ import type {
   TimeoutNow,
   TimeoutNowReply,
 } from "../../engine/raft/message.ts";
-import type { MessageCursor } from "../../base/message-cursor.ts";
+import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { counter } from "../../base/received.ts";
 import type { BytesWriter, Outgoing } from "./message-codec.ts";
 import type {

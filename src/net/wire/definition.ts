@@ -3,7 +3,7 @@ import { defined } from "../../base/assert.ts";
 import { fillPrefix, PREFIX_BYTES } from "../grpc/message.ts";
 import protoText from "../../../proto/raft.proto" with { type: "text" };
 import { MAX_WRITES } from "./arguments.ts";
-import { firstWrites } from "../../engine/kv/write-codec.ts";
+import { firstWrites } from "../../engine/kv/commands/write-codec.ts";
 import { AS_CURSOR, MessageCodec } from "./message-codec.ts";
 
 /**

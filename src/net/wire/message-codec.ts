@@ -7,8 +7,8 @@
 import protobuf from "protobufjs";
 import { assert } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { MessageCursor } from "../../base/message-cursor.ts";
-import { MessageWriter } from "../../base/message-writer.ts";
+import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
+import { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { part } from "../../base/part.ts";
 
 /** The wire types in use: integers, and everything that begins with its length. */

@@ -6,7 +6,7 @@
 
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Access } from "../../engine/kv/auth/permission.ts";
-import type { MessageCursor } from "../../base/message-cursor.ts";
+import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { LongIds } from "../../engine/storage/member-ids.ts";
 
 export type WireCode =
@@ -61,7 +61,7 @@ export interface KeyValue {
 }
 
 export interface PutManyArgs {
-  /** Each is an encoded message Write: see kv/write-codec.ts. */
+  /** Each is an encoded message Write: see kv/commands/write-codec.ts. */
   readonly writes: readonly Buffer[];
   readonly clientId: number;
   readonly requestId: number;

@@ -3,10 +3,10 @@
  * a repeated write must have no effect, and "expired" is allowed only when a server may have forgotten the call. Unlike
  * the servers, this model forgets nothing.
  */
-import { writesOf, type Command, type RoutedCall } from "../../engine/kv/command.ts";
+import { writesOf, type Command, type RoutedCall } from "../../engine/kv/commands/command.ts";
 import type { CommandResult } from "../../engine/kv/state-machine.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { describeCommand } from "./log-matching.ts";
+import { describeCommand } from "./raft/log-matching.ts";
 import { check } from "./violation.ts";
 
 type Result = CommandResult["kind"];

@@ -3,7 +3,7 @@
  * the servers do. The checks see all servers at once, and keep their own records of what was voted, written, committed and
  * applied, instead of trusting what the servers report.
  */
-import type { Command } from "../../engine/kv/command.ts";
+import type { Command } from "../../engine/kv/commands/command.ts";
 import type { CommandResult } from "../../engine/kv/state-machine.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Persist } from "../../engine/raft/batch.ts";
@@ -12,30 +12,30 @@ import type { Entry, LogIndex, ServerId, Term } from "../../engine/raft/entry.ts
 import type { HardState } from "../../engine/raft/hard-state.ts";
 import type { RaftStatus } from "../../engine/raft/raft.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
-import type { Recovered } from "../../engine/storage/store.ts";
+import type { Recovered } from "../../engine/storage/storage.ts";
 import type { Timeline } from "../world/timeline.ts";
 import { AppliedOnce } from "./applied-once.ts";
 import { ClientAnswers } from "./client-answers.ts";
-import { CommittedLog } from "./committed-log.ts";
-import { Configurations } from "./configurations.ts";
+import { CommittedLog } from "./raft/committed-log.ts";
+import { Configurations } from "./raft/configurations.ts";
 import { DurabilityRules } from "./durability.ts";
-import { ElectionSafety } from "./election-safety.ts";
+import { ElectionSafety } from "./raft/election-safety.ts";
 import { ExpectedDisk } from "./expected-disk.ts";
-import { LeaderCompleteness } from "./leader-completeness.ts";
-import { LeadershipTransfer } from "./leadership-transfer.ts";
+import { LeaderCompleteness } from "./raft/leader-completeness.ts";
+import { LeadershipTransfer } from "./raft/leadership-transfer.ts";
 import { LeaseTimes } from "./lease-times.ts";
-import { LogMatching } from "./log-matching.ts";
-import { MembershipAnswers } from "./membership-answers.ts";
-import { MembershipRules } from "./membership.ts";
+import { LogMatching } from "./raft/log-matching.ts";
+import { MembershipAnswers } from "./raft/membership-answers.ts";
+import { MembershipRules } from "./raft/membership.ts";
 import {
   leaderAppendOnlyViolations,
   stateViolations,
   stepViolations,
   type ObservedNode,
-} from "./raft-invariants.ts";
-import { ReadConfirmations } from "./read-confirmations.ts";
+} from "./raft/raft-invariants.ts";
+import { ReadConfirmations } from "./raft/read-confirmations.ts";
 import { StateMachineSafety } from "./state-machine-safety.ts";
-import { Timeouts } from "./timeouts.ts";
+import { Timeouts } from "./raft/timeouts.ts";
 import { check, Violation, type Property } from "./violation.ts";
 
 interface CheckOptions {

@@ -1,5 +1,5 @@
 /** What servers answer to clients: a write only when it is committed, a read only with everything acknowledged before. */
-import { writesOf, type Command } from "../../engine/kv/command.ts";
+import { writesOf, type Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { CommandResult } from "../../engine/kv/state-machine.ts";
 import type { LogIndex, ServerId } from "../../engine/raft/entry.ts";

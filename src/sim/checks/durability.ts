@@ -2,7 +2,7 @@
 import type { Entry, ServerId } from "../../engine/raft/entry.ts";
 import { hasMajority } from "../../engine/raft/quorum.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
-import type { CommittedLog } from "./committed-log.ts";
+import type { CommittedLog } from "./raft/committed-log.ts";
 import type { ExpectedDisk } from "./expected-disk.ts";
 import { check } from "./violation.ts";
 

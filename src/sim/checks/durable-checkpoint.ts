@@ -1,10 +1,10 @@
 /** Reads a server's checkpoint and its segments as a start after a power loss would. */
-import type { KvState } from "../../engine/kv/kv-state.ts";
+import type { KvState } from "../../engine/kv/state/kv-state.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
-import { loadCheckpoint } from "../../engine/storage/checkpoint-loading.ts";
-import type { FileSystem } from "../../engine/storage/file-system.ts";
+import { loadCheckpoint } from "../../engine/storage/snapshot/checkpoint-loading.ts";
+import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import type { ServerFiles } from "../../engine/storage/server-files.ts";
-import { readSnapshotFile } from "../../engine/storage/snapshot-file.ts";
+import { readSnapshotFile } from "../../engine/storage/snapshot/snapshot-file.ts";
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
 import { Violation } from "./violation.ts";
 

@@ -1,8 +1,8 @@
 import type { LogWrite, Persist } from "../../engine/raft/batch.ts";
 import type { LogIndex, Term } from "../../engine/raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../engine/raft/hard-state.ts";
-import type { Recovered } from "../../engine/storage/store.ts";
-import { entryKey } from "./log-matching.ts";
+import type { Recovered } from "../../engine/storage/storage.ts";
+import { entryKey } from "./raft/log-matching.ts";
 import { check } from "./violation.ts";
 
 /** Which entries a disk holds. */

@@ -1,6 +1,6 @@
 /** A lease lives as long as its client was promised, whatever happens to the leader. Servers tell the truth about its time and keys. */
 import type { ByteString } from "../../base/byte-string.ts";
-import type { Command } from "../../engine/kv/command.ts";
+import type { Command } from "../../engine/kv/commands/command.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
 import type { StoreModel } from "../model/store-model.ts";
 import type { Timeline } from "../world/timeline.ts";

@@ -1,8 +1,8 @@
 /** Wrappers for the state machine, the store and the transport of a server. They pass every call on, and report it. */
 import { CORRUPT } from "../../engine/kv/cluster-info.ts";
-import { KvStateLoader } from "../../engine/kv/kv-state-loader.ts";
-import type { Command, PutManyCommand } from "../../engine/kv/command.ts";
-import type { KvState } from "../../engine/kv/kv-state.ts";
+import { KvStateLoader } from "../../engine/kv/state/kv-state-loader.ts";
+import type { Command, PutManyCommand } from "../../engine/kv/commands/command.ts";
+import type { KvState } from "../../engine/kv/state/kv-state.ts";
 import { KvStateMachine, type CommandResult } from "../../engine/kv/state-machine.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { ALL_KEYS } from "../../engine/kv/store/revision-store.ts";
@@ -11,16 +11,16 @@ import type { Transport } from "../../engine/node/transport.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
-import type { FileSystem } from "../../engine/storage/file-system.ts";
+import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import type { ServerFiles } from "../../engine/storage/server-files.ts";
-import type { IncomingSnapshot, SnapshotWriter, Store } from "../../engine/storage/store.ts";
+import type { IncomingSnapshot, SnapshotWriter, Store } from "../../engine/storage/storage.ts";
 import type { Environment } from "../environment.ts";
 import type { FaultCounter } from "../faults/fault-kinds.ts";
 import { PROCESS_END } from "../world/process-end.ts";
 import type { BoundedQueues } from "./bounded-queues.ts";
 import type { Checks } from "./checks.ts";
 import { readCheckpoint } from "./durable-checkpoint.ts";
-import type { ObservedNode } from "./raft-invariants.ts";
+import type { ObservedNode } from "./raft/raft-invariants.ts";
 import { check } from "./violation.ts";
 
 export class ObservedMachine extends KvStateMachine {

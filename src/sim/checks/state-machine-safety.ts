@@ -3,14 +3,14 @@
  * it, and have the same state afterwards. A state machine of our own applies every entry once and keeps the digest of each
  * state, so that every snapshot can be compared. What it makes of each entry is compared with the model.
  */
-import type { Command } from "../../engine/kv/command.ts";
-import type { KvState } from "../../engine/kv/kv-state.ts";
+import type { Command } from "../../engine/kv/commands/command.ts";
+import type { KvState } from "../../engine/kv/state/kv-state.ts";
 import { KvStateMachine, type CommandResult } from "../../engine/kv/state-machine.ts";
 import type { Entry, LogIndex, ServerId } from "../../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import { StoreModel } from "../model/store-model.ts";
-import type { CommittedLog } from "./committed-log.ts";
-import { describeCommand, isSameCommand, isSameEntry } from "./log-matching.ts";
+import type { CommittedLog } from "./raft/committed-log.ts";
+import { describeCommand, isSameCommand, isSameEntry } from "./raft/log-matching.ts";
 import { hasChanges, hasHistory } from "./store-changes.ts";
 import { check } from "./violation.ts";
 

@@ -6,10 +6,10 @@ import type { Random } from "../../base/random.ts";
 import { votersOf, type Configuration } from "../../engine/raft/configuration.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import { majority } from "../../engine/raft/quorum.ts";
-import { decodeLogRecord, END } from "../../engine/storage/log-record.ts";
-import { SECTOR_BYTES, withoutPadding } from "../../engine/storage/segment.ts";
+import { decodeLogRecord, END } from "../../engine/storage/log/log-record.ts";
+import { SECTOR_BYTES, withoutPadding } from "../../engine/storage/log/log-file.ts";
 import { isSegment, isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
-import { readServer } from "../../engine/storage/server-recovery.ts";
+import { readServer } from "../../engine/storage/recovery/server-recovery.ts";
 import { encodeStateFile } from "../../engine/storage/state-file.ts";
 import { STATE_DIRECTORY, type SimDisk } from "../world/disk.ts";
 
@@ -230,7 +230,7 @@ function withFlippedBit(bytes: Uint8Array, at: number, bit: number): FileChange 
 
 /**
  * Returns whether a flip at `at` is the second one in the last record of a log file, and one of the two is in the record's END. That
- * looks exactly like a torn write (storage/segment.ts), so it is a case of loseLogEnd.
+ * looks exactly like a torn write (storage/log/log-file.ts), so it is a case of loseLogEnd.
  */
 function isTornByFlip(bytes: Buffer, at: number): boolean {
   const last = bytes.length - 1;

@@ -10,12 +10,12 @@
  */
 import { basename } from "node:path";
 import { RaftKvError } from "../../base/errors.ts";
-import { encodeCommand } from "../../engine/kv/command-codec.ts";
-import type { PutCommand } from "../../engine/kv/command.ts";
+import { encodeCommand } from "../../engine/kv/commands/command-codec.ts";
+import type { PutCommand } from "../../engine/kv/commands/command.ts";
 import type { SnapshotChunk } from "../../engine/node/peer-message.ts";
-import { MAX_WAITING_CHUNKS } from "../../engine/node/snapshot-receiver.ts";
+import { MAX_WAITING_CHUNKS } from "../../engine/node/snapshots/snapshot-receiver.ts";
 import { isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
-import { readServer } from "../../engine/storage/server-recovery.ts";
+import { readServer } from "../../engine/storage/recovery/server-recovery.ts";
 import { check } from "../checks/violation.ts";
 import { STATE_DIRECTORY } from "../world/disk.ts";
 import { LIMITS } from "../world/node-options.ts";

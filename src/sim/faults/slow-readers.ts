@@ -2,12 +2,12 @@
  * A server takes long between the steps of its reads, answers and watches, while all keys are overwritten and compacted again and
  * again. A reader without the right pin then meets versions that were freed (G9).
  */
-import type { CommandContent } from "../../engine/kv/command.ts";
-import { DirectClient } from "../world/direct-client.ts";
-import { operate } from "../world/judged-calls.ts";
-import { RandomOperations } from "../world/random-operations.ts";
-import { readSome } from "../world/range-client.ts";
-import { SimWatcher } from "../world/watcher.ts";
+import type { CommandContent } from "../../engine/kv/commands/command.ts";
+import { DirectClient } from "../world/clients/direct-client.ts";
+import { operate } from "../world/clients/judged-calls.ts";
+import { RandomOperations } from "../world/clients/random-operations.ts";
+import { readSome } from "../world/clients/range-client.ts";
+import { SimWatcher } from "../world/clients/watcher.ts";
 import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
 
 /** The share of the runs with small steps that do this. */

@@ -39,7 +39,7 @@ import { stallDisk } from "./stalled-disk.ts";
 import { makeTargetedMembershipChanges } from "./targeted-membership-changes.ts";
 import { serveWaitingClients } from "./waiting-clients.ts";
 import { LOG_PATIENCE } from "../../engine/raft/reachability.ts";
-import { ELECTION_TIMEOUT_US } from "../checks/timeouts.ts";
+import { ELECTION_TIMEOUT_US } from "../checks/raft/timeouts.ts";
 import { pipelinesOnlyFullBatches } from "../world/node-options.ts";
 
 /** Several election timeouts: how long a fault lasts, and how long it may show an effect afterwards. */

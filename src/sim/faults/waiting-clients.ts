@@ -1,12 +1,12 @@
 /** What clients wait for in a healthy cluster, and must get in time: the end of a lease, its renewal, and a lock. */
-import type { CommandContent } from "../../engine/kv/command.ts";
+import type { CommandContent } from "../../engine/kv/commands/command.ts";
 import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
 import { check } from "../checks/violation.ts";
-import { lock, unlock } from "../world/contender.ts";
-import { DirectClient } from "../world/direct-client.ts";
-import { operate, write } from "../world/judged-calls.ts";
-import { grantUnnamed, renew, timeToLive } from "../world/leaseholder.ts";
-import { RANGE_KEYS, RandomOperations } from "../world/random-operations.ts";
+import { lock, unlock } from "../world/clients/contender.ts";
+import { DirectClient } from "../world/clients/direct-client.ts";
+import { operate, write } from "../world/clients/judged-calls.ts";
+import { grantUnnamed, renew, timeToLive } from "../world/clients/leaseholder.ts";
+import { RANGE_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
 /** A second by the slowest clock. */

@@ -8,7 +8,7 @@ import type {
   Operation,
   PutOperation,
   RangeOperation,
-} from "../../engine/kv/transaction.ts";
+} from "../../engine/kv/txn/transaction.ts";
 import { byKey, contains, describeKeyValue, type KeyHistory, type KeyValue } from "./key-history.ts";
 
 export const COMPACTED = "mvcc: required revision has been compacted";

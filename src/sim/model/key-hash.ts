@@ -1,7 +1,7 @@
 /** The numbers that HashKV answers. */
 import { crc32 } from "node:zlib";
-import { crc32c } from "../../base/crc32c.ts";
-import { encodeMessage } from "../../base/message-writer.ts";
+import { crc32c } from "../../base/crc/crc32c.ts";
+import { encodeMessage } from "../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { KeyHistory, KeyValue } from "./key-history.ts";
 

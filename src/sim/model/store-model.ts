@@ -3,9 +3,9 @@
  * So this folder takes only types from the engine: a bug in shared code would be on both sides.
  */
 import type { ByteString } from "../../base/byte-string.ts";
-import type { Command, CommandContent, Write } from "../../engine/kv/command.ts";
+import type { Command, CommandContent, Write } from "../../engine/kv/commands/command.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
-import type { Operation } from "../../engine/kv/transaction.ts";
+import type { Operation } from "../../engine/kv/txn/transaction.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import {
   COMPACTED,

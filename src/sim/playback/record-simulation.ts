@@ -1,6 +1,6 @@
 /** The simulator needs Bun, so this file does not run in a browser. */
-import { decodeCommand } from "../../engine/kv/command-codec.ts";
-import type { Command } from "../../engine/kv/command.ts";
+import { decodeCommand } from "../../engine/kv/commands/command-codec.ts";
+import type { Command } from "../../engine/kv/commands/command.ts";
 import type { SimulationSettings } from "../settings.ts";
 import { simulate } from "../simulation.ts";
 import { describeWhat } from "../trace-text.ts";

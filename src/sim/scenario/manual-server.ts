@@ -13,7 +13,7 @@ import {
 import type { Entry, LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
 import type { RaftEvent } from "../../engine/raft/event.ts";
 import type { HardState } from "../../engine/raft/hard-state.ts";
-import { stateViolations, stepViolations } from "../checks/raft-invariants.ts";
+import { stateViolations, stepViolations } from "../checks/raft/raft-invariants.ts";
 import type { ChangeResult } from "../../engine/raft/membership.ts";
 import type { Reply, Request } from "../../engine/raft/message.ts";
 import type { RaftOptions } from "../../engine/raft/options.ts";

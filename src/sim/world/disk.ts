@@ -1,4 +1,4 @@
-import type { AppendFile, FileSystem, Lock, ReadFile } from "../../engine/storage/file-system.ts";
+import type { AppendFile, FileSystem, Lock, ReadFile } from "../../engine/storage/fs/file-system.ts";
 import type { Environment } from "../environment.ts";
 import type { DiskSettings } from "../settings.ts";
 import { MemoryDisk, type FaultPlan, type FileOperation } from "./memory-file-system.ts";

@@ -7,7 +7,7 @@
  * A power loss keeps what is durable. Of the rest it keeps what the caller chooses: any subset of the changed 512-byte
  * sectors, the new length or the old one, and each changed name or not.
  */
-import { SECTOR_BYTES } from "../../engine/storage/segment.ts";
+import { SECTOR_BYTES } from "../../engine/storage/log/log-file.ts";
 
 /** One change that was not durable at a power loss. */
 type Unsynced =

@@ -11,7 +11,7 @@
  */
 import { assert } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import type { AppendFile, FileSystem, Lock, ReadFile } from "../../engine/storage/file-system.ts";
+import type { AppendFile, FileSystem, Lock, ReadFile } from "../../engine/storage/fs/file-system.ts";
 import { MemoryDirectory, MemoryFile, type Keep, type MemoryNode } from "./memory-disk.ts";
 
 /** One call of a mount. Of a rename, `path` is the old name. */

@@ -1,5 +1,5 @@
 import { FIRST_VERSION, SEGMENTS_VERSION, SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
-import { SECTION_LENGTH } from "../../engine/kv/sections.ts";
+import { SECTION_LENGTH } from "../../engine/kv/state/sections.ts";
 import type { NodeLimits, NodeParts } from "../../engine/node/node-parts.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Environment } from "../environment.ts";

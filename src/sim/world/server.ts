@@ -10,7 +10,7 @@
  */
 import { drainMicrotasks } from "bun:jsc";
 import { RaftKvError } from "../../base/errors.ts";
-import { DiskSpace } from "../../engine/node/disk-space.ts";
+import { DiskSpace } from "../../engine/node/upkeep/disk-space.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { NodeParts } from "../../engine/node/node-parts.ts";
 import { Node } from "../../engine/node/node.ts";
@@ -19,8 +19,8 @@ import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
 import { hardStateAfterLoss, type HardState } from "../../engine/raft/hard-state.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
-import { createServerStore, eraseServer, openServerStore } from "../../engine/storage/server-store.ts";
-import type { Identity, Recovered, Store } from "../../engine/storage/store.ts";
+import { createServerStore, eraseServer, openServerStore } from "../../engine/storage/server-storage.ts";
+import type { Identity, Recovered, Store } from "../../engine/storage/storage.ts";
 import type { LeaderDesk } from "../../routing/leader-desk.ts";
 import { BoundedQueues } from "../checks/bounded-queues.ts";
 import type { Checks } from "../checks/checks.ts";

@@ -1,4 +1,4 @@
-import { clusterProblems, nameSuffix } from "../../api/problems.ts";
+import { clusterProblems, nameSuffix } from "../../client/problems.ts";
 import type { ClusterEvent } from "../../net/wire/wire.ts";
 import { Chart, type Series } from "./chart.tsx";
 import { formatMoment } from "./format.ts";

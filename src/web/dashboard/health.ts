@@ -1,4 +1,4 @@
-import { spareVoters, type Problem } from "../../api/problems.ts";
+import { spareVoters, type Problem } from "../../client/problems.ts";
 import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 

@@ -1,4 +1,4 @@
-import { canVote, spareVoters } from "../../api/problems.ts";
+import { canVote, spareVoters } from "../../client/problems.ts";
 import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
 import { Alert } from "./alert.tsx";

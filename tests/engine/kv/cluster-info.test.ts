@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { CORRUPT, NO_SPACE, parseInfoChange, type InfoChange } from "../../../src/engine/kv/cluster-info.ts";
-import { decodeCommand, encodeCommand } from "../../../src/engine/kv/command-codec.ts";
-import { type Command, type CommandContent } from "../../../src/engine/kv/command.ts";
+import { decodeCommand, encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
+import { type Command, type CommandContent } from "../../../src/engine/kv/commands/command.ts";
 import { put } from "./command-arbitrary.ts";
 import { machineAfter, machineFrom, sectionsOf } from "./machines.ts";
 

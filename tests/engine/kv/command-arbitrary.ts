@@ -6,8 +6,8 @@ import type {
   PutCommand,
   PutManyCommand,
   RoutedCall,
-} from "../../../src/engine/kv/command.ts";
-import type { RangeOperation } from "../../../src/engine/kv/transaction.ts";
+} from "../../../src/engine/kv/commands/command.ts";
+import type { RangeOperation } from "../../../src/engine/kv/txn/transaction.ts";
 
 export const EVERY_KEY: RangeOperation = {
   kind: "range",

@@ -1,4 +1,4 @@
-import { writesOf, type Command, type RoutedCall } from "../../../src/engine/kv/command.ts";
+import { writesOf, type Command, type RoutedCall } from "../../../src/engine/kv/commands/command.ts";
 
 type Result = "applied" | "repeated" | "expired";
 

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import { brotliDecompressSync } from "node:zlib";
-import { MAX_RESULT_KEYS, withResultLimit } from "../../../src/engine/kv/admission.ts";
-import { decodeCommand, encodeCommand } from "../../../src/engine/kv/command-codec.ts";
-import type { OperationCommand } from "../../../src/engine/kv/command.ts";
+import { MAX_RESULT_KEYS, withResultLimit } from "../../../src/engine/kv/commands/admission.ts";
+import { decodeCommand, encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
+import type { OperationCommand } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
-import type { Operation } from "../../../src/engine/kv/transaction.ts";
+import type { Operation } from "../../../src/engine/kv/txn/transaction.ts";
 import { machineAfter } from "./machines.ts";
 import { ALL_KEYS, FIXTURE, replay, type Recording } from "./released-log/replay.ts";
 

@@ -1,8 +1,8 @@
 import { expect } from "bun:test";
-import type { Command, RoutedCall } from "../../../src/engine/kv/command.ts";
-import { KvStateLoader } from "../../../src/engine/kv/kv-state-loader.ts";
-import type { KvState } from "../../../src/engine/kv/kv-state.ts";
-import type { Admission, Sessions } from "../../../src/engine/kv/sessions.ts";
+import type { Command, RoutedCall } from "../../../src/engine/kv/commands/command.ts";
+import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
+import type { KvState } from "../../../src/engine/kv/state/kv-state.ts";
+import type { Admission, Sessions } from "../../../src/engine/kv/retries/sessions.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 
 /** Decides on a call, and remembers it if it is new. */

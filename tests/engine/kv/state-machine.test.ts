@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
-import type { Command } from "../../../src/engine/kv/command.ts";
-import { RetryWindow } from "../../../src/engine/kv/retry-window.ts";
-import { digestOf } from "../../../src/engine/kv/running-digest.ts";
+import type { Command } from "../../../src/engine/kv/commands/command.ts";
+import { RetryWindow } from "../../../src/engine/kv/retries/retry-window.ts";
+import { digestOf } from "../../../src/engine/kv/state/running-digest.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { anyBytes, collidingLog, collidingCommand, put } from "./command-arbitrary.ts";
 import { KvDouble } from "./kv-double.ts";

@@ -1,11 +1,11 @@
 /** Reads a store at once, and makes versions without a log. */
 import { NO_LEASE, type KeyVersion, type LiveVersion } from "../../../src/engine/kv/key-version.ts";
-import { readRange, revisionRefusal } from "../../../src/engine/kv/range-read.ts";
+import { readRange, revisionRefusal } from "../../../src/engine/kv/txn/range-read.ts";
 import { complete, Pace } from "../../../src/engine/kv/steps.ts";
 import { RevisionStore, type VersionNumbers } from "../../../src/engine/kv/store/revision-store.ts";
 import { VersionList } from "../../../src/engine/kv/store/version-list.ts";
-import { runTransaction, type TransactionOutcome } from "../../../src/engine/kv/transaction-run.ts";
-import type { RangeOperation, RangeResult, Transaction } from "../../../src/engine/kv/transaction.ts";
+import { runTransaction, type TransactionOutcome } from "../../../src/engine/kv/txn/transaction-run.ts";
+import type { RangeOperation, RangeResult, Transaction } from "../../../src/engine/kv/txn/transaction.ts";
 
 /** A key with its value, as etcd describes it. */
 export interface Pair extends VersionNumbers {

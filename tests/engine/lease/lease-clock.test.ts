@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { encodeCommand } from "../../../src/engine/kv/command-codec.ts";
-import type { Command } from "../../../src/engine/kv/command.ts";
+import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
+import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { LeaseClock } from "../../../src/engine/lease/lease-clock.ts";
 import type { Node } from "../../../src/engine/node/node.ts";

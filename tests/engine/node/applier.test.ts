@@ -1,5 +1,5 @@
 import { expect, mock, spyOn, test } from "bun:test";
-import { encodeCommand } from "../../../src/engine/kv/command-codec.ts";
+import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import { Applier } from "../../../src/engine/node/applier.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { machineAfter } from "../kv/machines.ts";

@@ -1,10 +1,10 @@
 import { setImmediate } from "node:timers/promises";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
-import { DiskSpace } from "../../../src/engine/node/disk-space.ts";
+import { DiskSpace } from "../../../src/engine/node/upkeep/disk-space.ts";
 import type { NodeEvent } from "../../../src/engine/node/node-event.ts";
 import type { NodeContext } from "../../../src/engine/node/node-parts.ts";
-import { FakeStore } from "./fake-store.ts";
+import { FakeStore } from "./fake-storage.ts";
 import { VirtualClock } from "./virtual-clock.ts";
 
 /** The surroundings of a single object of a node. A subclass adds what that object needs, such as parts of the core. */

@@ -1,7 +1,7 @@
 import { FIRST_VERSION } from "../../../src/engine/kv/cluster-version.ts";
-import type { Command } from "../../../src/engine/kv/command.ts";
+import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
-import { DiskSpace } from "../../../src/engine/node/disk-space.ts";
+import { DiskSpace } from "../../../src/engine/node/upkeep/disk-space.ts";
 import type { NodeEvent } from "../../../src/engine/node/node-event.ts";
 import type { NodeLimits, SnapshotOptions } from "../../../src/engine/node/node-parts.ts";
 import { Node } from "../../../src/engine/node/node.ts";
@@ -9,7 +9,7 @@ import type { PeerReply, PeerRequest } from "../../../src/engine/node/peer-messa
 import type { Transport } from "../../../src/engine/node/transport.ts";
 import { initialConfiguration, type Configuration } from "../../../src/engine/raft/configuration.ts";
 import type { ServerId } from "../../../src/engine/raft/entry.ts";
-import { FakeStore } from "./fake-store.ts";
+import { FakeStore } from "./fake-storage.ts";
 import { VirtualClock } from "./virtual-clock.ts";
 
 const LATENCY_MS = 1;

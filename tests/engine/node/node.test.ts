@@ -1,6 +1,6 @@
 import { describe, expect, spyOn, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { encodeCommand } from "../../../src/engine/kv/command-codec.ts";
+import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import { pause } from "../../../src/engine/node/clock.ts";
 import type { Node } from "../../../src/engine/node/node.ts";
 import type { PutOutcome } from "../../../src/engine/node/pending-proposals.ts";

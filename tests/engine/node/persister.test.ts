@@ -1,7 +1,7 @@
 import { expect, mock, test } from "bun:test";
 import { Persister } from "../../../src/engine/node/persister.ts";
 import type { LogWrite, Persist } from "../../../src/engine/raft/batch.ts";
-import type { Store } from "../../../src/engine/storage/store.ts";
+import type { Store } from "../../../src/engine/storage/storage.ts";
 import { append, puts, term } from "../storage/sample-log.ts";
 
 /** Returns a persister, and records its callbacks. */

@@ -1,7 +1,7 @@
 import { expect, spyOn, test } from "bun:test";
 import type { LinearizableReads } from "../../../src/engine/node/linearizable-reads.ts";
 import { Resumption } from "../../../src/engine/node/resumption.ts";
-import type { Recovered } from "../../../src/engine/storage/store.ts";
+import type { Recovered } from "../../../src/engine/storage/storage.ts";
 import { members } from "../raft/raft-values.ts";
 import { FakeContext } from "./fake-context.ts";
 

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
-import { encodeMessage } from "../../../src/base/message-writer.ts";
+import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { decodeEntry, writeEntry } from "../../../src/engine/raft/entry-codec.ts";
 import type { Entry, Member } from "../../../src/engine/raft/entry.ts";
 import { configurationEntry } from "./raft-values.ts";
-import { MessageWriter } from "../../../src/base/message-writer.ts";
-import { MessageCursor } from "../../../src/base/message-cursor.ts";
+import { MessageWriter } from "../../../src/base/protobuf/message-writer.ts";
+import { MessageCursor } from "../../../src/base/protobuf/message-cursor.ts";
 
 const decode = (index: number, bytes: Buffer) => decodeEntry(index, new MessageCursor(bytes));
 

@@ -4,9 +4,9 @@ import { cp, mkdtemp, rename, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 
-import { OsFileSystem } from "../../../src/engine/storage/os-file-system.ts";
-import { createServerStore, openServerStore } from "../../../src/engine/storage/server-store.ts";
-import type { Store } from "../../../src/engine/storage/store.ts";
+import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
+import { createServerStore, openServerStore } from "../../../src/engine/storage/server-storage.ts";
+import type { Store } from "../../../src/engine/storage/storage.ts";
 import { append, compact, group, IDENTITY, noop, puts, refusal, term } from "./sample-log.ts";
 import { prepareSnapshot } from "./sample-snapshot.ts";
 

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 
-import type { FileSystem } from "../../../src/engine/storage/file-system.ts";
+import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
-import { readSnapshotFile } from "../../../src/engine/storage/snapshot-file.ts";
-import { SnapshotFileWriter } from "../../../src/engine/storage/snapshot-writer.ts";
+import { readSnapshotFile } from "../../../src/engine/storage/snapshot/snapshot-file.ts";
+import { SnapshotFileWriter } from "../../../src/engine/storage/snapshot/snapshot-writer.ts";
 import { refusal } from "./sample-log.ts";
 import { HEADER, writeSnapshot } from "./sample-snapshot.ts";
 import { CAPACITY_BYTES, onSmallDisks } from "./small-disks.ts";

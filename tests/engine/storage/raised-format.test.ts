@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
-import { encodeCommand } from "../../../src/engine/kv/command-codec.ts";
-import type { Command } from "../../../src/engine/kv/command.ts";
+import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
+import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
-import { createServerStore, openServerStore } from "../../../src/engine/storage/server-store.ts";
-import type { Store } from "../../../src/engine/storage/store.ts";
+import { createServerStore, openServerStore } from "../../../src/engine/storage/server-storage.ts";
+import type { Store } from "../../../src/engine/storage/storage.ts";
 import { machineAfter, sectionsOf } from "../kv/machines.ts";
 import {
   append,

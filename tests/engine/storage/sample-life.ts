@@ -4,15 +4,15 @@
  */
 import { expect } from "bun:test";
 
-import { decodeCommand } from "../../../src/engine/kv/command-codec.ts";
+import { decodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import type { LogWrite, Persist } from "../../../src/engine/raft/batch.ts";
 import type { Entry, LogIndex } from "../../../src/engine/raft/entry.ts";
 import type { HardState } from "../../../src/engine/raft/hard-state.ts";
 import { ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import type { MemoryFileSystem } from "../../../src/sim/world/memory-file-system.ts";
-import { createServerStore, openServerStore } from "../../../src/engine/storage/server-store.ts";
-import type { Recovered, Store } from "../../../src/engine/storage/store.ts";
+import { createServerStore, openServerStore } from "../../../src/engine/storage/server-storage.ts";
+import type { Recovered, Store } from "../../../src/engine/storage/storage.ts";
 import {
   append,
   compact,

@@ -1,17 +1,17 @@
 /** Small logs and identities for the storage tests. */
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { encodeCommand } from "../../../src/engine/kv/command-codec.ts";
-import type { Command } from "../../../src/engine/kv/command.ts";
+import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
+import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { initialConfiguration, type Configuration } from "../../../src/engine/raft/configuration.ts";
 import type { LogWrite, Persist } from "../../../src/engine/raft/batch.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import type { HardState } from "../../../src/engine/raft/hard-state.ts";
-import type { FileSystem } from "../../../src/engine/storage/file-system.ts";
+import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
 import { MemoryDisk, type MemoryFileSystem } from "../../../src/sim/world/memory-file-system.ts";
-import { LogRecords, type LogRecord } from "../../../src/engine/storage/log-record.ts";
-import type { LogOptions } from "../../../src/engine/storage/segmented-log.ts";
-import { createServerStore, openServerStore } from "../../../src/engine/storage/server-store.ts";
-import type { Identity, SnapshotInfo } from "../../../src/engine/storage/store.ts";
+import { LogRecords, type LogRecord } from "../../../src/engine/storage/log/log-record.ts";
+import type { LogOptions } from "../../../src/engine/storage/log/disk-log.ts";
+import { createServerStore, openServerStore } from "../../../src/engine/storage/server-storage.ts";
+import type { Identity, SnapshotInfo } from "../../../src/engine/storage/storage.ts";
 
 export const MEMBERS = initialConfiguration([0, 1, 2]);
 

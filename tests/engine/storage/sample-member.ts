@@ -1,20 +1,20 @@
 /** A state machine on real storage, driven as a node drives it, but step by step. Its segments, chunks and steps are tiny. */
 import { defined } from "../../../src/base/assert.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { decodeCommand, encodeCommand } from "../../../src/engine/kv/command-codec.ts";
-import type { Command } from "../../../src/engine/kv/command.ts";
+import { decodeCommand, encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
+import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine, type CommandResult } from "../../../src/engine/kv/state-machine.ts";
 import type { SegmentSet } from "../../../src/engine/kv/store/segment-set.ts";
 import type { StoreTuning } from "../../../src/engine/kv/store/tuning.ts";
-import type { FileSystem } from "../../../src/engine/storage/file-system.ts";
+import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
 import { serverFiles, valueFileName } from "../../../src/engine/storage/server-files.ts";
 import {
   createServerStore,
   openServerStore,
   type Beginning,
-} from "../../../src/engine/storage/server-store.ts";
-import type { Store } from "../../../src/engine/storage/store.ts";
-import { readNamed } from "../../../src/engine/storage/server-recovery.ts";
+} from "../../../src/engine/storage/server-storage.ts";
+import type { Store } from "../../../src/engine/storage/storage.ts";
+import { readNamed } from "../../../src/engine/storage/recovery/server-recovery.ts";
 import { decodeStateFile } from "../../../src/engine/storage/state-file.ts";
 import { append, compact, group, IDENTITY, install, MEMBERS, term } from "./sample-log.ts";
 

@@ -1,24 +1,24 @@
 /** Small snapshots for the storage tests. */
 import { expect } from "bun:test";
-import { decodeCommand } from "../../../src/engine/kv/command-codec.ts";
-import type { Command } from "../../../src/engine/kv/command.ts";
-import { sectionsOf, type KvState } from "../../../src/engine/kv/kv-state.ts";
-import { KvStateLoader } from "../../../src/engine/kv/kv-state-loader.ts";
+import { decodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
+import type { Command } from "../../../src/engine/kv/commands/command.ts";
+import { sectionsOf, type KvState } from "../../../src/engine/kv/state/kv-state.ts";
+import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import type { Entry, LogIndex } from "../../../src/engine/raft/entry.ts";
 import { ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
-import type { FileSystem } from "../../../src/engine/storage/file-system.ts";
-import type { SnapshotHeader } from "../../../src/engine/storage/snapshot-file.ts";
-import { SnapshotFileWriter } from "../../../src/engine/storage/snapshot-writer.ts";
+import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
+import type { SnapshotHeader } from "../../../src/engine/storage/snapshot/snapshot-file.ts";
+import { SnapshotFileWriter } from "../../../src/engine/storage/snapshot/snapshot-writer.ts";
 import type {
   SnapshotContent,
   SnapshotInfo,
   SnapshotWriter,
   Store,
-} from "../../../src/engine/storage/store.ts";
+} from "../../../src/engine/storage/storage.ts";
 import { IDENTITY, MEMBERS, puts } from "./sample-log.ts";
-import { snapshotInfoOf } from "../../../src/engine/storage/snapshot-stream.ts";
+import { snapshotInfoOf } from "../../../src/engine/storage/snapshot/snapshot-stream.ts";
 
 export const HEADER: SnapshotHeader = {
   clusterId: "cluster-a",

@@ -9,8 +9,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
-import { OsFileSystem } from "../../../src/engine/storage/os-file-system.ts";
-import type { Place } from "./both-file-systems.ts";
+import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
+import type { Place } from "./fs/both-file-systems.ts";
 
 /** The size of each disk: a multiple of any page size. */
 export const CAPACITY_BYTES = 256 * 1024;

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
-import type { CommandContent } from "../../../src/engine/kv/command.ts";
+import type { CommandContent } from "../../../src/engine/kv/commands/command.ts";
 import { isInRange, keysWithPrefix, type KeyRange } from "../../../src/engine/kv/key-range.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { RangeIndex } from "../../../src/engine/watch/range-index.ts";

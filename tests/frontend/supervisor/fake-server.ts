@@ -5,13 +5,13 @@
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { parseArgs } from "node:util";
 import { parseMembers } from "../../../src/base/config/peers.ts";
-import { withAddresses } from "../../../src/api/cluster/cluster.ts";
+import { withAddresses } from "../../../src/client/cluster.ts";
 import type { Configuration } from "../../../src/engine/raft/configuration.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
 import { RpcServer } from "../../../src/api/rpc-server.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { decodeStateFile, encodeStateFile } from "../../../src/engine/storage/state-file.ts";
-import type { Identity } from "../../../src/engine/storage/store.ts";
+import type { Identity } from "../../../src/engine/storage/storage.ts";
 
 /** How the servers should behave. */
 export interface FakePlan {

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
-import { forceServerStore } from "../../../src/engine/storage/forced-cluster.ts";
-import { OsFileSystem } from "../../../src/engine/storage/os-file-system.ts";
-import { createServerStore, openServerStore } from "../../../src/engine/storage/server-store.ts";
+import { forceServerStore } from "../../../src/engine/storage/recovery/forced-cluster.ts";
+import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
+import { createServerStore, openServerStore } from "../../../src/engine/storage/server-storage.ts";
 import { readIdentities } from "../../../src/engine/storage/state-file.ts";
 import { writeClusterRecord } from "../../../src/frontend/supervisor/cluster-record.ts";
 import { append, group, put, term } from "../../engine/storage/sample-log.ts";

@@ -3,10 +3,10 @@ import { describe, expect, setDefaultTimeout, test } from "bun:test";
 import { mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { initialConfiguration, MAX_MEMBERS } from "../../../src/engine/raft/configuration.ts";
-import { OsFileSystem } from "../../../src/engine/storage/os-file-system.ts";
+import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { readClusterRecord, writeClusterRecord } from "../../../src/frontend/supervisor/cluster-record.ts";
 import type { Supervisor } from "../../../src/frontend/supervisor/supervisor.ts";
-import { waitFor } from "../../cluster/waiting.ts";
+import { waitFor } from "../../cluster/harness/waiting.ts";
 import { patiently, Supervised } from "./supervised.ts";
 
 setDefaultTimeout(300_000);

@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
-import type { Cluster } from "../../../src/api/cluster/cluster.ts";
+import type { Cluster } from "../../../src/client/cluster.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { encodeStateFile } from "../../../src/engine/storage/state-file.ts";
-import type { Identity } from "../../../src/engine/storage/store.ts";
+import type { Identity } from "../../../src/engine/storage/storage.ts";
 import { findUnrecordedCluster } from "../../../src/frontend/supervisor/lost-record.ts";
 
 /** Returns the cluster that is found by the state files of these servers. */

@@ -2,8 +2,8 @@ import { expect, setDefaultTimeout, test } from "bun:test";
 import { mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import type { Supervisor } from "../../../src/frontend/supervisor/supervisor.ts";
-import { OsFileSystem } from "../../../src/engine/storage/os-file-system.ts";
-import { waitFor } from "../../cluster/waiting.ts";
+import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
+import { waitFor } from "../../cluster/harness/waiting.ts";
 import { patiently, Supervised } from "./supervised.ts";
 
 setDefaultTimeout(300_000);

@@ -1,20 +1,20 @@
 import { mkdtemp, readdir, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { Cluster } from "../../../src/api/cluster/cluster.ts";
+import type { Cluster } from "../../../src/client/cluster.ts";
 import { deadlineIn, type Deadline } from "../../../src/base/deadline.ts";
 import { parseConfig, type Config } from "../../../src/base/config/config.ts";
-import { CurrentCluster } from "../../../src/api/cluster/current-cluster.ts";
-import { frontEndService } from "../../../src/api/raft/frontend-service.ts";
-import { Membership } from "../../../src/api/cluster/membership.ts";
+import { CurrentCluster } from "../../../src/client/current-cluster.ts";
+import { frontEndService } from "../../../src/api/native/frontend-service.ts";
+import { Membership } from "../../../src/client/membership.ts";
 import { routedKeys, Router } from "../../../src/frontend/router.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
-import type { FileSystem } from "../../../src/engine/storage/file-system.ts";
-import { OsFileSystem } from "../../../src/engine/storage/os-file-system.ts";
+import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
+import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { ProcessTable } from "../../../src/frontend/supervisor/process-table.ts";
 import { Supervisor, type SupervisorTimings } from "../../../src/frontend/supervisor/supervisor.ts";
 import { anonymousCall } from "../../api/call-context.ts";
-import { freePorts } from "../../cluster/free-ports.ts";
+import { freePorts } from "../../cluster/harness/free-ports.ts";
 import type { FakePlan } from "./fake-server.ts";
 
 /** Starts a fake server. */

@@ -8,9 +8,9 @@ import { SERVER_ENVIRONMENT } from "../../../src/frontend/supervisor/launcher.ts
 import { FrontendLock } from "../../../src/frontend/supervisor/frontend-lock.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
-import { OsFileSystem } from "../../../src/engine/storage/os-file-system.ts";
+import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { encodeStateFile } from "../../../src/engine/storage/state-file.ts";
-import { waitFor } from "../../cluster/waiting.ts";
+import { waitFor } from "../../cluster/harness/waiting.ts";
 import { patiently, Supervised } from "./supervised.ts";
 
 setDefaultTimeout(300_000);

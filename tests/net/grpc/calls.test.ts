@@ -1,14 +1,14 @@
 import { edenGC, fullGC, heapStats } from "bun:jsc";
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
-import type { ClientCall, ResponseHandler } from "../../../src/net/grpc/client-call.ts";
-import type { GrpcClient } from "../../../src/net/grpc/client.ts";
-import { ClientStream } from "../../../src/net/grpc/client-stream.ts";
+import type { ClientCall, ResponseHandler } from "../../../src/net/grpc/client/client-call.ts";
+import type { GrpcClient } from "../../../src/net/grpc/client/client.ts";
+import { ClientStream } from "../../../src/net/grpc/client/client-stream.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
-import { streaming } from "../../../src/net/grpc/streaming-method.ts";
-import { TurnQueue } from "../../../src/net/grpc/turn-queue.ts";
-import { unary } from "../../../src/net/grpc/unary-method.ts";
-import { waitFor } from "../../cluster/waiting.ts";
+import { streaming } from "../../../src/net/grpc/server/streaming-method.ts";
+import { TurnQueue } from "../../../src/net/grpc/server/turn-queue.ts";
+import { unary } from "../../../src/net/grpc/server/unary-method.ts";
+import { waitFor } from "../../cluster/harness/waiting.ts";
 import { call, CHAT, closeAll, ECHO, newClient, startServer } from "./serving.ts";
 
 setDefaultTimeout(300_000);

@@ -3,9 +3,9 @@
  * ends with its standard input.
  */
 import { closeSync, openSync } from "node:fs";
-import { GrpcServer } from "../../../src/net/grpc/server.ts";
+import { GrpcServer } from "../../../src/net/grpc/server/server.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
-import { unary } from "../../../src/net/grpc/unary-method.ts";
+import { unary } from "../../../src/net/grpc/server/unary-method.ts";
 
 const openFiles = unary((request, call) => {
   const files = Array.from({ length: 50 }, () => openSync("/dev/null", "r"));

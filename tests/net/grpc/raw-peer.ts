@@ -4,11 +4,11 @@ import { PREFACE } from "../../../src/net/grpc/http2/connection.ts";
 import { FLAG, FRAME, type Frame } from "../../../src/net/grpc/http2/frame.ts";
 import { FrameReader } from "../../../src/net/grpc/http2/frame-reader.ts";
 import { FrameWriter } from "../../../src/net/grpc/http2/frame-writer.ts";
-import { HeaderDecoder } from "../../../src/net/grpc/http2/header-decoder.ts";
-import { HeaderEncoder } from "../../../src/net/grpc/http2/header-encoder.ts";
-import { HeaderField } from "../../../src/net/grpc/http2/header-table.ts";
+import { HeaderDecoder } from "../../../src/net/grpc/http2/hpack/header-decoder.ts";
+import { HeaderEncoder } from "../../../src/net/grpc/http2/hpack/header-encoder.ts";
+import { HeaderField } from "../../../src/net/grpc/http2/hpack/header-table.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
-import { waitFor } from "../../cluster/waiting.ts";
+import { waitFor } from "../../cluster/harness/waiting.ts";
 import { onCleanUp } from "./serving.ts";
 
 type Fields = Readonly<Record<string, string>>;

@@ -1,13 +1,13 @@
 /** Servers and clients for tests of src/net/grpc. `closeAll` ends what a test has started. */
-import type { CallEnd, CallOptions } from "../../../src/net/grpc/client-call.ts";
-import { GrpcClient, type GrpcClientOptions } from "../../../src/net/grpc/client.ts";
+import type { CallEnd, CallOptions } from "../../../src/net/grpc/client/client-call.ts";
+import { GrpcClient, type GrpcClientOptions } from "../../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
-import type { Method } from "../../../src/net/grpc/server-call.ts";
-import { GrpcServer, type GrpcServerOptions } from "../../../src/net/grpc/server.ts";
-import { streaming } from "../../../src/net/grpc/streaming-method.ts";
+import type { Method } from "../../../src/net/grpc/server/server-call.ts";
+import { GrpcServer, type GrpcServerOptions } from "../../../src/net/grpc/server/server.ts";
+import { streaming } from "../../../src/net/grpc/server/streaming-method.ts";
 import { listenTcp } from "../../../src/net/grpc/tcp-socket.ts";
-import { callUnary } from "../../../src/net/grpc/unary-call.ts";
-import { unary } from "../../../src/net/grpc/unary-method.ts";
+import { callUnary } from "../../../src/net/grpc/server/unary-call.ts";
+import { unary } from "../../../src/net/grpc/server/unary-method.ts";
 
 const MAX_MESSAGE_BYTES = 4 * 1024 * 1024;
 

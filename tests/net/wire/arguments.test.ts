@@ -11,8 +11,8 @@ import {
 } from "../../../src/net/wire/arguments.ts";
 import { encodeText } from "../../../src/base/text.ts";
 import type { KeyValue, PutManyArgs } from "../../../src/net/wire/wire.ts";
-import { encodeWrite } from "../../../src/engine/kv/write-codec.ts";
-import { parseRequestId } from "../../../src/engine/kv/write-ids.ts";
+import { encodeWrite } from "../../../src/engine/kv/commands/write-codec.ts";
+import { parseRequestId } from "../../../src/engine/kv/commands/write-ids.ts";
 
 const limits = { maxKeyBytes: 8, maxValueBytes: 16 };
 

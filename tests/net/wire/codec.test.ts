@@ -2,8 +2,8 @@ import { describe, expect, test } from "bun:test";
 import protobuf from "protobufjs";
 import protoText from "../../../proto/raft.proto" with { type: "text" };
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { encodeCommand } from "../../../src/engine/kv/command-codec.ts";
-import type { Command, PutCommand } from "../../../src/engine/kv/command.ts";
+import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
+import type { Command, PutCommand } from "../../../src/engine/kv/commands/command.ts";
 import type { Configuration } from "../../../src/engine/raft/configuration.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import type { AppendEntries } from "../../../src/engine/raft/message.ts";
@@ -22,7 +22,7 @@ import {
 } from "../../../src/net/wire/codec.ts";
 import { services } from "../../../src/net/wire/definition.ts";
 import type { AppendEntriesArgs, WireAppendEntriesReply, WireMember } from "../../../src/net/wire/wire.ts";
-import { encodeWrite } from "../../../src/engine/kv/write-codec.ts";
+import { encodeWrite } from "../../../src/engine/kv/commands/write-codec.ts";
 import type { Outgoing } from "../../../src/net/wire/message-codec.ts";
 
 function put(index: number, term: number, command: Omit<PutCommand, "kind">): Entry {

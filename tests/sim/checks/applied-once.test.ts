@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import type { PutCommand } from "../../../src/engine/kv/command.ts";
+import type { PutCommand } from "../../../src/engine/kv/commands/command.ts";
 import type { CommandResult } from "../../../src/engine/kv/state-machine.ts";
 import { AppliedOnce } from "../../../src/sim/checks/applied-once.ts";
 

@@ -6,9 +6,9 @@ import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
 import type { RaftStatus } from "../../../src/engine/raft/raft.ts";
 import { ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
 import { Checks } from "../../../src/sim/checks/checks.ts";
-import type { ObservedNode } from "../../../src/sim/checks/raft-invariants.ts";
+import type { ObservedNode } from "../../../src/sim/checks/raft/raft-invariants.ts";
 import { Timeline } from "../../../src/sim/world/timeline.ts";
-import type { Recovered } from "../../../src/engine/storage/store.ts";
+import type { Recovered } from "../../../src/engine/storage/storage.ts";
 
 function newChecks(initial: Configuration): Checks {
   return new Checks({ timeline: new Timeline(), initial, retryWindow: 9, leaseSpeed: 1 });

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { AuthState } from "../../../src/engine/kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../../src/engine/kv/cluster-info.ts";
-import { RetryWindow } from "../../../src/engine/kv/retry-window.ts";
+import { RetryWindow } from "../../../src/engine/kv/retries/retry-window.ts";
 import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
 import type { Persist } from "../../../src/engine/raft/batch.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
@@ -9,7 +9,7 @@ import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../../src/engine/raft/hard-state.ts";
 import { ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import { ExpectedDisk } from "../../../src/sim/checks/expected-disk.ts";
-import type { Recovered } from "../../../src/engine/storage/store.ts";
+import type { Recovered } from "../../../src/engine/storage/storage.ts";
 
 const HARD_STATE: HardState = { currentTerm: 3, votedFor: 1, abstainsUntil: null };
 

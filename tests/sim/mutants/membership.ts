@@ -66,7 +66,7 @@ export const membershipMutants: readonly Mutant[] = [
     name: "snapshot-names-latest-members",
     rule: "S5",
     what: "A snapshot names the latest members, even if that change is not applied yet.",
-    file: "src/engine/node/snapshot-taker.ts",
+    file: "src/engine/node/snapshots/snapshot-taker.ts",
     find: "raft.configurationAt(machine.appliedIndex)",
     replace: "raft.status().configuration",
     focus: { ...CONTINUOUS_CHANGES, snapshot: { everyEntries: 5, keepEntries: 0, maxChunkBytes: 4000 } },

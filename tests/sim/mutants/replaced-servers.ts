@@ -71,7 +71,7 @@ export const rejoinMutants: readonly Mutant[] = [
     name: "wiped-disk-starts-fresh",
     rule: "P9",
     what: "A server that finds none of its files starts as a new one.",
-    file: "src/engine/storage/server-store.ts",
+    file: "src/engine/storage/server-storage.ts",
     find: "  await requireServer(fs, files, serverId);\n",
     replace:
       '  const members = [0, 1, 2].map((id) => ({ id, address: "", voter: true }));\n  await requireServer(fs, files, serverId).catch(() => createServerStore(fs, stateDir, { clusterId: "simulated", serverId, members }));\n',

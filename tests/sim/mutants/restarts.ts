@@ -7,7 +7,7 @@ export const restartMutants: readonly Mutant[] = [
     name: "hint-taken-for-stop-mark",
     rule: "P12",
     what: "After a crash, a server serves as soon as it has applied its commit hint.",
-    file: "src/engine/storage/commit-files.ts",
+    file: "src/engine/storage/log/commit-files.ts",
     find: "coversServed: marked !== null",
     replace: "coversServed: true",
     focus: CRASHES,

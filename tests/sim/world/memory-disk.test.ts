@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 
-import { replaceFile } from "../../../src/engine/storage/durable-files.ts";
+import { replaceFile } from "../../../src/engine/storage/fs/durable-files.ts";
 import type { Keep } from "../../../src/sim/world/memory-disk.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { refusal } from "../../engine/storage/sample-log.ts";

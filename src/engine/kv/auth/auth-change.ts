@@ -1,8 +1,8 @@
 /** Changes of users and roles, and how the log encodes them. */
 import { unreachable } from "../../../base/assert.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
-import { bytesTag, integerTag, type MessageCursor } from "../../../base/message-cursor.ts";
-import { encodeMessage } from "../../../base/message-writer.ts";
+import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { invalid } from "../../../base/received.ts";
 import type { KeyRange } from "../key-range.ts";
 import { ACCESS, type Access } from "./permission.ts";

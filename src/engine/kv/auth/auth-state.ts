@@ -2,7 +2,7 @@ import { unreachable } from "../../../base/assert.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
 import { ROOT } from "../log-rules.ts";
-import { digestOf } from "../running-digest.ts";
+import { digestOf } from "../state/running-digest.ts";
 import type { AuthChange } from "./auth-change.ts";
 import { byRange, PermittedKeys, type Permission } from "./permission.ts";
 

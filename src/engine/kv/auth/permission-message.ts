@@ -1,5 +1,5 @@
 /** Not in permission.ts, because the dashboard imports that, and browsers have no Buffer. */
-import { encodeMessage } from "../../../base/message-writer.ts";
+import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { onlyKeyOf } from "../key-range.ts";
 import { ACCESS, type Permission } from "./permission.ts";
 

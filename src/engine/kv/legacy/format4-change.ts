@@ -8,8 +8,8 @@
  * the same. Numbers are varints, and strings have their length before them.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
-import type { MessageCursor } from "../../../base/message-cursor.ts";
-import { MessageWriter } from "../../../base/message-writer.ts";
+import type { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { isLive, NO_LEASE, type KeyVersion, type LiveVersion, type Revision } from "../key-version.ts";
 
 /** The kinds. */

@@ -7,9 +7,9 @@
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { MessageCursor } from "../../../base/message-cursor.ts";
+import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../key-version.ts";
-import { isCount, isId, pack } from "../sections.ts";
+import { isCount, isId, pack } from "../state/sections.ts";
 import type { FrozenStore } from "../store/frozen-store.ts";
 import type { RevisionStore, VersionNumbers } from "../store/revision-store.ts";
 import { decodeChange, encodeChange, type ChangeRecord } from "./format4-change.ts";

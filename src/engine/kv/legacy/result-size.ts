@@ -4,7 +4,7 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { singleKey } from "../key-range.ts";
 import { IMPLIED_MAX_RESULT_BYTES, KEY_BYTES } from "../log-rules.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
-import type { Operation, PutOperation, RangeOperation, Transaction } from "../transaction.ts";
+import type { Operation, PutOperation, RangeOperation, Transaction } from "../txn/transaction.ts";
 
 export function exceedsImpliedLimit(
   store: RevisionStore,

@@ -18,7 +18,7 @@ import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import { onlyKeyOf, type KeyRange } from "../key-range.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type LiveVersion, type Revision } from "../key-version.ts";
 import { Leases } from "../leases.ts";
-import { RunningDigest } from "../running-digest.ts";
+import { RunningDigest } from "../state/running-digest.ts";
 import type { Pace, Steps } from "../steps.ts";
 import { History } from "./history.ts";
 import { KeyIndex, type Place } from "./key-index.ts";

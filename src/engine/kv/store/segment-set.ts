@@ -1,7 +1,7 @@
 /** The segments of a store: it appends the records of versions, and moves live ones out of segments that are mostly dead. */
 import { defined } from "../../../base/assert.ts";
 import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
-import { crcOfRange } from "../../../base/crc-range.ts";
+import { crcOfRange } from "../../../base/crc/crc-range.ts";
 import type { Revision } from "../key-version.ts";
 import type { KeyTable } from "./key-table.ts";
 import { Pins } from "./pins.ts";

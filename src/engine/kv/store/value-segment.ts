@@ -12,7 +12,7 @@
  * and all of them together have at most one live record of a key.
  */
 import { assert, defined } from "../../../base/assert.ts";
-import { crcOfRange } from "../../../base/crc-range.ts";
+import { crcOfRange } from "../../../base/crc/crc-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../key-version.ts";
 import { Spool } from "./spool.ts";
 import { NO_VERSION, type VersionId } from "./version-table.ts";

@@ -4,11 +4,11 @@
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { encodeText } from "../../../base/text.ts";
-import { encodeCommand } from "../../kv/command-codec.ts";
-import { textFingerprint } from "../../kv/retry-window.ts";
+import { encodeCommand } from "../../kv/commands/command-codec.ts";
+import { textFingerprint } from "../../kv/retries/retry-window.ts";
 import type { Entry } from "../../raft/entry.ts";
 import type { Format1Retries } from "./format1-retries.ts";
-import type { Format1Entry } from "./format1-segment.ts";
+import type { Format1Entry } from "./format1-log-file.ts";
 
 /** `retries` has seen the log before the entry. A write that had no effect becomes a no-op. */
 export function convertEntry(entry: Format1Entry, retries: Pick<Format1Retries, "admit">): Entry {

@@ -8,15 +8,15 @@
  * Before step 2 the old release can still run with the directory, and the next conversion begins anew.
  */
 import { RaftKvError } from "../../../base/errors.ts";
-import { sectionsOf } from "../../kv/kv-state.ts";
+import { sectionsOf } from "../../kv/state/kv-state.ts";
 import type { ServerId } from "../../raft/entry.ts";
 import { ORIGIN } from "../../raft/snapshot-position.ts";
-import { replaceFile } from "../durable-files.ts";
-import type { FileSystem } from "../file-system.ts";
-import { LogRecords } from "../log-record.ts";
-import { encodeSegmentHeader } from "../segment.ts";
+import { replaceFile } from "../fs/durable-files.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { LogRecords } from "../log/log-record.ts";
+import { encodeSegmentHeader } from "../log/log-file.ts";
 import { isServerData, segmentName, snapshotName, type ServerFiles } from "../server-files.ts";
-import { SnapshotFileWriter } from "../snapshot-writer.ts";
+import { SnapshotFileWriter } from "../snapshot/snapshot-writer.ts";
 import { encodeStateFile } from "../state-file.ts";
 import { FORMAT_1_RESERVE, isFormat1Data } from "./format1-names.ts";
 import { readFormat1Server, readFormat1State, type Format1Server } from "./format1-server.ts";

@@ -1,9 +1,9 @@
 /**
  * Decides which writes in a log of format 1 take effect, by the rules of the release that wrote it. They differ from those
- * of kv/sessions.ts, and must never change.
+ * of kv/retries/sessions.ts, and must never change.
  */
-import { FifoMap } from "../../kv/fifo-map.ts";
-import type { Format1Ids } from "./format1-segment.ts";
+import { FifoMap } from "../../kv/retries/fifo-map.ts";
+import type { Format1Ids } from "./format1-log-file.ts";
 
 interface Session {
   /** No lower call is sent again. */

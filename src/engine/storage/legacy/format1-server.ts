@@ -1,11 +1,11 @@
 /** Reads the files of a server in format 1, decides whether it can start with them, and converts them in memory. */
 import type { Entry, ServerId } from "../../raft/entry.ts";
 import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
-import type { FileSystem } from "../file-system.ts";
+import type { FileSystem } from "../fs/file-system.ts";
 import { corrupted, unusable } from "../refusal.ts";
 import type { ServerFiles } from "../server-files.ts";
-import { readNamed, requireKnownTerm } from "../server-recovery.ts";
-import type { SnapshotContent } from "../store.ts";
+import { readNamed, requireKnownTerm } from "../recovery/server-recovery.ts";
+import type { SnapshotContent } from "../storage.ts";
 import { convertEntry } from "./format1-entry.ts";
 import { format1FilesInUse } from "./format1-names.ts";
 import { Format1Retries } from "./format1-retries.ts";
@@ -14,7 +14,7 @@ import {
   scanFormat1Segment,
   type Format1Entry,
   type Format1Segment,
-} from "./format1-segment.ts";
+} from "./format1-log-file.ts";
 import { readFormat1Snapshot } from "./format1-snapshot.ts";
 import { decodeFormat1State, type Format1State } from "./format1-state.ts";
 

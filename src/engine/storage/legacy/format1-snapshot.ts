@@ -15,18 +15,18 @@
  */
 import { crc32 } from "node:zlib";
 import { z } from "zod";
-import { KvStateLoader } from "../../kv/kv-state-loader.ts";
-import { TEXT_MARK } from "../../kv/retry-window.ts";
-import type { FileSystem } from "../file-system.ts";
+import { KvStateLoader } from "../../kv/state/kv-state-loader.ts";
+import { TEXT_MARK } from "../../kv/retries/retry-window.ts";
+import type { FileSystem } from "../fs/file-system.ts";
 import { corrupted, unusable, wrongFormat } from "../refusal.ts";
 import { FORMAT } from "../server-files.ts";
-import { chunksOf, readLines } from "../snapshot-file.ts";
-import type { SnapshotContent } from "../store.ts";
+import { chunksOf, readLines } from "../snapshot/snapshot-file.ts";
+import type { SnapshotContent } from "../storage.ts";
 import { checksumText } from "../text-record.ts";
 import { bytesOf, rowsOf } from "./format1-entry.ts";
 import { Format1Retries } from "./format1-retries.ts";
 import { membersOf, parseFields } from "./format1-state.ts";
-import { snapshotInfoOf } from "../snapshot-stream.ts";
+import { snapshotInfoOf } from "../snapshot/snapshot-stream.ts";
 import type { FileSum } from "../../kv/store/value-segment.ts";
 
 const OPENING = '[["';

@@ -7,7 +7,7 @@
  */
 import { socketProblem } from "../socket-problem.ts";
 import type { ByteStream } from "../tcp-socket.ts";
-import type { TurnQueue } from "../turn-queue.ts";
+import type { TurnQueue } from "../server/turn-queue.ts";
 import { FloodGuard, MIN_USEFUL_BYTES } from "./flood-guard.ts";
 import {
   checkFrame,
@@ -23,8 +23,8 @@ import {
 } from "./frame.ts";
 import { FrameReader } from "./frame-reader.ts";
 import { HeaderCollector, MAX_HEADER_BYTES } from "./header-collector.ts";
-import { HeaderDecoder } from "./header-decoder.ts";
-import type { HeaderField } from "./header-table.ts";
+import { HeaderDecoder } from "./hpack/header-decoder.ts";
+import type { HeaderField } from "./hpack/header-table.ts";
 import { Inbox } from "./inbox.ts";
 import { Intake } from "./intake.ts";
 import { Liveness, type LivenessOptions } from "./liveness.ts";

@@ -1,5 +1,5 @@
 import type { ByteStream } from "../tcp-socket.ts";
-import type { Task, TurnQueue } from "../turn-queue.ts";
+import type { Task, TurnQueue } from "../server/turn-queue.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
 
 /** Handles frames from `start` on, for a few milliseconds at most. Returns where it has stopped. */

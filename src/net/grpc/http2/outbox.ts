@@ -4,12 +4,12 @@
  * peer's windows (RFC 9113 §5.2) and the socket have room for them.
  */
 import type { ByteStream } from "../tcp-socket.ts";
-import type { Task, TurnQueue } from "../turn-queue.ts";
+import type { Task, TurnQueue } from "../server/turn-queue.ts";
 import { DEFAULT_MAX_FRAME_BYTES, FLAG, FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
 import { MIN_USEFUL_BYTES } from "./flood-guard.ts";
 import { FrameWriter } from "./frame-writer.ts";
-import { HeaderEncoder, type FixedFields } from "./header-encoder.ts";
-import type { HeaderField } from "./header-table.ts";
+import { HeaderEncoder, type FixedFields } from "./hpack/header-encoder.ts";
+import type { HeaderField } from "./hpack/header-table.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
 import { DEFAULT_WINDOW_BYTES, grownWindow, type PeerSettings } from "./settings.ts";
 import type { OutgoingData, Stream } from "./stream.ts";

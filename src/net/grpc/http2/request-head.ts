@@ -1,5 +1,5 @@
 import { ERROR, StreamError } from "./frame.ts";
-import type { HeaderField } from "./header-table.ts";
+import type { HeaderField } from "./hpack/header-table.ts";
 
 /** What an HTTP request says before its body. */
 export interface RequestHead {

@@ -1,6 +1,6 @@
 /** The settings of a connection (RFC 9113 §6.5.2). */
 import { ConnectionError, DEFAULT_MAX_FRAME_BYTES, ERROR } from "./frame.ts";
-import { DEFAULT_TABLE_BYTES } from "./header-table.ts";
+import { DEFAULT_TABLE_BYTES } from "./hpack/header-table.ts";
 
 export const SETTING = {
   headerTableBytes: 1,

@@ -1,5 +1,5 @@
-import type { HeaderField } from "./header-table.ts";
-import type { FixedFields } from "./header-encoder.ts";
+import type { HeaderField } from "./hpack/header-table.ts";
+import type { FixedFields } from "./hpack/header-encoder.ts";
 import type { Intake } from "./intake.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
 import type { Outbox } from "./outbox.ts";

@@ -1,7 +1,7 @@
 import * as fc from "fast-check";
 import type { AuthChange } from "../../../../src/engine/kv/auth/auth-change.ts";
 import { ACCESS } from "../../../../src/engine/kv/auth/permission.ts";
-import type { AuthCommand } from "../../../../src/engine/kv/command.ts";
+import type { AuthCommand } from "../../../../src/engine/kv/commands/command.ts";
 
 const user = fc.constantFrom("root", "ann", "b\xc3\xb6b");
 const role = fc.constantFrom("root", "reader", "\xc3\xb6");

@@ -4,7 +4,7 @@ import type { AuthChange } from "../../../../src/engine/kv/auth/auth-change.ts";
 import { AuthLoader } from "../../../../src/engine/kv/auth/auth-sections.ts";
 import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
 import { PermittedKeys } from "../../../../src/engine/kv/auth/permission.ts";
-import { decodeCommand, encodeCommand } from "../../../../src/engine/kv/command-codec.ts";
+import { decodeCommand, encodeCommand } from "../../../../src/engine/kv/commands/command-codec.ts";
 import { isInRange, keysWithPrefix, singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { applyAll, machineAfter, machineFrom, sectionsOf } from "../machines.ts";
 import { authChange, authCommand } from "./auth-arbitrary.ts";

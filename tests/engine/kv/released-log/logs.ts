@@ -1,7 +1,7 @@
 /** Commands on both sides of each limit of the release 08cada9. The numbers are spelled out: they must not follow today's code. */
 import type { AuthChange } from "../../../../src/engine/kv/auth/auth-change.ts";
-import type { Command } from "../../../../src/engine/kv/command.ts";
-import type { Operation, PutOperation, Transaction } from "../../../../src/engine/kv/transaction.ts";
+import type { Command } from "../../../../src/engine/kv/commands/command.ts";
+import type { Operation, PutOperation, Transaction } from "../../../../src/engine/kv/txn/transaction.ts";
 import { ALL_KEYS } from "./replay.ts";
 
 const IDS = { request: null, routed: null };

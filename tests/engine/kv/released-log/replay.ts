@@ -1,9 +1,9 @@
 /** Applies a log and describes what came of it. `record.ts` runs this with the code of a release, and the test with today's. */
 import { hash } from "node:crypto";
-import type { Command } from "../../../../src/engine/kv/command.ts";
+import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import type { CommandResult, KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
-import type { RangeOperation } from "../../../../src/engine/kv/transaction.ts";
-import { encodeResult } from "../../../../src/engine/kv/result-codec.ts";
+import type { RangeOperation } from "../../../../src/engine/kv/txn/transaction.ts";
+import { encodeResult } from "../../../../src/engine/kv/txn/result-codec.ts";
 
 export const FIXTURE = `${import.meta.dir}/08cada9.json.br`;
 

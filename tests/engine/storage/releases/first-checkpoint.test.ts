@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import type { FileSystem } from "../../../../src/engine/storage/file-system.ts";
+import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import type { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { Member, RAISE } from "../sample-member.ts";
 import { changesFrom, pairOf } from "../../kv/stores.ts";

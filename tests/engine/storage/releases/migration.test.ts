@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../../../src/base/errors.ts";
-import { readBackupFile } from "../../../../src/engine/storage/backup-file.ts";
-import type { FileSystem } from "../../../../src/engine/storage/file-system.ts";
+import { readBackupFile } from "../../../../src/backup/backup-file.ts";
+import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import { Format1Retries } from "../../../../src/engine/storage/legacy/format1-retries.ts";
-import { readNamed } from "../../../../src/engine/storage/server-recovery.ts";
+import { readNamed } from "../../../../src/engine/storage/recovery/server-recovery.ts";
 import { checksumText, encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import { recordedDisk, replay } from "./recorded.ts";
 

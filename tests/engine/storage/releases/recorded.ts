@@ -1,11 +1,11 @@
 /** The files that record.ts has packed, on a disk in memory. */
 import { dirname, resolve } from "node:path";
-import { decodeCommand } from "../../../../src/engine/kv/command-codec.ts";
+import { decodeCommand } from "../../../../src/engine/kv/commands/command-codec.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
-import type { FileSystem } from "../../../../src/engine/storage/file-system.ts";
-import { openServerStore } from "../../../../src/engine/storage/server-store.ts";
-import type { Recovered } from "../../../../src/engine/storage/store.ts";
+import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
+import { openServerStore } from "../../../../src/engine/storage/server-storage.ts";
+import type { Recovered } from "../../../../src/engine/storage/storage.ts";
 
 /** Use `durableCopy` for a disk to change. */
 export async function recordedDisk(commit: string): Promise<MemoryDisk> {

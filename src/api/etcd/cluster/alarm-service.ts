@@ -1,0 +1,108 @@
+/** Alarms that clients activate are replicated. A full disk is listed as an alarm, too, and ends by itself. */
+import { integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
+import { invalid } from "../../../base/received.ts";
+import { isSameAlarm, NO_SPACE, type Alarm } from "../../../engine/kv/cluster-info.ts";
+import type { Node } from "../../../engine/node/node.ts";
+import { NO_NEEDS } from "../../../auth/rights.ts";
+import { etcdError } from "../../../net/wire/etcd-errors.ts";
+import { alarmMemberOf } from "../../../engine/node/checks/corruption-alarms.ts";
+import type { Members } from "../../members.ts";
+import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
+
+const ALARM = "/etcdserverpb.Maintenance/Alarm";
+
+/** Values of AlarmAction. */
+const ACTIVATE = 1;
+const DEACTIVATE = 2;
+
+/** The names of the values of AlarmType. */
+const TYPES = ["NONE", "NOSPACE", "CORRUPT"];
+const NONE = 0;
+
+type MemberIds = Pick<Members, "memberIdOf" | "serverIdOf">;
+
+export interface AlarmContext extends EtcdContext {
+  readonly members: MemberIds;
+  readonly node: Pick<Node, "status" | "stall">;
+}
+
+export function alarmMethod(context: AlarmContext): EtcdMethod {
+  const { headers, node, machine, access, rights, members } = context;
+  const fieldOf = (alarm: Alarm): Field => alarmField(members, alarm);
+  const respond = (alarms: readonly Alarm[]): Buffer =>
+    Buffer.concat([headers.field(machine.revision), encodeMessage(alarms.map(fieldOf))]);
+
+  const list = (request: Buffer): Buffer => {
+    const wanted = decoded(request, decodeRequest).alarm.type;
+    const { id, diskFull } = node.status();
+    const ofDisk = { member: alarmMemberOf(id), type: NO_SPACE };
+    const { alarms } = diskFull
+      ? machine.clusterInfo.after({ kind: "alarm", alarm: ofDisk, isActive: true })
+      : machine.clusterInfo;
+    return encodeMessage(alarms.filter(({ type }) => wanted === NONE || type === wanted).map(fieldOf));
+  };
+  const listAtLeader = access.atLeader(ALARM, list);
+
+  const serve: Serve = async (_, request, call) => {
+    const { action, alarm: asked } = decoded(request, decodeRequest);
+    const isActive = action === ACTIVATE;
+    if (isActive || action === DEACTIVATE) {
+      await access.ready(call, () => ["root"]);
+      const alarm = asLogged(members, asked);
+      const wasActive = machine.clusterInfo.alarms.some((each) => isSameAlarm(each, alarm));
+      if (alarm.type === NONE || (!isActive && !wasActive)) return respond([]);
+      await access.write(call, ALARM, request, {
+        kind: "clusterInfo",
+        change: { kind: "alarm", alarm, isActive },
+      });
+      return respond([alarm]);
+    }
+    rights.check(call, NO_NEEDS);
+    // "etcdctl endpoint health" relies on this call, which at etcd needs a write.
+    if (node.stall !== null) throw etcdError("request timed out");
+    // Lists the full disk of this server, or else that of the leader, which stops all writes.
+    const { diskFull } = node.status();
+    if (diskFull) await access.resumed(call);
+    const fields = diskFull ? list(request) : await listAtLeader(call, request, NO_NEEDS);
+    return Buffer.concat([headers.field(machine.revision), fields]);
+  };
+  return [ALARM, method(context, serve)];
+}
+
+/** Returns an alarm as etcd lists it among the errors of Status. */
+export function alarmText(members: MemberIds, alarm: Alarm): string {
+  const memberId = shownMember(members, alarm);
+  return `${memberId === 0n ? "" : `memberID:${memberId} `}alarm:${TYPES[alarm.type] ?? alarm.type}`;
+}
+
+/** As at etcd, an alarm can have an id that no member has. That one stays as it is, here and in `shownMember`. */
+function asLogged(members: MemberIds, alarm: Alarm): Alarm {
+  const id = members.serverIdOf(BigInt(alarm.member));
+  return id === null ? alarm : { ...alarm, member: alarmMemberOf(id) };
+}
+
+function shownMember(members: MemberIds, { member }: Alarm): bigint {
+  const id = members.serverIdOf(BigInt(member));
+  return id === null ? BigInt(member) : members.memberIdOf(id);
+}
+
+function alarmField(members: MemberIds, alarm: Alarm): Field {
+  const fields: readonly Field[] = [
+    [1, shownMember(members, alarm)],
+    [2, alarm.type],
+  ];
+  return [2, encodeMessage(fields)];
+}
+
+function decodeRequest(cursor: MessageCursor): { readonly action: number; readonly alarm: Alarm } {
+  let [action, member, type] = [0, 0n, NONE];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === integerTag(1)) action = cursor.integer();
+    else if (tag === integerTag(2)) member = BigInt.asUintN(64, cursor.bigInteger());
+    else if (tag === integerTag(3)) type = cursor.integer();
+    else cursor.skip(tag & 7);
+  }
+  if (TYPES[type] === undefined) throw invalid("unknown alarm type");
+  return { action, alarm: { member: String(member), type } };
+}

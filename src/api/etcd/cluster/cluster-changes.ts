@@ -1,0 +1,200 @@
+/** The calls of etcd's clients that change the members of the cluster, or its leader. The leader makes the change. */
+import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import type { MemberAttributes } from "../../../engine/kv/cluster-info.ts";
+import { pause } from "../../../engine/node/clock.ts";
+import type { ChangeRefusal, ConfigurationChange } from "../../../engine/raft/configuration.ts";
+import type { ServerId } from "../../../engine/raft/entry.ts";
+import { askStatus } from "../../../net/probe.ts";
+import { commitChange } from "../../configuration-change.ts";
+import { peerAddressOf, UNSTARTED } from "../../members.ts";
+import { NO_NEEDS } from "../../../auth/rights.ts";
+import { memberFields, type ClusterContext } from "./cluster-service.ts";
+import { etcdError, type EtcdErrorText } from "../../../net/wire/etcd-errors.ts";
+import { decoded, method, type EtcdMethod, type Serve } from "../method.ts";
+import type { Answerer } from "../../../routing/leader-desk.ts";
+
+const MOVE_LEADER = "/etcdserverpb.Maintenance/MoveLeader";
+
+/** A busy server must not be taken for a free address. etcdctl waits five seconds for the whole change. */
+const PROBE_TIMEOUT_MS = 2000;
+const PROBE_PAUSE_MS = 300;
+/** A removed member needs about a second to notice its removal and stop. */
+const MAX_PROBES = 8;
+const MAX_PEER_URLS = 16;
+
+/** etcd answers this one without a header. */
+const NO_FIELDS = Buffer.alloc(0);
+
+interface ChangeContext extends ClusterContext {
+  readonly deadlineMs: number;
+}
+
+/** Makes a change at the leader. Resolves to the fields of the response, and rejects with GrpcError. */
+type Change = (context: ChangeContext, request: Buffer) => Promise<readonly Field[]>;
+
+export function clusterChanges(context: ClusterContext): readonly EtcdMethod[] {
+  const { node, access, headers, clock } = context;
+
+  // One change at a time: two new members would otherwise get the same id.
+  let previous: Promise<unknown> = Promise.resolve();
+
+  const change = (name: string, make: Change): EtcdMethod => {
+    const path = `/etcdserverpb.Cluster/${name}`;
+    const answerer: Answerer = async (request, timeoutMs) => {
+      const deadlineMs = clock.nowMs() + timeoutMs;
+      const fields = previous.then(() => {
+        if (clock.nowMs() >= deadlineMs) throw etcdError("request timed out");
+        return make({ ...context, deadlineMs }, request);
+      });
+      previous = fields.catch(() => {});
+      return encodeMessage(await fields);
+    };
+    const ask = access.atLeader(path, answerer, { isChange: true });
+    const serve: Serve = async (_, request, call) => {
+      const fields = await ask(call, request, NO_NEEDS);
+      return Buffer.concat([headers.field(0), fields]);
+    };
+    return [path, method(context, serve)];
+  };
+
+  const transfer: Answerer = async (request) => {
+    const outcome = await node.transferLeadership(namedServer(context, request, "bad leader transferee"));
+    if (outcome.kind === "done" || (outcome.kind === "refused" && outcome.why === "self")) return NO_FIELDS;
+    throw etcdError(outcome.kind === "refused" ? "bad leader transferee" : "request timed out");
+  };
+  const askToTransfer = access.atLeader(MOVE_LEADER, transfer, { isChange: true });
+  const moveLeader: Serve = (_, request, call) => askToTransfer(call, request, NO_NEEDS);
+
+  return [
+    change("MemberAdd", add),
+    change("MemberUpdate", update),
+    change("MemberPromote", promote),
+    change("MemberRemove", remove),
+    [MOVE_LEADER, method(context, moveLeader)],
+  ];
+}
+
+const add: Change = async (context, request) => {
+  const { address, peerUrls } = decodePeerUrls(request, 1);
+  const isLearner = decoded(request, (cursor) => cursor.find(integerTag(2)) && cursor.integer() !== 0);
+  const learners = context.members.list().filter((member) => member.isLearner);
+  if (isLearner && learners.length >= context.maxLearners) throw etcdError(REFUSALS.tooMany);
+  const id = context.members.unusedId();
+  await requireFreeAddress(context, id, address);
+  await recordSchemes(context, peerUrls);
+  await record(context, id, { ...UNSTARTED, peerUrls, isLearner });
+  await commit(context, { kind: "add", id, address });
+  const added = context.members.list().filter((member) => member.id === id);
+  return [...memberFields(2, context.members, added), ...memberFields(3, context.members)];
+};
+
+const update: Change = async (context, request) => {
+  const id = namedServer(context, request);
+  const { address, peerUrls } = decodePeerUrls(request, 2);
+  const member = context.members.list().find((each) => each.id === id);
+  if (member === undefined) throw etcdError("member not found");
+  await recordSchemes(context, peerUrls);
+  if (member.address !== address) {
+    await requireFreeAddress(context, id, address);
+    await commit(context, { kind: "move", id, address });
+  }
+  await record(context, id, { peerUrls });
+  return memberFields(2, context.members);
+};
+
+const promote: Change = async (context, request) => {
+  const id = namedServer(context, request);
+  if (context.members.unstarted().some((member) => member.id === id)) throw etcdError(REFUSALS.notCaughtUp);
+  await commit(context, { kind: "promote", id });
+  return memberFields(2, context.members);
+};
+
+const remove: Change = async (context, request) => {
+  await commit(context, { kind: "remove", id: namedServer(context, request) });
+  return memberFields(2, context.members);
+};
+
+/** Returns the server whose member id is field 1 of the request. Throws GrpcError. */
+function namedServer(
+  { members }: ClusterContext,
+  request: Buffer,
+  ifUnknown: EtcdErrorText = "member not found",
+): ServerId {
+  const memberId = decoded(request, (cursor) => (cursor.find(integerTag(1)) ? cursor.bigInteger() : 0n));
+  const id = members.serverIdOf(BigInt.asUintN(64, memberId));
+  if (id === null) throw etcdError(ifUnknown);
+  return id;
+}
+
+async function commit(context: ChangeContext, change: ConfigurationChange): Promise<void> {
+  const outcome = await commitChange(context, change, context.deadlineMs);
+  if (outcome.kind === "refused") throw etcdError(REFUSALS[outcome.why]);
+  if (outcome.kind !== "done") throw etcdError("request timed out");
+}
+
+async function record(
+  { node }: ChangeContext,
+  id: ServerId,
+  attributes: Partial<MemberAttributes>,
+): Promise<void> {
+  const change = { kind: "member", id, attributes } as const;
+  const outcome = await node.put({ kind: "clusterInfo", change, request: null, routed: null });
+  if (outcome.kind !== "done") throw etcdError("request timed out");
+}
+
+/** Records the peer URLs that earlier releases have not recorded, before the cluster gets URLs with another scheme. */
+async function recordSchemes(context: ChangeContext, newUrls: readonly string[]): Promise<void> {
+  const members = context.members.withoutRecordedUrls();
+  const urls = [...newUrls, ...members.flatMap(({ peerUrls }) => peerUrls)];
+  if (new Set(urls.map((url) => url.split(":", 1)[0])).size === 1) return;
+  await Promise.all(members.map(({ id, peerUrls }) => record(context, id, { peerUrls })));
+}
+
+/**
+ * Rejects if another server of the cluster has the address, also under another host name or as a removed member. Server `id`
+ * would be unreachable there.
+ */
+async function requireFreeAddress(
+  { members, clusterId, clock }: ChangeContext,
+  id: ServerId,
+  address: string,
+): Promise<void> {
+  const isListed = members.list().some((member) => member.address === address);
+  if (isListed) throw etcdError(REFUSALS.addressTaken);
+  for (let probes = 0; probes < MAX_PROBES; probes++) {
+    const status = await askStatus(address, PROBE_TIMEOUT_MS);
+    if (status instanceof RaftKvError || status.clusterId !== clusterId || status.id === id) return;
+    await pause(clock, PROBE_PAUSE_MS);
+  }
+  throw etcdError(REFUSALS.addressTaken);
+}
+
+function decodePeerUrls(
+  request: Buffer,
+  field: number,
+): { readonly address: string; readonly peerUrls: readonly string[] } {
+  const peerUrls = decoded(request, (cursor: MessageCursor) => {
+    const urls: string[] = [];
+    while (urls.length <= MAX_PEER_URLS && cursor.find(bytesTag(field))) urls.push(cursor.byteString());
+    return urls;
+  });
+  const address = peerAddressOf(peerUrls);
+  if (address === null || peerUrls.length > MAX_PEER_URLS) throw etcdError("given member URLs are invalid");
+  return { address, peerUrls };
+}
+
+const REFUSALS: Readonly<Record<ChangeRefusal, EtcdErrorText>> = {
+  notReady: "unhealthy cluster",
+  inProgress: "unhealthy cluster",
+  transferring: "unhealthy cluster",
+  member: "member ID already exist",
+  addressTaken: "Peer URLs already exists",
+  tooMany: "too many learner members in cluster",
+  unknownMember: "member not found",
+  voter: "can only promote a learner member",
+  notCaughtUp: "can only promote a learner member which is in sync with leader",
+  lastVoter: "re-configuration failed due to not enough started members",
+  noQuorum: "re-configuration failed due to not enough started members",
+};

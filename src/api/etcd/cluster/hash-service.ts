@@ -1,0 +1,60 @@
+/** Hashes of all keys, with which clients compare the servers. */
+import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
+import type { ServerCall } from "../../../net/grpc/server/server-call.ts";
+import type { Revision } from "../../../engine/kv/key-version.ts";
+import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
+import { NO_NEEDS } from "../../../auth/rights.ts";
+import { inSteps } from "../long-range.ts";
+import { decoded, firstInteger, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
+import { etcdError } from "../../../net/wire/etcd-errors.ts";
+import { REFUSALS } from "../store-access.ts";
+import { Pace } from "../../../engine/kv/steps.ts";
+import { ETCD_HASH_VERSION } from "../../../engine/kv/cluster-version.ts";
+import { earlierKeyHash } from "../../../engine/kv/legacy/key-hash.ts";
+import { keyHash } from "../../../etcd-files/key-hash.ts";
+
+/** How many keys are hashed in one step. */
+const STEP = 1024;
+
+export function hashService(context: EtcdContext): readonly EtcdMethod[] {
+  return [
+    ["/etcdserverpb.Maintenance/Hash", method(context, hash)],
+    ["/etcdserverpb.Maintenance/HashKV", method(context, hashKv)],
+  ];
+}
+
+const hash: Serve = async (context, _, call) => {
+  const { access, machine, headers } = context;
+  await access.local(call, NO_NEEDS);
+  const { revision } = machine;
+  return Buffer.concat([
+    headers.field(revision),
+    encodeMessage([[2, await hashAt(context, revision, call)]]),
+  ]);
+};
+
+const hashKv: Serve = async (context, request, call) => {
+  const { access, machine, headers } = context;
+  const wanted = decoded(request, firstInteger);
+  await access.local(call, NO_NEEDS);
+  const revision = wanted > 0 ? wanted : machine.revision;
+  const { compactedRevision } = machine.store;
+  const fields = [
+    [2, await hashAt(context, revision, call)],
+    // Before the first compaction it is -1.
+    [3, compactedRevision || -1],
+    [4, revision],
+  ] as const;
+  return Buffer.concat([headers.field(machine.revision), encodeMessage(fields)]);
+};
+
+/**
+ * Resolves to the same number at all members that have the same compacted revision. The first step pins the store, and is taken
+ * at once: a snapshot may replace the store in any later turn.
+ */
+function hashAt({ machine, queue }: EtcdContext, revision: Revision, call: ServerCall): Promise<number> {
+  const refusal = revisionRefusal(machine.store, revision);
+  if (refusal !== null) throw etcdError(REFUSALS[refusal]);
+  const hashOf = machine.clusterInfo.version >= ETCD_HASH_VERSION ? keyHash : earlierKeyHash;
+  return inSteps(queue, call, hashOf(machine.store, revision, new Pace(STEP)));
+}

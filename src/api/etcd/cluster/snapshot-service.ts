@@ -1,0 +1,154 @@
+/**
+ * Streams a backup in etcd's format, straight from the store: it needs no disk space. With a leader, it contains every write that
+ * was acknowledged before the call. Without one, it contains what this member has applied.
+ */
+import { RaftKvError } from "../../../base/errors.ts";
+import { bytesTag } from "../../../base/protobuf/message-cursor.ts";
+import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
+import type { Logger } from "../../../base/observability/logger.ts";
+import { prefixOf } from "../../../net/grpc/message.ts";
+import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
+import { etcdError } from "../../../net/wire/etcd-errors.ts";
+import { NEW_PASSWORD_NEEDED, usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
+import type { StateParts } from "../../../engine/kv/state/kv-state.ts";
+import type { GiveWay } from "../../../engine/kv/store/pins.ts";
+import { pause } from "../../../engine/node/clock.ts";
+import type { Node } from "../../../engine/node/node.ts";
+import type { FileChunk } from "../../../etcd-files/bbolt/bulk-writer.ts";
+import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
+import type { SnapshotHeader } from "../../../engine/storage/snapshot/snapshot-file.ts";
+import { NO_NEEDS } from "../../../auth/rights.ts";
+import { RETRY_MS } from "../../../routing/write-routing.ts";
+import { ETCD_VERSION } from "../header.ts";
+import { checkLeader } from "../leader-requirement.ts";
+import type { EtcdContext, EtcdMethod } from "../method.ts";
+
+export const SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot";
+
+/** Enough for an election. */
+const LEADER_MS = 2000;
+/** How long a member that has a leader may take to catch up. */
+const CATCH_UP_MS = 7000;
+/** A client that does not read keeps the history from being freed (W8). */
+const IDLE_MS = 5 * 60_000;
+/** While the store is only near a limit, a backup goes on if its client has taken a chunk within this time. */
+const PROGRESS_MS = 2000;
+
+const GAVE_WAY = new GrpcError(
+  STATUS.unavailable,
+  "the snapshot was given up: this member needs the space of the compacted revisions that it has. Save another one",
+);
+
+export interface SnapshotContext extends Pick<
+  EtcdContext,
+  "machine" | "rights" | "queue" | "clock" | "hasLeader"
+> {
+  readonly node: Pick<Node, "read" | "status" | "termAt">;
+  readonly clusterId: string;
+  readonly log: Pick<Logger, "warn">;
+}
+
+export function snapshotMethod(context: SnapshotContext): EtcdMethod {
+  const serve = (stream: ServerStream): Promise<void> =>
+    sendBackup(context, stream).catch((error: unknown) => {
+      throw error instanceof RaftKvError ? new GrpcError(STATUS.unavailable, error.message) : error;
+    });
+  return [SNAPSHOT, streaming(serve, context.queue)];
+}
+
+async function sendBackup(context: SnapshotContext, stream: ServerStream): Promise<void> {
+  const { rights, queue, log, clock } = context;
+  const { call } = stream;
+  checkLeader(context, call);
+  const isCurrent = await catchUp(context, stream);
+  rights.check(call, NO_NEEDS);
+  let progressMs = clock.nowMs();
+  const { header, state } = await freeze(context, (pressure) => {
+    if (pressure === "near" && clock.nowMs() - progressMs < PROGRESS_MS) return;
+    state.store.release();
+    call.fail(GAVE_WAY);
+  });
+  try {
+    const { revision } = state.store;
+    if (!isCurrent)
+      log.warn("a snapshot is sent without a quorum, and may lack the latest writes", { revision });
+    const users = usersWithoutBcrypt(state.auth);
+    if (users.length > 0) log.warn(NEW_PASSWORD_NEEDED, { users });
+    const chunks = etcdSnapshot(header, state);
+    for (;;) {
+      const step = await queue.run(() => (call.isOver ? null : chunks.next()), call.connection);
+      if (step === null || step.done === true) return;
+      if (step.value !== null) await sendChunk(context, stream, step.value);
+      progressMs = clock.nowMs();
+    }
+  } finally {
+    state.store.release();
+  }
+}
+
+/** Resolves to true when this member has applied everything that was acknowledged, and to false if no leader can confirm that. */
+async function catchUp({ node, rights, clock }: SnapshotContext, stream: ServerStream): Promise<boolean> {
+  const startMs = clock.nowMs();
+  const leaderMs = Math.min(LEADER_MS, (stream.call.remainingMs ?? Infinity) / 2);
+  for (;;) {
+    const { kind } = await node.read();
+    if (kind === "ready") return true;
+    if (kind === "overloaded") throw etcdError("too many requests");
+    if (kind === "stopping") throw etcdError("server stopped");
+    const { leaderId, role, diskFull } = node.status();
+    const waitedMs = clock.nowMs() - startMs;
+    // A new leader with a full disk commits nothing, and confirms no read.
+    const lacksLeader = leaderId === null || (role === "leader" && diskFull);
+    if (lacksLeader && waitedMs >= leaderMs && !rights.isCatchingUp) return false;
+    if (waitedMs >= CATCH_UP_MS || stream.signal.aborted) {
+      const why = diskFull ? "its disk is full" : "it has not caught up";
+      throw new GrpcError(
+        STATUS.unavailable,
+        `this member lacks the latest writes, because ${why}: ask another one`,
+      );
+    }
+    await pause(clock, RETRY_MS);
+  }
+}
+
+/** Waits until the state is between two entries. */
+async function freeze(
+  context: SnapshotContext,
+  giveWay: GiveWay,
+): Promise<{ readonly header: SnapshotHeader; readonly state: StateParts }> {
+  const { node, machine, clusterId, clock } = context;
+  for (;;) {
+    const { configuration } = node.status();
+    const index = machine.appliedIndex;
+    if (index === 0 || configuration.length === 0)
+      throw new GrpcError(STATUS.unavailable, "this member has no data yet: ask another one");
+    // The term is unknown while a leader's snapshot is about to replace the state.
+    const term = node.termAt(index);
+    if (term !== null && !machine.isApplying) {
+      const header = { clusterId, position: { index, term }, configuration };
+      return { header, state: machine.freezeWithHistory(giveWay) };
+    }
+    await pause(clock, 1);
+  }
+}
+
+/** Sends a SnapshotResponse. Its blob comes last, so that it is not copied. */
+async function sendChunk(
+  { clock }: SnapshotContext,
+  stream: ServerStream,
+  { bytes, remainingBytes }: FileChunk,
+): Promise<void> {
+  const fields = new MessageWriter(64);
+  fields.integer(bytes.length);
+  fields.integer(bytesTag(3));
+  fields.field(4, ETCD_VERSION);
+  fields.field(2, remainingBytes);
+  fields.bytes(prefixOf(fields.byteLength + bytes.length));
+  stream.call.sendPart(fields.toBuffer(0));
+  const idle = Promise.withResolvers<never>();
+  const timer = clock.setTimer(IDLE_MS, () => {
+    idle.reject(new GrpcError(STATUS.deadlineExceeded, "the client has stopped reading the snapshot"));
+  });
+  await Promise.race([stream.send(bytes), idle.promise]).finally(() => timer.cancel());
+}

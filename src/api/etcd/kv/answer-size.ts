@@ -1,0 +1,31 @@
+/** Which calls may have a large answer that exists before their client has room for it. Fewer of them are served at a time. */
+import { integerTag } from "../../../base/protobuf/message-cursor.ts";
+import type { AnswerSize } from "../../../net/grpc/server/unary-method.ts";
+import { decoded } from "../method.ts";
+import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../request-limits.ts";
+
+/** So 128 are served for a connection, and 256 for all. */
+const EXPECTED_BYTES = 28 * 1024;
+
+/** An answer up to this size needs no room of its own: the room for serving its call covers it, or nearly. */
+export const UNCLAIMED_BYTES = 32 * 1024;
+
+/** The method checks the size, by the limit that is configured. */
+const ANY_SIZE: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity };
+
+export const MAY_BE_LARGE: AnswerSize = () => EXPECTED_BYTES;
+
+/** Returns null for a write that never returns values. The function throws GrpcError for a malformed request. */
+export function answerSizeOfWrite(path: string): AnswerSize | null {
+  if (path === "/etcdserverpb.KV/Txn") return MAY_BE_LARGE;
+  const field = PREV_KV[path];
+  if (field === undefined) return null;
+  return (request) =>
+    decoded(request, (cursor) => cursor.find(integerTag(field)), ANY_SIZE) ? EXPECTED_BYTES : 0;
+}
+
+/** The number of the field `prev_kv`. */
+const PREV_KV: Readonly<Record<string, number>> = {
+  "/etcdserverpb.KV/Put": 4,
+  "/etcdserverpb.KV/DeleteRange": 3,
+};

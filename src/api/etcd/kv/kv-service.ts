@@ -1,0 +1,278 @@
+/** The service KV of etcd. */
+import { isDamage } from "../../../base/errors.ts";
+import { bytesTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { MAX_RESULT_KEYS } from "../../../engine/kv/commands/admission.ts";
+import { FIRST_VERSION } from "../../../engine/kv/cluster-version.ts";
+import { readKey, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
+import { Pace } from "../../../engine/kv/steps.ts";
+import { oldestRevisionOf, runTransaction } from "../../../engine/kv/txn/transaction-run.ts";
+import { ViewedPut } from "../../../engine/kv/commands/command-codec.ts";
+import type { CommandContent } from "../../../engine/kv/commands/command.ts";
+import { NO_LEASE, type Revision } from "../../../engine/kv/key-version.ts";
+import { listsOf, writeResult } from "../../../engine/kv/txn/result-codec.ts";
+import {
+  decodeDelete,
+  decodePut,
+  decodeRange,
+  decodeTransaction,
+} from "../../../engine/kv/txn/transaction-codec.ts";
+import type {
+  Operation,
+  OperationResult,
+  PutOperation,
+  RangeOperation,
+  Transaction,
+} from "../../../engine/kv/txn/transaction.ts";
+import { pause } from "../../../engine/node/clock.ts";
+import { ClientPin } from "../../../engine/watch/client-pin.ts";
+import { needsOfOperation, type Need } from "../../../auth/rights.ts";
+import { etcdError } from "../../../net/wire/etcd-errors.ts";
+import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import { answerSizeOfWrite } from "./answer-size.ts";
+import { inTurns, underPin } from "../long-range.ts";
+import { responseInSteps, SMALL_BYTES } from "../long-result.ts";
+import { decoded, firstInteger, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
+import { RANGE_STREAM, rangeStream } from "./range-stream.ts";
+import { repeatedAt } from "./repeated-read.ts";
+import { isRaised } from "../request-limits.ts";
+import { REFUSALS } from "../store-access.ts";
+import {
+  checkChanges,
+  checkComparisons,
+  checkOverlap,
+  comparesRanges,
+  maxScansOf,
+} from "./transaction-check.ts";
+
+const TXN = "/etcdserverpb.KV/Txn";
+
+export function kvService(context: EtcdContext): readonly EtcdMethod[] {
+  return [
+    ["/etcdserverpb.KV/Range", method(context, range)],
+    [RANGE_STREAM, rangeStream(context)],
+    write(context, "Put", (request) => plainPut(request) ?? commandOf(decodePut(request))),
+    write(context, "DeleteRange", (request) => ({ kind: "operation", operation: decodeDelete(request) })),
+    [TXN, method(context, transaction, answerSizeOfWrite(TXN))],
+    write(context, "Compact", (request) => ({ kind: "compact", revision: firstInteger(request) })),
+  ];
+}
+
+function write(
+  context: EtcdContext,
+  name: string,
+  parse: (request: MessageCursor) => CommandContent,
+): EtcdMethod {
+  const path = `/etcdserverpb.KV/${name}`;
+  const serve: Serve = (_, request, call) => {
+    const content = decoded(request, parse, context.requestLimits);
+    if (!hasLowerLimits(context)) return change(context, call, path, request, content);
+    return untilAdmitted(context, () => decoded(request, parse)).then(() =>
+      change(context, call, path, request, content),
+    );
+  };
+  return [path, method(context, serve, answerSizeOfWrite(path))];
+}
+
+/** A member of 08cada9 cannot decode a transaction beyond the default limits, nor receive every size. */
+function hasLowerLimits({ machine, requestLimits }: EtcdContext): boolean {
+  return machine.clusterInfo.version === FIRST_VERSION && isRaised(requestLimits);
+}
+
+/** A new cluster has version 1 for a moment, too. Its first clients must not notice that. */
+const VERSION_WAIT_MS = 3000;
+const VERSION_POLL_MS = 50;
+
+/** Resolves if `checkByDefaults` throws nothing, or when the configured limits hold. Rejects with its error if that takes long. */
+async function untilAdmitted(context: EtcdContext, checkByDefaults: () => void): Promise<void> {
+  try {
+    checkByDefaults();
+  } catch (error) {
+    for (let waitedMs = 0; hasLowerLimits(context); waitedMs += VERSION_POLL_MS) {
+      if (waitedMs >= VERSION_WAIT_MS) throw error;
+      await pause(context.clock, VERSION_POLL_MS);
+    }
+  }
+}
+
+function change(
+  context: EtcdContext,
+  call: ServerCall,
+  path: string,
+  request: Buffer,
+  content: CommandContent,
+): Promise<Buffer | LongMessage> {
+  return context.access.apply(call, path, request, content, ({ revision, response }, long) =>
+    long === undefined
+      ? context.headers.response(revision, (out) => out.byteString(response))
+      : longAnswer(context, call, content, revision, long),
+  );
+}
+
+function longAnswer(
+  context: EtcdContext,
+  call: ServerCall,
+  content: CommandContent,
+  revision: Revision,
+  long: OperationResult,
+): Promise<Buffer | LongMessage> {
+  // A transaction may have read older revisions.
+  const named = content.kind === "operation" ? oldestRevisionOf(content.operation) : Infinity;
+  const hasVersions = listsOf(long).some(({ length }) => length > 0);
+  const oldest = hasVersions ? Math.min(revision - 1, named) : revision;
+  return pinned(context, call, oldest, responseInSteps(context.headers.field(revision), long)).catch(
+    (error: unknown) => {
+      // The write has taken effect, and clients take DATA_LOSS for a refusal (C8).
+      throw isDamage(error) ? etcdError("request timed out") : error;
+    },
+  );
+}
+
+/** Resolves to the response. Pins a revision until nothing more is read for it. */
+async function pinned(
+  { queue, machine, clock }: EtcdContext,
+  call: ServerCall,
+  revision: Revision,
+  steps: Generator<number | void, Buffer | LongMessage, void>,
+): Promise<Buffer | LongMessage> {
+  const pin = new ClientPin(machine, clock, revision);
+  try {
+    const response = await inTurns(queue, call, steps, pin);
+    if ("pieces" in response) return { ...underPin(response, pin), release: () => pin.release() };
+    pin.release();
+    return response;
+  } catch (error) {
+    pin.release();
+    throw error;
+  }
+}
+
+/** Answers a range, or a transaction that only reads, by the state at `repeated`; 0: the present one. */
+function read(
+  context: EtcdContext,
+  call: ServerCall,
+  operation: RangeOperation | Transaction,
+  repeated: Revision = 0,
+): Promise<Buffer | LongMessage> {
+  const { store } = context.machine;
+  const refusal = revisionRefusal(store, repeated);
+  if (refusal !== null) throw etcdError(REFUSALS[refusal]);
+  const revision = repeated > 0 ? repeated : store.revision;
+  const run = { store, revision, pace: new Pace(store.segments.tuning.stepKeys) };
+  function* steps(): Generator<number | void, Buffer | LongMessage, void> {
+    const all: Transaction =
+      operation.kind === "range"
+        ? { kind: "transaction", compare: [], success: [operation], failure: [] }
+        : operation;
+    const outcome = yield* runTransaction(
+      { ...run, maxResultKeys: all === operation ? MAX_RESULT_KEYS : Infinity },
+      all,
+    );
+    if (outcome.kind === "refused") throw etcdError(REFUSALS[outcome.why]);
+    const result = all === operation ? outcome.result : (outcome.result.results[0] ?? outcome.result);
+    return yield* responseInSteps(context.headers.field(revision), result);
+  }
+  const oldest = Math.max(store.compactedRevision, Math.min(revision, oldestRevisionOf(operation)));
+  return pinned(context, call, oldest, steps());
+}
+
+/** Returns null unless the request is a key and then a value, as clients send most puts. Leaves the cursor where it is. */
+function plainPut({ bytes, at, end }: MessageCursor): CommandContent | null {
+  const cursor = new MessageCursor(bytes, at, end);
+  if (cursor.nextTag() !== bytesTag(1)) return null;
+  const key = cursor.byteString();
+  if (key === "" || cursor.nextTag() !== bytesTag(2)) return null;
+  const length = cursor.integer();
+  return cursor.at + length === end
+    ? new ViewedPut(key, { bytes, start: cursor.at, length }, null, null)
+    : null;
+}
+
+/** Most puts have no options. Their short form halves the time to apply them. */
+function commandOf(operation: PutOperation): CommandContent {
+  const { key, value, lease, wantsFormer } = operation;
+  const isPlain = value !== null && lease === NO_LEASE && !wantsFormer;
+  return isPlain ? { kind: "put", key, value } : { kind: "operation", operation };
+}
+
+/** A transaction that only reads is not written to the log. */
+const transaction: Serve = (context, request, call) => {
+  const { requestLimits: limits } = context;
+  const operation = decoded(request, (cursor) => decodeTransaction(cursor, limits.maxOperations), limits);
+  checkChanges(operation, limits);
+  return hasLowerLimits(context) || comparesRanges(operation)
+    ? admitTransaction(context, call, request, operation).then(() =>
+        serveTransaction(context, call, request, operation),
+      )
+    : serveTransaction(context, call, request, operation);
+};
+
+/** Resolves when the limits of a transaction may be checked. */
+async function admitTransaction(
+  context: EtcdContext,
+  call: ServerCall,
+  request: Buffer,
+  operation: Transaction,
+): Promise<void> {
+  if (hasLowerLimits(context) && !isReadOnly(operation)) {
+    await untilAdmitted(context, () => checkChanges(decoded(request, (cursor) => decodeTransaction(cursor))));
+  }
+  if (!comparesRanges(operation)) return;
+  // The limit reveals how many keys a range has, and thereby their names. So the rights come first.
+  const needs = (): Iterable<Need> => needsOfOperation(operation, context.machine.store);
+  try {
+    context.rights.check(call, needs);
+  } catch {
+    // This server may not know yet that the right was granted.
+    await context.access.ready(call, needs);
+  }
+}
+
+function serveTransaction(
+  context: EtcdContext,
+  call: ServerCall,
+  request: Buffer,
+  operation: Transaction,
+): Promise<Buffer | LongMessage> {
+  const { machine, access } = context;
+  checkOverlap(operation, maxScansOf(context.requestLimits));
+  checkComparisons(machine, operation);
+  if (!isReadOnly(operation)) return change(context, call, TXN, request, { kind: "operation", operation });
+  const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
+  const isReady = isSerializable(operation) ? access.local(call, needs) : access.ready(call, needs);
+  return isReady.then(() => read(context, call, operation, repeatedAt(request)));
+}
+
+function isReadOnly(operation: Operation): boolean {
+  if (operation.kind !== "transaction") return operation.kind === "range";
+  return operation.success.every(isReadOnly) && operation.failure.every(isReadOnly);
+}
+
+const range: Serve = (context, request, call) => {
+  const { machine, access } = context;
+  const operation = decoded(request, decodeRange);
+  const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
+  const respond = (): ReturnType<Serve> | null => answerRange(context, call, operation);
+  return operation.serializable
+    ? access.local(call, needs).then(respond)
+    : access.whenReady(call, needs, respond);
+};
+
+function answerRange(
+  context: EtcdContext,
+  call: ServerCall,
+  operation: RangeOperation,
+): ReturnType<Serve> | null {
+  const { machine, headers } = context;
+  // Most ranges are one key, which would take 2 µs longer to read and encode in steps.
+  const found = operation.revision === 0 ? readKey(machine.store, operation, machine.revision) : null;
+  if (found === null || !found.versions.haveValuesUpTo(SMALL_BYTES)) return read(context, call, operation);
+  machine.store.counts.ranges += 1;
+  // Through a promise, the answer would wait for those of all reads that were confirmed with it.
+  call.reply(headers.response(found.revision, (out) => writeResult(out, found)));
+  return null;
+}
+
+/** True without operations, too: then etcd compares with the state of the server, which may be out of date. */
+function isSerializable({ success, failure }: Transaction): boolean {
+  return [...success, ...failure].every((operation) => operation.kind === "range" && operation.serializable);
+}

@@ -1,0 +1,169 @@
+/** RangeStream of etcd: the keys of a range at one revision, in chunks. Only the last chunk has the header, `more` and `count`. */
+import type { Revision } from "../../../engine/kv/key-version.ts";
+import type { KeyRange } from "../../../engine/kv/key-range.ts";
+import { readRange, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
+import { Pace, type Steps } from "../../../engine/kv/steps.ts";
+import type { RevisionStore } from "../../../engine/kv/store/revision-store.ts";
+import { countAt, visitAt } from "../../../engine/kv/store/store-queries.ts";
+import { VersionList } from "../../../engine/kv/store/version-list.ts";
+import { KEY, LENGTH, type VersionId } from "../../../engine/kv/store/version-table.ts";
+import { decodeRange } from "../../../engine/kv/txn/transaction-codec.ts";
+import type { RangeOperation, RangeResult } from "../../../engine/kv/txn/transaction.ts";
+import { ClientPin } from "../../../engine/watch/client-pin.ts";
+import { needsOfOperation, type Need } from "../../../auth/rights.ts";
+import type { Method } from "../../../net/grpc/server/server-call.ts";
+import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
+import { etcdError } from "../../../net/wire/etcd-errors.ts";
+import { checkLeader } from "../leader-requirement.ts";
+import { inSteps, underPin } from "../long-range.ts";
+import { asField, responseInSteps, whole } from "../long-result.ts";
+import { decoded, type EtcdContext } from "../method.ts";
+import { REFUSALS } from "../store-access.ts";
+
+export const RANGE_STREAM = "/etcdserverpb.KV/RangeStream";
+
+/** As in etcd, the first chunk has ten keys, and each one twice as many as the last. */
+export const FIRST_CHUNK_KEYS = 10;
+export const MAX_CHUNK_KEYS = 2048;
+/** Of the keys and values of a chunk, unless it has only one. */
+export const CHUNK_BYTES = 1024 * 1024;
+
+/** Throws GrpcError if the request is malformed, or asks for what a stream cannot do. */
+export function decodeStreamedRange(request: Buffer): RangeOperation {
+  const operation = decoded(request, decodeRange);
+  const { order, sortBy, minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } = operation;
+  if (order === "descending" || (order === "ascending" && sortBy !== "key"))
+    throw new GrpcError(STATUS.unimplemented, "RangeStream does not support custom sort orders");
+  if ([minModRevision, maxModRevision, minCreateRevision, maxCreateRevision].some((bound) => bound !== 0))
+    throw new GrpcError(STATUS.unimplemented, "RangeStream does not support revision filters");
+  return operation;
+}
+
+export function rangeStream(context: EtcdContext): Method {
+  const { machine, access, clock } = context;
+  return streaming(async (stream) => {
+    for await (const request of stream) {
+      const { call } = stream;
+      checkLeader(context, call);
+      const operation = decodeStreamedRange(request);
+      const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
+      await (operation.serializable ? access.local(call, needs) : access.ready(call, needs));
+      const refusal = revisionRefusal(machine.store, operation.revision);
+      if (refusal !== null) throw etcdError(REFUSALS[refusal]);
+      const revision = operation.revision > 0 ? operation.revision : machine.revision;
+      const pin = new ClientPin(machine, clock, revision);
+      const send = operation.sortBy === "key" ? sendChunks : sendSorted;
+      return send(context, stream, { ...operation, revision }, pin).finally(() => pin.release());
+    }
+    throw new GrpcError(STATUS.internal, "no request message");
+  });
+}
+
+async function sendChunks(
+  { queue, headers }: EtcdContext,
+  stream: ServerStream,
+  { range, revision, limit, keysOnly, countOnly }: RangeOperation,
+  pin: ClientPin,
+): Promise<void> {
+  const { store } = pin;
+  const { call } = stream;
+  const header = headers.field(store.revision);
+  const pace = new Pace(store.segments.tuning.stepKeys);
+  const maxCount = countOnly ? 0 : limit > 0 ? limit : Infinity;
+  let rest: KeyRange | null = range;
+  let sent = 0;
+  function* sendChunk(from: KeyRange, maxKeys: number): Generator<number | void, KeyRange | null, void> {
+    const { ids, next } = yield* chunkOf(
+      store,
+      from,
+      revision,
+      Math.min(maxKeys, maxCount - sent),
+      keysOnly,
+      pace,
+    );
+    sent += ids.length;
+    const isLast = next === null || sent === maxCount;
+    const unsent = isLast && next !== null ? yield* countAt(store, next, revision, pace) : 0;
+    yield* respond(stream, isLast ? header : null, pin, {
+      kind: "range",
+      revision,
+      versions: new VersionList(store, ids, keysOnly ? "keys" : "all"),
+      more: unsent > 0 && !countOnly,
+      count: isLast ? sent + unsent : 0,
+    });
+    return isLast ? null : next;
+  }
+  for (let maxKeys = FIRST_CHUNK_KEYS; rest !== null; maxKeys = Math.min(2 * maxKeys, MAX_CHUNK_KEYS)) {
+    if (!queue.hasTime) await queue.run(() => {}, call.connection);
+    rest = await inSteps(queue, call, sendChunk(rest, maxKeys), pin);
+    await stream.room();
+  }
+}
+
+/** A sort target without an order sorts ascending, as in Range. That needs all versions before the first chunk. */
+async function sendSorted(
+  { queue, headers }: EtcdContext,
+  stream: ServerStream,
+  operation: RangeOperation,
+  pin: ClientPin,
+): Promise<void> {
+  const { store } = pin;
+  const header = headers.field(store.revision);
+  const reading = readRange(store, operation, store.revision, new Pace(store.segments.tuning.stepKeys));
+  const result = await inSteps(queue, stream.call, reading, pin);
+  const { versions } = result;
+  let end = 0;
+  function* sendChunk(maxKeys: number): Generator<number, boolean, void> {
+    const start = end;
+    for (let bytes = 0; end < Math.min(versions.length, start + maxKeys); end++) {
+      const { key, valueLength } = versions.at(end);
+      bytes += key.length + (operation.keysOnly ? 0 : valueLength);
+      if (end > start && bytes > CHUNK_BYTES) break;
+    }
+    const isLast = end === versions.length;
+    const chunk = { ...result, versions: versions.slice(start, end) };
+    yield* respond(stream, isLast ? header : null, pin, isLast ? chunk : { ...chunk, more: false, count: 0 });
+    return isLast;
+  }
+  for (let maxKeys = FIRST_CHUNK_KEYS; ; maxKeys = Math.min(2 * maxKeys, MAX_CHUNK_KEYS)) {
+    await queue.run(() => {}, stream.call.connection);
+    const isLast = await inSteps(queue, stream.call, sendChunk(maxKeys), pin);
+    // The last chunk, too, reads its values under the pin while it is sent.
+    await stream.room();
+    if (isLast) return;
+  }
+}
+
+function* respond(
+  { call }: ServerStream,
+  header: Buffer | null,
+  pin: ClientPin,
+  chunk: RangeResult,
+): Generator<number, void, void> {
+  const response = yield* responseInSteps(header ?? Buffer.alloc(0), chunk);
+  call.sendLong(underPin(asField(1, "pieces" in response ? response : whole(response)), pin));
+}
+
+/** Returns the first versions of a range, and the range from the next one on; null if there is none. */
+function* chunkOf(
+  store: RevisionStore,
+  range: KeyRange,
+  revision: Revision,
+  maxKeys: number,
+  keysOnly: boolean,
+  pace: Pace,
+): Steps<{ readonly ids: readonly VersionId[]; readonly next: KeyRange | null }> {
+  const { keys, versions } = store;
+  const ids: VersionId[] = [];
+  let next: KeyRange | null = null;
+  let bytes = 0;
+  yield* visitAt(store, range, revision, false, pace, (id) => {
+    const key = versions.get(id, KEY);
+    bytes += keys.lengthOf(key) + (keysOnly ? 0 : versions.get(id, LENGTH));
+    if (ids.length < maxKeys && (ids.length === 0 || bytes <= CHUNK_BYTES)) return ids.push(id) > 0;
+    next = { start: keys.text(key), end: range.end };
+    return false;
+  });
+  return { ids, next };
+}

@@ -1,0 +1,178 @@
+import { unreachable } from "../../../base/assert.ts";
+import { firstWhere } from "../../../base/bisect.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
+import { FIRST_VERSION } from "../../../engine/kv/cluster-version.ts";
+import { isEmptyRange, onlyKeyOf, type KeyRange } from "../../../engine/kv/key-range.ts";
+import type { KvStateMachine } from "../../../engine/kv/state-machine.ts";
+import {
+  isTransaction,
+  type Comparison,
+  type Operation,
+  type Transaction,
+} from "../../../engine/kv/txn/transaction.ts";
+import { etcdError } from "../../../net/wire/etcd-errors.ts";
+import { DEFAULT_REQUEST_LIMITS, maxOperationsInAll, type RequestLimits } from "../request-limits.ts";
+
+/**
+ * How often a transaction can scan the same key: as often as one without inner transactions can. Later writes wait meanwhile,
+ * and again at the next start.
+ */
+export function maxScansOf({ maxOperations }: RequestLimits): number {
+  return 3 * Math.max(maxOperations, DEFAULT_REQUEST_LIMITS.maxOperations);
+}
+
+/** At cluster version 1. A member of 08cada9 does nothing else while it applies a transaction, so it could lose its leader. */
+const FIRST_VERSION_COMPARED = 100_000;
+const FIRST_VERSION_SCANS = 32;
+
+/** Refuses a transaction that may change a key twice. Deleting it twice is no change. Throws GrpcError. */
+export function checkChanges(
+  { success, failure }: Transaction,
+  limits: RequestLimits = DEFAULT_REQUEST_LIMITS,
+): void {
+  if (countOf(success) + countOf(failure) > maxOperationsInAll(limits)) {
+    throw etcdError("too many operations in txn request");
+  }
+  if (countOf(success) <= 1 && countOf(failure) <= 1) return;
+  const keys = [...success, ...failure].flatMap(putKeysOf).toSorted();
+  const rankOf: RankOf = (key) => firstWhere(0, keys.length, (at) => (keys[at] ?? "") >= key);
+  changesOf(success, rankOf);
+  changesOf(failure, rankOf);
+}
+
+/** Refuses a transaction that compares or scans too many keys for a member of 08cada9, if there may be one. Throws GrpcError. */
+export function checkComparisons(
+  { store, clusterInfo }: Pick<KvStateMachine, "store" | "clusterInfo">,
+  transaction: Transaction,
+): void {
+  if (clusterInfo.version > FIRST_VERSION) return;
+  checkOverlap(transaction, FIRST_VERSION_SCANS);
+  let compared = 0;
+  for (const { range } of comparisonsOf(transaction)) {
+    if (onlyKeyOf(range) !== null) continue;
+    compared += store.index.count(range).live;
+    if (compared > FIRST_VERSION_COMPARED) throw etcdError("too many operations in txn request");
+  }
+}
+
+/** Refuses a transaction that may scan a key too often. Throws GrpcError. */
+export function checkOverlap(
+  transaction: Transaction,
+  maxScans: number = maxScansOf(DEFAULT_REQUEST_LIMITS),
+): void {
+  const { compare, success, failure } = transaction;
+  const hasNoInner = !success.some(isTransaction) && !failure.some(isTransaction);
+  if (hasNoInner && compare.length + success.length + failure.length <= maxScans) return;
+  const ranges = scansOf(transaction).filter((range) => !isEmptyRange(range));
+  const starts = ranges.map(({ start }) => start).toSorted();
+  const ends = ranges.flatMap(({ end }) => end ?? []).toSorted();
+  for (const [at, start] of starts.entries()) {
+    const ended = firstWhere(0, ends.length, (end) => (ends[end] ?? "") > start);
+    if (at + 1 - ended > maxScans) throw etcdError("too many operations in txn request");
+  }
+}
+
+/** Returns the ranges that may have several keys, or are read at an older revision. */
+function scansOf(operation: Operation): readonly KeyRange[] {
+  if (operation.kind === "put") return [];
+  if (operation.kind === "transaction") {
+    const compared = operation.compare.map(({ range }) => range).filter((range) => onlyKeyOf(range) === null);
+    return [...compared, ...[...operation.success, ...operation.failure].flatMap(scansOf)];
+  }
+  const isOld = operation.kind === "range" && operation.revision > 0;
+  return isOld || onlyKeyOf(operation.range) === null ? [operation.range] : [];
+}
+
+export function comparesRanges(operation: Operation): boolean {
+  if (operation.kind !== "transaction") return false;
+  const { compare, success, failure } = operation;
+  return (
+    compare.some(({ range }) => onlyKeyOf(range) === null) ||
+    success.some(comparesRanges) ||
+    failure.some(comparesRanges)
+  );
+}
+
+function* comparisonsOf({ compare, success, failure }: Transaction): Generator<Comparison, void, undefined> {
+  yield* compare;
+  for (const operation of [...success, ...failure]) {
+    if (operation.kind === "transaction") yield* comparisonsOf(operation);
+  }
+}
+
+function countOf(operations: readonly Operation[]): number {
+  let count = operations.length;
+  for (const operation of operations) {
+    if (operation.kind === "transaction") count += countOf(operation.success) + countOf(operation.failure);
+  }
+  return count;
+}
+
+function putKeysOf(operation: Operation): readonly ByteString[] {
+  if (operation.kind === "transaction")
+    return [...operation.success, ...operation.failure].flatMap(putKeysOf);
+  return operation.kind === "put" ? [operation.key] : [];
+}
+
+/**
+ * Returns how many keys that the transaction puts come before this one. Ranks are quicker to compare than long keys.
+ */
+type RankOf = (key: ByteString) => number;
+
+interface RankRange {
+  readonly start: number;
+  readonly end: number;
+}
+
+interface Changes {
+  /** Distinct, and in order. */
+  readonly puts: readonly number[];
+  readonly deletes: readonly RankRange[];
+}
+
+/** Throws GrpcError if one of the operations puts a key that another one puts or deletes. */
+function changesOf(operations: readonly Operation[], rankOf: RankOf): Changes {
+  const all = operations.map((operation) => changesOfOne(operation, rankOf));
+  const putBy = new Map<number, Changes>();
+  for (const changes of all) {
+    for (const rank of changes.puts) {
+      if ((putBy.get(rank) ?? changes) !== changes) throw etcdError("duplicate key given in txn request");
+      putBy.set(rank, changes);
+    }
+  }
+  const puts = [...putBy.keys()].toSorted((a, b) => a - b);
+  for (const { puts: own, deletes } of all) {
+    if (deletes.some((range) => countIn(puts, range) > countIn(own, range))) {
+      throw etcdError("duplicate key given in txn request");
+    }
+  }
+  return { puts, deletes: all.flatMap(({ deletes }) => deletes) };
+}
+
+function countIn(ranks: Changes["puts"], { start, end }: RankRange): number {
+  const before = (limit: number): number => firstWhere(0, ranks.length, (at) => (ranks[at] ?? 0) >= limit);
+  return Math.max(0, before(end) - before(start));
+}
+
+function changesOfOne(operation: Operation, rankOf: RankOf): Changes {
+  switch (operation.kind) {
+    case "put":
+      return { puts: [rankOf(operation.key)], deletes: [] };
+    case "delete": {
+      const { start, end } = operation.range;
+      return { puts: [], deletes: [{ start: rankOf(start), end: end === null ? Infinity : rankOf(end) }] };
+    }
+    case "range":
+      return { puts: [], deletes: [] };
+    case "transaction": {
+      // Only one of the branches is done, so that both may change a key.
+      const [success, failure] = [changesOf(operation.success, rankOf), changesOf(operation.failure, rankOf)];
+      return {
+        puts: [...new Set([...success.puts, ...failure.puts])].toSorted((a, b) => a - b),
+        deletes: [...success.deletes, ...failure.deletes],
+      };
+    }
+    default:
+      return unreachable(operation);
+  }
+}

@@ -1,0 +1,32 @@
+import { createHash } from "node:crypto";
+import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
+import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
+import type { Caller } from "../store-access.ts";
+import type { EtcdContext } from "../method.ts";
+
+export const GRANT = "/etcdserverpb.Lease/LeaseGrant";
+
+const MAX_ID = 2n ** 63n - 1n;
+
+/**
+ * Grants a lease, with a random id unless the client has chosen one (B1). Resolves to a LeaseGrantResponse. Only the id in there
+ * counts: a call that a frontend repeats gets that of its first attempt. Rejects with GrpcError.
+ */
+export function grantLease(
+  { access, newSecret }: EtcdContext,
+  caller: Caller,
+  ttlSeconds: number,
+  chosen: LeaseId = NO_LEASE,
+): Promise<Buffer> {
+  const lease = chosen === NO_LEASE ? idFrom(newSecret()) : chosen;
+  // A request that is passed on has the id, too: a leader that runs 08cada9 would take the log index.
+  const request = encodeMessage([
+    [1, ttlSeconds],
+    [2, lease],
+  ]);
+  return access.write(caller, GRANT, request, { kind: "grantLease", lease, ttlSeconds });
+}
+
+function idFrom(random: string): LeaseId {
+  return 1n + (createHash("sha256").update(random).digest().readBigUInt64BE() % MAX_ID);
+}

@@ -1,0 +1,170 @@
+/** The service Lease of etcd. Only the leader counts the time of leases, so other members ask it. */
+import { integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
+import type { Method, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import { streaming } from "../../../net/grpc/server/streaming-method.ts";
+import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
+import { Pace, sortedInSteps, type Steps } from "../../../engine/kv/steps.ts";
+import { NO_NEEDS, reading, writingKeysOf, type Need } from "../../../auth/rights.ts";
+import { etcdError } from "../../../net/wire/etcd-errors.ts";
+import type { Answerer, Urgency } from "../../../routing/leader-desk.ts";
+import { lossOfLeader } from "../leader-requirement.ts";
+import { GRANT, grantLease } from "./lease-grant.ts";
+import { inSteps } from "../long-range.ts";
+import { PIECE_KEYS } from "../long-result.ts";
+import { answerInOrder, decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
+
+const REVOKE = "/etcdserverpb.Lease/LeaseRevoke";
+const KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive";
+const TIME_TO_LIVE = "/etcdserverpb.Lease/LeaseTimeToLive";
+const LEASES = "/etcdserverpb.Lease/LeaseLeases";
+
+/** A shorter TTL is raised: the lease must outlive an election. */
+const MIN_TTL_SECONDS = 2;
+const MAX_TTL_SECONDS = 9_000_000_000;
+
+/** The answer of a leader that could not undo the checkpoint of a lease, mostly because it leads no more. */
+const ASK_AGAIN = Buffer.alloc(0);
+const MAX_RENEWAL_ATTEMPTS = 3;
+
+export function leaseService(context: EtcdContext): readonly EtcdMethod[] {
+  return [
+    [GRANT, method(context, grant)],
+    [REVOKE, method(context, revoke)],
+    [KEEP_ALIVE, keepAlive(context)],
+    [TIME_TO_LIVE, method(context, timeToLive(context))],
+    [LEASES, method(context, leases)],
+  ];
+}
+
+const grant: Serve = async (context, request, call) => {
+  const { ttl, id } = decoded(request, decodeGrant);
+  if (ttl > MAX_TTL_SECONDS) {
+    // As in etcd, a caller without a valid token learns of that first.
+    await context.access.ready(call, NO_NEEDS);
+    throw etcdError("too large lease TTL");
+  }
+  return grantLease(context, call, Math.max(ttl, MIN_TTL_SECONDS), id);
+};
+
+const revoke: Serve = async ({ access }, request, call) => {
+  return access.write(call, REVOKE, request, { kind: "revokeLease", lease: decoded(request, decodeId) });
+};
+
+function timeToLive({ machine, headers, access, leaseClock, queue }: EtcdContext): Serve {
+  const ask = access.atLeader(TIME_TO_LIVE, async (request) => {
+    const id = decoded(request, decodeId);
+    const lease = machine.store.leases.get(id);
+    const keys = lease !== null && decoded(request, wantsKeys) ? [...lease.keys] : [];
+    const times = encodeMessage([
+      [2, id],
+      [3, lease === null ? -1 : leaseClock.remainingSeconds(id)],
+      [4, lease?.ttlSeconds ?? 0],
+    ]);
+    if (keys.length === 0) return times;
+    const sorted = await inSteps(
+      queue,
+      null,
+      sortedInSteps(keys, (a, b) => (a < b ? -1 : 1), new Pace(PIECE_KEYS)),
+    );
+    const pieces = await inSteps(
+      queue,
+      null,
+      fieldsInSteps(sorted, sorted.length, (key) => [5, key]),
+    );
+    return Buffer.concat([times, ...pieces]);
+  });
+  return async (_, request, call) => {
+    const id = decoded(request, decodeId);
+    const hasKeys = decoded(request, wantsKeys);
+    const needs = (): Iterable<Need> => (hasKeys ? reading(machine.store.leases.get(id)?.keys ?? []) : []);
+    const fields = await ask(call, request, needs);
+    return Buffer.concat([headers.field(machine.revision), fields]);
+  };
+}
+
+/** Needs no quorum, as in etcd. */
+const leases: Serve = async ({ machine, headers, access, queue }, _, call) => {
+  await access.local(call, function* () {
+    for (const { keys } of machine.store.leases.all()) yield* reading(keys);
+  });
+  const header = headers.field(machine.revision);
+  const all = machine.store.leases;
+  const steps = fieldsInSteps(all.all(), all.size, ({ id }) => [2, encodeMessage([[1, id]])]);
+  return Buffer.concat([header, ...(await inSteps(queue, call, steps))]);
+};
+
+/** Encodes a field for each of the first `count` items. More may be added meanwhile. */
+function* fieldsInSteps<T>(items: Iterable<T>, count: number, fieldOf: (item: T) => Field): Steps<Buffer[]> {
+  const pieces: Buffer[] = [];
+  const fields: Field[] = [];
+  let left = count;
+  for (const item of items) {
+    if (left-- === 0) break;
+    if (fields.push(fieldOf(item)) < PIECE_KEYS) continue;
+    pieces.push(encodeMessage(fields.splice(0)));
+    yield;
+  }
+  return [...pieces, encodeMessage(fields)];
+}
+
+function keepAlive(context: EtcdContext): Method {
+  const { access, machine, headers, leaseClock } = context;
+  const answer: Answerer = (request) => {
+    const id = decoded(request, decodeId);
+    const seconds = leaseClock.renew(id);
+    const fields = encodeMessage([
+      [2, id],
+      [3, seconds],
+    ]);
+    const undoing = seconds > 0 ? leaseClock.undoCheckpoint(id) : null;
+    return undoing?.then((isDone) => (isDone ? fields : ASK_AGAIN)) ?? fields;
+  };
+  // The time of a lease runs on while a long write is applied, so its renewals must not wait for that (W5).
+  const urgency: Urgency = {
+    arrived: (request) => leaseClock.extend(renewedId(request)),
+    needsApplied: (request) => !leaseClock.isSettled(renewedId(request)),
+  };
+  const ask = access.atLeader(KEEP_ALIVE, answer, { urgency });
+  const renew = async (request: Buffer, call: ServerCall): Promise<Buffer> => {
+    const id = decoded(request, decodeId);
+    for (let attempts = 0; attempts < MAX_RENEWAL_ATTEMPTS; attempts++) {
+      const fields = await ask(call, request, () => writingKeysOf(id, machine.store));
+      // The lease 0 does not exist, and its answer has no fields either.
+      if (fields.length > 0 || id === NO_LEASE)
+        return Buffer.concat([headers.field(machine.revision), fields]);
+    }
+    throw etcdError("request timed out");
+  };
+  return streaming((stream) => {
+    const renewals = answerInOrder(stream, (request) => renew(request, stream.call));
+    return Promise.race([renewals, lossOfLeader(context, stream.call)]);
+  }, context.queue);
+}
+
+function decodeGrant(cursor: MessageCursor): { readonly ttl: number; readonly id: LeaseId } {
+  let [ttl, id] = [0, NO_LEASE];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === integerTag(1)) ttl = cursor.integer();
+    else if (tag === integerTag(2)) id = cursor.bigInteger();
+    else cursor.skip(tag & 7);
+  }
+  return { ttl, id };
+}
+
+function decodeId(cursor: MessageCursor): LeaseId {
+  return cursor.find(integerTag(1)) ? cursor.bigInteger() : NO_LEASE;
+}
+
+/** A malformed request of another member names no lease here, and gets its error with the answer. */
+function renewedId(request: Buffer): LeaseId {
+  try {
+    return decoded(request, decodeId);
+  } catch {
+    return NO_LEASE;
+  }
+}
+
+function wantsKeys(cursor: MessageCursor): boolean {
+  return cursor.find(integerTag(2)) && cursor.integer() !== 0;
+}

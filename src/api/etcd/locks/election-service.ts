@@ -1,0 +1,289 @@
+/** The service Election of etcd. */
+import type { ByteString } from "../../../base/byte-string.ts";
+import { isDamage } from "../../../base/errors.ts";
+import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
+import { frameMessage } from "../../../net/grpc/message.ts";
+import type { Method } from "../../../net/grpc/server/server-call.ts";
+import { DAMAGED, GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
+import { singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
+import { NO_LEASE, type LeaseId, type LiveVersion, type Revision } from "../../../engine/kv/key-version.ts";
+import { encodeVersion } from "../../../engine/kv/txn/result-codec.ts";
+import { Pace, type Steps } from "../../../engine/kv/steps.ts";
+import type { RevisionStore } from "../../../engine/kv/store/revision-store.ts";
+import type { ChangeList } from "../../../engine/watch/change-list.ts";
+import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
+import type { Need } from "../../../auth/rights.ts";
+import { revisionOf } from "../header.ts";
+import { lossOfLeader } from "../leader-requirement.ts";
+import { inSteps } from "../long-range.ts";
+import { decoded, type EtcdContext, type EtcdMethod } from "../method.ts";
+import { firstOf, immediate, leaving, queueOf, takeTurn, transact, waiting } from "./queue.ts";
+
+interface LeaderKey {
+  readonly key: ByteString;
+  readonly revision: number;
+  readonly lease: LeaseId;
+}
+
+export function electionService(context: EtcdContext): readonly EtcdMethod[] {
+  const { headers, machine, access } = context;
+
+  const campaign = waiting(context, async (stream, request) => {
+    const { name, lease, value } = decoded(request, decodeCampaign);
+    const place = await takeTurn(context, stream, name, lease, value);
+    if (place === null) throw electionError("session is expired");
+    const leader = encodeMessage([
+      [1, name],
+      [2, place.key],
+      [3, place.createRevision],
+      [4, place.lease],
+    ]);
+    return Buffer.concat([headers.field(place.enteredRevision), encodeMessage([[2, leader]])]);
+  });
+
+  const proclaim = immediate(context, async (_, request, call) => {
+    const { leader, value } = decoded(request, decodeLeaderRequest);
+    const { key, revision, lease } = required(leader);
+    const isLeader = {
+      range: singleKey(key),
+      field: "createRevision",
+      relation: "equal",
+      operand: revision,
+    } as const;
+    const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
+    const transaction = { kind: "transaction", compare: [isLeader], success: [put], failure: [] } as const;
+    const response = await transact(context, call, transaction);
+    if (!succeeded(response)) throw electionError("not leader");
+    return headers.field(revisionOf(response));
+  });
+
+  const resign = immediate(context, async (_, request, call) => {
+    const { key, revision } = required(decoded(request, decodeLeaderRequest).leader);
+    return headers.field(revisionOf(await transact(context, call, leaving(key, revision))));
+  });
+
+  const leader = immediate(context, async (_, request, call) => {
+    const range = queueOf(decoded(request, firstBytes));
+    await access.ready(call, () => [{ access: "read", range }]);
+    const { store, revision } = machine;
+    const found = await inSteps(context.queue, call, leaderAt(store, range, revision));
+    if (found === null) throw electionError("no leader");
+    return Buffer.concat([headers.field(revision), found.field]);
+  });
+
+  return [
+    ["/v3electionpb.Election/Campaign", campaign],
+    ["/v3electionpb.Election/Proclaim", proclaim],
+    ["/v3electionpb.Election/Leader", leader],
+    ["/v3electionpb.Election/Observe", observe(context)],
+    ["/v3electionpb.Election/Resign", resign],
+  ];
+}
+
+/** Sends each leader, and each of its values. */
+function observe(context: EtcdContext): Method {
+  const { rights } = context;
+  return streaming(async (stream) => {
+    for await (const request of stream) {
+      const range = queueOf(decoded(request, firstBytes));
+      const needs = (): readonly Need[] => [{ access: "read", range }];
+      await context.access.ready(stream.call, needs);
+      const holder = rights.check(stream.call, needs);
+      const loss = Promise.withResolvers<never>();
+      const observer = new Observer(context, stream, range);
+      const forget = rights.onChange(() => {
+        const refusal = rights.refusalOf(holder, needs);
+        if (refusal === null) return;
+        // At once: the changes that were applied in the same turn come next.
+        observer.close();
+        loss.reject(refusal);
+      });
+      observer.start();
+      try {
+        await Promise.race([stream.over(), lossOfLeader(context, stream.call), loss.promise]);
+      } finally {
+        forget();
+        observer.close();
+      }
+      return;
+    }
+  }, context.queue);
+}
+
+class Observer implements WatchReceiver {
+  readonly #context: EtcdContext;
+  readonly #stream: ServerStream;
+  readonly #range: KeyRange;
+  #watch: RangeWatch | null = null;
+  /** What the client knows. */
+  #leader: Leader | null = null;
+  /** Resolves when the client was told of all changes so far; null: it was. */
+  #telling: Promise<void> | null = null;
+  #isClosed = false;
+
+  constructor(context: EtcdContext, stream: ServerStream, range: KeyRange) {
+    this.#context = context;
+    this.#stream = stream;
+    this.#range = range;
+  }
+
+  /** Begins with the present leader. */
+  start(): void {
+    const { hub } = this.#context;
+    const { store } = hub;
+    this.#run(store, store.revision, this.#tell(store, store.revision));
+    if (this.#isClosed) return;
+    this.#watch = new RangeWatch(hub, this.#range, store.revision + 1, this);
+    this.#watch.start();
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#watch?.close();
+  }
+
+  get isDrained(): boolean {
+    return this.#telling === null && this.#stream.call.isDrained;
+  }
+
+  whenDrained(action: () => void): void {
+    // When the client is gone, the watch is closed.
+    Promise.resolve(this.#telling)
+      .then(() => this.#stream.room())
+      .then(
+        () => this.#context.queue.add({ run: action }),
+        () => {},
+      );
+  }
+
+  send(changes: ChangeList): void {
+    this.#run(changes.store, changes.firstRevision, this.#follow(changes));
+  }
+
+  caughtUp(): void {}
+
+  /** The client reads so slowly that leaders were forgotten. It continues with the present one. */
+  compacted(): void {
+    this.whenDrained(() => (this.#isClosed ? undefined : this.start()));
+  }
+
+  /** Takes the steps under a pin. Most have only one, which is taken at once. */
+  #run(store: RevisionStore, revision: Revision, work: Steps<void>): void {
+    const steps = this.#untilDamage(work);
+    if (steps.next().done === true) return;
+    const unpin = store.pin(revision);
+    const { queue } = this.#context;
+    this.#telling = queue
+      .run(() => {})
+      .then(() => inSteps(queue, null, steps))
+      .finally(() => {
+        unpin();
+        this.#telling = null;
+      });
+  }
+
+  *#untilDamage(steps: Steps<void>): Steps<void> {
+    try {
+      yield* steps;
+    } catch (error) {
+      if (!isDamage(error)) throw error;
+      this.close();
+      this.#stream.call.fail(DAMAGED);
+    }
+  }
+
+  /** While there is a leader, only a change of its key matters: all new keys are younger. */
+  *#follow(changes: ChangeList): Steps<void> {
+    const { store } = changes;
+    const pace = new Pace(store.segments.tuning.stepKeys);
+    let told = 0;
+    for (const { key, modRevision } of changes) {
+      if (this.#isClosed) return;
+      if (modRevision > told && (this.#leader === null || key === this.#leader.key)) {
+        told = modRevision;
+        yield* this.#tell(store, modRevision);
+        if (pace.spend(pace.stepKeys / 4)) yield;
+      } else if (pace.spend(1)) yield;
+    }
+  }
+
+  *#tell(store: RevisionStore, revision: Revision): Steps<void> {
+    const [known, leader] = [this.#leader, yield* leaderAt(store, this.#range, revision)];
+    this.#leader = leader;
+    if (leader === null || this.#isClosed) return;
+    if (leader.key === known?.key && leader.modRevision === known.modRevision) return;
+    this.#stream.call.send(
+      frameMessage(Buffer.concat([this.#context.headers.field(revision), leader.field])),
+    );
+  }
+}
+
+interface Leader {
+  readonly key: ByteString;
+  readonly modRevision: Revision;
+  /** The field `kv` of a LeaderResponse. */
+  readonly field: Buffer;
+}
+
+/** Returns the oldest key of the range; null: there is none. */
+function leaderAt(store: RevisionStore, range: KeyRange, revision: Revision): Steps<Leader | null> {
+  return firstOf(store, range, revision, (createRevision) => createRevision, leaderOf);
+}
+
+function leaderOf(version: LiveVersion): Leader {
+  return { key: version.key, modRevision: version.modRevision, field: encodeVersion(2, version) };
+}
+
+function required(leader: LeaderKey | null): LeaderKey {
+  if (leader === null) throw new GrpcError(STATUS.unknown, '"leader" field must be provided');
+  return leader;
+}
+
+function electionError(why: string): GrpcError {
+  return new GrpcError(STATUS.unknown, `election: ${why}`);
+}
+
+/** Returns the field `succeeded` of a TxnResponse. */
+function succeeded(response: Buffer): boolean {
+  return decoded(response, (cursor) => cursor.find(integerTag(2)) && cursor.integer() !== 0);
+}
+
+function decodeCampaign(cursor: MessageCursor): { name: ByteString; lease: LeaseId; value: ByteString } {
+  let [name, lease, value] = ["", NO_LEASE, ""];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(1)) name = cursor.byteString();
+    else if (tag === integerTag(2)) lease = cursor.bigInteger();
+    else if (tag === bytesTag(3)) value = cursor.byteString();
+    else cursor.skip(tag & 7);
+  }
+  return { name, lease, value };
+}
+
+/** Decodes a ProclaimRequest or a ResignRequest. */
+function decodeLeaderRequest(cursor: MessageCursor): { leader: LeaderKey | null; value: ByteString } {
+  let [leader, value]: [LeaderKey | null, ByteString] = [null, ""];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(1)) leader = decodeLeaderKey(cursor.message());
+    else if (tag === bytesTag(2)) value = cursor.byteString();
+    else cursor.skip(tag & 7);
+  }
+  return { leader, value };
+}
+
+function decodeLeaderKey(cursor: MessageCursor): LeaderKey {
+  let [key, revision, lease] = ["", 0, NO_LEASE];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(2)) key = cursor.byteString();
+    else if (tag === integerTag(3)) revision = cursor.integer();
+    else if (tag === integerTag(4)) lease = cursor.bigInteger();
+    else cursor.skip(tag & 7);
+  }
+  return { key, revision, lease };
+}
+
+/** Returns field 1 of a message. */
+function firstBytes(cursor: MessageCursor): ByteString {
+  return cursor.find(bytesTag(1)) ? cursor.byteString() : "";
+}

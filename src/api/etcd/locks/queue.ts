@@ -1,0 +1,236 @@
+/**
+ * Queues of clients for a lock or for the leadership of an election. Each client has a key under "<name>/" that its lease
+ * deletes. The oldest key has its turn.
+ */
+import type { ByteString } from "../../../base/byte-string.ts";
+import { integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { frameMessage } from "../../../net/grpc/message.ts";
+import type { Method } from "../../../net/grpc/server/server-call.ts";
+import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
+import { singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
+import { NO_LEASE, type LeaseId, type LiveVersion, type Revision } from "../../../engine/kv/key-version.ts";
+import { Pace, type Steps } from "../../../engine/kv/steps.ts";
+import type { RevisionStore } from "../../../engine/kv/store/revision-store.ts";
+import { visitAt } from "../../../engine/kv/store/store-queries.ts";
+import { CREATE, NO_VERSION } from "../../../engine/kv/store/version-table.ts";
+import { decodeTransaction, encodeOperation } from "../../../engine/kv/txn/transaction-codec.ts";
+import type { Transaction } from "../../../engine/kv/txn/transaction.ts";
+import type { Watch } from "../../../engine/watch/watch-hub.ts";
+import { NO_NEEDS } from "../../../auth/rights.ts";
+import { ROUTED_CALL } from "../../../routing/call-ids.ts";
+import type { Caller } from "../store-access.ts";
+import { revisionOf } from "../header.ts";
+import { lossOfLeader } from "../leader-requirement.ts";
+import { grantLease } from "../lease/lease-grant.ts";
+import { inSteps } from "../long-range.ts";
+import { decoded, method, type EtcdContext, type Serve } from "../method.ts";
+
+const TXN = "/etcdserverpb.KV/Txn";
+/** Of a lease that is granted because the client named none. */
+export const NEW_LEASE_SECONDS = 60;
+/** Metadata of a frontend, which calls again when its connection is lost. Meanwhile the client must keep its place. */
+export const CALLS_AGAIN = "raftkv-calls-again";
+
+/** What the server does by itself. */
+const ITSELF: Caller = { connection: null, header: () => null, remainingMs: null };
+
+/** Writes that the client may not live to see have no deadline. If they were cut short, its key would block the others. */
+function withoutDeadline({ call }: ServerStream): Caller {
+  const { connection } = call;
+  // One call of a frontend becomes several writes here.
+  const header = (name: string): string | null => (name === ROUTED_CALL ? null : call.header(name));
+  return { connection, header, remainingMs: null };
+}
+
+export interface Place {
+  readonly key: ByteString;
+  readonly createRevision: Revision;
+  readonly lease: LeaseId;
+  /** Of the store, when the call had entered the queue. */
+  readonly enteredRevision: Revision;
+}
+
+/** Returns the keys under "<name>/". `keysWithPrefix` takes quadratic time: 4.7 s for a name of 80,000 bytes 0xff. */
+export function queueOf(name: ByteString): KeyRange {
+  return { start: `${name}/`, end: `${name}0` };
+}
+
+/** Serves one request, for as long as it takes. Only streams learn that their client has given up. */
+export function waiting(
+  context: EtcdContext,
+  serve: (stream: ServerStream, request: Buffer) => Promise<Buffer>,
+): Method {
+  return streaming(async (stream) => {
+    for await (const request of stream) {
+      const response = withoutCodes(serve(stream, request));
+      return stream.send(frameMessage(await Promise.race([response, lossOfLeader(context, stream.call)])));
+    }
+  }, context.queue);
+}
+
+/** Serves one request at once. */
+export function immediate(context: EtcdContext, serve: Serve): Method {
+  return method(context, (...request) => withoutCodes(serve(...request)));
+}
+
+/** In etcd, these services are clients of the others, and pass on only the text of an error that is the caller's fault. */
+async function withoutCodes<R>(response: Promise<R>): Promise<R> {
+  try {
+    return await response;
+  } catch (error) {
+    const isRefusal = error instanceof GrpcError && REFUSALS.has(error.status);
+    throw isRefusal ? new GrpcError(STATUS.unknown, error.message) : error;
+  }
+}
+
+const REFUSALS: ReadonlySet<number> = new Set([
+  STATUS.invalidArgument,
+  STATUS.notFound,
+  STATUS.failedPrecondition,
+  STATUS.permissionDenied,
+  STATUS.unauthenticated,
+]);
+
+/**
+ * Resolves when it is the client's turn, and to null if its lease has ended. A client that gives up loses its place. Rejects
+ * with GrpcError.
+ */
+export async function takeTurn(
+  context: EtcdContext,
+  stream: ServerStream,
+  name: ByteString,
+  givenLease: LeaseId,
+  value: ByteString,
+): Promise<Place | null> {
+  const { machine, access, rights } = context;
+  const caller = withoutDeadline(stream);
+  const lease = givenLease === NO_LEASE ? await newLease(context, caller) : givenLease;
+  const key = `${name}/${lease.toString(16)}`;
+  const enteredRevision = revisionOf(await transact(context, caller, entering(key, value, lease)));
+  let createRevision: Revision | undefined;
+  for (;;) {
+    // A server that is behind does not know yet that the client's lease has ended.
+    await access.ready(ITSELF, NO_NEEDS);
+    const present = machine.store.get(key)?.createRevision;
+    createRevision ??= present;
+    if (createRevision === undefined || present !== createRevision) return null;
+    if (stream.signal.aborted) {
+      if (!callsAgain(stream)) await transact(context, ITSELF, leaving(key, createRevision));
+      throw new GrpcError(STATUS.cancelled, "context canceled");
+    }
+    const before = await inSteps(context.queue, null, newestOf(machine.store, queueOf(name), createRevision));
+    // The queue may have changed while it was read.
+    if (stream.signal.aborted || machine.store.get(key)?.createRevision !== createRevision) continue;
+    if (before !== null && machine.store.get(before.key)?.createRevision !== before.createRevision) continue;
+    if (before === null) {
+      try {
+        rights.check(caller, () => [{ access: "write", range: singleKey(key) }]);
+      } catch (error) {
+        await transact(context, ITSELF, leaving(key, createRevision));
+        throw error;
+      }
+      return { key, createRevision, lease, enteredRevision };
+    }
+    await changeOf(context, stream, [key, before.key]);
+  }
+}
+
+/** Whether only the connection to a frontend was lost. The client still waits there. */
+function callsAgain({ call }: ServerStream): boolean {
+  return call.isLost && call.header(CALLS_AGAIN) !== null;
+}
+
+/** Returns the transaction that gives a client its place, unless it has one. Then only the value changes. */
+function entering(key: ByteString, value: ByteString, lease: LeaseId): Transaction {
+  const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
+  const range = singleKey(key);
+  const isNew = { range, field: "createRevision", relation: "equal", operand: 0 } as const;
+  const isOther = { range, field: "value", relation: "notEqual", operand: value } as const;
+  const change = { kind: "transaction", compare: [isOther], success: [put], failure: [] } as const;
+  return { kind: "transaction", compare: [isNew], success: [put], failure: [change] };
+}
+
+/** Returns the transaction with which a client gives up its place, or its turn. */
+export function leaving(key: ByteString, createRevision: Revision): Transaction {
+  const range = singleKey(key);
+  return {
+    kind: "transaction",
+    compare: [{ range, field: "createRevision", relation: "equal", operand: createRevision }],
+    success: [{ kind: "delete", range, wantsFormer: false }],
+    failure: [],
+  };
+}
+
+/** Returns the key of the range that was created last before a revision; null: there is none. */
+function newestOf(
+  store: RevisionStore,
+  range: KeyRange,
+  before: Revision,
+): Steps<Pick<Place, "key" | "createRevision"> | null> {
+  const rank = (createRevision: Revision): number => (createRevision < before ? -createRevision : Infinity);
+  return firstOf(store, range, store.revision, rank, ({ key, createRevision }) => ({ key, createRevision }));
+}
+
+/**
+ * Returns what `read` makes of the key with the lowest rank at a revision, which must be readable in the first step; null: there is
+ * none below Infinity.
+ */
+export function* firstOf<R>(
+  store: RevisionStore,
+  range: KeyRange,
+  revision: Revision,
+  rankOf: (createRevision: Revision) => number,
+  read: (version: LiveVersion) => R,
+): Steps<R | null> {
+  const unpin = store.pin(revision);
+  try {
+    let [first, lowest] = [NO_VERSION, Infinity];
+    yield* visitAt(store, range, revision, false, new Pace(store.segments.tuning.stepKeys), (id) => {
+      const rank = rankOf(store.versions.wide(id, CREATE));
+      if (rank < lowest) [first, lowest] = [id, rank];
+      return true;
+    });
+    return first === NO_VERSION ? null : read(store.live(first));
+  } finally {
+    unpin();
+  }
+}
+
+/** Resolves to the response, a TxnResponse. */
+export async function transact(
+  { access }: EtcdContext,
+  caller: Caller,
+  transaction: Transaction,
+): Promise<Buffer> {
+  // A RequestOp begins with a tag and its length.
+  const cursor = new MessageCursor(encodeOperation(transaction));
+  cursor.nextTag();
+  const request = cursor.view();
+  // Servers stop at an entry of the log that they cannot decode: one without a key, for example.
+  const operation = decoded(request, (fields) => decodeTransaction(fields));
+  return access.write(caller, TXN, request, { kind: "operation", operation });
+}
+
+/** Resolves when one of the keys changes, or the client gives up. */
+function changeOf(
+  { hub }: EtcdContext,
+  { signal }: ServerStream,
+  keys: readonly ByteString[],
+): Promise<void> {
+  return new Promise((resolve) => {
+    const end = (): void => {
+      for (const watch of watches) hub.remove(watch);
+      signal.removeEventListener("abort", end);
+      resolve();
+    };
+    const watches = keys.map((key): Watch => ({ range: singleKey(key), changed: end, fellBehind: end }));
+    signal.addEventListener("abort", end);
+    for (const watch of watches) hub.add(watch);
+  });
+}
+
+async function newLease(context: EtcdContext, caller: Caller): Promise<LeaseId> {
+  const cursor = new MessageCursor(await grantLease(context, caller, NEW_LEASE_SECONDS));
+  return cursor.find(integerTag(2)) ? cursor.bigInteger() : NO_LEASE;
+}

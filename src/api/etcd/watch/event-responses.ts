@@ -1,0 +1,148 @@
+import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
+import { isLive, type KeyVersion, type Revision } from "../../../engine/kv/key-version.ts";
+import { Pace, type Steps } from "../../../engine/kv/steps.ts";
+import type { ChangeList } from "../../../engine/watch/change-list.ts";
+import type { LongMessage } from "../../../net/grpc/server/server-call.ts";
+import type { ResponseHeaders } from "../header.ts";
+import { PIECE_KEYS } from "../long-result.ts";
+import {
+  encodeEventsStart,
+  eventBytes,
+  writeEvent,
+  type WatchCreation,
+  type WatchId,
+} from "./watch-messages.ts";
+
+/** How many encoded pieces are kept for other watches, and how much they may take. */
+const KEPT_PIECES = 16;
+const KEPT_BYTES = 8 * 1024 * 1024;
+
+/** Events that are encoded together. */
+interface Piece {
+  readonly number: number;
+  readonly changes: ChangeList;
+  bytes: number;
+}
+
+/** The events that some watches want of a list of changes. */
+export class Selection {
+  readonly pieces: Piece[] = [];
+  readonly wantsFormer: boolean;
+  bytes = 0;
+  readonly #pieceBytes: number;
+  #steps: Steps<void> | null;
+
+  constructor(changes: ChangeList, creation: WatchCreation, pieceBytes: number, newNumber: () => number) {
+    this.#pieceBytes = pieceBytes;
+    this.wantsFormer = creation.wantsFormer;
+    this.#steps = this.#measure(changes, creation, newNumber);
+  }
+
+  /** Takes a step in finding the events and their size. Returns whether all are found. The changes must be readable. */
+  measure(): boolean {
+    if (this.#steps?.next().done === true) this.#steps = null;
+    return this.#steps === null;
+  }
+
+  formerOf(changes: ChangeList, change: KeyVersion): KeyVersion | null {
+    return this.wantsFormer ? changes.formerOf(change) : null;
+  }
+
+  *#measure(changes: ChangeList, creation: WatchCreation, newNumber: () => number): Steps<void> {
+    const pace = new Pace(changes.store.segments.tuning.stepKeys);
+    let piece: Piece | null = null;
+    for (const change of changes) {
+      if (isLive(change) ? creation.wantsPuts : creation.wantsDeletions) {
+        const bytes = eventBytes(change, this.formerOf(changes, change));
+        if (piece === null || piece.bytes + bytes > this.#pieceBytes || piece.changes.length === PIECE_KEYS) {
+          piece = { number: newNumber(), changes: changes.empty(), bytes: 0 };
+          this.pieces.push(piece);
+        }
+        piece.changes.addVersion(change);
+        piece.bytes += bytes;
+        this.bytes += bytes;
+      }
+      if (pace.spend(1)) yield;
+    }
+  }
+}
+
+/**
+ * Encodes the events of all watches. Those with the same range get the same list of changes. Its values are read straight into
+ * pieces, which are shared by all watches that want the same events and take them at about the same time.
+ */
+export class EventResponses {
+  readonly #headers: ResponseHeaders;
+  readonly #fragmentBytes: number;
+  #changes: ChangeList | null = null;
+  /** Of `#changes`, by `kindOf`. */
+  readonly #selections = new Map<number, Selection>();
+  /** Oldest first. No Map: see remove.ts. */
+  readonly #encoded: { readonly number: number; readonly bytes: Buffer }[] = [];
+  #encodedBytes = 0;
+  #pieces = 0;
+
+  /** `fragmentBytes`: the size at which a response is split, if the client allows that. A piece has half of it. */
+  constructor(headers: ResponseHeaders, fragmentBytes: number) {
+    this.#fragmentBytes = fragmentBytes;
+    this.#headers = headers;
+  }
+
+  /** Returns the events that a watch wants. `changes` must stay as it is. */
+  select(creation: WatchCreation, changes: ChangeList): Selection {
+    if (changes !== this.#changes) this.#selections.clear();
+    this.#changes = changes;
+    const selection =
+      this.#selections.get(kindOf(creation)) ??
+      new Selection(changes, creation, this.#fragmentBytes / 2, () => this.#pieces++);
+    this.#selections.set(kindOf(creation), selection);
+    return selection;
+  }
+
+  /** Returns the responses with the events of a measured selection. Values are read when their piece is taken. */
+  messages(
+    selection: Selection,
+    watchId: WatchId,
+    revision: Revision,
+    mayBeSplit: boolean,
+  ): readonly LongMessage[] {
+    const header = this.#headers.field(revision);
+    const messages: LongMessage[] = [];
+    let [first, bytes] = [0, 0];
+    for (const [at, piece] of selection.pieces.entries()) {
+      bytes += piece.bytes;
+      const next = selection.pieces[at + 1];
+      if (next !== undefined && !(mayBeSplit && bytes + next.bytes > this.#fragmentBytes)) continue;
+      const start = encodeEventsStart(header, watchId, next !== undefined);
+      const pieces = this.#piecesOf(start, selection, selection.pieces.slice(first, at + 1));
+      messages.push({ byteLength: start.length + bytes, pieces });
+      [first, bytes] = [at + 1, 0];
+    }
+    return messages;
+  }
+
+  *#piecesOf(start: Buffer, selection: Selection, pieces: readonly Piece[]): Generator<Buffer> {
+    yield start;
+    for (const piece of pieces) {
+      yield this.#encoded.find(({ number }) => number === piece.number)?.bytes ??
+        this.#encode(selection, piece);
+    }
+  }
+
+  #encode(selection: Selection, { number, changes, bytes }: Piece): Buffer {
+    const out = new MessageWriter(bytes);
+    for (const change of [...changes].toReversed())
+      writeEvent(out, change, selection.formerOf(changes, change));
+    const encoded = this.#encoded;
+    while (encoded.length >= KEPT_PIECES || (encoded.length > 0 && this.#encodedBytes + bytes > KEPT_BYTES)) {
+      this.#encodedBytes -= encoded.shift()?.bytes.length ?? 0;
+    }
+    encoded.push({ number, bytes: out.buffer });
+    this.#encodedBytes += bytes;
+    return out.buffer;
+  }
+}
+
+function kindOf({ wantsPuts, wantsDeletions, wantsFormer }: WatchCreation): number {
+  return Number(wantsPuts) + 2 * Number(wantsDeletions) + 4 * Number(wantsFormer);
+}

@@ -1,0 +1,164 @@
+import { isDamage } from "../../../base/errors.ts";
+import type { KeyRange } from "../../../engine/kv/key-range.ts";
+import type { Revision } from "../../../engine/kv/key-version.ts";
+import type { ChangeList } from "../../../engine/watch/change-list.ts";
+import type { ClientPin } from "../../../engine/watch/client-pin.ts";
+import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
+import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
+import { prefixOf } from "../../../net/grpc/message.ts";
+import type { ServerCall } from "../../../net/grpc/server/server-call.ts";
+import { DAMAGED, GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import type { EventResponses, Selection } from "./event-responses.ts";
+import { underPin } from "../long-range.ts";
+import { SMALL_BYTES } from "../long-result.ts";
+import { MAX_RESPONSE_BYTES } from "../method.ts";
+import type { WatchCreation, WatchId } from "./watch-messages.ts";
+import type { WatchOutbox } from "./watch-outbox.ts";
+
+/** So many lists of changes may wait in the outbox for one watch. With more, it falls behind and shares no encoding. */
+const MAX_WAITING = 4;
+
+/** With DATA_LOSS, etcd's client would end its watches instead of continuing them at another member. */
+const GONE = new GrpcError(STATUS.unavailable, DAMAGED.message);
+
+/** What the watches of a stream have in common. */
+export interface WatchOwner {
+  readonly hub: WatchHub;
+  readonly responses: EventResponses;
+  readonly call: ServerCall;
+  readonly outbox: WatchOutbox;
+  /** The watch has ended because the changes that it needs next were compacted. */
+  compacted(watchId: WatchId, compactRevision: Revision): void;
+  /** Events in the outbox were dropped, so the progress notices behind them are not true. */
+  dropped(): void;
+  /** Ends the stream. */
+  fail(error: GrpcError): void;
+}
+
+/** The client's side of a watch. */
+export class StreamWatch implements WatchReceiver {
+  readonly #owner: WatchOwner;
+  readonly #id: WatchId;
+  readonly #creation: WatchCreation;
+  readonly #watch: RangeWatch;
+  /** Since the last time that progress was due. */
+  #hasSent = false;
+  #waiting = 0;
+  /** The changes in the waiting lists, until the watch is closed. */
+  #pendingEvents = 0;
+  /** How many of the waiting lists are not sent, because an earlier one was lost. */
+  #dropping = 0;
+
+  constructor(owner: WatchOwner, id: WatchId, creation: WatchCreation) {
+    this.#owner = owner;
+    this.#id = id;
+    this.#creation = creation;
+    this.#watch = new RangeWatch(owner.hub, creation.range, creation.startRevision, this);
+  }
+
+  get range(): KeyRange {
+    return this.#creation.range;
+  }
+
+  start(): void {
+    this.#watch.start();
+  }
+
+  close(): void {
+    this.#watch.close();
+    this.#addPending(-this.#pendingEvents);
+  }
+
+  knows(revision: Revision): boolean {
+    return this.#watch.knows(revision);
+  }
+
+  /** Called when progress is due. Returns whether the client wants to be told, and has got no event for a while. */
+  needsProgress(revision: Revision): boolean {
+    const isIdle = !this.#hasSent && this.knows(revision);
+    this.#hasSent = false;
+    return isIdle && this.#creation.wantsProgress;
+  }
+
+  get isDrained(): boolean {
+    return this.#waiting < MAX_WAITING;
+  }
+
+  whenDrained(action: () => void): void {
+    this.#owner.outbox.add(action);
+  }
+
+  caughtUp(): void {}
+
+  compacted(compactedRevision: Revision): void {
+    this.#addPending(-this.#pendingEvents);
+    this.#owner.compacted(this.#id, compactedRevision);
+  }
+
+  send(changes: ChangeList, revision: Revision): void {
+    const { hub, responses, outbox, call } = this.#owner;
+    const selection = responses.select(this.#creation, changes);
+    hub.counts.events += changes.length;
+    const first = changes.firstRevision;
+    const isShort = changes.length < changes.store.segments.tuning.stepKeys;
+    if (outbox.isEmpty && call.isDrained && isShort && selection.measure()) {
+      return this.#respond(selection, revision, selection.bytes > SMALL_BYTES ? hub.pinChanges(first) : null);
+    }
+    const pin = hub.pinChanges(first);
+    this.#waiting += 1;
+    const { length } = changes;
+    this.#addPending(length);
+    outbox.add(() => {
+      const isDone = this.#sendWaiting(selection, first, revision, pin);
+      if (isDone) this.#addPending(-Math.min(length, this.#pendingEvents));
+      return isDone;
+    }, pin);
+  }
+
+  #addPending(events: number): void {
+    this.#pendingEvents += events;
+    this.#owner.hub.counts.pendingEvents += events;
+  }
+
+  /** Returns false if it needs another step. */
+  #sendWaiting(selection: Selection, first: Revision, revision: Revision, pin: ClientPin): boolean {
+    if (this.#dropping === 0 && !pin.isHeld) {
+      this.#dropping = this.#waiting;
+      this.#owner.dropped();
+      this.#watch.rewind(first);
+    }
+    if (this.#dropping > 0) {
+      this.#dropping -= 1;
+      pin.release();
+    } else if (selection.measure()) this.#respond(selection, revision, pin);
+    else return false;
+    this.#waiting -= 1;
+    return true;
+  }
+
+  /** Releases the pin when all is encoded. Without a pin, the selection must be small. */
+  #respond(selection: Selection, revision: Revision, pin: ClientPin | null): void {
+    const { responses, call } = this.#owner;
+    const messages = responses.messages(selection, this.#id, revision, this.#creation.mayBeSplit);
+    this.#hasSent ||= messages.length > 0;
+    const byteLength = messages[0]?.byteLength ?? 0;
+    if (byteLength > MAX_RESPONSE_BYTES) {
+      pin?.release();
+      const what = `a response of ${byteLength} bytes, the limit is ${MAX_RESPONSE_BYTES}: set "fragment"`;
+      this.#owner.fail(new GrpcError(STATUS.resourceExhausted, what));
+    } else if (pin === null || selection.bytes <= SMALL_BYTES) {
+      try {
+        for (const each of messages) call.send(Buffer.concat([prefixOf(each.byteLength), ...each.pieces]));
+      } catch (error) {
+        if (!isDamage(error)) throw error;
+        this.#owner.fail(GONE);
+      }
+      pin?.release();
+    } else {
+      for (const message of messages) {
+        const long = underPin(message, pin);
+        call.sendLong(message === messages.at(-1) ? { ...long, release: () => pin.release() } : long);
+      }
+    }
+  }
+}

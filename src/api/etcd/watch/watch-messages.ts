@@ -1,0 +1,132 @@
+/** Encodes and decodes the messages of etcd's service Watch (proto/etcd/rpc.proto). */
+import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { encodeMessage, type Field, type MessageWriter } from "../../../base/protobuf/message-writer.ts";
+import type { KeyRange } from "../../../engine/kv/key-range.ts";
+import { isLive, type KeyVersion, type LiveVersion, type Revision } from "../../../engine/kv/key-version.ts";
+import { versionBytes, writeVersion } from "../../../engine/kv/txn/result-codec.ts";
+import { rangeOf } from "../../../engine/kv/txn/transaction-codec.ts";
+import { requestCursor } from "../request-cursor.ts";
+
+/** Clients may choose any int64. It is a bigint only where a number would be rounded. */
+export type WatchId = number | bigint;
+
+export interface WatchCreation {
+  readonly kind: "create";
+  readonly range: KeyRange;
+  /** 0: from now on. */
+  readonly startRevision: Revision;
+  readonly wantsProgress: boolean;
+  readonly wantsPuts: boolean;
+  readonly wantsDeletions: boolean;
+  readonly wantsFormer: boolean;
+  /** 0: the server chooses one. */
+  readonly watchId: WatchId;
+  readonly mayBeSplit: boolean;
+}
+
+export type WatchRequest =
+  WatchCreation | { readonly kind: "cancel"; readonly watchId: WatchId } | { readonly kind: "progress" };
+
+const NO_PUTS = 0;
+const NO_DELETIONS = 1;
+
+/** Returns null for a request without content. Throws RaftKvError "invalidArgument". */
+export function decodeWatchRequest(bytes: Buffer): WatchRequest | null {
+  const cursor = requestCursor(bytes);
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(1)) return decodeCreation(cursor.message());
+    if (tag === bytesTag(2)) return { kind: "cancel", watchId: decodeCancellation(cursor.message()) };
+    if (tag === bytesTag(3)) return { kind: "progress" };
+    cursor.skip(tag & 7);
+  }
+  return null;
+}
+
+function decodeCreation(cursor: MessageCursor): WatchCreation {
+  let [key, rangeEnd, startRevision] = ["", "", 0];
+  let watchId: WatchId = 0;
+  let [wantsProgress, wantsFormer, mayBeSplit] = [false, false, false];
+  const filters = new Set<number>();
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(1)) key = cursor.byteString();
+    else if (tag === bytesTag(2)) rangeEnd = cursor.byteString();
+    else if (tag === integerTag(3)) startRevision = cursor.integer();
+    else if (tag === integerTag(4)) wantsProgress = cursor.integer() !== 0;
+    else if (tag === integerTag(5)) filters.add(cursor.integer());
+    else if (tag === bytesTag(5)) {
+      for (const packed = cursor.message(); packed.at < packed.end;) filters.add(packed.integer());
+    } else if (tag === integerTag(6)) wantsFormer = cursor.integer() !== 0;
+    else if (tag === integerTag(7)) watchId = cursor.exactInteger();
+    else if (tag === integerTag(8)) mayBeSplit = cursor.integer() !== 0;
+    else cursor.skip(tag & 7);
+  }
+  return {
+    kind: "create",
+    // An empty key stands for the first one.
+    range: rangeOf(key === "" ? "\0" : key, rangeEnd),
+    startRevision,
+    wantsProgress,
+    wantsPuts: !filters.has(NO_PUTS),
+    wantsDeletions: !filters.has(NO_DELETIONS),
+    wantsFormer,
+    watchId,
+    mayBeSplit,
+  };
+}
+
+function decodeCancellation(cursor: MessageCursor): WatchId {
+  return cursor.find(integerTag(1)) ? cursor.exactInteger() : 0;
+}
+
+export interface WatchNotice {
+  readonly watchId: WatchId;
+  readonly created?: boolean;
+  readonly canceled?: boolean;
+  readonly compactRevision?: Revision;
+  readonly cancelReason?: string;
+}
+
+/** Returns a WatchResponse without events. `header` is the field of ResponseHeaders. */
+export function encodeNotice(header: Buffer, notice: WatchNotice): Buffer {
+  const { watchId, created = false, canceled = false, compactRevision = 0, cancelReason = "" } = notice;
+  const fields: readonly Field[] = [
+    [2, watchId],
+    [3, Number(created)],
+    [4, Number(canceled)],
+    [5, compactRevision],
+    [6, cancelReason],
+  ];
+  return Buffer.concat([header, encodeMessage(fields)]);
+}
+
+/** Returns the fields of a WatchResponse that come before its events. */
+export function encodeEventsStart(header: Buffer, watchId: WatchId, isFragment: boolean): Buffer {
+  if (watchId === 0 && !isFragment) return header;
+  const fields: readonly Field[] = [
+    [2, watchId],
+    [7, Number(isFragment)],
+  ];
+  return Buffer.concat([header, encodeMessage(fields)]);
+}
+
+const DELETE = 1;
+
+/** Writes the field `events` of a WatchResponse. `former`: the version before the change, if the client wants it. */
+export function writeEvent(out: MessageWriter, change: KeyVersion, former: KeyVersion | null): void {
+  out.messageField(11, () => {
+    if (isLive(former)) writeVersion(out, 3, former);
+    // A deletion has only its key and its revision: the other fields are 0, and are left out.
+    writeVersion(out, 2, change as LiveVersion);
+    if (!isLive(change)) out.field(1, DELETE);
+  });
+}
+
+/** Returns how many bytes `writeEvent` writes. */
+export function eventBytes(change: KeyVersion, former: KeyVersion | null): number {
+  const content =
+    versionBytes(change as LiveVersion) +
+    (isLive(change) ? 0 : 2) +
+    (isLive(former) ? versionBytes(former) : 0);
+  // The tag, and the length in groups of 7 bits.
+  return 1 + Math.ceil((32 - Math.clz32(content)) / 7) + content;
+}

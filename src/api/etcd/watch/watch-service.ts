@@ -1,0 +1,240 @@
+/** The service Watch of etcd: any number of watches on one stream. */
+import { RaftKvError } from "../../../base/errors.ts";
+import { frameMessage } from "../../../net/grpc/message.ts";
+import type { Method, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
+import type { TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
+import { isEmptyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
+import type { Revision } from "../../../engine/kv/key-version.ts";
+import type { Timer } from "../../../engine/node/clock.ts";
+import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
+import { NO_NEEDS, type Holder, type Need, type Rights } from "../../../auth/rights.ts";
+import { argumentError } from "../../../net/wire/etcd-errors.ts";
+import { EventResponses } from "./event-responses.ts";
+import type { ResponseHeaders } from "../header.ts";
+import { lossOfLeader, type LeaderContext } from "../leader-requirement.ts";
+import type { StoreAccess } from "../store-access.ts";
+import { StreamWatch, type WatchOwner } from "./stream-watch.ts";
+import {
+  decodeWatchRequest,
+  encodeNotice,
+  type WatchCreation,
+  type WatchId,
+  type WatchNotice,
+} from "./watch-messages.ts";
+import { WatchOutbox } from "./watch-outbox.ts";
+
+export interface WatchContext extends LeaderContext {
+  readonly access: Pick<StoreAccess, "ready" | "resumed">;
+  readonly rights: Pick<Rights, "check" | "refusalOf" | "latest" | "onChange" | "isCatchingUp">;
+  readonly hub: WatchHub;
+  readonly headers: ResponseHeaders;
+  /** Watches that are behind wait here for their turn, so that they delay no heartbeat. */
+  readonly queue: TurnQueue;
+  /** How often idle watches get a progress notification. Default: ten minutes. */
+  readonly progressMs?: number | undefined;
+}
+
+/** As in etcd. */
+const PROGRESS_MS = 10 * 60_000;
+/** The id of responses that concern no single watch. */
+const NO_WATCH = -1;
+
+export function watchMethod(context: WatchContext): Method {
+  const responses = new EventResponses(context.headers, context.hub.maxSliceBytes);
+  return streaming(async (stream) => {
+    const watches = new WatchStream(context, responses, stream);
+    context.hub.counts.streams += 1;
+    try {
+      await Promise.race([watches.serve(), watches.failure.promise, lossOfLeader(context, stream.call)]);
+    } finally {
+      context.hub.counts.streams -= 1;
+      watches.close();
+    }
+  }, context.queue);
+}
+
+class WatchStream implements WatchOwner {
+  readonly hub: WatchHub;
+  readonly responses: EventResponses;
+  readonly call: ServerCall;
+  readonly outbox: WatchOutbox;
+  readonly failure = Promise.withResolvers<never>();
+  readonly #context: WatchContext;
+  readonly #stream: ServerStream;
+  readonly #watches = new Map<WatchId, StreamWatch>();
+  /** The lowest id that a watch may get if its client has chosen none. */
+  #nextId = 0;
+  /** How often events in the outbox were dropped. */
+  #drops = 0;
+  #progress: Timer | null = null;
+  /** Who has created the last watch. */
+  #holder: Holder | null = null;
+  readonly #forget: () => void;
+
+  constructor(context: WatchContext, responses: EventResponses, stream: ServerStream) {
+    this.#context = context;
+    this.hub = context.hub;
+    this.responses = responses;
+    this.call = stream.call;
+    this.outbox = new WatchOutbox(stream, context.queue);
+    this.#stream = stream;
+    this.#forget = context.rights.onChange(() => this.#rightsChanged());
+  }
+
+  /** Resolves when the client is gone. Rejects with GrpcError. */
+  async serve(): Promise<void> {
+    await this.#context.access.resumed(this.#stream.call);
+    if (this.#context.rights.isCatchingUp) await this.#context.access.ready(this.#stream.call, NO_NEEDS);
+    for await (const message of this.#stream) {
+      await this.#context.rights.latest(this.#stream.call);
+      if (this.call.isOver) return;
+      await this.#handle(message);
+      // A client that does not read the answers cannot ask for more.
+      await this.outbox.room();
+    }
+    // Events go on for a client that sends nothing more.
+    await this.#stream.over();
+  }
+
+  close(): void {
+    this.#forget();
+    this.outbox.close();
+    this.#progress?.cancel();
+    for (const watch of this.#watches.values()) watch.close();
+    this.#watches.clear();
+  }
+
+  dropped(): void {
+    this.#drops += 1;
+  }
+
+  fail(error: GrpcError): void {
+    // At once: no later event may follow.
+    this.call.fail(error);
+    this.failure.reject(error);
+  }
+
+  compacted(watchId: WatchId, compactRevision: Revision): void {
+    this.#watches.delete(watchId);
+    this.#notify({ watchId, canceled: true, compactRevision });
+  }
+
+  /** Throws GrpcError if the message is malformed. */
+  #handle(message: Buffer): Promise<void> | void {
+    const request = decoded(message);
+    switch (request?.kind) {
+      case "create":
+        return this.#create(request);
+      case "cancel":
+        return this.#cancel(request.watchId);
+      case "progress":
+        return new Promise((resolve) => this.hub.whenTold(() => resolve(this.#answerProgress())));
+      case undefined:
+    }
+  }
+
+  #answerProgress(): void {
+    const { revision } = this.hub;
+    const watches = [...this.#watches.values()];
+    // Otherwise the client asks again.
+    if (watches.length > 0 && watches.every((watch) => watch.knows(revision))) this.#notifyProgress(NO_WATCH);
+  }
+
+  #create(creation: WatchCreation): void {
+    const refuse = (cancelReason: string): void => {
+      this.#notify({ watchId: NO_WATCH, created: true, canceled: true, cancelReason });
+    };
+    if (creation.startRevision < 0) return refuse("etcdserver: mvcc: required revision has been compacted");
+    try {
+      this.#holder = this.#context.rights.check(this.#stream.call, () => reading(creation.range));
+    } catch (error) {
+      if (!(error instanceof GrpcError)) throw error;
+      return refuse(withStatus(error));
+    }
+    if (isEmptyRange(creation.range)) return refuse("mvcc: watcher range is empty");
+    let { watchId } = creation;
+    if (watchId === 0) {
+      while (this.#watches.has(this.#nextId)) this.#nextId += 1;
+      watchId = this.#nextId;
+      this.#nextId += 1;
+    } else if (this.#watches.has(watchId)) {
+      return refuse("mvcc: duplicate watch ID provided on the WatchStream");
+    }
+    this.#notify({ watchId, created: true });
+    const watch = new StreamWatch(this, watchId, creation);
+    this.#watches.set(watchId, watch);
+    if (creation.wantsProgress && this.#progress === null) this.#planProgress();
+    watch.start();
+  }
+
+  /** Ends the watches that the client may not have any more. */
+  #rightsChanged(): void {
+    for (const [watchId, watch] of this.#watches) {
+      const refusal =
+        this.#holder && this.#context.rights.refusalOf(this.#holder, () => reading(watch.range));
+      if (refusal === null) continue;
+      watch.close();
+      this.#watches.delete(watchId);
+      this.#notify({ watchId, canceled: true, cancelReason: withStatus(refusal) });
+    }
+  }
+
+  #cancel(watchId: WatchId): void {
+    const watch = this.#watches.get(watchId);
+    if (watch === undefined) return;
+    watch.close();
+    this.#watches.delete(watchId);
+    this.#notify({ watchId, canceled: true });
+  }
+
+  #notify(
+    notice: WatchNotice,
+    revision: Revision = this.hub.store.revision,
+    isTrue = (): boolean => true,
+  ): void {
+    const response = frameMessage(encodeNotice(this.#context.headers.field(revision), notice));
+    if (this.outbox.isEmpty) this.call.send(response);
+    else this.outbox.add(() => (isTrue() ? this.call.send(response) : undefined));
+  }
+
+  #notifyProgress(watchId: WatchId): void {
+    const drops = this.#drops;
+    this.#notify({ watchId }, this.hub.revision, () => drops === this.#drops);
+  }
+
+  #planProgress(): void {
+    this.#progress = this.#context.clock.setTimer(this.#context.progressMs ?? PROGRESS_MS, () => {
+      const { revision } = this.#context.hub;
+      for (const [watchId, watch] of this.#watches) {
+        if (watch.needsProgress(revision)) this.#notifyProgress(watchId);
+      }
+      this.#planProgress();
+    });
+  }
+}
+
+function reading(range: KeyRange): readonly Need[] {
+  return [{ access: "read", range }];
+}
+
+/** Clients of etcd look for the name of the status in the text. */
+function withStatus({ status, message }: GrpcError): string {
+  return `rpc error: code = ${STATUS_NAMES[status]} desc = ${message}`;
+}
+
+const STATUS_NAMES: Readonly<Record<number, string>> = {
+  [STATUS.invalidArgument]: "InvalidArgument",
+  [STATUS.permissionDenied]: "PermissionDenied",
+  [STATUS.unauthenticated]: "Unauthenticated",
+};
+
+function decoded(message: Buffer): ReturnType<typeof decodeWatchRequest> {
+  try {
+    return decodeWatchRequest(message);
+  } catch (error) {
+    if (error instanceof RaftKvError) throw argumentError(error.message);
+    throw error;
+  }
+}

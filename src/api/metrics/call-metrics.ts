@@ -1,0 +1,201 @@
+import {
+  counter,
+  family,
+  gauge,
+  histogram,
+  Histogram,
+  stopwatch,
+  type Metric,
+  type Sample,
+} from "../../base/observability/metrics.ts";
+import type { MessageCounts, Traffic } from "../../net/grpc/http2/stream.ts";
+import type { ServerCall } from "../../net/grpc/server/server-call.ts";
+import { STATUS } from "../../net/grpc/status.ts";
+import { isBetweenServers } from "../../auth/call-rights.ts";
+
+/** The names of gRPC's statuses in the metrics of other servers. */
+const CODES: ReadonlyMap<number, string> = new Map(
+  Object.entries(STATUS).map(([name, status]) => {
+    if (status === STATUS.ok) return [status, "OK"];
+    if (status === STATUS.cancelled) return [status, "Canceled"];
+    return [status, `${name.slice(0, 1).toUpperCase()}${name.slice(1)}`];
+  }),
+);
+
+const TYPES: ReadonlyMap<string, string> = new Map([
+  ["Watch", "bidi_stream"],
+  ["LeaseKeepAlive", "bidi_stream"],
+  ["Observe", "server_stream"],
+  ["RangeStream", "server_stream"],
+  ["Snapshot", "server_stream"],
+]);
+
+/** Members and frontends poll each other with this call. */
+const SERVER_STATUS = "/raft.KeyValueStore/Status";
+
+/** These wait by design: for a lock, a process or a transfer of data. Their time would raise etcd's alert for slow requests. */
+const WAITING: ReadonlySet<string> = new Set([
+  "Lock",
+  "Campaign",
+  "StartRaft",
+  "NewCluster",
+  "StartServer",
+  "StopServer",
+  "ReplaceServer",
+  "AddMember",
+  "TakeSnapshot",
+]);
+
+interface Calls {
+  readonly labels: Readonly<Record<string, string>>;
+  started: number;
+  readonly ended: Map<number, number>;
+  readonly succeeded: Histogram;
+  readonly failed: Histogram;
+  readonly messages: MessageCounts;
+  /** The name of the method if servers call it; null if clients do. */
+  readonly peerMethod: string | null;
+}
+
+const isTimed = ({ labels }: Calls): boolean => !WAITING.has(labels["grpc_method"] ?? "");
+
+/** Counts the gRPC calls of a process. Of calls between servers it reports only the bytes, as etcd does. */
+export class CallMetrics {
+  readonly #peerTrafficOf: ((method: string) => Traffic) | undefined;
+  readonly #clientTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
+  readonly #byPath = new Map<string, Calls>();
+
+  /** `peerTrafficOf` returns where the bytes of a call between servers count. */
+  constructor(peerTrafficOf?: (method: string) => Traffic) {
+    this.#peerTrafficOf = peerTrafficOf;
+  }
+
+  /** Called when a call begins. Returns what to call when it has ended, with its status. */
+  begin(path: string, call: ServerCall): (status: number) => void {
+    const calls = this.#callsOf(path);
+    calls.started += 1;
+    const peerTraffic = calls.peerMethod === null ? undefined : this.#peerTrafficOf?.(calls.peerMethod);
+    call.countIn(peerTraffic ?? this.#clientTraffic, calls.messages);
+    const elapsedMs = stopwatch();
+    return (status) => {
+      calls.ended.set(status, (calls.ended.get(status) ?? 0) + 1);
+      (status === STATUS.ok ? calls.succeeded : calls.failed).observe(elapsedMs());
+    };
+  }
+
+  read(): readonly Metric[] {
+    const all = [...this.#byPath.values()].filter(({ peerMethod }) => peerMethod === null);
+    const ended = all.flatMap(({ labels, ended }) =>
+      Array.from(ended, ([status, value]): Sample => {
+        return { labels: { ...labels, grpc_code: CODES.get(status) ?? String(status) }, value };
+      }),
+    );
+    const { sentBytes, receivedBytes } = this.#clientTraffic;
+    return [
+      counter("etcd_network_client_grpc_sent_bytes_total", "Bytes to clients.", sentBytes),
+      counter("etcd_network_client_grpc_received_bytes_total", "Bytes from clients.", receivedBytes),
+      {
+        name: "grpc_server_started_total",
+        help: "Calls that have begun.",
+        type: "counter",
+        samples: all.map(({ labels, started }) => ({ labels, value: started })),
+      },
+      {
+        name: "grpc_server_handled_total",
+        help: "Calls that have ended.",
+        type: "counter",
+        samples: ended,
+      },
+      ...(["received", "sent"] as const).map((way) =>
+        family(
+          "counter",
+          `grpc_server_msg_${way}_total`,
+          `Messages that were ${way}.`,
+          all.map(({ labels, messages }) => [labels, messages[way]]),
+        ),
+      ),
+      {
+        name: "grpc_server_handling_seconds",
+        help: "How long calls took.",
+        type: "histogram",
+        samples: all.filter(isTimed).map(({ labels, succeeded, failed }) => ({
+          labels,
+          value: Histogram.sum([succeeded, failed]),
+        })),
+      },
+      ...this.#etcdMetrics(all.filter(({ labels }) => labels["grpc_service"]?.startsWith("raft.") === false)),
+    ];
+  }
+
+  /** Returns what etcd counts apart from its calls. */
+  #etcdMetrics(all: readonly Calls[]): readonly Metric[] {
+    const of = (method: string): Calls | undefined =>
+      all.find(({ labels }) => labels["grpc_method"] === method);
+    const duration = (name: string, method: string): Metric =>
+      histogram(name, `How long ${method} takes.`, of(method)?.succeeded ?? new Histogram());
+    const unary = all.filter(({ labels }) => labels["grpc_type"] === "unary");
+    const started = (calls: readonly Calls[]): number => calls.reduce((sum, each) => sum + each.started, 0);
+    const durations = unary.filter(isTimed).flatMap(({ labels, succeeded, failed }) => {
+      const type = labels["grpc_method"] === "Compact" ? "Compaction" : (labels["grpc_method"] ?? "");
+      return [succeeded, failed].map(
+        (value) => [{ success: String(value === succeeded), type }, value] as const,
+      );
+    });
+    const [defragment, promote] = [of("Defragment"), of("MemberPromote")];
+    const refusedPromotions = [...(promote?.ended ?? [])].filter(([status]) => status !== STATUS.ok);
+    return [
+      family("counter", "etcd_server_client_requests_total", "Calls of clients.", [
+        [{ client_api_version: "unknown", type: "unary" }, started(unary)],
+        [{ client_api_version: "unknown", type: "stream" }, started(all) - started(unary)],
+      ]),
+      family(
+        "histogram",
+        "etcd_server_request_duration_seconds",
+        "How long calls of clients take.",
+        durations.filter(([, { count }]) => count > 0),
+      ),
+      family("histogram", "etcd_server_range_duration_seconds", "How long Range takes.", [
+        [{ success: "true" }, of("Range")?.succeeded ?? new Histogram()],
+        [{ success: "false" }, of("Range")?.failed ?? new Histogram()],
+      ]),
+      duration("etcd_mvcc_hash_duration_seconds", "Hash"),
+      duration("etcd_mvcc_hash_rev_duration_seconds", "HashKV"),
+      duration("etcd_disk_backend_snapshot_duration_seconds", "Snapshot"),
+      duration("etcd_disk_backend_defrag_duration_seconds", "Defragment"),
+      gauge(
+        "etcd_disk_defrag_inflight",
+        "Whether Defragment is running.",
+        defragment !== undefined && defragment.started > defragment.succeeded.count + defragment.failed.count,
+      ),
+      counter("etcd_server_learner_promote_successes", "Promoted learners.", promote?.succeeded.count ?? 0),
+      family(
+        "counter",
+        "etcd_server_learner_promote_failures",
+        "Promotions that failed.",
+        refusedPromotions.map(([status, count]) => [{ Reason: CODES.get(status) ?? "" }, count]),
+      ),
+    ];
+  }
+
+  #callsOf(path: string): Calls {
+    let calls = this.#byPath.get(path);
+    if (calls === undefined) {
+      const [, service = "", method = ""] = path.split("/");
+      const type = path === "/grpc.health.v1.Health/Watch" ? "server_stream" : TYPES.get(method);
+      const labels = { grpc_type: type ?? "unary", grpc_service: service, grpc_method: method };
+      // Dashboards subtract the ended streams from the started ones, and show nothing if one of the series is missing.
+      const ended = new Map([[STATUS.ok, 0]]);
+      calls = {
+        labels,
+        started: 0,
+        ended,
+        succeeded: new Histogram(),
+        failed: new Histogram(),
+        messages: { sent: 0, received: 0 },
+        peerMethod: isBetweenServers(path) || path === SERVER_STATUS ? method : null,
+      };
+      this.#byPath.set(path, calls);
+    }
+    return calls;
+  }
+}

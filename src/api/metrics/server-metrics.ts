@@ -1,0 +1,114 @@
+/** What a server tells Prometheus. Where etcd has the same number, it has the same name here, so that its dashboards and alerts work. */
+import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
+import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
+import type { NodeEvent } from "../../engine/node/node-event.ts";
+import type { Node } from "../../engine/node/node.ts";
+import type { LeaseClock } from "../../engine/lease/lease-clock.ts";
+import type { WatchHub } from "../../engine/watch/watch-hub.ts";
+import { counter, gauge, type Metric } from "../../base/observability/metrics.ts";
+import { ETCD_VERSION } from "../etcd/header.ts";
+import { CallMetrics } from "./call-metrics.ts";
+import { PeerMetrics } from "./peer-metrics.ts";
+import { WorkMetrics } from "./work-metrics.ts";
+import { hexIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
+
+/** What counts watches and leases. */
+interface Services {
+  readonly hub: WatchHub;
+  readonly leaseClock: LeaseClock;
+}
+
+export class ServerMetrics {
+  readonly peers = new PeerMetrics();
+  readonly calls = new CallMetrics(this.peers.incomingTrafficOf);
+  readonly work = new WorkMetrics();
+  #leaderChanges = 0;
+
+  happened(event: NodeEvent): void {
+    if (event.kind === "leaderKnown" || event.kind === "becameLeader") this.#leaderChanges += 1;
+    this.peers.happened(event);
+  }
+
+  read(
+    node: Node,
+    machine: KvStateMachine,
+    capacity: Capacity,
+    services: Services,
+    cluster: ClusterIds,
+  ): readonly Metric[] {
+    const { id, role, leaderId, commitIndex, configuration, diskFull } = node.status();
+    const { store } = machine;
+    const isLearner = configuration.some((member) => member.id === id && !member.voter);
+    const { pending, failed } = node.proposals;
+    return [
+      gauge("etcd_server_id", "The id of this server.", 1, { server_id: hexIdOf(cluster, id) }),
+      gauge("etcd_server_version", "The etcd whose API this is.", 1, { server_version: ETCD_VERSION }),
+      gauge("etcd_cluster_version", "The etcd whose API the cluster has.", 1, {
+        cluster_version: ETCD_VERSION.replace(/\.\d+$/, ""),
+      }),
+      gauge("etcd_server_has_leader", "Whether this server knows a leader.", leaderId !== null),
+      gauge("etcd_server_is_leader", "Whether this server leads.", role === "leader"),
+      gauge("etcd_server_is_learner", "Whether this server has no vote.", isLearner),
+      counter("etcd_server_leader_changes_seen_total", "New leaders.", this.#leaderChanges),
+      gauge("etcd_server_proposals_committed_total", "The last committed entry.", commitIndex),
+      gauge("etcd_server_proposals_applied_total", "The last applied entry.", machine.appliedIndex),
+      gauge("etcd_server_proposals_pending", "Writes that are not committed yet.", pending),
+      counter("etcd_server_proposals_failed_total", "Writes with an unknown outcome.", failed),
+      gauge("etcd_mvcc_db_total_size_in_bytes", "What counts against the quota.", capacity.countedBytes),
+      gauge("raftkv_segment_bytes", "The segments, with their dead records.", store.segments.size),
+      gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Keys and their history.", store.byteLength),
+      gauge(
+        "etcd_server_quota_backend_bytes",
+        "The quota, or else what the disk has room for.",
+        capacity.quotaBytes,
+      ),
+      gauge("raftkv_index_bytes", "The memory of the index.", store.memoryBytes),
+      gauge(
+        "raftkv_index_limit_bytes",
+        "The memory of the index at which new keys are refused.",
+        capacity.maxIndexBytes,
+      ),
+      gauge("etcd_debugging_mvcc_keys_total", "Keys.", machine.size),
+      gauge("etcd_debugging_mvcc_current_revision", "The last revision.", machine.revision),
+      gauge("etcd_debugging_mvcc_compact_revision", "The last compacted revision.", store.compactedRevision),
+      gauge("etcd_mvcc_db_open_read_transactions", "Readers that hold a revision.", store.segments.pins.size),
+      gauge("raftkv_disk_stalled", "Whether a write to the disk hangs.", node.stall === "disk"),
+      gauge("raftkv_disk_full", "Whether writes wait for free disk space.", diskFull),
+      ...activity(machine, services),
+      ...this.work.read(),
+      ...this.peers.read(node.status(), cluster),
+      ...this.calls.read(),
+    ];
+  }
+}
+
+function activity(
+  { store: { counts }, auth }: KvStateMachine,
+  { hub, leaseClock }: Services,
+): readonly Metric[] {
+  const { streams, watches, inStep, events, pendingEvents } = hub.counts;
+  return [
+    counter("etcd_mvcc_put_total", "Puts.", counts.puts),
+    counter("etcd_mvcc_delete_total", "Deletes.", counts.deletes),
+    counter("etcd_mvcc_range_total", "Ranges.", counts.ranges),
+    counter("etcd_mvcc_txn_total", "Transactions with several operations.", counts.transactions),
+    gauge("etcd_debugging_mvcc_total_put_size_in_bytes", "The keys and values of all puts.", counts.putBytes),
+    counter("etcd_debugging_mvcc_db_compaction_keys_total", "Compacted changes.", counts.compactedChanges),
+    gauge("etcd_debugging_mvcc_watch_stream_total", "Streams of watches.", streams),
+    gauge("etcd_debugging_mvcc_watcher_total", "Watches.", watches),
+    gauge("etcd_debugging_mvcc_slow_watcher_total", "Watches that read the history.", watches - inStep),
+    gauge("etcd_debugging_mvcc_pending_events_total", "Events that wait for their clients.", pendingEvents),
+    counter("etcd_debugging_mvcc_events_total", "Events for watches.", events),
+    counter(
+      "etcd_debugging_lease_renewed_total",
+      "Renewals that this server saw as the leader.",
+      leaseClock.counts.renewed,
+    ),
+    counter(
+      "etcd_debugging_server_lease_expired_total",
+      "Leases that this server ended as the leader.",
+      leaseClock.counts.expired,
+    ),
+    gauge("etcd_debugging_auth_revision", "The revision of users and roles.", auth.revision),
+  ];
+}

@@ -1,0 +1,197 @@
+/** Times what a server does with its disk, its entries and its reads. */
+import { basename } from "node:path";
+import {
+  counter,
+  epochSeconds,
+  family,
+  gauge,
+  histogram,
+  Histogram,
+  stopwatch,
+  type Metric,
+} from "../../base/observability/metrics.ts";
+import type { Command } from "../../engine/kv/commands/command.ts";
+import type { CommandResult } from "../../engine/kv/state-machine.ts";
+import type { NodeMeter } from "../../engine/node/node-parts.ts";
+import type { FileMeter } from "../../engine/storage/fs/os-file-system.ts";
+import { isSegment, isValueFile } from "../../engine/storage/server-files.ts";
+
+/** As in etcd. */
+const SLOW_APPLY_MS = 100;
+const SLOW_READ_MS = 500;
+
+/** From 1 s to three months. */
+const TTL_BOUNDS = Array.from({ length: 24 }, (_, exponent) => 2 ** exponent);
+
+/** For the histograms that etcd has in milliseconds: from 1 ms to 9 minutes. */
+const MS_BOUNDS = TTL_BOUNDS.slice(0, 20);
+
+/** The names that etcd has for the kinds of commands and operations. */
+const OPERATIONS: Readonly<Record<string, string>> = {
+  put: "Put",
+  putMany: "Txn",
+  baseWrites: "Txn",
+  delete: "DeleteRange",
+  range: "Range",
+  transaction: "Txn",
+  compact: "Compaction",
+  grantLease: "LeaseGrant",
+  revokeLease: "LeaseRevoke",
+  auth: "Auth",
+  clusterInfo: "ClusterInfo",
+};
+
+class Writes implements FileMeter {
+  readonly appends = new Histogram();
+  readonly syncs = new Histogram();
+  bytes = 0;
+
+  appended(byteLength: number, durationMs: number): void {
+    this.bytes += byteLength;
+    this.appends.observe(durationMs);
+  }
+
+  synced(durationMs: number): void {
+    this.syncs.observe(durationMs);
+  }
+}
+
+export class WorkMetrics implements NodeMeter {
+  readonly #log = new Writes();
+  readonly #values = new Writes();
+  readonly #snapshots = new Writes();
+  readonly #receivedSnapshots = new Writes();
+  readonly #snapshotSaves = new Histogram();
+  readonly #compactionPauses = new Histogram(MS_BOUNDS);
+  readonly #compactions = new Histogram(MS_BOUNDS);
+  /** null: no compaction is running. */
+  #compactingMs: (() => number) | null = null;
+  #firstPauseMs = 0;
+  readonly #applied = new Map<string, Histogram>();
+  readonly #refused = new Map<string, Histogram>();
+  readonly #ttls = new Histogram(TTL_BOUNDS);
+  #applyingMs = stopwatch();
+  #slowApplies = 0;
+  #revokedLeases = 0;
+  #lastCompactionSeconds = 0;
+  #slowReads = 0;
+  #failedReads = 0;
+
+  meterOf(path: string): FileMeter {
+    const name = basename(path);
+    if (isSegment(name)) return this.#log;
+    if (name.endsWith(".part")) return this.#receivedSnapshots;
+    return isValueFile(name) ? this.#values : this.#snapshots;
+  }
+
+  applying(): void {
+    this.#applyingMs = stopwatch();
+  }
+
+  applied(command: Command, result: CommandResult): void {
+    const durationMs = this.#applyingMs();
+    const kind = command.kind === "operation" ? command.operation.kind : command.kind;
+    const durations = result.kind === "refused" ? this.#refused : this.#applied;
+    durations.getOrInsertComputed(OPERATIONS[kind] ?? kind, newHistogram).observe(durationMs);
+    if (durationMs > SLOW_APPLY_MS) this.#slowApplies += 1;
+    if (result.kind !== "applied") return;
+    if (command.kind === "grantLease") this.#ttls.observe(1000 * command.ttlSeconds);
+    else if (command.kind === "revokeLease") this.#revokedLeases += 1;
+    else if (command.kind === "compact") this.#lastCompactionSeconds = Math.floor(epochSeconds());
+  }
+
+  readConfirmed(durationMs: number): void {
+    if (durationMs > SLOW_READ_MS) this.#slowReads += 1;
+  }
+
+  readFailed(): void {
+    this.#failedReads += 1;
+  }
+
+  freed(durationMs: number): void {
+    this.#compactionPauses.observe(1000 * durationMs);
+    if (this.#compactingMs !== null) return;
+    this.#compactingMs = stopwatch();
+    this.#firstPauseMs = durationMs;
+  }
+
+  freedAll(): void {
+    if (this.#compactingMs === null) return;
+    this.#compactions.observe(1000 * (this.#firstPauseMs + this.#compactingMs()));
+    this.#compactingMs = null;
+  }
+
+  snapshotSaved(durationMs: number): void {
+    this.#snapshotSaves.observe(durationMs);
+  }
+
+  read(): readonly Metric[] {
+    const applies = [this.#applied, this.#refused].flatMap((durations) => {
+      const success = String(durations === this.#applied);
+      return Array.from(durations, ([op, value]) => [{ op, success, version: "v3" }, value] as const);
+    });
+    return [
+      histogram("etcd_disk_wal_fsync_duration_seconds", "How long fsyncs of the log take.", this.#log.syncs),
+      histogram(
+        "etcd_disk_wal_write_duration_seconds",
+        "How long writes to the log take.",
+        this.#log.appends,
+      ),
+      gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", this.#log.bytes),
+      histogram(
+        "etcd_disk_backend_commit_duration_seconds",
+        "How long fsyncs of segments take.",
+        this.#values.syncs,
+      ),
+      histogram(
+        "etcd_snap_fsync_duration_seconds",
+        "How long fsyncs of snapshots take.",
+        this.#snapshots.syncs,
+      ),
+      histogram(
+        "etcd_snap_db_fsync_duration_seconds",
+        "How long fsyncs of a leader's snapshots take.",
+        this.#receivedSnapshots.syncs,
+      ),
+      histogram(
+        "etcd_debugging_snap_save_total_duration_seconds",
+        "How long it takes to save a snapshot.",
+        this.#snapshotSaves,
+      ),
+      ...["db", "index"].map((part) =>
+        histogram(
+          `etcd_debugging_mvcc_${part}_compaction_pause_duration_milliseconds`,
+          "How long a step of a compaction takes.",
+          this.#compactionPauses,
+        ),
+      ),
+      histogram(
+        "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
+        "How long compactions take.",
+        this.#compactions,
+      ),
+      family("histogram", "etcd_server_apply_duration_seconds", "How long entries take to apply.", applies),
+      counter("etcd_server_slow_apply_total", "Entries that took more than 100 ms.", this.#slowApplies),
+      counter(
+        "etcd_server_slow_read_indexes_total",
+        "Read indexes that took more than 500 ms.",
+        this.#slowReads,
+      ),
+      counter(
+        "etcd_server_read_indexes_failed_total",
+        "Read indexes that no leader confirmed.",
+        this.#failedReads,
+      ),
+      counter("etcd_debugging_lease_granted_total", "Granted leases.", this.#ttls.count),
+      counter("etcd_debugging_lease_revoked_total", "Revoked leases.", this.#revokedLeases),
+      histogram("etcd_debugging_lease_ttl_total", "The TTLs of granted leases.", this.#ttls),
+      gauge(
+        "etcd_debugging_mvcc_db_compaction_last",
+        "When the last compaction was, since the epoch.",
+        this.#lastCompactionSeconds,
+      ),
+    ];
+  }
+}
+
+const newHistogram = (): Histogram => new Histogram();

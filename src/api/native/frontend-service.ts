@@ -1,0 +1,181 @@
+import { describeError, RaftKvError } from "../../base/errors.ts";
+import { budgetFromNow, type Deadline } from "../../base/deadline.ts";
+import { memberOf } from "../../engine/raft/configuration.ts";
+import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import { credentialsOf } from "../../auth/identity.ts";
+import type { CallContext, Handlers } from "../rpc-server.ts";
+import { encodeText } from "../../base/text.ts";
+import type { CallerRights, ClusterStatus, MemberStatus, WireReply } from "../../net/wire/wire.ts";
+import type { CurrentCluster } from "../../client/current-cluster.ts";
+import { failedStartReply, OK_REPLY, type FrontendReply } from "../../client/frontend-reply.ts";
+import type { Membership } from "../../client/membership.ts";
+import { withNames } from "../../client/member-names.ts";
+
+/** How long WhoAmI waits for the first answer of a server. */
+const RIGHTS_TIMEOUT_MS = 2000;
+/** How long starting a server may take if the caller sets no deadline. A new one has to catch up. */
+const START_TIMEOUT_MS = 30_000;
+
+/** Starts and stops the server processes of this machine. Every method may reject with RaftKvError. */
+export interface ServerManager {
+  startRaft(servers: number): Promise<void>;
+  /** Resolves to the directory that the files of the previous cluster were moved to; null if there were none. */
+  newCluster(servers: number): Promise<string | null>;
+  /** Resolves to whether a process was started; false if the server was running. */
+  startServer(id: ServerId, deadline: Deadline): Promise<boolean>;
+  stopServer(id: ServerId, kill: boolean): Promise<void>;
+  /** Returns whether the member can be started and stopped here. */
+  supervises(member: Member): boolean;
+  /** Resolves to the directory that the old files were moved to; null if there were none. */
+  replaceServer(id: ServerId, deadline: Deadline): Promise<string | null>;
+  /** Stops a server that was removed from the cluster, if it runs here. */
+  retire(id: ServerId): Promise<void>;
+}
+
+/** Returns a manager that refuses to start or stop any server, for a member or a frontend that only routes. */
+export function noServerManager(who: "frontend" | "member"): ServerManager {
+  const refuse = (what: string) => (): Promise<never> =>
+    Promise.reject(new RaftKvError("failedPrecondition", `this ${who} ${what}`));
+  const refuseToStart = refuse(
+    "starts no servers: start them on their own machines (see raftkv --mode server --help; --rejoin after a lost disk)",
+  );
+  return {
+    startRaft: refuseToStart,
+    newCluster: refuseToStart,
+    startServer: refuseToStart,
+    stopServer: refuse("stops no servers"),
+    supervises: () => false,
+    replaceServer: refuseToStart,
+    retire: async () => {},
+  };
+}
+
+export type KeyHandlers = Pick<Handlers<"FrontEnd">, "Get" | "Put" | "PutMany">;
+
+export interface FrontEndServiceOptions {
+  readonly current: CurrentCluster;
+  readonly keys: KeyHandlers;
+  readonly membership: Membership;
+  readonly servers: ServerManager;
+  readonly version: string;
+  /** Rejects with GrpcError if the caller may not start or stop servers on this machine, which may erase a cluster. */
+  readonly authorizeStart: (call: CallContext) => Promise<void>;
+  /** Resolves to the rights of the caller according to the files of this machine. */
+  readonly savedRightsOf: (call: CallContext) => Promise<CallerRights>;
+}
+
+/** The FrontEnd service of raft.proto. Failures are in the replies, never a gRPC status. */
+export function frontEndService(options: FrontEndServiceOptions): Handlers<"FrontEnd"> {
+  const { keys, membership, servers } = options;
+  const start = async (
+    call: CallContext,
+    run: () => Promise<Partial<WireReply> | void>,
+  ): Promise<FrontendReply> => {
+    return replyTo(async () => {
+      await options.authorizeStart(call);
+      return run();
+    });
+  };
+  return {
+    StartRaft: ({ arg }, call) => start(call, () => servers.startRaft(arg)),
+    NewCluster: ({ arg }, call) =>
+      start(call, async () => ({ value: encodeText((await servers.newCluster(arg)) ?? "") })),
+    StartServer: ({ arg }, call) => start(call, () => startServer(options, arg, call.remainingMs)),
+    StopServer: ({ id, kill }, call) => start(call, () => servers.stopServer(id, kill)),
+    ReplaceServer: ({ arg }, call) =>
+      start(call, async () => {
+        const { deadline } = budgetFromNow(call.remainingMs, START_TIMEOUT_MS);
+        return { value: encodeText((await servers.replaceServer(arg, deadline)) ?? "") };
+      }),
+    ...keys,
+    Status: () => clusterStatus(options),
+    WhoAmI: (_, call) => whoAmI(options, call),
+    AddMember: (args, call) => membership.add(args, call.remainingMs, credentialsOf(call)),
+    PromoteMember: ({ arg }, call) => membership.promote(arg, call.remainingMs, credentialsOf(call)),
+    RemoveMember: ({ arg }, call) => removeMember(options, arg, call),
+    TransferLeadership: ({ to }, call) =>
+      membership.transfer(to ?? null, call.remainingMs, credentialsOf(call)),
+  };
+}
+
+async function replyTo(run: () => Promise<Partial<WireReply> | void>): Promise<FrontendReply> {
+  try {
+    return { ...OK_REPLY, ...(await run()) };
+  } catch (error) {
+    if (error instanceof RaftKvError) return failedStartReply(error);
+    throw error;
+  }
+}
+
+/** Starts the server, and makes it a voter if it is not one already. */
+async function startServer(
+  { current, membership, servers }: FrontEndServiceOptions,
+  id: ServerId,
+  callerMs: number | null,
+): Promise<void> {
+  const { deadline } = budgetFromNow(callerMs, START_TIMEOUT_MS);
+  const member = (): Member | null => memberOf(current.connection?.cluster.members ?? [], id);
+  const isNew = await servers.startServer(id, deadline);
+  if (member()?.voter === true) return;
+  try {
+    await membership.admit(id, deadline);
+  } catch (error) {
+    // The leader has refused the server, which would wait forever. After any other error it may still be added.
+    const isRefused = error instanceof RaftKvError && error.code === "failedPrecondition";
+    if (isRefused && isNew && member() === null) await servers.retire(id);
+    throw error;
+  }
+}
+
+/** Removes the server from the cluster, and stops it if it runs here. */
+async function removeMember(
+  { membership, servers }: FrontEndServiceOptions,
+  id: ServerId,
+  call: CallContext,
+): Promise<FrontendReply> {
+  const reply = await membership.remove(id, call.remainingMs, credentialsOf(call));
+  if (reply.code !== "OK") return reply;
+  return replyTo(async () => {
+    await servers.retire(id).catch((error: unknown) => {
+      if (!(error instanceof RaftKvError)) throw error;
+      // Not the error's own code, which could mean that nothing was done.
+      const what = `server ${id} was removed, but its process was not stopped: ${describeError(error)}`;
+      throw new RaftKvError("internal", what, { cause: error });
+    });
+  });
+}
+
+async function clusterStatus({
+  current,
+  servers,
+  version,
+}: FrontEndServiceOptions): Promise<Partial<ClusterStatus>> {
+  const { connection } = current;
+  if (connection === null) return { version, ...current.absence };
+  const members: MemberStatus[] = [];
+  for (const member of await connection.observe())
+    members.push({ ...member, supervised: servers.supervises(member) });
+  return {
+    clusterId: connection.cluster.clusterId,
+    members: withNames(members),
+    version,
+    events: connection.events.latest,
+  };
+}
+
+/** Asks the servers, because a frontend that only routes knows no users. */
+function whoAmI(
+  { current, savedRightsOf }: FrontEndServiceOptions,
+  call: CallContext,
+): Promise<CallerRights> {
+  const { connection } = current;
+  const clients = connection?.cluster.members.flatMap(({ id }) => connection.client(id) ?? []) ?? [];
+  const answers = clients.map((client) => {
+    return new Promise<CallerRights>((resolve, reject) => {
+      const done = (answer: CallerRights | RaftKvError): void =>
+        answer instanceof RaftKvError ? reject(answer) : resolve(answer);
+      client.send("WhoAmI", {}, RIGHTS_TIMEOUT_MS, done, credentialsOf(call)(client.address));
+    });
+  });
+  return Promise.any(answers).catch(() => savedRightsOf(call));
+}

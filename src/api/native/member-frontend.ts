@@ -1,0 +1,85 @@
+/**
+ * The FrontEnd service at a member, so that commands and the dashboard need no frontend. Reads and writes take the path of etcd's
+ * clients (member-keys.ts). For the status and for membership changes, the member calls the servers as a frontend does.
+ */
+import type { PeerAddress } from "../../base/config/peers.ts";
+import type { MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
+import { CurrentCluster } from "../../client/current-cluster.ts";
+import { Membership } from "../../client/membership.ts";
+import type { Handlers } from "../rpc-server.ts";
+import { frontEndService, noServerManager } from "./frontend-service.ts";
+import { serverStatus } from "./key-value-service.ts";
+import { memberKeys, type KeysContext } from "./member-keys.ts";
+import { withNames } from "../../client/member-names.ts";
+
+interface MemberContext extends KeysContext {
+  /** Servers that this one reaches at another address than the others do. */
+  readonly via: readonly PeerAddress[];
+}
+
+export class MemberFrontEnd {
+  readonly handlers: Handlers<"FrontEnd">;
+  readonly #context: MemberContext;
+  readonly #current: CurrentCluster;
+  #isClosed = false;
+
+  constructor(context: MemberContext) {
+    const current = new CurrentCluster({
+      addresses: new Map(context.via.map(({ id, address }) => [id, address])),
+    });
+    const service = frontEndService({
+      current,
+      keys: memberKeys(
+        context,
+        this.#connected((id) => current.connection?.client(id) ?? null),
+      ),
+      membership: new Membership(current),
+      servers: noServerManager("member"),
+      version: context.version,
+      // The guard of the port has checked the caller.
+      authorizeStart: async () => {},
+      savedRightsOf: async (call) => context.rightsOf(call),
+    });
+    this.#context = context;
+    this.#current = current;
+    this.handlers = {
+      ...service,
+      Status: this.#connected(async (request, call) => {
+        const { members = [], ...status } = await service.Status(request, call);
+        const memberId = context.identity.serverId;
+        return {
+          ...status,
+          memberId,
+          members: withNames(members.map((member) => this.#withOwnStatus(member))),
+        };
+      }),
+      WhoAmI: async (_, call) => context.rightsOf(call),
+      AddMember: this.#connected(service.AddMember),
+      PromoteMember: this.#connected(service.PromoteMember),
+      RemoveMember: this.#connected(service.RemoveMember),
+      TransferLeadership: this.#connected(service.TransferLeadership),
+    };
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#current.set(null);
+  }
+
+  /** Connects at the first call, because a server that joins learns the members after its start. */
+  #connected<A extends readonly unknown[], R>(handler: (...args: A) => R): (...args: A) => R {
+    return (...args) => {
+      if (this.#current.connection === null && !this.#isClosed) {
+        const { clusterId = "", members = [] } = serverStatus(this.#context);
+        if (members.length > 0) this.#current.set({ clusterId, members });
+      }
+      return handler(...args);
+    };
+  }
+
+  /** A single member may advertise a peer URL that it cannot reach. */
+  #withOwnStatus(member: MemberStatus): MemberStatus {
+    if (member.reachable || member.id !== this.#context.identity.serverId) return member;
+    return { ...member, reachable: true, server: serverStatus(this.#context) as ServerStatus };
+  }
+}

@@ -1,0 +1,177 @@
+/**
+ * Membership changes and leadership transfer (dissertation §3.10 and chapter 4). Only the leader accepts them.
+ *
+ * AddMember adds a server in three steps, so that it does not slow down commits while it catches up (M5):
+ *   1. Check that the server responds at its address and waits to join this cluster.
+ *   2. Add it as a non-voter, which receives the log.
+ *   3. When it has caught up, promote it to a voter.
+ * Every call is answered before its caller's deadline. If step 3 was not reached by then, the server stays a non-voter.
+ */
+import { RaftKvError } from "../../base/errors.ts";
+import { ADDRESS_EXPECTED, parseAddress } from "../../base/config/peers.ts";
+import { MAX_SERVER_ID } from "../../base/config/value-reader.ts";
+import { reportedVersion, tooOld } from "../../engine/kv/cluster-version.ts";
+import { pause, type Clock } from "../../engine/node/clock.ts";
+import type { Node } from "../../engine/node/node.ts";
+import { MAX_MEMBERS, memberOf, type ConfigurationChange } from "../../engine/raft/configuration.ts";
+import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import { invalid } from "../../base/received.ts";
+import type { CallContext, Handlers } from "../rpc-server.ts";
+import type { AddMemberArgs, GenericResponse, TransferArgs } from "../../net/wire/wire.ts";
+import type { Identity } from "../../engine/storage/storage.ts";
+import type { probe } from "../../net/probe.ts";
+import { commitChange } from "../configuration-change.ts";
+import type { Addresses } from "../../client/addresses.ts";
+import { changeRefusal, notLeader, refusedChange, transferRefusal, type Refusal } from "./refusal.ts";
+
+export interface MembershipContext {
+  readonly node: Pick<
+    Node,
+    "status" | "clusterVersion" | "put" | "changeConfiguration" | "transferLeadership"
+  >;
+  readonly identity: Identity;
+  readonly addresses: Addresses;
+  readonly clock: Clock;
+  readonly probe: typeof probe;
+}
+
+type Answer = Promise<Partial<GenericResponse>>;
+
+type NewMember = Pick<Member, "id" | "address">;
+
+const SUCCESS = { success: true };
+
+/** For a caller that sets no deadline. */
+const DEFAULT_TIMEOUT_MS = 30_000;
+/** An answer leaves this long before the caller's deadline, or a tenth of the timeout if that is less. */
+const ANSWER_MARGIN_MS = 500;
+const PROBE_TIMEOUT_MS = 2000;
+const POLL_MS = 20;
+
+export function membershipHandlers(
+  context: MembershipContext,
+): Pick<Handlers<"KeyValueStore">, "AddMember" | "PromoteMember" | "RemoveMember" | "TransferLeadership"> {
+  return {
+    AddMember: (args, call) => answer(() => add(context, args, deadlineOf(context, call))),
+    PromoteMember: ({ arg: id }, call) => answer(() => change(context, { kind: "promote", id }, call)),
+    RemoveMember: ({ arg: id }, call) => answer(() => change(context, { kind: "remove", id }, call)),
+    TransferLeadership: (args) => answer(() => transfer(context, args)),
+  };
+}
+
+/** Returns invalid arguments as an answer. */
+async function answer(serve: () => Answer): Answer {
+  try {
+    return await serve();
+  } catch (error) {
+    if (!(error instanceof RaftKvError) || error.code !== "invalidArgument") throw error;
+    return { error: error.message, code: "INVALID_ARGUMENT" };
+  }
+}
+
+async function change(context: MembershipContext, wanted: ConfigurationChange, call: CallContext): Answer {
+  checkId(wanted.id);
+  const outcome = await commitChange(context, wanted, deadlineOf(context, call));
+  return changeRefusal(wanted.id, outcome) ?? SUCCESS;
+}
+
+async function transfer({ node }: MembershipContext, args: TransferArgs): Answer {
+  const to = args.to ?? null;
+  if (to !== null) checkId(to);
+  const outcome = await node.transferLeadership(to);
+  if (outcome.kind === "done") return { success: true, leaderId: outcome.leaderId };
+  return transferRefusal(to, outcome) ?? SUCCESS;
+}
+
+async function add(
+  context: MembershipContext,
+  { id, address: text, nonVoter }: AddMemberArgs,
+  deadlineMs: number,
+): Answer {
+  checkId(id);
+  const address = text === "" ? "" : parseAddress(text);
+  if (address === null) {
+    throw invalid(`the address must be ${ADDRESS_EXPECTED}, not ${JSON.stringify(text.slice(0, 100))}`);
+  }
+  const member = { id, address };
+  const refusal = checkMember(context, member) ?? (await checkServer(context, member, deadlineMs));
+  if (refusal !== null) return refusal;
+  const outcome = await commitChange(context, { kind: "add", ...member }, deadlineMs);
+  const notAdded = changeRefusal(id, outcome);
+  if (notAdded !== null) return notAdded;
+  return nonVoter ? SUCCESS : promoteWhenCaughtUp(context, id, deadlineMs);
+}
+
+/** Returns why the present configuration has no place for the member; null if it has. */
+function checkMember({ node, addresses }: MembershipContext, added: NewMember): Refusal | null {
+  const { role, leaderId, configuration } = node.status();
+  if (role !== "leader") return notLeader(leaderId);
+  const { id } = added;
+  const member = memberOf(configuration, id);
+  if (member !== null) {
+    const hint = member.voter ? "" : `, as a non-voter: promote it (raftkv member promote ${id})`;
+    return { error: `server ${id} is a member already${hint}`, code: "FAILED_PRECONDITION" };
+  }
+  const address = addresses.advertised(added);
+  const holder = configuration.find((other) => addresses.advertised(other) === address);
+  if (holder !== undefined) {
+    return { error: `${address} is the address of server ${holder.id}`, code: "FAILED_PRECONDITION" };
+  }
+  return configuration.length < MAX_MEMBERS ? null : refusedChange(id, "tooMany");
+}
+
+/** Returns why the server at the member's address cannot be added; null if it can. */
+async function checkServer(
+  { node, identity: { clusterId }, addresses, clock, probe: probeServer }: MembershipContext,
+  member: NewMember,
+  deadlineMs: number,
+): Promise<Refusal | null> {
+  const { id } = member;
+  const address = addresses.reached(member);
+  const timeoutMs = Math.min(PROBE_TIMEOUT_MS, Math.max(1, deadlineMs - clock.nowMs()));
+  const found = await probeServer(address, id, clusterId, timeoutMs);
+  if (found.kind === "answered") {
+    const refusal = tooOld(
+      node.clusterVersion,
+      reportedVersion(found.status.supportedVersion),
+      `server ${id}`,
+    );
+    return refusal === null ? null : { error: refusal.message, code: "FAILED_PRECONDITION" };
+  }
+  const error =
+    found.kind === "other"
+      ? `${found.server} runs at ${address}, not server ${id} of cluster ${clusterId}`
+      : `server ${id} does not respond at ${address}: start it first (raftkv --mode server --id ${id} --join ADDRESS)`;
+  return { error, code: "FAILED_PRECONDITION" };
+}
+
+async function promoteWhenCaughtUp(context: MembershipContext, id: ServerId, deadlineMs: number): Answer {
+  const { clock } = context;
+  for (;;) {
+    const outcome = await commitChange(context, { kind: "promote", id }, deadlineMs);
+    // Another call may have promoted it.
+    if (outcome.kind === "done" || (outcome.kind === "refused" && outcome.why === "voter")) return SUCCESS;
+    const isRemoved = outcome.kind === "refused" && outcome.why === "unknownMember";
+    const isBehind = outcome.kind === "refused" && outcome.why === "notCaughtUp";
+    const isUnchanged = outcome.kind === "refused" || outcome.kind === "diskFull";
+    if (!isUnchanged || isRemoved || clock.nowMs() + POLL_MS >= deadlineMs) {
+      const why = isBehind ? "it has not caught up in time" : changeRefusal(id, outcome)?.error;
+      return {
+        error: `server ${id} was added as a non-voter, but not promoted: ${why}; promote it later (raftkv member promote ${id})`,
+        code: isUnchanged ? "FAILED_PRECONDITION" : "UNKNOWN_OUTCOME",
+      };
+    }
+    await pause(clock, POLL_MS);
+  }
+}
+
+/** Returns when the call must be answered, as a time of the context's clock. */
+function deadlineOf({ clock }: MembershipContext, { remainingMs }: CallContext): number {
+  const totalMs = remainingMs ?? DEFAULT_TIMEOUT_MS;
+  return clock.nowMs() + totalMs - Math.min(ANSWER_MARGIN_MS, totalMs / 10);
+}
+
+function checkId(id: ServerId): void {
+  if (Number.isSafeInteger(id) && id >= 0 && id <= MAX_SERVER_ID) return;
+  throw invalid(`the server's id is ${id}; it must be from 0 to ${MAX_SERVER_ID}`);
+}

@@ -1,0 +1,73 @@
+import { RaftKvError } from "../../base/errors.ts";
+import type { Clock, Timer } from "../../engine/node/clock.ts";
+import type { SnapshotInfo, SnapshotSource } from "../../engine/storage/storage.ts";
+
+/** Clients read a snapshot in chunks, without long pauses. */
+const IDLE_MS = 30_000;
+
+/** An open snapshot keeps its file on the disk, also after a newer one has replaced it. */
+const MAX_OPEN = 4;
+
+interface OpenSnapshot {
+  readonly source: SnapshotSource;
+  readonly idle: Timer;
+}
+
+/** Keeps snapshots open that clients read. */
+export class OpenSnapshots {
+  readonly #clock: Clock;
+  /** The one that was used last is at the end. */
+  readonly #byName = new Map<string, OpenSnapshot>();
+
+  constructor(clock: Clock) {
+    this.#clock = clock;
+  }
+
+  /**
+   * Makes the snapshot readable until it has not been read for 30 s, or four others are used. Closes `source` after
+   * that, or at once if the same snapshot is open already.
+   */
+  add(source: SnapshotSource): void {
+    const name = nameOf(source.info);
+    const known = this.#byName.get(name);
+    if (known !== undefined) close(source);
+    this.#use(name, known?.source ?? source);
+    const [oldest] = this.#byName.keys();
+    if (this.#byName.size > MAX_OPEN && oldest !== undefined) this.#drop(oldest);
+  }
+
+  /** Rejects with RaftKvError "failedPrecondition" if the snapshot is not open. */
+  async read(info: SnapshotInfo, offset: number, maxBytes: number): Promise<Uint8Array> {
+    const name = nameOf(info);
+    const open = this.#byName.get(name);
+    if (open === undefined) {
+      const what = `the snapshot at log index ${info.position.index} is no longer open: call TakeSnapshot again`;
+      throw new RaftKvError("failedPrecondition", what);
+    }
+    this.#use(name, open.source);
+    return open.source.read(offset, maxBytes);
+  }
+
+  #use(name: string, source: SnapshotSource): void {
+    this.#byName.get(name)?.idle.cancel();
+    this.#byName.delete(name);
+    this.#byName.set(name, { source, idle: this.#clock.setTimer(IDLE_MS, () => this.#drop(name)) });
+  }
+
+  #drop(name: string): void {
+    const open = this.#byName.get(name);
+    if (open === undefined) return;
+    this.#byName.delete(name);
+    open.idle.cancel();
+    close(open.source);
+  }
+}
+
+/** Closes after pending reads. An error does not matter, because the file was only read. */
+function close(source: SnapshotSource): void {
+  source.close().catch(() => {});
+}
+
+function nameOf({ position, totalBytes, checksum }: SnapshotInfo): string {
+  return [position.index, position.term, totalBytes, checksum].join("/");
+}

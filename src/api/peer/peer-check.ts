@@ -1,0 +1,49 @@
+/** Finds out whether servers without certificates recognise each other, before authentication depends on it. */
+import { RaftKvError } from "../../base/errors.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import type { Configuration } from "../../engine/raft/configuration.ts";
+import { serverCredentials } from "../../auth/identity.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
+import type { PeerCheck } from "../../net/wire/wire.ts";
+import type { Addresses } from "../../client/addresses.ts";
+
+const ANSWER_TIMEOUT_MS = 3000;
+
+export const HOW_TO_SHARE =
+  'use certificates between the servers, or run all on localhost, without --via, and with the same file "secret" in their state directories';
+
+/**
+ * Rejects with GrpcError if authentication would cut one of the `members` off. `mustRespond`: nothing else shows that a voter has the
+ * secret.
+ */
+export async function checkPeers(
+  members: Configuration,
+  addresses: Addresses,
+  mustRespond: boolean,
+): Promise<void> {
+  await Promise.all(
+    members.map(async (member) => {
+      const address = addresses.reached(member);
+      const refusal = (why: string): GrpcError => {
+        const message = `authentication could split the cluster: the server at ${address} ${why}`;
+        return new GrpcError(STATUS.failedPrecondition, message);
+      };
+      const check = await checkPeer(address).catch((error: unknown) => {
+        if (!(error instanceof RaftKvError)) throw error;
+        if (mustRespond && member.voter) throw refusal("does not respond: start or remove it");
+        return null;
+      });
+      if (check?.refusesCaller) throw refusal(`cannot recognise the others: ${HOW_TO_SHARE}`);
+    }),
+  );
+}
+
+/** Rejects with RaftKvError if the server does not respond. */
+export async function checkPeer(address: string): Promise<PeerCheck> {
+  const client = new RpcClient("KeyValueStore", address, serverCredentials);
+  try {
+    return await client.call("CheckPeer", {}, ANSWER_TIMEOUT_MS);
+  } finally {
+    client.close();
+  }
+}

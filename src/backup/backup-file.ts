@@ -1,0 +1,110 @@
+/**
+ * A backup is a snapshot with its segments (snapshot-stream.ts). One that etcdctl has saved from 08cada9 also has a trailer, without
+ * which etcdctl refuses it: 1 to 512 zero bytes, up to a multiple of 512, and then the SHA-256 of everything before. A snapshot of
+ * etcd is a backup, too (etcd-files/import.ts).
+ */
+import { createHash } from "node:crypto";
+import { BoltReader, isBoltFile } from "../etcd-files/bbolt/reader.ts";
+import { checkSnapshotHash, importDatabase, type ImportProgress } from "../etcd-files/import.ts";
+import { withRaftkvBucket } from "../etcd-files/raftkv-bucket.ts";
+import { orClose, type FileSystem } from "../engine/storage/fs/file-system.ts";
+import { isFormat1Snapshot, readFormat1Snapshot } from "../engine/storage/legacy/format1-snapshot.ts";
+import { corrupted } from "../engine/storage/refusal.ts";
+import { chunksOf, loadSnapshot, SnapshotEnd } from "../engine/storage/snapshot/snapshot-file.ts";
+import type { SnapshotContent } from "../engine/storage/storage.ts";
+import {
+  loadSegment,
+  openPart,
+  PIECE_BYTES,
+  spoolFileOf,
+  verifyPart,
+  type FilePart,
+} from "../engine/storage/values/segment-reading.ts";
+
+const BLOCK_BYTES = 512;
+const NO_SNAPSHOT = "this is not a snapshot of RaftKV or etcd, or it is damaged";
+
+/** A backup whose values are read from its file. */
+export interface Backup extends SnapshotContent, AsyncDisposable {}
+
+/** Reads and checks a backup, with or without a trailer. Rejects as readSnapshotFile. */
+export async function readBackupFile(
+  fs: FileSystem,
+  path: string,
+  progress: ImportProgress = () => {},
+): Promise<Backup> {
+  const ofEtcd = await readEtcdSnapshot(fs, path, progress);
+  if (ofEtcd !== null) return ofEtcd;
+  if (await isFormat1Snapshot(fs, path)) {
+    return { ...(await readFormat1Snapshot(fs, path)).content, [Symbol.asyncDispose]: async () => {} };
+  }
+  const content = await loadSnapshot(path, firstFileOf(path, chunksOf(fs, path)));
+  const whole = await openPart(fs, path, content.info.totalBytes);
+  return orClose(whole.file, async () => {
+    await loadSegments(content, whole);
+    if (whole.file.size > content.info.totalBytes) await checkTrailer(whole, content.info.totalBytes);
+    // The file was only read, so a failure to close it loses nothing.
+    return { ...content, [Symbol.asyncDispose]: () => whole.file.close().catch(() => {}) };
+  });
+}
+
+/** Resolves to null if the file is something else, or missing. */
+async function readEtcdSnapshot(
+  fs: FileSystem,
+  path: string,
+  progress: ImportProgress,
+): Promise<Backup | null> {
+  const file = await fs.openRead(path);
+  if (file === null) return null;
+  return orClose(file, async () => {
+    if (!isBoltFile(file)) return file.close().then(() => null);
+    const bolt = new BoltReader(path, file);
+    await checkSnapshotHash(bolt, progress);
+    return {
+      ...(await withRaftkvBucket(bolt, importDatabase(bolt, progress))),
+      [Symbol.asyncDispose]: () => file.close().catch(() => {}),
+    };
+  });
+}
+
+/** That file is text, so a zero byte shows early that this is something else. */
+async function* firstFileOf(path: string, chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+  const end = new SnapshotEnd();
+  for await (const chunk of chunks) {
+    const text = chunk.subarray(0, end.take(chunk));
+    const zero = text.indexOf(0);
+    yield zero === -1 ? text : text.subarray(0, zero);
+    if (zero !== -1) throw corrupted(path, null, NO_SNAPSHOT);
+    if (end.isReached) return;
+  }
+}
+
+async function loadSegments(
+  { state: { store }, segmentList, file }: SnapshotContent,
+  whole: FilePart,
+): Promise<void> {
+  let start = file.size;
+  for (const info of segmentList?.segments ?? []) {
+    const [keys, values] = [
+      { ...whole, start },
+      { ...whole, start: start + info.keys.size },
+    ];
+    const segment = await loadSegment(store, info, segmentList?.historyStart ?? 0, keys);
+    await verifyPart(values, info.values);
+    [segment.keys.file, segment.values.file] = [spoolFileOf(keys), spoolFileOf(values)];
+    start = values.start + info.values.size;
+  }
+  store.restoreRevisions(store.revision, store.compactedRevision);
+}
+
+async function checkTrailer({ path, file }: FilePart, snapshotBytes: number): Promise<void> {
+  const hash = createHash("sha256");
+  for (let at = 0; at < snapshotBytes; at += PIECE_BYTES) {
+    hash.update(await file.read(at, Math.min(PIECE_BYTES, snapshotBytes - at)));
+  }
+  const padding = Buffer.alloc(BLOCK_BYTES - (snapshotBytes % BLOCK_BYTES));
+  const expected = Buffer.concat([padding, hash.update(padding).digest()]);
+  if (!expected.equals(await file.read(snapshotBytes, 2 * BLOCK_BYTES))) {
+    throw corrupted(path, snapshotBytes, NO_SNAPSHOT);
+  }
+}

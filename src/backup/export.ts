@@ -1,0 +1,51 @@
+import type { ByteString } from "../base/byte-string.ts";
+import { isDamage } from "../base/errors.ts";
+import { ALL_KEYS, type RevisionStore } from "../engine/kv/store/revision-store.ts";
+import { readBackupFile } from "./backup-file.ts";
+import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
+import { spool } from "./backup-input.ts";
+import { formatLine } from "./json-lines.ts";
+
+/** How many characters are yielded at a time. */
+const PART_LENGTH = 65_536;
+
+/**
+ * Yields the keys and values of a snapshot as JSON lines, many at a time. A snapshot is not in the order of its keys, so it is
+ * first written to a temporary file in `directory`. Rejects as readBackupFile.
+ */
+export async function* exportLines(
+  chunks: AsyncIterable<Uint8Array>,
+  directory: string,
+  onKey: () => void = () => {},
+): AsyncGenerator<string> {
+  const file = await spool(chunks, directory);
+  // The file stays readable when it is removed.
+  await using backup = await readBackupFile(new OsFileSystem(), file.path).finally(() =>
+    file[Symbol.asyncDispose](),
+  );
+  yield* storeLines(backup.state.store, onKey);
+}
+
+/** Yields the present keys and values as JSON lines. With `onDamaged`, a key whose value is damaged is left out. */
+export async function* storeLines(
+  store: RevisionStore,
+  onKey: () => void,
+  onDamaged?: (key: ByteString) => void,
+): AsyncGenerator<string> {
+  let lines = "";
+  for (const version of store.versionsAt(ALL_KEYS, store.revision)) {
+    if (version === null) continue;
+    const { key, lease } = version;
+    try {
+      lines += formatLine({ key, value: version.value, ttl: store.leases.get(lease)?.ttlSeconds ?? null });
+      onKey();
+    } catch (error) {
+      if (onDamaged === undefined || !isDamage(error)) throw error;
+      onDamaged(key);
+    }
+    if (lines.length < PART_LENGTH) continue;
+    yield lines;
+    lines = "";
+  }
+  if (lines !== "") yield lines;
+}

@@ -1,0 +1,135 @@
+/**
+ * Finds the records (records.ts) in a file for `raftkv import`, without holding it in memory. The file has one record on
+ * each line, or else any number of these, with any white space:
+ *
+ *   {"header":{…},"kvs":[RECORD,…],"count":2}   etcdctl get -w json
+ *   [RECORD,…]                                  consul kv export
+ *   RECORD                                      as jq prints it
+ */
+import { RaftKvError } from "../base/errors.ts";
+import { encodingOf } from "../base/text-encoding.ts";
+import { JsonCursor } from "./json-cursor.ts";
+import { readLines } from "./json-lines.ts";
+import { contentOf, type Line } from "./records.ts";
+
+/** Enough to see the first field of an object. */
+const HEAD_BYTES = 128;
+const ETCD_RESPONSE = /^\s*\{\s*"(?:header|kvs|count|more)"/;
+const ARRAY_OR_INDENTED = /^\s*(?:\[|\{\s*\n)/;
+const BYTE_ORDER_MARK = Buffer.from("\uFEFF");
+
+const DROPPED = {
+  lease: "keys that had a lease in etcd, and now do not expire",
+  flags: "keys whose Consul flags were dropped",
+};
+
+/**
+ * Yields the records in order, several at a time, and at the end calls `warn` for what the import lacks. Throws LineError for
+ * a bad record after it has yielded all before it.
+ */
+export async function* readImportFile(
+  file: AsyncIterable<Uint8Array>,
+  warn: (warning: string) => void,
+): AsyncGenerator<readonly Line[]> {
+  const { head, chunks } = await withHead(inUtf8(file));
+  const isLines = ![ETCD_RESPONSE, ARRAY_OR_INDENTED].some((form) => form.test(head.toString()));
+  const counts = { lease: 0, flags: 0 };
+  for await (const lines of isLines ? readLines(chunks) : readValues(new JsonCursor(chunks), warn)) {
+    for (const { dropped } of lines) if (dropped !== undefined) counts[dropped] += 1;
+    yield lines;
+  }
+  for (const what of ["lease", "flags"] as const)
+    if (counts[what] > 0) warn(`${DROPPED[what]}: ${counts[what]}`);
+}
+
+async function* readValues(
+  cursor: JsonCursor,
+  warn: (warning: string) => void,
+): AsyncGenerator<readonly Line[]> {
+  for (let head = await cursor.peek(HEAD_BYTES); head !== ""; head = await cursor.peek(HEAD_BYTES)) {
+    if (head.startsWith("[")) yield* readArray(cursor, "");
+    else if (ETCD_RESPONSE.test(head)) yield* readEtcdResponse(cursor, warn);
+    else yield [await readRecord(cursor)];
+  }
+}
+
+async function* readEtcdResponse(
+  cursor: JsonCursor,
+  warn: (warning: string) => void,
+): AsyncGenerator<readonly Line[]> {
+  let [found, counted, hasValues] = [0, 0, false];
+  await cursor.expect("{");
+  do {
+    const { value: name } = await cursor.value();
+    await cursor.expect(":");
+    if (name === "kvs") {
+      for await (const lines of readArray(cursor, name)) {
+        found += lines.length;
+        hasValues ||= lines.some(({ value }) => value !== "");
+        yield lines;
+      }
+    } else if (name === "count") counted = Number((await cursor.value(name)).value);
+    else await cursor.value();
+  } while ((await cursor.expect(",", "}")) === ",");
+  if (found > 0 && !hasValues) warn("all values are empty, as in the output of --keys-only");
+  if (counted > found) warn(`the file has only ${found} of the ${counted} keys that etcd has counted`);
+}
+
+async function* readArray(cursor: JsonCursor, name: string): AsyncGenerator<readonly Line[]> {
+  let count = 0;
+  await cursor.expect("[");
+  if (await cursor.accept("]")) return;
+  do yield [await readRecord(cursor, `${name}[${count++}]`)];
+  while ((await cursor.expect(",", "]")) === ",");
+}
+
+async function readRecord(cursor: JsonCursor, path?: string): Promise<Line> {
+  const { value, place } = await cursor.value(path);
+  return { ...place, ...contentOf(value, place) };
+}
+
+/** Yields the file in UTF-8, without a byte order mark. */
+async function* inUtf8(file: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+  const { head, chunks } = await withHead(file);
+  const encoding = encodingOf(head);
+  if (encoding === "utf-8") {
+    let skipped = head.subarray(0, BYTE_ORDER_MARK.length).equals(BYTE_ORDER_MARK)
+      ? BYTE_ORDER_MARK.length
+      : 0;
+    for await (const chunk of chunks) {
+      yield chunk.subarray(skipped);
+      skipped = 0;
+    }
+    return;
+  }
+  const decoder = new TextDecoder(encoding, { fatal: true });
+  const decode = (chunk?: Uint8Array): Buffer => {
+    try {
+      return Buffer.from(decoder.decode(chunk, { stream: chunk !== undefined }));
+    } catch (cause) {
+      throw new RaftKvError("invalidArgument", "it begins like UTF-16 text, but is not", { cause });
+    }
+  };
+  for await (const chunk of chunks) yield decode(chunk);
+  yield decode();
+}
+
+/** Returns the first HEAD_BYTES or more of a stream, and the whole stream with those as its first chunk. */
+async function withHead(
+  stream: AsyncIterable<Uint8Array>,
+): Promise<{ readonly head: Buffer; readonly chunks: AsyncIterable<Uint8Array> }> {
+  const rest = (async function* (): AsyncGenerator<Uint8Array> {
+    yield* stream;
+  })();
+  let head = Buffer.alloc(0);
+  while (head.length < HEAD_BYTES) {
+    const { done, value } = await rest.next();
+    if (done === true) break;
+    head = Buffer.concat([head, value]);
+  }
+  async function* chunks(): AsyncGenerator<Uint8Array> {
+    yield head;
+    yield* rest;
+  }
+  return { head, chunks: chunks() };
+}

@@ -1,0 +1,315 @@
+/**
+ * Checks the files of a server without changing anything: no lock is taken, and no file is opened for writing. So it
+ * also works while the server runs.
+ */
+import { basename, dirname, resolve } from "node:path";
+import { unreachable } from "../base/assert.ts";
+import { RaftKvError } from "../base/errors.ts";
+import { decodeCommand } from "../engine/kv/commands/command-codec.ts";
+import { usersWithoutBcrypt } from "../engine/kv/auth/password-hash.ts";
+import type { Command } from "../engine/kv/commands/command.ts";
+import { SEGMENT_PARTS, type SegmentInfo, type SegmentPart } from "../engine/kv/store/value-segment.ts";
+import type { Configuration } from "../engine/raft/configuration.ts";
+import type { Entry, LogIndex, ServerId, Term } from "../engine/raft/entry.ts";
+import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
+import { readBackupFile } from "./backup-file.ts";
+import type { FileSystem } from "../engine/storage/fs/file-system.ts";
+import { convertEntry } from "../engine/storage/legacy/format1-entry.ts";
+import { format1FilesInUse, isFormat1Segment } from "../engine/storage/legacy/format1-names.ts";
+import { isUnfinished, scanFormat1Segment } from "../engine/storage/legacy/format1-log-file.ts";
+import { readFormat1Server } from "../engine/storage/legacy/format1-server.ts";
+import { decodeFormat1State } from "../engine/storage/legacy/format1-state.ts";
+import { readSegment, scanSegment } from "../engine/storage/log/log-file.ts";
+import { serverFiles, stateFileServer, valueFileName } from "../engine/storage/server-files.ts";
+import { readNamed, readServer } from "../engine/storage/recovery/server-recovery.ts";
+import { decodeStateFile, type ServerState } from "../engine/storage/state-file.ts";
+import { closeSegments, loadCheckpoint } from "../engine/storage/snapshot/checkpoint-loading.ts";
+import { readSnapshotFile } from "../engine/storage/snapshot/snapshot-file.ts";
+import { openPart, verifyPart } from "../engine/storage/values/segment-reading.ts";
+
+export interface FileInspection {
+  readonly path: string;
+  /** null if the file is damaged or cannot be read. */
+  readonly content: FileContent | null;
+  /** Why the content is null. Begins with the path. */
+  readonly damage: string | null;
+}
+
+export type FileContent =
+  | { readonly kind: "state"; readonly state: ServerState }
+  /** `keys` is null if a segment of a checkpoint is damaged. */
+  | {
+      readonly kind: "snapshot";
+      readonly position: SnapshotPosition;
+      readonly keys: number | null;
+      /** The users of a backup who could not log in to etcd; absent if there are none. */
+      readonly usersWithoutBcrypt?: readonly string[];
+    }
+  /** A file of a value segment, as far as the checkpoint covers it. */
+  | { readonly kind: SegmentPart; readonly records: number; readonly checkedBytes: number }
+  /** `lastIndex` is `firstIndex` - 1 if there is no entry. */
+  | { readonly kind: "log"; readonly firstIndex: LogIndex; readonly lastIndex: LogIndex };
+
+/** An entry of a log file, for people. A no-op has neither a command nor a configuration. */
+export interface InspectedEntry {
+  readonly index: LogIndex;
+  readonly term: Term;
+  readonly command?: Command;
+  readonly configuration?: Configuration;
+}
+
+export interface LogInspection {
+  /** Those before the first damage. */
+  readonly entries: readonly InspectedEntry[];
+  /** null if the file is not damaged. Begins with the path. */
+  readonly damage: string | null;
+}
+
+/** What a start of the server would do. */
+export type StartOutcome =
+  /** It succeeds, after the repairs, one line for each. */
+  | { readonly kind: "starts"; readonly repairs: readonly string[] }
+  | { readonly kind: "refuses"; readonly why: string }
+  | { readonly kind: "running" };
+
+export interface ServerInspection {
+  readonly serverId: ServerId;
+  readonly files: readonly FileInspection[];
+  readonly start: StartOutcome;
+}
+
+export const HIDDEN = "(hidden)";
+
+const SERVER_DIRECTORY = /^server_(0|[1-9][0-9]{0,8})$/;
+
+/** How often the files of a running server are read again if one seems damaged: it may have been changing. */
+const MAX_ATTEMPTS = 3;
+
+/** Returns the ids of the servers that have a state file or a directory in `stateDir`, ascending. */
+export async function listServers(fs: FileSystem, stateDir: string): Promise<readonly ServerId[]> {
+  const ids = new Set<ServerId>();
+  for (const name of (await fs.listDirectory(stateDir)) ?? []) {
+    const id = stateFileServer(name) ?? SERVER_DIRECTORY.exec(name)?.[1];
+    if (id !== undefined) ids.add(Number(id));
+  }
+  return [...ids].toSorted((left, right) => left - right);
+}
+
+/** Checks every file of one server. */
+export async function inspectServer(
+  fs: FileSystem,
+  stateDir: string,
+  serverId: ServerId,
+  isRunning: boolean,
+): Promise<ServerInspection> {
+  for (let attempt = 1; ; attempt++) {
+    const files = await inspectFiles(fs, stateDir, serverId);
+    const start: StartOutcome = isRunning ? { kind: "running" } : await predictStart(fs, stateDir, serverId);
+    const inspection = { serverId, files, start };
+    if (!isRunning || attempt === MAX_ATTEMPTS || isSound(inspection)) return inspection;
+  }
+}
+
+/** Returns whether no file is damaged and the server would start. */
+export function isSound({ files, start }: ServerInspection): boolean {
+  return files.every(({ damage }) => damage === null) && start.kind !== "refuses";
+}
+
+/** Checks a snapshot file, which need not belong to a server. */
+export async function inspectSnapshot(fs: FileSystem, path: string): Promise<FileInspection> {
+  return inspectFile(path, async () => {
+    await using backup = await readBackupFile(fs, path);
+    const { info, state } = backup;
+    const users = usersWithoutBcrypt(state.auth);
+    return {
+      kind: "snapshot",
+      position: info.position,
+      keys: state.store.size,
+      ...(users.length > 0 && { usersWithoutBcrypt: users }),
+    };
+  });
+}
+
+/** Reads a log file of any server. */
+export async function inspectLog(fs: FileSystem, path: string): Promise<LogInspection> {
+  const entries: InspectedEntry[] = [];
+  try {
+    const bytes = await readNamed(fs, path);
+    const add = (entry: Entry): number => entries.push(inspectEntry(entry));
+    // One file does not tell which writes were repeats, so all are shown.
+    if (isFormat1Segment(basename(path)))
+      scanFormat1Segment(path, bytes, (entry) => add(convertEntry(entry, { admit: () => true })));
+    else scanSegment(path, bytes, add);
+    return { entries, damage: null };
+  } catch (error) {
+    if (!(error instanceof RaftKvError)) throw error;
+    return { entries, damage: error.message };
+  }
+}
+
+function inspectEntry({ index, term, payload }: Entry): InspectedEntry {
+  switch (payload.kind) {
+    case "noop":
+      return { index, term };
+    case "configuration":
+      return { index, term, configuration: payload.configuration };
+    case "command":
+      return { index, term, command: withoutSecrets(decodeCommand(payload.command)) };
+    default:
+      return unreachable(payload);
+  }
+}
+
+/** People send what is printed to others. */
+function withoutSecrets(command: Command): Command {
+  if (command.kind !== "auth") return command;
+  const { change } = command;
+  if (change.kind === "enable") return { ...command, change: { ...change, tokenKey: HIDDEN } };
+  const hasPassword = "passwordHash" in change && change.passwordHash !== null;
+  return hasPassword ? { ...command, change: { ...change, passwordHash: HIDDEN } } : command;
+}
+
+/** Checks the state file, and every file that it names. */
+async function inspectFiles(
+  fs: FileSystem,
+  stateDir: string,
+  serverId: ServerId,
+): Promise<readonly FileInspection[]> {
+  const { stateFile, directory } = serverFiles(stateDir, serverId);
+  if (!fs.exists(stateFile)) return [];
+  const first = await inspectFile(stateFile, async () => {
+    const bytes = await readNamed(fs, stateFile);
+    const old = decodeFormat1State(stateFile, bytes);
+    if (old === null) return { kind: "state", state: decodeStateFile(stateFile, bytes) };
+    return {
+      kind: "state",
+      state: { ...old, ...format1FilesInUse((await fs.listDirectory(directory)) ?? []) },
+    };
+  });
+  if (first.content?.kind !== "state") return [first];
+  const { identity, snapshot, log, segments } = first.content.state;
+  // A running server soon deletes its log files, so they are read before the segments.
+  const checkpoint = segments === undefined ? null : await checkpointOf(fs, directory, first.content.state);
+  const logs: FileInspection[] = [];
+  for (const name of log) {
+    const path = `${directory}/${name}`;
+    logs.push(
+      await inspectFile(path, async () => {
+        if (isFormat1Segment(name)) return inspectFormat1Segment(path, await readNamed(fs, path));
+        const { header, entries } = readSegment(path, await readNamed(fs, path), identity);
+        const { firstIndex } = header;
+        return { kind: "log", firstIndex, lastIndex: firstIndex + entries.length - 1 };
+      }),
+    );
+  }
+  if (snapshot === null) return [first, ...logs];
+  const path = `${directory}/${snapshot}`;
+  if (checkpoint === null) return [first, await inspectSnapshot(fs, path), ...logs];
+  return [
+    first,
+    await inspectCheckpoint(fs, checkpoint),
+    ...logs,
+    ...(await inspectSegments(fs, checkpoint)),
+  ];
+}
+
+export interface Checkpoint {
+  readonly path: string;
+  readonly numbers: readonly number[];
+  /** By number. Empty if the checkpoint is damaged. */
+  readonly segments: ReadonlyMap<number, SegmentInfo>;
+}
+
+/** Resolves to the checkpoint in use in a server's directory; null if there is none, or no readable state file. */
+export async function checkpointBeside(fs: FileSystem, directory: string): Promise<Checkpoint | null> {
+  const path = `${resolve(directory)}.json`;
+  const { content } = await inspectFile(path, async () => {
+    return { kind: "state", state: decodeStateFile(path, await readNamed(fs, path)) };
+  });
+  return content?.kind === "state" ? checkpointOf(fs, directory, content.state) : null;
+}
+
+async function checkpointOf(
+  fs: FileSystem,
+  directory: string,
+  { snapshot, segments: numbers }: ServerState,
+): Promise<Checkpoint | null> {
+  if (snapshot === null || numbers === undefined) return null;
+  const path = `${directory}/${snapshot}`;
+  const content = await readSnapshotFile(fs, path).catch((error: unknown) => {
+    if (error instanceof RaftKvError) return null;
+    throw error;
+  });
+  const infos = content?.segmentList?.segments ?? [];
+  return { path, numbers, segments: new Map(infos.map((info, at) => [numbers[at] ?? 0, info])) };
+}
+
+/** Checks a checkpoint and the keys of its segments. It holds their index in memory, but no values. */
+export function inspectCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<FileInspection> {
+  const { path, numbers } = checkpoint;
+  return inspectFile(path, async () => {
+    const content = await readSnapshotFile(fs, path);
+    const { position } = content.info;
+    try {
+      await closeSegments(await loadCheckpoint(fs, dirname(path), content, numbers, -1));
+      return { kind: "snapshot", position, keys: content.state.store.size };
+    } catch (error) {
+      // The damage is reported with the file that has it.
+      if ((await inspectSegments(fs, checkpoint)).every(({ damage }) => damage === null)) throw error;
+      return { kind: "snapshot", position, keys: null };
+    }
+  });
+}
+
+/** Checks the files of a checkpoint's segments, a piece at a time. Leaves out those that a running server has collected since. */
+export async function inspectSegments(
+  fs: FileSystem,
+  { path, segments }: Checkpoint,
+): Promise<readonly FileInspection[]> {
+  const directory = dirname(path);
+  const files: FileInspection[] = [];
+  for (const [number, info] of segments) {
+    for (const kind of SEGMENT_PARTS) {
+      const partPath = `${directory}/${valueFileName(number, kind)}`;
+      const file = await inspectFile(partPath, async () => {
+        const part = await openPart(fs, partPath, info[kind].size);
+        await verifyPart(part, info[kind]).finally(() => part.file.close());
+        return { kind, records: info.records, checkedBytes: info[kind].size };
+      });
+      const isCollected =
+        !fs.exists(partPath) && (await checkpointBeside(fs, directory))?.numbers.includes(number) === false;
+      if (!isCollected) files.push(file);
+    }
+  }
+  return files;
+}
+
+function inspectFormat1Segment(path: string, bytes: Buffer): FileContent {
+  // Whether a crash can have left it so is for predictStart to say.
+  if (isUnfinished(bytes)) return { kind: "log", firstIndex: 1, lastIndex: 0 };
+  const { header, last } = scanFormat1Segment(path, bytes, () => {});
+  return { kind: "log", firstIndex: header.firstIndex, lastIndex: last.index };
+}
+
+async function inspectFile(path: string, read: () => Promise<FileContent>): Promise<FileInspection> {
+  try {
+    return { path, content: await read(), damage: null };
+  } catch (error) {
+    if (!(error instanceof RaftKvError)) throw error;
+    return { path, content: null, damage: error.message };
+  }
+}
+
+async function predictStart(fs: FileSystem, stateDir: string, serverId: ServerId): Promise<StartOutcome> {
+  try {
+    const files = serverFiles(stateDir, serverId);
+    const old = await readFormat1Server(fs, files, serverId);
+    if (old !== null) return { kind: "starts", repairs: old.repairs };
+    const { repairs, segments } = await readServer(fs, files, serverId);
+    await closeSegments(segments);
+    return { kind: "starts", repairs };
+  } catch (error) {
+    if (error instanceof RaftKvError) return { kind: "refuses", why: error.message };
+    throw error;
+  }
+}

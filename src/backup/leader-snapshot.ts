@@ -1,0 +1,117 @@
+import { crc32 } from "node:zlib";
+import { RaftKvError } from "../base/errors.ts";
+import { checkReply, type FrontendClient } from "../client/frontend-client.ts";
+import { leaderOf } from "../net/wire/leader-of.ts";
+import { ownCredentials } from "../auth/identity.ts";
+import { RpcClient } from "../net/rpc-client.ts";
+import { snapshotInfoFromWire, snapshotInfoToWire } from "../net/wire/snapshot-codec.ts";
+import type { ClusterStatus, MemberStatus } from "../net/wire/wire.ts";
+import { checksumText } from "../engine/storage/text-record.ts";
+import type { SnapshotInfo } from "../engine/storage/storage.ts";
+
+/** The pause before a cluster without a leader is asked again. */
+const POLL_MS = 200;
+
+/** Longer than an election with etcd's timeouts. */
+const ELECTION_MS = 3000;
+
+/** A snapshot that a server took on request. */
+export interface LeaderSnapshot extends Disposable {
+  /** Of the leader, or without one of the server that took the snapshot. */
+  readonly serverId: number;
+  /** Whether it holds every write that was acknowledged before the request. Otherwise it holds what its server had applied. */
+  readonly isConfirmed: boolean;
+  readonly info: SnapshotInfo;
+  /**
+   * Reads the snapshot file from its beginning, and verifies its checksum at the end. Rejects with RaftKvError, also
+   * "unavailable" when `signal` is aborted. The server stays able to serve it when another one becomes the leader.
+   */
+  chunks(signal: AbortSignal): AsyncGenerator<Uint8Array>;
+}
+
+/**
+ * Has the member that the command calls take a snapshot, or else the leader behind the frontend. `timeoutMs` limits the wait for a leader, and each call. Rejects with the
+ * RaftKvErrors of FrontendClient and RpcClient. With `needsLeader` false, a cluster that elects no leader gives a snapshot, too.
+ */
+export async function takeLeaderSnapshot(
+  frontend: FrontendClient,
+  timeoutMs: number,
+  needsLeader: boolean = true,
+): Promise<LeaderSnapshot> {
+  const leaderlessMs = needsLeader ? Infinity : performance.now() + Math.min(ELECTION_MS, timeoutMs / 2);
+  const deadlineMs = performance.now() + timeoutMs;
+  for (;;) {
+    const cluster = await frontend.call("Status", {});
+    const leaderId = leaderOf(cluster);
+    const leader = cluster.members.find(({ id }) => id === leaderId);
+    const withoutLeader = leader === undefined && performance.now() > leaderlessMs;
+    const server = withoutLeader ? mostAdvanced(cluster) : leader;
+    // The port of the leader may be closed to clients.
+    const anyServer = cluster.memberId !== undefined;
+    const source = server !== undefined && anyServer ? { ...server, address: frontend.address } : server;
+    const snapshot =
+      source === undefined ? null : await takeSnapshotOf(source, { anyServer, withoutLeader }, timeoutMs);
+    if (snapshot !== null) return snapshot;
+    if (performance.now() > deadlineMs) {
+      throw new RaftKvError("unavailable", 'the cluster has no leader: see "raftkv status"');
+    }
+    await Bun.sleep(POLL_MS);
+  }
+}
+
+/** Returns the member that was called, or behind a frontend the running server that has applied the most. */
+function mostAdvanced({ members, memberId }: ClusterStatus): MemberStatus | undefined {
+  if (memberId !== undefined) return members.find(({ id }) => id === memberId);
+  return members.filter((member) => applied(member) > 0).toSorted((a, b) => applied(b) - applied(a))[0];
+}
+
+function applied({ server }: MemberStatus): number {
+  return server?.lastApplied ?? 0;
+}
+
+/** Returns null if the server is not the leader any more. */
+async function takeSnapshotOf(
+  { id, address }: MemberStatus,
+  request: { readonly anyServer: boolean; readonly withoutLeader: boolean },
+  timeoutMs: number,
+): Promise<LeaderSnapshot | null> {
+  const server = new RpcClient("KeyValueStore", address, ownCredentials);
+  const close = () => server.close();
+  try {
+    const reply = await server.call("TakeSnapshot", request, timeoutMs);
+    if (reply.code === "NOT_LEADER") {
+      close();
+      return null;
+    }
+    checkReply(reply);
+    const info = snapshotInfoFromWire(reply);
+    const chunks = (signal: AbortSignal) => readChunks(server, info, timeoutMs, signal);
+    return { serverId: id, isConfirmed: !request.withoutLeader, info, chunks, [Symbol.dispose]: close };
+  } catch (error) {
+    close();
+    throw error;
+  }
+}
+
+async function* readChunks(
+  server: RpcClient<"KeyValueStore">,
+  info: SnapshotInfo,
+  timeoutMs: number,
+  signal: AbortSignal,
+): AsyncGenerator<Uint8Array> {
+  let checksum = 0;
+  for (let offset = 0; offset < info.totalBytes;) {
+    if (signal.aborted) throw new RaftKvError("unavailable", "interrupted");
+    const request = { ...snapshotInfoToWire(info), offset };
+    const { data } = await server.call("ReadSnapshot", request, timeoutMs);
+    if (data.length === 0) throw damaged(server, `it ends at byte ${offset} instead of ${info.totalBytes}`);
+    yield data;
+    offset += data.length;
+    checksum = crc32(data, checksum);
+  }
+  if (checksumText(checksum) !== info.checksum) throw damaged(server, "its checksum is wrong");
+}
+
+function damaged({ address }: RpcClient<"KeyValueStore">, what: string): RaftKvError {
+  return new RaftKvError("corruption", `${address} sent a damaged snapshot: ${what}`);
+}

@@ -1,0 +1,127 @@
+/**
+ * One key in a file for `raftkv import`. The fields of a record show which program has written it:
+ *
+ *   {"key":"a","value":"1","ttl":30}                 raftkv export: text, or {"base64":"…"}
+ *   {"key":"YQ==","value":"MQ==","mod_revision":2}   etcdctl get -w json: key and value in base64, no empty fields
+ *   {"key":"a","value":"MQ==","flags":0}             consul kv export: the value in base64
+ */
+import type { ByteString } from "../base/byte-string.ts";
+import { RaftKvError } from "../base/errors.ts";
+import { bytesFromBase64, bytesFromJson } from "../base/json-bytes.ts";
+import type { Write } from "../engine/kv/commands/command.ts";
+import { wrongFormat } from "../engine/storage/refusal.ts";
+
+export interface LineContent extends Write {
+  /** null: the key has no lease. */
+  readonly ttl: number | null;
+  /** What the record has that cannot be imported: etcd does not export the time of a lease, and keys have no flags. */
+  readonly dropped?: "lease" | "flags";
+}
+
+/** Where a record begins. */
+export interface RecordPlace {
+  /** The line, from 1. */
+  readonly number: number;
+  /** For a record in an array, such as "kvs[7]". etcdctl writes all records on one line. */
+  readonly path?: string;
+}
+
+export interface Line extends LineContent, RecordPlace {}
+
+/** A record that cannot be imported. */
+export class LineError extends RaftKvError {
+  readonly lineNumber: number;
+
+  constructor({ number, path }: RecordPlace, message: string) {
+    super("invalidArgument", path === undefined ? message : `${path}: ${message}`);
+    this.lineNumber = number;
+  }
+}
+
+/** Room for the largest key and value that can be configured, even if every byte is escaped. */
+export const MAX_RECORD_BYTES = 32 * 1024 * 1024;
+
+/** Records of this format do not name it. A later one must, in the field "format" of its first line. */
+const FORMAT = 1;
+const MAX_SHOWN_LENGTH = 60;
+const BYTES = 'a string or {"base64":"…"}';
+
+/** It skips a byte order mark. */
+const decoder = new TextDecoder("utf-8", { fatal: true });
+
+type Fields = Readonly<Record<string, unknown>>;
+
+/** Returns undefined for white space. Throws LineError. */
+export function parseJson(bytes: Uint8Array, place: RecordPlace): unknown {
+  try {
+    const text = decoder.decode(bytes);
+    return text.trim() === "" ? undefined : JSON.parse(text);
+  } catch (error) {
+    if (!(error instanceof SyntaxError)) throw new LineError(place, "it is not UTF-8 text");
+    const cause = error.message.replace(/^JSON Parse error: /, "").replaceAll(/\p{Cc}/gu, " ");
+    throw new LineError(place, `it is not JSON: ${shortened(cause)}`);
+  }
+}
+
+/** Throws LineError, which names the bad field. */
+export function contentOf(record: unknown, place: RecordPlace): LineContent {
+  if (typeof record !== "object" || record === null || Array.isArray(record)) {
+    throw new LineError(place, 'it is not of the form {"key":"…","value":"…"}');
+  }
+  const fields = record as Fields;
+  if ("mod_revision" in fields || "create_revision" in fields) return fromEtcd(fields, place);
+  if ("flags" in fields) return fromConsul(fields, place);
+  if (place.path === undefined) return fromRaftKv(fields, place);
+  // "test" is text, and also base64.
+  const why = 'without "mod_revision" (etcd) or "flags" (Consul), it is unknown whether "value" is base64';
+  throw new LineError(place, `${why}. If it is text, write one record on each line, as jq -c '.[]' does`);
+}
+
+function fromRaftKv({ key, value, ttl = null, ...others }: Fields, place: RecordPlace): LineContent {
+  const { format } = others;
+  if (typeof format === "number" && format > FORMAT) {
+    throw new LineError(place, `it ${wrongFormat(format, FORMAT)}`);
+  }
+  const [unknown] = Object.keys(others);
+  if (unknown !== undefined) {
+    throw new LineError(place, `the field ${shown(unknown)} is unknown: expected "key", "value" or "ttl"`);
+  }
+  const isTtl = ttl === null || (Number.isSafeInteger(ttl) && Number(ttl) > 0);
+  if (!isTtl) refuse(place, "ttl", ttl, "a whole number of seconds, at least 1");
+  return {
+    key: bytesFromJson(key) ?? refuse(place, "key", key, BYTES),
+    value: bytesFromJson(value) ?? refuse(place, "value", value, BYTES),
+    ttl: ttl === null ? null : Number(ttl),
+  };
+}
+
+function fromEtcd({ key, value, lease }: Fields, place: RecordPlace): LineContent {
+  const content = { key: base64(place, "key", key), value: base64(place, "value", value ?? ""), ttl: null };
+  return Number(lease ?? 0) === 0 ? content : { ...content, dropped: "lease" };
+}
+
+function fromConsul({ key, value, flags }: Fields, place: RecordPlace): LineContent {
+  const content = {
+    key: bytesFromJson(key) ?? refuse(place, "key", key, "a string"),
+    value: base64(place, "value", value === null ? "" : value),
+    ttl: null,
+  };
+  return Number(flags) === 0 ? content : { ...content, dropped: "flags" };
+}
+
+function base64(place: RecordPlace, field: string, value: unknown): ByteString {
+  return (typeof value === "string" ? bytesFromBase64(value) : null) ?? refuse(place, field, value, "base64");
+}
+
+function refuse(place: RecordPlace, field: string, value: unknown, expected: string): never {
+  const what = value === undefined ? "missing" : shown(value);
+  throw new LineError(place, `the field "${field}" is ${what}: expected ${expected}`);
+}
+
+function shown(value: unknown): string {
+  return shortened(JSON.stringify(value));
+}
+
+function shortened(text: string): string {
+  return text.length > MAX_SHOWN_LENGTH ? `${text.slice(0, MAX_SHOWN_LENGTH).toWellFormed()}…` : text;
+}

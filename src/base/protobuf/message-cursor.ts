@@ -1,0 +1,174 @@
+import type { ByteString } from "../byte-string.ts";
+import { RaftKvError } from "../errors.ts";
+import { part } from "../part.ts";
+import { decodeTextAt } from "../text.ts";
+
+/** The wire types of protobuf. */
+const INTEGER = 0;
+const EIGHT_BYTES = 1;
+const WITH_LENGTH = 2;
+const GROUP = 3;
+const GROUP_END = 4;
+const FOUR_BYTES = 5;
+
+/** The largest number below 2^63, which would be written as a negative one. */
+const MAX_INTEGER = 2 ** 63 - 1024;
+
+/** Returns the tag of a field of type int64, bool or enum. */
+export function integerTag(field: number): number {
+  return 8 * field + INTEGER;
+}
+
+/** Returns the tag of a field of type string or bytes, or of a message. */
+export function bytesTag(field: number): number {
+  return 8 * field + WITH_LENGTH;
+}
+
+/** A position in an encoded message. All methods throw RaftKvError "invalidArgument" if the message is not valid. */
+export class MessageCursor {
+  readonly bytes: Buffer;
+  readonly end: number;
+  at: number;
+
+  constructor(bytes: Buffer, start = 0, end = bytes.length) {
+    this.bytes = bytes;
+    this.at = start;
+    this.end = end;
+  }
+
+  /** Returns the tag of the next field, whose value must then be read or skipped; null at the end. */
+  nextTag(): number | null {
+    return this.at === this.end ? null : this.integer();
+  }
+
+  /** Moves to the value of the next field with this tag. Returns false if there is none. */
+  find(tag: number): boolean {
+    for (let next = this.nextTag(); next !== null; next = this.nextTag()) {
+      if (next === tag) return true;
+      this.skip(next & 7);
+    }
+    return false;
+  }
+
+  /** Reads a signed integer of up to 64 bits: groups of 7 bits, the lowest first. It is exact below 2^53. */
+  integer(): number {
+    const first = this.#byte();
+    return first < 0x80 ? first : this.#longInteger(first);
+  }
+
+  /** Apart, so that the compiler copies only the short case into its callers. */
+  #longInteger(first: number): number {
+    const start = this.at - 1;
+    let value = first & 0x7f;
+    for (let shift = 7; shift < 28; shift += 7) {
+      const byte = this.#byte();
+      value |= (byte & 0x7f) << shift;
+      if (byte < 0x80) return value;
+    }
+    this.at = start;
+    return this.wideInteger();
+  }
+
+  /**
+   * As `integer`, for fields that mostly have more than 28 bits. Once `integer` has returned such numbers, the compiler lets it return
+   * lengths as doubles, too, and those slow down everything that gets them.
+   */
+  wideInteger(): number {
+    let value = 0;
+    // A negative number is large when read without its sign, and its complement is small.
+    let complement = 0;
+    for (let scale = 1; scale < 2 ** 63; scale *= 0x80) {
+      const byte = this.#byte();
+      const group = byte & 0x7f;
+      value += group * scale;
+      if (byte < 0x80) return Math.min(value, MAX_INTEGER);
+      complement += (0x7f - group) * scale;
+    }
+    const sign = this.#byte();
+    if (sign > 1) throw malformed("an integer has more than 64 bits");
+    return sign === 0 ? Math.min(value, MAX_INTEGER) : -complement - 1;
+  }
+
+  /** Reads a string. */
+  text(): string {
+    const start = this.#skipBytes();
+    const text = decodeTextAt(this.bytes, start, this.at);
+    if (text === null) throw malformed("a string is not valid UTF-8");
+    return text;
+  }
+
+  /** Reads bytes that may be no text. */
+  byteString(): ByteString {
+    const start = this.#skipBytes();
+    return this.bytes.toString("latin1", start, this.at);
+  }
+
+  /** Reads a message field by field. */
+  message(): MessageCursor {
+    const start = this.#skipBytes();
+    return new MessageCursor(this.bytes, start, this.at);
+  }
+
+  /** Reads a signed integer of up to 64 bits exactly. */
+  bigInteger(): bigint {
+    let value = 0n;
+    for (let shift = 0n; shift < 70n; shift += 7n) {
+      const byte = this.#byte();
+      value |= BigInt(byte & 0x7f) << shift;
+      if (byte < 0x80) return BigInt.asIntN(64, value);
+    }
+    throw malformed("an integer has more than 64 bits");
+  }
+
+  /** As `bigInteger`, but returns a number, which is faster, whenever that is exact. So equal integers are `===`. */
+  exactInteger(): number | bigint {
+    const start = this.at;
+    const value = this.integer();
+    if (Number.isSafeInteger(value)) return value;
+    this.at = start;
+    return this.bigInteger();
+  }
+
+  /** Reads a string, bytes or a message, as a view if it is long. */
+  view(): Buffer {
+    const start = this.#skipBytes();
+    return part(this.bytes, start, this.at);
+  }
+
+  advance(byteLength: number): void {
+    if (byteLength < 0 || byteLength > this.end - this.at) throw malformed("a field ends after the message");
+    this.at = (this.at + byteLength) | 0;
+  }
+
+  /** Skips the value of an unknown field. */
+  skip(wireType: number): void {
+    let openGroups = 0;
+    for (let type = wireType; ; type = this.integer() & 7) {
+      if (type === INTEGER) this.wideInteger();
+      else if (type === EIGHT_BYTES) this.advance(8);
+      else if (type === WITH_LENGTH) this.#skipBytes();
+      else if (type === FOUR_BYTES) this.advance(4);
+      else if (type === GROUP) openGroups += 1;
+      else if (type === GROUP_END && openGroups > 0) openGroups -= 1;
+      else throw malformed(`there is no wire type ${type}`);
+      if (openGroups === 0) return;
+    }
+  }
+
+  /** Returns where the bytes begin. */
+  #skipBytes(): number {
+    const length = this.integer();
+    const start = this.at;
+    this.advance(length);
+    return start;
+  }
+
+  #byte(): number {
+    if (this.at >= this.end) throw malformed("it ends within a field");
+    return this.bytes[this.at++] ?? 0;
+  }
+}
+
+function malformed(why: string): RaftKvError {
+  return new RaftKvError("invalidArgument", `a message is malformed: ${why}`);
+}

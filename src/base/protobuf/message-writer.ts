@@ -1,0 +1,176 @@
+import type { ByteRange, ByteString } from "../byte-string.ts";
+import { bytesTag, integerTag } from "./message-cursor.ts";
+
+/**
+ * The number of a field, and its value. An integer is an int64, a bool or an enum, and a bigint if it can be 2^53 or more;
+ * bytes can be a message.
+ */
+export type Field = readonly [number: number, value: FieldValue];
+
+type FieldValue = number | bigint | ByteString | Uint8Array;
+
+const FIRST_BYTES = 16 * 1024;
+/** Larger buffers are not kept for the next message. A full batch of entries fits. */
+const KEPT_BYTES = 1024 * 1024;
+
+/**
+ * Writes an encoded message from its end to its beginning: the length of a field stands before its content, and is known
+ * only after that was written.
+ */
+export class MessageWriter {
+  #bytes: Buffer;
+  /** What was written begins here, and ends with the buffer. */
+  #start: number;
+
+  /** The buffer grows beyond `capacity` if necessary. */
+  constructor(capacity = FIRST_BYTES) {
+    this.#bytes = Buffer.allocUnsafe(capacity);
+    this.#start = this.#bytes.length;
+  }
+
+  /** The size of what was written. */
+  get byteLength(): number {
+    return this.#bytes.length - this.#start;
+  }
+
+  /** What was written is at the end of this buffer, from `start` on. The next change overwrites it. */
+  get buffer(): Buffer {
+    return this.#bytes;
+  }
+
+  get start(): number {
+    return this.#start;
+  }
+
+  /** Forgets what was written. */
+  clear(): void {
+    if (this.#bytes.length > KEPT_BYTES) this.#bytes = Buffer.allocUnsafe(FIRST_BYTES);
+    this.#start = this.#bytes.length;
+  }
+
+  /** Returns a copy of what was written, after `freeBytes` that the caller must fill. */
+  toBuffer(freeBytes: number): Buffer {
+    const copy = Buffer.allocUnsafe(freeBytes + this.byteLength);
+    this.#bytes.copy(copy, freeBytes, this.#start);
+    return copy;
+  }
+
+  /** Writes an integer in groups of 7 bits, the lowest first. A negative one has 64 bits in two's complement. */
+  integer(value: number): void {
+    if (value >= 0 && value < 0x80 && this.#start > 0) this.#bytes[--this.#start] = value;
+    else if (value >= 0 && value < 2 ** 31) this.#longInteger(value | 0);
+    else this.#hugeInteger(value);
+  }
+
+  #longInteger(value: number): void {
+    let at = this.reserve(((38 - Math.clz32(value | 1)) / 7) | 0);
+    let rest = value;
+    for (; rest >= 0x80; rest >>= 7) this.#bytes[at++] = rest | 0x80;
+    this.#bytes[at] = rest;
+  }
+
+  #hugeInteger(value: number): void {
+    let groups = 1;
+    if (value < 0) groups = 10;
+    else for (let rest = value; rest >= 0x80; rest = Math.floor(rest / 0x80)) groups += 1;
+    let at = this.reserve(groups);
+    let rest = value;
+    for (; groups > 1; groups--) {
+      const higher = Math.floor(rest / 0x80);
+      this.#bytes[at++] = (rest - higher * 0x80) | 0x80;
+      rest = higher;
+    }
+    // Of a negative number, only the highest bit is left.
+    this.#bytes[at] = rest < 0 ? 1 : rest;
+  }
+
+  bytes(value: Uint8Array): void {
+    const at = this.reserve(value.length);
+    this.#bytes.set(value, at);
+  }
+
+  byteString(value: ByteString): void {
+    const at = this.reserve(value.length);
+    this.#bytes.write(value, at, "latin1");
+  }
+
+  text(value: string): void {
+    const at = this.reserve(Buffer.byteLength(value));
+    this.#bytes.write(value, at);
+  }
+
+  /** Writes a field that is a message, also an empty one. `writeFields` writes the last field first. */
+  messageField(number: number, writeFields: () => void): void {
+    const before = this.byteLength;
+    writeFields();
+    this.beginField(number, before);
+  }
+
+  /** Makes a field of what was written since `byteLength` was `before`. */
+  beginField(number: number, before: number): void {
+    this.integer(this.byteLength - before);
+    this.integer(bytesTag(number));
+  }
+
+  /** Writes a field, its tag included. As in proto3, 0 and "" are left out. */
+  field(number: number, value: FieldValue): void {
+    if (value === 0 || value === 0n || value === "") return;
+    if (typeof value === "bigint") {
+      this.bigInteger(value);
+      this.integer(integerTag(number));
+      return;
+    }
+    if (typeof value === "number") {
+      this.integer(value);
+      this.integer(integerTag(number));
+      return;
+    }
+    const before = this.byteLength;
+    if (typeof value === "string") this.byteString(value);
+    else this.bytes(value);
+    this.beginField(number, before);
+  }
+
+  /** As `field`. */
+  rangeField(number: number, { bytes, start, length }: ByteRange): void {
+    if (length === 0) return;
+    const at = this.reserve(length);
+    bytes.copy(this.#bytes, at, start, start + length);
+    this.integer(length);
+    this.integer(bytesTag(number));
+  }
+
+  /** As `integer`, but exact from 2^53 on. */
+  bigInteger(value: bigint): void {
+    const bytes: number[] = [];
+    let rest = BigInt.asUintN(64, value);
+    for (; rest >= 0x80n; rest >>= 7n) bytes.push(Number(rest & 0x7fn) | 0x80);
+    bytes.push(Number(rest));
+    this.bytes(Buffer.from(bytes));
+  }
+
+  /** Makes room for bytes that the caller fills in. Returns where they begin in `buffer`. */
+  reserve(byteLength: number): number {
+    if (byteLength > this.#start) {
+      const larger = Buffer.allocUnsafe(2 * (this.byteLength + byteLength));
+      const start = larger.length - this.byteLength;
+      this.#bytes.copy(larger, start, this.#start);
+      this.#bytes = larger;
+      this.#start = start;
+    }
+    this.#start -= byteLength;
+    return this.#start;
+  }
+}
+
+const writer = new MessageWriter();
+
+/** Returns a message with these fields, in this order. */
+export function encodeMessage(fields: readonly Field[]): Buffer {
+  writer.clear();
+  for (let at = fields.length - 1; at >= 0; at--) {
+    const field = fields[at] as Field;
+    writer.field(field[0], field[1]);
+  }
+  return writer.toBuffer(0);
+}

@@ -1,0 +1,90 @@
+import { benchJson, benchText } from "./report.ts";
+import { runBench } from "./run.ts";
+import { FrontendTarget, ServersTarget } from "./target.ts";
+import { askSeeds, seedAddresses, type Seed } from "../../../frontend/seed-search.ts";
+import { integer, oneOf } from "../../../base/config/value-reader.ts";
+import { OLD_BENCH_OPTIONS } from "../../legacy/spellings.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { option } from "../../shared/command.ts";
+import { LiveLine } from "../../shared/live-line.ts";
+import { seconds, serverList, share } from "../../shared/values.ts";
+
+/** A server accepts this many calls at once on one connection. */
+const CLIENTS_PER_CONNECTION = 256;
+
+export const benchCommand = clientCommand({
+  name: "bench",
+  summary: "Measure the throughput and latency of the running cluster",
+  details:
+    "It writes keys that start with bench/. By default each client sends its next call when the one before has ended. " +
+    "With --rate calls are due at fixed times, and their latency counts from then: use this to see how the cluster " +
+    "answers under a given load. No call is retried. Ctrl-C ends the run and prints the result so far.",
+  options: {
+    reads: option("SHARE", share, "Share of the calls that read, from 0 (only puts) to 1 (only gets)", "0"),
+    consistency: option("LEVEL", oneOf(["linearizable", "local"]), "Consistency of the gets", "linearizable"),
+    clients: option("N", integer(1, 100_000), "Number of clients. Each has one call in flight", "64"),
+    rate: option("N", integer(1, 10_000_000), "Calls per second of all clients together"),
+    keys: option("N", integer(1, 100_000_000), "Number of keys", "10000"),
+    "value-size": option("BYTES", integer(0, 4_194_304), "Size of each value", "256"),
+    duration: option("SECONDS", seconds, "How long to measure", "10"),
+    "warm-up": option("SECONDS", seconds, "How long to load the cluster before the measurement", "2"),
+    servers: option(
+      "ADDRESSES",
+      serverList,
+      "Call the cluster that has servers at these addresses, and no frontend",
+    ),
+    ...OLD_BENCH_OPTIONS,
+  },
+  timeoutSeconds: 5,
+  examples: [
+    "bench",
+    "bench --reads 0.9 --clients 256",
+    "bench --servers 127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003",
+  ],
+  run: async ({ address, servers, consistency, timeout, reads, clients, keys, ...values }) => ({
+    kind: "job",
+    async run(signal) {
+      const { count, seed, jobs } = values;
+      const connections = values.connections ?? Math.max(jobs, Math.ceil(clients / CLIENTS_PER_CONNECTION));
+      const calls = { consistency, timeoutMs: timeout, connections };
+      using target =
+        servers === null
+          ? new FrontendTarget(address, calls)
+          : new ServersTarget(await allServers(servers, timeout), calls);
+      using progress = new LiveLine();
+      const load = {
+        reads,
+        clients,
+        keys,
+        ratePerSecond: values.rate,
+        valueBytes: values["value-size"],
+        count,
+        seed,
+        durationMs: count === null ? values.duration : Infinity,
+        warmUpMs: values["warm-up"],
+      };
+      const result = await runBench(target, load, signal, (text) => progress.show(text));
+      const workload = ["put", "get"][reads] ?? "mixed";
+      const settings = {
+        ...(servers === null ? { address } : { servers }),
+        ...load,
+        ...calls,
+        workload,
+        jobs: 1,
+      };
+      const json = { ...benchJson(result, values.rate), settings, interrupted: signal.aborted };
+      const stderr =
+        jobs > 1 ? "--jobs: one process made the load; for more, run several benchmarks at once" : null;
+      const output = { stdout: benchText(result), stderr, json };
+      return { kind: "done", exitCode: result.answered > 0 ? 0 : 1, output };
+    },
+  }),
+});
+
+/** Returns the addresses of the seeds or, if their cluster has more servers, of all of them. */
+async function allServers(seeds: readonly Seed[], timeoutMs: number): Promise<readonly string[]> {
+  const cluster = await askSeeds(seeds, timeoutMs);
+  if (cluster instanceof Error || cluster.members.length <= seeds.length)
+    return seeds.map(({ address }) => address);
+  return cluster.members.map(({ id, address }) => seedAddresses(seeds).get(id) ?? address);
+}

@@ -1,0 +1,209 @@
+import { createHistogram, type RecordableHistogram } from "node:perf_hooks";
+import { RaftKvError } from "../../../base/errors.ts";
+import { encodeWrite } from "../../../engine/kv/commands/write-codec.ts";
+import type { BenchReply, BenchTarget } from "./target.ts";
+import { keyName, Workload, type LoadOperation, type WorkloadOptions } from "./workload.ts";
+
+export interface BenchOptions extends WorkloadOptions {
+  /** Each client has one call in flight. */
+  readonly clients: number;
+  /**
+   * null: a client sends its next call when the one before has ended. A slow cluster is then called less often, and the
+   * calls that would have waited are never measured. With a rate, call k is due k / rate seconds after the start, and
+   * its latency counts from then, even if all clients were busy.
+   */
+  readonly ratePerSecond: number | null;
+  /** Load before the measurement, in which the servers compile their code. */
+  readonly warmUpMs: number;
+  readonly durationMs: number;
+  /** The measurement also ends after this many calls. */
+  readonly count?: number | null;
+}
+
+export interface BenchResult {
+  /** How long was measured: less than asked for after an interruption. */
+  readonly seconds: number;
+  /** Calls that succeeded in this time. */
+  readonly answered: number;
+  /** Latencies, in microseconds, of the successful calls that were due in this time. */
+  readonly puts: RecordableHistogram;
+  readonly gets: RecordableHistogram;
+  readonly all: RecordableHistogram;
+  /** The gets among them that found their key. */
+  readonly found: number;
+  /** With a rate: how late a call was sent at most, and the calls that were due but never sent. */
+  readonly longestLagMs: number;
+  readonly unsent: number;
+  /** The calls that were in flight at an interruption. */
+  readonly unanswered: { readonly calls: number; readonly longestMs: number };
+  /** Failed calls that were due in this time, by error code. */
+  readonly errors: ReadonlyMap<string, ErrorCount>;
+  /** Elections since the load began; null when no server answers any more. */
+  readonly elections: number | null;
+  /** CPU time of this process, as a share of one core. */
+  readonly cpuShare: number;
+}
+
+export interface ErrorCount {
+  readonly count: number;
+  /** The message of the first one. */
+  readonly example: string;
+}
+
+/** After a failure a client without a rate pauses: otherwise refused calls would be repeated thousands of times. */
+const PAUSE_AFTER_FAILURE_MS = 10;
+
+const BATCH_KEYS = 1000;
+const BATCH_BYTES = 512 * 1024;
+
+/**
+ * Loads the cluster and measures it. `onProgress` receives a short text now and then. An abort ends the run early, with
+ * what was measured by then. Rejects with RaftKvError when no cluster answers at the beginning.
+ */
+export async function runBench(
+  target: BenchTarget,
+  options: BenchOptions,
+  signal: AbortSignal,
+  onProgress: (text: string) => void,
+): Promise<BenchResult> {
+  const term = await target.term();
+  const workload = new Workload(options);
+  if (options.reads > 0) await writeKeys(target, options, workload, signal, onProgress);
+  const load = new Load(target, options, workload);
+  const reporting = setInterval(() => onProgress(load.progress), 200);
+  const cpuBefore = process.cpuUsage();
+  const startMs = performance.now();
+  await load.run(signal);
+  clearInterval(reporting);
+  const { user, system } = process.cpuUsage(cpuBefore);
+  const cpuShare = (user + system) / 1000 / (performance.now() - startMs);
+  const lastTerm = await target.term().catch(() => null);
+  return { ...load.result(), cpuShare, elections: lastTerm === null ? null : lastTerm - term };
+}
+
+/** Writes every key once, so that no get looks for a missing one. */
+async function writeKeys(
+  target: BenchTarget,
+  { keys, valueBytes }: BenchOptions,
+  workload: Workload,
+  signal: AbortSignal,
+  onProgress: (text: string) => void,
+): Promise<void> {
+  const length = Math.max(1, Math.min(BATCH_KEYS, Math.floor(BATCH_BYTES / (valueBytes + 1))));
+  for (let first = 0; first < keys && !signal.aborted; first += length) {
+    const count = Math.min(length, keys - first);
+    const writes = Array.from({ length: count }, (_, at) =>
+      encodeWrite({ key: keyName(first + at), value: workload.value() }),
+    );
+    const { code, error } = await target.putMany(writes);
+    if (code !== "OK") throw new RaftKvError("unavailable", `cannot write the keys to be read: ${error}`);
+    onProgress(`${first + count} of ${keys} keys written`);
+  }
+}
+
+class Load {
+  readonly #target: BenchTarget;
+  readonly #options: BenchOptions;
+  readonly #workload: Workload;
+  readonly #startMs = performance.now();
+  /** The measurement begins here … */
+  readonly #fromMs: number;
+  /** … and ends here. */
+  #untilMs: number;
+  #sent = 0;
+  #measured = 0;
+  #answered = 0;
+  #found = 0;
+  #longestLagMs = 0;
+  /** For each client, when its measured call in flight was due; null if it has none. */
+  readonly #waitingSinceMs: (number | null)[] = [];
+  readonly #latencies = { put: createHistogram(), get: createHistogram(), all: createHistogram() };
+  readonly #errors = new Map<string, ErrorCount>();
+
+  constructor(target: BenchTarget, options: BenchOptions, workload: Workload) {
+    this.#target = target;
+    this.#options = options;
+    this.#workload = workload;
+    this.#fromMs = this.#startMs + options.warmUpMs;
+    this.#untilMs = this.#fromMs + options.durationMs;
+  }
+
+  get progress(): string {
+    const seconds = ((performance.now() - this.#fromMs) / 1000).toFixed(0);
+    return performance.now() < this.#fromMs ? "warming up" : `${seconds} s, ${this.#answered} calls answered`;
+  }
+
+  /** Resolves when every call has ended, or at once when the signal is aborted. */
+  async run(signal: AbortSignal): Promise<void> {
+    const interrupted = Promise.withResolvers<void>();
+    signal.addEventListener("abort", () => interrupted.resolve());
+    if (signal.aborted) interrupted.resolve();
+    const clients = Array.from({ length: this.#options.clients }, (_, client) => this.#runClient(client));
+    await Promise.race([Promise.all(clients), interrupted.promise]);
+    this.#untilMs = Math.min(this.#untilMs, performance.now());
+  }
+
+  result(): Omit<BenchResult, "cpuShare" | "elections"> {
+    const { ratePerSecond, count } = this.#options;
+    const seconds = Math.max(0, this.#untilMs - this.#fromMs) / 1000;
+    const due = Math.min(count ?? Infinity, Math.floor(seconds * (ratePerSecond ?? 0)));
+    const waiting = this.#waitingSinceMs.filter((sinceMs) => sinceMs !== null);
+    const longestMs = waiting.reduce((longest, sinceMs) => Math.max(longest, this.#untilMs - sinceMs), 0);
+    return {
+      seconds,
+      found: this.#found,
+      longestLagMs: this.#longestLagMs,
+      unsent: Math.max(0, due - this.#measured),
+      unanswered: { calls: waiting.length, longestMs },
+      answered: this.#answered,
+      puts: this.#latencies.put,
+      gets: this.#latencies.get,
+      all: this.#latencies.all,
+      errors: this.#errors,
+    };
+  }
+
+  async #runClient(client: number): Promise<void> {
+    const { ratePerSecond } = this.#options;
+    for (;;) {
+      const nowMs = performance.now();
+      const dueMs = ratePerSecond === null ? nowMs : this.#startMs + (this.#sent / ratePerSecond) * 1000;
+      if (dueMs >= this.#untilMs) return;
+      const isMeasured = dueMs >= this.#fromMs;
+      if (isMeasured && this.#measured === this.#options.count) return;
+      if (isMeasured) this.#measured += 1;
+      this.#sent += 1;
+      // Timers count whole milliseconds: call up to 1 ms too early rather than too late.
+      if (dueMs - nowMs > 1) await Bun.sleep(Math.floor(dueMs - nowMs));
+      const operation = this.#workload.next();
+      const fromMs = Math.min(dueMs, performance.now());
+      if (isMeasured) this.#longestLagMs = Math.max(this.#longestLagMs, nowMs - dueMs);
+      this.#waitingSinceMs[client] = isMeasured ? fromMs : null;
+      const result = await this.#target.call(operation);
+      this.#waitingSinceMs[client] = null;
+      this.#record(operation, result, fromMs, isMeasured);
+      if (result.code !== "OK" && ratePerSecond === null) await Bun.sleep(PAUSE_AFTER_FAILURE_MS);
+    }
+  }
+
+  #record(
+    { kind }: LoadOperation,
+    { code, error, found }: BenchReply,
+    fromMs: number,
+    isMeasured: boolean,
+  ): void {
+    const nowMs = performance.now();
+    const counts = this.#options.count ? isMeasured : nowMs >= this.#fromMs && nowMs < this.#untilMs;
+    if (code === "OK" && counts) this.#answered += 1;
+    if (!isMeasured) return;
+    if (code === "OK") {
+      const us = Math.max(1, Math.round((nowMs - fromMs) * 1000));
+      this.#latencies[kind].record(us);
+      this.#latencies.all.record(us);
+      if (kind === "get" && found === true) this.#found += 1;
+      return;
+    }
+    const known = this.#errors.get(code);
+    this.#errors.set(code, { count: (known?.count ?? 0) + 1, example: known?.example ?? error });
+  }
+}

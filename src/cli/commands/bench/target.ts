@@ -1,0 +1,150 @@
+/** The cluster that a benchmark calls: through its frontend, or at the servers themselves. */
+import { defined } from "../../../base/assert.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { FrontendClient } from "../../../client/frontend-client.ts";
+import { ownCredentials } from "../../../auth/identity.ts";
+import { RpcClient } from "../../../net/rpc-client.ts";
+import type { LoadOperation } from "./workload.ts";
+
+export interface TargetOptions {
+  readonly consistency: "linearizable" | "local";
+  readonly timeoutMs: number;
+  /** Connections to the frontend, or to each server. */
+  readonly connections: number;
+}
+
+/** How a call ended. `code` is "OK", the code in the reply or, without a reply, that of the RaftKvError. */
+export interface BenchReply {
+  readonly code: string;
+  readonly error: string;
+  /** Of a get: whether the key exists. */
+  readonly found?: boolean;
+}
+
+/** Nothing here retries: an error is what the benchmark wants to count. */
+export interface BenchTarget extends Disposable {
+  call(operation: LoadOperation): Promise<BenchReply>;
+  /** Writes a batch of encoded writes. */
+  putMany(writes: readonly Buffer[]): Promise<BenchReply>;
+  /** Returns the highest term that any server knows. Rejects with RaftKvError when none answers. */
+  term(): Promise<number>;
+}
+
+export class FrontendTarget implements BenchTarget {
+  readonly #clients: readonly RpcClient<"FrontEnd">[];
+  readonly #options: TargetOptions;
+  #calls = 0;
+
+  constructor(address: string, options: TargetOptions) {
+    this.#options = options;
+    this.#clients = Array.from(
+      { length: options.connections },
+      () => new RpcClient("FrontEnd", address, ownCredentials),
+    );
+  }
+
+  call(operation: LoadOperation): Promise<BenchReply> {
+    const { consistency, timeoutMs } = this.#options;
+    const client = inTurn(this.#clients, this.#calls++);
+    const { key } = operation;
+    if (operation.kind === "put") {
+      return client.call("Put", { key, value: operation.value }, timeoutMs).catch(resultOf);
+    }
+    const level = consistency === "local" ? "LOCAL" : "LINEARIZABLE";
+    return client.call("Get", { key, consistency: level }, timeoutMs).catch(resultOf);
+  }
+
+  putMany(writes: readonly Buffer[]): Promise<BenchReply> {
+    return inTurn(this.#clients, 0).call("PutMany", { writes }, this.#options.timeoutMs).catch(resultOf);
+  }
+
+  async term(): Promise<number> {
+    using frontend = new FrontendClient(inTurn(this.#clients, 0).address, this.#options.timeoutMs);
+    const { members } = await frontend.call("Status", {});
+    return Math.max(0, ...members.map(({ server }) => server?.term ?? 0));
+  }
+
+  [Symbol.dispose](): void {
+    for (const client of this.#clients) client.close();
+  }
+}
+
+/** Sends writes and linearizable reads to the leader, and local reads to all servers in turn. */
+export class ServersTarget implements BenchTarget {
+  /** The connections to each server. */
+  readonly #servers: readonly (readonly RpcClient<"KeyValueStore">[])[];
+  readonly #options: TargetOptions;
+  /** The position of the leader among the servers, as far as is known. */
+  #leader = 0;
+  #calls = 0;
+
+  /** `addresses` are those of all servers of the cluster. */
+  constructor(addresses: readonly string[], options: TargetOptions) {
+    const { connections: length } = options;
+    this.#options = options;
+    this.#servers = addresses.map((address) =>
+      Array.from({ length }, () => new RpcClient("KeyValueStore", address, ownCredentials)),
+    );
+  }
+
+  call(operation: LoadOperation): Promise<BenchReply> {
+    const { consistency, timeoutMs } = this.#options;
+    const { kind, key } = operation;
+    const turn = this.#calls++;
+    if (kind === "get" && consistency === "local") {
+      const server = inTurn(this.#servers, turn);
+      const client = inTurn(server, Math.floor(turn / this.#servers.length));
+      return client.call("Get", { arg: key, consistency: "LOCAL" }, timeoutMs).catch(resultOf);
+    }
+    return this.#callLeader(turn, (leader) =>
+      kind === "put"
+        ? leader.call("Put", { key, value: operation.value }, timeoutMs)
+        : leader.call("Get", { arg: key, consistency: "LINEARIZABLE" }, timeoutMs),
+    );
+  }
+
+  putMany(writes: readonly Buffer[]): Promise<BenchReply> {
+    return this.#callLeader(0, (leader) => leader.call("PutMany", { writes }, this.#options.timeoutMs));
+  }
+
+  async term(): Promise<number> {
+    const answers = await Promise.allSettled(
+      this.#servers.map((server) => inTurn(server, 0).call("Status", {}, this.#options.timeoutMs)),
+    );
+    const terms = answers.map((answer) => (answer.status === "fulfilled" ? answer.value.term : -1));
+    const term = Math.max(...terms);
+    const [first] = answers;
+    if (term === -1 && first?.status === "rejected") throw first.reason;
+    const leader = answers.findIndex(
+      (answer) =>
+        answer.status === "fulfilled" && answer.value.role === "leader" && answer.value.term === term,
+    );
+    if (leader !== -1) this.#leader = leader;
+    return term;
+  }
+
+  [Symbol.dispose](): void {
+    for (const client of this.#servers.flat()) client.close();
+  }
+
+  async #callLeader(
+    turn: number,
+    send: (leader: RpcClient<"KeyValueStore">) => Promise<BenchReply>,
+  ): Promise<BenchReply> {
+    const leader = this.#leader;
+    const result = await send(inTurn(inTurn(this.#servers, leader), turn)).catch(resultOf);
+    const isGone = result.code === "NOT_LEADER" || result.code === "unavailable";
+    // The first of many calls that fail moves on to the next server, the others follow it.
+    if (isGone && leader === this.#leader) this.#leader = (leader + 1) % this.#servers.length;
+    return result;
+  }
+}
+
+function resultOf(error: unknown): BenchReply {
+  if (error instanceof RaftKvError) return { code: error.code, error: error.message };
+  throw error;
+}
+
+function inTurn<T>(list: readonly T[], turn: number): T {
+  return defined(list[turn % list.length], "an empty list has no turns");
+}

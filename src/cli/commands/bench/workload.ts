@@ -1,0 +1,48 @@
+import { Random } from "../../../base/random.ts";
+
+export interface WorkloadOptions {
+  /** The share of operations that read, 0 to 1. */
+  readonly reads: number;
+  /** Operations use the keys bench/0 to bench/<keys - 1>, each as often as any other. */
+  readonly keys: number;
+  readonly valueBytes: number;
+  readonly seed?: number;
+}
+
+export type LoadOperation =
+  | { readonly kind: "put"; readonly key: Buffer; readonly value: Buffer }
+  | { readonly kind: "get"; readonly key: Buffer };
+
+/** Values are parts of one long random text, which starts at one of this many places. */
+const DIFFERENT_VALUES = 65_536;
+const LETTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+
+/** Draws the operations of a benchmark. They are the same for the same seed. */
+export class Workload {
+  readonly #options: WorkloadOptions;
+  readonly #random: Random;
+  readonly #text: Buffer;
+
+  constructor(options: WorkloadOptions) {
+    this.#options = options;
+    this.#random = new Random(options.seed ?? 1);
+    const length = options.valueBytes + DIFFERENT_VALUES;
+    this.#text = Buffer.from(Array.from({ length }, () => LETTERS.charCodeAt(this.#random.int(0, 63))));
+  }
+
+  next(): LoadOperation {
+    const key = keyName(this.#random.int(0, this.#options.keys - 1));
+    return this.#random.chance(this.#options.reads)
+      ? { kind: "get", key }
+      : { kind: "put", key, value: this.value() };
+  }
+
+  value(): Buffer {
+    const start = this.#random.int(0, DIFFERENT_VALUES - 1);
+    return this.#text.subarray(start, start + this.#options.valueBytes);
+  }
+}
+
+export function keyName(key: number): Buffer {
+  return Buffer.from(`bench/${key}`);
+}

@@ -1,0 +1,104 @@
+/** `raftkv member …`: which servers belong to the cluster. */
+import { FrontendClient } from "../../../client/frontend-client.ts";
+import { leaderOf } from "../../../net/wire/leader-of.ts";
+import type { MemberStatus } from "../../../net/wire/wire.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { flag, option } from "../../shared/command.ts";
+import { MEMBER, SERVER_ID } from "../../shared/options.ts";
+import { done } from "../../shared/result.ts";
+import { renderTable, type Cell } from "../../shared/table.ts";
+import { reachableAddress } from "../../shared/values.ts";
+import { detailsOf, NAME_HEADINGS, nameCells, namesToJson, serverOf } from "../../shared/named-member.ts";
+
+export const memberListCommand = clientCommand({
+  name: "member list",
+  summary: "List the servers that belong to the cluster",
+  timeoutSeconds: 5,
+  async run({ address, timeout }) {
+    using frontend = new FrontendClient(address, timeout);
+    const { clusterId, members } = await frontend.call("Status", {});
+    const leaderId = leaderOf({ members });
+    const rows = members.map((member) => memberRow(member, leaderId));
+    const json = members.map(memberToJson);
+    return done(renderTable(["ID", "ADDRESS", "VOTER", "STATE", ...NAME_HEADINGS], rows), {
+      clusterId,
+      leaderId,
+      members: json,
+    });
+  },
+});
+
+function memberToJson(member: MemberStatus): object {
+  const { id, address, voter, reachable } = member;
+  return { id, address, voter, reachable, ...namesToJson(member) };
+}
+
+function memberRow(member: MemberStatus, leaderId: number | null): readonly Cell[] {
+  const { id, address, voter, reachable } = member;
+  const state = id === leaderId ? "leader" : "running";
+  return [
+    id,
+    address,
+    voter ? "yes" : "no",
+    reachable ? state : { text: "unreachable", colour: "red" },
+    ...nameCells(member),
+  ];
+}
+
+export const memberAddCommand = clientCommand({
+  name: "member add",
+  summary: "Add a server on another machine to the cluster",
+  details:
+    "First start the server on its machine: raftkv --mode server --id ID --join ADDRESS. The command returns when the " +
+    'server has the data and votes. On the frontend\'s own machine, "raftkv start-server ID" starts and adds a server.',
+  arguments: { id: SERVER_ID },
+  options: {
+    at: option("HOST:PORT", reachableAddress, "Address of the server. If not given, as config.ini says"),
+    "non-voter": flag('Let the server only receive the data, until "raftkv member promote" gives it a vote'),
+  },
+  timeoutSeconds: 60,
+  examples: ["member add 3 --at 10.0.0.4:9001"],
+  async run({ id, at, "non-voter": nonVoter, address, timeout }) {
+    using frontend = new FrontendClient(address, timeout);
+    await frontend.call("AddMember", { id, address: at ?? "", nonVoter });
+    const { text, json } = await detailsOf(frontend, id);
+    return done(`server ${id} is a ${nonVoter ? "non-voting " : ""}member now${text}`, {
+      ok: true,
+      id,
+      voter: !nonVoter,
+      ...json,
+    });
+  },
+});
+
+export const memberPromoteCommand = clientCommand({
+  name: "member promote",
+  summary: "Give a non-voting server a vote",
+  arguments: { id: MEMBER },
+  timeoutSeconds: 10,
+  async run({ id: given, address, timeout }) {
+    using frontend = new FrontendClient(address, timeout);
+    const id = await serverOf(frontend, given);
+    await frontend.call("PromoteMember", { arg: id });
+    const { text, json } = await detailsOf(frontend, id);
+    return done(`server ${id} has a vote now${text}`, { ok: true, id, ...json });
+  },
+});
+
+export const memberRemoveCommand = clientCommand({
+  name: "member remove",
+  summary: "Remove a server from the cluster, also one that is lost for good",
+  details:
+    "The files of the server are kept. The frontend stops the server if it runs on the frontend's machine. Elsewhere, " +
+    'stop it yourself. A number is a server id, which counts from 0: "etcdctl member remove 2" removes server 1.',
+  arguments: { id: MEMBER },
+  timeoutSeconds: 10,
+  examples: ["member remove infra2", "member remove 8e9e05c52164694d", "member remove 2"],
+  async run({ id: given, address, timeout }) {
+    using frontend = new FrontendClient(address, timeout);
+    const id = await serverOf(frontend, given);
+    const { text, json } = await detailsOf(frontend, id);
+    await frontend.call("RemoveMember", { arg: id });
+    return done(`server ${id} is no longer a member${text}`, { ok: true, id, ...json });
+  },
+});

@@ -1,0 +1,114 @@
+import { basename, dirname } from "node:path";
+import { CHANGING_MESSAGE } from "../../../client/cluster.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { decodeText } from "../../../base/text.ts";
+import { FrontendClient } from "../../../client/frontend-client.ts";
+import { isUnknownCall } from "../../../client/frontend-connection.ts";
+import { integer } from "../../../base/config/value-reader.ts";
+import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
+import type { MemberStatus } from "../../../net/wire/wire.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { argument, flag } from "../../shared/command.ts";
+import { UsageError } from "../../shared/result.ts";
+import { confirmAtTerminal } from "../../shared/terminal.ts";
+
+export const newClusterCommand = clientCommand({
+  name: "new-cluster",
+  summary: "Create a cluster of servers on the frontend's machine",
+  details:
+    "The frontend starts the servers and supervises them. If there is a cluster already, the command fails, unless " +
+    "--set-aside or --erase is given. Then that cluster is stopped, and the new one has only its users and roles.",
+  arguments: {
+    servers: argument(integer(1, MAX_MEMBERS), "Number of servers. 3 survive the failure of one, 5 of two"),
+  },
+  options: {
+    "set-aside": flag("Stop the present cluster, and keep its files. At a terminal, this asks first"),
+    erase: flag("Stop the present cluster, and ERASE ALL ITS DATA"),
+    yes: flag("Do not ask"),
+  },
+  timeoutSeconds: 20,
+  examples: ["new-cluster 3"],
+  async run({ servers, erase, "set-aside": setsAside, yes, address, timeout }) {
+    if (erase && setsAside) throw new UsageError("--set-aside and --erase exclude each other");
+    using frontend = new FrontendClient(address, timeout);
+    let oldFiles: string | null = null;
+    if (erase) {
+      await frontend.call("StartRaft", { arg: servers });
+    } else {
+      const present = await presentMembers(frontend, setsAside);
+      if (present !== null && !setsAside) throw alreadyThere(present);
+      if (present !== null && !yes) confirmAtTerminal(question(address, present, servers));
+      oldFiles = await createCluster(frontend, servers, present !== null);
+    }
+    const running = `a cluster of ${servers} ${servers === 1 ? "server" : "servers"} is running`;
+    const output = {
+      stdout: oldFiles === null ? running : `${running}\nthe data of the previous cluster is in ${oldFiles}`,
+      stderr: oldFiles === null ? null : wayBack(oldFiles),
+      json: { ok: true, servers, oldFiles },
+    };
+    return { kind: "done", exitCode: 0, output };
+  },
+});
+
+/** Resolves to null if there is no cluster. With `mayBeStarting`, a cluster that is being started counts as one without members. */
+async function presentMembers(
+  frontend: FrontendClient,
+  mayBeStarting: boolean,
+): Promise<readonly MemberStatus[] | null> {
+  const cluster = await frontend.call("Status", {}).catch((error: unknown) => {
+    if (!(error instanceof RaftKvError)) throw error;
+    if (error.code === "noCluster") return null;
+    if (mayBeStarting && error.message === CHANGING_MESSAGE) return { memberId: undefined, members: [] };
+    throw error;
+  });
+  if (cluster?.memberId === undefined) return cluster?.members ?? null;
+  throw new RaftKvError("failedPrecondition", "this is a member of a cluster: only a frontend creates one");
+}
+
+function alreadyThere({ length }: readonly MemberStatus[]): RaftKvError {
+  const how = "to replace it by an empty one, give --set-aside, which keeps its files, or --erase";
+  return new RaftKvError("failedPrecondition", `there is a cluster of ${length} already: ${how}`);
+}
+
+function question(address: string, present: readonly MemberStatus[], servers: number): string {
+  const counts = present.flatMap(({ server }) => server?.keys ?? []);
+  const keys = Math.max(...counts);
+  const content =
+    counts.length === 0 ? "" : ` with ${keys.toLocaleString("en")} ${keys === 1 ? "key" : "keys"}`;
+  return [
+    `${address} has a cluster${content}. This stops it, sets its files aside, and starts an EMPTY cluster of ${servers}.`,
+    `To start server ${servers} instead, answer no and run "raftkv start-server ${servers}".`,
+    "Replace the cluster?",
+  ].join("\n");
+}
+
+/** Resolves to the directory with the files of the previous cluster; null if there were none. */
+async function createCluster(
+  frontend: FrontendClient,
+  servers: number,
+  hasCluster: boolean,
+): Promise<string | null> {
+  try {
+    return decodeText((await frontend.call("NewCluster", { arg: servers })).value) || null;
+  } catch (error) {
+    if (!isUnknownCall(error)) throw error;
+  }
+  if (hasCluster) {
+    const what = `the frontend at ${frontend.address} is of an earlier release, which can only erase its cluster`;
+    const how = `restart it with this release, or run "raftkv new-cluster ${servers} --erase"`;
+    throw new RaftKvError("failedPrecondition", `${what}: ${how}`);
+  }
+  await frontend.call("StartRaft", { arg: servers });
+  return null;
+}
+
+function wayBack(oldFiles: string): string {
+  const [state, name] = [dirname(oldFiles), basename(oldFiles)];
+  const unwanted = `${state}${name.replace(/^cluster/, "")}`;
+  return [
+    "To go back to it, stop the frontend, run these commands on its machine, and start it again with --start:",
+    `  mv ${Bun.$.escape(state)} ${Bun.$.escape(unwanted)}`,
+    `  mv ${Bun.$.escape(`${unwanted}/${name}`)} ${Bun.$.escape(state)}`,
+    "Otherwise, delete that directory to free its disk space.",
+  ].join("\n");
+}

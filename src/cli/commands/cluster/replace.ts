@@ -1,0 +1,32 @@
+import { FrontendClient } from "../../../client/frontend-client.ts";
+import { decodeText } from "../../../base/text.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { MEMBER } from "../../shared/options.ts";
+import { done } from "../../shared/result.ts";
+import { serverOf } from "../../shared/named-member.ts";
+
+export const replaceCommand = clientCommand({
+  name: "replace",
+  summary: "Replace a server whose disk was lost or whose files are damaged",
+  details:
+    "The server starts with empty files, gets its data from the others and votes again once it has them. It must be " +
+    "stopped, and all other servers must be running. Its old files are kept in the state directory, under " +
+    "server_<id>.replaced-<time>, until you remove them.\n\n" +
+    "Do not restore a server from an older copy of its files: it would have forgotten votes and writes that it has " +
+    "acknowledged. On other machines, start the server with --rejoin (raftkv --mode server --help).",
+  arguments: { id: MEMBER },
+  timeoutSeconds: 30,
+  examples: ["replace 2"],
+  async run({ id: given, address, timeout }) {
+    using frontend = new FrontendClient(address, timeout);
+    const id = await serverOf(frontend, given);
+    const { value } = await frontend.call("ReplaceServer", { arg: id });
+    const oldFiles = decodeText(value) || null;
+    const kept = oldFiles === null ? "it had no files" : `its old files are in ${oldFiles}`;
+    return done(`server ${id} was replaced and gets its data from the others; ${kept}`, {
+      ok: true,
+      id,
+      oldFiles,
+    });
+  },
+});

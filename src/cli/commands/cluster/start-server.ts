@@ -1,0 +1,22 @@
+import { FrontendClient } from "../../../client/frontend-client.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { MEMBER } from "../../shared/options.ts";
+import { done } from "../../shared/result.ts";
+import { serverOf } from "../../shared/named-member.ts";
+
+export const startServerCommand = clientCommand({
+  name: "start-server",
+  summary: "Start a server that was stopped, or add one to the cluster",
+  details:
+    "A server of the cluster continues with the state that it left on disk. A server with a new id is created on the " +
+    "frontend's machine and becomes a member of the cluster. A server that is running stays as it is.",
+  arguments: { id: MEMBER },
+  timeoutSeconds: 20,
+  examples: ["start-server 2"],
+  async run({ id: given, address, timeout }) {
+    using frontend = new FrontendClient(address, timeout);
+    const id = await serverOf(frontend, given);
+    await frontend.call("StartServer", { arg: id });
+    return done(`server ${id} is running`, { ok: true, id });
+  },
+});

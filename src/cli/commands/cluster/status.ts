@@ -1,0 +1,98 @@
+import { clusterProblems, type Problem } from "../../../client/problems.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { FrontendClient } from "../../../client/frontend-client.ts";
+import { askWhyWaiting } from "../../../client/waiting-member.ts";
+import { reportedVersion } from "../../../engine/kv/cluster-version.ts";
+import { leaderOf } from "../../../net/wire/leader-of.ts";
+import type { MemberStatus } from "../../../net/wire/wire.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { keyToText } from "../../shared/keys.ts";
+import { done } from "../../shared/result.ts";
+import { renderTable, type Cell } from "../../shared/table.ts";
+import { NAME_HEADINGS, nameCells } from "../../shared/named-member.ts";
+
+const HEADINGS = [
+  "ID",
+  "ADDRESS",
+  "ROLE",
+  "TERM",
+  "COMMIT",
+  "APPLIED",
+  "SNAPSHOT",
+  "KEYS",
+  "PID",
+  ...NAME_HEADINGS,
+];
+
+export const statusCommand = clientCommand({
+  name: "status",
+  summary: "Show the servers of the cluster and which of them is the leader",
+  details:
+    "COMMIT and APPLIED are the index of the last log entry that is committed and applied on the server, SNAPSHOT that " +
+    "of its newest snapshot. A star marks the leader. The first line names servers that support another version than the cluster has. " +
+    "Problems are listed below the table. They do not change the exit code.",
+  timeoutSeconds: 5,
+  async run({ address, timeout, tls }) {
+    using frontend = new FrontendClient(address, timeout);
+    const { clusterId, version, members } = await frontend
+      .call("Status", {})
+      .catch(async (error: unknown) => {
+        const why =
+          error instanceof RaftKvError && error.code === "unavailable"
+            ? await askWhyWaiting(address, tls)
+            : null;
+        throw why === null ? error : new RaftKvError("unavailable", why, { cause: error });
+      });
+    const leaderId = leaderOf({ members });
+    const rows = members.map((member) => memberRow(member, leaderId).concat(nameCells(member)));
+    const heading = `cluster ${clusterId}, ${leaderId === null ? "no leader" : `leader ${leaderId}`}`;
+    const servers = members.flatMap(({ server }) => server ?? []);
+    const versions = servers.map((server) => reportedVersion(server.clusterVersion));
+    const clusterVersion = versions.length === 0 ? null : Math.max(...versions);
+    const problems = clusterProblems(members);
+    const parts = [
+      `${heading}, ${versionText(clusterVersion, members)}`,
+      renderTable(HEADINGS, rows),
+      ...(problems.length === 0 ? [] : [problems.map(problemLine).join("\n")]),
+    ];
+    return done(parts.join("\n\n"), {
+      clusterId,
+      leaderId,
+      version,
+      clusterVersion,
+      members,
+      problems,
+    });
+  },
+});
+
+/** The name of a member may have control characters. */
+function problemLine({ severity, text }: Problem): string {
+  return `${severity}: ${keyToText(Buffer.from(text))}`;
+}
+
+function versionText(version: number | null, members: readonly MemberStatus[]): string {
+  const others = members.flatMap(({ id, server }) => {
+    const supported = reportedVersion(server?.supportedVersion);
+    return server === null || supported === version ? [] : [`server ${id} supports ${supported}`];
+  });
+  return `cluster version ${version ?? "unknown"}${others.length === 0 ? "" : ` (${others.join(", ")})`}`;
+}
+
+function memberRow(member: MemberStatus, leaderId: number | null): readonly Cell[] {
+  const { id, address, server } = member;
+  const role = roleCell(member, leaderId);
+  if (server === null) return [id, address, role, null, null, null, null, null, null];
+  const { term, commitIndex, lastApplied, snapshotIndex, keys, pid } = server;
+  return [id, address, role, term, commitIndex, lastApplied, snapshotIndex || null, keys, pid];
+}
+
+function roleCell({ id, voter, server }: MemberStatus, leaderId: number | null): Cell {
+  const suffix = voter ? "" : ", non-voter";
+  if (server === null) return { text: `unreachable${suffix}`, colour: "red" };
+  const text = `${server.role}${suffix}${id === leaderId ? " *" : ""}`;
+  if (server.diskFull) return { text: `${text}, disk full`, colour: "red" };
+  if (server.stall) return { text: `${text}, ${server.stall} hangs`, colour: "red" };
+  if (server.abstains) return { text: `${text}, catching up`, colour: "yellow" };
+  return id === leaderId ? { text, colour: "green" } : text;
+}

@@ -1,0 +1,23 @@
+import { FrontendClient } from "../../../client/frontend-client.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { flag } from "../../shared/command.ts";
+import { MEMBER } from "../../shared/options.ts";
+import { done } from "../../shared/result.ts";
+import { serverOf } from "../../shared/named-member.ts";
+
+export const stopServerCommand = clientCommand({
+  name: "stop-server",
+  summary: "Stop a server on the frontend's machine",
+  details:
+    "The server stays a member of the cluster and keeps its files. A leader first transfers leadership.",
+  arguments: { id: MEMBER },
+  options: { kill: flag("End the process at once, as a crash would") },
+  timeoutSeconds: 20,
+  examples: ["stop-server 2", "stop-server 0 --kill"],
+  async run({ id: given, kill, address, timeout }) {
+    using frontend = new FrontendClient(address, timeout);
+    const id = await serverOf(frontend, given);
+    await frontend.call("StopServer", { id, kill });
+    return done(`server ${id} is stopped`, { ok: true, id });
+  },
+});

@@ -1,0 +1,37 @@
+import { RaftKvError } from "../../../base/errors.ts";
+import { FrontendClient } from "../../../client/frontend-client.ts";
+import { serverId } from "../../../base/config/value-reader.ts";
+import { decodeText } from "../../../base/text.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { option } from "../../shared/command.ts";
+import { done } from "../../shared/result.ts";
+import { detailsOf, givenMember, serverOf } from "../../shared/named-member.ts";
+
+export const transferLeadershipCommand = clientCommand({
+  name: "transfer-leadership",
+  summary: "Make another server the leader",
+  details:
+    "Clients are served without a pause, unlike after a failure. A server that is stopped with SIGTERM transfers its " +
+    "leadership by itself.",
+  options: {
+    to: option(
+      "ID",
+      givenMember,
+      "The new leader: its id, name or id of etcdctl. If not given, the server with the most complete log",
+    ),
+  },
+  timeoutSeconds: 10,
+  examples: ["transfer-leadership", "transfer-leadership --to 2"],
+  async run({ to: given, address, timeout }) {
+    using frontend = new FrontendClient(address, timeout);
+    const to = given === null ? null : await serverOf(frontend, given);
+    const { value } = await frontend.call("TransferLeadership", to === null ? {} : { to });
+    const leaderId = serverId.read(decodeText(value) ?? "");
+    const leader = leaderId === null ? "another server" : `server ${leaderId}`;
+    if (to !== null && leaderId !== to) {
+      throw new RaftKvError("failedPrecondition", `${leader} became the leader, not server ${to}: try again`);
+    }
+    const { text, json } = await detailsOf(frontend, leaderId);
+    return done(`${leader} is the leader now${text}`, { ok: true, leaderId, ...json });
+  },
+});

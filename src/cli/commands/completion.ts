@@ -1,0 +1,105 @@
+/** `raftkv completion`: scripts that complete commands and options, generated from their definitions. */
+import { oneOf } from "../../base/config/value-reader.ts";
+import { argument, command, type CliCommand } from "../shared/command.ts";
+import { done } from "../shared/result.ts";
+
+/** What may follow the arguments that a pattern matches. The first rule that matches counts; without one, files follow. */
+interface Rule {
+  /** Matched against the complete arguments, each followed by a space, and then "-" if an option is being typed. */
+  readonly pattern: string;
+  readonly choices: readonly (readonly [word: string, description: string])[];
+}
+
+const SCRIPTS = { bash: bashScript, zsh: zshScript, fish: fishScript };
+
+export function completionCommand(commands: () => readonly CliCommand[]): CliCommand {
+  return command({
+    name: "completion",
+    summary: "Print a script that completes commands and options in a shell",
+    arguments: { shell: argument(oneOf(["bash", "zsh", "fish"]), "bash, zsh or fish") },
+    examples: [
+      "completion bash > ~/.local/share/bash-completion/completions/raftkv",
+      "completion zsh > /usr/local/share/zsh/site-functions/_raftkv",
+      "completion fish > ~/.config/fish/completions/raftkv.fish",
+    ],
+    async run({ shell }) {
+      const script = SCRIPTS[shell](rulesOf(commands()));
+      return done(script, { script });
+    },
+  });
+}
+
+function rulesOf(commands: readonly CliCommand[]): readonly Rule[] {
+  const named = commands.filter(({ name }) => /^\w/.test(name));
+  const groups = [...Map.groupBy(named, ({ name }) => name.replace(/ .*/, ""))];
+  const firstWords = groups.map(([word, group]) => {
+    const contents = group.map(({ name, summary }) => (name === word ? summary : name));
+    return [word, contents.join(", ")] as const;
+  });
+  const secondWords = groups
+    .filter(([, group]) => group.some(({ name }) => name.includes(" ")))
+    .map(([word, group]): Rule => {
+      const choices = group.map(({ name, summary }) => [name.replace(/.* /, ""), summary] as const);
+      return { pattern: `${word} `, choices };
+    });
+  // The frontend has no name, so its pattern matches every option and must come last.
+  const options = commands
+    .toSorted((a, b) => b.name.length - a.name.length)
+    .map(({ name, options }): Rule => {
+      const choices = Object.entries(options).map(([option, { help }]) => [`--${option}`, help] as const);
+      return { pattern: `${name} *-`.trim(), choices: [...choices, ["--help", "Explain the command"]] };
+    });
+  return [{ pattern: "", choices: firstWords }, ...secondWords, ...options];
+}
+
+function bashScript(rules: readonly Rule[]): string {
+  return `_raftkv() {
+  local word typed= choices=()
+  for word in "\${COMP_WORDS[@]:1:COMP_CWORD-1}"; do typed+="$word "; done
+  [[ $2 == -* ]] && typed+=-
+${caseStatement(rules, (word) => word)}
+  COMPREPLY=($(compgen -W "\${choices[*]}" -- "$2"))
+}
+complete -o default -F _raftkv raftkv`;
+}
+
+function zshScript(rules: readonly Rule[]): string {
+  return `#compdef raftkv
+  local word typed= choices=()
+  for word in $words[2,CURRENT-1]; do typed+="$word "; done
+  [[ $PREFIX == -* ]] && typed+=-
+${caseStatement(rules, (word, description) => quoted(`${word}:${description}`))}
+  _describe raftkv choices || _files`;
+}
+
+function fishScript(rules: readonly Rule[]): string {
+  const cases = rules.map(({ pattern, choices }) => {
+    return `    case '${pattern}'; printf '%s\\t%s\\n' ${choices.flat().map(quoted).join(" ")}`;
+  });
+  return `function __raftkv_choices
+  set -l typed ''
+  for word in (commandline -opc)[2..]; set typed "$typed$word "; end
+  string match -q -- '-*' (commandline -ct); and set typed "$typed-"
+  switch $typed
+${cases.join("\n")}
+    case '*'; __fish_complete_path (commandline -ct)
+  end
+end
+complete -c raftkv -f -a '(__raftkv_choices)'`;
+}
+
+/** Returns the statement of bash and zsh that sets `choices`. */
+function caseStatement(
+  rules: readonly Rule[],
+  format: (word: string, description: string) => string,
+): string {
+  const cases = rules.map(({ pattern, choices }) => {
+    const words = choices.map((choice) => format(...choice));
+    return `    ${pattern.split("*").map(quoted).join("*")}) choices=(${words.join(" ")}) ;;`;
+  });
+  return ["  case $typed in", ...cases, "  esac"].join("\n");
+}
+
+function quoted(text: string): string {
+  return `'${text.replaceAll("'", "'\\''")}'`;
+}

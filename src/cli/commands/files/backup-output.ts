@@ -1,0 +1,70 @@
+/** Where `snapshot save`, `export` and `salvage` write to. They replace a file without asking, because cron runs them. */
+import { readdir, realpath, stat } from "node:fs/promises";
+import { basename, dirname } from "node:path";
+import { RaftKvError } from "../../../base/errors.ts";
+import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
+import { stateFileServer } from "../../../engine/storage/server-files.ts";
+import type { Output } from "../../shared/result.ts";
+import { writeOutputFile } from "../../../backup/output-file.ts";
+
+/** The files of a state directory and of etcd's data directory that a cluster needs. */
+const STATE_FILE = /^(?:server_\d+\.json|users_\d+\.jsonl|cluster\.json|secret|raftkv-id|member)$/;
+const IN_SERVER_DIRECTORY = /^(.*\/server_\d+)\/[^/]+$/;
+const ETCD_FILE = /\/member\/(?:snap\/db|wal\/[^/]+\.wal)$/;
+
+/** The rename of a draft would replace the link /dev/stdout. */
+export function isStdout(file: string): boolean {
+  return file === "-" || file === "/dev/stdout";
+}
+
+/**
+ * Writes the chunks to stdout or to a file, and resolves to warnings. A file that is more than twice as large as the new one is
+ * kept as FILE.previous: it may be the only backup, and the command a slip for `import`, or the cluster a new, empty one. Rejects
+ * with RaftKvError "failedPrecondition" if the file is one of a server, and as writeOutputFile.
+ */
+export async function writeBackup(
+  fs: FileSystem,
+  file: string,
+  chunks: AsyncIterable<Uint8Array | string>,
+): Promise<readonly string[]> {
+  if (isStdout(file)) {
+    // Bun takes an empty chunk for an empty file, and truncates what stdout refers to.
+    for await (const chunk of chunks) if (chunk.length > 0) await Bun.write(Bun.stdout, chunk);
+    return [];
+  }
+  if (await belongsToServer(fs, file))
+    throw new RaftKvError("failedPrecondition", `${file} is a file of a server: choose another name`);
+  const warnings: string[] = [];
+  await writeOutputFile(fs, file, chunks, async (bytes) => {
+    const oldBytes = (await stat(file).catch(() => null))?.size ?? 0;
+    if (oldBytes <= 2 * bytes) return;
+    await fs.rename(file, `${file}.previous`);
+    warnings.push(
+      `${file} had ${oldBytes} bytes and now has ${bytes}, so the old one is kept as ${file}.previous`,
+    );
+  });
+  return warnings;
+}
+
+/** Returns the output of a command that has called writeBackup. If stdout has the backup, the text goes to stderr. */
+export function backupOutput(file: string, text: string, warnings: readonly string[], json: object): Output {
+  const remarks = warnings.map((warning) => `warning: ${warning}`);
+  if (isStdout(file)) return { stdout: null, stderr: [text, ...remarks].join("\n"), json: null };
+  const warning = warnings.length === 0 ? {} : { warning: warnings.join("; ") };
+  return { stdout: text, stderr: remarks.join("\n") || null, json: { ...json, ...warning } };
+}
+
+/** Returns how a message names the file. */
+export function outputName(file: string): string {
+  return isStdout(file) ? "stdout" : file;
+}
+
+async function belongsToServer(fs: FileSystem, file: string): Promise<boolean> {
+  const path = await realpath(file).catch(() => null);
+  if (path === null) return false;
+  const serverDirectory = IN_SERVER_DIRECTORY.exec(path)?.[1];
+  if (ETCD_FILE.test(path) || (serverDirectory !== undefined && fs.exists(`${serverDirectory}/lock`)))
+    return true;
+  if (!STATE_FILE.test(basename(path))) return false;
+  return (await readdir(dirname(path))).some((name) => stateFileServer(name) !== null);
+}

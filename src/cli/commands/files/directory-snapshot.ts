@@ -1,0 +1,47 @@
+import { crc32 } from "node:zlib";
+import { RaftKvError } from "../../../base/errors.ts";
+import { openDirectoryBackup } from "../../../engine/storage/snapshot/directory-backup.ts";
+import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
+import { findSurvivor } from "../../../engine/storage/recovery/stopped-server.ts";
+import { checksumText } from "../../../engine/storage/text-record.ts";
+import type { Done } from "../../shared/result.ts";
+import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
+
+/** Runs `snapshot save --data-dir`. Rejects as findSurvivor, openDirectoryBackup and writeBackup. */
+export async function saveDirectory(
+  fs: FileSystem,
+  directory: string,
+  file: string,
+  signal: AbortSignal,
+): Promise<Done> {
+  const { id: serverId, unreadable } = await findSurvivor(fs, directory);
+  await using backup = await openDirectoryBackup(fs, directory, serverId);
+  let [bytes, checksum] = [0, 0];
+  async function* counted(): AsyncGenerator<Uint8Array> {
+    for await (const chunk of backup.chunks()) {
+      if (signal.aborted) throw new RaftKvError("unavailable", "interrupted");
+      [bytes, checksum] = [bytes + chunk.length, crc32(chunk, checksum)];
+      yield chunk;
+    }
+  }
+  const fileWarnings = await writeBackup(fs, file, counted());
+  const { position, clusterId, keys } = backup;
+  const warnings = [
+    `the file has the whole log of server ${serverId}, but no write that only other servers have`,
+    ...unreadable.map((reason) => `a server was left out: ${reason}`),
+    ...fileWarnings,
+  ];
+  const text = `saved the state at entry ${position.index} to ${outputName(file)}, ${bytes} bytes`;
+  const json = {
+    ok: true,
+    file,
+    ...position,
+    bytes,
+    checksum: checksumText(checksum),
+    leaderId: null,
+    serverId,
+    clusterId,
+    keys,
+  };
+  return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, json) };
+}

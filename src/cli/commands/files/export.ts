@@ -1,0 +1,44 @@
+import { dirname } from "node:path";
+import { spoolDirectory } from "../../../backup/backup-input.ts";
+import { backupOutput, isStdout, writeBackup } from "./backup-output.ts";
+import { exportLines } from "../../../backup/export.ts";
+import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
+import { FrontendClient } from "../../../client/frontend-client.ts";
+import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { argument } from "../../shared/command.ts";
+import { showingBytes } from "../../shared/live-line.ts";
+import { filePath } from "../../shared/values.ts";
+
+export const exportCommand = clientCommand({
+  name: "export",
+  summary: "Write all keys and values to a file of JSON lines",
+  details:
+    'Each line is {"key":"…","value":"…"}. A key or value that is not text is written as {"base64":"…"}. A key with a ' +
+    'lease also has the time of its lease in seconds, such as "ttl":30. An import gives it a new lease, which is not ' +
+    "renewed: the key is deleted after that time, unless it is set again.\n\n" +
+    "The file shows the data at one moment, and has every write that was acknowledged before the command started. The " +
+    "cluster keeps serving. The file appears, or replaces an older one, when it is complete. Meanwhile a snapshot takes disk space beside it, or for stdout in $TMPDIR or /var/tmp.",
+  arguments: { file: argument(filePath, 'The file to write. "-" writes to stdout') },
+  timeoutSeconds: 30,
+  examples: ["export data.jsonl", "export - | gzip > data.jsonl.gz"],
+  run: async ({ file, address, timeout }) => ({
+    kind: "job",
+    async run(signal) {
+      using frontend = new FrontendClient(address, timeout);
+      using snapshot = await takeLeaderSnapshot(frontend, timeout);
+      const { position, totalBytes } = snapshot.info;
+      let entries = 0;
+      const directory = isStdout(file) ? spoolDirectory() : dirname(file);
+      const lines = exportLines(
+        showingBytes(snapshot.chunks(signal), totalBytes),
+        directory,
+        () => (entries += 1),
+      );
+      const warnings = await writeBackup(new OsFileSystem(), file, lines);
+      const text = `exported the state at entry ${position.index}${isStdout(file) ? "" : ` to ${file}`}`;
+      const json = { ok: true, file, index: position.index, entries, leaderId: snapshot.serverId };
+      return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, json) };
+    },
+  }),
+});

@@ -1,0 +1,61 @@
+/** The files of a state directory as JSON, without the secrets in them: people send what is printed to others. */
+import { basename } from "node:path";
+import { COMMIT_HINT, STOP_MARK } from "../../../engine/storage/log/commit-files.ts";
+import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
+import { HIDDEN } from "../../../backup/inspection.ts";
+import { decodeFormat1State } from "../../../engine/storage/legacy/format1-state.ts";
+import { corrupted } from "../../../engine/storage/refusal.ts";
+import { CORRUPT_MARK, isValueFile, stateFileServer } from "../../../engine/storage/server-files.ts";
+import { readNamed } from "../../../engine/storage/recovery/server-recovery.ts";
+import { chunksOf, readLines } from "../../../engine/storage/snapshot/snapshot-file.ts";
+import { decodeStateFile } from "../../../engine/storage/state-file.ts";
+import { decodeTextRecord } from "../../../engine/storage/text-record.ts";
+import { segmentRecords } from "./segment-records.ts";
+
+/** Returns the records of a file; null for a log, a snapshot or an unknown name. They end with RaftKvError at damage. */
+export function fileRecords(fs: FileSystem, path: string): AsyncIterable<object> | null {
+  const name = basename(path);
+  if (isValueFile(name)) return segmentRecords(fs, path);
+  if (stateFileServer(name) !== null || name === "cluster.json") return jsonFile(fs, path);
+  const hasText =
+    [COMMIT_HINT, STOP_MARK, CORRUPT_MARK, "lock", "frontend.lock"].includes(name) ||
+    /^users_\d+\.jsonl$/.test(name);
+  return hasText ? textRecords(fs, path) : null;
+}
+
+/** Yields the lines of a file of text records, such as a checkpoint. */
+export async function* textRecords(fs: FileSystem, path: string): AsyncGenerator<object> {
+  for await (const { offset, line } of readLines(path, chunksOf(fs, path))) {
+    const json = decodeTextRecord(line, 0, line.length - 1);
+    if (json === null) throw corrupted(path, offset, "this line is damaged");
+    const record: Readonly<Record<string, unknown>> = JSON.parse(json);
+    // A file of users has the sections of a snapshot as pairs.
+    const isUsersFile = "clusterId" in record && Array.isArray(record["users"]);
+    yield isUsersFile
+      ? { ...record, users: (record["users"] as Section[]).map(withoutSecrets) }
+      : Object.fromEntries(Object.entries(record).map(withoutSecrets));
+    // It is overwritten in place, so the end of a longer line may follow.
+    if (basename(path) === COMMIT_HINT) return;
+  }
+}
+
+type Section = readonly [name: string, values: unknown];
+
+/** The second of the two values of "auth" signs tokens, and the second of the three of each user is a password's hash. */
+function withoutSecrets([name, values]: Section): Section {
+  if ((name !== "auth" && name !== "users") || !Array.isArray(values)) return [name, values];
+  return [name, values.map((value, at) => (at % 3 === 1 && value !== null ? HIDDEN : value))];
+}
+
+async function* jsonFile(fs: FileSystem, path: string): AsyncGenerator<object> {
+  const bytes = await readNamed(fs, path);
+  if (basename(path) !== "cluster.json" && decodeFormat1State(path, bytes) === null)
+    decodeStateFile(path, bytes);
+  let content: object;
+  try {
+    content = JSON.parse(bytes.toString());
+  } catch {
+    throw corrupted(path, null, "this is not JSON");
+  }
+  yield content;
+}

@@ -1,0 +1,208 @@
+import { stat } from "node:fs/promises";
+import { basename, dirname, resolve } from "node:path";
+import { unreachable } from "../../../base/assert.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { NEW_PASSWORD_NEEDED } from "../../../engine/kv/auth/password-hash.ts";
+import {
+  checkpointBeside,
+  inspectCheckpoint,
+  inspectLog,
+  inspectSegments,
+  inspectSnapshot,
+  type Checkpoint,
+} from "../../../backup/inspection.ts";
+import type { FileContent, ServerInspection, StartOutcome } from "../../../backup/inspection.ts";
+import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
+import { isFormat1Segment } from "../../../engine/storage/legacy/format1-names.ts";
+import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
+import { isAboutNewerFormat } from "../../../engine/storage/refusal.ts";
+import { isSegment } from "../../../engine/storage/server-files.ts";
+import { inspectStateDirectory, type DirectoryInspection } from "../../../frontend/supervisor/inspection.ts";
+import { ProcessTable } from "../../../frontend/supervisor/process-table.ts";
+import { fileRecords, textRecords } from "./file-records.ts";
+import { inputFile } from "../../../backup/backup-input.ts";
+import { argument, command } from "../../shared/command.ts";
+import type { Done } from "../../shared/result.ts";
+import { renderTable, type Cell } from "../../shared/table.ts";
+import { printText } from "../../shared/terminal.ts";
+import { filePath } from "../../shared/values.ts";
+
+export const inspectCommand = command({
+  name: "inspect",
+  summary: "Check a state directory or a backup for damage, or print a file of a server as JSON",
+  details:
+    "For each server the command says whether it would start, and what it would repair. It changes nothing, and the " +
+    "servers may be running. Of a log file, a checkpoint, a segment or another file of a server it prints the records, each as a line of JSON. The exit code is 1 if anything " +
+    "is damaged. --json gives more details.",
+  arguments: {
+    path: argument(filePath, 'A state directory, a file in it, or a backup. "-" reads a backup from stdin'),
+  },
+  examples: [
+    "inspect raft_state",
+    "inspect backup.json",
+    "inspect raft_state/server_0/log-0000000000000001.bin",
+    "inspect raft_state/server_0/segment-00000001.values",
+  ],
+  async run({ path: name, json }) {
+    await using input = await inputFile(name);
+    const { path } = input;
+    const fs = new OsFileSystem();
+    if ((await stat(path)).isDirectory()) {
+      const running = await new ProcessTable(resolve(path)).find();
+      const directory = await inspectStateDirectory(fs, path, new Set(running.map(({ id }) => id)));
+      return verdict(directory.sound, describeDirectory(directory), directory);
+    }
+    if (isSegment(basename(path)) || isFormat1Segment(basename(path))) {
+      const log = await inspectLog(fs, path);
+      const lines = log.entries.map((entry) => exactJson(entry)).join("\n");
+      const stderr = log.damage === null ? null : faultLine(log.damage);
+      return {
+        kind: "done",
+        exitCode: stderr === null ? 0 : 1,
+        output: { stdout: lines, stderr, json: JSON.parse(exactJson(log)) },
+      };
+    }
+    const records = fileRecords(fs, path);
+    if (records !== null) return printRecords(records, json);
+    const checkpoint = await checkpointBeside(fs, dirname(path));
+    if (checkpoint !== null && basename(checkpoint.path) === basename(path))
+      return showCheckpoint(fs, checkpoint);
+    const snapshot = await inspectSnapshot(fs, path);
+    const { content, damage } = snapshot;
+    const text =
+      content === null ? faultLine(damage ?? path) : `${name}: ${contentText(content)}; not damaged`;
+    const users = content?.kind === "snapshot" ? content.usersWithoutBcrypt : undefined;
+    const advice = users === undefined ? "" : `\n${NEW_PASSWORD_NEEDED}: ${JSON.stringify(users)}`;
+    return verdict(content !== null, text + advice, snapshot);
+  },
+});
+
+const PRINTED_LENGTH = 65_536;
+
+/** Prints a record a line while they are read. With --json, damage is a last line. */
+async function printRecords(records: AsyncIterable<object>, asJson: boolean): Promise<Done> {
+  let lines = "";
+  let damage: string | null = null;
+  try {
+    for await (const record of records) {
+      lines += `${exactJson(record)}\n`;
+      if (lines.length < PRINTED_LENGTH) continue;
+      if (!(await printText(lines))) break;
+      lines = "";
+    }
+  } catch (error) {
+    if (!(error instanceof RaftKvError)) throw error;
+    damage = error.message;
+  }
+  if (asJson && damage !== null) lines += `${exactJson({ damage })}\n`;
+  await printText(lines);
+  const stderr = damage === null ? null : faultLine(damage);
+  return { kind: "done", exitCode: damage === null ? 0 : 1, output: { stdout: null, stderr, json: null } };
+}
+
+/** The lines of a checkpoint go to stdout, and the verdict on it and its segments to stderr. */
+async function showCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<Done> {
+  const { path, content, damage: own } = await inspectCheckpoint(fs, checkpoint);
+  const damage =
+    own ?? (await inspectSegments(fs, checkpoint)).find((file) => file.damage !== null)?.damage ?? null;
+  const records = content === null ? [] : await Array.fromAsync(textRecords(fs, path));
+  const stdout = content === null ? null : records.map(exactJson).join("\n");
+  const stderr =
+    content === null || damage !== null
+      ? faultLine(damage ?? path)
+      : `${path}: ${contentText(content)}; not damaged`;
+  return {
+    kind: "done",
+    exitCode: damage === null ? 0 : 1,
+    output: { stdout, stderr, json: { path, content, damage, records } },
+  };
+}
+
+/** Lease ids have 64 bits, and become text. */
+function exactJson(value: object): string {
+  return JSON.stringify(value, (_, field: unknown) => (typeof field === "bigint" ? `${field}` : field));
+}
+
+function faultKind(message: string): string {
+  return isAboutNewerFormat(message) ? "newer" : "damaged";
+}
+
+function faultLine(message: string): string {
+  return `${faultKind(message)}: ${message}`;
+}
+
+function verdict(isSound: boolean, stdout: string, json: object): Done {
+  return { kind: "done", exitCode: isSound ? 0 : 1, output: { stdout, stderr: null, json } };
+}
+
+function describeDirectory({ stateDir, cluster, faults, servers, sound }: DirectoryInspection): string {
+  const ids = cluster?.members.map(({ id }) => id).join(", ");
+  const record =
+    cluster === null ? "no readable record of a cluster" : `cluster ${cluster.clusterId}, servers ${ids}`;
+  const refusals = servers.flatMap(({ start }) => (start.kind === "refuses" ? [start.why] : []));
+  const damages = servers.flatMap(({ files }) => files.flatMap(({ damage }) => damage ?? []));
+  const isNewer = [...faults, ...refusals, ...damages].every(isAboutNewerFormat);
+  const isIncomplete = cluster !== null && cluster.state !== "started";
+  return [
+    [
+      `${stateDir}: ${record}${isIncomplete ? " (its creation was interrupted)" : ""}`,
+      ...faults.map(faultLine),
+    ],
+    ...servers.map((server) => serverLines(server, stateDir)),
+    [
+      sound
+        ? "nothing is damaged"
+        : `${isNewer ? "there are files of a newer raftkv" : "there is damage"}: see above`,
+    ],
+  ]
+    .map((lines) => lines.join("\n"))
+    .join("\n\n");
+}
+
+function serverLines({ serverId, files, start }: ServerInspection, stateDir: string): readonly string[] {
+  const rows = files.map(({ path, content, damage }): readonly Cell[] => {
+    const name = path.slice(stateDir.length + 1);
+    return content === null
+      ? [name, null, { text: faultKind(damage ?? ""), colour: "red" }]
+      : [name, contentText(content), "ok"];
+  });
+  const details = [
+    ...(rows.length === 0 ? [] : renderTable(["FILE", "CONTENT", "CHECK"], rows).split("\n")),
+    ...files.flatMap(({ damage }) => (damage === null ? [] : [faultLine(damage)])),
+    ...(start.kind === "starts" ? start.repairs.map((repair) => `would repair: ${repair}`) : []),
+  ];
+  return [`server ${serverId}: ${startText(start)}`, ...details.map((line) => `  ${line}`)];
+}
+
+function startText(start: StartOutcome): string {
+  switch (start.kind) {
+    case "starts":
+      return "would start";
+    case "refuses":
+      return `would not start: ${start.why}`;
+    case "running":
+      return "running";
+    default:
+      return unreachable(start);
+  }
+}
+
+function contentText(content: FileContent): string {
+  switch (content.kind) {
+    case "state": {
+      const { currentTerm, votedFor } = content.state.hardState;
+      return `term ${currentTerm}, ${votedFor === null ? "no vote" : `vote for server ${votedFor}`}`;
+    }
+    case "snapshot":
+      return `state at entry ${content.position.index}${content.keys === null ? "" : `, ${content.keys} keys`}`;
+    case "keys":
+    case "values":
+      return `${content.records} ${content.kind}, ${content.checkedBytes} bytes`;
+    case "log": {
+      const { firstIndex, lastIndex } = content;
+      return lastIndex < firstIndex ? "no entries" : `entries ${firstIndex} to ${lastIndex}`;
+    }
+    default:
+      return unreachable(content);
+  }
+}

@@ -1,0 +1,116 @@
+/**
+ * Creates a new cluster from a snapshot file. Each step is durable before the next one begins:
+ *
+ *   1. Check that the state directory is empty, and take the lock that frontends take.
+ *   2. Write cluster.json with the state "starting". A frontend takes this for no cluster.
+ *   3. Create the files of each server: snapshot, log, state file. Save the users and roles, which the frontend needs before
+ *      any server runs.
+ *   4. Write cluster.json with the state "started".
+ *
+ * The cluster gets a new id, so that its servers never mix with those of the old cluster. Its members are new, too. Its
+ * servers start in the term of the snapshot without a vote, so the first leader has a later term, and no two entries
+ * have the same index and term. Retries of writes from before the snapshot are still recognised.
+ */
+import { randomUUID } from "node:crypto";
+import { RaftKvError } from "../../../base/errors.ts";
+import { initialConfiguration } from "../../../engine/raft/configuration.ts";
+import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
+import { temporaryPath } from "../../../engine/storage/fs/durable-files.ts";
+import type { ImportProgress } from "../../../etcd-files/import.ts";
+import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
+import { readBumpedBackup, restoredBeginning } from "../../../engine/storage/recovery/restored-state.ts";
+import { createServerStore } from "../../../engine/storage/server-storage.ts";
+import type { SnapshotContent } from "../../../engine/storage/storage.ts";
+import { saveUsers, usersPath } from "../../../engine/storage/users-file.ts";
+import { writeClusterRecord } from "../../../frontend/supervisor/cluster-record.ts";
+import { FrontendLock } from "../../../frontend/supervisor/frontend-lock.ts";
+import { eraseServers } from "../../../frontend/supervisor/stopped-servers.ts";
+import { NEW_LONG_IDS } from "../../../engine/storage/member-ids.ts";
+
+export interface RestoredCluster {
+  readonly clusterId: string;
+  readonly position: SnapshotPosition;
+  readonly keys: number;
+  readonly revision: number;
+}
+
+/**
+ * Restores `file` to `stateDir`. Rejects with RaftKvError: "corruption" for a damaged file; "failedPrecondition" when
+ * the file is not a snapshot or the directory is not empty; "io" and "diskFull". Then there is no new cluster.
+ * For `bump`, see readBumpedBackup.
+ */
+export async function restoreCluster(
+  fs: FileSystem,
+  file: string,
+  stateDir: string,
+  servers: number,
+  bump: number = 0,
+  progress?: ImportProgress,
+): Promise<RestoredCluster> {
+  await requireEmpty(fs, stateDir);
+  await using content = await readBumpedBackup(fs, file, bump, progress);
+  const lock = new FrontendLock(fs, stateDir);
+  const isNew = (await fs.listDirectory(stateDir)) === null;
+  await lock.take();
+  try {
+    await requireEmpty(fs, stateDir);
+    const clusterId = await createCluster(fs, content, stateDir, servers);
+    const { size: keys, revision } = content.state.store;
+    return { clusterId, position: content.info.position, keys, revision };
+  } catch (error) {
+    await removeIfUnused(fs, stateDir, isNew).catch(() => {});
+    throw error;
+  } finally {
+    await lock.release();
+  }
+}
+
+/** Removes the lock, and the directory if the restore has created it. */
+async function removeIfUnused(fs: FileSystem, stateDir: string, isNew: boolean): Promise<void> {
+  await requireEmpty(fs, stateDir);
+  await fs.removeFile(`${stateDir}/frontend.lock`);
+  if (isNew) await fs.removeDirectory(stateDir);
+}
+
+async function requireEmpty(fs: FileSystem, stateDir: string): Promise<void> {
+  const names = ((await fs.listDirectory(stateDir)) ?? []).filter((name) => name !== "frontend.lock");
+  if (names.length === 0) return;
+  throw new RaftKvError(
+    "failedPrecondition",
+    `${stateDir} is not empty: it has ${names[0]}. Choose another directory`,
+  );
+}
+
+async function createCluster(
+  fs: FileSystem,
+  backup: SnapshotContent,
+  stateDir: string,
+  servers: number,
+): Promise<string> {
+  const clusterId = randomUUID();
+  const members = initialConfiguration([...Array(servers).keys()]);
+  const cluster = { clusterId, members, longIds: NEW_LONG_IDS };
+  const beginning = restoredBeginning(backup, cluster);
+  const { auth } = beginning.snapshot.state;
+  try {
+    await writeClusterRecord(fs, stateDir, { state: "starting", clusterId, members });
+    for (const { id: serverId } of members) {
+      await createServerStore(fs, stateDir, { ...cluster, serverId }, beginning);
+    }
+    if (!auth.isInitial) await saveUsers(fs, stateDir, { clusterId, serverId: 0 }, auth);
+    await writeClusterRecord(fs, stateDir, { state: "started", clusterId, members });
+    return clusterId;
+  } catch (error) {
+    // A full disk is the usual reason: free the space. cluster.json goes last, because it marks the rest as incomplete.
+    await removeFiles(fs, stateDir).catch(() => {});
+    throw error;
+  }
+}
+
+async function removeFiles(fs: FileSystem, stateDir: string): Promise<void> {
+  await eraseServers(fs, stateDir);
+  const users = usersPath(stateDir, 0);
+  for (const path of [temporaryPath(users), users]) await fs.removeFile(path);
+  for (const name of ["cluster.json.tmp", "cluster.json"]) await fs.removeFile(`${stateDir}/${name}`);
+  await fs.syncDirectory(stateDir);
+}

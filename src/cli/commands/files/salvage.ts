@@ -1,0 +1,86 @@
+import { basename, dirname } from "node:path";
+import { isDamage } from "../../../base/errors.ts";
+import { bytesToJson, type JsonBytes } from "../../../base/json-bytes.ts";
+import { decodeCommand } from "../../../engine/kv/commands/command-codec.ts";
+import { KvStateMachine } from "../../../engine/kv/state-machine.ts";
+import { closeSegments, loadCheckpoint } from "../../../engine/storage/snapshot/checkpoint-loading.ts";
+import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
+import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
+import { readSegment } from "../../../engine/storage/log/log-file.ts";
+import { stateFileServer } from "../../../engine/storage/server-files.ts";
+import { readNamed } from "../../../engine/storage/recovery/server-recovery.ts";
+import { readSnapshotFile } from "../../../engine/storage/snapshot/snapshot-file.ts";
+import { decodeStateFile, type ServerState } from "../../../engine/storage/state-file.ts";
+import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
+import { storeLines } from "../../../backup/export.ts";
+import { argument, command } from "../../shared/command.ts";
+import { UsageError } from "../../shared/result.ts";
+import { filePath } from "../../shared/values.ts";
+
+export const salvageCommand = command({
+  name: "salvage",
+  summary: "Export the intact keys from the files of a stopped server that has damaged values",
+  details:
+    'The last resort for a cluster of one without a backup. The file has the format of "raftkv export": import it into a new ' +
+    "cluster. The command lists the keys that are lost, and then has the exit code 1. It changes none of the server's files.",
+  arguments: {
+    server: argument(filePath, "The state file of the server"),
+    file: argument(filePath, 'The file to write. "-" writes to stdout'),
+  },
+  examples: ["salvage raft_state/server_0.json data.jsonl"],
+  async run({ server, file }) {
+    if (stateFileServer(basename(server)) === null)
+      throw new UsageError(`${server} is not a state file, such as raft_state/server_0.json`);
+    const fs = new OsFileSystem();
+    const directory = `${dirname(server)}/${basename(server, ".json")}`;
+    const state = decodeStateFile(server, await readNamed(fs, server));
+    const machine = new KvStateMachine();
+    const content =
+      state.snapshot === null ? null : await readSnapshotFile(fs, `${directory}/${state.snapshot}`);
+    const segments =
+      content === null ? [] : await loadCheckpoint(fs, directory, content, state.segments ?? [], -1);
+    if (content !== null) machine.restore(content.state);
+    const logDamage = await replay(fs, directory, state, machine);
+    const lost: JsonBytes[] = [];
+    let keys = 0;
+    const lines = storeLines(
+      machine.store,
+      () => (keys += 1),
+      (key) => lost.push(bytesToJson(key)),
+    );
+    const warnings = await writeBackup(fs, file, lines).finally(() => closeSegments(segments));
+    const index = machine.appliedIndex;
+    const losses = [
+      ...lost.map((key) => `lost: ${JSON.stringify(key)}`),
+      ...(logDamage === null ? [] : [`lost: the writes after entry ${index}: ${logDamage}`]),
+    ];
+    const text = [`saved ${keys} keys of the state at entry ${index} to ${outputName(file)}`, ...losses].join(
+      "\n",
+    );
+    const json = { ok: losses.length === 0, file, index, keys, lost, logDamage };
+    return { kind: "done", exitCode: json.ok ? 0 : 1, output: backupOutput(file, text, warnings, json) };
+  },
+});
+
+/** Applies the log, also entries that nobody has acknowledged. Resolves to the damage that has ended it early, or to null. */
+async function replay(
+  fs: FileSystem,
+  directory: string,
+  { log, identity }: ServerState,
+  machine: KvStateMachine,
+): Promise<string | null> {
+  try {
+    for (const path of log.map((name) => `${directory}/${name}`)) {
+      for (const { index, payload } of readSegment(path, await readNamed(fs, path), identity).entries) {
+        if (index <= machine.appliedIndex) continue;
+        if (index > machine.appliedIndex + 1) return `${path}: entries before it are missing`;
+        if (payload.kind === "command") machine.apply(index, decodeCommand(payload.command));
+        else machine.skip(index);
+      }
+    }
+    return null;
+  } catch (error) {
+    if (!isDamage(error)) throw error;
+    return error.message;
+  }
+}

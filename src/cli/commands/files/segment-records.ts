@@ -1,0 +1,74 @@
+/** The records of a value segment (engine/kv/store/value-segment.ts), for people. */
+import { basename, dirname } from "node:path";
+import { crc32 } from "node:zlib";
+import { bytesToJson } from "../../../base/json-bytes.ts";
+import {
+  readRecordHead,
+  RECORD_HEAD_BYTES,
+  type RecordHead,
+} from "../../../engine/kv/store/value-segment.ts";
+import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
+import { checkpointBeside } from "../../../backup/inspection.ts";
+import { corrupted } from "../../../engine/storage/refusal.ts";
+import { openPart, verifyPart } from "../../../engine/storage/values/segment-reading.ts";
+import { chunksOf } from "../../../engine/storage/snapshot/snapshot-file.ts";
+
+/** Longer than any request. A damaged length must not fill the memory. */
+const MAX_FIELD_BYTES = 16 * 1024 * 1024;
+
+/**
+ * Yields each record of a keys file; for a values file, with its value. Throws RaftKvError "corruption" after the last record
+ * if there is damage. What follows the checkpoint is not synced, so a crash may have torn it: that is no damage.
+ */
+export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenerator<object> {
+  const keysPath = path.replace(/values$/, "keys");
+  const number = Number(/\d+/.exec(basename(path)));
+  const info = (await checkpointBeside(fs, dirname(path)))?.segments.get(number) ?? null;
+  const values = path === keysPath ? null : await openPart(fs, path, 0);
+  let [record, offset] = [0, 0];
+  let damagedAt: number | null = null;
+  try {
+    for await (const [head, key] of heads(fs, keysPath)) {
+      const { modRevision, createRevision, version, lease, valueLength, valueChecksum } = head;
+      const isCovered = info !== null && record < info.records;
+      const dead = isCovered ? ((info.dead[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0 : null;
+      const fields = { record, key: bytesToJson(key), modRevision, createRevision, version, lease, dead };
+      if (values === null) yield { ...fields, valueOffset: offset, valueLength, valueChecksum };
+      else {
+        const value = Buffer.allocUnsafe(valueLength);
+        const count = valueLength === 0 ? 0 : values.file.readInto(value, 0, valueLength, offset);
+        if (count < valueLength && !isCovered) break;
+        if (count === valueLength && crc32(value) === valueChecksum) {
+          yield { ...fields, value: version === 0 ? null : bytesToJson(value.toString("latin1")) };
+        } else {
+          if (isCovered || info === null) damagedAt ??= offset;
+          yield { ...fields, damaged: true };
+        }
+      }
+      [record, offset] = [record + 1, offset + valueLength];
+    }
+  } finally {
+    await values?.file.close();
+  }
+  if (info !== null) {
+    const keys = await openPart(fs, keysPath, info.keys.size);
+    await verifyPart(keys, info.keys).finally(() => keys.file.close());
+  }
+  if (damagedAt !== null) throw corrupted(path, damagedAt, "a value is damaged");
+}
+
+async function* heads(fs: FileSystem, path: string): AsyncGenerator<readonly [RecordHead, key: string]> {
+  let rest = Buffer.alloc(0);
+  for await (const chunk of chunksOf(fs, path)) {
+    rest = Buffer.concat([rest, chunk]);
+    while (rest.length >= RECORD_HEAD_BYTES) {
+      const head = readRecordHead(rest, 0);
+      if (Math.max(head.keyLength, head.valueLength) > MAX_FIELD_BYTES)
+        throw corrupted(path, null, "a record is damaged");
+      const end = RECORD_HEAD_BYTES + head.keyLength;
+      if (end > rest.length) break;
+      yield [head, rest.toString("latin1", RECORD_HEAD_BYTES, end)];
+      rest = rest.subarray(end);
+    }
+  }
+}

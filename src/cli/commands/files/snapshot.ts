@@ -1,0 +1,114 @@
+/** `raftkv snapshot …`: backups of a whole cluster. */
+import { inputFile } from "../../../backup/backup-input.ts";
+import { backupOutput, isStdout, outputName, writeBackup } from "./backup-output.ts";
+import { resolve } from "node:path";
+import { SETTINGS } from "../../../base/config/settings.ts";
+import { saveDirectory } from "./directory-snapshot.ts";
+import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
+import { restoreCluster } from "./restore.ts";
+import { FrontendClient } from "../../../client/frontend-client.ts";
+import { integer } from "../../../base/config/value-reader.ts";
+import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
+import { readBackupFile } from "../../../backup/backup-file.ts";
+import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
+import { UNBUMPED_RISK } from "../../../engine/storage/recovery/restored-state.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { argument, command, option } from "../../shared/command.ts";
+import { LiveLine, showingBytes } from "../../shared/live-line.ts";
+import { UsageError } from "../../shared/result.ts";
+import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
+import { directoryPath, filePath } from "../../shared/values.ts";
+
+export const snapshotSaveCommand = clientCommand({
+  name: "snapshot save",
+  summary: "Save all data of the cluster to a file",
+  details:
+    "The file has every write that was acknowledged before the command started, and what the servers need to recognise " +
+    "retries of those writes. The cluster keeps serving. The file appears, or replaces an older one, when it is complete.\n\n" +
+    "Without a leader, the file has what one server has applied, and a warning says so.",
+  arguments: { file: argument(filePath, 'The file to write. "-" writes to stdout') },
+  options: {
+    "data-dir": option(
+      "DIRECTORY",
+      filePath,
+      "Call no server. Read the files of a stopped one, with its whole log, and change none of them",
+    ),
+  },
+  timeoutSeconds: 30,
+  examples: [
+    "snapshot save backup.json",
+    "snapshot save --data-dir raft_state backup.json",
+    "snapshot save - | gzip > backup.gz",
+  ],
+  run: async ({ file, address, timeout, json, "data-dir": directory }) => ({
+    kind: "job",
+    async run(signal) {
+      if (isStdout(file) && process.stdout.isTTY)
+        throw new UsageError("a snapshot is not for a terminal: redirect stdout, or name a file");
+      if (directory !== null) return saveDirectory(new OsFileSystem(), directory, file, signal);
+      using frontend = new FrontendClient(address, timeout);
+      using snapshot = await takeLeaderSnapshot(frontend, timeout, false);
+      const { position, totalBytes, checksum } = snapshot.info;
+      const fileWarnings = await writeBackup(
+        new OsFileSystem(),
+        file,
+        showingBytes(snapshot.chunks(signal), totalBytes),
+      );
+      const text = `saved the state at entry ${position.index} to ${outputName(file)}, ${totalBytes} bytes`;
+      // Counting the keys loads the whole file, so only --json does it.
+      await using saved = json && !isStdout(file) ? await readBackupFile(new OsFileSystem(), file) : null;
+      const { serverId, isConfirmed } = snapshot;
+      const warning = `the cluster has no leader, so the file has what server ${serverId} has applied. It may lack acknowledged writes. With --data-dir, it also gets the rest of a stopped server's log`;
+      const fields = {
+        ok: true,
+        file,
+        ...position,
+        bytes: totalBytes,
+        checksum,
+        ...(isConfirmed ? { leaderId: serverId } : { leaderId: null, serverId }),
+        clusterId: saved?.clusterId,
+        keys: saved?.state.store.size,
+      };
+      const warnings = [...(isConfirmed ? [] : [warning]), ...fileWarnings];
+      return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, fields) };
+    },
+  }),
+});
+
+export const snapshotRestoreCommand = command({
+  name: "snapshot restore",
+  summary: "Create a new cluster with the data of a saved snapshot",
+  details:
+    "The command checks the file and writes the files of all servers. Then start the cluster where config.ini names the " +
+    "directory as persistent_state_path: raftkv --start 3.",
+  arguments: {
+    file: argument(filePath, 'A file that "snapshot save" of raftkv or etcdctl has written. "-" reads stdin'),
+    directory: argument(directoryPath, "The state directory of the new cluster. It must be empty or missing"),
+  },
+  options: {
+    servers: option("N", integer(1, MAX_MEMBERS), "Number of servers of the new cluster", "3"),
+    ...BUMP_OPTIONS,
+  },
+  examples: ["snapshot restore backup.json raft_state --bump-revision 1000000000 --mark-compacted"],
+  async run({ file, directory, servers, ...flags }) {
+    const bump = bumpOf(flags);
+    await using input = await inputFile(file);
+    using line = new LiveLine();
+    const { clusterId, position, keys, revision } = await restoreCluster(
+      new OsFileSystem(),
+      input.path,
+      directory,
+      servers,
+      bump,
+      (step, bytes, totalBytes) => line.show(`${step}: ${Math.floor((100 * bytes) / totalBytes)} %`),
+    );
+    // Otherwise --start would create an empty cluster in the default directory.
+    const isDefault = resolve(directory) === resolve(SETTINGS.Servers.persistent_state_path.default);
+    const setting = isDefault ? "" : "name it as persistent_state_path in config.ini, and ";
+    const text = `created a cluster of ${servers} with ${keys} keys in ${directory}: ${setting}start it with raftkv --start ${servers}`;
+    const warning = bump === 0 ? UNBUMPED_RISK : null;
+    const json = { ok: true, file, directory, clusterId, servers, ...position, keys, revision, warning };
+    const stderr = warning === null ? null : `warning: ${warning}`;
+    return { kind: "done", exitCode: 0, output: { stdout: text, stderr, json } };
+  },
+});

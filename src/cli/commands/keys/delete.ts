@@ -1,0 +1,32 @@
+import { EtcdClient } from "../../../client/etcd-client.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { argument, flag } from "../../shared/command.ts";
+import { argumentBytes, BASE64_OPTION, rangeFields } from "../../shared/keys.ts";
+import { UsageError } from "../../shared/result.ts";
+import { utf8Text } from "../../shared/values.ts";
+
+export const deleteCommand = clientCommand({
+  name: "delete",
+  summary: "Delete a key, or all keys with a prefix",
+  details: "Prints how many keys were deleted. If that is none, the exit code is 1.",
+  arguments: { key: argument(utf8Text, "The key, or the prefix") },
+  options: {
+    prefix: flag("Delete all keys that begin with KEY, at once"),
+    ...BASE64_OPTION,
+  },
+  timeoutSeconds: 5,
+  examples: ["delete greeting", "delete /services/ --prefix"],
+  async run({ key, prefix, base64, address, timeout }) {
+    // An unset variable in a script must not delete everything.
+    if (key === "") throw new UsageError("KEY must not be empty");
+    using client = new EtcdClient(address, timeout);
+    const range = rangeFields(argumentBytes(key, base64), prefix);
+    const deleted = Number((await client.call("KV/DeleteRange", range)).deleted);
+    const stdout = `deleted ${deleted.toLocaleString("en")} ${deleted === 1 ? "key" : "keys"}`;
+    return {
+      kind: "done",
+      exitCode: deleted === 0 ? 1 : 0,
+      output: { stdout, stderr: null, json: { deleted } },
+    };
+  },
+});

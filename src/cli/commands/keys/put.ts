@@ -1,0 +1,63 @@
+import { isUtf8 } from "node:buffer";
+import { RaftKvError } from "../../../base/errors.ts";
+import { EtcdClient } from "../../../client/etcd-client.ts";
+import { FrontendClient } from "../../../client/frontend-client.ts";
+import { MAX_MESSAGE_BYTES } from "../../../net/wire/definition.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { argument, option } from "../../shared/command.ts";
+import { done } from "../../shared/result.ts";
+import { argumentBytes, BASE64_OPTION, keyToJson } from "../../shared/keys.ts";
+import { duration, utf8Text } from "../../shared/values.ts";
+
+const NEWLINE = 0x0a;
+
+export const putCommand = clientCommand({
+  name: "put",
+  summary: "Set a key",
+  details: "The command succeeds once the write is on the disks of a majority of the servers.",
+  arguments: {
+    key: argument(utf8Text, "The key"),
+    value: argument(utf8Text, 'The value. "-" reads it from stdin, without the newline at its end'),
+  },
+  options: {
+    ttl: option("TIME", duration, "Delete the key after this time, unless it is set again"),
+    ...BASE64_OPTION,
+  },
+  timeoutSeconds: 5,
+  examples: [
+    "put greeting hello",
+    "put session/42 alice --ttl 30s",
+    "put config - < config.yaml",
+    'put -- balance "-5"',
+  ],
+  async run({ key: name, value: text, ttl, base64, address, timeout }) {
+    const key = argumentBytes(name, base64);
+    const value = text === "-" ? await readStdin() : Buffer.from(text);
+    const result = done("OK", { ok: true, key: keyToJson(key) });
+    // The Put of etcd takes at most 1.5 MiB, whatever max_value_bytes is.
+    if (ttl === null && isUtf8(key) && isUtf8(value)) {
+      using frontend = new FrontendClient(address, timeout);
+      await frontend.call("Put", { key, value });
+      return result;
+    }
+    using client = new EtcdClient(address, timeout);
+    const lease = ttl === null ? "0" : (await client.call("Lease/LeaseGrant", { TTL: ttl })).ID;
+    await client.call("KV/Put", { key, value, lease });
+    return result;
+  },
+});
+
+/** Reads a value. `get` prints a newline after the value, so `raftkv get a | raftkv put b -` copies it exactly. */
+async function readStdin(): Promise<Buffer> {
+  const chunks: Uint8Array[] = [];
+  let byteLength = 0;
+  for await (const chunk of Bun.stdin.stream()) {
+    chunks.push(chunk);
+    byteLength += chunk.byteLength;
+    if (byteLength > MAX_MESSAGE_BYTES) {
+      throw new RaftKvError("invalidArgument", `the value on stdin has more than ${MAX_MESSAGE_BYTES} bytes`);
+    }
+  }
+  const bytes = Buffer.concat(chunks);
+  return bytes.at(-1) === NEWLINE ? bytes.subarray(0, -1) : bytes;
+}

@@ -1,0 +1,146 @@
+/** `raftkv etcd`, or a link named etcd: one server with the command line and the ports of etcd. */
+import { selfCommand } from "../../../base/self-command.ts";
+import { defaultConfig, type Config } from "../../../base/config/config.ts";
+import { formatUrl } from "../../../base/config/peers.ts";
+import { retentionOf } from "../../../base/config/retention.ts";
+import { configureLogging, createLogger } from "../../../base/observability/logger.ts";
+import { DEFAULT_OPTIONS, type ServerOptions } from "../../../server/options.ts";
+import { startServer, type RunningServer } from "../../../server/server.ts";
+import { ETCD_VERSION } from "../../../api/etcd/header.ts";
+import { SERVER_ENVIRONMENT } from "../../../frontend/supervisor/launcher.ts";
+import { pageResponse } from "../../../web/pages.ts";
+import { CHECK_FLAG, checkStart, isCheckFlag } from "../../etcd/check.ts";
+import { clientLimitsOf } from "../../etcd/client-limits.ts";
+import { FLAG_DETAILS } from "../../etcd/flag-help.ts";
+import { HONOURED } from "../../etcd/flag-table.ts";
+import { dataDirectoryOf, readFlags, type Flags, type Settings } from "../../etcd/flags.ts";
+import { locateMember } from "../../etcd/initial-cluster.ts";
+import { clientPorts, peerPort } from "../../etcd/ports.ts";
+import { openLogOutputs, withUsableLogFlags } from "../../etcd/log-outputs.ts";
+import { checksSourcesByDefault, keepCheckingSources } from "../../etcd/source-check.ts";
+import { timingOf } from "../../etcd/timing.ts";
+import {
+  CLIENT_PORT_FLAGS,
+  PEER_PORT_FLAGS,
+  TOKEN_FLAGS,
+  tolerating,
+  warnOfUnused,
+} from "../../etcd/tolerance.ts";
+import type { CliCommand } from "../../shared/command.ts";
+import { commandHelp } from "../../shared/help.ts";
+import { done } from "../../shared/result.ts";
+import { bumpOf } from "../../shared/revision-bump.ts";
+import { VERSION } from "../version.ts";
+import { followMemberDirectory } from "../../../server/stand-in.ts";
+import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
+
+/** As in etcd. */
+const MIN_PROGRESS_MS = 100;
+
+export const etcdCommand: CliCommand = {
+  name: "etcd",
+  summary: "Run one server with the flags and the ports of etcd",
+  details: FLAG_DETAILS,
+  arguments: {},
+  options: { ...HONOURED, check: CHECK_FLAG },
+  examples: ["etcd --data-dir /var/lib/raftkv", "etcd --check --data-dir /var/lib/etcd"],
+  async run(args) {
+    if (args.includes("-help")) return done(commandHelp(etcdCommand), {});
+    if (args.some(isCheckFlag)) return checkStart(args);
+    const settings = readFlags(args, process.env);
+    const { flags, ignored } = settings;
+    if (flags.version) return done(`etcd Version: ${ETCD_VERSION}\nRaftKV Version: ${VERSION}`, {});
+    takeServerEnvironment();
+    await withUsableLogFlags(settings, (usable) =>
+      configureLogging(flags["log-level"], openLogOutputs(usable)),
+    );
+    if (flags["wal-dir"] !== null) {
+      createLogger("server").warn(
+        "nothing is written to --wal-dir: the log is in --data-dir, which needs the fast disk",
+      );
+    }
+    for (const [reason, names] of ignored) warnOfUnused(names, reason);
+    return {
+      kind: "service",
+      name: "server",
+      start: async (stop) => ({ ...(await startMember(settings, stop)), announcement: null }),
+    };
+  },
+};
+
+async function startMember(settings: Settings, stop: AbortSignal): Promise<RunningServer> {
+  const given = settings.flags;
+  const stateDirectory = dataDirectoryOf(given);
+  await followMemberDirectory(new OsFileSystem(), stateDirectory, given["force-new-cluster"]);
+  const checksSources = await checksSourcesByDefault(stateDirectory);
+  const skips = given["peer-skip-client-san-verification"] ?? !checksSources;
+  const flags = { ...given, "peer-skip-client-san-verification": skips };
+  const server = await startServer(await optionsOf({ ...settings, flags }, stateDirectory, stop));
+  if (checksSources) await keepCheckingSources(stateDirectory);
+  return server;
+}
+
+async function optionsOf(
+  settings: Settings,
+  stateDirectory: string,
+  stop: AbortSignal,
+): Promise<ServerOptions> {
+  const { flags } = settings;
+  const progressMs = flags["watch-progress-notify-interval"];
+  const forced = flags["force-new-cluster"] ? { bump: bumpOf(flags) } : null;
+  const bumpsNoBackup = forced !== null && flags.restore === null;
+  const restoring = bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
+  return {
+    ...DEFAULT_OPTIONS,
+    forced,
+    ...(await tolerating(settings, TOKEN_FLAGS, clientLimitsOf)),
+    // This also configures TLS between the members, which `locateMember` needs.
+    listening: await tolerating(settings, PEER_PORT_FLAGS, (usable) => peerPort(usable, stateDirectory)),
+    clientPorts: await tolerating(settings, CLIENT_PORT_FLAGS, (usable) =>
+      clientPorts(usable, stateDirectory),
+    ),
+    ...(await locateMember(restoring, stateDirectory, stop)),
+    config: configOf(flags),
+    stateDirectory,
+    description: {
+      name: Buffer.from(flags.name).toString("latin1"),
+      clientUrls: (flags["advertise-client-urls"] ?? flags["listen-client-urls"]).map((url) =>
+        Buffer.from(formatUrl(url)).toString("latin1"),
+      ),
+    },
+    progressMs: progressMs === 0 ? undefined : Math.max(MIN_PROGRESS_MS, progressMs),
+    sites: { origins: flags.cors ?? [], hosts: flags["host-whitelist"] ?? [] },
+    isOpen: flags.insecure,
+    trustsClients: true,
+    stopsWhenRemoved: true,
+    hasStandIn: true,
+    version: VERSION,
+    pages: pageResponse,
+    stop,
+  };
+}
+
+function configOf(flags: Flags): Config {
+  const { snapshot, ...config } = defaultConfig();
+  const raft = timingOf(flags);
+  if (flags["election-timeout"] < 5 * flags["heartbeat-interval"]) {
+    createLogger("server").warn("--election-timeout should be at least 5 times --heartbeat-interval", {
+      ...raft,
+    });
+  }
+  return {
+    ...config,
+    corruptCheckMs: flags["corrupt-check-time"] ?? config.corruptCheckMs,
+    raft,
+    retention: retentionOf(flags["auto-compaction-mode"], flags["auto-compaction-retention"]),
+    space: { ...config.space, quotaBytes: flags["quota-backend-bytes"] || null },
+    snapshot: { ...snapshot, entries: flags["snapshot-count"] || snapshot.entries },
+  };
+}
+
+/** Starts this program again with the settings of the runtime. It keeps its pid, to which programs that start etcd send signals. */
+function takeServerEnvironment(): void {
+  if (Object.keys(SERVER_ENVIRONMENT).every((name) => name in process.env)) return;
+  const args = [process.argv0, ...selfCommand().slice(1), ...process.argv.slice(2)];
+  process.execve?.(process.execPath, args, { ...SERVER_ENVIRONMENT, ...process.env });
+}

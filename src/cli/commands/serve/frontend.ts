@@ -1,0 +1,180 @@
+import { dirname, resolve } from "node:path";
+import { isLoopback } from "../../../base/loopback.ts";
+import { selfCommand } from "../../../base/self-command.ts";
+import type { Seed } from "../../../frontend/seed-search.ts";
+import { serverAddress, type Config } from "../../../base/config/config.ts";
+import { formatAddress, listenHosts } from "../../../base/config/peers.ts";
+import { integer, oneOf } from "../../../base/config/value-reader.ts";
+import { startFrontend, startPointedFrontend } from "../../../frontend/frontend.ts";
+import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
+import { clusterSecretPath, useClusterSecret } from "../../../auth/cluster-secret.ts";
+import { distrustClients } from "../../../auth/identity.ts";
+import { command, flag, option } from "../../shared/command.ts";
+import { checkReach, configure } from "../../shared/configuration.ts";
+import {
+  CLIENT_BASE_PORT,
+  DEFAULT_ADDRESS,
+  INSECURE,
+  SHARED_SECRET,
+  TLS_OPTIONS,
+} from "../../shared/options.ts";
+import { UsageError, type Output, type Service } from "../../shared/result.ts";
+import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
+import type { ForcedStart } from "../../../client/forcing.ts";
+import { filePath, serverList } from "../../shared/values.ts";
+import { pageResponse } from "../../../web/pages.ts";
+import { VERSION } from "../version.ts";
+
+/** The command without a name. */
+export const frontendCommand = command({
+  name: "",
+  summary:
+    "Run a frontend: it starts the servers of a cluster on this machine and routes clients to the leader",
+  options: {
+    mode: option("MODE", oneOf(["frontend", "server"]), "Run a frontend or a server", "frontend"),
+    start: option(
+      "N",
+      integer(1, MAX_MEMBERS),
+      "Start the cluster on disk or, if there is none, a new one of N servers",
+    ),
+    "force-new-cluster": flag(
+      "After a majority of the servers is lost for good: go on with the one that has the most complete log",
+    ),
+    ...BUMP_OPTIONS,
+    servers: option(
+      "ADDRESSES",
+      serverList,
+      "Start no servers. Route to the running cluster that has servers at these addresses",
+    ),
+    config: option(
+      "FILE",
+      filePath,
+      "Read the settings from this file instead of config.ini in the working directory",
+    ),
+    "client-base-port": CLIENT_BASE_PORT,
+    ...TLS_OPTIONS,
+    "client-auth": option(
+      "BOOLEAN",
+      oneOf(["true", "false"]),
+      "Whether clients need a certificate. If not, those on other machines need a user",
+    ),
+    secret: SHARED_SECRET,
+    insecure: INSECURE,
+  },
+  examples: ["--start 3", "put greeting hello", "get greeting", "status"],
+  async run({ start, servers, secret, "client-base-port": clientPort, ...values }) {
+    if (start !== null && servers !== null) throw new UsageError("--start and --servers exclude each other");
+    if (clientPort !== null && servers !== null)
+      throw new UsageError("--client-base-port and --servers exclude each other");
+    const bump = bumpOf(values);
+    const forced = values["force-new-cluster"] ? { bump } : null;
+    if (bump > 0 && forced === null) throw new UsageError("--bump-revision needs --force-new-cluster");
+    if (forced !== null && servers !== null)
+      throw new UsageError(
+        "--force-new-cluster and --servers exclude each other: give it to the surviving server",
+      );
+    const config = await configure("frontend", values);
+    const hosts = listenHosts(config.baseAddress);
+    checkReach("frontend", config, hosts);
+    const { clientAuth, isInsecure } = config.tls;
+    if (!clientAuth && !isInsecure && !hosts.every(isLoopback)) distrustClients();
+    const secretPath = secret ?? clusterSecretPath(config.stateDirectory);
+    useClusterSecret(secretPath);
+    if (servers !== null) return routing(config, servers);
+    // The servers must read the same files.
+    const names = ["config", ...Object.keys(TLS_OPTIONS)] as readonly ("config" | keyof typeof TLS_OPTIONS)[];
+    const files = [...names.map((name) => [name, values[name]] as const), ["secret", secretPath] as const];
+    const args = [
+      ...files.flatMap(([name, path]) => (path === null ? [] : [`--${name}`, resolve(path)])),
+      ...(clientPort === null ? [] : ["--client-base-port", String(clientPort)]),
+      ...(values.insecure ? ["--insecure"] : []),
+    ];
+    return supervising(config, [...selfCommand(), ...args], start, forced);
+  },
+});
+
+/** Returns a frontend that starts and supervises the servers of this machine. */
+function supervising(
+  config: Config,
+  command: readonly string[],
+  initialServers: number | null,
+  forced: ForcedStart | null,
+): Service {
+  const examples = initialServers === null && forced === null ? ["new-cluster 3"] : [];
+  return {
+    kind: "service",
+    name: "frontend",
+    async start(stop) {
+      const frontend = await startFrontend({
+        config,
+        initialServers,
+        forced,
+        version: VERSION,
+        pages: pageResponse,
+        stop,
+        command,
+      });
+      return {
+        announcement: announcement(config, {
+          servers: `servers from ${serverAddress(config, 0)} up, files in ${config.stateDirectory}/`,
+          examples,
+          end: "Ctrl-C stops the frontend and its servers.",
+        }),
+        stopped: new Promise<void>(() => {}),
+        stop: () => frontend.stop(),
+      };
+    },
+  };
+}
+
+/** Returns a frontend for servers that were started by other means. */
+function routing(config: Config, seeds: readonly Seed[]): Service {
+  return {
+    kind: "service",
+    name: "frontend",
+    async start() {
+      const frontend = await startPointedFrontend({ config, seeds, version: VERSION, pages: pageResponse });
+      return {
+        announcement: announcement(config, {
+          servers: `routes to the cluster at ${seeds.map(({ address }) => address).join(", ")}`,
+          examples: [],
+          end: "Ctrl-C stops the frontend. The servers keep running.",
+        }),
+        stopped: new Promise<void>(() => {}),
+        stop: () => frontend.stop(),
+      };
+    },
+  };
+}
+
+interface Announcement {
+  readonly servers: string;
+  /** Commands to try first. */
+  readonly examples: readonly string[];
+  readonly end: string;
+}
+
+function announcement(config: Config, { servers, examples, end }: Announcement): Output {
+  const address = `127.0.0.1:${config.frontEnd.port}`;
+  const program = Bun.isStandaloneExecutable ? process.argv0 : `bun ${process.argv[1] ?? "src/main.ts"}`;
+  const { clients } = config.tls;
+  const options = [
+    ...(address === DEFAULT_ADDRESS ? [] : ["--address", address]),
+    ...(clients === null ? [] : ["--tls", dirname(clients.ca)]),
+  ];
+  const [host = ""] = listenHosts(config.baseAddress);
+  const bound = formatAddress({ host, port: config.frontEnd.port });
+  const isEverywhere = host === "0.0.0.0" || host === "::";
+  const places = isEverywhere ? [bound] : new Set([address, bound]);
+  const stdout = [
+    `RaftKV ${VERSION}: the frontend listens on ${[...places].join(" and ")}; ${servers}`,
+    "",
+    ...[...examples, "put greeting hello", "get greeting", "status"].map(
+      (line) => `  ${[program, line, ...options].join(" ")}`,
+    ),
+    "",
+    `Dashboard: ${clients === null ? "http" : "https"}://${address}/`,
+    end,
+  ].join("\n");
+  return { stdout, stderr: null, json: { version: VERSION, address, pid: process.pid } };
+}

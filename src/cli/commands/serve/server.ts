@@ -1,0 +1,293 @@
+import { resolve } from "node:path";
+import { selfCommand } from "../../../base/self-command.ts";
+import { serverAddress, serverPort, type Config } from "../../../base/config/config.ts";
+import {
+  formatAddress,
+  listenHosts,
+  parseHostAndPort,
+  type HostAndPort,
+  type PeerAddress,
+} from "../../../base/config/peers.ts";
+import { oneOf, serverId } from "../../../base/config/value-reader.ts";
+import { createLogger } from "../../../base/observability/logger.ts";
+import type { Creation } from "../../../server/start/creation.ts";
+import { DEFAULT_OPTIONS, type Listening, type ServerOptions } from "../../../server/options.ts";
+import { startServer } from "../../../server/server.ts";
+import { SERVER_ENVIRONMENT } from "../../../frontend/supervisor/launcher.ts";
+import { processName } from "../../../frontend/supervisor/process-table.ts";
+import { pageResponse } from "../../../web/pages.ts";
+import { OLD_SERVER_OPTIONS } from "../../legacy/spellings.ts";
+import { command, flag, option } from "../../shared/command.ts";
+import { checkReach, clientPortTls, configure } from "../../shared/configuration.ts";
+import { CLIENT_BASE_PORT, INSECURE, SHARED_SECRET, TLS_OPTIONS } from "../../shared/options.ts";
+import { hiddenNameWarning } from "../../shared/own-name.ts";
+import { UsageError, type Output } from "../../shared/result.ts";
+import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
+import {
+  addressList,
+  clusterName,
+  filePath,
+  listenAddress,
+  members,
+  peerList,
+  reachableAddress,
+} from "../../shared/values.ts";
+import { VERSION } from "../version.ts";
+
+const MAX_PORT = 65_535;
+
+/** To listen on one of these means to listen on several addresses. */
+const SEVERAL_HOSTS: ReadonlySet<string> = new Set(["localhost", "0.0.0.0", "::"]);
+
+export const serverCommand = command({
+  name: "--mode server",
+  summary: "Run one server of a cluster",
+  details:
+    "Where all servers are on one machine, the frontend starts them. Use this command to spread a cluster over several " +
+    "machines.\n\n" +
+    "A new cluster starts when all its servers have been started with --bootstrap. Use the same options again after a " +
+    "reboot: a server that has files continues with them, and ignores --bootstrap, --restore, --join and --rejoin.",
+  options: {
+    mode: option("MODE", oneOf(["server"]), "Run a server instead of a frontend", "server"),
+    id: option("ID", serverId, "Id of this server: 0, 1, 2, … Required"),
+    bootstrap: flag("Create the files of this server, as a member of a new cluster. Needs --peers"),
+    restore: option(
+      "FILE",
+      filePath,
+      "With --bootstrap: begin with the data of this snapshot. Every server needs the same file",
+    ),
+    "force-new-cluster": flag(
+      "After a majority of the servers is lost for good: make this one a cluster of one, with all its data",
+    ),
+    ...BUMP_OPTIONS,
+    join: option(
+      "ADDRESSES",
+      addressList,
+      'Create the files of this server, and wait until "raftkv member add" adds it to the cluster at these addresses',
+    ),
+    rejoin: flag(
+      "Create the files of this server again after its disk was lost, while all other servers are running. Needs " +
+        "--peers and --cluster-id",
+    ),
+    peers: option(
+      "SERVERS",
+      members,
+      "All servers of the cluster, such as 0=10.0.0.1:9001,1=10.0.0.2:9001,2=10.0.0.3:9001. Ids without addresses " +
+        "mean the addresses in config.ini",
+    ),
+    "cluster-id": option("NAME", clusterName, 'The cluster to rejoin: "raftkv status" shows its name'),
+    listen: option(
+      "HOST:PORT",
+      listenAddress,
+      "Listen here and nowhere else. If not given, on the address in --peers, or as config.ini says",
+    ),
+    "listen-client": option(
+      "HOST:PORT",
+      listenAddress,
+      "Also serve clients here, without the calls between servers",
+    ),
+    "client-base-port": CLIENT_BASE_PORT,
+    "advertise-client": option(
+      "HOST:PORT",
+      reachableAddress,
+      "Where clients reach --listen-client, if not where it listens",
+    ),
+    via: option(
+      "SERVERS",
+      peerList,
+      "Connect to these servers at other addresses than the rest of the cluster, such as 1=127.0.0.1:7001",
+    ),
+    "state-dir": option("DIRECTORY", filePath, "Keep the files here instead of where config.ini says"),
+    config: option("FILE", filePath, "Read the settings from this file instead of ./config.ini"),
+    ...TLS_OPTIONS,
+    secret: SHARED_SECRET,
+    insecure: INSECURE,
+    ...OLD_SERVER_OPTIONS,
+  },
+  examples: [
+    "--mode server --id 0 --tls server --bootstrap --peers 0=db1:9001,1=db2:9001,2=db3:9001",
+    "--mode server --id 3 --tls server --join db1:9001 --listen db4:9001",
+  ],
+  async run({ id, via, peers, ...values }) {
+    if (id === null) throw new UsageError("--id is missing: give the server's number, from 0 up");
+    const bump = bumpOf(values);
+    const forced = values["force-new-cluster"] ? { bump } : null;
+    if (bump > 0 && values.restore === null && forced === null) {
+      throw new UsageError("--bump-revision needs --restore or --force-new-cluster");
+    }
+    const creation = creationOf({
+      id,
+      peers,
+      clusterId: values["cluster-id"],
+      bump: values.restore === null ? 0 : bump,
+      ...values,
+    });
+    const config = await configure("server", values);
+    const clientAddress = values["listen-client"] ?? numberedAddress(config, values["client-base-port"], id);
+    if (values["advertise-client"] !== null && clientAddress === null) {
+      throw new UsageError("--advertise-client needs --listen-client");
+    }
+    const stateDirectory = resolve(values["state-dir"] ?? config.stateDirectory);
+    const ownAddress = peers?.find((peer) => peer.id === id)?.address ?? "";
+    const listening = listeningOf(id, config, values.listen ?? parseHostAndPort(ownAddress));
+    takeServerName(id, stateDirectory);
+    return {
+      kind: "service",
+      name: "server",
+      async start(stop) {
+        const isOpen = checkReach("server", config, listening.hosts);
+        // Not awaited, because a slow name server must not delay the start.
+        if (values.listen === null && peers !== null)
+          void hiddenNameWarning(id, peers).then(
+            (text) => text === null || createLogger("server").warn(text),
+          );
+        const options: ServerOptions = {
+          ...DEFAULT_OPTIONS,
+          ...clientPortOf(
+            config,
+            clientAddress,
+            values["advertise-client"],
+            ownAddress || serverAddress(config, id),
+          ),
+          config,
+          id,
+          stateDirectory,
+          creation,
+          forced,
+          listening,
+          via: via ?? [],
+          secretPath: values.secret,
+          isOpen,
+          version: VERSION,
+          pages: pageResponse,
+          stop,
+        };
+        const server = await startServer(options);
+        const announcement = server.isJoining()
+          ? waitingAnnouncement(id, config, values.listen, values.advertise)
+          : null;
+        // An operator has to add it first, maybe in the script that has started it.
+        const untilReady = async (): Promise<void> =>
+          announcement === null ? server.untilReady() : undefined;
+        return { announcement, untilReady, stopped: server.stopped, stop: () => server.stop() };
+      },
+    };
+  },
+});
+
+interface CreationValues {
+  readonly id: number;
+  readonly bootstrap: boolean;
+  readonly rejoin: boolean;
+  readonly join: readonly string[] | null;
+  readonly peers: readonly PeerAddress[] | null;
+  readonly clusterId: string | null;
+  readonly restore: string | null;
+  readonly bump: number;
+  readonly "new-cluster-id": string | null;
+}
+
+/** Returns how the server gets its files; null when it must have them already. */
+function creationOf({
+  id,
+  bootstrap,
+  rejoin,
+  join,
+  peers,
+  clusterId,
+  restore,
+  bump,
+  "new-cluster-id": name,
+}: CreationValues): Creation | null {
+  if ([bootstrap, rejoin, join !== null].filter((isGiven) => isGiven).length > 1) {
+    throw new UsageError("--bootstrap, --rejoin and --join exclude each other");
+  }
+  if (restore !== null && !bootstrap)
+    throw new UsageError("--restore needs --bootstrap: it creates a new cluster");
+  if (join !== null) return { kind: "join", contacts: join };
+  if (!bootstrap && !rejoin) return null;
+  if (peers === null) throw new UsageError("--bootstrap and --rejoin need --peers");
+  if (peers.every((peer) => peer.id !== id)) throw new UsageError(`--peers does not contain server ${id}`);
+  const voters = peers.map((peer) => ({ ...peer, voter: true }));
+  if (bootstrap) {
+    if (clusterId !== null) throw new UsageError("--cluster-id is for --rejoin: a new cluster draws its id");
+    return {
+      kind: "bootstrap",
+      members: voters,
+      origin: { token: null, backupPath: restore, bump },
+      ...(name === null ? {} : { clusterId: name }),
+      sharedFlags: restore === null ? "--peers" : "--peers, --restore or --bump-revision",
+      howToReplace: (running) =>
+        `start it with --rejoin --cluster-id ${running} and the same --peers${restore === null ? "" : ", without --restore"}`,
+    };
+  }
+  if (clusterId === null) throw new UsageError("--rejoin needs --cluster-id");
+  return { kind: "rejoin", clusterId, members: voters };
+}
+
+/** `address` null: config.ini decides. */
+function listeningOf(id: number, config: Config, address: HostAndPort | null): Listening {
+  const port = serverPort(config, id);
+  if (address === null || (address.host === config.baseAddress && address.port === port)) {
+    if (port <= MAX_PORT) return { hosts: listenHosts(config.baseAddress), port, byDefault: true };
+    throw new UsageError(`server ${id} would have port ${port}: give another address with --listen`);
+  }
+  return { hosts: hostsOf(address), port: address.port, byDefault: false };
+}
+
+function hostsOf({ host }: HostAndPort): readonly string[] {
+  return SEVERAL_HOSTS.has(host) ? listenHosts(host) : [host];
+}
+
+/** Returns the address that --client-base-port gives a server. */
+function numberedAddress({ baseAddress }: Config, basePort: number | null, id: number): HostAndPort | null {
+  if (basePort === null) return null;
+  if (basePort + id <= MAX_PORT) return { host: baseAddress, port: basePort + id };
+  throw new UsageError(`server ${id} would have the client port ${basePort + id}: lower --client-base-port`);
+}
+
+/** Returns the options for --listen-client. Throws RaftKvError as `checkReach`. */
+function clientPortOf(
+  config: Config,
+  listen: HostAndPort | null,
+  advertised: string | null,
+  peerAddress: string,
+): Partial<ServerOptions> {
+  if (listen === null) return {};
+  const [hosts, tls] = [hostsOf(listen), clientPortTls(config)];
+  checkReach("server", config, hosts, tls);
+  const isEverywhere = listen.host === "0.0.0.0" || listen.host === "::";
+  const host = (isEverywhere ? parseHostAndPort(peerAddress)?.host : null) ?? listen.host;
+  const address = advertised ?? formatAddress({ host, port: listen.port });
+  const trustsServerCertificates = config.tls.clients?.ca === config.tls.servers?.ca;
+  return {
+    clientPorts: [{ hosts, port: listen.port, tls, serves: "all", trustsServerCertificates }],
+    description: { clientUrls: [`${tls === null ? "http" : "https"}://${address}`] },
+  };
+}
+
+/** Tells how to add a server that waits for it. */
+function waitingAnnouncement(
+  id: number,
+  config: Config,
+  listen: HostAndPort | null,
+  advertise: string | null,
+): Output {
+  const isSpecific = listen !== null && !SEVERAL_HOSTS.has(listen.host);
+  const address = advertise ?? (isSpecific ? formatAddress(listen) : serverAddress(config, id));
+  const stdout = `server ${id} waits to be added to the cluster: raftkv member add ${id} --at ${address}`;
+  return { stdout, stderr: null, json: { ok: true, id, waits: true, address } };
+}
+
+/**
+ * Makes `ps` show this process as raftserver<id + 1> with its state directory, which is how people and frontends find
+ * servers. Frontends start servers under that name. A server that was started by hand replaces itself with the same
+ * program under that name, in the same process.
+ */
+function takeServerName(id: number, stateDirectory: string): void {
+  const name = processName(id);
+  if (process.argv0 === name) return;
+  const identity = ["--mode", "server", "--id", String(id), "--state-dir", stateDirectory];
+  const args = [name, ...selfCommand().slice(1), ...identity, ...process.argv.slice(2)];
+  process.execve?.(process.execPath, args, { ...SERVER_ENVIRONMENT, ...process.env });
+}

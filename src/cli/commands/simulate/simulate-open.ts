@@ -1,0 +1,48 @@
+/** `raftkv simulate --seed N --open`: serves the playground with a recording of the run. */
+import { recordSimulation } from "../../../sim/playback/record-simulation.ts";
+import { SIMULATION_PATH } from "../../../sim/playback/recording.ts";
+import { runSingleSeed, type SingleRunOptions } from "../../../sim/campaign/single-run.ts";
+import { pageResponse } from "../../../web/pages.ts";
+import type { Service } from "../../shared/result.ts";
+
+const PAGE = "/playground?simulation";
+
+export function playbackService(run: SingleRunOptions): Service {
+  return {
+    kind: "service",
+    name: "simulate",
+    async start(signal) {
+      const { text, json } = await runSingleSeed(run, signal);
+      signal.throwIfAborted();
+      const recording = Response.json(recordSimulation(run.seed, run.settings));
+      const server = Bun.serve({
+        hostname: "127.0.0.1",
+        port: 0,
+        routes: { [SIMULATION_PATH]: recording },
+        fetch: servePage,
+      });
+      const url = `${server.url.origin}${PAGE}`;
+      openBrowser(url);
+      const stdout = `${text}\n\nThe playground shows this run at ${url} until you press Ctrl-C.`;
+      return {
+        announcement: { stdout, stderr: null, json: { ...json, url } },
+        stopped: new Promise(() => {}),
+        stop: () => server.stop(true),
+      };
+    },
+  };
+}
+
+async function servePage({ url }: Request): Promise<Response> {
+  const { pathname, search } = new URL(url);
+  // There is no cluster for the dashboard to show, and without its query the playground does not load the run.
+  if (pathname === "/" || (pathname === "/playground" && search === "")) return Response.redirect(PAGE);
+  return (await pageResponse(pathname)) ?? new Response(null, { status: 404 });
+}
+
+/** Starts a browser if there is one. It is detached, so that Ctrl-C does not close it. */
+function openBrowser(url: string): void {
+  const program = process.env["BROWSER"] || (process.platform === "darwin" ? "open" : "xdg-open");
+  if (Bun.which(program) === null) return;
+  Bun.spawn([program, url], { stdio: ["ignore", "ignore", "ignore"], detached: true }).unref();
+}

@@ -1,0 +1,99 @@
+/** `--settings '{"servers":3,"network":{"loss":0}}'`: replaces settings that the seed draws, and keeps the others. */
+import { z } from "zod";
+import { RANDOM_FAULTS } from "../../../sim/faults/fault-kinds.ts";
+import { settingsOf, type SimulationSettings } from "../../../sim/settings.ts";
+import { UsageError } from "../../shared/result.ts";
+
+/** An hour of virtual time. */
+const MAX_US = 3_600_000_000;
+
+const positive = (max: number) => z.int().min(1).max(max);
+const microseconds = z.int().min(1).max(MAX_US);
+const probability = z.number().min(0).max(1);
+
+const LATENCY = { latencyMinUs: microseconds, latencyMaxUs: microseconds };
+
+const SETTINGS = z.strictObject({
+  servers: positive(15),
+  spares: z.int().min(0).max(15),
+  clients: z.int().min(0).max(100),
+  keys: positive(1000),
+  thinkTimeUs: microseconds,
+  batchShare: probability,
+  faultPhaseUs: microseconds,
+  network: z.strictObject({
+    ...LATENCY,
+    loss: probability,
+    duplication: probability,
+    delay: probability,
+    delayMaxUs: microseconds,
+    holdBack: probability,
+    lateCalls: probability,
+  }),
+  disk: z.strictObject({ ...LATENCY, fsyncError: probability, slow: probability, slowMaxUs: microseconds }),
+  faultEveryUs: microseconds,
+  faultsAtOnce: positive(100),
+  faults: z.array(z.enum(RANDOM_FAULTS)),
+  clockDrift: z.number().min(0).max(0.5),
+  maxBatchEntries: positive(10_000),
+  maxInflight: positive(1000),
+  maxSegmentBytes: positive(1_000_000_000),
+  snapshot: z.strictObject({
+    everyEntries: z.int().min(0).max(1_000_000),
+    keepEntries: z.int().min(0).max(1_000_000),
+    maxChunkBytes: positive(1_000_000),
+  }),
+  history: z.strictObject({ revisions: positive(1_000_000), bytes: positive(1_000_000_000) }),
+  store: z.strictObject({
+    segmentBytes: positive(1_000_000_000),
+    chunkBytes: positive(1_000_000),
+    stepKeys: positive(1_000_000),
+  }),
+  leafKeys: z.int().min(2).max(128),
+  stepUs: z.int().min(0).max(100_000),
+  maxValueBytes: z.int().min(0).max(100_000),
+  leaseSpeed: positive(20),
+  swapShare: probability,
+  deleteShare: probability,
+  touchShare: probability,
+  watchers: z.int().min(0).max(100),
+  leaseholders: z.int().min(0).max(100),
+  historians: z.int().min(0).max(100),
+  administrators: z.int().min(0).max(100),
+  rangeClients: z.int().min(0).max(100),
+  contenders: z.int().min(0).max(100),
+  frontends: positive(100),
+  frontendRestart: probability,
+  upgradeAtUs: z.int().min(0),
+  retryWindow: positive(65_536),
+}) satisfies z.ZodType<SimulationSettings>;
+
+const GROUPS = ["network", "disk", "snapshot", "history", "store"] as const;
+
+/** Returns the settings of `seed` with the changes in `text`. Throws UsageError. */
+export function parseSimulationSettings(seed: number, text: string): SimulationSettings {
+  const changes = parseObject(text);
+  const drawn = settingsOf(seed);
+  const groups = GROUPS.flatMap((name) =>
+    isObject(changes[name]) ? [[name, { ...drawn[name], ...changes[name] }]] : [],
+  );
+  const parsed = SETTINGS.safeParse({ ...drawn, ...changes, ...Object.fromEntries(groups) });
+  if (parsed.success) return parsed.data;
+  const [issue] = parsed.error.issues;
+  const where = issue === undefined || issue.path.length === 0 ? "" : `${issue.path.join(".")}: `;
+  throw new UsageError(`--settings: ${where}${issue?.message ?? "invalid"}`);
+}
+
+function parseObject(text: string): Readonly<Record<string, unknown>> {
+  try {
+    const value: unknown = JSON.parse(text);
+    if (isObject(value)) return value;
+  } catch {
+    // Reported below.
+  }
+  throw new UsageError(`--settings must be a JSON object, for example '{"servers":3,"faults":["kill"]}'`);
+}
+
+function isObject(value: unknown): value is Readonly<Record<string, unknown>> {
+  return typeof value === "object" && value !== null && !Array.isArray(value);
+}

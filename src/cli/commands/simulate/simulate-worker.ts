@@ -1,0 +1,26 @@
+import { integer } from "../../../base/config/value-reader.ts";
+import { linesOf, SIMULATE_WORKER_COMMAND } from "../../../sim/campaign/workers.ts";
+import { seedReport } from "../../../sim/campaign/tally.ts";
+import { simulate } from "../../../sim/simulation.ts";
+import { command, flag } from "../../shared/command.ts";
+import { UsageError } from "../../shared/result.ts";
+
+const seedNumber = integer(0, Number.MAX_SAFE_INTEGER);
+
+/** Runs the seeds that a campaign requests on stdin; see sim/campaign/workers.ts. `raftkv --help` does not list it. */
+export const simulateWorkerCommand = command({
+  name: SIMULATE_WORKER_COMMAND,
+  summary: 'Run seeds for "raftkv simulate"',
+  options: { replay: flag("Run every seed twice") },
+  async run({ replay }) {
+    for await (const line of linesOf(Bun.stdin.stream())) {
+      const seed = seedNumber.read(line);
+      if (seed === null) throw new UsageError(`not a seed: ${line}`);
+      const report = seedReport(simulate({ seed }), replay ? simulate({ seed }) : null);
+      // A campaign that was killed reads no more reports.
+      const isRead = await Bun.write(Bun.stdout, `${JSON.stringify(report)}\n`).catch(() => false);
+      if (isRead === false) break;
+    }
+    return { kind: "done", exitCode: 0, output: { stdout: null, stderr: null, json: null } };
+  },
+});

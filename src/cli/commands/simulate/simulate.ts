@@ -1,0 +1,59 @@
+import { availableParallelism } from "node:os";
+import { integer, type ValueReader } from "../../../base/config/value-reader.ts";
+import { runCampaign } from "../../../sim/campaign/campaign.ts";
+import type { SimulationReport } from "../../../sim/campaign/report.ts";
+import { runSingleSeed } from "../../../sim/campaign/single-run.ts";
+import { settingsOf } from "../../../sim/settings.ts";
+import { command, flag, option } from "../../shared/command.ts";
+import { UsageError, type Done } from "../../shared/result.ts";
+import { freeText } from "../../shared/values.ts";
+import { playbackService } from "./simulate-open.ts";
+import { parseSimulationSettings } from "./simulate-settings.ts";
+
+const seedNumber = integer(0, 999_999_999_999);
+
+const firstSeed: ValueReader<number> = {
+  expected: `${seedNumber.expected}, or random`,
+  read: (text) => (text === "random" ? Math.floor(Math.random() * 2 ** 32) : seedNumber.read(text)),
+};
+
+export const simulateCommand = command({
+  name: "simulate",
+  summary: "Test RaftKV itself: run simulated clusters under faults and check every property",
+  details:
+    "Each seed is one cluster in virtual time, with its own sizes, speeds and faults. The same seed and version always " +
+    "give the same run. The exit code is 1 if a property was violated; the output then says how to replay the run.",
+  options: {
+    seeds: option("N", integer(1, 100_000_000), "Number of seeds to run", "100"),
+    from: option("SEED", firstSeed, 'The first seed, or "random"', "1"),
+    jobs: option("N", integer(1, 256), "Number of processes. If not given, one for each core"),
+    replay: flag("Run every seed twice and fail if the two runs differ"),
+    seed: option("SEED", seedNumber, "Run only this seed, and describe the run"),
+    trace: flag("With --seed: print every event"),
+    open: flag("With --seed: play the run back in a browser, until Ctrl-C"),
+    settings: option("JSON", freeText, "With --seed: settings that replace those that the seed draws"),
+    minimise: flag("With --seed: if the run fails, look for a smaller run that also fails"),
+  },
+  examples: [
+    "simulate --seeds 1000",
+    "simulate --seed 42 --trace",
+    "simulate --seed 9 --open",
+    `simulate --seed 42 --settings '{"servers":3,"faults":["kill"]}'`,
+  ],
+  async run({ seeds, from, jobs, replay, seed, trace, open, settings, minimise }) {
+    if (seed === null) {
+      if (trace || open || minimise || settings !== null)
+        throw new UsageError("--trace, --open, --settings and --minimise need --seed");
+      const campaign = { seeds, from, replay, jobs: jobs ?? availableParallelism() };
+      return { kind: "job", run: async (signal) => resultOf(await runCampaign(campaign, signal)) };
+    }
+    const runSettings = settings === null ? settingsOf(seed) : parseSimulationSettings(seed, settings);
+    const run = { seed, settings: runSettings, trace, replay, minimise };
+    if (open) return playbackService(run);
+    return { kind: "job", run: async (signal) => resultOf(await runSingleSeed(run, signal)) };
+  },
+});
+
+function resultOf({ passed, text, json }: SimulationReport): Done {
+  return { kind: "done", exitCode: passed ? 0 : 1, output: { stdout: text, stderr: null, json } };
+}

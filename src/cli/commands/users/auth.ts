@@ -1,0 +1,55 @@
+/** `raftkv auth …`: whether clients need a user. */
+import { EtcdClient } from "../../../client/etcd-client.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { done } from "../../shared/result.ts";
+
+export const authEnableCommand = clientCommand({
+  name: "auth enable",
+  summary: "Let only users read and write, each as their roles allow",
+  details:
+    "First create the user root, and grant it the role root, which may do everything. Then create the other users: their " +
+    "roles decide which keys they may read and write. The examples below show all steps.\n\n" +
+    "Once authentication is enabled, a client logs in with a name and a password, as with --user, or has a certificate with the name of a " +
+    'user ("raftkv cert client --help"). A change of users and roles takes effect at once.\n\n' +
+    "Commands that can read the secret of the cluster, raft_state/secret, act as root without a password, unless they get " +
+    "--user. So you can set a new password if that of root is lost.",
+  timeoutSeconds: 5,
+  examples: [
+    "user add root",
+    "user grant root root",
+    "role add web",
+    "role grant web readwrite services/web/ --prefix",
+    "user add alice",
+    "user grant alice web",
+    "auth enable",
+    "put services/web/1 10.0.0.7:80 --user alice",
+  ],
+  async run({ address, timeout }) {
+    using client = new EtcdClient(address, timeout);
+    await client.call("Auth/AuthEnable", {});
+    return done("authentication is enabled", { ok: true });
+  },
+});
+
+export const authDisableCommand = clientCommand({
+  name: "auth disable",
+  summary: "Let all clients read and write everything",
+  details: 'The users and roles are kept, for the next "raftkv auth enable".',
+  timeoutSeconds: 5,
+  async run({ address, timeout }) {
+    using client = new EtcdClient(address, timeout);
+    await client.call("Auth/AuthDisable", {});
+    return done("authentication is disabled", { ok: true });
+  },
+});
+
+export const authStatusCommand = clientCommand({
+  name: "auth status",
+  summary: "Show whether authentication is enabled",
+  timeoutSeconds: 5,
+  async run({ address, timeout }) {
+    using client = new EtcdClient(address, timeout);
+    const { enabled } = await client.call("Auth/AuthStatus", {});
+    return done(`authentication is ${enabled ? "enabled" : "disabled"}`, { enabled });
+  },
+});

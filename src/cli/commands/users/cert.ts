@@ -1,0 +1,164 @@
+/** `raftkv cert …`: certificates for TLS. */
+import { X509Certificate } from "node:crypto";
+import { join } from "node:path";
+import { RaftKvError } from "../../../base/errors.ts";
+import { isForServers } from "../../../auth/identity.ts";
+import { replacedPath } from "../../../frontend/supervisor/stopped-servers.ts";
+import { writeOutputFile } from "../../../backup/output-file.ts";
+import { integer } from "../../../base/config/value-reader.ts";
+import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
+import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
+import { createCa, createCertificate, type Certificate, type Subject } from "../../shared/certificates.ts";
+import { argument, command, option } from "../../shared/command.ts";
+import { done, type CommandResult } from "../../shared/result.ts";
+import { clientName, directoryPath, hostList } from "../../shared/values.ts";
+
+const CA_DIRECTORY = "ca";
+const CA_CERT = join(CA_DIRECTORY, "ca.crt");
+const CA_KEY = join(CA_DIRECTORY, "ca.key");
+
+/** Local clients and frontends use these. */
+const LOOPBACK_HOSTS = ["localhost", "127.0.0.1", "::1"];
+
+const days = integer(1, 36_500);
+
+export const certServerCommand = command({
+  name: "cert server",
+  summary: "Create a certificate for servers and frontends",
+  details:
+    "Copy the new directory to each machine, and start RaftKV there with --tls DIRECTORY. To renew a certificate, replace " +
+    "its files: running processes notice that.\n\n" +
+    "The first certificate also creates a CA, in the directory ca. Whoever has ca/ca.key can create certificates for " +
+    "everything: do not copy it to the servers.",
+  arguments: {
+    hosts: argument(hostList, "The IP addresses and host names of the machines, separated by commas"),
+  },
+  options: {
+    out: option("DIRECTORY", directoryPath, "Where to write ca.crt, tls.crt and tls.key", "server"),
+    // If nobody thinks of it in time, the cluster stops.
+    days: option("N", days, "How long the certificate is valid", "3650"),
+  },
+  examples: ["cert server 10.0.0.1,10.0.0.2,10.0.0.3"],
+  run: ({ hosts, out, days }) =>
+    create(out, { name: hosts[0] ?? "", hosts: [...new Set([...hosts, ...LOOPBACK_HOSTS])], days }),
+});
+
+export const certClientCommand = command({
+  name: "cert client",
+  summary: "Create a certificate for a client",
+  details: "Run this where the certificate of the servers was created: the same CA signs both.",
+  arguments: { name: argument(clientName, "The name in the certificate, and of the new directory") },
+  options: { days: option("N", days, "How long the certificate is valid", "365") },
+  examples: ["cert client alice", "get greeting --tls alice"],
+  run: ({ name, days }) => create(name, { name, hosts: [], days }),
+});
+
+export const certCaCommand = command({
+  name: "cert ca",
+  summary: "Replace the CA that signs the certificates",
+  details:
+    "The old CA stays in ca/ca.crt, so that a running cluster can change to the new one:\n\n" +
+    "1. Copy ca/ca.crt to every directory that --tls names, on all machines.\n" +
+    "2. Create new certificates, and copy them to the same places.\n" +
+    "3. Delete the second certificate in every ca.crt. The old CA is not trusted any more.\n\n" +
+    "The key of the old CA is kept in ca.replaced-<time>. Delete that directory after the change.",
+  async run() {
+    const fs = new OsFileSystem();
+    const old = (await readText(fs, CA_CERT)) ?? "";
+    const ca = await createCa();
+    const oldFiles = old === "" ? null : await keepCopies(fs, CA_DIRECTORY, ["ca.key", "ca.crt"]);
+    await write(fs, CA_DIRECTORY, { "ca.key": ca.key, "ca.crt": ca.cert + old });
+    const next = old === "" ? "" : ': "raftkv cert ca --help" tells how to change to it';
+    const kept = oldFiles === null ? "" : `\nthe old CA is in ${oldFiles}/: delete it after the change`;
+    return done(`created a CA in ${CA_DIRECTORY}/${next}${kept}`, {
+      ok: true,
+      directory: CA_DIRECTORY,
+      oldFiles,
+    });
+  },
+});
+
+async function create(directory: string, subject: Subject): Promise<CommandResult> {
+  const fs = new OsFileSystem();
+  const old = await certificateIn(fs, directory);
+  // Running servers would notice the new files, and lose each other.
+  if (old !== null && isForServers(old) && subject.hosts.length === 0) {
+    throw new RaftKvError(
+      "failedPrecondition",
+      `${directory}/ has the certificate of a server: choose another name`,
+    );
+  }
+  const { ca, isNew } = await findOrCreateCa(fs);
+  const { cert, key } = await createCertificate(ca, subject);
+  // Without its CA, the old certificate cannot be created again.
+  const isForeign = old !== null && !isIssuedByOneOf(old, ca.cert);
+  const oldFiles = isForeign ? await keepCopies(fs, directory, ["ca.crt", "tls.key", "tls.crt"]) : null;
+  await write(fs, directory, { "ca.crt": ca.cert, "tls.key": key, "tls.crt": cert });
+  const until = new Date(Date.now() + subject.days * 86_400_000).toISOString().slice(0, 10);
+  const lines = [
+    ...(isNew ? [`created a CA: keep ${CA_KEY} secret`] : []),
+    `created ${directory}/, valid until ${until}: use it with --tls ${directory}`,
+    ...(oldFiles === null
+      ? []
+      : [
+          `the previous certificate has another CA, whose servers refuse the new one: its files are in ${oldFiles}/`,
+        ]),
+  ];
+  return done(lines.join("\n"), { ok: true, directory, until, oldFiles });
+}
+
+/** Resolves to null if there is none that can be read. */
+async function certificateIn(fs: OsFileSystem, directory: string): Promise<X509Certificate | null> {
+  const text = await readText(fs, join(directory, "tls.crt"));
+  try {
+    return text === null ? null : new X509Certificate(text);
+  } catch {
+    return null;
+  }
+}
+
+function isIssuedByOneOf(certificate: X509Certificate, cas: string): boolean {
+  const all = cas.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
+  return all.some((ca) => certificate.verify(new X509Certificate(ca).publicKey));
+}
+
+/** Copies files that are about to be replaced, and resolves to the directory of the copies. */
+async function keepCopies(fs: OsFileSystem, directory: string, names: readonly string[]): Promise<string> {
+  const aside = replacedPath(directory, new Date());
+  for (const name of names) {
+    const text = await readText(fs, join(directory, name));
+    if (text !== null) await write(fs, aside, { [name]: text });
+  }
+  return aside;
+}
+
+async function findOrCreateCa(
+  fs: OsFileSystem,
+): Promise<{ readonly ca: Certificate; readonly isNew: boolean }> {
+  const cert = await readText(fs, CA_CERT);
+  const key = await readText(fs, CA_KEY);
+  if (cert !== null && key !== null) return { ca: { cert, key }, isNew: false };
+  if (cert !== null || key !== null) {
+    const missing = cert === null ? CA_CERT : CA_KEY;
+    throw new RaftKvError("failedPrecondition", `${missing} is missing: run this where the CA was created`);
+  }
+  const ca = await createCa();
+  await write(fs, CA_DIRECTORY, { "ca.key": ca.key, "ca.crt": ca.cert });
+  return { ca, isNew: true };
+}
+
+async function readText(fs: OsFileSystem, path: string): Promise<string | null> {
+  const bytes = await fs.readFile(path);
+  return bytes === null ? null : Buffer.from(bytes).toString();
+}
+
+async function write(
+  fs: OsFileSystem,
+  directory: string,
+  files: Readonly<Record<string, string>>,
+): Promise<void> {
+  await makeDirectoryDurably(fs, directory);
+  for (const [name, text] of Object.entries(files)) {
+    await writeOutputFile(fs, join(directory, name), new Blob([text]).stream());
+  }
+}

@@ -1,0 +1,146 @@
+/** `raftkv role …`: manages roles and their permissions. */
+import { EtcdClient, type EtcdPermission } from "../../../client/etcd-client.ts";
+import { oneOf } from "../../../base/config/value-reader.ts";
+import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { argument, flag, option } from "../../shared/command.ts";
+import { argumentBytes, BASE64_OPTION, keyToJson, keyToText, rangeFields } from "../../shared/keys.ts";
+import { done, UsageError } from "../../shared/result.ts";
+import { renderTable } from "../../shared/table.ts";
+import { authName, utf8Text } from "../../shared/values.ts";
+
+const ROLE = argument(authName, "The name of the role");
+
+const ACCESS = { read: "READ", write: "WRITE", readwrite: "READWRITE" } as const;
+const ACCESS_TEXT = { READ: "read", WRITE: "write", READWRITE: "read and write" } as const;
+
+const KEY = argument(utf8Text, "The key, or the prefix, or the first key of a range");
+
+const RANGE_OPTIONS = {
+  prefix: flag("All keys that begin with KEY"),
+  "range-end": option("KEY", utf8Text, "All keys from KEY to the last one before this"),
+  ...BASE64_OPTION,
+};
+
+export const roleListCommand = clientCommand({
+  name: "role list",
+  summary: "List the roles",
+  timeoutSeconds: 5,
+  async run({ address, timeout }) {
+    using client = new EtcdClient(address, timeout);
+    const { roles } = await client.call("Auth/RoleList", {});
+    const rows = roles.map((role) => [role]);
+    return done(renderTable(["ROLE"], rows), { roles });
+  },
+});
+
+export const roleGetCommand = clientCommand({
+  name: "role get",
+  summary: "List the keys that a role allows to read and write",
+  arguments: { role: ROLE },
+  timeoutSeconds: 5,
+  examples: ["role get web"],
+  async run({ role, address, timeout }) {
+    using client = new EtcdClient(address, timeout);
+    const { perm } = await client.call("Auth/RoleGet", { role });
+    const rows = perm.map((permission) => [ACCESS_TEXT[permission.permType], describeKeys(permission)]);
+    const permissions = perm.map(({ permType, key, range_end: end }) => {
+      const rangeEnd = end.length === 0 ? null : keyToJson(end);
+      return { access: permType.toLowerCase(), key: keyToJson(key), rangeEnd };
+    });
+    return done(renderTable(["MAY", "KEYS"], rows), { role, permissions });
+  },
+});
+
+export const roleAddCommand = clientCommand({
+  name: "role add",
+  summary: "Create a role",
+  details: 'A new role allows nothing, until it gets rights with "raftkv role grant".',
+  arguments: { role: ROLE },
+  timeoutSeconds: 5,
+  examples: ["role add web"],
+  async run({ role, address, timeout }) {
+    using client = new EtcdClient(address, timeout);
+    await client.call("Auth/RoleAdd", { name: role });
+    return done(`created the role ${role}`, { ok: true, role });
+  },
+});
+
+export const roleGrantCommand = clientCommand({
+  name: "role grant",
+  summary: "Allow a role to read or write keys",
+  details: "If the role has a right to exactly these keys already, the new one replaces it.",
+  arguments: {
+    role: ROLE,
+    access: argument(oneOf(["read", "write", "readwrite"]), "read, write or readwrite"),
+    key: KEY,
+  },
+  options: RANGE_OPTIONS,
+  timeoutSeconds: 5,
+  examples: ["role grant web readwrite services/web/ --prefix", "role grant web read config"],
+  async run({ role, access, key, address, timeout, ...options }) {
+    const range = selectedRange(key, options);
+    using client = new EtcdClient(address, timeout);
+    const perm = { permType: ACCESS[access], ...range };
+    await client.call("Auth/RoleGrantPermission", { name: role, perm });
+    const text = `the role ${role} may ${ACCESS_TEXT[perm.permType]} ${describeKeys(range)}`;
+    return done(text, { ok: true, role });
+  },
+});
+
+export const roleRevokeCommand = clientCommand({
+  name: "role revoke",
+  summary: "Take from a role its right to keys",
+  details:
+    'Give the key and the options with which the right was granted. "raftkv role get" lists the rights.',
+  arguments: { role: ROLE, key: KEY },
+  options: RANGE_OPTIONS,
+  timeoutSeconds: 5,
+  examples: ["role revoke web services/web/ --prefix"],
+  async run({ role, key, address, timeout, ...options }) {
+    const range = selectedRange(key, options);
+    using client = new EtcdClient(address, timeout);
+    await client.call("Auth/RoleRevokePermission", { role, ...range });
+    return done(`the role ${role} has lost its right to ${describeKeys(range)}`, { ok: true, role });
+  },
+});
+
+export const roleDeleteCommand = clientCommand({
+  name: "role delete",
+  summary: "Delete a role, and take it from its users",
+  arguments: { role: ROLE },
+  timeoutSeconds: 5,
+  examples: ["role delete web"],
+  async run({ role, address, timeout }) {
+    using client = new EtcdClient(address, timeout);
+    await client.call("Auth/RoleDelete", { role });
+    return done(`deleted the role ${role}`, { ok: true, role });
+  },
+});
+
+type KeyRange = Pick<EtcdPermission, "key" | "range_end">;
+
+interface RangeOptions {
+  readonly prefix: boolean;
+  readonly "range-end": string | null;
+  readonly base64: boolean;
+}
+
+/** Throws UsageError. */
+function selectedRange(text: string, { prefix, "range-end": end, base64 }: RangeOptions): KeyRange {
+  if (prefix && end !== null) throw new UsageError("--prefix and --range-end exclude each other");
+  if (text === "" && !prefix) throw new UsageError("KEY must not be empty without --prefix");
+  const key = argumentBytes(text, base64);
+  return { range_end: argumentBytes(end ?? "", base64), ...rangeFields(key, prefix) };
+}
+
+function describeKeys({ key, range_end: end }: KeyRange): string {
+  if (end.length === 0) return keyToText(key);
+  const isToLast = end.equals(Buffer.of(0));
+  if (isToLast && (key.length === 0 || key.equals(end))) return "all keys";
+  if (isToLast) return `all keys from ${keyToText(key)} on`;
+  const isPrefix = keysWithPrefix(key.toString("latin1")).end === end.toString("latin1");
+  return isPrefix
+    ? `all keys that begin with ${keyToText(key)}`
+    : `all keys from ${keyToText(key)} to the last one before ${keyToText(end)}`;
+}

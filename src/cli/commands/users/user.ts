@@ -1,0 +1,132 @@
+/** `raftkv user …`: manages users. */
+import { RaftKvError } from "../../../base/errors.ts";
+import { EtcdClient } from "../../../client/etcd-client.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { argument, flag, option } from "../../shared/command.ts";
+import { askPassword, passwordIn } from "../../shared/password.ts";
+import { done, UsageError } from "../../shared/result.ts";
+import { renderTable } from "../../shared/table.ts";
+import { authName, filePath } from "../../shared/values.ts";
+
+const NAME = argument(authName, "The name of the user");
+const ROLE = argument(authName, "The name of the role");
+
+const NEW_PASSWORD_FILE = "new-password-file";
+const NEW_PASSWORD_OPTION = {
+  [NEW_PASSWORD_FILE]: option(
+    "FILE",
+    filePath,
+    "Read the new password from the first line of this file, instead of the terminal",
+  ),
+};
+
+export const userListCommand = clientCommand({
+  name: "user list",
+  summary: "List the users",
+  timeoutSeconds: 5,
+  async run({ address, timeout }) {
+    using client = new EtcdClient(address, timeout);
+    const { users } = await client.call("Auth/UserList", {});
+    const rows = users.map((user) => [user]);
+    return done(renderTable(["USER"], rows), { users });
+  },
+});
+
+export const userGetCommand = clientCommand({
+  name: "user get",
+  summary: "List the roles of a user",
+  arguments: { name: NAME },
+  timeoutSeconds: 5,
+  examples: ["user get alice"],
+  async run({ name, address, timeout }) {
+    using client = new EtcdClient(address, timeout);
+    const { roles } = await client.call("Auth/UserGet", { name });
+    const rows = roles.map((role) => [role]);
+    return done(renderTable(["ROLE"], rows), { name, roles });
+  },
+});
+
+export const userAddCommand = clientCommand({
+  name: "user add",
+  summary: "Create a user",
+  details: 'A new user may do nothing, until it gets a role with "raftkv user grant".',
+  arguments: { name: NAME },
+  options: {
+    "without-password": flag("Let the user in only with a certificate"),
+    ...NEW_PASSWORD_OPTION,
+  },
+  timeoutSeconds: 5,
+  examples: ["user add alice", "user add backup --new-password-file backup.password"],
+  async run({ name, "without-password": withoutPassword, [NEW_PASSWORD_FILE]: file, address, timeout }) {
+    if (withoutPassword && file !== null) {
+      throw new UsageError(`--without-password and --${NEW_PASSWORD_FILE} exclude each other`);
+    }
+    const password = withoutPassword ? "" : await newPassword(name, file);
+    using client = new EtcdClient(address, timeout);
+    await client.call("Auth/UserAdd", { name, password, options: { no_password: withoutPassword } });
+    return done(`created the user ${name}`, { ok: true, name });
+  },
+});
+
+export const userPasswordCommand = clientCommand({
+  name: "user password",
+  summary: "Change the password of a user",
+  details: "Clients that have logged in with the old password must log in again.",
+  arguments: { name: NAME },
+  options: NEW_PASSWORD_OPTION,
+  timeoutSeconds: 5,
+  examples: ["user password alice"],
+  async run({ name, [NEW_PASSWORD_FILE]: file, address, timeout }) {
+    const password = await newPassword(name, file);
+    using client = new EtcdClient(address, timeout);
+    await client.call("Auth/UserChangePassword", { name, password });
+    return done(`changed the password of ${name}`, { ok: true, name });
+  },
+});
+
+export const userGrantCommand = clientCommand({
+  name: "user grant",
+  summary: "Give a role to a user",
+  details: "A user with the role root may do everything. This role need not be created.",
+  arguments: { name: NAME, role: ROLE },
+  timeoutSeconds: 5,
+  examples: ["user grant alice web"],
+  async run({ name, role, address, timeout }) {
+    using client = new EtcdClient(address, timeout);
+    await client.call("Auth/UserGrantRole", { user: name, role });
+    return done(`${name} has the role ${role} now`, { ok: true, name, role });
+  },
+});
+
+export const userRevokeCommand = clientCommand({
+  name: "user revoke",
+  summary: "Take a role from a user",
+  arguments: { name: NAME, role: ROLE },
+  timeoutSeconds: 5,
+  examples: ["user revoke alice web"],
+  async run({ name, role, address, timeout }) {
+    using client = new EtcdClient(address, timeout);
+    await client.call("Auth/UserRevokeRole", { name, role });
+    return done(`${name} does not have the role ${role} any more`, { ok: true, name, role });
+  },
+});
+
+export const userDeleteCommand = clientCommand({
+  name: "user delete",
+  summary: "Delete a user",
+  arguments: { name: NAME },
+  timeoutSeconds: 5,
+  examples: ["user delete alice"],
+  async run({ name, address, timeout }) {
+    using client = new EtcdClient(address, timeout);
+    await client.call("Auth/UserDelete", { name });
+    return done(`deleted the user ${name}`, { ok: true, name });
+  },
+});
+
+async function newPassword(user: string, file: string | null): Promise<string> {
+  if (file !== null) return passwordIn(file);
+  const password = askPassword(`New password of ${user}: `, `--${NEW_PASSWORD_FILE}`);
+  if (askPassword("The same again: ", `--${NEW_PASSWORD_FILE}`) === password) return password;
+  throw new RaftKvError("invalidArgument", "the two passwords differ: nothing was changed");
+}

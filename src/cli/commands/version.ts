@@ -1,0 +1,29 @@
+import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
+import { NEWEST_FORMAT } from "../../engine/storage/raised-format.ts";
+import { command } from "../shared/command.ts";
+import { done } from "../shared/result.ts";
+
+/** Set by release/compile.sh. The commit is "" for a build outside a git checkout. */
+declare const BUILD_VERSION: string | undefined;
+declare const BUILD_COMMIT: string | undefined;
+
+export const VERSION = typeof BUILD_VERSION === "string" ? BUILD_VERSION : "dev";
+const COMMIT = typeof BUILD_COMMIT === "string" && BUILD_COMMIT !== "" ? BUILD_COMMIT : null;
+
+export const versionCommand = command({
+  name: "version",
+  summary: "Print the version",
+  details: "The file format and the cluster version are the highest that this executable supports.",
+  async run() {
+    const commit = COMMIT === null ? "" : `commit ${COMMIT}, `;
+    return done(
+      `raftkv ${VERSION} (${commit}file format ${NEWEST_FORMAT}, cluster version ${SUPPORTED_VERSION})`,
+      {
+        version: VERSION,
+        commit: COMMIT,
+        fileFormat: NEWEST_FORMAT,
+        clusterVersion: SUPPORTED_VERSION,
+      },
+    );
+  },
+});

@@ -1,0 +1,61 @@
+/** How commands name a member. A number is always a server id, as in earlier releases, also where etcdctl has that id for another member. */
+import { serverId, type ValueReader } from "../../base/config/value-reader.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberStatus } from "../../net/wire/wire.ts";
+import { keyToText } from "./keys.ts";
+import type { FrontendClient } from "../../client/frontend-client.ts";
+
+/** A server id, a name, or the hexadecimal id of etcd's API. */
+export type GivenMember = ServerId | string;
+
+export const givenMember: ValueReader<GivenMember> = {
+  expected: `${serverId.expected}, a name, or an id of etcdctl`,
+  // A long id can consist of digits, too.
+  read: (text) => (/^-?\d{0,10}$/.test(text) ? serverId.read(text) : text),
+};
+
+/** Rejects with RaftKvError "invalidArgument" unless a name or id of etcd's API is that of exactly one member. */
+export async function serverOf(frontend: FrontendClient, given: GivenMember): Promise<ServerId> {
+  if (typeof given === "number") return given;
+  const { members } = await frontend.call("Status", {});
+  const found = members.filter(({ name, etcdId }) => name === given || etcdId === given.toLowerCase());
+  const [member, other] = found;
+  if (member !== undefined && other === undefined) return member.id;
+  const text = JSON.stringify(given.slice(0, 100));
+  const what = other === undefined ? `no member has the name or id ${text}` : `${text} names several members`;
+  const choices = (other === undefined ? members : found).map((each) => `${each.id} (${describe(each)})`);
+  throw new RaftKvError("invalidArgument", `${what}: use one of the servers ${choices.join(", ")}`);
+}
+
+/** What the output of a command adds to a server id. Both are empty if the cluster does not report the member. */
+export interface MemberDetails {
+  readonly text: string;
+  readonly json: object;
+}
+
+/** Never fails with RaftKvError: a change must not depend on its description. */
+export async function detailsOf(frontend: FrontendClient, id: ServerId | null): Promise<MemberDetails> {
+  const status = await frontend.call("Status", {}).catch((error: unknown) => {
+    if (error instanceof RaftKvError) return null;
+    throw error;
+  });
+  const member = status?.members.find((each) => each.id === id);
+  if (member === undefined) return { text: "", json: {} };
+  return { text: ` (${describe(member)})`, json: { ...namesToJson(member), address: member.address } };
+}
+
+export const NAME_HEADINGS: readonly string[] = ["NAME", "ETCD ID"];
+
+export function nameCells({ name, etcdId }: MemberStatus): readonly (string | null)[] {
+  return [name ? keyToText(Buffer.from(name)) : null, etcdId || null];
+}
+
+export function namesToJson({ name, etcdId }: MemberStatus): object {
+  return { name: name || null, etcdId: etcdId || null };
+}
+
+function describe(member: MemberStatus): string {
+  const [name, etcdId] = nameCells(member);
+  return `${name ? `${name} ` : ""}at ${member.address}${etcdId ? `, etcd id ${etcdId}` : ""}`;
+}

@@ -1,0 +1,35 @@
+import { serverAddress, type Config } from "../base/config/config.ts";
+import type { PeerAddress } from "../base/config/peers.ts";
+import type { Member, ServerId } from "../engine/raft/entry.ts";
+
+type Located = Pick<Member, "id" | "address">;
+
+/**
+ * The addresses of servers, "host:port". In a configuration, the address "" means that config.ini has it (base_address
+ * and base_port).
+ */
+export class Addresses {
+  readonly #config: Config;
+  readonly #via: ReadonlyMap<ServerId, string>;
+
+  /** `via`: servers that only this server reaches at another address, for example through a tunnel. */
+  constructor(config: Config, via: readonly PeerAddress[]) {
+    this.#config = config;
+    this.#via = new Map(via.map(({ id, address }) => [id, address]));
+  }
+
+  /** Returns the address that others use. */
+  advertised({ id, address }: Located): string {
+    return address === "" ? serverAddress(this.#config, id) : address;
+  }
+
+  /** Returns the address as it is written in a configuration: the reverse of `advertised`. */
+  written({ id, address }: Located): string {
+    return address === serverAddress(this.#config, id) ? "" : address;
+  }
+
+  /** Returns the address that this server uses. */
+  reached(member: Located): string {
+    return this.#via.get(member.id) ?? this.advertised(member);
+  }
+}

@@ -1,0 +1,118 @@
+/** What a server's answer to one attempt means for the client call. Pure. */
+import { RaftKvError } from "../base/errors.ts";
+import type { CallEnd } from "../net/grpc/client/client-call.ts";
+import { DAMAGED, STATUS, type GrpcError } from "../net/grpc/status.ts";
+import { ANSWER_LOST, etcdError } from "../net/wire/etcd-errors.ts";
+import { REFUSALS } from "../api/etcd/store-access.ts";
+import type { GenericResponse, KeyValue, WireCode } from "../net/wire/wire.ts";
+import { failedReply, OK_REPLY, type FrontendReply } from "./frontend-reply.ts";
+
+export type AttemptOutcome =
+  | { readonly kind: "answered"; readonly reply: FrontendReply }
+  /**
+   * The call has no answer yet, and may be sent to another leader. `doubtful`: the write may have taken effect, or still
+   * may (C2). `reason`: the leader's explanation, as when its disk is full; null if it gave none.
+   */
+  | { readonly kind: "unserved"; readonly doubtful: boolean; readonly reason: string | null };
+
+export const NOT_DONE: AttemptOutcome = { kind: "unserved", doubtful: false, reason: null };
+export const MAYBE_DONE: AttemptOutcome = { kind: "unserved", doubtful: true, reason: null };
+
+/** Returns what the answer to a write means. */
+export function putOutcome(result: GenericResponse | RaftKvError): AttemptOutcome {
+  if (result instanceof RaftKvError) return errorOutcome(result);
+  if (result.success) return { kind: "answered", reply: OK_REPLY };
+  return refusalOutcome(result.code, result.error);
+}
+
+/** Returns what the answer to a read means. A read changes nothing, so it is never doubtful. */
+export function getOutcome(result: KeyValue | RaftKvError): AttemptOutcome {
+  if (!(result instanceof RaftKvError) && result.code === "OK") {
+    const { value, found } = result;
+    return { kind: "answered", reply: { ...OK_REPLY, value, found } };
+  }
+  const outcome =
+    result instanceof RaftKvError ? errorOutcome(result) : refusalOutcome(result.code, result.error);
+  return outcome.kind === "answered" ? outcome : { ...outcome, doubtful: false };
+}
+
+/**
+ * Returns what the answer to a call of an etcd client means. An error has the code OK if the client may get it even
+ * after a doubtful attempt.
+ */
+export function passedOutcome(
+  answer: Buffer | null,
+  { error, isUnseen }: CallEnd,
+  isWrite: boolean,
+): AttemptOutcome {
+  if (answer !== null) return { kind: "answered", reply: { ...OK_REPLY, value: answer } };
+  if (isUnseen) return NOT_DONE;
+  if (error === null || isUncertain(error)) return MAYBE_DONE;
+  const code = !isWrite || coversEarlierAttempts(error) ? "OK" : "FAILED_PRECONDITION";
+  return { kind: "answered", reply: { code, status: error } };
+}
+
+/**
+ * Returns whether the error is a verdict of the state machine, which recognises a repeated write. Any other refusal says nothing
+ * of earlier attempts, and may even be their effect (C8).
+ */
+export function coversEarlierAttempts({ message }: GrpcError): boolean {
+  return VERDICTS.has(message);
+}
+
+const VERDICTS: ReadonlySet<string> = new Set([
+  ...Object.values(REFUSALS)
+    .map((text) => etcdError(text).message)
+    // A server also gives these before it proposes a write.
+    .filter((message) => !/space exceeded|too large|corrupt/.test(message)),
+  "election: not leader",
+  "election: session is expired",
+  "mutex: session is expired",
+]);
+
+/** Returns whether a call that has ended so is sent again. */
+export function isUncertain({ status, message }: GrpcError): boolean {
+  // Another member has an intact copy.
+  if (message === DAMAGED.message) return true;
+  return UNCERTAIN.has(status) && message !== ANSWER_LOST.message;
+}
+
+const UNCERTAIN: ReadonlySet<number> = new Set([
+  STATUS.unavailable,
+  STATUS.deadlineExceeded,
+  STATUS.cancelled,
+]);
+
+function errorOutcome(error: RaftKvError): AttemptOutcome {
+  switch (error.code) {
+    case "unavailable":
+      return NOT_DONE;
+    case "invalidArgument":
+      return { kind: "answered", reply: failedReply("INVALID_ARGUMENT", error.message) };
+    case "failedPrecondition":
+      return { kind: "answered", reply: failedReply("FAILED_PRECONDITION", error.message) };
+    case "permissionDenied":
+      return { kind: "answered", reply: failedReply("PERMISSION_DENIED", error.message) };
+    default:
+      return MAYBE_DONE;
+  }
+}
+
+function refusalOutcome(code: WireCode, error: string): AttemptOutcome {
+  switch (code) {
+    case "NOT_LEADER":
+    case "NO_CLUSTER":
+      return NOT_DONE;
+    case "UNAVAILABLE":
+      return { kind: "unserved", doubtful: false, reason: error };
+    case "OVERLOADED":
+    case "INVALID_ARGUMENT":
+    case "FAILED_PRECONDITION":
+    case "PERMISSION_DENIED":
+      return { kind: "answered", reply: failedReply(code, error) };
+    case "OK":
+    case "UNKNOWN_OUTCOME":
+    case "INTERNAL":
+      return MAYBE_DONE;
+  }
+}

@@ -1,0 +1,49 @@
+/** TLS for `@grpc/grpc-js`, with the same checks of a server's certificate as on all other connections. */
+import { once } from "node:events";
+import { isIP } from "node:net";
+import { CallCredentials, ChannelCredentials, credentials, type experimental } from "@grpc/grpc-js";
+import { connectVerified, type ClientTls } from "../net/grpc/client/client-socket.ts";
+import { outgoingTls } from "../net/tls.ts";
+
+/** Returns the credentials for a server that needs a certificate for `host`, if this process uses TLS. */
+export function channelCredentials(host: string): ChannelCredentials {
+  const tls = outgoingTls();
+  return tls === null ? credentials.createInsecure() : new VerifyingCredentials(host, tls);
+}
+
+class VerifyingCredentials extends ChannelCredentials {
+  readonly #host: string;
+  readonly #tls: ClientTls;
+
+  constructor(host: string, tls: ClientTls) {
+    super();
+    this.#host = host;
+    this.#tls = tls;
+  }
+
+  _isSecure(): boolean {
+    return true;
+  }
+
+  _equals(other: ChannelCredentials): boolean {
+    return other === this;
+  }
+
+  _createSecureConnector(): experimental.SecureConnector {
+    // The name that is sent to the server must not be an IP address.
+    const servername = isIP(this.#host) === 0 ? this.#host : "localhost";
+    return {
+      connect: async (plain) => {
+        const socket = connectVerified({ socket: plain, servername }, this.#host, this.#tls);
+        // Errors after the handshake reach the library through its HTTP/2 session.
+        socket.on("error", () => {});
+        await once(socket, "secureConnect");
+        if (socket.destroyed) throw socket.errored ?? new Error("the connection was closed");
+        return { socket, secure: true };
+      },
+      waitForReady: () => Promise.resolve(),
+      getCallCredentials: () => CallCredentials.createEmpty(),
+      destroy: (): void => {},
+    };
+  }
+}

@@ -1,0 +1,207 @@
+import { RaftKvError } from "../base/errors.ts";
+import type { ServerId, Term } from "../engine/raft/entry.ts";
+import type { ServerStatus } from "../net/wire/wire.ts";
+import type { AddressOverrides, Cluster } from "./cluster.ts";
+import { remainingMs, type Deadline } from "../base/deadline.ts";
+import {
+  ServerClients,
+  type StatusAnswer,
+  type ServerClient,
+  type ServerConnection,
+} from "./server-clients.ts";
+import { ClusterEvents, type ObservedMember } from "./cluster-events.ts";
+import { KnownMembers } from "./known-members.ts";
+
+/** The leader of one term. */
+export interface TermLeader {
+  readonly id: ServerId;
+  readonly term: Term;
+}
+
+export interface ClusterConnectionOptions {
+  readonly cluster: Cluster;
+  readonly addresses?: AddressOverrides;
+  /** Called when the leader describes other members than before. */
+  readonly onMembers?: (cluster: Cluster) => void;
+}
+
+const STATUS_TIMEOUT_MS = 500;
+/** Between two rounds of the search for a leader. */
+const FIRST_PAUSE_MS = 10;
+const MAX_PAUSE_MS = 100;
+
+interface Watcher {
+  readonly unwanted: TermLeader | null;
+  readonly wake: () => void;
+}
+
+/**
+ * Connections to the servers of one cluster, its members and its leader.
+ *
+ * While a call needs a leader, all servers are asked for their status, first every 10 ms, later every 100 ms. A server
+ * that does not answer is not asked again before the timeout, and delays nothing. Only what a server reports about itself
+ * counts, and of two leaders the one with the higher term: what it knows about others may be out of date.
+ */
+export class ClusterConnection {
+  readonly events = new ClusterEvents();
+  readonly #onMembers: (cluster: Cluster) => void;
+  readonly #members: KnownMembers;
+  readonly #clients: ServerClients;
+  #leader: TermLeader | null = null;
+  /** The highest term in which a server was known to lead. */
+  #highestTerm: Term = 0;
+  readonly #watchers = new Set<Watcher>();
+  /** Servers with an outstanding Status call of the search. */
+  readonly #asked = new Set<ServerClient>();
+  #nextRound: ReturnType<typeof setTimeout> | null = null;
+  #pauseMs = FIRST_PAUSE_MS;
+  #closed = false;
+
+  constructor({ cluster, addresses = new Map(), onMembers = () => {} }: ClusterConnectionOptions) {
+    this.#onMembers = onMembers;
+    this.#members = new KnownMembers(cluster, addresses);
+    this.#clients = new ServerClients(this.#members.cluster);
+  }
+
+  /** The cluster with the members that its leader last described. */
+  get cluster(): Cluster {
+    return this.#members.cluster;
+  }
+
+  /** Whether the cluster was replaced or stopped. */
+  get closed(): boolean {
+    return this.#closed;
+  }
+
+  /** Returns null for a server that is not a member. */
+  client(id: ServerId): ServerClient | null {
+    return this.#clients.client(id);
+  }
+
+  /** Resolves to the leader once it is known; to null after the deadline or when the connection is closed. */
+  waitForLeader(deadline: Deadline): Promise<TermLeader | null> {
+    if (this.#leader !== null || this.#closed) return Promise.resolve(this.#closed ? null : this.#leader);
+    return new Promise((resolve) => {
+      const settle = (): void => {
+        clearTimeout(timer);
+        unwatch();
+        resolve(this.#closed ? null : this.#leader);
+      };
+      const timer = setTimeout(settle, remainingMs(deadline));
+      const unwatch = this.watch(null, settle);
+    });
+  }
+
+  /**
+   * Searches for a leader. Calls `wake` once, asynchronously, when there is one other than `unwanted` or the connection
+   * is closed. Returns a function that ends the search.
+   */
+  watch(unwanted: TermLeader | null, wake: () => void): () => void {
+    if (this.#closed) {
+      queueMicrotask(wake);
+      return () => {};
+    }
+    const watcher = { unwanted, wake };
+    const isFirst = this.#watchers.size === 0;
+    this.#watchers.add(watcher);
+    if (isFirst) this.#search();
+    return () => {
+      this.#watchers.delete(watcher);
+    };
+  }
+
+  /** Forgets a leader that did not serve a call. */
+  forget(leader: TermLeader): void {
+    if (isSame(this.#leader, leader)) this.#leader = null;
+  }
+
+  /** Asks a server for its status. Resolves to null if it does not answer in time or is not the expected server. */
+  async status(id: ServerId, timeoutMs: number): Promise<ServerStatus | null> {
+    const status = await this.#clients.status(id, timeoutMs);
+    if (status !== null) this.#update(id, status);
+    return status;
+  }
+
+  /** Asks all members for their status. */
+  async statuses(timeoutMs: number): Promise<readonly StatusAnswer[]> {
+    // Other addresses of a member are asked, too: the answer may tell that it has moved.
+    const alternatives = this.#clients.connections.filter(({ id, client }) => this.client(id) !== client);
+    for (const connection of alternatives) this.#ask(connection);
+    return Promise.all(
+      this.#clients.ids.map(async (id) => ({ id, status: await this.status(id, timeoutMs) })),
+    );
+  }
+
+  /** Returns the members with their status, and records in `events` what has changed. */
+  async observe(): Promise<readonly ObservedMember[]> {
+    const askedMs = performance.now();
+    const answers = await this.statuses(STATUS_TIMEOUT_MS);
+    const members = this.cluster.members.map(({ id, address, voter }) => {
+      const server = answers.find((answer) => answer.id === id)?.status ?? null;
+      return { id, address, voter, reachable: server !== null, server };
+    });
+    this.events.observe(members, askedMs);
+    return members;
+  }
+
+  /** Ends the search and wakes all watchers. Outstanding calls still get their answers. */
+  close(): void {
+    this.#closed = true;
+    if (this.#nextRound !== null) clearTimeout(this.#nextRound);
+    for (const watcher of this.#watchers) this.#wake(watcher);
+    this.#clients.close();
+  }
+
+  #search(): void {
+    if (this.#nextRound !== null) clearTimeout(this.#nextRound);
+    this.#pauseMs = FIRST_PAUSE_MS;
+    this.#round();
+  }
+
+  #round(): void {
+    this.#nextRound = null;
+    if (this.#closed || this.#watchers.size === 0) return;
+    for (const connection of this.#clients.connections) this.#ask(connection);
+    this.#nextRound = setTimeout(() => this.#round(), this.#pauseMs);
+    this.#pauseMs = Math.min(MAX_PAUSE_MS, this.#pauseMs * 2);
+  }
+
+  #ask({ id, client }: ServerConnection): void {
+    if (this.#asked.has(client)) return;
+    this.#asked.add(client);
+    client.send("Status", {}, STATUS_TIMEOUT_MS, (answer) => {
+      this.#asked.delete(client);
+      if (!(answer instanceof RaftKvError) && this.#clients.isExpected(id, answer)) this.#update(id, answer);
+    });
+  }
+
+  #update(id: ServerId, status: ServerStatus): void {
+    if (this.#closed) return;
+    this.#updateMembers(status);
+    const { role, term } = status;
+    if (role !== "leader" || term < this.#highestTerm || this.client(id) === null) return;
+    const leader = { id, term };
+    this.#highestTerm = term;
+    this.#leader = leader;
+    for (const watcher of this.#watchers) {
+      if (!isSame(watcher.unwanted, leader)) this.#wake(watcher);
+    }
+  }
+
+  #updateMembers(status: ServerStatus): void {
+    const changed = this.#members.update(status);
+    if (changed === "nothing") return;
+    this.#clients.setServers(this.#members.servers);
+    // A removed leader still leads for a moment, until its removal is committed.
+    if (this.#leader !== null && this.client(this.#leader.id) === null) this.#leader = null;
+    if (changed === "cluster") this.#onMembers(this.cluster);
+  }
+
+  #wake(watcher: Watcher): void {
+    if (this.#watchers.delete(watcher)) watcher.wake();
+  }
+}
+
+function isSame(left: TermLeader | null, right: TermLeader): boolean {
+  return left !== null && left.id === right.id && left.term === right.term;
+}

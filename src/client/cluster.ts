@@ -1,0 +1,43 @@
+import { initialConfiguration, type Configuration } from "../engine/raft/configuration.ts";
+import type { ServerId } from "../engine/raft/entry.ts";
+
+/** A cluster as seen from outside. Its leader may know newer members. */
+export interface Cluster {
+  /** Every StartRaft creates a new one. */
+  readonly clusterId: string;
+  /** At least one. Each has its address. */
+  readonly members: Configuration;
+}
+
+/** Returns the "host:port" that config.ini gives a server. */
+export type AddressOf = (id: ServerId) => string;
+
+/** Addresses given on the command line, by server id. They override those in the cluster's configuration. */
+export type AddressOverrides = ReadonlyMap<ServerId, string>;
+
+export const CHANGING_MESSAGE = "the cluster is being started or searched for";
+export const NO_CLUSTER_MESSAGE = 'there is no cluster: create one with "raftkv new-cluster 3" or StartRaft';
+
+/** Returns a new cluster of servers 0 to `servers - 1`. */
+export function newCluster(clusterId: string, servers: number, addressOf: AddressOf): Cluster {
+  return { clusterId, members: initialConfiguration([...Array(servers).keys()], addressOf) };
+}
+
+/** Replaces each empty address by the one that config.ini gives. */
+export function withAddresses(members: Configuration, addressOf: AddressOf): Configuration {
+  return members.map((member) =>
+    member.address === "" ? { ...member, address: addressOf(member.id) } : member,
+  );
+}
+
+/** Undoes withAddresses, so that members written to disk move when config.ini changes. */
+export function withoutAddresses(members: Configuration, addressOf: AddressOf): Configuration {
+  return members.map((member) =>
+    member.address === addressOf(member.id) ? { ...member, address: "" } : member,
+  );
+}
+
+/** Returns "servers 0, 2, 5". */
+export function describeMembers({ members }: Cluster): string {
+  return `servers ${members.map(({ id }) => id).join(", ")}`;
+}

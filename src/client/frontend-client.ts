@@ -1,0 +1,71 @@
+import type { ServiceDefinition } from "@grpc/grpc-js";
+import { fromJSON } from "@grpc/proto-loader";
+import { defined } from "../base/assert.ts";
+import { RaftKvError, type ErrorCode } from "../base/errors.ts";
+import { schema } from "../net/wire/definition.ts";
+import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
+import type { ServiceRpcs, WireCode } from "../net/wire/wire.ts";
+import { FrontendConnection } from "./frontend-connection.ts";
+
+/** Every reply of a frontend, and most of a server, has these fields. */
+interface CodedReply {
+  readonly code: WireCode;
+  readonly error: string;
+}
+
+type FrontEndMethod = Exclude<keyof ServiceRpcs["FrontEnd"], "WhoAmI">;
+
+const ERROR_CODES: Readonly<Record<Exclude<WireCode, "OK">, ErrorCode>> = {
+  INVALID_ARGUMENT: "invalidArgument",
+  NOT_LEADER: "notLeader",
+  OVERLOADED: "overloaded",
+  UNKNOWN_OUTCOME: "unknownOutcome",
+  UNAVAILABLE: "unavailable",
+  NO_CLUSTER: "noCluster",
+  FAILED_PRECONDITION: "failedPrecondition",
+  INTERNAL: "internal",
+  PERMISSION_DENIED: "permissionDenied",
+};
+
+/** Loaded by the first call: that takes a quarter of the start of every process. */
+let definitions: ReturnType<typeof fromJSON> | null = null;
+
+/** Returns the RPCs of the service FrontEnd, as `@grpc/grpc-js` needs them. */
+function frontEnd(): ServiceDefinition {
+  definitions ??= fromJSON(schema.toJSON(), { keepCase: true, longs: Number, enums: String, defaults: true });
+  return definitions["raft.FrontEnd"] as ServiceDefinition;
+}
+
+/** Calls the service FrontEnd for a command. */
+export class FrontendClient implements Disposable {
+  readonly address: string;
+  readonly #connection: FrontendConnection;
+
+  /** `address` is "host:port". `timeoutMs` limits each call. */
+  constructor(address: string, timeoutMs: number) {
+    this.address = address;
+    this.#connection = new FrontendConnection(address, timeoutMs);
+  }
+
+  /** Rejects with RaftKvError when the frontend cannot be reached, and when its answer is an error. */
+  async call<M extends FrontEndMethod>(
+    method: M,
+    request: RequestOf<"FrontEnd", M>,
+  ): Promise<ResponseOf<"FrontEnd", M>> {
+    const reply = await this.#connection.call(
+      defined(frontEnd()[method], `no RPC FrontEnd.${method}`),
+      request,
+    );
+    checkReply(reply as CodedReply);
+    return reply as ResponseOf<"FrontEnd", M>;
+  }
+
+  [Symbol.dispose](): void {
+    this.#connection[Symbol.dispose]();
+  }
+}
+
+/** Throws the RaftKvError that the answer of a server or a frontend holds, if any. */
+export function checkReply({ code, error }: CodedReply): void {
+  if (code !== "OK") throw new RaftKvError(ERROR_CODES[code], error);
+}

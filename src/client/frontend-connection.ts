@@ -1,0 +1,214 @@
+import {
+  Client,
+  logVerbosity,
+  Metadata,
+  setLogVerbosity,
+  status,
+  type ServiceDefinition,
+  type ServiceError,
+} from "@grpc/grpc-js";
+import { defined } from "../base/assert.ts";
+import { RaftKvError, type ErrorCode } from "../base/errors.ts";
+import { pinnedAddress, splitAddress } from "../net/grpc/client/client-socket.ts";
+import { socketProblem } from "../net/grpc/socket-problem.ts";
+import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
+import { ownCredentials } from "../auth/identity.ts";
+import { channelCredentials } from "./channel-credentials.ts";
+
+export type RpcDefinition = Pick<
+  ServiceDefinition[string],
+  "path" | "requestSerialize" | "responseDeserialize"
+>;
+
+/** What gRPC statuses mean, beside those that `#explained` explains. */
+const ERROR_CODES: Readonly<Partial<Record<status, ErrorCode>>> = {
+  [status.INVALID_ARGUMENT]: "invalidArgument",
+  [status.OUT_OF_RANGE]: "invalidArgument",
+  [status.RESOURCE_EXHAUSTED]: "invalidArgument",
+  [status.NOT_FOUND]: "failedPrecondition",
+  [status.FAILED_PRECONDITION]: "failedPrecondition",
+};
+
+/** Errors of etcd whose status has several meanings. */
+const ERRORS_BY_TEXT: Readonly<Record<string, ErrorCode>> = {
+  "too many requests": "overloaded",
+  "mvcc: database space exceeded": "diskFull",
+};
+
+/** They change nothing, so their outcome is never in doubt. */
+const READS: ReadonlySet<string> = new Set([
+  "/raft.FrontEnd/Get",
+  "/raft.FrontEnd/Status",
+  "/etcdserverpb.KV/Range",
+  "/etcdserverpb.Watch/Watch",
+  "/etcdserverpb.Lease/LeaseKeepAlive",
+  "/etcdserverpb.Auth/AuthStatus",
+  "/etcdserverpb.Auth/Authenticate",
+  "/etcdserverpb.Auth/UserList",
+  "/etcdserverpb.Auth/UserGet",
+  "/etcdserverpb.Auth/RoleList",
+  "/etcdserverpb.Auth/RoleGet",
+]);
+
+// The library logs errors to stderr, which it also returns.
+setLogVerbosity(logVerbosity.NONE);
+
+/**
+ * A command's connection to a frontend. It uses the gRPC library that clients have, not our own, so every command also
+ * shows that the two understand each other. Errors are for people: they say what happened and what to do.
+ */
+export class FrontendConnection implements Disposable {
+  readonly #address: string;
+  readonly #client: Client;
+  readonly #timeoutMs: number;
+
+  /** `address` is "host:port". `timeoutMs` limits each call, unless the call has its own limit. */
+  constructor(address: string, timeoutMs: number) {
+    this.#address = address;
+    const { host } = splitAddress(address);
+    const target = pinnedAddress(address);
+    this.#client = new Client(target, channelCredentials(host), {
+      "grpc.max_receive_message_length": MAX_MESSAGE_BYTES,
+      "grpc.max_send_message_length": MAX_MESSAGE_BYTES,
+      "grpc.enable_http_proxy": 0,
+      // A lock outlives a frontend that is started again at once.
+      "grpc.max_reconnect_backoff_ms": 1000,
+    });
+    this.#timeoutMs = timeoutMs;
+  }
+
+  /** Resolves to the response. Rejects with RaftKvError. */
+  call(rpc: RpcDefinition, request: object, timeoutMs = this.#timeoutMs): Promise<object> {
+    const { path, requestSerialize, responseDeserialize } = rpc;
+    const options = { deadline: Date.now() + timeoutMs };
+    return new Promise((resolve, reject) => {
+      const done = (error: ServiceError | null, response?: object): void => {
+        if (error !== null) reject(this.#explained(error, path, timeoutMs));
+        else resolve(defined(response, "neither error nor response"));
+      };
+      this.#client.makeUnaryRequest(
+        path,
+        requestSerialize,
+        responseDeserialize,
+        request,
+        this.#metadata(),
+        options,
+        done,
+      );
+    });
+  }
+
+  /**
+   * Sends one request, and yields the responses until `signal` is aborted or the caller needs no more. The timeout limits
+   * the wait for the first one. Rejects with RaftKvError.
+   */
+  async *stream(rpc: RpcDefinition, request: object, signal: AbortSignal): AsyncGenerator<object> {
+    const { path, requestSerialize, responseDeserialize } = rpc;
+    const stream = this.#client.makeBidiStreamRequest(
+      path,
+      requestSerialize,
+      responseDeserialize,
+      this.#metadata(),
+    );
+    const cancel = (): void => stream.cancel();
+    signal.addEventListener("abort", cancel);
+    const timer = setTimeout(cancel, this.#timeoutMs);
+    // The loop below gets the errors. Without a listener, one after the loop would end the process.
+    stream.on("error", () => {});
+    stream.write(request);
+    try {
+      for await (const response of stream) {
+        clearTimeout(timer);
+        yield response as object;
+      }
+    } catch (error) {
+      if (!signal.aborted) throw this.#explained(error as ServiceError, path, this.#timeoutMs);
+    } finally {
+      clearTimeout(timer);
+      signal.removeEventListener("abort", cancel);
+      cancel();
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.#client.close();
+  }
+
+  #metadata(): Metadata {
+    const metadata = new Metadata();
+    for (const [name, value] of ownCredentials(this.#address)) metadata.set(name, String(value));
+    return metadata;
+  }
+
+  #explained(error: ServiceError, path: string, timeoutMs: number): RaftKvError {
+    const address = this.#address;
+    const details = error.details.replace(/^etcdserver: /, "");
+    const explain = (code: ErrorCode, message: string) => new RaftKvError(code, message, { cause: error });
+    const see = path === "/raft.FrontEnd/Status" ? "see the log of that process" : 'see "raftkv status"';
+    const unanswered = (message: string) => {
+      return READS.has(path)
+        ? explain("unavailable", `${message}: ${see}`)
+        : explain("unknownOutcome", `${message}: a change may still take effect`);
+    };
+    const failure = /^No connection established. Last error: Error(?: \[\w+\])?: (.*)\. Resolution/.exec(
+      details,
+    )?.[1];
+    if (failure !== undefined && !failure.startsWith("connect ")) {
+      const problem = socketProblem(new Error(failure));
+      return explain("unavailable", `cannot connect to ${address} with TLS: ${problem}`);
+    }
+    // These texts are the library's for calls that it never sent.
+    if (/^No connection established|ECONNREFUSED|Name resolution failed/.test(details)) {
+      const advice = 'start one with "raftkv --start 3", or give its address with --address';
+      return explain("unavailable", `no frontend answers at ${address}: ${advice}`);
+    }
+    // A member that waits for its cluster accepts the connection, and stays silent.
+    if (details.includes("Waiting for LB pick")) {
+      return explain(
+        "unavailable",
+        `no answer from ${address} within ${timeoutMs / 1000} s: nothing was done; ${see}`,
+      );
+    }
+    // This text is etcd's for a call without a user. Commands refuse empty names themselves.
+    if (details === "user name is empty") {
+      return explain("permissionDenied", `${address} needs a user: log in with --user NAME`);
+    }
+    if (details === "invalid auth token") {
+      return explain("permissionDenied", `${address} does not accept the login any more: log in again`);
+    }
+    // This text is etcd's for a write that no leader has got.
+    if (details === "context deadline exceeded") {
+      return explain("unavailable", 'the cluster has no leader: nothing was done; see "raftkv status"');
+    }
+    switch (error.code) {
+      case status.UNAVAILABLE:
+        return unanswered(
+          details === error.details
+            ? `the connection to ${address} broke before the answer came`
+            : `the cluster did not answer (${details})`,
+        );
+      case status.CANCELLED:
+      case status.DEADLINE_EXCEEDED:
+        return unanswered(`no answer from ${address} within ${timeoutMs / 1000} s`);
+      case status.UNAUTHENTICATED:
+        return explain("unavailable", `${address}: ${details}: give your certificate with --tls DIRECTORY`);
+      case status.PERMISSION_DENIED:
+        return explain("permissionDenied", details);
+      case status.UNIMPLEMENTED:
+        return explain(
+          "failedPrecondition",
+          `${address} is not a frontend, nor a client port of this release: give one with --address`,
+        );
+      default:
+        return explain(
+          ERRORS_BY_TEXT[details] ?? ERROR_CODES[error.code] ?? "internal",
+          `${address}: ${details}`,
+        );
+    }
+  }
+}
+
+/** Returns whether a call has failed because the other side does not have it, as one of an earlier release. */
+export function isUnknownCall(error: unknown): boolean {
+  return error instanceof RaftKvError && Object(error.cause).code === status.UNIMPLEMENTED;
+}

@@ -1,0 +1,71 @@
+import { isSameConfiguration } from "../engine/raft/configuration.ts";
+import type { LogIndex, Member, Term } from "../engine/raft/entry.ts";
+import type { ServerStatus } from "../net/wire/wire.ts";
+import type { AddressOverrides, Cluster } from "./cluster.ts";
+
+type ReportedMembers = Pick<ServerStatus, "role" | "term" | "members" | "configurationIndex">;
+
+/**
+ * The members of a cluster, as its leader last described them. Pure.
+ *
+ * Only a leader's description counts, and of several the one with the highest term and index: other servers may have an
+ * old configuration, or one that will be truncated. But if none of the known members leads, the leader may be a server
+ * that only they know. So the members that they name are asked as well, until a leader has answered.
+ */
+export class KnownMembers {
+  #cluster: Cluster;
+  readonly #addresses: AddressOverrides;
+  /** Term and index of the leader's description; -1 if `#cluster` comes from elsewhere. */
+  #term: Term = -1;
+  #index: LogIndex = -1;
+  /** Members, or other addresses of members, that only followers have named. */
+  #candidates: readonly Member[] = [];
+
+  constructor(cluster: Cluster, addresses: AddressOverrides) {
+    this.#addresses = addresses;
+    this.#cluster = { ...cluster, members: cluster.members.map((member) => this.#withOverride(member)) };
+  }
+
+  get cluster(): Cluster {
+    return this.#cluster;
+  }
+
+  /** Where to look for the leader: at every member, then at the candidates. */
+  get servers(): readonly Member[] {
+    return [...this.#cluster.members, ...this.#candidates];
+  }
+
+  /** Evaluates a server's status. Returns what may have changed: nothing, only `servers`, or `cluster` as well. */
+  update({ role, term, members, configurationIndex }: ReportedMembers): "nothing" | "servers" | "cluster" {
+    if (members.length === 0) return "nothing";
+    const isLatest = term > this.#term || (term === this.#term && configurationIndex >= this.#index);
+    if (role === "leader" && isLatest) return this.#follow(members, term, configurationIndex);
+    // A lower index in a later term is news: the next leader may have truncated a change (M3).
+    if (term <= this.#term && configurationIndex <= this.#index) return "nothing";
+    const known = new Set(this.servers.map(placeOf));
+    const candidates = members
+      .map((member) => this.#withOverride(member))
+      .filter((member) => !known.has(placeOf(member)));
+    this.#candidates = [...this.#candidates, ...candidates];
+    return candidates.length === 0 ? "nothing" : "servers";
+  }
+
+  #follow(members: readonly Member[], term: Term, index: LogIndex): "nothing" | "servers" | "cluster" {
+    const hadCandidates = this.#candidates.length > 0;
+    this.#term = term;
+    this.#index = index;
+    this.#candidates = [];
+    const next = members.map((member) => this.#withOverride(member)).toSorted((a, b) => a.id - b.id);
+    if (isSameConfiguration(next, this.#cluster.members)) return hadCandidates ? "servers" : "nothing";
+    this.#cluster = { ...this.#cluster, members: next };
+    return "cluster";
+  }
+
+  #withOverride({ id, address, voter }: Member): Member {
+    return { id, address: this.#addresses.get(id) ?? address, voter };
+  }
+}
+
+function placeOf({ id, address }: Member): string {
+  return `${id}=${address}`;
+}

@@ -1,0 +1,107 @@
+/**
+ * Sends one call to the leader, across leader changes, until its deadline.
+ *
+ * The known leader gets the call with all the time that is left: a slow leader is not asked twice. After 250 ms without an
+ * answer, the other servers are asked whether one of them leads by now. The call is sent again only if one does, or if the
+ * connection breaks (F7).
+ */
+import { remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
+import type { ServerClient } from "./server-clients.ts";
+import { NOT_DONE, type AttemptOutcome } from "./attempt-outcome.ts";
+import type { ClusterConnection, TermLeader } from "./cluster-connection.ts";
+import { failedReply, type FrontendReply } from "./frontend-reply.ts";
+
+/** Sends a call to one server. Calls `done` once, with what the answer means. */
+export type SendAttempt = (
+  client: ServerClient,
+  timeoutMs: number,
+  done: (outcome: AttemptOutcome) => void,
+) => void;
+
+export interface LeaderCall {
+  readonly send: SendAttempt;
+  /** The outcome of an attempt that is abandoned without an answer. */
+  readonly abandoned: AttemptOutcome;
+  /** Whether the call may be sent again after a doubtful attempt. */
+  readonly repeatable: boolean;
+}
+
+export type CallResult = { readonly kind: "answered"; readonly reply: FrontendReply } | UnservedCall;
+
+export interface UnservedCall {
+  readonly kind: "unserved";
+  /** Whether an attempt may have taken effect, or still may (C2). */
+  readonly doubtful: boolean;
+  readonly why: string;
+}
+
+/** When to look for another leader if the known one has not answered. */
+const SUSPICION_MS = 250;
+/** Between attempts that failed at once. */
+const FIRST_PAUSE_MS = 10;
+const MAX_PAUSE_MS = 100;
+
+export async function callLeader(
+  cluster: ClusterConnection,
+  call: LeaderCall,
+  budget: CallBudget,
+): Promise<CallResult> {
+  const { deadline } = budget;
+  let doubtful = false;
+  let reason: string | null = null;
+  let pauseMs = 0;
+  while (remainingMs(deadline) > 0) {
+    const leader = await cluster.waitForLeader(deadline);
+    if (leader === null || remainingMs(deadline) === 0) break;
+    const outcome = await attempt(cluster, leader, call, deadline);
+    if (outcome.kind === "answered") {
+      if (!doubtful || outcome.reply.code === "OK") return outcome;
+      // The leader refuses this attempt, but an earlier one may still take effect.
+      reason = outcome.reply.error ?? reason;
+      break;
+    }
+    doubtful ||= outcome.doubtful;
+    reason = outcome.reason ?? reason;
+    cluster.forget(leader);
+    if (doubtful && !call.repeatable) break;
+    await Bun.sleep(Math.min(pauseMs, remainingMs(deadline)));
+    pauseMs = Math.min(MAX_PAUSE_MS, Math.max(FIRST_PAUSE_MS, pauseMs * 2));
+  }
+  return { kind: "unserved", doubtful, why: whyUnserved(cluster, budget, reason) };
+}
+
+/** Returns the reply to a call that was not served. */
+export function unservedReply({ doubtful, why }: UnservedCall): FrontendReply {
+  return doubtful
+    ? failedReply("UNKNOWN_OUTCOME", `outcome unknown: ${why}; the call may still take effect`)
+    : failedReply("UNAVAILABLE", `${why}: nothing was done; see "raftkv status"`);
+}
+
+/** Sends the call once. Ends with an answer, a broken connection, the deadline, or the election of another leader. */
+function attempt(
+  cluster: ClusterConnection,
+  leader: TermLeader,
+  call: LeaderCall,
+  deadline: Deadline,
+): Promise<AttemptOutcome> {
+  const client = cluster.closed ? null : cluster.client(leader.id);
+  if (client === null) return Promise.resolve(NOT_DONE);
+  return new Promise((resolve) => {
+    let unwatch: (() => void) | null = null;
+    const settle = (outcome: AttemptOutcome): void => {
+      clearTimeout(suspicion);
+      unwatch?.();
+      resolve(outcome);
+    };
+    const suspicion = setTimeout(() => {
+      unwatch = cluster.watch(leader, () => settle(call.abandoned));
+    }, SUSPICION_MS);
+    call.send(client, remainingMs(deadline), settle);
+  });
+}
+
+function whyUnserved(cluster: ClusterConnection, { ms }: CallBudget, reason: string | null): string {
+  if (cluster.closed) return "the cluster was replaced or stopped";
+  const explanation = reason === null ? "" : `; the last leader reported: ${reason}`;
+  return `no leader served the call within ${Math.round(ms)} ms${explanation}`;
+}

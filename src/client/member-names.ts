@@ -1,0 +1,17 @@
+import { hexIdOf } from "../engine/storage/member-ids.ts";
+import type { MemberStatus } from "../net/wire/wire.ts";
+
+/** Adds the names and the ids of etcd's API, also to members that do not respond. The server that has applied the most knows best. */
+export function withNames(members: readonly MemberStatus[]): readonly MemberStatus[] {
+  const servers = members
+    .flatMap(({ server }) => server ?? [])
+    .toSorted((a, b) => b.lastApplied - a.lastApplied);
+  const [latest] = servers;
+  if (latest === undefined) return members;
+  const names = servers.flatMap((server) => server.names ?? []);
+  return members.map((member) => ({
+    ...member,
+    name: names.find(({ id, name }) => id === member.id && name !== "")?.name ?? "",
+    etcdId: hexIdOf(latest, member.id),
+  }));
+}

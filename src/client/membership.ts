@@ -1,0 +1,173 @@
+/**
+ * Sends membership changes and leadership transfers to the leader.
+ *
+ * A change is sent again only if the previous attempt was certainly not carried out: the leader would refuse one that it
+ * has made already. If the outcome is unknown, the reply says so, and the caller can look at the members.
+ */
+import { RaftKvError } from "../base/errors.ts";
+import { budgetFromNow, deadlineIn, remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
+import { memberOf } from "../engine/raft/configuration.ts";
+import type { ServerId } from "../engine/raft/entry.ts";
+import { encodeText } from "../base/text.ts";
+import { serverCredentials } from "../auth/identity.ts";
+import { NO_CREDENTIALS, type Credentials } from "../net/credentials.ts";
+import type { AddMemberArgs, GenericResponse } from "../net/wire/wire.ts";
+import { MAYBE_DONE, putOutcome, type AttemptOutcome } from "./attempt-outcome.ts";
+import type { ClusterConnection } from "./cluster-connection.ts";
+import type { CurrentCluster } from "./current-cluster.ts";
+import { failedReply, OK_REPLY, type FrontendReply } from "./frontend-reply.ts";
+import { callLeader, unservedReply, type SendAttempt } from "./leader-call.ts";
+
+/** The timeout of a call without a deadline. A new member may have much to catch up with. */
+const DEFAULT_TIMEOUT_MS = 30_000;
+const STATUS_TIMEOUT_MS = 500;
+/** How long a change may take to show in the frontend's view of the cluster. */
+const REFRESH_MS = 1000;
+/** Between two attempts of `admit`. */
+const PAUSE_MS = 100;
+/** How often `admit` tries to add a server that the leader refuses. The reason may be another change in progress. */
+const MAX_REFUSALS = 3;
+
+/** The replies contain every failure. `callerMs` is the time until the caller gives up; null: no limit. */
+export class Membership {
+  readonly #current: CurrentCluster;
+  #lastAdmission: Promise<unknown> = Promise.resolve();
+
+  constructor(current: CurrentCluster) {
+    this.#current = current;
+  }
+
+  add(args: AddMemberArgs, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
+    return this.#change(changeWith("AddMember", args, credentials), callerMs);
+  }
+
+  promote(id: ServerId, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
+    return this.#change(changeWith("PromoteMember", { arg: id }, credentials), callerMs);
+  }
+
+  remove(id: ServerId, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
+    return this.#change(changeWith("RemoveMember", { arg: id }, credentials), callerMs);
+  }
+
+  /** Transfers leadership to server `to`; null: to the most up-to-date one. The reply's value is the new leader's id. */
+  async transfer(
+    to: ServerId | null,
+    callerMs: number | null,
+    credentials = NO_CREDENTIALS,
+  ): Promise<FrontendReply> {
+    const args = to === null ? {} : { to };
+    const transfer: SendAttempt = (client, timeoutMs, done) => {
+      const settle = (result: GenericResponse | RaftKvError): void => done(transferOutcome(result));
+      client.send("TransferLeadership", args, timeoutMs, settle, credentials(client.address));
+    };
+    const reply = await this.#change(transfer, callerMs);
+    if (reply.code !== "UNKNOWN_OUTCOME" || to === null) return reply;
+    // An attempt is abandoned when another server leads, which here is the aim.
+    const leader = await this.#current.connection?.waitForLeader(deadlineIn(REFRESH_MS));
+    return leader?.id === to ? { ...OK_REPLY, value: encodeText(String(to)) } : reply;
+  }
+
+  /**
+   * Makes a running server a voter, whatever it is now. This process does it for itself: the caller has been checked. One server at a time. Rejects with RaftKvError:
+   * "failedPrecondition" if the leader refuses, "unknownOutcome" if it does after a doubtful attempt, or "unavailable".
+   */
+  admit(id: ServerId, deadline: Deadline): Promise<void> {
+    const connecting = this.#current.connect(deadline);
+    const admission = this.#lastAdmission.then(async () => this.#admit(id, await connecting, deadline));
+    this.#lastAdmission = admission.catch(() => {});
+    return admission;
+  }
+
+  async #admit(id: ServerId, cluster: ClusterConnection | null, deadline: Deadline): Promise<void> {
+    if (cluster === null) throw errorOf(this.#current.absenceReply(remainingMs(deadline)));
+    let refusals = 0;
+    let isDoubtful = false;
+    for (;;) {
+      await cluster.statuses(STATUS_TIMEOUT_MS);
+      if (cluster.closed) throw new RaftKvError("unavailable", "the cluster was replaced or stopped");
+      const member = memberOf(cluster.cluster.members, id);
+      if (member?.voter === true) return;
+      const change =
+        member === null
+          ? changeWith("AddMember", { id, address: "", nonVoter: false }, serverCredentials)
+          : changeWith("PromoteMember", { arg: id }, serverCredentials);
+      const reply = await changeMembers(cluster, change, { ms: remainingMs(deadline), deadline });
+      if (reply.code === "OK") return;
+      // A member that cannot be promoted yet is only behind.
+      if (member === null && reply.code === "FAILED_PRECONDITION") refusals += 1;
+      const isFinal = refusals === MAX_REFUSALS || reply.code === "INVALID_ARGUMENT";
+      isDoubtful ||= reply.code === "UNKNOWN_OUTCOME";
+      if (isFinal && isDoubtful) {
+        throw new RaftKvError(
+          "unknownOutcome",
+          `outcome unknown: ${reply.error}; an earlier attempt may still take effect`,
+        );
+      }
+      if (isFinal || remainingMs(deadline) <= PAUSE_MS) throw errorOf(reply);
+      await Bun.sleep(PAUSE_MS);
+    }
+  }
+
+  async #change(change: SendAttempt, callerMs: number | null): Promise<FrontendReply> {
+    const budget = budgetFromNow(callerMs, DEFAULT_TIMEOUT_MS);
+    const cluster = await this.#current.connect(budget.deadline);
+    return cluster === null ? this.#current.absenceReply(budget.ms) : changeMembers(cluster, change, budget);
+  }
+}
+
+function changeWith(
+  method: "AddMember" | "PromoteMember" | "RemoveMember",
+  args: AddMemberArgs | { readonly arg: ServerId },
+  credentials: Credentials,
+): SendAttempt {
+  return (client, timeoutMs, done) => {
+    const settle = (result: GenericResponse | RaftKvError): void => done(changeOutcome(result));
+    client.send(method, args, timeoutMs, settle, credentials(client.address));
+  };
+}
+
+async function changeMembers(
+  cluster: ClusterConnection,
+  change: SendAttempt,
+  budget: CallBudget,
+): Promise<FrontendReply> {
+  const call = { send: change, abandoned: MAYBE_DONE, repeatable: false };
+  const result = await callLeader(cluster, call, budget);
+  if (result.kind === "unserved") return unservedReply(result);
+  const refreshUntil = Math.min(budget.deadline, deadlineIn(REFRESH_MS));
+  if (result.reply.code === "OK") await refreshMembers(cluster, refreshUntil);
+  return result.reply;
+}
+
+/** As putOutcome, but a leader that does not know the outcome of a change has explained it, and is believed. */
+function changeOutcome(result: GenericResponse | RaftKvError): AttemptOutcome {
+  if (result instanceof RaftKvError || result.code !== "UNKNOWN_OUTCOME") return putOutcome(result);
+  return { kind: "answered", reply: failedReply(result.code, result.error) };
+}
+
+/** A failed transfer is not tried again: no writes are served while it lasts. */
+function transferOutcome(result: GenericResponse | RaftKvError): AttemptOutcome {
+  if (result instanceof RaftKvError) return putOutcome(result);
+  if (result.success) {
+    const value = encodeText(String(result.leaderId ?? ""));
+    return { kind: "answered", reply: { ...OK_REPLY, value } };
+  }
+  if (result.code !== "UNAVAILABLE") return changeOutcome(result);
+  return { kind: "answered", reply: failedReply(result.code, result.error) };
+}
+
+/** Waits until a leader describes the members, so that the caller's next Status call shows its change. */
+async function refreshMembers(cluster: ClusterConnection, deadline: Deadline): Promise<void> {
+  for (;;) {
+    const leader = await cluster.waitForLeader(deadline);
+    if (leader === null) return;
+    const status = await cluster.status(leader.id, Math.max(1, remainingMs(deadline)));
+    if (status?.role === "leader") return;
+    cluster.forget(leader);
+  }
+}
+
+function errorOf({ code, error = "" }: FrontendReply): RaftKvError {
+  const isFinal = code === "FAILED_PRECONDITION" || code === "INVALID_ARGUMENT";
+  return new RaftKvError(isFinal ? "failedPrecondition" : "unavailable", error);
+}

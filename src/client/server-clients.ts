@@ -1,0 +1,80 @@
+import type { Member, ServerId } from "../engine/raft/entry.ts";
+import { RpcClient } from "../net/rpc-client.ts";
+import type { ServerStatus } from "../net/wire/wire.ts";
+import type { Cluster } from "./cluster.ts";
+
+export type ServerClient = RpcClient<"KeyValueStore">;
+
+/** A server's answer to Status; null if none came in time, or one from a server of another cluster. */
+export interface StatusAnswer {
+  readonly id: ServerId;
+  readonly status: ServerStatus | null;
+}
+
+/** A client for one address of a server. */
+export interface ServerConnection {
+  readonly id: ServerId;
+  readonly client: ServerClient;
+}
+
+/** Connections to the servers of one cluster. */
+export class ServerClients {
+  readonly #clusterId: string;
+  #connections: readonly ServerConnection[] = [];
+
+  constructor({ clusterId, members }: Cluster) {
+    this.#clusterId = clusterId;
+    this.setServers(members);
+  }
+
+  /** One for each address of each server. */
+  get connections(): readonly ServerConnection[] {
+    return this.#connections;
+  }
+
+  get ids(): readonly ServerId[] {
+    return [...new Set(this.#connections.map(({ id }) => id))];
+  }
+
+  /**
+   * Connects to these servers and disconnects from all others, whose outstanding calls still get their answers. A
+   * server may be listed with several addresses; calls go to the first.
+   */
+  setServers(servers: readonly Pick<Member, "id" | "address">[]): void {
+    const before = this.#connections;
+    this.#connections = servers.map(({ id, address }) => {
+      const same = before.find((other) => other.id === id && other.client.address === address);
+      return same ?? { id, client: new RpcClient("KeyValueStore", address) };
+    });
+    const kept = new Set(this.#connections);
+    for (const connection of before) if (!kept.has(connection)) connection.client.close();
+  }
+
+  /** Returns null for a server that is not in the list. */
+  client(id: ServerId): ServerClient | null {
+    return this.#connections.find((connection) => connection.id === id)?.client ?? null;
+  }
+
+  /** Asks a server for its status. Resolves to null if it does not answer in time or is not the expected server. */
+  async status(id: ServerId, timeoutMs: number): Promise<ServerStatus | null> {
+    const status = await this.client(id)
+      ?.call("Status", {}, timeoutMs)
+      .catch(() => null);
+    return status !== null && status !== undefined && this.isExpected(id, status) ? status : null;
+  }
+
+  /** Asks all servers for their status. */
+  statuses(timeoutMs: number): Promise<readonly StatusAnswer[]> {
+    return Promise.all(this.ids.map(async (id) => ({ id, status: await this.status(id, timeoutMs) })));
+  }
+
+  /** Returns whether the status comes from server `id` of this cluster: another one may listen at its address. */
+  isExpected(id: ServerId, status: ServerStatus): boolean {
+    return status.id === id && status.clusterId === this.#clusterId;
+  }
+
+  /** Outstanding calls still get their answers. */
+  close(): void {
+    for (const { client } of this.#connections) client.close();
+  }
+}

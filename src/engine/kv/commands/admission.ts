@@ -1,0 +1,20 @@
+/**
+ * Limits for new transactions. Like [Limits] of config.ini and api/etcd/kv/transaction-check.ts, they play no part in decoding or
+ * applying an entry, so they may differ between members and versions. But at cluster version 1, a member may be one that cannot
+ * decode more than 128 operations.
+ */
+import type { Command } from "./command.ts";
+
+/** As in etcd, unless --max-txn-ops says otherwise. */
+export const MAX_OPERATIONS = 128;
+
+/** Every server finds the keys of a transaction's result, and holds 8 bytes for each. No value is read for that. */
+export const MAX_RESULT_KEYS = 16 * 1024 * 1024;
+
+/** Returns the command with the limit that all members will apply to it. Members of version 1 would ignore the limit. */
+export function withResultLimit(command: Command, clusterVersion: number): Command {
+  if (command.kind !== "operation" || clusterVersion < 2) return command;
+  const { operation, maxResultKeys = MAX_RESULT_KEYS, request, routed } = command;
+  const returnsKeys = operation.kind === "transaction" || operation.wantsFormer;
+  return returnsKeys ? { kind: "operation", operation, maxResultKeys, request, routed } : command;
+}

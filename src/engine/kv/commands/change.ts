@@ -1,0 +1,99 @@
+/** Runs the commands whose results are remembered for a retry. */
+import { unreachable } from "../../../base/assert.ts";
+import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
+import { FIRST_VERSION } from "../cluster-version.ts";
+import type {
+  AuthCommand,
+  BaseWritesCommand,
+  ClusterInfoCommand,
+  Command,
+  CommandRefusal,
+  GrantLeaseCommand,
+  PutCommand,
+  PutManyCommand,
+} from "./command.ts";
+import type { LeaseId } from "../key-version.ts";
+import type { RevisionStore } from "../store/revision-store.ts";
+import { singleKey } from "../key-range.ts";
+import { Pace, sortedInSteps, type Steps } from "../steps.ts";
+import type { OperationResult } from "../txn/transaction.ts";
+import { runTransaction } from "../txn/transaction-run.ts";
+
+export type ChangeOutcome =
+  /** `result`: that of an operation, or else etcd's response without its header. */
+  | { readonly kind: "done"; readonly result: OperationResult | Buffer }
+  | { readonly kind: "refused"; readonly why: CommandRefusal };
+
+const EMPTY = encodeMessage([]);
+
+/** `index` is the log index of the command. The caller must `commit` the store. */
+export function* change(
+  store: RevisionStore,
+  command: Exclude<
+    Command,
+    PutCommand | PutManyCommand | BaseWritesCommand | AuthCommand | ClusterInfoCommand
+  >,
+  index: number,
+  clusterVersion: number,
+): Steps<ChangeOutcome> {
+  const pace = new Pace(store.segments.tuning.stepKeys);
+  switch (command.kind) {
+    case "operation": {
+      const { operation, maxResultKeys = null } = command;
+      const run = { store, pace, revision: Infinity, maxResultKeys };
+      if (operation.kind === "transaction") return yield* runTransaction(run, operation);
+      const single = { kind: "transaction", compare: [], success: [operation], failure: [] } as const;
+      const outcome = yield* runTransaction(run, single);
+      return outcome.kind === "refused"
+        ? outcome
+        : { kind: "done", result: outcome.result.results[0] ?? EMPTY };
+    }
+    case "grantLease":
+      return grantLease(store, command, index, clusterVersion);
+    case "leaseTimes":
+      for (const { id, grantIndex, remainingSeconds } of command.checkpoints) {
+        if (store.leases.get(id)?.grantIndex === grantIndex) store.leases.setRemaining(id, remainingSeconds);
+      }
+      return { kind: "done", result: EMPTY };
+    case "revokeLease": {
+      const lease = store.leases.get(command.lease);
+      if (lease === null) return { kind: "refused", why: "leaseNotFound" };
+      const keys = yield* sortedInSteps([...lease.keys], (a, b) => (a < b ? -1 : 1), pace);
+      for (const key of keys) yield* store.deleteRange(singleKey(key), pace, () => {});
+      store.leases.remove(command.lease);
+      return { kind: "done", result: EMPTY };
+    }
+    case "compact": {
+      const { revision } = command;
+      if (revision <= store.compactedRevision) return { kind: "refused", why: "compacted" };
+      if (revision > store.revision) return { kind: "refused", why: "futureRevision" };
+      store.compact(revision);
+      return { kind: "done", result: EMPTY };
+    }
+    default:
+      return unreachable(command);
+  }
+}
+
+/** Entries of 08cada9 can lack an id. Then the lease gets the first free one from its log index on. */
+function grantLease(
+  store: RevisionStore,
+  { lease, ttlSeconds }: GrantLeaseCommand,
+  index: number,
+  clusterVersion: number,
+): ChangeOutcome {
+  let id: LeaseId = lease;
+  if (lease === 0n) for (id = BigInt(index); store.leases.has(id);) id += 1n;
+  // Snapshots of version 1 have no place for the index.
+  const grantIndex = clusterVersion > FIRST_VERSION ? index : 0;
+  if (!store.leases.grant(id, ttlSeconds, grantIndex)) return { kind: "refused", why: "leaseExists" };
+  return { kind: "done", result: encodeLeaseGrant(id, ttlSeconds) };
+}
+
+/** Returns a LeaseGrantResponse without its header. */
+function encodeLeaseGrant(id: LeaseId, ttlSeconds: number): Buffer {
+  return encodeMessage([
+    [2, id],
+    [3, ttlSeconds],
+  ]);
+}

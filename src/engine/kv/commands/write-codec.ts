@@ -1,0 +1,78 @@
+/**
+ * Encodes and decodes the writes of a batch: the messages Write and WriteList of raft.proto.
+ *
+ * A frontend creates no object for a write, because it forwards each of them as the bytes that it received.
+ */
+import { bytesTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
+import type { Write } from "./command.ts";
+
+/** The fields of a message Write, as views of its bytes. */
+export interface EncodedWrite {
+  readonly key: Buffer;
+  readonly value: Buffer;
+}
+
+const KEY = 1;
+const VALUE = 2;
+/** The field `writes` of WriteList and of PutManyArgs. */
+const WRITES = 1;
+
+const EMPTY: Buffer = Buffer.alloc(0);
+
+export function encodeWrite({ key, value }: Write | EncodedWrite): Buffer {
+  return encodeMessage([
+    [KEY, key],
+    [VALUE, value],
+  ]);
+}
+
+/** Throws RaftKvError "invalidArgument" if the bytes are not a message Write. */
+export function splitWrite(bytes: Buffer): EncodedWrite {
+  let [key, value] = [EMPTY, EMPTY];
+  const cursor = new MessageCursor(bytes);
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(KEY)) key = cursor.view();
+    else if (tag === bytesTag(VALUE)) value = cursor.view();
+    else cursor.skip(tag & 7);
+  }
+  return { key, value };
+}
+
+export function encodeWriteList(writes: readonly Write[]): Buffer {
+  return encodeMessage(writes.map((write) => [WRITES, encodeWrite(write)]));
+}
+
+/** Throws RaftKvError "invalidArgument" if the bytes are not a message WriteList, or a key or value is not valid UTF-8. */
+export function decodeWriteList(bytes: Buffer): readonly Write[] {
+  const writes: Write[] = [];
+  const cursor = new MessageCursor(bytes);
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(WRITES)) writes.push(decodeWrite(cursor.view()));
+    else cursor.skip(tag & 7);
+  }
+  return writes;
+}
+
+function decodeWrite(bytes: Buffer): Write {
+  let [key, value] = ["", ""];
+  const cursor = new MessageCursor(bytes);
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(KEY)) key = cursor.byteString();
+    else if (tag === bytesTag(VALUE)) value = cursor.byteString();
+    else cursor.skip(tag & 7);
+  }
+  return { key, value };
+}
+
+/** Returns the beginning of a message PutManyArgs, up to the end of its `count`-th write. Throws if it is malformed. */
+export function firstWrites(bytes: Buffer, count: number): Buffer {
+  const cursor = new MessageCursor(bytes);
+  for (let found = 0; found < count;) {
+    const tag = cursor.nextTag();
+    if (tag === null) break;
+    if (tag === bytesTag(WRITES)) found += 1;
+    cursor.skip(tag & 7);
+  }
+  return bytes.subarray(0, cursor.at);
+}

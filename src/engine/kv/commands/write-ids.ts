@@ -1,0 +1,37 @@
+/** Checks the ids of a write, as messages contain them. The functions throw RaftKvError "invalidArgument". */
+import { invalid } from "../../../base/received.ts";
+import type { RequestId, RoutedCall } from "./command.ts";
+
+interface RoutedCallFields {
+  readonly routerId: number;
+  readonly routerCall: number;
+  readonly routerPending: number;
+}
+
+/** Returns null if both ids are 0, which proto3 cannot tell from absent. */
+export function parseRequestId({ clientId, requestId }: RequestId): RequestId | null {
+  checkInteger("clientId", clientId);
+  checkInteger("requestId", requestId);
+  return clientId === 0 && requestId === 0 ? null : { clientId, requestId };
+}
+
+/** Returns null for a write that did not come from a frontend. */
+export function parseRoutedCall({
+  routerId,
+  routerCall,
+  routerPending: pending,
+}: RoutedCallFields): RoutedCall | null {
+  checkInteger("routerId", routerId);
+  checkInteger("routerCall", routerCall);
+  checkInteger("routerPending", pending);
+  if (routerId === 0) return null;
+  if (pending < 1 || pending > routerCall) {
+    throw invalid(`routerPending is ${pending}; it must be from 1 to routerCall, which is ${routerCall}`);
+  }
+  return { routerId, routerCall, pending };
+}
+
+/** 64-bit integers are decoded as doubles, which are exact only up to 2^53. */
+function checkInteger(name: string, value: number): void {
+  if (!Number.isSafeInteger(value)) throw invalid(`${name} must be from -(2^53 - 1) to 2^53 - 1`);
+}

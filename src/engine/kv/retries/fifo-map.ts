@@ -1,0 +1,91 @@
+import { assert } from "../../../base/assert.ts";
+import { FifoList, type Link } from "./fifo-list.ts";
+import { RunningDigest } from "../state/running-digest.ts";
+
+type Named<K, V> = readonly [name: K, value: V];
+
+/** A map of bounded size. Setting a name makes it the newest; when the map is full, the oldest is dropped. */
+export class FifoMap<V, K extends string | number = string> {
+  readonly capacity: number;
+  readonly #links = new Map<K, Link<Named<K, V>>>();
+  readonly #list = new FifoList<Named<K, V>>();
+  readonly #digest = new RunningDigest();
+
+  /** `capacity`: the maximum number of names, at least 1. */
+  constructor(capacity: number) {
+    assert(Number.isSafeInteger(capacity) && capacity >= 1, `a capacity of at least 1, not ${capacity}`);
+    this.capacity = capacity;
+  }
+
+  get size(): number {
+    return this.#links.size;
+  }
+
+  has(name: K): boolean {
+    return this.#links.has(name);
+  }
+
+  get(name: K): V | undefined {
+    return (this.#newestIfNamed(name) ?? this.#links.get(name))?.value[1];
+  }
+
+  /** Returns the value that was dropped; null if none was. */
+  set(name: K, value: V): V | null {
+    const newest = this.#newestIfNamed(name);
+    if (newest !== null) return this.#replace(newest, [name, value]);
+    const former = this.#links.get(name);
+    if (former !== undefined) this.#remove(former);
+    const dropped = this.#list.size === this.capacity ? this.#list.oldest : null;
+    if (dropped !== null) this.delete(dropped[0]);
+    const link = this.#list.add([name, value]);
+    this.#links.set(name, link);
+    if (this.#digest.isRead) this.#toggle(link.value);
+    return dropped === null ? null : dropped[1];
+  }
+
+  /** Sets a name that is not in the map. Returns false and changes nothing if it is, or if the map is full. */
+  add(name: K, value: V): boolean {
+    if (this.#links.has(name) || this.#links.size === this.capacity) return false;
+    this.set(name, value);
+    return true;
+  }
+
+  delete(name: K): void {
+    const link = this.#links.get(name);
+    if (link === undefined) return;
+    this.#links.delete(name);
+    this.#remove(link);
+  }
+
+  /** Returns the present entries, oldest first. */
+  entries(): readonly Named<K, V>[] {
+    return this.#list.values();
+  }
+
+  /** The digest of the names and values, but not of their order. */
+  digest(): bigint {
+    const all = this.#digest.isRead ? [] : this.entries();
+    return this.#digest.read(all.map(([name, value]) => [`${name}`, value]));
+  }
+
+  /** A name is often used several times in a row. */
+  #newestIfNamed(name: K): Link<Named<K, V>> | null {
+    const link = this.#list.newestLink;
+    return link?.value[0] === name ? link : null;
+  }
+
+  #replace(link: Link<Named<K, V>>, named: Named<K, V>): null {
+    if (this.#digest.isRead) for (const each of [link.value, named]) this.#toggle(each);
+    link.value = named;
+    return null;
+  }
+
+  #remove(link: Link<Named<K, V>>): void {
+    this.#list.remove(link);
+    if (this.#digest.isRead) this.#toggle(link.value);
+  }
+
+  #toggle([name, value]: Named<K, V>): void {
+    this.#digest.toggle(`${name}`, () => value);
+  }
+}

@@ -1,0 +1,139 @@
+/**
+ * Decides whether a write takes effect or repeats one that has taken effect before.
+ *
+ * A write, of one key or of many, can carry two kinds of ids. It is a repeat if either of them says so.
+ *
+ *   routed call   The number that a frontend gives to one client call and never reuses, however often it sends the
+ *                 call. sessions.ts decides on it. It is remembered even if the request below is a repeat, because
+ *                 the frontend may send the call again after the client has written something else under the pair.
+ *   request       The pair (clientId, requestId) of a client. Clients reuse a pair for different writes, so it stands
+ *                 for the last write under it, which a fingerprint of its keys and values identifies. The same write
+ *                 again is a repeat. Any other write is a new one and takes its place.
+ *
+ *   log                        | why                                                | result
+ *   [1/1 A, routed 7/1]        | new pair                                           | applied
+ *   [1/1 B, routed 7/2]        | the last write under the pair was A, not B         | applied
+ *   [1/1 A, routed 7/1]        | the frontend sends its first call again            | repeated
+ *   [1/1 A, routed 7/3]        | a new call, and the last write under 1/1 was B     | applied
+ *   [1/1 A, routed 7/4]        | the client sends its last write again              | repeated
+ *   [1/1 B] then [1/1 A, 7/4]  | B is new; 7/4 was remembered when it was a repeat  | applied, repeated
+ *
+ * The last `capacity` pairs are remembered, in the order of the writes that took effect. A repeat does not count.
+ * This follows from the log alone, so it is the same on every server (C3), as long as all have the same capacity.
+ */
+import { hash } from "node:crypto";
+import { textOf } from "../../../base/byte-string.ts";
+import { writesOf, type Command, type RequestId } from "../commands/command.ts";
+import { FifoMap } from "./fifo-map.ts";
+import { Sessions, type FrozenSessions } from "./sessions.ts";
+
+/** The last write that took effect under a pair. */
+export interface RememberedRequest {
+  /** The SHA-256 of its keys and values. */
+  readonly fingerprint: string;
+  /** The write's log index. */
+  readonly index: number;
+}
+
+export class RetryWindow {
+  /** By "clientId/requestId". */
+  readonly #requests: FifoMap<RememberedRequest>;
+  readonly sessions: Sessions;
+
+  /** `capacity`: how many requests are remembered, and how many routed calls, at least 1. */
+  constructor(capacity: number) {
+    this.#requests = new FifoMap(capacity);
+    this.sessions = new Sessions(capacity);
+  }
+
+  get capacity(): number {
+    return this.#requests.capacity;
+  }
+
+  /** Returns whether the last write under the request id of this one was the same. If not, remembers this one. */
+  repeatsRequest(index: number, write: Command): boolean {
+    const { request } = write;
+    if (request === null) return false;
+    const name = nameOf(request);
+    const fingerprint = fingerprintOf(write);
+    if (this.#requests.get(name)?.fingerprint === fingerprint) return true;
+    if (this.#repeatsText(name, write)) return true;
+    this.#requests.set(name, { fingerprint, index });
+    return false;
+  }
+
+  /** Returns the same as `repeatsRequest`, but remembers nothing. */
+  hasRequest(write: Command): boolean {
+    const { request } = write;
+    if (request === null) return false;
+    const name = nameOf(request);
+    return this.#requests.get(name)?.fingerprint === fingerprintOf(write) || this.#repeatsText(name, write);
+  }
+
+  /** Returns whether the write repeats one from the release whose keys and values were text. */
+  #repeatsText(name: string, write: Command): boolean {
+    const known = this.#requests.get(name)?.fingerprint;
+    if (known?.startsWith(TEXT_MARK) !== true) return false;
+    const pairs = writesOf(write).map(({ key, value }) => [textOf(key), textOf(value)]);
+    return known === textFingerprint(write.kind === "put" ? pairs[0] : pairs);
+  }
+
+  /** The remembered requests, oldest first. */
+  requests(): Iterable<readonly [name: string, last: RememberedRequest]> {
+    return this.#requests.entries();
+  }
+
+  /** Returns the present content, which can be read later. */
+  freeze(): FrozenRetries {
+    return { requests: this.#requests.entries(), ...this.sessions.freeze() };
+  }
+
+  /** Adds the next request of a snapshot. Returns false if it is there already or there is no space. */
+  restoreRequest(name: string, last: RememberedRequest): boolean {
+    return this.#requests.add(name, last);
+  }
+
+  /** For tests: see RunningDigest. */
+  digests(): readonly bigint[] {
+    return [this.#requests.digest(), ...this.sessions.digests()];
+  }
+}
+
+/** The content of a RetryWindow at one moment, oldest first. */
+export interface FrozenRetries extends FrozenSessions {
+  readonly requests: Iterable<readonly [name: string, last: RememberedRequest]>;
+}
+
+/** Begins a fingerprint of text instead of bytes. Those in old snapshots cannot be computed again: the writes are gone. */
+export const TEXT_MARK = "text:";
+
+const FINGERPRINT = new RegExp(`^(${TEXT_MARK})?[A-Za-z0-9_-]{43}$`);
+
+export function isFingerprint(value: unknown): value is string {
+  return typeof value === "string" && FINGERPRINT.test(value);
+}
+
+/** `content`: as `contentOf`, but of text. */
+export function textFingerprint(content: unknown): string {
+  return TEXT_MARK + hash("sha256", JSON.stringify(content), "base64url");
+}
+
+function nameOf({ clientId, requestId }: RequestId): string {
+  return `${clientId}/${requestId}`;
+}
+
+/**
+ * A hostile client must not be able to make two different writes look the same. JSON shows where a key or a value ends,
+ * and escapes lone surrogates, which are all the same character in UTF-8.
+ */
+function fingerprintOf(write: Command): string {
+  if (write.kind === "baseWrites") return write.fingerprint;
+  return hash("sha256", JSON.stringify(contentOf(write)), "base64url");
+}
+
+/** A put of one key and a batch of one key are different writes. Other commands carry no request id. */
+function contentOf(write: Command): unknown {
+  return write.kind === "put"
+    ? [write.key, write.value]
+    : writesOf(write).map(({ key, value }) => [key, value]);
+}

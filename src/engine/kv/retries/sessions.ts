@@ -1,0 +1,141 @@
+/**
+ * Recognises calls that a frontend sends again, so that each takes effect once (C1, dissertation §6.3).
+ *
+ * Members forward writes with the same kind of ids, and count as frontends here. A frontend numbers its calls from 1 on. Each call also carries `pending`: the lowest number that had no answer when
+ * this call got its number. Calls below it are never sent again, so only the others have to be remembered:
+ *
+ *   call, pending | why                                          | result   | remembered
+ *   7, 7          | the first call of its frontend               | new      | 7
+ *   9, 7          |                                              | new      | 7 9
+ *   7, 7          | remembered: sent again                       | repeated | 7 9
+ *   8, 7          | the message that was sent first was lost     | new      | 7 9 8
+ *   10, 9         | 7 and 8 have been answered                   | new      | 9 10
+ *   8, 7          | below pending: a late duplicate              | repeated | 9 10
+ *
+ * Memory is bounded. All frontends together have `capacity` remembered calls. When one is dropped that is still
+ * pending, the frontend's session records its number as `forgotten`. A call up to that number which is not remembered
+ * may have taken effect before: it is "expired", and its client learns that the outcome is unknown (C2).
+ *
+ * The sessions of the last SESSION_CAPACITY frontends are kept. Without its session, a frontend's calls are still
+ * recognised while they are remembered.
+ *
+ * All this follows from the log alone, so it is the same on every server (C3).
+ */
+import type { ByteString } from "../../../base/byte-string.ts";
+import type { CommandRefusal, RoutedCall } from "../commands/command.ts";
+import { FifoMap } from "./fifo-map.ts";
+import type { Revision } from "../key-version.ts";
+import { MAX_RELEASED, SESSION_CAPACITY } from "../log-rules.ts";
+import { RememberedCalls } from "./remembered-calls.ts";
+
+/** A call that was new. */
+export interface RememberedCall {
+  readonly routerId: number;
+  readonly routerCall: number;
+  /** The call's log index. */
+  readonly index: number;
+  /** What a repetition is told, or why the call was refused. null: a repetition learns only that the call was applied. */
+  readonly answer: Answer | CommandRefusal | null;
+}
+
+/** The first answer to an operation. */
+export interface Answer {
+  /** Of the store, after the operation. */
+  readonly revision: Revision;
+  /** The response without its header: see result-codec.ts. */
+  readonly response: ByteString;
+}
+
+export interface Session {
+  /** The frontend sends no call below this number again. */
+  readonly pending: number;
+  /** The highest number that was dropped while it was pending; 0: none. */
+  readonly forgotten: number;
+}
+
+/** Whether a call takes effect ("new"). For the others, see CommandResult. */
+export type Admission = "new" | "repeated" | "expired";
+
+export class Sessions {
+  readonly #capacity: number;
+  readonly #calls = new RememberedCalls();
+  /** By routerId. */
+  readonly #sessions = new FifoMap<Session, number>(SESSION_CAPACITY);
+
+  /** `capacity`: how many calls are remembered, at least 1. */
+  constructor(capacity: number) {
+    this.#capacity = capacity;
+  }
+
+  /** Decides on a call. If it is new, `remember` must follow. */
+  admission({ routerId, routerCall }: RoutedCall): Admission {
+    if (this.#calls.get(routerId, routerCall) !== undefined) return "repeated";
+    const session = this.#sessions.get(routerId);
+    if (session === undefined) return "new";
+    if (routerCall < session.pending) return "repeated";
+    if (routerCall <= session.forgotten) return "expired";
+    return "new";
+  }
+
+  /** Remembers the new call at log index `index`, whatever came of it. */
+  remember(
+    index: number,
+    { routerId, routerCall, pending }: RoutedCall,
+    answer: RememberedCall["answer"],
+  ): void {
+    this.#advance(routerId, this.#sessions.get(routerId) ?? { pending, forgotten: 0 }, pending);
+    const dropped = this.#calls.size === this.#capacity ? this.#calls.oldest : null;
+    if (dropped !== null) this.#forget(dropped);
+    this.#calls.add({ routerId, routerCall, index, answer });
+  }
+
+  answerTo({ routerId, routerCall }: RoutedCall): RememberedCall["answer"] {
+    return this.#calls.get(routerId, routerCall)?.answer ?? null;
+  }
+
+  #advance(routerId: number, session: Session, pending: number): void {
+    const end = Math.min(pending, session.pending + MAX_RELEASED);
+    for (let call = session.pending; call < end; call += 1) this.#calls.delete(routerId, call);
+    this.#sessions.set(
+      routerId,
+      pending > session.pending ? { pending, forgotten: session.forgotten } : session,
+    );
+  }
+
+  #forget({ routerId, routerCall }: RememberedCall): void {
+    this.#calls.delete(routerId, routerCall);
+    const session = this.#sessions.get(routerId);
+    if (session === undefined || routerCall < session.pending || routerCall <= session.forgotten) return;
+    this.#sessions.set(routerId, { pending: session.pending, forgotten: routerCall });
+  }
+
+  /** Returns the present content, which can be read later. */
+  freeze(): FrozenSessions {
+    const sessions = this.#sessions.entries().map(([routerId, session]) => [`${routerId}`, session] as const);
+    return { calls: this.#calls.freeze(), sessions };
+  }
+
+  /** Adds the next call of a snapshot. Returns false if it is there already or there is no space. */
+  restoreCall(call: RememberedCall): boolean {
+    const isKnown = this.#calls.get(call.routerId, call.routerCall) !== undefined;
+    if (isKnown || this.#calls.size === this.#capacity) return false;
+    this.#calls.add(call);
+    return true;
+  }
+
+  /** Adds the next session of a snapshot. Returns false if it is there already or there is no space. */
+  restoreSession(routerId: number, session: Session): boolean {
+    return this.#sessions.add(routerId, session);
+  }
+
+  /** For tests: see RunningDigest. */
+  digests(): readonly [calls: bigint, sessions: bigint] {
+    return [this.#calls.digest(), this.#sessions.digest()];
+  }
+}
+
+/** The content of Sessions at one moment: the calls oldest first, and the session that was used longest ago first. */
+export interface FrozenSessions {
+  readonly calls: Iterable<readonly [name: string, call: RememberedCall]>;
+  readonly sessions: Iterable<readonly [routerId: string, session: Session]>;
+}

@@ -1,0 +1,232 @@
+import { AUTH_SECTIONS, AuthLoader } from "../auth/auth-sections.ts";
+import { ClusterInfo, parseInfoChange } from "../cluster-info.ts";
+import { SEGMENTS_VERSION } from "../cluster-version.ts";
+import type { CommandRefusal } from "../commands/command.ts";
+import type { Revision } from "../key-version.ts";
+import { Format4Keys } from "../legacy/format4-keys.ts";
+import { isCount, isId, isIdPair } from "./sections.ts";
+import type { SegmentList } from "../store/segment-loader.ts";
+import { RECORD_HEAD_BYTES, type SegmentInfo } from "../store/value-segment.ts";
+import type { KvState } from "./kv-state.ts";
+import { isFingerprint, RetryWindow } from "../retries/retry-window.ts";
+import { RevisionStore } from "../store/revision-store.ts";
+
+/** The sections after the first one, in their order. */
+const KINDS = [
+  "revisions",
+  "leases",
+  "leaseTimes",
+  "keys",
+  "changes",
+  "history",
+  "segments",
+  "requests",
+  "routedCalls",
+  "sessions",
+  "clusterInfo",
+  ...AUTH_SECTIONS,
+] as const;
+
+type Kind = (typeof KINDS)[number];
+
+/**
+ * Restores a state from its sections (kv-state.ts). Refuses what no server would have written, because a snapshot can
+ * come from any client that knows the protocol. `add` the sections in order, then call `finish`.
+ */
+export class KvStateLoader {
+  readonly #appliedIndex: number;
+  readonly #store = new RevisionStore();
+  readonly #auth = new AuthLoader();
+  #clusterInfo = new ClusterInfo();
+  #revision: Revision = 0;
+  #compactedRevision: Revision = 0;
+  /** null before the revisions, and if the keys are in segments. */
+  #keys: Format4Keys | null = null;
+  #list: (SegmentList & { readonly segments: SegmentInfo[] }) | null = null;
+  /** null before the first section. */
+  #retries: RetryWindow | null = null;
+  #kind: Kind = "revisions";
+  /** The last log index in the sections of the present kind. */
+  #lastIndex = 0;
+
+  /** `appliedIndex`: the log index of the last entry that the state contains. */
+  constructor(appliedIndex: number) {
+    this.#appliedIndex = appliedIndex;
+  }
+
+  /** Returns why the section is refused; null if it is not. After a refusal the loader must not be used again. */
+  add(section: string): string | null {
+    const [name, content] = parseSection(section);
+    if (this.#retries === null) {
+      if (name !== "retryCapacity" || !isCount(content) || content === 0) return "the first section is wrong";
+      this.#retries = new RetryWindow(content);
+      return null;
+    }
+    const kind = KINDS.find((each) => each === name);
+    if (kind === undefined || !Array.isArray(content)) return "not a section of a state";
+    if (KINDS.indexOf(kind) < KINDS.indexOf(this.#kind)) return `section "${kind}" is out of order`;
+    if (kind !== this.#kind) this.#lastIndex = 0;
+    this.#kind = kind;
+    const isAscii = Buffer.byteLength(section) === section.length;
+    const values = isAscii ? content : content.map(withOneByteEach);
+    return this.#addContent(kind, values, this.#retries) ? null : `section "${kind}" has invalid content`;
+  }
+
+  /** The segments that the caller must load into the store after `finish`; null if the sections have the keys themselves. */
+  get segmentList(): SegmentList | null {
+    return this.#list;
+  }
+
+  /** Returns null if a section is missing. */
+  finish(): KvState | null {
+    if (this.#retries === null || this.#revision === 0) return null;
+    if (this.#list !== null && this.#clusterInfo.version < SEGMENTS_VERSION) return null;
+    if (this.#keys?.finish(this.#store) === false) return null;
+    if (this.#keys !== null && this.#lacksCompactedChange()) return null;
+    const auth = this.#auth.finish();
+    if (auth === null) return null;
+    this.#store.restoreRevisions(this.#revision, this.#compactedRevision);
+    return {
+      appliedIndex: this.#appliedIndex,
+      store: this.#store,
+      retries: this.#retries,
+      auth,
+      clusterInfo: this.#clusterInfo,
+    };
+  }
+
+  #lacksCompactedChange(): boolean {
+    return this.#compactedRevision > 1 && this.#store.history.revisionAfter(0) !== this.#compactedRevision;
+  }
+
+  #addContent(kind: Kind, values: readonly unknown[], retries: RetryWindow): boolean {
+    switch (kind) {
+      case "revisions": {
+        const [revision, compacted] = values;
+        if (values.length !== 2 || this.#revision !== 0 || !isCount(revision) || revision === 0) return false;
+        if (!isCount(compacted) || compacted > revision) return false;
+        [this.#revision, this.#compactedRevision] = [revision, compacted];
+        this.#keys = new Format4Keys(revision, compacted);
+        return true;
+      }
+      case "leases":
+        return groupsOf(2, values).every(([id, ttlSeconds]) => {
+          return isId(id) && isCount(ttlSeconds) && this.#store.leases.grant(BigInt(id), ttlSeconds);
+        });
+      case "leaseTimes":
+        return groupsOf(3, values).every(([id, grantIndex, remainingSeconds]) => {
+          if (!isId(id) || !isCount(grantIndex) || !isCount(remainingSeconds)) return false;
+          return this.#store.leases.restore({ id: BigInt(id), grantIndex, remainingSeconds });
+        });
+      case "keys":
+        return this.#keys?.addKeys(values) === true;
+      case "changes":
+        return this.#keys?.addChanges(values) === true;
+      case "history": {
+        const [historyStart] = values;
+        if (this.#keys === null || !isCount(historyStart) || historyStart > this.#revision + 1) return false;
+        [this.#keys, this.#list] = [null, { historyStart, segments: [] }];
+        return true;
+      }
+      case "segments":
+        return groupsOf(7, values).every((fields) => this.#addSegment(fields));
+      case "requests":
+        return groupsOf(3, values).every(([name, fingerprint, index]) => {
+          if (!isIdPair(name) || !isFingerprint(fingerprint)) return false;
+          return this.#isNext(index) && retries.restoreRequest(name, { fingerprint, index });
+        });
+      case "routedCalls":
+        return groupsOf(4, values).every(([name, index, revision, response]) => {
+          if (!isIdPair(name) || !isCount(revision) || typeof response !== "string") return false;
+          const [routerId = 0, routerCall = 0] = name.split("/").map(Number);
+          const answer = revision > 0 ? { revision, response } : response === "" ? null : refusalOf(response);
+          if (answer === undefined) return false;
+          return this.#isNext(index) && retries.sessions.restoreCall({ routerId, routerCall, index, answer });
+        });
+      case "sessions":
+        return groupsOf(3, values).every(([id, pending, forgotten]) => {
+          if (!isId(id) || !isCount(pending) || !isCount(forgotten)) return false;
+          return retries.sessions.restoreSession(Number(id), { pending, forgotten });
+        });
+      case "clusterInfo":
+        return values.every((text) => {
+          const change = typeof text === "string" ? parseInfoChange(text) : null;
+          if (change !== null) this.#clusterInfo = this.#clusterInfo.after(change);
+          return change !== null;
+        });
+      default:
+        return this.#auth.add(kind, values);
+    }
+  }
+
+  #addSegment(fields: readonly unknown[]): boolean {
+    const [numbers, dead] = [fields.slice(0, 6).filter(isCount), fields[6]];
+    if (numbers.length < 6 || numbers.some((number) => number >= 2 ** 32) || typeof dead !== "string")
+      return false;
+    const [isBase = 0, records = 0, keysSize = 0, keysChecksum = 0, size = 0, checksum = 0] = numbers;
+    if (records === 0 || records * RECORD_HEAD_BYTES > keysSize) return false;
+    const keys = { size: keysSize, checksum: keysChecksum };
+    const info = {
+      isBase: isBase === 1,
+      records,
+      keys,
+      values: { size, checksum },
+      dead: Buffer.from(dead, "base64"),
+    };
+    return this.#list?.segments.push(info) !== undefined;
+  }
+
+  /** Each log entry adds at most one id of a kind, and they are in the order of the log. */
+  #isNext(index: unknown): index is number {
+    if (!isCount(index) || index <= this.#lastIndex || index > this.#appliedIndex) return false;
+    this.#lastIndex = index;
+    return true;
+  }
+}
+
+/** An object, so that none can be missing. */
+const REFUSALS: Readonly<Record<CommandRefusal, true>> = {
+  leaseNotFound: true,
+  leaseExists: true,
+  noSpace: true,
+  corrupt: true,
+  keyNotFound: true,
+  compacted: true,
+  futureRevision: true,
+  resultTooLarge: true,
+  userExists: true,
+  userNotFound: true,
+  roleExists: true,
+  roleNotFound: true,
+  roleNotGranted: true,
+  permissionNotGranted: true,
+  rootUserMissing: true,
+  rootRoleMissing: true,
+  rootNeeded: true,
+};
+
+function refusalOf(text: string): CommandRefusal | undefined {
+  return Object.hasOwn(REFUSALS, text) ? (text as CommandRefusal) : undefined;
+}
+
+/** Returns the only field of a JSON object, or nothing. */
+function parseSection(section: string): readonly unknown[] {
+  try {
+    const parsed: unknown = JSON.parse(section);
+    const fields = typeof parsed === "object" && parsed !== null ? Object.entries(parsed) : [];
+    return fields.length === 1 ? (fields[0] ?? []) : [];
+  } catch {
+    return [];
+  }
+}
+
+/** Strings that were parsed from text with other characters than ASCII take two bytes for each character. */
+function withOneByteEach(value: unknown): unknown {
+  return typeof value === "string" ? Buffer.from(value, "latin1").toString("latin1") : value;
+}
+
+function groupsOf(size: number, values: readonly unknown[]): readonly (readonly unknown[])[] {
+  return Array.from({ length: Math.ceil(values.length / size) }, (_, n) =>
+    values.slice(n * size, (n + 1) * size),
+  );
+}

@@ -1,0 +1,70 @@
+/**
+ * The hash by which members compare their states (D2). Members of different versions compare it, too, so its definition can only
+ * change with the cluster version. It does not depend on how the state is stored, and does not cover older revisions.
+ */
+import { createHash } from "node:crypto";
+import { authItems } from "../auth/auth-sections.ts";
+import type { StateParts } from "./kv-state.ts";
+import type { FrozenStore } from "../store/frozen-store.ts";
+
+/** A step takes a millisecond or two: 1,024 small items, or 1 MiB of large ones. */
+const STEP_BYTES = 1024 * 1024;
+const ITEM_BYTES = 1024;
+
+type HashedParts = Omit<StateParts, "retryCapacity" | "clusterInfo">;
+
+/** What is hashed; null: nothing. */
+type Item = readonly [fields: readonly unknown[] | null];
+
+/** Hashes a frozen state, while the state machine continues. */
+export class StateHash {
+  readonly #store: FrozenStore;
+  readonly #items: Iterator<Item, void>;
+  readonly #hash = createHash("sha256");
+
+  constructor(parts: HashedParts) {
+    this.#store = parts.store;
+    this.#items = itemsOf(parts);
+  }
+
+  /** Returns the hash; null if more steps are needed. */
+  step(): string | null {
+    for (let bytes = 0; bytes < STEP_BYTES;) {
+      const next = this.#items.next();
+      if (next.done === true) return this.#hash.digest("hex").slice(0, 32);
+      const [fields] = next.value;
+      const text = fields === null ? "" : JSON.stringify(fields);
+      this.#hash.update(text);
+      bytes += ITEM_BYTES + text.length;
+    }
+    return null;
+  }
+
+  /** Until this is called, the hashed revision is pinned. */
+  release(): void {
+    this.#store.release();
+  }
+}
+
+function* itemsOf({ store, auth, requests, calls, sessions }: HashedParts): Generator<Item, void> {
+  yield [["revisions", store.revision, store.compactedRevision]];
+  yield* keyItems(store);
+  for (const { id, ttlSeconds } of store.leases) yield [["lease", `${id}`, ttlSeconds]];
+  for (const [section, items] of authItems(auth)) for (const item of items) yield [[section, ...item]];
+  for (const [name, { fingerprint, index }] of requests) yield [["request", name, fingerprint, index]];
+  for (const [name, { index }] of calls) yield [["call", name, index]];
+  for (const [name, { pending, forgotten }] of sessions) yield [["session", name, pending, forgotten]];
+}
+
+/** A value counts by the CRC-32 of its bytes, so no value is read. */
+function* keyItems(store: FrozenStore): Generator<Item, void> {
+  for (const found of store.versions()) {
+    if (found === null) {
+      // Members free deleted keys at different times.
+      yield [null];
+    } else {
+      const { key, valueChecksum, createRevision, modRevision, version, lease } = found;
+      yield [["key", key, createRevision, modRevision, version, `${lease}`, valueChecksum]];
+    }
+  }
+}

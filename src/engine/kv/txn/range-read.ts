@@ -1,0 +1,109 @@
+/** Answers a range as etcd does: count, bounds, order, limit. A page in the order of the keys costs only its own keys. */
+import { onlyKeyOf } from "../key-range.ts";
+import type { Revision } from "../key-version.ts";
+import { BYTES_PER_KEY, sortedInSteps, type Pace, type Steps } from "../steps.ts";
+import type { RevisionStore } from "../store/revision-store.ts";
+import { countAt, visitAt } from "../store/store-queries.ts";
+import { VersionList, type Shown } from "../store/version-list.ts";
+import { CREATE, LENGTH, MOD, NO_VERSION, VERSION, type VersionId } from "../store/version-table.ts";
+import type { RangeOperation, RangeResult } from "./transaction.ts";
+
+/** Returns why a revision cannot be read; null if it can. 0 stands for the present one. */
+export function revisionRefusal(
+  { revision: latest, compactedRevision }: Pick<RevisionStore, "revision" | "compactedRevision">,
+  revision: Revision,
+): "compacted" | "futureRevision" | null {
+  if (revision > latest) return "futureRevision";
+  return revision > 0 && revision < compactedRevision ? "compacted" : null;
+}
+
+/**
+ * Reads a range that can have only one key; null: it can have more. `present`: the revision that the result names, and that is
+ * read unless the operation names one.
+ */
+export function readKey(
+  store: RevisionStore,
+  operation: RangeOperation,
+  present: Revision,
+): RangeResult | null {
+  const key = onlyKeyOf(operation.range);
+  if (key === null) return null;
+  const id = store.visible(store.index.latest(key), operation.revision > 0 ? operation.revision : present);
+  const isShown = id !== NO_VERSION && !operation.countOnly && isWithinBounds(store, id, operation);
+  const versions = listOf(store, isShown ? [id] : [], operation);
+  return { kind: "range", revision: present, versions, more: false, count: Number(id !== NO_VERSION) };
+}
+
+/** As `readKey`, for any range. Between the steps, the revision that is read must be pinned. */
+export function* readRange(
+  store: RevisionStore,
+  operation: RangeOperation,
+  present: Revision,
+  pace: Pace,
+): Steps<RangeResult> {
+  const single = readKey(store, operation, present);
+  if (single !== null) return single;
+  const { range, limit, countOnly, order, sortBy } = operation;
+  const revision = operation.revision > 0 ? operation.revision : present;
+  // One more than the limit shows that there are more.
+  const enough = limit > 0 && isCutInKeyOrder(operation) ? limit + 1 : Infinity;
+  let ids: VersionId[] = [];
+  if (!countOnly) {
+    const isBackwards = sortBy === "key" && order === "descending";
+    const found = (id: VersionId): boolean => !isWithinBounds(store, id, operation) || ids.push(id) < enough;
+    yield* visitAt(store, range, revision, isBackwards, pace, found);
+  }
+  const hasAll = !countOnly && ids.length < enough && !hasBounds(operation);
+  const count = hasAll ? ids.length : yield* countAt(store, range, revision, pace);
+  if (sortBy !== "key") ids = yield* sorted(store, ids, operation, pace);
+  const more = limit > 0 && ids.length > limit;
+  if (more) ids.length = limit;
+  return { kind: "range", revision: present, versions: listOf(store, ids, operation), more, count };
+}
+
+/** Returns whether the limit applies before any sorting. Without an order, etcd sorts only the first keys. */
+function isCutInKeyOrder(operation: RangeOperation): boolean {
+  return operation.sortBy === "key" || (operation.order === "none" && !hasBounds(operation));
+}
+
+function listOf(store: RevisionStore, ids: VersionId[], operation: RangeOperation): VersionList {
+  // etcd leaves out the leases only if it does not need the values for the order.
+  const withoutValues: Shown = operation.sortBy === "value" ? "keysAndLeases" : "keys";
+  return new VersionList(store, ids, operation.keysOnly ? withoutValues : "all");
+}
+
+function hasBounds(operation: RangeOperation): boolean {
+  const { minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } = operation;
+  return minModRevision !== 0 || maxModRevision !== 0 || minCreateRevision !== 0 || maxCreateRevision !== 0;
+}
+
+function isWithinBounds({ versions }: RevisionStore, id: VersionId, operation: RangeOperation): boolean {
+  const { minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } = operation;
+  const modRevision = versions.wide(id, MOD);
+  const createRevision = versions.wide(id, CREATE);
+  return (
+    modRevision >= minModRevision &&
+    createRevision >= minCreateRevision &&
+    (maxModRevision === 0 || modRevision <= maxModRevision) &&
+    (maxCreateRevision === 0 || createRevision <= maxCreateRevision)
+  );
+}
+
+function sorted(
+  store: RevisionStore,
+  ids: readonly VersionId[],
+  { order, sortBy }: RangeOperation,
+  pace: Pace,
+): Steps<VersionId[]> {
+  const { versions } = store;
+  const direction = order === "descending" ? -1 : 1;
+  if (sortBy === "value") {
+    const byValue = (a: VersionId, b: VersionId): number => {
+      const [left, right] = [store.live(a).value, store.live(b).value];
+      return left === right ? 0 : left < right ? -direction : direction;
+    };
+    return sortedInSteps(ids, byValue, pace, (id) => 64 + (16 * versions.get(id, LENGTH)) / BYTES_PER_KEY);
+  }
+  const field = sortBy === "version" ? VERSION : sortBy === "createRevision" ? CREATE : MOD;
+  return sortedInSteps(ids, (a, b) => direction * (versions.wide(a, field) - versions.wide(b, field)), pace);
+}

@@ -1,0 +1,140 @@
+/** Encodes the results of operations as the responses of etcd's service KV (proto/etcd/rpc.proto). */
+import { unreachable } from "../../../base/assert.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
+import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
+import { bytesTag } from "../../../base/protobuf/message-cursor.ts";
+import { NO_LEASE, type LiveVersion } from "../key-version.ts";
+import type { Shown, VersionList } from "../store/version-list.ts";
+import { OPERATION } from "./transaction-codec.ts";
+import type { OperationResult } from "./transaction.ts";
+
+const writer = new MessageWriter();
+
+/** Returns the response of etcd to an operation, without its header, which each server writes for itself. */
+export function encodeResult(result: OperationResult): Buffer {
+  writer.clear();
+  writeResult(writer, result);
+  return writer.toBuffer(0);
+}
+
+/** Writes what `encodeResult` returns. */
+export function writeResult(out: MessageWriter, result: OperationResult): void {
+  switch (result.kind) {
+    case "put":
+      return writeVersions(out, 2, result.former);
+    case "delete":
+      writeVersions(out, 3, result.former);
+      return out.field(2, result.count);
+    case "range":
+      out.field(4, result.count);
+      out.field(3, Number(result.more));
+      return writeVersions(out, 2, result.versions);
+    case "transaction":
+      for (let at = result.results.length - 1; at >= 0; at--)
+        writeResponseOp(out, result.results[at] as OperationResult);
+      return out.field(2, Number(result.succeeded));
+    default:
+      return unreachable(result);
+  }
+}
+
+function writeResponseOp(out: MessageWriter, result: OperationResult): void {
+  const before = out.byteLength;
+  writeResult(out, result);
+  const beforeHeader = out.byteLength;
+  // The header of a transaction within another one is empty, as in etcd.
+  if (result.kind !== "transaction") out.field(3, result.revision);
+  out.beginField(1, beforeHeader);
+  out.beginField(OPERATION[result.kind], before);
+  out.beginField(3, before);
+}
+
+/** Returns what `encodeResult` does; null if that has more than `maxBytes`. Then it reads no long value. */
+export function encodeShortResult(result: OperationResult, maxBytes: number): ByteString | null {
+  if (roomAfterVersions(result, maxBytes) < 0) return null;
+  writer.clear();
+  writeResult(writer, result);
+  return writer.byteLength <= maxBytes ? writer.buffer.toString("latin1", writer.start) : null;
+}
+
+/** Returns what the versions of a result leave of `room`. It stops counting below 0. */
+function roomAfterVersions(result: OperationResult, room: number): number {
+  let left = room;
+  if (result.kind === "transaction") {
+    for (const each of result.results) left = roomAfterVersions(each, left);
+    return left;
+  }
+  const list = result.kind === "range" ? result.versions : result.former;
+  for (let at = 0; at < list.length && left >= 0; at++) left -= versionBytes(list.at(at), list.shown);
+  return left;
+}
+
+/** Returns all versions of a result. */
+export function listsOf(result: OperationResult): readonly VersionList[] {
+  if (result.kind === "transaction") return result.results.flatMap(listsOf);
+  return [result.kind === "range" ? result.versions : result.former];
+}
+
+/** Writes KeyValues from the last to the first. */
+function writeVersions(out: MessageWriter, field: number, versions: VersionList): void {
+  for (let at = versions.length - 1; at >= 0; at--) writeVersion(out, field, versions.at(at), versions.shown);
+}
+
+/** Returns a field that is a KeyValue. */
+export function encodeVersion(field: number, version: LiveVersion): Buffer {
+  writer.clear();
+  writeVersion(writer, field, version);
+  return writer.toBuffer(0);
+}
+
+/** Writes a KeyValue. Its value is read straight into the message. */
+export function writeVersion(
+  out: MessageWriter,
+  field: number,
+  version: LiveVersion,
+  shown: Shown = "all",
+): void {
+  const before = out.byteLength;
+  if (shown !== "keys") out.field(6, version.lease);
+  if (shown === "all" && version.valueLength > 0) {
+    const at = out.reserve(version.valueLength);
+    version.readValue(out.buffer, at);
+    out.integer(version.valueLength);
+    out.integer(bytesTag(5));
+  }
+  out.field(4, version.version);
+  out.field(3, version.modRevision);
+  out.field(2, version.createRevision);
+  out.field(1, version.key);
+  out.beginField(field, before);
+}
+
+/** Returns how many bytes `writeVersion` writes, for a field up to 15. */
+export function versionBytes(version: LiveVersion, shown: Shown = "all"): number {
+  return fieldBytes(keyValueBytes(version, shown));
+}
+
+/** Returns the size of a KeyValue. */
+export function keyValueBytes(version: LiveVersion, shown: Shown = "all"): number {
+  const { key, valueLength, createRevision, modRevision, lease } = version;
+  const texts =
+    (key === "" ? 0 : fieldBytes(key.length)) +
+    (shown !== "all" || valueLength === 0 ? 0 : fieldBytes(valueLength));
+  const numbers = numberBytes(createRevision) + numberBytes(modRevision) + numberBytes(version.version);
+  return texts + numbers + (shown === "keys" || lease === NO_LEASE ? 0 : numberBytes(lease));
+}
+
+/** The size of a field with content of this size. */
+function fieldBytes(byteLength: number): number {
+  return Math.max(2, numberBytes(byteLength)) + byteLength;
+}
+
+/** The size of a field with an integer. 0 is left out. */
+function numberBytes(value: number | bigint): number {
+  if (value === 0) return 0;
+  if (value < 0) return 11;
+  let bytes = 2;
+  // Numbers and bigints compare exactly.
+  for (let limit = 0x80; value >= limit; limit *= 0x80) bytes += 1;
+  return bytes;
+}

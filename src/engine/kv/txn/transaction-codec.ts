@@ -1,0 +1,302 @@
+/**
+ * Decodes and encodes the requests of etcd's service KV (proto/etcd/kv.proto). The log contains a request as its client sent
+ * it, and every server computes the answer.
+ *
+ * What etcd refuses whatever the store contains is refused here, in the same order and with the same texts, on which its
+ * clients depend.
+ */
+import { unreachable } from "../../../base/assert.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
+import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
+import { invalid } from "../../../base/received.ts";
+import { MAX_OPERATIONS } from "../commands/admission.ts";
+import { onlyKeyOf, singleKey, type KeyRange } from "../key-range.ts";
+import { NO_LEASE } from "../key-version.ts";
+import { MAX_NESTING } from "../log-rules.ts";
+import type {
+  Comparison,
+  DeleteOperation,
+  Operation,
+  PutOperation,
+  RangeOperation,
+  SortOrder,
+  Transaction,
+  VersionField,
+} from "./transaction.ts";
+
+/** The number of an operation in RequestOp, and of its result in ResponseOp. */
+export const OPERATION = { range: 1, put: 2, delete: 3, transaction: 4 } as const;
+
+const SORT_ORDERS: readonly SortOrder[] = ["none", "ascending", "descending"];
+const SORT_TARGETS: readonly VersionField[] = ["key", "version", "createRevision", "modRevision", "value"];
+const RELATIONS = ["equal", "greater", "less", "notEqual"] as const;
+const COMPARED = ["version", "createRevision", "modRevision", "value", "lease"] as const;
+
+/** The operand of a Compare is in this field, or one after it: one for each of COMPARED. */
+const OPERAND = 4;
+
+/** As the end of a range: all keys from its start on. */
+const TO_THE_END = "\0";
+
+const writer = new MessageWriter();
+
+export function rangeOf(key: ByteString, rangeEnd: ByteString): KeyRange {
+  if (rangeEnd === "") return singleKey(key);
+  return { start: key, end: rangeEnd === TO_THE_END ? null : rangeEnd };
+}
+
+/** Decodes a RequestOp. Throws RaftKvError "invalidArgument", also if it is empty. */
+export function decodeOperation(
+  cursor: MessageCursor,
+  maxOperations = MAX_OPERATIONS,
+  nesting = 0,
+): Operation {
+  let operation: Operation | null = null;
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(OPERATION.range)) operation = decodeRange(cursor.message());
+    else if (tag === bytesTag(OPERATION.put)) operation = decodePut(cursor.message());
+    else if (tag === bytesTag(OPERATION.delete)) operation = decodeDelete(cursor.message());
+    else if (tag === bytesTag(OPERATION.transaction))
+      operation = decodeTransaction(cursor.message(), maxOperations, nesting);
+    else cursor.skip(tag & 7);
+  }
+  if (operation === null) throw invalid("key not found");
+  return operation;
+}
+
+/** Decodes a RangeRequest. */
+export function decodeRange(cursor: MessageCursor): RangeOperation {
+  let key = "";
+  let rangeEnd = "";
+  let revision = 0;
+  let limit = 0;
+  let order = 0;
+  let sortBy = 0;
+  let serializable = false;
+  let countOnly = false;
+  let keysOnly = false;
+  let minModRevision = 0;
+  let maxModRevision = 0;
+  let minCreateRevision = 0;
+  let maxCreateRevision = 0;
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(1)) key = cursor.byteString();
+    else if (tag === bytesTag(2)) rangeEnd = cursor.byteString();
+    else if (tag === integerTag(3)) limit = cursor.integer();
+    else if (tag === integerTag(4)) revision = cursor.integer();
+    else if (tag === integerTag(5)) order = cursor.integer();
+    else if (tag === integerTag(6)) sortBy = cursor.integer();
+    else if (tag === integerTag(7)) serializable = cursor.integer() !== 0;
+    else if (tag === integerTag(8)) keysOnly = cursor.integer() !== 0;
+    else if (tag === integerTag(9)) countOnly = cursor.integer() !== 0;
+    else if (tag === integerTag(10)) minModRevision = cursor.integer();
+    else if (tag === integerTag(11)) maxModRevision = cursor.integer();
+    else if (tag === integerTag(12)) minCreateRevision = cursor.integer();
+    else if (tag === integerTag(13)) maxCreateRevision = cursor.integer();
+    else cursor.skip(tag & 7);
+  }
+  return {
+    kind: "range",
+    range: rangeOf(required(key), rangeEnd),
+    revision,
+    limit,
+    order: named(SORT_ORDERS, order),
+    sortBy: named(SORT_TARGETS, sortBy),
+    serializable,
+    countOnly,
+    keysOnly,
+    minModRevision,
+    maxModRevision,
+    minCreateRevision,
+    maxCreateRevision,
+  };
+}
+
+/** Decodes a PutRequest. */
+export function decodePut(cursor: MessageCursor): PutOperation {
+  let key = "";
+  let value = "";
+  let lease = NO_LEASE;
+  let wantsFormer = false;
+  let keepsValue = false;
+  let keepsLease = false;
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(1)) key = cursor.byteString();
+    else if (tag === bytesTag(2)) value = cursor.byteString();
+    else if (tag === integerTag(3)) lease = cursor.bigInteger();
+    else if (tag === integerTag(4)) wantsFormer = cursor.integer() !== 0;
+    else if (tag === integerTag(5)) keepsValue = cursor.integer() !== 0;
+    else if (tag === integerTag(6)) keepsLease = cursor.integer() !== 0;
+    else cursor.skip(tag & 7);
+  }
+  required(key);
+  if (keepsValue && value !== "") throw invalid("value is provided");
+  if (keepsLease && lease !== NO_LEASE) throw invalid("lease is provided");
+  return {
+    kind: "put",
+    key,
+    value: keepsValue ? null : value,
+    lease: keepsLease ? null : lease,
+    wantsFormer,
+  };
+}
+
+/** Decodes a DeleteRangeRequest. */
+export function decodeDelete(cursor: MessageCursor): DeleteOperation {
+  let key = "";
+  let rangeEnd = "";
+  let wantsFormer = false;
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(1)) key = cursor.byteString();
+    else if (tag === bytesTag(2)) rangeEnd = cursor.byteString();
+    else if (tag === integerTag(3)) wantsFormer = cursor.integer() !== 0;
+    else cursor.skip(tag & 7);
+  }
+  return { kind: "delete", range: rangeOf(required(key), rangeEnd), wantsFormer };
+}
+
+/**
+ * Decodes a TxnRequest. A transaction within another one may have as many operations as its parent leaves, which also limits
+ * how deep they can be.
+ */
+export function decodeTransaction(
+  cursor: MessageCursor,
+  maxOperations = MAX_OPERATIONS,
+  nesting = 0,
+): Transaction {
+  const compare: MessageCursor[] = [];
+  const success: MessageCursor[] = [];
+  const failure: MessageCursor[] = [];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(1)) compare.push(cursor.message());
+    else if (tag === bytesTag(2)) success.push(cursor.message());
+    else if (tag === bytesTag(3)) failure.push(cursor.message());
+    else cursor.skip(tag & 7);
+  }
+  const left = maxOperations - Math.max(compare.length, success.length, failure.length);
+  if (left < 0 || nesting > MAX_NESTING) throw invalid("too many operations in txn request");
+  return {
+    kind: "transaction",
+    compare: compare.map(decodeComparison),
+    success: success.map((operation) => decodeOperation(operation, left, nesting + 1)),
+    failure: failure.map((operation) => decodeOperation(operation, left, nesting + 1)),
+  };
+}
+
+function required(key: ByteString): ByteString {
+  if (key === "") throw invalid("key is not provided");
+  return key;
+}
+
+function decodeComparison(cursor: MessageCursor): Comparison {
+  let relation = 0;
+  let target = 0;
+  let key = "";
+  let rangeEnd = "";
+  const operands: (number | bigint | ByteString)[] = [0, 0, 0, "", NO_LEASE];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === integerTag(1)) relation = cursor.integer();
+    else if (tag === integerTag(2)) target = cursor.integer();
+    else if (tag === bytesTag(3)) key = cursor.byteString();
+    else if (tag === integerTag(4)) operands[0] = cursor.integer();
+    else if (tag === integerTag(5)) operands[1] = cursor.integer();
+    else if (tag === integerTag(6)) operands[2] = cursor.integer();
+    else if (tag === bytesTag(7)) operands[3] = cursor.byteString();
+    else if (tag === integerTag(8)) operands[4] = cursor.bigInteger();
+    else if (tag === bytesTag(64)) rangeEnd = cursor.byteString();
+    else cursor.skip(tag & 7);
+  }
+  const range = rangeOf(required(key), rangeEnd);
+  const field = COMPARED[target];
+  const comparedWith = RELATIONS[relation];
+  // etcd takes an unknown comparison for true.
+  if (field === undefined || comparedWith === undefined) throw invalid("unknown comparison in txn request");
+  return { range, field, relation: comparedWith, operand: operands[target] ?? 0 };
+}
+
+function named<Name>(names: readonly Name[], number: number): Name {
+  const name = names[number];
+  if (name === undefined) throw invalid("invalid sort option");
+  return name;
+}
+
+/** Returns an operation as a RequestOp. */
+export function encodeOperation(operation: Operation): Buffer {
+  writer.clear();
+  writeOperation(writer, operation);
+  return writer.toBuffer(0);
+}
+
+/** Writes an operation as a RequestOp. */
+export function writeOperation(out: MessageWriter, operation: Operation): void {
+  const before = out.byteLength;
+  writeRequest(out, operation);
+  out.beginField(OPERATION[operation.kind], before);
+}
+
+function writeRequest(out: MessageWriter, operation: Operation): void {
+  switch (operation.kind) {
+    case "put": {
+      const { key, value, lease, wantsFormer } = operation;
+      out.field(6, Number(lease === null));
+      out.field(5, Number(value === null));
+      out.field(4, Number(wantsFormer));
+      out.field(3, lease ?? NO_LEASE);
+      out.field(2, value ?? "");
+      return out.field(1, key);
+    }
+    case "delete":
+      out.field(3, Number(operation.wantsFormer));
+      return writeKeyRange(out, operation.range, 2, 1);
+    case "range":
+      return writeRange(out, operation);
+    case "transaction":
+      writeAll(out, 3, operation.failure, writeOperation);
+      writeAll(out, 2, operation.success, writeOperation);
+      return writeAll(out, 1, operation.compare, writeComparison);
+    default:
+      return unreachable(operation);
+  }
+}
+
+function writeAll<T>(
+  out: MessageWriter,
+  field: number,
+  items: readonly T[],
+  write: (out: MessageWriter, item: T) => void,
+): void {
+  for (let at = items.length - 1; at >= 0; at--) {
+    const before = out.byteLength;
+    write(out, items[at] as T);
+    out.beginField(field, before);
+  }
+}
+
+function writeRange(out: MessageWriter, operation: RangeOperation): void {
+  out.field(13, operation.maxCreateRevision);
+  out.field(12, operation.minCreateRevision);
+  out.field(11, operation.maxModRevision);
+  out.field(10, operation.minModRevision);
+  out.field(9, Number(operation.countOnly));
+  out.field(8, Number(operation.keysOnly));
+  out.field(7, Number(operation.serializable));
+  out.field(6, SORT_TARGETS.indexOf(operation.sortBy));
+  out.field(5, SORT_ORDERS.indexOf(operation.order));
+  out.field(4, operation.revision);
+  out.field(3, operation.limit);
+  writeKeyRange(out, operation.range, 2, 1);
+}
+
+function writeComparison(out: MessageWriter, { range, field, relation, operand }: Comparison): void {
+  const target = COMPARED.indexOf(field);
+  writeKeyRange(out, range, 64, 3);
+  out.field(OPERAND + target, operand);
+  out.field(2, target);
+  out.field(1, RELATIONS.indexOf(relation));
+}
+
+function writeKeyRange(out: MessageWriter, range: KeyRange, endField: number, keyField: number): void {
+  if (onlyKeyOf(range) === null) out.field(endField, range.end ?? TO_THE_END);
+  out.field(keyField, range.start);
+}

@@ -1,0 +1,213 @@
+/**
+ * Runs a transaction in three phases, so that a refused one changes nothing:
+ *
+ *   1. Compare, also in the transactions within it. All comparisons see the store as it was before.
+ *   2. Check the operations that were chosen.
+ *   3. Do them in their order. Ranges see the changes of the operations before them.
+ */
+import { unreachable } from "../../../base/assert.ts";
+import { onlyKeyOf } from "../key-range.ts";
+import { NO_LEASE, type LiveVersion, type Revision } from "../key-version.ts";
+import { exceedsImpliedLimit } from "../legacy/result-size.ts";
+import { readRange, revisionRefusal } from "./range-read.ts";
+import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
+import type { RevisionStore } from "../store/revision-store.ts";
+import { countAt } from "../store/store-queries.ts";
+import { VersionList } from "../store/version-list.ts";
+import type { VersionId } from "../store/version-table.ts";
+import type {
+  Comparison,
+  DeleteOperation,
+  DeleteResult,
+  Operation,
+  OperationResult,
+  PutOperation,
+  PutResult,
+  Transaction,
+  TransactionRefusal,
+  TransactionResult,
+} from "./transaction.ts";
+
+export interface Run {
+  readonly store: RevisionStore;
+  readonly pace: Pace;
+  /** For a transaction that only reads: its revision, which the caller pins. Infinity: it is the entry that is being applied. */
+  readonly revision: Revision;
+  /** null: the limit of 08cada9 applies. */
+  readonly maxResultKeys: number | null;
+}
+
+export type TransactionOutcome =
+  | { readonly kind: "done"; readonly result: TransactionResult }
+  | { readonly kind: "refused"; readonly why: TransactionRefusal };
+
+/** A transaction of which only the operations of one branch are left. */
+interface Decided {
+  readonly kind: "decided";
+  readonly succeeded: boolean;
+  readonly operations: readonly DecidedOperation[];
+}
+
+type Single = Exclude<Operation, Transaction>;
+type DecidedOperation = Single | Decided;
+
+/** The changes belong to the next revision. The caller must `commit` them. */
+export function* runTransaction(run: Run, transaction: Transaction): Steps<TransactionOutcome> {
+  const { store, maxResultKeys } = run;
+  const decided = yield* decide(run, transaction);
+  const readable = {
+    revision: Math.min(run.revision, store.revision),
+    compactedRevision: store.compactedRevision,
+  };
+  const operations = flattened(decided, []);
+  for (const operation of operations) {
+    const why =
+      operation.kind === "range"
+        ? revisionRefusal(readable, operation.revision)
+        : refusalOf(store, operation);
+    if (why !== null) return { kind: "refused", why };
+  }
+  const isTooLarge =
+    maxResultKeys === null
+      ? exceedsImpliedLimit(store, operations)
+      : maxResultKeys < Infinity &&
+        operations.some(returnsRange) &&
+        (yield* resultKeys(run, operations)) > maxResultKeys;
+  if (isTooLarge) return { kind: "refused", why: "resultTooLarge" };
+  if (operations.length > 1) store.counts.transactions += 1;
+  for (const { kind } of operations) if (kind === "range") store.counts.ranges += 1;
+  return { kind: "done", result: yield* perform(run, decided) };
+}
+
+/** Returns the oldest revision that a transaction names; Infinity if there is none. */
+export function oldestRevisionOf(operation: Operation): Revision {
+  if (operation.kind === "range") return operation.revision > 0 ? operation.revision : Infinity;
+  if (operation.kind !== "transaction") return Infinity;
+  return Math.min(...[...operation.success, ...operation.failure].map(oldestRevisionOf));
+}
+
+function* decide(run: Run, { compare, success, failure }: Transaction): Steps<Decided> {
+  let succeeded = true;
+  for (const comparison of compare) {
+    const key = onlyKeyOf(comparison.range);
+    if (key === null) succeeded = yield* isTrueOfRange(run, comparison);
+    else {
+      const version = run.store.at(key, run.revision);
+      succeeded = matches(version, comparison);
+      if (run.pace.spend(costOf(version, comparison))) yield;
+    }
+    if (!succeeded) break;
+  }
+  const operations: DecidedOperation[] = [];
+  for (const operation of succeeded ? success : failure) {
+    operations.push(operation.kind === "transaction" ? yield* decide(run, operation) : operation);
+  }
+  return { kind: "decided", succeeded, operations };
+}
+
+function* isTrueOfRange({ store, revision, pace }: Run, comparison: Comparison): Steps<boolean> {
+  let isEmpty = true;
+  for (const version of store.versionsAt(comparison.range, revision)) {
+    if (version !== null && !matches(version, comparison)) return false;
+    isEmpty &&= version === null;
+    if (pace.spend(costOf(version, comparison))) yield;
+  }
+  return !isEmpty || matches(null, comparison);
+}
+
+/** Returns what a comparison counts, in keys. */
+function costOf(version: LiveVersion | null, { field }: Comparison): number {
+  return field === "value" && version !== null ? 1 + version.valueLength / BYTES_PER_KEY : 1;
+}
+
+function matches(version: LiveVersion | null, { field, relation, operand }: Comparison): boolean {
+  if (version === null && field === "value") return false;
+  const value = version?.[field] ?? (field === "lease" ? NO_LEASE : 0);
+  switch (relation) {
+    case "equal":
+      return value === operand;
+    case "notEqual":
+      return value !== operand;
+    case "greater":
+      return value > operand;
+    case "less":
+      return value < operand;
+    default:
+      return unreachable(relation);
+  }
+}
+
+function flattened({ operations }: Decided, found: Single[]): Single[] {
+  for (const operation of operations) {
+    if (operation.kind === "decided") flattened(operation, found);
+    else found.push(operation);
+  }
+  return found;
+}
+
+function refusalOf(
+  store: RevisionStore,
+  operation: PutOperation | DeleteOperation,
+): TransactionRefusal | null {
+  if (operation.kind === "delete") return null;
+  const { key, value, lease } = operation;
+  if (lease !== null && lease !== NO_LEASE && !store.leases.has(lease)) return "leaseNotFound";
+  return (value === null || lease === null) && store.get(key) === null ? "keyNotFound" : null;
+}
+
+function returnsRange(operation: Single): boolean {
+  if (operation.kind === "put" || onlyKeyOf(operation.range) !== null) return false;
+  return operation.kind === "range" ? !operation.countOnly : operation.wantsFormer;
+}
+
+/** Returns how many keys the ranges of the result can have, by the store before the transaction. Single keys do not count. */
+function* resultKeys({ store, revision, pace }: Run, operations: readonly Single[]): Steps<number> {
+  let sum = 0;
+  for (const operation of operations) {
+    if (operation.kind === "put" || !returnsRange(operation)) continue;
+    const isRange = operation.kind === "range";
+    const at = isRange && operation.revision > 0 ? operation.revision : Math.min(revision, store.revision);
+    const count = yield* countAt(store, operation.range, at, pace);
+    sum += isRange && operation.limit > 0 ? Math.min(count, operation.limit) : count;
+  }
+  return sum;
+}
+
+function* perform(run: Run, { succeeded, operations }: Decided): Steps<TransactionResult> {
+  const { store, pace, revision } = run;
+  const results: OperationResult[] = [];
+  for (const operation of operations) {
+    if (operation.kind === "decided") results.push(yield* perform(run, operation));
+    else if (operation.kind === "put") results.push(put(store, operation));
+    else if (operation.kind === "delete") results.push(yield* deleteRange(run, operation));
+    else results.push(yield* readRange(store, operation, Math.min(revision, store.reachedRevision), pace));
+    if (pace.spend(4)) yield;
+  }
+  return { kind: "transaction", succeeded, results };
+}
+
+function put(store: RevisionStore, { key, value, lease, wantsFormer }: PutOperation): PutResult {
+  const former = wantsFormer || value === null || lease === null ? store.at(key, Infinity) : null;
+  store.put(key, value ?? former?.value ?? "", lease ?? former?.lease ?? NO_LEASE);
+  const ids = wantsFormer && former !== null ? [former.id] : [];
+  return {
+    kind: "put",
+    revision: store.reachedRevision,
+    former: new VersionList(store, ids),
+  };
+}
+
+function* deleteRange({ store, pace }: Run, { range, wantsFormer }: DeleteOperation): Steps<DeleteResult> {
+  const ids: VersionId[] = [];
+  let count = 0;
+  yield* store.deleteRange(range, pace, (former) => {
+    count += 1;
+    if (wantsFormer) ids.push(former);
+  });
+  return {
+    kind: "delete",
+    revision: store.reachedRevision,
+    count,
+    former: new VersionList(store, ids),
+  };
+}

@@ -1,0 +1,39 @@
+/** What follows from the hashes that members had at one index (D3, D4). */
+import { CORRUPT, WHOLE_CLUSTER, type Alarm, type InfoChange } from "../../kv/cluster-info.ts";
+import type { Configuration } from "../../raft/configuration.ts";
+import type { LogIndex, ServerId } from "../../raft/entry.ts";
+import { smallIdOf } from "../../storage/member-ids.ts";
+
+/** In the log, alarms name members by their small ids. */
+export function alarmMemberOf(id: ServerId): string {
+  return String(smallIdOf(id));
+}
+
+/** `hashes` lacks the members that did not answer. Alarms that a client has activated are never ended. */
+export function alarmChanges(
+  index: LogIndex,
+  hashes: ReadonlyMap<ServerId, string>,
+  configuration: Configuration,
+  alarms: readonly Alarm[],
+): readonly InfoChange[] {
+  const active = new Map(alarms.filter(({ type }) => type === CORRUPT).map((alarm) => [alarm.member, alarm]));
+  const alarmOf = (member: string): Alarm =>
+    active.get(member) ?? { member, type: CORRUPT, isAutomatic: true };
+  const voters = configuration.filter(({ voter }) => voter);
+  const votes = voters.flatMap(({ id }) => hashes.get(id) ?? []);
+  const hash = votes.find((vote) => 2 * votes.filter((other) => other === vote).length > voters.length);
+  if (hash === undefined) {
+    const isNew = new Set(votes).size > 1 && !active.has(WHOLE_CLUSTER);
+    return isNew ? [{ kind: "alarm", alarm: alarmOf(WHOLE_CLUSTER), isActive: true }] : [];
+  }
+  const unconfirmed = configuration.map(({ id }) => id).filter((id) => hashes.get(id) !== hash);
+  const ended = [...active.values()].filter(
+    ({ member, isAutomatic }) => isAutomatic === true && !unconfirmed.map(alarmMemberOf).includes(member),
+  );
+  const raised = unconfirmed.filter((id) => hashes.has(id)).map((id) => alarmOf(alarmMemberOf(id)));
+  const majority = { index, hash };
+  return [
+    ...raised.map((alarm): InfoChange => ({ kind: "alarm", alarm: { ...alarm, majority }, isActive: true })),
+    ...ended.map((alarm): InfoChange => ({ kind: "alarm", alarm, isActive: false })),
+  ];
+}

@@ -1,0 +1,143 @@
+/**
+ * The leader compares the states of all members from time to time (D2). A round writes nothing to the log unless an alarm changes.
+ *
+ *   1. It names the last index of its log. Nobody has applied more, so each member can hash its state there (state-hasher.ts).
+ *   2. It asks until each member has answered with its hash, is silent, or had passed the index when the request arrived.
+ *   3. It raises and ends alarms (corruption-alarms.ts). A member stops when it applies an alarm that proves it wrong.
+ */
+import type { Command } from "../../kv/commands/command.ts";
+import type { ServerId, Term } from "../../raft/entry.ts";
+import type { Timer } from "../clock.ts";
+import { alarmChanges, alarmMemberOf } from "./corruption-alarms.ts";
+import type { NodeContext } from "../node-parts.ts";
+import type { HashState, PeerReply } from "../peer-message.ts";
+import type { StateHasher } from "./state-hasher.ts";
+
+const POLL_MS = 250;
+const IDLE_POLL_MS = 1000;
+/** A member that cannot catch up must not delay the result for ever. It gets this long, and four times as long as the first one. */
+const PATIENCE_MS = 10_000;
+/** How often a round that a member has missed is repeated before the next one is due. */
+const MAX_REPEATS = 3;
+/** Only tells whether a member runs and has applied something. */
+const PROBE: HashState = { kind: "hashState", index: 0, round: 0 };
+
+interface Round {
+  readonly request: HashState;
+  readonly term: Term;
+  readonly sinceMs: number;
+  readonly pending: Set<ServerId>;
+  readonly hashes: Map<ServerId, string>;
+  deadlineMs: number;
+  isMissed: boolean;
+}
+
+export class CorruptionCheck {
+  readonly #node: NodeContext;
+  readonly #hasher: StateHasher;
+  readonly #propose: (command: Command) => unknown;
+  readonly #intervalMs: number;
+  #timer: Timer | null = null;
+  #round: Round | null = null;
+  #rounds = 0;
+  #repeats = 0;
+  #dueMs: number;
+
+  constructor(node: NodeContext, hasher: StateHasher, propose: (command: Command) => unknown) {
+    this.#node = node;
+    this.#hasher = hasher;
+    this.#propose = propose;
+    this.#intervalMs = node.corruptCheckMs ?? 0;
+    this.#dueMs = node.clock.nowMs() + this.#intervalMs;
+  }
+
+  start(): void {
+    if (this.#intervalMs === 0) return;
+    const idleMs = Math.max(POLL_MS, Math.min(this.#intervalMs, IDLE_POLL_MS));
+    this.#timer = this.#node.clock.setTimer(this.#round === null ? idleMs : POLL_MS, () => {
+      this.#poll();
+      this.start();
+    });
+  }
+
+  stop(): void {
+    this.#timer?.cancel();
+  }
+
+  #poll(): void {
+    const { raft, machine, clock } = this.#node;
+    const { role, currentTerm } = raft.status();
+    if (role !== "leader" || this.#round?.term !== currentTerm) this.#round = null;
+    if (role !== "leader" || machine.clusterInfo.version < 2) return;
+    const round = this.#round;
+    if (round === null) {
+      if (clock.nowMs() >= this.#dueMs) this.#begin();
+      else this.#probeAlarmed();
+    } else if (round.pending.size > 0 && clock.nowMs() < round.deadlineMs) this.#ask(round);
+    else this.#end(round);
+  }
+
+  #begin(): void {
+    const { raft, clock, machine } = this.#node;
+    const { lastLogIndex, currentTerm, configuration } = raft.status();
+    if (configuration.length === 1 && !machine.clusterInfo.alarms.some((alarm) => alarm.isAutomatic)) return;
+    this.#rounds += 1;
+    this.#round = {
+      request: { kind: "hashState", index: lastLogIndex, round: this.#rounds },
+      term: currentTerm,
+      sinceMs: clock.nowMs(),
+      pending: new Set(configuration.map(({ id }) => id)),
+      hashes: new Map(),
+      deadlineMs: Infinity,
+      isMissed: false,
+    };
+    this.#ask(this.#round);
+  }
+
+  #ask(round: Round): void {
+    const { transport, raftOptions } = this.#node;
+    for (const id of round.pending) {
+      if (id === raftOptions.id) this.#answered(round, id, this.#hasher.handle(round.request));
+      else transport.send(id, round.request, (reply) => this.#answered(round, id, reply));
+    }
+  }
+
+  #answered(round: Round, id: ServerId, reply: PeerReply | null): void {
+    if (reply?.kind !== "hashStateReply" || reply.isPast) {
+      if (round.pending.delete(id) && reply !== null) round.isMissed = true;
+    } else if (reply.hash !== "") {
+      round.pending.delete(id);
+      round.hashes.set(id, reply.hash);
+      const nowMs = this.#node.clock.nowMs();
+      round.deadlineMs = Math.min(round.deadlineMs, nowMs + PATIENCE_MS + 4 * (nowMs - round.sinceMs));
+    }
+  }
+
+  #end({ request: { index }, hashes, isMissed }: Round): void {
+    const { raft, machine, clock, onEvent } = this.#node;
+    this.#round = null;
+    this.#repeats = isMissed && this.#repeats < MAX_REPEATS ? this.#repeats + 1 : 0;
+    this.#dueMs = clock.nowMs() + (this.#repeats > 0 ? 0 : this.#intervalMs);
+    const kind = new Set(hashes.values()).size > 1 ? "statesDiffer" : "statesEqual";
+    onEvent({ kind, index, hashes: Array.from(hashes, ([id, hash]) => `${id}=${hash}`) });
+    const changes = alarmChanges(index, hashes, raft.status().configuration, machine.clusterInfo.alarms);
+    // The next round finds again what is not committed.
+    for (const change of changes) this.#propose({ kind: "clusterInfo", change, request: null, routed: null });
+  }
+
+  /** A member with an alarm that runs again or was removed is not left waiting for the next round. */
+  #probeAlarmed(): void {
+    const { raft, machine, transport } = this.#node;
+    const { id, configuration } = raft.status();
+    for (const { member, majority, isAutomatic } of machine.clusterInfo.alarms) {
+      if (majority === undefined || isAutomatic !== true) continue;
+      const named = configuration.find((each) => alarmMemberOf(each.id) === member);
+      if (named === undefined || named.id === id) this.#dueMs = 0;
+      else {
+        transport.send(named.id, PROBE, (reply) => {
+          if (reply?.kind === "hashStateReply" && reply.isPast) this.#dueMs = 0;
+        });
+      }
+    }
+  }
+}

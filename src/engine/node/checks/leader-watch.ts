@@ -1,0 +1,91 @@
+/**
+ * Tells the core when the leader's process is evidently gone, so that a crash does not cost an election timeout (E12).
+ *
+ * A follower holds an idle connection to its leader. The system closes it when the process ends, but not when the process
+ * is slow or paused. The evidence is one of these:
+ *
+ *   - The connection has just closed, and a new one is refused.
+ *   - The connection has closed, and the server answers that it does not lead. It has restarted.
+ *   - A connection is refused, and a heartbeat is overdue. A refusal alone proves nothing: a firewall or a full port may
+ *     refuse all followers of every new leader.
+ */
+import type { ServerId, Term } from "../../raft/entry.ts";
+import type { RaftOptions } from "../../raft/options.ts";
+import type { NodeContext } from "../node-parts.ts";
+import type { ConnectionEnd, Transport } from "../transport.ts";
+
+/** The pause between attempts to connect while the leader sends heartbeats. */
+const RETRY_MS = 1000;
+
+interface Watched {
+  readonly id: ServerId;
+  readonly term: Term;
+  /** Closes the connection; null: there is none. */
+  close: (() => void) | null;
+  openedTick: number;
+  closedTick: number;
+}
+
+interface Parts extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
+  readonly raftOptions: Pick<RaftOptions, "heartbeatTicks">;
+  readonly transport: Pick<Transport, "hold" | "send">;
+}
+
+export class LeaderWatch {
+  readonly #parts: Parts;
+  #watched: Watched | null = null;
+  #nowTick = 0;
+
+  constructor(parts: Parts) {
+    this.#parts = parts;
+  }
+
+  tick(): void {
+    this.#nowTick += 1;
+    const { id, leaderId, currentTerm: term } = this.#parts.raft.status();
+    if (leaderId === id || this.#watched?.term !== term) this.stop();
+    if (leaderId === null || leaderId === id) return;
+    this.#watched ??= { id: leaderId, term, close: null, openedTick: -Infinity, closedTick: -Infinity };
+    const watched = this.#watched;
+    const isDue = (this.#nowTick - watched.openedTick) * this.#parts.tickMs >= RETRY_MS;
+    if (watched.close === null && (isDue || this.#isSuspect(watched))) this.#connect(watched);
+  }
+
+  stop(): void {
+    this.#watched?.close?.();
+    this.#watched = null;
+  }
+
+  /**
+   * Returns whether a refusal counts as evidence. It does for a few ticks after the connection has closed, because the
+   * last messages of a dead leader may arrive after the first refusal, and make the core follow it again.
+   */
+  #isSuspect({ closedTick }: Watched): boolean {
+    const { raft, raftOptions } = this.#parts;
+    const overdueTicks = raftOptions.heartbeatTicks + 2;
+    return this.#nowTick - closedTick < overdueTicks || raft.silentTicks >= overdueTicks;
+  }
+
+  #connect(watched: Watched): void {
+    watched.openedTick = this.#nowTick;
+    watched.close = this.#parts.transport.hold(watched.id, (end) => this.#ended(watched, end));
+  }
+
+  #ended(watched: Watched, end: ConnectionEnd): void {
+    watched.close = null;
+    if (end === "refused" && this.#isSuspect(watched)) this.#report(watched);
+    if (end !== "closed") return;
+    watched.closedTick = this.#nowTick;
+    // At most one attempt per tick, in case the leader closes every connection at once.
+    if (watched.openedTick < this.#nowTick) this.#connect(watched);
+    this.#parts.transport.send(watched.id, { kind: "readIndex" }, (reply) => {
+      if (reply?.kind === "readIndexReply" && reply.readIndex === null) this.#report(watched);
+    });
+  }
+
+  #report(watched: Watched): void {
+    if (this.#watched !== watched) return;
+    this.#parts.raft.leaderGone(watched.id, watched.term);
+    this.#parts.wake();
+  }
+}

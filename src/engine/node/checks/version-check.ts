@@ -1,0 +1,112 @@
+/**
+ * Raises the cluster version, and stops a program that is too old for it.
+ *
+ * A leader that supports more than the cluster version asks all members in rounds. No answer outlives its round, because a member
+ * can go back to an older program (V2). A follower asks a leader once: it might be unable to decode the entries or the snapshot
+ * that have the version (V4). Later the version cannot rise without it.
+ */
+import { SUPPORTED_VERSION, tooOld } from "../../kv/cluster-version.ts";
+import type { Command } from "../../kv/commands/command.ts";
+import type { LogIndex, ServerId } from "../../raft/entry.ts";
+import type { RaftStatus } from "../../raft/raft.ts";
+import type { NodeContext } from "../node-parts.ts";
+import type { VersionsReply } from "../peer-message.ts";
+
+const PAUSE_MS = 250;
+/** After a longer round, as when the leader was paused, the first answers may be outdated. */
+const MAX_ROUND_MS = 2000;
+
+export class VersionCheck {
+  readonly #node: NodeContext;
+  readonly #propose: (command: Command) => Promise<unknown>;
+  #isBusy = false;
+  #notBeforeMs = 0;
+  #hasLeaderAnswered = false;
+  #loggedVersion: number;
+  /** The commit index in the previous round. */
+  #earlierCommit: LogIndex = 0;
+
+  constructor(node: NodeContext, propose: (command: Command) => Promise<unknown>) {
+    this.#node = node;
+    this.#propose = propose;
+    this.#loggedVersion = node.machine.clusterInfo.version;
+  }
+
+  get #supported(): number {
+    return this.#node.supportedVersion?.() ?? SUPPORTED_VERSION;
+  }
+
+  reply(): VersionsReply {
+    const { clusterInfo, appliedIndex } = this.#node.machine;
+    return { kind: "versionsReply", cluster: clusterInfo.version, supported: this.#supported, appliedIndex };
+  }
+
+  /** Stops the node, and returns true, if this program does not support the cluster version. */
+  stopsAt(version: number): boolean {
+    const error = tooOld(version, this.#supported);
+    if (error !== null) this.#node.fail(error);
+    return error !== null;
+  }
+
+  /** Called in every turn. */
+  update(status: RaftStatus): void {
+    const { machine, onEvent } = this.#node;
+    const { version } = machine.clusterInfo;
+    if (version > this.#loggedVersion) onEvent({ kind: "clusterVersionRaised", version });
+    this.#loggedVersion = version;
+    const { role, leaderId, noopIndex } = status;
+    if (role !== "leader") {
+      if (!this.#hasLeaderAnswered && leaderId !== null) this.#run(() => this.#askLeader(leaderId));
+    } else if (version < this.#supported && noopIndex !== null && machine.appliedIndex >= noopIndex) {
+      this.#run(() => this.#round(status, noopIndex));
+    }
+  }
+
+  #run(step: () => Promise<void>): void {
+    const { clock, fail } = this.#node;
+    if (this.#isBusy || clock.nowMs() < this.#notBeforeMs) return;
+    this.#isBusy = true;
+    this.#notBeforeMs = clock.nowMs() + PAUSE_MS;
+    step().then(() => (this.#isBusy = false), fail);
+  }
+
+  async #askLeader(leaderId: ServerId): Promise<void> {
+    const reply = await this.#ask(leaderId);
+    this.#hasLeaderAnswered = reply !== null && !this.stopsAt(reply.cluster);
+  }
+
+  async #round(before: RaftStatus, noopIndex: LogIndex): Promise<void> {
+    const { raft, machine, clock } = this.#node;
+    const { configuration, configurationIndex, commitIndex, currentTerm } = before;
+    // The removal of an old member can be undone until it is committed.
+    if (configurationIndex > commitIndex) return;
+    // A member that does not keep up with its new program must still be able to go back.
+    const needed = Math.max(noopIndex - 1, this.#earlierCommit);
+    this.#earlierCommit = commitIndex;
+    const sinceMs = clock.nowMs();
+    const replies = await Promise.all(configuration.map(({ id }) => this.#ask(id)));
+    const version = Math.min(
+      this.#supported,
+      ...replies.map((reply) => (reply !== null && reply.appliedIndex >= needed ? reply.supported : 0)),
+    );
+    const now = raft.status();
+    if (now.currentTerm !== currentTerm || now.configurationIndex !== configurationIndex) return;
+    if (clock.nowMs() - sinceMs > MAX_ROUND_MS || version <= machine.clusterInfo.version) return;
+    await this.#propose({
+      kind: "clusterInfo",
+      change: { kind: "version", version },
+      request: null,
+      routed: null,
+    });
+  }
+
+  #ask(id: ServerId): Promise<VersionsReply | null> {
+    const { transport, raftOptions } = this.#node;
+    if (id === raftOptions.id) return Promise.resolve(this.reply());
+    return new Promise((resolve) => {
+      transport.send(id, { kind: "versions" }, (reply) =>
+        resolve(reply?.kind === "versionsReply" ? reply : null),
+      );
+    });
+  }
+}

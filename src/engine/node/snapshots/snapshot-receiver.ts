@@ -1,0 +1,221 @@
+/**
+ * Receives snapshots from leaders, while the server continues:
+ *
+ *   1. Append each chunk to a file.
+ *   2. When the file is complete: make it durable, check it, and read the state.
+ *   3. Pass an InstallSnapshot request to the core. If the core installs the snapshot, the driver takes over the state.
+ *
+ * Nothing changes before step 3. So a crash, a broken transfer or a damaged file leaves this server as it was (S4).
+ *
+ * One snapshot is received at a time. A chunk of a newer snapshot, or from a later leader, replaces an older one. A chunk
+ * of the same snapshot continues it, whichever leader sends it (S6).
+ */
+import { assert } from "../../../base/assert.ts";
+import { describeError, RaftKvError } from "../../../base/errors.ts";
+import type { KvState } from "../../kv/state/kv-state.ts";
+import type { Configuration } from "../../raft/configuration.ts";
+import type { LogIndex, Term } from "../../raft/entry.ts";
+import type { InstallSnapshot, Reply } from "../../raft/message.ts";
+import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { isSameSnapshot, type SnapshotContent, type IncomingSnapshot } from "../../storage/storage.ts";
+import { CancellableWaits } from "./cancellable-waits.ts";
+import type { NodeContext } from "../node-parts.ts";
+import type { SnapshotChunk, SnapshotChunkReply } from "../peer-message.ts";
+
+/** Each leader sends one chunk at a time, so more than a few are a mistake. */
+export const MAX_WAITING_CHUNKS = 8;
+
+/** The pause after a snapshot for which there was no disk space: the log needs what is left. */
+const RETRY_AFTER_MS = 2000;
+
+/** The snapshot that is being received. */
+interface Incoming {
+  readonly file: IncomingSnapshot;
+  /** The latest term in which a leader sent it. */
+  term: Term;
+}
+
+export class SnapshotReceiver {
+  readonly #node: NodeContext;
+  /** Passes a request to the core, and resolves to the core's reply. */
+  readonly #askCore: (request: InstallSnapshot) => Promise<Reply>;
+  readonly #waits = new CancellableWaits();
+  /** The last step in the queue. Never rejects. */
+  #lastStep: Promise<unknown> = Promise.resolve();
+  #waitingChunks = 0;
+  #incoming: Incoming | null = null;
+  /** The content that was passed to the core in step 3. */
+  #offered: SnapshotContent | null = null;
+  /** The index of the last snapshot that the core has installed. */
+  #installedIndex: LogIndex = 0;
+  #notBeforeMs = 0;
+
+  constructor(node: NodeContext, askCore: (request: InstallSnapshot) => Promise<Reply>) {
+    this.#node = node;
+    this.#askCore = askCore;
+  }
+
+  /**
+   * Resolves when the chunk is written; for the last one, when the snapshot is installed and durable. Rejects with
+   * RaftKvError "unavailable" when the server stops, and with "overloaded" or "diskFull".
+   */
+  handle(chunk: SnapshotChunk): Promise<SnapshotChunkReply> {
+    if (this.#waitingChunks >= MAX_WAITING_CHUNKS) {
+      return Promise.reject(new RaftKvError("overloaded", "too many chunks of snapshots wait"));
+    }
+    this.#waitingChunks += 1;
+    return this.#enqueue(() => this.#receive(chunk)).finally(() => (this.#waitingChunks -= 1));
+  }
+
+  /** Returns the state of the snapshot that the core has installed. */
+  takeState(position: SnapshotPosition): KvState {
+    const offered = this.#offered;
+    assert(
+      offered !== null &&
+        offered.info.position.index === position.index &&
+        offered.info.position.term === position.term,
+      `the core installs snapshot ${position.index}, which it was not given`,
+    );
+    this.#offered = null;
+    this.#incoming = null;
+    this.#installedIndex = position.index;
+    return offered.state;
+  }
+
+  /** Drops the snapshot if the log has arrived in the meantime. Called in every turn. */
+  update(): void {
+    if (this.#incoming === null || this.#waitingChunks > 0 || !this.#isNeedless(this.#incoming)) return;
+    this.#enqueue(async () => {
+      if (this.#incoming !== null && this.#isNeedless(this.#incoming)) await this.#abandon();
+    }).catch((error: unknown) => this.#node.fail(error));
+  }
+
+  /** Resolves when this object no longer uses the store. */
+  async stop(): Promise<void> {
+    this.#waits.cancel();
+    await this.#enqueue(() => this.#abandon());
+  }
+
+  /** Runs `step` after all earlier steps. */
+  #enqueue<T>(step: () => Promise<T>): Promise<T> {
+    const result = this.#lastStep.then(step);
+    this.#lastStep = result.catch(() => null);
+    return result;
+  }
+
+  async #receive(chunk: SnapshotChunk): Promise<SnapshotChunkReply> {
+    const { raft, clock } = this.#node;
+    if (this.#waits.isCancelled) throw stopping();
+    if (chunk.term < raft.status().currentTerm) return this.#reply(0);
+    // The core can answer without the snapshot (S3).
+    if (this.#hasEntry(chunk.info.position)) return this.#offer(chunk, []);
+    if (clock.nowMs() < this.#notBeforeMs)
+      throw new RaftKvError("diskFull", "no disk space for a snapshot; retry later");
+    try {
+      const file = await this.#fileFor(chunk);
+      if (file === null) return this.#reply(0);
+      if (chunk.offset === file.size && chunk.data.length > 0) await file.append(chunk.data);
+      if (file.size < file.info.totalBytes) return this.#reply(file.size);
+      return await this.#finish(chunk, file);
+    } catch (error) {
+      return this.#handleError(chunk, error);
+    }
+  }
+
+  /** Returns null for a late chunk of a snapshot that another one has replaced. */
+  async #fileFor({ info, term, leaderId }: SnapshotChunk): Promise<IncomingSnapshot | null> {
+    const { store, onEvent } = this.#node;
+    if ((store.snapshotInfo?.position.index ?? 0) < this.#installedIndex) {
+      throw new RaftKvError("overloaded", "another snapshot is being installed; retry later");
+    }
+    const incoming = this.#incoming;
+    if (incoming !== null) {
+      if (isSameSnapshot(incoming.file.info, info)) {
+        incoming.term = Math.max(incoming.term, term);
+        return incoming.file;
+      }
+      const isOlder = info.position.index < incoming.file.info.position.index;
+      if (term < incoming.term || (term === incoming.term && isOlder)) return null;
+      await this.#abandon();
+    }
+    const file = await store.receiveSnapshot(info);
+    this.#incoming = { file, term };
+    onEvent({ kind: "snapshotReceiving", from: leaderId, index: info.position.index });
+    return file;
+  }
+
+  async #finish(chunk: SnapshotChunk, file: IncomingSnapshot): Promise<SnapshotChunkReply> {
+    const content = await file.finish();
+    this.#offered = content;
+    try {
+      return await this.#offer(chunk, content.configuration);
+    } finally {
+      // If takeState was not called, the core did not need the snapshot.
+      if (this.#offered !== null) await this.#abandon();
+      this.#offered = null;
+    }
+  }
+
+  /** Passes the snapshot to the core. `configuration` is empty for one that is not needed, and was not read. */
+  async #offer(
+    { term, leaderId, info }: SnapshotChunk,
+    configuration: Configuration,
+  ): Promise<SnapshotChunkReply> {
+    const snapshot = info.position;
+    const request = { kind: "installSnapshot", term, leaderId, snapshot, configuration } as const;
+    const reply = await this.#waits.until<Reply>((done) => void this.#ask(request, done));
+    if (reply === null) throw stopping();
+    assert(reply.kind === "installSnapshotReply", "a reply of another kind");
+    return {
+      kind: "snapshotChunkReply",
+      term: reply.term,
+      nextOffset: reply.success ? info.totalBytes : 0,
+      installed: reply.success,
+    };
+  }
+
+  async #ask(request: InstallSnapshot, done: (reply: Reply) => void): Promise<void> {
+    done(await this.#askCore(request));
+  }
+
+  /** Drops a damaged snapshot, and asks for it again from the start. Also drops one for which there is no disk space. */
+  async #handleError({ leaderId }: SnapshotChunk, error: unknown): Promise<SnapshotChunkReply> {
+    const { clock, onEvent, fail } = this.#node;
+    const code = error instanceof RaftKvError ? error.code : null;
+    if (code === "overloaded" || code === "unavailable") throw error;
+    if (code !== "diskFull" && code !== "corruption" && code !== "failedPrecondition") {
+      fail(error);
+      throw stopping();
+    }
+    onEvent({ kind: "snapshotRefused", from: leaderId, why: describeError(error) });
+    await this.#abandon();
+    if (code !== "diskFull") return this.#reply(0);
+    this.#notBeforeMs = clock.nowMs() + RETRY_AFTER_MS;
+    throw error;
+  }
+
+  #reply(nextOffset: number): SnapshotChunkReply {
+    const { currentTerm: term } = this.#node.raft.status();
+    return { kind: "snapshotChunkReply", term, nextOffset, installed: false };
+  }
+
+  async #abandon(): Promise<void> {
+    const incoming = this.#incoming;
+    this.#incoming = null;
+    await incoming?.file.abandon();
+  }
+
+  #isNeedless({ file }: Incoming): boolean {
+    return this.#hasEntry(file.info.position);
+  }
+
+  /** Returns whether the entry is committed on this server, or in its log. Then it does not need the snapshot. */
+  #hasEntry({ index, term }: SnapshotPosition): boolean {
+    const { raft } = this.#node;
+    return index <= raft.status().commitIndex || raft.termAt(index) === term;
+  }
+}
+
+function stopping(): RaftKvError {
+  return new RaftKvError("unavailable", "the server is stopping");
+}

@@ -1,0 +1,177 @@
+/**
+ * Sends snapshots to followers, for the InstallSnapshot requests of the core. The file goes out in chunks, one at a time,
+ * and the follower says where the next chunk begins. So a broken transfer resumes, even after a new request of the core,
+ * as long as the snapshot is the same.
+ *
+ * If the disk still has the entries that the follower lacks, those go out instead (old-entries.ts).
+ *
+ * The core gets one reply for the whole transfer: when the follower has installed the snapshot, or knows a later term. It
+ * gets none if this server does not lead any more, has a newer snapshot, or the follower makes no progress. Then the core
+ * sends another request.
+ */
+import { assert } from "../../../base/assert.ts";
+import { describeError, RaftKvError } from "../../../base/errors.ts";
+import type { ServerId, Term } from "../../raft/entry.ts";
+import type { InstallSnapshot, InstallSnapshotReply } from "../../raft/message.ts";
+import type { SnapshotSource } from "../../storage/storage.ts";
+import { CancellableWaits } from "./cancellable-waits.ts";
+import type { NodeContext } from "../node-parts.ts";
+import { sendOldEntries } from "./old-entries.ts";
+import type { PeerReply, SnapshotChunk, SnapshotChunkReply } from "../peer-message.ts";
+
+/** A transfer is given up after this many messages in a row without progress. */
+const MAX_SETBACKS = 5;
+/** The pause after the first of them. It doubles with each one. */
+const FIRST_PAUSE_MS = 50;
+
+/** A chunk takes a slow link only for a moment. */
+const MIN_CHUNKS_PER_SECOND = 32;
+
+const NO_DATA = new Uint8Array(0);
+
+interface Transfer {
+  readonly to: ServerId;
+  readonly request: InstallSnapshot;
+  done: Promise<void>;
+}
+
+export class SnapshotSender {
+  readonly #node: NodeContext;
+  readonly #waits = new CancellableWaits();
+  /** The latest transfer to each follower. The one before it may be about to end. */
+  readonly #transfers = new Map<ServerId, Transfer>();
+  /** When the next chunk may be sent, so that all transfers together keep to `transferBytesPerSecond` (S6). */
+  #nextChunkMs = 0;
+
+  constructor(node: NodeContext) {
+    this.#node = node;
+  }
+
+  /** Begins a transfer. Calls `settle` once, later: with the core's reply, or with null if there is none. */
+  send(to: ServerId, request: InstallSnapshot, settle: (reply: InstallSnapshotReply | null) => void): void {
+    const previous = this.#transfers.get(to)?.done;
+    const transfer: Transfer = { to, request, done: Promise.resolve() };
+    transfer.done = this.#run(transfer, previous).then(settle);
+    this.#transfers.set(to, transfer);
+  }
+
+  /** Resolves when this object no longer uses the store. */
+  async stop(): Promise<void> {
+    this.#waits.cancel();
+    await Promise.all([...this.#transfers.values()].map(({ done }) => done));
+  }
+
+  /** Waits for the previous transfer to the same follower to end. Never rejects. */
+  async #run(transfer: Transfer, previous: Promise<void> | undefined): Promise<InstallSnapshotReply | null> {
+    await previous;
+    try {
+      return await this.#transfer(transfer);
+    } catch (error) {
+      // This server's own state does not depend on the snapshot file: the server continues if it cannot be read.
+      if (error instanceof RaftKvError) {
+        this.#node.onEvent({ kind: "snapshotUnreadable", to: transfer.to, why: describeError(error) });
+      } else {
+        this.#node.fail(error);
+      }
+      return null;
+    } finally {
+      if (this.#transfers.get(transfer.to) === transfer) this.#transfers.delete(transfer.to);
+    }
+  }
+
+  async #transfer(transfer: Transfer): Promise<InstallSnapshotReply | null> {
+    const { to, request } = transfer;
+    if (!this.#mayContinue(request)) return null;
+    const source = await this.#node.store.openSnapshot();
+    if (source === null) return null;
+    try {
+      const { index, term } = source.info.position;
+      // The core switches to a new snapshot slightly before the store does. If they disagree, the core asks again.
+      if (index !== request.snapshot.index || term !== request.snapshot.term) return null;
+      if (this.#node.store.snapshotFile?.hasKeys === false) {
+        const sent = await sendOldEntries(this.#node, to, request, {
+          waits: this.#waits,
+          maxBytes: this.#chunkBytes(),
+          mayContinue: () => this.#mayContinue(request),
+          pace: (bytes) => this.#pause(this.#reserve(bytes)),
+        });
+        if (sent !== "unavailable") return sent === "done" ? replyOf(request.term, true) : null;
+      }
+      this.#node.onEvent({ kind: "snapshotSending", to, index });
+      return await this.#sendChunks(transfer, source);
+    } finally {
+      await source.close();
+    }
+  }
+
+  async #sendChunks(transfer: Transfer, source: SnapshotSource): Promise<InstallSnapshotReply | null> {
+    const { to, request } = transfer;
+    const { term, leaderId, snapshot } = request;
+    const { info } = source;
+    const chunkBytes = this.#chunkBytes();
+    let [offset, furthest, setbacks] = [0, 0, 0];
+    // At first, and after a lost message, only the follower knows how much it has.
+    let asks = true;
+    while (setbacks < MAX_SETBACKS && this.#mayContinue(request)) {
+      const data = asks ? NO_DATA : await source.read(offset, chunkBytes);
+      const reply = await this.#exchange(to, { kind: "snapshotChunk", term, leaderId, info, offset, data });
+      if (reply !== null && reply.term > term) return replyOf(reply.term, false);
+      if (reply?.installed === true) {
+        this.#node.onEvent({ kind: "snapshotSent", to, index: snapshot.index });
+        return replyOf(term, true);
+      }
+      const hasAsked = asks;
+      asks = reply === null;
+      offset = Math.min(reply?.nextOffset ?? offset, info.totalBytes);
+      if (offset > furthest) {
+        setbacks = 0;
+        furthest = offset;
+      } else if (!hasAsked || asks) {
+        await this.#pause(FIRST_PAUSE_MS * 2 ** setbacks);
+        setbacks += 1;
+      }
+    }
+    return null;
+  }
+
+  #chunkBytes(): number {
+    const { chunkBytes, checkpointChunkBytes = 0, transferBytesPerSecond } = this.#node.snapshots;
+    if (this.#node.store.snapshotFile?.hasKeys !== false) return chunkBytes;
+    return Math.max(
+      chunkBytes,
+      Math.min(checkpointChunkBytes, Math.floor(transferBytesPerSecond / MIN_CHUNKS_PER_SECOND)),
+    );
+  }
+
+  #mayContinue({ term }: InstallSnapshot): boolean {
+    const { role, currentTerm } = this.#node.raft.status();
+    return !this.#waits.isCancelled && role === "leader" && currentTerm === term;
+  }
+
+  async #exchange(to: ServerId, chunk: SnapshotChunk): Promise<SnapshotChunkReply | null> {
+    await this.#pause(this.#reserve(chunk.data.length));
+    const { transport } = this.#node;
+    const reply = await this.#waits.until<PeerReply | null>((done) => transport.send(to, chunk, done));
+    if (reply?.kind === "snapshotChunkReply") return reply;
+    assert(reply === null, "a reply of another kind");
+    return null;
+  }
+
+  /** Reserves time to send so many bytes. Returns how many milliseconds from now it begins. */
+  #reserve(bytes: number): number {
+    const { clock, snapshots } = this.#node;
+    const nowMs = clock.nowMs();
+    const startMs = Math.max(nowMs, this.#nextChunkMs);
+    this.#nextChunkMs = startMs + bytes / (snapshots.transferBytesPerSecond / 1000);
+    return startMs - nowMs;
+  }
+
+  async #pause(delayMs: number): Promise<void> {
+    if (delayMs <= 0) return;
+    await this.#waits.until<void>((done) => this.#node.clock.setTimer(delayMs, () => done()));
+  }
+}
+
+function replyOf(term: Term, success: boolean): InstallSnapshotReply {
+  return { kind: "installSnapshotReply", term, success };
+}

@@ -1,0 +1,357 @@
+/**
+ * Takes snapshots of this server's own state, while the server continues (Raft §7):
+ *
+ *   1. Freeze the state machine: changes from now on do not affect the snapshot.
+ *   2. Make its value segments durable. Write the rest to a file, one section per turn of the event loop, and sync that.
+ *   3. Let the core compact its log. This causes the write "compact", with which the store puts the snapshot to use.
+ *
+ * After a crash before the end of step 3, the older snapshot and the whole log are still in use (S1, S2). The new snapshot
+ * is given up when the disk is full, and when a snapshot from the leader replaces the state meanwhile (S4).
+ */
+import { assert } from "../../../base/assert.ts";
+import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
+import type { FrozenState } from "../../kv/state/kv-state.ts";
+import type { Configuration } from "../../raft/configuration.ts";
+import { entryByteLength, type LogIndex } from "../../raft/entry.ts";
+import type { RaftStatus } from "../../raft/raft.ts";
+import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { SnapshotInfo, SnapshotWriter } from "../../storage/storage.ts";
+import { CancellableWaits } from "./cancellable-waits.ts";
+import type { NodeContext } from "../node-parts.ts";
+import type { RevisionStore } from "../../kv/store/revision-store.ts";
+
+/** The pause after a snapshot that failed. */
+const RETRY_AFTER_MS = 5000;
+
+/** About what an entry takes in the log in addition to its command. */
+const ENTRY_OVERHEAD_BYTES = 64;
+
+/**
+ * A snapshot costs as much as its file is large. So it is due when the log has grown by half of that. After IDLE_MS without a
+ * new entry, an eighth is enough: the shorter log saves memory, and time at the next start.
+ */
+const SHARE = 1 / 2;
+const IDLE_SHARE = 1 / 8;
+const IDLE_MS = 10_000;
+
+/** Collected segments are deleted after the next checkpoint. One is taken for that, but not more often than this. */
+const RECLAIM_MS = 1000;
+
+/**
+ * A quiet server drops its whole log, unless it `keepsWhenQuiet`, if the files take more than this share of its segments, or of
+ * one segment. Quiet: the log has grown by less than QUIET_SHARE of a segment in QUIET_MS.
+ */
+const BULKY_SHARE = 1 / 8;
+const QUIET_SHARE = 1 / 256;
+const QUIET_MS = 5000;
+
+const MAX_CALLERS = 64;
+
+/** A call of `takeNow`. */
+interface Caller {
+  /** The snapshot must cover this entry. */
+  readonly index: LogIndex;
+  readonly resolve: (info: SnapshotInfo) => void;
+  readonly reject: (error: RaftKvError) => void;
+}
+
+export class SnapshotTaker {
+  readonly #node: NodeContext;
+  readonly #waits = new CancellableWaits();
+  #running: Promise<void> | null = null;
+  /** The state that is being written; null also when the snapshot is given up. */
+  #frozen: FrozenState | null = null;
+  /** Called when another snapshot than `before` is in use, and covers `index`. */
+  #onUsed: {
+    readonly index: LogIndex;
+    readonly before: SnapshotInfo | null;
+    readonly done: (info: SnapshotInfo) => void;
+  } | null = null;
+  #callers: Caller[] = [];
+  /** For the snapshot that is being written. */
+  #keepEntries = 0;
+  #notBeforeMs = 0;
+  /** The bytes of all entries applied since the start, and how many of them the last snapshot covers. */
+  #appliedBytes = 0;
+  #coveredBytes = 0;
+  /** The last turn that found new entries, and `appliedBytes` then. */
+  #busyMs = 0;
+  #busyBytes = 0;
+  /** Since when the log has hardly grown, and `appliedBytes` then. */
+  #quietMs = 0;
+  #quietBytes = 0;
+  /** When the last snapshot was begun, and `collectedBytes` of the segments then. */
+  #lastMs = -Infinity;
+  #collectedBytes = 0;
+
+  constructor(node: NodeContext) {
+    this.#node = node;
+  }
+
+  /** Called for every entry that was applied, with the size of its command. */
+  applied(byteLength: number): void {
+    this.#appliedBytes += byteLength + ENTRY_OVERHEAD_BYTES;
+  }
+
+  /** Begins a snapshot if one is due or requested. Called in every turn, after its entries are applied. */
+  update(status: RaftStatus): void {
+    const { clock, diskSpace, machine } = this.#node;
+    const nowMs = clock.nowMs();
+    if (this.#busyBytes !== this.#appliedBytes) {
+      [this.#busyMs, this.#busyBytes] = [nowMs, this.#appliedBytes];
+    }
+    if (this.#appliedBytes - this.#quietBytes > QUIET_SHARE * machine.store.segments.tuning.segmentBytes) {
+      [this.#quietMs, this.#quietBytes] = [nowMs, this.#appliedBytes];
+    }
+    if (this.#node.store.keepsLog) this.#keepLog();
+    if (this.#waits.isCancelled || this.#running !== null || diskSpace.isFull) return;
+    if (nowMs < this.#notBeforeMs || machine.isApplying) return;
+    const share = nowMs - this.#busyMs < IDLE_MS ? SHARE : IDLE_SHARE;
+    const dropsLog = this.#mayDropLog(status, nowMs);
+    const isWanted = dropsLog || this.#callers.length > 0;
+    if (!isWanted && !this.#isDue(status, share) && !this.#freesSpace(nowMs)) return;
+    const configuration = this.#appliedConfiguration();
+    if (configuration.length === 0) {
+      const why = "this server has not caught up with a cluster yet; retry later";
+      this.#rejectCallers(new RaftKvError("unavailable", why));
+      return;
+    }
+    this.#keepEntries = dropsLog ? 0 : this.#node.snapshots.keepEntries;
+    this.#running = this.#take(configuration).finally(() => (this.#running = null));
+  }
+
+  /** Called when the store has persisted something, perhaps the snapshot. */
+  persisted(): void {
+    const info = this.#node.store.snapshotInfo;
+    if (info === null) return;
+    const { index } = info.position;
+    if (this.#onUsed !== null && this.#onUsed.index <= index && this.#onUsed.before !== info)
+      this.#onUsed.done(info);
+    if (this.#callers.length === 0) return;
+    for (const caller of this.#callers) if (caller.index <= index) caller.resolve(info);
+    this.#callers = this.#callers.filter((caller) => caller.index > index);
+  }
+
+  /**
+   * Resolves to a snapshot in use that covers everything applied before the call. Rejects with RaftKvError "unavailable"
+   * when the server stops, has applied nothing yet, or does not know its cluster; "diskFull"; and "overloaded" when too
+   * many callers wait.
+   */
+  async takeNow(): Promise<SnapshotInfo> {
+    const { wake, store, diskSpace, machine } = this.#node;
+    const index = machine.appliedIndex;
+    if (this.#waits.isCancelled) throw stopping();
+    if (index === 0) throw new RaftKvError("unavailable", "nothing has been written here yet; retry later");
+    const latest = store.snapshotInfo;
+    if (latest !== null && latest.position.index >= index) return latest;
+    if (diskSpace.isFull) throw diskFull();
+    if (this.#callers.length >= MAX_CALLERS) {
+      throw new RaftKvError("overloaded", "too many callers wait for a snapshot; retry later");
+    }
+    this.#notBeforeMs = 0;
+    return new Promise((resolve, reject) => {
+      this.#callers.push({ index, resolve, reject });
+      wake();
+    });
+  }
+
+  /** Called when the log has no disk space. The write "compact" would have to wait for it, perhaps for ever. */
+  diskFull(): void {
+    this.#rejectCallers(diskFull());
+  }
+
+  /** Gives up the snapshot that is being written. Called before a snapshot from the leader replaces the state. */
+  interrupt(): void {
+    this.#release();
+    this.#coveredBytes = this.#appliedBytes;
+    this.#collectedBytes = 0;
+  }
+
+  /** Resolves when this object no longer uses the store. */
+  async stop(): Promise<void> {
+    this.#release();
+    this.#waits.cancel();
+    this.#rejectCallers(stopping());
+    while (this.#running !== null) await this.#running;
+  }
+
+  /** `share`: how much the log must have grown, relative to the state. */
+  #isDue({ snapshotIndex }: RaftStatus, share: number): boolean {
+    const { snapshots, machine, store } = this.#node;
+    const newEntries = machine.appliedIndex - snapshotIndex;
+    const newBytes = this.#appliedBytes - this.#coveredBytes;
+    const lastBytes = store.snapshotFile?.size ?? 0;
+    const writtenKeys = this.#takesCheckpoints ? 0 : machine.size;
+    return (
+      newEntries > 0 &&
+      (newEntries >= Math.max(snapshots.entries, writtenKeys * share) ||
+        newBytes >= Math.max(snapshots.bytes, lastBytes * share))
+    );
+  }
+
+  get #takesCheckpoints(): boolean {
+    return this.#node.machine.clusterInfo.version >= SEGMENTS_VERSION;
+  }
+
+  /** Returns whether a checkpoint would let files go: collected segments, or a snapshot from before the cluster version rose. */
+  #freesSpace(nowMs: number): boolean {
+    const { machine, store } = this.#node;
+    if (!this.#takesCheckpoints || nowMs < this.#lastMs + RECLAIM_MS) return false;
+    return (
+      machine.store.segments.collectedBytes > this.#collectedBytes || store.snapshotFile?.hasKeys === true
+    );
+  }
+
+  /** The last file of the log goes only with its last entry. If another one comes meanwhile, this is tried again. */
+  #mayDropLog({ lastLogIndex }: RaftStatus, nowMs: number): boolean {
+    const { machine, store, raft, snapshots } = this.#node;
+    if (snapshots.keepsWhenQuiet === true) return false;
+    if (!this.#takesCheckpoints || nowMs < Math.max(this.#quietMs, this.#lastMs) + QUIET_MS) return false;
+    const { size, tuning } = machine.store.segments;
+    return (
+      store.logBytes > BULKY_SHARE * Math.max(size, tuning.segmentBytes) &&
+      Math.min(machine.appliedIndex, raft.replicatedIndex) >= lastLogIndex
+    );
+  }
+
+  /** Returns the members as of the last applied entry; none if this server does not know its cluster yet. */
+  #appliedConfiguration(): Configuration {
+    const { raft, machine } = this.#node;
+    return raft.configurationAt(machine.appliedIndex);
+  }
+
+  async #take(configuration: Configuration): Promise<void> {
+    const { clock, machine, raft, onEvent, fail } = this.#node;
+    const index = machine.appliedIndex;
+    const term = raft.termAt(index);
+    assert(term !== null, `the log knows the term of entry ${index}, which was applied last`);
+    const appliedBytes = this.#appliedBytes;
+    const { segments } = machine.store;
+    const { collectedBytes } = segments;
+    this.#lastMs = clock.nowMs();
+    const frozen = machine.freeze();
+    this.#frozen = frozen;
+    try {
+      const info = await this.#write({ index, term }, configuration, frozen);
+      if (info === null) return;
+      this.#coveredBytes = Math.max(this.#coveredBytes, appliedBytes);
+      if (machine.store.segments === segments) this.#collectedBytes = collectedBytes;
+      this.#node.meter?.snapshotSaved(clock.nowMs() - this.#lastMs);
+      onEvent({ kind: "snapshotTaken", ...info.position, bytes: info.totalBytes });
+    } catch (error) {
+      if (!isDiskFull(error)) {
+        fail(error);
+        return;
+      }
+      this.#notBeforeMs = clock.nowMs() + RETRY_AFTER_MS;
+      this.#rejectCallers(error);
+      onEvent({ kind: "snapshotFailed", why: describeError(error) });
+    } finally {
+      if (this.#frozen === frozen) this.#release();
+    }
+  }
+
+  /**
+   * Resolves when the snapshot is in use, or to null when it was given up. If the server stops after step 3 has begun, the
+   * file stays, because the write "compact" needs it.
+   */
+  async #write(
+    position: SnapshotPosition,
+    configuration: Configuration,
+    frozen: FrozenState,
+  ): Promise<SnapshotInfo | null> {
+    const { store } = this.#node.machine;
+    const writer = await this.#node.store.prepareSnapshot(position, configuration);
+    try {
+      if ((await this.#writeSections(frozen, writer)) && this.#compact(position, store)) {
+        const before = this.#node.store.snapshotInfo;
+        return await this.#waits.until((done) => (this.#onUsed = { index: position.index, before, done }));
+      }
+    } catch (error) {
+      // At once: after a failed fsync of the directory, the log's next one would succeed in vain (P5).
+      if (!isDiskFull(error)) this.#node.fail(error);
+      await writer.abandon();
+      if (isDiskFull(error)) throw error;
+      return null;
+    } finally {
+      this.#onUsed = null;
+    }
+    await writer.abandon();
+    return null;
+  }
+
+  /** Resolves to false if the snapshot was given up. */
+  async #writeSections(frozen: FrozenState, writer: SnapshotWriter): Promise<boolean> {
+    if (this.#frozen !== frozen) return false;
+    if (frozen.segments !== null) await writer.include(frozen.segments);
+    if (this.#frozen !== frozen) return false;
+    for (const section of frozen.sections()) {
+      await writer.append(section);
+      await this.#waits.until<void>((done) => this.#node.clock.defer(() => done()));
+      if (this.#frozen !== frozen) return false;
+    }
+    this.#release();
+    await writer.finish();
+    return !this.#waits.isCancelled;
+  }
+
+  /** Returns false if the core does not need the snapshot. */
+  #compact(snapshot: SnapshotPosition, store: RevisionStore): boolean {
+    const { raft, wake, machine } = this.#node;
+    this.#keepLog();
+    const compacted = raft.compact(snapshot, this.#lastUnneeded(snapshot.index), store === machine.store);
+    wake();
+    return compacted;
+  }
+
+  #keepLog(): void {
+    const { raft, store, diskSpace, fail } = this.#node;
+    store.keepLog(diskSpace.isFull ? Infinity : raft.firstLackedIndex).catch(fail);
+  }
+
+  /**
+   * Returns the last entry that the log in memory need not keep. Followers that reconnect soon need the last `keepEntries` ones
+   * before the snapshot, up to half of `bytes`. Followers that are catching up need all that they lack: without them, a follower
+   * under load needs one snapshot after another. Beyond `bytes`, a checkpoint leaves those on the disk. With a snapshot of format 4
+   * they take no more bytes than that, because then a new snapshot costs the follower less.
+   */
+  #lastUnneeded(snapshotIndex: LogIndex): LogIndex {
+    const { raft, snapshots, store } = this.#node;
+    const totalBytes = this.#takesCheckpoints ? 0 : (store.snapshotInfo?.totalBytes ?? 0);
+    const snapshotBytes = Math.max(snapshots.bytes, totalBytes);
+    const { replicatedIndex } = raft;
+    const { firstLogIndex } = raft.status();
+    let index = snapshotIndex;
+    for (let bytes = 0; index >= firstLogIndex; index -= 1) {
+      bytes += entryByteLength(raft.entryAt(index));
+      const isLacking = index > replicatedIndex;
+      if (bytes > (isLacking ? snapshotBytes : snapshots.bytes / 2)) break;
+      if (!isLacking && index <= snapshotIndex - this.#keepEntries) break;
+    }
+    return index;
+  }
+
+  #release(): void {
+    this.#frozen?.release();
+    this.#frozen = null;
+  }
+
+  #rejectCallers(error: RaftKvError): void {
+    const callers = this.#callers;
+    this.#callers = [];
+    for (const { reject } of callers) reject(error);
+  }
+}
+
+function isDiskFull(error: unknown): error is RaftKvError {
+  return error instanceof RaftKvError && error.code === "diskFull";
+}
+
+function diskFull(): RaftKvError {
+  return new RaftKvError("diskFull", "the disk is full; no snapshot was taken");
+}
+
+function stopping(): RaftKvError {
+  return new RaftKvError("unavailable", "the server is stopping");
+}

@@ -1,0 +1,195 @@
+/**
+ * Keeps the store within the quota, the memory and the disk of this member. It only decides what is proposed: a refusal, an
+ * alarm or a compaction. An entry that is in the log takes effect here as everywhere (D1).
+ */
+import { DEFAULT_HISTORY, type Config } from "../../../base/config/config.ts";
+import { NO_SPACE } from "../../kv/cluster-info.ts";
+import { SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
+import { needsSpace, writesOf, type Command } from "../../kv/commands/command.ts";
+import type { KvStateMachine } from "../../kv/state-machine.ts";
+import { MAX_KEY_BUFFERS } from "../../kv/store/key-table.ts";
+import type { Operation } from "../../kv/txn/transaction.ts";
+import type { ServerId } from "../../raft/entry.ts";
+import { alarmMemberOf } from "../checks/corruption-alarms.ts";
+import type { HistoryOptions } from "../node-parts.ts";
+
+/** What the machine offers, in bytes. */
+export interface Resources {
+  readonly memoryBytes: number;
+  /** null: not known. */
+  readonly freeDiskBytes: number | null;
+}
+
+export type Shortage = "quota" | "memory" | "keyBuffers";
+
+/** The defaults of 08cada9, whose members hold the history in memory. */
+const FIRST_VERSION_HISTORY: HistoryOptions = { revisions: 1_000_000, bytes: 256 * 1024 * 1024 };
+
+/** For the runtime, the log and the buffers of clients. */
+const RESERVED_MEMORY_BYTES = 256 * 1024 * 1024;
+/** The ids of versions have 32 bits. */
+const MAX_INDEX_BYTES = 256 * 1024 ** 3;
+/** The rest is for writes that are on their way. */
+const USABLE_KEY_BUFFERS = (7 / 8) * MAX_KEY_BUFFERS;
+/** What a change takes in the index. */
+const CHANGE_BYTES = 72;
+/** From this share of the index's limit on, the history makes room for keys. It keeps MIN_HISTORY_SHARE, for watches. */
+const COMPACTING_SHARE = 0.9;
+const MIN_HISTORY_SHARE = 0.05;
+/** A disk that something else has filled does not take the last changes from the watches. */
+const MIN_HISTORY_BYTES = 16 * 1024 * 1024;
+
+/** What Capacity needs of its member. */
+export interface CapacityActions {
+  /** Gets a command to the leader, and resolves when it is applied or given up. */
+  propose(command: Command): Promise<unknown>;
+  /** See PinLimit. */
+  freeCompacted(): Promise<void>;
+}
+
+export class Capacity implements HistoryOptions {
+  readonly #id: ServerId;
+  readonly #machine: KvStateMachine;
+  readonly #config: Pick<Config, "history" | "retention" | "space">;
+  readonly #actions: CapacityActions;
+  #alarming: Promise<unknown> | null = null;
+  #memoryBytes = Infinity;
+  /** What the segments and the history could take at the last measurement; null: not known. */
+  #diskRoom: { readonly segments: number; readonly history: number } | null = null;
+
+  constructor(
+    id: ServerId,
+    machine: KvStateMachine,
+    config: Pick<Config, "history" | "retention" | "space">,
+    actions: CapacityActions,
+  ) {
+    this.#id = id;
+    this.#machine = machine;
+    this.#config = config;
+    this.#actions = actions;
+  }
+
+  measured({ memoryBytes, freeDiskBytes: free }: Resources): void {
+    const { segments, history } = this.#machine.store;
+    this.#memoryBytes = memoryBytes;
+    this.#diskRoom =
+      free === null ? null : { segments: segments.size + free, history: history.byteLength + free };
+  }
+
+  /** The limit of the index. Half of the memory, because a follower that receives a snapshot has two indexes for a moment. */
+  get maxIndexBytes(): number {
+    const memory = this.#memoryBytes;
+    const fitting = Math.floor(Math.max(memory / 8, (memory - RESERVED_MEMORY_BYTES) / 2));
+    return Math.min(this.#config.space.maxIndexBytes ?? fitting, MAX_INDEX_BYTES);
+  }
+
+  /** The quota. Without one, what the disk has room for: etcd's alerts divide by this number. */
+  get quotaBytes(): number {
+    return this.#config.space.quotaBytes ?? this.#diskRoom?.segments ?? Number.MAX_SAFE_INTEGER;
+  }
+
+  /** How many changes the history may have now. */
+  get revisions(): number {
+    const { history, memoryBytes } = this.#machine.store;
+    const max = this.maxIndexBytes;
+    const fitting = history.length + (COMPACTING_SHARE * max - memoryBytes) / CHANGE_BYTES;
+    return Math.min(this.#wanted("revisions"), Math.max(fitting, (MIN_HISTORY_SHARE * max) / CHANGE_BYTES));
+  }
+
+  /** How large the history may be now. It leaves as much of the disk free as it takes. */
+  get bytes(): number {
+    return Math.min(
+      this.#wanted("bytes"),
+      Math.max(MIN_HISTORY_BYTES, (this.#diskRoom?.history ?? Infinity) / 2),
+    );
+  }
+
+  get usedShare(): number {
+    const { byteLength, memoryBytes, history } = this.#machine.store;
+    return Math.max(
+      byteLength / (this.#config.space.quotaBytes ?? Infinity),
+      memoryBytes / this.maxIndexBytes,
+      history.byteLength / Math.max(MIN_HISTORY_BYTES, this.#diskRoom?.history ?? Infinity),
+    );
+  }
+
+  /** What counts against `quotaBytes`. Dead records take disk space, but no quota. */
+  get countedBytes(): number {
+    const { byteLength, segments } = this.#machine.store;
+    return this.#config.space.quotaBytes === null ? segments.size : byteLength;
+  }
+
+  /** Why new keys are refused; null if they are not. */
+  get keyShortage(): Shortage | null {
+    const { store } = this.#machine;
+    if (store.keys.bufferCount >= USABLE_KEY_BUFFERS) return "keyBuffers";
+    return store.memoryBytes >= this.maxIndexBytes && this.#lastingBytes() >= this.maxIndexBytes
+      ? "memory"
+      : null;
+  }
+
+  /** Returns why a command must not be proposed; null if it may. */
+  shortageFor(command: Command): Shortage | null {
+    const { store, clusterInfo } = this.#machine;
+    const { quotaBytes } = this.#config.space;
+    const shortage = this.keyShortage;
+    // During the alarm the state machine refuses, which also recognises repetitions.
+    if ((quotaBytes === null && shortage === null) || clusterInfo.isOutOfSpace || !needsSpace(command))
+      return null;
+    const puts = command.kind === "operation" ? putsOf(command.operation) : writesOf(command);
+    const bytes = puts.reduce((sum, { key, value }) => sum + key.length + (value?.length ?? 0), 0);
+    if (store.byteLength + bytes > (quotaBytes ?? Infinity)) return "quota";
+    return shortage !== null && puts.some(({ key }) => store.get(key) === null) ? shortage : null;
+  }
+
+  /**
+   * Resolves to the message for a client whose command is refused; null: it may be proposed. Compacted versions do not count. For
+   * the quota it raises the alarm NOSPACE, and then resolves to null: the state machine refuses the command, unless it repeats one
+   * that has taken effect (C8).
+   */
+  async refusalOf(command: Command): Promise<string | null> {
+    if (this.shortageFor(command) !== null) await this.#actions.freeCompacted();
+    const shortage = this.shortageFor(command);
+    if (shortage === null) return null;
+    if (shortage === "keyBuffers") {
+      const limit = `${USABLE_KEY_BUFFERS} buffers, each for 64 KiB of keys or one key above 16 KiB`;
+      return `no new keys: the index of server ${this.#id} has reached its limit of ${limit}. Delete keys and compact`;
+    }
+    if (shortage === "memory") {
+      const what = `the index of server ${this.#id} has reached its limit of ${this.maxIndexBytes} bytes of memory`;
+      return `no new keys: ${what}. Delete keys and compact, or add memory`;
+    }
+    const alarm = { member: alarmMemberOf(this.#id), type: NO_SPACE };
+    const change = { kind: "alarm", alarm, isActive: true } as const;
+    this.#alarming ??= this.#actions
+      .propose({ kind: "clusterInfo", change, request: null, routed: null })
+      .finally(() => (this.#alarming = null));
+    await this.#alarming;
+    return this.#machine.clusterInfo.isOutOfSpace ? null : "mvcc: database space exceeded";
+  }
+
+  /**
+   * Returns the memory of the index without the keys that the last revision has deleted. No compaction frees those before there is
+   * a later revision, which a store without keys could never get.
+   */
+  #lastingBytes(): number {
+    const { history, versions, revision, memoryBytes } = this.#machine.store;
+    const endsWithDeletion = history.length > 0 && !versions.isLive(history.idOf(history.end - 1));
+    return endsWithDeletion
+      ? memoryBytes * (1 - (history.end - history.firstFrom(revision)) / versions.count)
+      : memoryBytes;
+  }
+
+  #wanted(limit: "revisions" | "bytes"): number {
+    const { history, retention } = this.#config;
+    const hasOldMembers = this.#machine.clusterInfo.version < SEGMENTS_VERSION;
+    if (hasOldMembers && history[limit] === DEFAULT_HISTORY[limit]) return FIRST_VERSION_HISTORY[limit];
+    return retention === null || hasOldMembers ? history[limit] : Infinity;
+  }
+}
+
+/** Both branches of a transaction count. */
+function putsOf(operation: Operation): readonly { readonly key: string; readonly value: string | null }[] {
+  if (operation.kind === "transaction") return [...operation.success, ...operation.failure].flatMap(putsOf);
+  return operation.kind === "put" ? [operation] : [];
+}

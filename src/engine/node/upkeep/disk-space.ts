@@ -1,0 +1,66 @@
+import type { RaftKvError } from "../../../base/errors.ts";
+import type { Clock, Timer } from "../clock.ts";
+
+const FIRST_RETRY_MS = 100;
+const MAX_RETRY_MS = 1000;
+
+/** Knows from the server's writes whether the disk is full (P6), and when to repeat a write that was refused. */
+export class DiskSpace {
+  readonly #clock: Clock;
+  #onChange: (isFull: boolean, why: string) => void = () => {};
+  #isFull = false;
+  #retryMs = FIRST_RETRY_MS;
+  #waiting: { readonly timer: Timer; readonly giveUp: () => void } | null = null;
+  #isClosed = false;
+
+  constructor(clock: Clock) {
+    this.#clock = clock;
+  }
+
+  get isFull(): boolean {
+    return this.#isFull;
+  }
+
+  /** Calls `onChange` whenever the disk becomes full or has space again. */
+  watch(onChange: (isFull: boolean, why: string) => void): void {
+    this.#onChange = onChange;
+  }
+
+  /**
+   * Called when a write was refused with `error`, a "diskFull". Resolves when it is time to repeat it; rejects with
+   * `error` when the server stops. One call at a time.
+   */
+  whenFull(error: RaftKvError): Promise<void> {
+    if (this.#isClosed) return Promise.reject(error);
+    this.#change(true, error.message);
+    const delayMs = this.#retryMs;
+    this.#retryMs = Math.min(2 * delayMs, MAX_RETRY_MS);
+    return new Promise((resolve, reject) => {
+      const retry = (): void => {
+        this.#waiting = null;
+        resolve();
+      };
+      this.#waiting = { timer: this.#clock.setTimer(delayMs, retry), giveUp: () => reject(error) };
+    });
+  }
+
+  /** Called when a write has succeeded. */
+  written(): void {
+    this.#retryMs = FIRST_RETRY_MS;
+    this.#change(false, "");
+  }
+
+  /** Rejects the pending call of `whenFull`, and all later ones. */
+  close(): void {
+    this.#isClosed = true;
+    this.#waiting?.timer.cancel();
+    this.#waiting?.giveUp();
+    this.#waiting = null;
+  }
+
+  #change(isFull: boolean, why: string): void {
+    if (this.#isFull === isFull) return;
+    this.#isFull = isFull;
+    this.#onChange(isFull, why);
+  }
+}

@@ -1,0 +1,113 @@
+/**
+ * A client that reads slowly pins revisions, and keeps this member from freeing them after a compaction. Such pins give way before
+ * the store reaches a limit (W8). The client's watch then ends as compacted, and its range or backup fails.
+ */
+import type { Pins, Pressure } from "../../kv/store/pins.ts";
+import type { Timer } from "../clock.ts";
+import type { NodeContext } from "../node-parts.ts";
+
+/** Of the quota, the memory or the disk. Above the share at which the history is compacted, and below that of etcd's alert. */
+const NEAR_SHARE = 0.92;
+
+/** How much of its remaining room a store may use up under a pin. So one that is almost full anyway still serves large answers. */
+const ROOM_SHARE = 1 / 4;
+
+/**
+ * How much a full history may grow under a pin, as a share of its limit. One revision can exceed the limit by itself, and
+ * watches need time to send it (W7).
+ */
+const GROWTH_SHARE = 1 / 8;
+
+/** Asking visits all pins, and a backup that makes progress may keep its pin. */
+const REPEAT_MS = 100;
+
+/** How long a write waits for compacted versions to be freed. A client waits 7 s in all. */
+const MAX_WAIT_MS = 4000;
+
+type Parts = Pick<NodeContext, "machine" | "history" | "diskSpace" | "clock" | "wake" | "onEvent">;
+
+interface HistorySize {
+  readonly length: number;
+  readonly byteLength: number;
+}
+
+export class PinLimit {
+  readonly #node: Parts;
+  /** Of stores that a snapshot has replaced. */
+  #retired: Pins[] = [];
+  /** The store when pins began to keep compacted versions; null: they keep none. */
+  #whenPinned: (HistorySize & { readonly usedShare: number }) | null = null;
+  #waiting: { readonly freed: PromiseWithResolvers<void>; readonly timer: Timer } | null = null;
+  #nextPressMs = 0;
+
+  constructor(node: Parts) {
+    this.#node = node;
+  }
+
+  /** Called before a snapshot replaces the store. */
+  retire(): void {
+    this.#retired.push(this.#node.machine.store.segments.pins);
+  }
+
+  /** Resolves when everything that is compacted has been freed, whatever clients have pinned, or after MAX_WAIT_MS. */
+  freeCompacted(): Promise<void> {
+    const { machine, clock, wake } = this.#node;
+    if (!machine.store.isFreeing) return Promise.resolve();
+    this.#waiting ??= {
+      freed: Promise.withResolvers(),
+      timer: clock.setTimer(MAX_WAIT_MS, () => this.stop()),
+    };
+    this.#nextPressMs = 0;
+    wake();
+    return this.#waiting.freed.promise;
+  }
+
+  /** Ends the waits of `freeCompacted`. */
+  stop(): void {
+    this.#waiting?.timer.cancel();
+    this.#waiting?.freed.resolve();
+    this.#waiting = null;
+  }
+
+  /** Called at the beginning of each turn, after the store's upkeep. */
+  update(): void {
+    const { machine, history: limits, clock, wake, onEvent } = this.#node;
+    const { isFreeing, compactedRevision, history, segments } = machine.store;
+    if (!isFreeing) this.stop();
+    const isPinned = isFreeing && segments.pins.revision < compactedRevision;
+    if (!isPinned) this.#whenPinned = null;
+    else
+      this.#whenPinned ??= {
+        length: history.length,
+        byteLength: history.byteLength,
+        usedShare: limits.usedShare ?? 0,
+      };
+    if (this.#retired.length > 0) this.#retired = this.#retired.filter(({ size }) => size > 0);
+    if (!isPinned && this.#retired.length === 0) return;
+    const pressure = this.#pressure();
+    if (pressure === null || clock.nowMs() < this.#nextPressMs) return;
+    let readers = segments.pins.press(compactedRevision, pressure);
+    for (const pins of this.#retired) readers += pins.press(Infinity, pressure);
+    if (readers === 0) {
+      this.#nextPressMs = clock.nowMs() + REPEAT_MS;
+      return;
+    }
+    onEvent({ kind: "slowClientsDropped", readers, compactedRevision });
+    wake();
+  }
+
+  #pressure(): Pressure | null {
+    const { machine, history: limits, diskSpace } = this.#node;
+    const { usedShare = 0 } = limits;
+    if (usedShare >= 1 || diskSpace.isFull || this.#waiting !== null) return "reached";
+    const { history } = machine.store;
+    const before = this.#whenPinned ?? history;
+    const isBeyond = (size: keyof HistorySize, limit: number): boolean =>
+      history[size] > Math.max(limit, before[size] + GROWTH_SHARE * limit);
+    const shareBefore = this.#whenPinned?.usedShare ?? 0;
+    const nearShare = Math.max(NEAR_SHARE, shareBefore + ROOM_SHARE * (1 - shareBefore));
+    const isNear =
+      usedShare >= nearShare || isBeyond("length", limits.revisions) || isBeyond("byteLength", limits.bytes);
+    return isNear ? "near" : null;
+  }
+}

@@ -1,0 +1,122 @@
+/**
+ * The background work on the value segments: it writes them to their files, frees what is compacted, collects segments that are
+ * mostly dead, and looks for damage. None of it changes what the store contains, so each member does it at its own pace.
+ */
+import { RaftKvError } from "../../../base/errors.ts";
+import type { SegmentSet } from "../../kv/store/segment-set.ts";
+import type { Timer } from "../clock.ts";
+import type { NodeContext } from "../node-parts.ts";
+import { PinLimit } from "./pin-limit.ts";
+
+/** Between two chunks that are collected: at most 128 MB/s. */
+const COLLECT_PAUSE_MS = 2;
+/** After a write that found the disk full. */
+const RETRY_MS = 500;
+
+/** Between two pieces that are checked: 4 MB/s. */
+const SCRUB_PAUSE_MS = 250;
+/** Between two passes: this long, or so many times as long as the last one took. */
+const MIN_SCRUB_REST_MS = 10_000;
+const SCRUB_REST_FACTOR = 5;
+
+export class StoreUpkeep {
+  readonly pinLimit: PinLimit;
+  readonly #node: NodeContext;
+  /** Of stores that a snapshot has replaced, until their last readers have ended. */
+  #retired: SegmentSet[] = [];
+  #spilling: Promise<void> | null = null;
+  #scrubbing: Promise<void> | null = null;
+  /** Set while nothing is written, and while nothing is collected. */
+  #retry: Timer | null = null;
+  #pause: Timer | null = null;
+  #nextScrub: Timer | null = null;
+  #isStopped = false;
+
+  constructor(node: NodeContext) {
+    this.#node = node;
+    this.pinLimit = new PinLimit(node);
+    node.store.watchDamage(node.fail);
+  }
+
+  start(): void {
+    this.#planScrub(MIN_SCRUB_REST_MS, 0);
+  }
+
+  /** Called at the beginning of each turn: results of the last one have been read or pinned by then. */
+  update(): void {
+    const { machine, clock, wake, diskSpace, fail, meter } = this.#node;
+    const { store } = machine;
+    const isWriting = this.#spilling !== null || this.#retry !== null;
+    try {
+      const startMs = clock.nowMs();
+      const done = store.tidy(!isWriting && this.#pause === null && !diskSpace.isFull);
+      if (done === "freed") {
+        meter?.freed(clock.nowMs() - startMs);
+        wake();
+      } else meter?.freedAll();
+      if (done === "collected") {
+        this.#pause = clock.setTimer(COLLECT_PAUSE_MS, () => {
+          this.#pause = null;
+          wake();
+        });
+      }
+    } catch (error) {
+      if (!(error instanceof RaftKvError)) throw error;
+      return fail(error);
+    }
+    this.pinLimit.update();
+    if (isWriting) return;
+    const segments = store.segments.needsStorage
+      ? store.segments
+      : this.#retired.find((each) => each.needsStorage);
+    if (segments !== undefined) this.#spilling = this.#spill(segments);
+  }
+
+  /** Called before a snapshot replaces the store. */
+  retire(): void {
+    const { segments } = this.#node.machine.store;
+    segments.retireAll();
+    this.pinLimit.retire();
+    if (segments.hasRetired) this.#retired.push(segments);
+  }
+
+  /** Resolves when this object no longer uses the store. */
+  async stop(): Promise<void> {
+    this.#isStopped = true;
+    this.pinLimit.stop();
+    for (const timer of [this.#retry, this.#pause, this.#nextScrub]) timer?.cancel();
+    await Promise.all([this.#spilling, this.#scrubbing]);
+  }
+
+  async #spill(segments: SegmentSet): Promise<void> {
+    const { store, clock, wake } = this.#node;
+    try {
+      await store.spill(segments);
+    } catch (error) {
+      // The values stay in memory. They cannot grow far: the log needs the same disk.
+      if (this.#isTemporary(error)) this.#retry = clock.setTimer(RETRY_MS, () => (this.#retry = null));
+    }
+    this.#retired = this.#retired.filter(({ hasRetired }) => hasRetired);
+    this.#spilling = null;
+    if (this.#pause === null && this.#retry === null && segments.needsStorage) wake();
+  }
+
+  #planScrub(delayMs: number, pieces: number): void {
+    if (this.#isStopped) return;
+    const { clock, store } = this.#node;
+    this.#nextScrub = clock.setTimer(delayMs, () => {
+      const restMs = Math.max(MIN_SCRUB_REST_MS, SCRUB_REST_FACTOR * pieces * SCRUB_PAUSE_MS);
+      this.#scrubbing = store.scrub().then(
+        (isOver) => (isOver ? this.#planScrub(restMs, 0) : this.#planScrub(SCRUB_PAUSE_MS, pieces + 1)),
+        (error: unknown) => (this.#isTemporary(error) ? this.#planScrub(RETRY_MS, pieces) : undefined),
+      );
+    });
+  }
+
+  /** Returns whether to try again. Any other error than a lack of space or descriptors stops the node. */
+  #isTemporary(error: unknown): boolean {
+    if (error instanceof RaftKvError && error.code === "diskFull") return !this.#isStopped;
+    this.#node.fail(error);
+    return false;
+  }
+}

@@ -1,0 +1,63 @@
+/** Changes of files and directories that survive a power loss. */
+import { dirname } from "node:path";
+import { RaftKvError } from "../../../base/errors.ts";
+import type { FileSystem } from "./file-system.ts";
+
+/** The errors for a directory that this process may not open. */
+const FORBIDDEN: ReadonlySet<unknown> = new Set(["EACCES", "EPERM"]);
+
+/** Returns where replaceFile writes the new content first. After a crash, a file with this name means nothing. */
+export function temporaryPath(path: string): string {
+  return `${path}.tmp`;
+}
+
+/**
+ * Replaces a file as a whole, or creates it. At every instant, and after a power loss, `path` has the old content or the
+ * new one. The new one is durable when this resolves.
+ */
+export async function replaceFile(fs: FileSystem, path: string, data: Uint8Array): Promise<void> {
+  const temporary = temporaryPath(path);
+  // After a power loss during the last rename, this name may still belong to the file that is now at `path`.
+  if (fs.exists(temporary)) await fs.removeFile(temporary);
+  await fs.writeFile(temporary, data);
+  // Before the rename: otherwise a power loss could leave the new name with a part of the content.
+  await fs.syncFile(temporary);
+  await fs.rename(temporary, path);
+  await fs.syncDirectory(dirname(path));
+}
+
+/** Creates a directory and its missing parents, durably. */
+export async function makeDirectoryDurably(fs: FileSystem, path: string): Promise<void> {
+  const parent = dirname(path);
+  if ((await fs.listDirectory(path)) === null) {
+    if (await isMissing(fs, parent)) await makeDirectoryDurably(fs, parent);
+    // The process that created the parent may have died before it made the name durable.
+    else await syncParent(fs, parent);
+  }
+  await fs.makeDirectory(path);
+  await syncParent(fs, path);
+}
+
+/** A directory that this process may enter but not list, such as one of mode 0711, exists. */
+async function isMissing(fs: FileSystem, path: string): Promise<boolean> {
+  try {
+    return (await fs.listDirectory(path)) === null;
+  } catch (error) {
+    if (isForbidden(error)) return false;
+    throw error;
+  }
+}
+
+/** Makes the name of a directory durable. A parent that we may not read cannot be synced: it is somebody else's. */
+async function syncParent(fs: FileSystem, path: string): Promise<void> {
+  try {
+    await fs.syncDirectory(dirname(path));
+  } catch (error) {
+    if (!isForbidden(error)) throw error;
+  }
+}
+
+function isForbidden(error: unknown): boolean {
+  const cause = error instanceof RaftKvError ? error.cause : null;
+  return cause instanceof Error && "code" in cause && FORBIDDEN.has(cause.code);
+}

@@ -1,0 +1,346 @@
+/** The file system of the operating system. The only module of storage that calls the operating system. */
+import { dlopen } from "bun:ffi";
+import { Database, SQLiteError } from "bun:sqlite";
+import { constants, existsSync, readSync, statSync, writeSync } from "node:fs";
+import { mkdir, open, readdir, rename, rm, rmdir, stat, type FileHandle } from "node:fs/promises";
+
+import { assert } from "../../../base/assert.ts";
+import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { restrictUmask } from "../../../base/umask.ts";
+import type { AppendFile, FileSystem, Lock, ReadFile } from "./file-system.ts";
+
+export interface FileMeter {
+  appended(byteLength: number, durationMs: number): void;
+  synced(durationMs: number): void;
+}
+
+/** How often to retry when the lock file is replaced while we lock it. */
+const MAX_LOCK_ATTEMPTS = 10;
+
+/** Errors that may be over a moment later: no free space, quota exceeded, no free descriptor in this process or system. */
+const TEMPORARY: ReadonlySet<string> = new Set(["ENOSPC", "EDQUOT", "EMFILE", "ENFILE"]);
+
+/**
+ * How often syncs check that the path still leads to the file. A check takes 3 µs: with one for every sync, that was 3 % of a
+ * busy follower's CPU time.
+ */
+const CHECK_PATH_MS = 5;
+
+/** Without O_NONBLOCK, opening a named pipe would wait until another process writes to it. */
+const READ = constants.O_RDONLY | constants.O_NONBLOCK;
+/** Without O_APPEND, which would put every write behind the padding. */
+const WRITE = constants.O_WRONLY | constants.O_CREAT;
+
+/** The C library of macOS; null on other systems. See flushDriveCache. */
+const MACOS =
+  process.platform === "darwin"
+    ? dlopen("libSystem.B.dylib", { fcntl: { args: ["i32", "i32"], returns: "i32" } })
+    : null;
+const F_FULLFSYNC = 51;
+
+let nuls = Buffer.alloc(0);
+
+export class OsFileSystem implements FileSystem {
+  readonly #meterOf: (path: string) => FileMeter | null;
+
+  /** `meterOf` is called for each file that is opened to grow. */
+  constructor(meterOf: (path: string) => FileMeter | null = () => null) {
+    this.#meterOf = meterOf;
+    // The files have keys and values. Other users of the machine must not read them, nor the logs of the servers.
+    restrictUmask();
+  }
+
+  exists(path: string): boolean {
+    return existsSync(path);
+  }
+
+  async readFile(path: string): Promise<Uint8Array | null> {
+    return orNull(["ENOENT"], `cannot read ${path}`, async () => {
+      const { handle } = await openFile(path, "r");
+      try {
+        return await handle.readFile();
+      } finally {
+        await handle.close();
+      }
+    });
+  }
+
+  async writeFile(path: string, data: Uint8Array): Promise<void> {
+    await attempt(`cannot write ${path}`, () => Bun.write(path, data, { createPath: false }));
+  }
+
+  async syncFile(path: string): Promise<void> {
+    await syncPath(path, `cannot sync ${path}`);
+  }
+
+  async rename(from: string, to: string): Promise<void> {
+    await attempt(`cannot rename ${from} to ${to}`, () => rename(from, to));
+  }
+
+  async removeFile(path: string): Promise<void> {
+    await attempt(`cannot remove ${path}`, () => rm(path, { force: true }));
+  }
+
+  async removeDirectory(path: string): Promise<void> {
+    await orNull(["ENOENT", "ENOTEMPTY", "EEXIST"], `cannot remove ${path}`, () => rmdir(path));
+  }
+
+  async makeDirectory(path: string): Promise<void> {
+    await attempt(`cannot create directory ${path}`, () => mkdir(path, { recursive: true }));
+  }
+
+  async listDirectory(path: string): Promise<readonly string[] | null> {
+    const names = await orNull(["ENOENT"], `cannot list ${path}`, () => readdir(path));
+    return names === null ? null : names.toSorted();
+  }
+
+  async syncDirectory(path: string): Promise<void> {
+    await syncPath(path, `cannot sync directory ${path}`);
+  }
+
+  async openRead(path: string): Promise<ReadFile | null> {
+    return orNull(["ENOENT"], `cannot open ${path}`, async () => {
+      const { handle, size } = await openFile(path, "r");
+      return new OsReadFile(path, handle, size);
+    });
+  }
+
+  async openAppend(path: string, paddingBytes = 0): Promise<AppendFile> {
+    return attempt(`cannot open ${path}`, async () => {
+      const { handle, size, inode } = await openFile(path, "a");
+      return new OsAppendFile(path, handle, size - paddingBytes, inode, this.#meterOf(path));
+    });
+  }
+
+  /**
+   * Bun has no file locks, so this begins an exclusive SQLite transaction. The kernel releases its lock when the process
+   * ends. eraseServer removes the lock file while it holds the lock, so check that `path` still leads to the locked file.
+   */
+  async lock(path: string): Promise<Lock | null> {
+    for (let attempts = 0; attempts < MAX_LOCK_ATTEMPTS; attempts++) {
+      const before = await inodeOf(path);
+      const database = lockDatabase(path);
+      if (database === null) return null;
+      if (before !== null && before === (await inodeOf(path))) {
+        return { release: async () => database.close() };
+      }
+      database.close();
+    }
+    throw new RaftKvError("io", `cannot lock ${path}: something keeps replacing it`);
+  }
+}
+
+class OsAppendFile implements AppendFile {
+  readonly #path: string;
+  readonly #handle: FileHandle;
+  readonly #inode: number;
+  #size: number;
+  /** When the path was checked last. */
+  #checkedMs = -Infinity;
+  readonly #meter: FileMeter | null;
+
+  constructor(path: string, handle: FileHandle, size: number, inode: number, meter: FileMeter | null) {
+    this.#path = path;
+    this.#meter = meter;
+    this.#handle = handle;
+    this.#inode = inode;
+    this.#size = size;
+  }
+
+  get size(): number {
+    return this.#size;
+  }
+
+  async append(data: Uint8Array | string): Promise<void> {
+    const bytes = typeof data === "string" ? Buffer.from(data) : data;
+    const startMs = performance.now();
+    try {
+      // The kernel may write only a part, for example when the disk is nearly full.
+      for (let written = 0; written < bytes.length;) {
+        const count = writeSync(this.#handle.fd, bytes, written, bytes.length - written, this.#size);
+        written += count;
+        this.#size += count;
+      }
+      this.#meter?.appended(bytes.length, performance.now() - startMs);
+    } catch (error) {
+      throw asRaftKvError(`cannot write ${this.#path}`, error);
+    }
+  }
+
+  async pad(byteLength: number): Promise<void> {
+    if (nuls.length < byteLength) nuls = Buffer.alloc(byteLength);
+    try {
+      writeSync(this.#handle.fd, nuls, 0, byteLength, this.#size);
+    } catch (cause) {
+      const error = asRaftKvError(`cannot write ${this.#path}`, cause);
+      if (error.code !== "diskFull") throw error;
+    }
+  }
+
+  async sync(): Promise<void> {
+    const startMs = performance.now();
+    // Never on the event loop, although that is quicker: a disk that hangs would freeze the whole process (P11).
+    await attempt(`cannot sync ${this.#path}`, () => this.#handle.datasync(), ioError);
+    flushDriveCache(this.#handle, this.#path);
+    const endMs = performance.now();
+    this.#meter?.synced(endMs - startMs);
+    if (endMs - this.#checkedMs < CHECK_PATH_MS) return;
+    if (statSync(this.#path, { throwIfNoEntry: false })?.ino !== this.#inode) {
+      throw new RaftKvError("io", `${this.#path} was deleted, moved or replaced while it was open`);
+    }
+    this.#checkedMs = endMs;
+  }
+
+  async truncate(size: number): Promise<void> {
+    await attempt(`cannot cut ${this.#path}`, () => this.#handle.truncate(size));
+    this.#size = size;
+  }
+
+  async close(): Promise<void> {
+    await attempt(`cannot close ${this.#path}`, () => this.#handle.close(), ioError);
+  }
+}
+
+class OsReadFile implements ReadFile {
+  readonly size: number;
+  readonly #path: string;
+  readonly #handle: FileHandle;
+
+  constructor(path: string, handle: FileHandle, size: number) {
+    this.#path = path;
+    this.#handle = handle;
+    this.size = size;
+  }
+
+  async read(offset: number, maxBytes: number): Promise<Uint8Array> {
+    return attempt(`cannot read ${this.#path}`, async () => {
+      const bytes = Buffer.allocUnsafe(maxBytes);
+      // The kernel may return fewer bytes although there are more.
+      for (let filled = 0; filled < maxBytes;) {
+        const { bytesRead } = await this.#handle.read(bytes, filled, maxBytes - filled, offset + filled);
+        if (bytesRead === 0) return bytes.subarray(0, filled);
+        filled += bytesRead;
+      }
+      return bytes;
+    });
+  }
+
+  readInto(target: Uint8Array, at: number, maxBytes: number, offset: number): number {
+    assert(this.#handle.fd >= 0, () => `${this.#path} is read after it was closed`);
+    try {
+      let filled = 0;
+      for (let count = -1; count !== 0 && filled < maxBytes; filled += count) {
+        count = readSync(this.#handle.fd, target, at + filled, maxBytes - filled, offset + filled);
+      }
+      return filled;
+    } catch (error) {
+      // Callers take an error of the system for damage. Any other one is a bug.
+      if ((error as NodeJS.ErrnoException).syscall === undefined) throw error;
+      throw ioError(`cannot read ${this.#path}`, error);
+    }
+  }
+
+  async close(): Promise<void> {
+    await attempt(`cannot close ${this.#path}`, () => this.#handle.close(), ioError);
+  }
+}
+
+/** Opens a regular file. Linux would also open a directory for reading. `size` is in bytes. */
+async function openFile(
+  path: string,
+  flags: "r" | "a",
+): Promise<{ readonly handle: FileHandle; readonly size: number; readonly inode: number }> {
+  const handle = await open(path, flags === "r" ? READ : WRITE);
+  try {
+    const stats = await handle.stat();
+    if (stats.isDirectory()) throw new Error("EISDIR: it is a directory");
+    if (flags === "r" && !stats.isFile()) throw new Error("it is no regular file");
+    return { handle, size: stats.size, inode: stats.ino };
+  } catch (error) {
+    await handle.close();
+    throw error;
+  }
+}
+
+async function syncPath(path: string, what: string): Promise<void> {
+  const handle = await attempt(what, () => open(path, "r"));
+  try {
+    await attempt(what, () => handle.sync(), ioError);
+    flushDriveCache(handle, path);
+  } finally {
+    await handle.close();
+  }
+}
+
+/**
+ * Completes a sync on macOS, where fsync leaves the data in the drive's cache, and a power loss would lose it. Unlike Node.js,
+ * Bun does not use F_FULLFSYNC by itself. The event loop waits for this call.
+ */
+function flushDriveCache(handle: FileHandle, path: string): void {
+  if (MACOS?.symbols.fcntl(handle.fd, F_FULLFSYNC) !== -1) return;
+  throw new RaftKvError(
+    "io",
+    `cannot sync ${path}: F_FULLFSYNC failed, or the file system does not support it`,
+  );
+}
+
+/** Returns the inode that the path leads to; null if there is no file. */
+async function inodeOf(path: string): Promise<number | null> {
+  const stats = await orNull(["ENOENT"], `cannot look at ${path}`, () => stat(path));
+  return stats === null ? null : stats.ino;
+}
+
+/** Creates the SQLite database if necessary and locks it. Returns null if it is locked already. */
+function lockDatabase(path: string): Database | null {
+  let database: Database | null = null;
+  try {
+    database = new Database(path);
+    // Nothing is ever written, so do without a journal file.
+    database.run("PRAGMA busy_timeout = 0");
+    database.run("PRAGMA journal_mode = MEMORY");
+    database.run("BEGIN EXCLUSIVE");
+    return database;
+  } catch (error) {
+    database?.close();
+    if (error instanceof SQLiteError && error.code === "SQLITE_BUSY") return null;
+    throw ioError(`cannot lock ${path}`, error);
+  }
+}
+
+/** Returns the result of `run`. Converts an error with `asError`; `what` begins its message. */
+async function attempt<T>(what: string, run: () => Promise<T>, asError = asRaftKvError): Promise<T> {
+  try {
+    return await run();
+  } catch (error) {
+    throw asError(what, error);
+  }
+}
+
+/** Returns the result of `run`; null if it fails with one of the `expected` errno names. */
+async function orNull<T>(
+  expected: readonly string[],
+  what: string,
+  run: () => Promise<T>,
+): Promise<T | null> {
+  try {
+    return await run();
+  } catch (error) {
+    if (expected.includes(errnoName(error))) return null;
+    throw asRaftKvError(what, error);
+  }
+}
+
+function errnoName(error: unknown): string {
+  return error instanceof Error && "code" in error ? String(error.code) : "";
+}
+
+/** Converts an error of any call but a sync, which must not be repeated and so is always "io". */
+function asRaftKvError(what: string, error: unknown): RaftKvError {
+  return TEMPORARY.has(errnoName(error))
+    ? new RaftKvError("diskFull", `${what}: ${describeError(error)}`, { cause: error })
+    : ioError(what, error);
+}
+
+function ioError(what: string, error: unknown): RaftKvError {
+  return new RaftKvError("io", `${what}: ${describeError(error)}`, { cause: error });
+}

@@ -1,0 +1,75 @@
+import { RaftKvError } from "../../../base/errors.ts";
+import type { AppendFile, FileSystem } from "./file-system.ts";
+
+/** Resolves when it is time to repeat a call that failed with `error`, a "diskFull". Rejects to give up. */
+export type WhenFull = (error: RaftKvError) => Promise<void>;
+
+/**
+ * Returns a view of `fs` in which no call fails with "diskFull". A call that finds no free disk space, or no free file
+ * descriptor, is undone and repeated until it succeeds. So the store of a running server need not know: its writes take
+ * longer while the disk is full, and are not acknowledged before they are done.
+ */
+export function patientFileSystem(fs: FileSystem, whenFull: WhenFull): FileSystem {
+  const repeat = <T>(call: () => Promise<T>): Promise<T> => repeatWhileFull(whenFull, call);
+  return {
+    exists: (path) => fs.exists(path),
+    readFile: (path) => repeat(() => fs.readFile(path)),
+    writeFile: (path, data) => repeat(() => fs.writeFile(path, data)),
+    syncFile: (path) => repeat(() => fs.syncFile(path)),
+    rename: (from, to) => repeat(() => fs.rename(from, to)),
+    removeFile: (path) => repeat(() => fs.removeFile(path)),
+    removeDirectory: (path) => repeat(() => fs.removeDirectory(path)),
+    makeDirectory: (path) => repeat(() => fs.makeDirectory(path)),
+    listDirectory: (path) => repeat(() => fs.listDirectory(path)),
+    syncDirectory: (path) => repeat(() => fs.syncDirectory(path)),
+    openRead: (path) => repeat(() => fs.openRead(path)),
+    openAppend: async (path, paddingBytes) =>
+      patientFile(await repeat(() => fs.openAppend(path, paddingBytes)), whenFull),
+    lock: (path) => repeat(() => fs.lock(path)),
+  };
+}
+
+function patientFile(file: AppendFile, whenFull: WhenFull): AppendFile {
+  // File systems that copy on write need space even to cut a file.
+  const truncate = (size: number): Promise<void> => repeatWhileFull(whenFull, () => file.truncate(size));
+  return {
+    get size() {
+      return file.size;
+    },
+    append: (data) => repeatWhileFull(whenFull, () => appendOrUndo(file, data, truncate)),
+    pad: (byteLength) => file.pad(byteLength),
+    sync: () => file.sync(),
+    truncate,
+    close: () => file.close(),
+  };
+}
+
+/** Appends all of the data or, on a full disk, nothing. */
+async function appendOrUndo(
+  file: AppendFile,
+  data: Uint8Array | string,
+  truncate: AppendFile["truncate"],
+): Promise<void> {
+  const { size } = file;
+  try {
+    await file.append(data);
+  } catch (error) {
+    if (isDiskFull(error)) await truncate(size);
+    throw error;
+  }
+}
+
+async function repeatWhileFull<T>(whenFull: WhenFull, call: () => Promise<T>): Promise<T> {
+  for (;;) {
+    try {
+      return await call();
+    } catch (error) {
+      if (!isDiskFull(error)) throw error;
+      await whenFull(error);
+    }
+  }
+}
+
+function isDiskFull(error: unknown): error is RaftKvError {
+  return error instanceof RaftKvError && error.code === "diskFull";
+}

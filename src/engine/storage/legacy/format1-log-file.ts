@@ -1,0 +1,124 @@
+/**
+ * A log file of format 1. Each line is a text record:
+ *
+ *   <crc> {"format":1,"clusterId":"…","serverId":0,"firstIndex":1,"previousTerm":0}
+ *   <crc> {"index":1,"term":1,"synced":0,"kind":"put","key":"k","value":"v"}
+ *   <crc> {"sealed":true,"nextIndex":2}        once the next file is durable
+ *
+ * `synced`: the log was durable up to that index. A torn write is told from corruption as in log-file.ts.
+ */
+import type { Configuration } from "../../raft/configuration.ts";
+import type { LogIndex, Term } from "../../raft/entry.ts";
+import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { corrupted, unusable, wrongFormat } from "../refusal.ts";
+import { holdsUnwrittenSector, type LogOwner } from "../log/log-file.ts";
+import { FORMAT } from "../server-files.ts";
+import { decodeTextRecord } from "../text-record.ts";
+import { parseFields } from "./format1-state.ts";
+
+export interface Format1Ids {
+  readonly clientId?: number;
+  readonly requestId?: number;
+  readonly routerId?: number;
+  readonly routerCall?: number;
+  readonly routerPending?: number;
+  readonly routerRetried?: boolean;
+}
+
+/** Keys and values are text, not bytes. `writes` has each key followed by its value. */
+export type Format1Entry = SnapshotPosition &
+  Format1Ids &
+  (
+    | { readonly kind: "noop" }
+    | { readonly kind: "configuration"; readonly members: Configuration }
+    | { readonly kind: "put"; readonly key: string; readonly value: string }
+    | { readonly kind: "putMany"; readonly writes: readonly string[] }
+  );
+
+interface Header extends LogOwner {
+  readonly format: number;
+  readonly firstIndex: LogIndex;
+  readonly previousTerm: Term;
+}
+
+export interface Format1Segment {
+  readonly header: Header;
+  /** The last entry, or the one before the file. */
+  readonly last: SnapshotPosition;
+  /** Where the last entry ends, in bytes. */
+  readonly end: number;
+  readonly tornBytes: number;
+  readonly isSealed: boolean;
+}
+
+type Line = Format1Entry & { readonly synced?: LogIndex; readonly nextIndex?: LogIndex };
+
+const NEWLINE = 0x0a;
+const KINDS: ReadonlySet<string> = new Set(["noop", "configuration", "put", "putMany"]);
+/** A header is written and synced alone, so a longer file had a complete one. */
+const MAX_HEADER_BYTES = 512;
+
+/** Returns whether the file is what a crash leaves while its header is written. */
+export function isUnfinished(bytes: Buffer): boolean {
+  return bytes.length <= MAX_HEADER_BYTES && !bytes.includes(NEWLINE);
+}
+
+/** Calls `onEntry` for each entry before the first damage. Throws RaftKvError "corruption" or "failedPrecondition". */
+export function scanFormat1Segment(
+  path: string,
+  bytes: Buffer,
+  onEntry: (entry: Format1Entry) => void,
+): Format1Segment {
+  const header = recordAt(bytes, 0) as Header | null;
+  if (header === null) throw corrupted(path, 0, "the segment's header is damaged");
+  if (header.format !== 1) throw unusable(path, wrongFormat(header.format, FORMAT));
+  let last: SnapshotPosition = { index: header.firstIndex - 1, term: header.previousTerm };
+  let end = nextLine(bytes, 0);
+  for (; end < bytes.length; end = nextLine(bytes, end)) {
+    const line = recordAt(bytes, end) as Line | null;
+    const index = last.index + 1;
+    if (line === null) {
+      requireTorn(path, bytes, end, index);
+      break;
+    }
+    if (line.nextIndex === index && nextLine(bytes, end) === bytes.length) {
+      return { header, last, end, tornBytes: 0, isSealed: true };
+    }
+    if (line.index !== index || line.term < last.term || !KINDS.has(line.kind)) {
+      throw corrupted(path, end, `this is not entry ${index}`);
+    }
+    onEntry(line);
+    last = line;
+  }
+  return { header, last, end, tornBytes: bytes.length - end, isSealed: false };
+}
+
+function requireTorn(path: string, bytes: Buffer, offset: number, index: LogIndex): void {
+  for (let start = offset; start < bytes.length; start = nextLine(bytes, start)) {
+    // A lost sector swallows the newline before the next record.
+    const afterNuls = start + bytes.subarray(start, nextLine(bytes, start)).lastIndexOf(0) + 1;
+    const { synced = 0, nextIndex = 0 } = (recordAt(bytes, afterNuls) ?? {}) as Line;
+    if (synced >= index || nextIndex > index) {
+      throw corrupted(
+        path,
+        offset,
+        `entry ${index} is damaged, and a later record proves that it was durable`,
+      );
+    }
+  }
+  if (holdsUnwrittenSector(bytes, offset, nextLine(bytes, offset))) return;
+  if (bytes.includes(NEWLINE, offset) || decodeTextRecord(bytes, offset, bytes.length - 1) !== null) {
+    throw corrupted(path, offset, `entry ${index} is complete, but damaged`);
+  }
+}
+
+/** Returns null if the line is damaged or has no end. */
+function recordAt(bytes: Buffer, start: number): object | null {
+  const json = decodeTextRecord(bytes, start, bytes.indexOf(NEWLINE, start));
+  return json === null ? null : parseFields(json);
+}
+
+function nextLine(bytes: Buffer, start: number): number {
+  const newline = bytes.indexOf(NEWLINE, start);
+  return newline === -1 ? bytes.length : newline + 1;
+}

@@ -1,0 +1,196 @@
+/**
+ * A segment is one file of the log: a line of text with its header (text-record.ts), then the entries from `firstIndex` on,
+ * each in a record (log-record.ts).
+ *
+ *   <crc> {"format":4,"clusterId":"…","serverId":0,"firstIndex":1,"previousTerm":0}
+ *
+ * NULs may follow the last record: see `pad` in disk-log.ts. They count for nothing.
+ *
+ * This file decides whether a record that cannot be read is a torn write or corruption:
+ *   torn write   The power failed during the last write, which was not acknowledged. Recovery cuts it off.
+ *   corruption   The record was complete once and has changed. Recovery refuses the log.
+ *
+ * It is a torn write only if it looks as a power loss leaves it, and no later record proves that it was durable. A power
+ * loss leaves either a file that ends within the record, or a sector that was never written and reads as NULs. Our records
+ * never contain a NUL, and one flipped bit does not make a sector of them.
+ *
+ * One case cannot be told apart: the disk loses records at the very end of the last segment, although they were synced, or
+ * it damages both the content and the END of the last record. The server then starts, votes, and gets the entries again
+ * from the leader. No acknowledged write is lost if a majority of the voters has the entries on disk without this server,
+ * and if none of them changed the members.
+ */
+import type { Entry, LogIndex, ServerId, Term } from "../../raft/entry.ts";
+import { decodeLogRecord, END } from "./log-record.ts";
+import { corrupted, unusable, wrongFormat } from "../refusal.ts";
+import { FORMAT } from "../server-files.ts";
+import { decodeTextRecord, encodeTextRecord } from "../text-record.ts";
+
+/** The unit that a disk writes completely or not at all, in bytes. */
+export const SECTOR_BYTES = 512;
+
+const NEWLINE = 0x0a;
+const NUL = 0;
+
+/** The server that a log belongs to. */
+export interface LogOwner {
+  readonly clusterId: string;
+  readonly serverId: ServerId;
+}
+
+interface SegmentHeader extends LogOwner {
+  readonly format: number;
+  readonly firstIndex: LogIndex;
+  /** The term of the entry before `firstIndex`; 0 if there is none. */
+  readonly previousTerm: Term;
+}
+
+/** What a segment holds. */
+export interface SegmentContent {
+  readonly header: SegmentHeader;
+  readonly entries: readonly Entry[];
+  /** Where the record of each entry starts, in bytes. */
+  readonly offsets: readonly number[];
+  /** Where the last entry ends, in bytes. */
+  readonly end: number;
+  /** The size of a torn write after `end`; mostly 0. */
+  readonly tornBytes: number;
+  /** The NULs after that. */
+  readonly paddingBytes: number;
+}
+
+/** Returns the header line of a new segment. */
+export function encodeSegmentHeader(owner: LogOwner, firstIndex: LogIndex, previousTerm: Term): Buffer {
+  const { clusterId, serverId } = owner;
+  const header: SegmentHeader = { format: FORMAT, clusterId, serverId, firstIndex, previousTerm };
+  return encodeTextRecord(JSON.stringify(header));
+}
+
+/**
+ * Reads a whole segment. Throws RaftKvError "corruption" with the byte offset of the first damaged record, or
+ * "failedPrecondition" for a segment of another format, cluster or server.
+ */
+export function readSegment(path: string, file: Buffer, owner: LogOwner): SegmentContent {
+  const bytes = withoutPadding(file);
+  const { header, headerEnd } = readHeader(path, bytes);
+  const { clusterId, serverId } = header;
+  if (clusterId !== owner.clusterId) {
+    throw unusable(path, `belongs to cluster ${clusterId}, not to ${owner.clusterId}`);
+  }
+  if (serverId !== owner.serverId) {
+    throw unusable(path, `belongs to server ${serverId}, not to server ${owner.serverId}`);
+  }
+  const entries: Entry[] = [];
+  const offsets: number[] = [];
+  const end = readEntries(path, bytes, headerEnd, header, (entry, offset) => {
+    entries.push(entry);
+    offsets.push(offset);
+  });
+  if (bytes.length < file.length && lacksOnlyEnd(bytes, end)) {
+    throw corrupted(path, end, `the end of entry ${header.firstIndex + entries.length} is damaged`);
+  }
+  return {
+    header,
+    entries,
+    offsets,
+    end,
+    tornBytes: bytes.length - end,
+    paddingBytes: file.length - bytes.length,
+  };
+}
+
+/** Calls `onEntry` for each entry before the first damage, whatever server the segment belongs to. Throws as readSegment. */
+export function scanSegment(path: string, file: Buffer, onEntry: (entry: Entry) => void): void {
+  const bytes = withoutPadding(file);
+  const { header, headerEnd } = readHeader(path, bytes);
+  readEntries(path, bytes, headerEnd, header, onEntry);
+}
+
+/** Returns a segment without the NULs at its end. */
+export function withoutPadding<Bytes extends Uint8Array>(file: Bytes): Bytes {
+  return file.subarray(0, file.findLastIndex((byte) => byte !== NUL) + 1) as Bytes;
+}
+
+function readHeader(
+  path: string,
+  bytes: Buffer,
+): { readonly header: SegmentHeader; readonly headerEnd: number } {
+  const headerEnd = bytes.indexOf(NEWLINE) + 1;
+  const json = headerEnd === 0 ? null : decodeTextRecord(bytes, 0, headerEnd - 1);
+  if (json === null) throw corrupted(path, 0, "the segment's header is damaged");
+  const header: SegmentHeader = JSON.parse(json);
+  if (header.format !== FORMAT) throw unusable(path, wrongFormat(header.format, FORMAT));
+  return { header, headerEnd };
+}
+
+/** Returns where the last entry ends. */
+function readEntries(
+  path: string,
+  bytes: Buffer,
+  start: number,
+  { firstIndex, previousTerm }: SegmentHeader,
+  onEntry: (entry: Entry, offset: number) => void,
+): number {
+  let index = firstIndex;
+  let term = previousTerm;
+  let offset = start;
+  while (offset < bytes.length) {
+    const end = bytes.indexOf(END, offset);
+    const entry = end === -1 ? null : (decodeLogRecord(bytes, offset, end)?.entry ?? null);
+    if (entry === null) {
+      requireTorn(path, bytes, offset, index);
+      break;
+    }
+    if (entry.index !== index) throw corrupted(path, offset, `this is entry ${entry.index}, not ${index}`);
+    if (entry.term < term) throw corrupted(path, offset, `the term falls from ${term} to ${entry.term}`);
+    onEntry(entry, offset);
+    index += 1;
+    term = entry.term;
+    offset = end + 1;
+  }
+  return offset;
+}
+
+/** Throws unless the record at `offset`, which should contain entry `index` and cannot be read, is a torn write. */
+function requireTorn(path: string, bytes: Buffer, offset: number, index: LogIndex): void {
+  if (wasSynced(bytes, offset)) {
+    throw corrupted(path, offset, `entry ${index} is damaged, and a later record proves that it was durable`);
+  }
+  const end = bytes.indexOf(END, offset);
+  const next = end === -1 ? bytes.length : end + 1;
+  if (holdsUnwrittenSector(bytes, offset, next)) return;
+  if (end !== -1) throw corrupted(path, offset, `entry ${index} is complete, but its checksum is wrong`);
+  if (decodeLogRecord(bytes, offset, next - 1) !== null) {
+    throw corrupted(path, offset, `the end of entry ${index} is damaged`);
+  }
+}
+
+/** Returns whether the record at `offset` is whole but for its END, in the middle of a sector. No write is torn there. */
+function lacksOnlyEnd(bytes: Buffer, offset: number): boolean {
+  return bytes.length % SECTOR_BYTES !== 0 && decodeLogRecord(bytes, offset, bytes.length) !== null;
+}
+
+/** Returns whether a good record after `offset` proves that everything before it was durable. */
+function wasSynced(bytes: Buffer, offset: number): boolean {
+  for (let start = offset; start < bytes.length;) {
+    const end = bytes.indexOf(END, start);
+    if (end === -1) break;
+    // A lost sector swallows the end of the record before the next one: look for that behind the NULs.
+    const lastNul = bytes.subarray(start, end).lastIndexOf(NUL);
+    if (decodeLogRecord(bytes, start + lastNul + 1, end)?.followsSync === true) return true;
+    start = end + 1;
+  }
+  return false;
+}
+
+/**
+ * Returns whether a sector between `start` and `end` consists of NULs. If it contains `start`, only the part from there
+ * on counts: it may also hold records that were written before.
+ */
+export function holdsUnwrittenSector(bytes: Buffer, start: number, end: number): boolean {
+  for (let from = start; from < end;) {
+    const sectorEnd = (Math.floor(from / SECTOR_BYTES) + 1) * SECTOR_BYTES;
+    if (bytes.subarray(from, sectorEnd).every((byte) => byte === NUL)) return true;
+    from = sectorEnd;
+  }
+  return false;
+}

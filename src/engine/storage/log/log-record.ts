@@ -1,0 +1,171 @@
+/**
+ * A log record contains one entry:
+ *
+ *   checksum   4 bytes, little-endian: the CRC-32 of the whole record, with zeros in this place
+ *   position   a varint: twice the entry's index; plus 1 if everything before this record was durable when it was written
+ *   entry      the message LogEntry of raft.proto, as in AppendEntries
+ *   end        the byte END
+ *
+ * The first record after each sync has the 1. It proves that no record before it can be a torn write.
+ *
+ * Neither END nor NUL occurs in a record before its end. So after any damage the next record can be found, and a sector
+ * of NULs is one that was never written. Both bytes are rare in what people store, and never in UTF-8 text except for NUL
+ * itself. Where they occur, they are replaced by two bytes (byte stuffing, as in RFC 1662): ESCAPE, and the byte with one bit
+ * changed.
+ */
+import { crc32 } from "node:zlib";
+
+import { crcOfRange } from "../../../base/crc/crc-range.ts";
+import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
+import { decodeEntry, writeEntry } from "../../raft/entry-codec.ts";
+import type { Entry } from "../../raft/entry.ts";
+
+/** The last byte of a record. */
+export const END = 0xff;
+const ESCAPE = 0xfe;
+const NUL = 0;
+const CHANGED_BIT = 0x20;
+
+/** How many bytes after an escaped one are read one by one. In between, a large record is copied as it is. */
+const NEARBY_BYTES = 512;
+
+const CHECKSUM_BYTES = 4;
+/** Zeros stand in for the checksum while it is computed. */
+const CRC_OF_NO_CHECKSUM = crc32(Buffer.alloc(CHECKSUM_BYTES));
+const ONLY_END = Buffer.of(END);
+
+const FIRST_BYTES = 16 * 1024;
+/** A larger buffer is not kept for the next records. */
+const KEPT_BYTES = 1024 * 1024;
+
+const SHORT_BYTES = 512;
+
+/** Keeps the view of a buffer until it is asked for another one. */
+class LastView {
+  #bytes: Buffer | null = null;
+  #view = new DataView<ArrayBufferLike>(new ArrayBuffer(0));
+
+  of(bytes: Buffer): DataView {
+    if (bytes !== this.#bytes) this.#view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+    this.#bytes = bytes;
+    return this.#view;
+  }
+}
+
+const writer = new MessageWriter();
+const sourceView = new LastView();
+
+export interface LogRecord {
+  readonly entry: Entry;
+  /** Whether everything before the record was durable when it was written. */
+  readonly followsSync: boolean;
+}
+
+/** Encodes records one after the other into one buffer, so that a single write appends them all. */
+export class LogRecords {
+  #bytes = Buffer.allocUnsafe(FIRST_BYTES);
+  readonly #view = new LastView();
+  #size = 0;
+
+  /** In bytes. */
+  get size(): number {
+    return this.#size;
+  }
+
+  /** Returns the records as the file has them. The next change overwrites them. */
+  get bytes(): Buffer {
+    return this.#bytes.subarray(0, this.#size);
+  }
+
+  clear(): void {
+    if (this.#bytes.length > KEPT_BYTES) this.#bytes = Buffer.allocUnsafe(FIRST_BYTES);
+    this.#size = 0;
+  }
+
+  add({ entry, followsSync }: LogRecord): void {
+    writer.clear();
+    const endAt = writer.reserve(1);
+    writer.buffer[endAt] = END;
+    writeEntry(writer, entry);
+    writer.integer(2 * entry.index + (followsSync ? 1 : 0));
+    const start = writer.reserve(CHECKSUM_BYTES);
+    const { buffer } = writer;
+    buffer.writeUInt32LE(0, start);
+    buffer.writeUInt32LE(crcOfRange(buffer, start, buffer.length), start);
+    this.#reserve(2 * writer.byteLength);
+    // Searching a short record takes longer than copying it in JavaScript does.
+    if (writer.byteLength > SHORT_BYTES && isPlain(buffer.subarray(start)))
+      this.#size += buffer.copy(this.#bytes, this.#size, start);
+    else this.#addEscaped(buffer, start);
+  }
+
+  /** The record ends with the buffer. */
+  #addEscaped(record: Buffer, start: number): void {
+    const bytes = this.#bytes;
+    const end = record.length - 1;
+    let size = this.#size;
+    const from = sourceView.of(record);
+    const to = this.#view.of(bytes);
+    for (let at = start; at < end;) {
+      // Four bytes at a time, up to one that may need escaping.
+      for (; at + 4 <= end; at += 4, size += 4) {
+        const word = from.getInt32(at, true);
+        const notHigh = ~word & 0xfefefefe;
+        if (((((word - 0x01010101) | 0) & ~word) | (((notHigh - 0x01010101) | 0) & ~notHigh)) & 0x80808080)
+          break;
+        to.setInt32(size, word, true);
+      }
+      for (const stop = Math.min(at + 4, end); at < stop; at++) {
+        const byte = record[at] ?? 0;
+        const isSpecial = byte === NUL || byte >= ESCAPE;
+        if (isSpecial) bytes[size++] = ESCAPE;
+        bytes[size++] = isSpecial ? byte ^ CHANGED_BIT : byte;
+      }
+    }
+    bytes[size++] = END;
+    this.#size = size;
+  }
+
+  #reserve(byteLength: number): void {
+    const needed = this.#size + byteLength;
+    if (needed <= this.#bytes.length) return;
+    const larger = Buffer.allocUnsafe(Math.max(needed, 2 * this.#bytes.length));
+    this.#bytes.copy(larger, 0, 0, this.#size);
+    this.#bytes = larger;
+  }
+}
+
+function isPlain(record: Buffer): boolean {
+  return !record.includes(NUL) && !record.includes(ESCAPE) && record.indexOf(END) === record.length - 1;
+}
+
+/** Returns the content of the record from `start` to its END at `end`; null if it is damaged. */
+export function decodeLogRecord(bytes: Buffer, start: number, end: number): LogRecord | null {
+  const stored = bytes.subarray(start, end);
+  const content = stored.includes(ESCAPE) ? unescaped(stored) : stored;
+  if (content.length <= CHECKSUM_BYTES) return null;
+  const checksum = crc32(ONLY_END, crc32(content.subarray(CHECKSUM_BYTES), CRC_OF_NO_CHECKSUM));
+  if (content.readUInt32LE() !== checksum) return null;
+  const cursor = new MessageCursor(content, CHECKSUM_BYTES);
+  const position = cursor.integer();
+  const entry = decodeEntry(Math.floor(position / 2), cursor);
+  return { entry, followsSync: position % 2 === 1 };
+}
+
+function unescaped(stored: Buffer): Buffer {
+  const bytes = Buffer.allocUnsafe(stored.length);
+  let size = 0;
+  for (let at = 0; at < stored.length;) {
+    const next = stored.indexOf(ESCAPE, at);
+    const plainEnd = next === -1 ? stored.length : next;
+    size += stored.copy(bytes, size, at, plainEnd);
+    const end = Math.min(plainEnd + NEARBY_BYTES, stored.length);
+    for (at = plainEnd; at < end; at++) {
+      const isEscaped = stored[at] === ESCAPE;
+      if (isEscaped) at += 1;
+      bytes[size++] = (stored[at] ?? 0) ^ (isEscaped ? CHANGED_BIT : 0);
+    }
+  }
+  return bytes.subarray(0, size);
+}

@@ -1,0 +1,188 @@
+/**
+ * Makes a stopped server the only member of a new cluster, with all its data (B5):
+ *
+ *   1. Apply the whole log, which appends its values to new segments. The segments of the checkpoint stay as they are.
+ *   2. Sync the new segments, and write a checkpoint with the new cluster id and this server as the only voter.
+ *   3. Replace the state file: it names that checkpoint and no log.
+ *   4. Delete the old snapshot and the log.
+ *
+ * After a crash before step 3 the server is the old member, and after it the new one. The files of the other one are left over, and
+ * a start deletes them. Every message between servers names its cluster, so old members and the new one refuse each other.
+ */
+import { ClusterInfo, type Alarm } from "../../kv/cluster-info.ts";
+import { SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
+import { freezeState, type KvState } from "../../kv/state/kv-state.ts";
+import { memberOf, type Configuration } from "../../raft/configuration.ts";
+import type { Member, ServerId } from "../../raft/entry.ts";
+import { defined } from "../../../base/assert.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { STOP_MARK } from "../log/commit-files.ts";
+import { replaceFile } from "../fs/durable-files.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { migrateFormat1 } from "../legacy/format1-migration.ts";
+import { unusable } from "../refusal.ts";
+import { MAX_BUMPED_REVISION, withOwnTokenKey } from "./restored-state.ts";
+import { isServerData, serverFiles, snapshotName, valueFileName, type ServerFiles } from "../server-files.ts";
+import { readNamed, requireServer } from "./server-recovery.ts";
+import { takeLock } from "../server-storage.ts";
+import type { SnapshotHeader } from "../snapshot/snapshot-file.ts";
+import { SnapshotFileWriter } from "../snapshot/snapshot-writer.ts";
+import { decodeStateFile, encodeStateFile } from "../state-file.ts";
+import { applyWholeLog, readStoppedServer, type StoppedServer } from "./stopped-server.ts";
+import { saveUsers } from "../users-file.ts";
+import { ValueFiles } from "../values/value-files.ts";
+import { SEGMENT_PARTS } from "../../kv/store/value-segment.ts";
+import { forcedIds } from "../member-ids.ts";
+import { raisedTo } from "../raised-format.ts";
+
+export interface FormerCluster {
+  readonly clusterId: string;
+  /** Without this server. */
+  readonly others: Configuration;
+}
+
+export interface Forcing {
+  readonly clusterId: string;
+  /** What is added to the revision. Unless it is 0, all earlier revisions are compacted (B2). */
+  readonly bump: number;
+  /** Called before anything is changed. May reject. */
+  readonly check: (former: FormerCluster) => Promise<void>;
+}
+
+export interface ForcedCluster {
+  readonly former: FormerCluster;
+  /** The last entry of the former cluster that the server had. */
+  readonly last: SnapshotPosition;
+  /** Whether the server was still catching up after it had started with an empty disk. */
+  readonly wasCatchingUp: boolean;
+  readonly keys: number;
+  readonly revision: number;
+  /** Those of the former cluster. The new one raises its own. */
+  readonly endedAlarms: readonly Alarm[];
+}
+
+/** Rejects as openServerStore and `check`, and with RaftKvError "diskFull", or "invalidArgument" for too large a bump. */
+export async function forceServerStore(
+  fs: FileSystem,
+  stateDir: string,
+  id: ServerId,
+  forcing: Forcing,
+): Promise<ForcedCluster> {
+  const files = serverFiles(stateDir, id);
+  await requireServer(fs, files, id);
+  const lock = await takeLock(fs, files, id);
+  let valueFiles: ValueFiles | null = null;
+  try {
+    await migrateFormat1(fs, files, id);
+    const server = await readStoppedServer(fs, stateDir, id);
+    valueFiles = new ValueFiles(fs, files.directory, server.segments);
+    return await force(fs, server, valueFiles, forcing);
+  } finally {
+    await valueFiles?.close().catch(() => {});
+    await lock.release();
+  }
+}
+
+async function force(
+  fs: FileSystem,
+  server: StoppedServer,
+  valueFiles: ValueFiles,
+  { clusterId, bump, check }: Forcing,
+): Promise<ForcedCluster> {
+  const { files, last, configurations } = server;
+  const { serverId, formerClusters = [] } = server.identity;
+  const members = [{ ...ownMember(server), voter: true }];
+  const others = (configurations[0] ?? []).filter(({ id }) => id !== serverId);
+  const former = { clusterId: server.identity.clusterId, others };
+  await check(former);
+  await removeUnnamed(fs, files);
+  const old = await applyWholeLog(fs, server, (segments) => valueFiles.spill(segments));
+  const state = forcedState(old, serverId, clusterId, bump);
+  // One entry further, as after an election: the checkpoint gets a name of its own, also if the log is empty.
+  const position = { index: state.appliedIndex, term: server.hardState.currentTerm + 1 };
+  const { version } = state.clusterInfo;
+  const header = { clusterId, position, configuration: members, version };
+  const named = await writeCheckpoint(fs, files, valueFiles, header, state);
+  const identity = {
+    clusterId,
+    serverId,
+    members,
+    formerClusters: [...formerClusters, former.clusterId],
+    ...forcedIds(server.identity, serverId),
+  };
+  const hardState = { currentTerm: position.term, votedFor: null, abstainsUntil: null };
+  const content = { identity, hardState, ...named, log: [], raisedAt: raisedTo(version, position.index) };
+  await replaceFile(fs, files.stateFile, encodeStateFile(content));
+  if (!state.auth.isInitial) await saveUsers(fs, files.stateDir, identity, state.auth);
+  await removeUnnamed(fs, files);
+  const { size: keys, revision } = state.store;
+  const wasCatchingUp = server.hardState.abstainsUntil !== null;
+  return { former, last, wasCatchingUp, keys, revision, endedAlarms: old.clusterInfo.alarms };
+}
+
+/** A server whose removal is in its log is found in an earlier configuration. */
+function ownMember({ files, identity: { serverId }, configurations }: StoppedServer): Member {
+  const own = configurations.map((members) => memberOf(members, serverId)).find((found) => found !== null);
+  if (own !== undefined) return own;
+  const how = 'use another member, or save what it has with "raftkv snapshot save --data-dir"';
+  throw unusable(files.stateFile, `server ${serverId} has not yet received the entry that adds it: ${how}`);
+}
+
+function forcedState(old: KvState, id: ServerId, clusterId: string, bump: number): KvState {
+  const { store } = old;
+  const revision = store.revision + bump;
+  if (bump > 0 && revision > MAX_BUMPED_REVISION) {
+    const why = `the revision is ${store.revision}, and the sum must be at most ${MAX_BUMPED_REVISION}`;
+    throw new RaftKvError("invalidArgument", `--bump-revision ${bump} is too large: ${why}`);
+  }
+  if (bump > 0) store.restoreRevisions(revision, revision);
+  // The attributes of the lost members stay, so that no new member gets one of their ids.
+  const members = new Map(old.clusterInfo.members);
+  if (members.has(id)) members.set(id, { ...members.get(id), isLearner: false });
+  return {
+    ...old,
+    appliedIndex: old.appliedIndex + 1,
+    auth: withOwnTokenKey(old.auth, clusterId),
+    clusterInfo: new ClusterInfo(members, [], Math.max(SEGMENTS_VERSION, old.clusterInfo.version)),
+  };
+}
+
+/** Resolves to what the state file must name, which is durable. */
+async function writeCheckpoint(
+  fs: FileSystem,
+  { directory }: ServerFiles,
+  valueFiles: ValueFiles,
+  header: SnapshotHeader,
+  state: KvState,
+): Promise<{ readonly snapshot: string; readonly segments: readonly number[] }> {
+  const snapshot = snapshotName(header.position.index);
+  const segments: number[] = [];
+  const writer = await SnapshotFileWriter.create(fs, `${directory}/${snapshot}`, header);
+  const frozen = freezeState(state);
+  try {
+    await valueFiles.makeDurable(defined(frozen.segments, "a forced cluster has checkpoints"), segments);
+    for (const section of frozen.sections()) await writer.append(section);
+    await writer.finish();
+    await fs.syncDirectory(directory);
+    return { snapshot, segments };
+  } catch (error) {
+    await writer.abandon().catch(() => {});
+    throw error;
+  } finally {
+    frozen.release();
+  }
+}
+
+/** Deletes what the state file does not name. New segments take the numbers of such files. */
+async function removeUnnamed(fs: FileSystem, { stateDir, stateFile, directory }: ServerFiles): Promise<void> {
+  // The previous process may have been killed between replacing the state file and making its name durable.
+  await fs.syncDirectory(stateDir);
+  const { snapshot, log, segments = [] } = decodeStateFile(stateFile, await readNamed(fs, stateFile));
+  const values = segments.flatMap((number) => SEGMENT_PARTS.map((part) => valueFileName(number, part)));
+  const named = new Set([snapshot, ...log, ...values, STOP_MARK]);
+  for (const name of (await fs.listDirectory(directory)) ?? []) {
+    if (isServerData(name) && !named.has(name)) await fs.removeFile(`${directory}/${name}`);
+  }
+  await fs.syncDirectory(directory);
+}

@@ -1,0 +1,64 @@
+/** How the first state of a restored cluster differs from its backup. Every way of restoring uses this. */
+import { createHmac } from "node:crypto";
+import { RaftKvError } from "../../../base/errors.ts";
+import { AuthState, NO_TOKEN_KEY } from "../../kv/auth/auth-state.ts";
+import { ClusterInfo } from "../../kv/cluster-info.ts";
+import { LONG_IDS_VERSION, SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
+import type { KvState } from "../../kv/state/kv-state.ts";
+import { readBackupFile, type Backup } from "../../../backup/backup-file.ts";
+import type { ImportProgress } from "../../../etcd-files/import.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import type { Beginning } from "../server-storage.ts";
+import type { Identity, SnapshotInfo } from "../storage.ts";
+
+/** Revisions are exact up to 2^53. The other half is left for writes. */
+export const MAX_BUMPED_REVISION = 2 ** 52;
+
+export const UNBUMPED_RISK =
+  "the revision goes back to that of the backup. Watchers and caches that know a later one, such as those of Kubernetes, miss " +
+  "changes without an error. Restart all clients, or restore with --bump-revision 1000000000 --mark-compacted";
+
+/**
+ * Reads a backup. Unless `bump` is 0, adds it to the revision, and compacts all revisions before that (B2). Rejects as
+ * readBackupFile, and with RaftKvError "invalidArgument" if the revision gets too high.
+ */
+export async function readBumpedBackup(
+  fs: FileSystem,
+  path: string,
+  bump: number,
+  progress?: ImportProgress,
+): Promise<Backup> {
+  const backup = await readBackupFile(fs, path, progress);
+  if (bump === 0) return backup;
+  const { store } = backup.state;
+  const revision = store.revision + bump;
+  if (revision > MAX_BUMPED_REVISION) {
+    await backup[Symbol.asyncDispose]();
+    const why = `the backup has revision ${store.revision}, and the sum must be at most ${MAX_BUMPED_REVISION}`;
+    throw new RaftKvError("invalidArgument", `--bump-revision ${bump} is too large: ${why}`);
+  }
+  store.restoreRevisions(revision, revision);
+  return backup;
+}
+
+/** Returns what each server of a restored cluster starts with. The old cluster's member attributes and alarms are left out. */
+export function restoredBeginning(
+  { info: { position }, state }: { readonly info: Pick<SnapshotInfo, "position">; readonly state: KvState },
+  { clusterId, members, longIds }: Pick<Identity, "clusterId" | "members" | "longIds">,
+): Required<Beginning> {
+  const auth = withOwnTokenKey(state.auth, clusterId);
+  // An earlier program would answer with small ids.
+  const clusterInfo = new ClusterInfo(new Map(), [], longIds ? LONG_IDS_VERSION : SEGMENTS_VERSION);
+  return {
+    hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },
+    snapshot: { position, configuration: members, state: { ...state, auth, clusterInfo } },
+  };
+}
+
+/** Revisions of passwords repeat after a restore, so an old token could pass for another password (B3). All members derive the same key. */
+export function withOwnTokenKey(auth: AuthState, clusterId: string): AuthState {
+  if (auth.tokenKey === null || auth.tokenKey === NO_TOKEN_KEY) return auth;
+  const { revision, users, roles } = auth;
+  const tokenKey = createHmac("sha256", auth.tokenKey).update(`cluster ${clusterId}`).digest("base64url");
+  return new AuthState({ revision, tokenKey, users, roles });
+}

@@ -1,0 +1,155 @@
+/**
+ * Reads what a stopped server has when its cluster can no longer tell which entries are committed. Its whole log counts then: a
+ * follower learns of a commit only after the client has, so any entry may have been acknowledged.
+ */
+import { RaftKvError } from "../../../base/errors.ts";
+import { AuthState } from "../../kv/auth/auth-state.ts";
+import { ClusterInfo } from "../../kv/cluster-info.ts";
+import { tooOld } from "../../kv/cluster-version.ts";
+import { decodeCommand } from "../../kv/commands/command-codec.ts";
+import type { KvState } from "../../kv/state/kv-state.ts";
+import { RETRY_WINDOW_CAPACITY } from "../../kv/log-rules.ts";
+import { RetryWindow } from "../../kv/retries/retry-window.ts";
+import { KvStateMachine } from "../../kv/state-machine.ts";
+import { RevisionStore } from "../../kv/store/revision-store.ts";
+import type { SegmentSet } from "../../kv/store/segment-set.ts";
+import type { Configuration } from "../../raft/configuration.ts";
+import type { Entry, ServerId } from "../../raft/entry.ts";
+import type { HardState } from "../../raft/hard-state.ts";
+import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { closeSegments } from "../snapshot/checkpoint-loading.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { readFormat1Server } from "../legacy/format1-server.ts";
+import { unusable } from "../refusal.ts";
+import { serverFiles, stateFileServer, type ServerFiles } from "../server-files.ts";
+import { readServer } from "./server-recovery.ts";
+import type { Identity, SnapshotContent } from "../storage.ts";
+import { latestUsers } from "../users-file.ts";
+import type { OpenSegment } from "../values/value-files.ts";
+
+export interface StoppedServer {
+  readonly files: ServerFiles;
+  readonly identity: Identity;
+  readonly hardState: HardState;
+  readonly snapshot: SnapshotContent | null;
+  /** Open: the caller must close them. */
+  readonly segments: readonly OpenSegment[];
+  /** Those after the snapshot. */
+  readonly entries: readonly Entry[];
+  /** The end of the log. */
+  readonly last: SnapshotPosition;
+  /** All that the server knows, the latest first. */
+  readonly configurations: readonly Configuration[];
+}
+
+/** Reads files of any format, and changes nothing. Rejects as readServer. */
+export async function readStoppedServer(
+  fs: FileSystem,
+  stateDir: string,
+  id: ServerId,
+): Promise<StoppedServer> {
+  const files = serverFiles(stateDir, id);
+  const content = (await readFormat1Server(fs, files, id)) ?? (await readServer(fs, files, id));
+  const { state, snapshot } = content;
+  const base = snapshot?.info.position ?? ORIGIN;
+  const [log, segments] = "log" in content ? [content.log.entries, content.segments] : [content.entries, []];
+  const entries = log.filter(({ index }) => index > base.index);
+  const { index, term } = entries.at(-1) ?? base;
+  const configurations = [
+    state.identity.members,
+    snapshot?.configuration ?? [],
+    ...entries.flatMap(({ payload }) => (payload.kind === "configuration" ? [payload.configuration] : [])),
+  ];
+  return {
+    files,
+    identity: state.identity,
+    hardState: state.hardState,
+    snapshot,
+    segments,
+    entries,
+    last: { index, term },
+    configurations: configurations.filter(({ length }) => length > 0).toReversed(),
+  };
+}
+
+/**
+ * Returns the state after the last entry. It takes over the state of the snapshot. `spill` may move new values to the disk. Rejects
+ * with RaftKvError if a value that an entry needs is damaged, or this program is too old for an entry.
+ */
+export async function applyWholeLog(
+  fs: FileSystem,
+  { files, identity, snapshot, entries }: StoppedServer,
+  spill: (segments: SegmentSet) => Promise<void> = async () => {},
+): Promise<KvState> {
+  const state = snapshot?.state ?? emptyState();
+  const machine = new KvStateMachine();
+  machine.restore(state);
+  for (const { index, payload } of entries) {
+    if (payload.kind === "command") machine.apply(index, decodeCommand(payload.command));
+    else machine.skip(index);
+    const unsupported = tooOld(machine.clusterInfo.version);
+    if (unsupported !== null) throw unsupported;
+    if (state.store.segments.needsStorage) await spill(state.store.segments);
+  }
+  // A server may apply and save a change of the users before its own log has it. A damaged file only repeats the log.
+  const saved = await latestUsers(fs, files.stateDir, identity.clusterId).catch(() => machine.auth);
+  const auth = saved.revision > machine.auth.revision ? saved : machine.auth;
+  return { ...state, appliedIndex: machine.appliedIndex, auth, clusterInfo: machine.clusterInfo };
+}
+
+function emptyState(): KvState {
+  return {
+    appliedIndex: 0,
+    store: new RevisionStore(),
+    retries: new RetryWindow(RETRY_WINDOW_CAPACITY),
+    auth: new AuthState(),
+    clusterInfo: new ClusterInfo(),
+  };
+}
+
+/** Returns the servers that have a state file in the directory. */
+export async function serversIn(fs: FileSystem, stateDir: string): Promise<readonly ServerId[]> {
+  return ((await fs.listDirectory(stateDir)) ?? []).flatMap((name) => stateFileServer(name) ?? []);
+}
+
+export interface Survivor {
+  readonly id: ServerId;
+  /** Why the files of other servers could not be used, one line for each. */
+  readonly unreadable: readonly string[];
+}
+
+/**
+ * Finds the server of a directory whose log is the most complete (Raft §5.4.1). Rejects with RaftKvError "failedPrecondition" if there
+ * is none or they belong to different clusters, and "corruption" if all of several are damaged.
+ */
+export async function findSurvivor(fs: FileSystem, stateDir: string): Promise<Survivor> {
+  const ids = await serversIn(fs, stateDir);
+  if (ids[0] === undefined)
+    throw unusable(stateDir, "no server has its files here: there is no server_N.json");
+  if (ids.length === 1) return { id: ids[0], unreadable: [] };
+  const found: Pick<StoppedServer, "identity" | "last">[] = [];
+  const unreadable: string[] = [];
+  for (const id of ids) {
+    try {
+      const { identity, last, segments } = await readStoppedServer(fs, stateDir, id);
+      await closeSegments(segments);
+      found.push({ identity, last });
+    } catch (error) {
+      if (!(error instanceof RaftKvError)) throw error;
+      unreadable.push(error.message);
+    }
+  }
+  const former = new Set(found.flatMap(({ identity }) => identity.formerClusters ?? []));
+  const [best, ...others] = found
+    .filter(({ identity }) => !former.has(identity.clusterId))
+    .toSorted((a, b) => b.last.term - a.last.term || b.last.index - a.last.index);
+  if (best === undefined)
+    throw new RaftKvError("corruption", `no server has intact files: ${unreadable.join(" ")}`);
+  if (others.some(({ identity }) => identity.clusterId !== best.identity.clusterId)) {
+    throw unusable(
+      stateDir,
+      "its servers belong to different clusters: move the files of the other clusters away",
+    );
+  }
+  return { id: best.identity.serverId, unreadable };
+}

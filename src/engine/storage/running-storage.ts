@@ -1,0 +1,325 @@
+import { assert, defined, unreachable } from "../../base/assert.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import type { LogWrite, Persist } from "../raft/batch.ts";
+import type { Configuration } from "../raft/configuration.ts";
+import type { LogIndex } from "../raft/entry.ts";
+import type { HardState } from "../raft/hard-state.ts";
+import type { SnapshotPosition } from "../raft/snapshot-position.ts";
+import type { CommitFiles } from "./log/commit-files.ts";
+import type { FileSystem, Lock } from "./fs/file-system.ts";
+import { raisedAtAfter, raisedTo, versionAt } from "./raised-format.ts";
+import { Scrubber } from "./values/scrubber.ts";
+import { openPart } from "./values/segment-reading.ts";
+import type { SegmentedLog } from "./log/disk-log.ts";
+import { preparedSnapshotName, receivedSnapshotName, snapshotName, valueFileName } from "./server-files.ts";
+import { IncomingSnapshotFile } from "./snapshot/incoming-snapshot.ts";
+import { snapshotInfoOf, SnapshotStream, type StreamedFile } from "./snapshot/snapshot-stream.ts";
+import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
+import type { ServerState, StateFile } from "./state-file.ts";
+import type {
+  SnapshotContent,
+  SnapshotInfo,
+  IncomingSnapshot,
+  SnapshotSource,
+  SnapshotWriter,
+  Store,
+} from "./storage.ts";
+import type { ValueFiles } from "./values/value-files.ts";
+import type { SegmentSet } from "../kv/store/segment-set.ts";
+import { SEGMENT_PARTS, type FileSum, type SegmentInfo } from "../kv/store/value-segment.ts";
+import type { EntryLimits, OldEntries } from "./log/kept-log.ts";
+
+const WRITES_PER_CHECK = 16;
+
+/** A complete snapshot. */
+interface Snapshot {
+  readonly info: SnapshotInfo;
+  readonly file: FileSum;
+  /** null: the file has the keys itself. */
+  readonly segments: readonly SegmentInfo[] | null;
+  readonly numbers: readonly number[];
+}
+
+/** One that is not in use yet. `release` ends the hold on its segments. */
+interface Finished extends Snapshot {
+  readonly path: string;
+  readonly release: () => Promise<void>;
+}
+
+export interface StoreParts {
+  readonly fs: FileSystem;
+  /** The same files, for writes that wait while the disk is full (patient-file-system.ts). */
+  readonly patientFs: FileSystem;
+  readonly directory: string;
+  readonly stateFile: StateFile;
+  readonly log: SegmentedLog;
+  readonly commitFiles: CommitFiles;
+  /** The snapshot in use. */
+  readonly snapshot: SnapshotContent | null;
+  readonly valueFiles: ValueFiles;
+  readonly lock: Lock;
+}
+
+/** The store of a running server. The order of its writes is at the top of server-storage.ts. */
+export class RunningStore implements Store {
+  readonly #parts: Omit<StoreParts, "snapshot">;
+  readonly #scrubber: Scrubber;
+  #snapshot: (Snapshot & { readonly name: string }) | null;
+  /** The last snapshot of this server's own state that was finished. */
+  #prepared: Finished | null = null;
+  /** The last snapshot from a leader that was begun. */
+  #received: IncomingSnapshotFile | null = null;
+  #isBusy = false;
+  #writes = 0;
+
+  constructor({ snapshot, ...parts }: StoreParts) {
+    const { snapshot: name, segments = [] } = parts.stateFile.current;
+    this.#parts = parts;
+    this.#scrubber = new Scrubber(parts.fs);
+    this.#snapshot = snapshot === null || name === null ? null : { ...snapshotOf(snapshot, segments), name };
+  }
+
+  get snapshotInfo(): SnapshotInfo | null {
+    return this.#snapshot?.info ?? null;
+  }
+
+  get snapshotFile(): Store["snapshotFile"] {
+    const snapshot = this.#snapshot;
+    return snapshot === null ? null : { size: snapshot.file.size, hasKeys: snapshot.segments === null };
+  }
+
+  get logBytes(): number {
+    return this.#parts.log.byteLength;
+  }
+
+  get keepsLog(): boolean {
+    return this.#parts.log.kept.segments.length > 0;
+  }
+
+  keepLog(from: LogIndex): Promise<void> {
+    const snapshot = this.#snapshot;
+    const isCheckpoint = snapshot !== null && snapshot.segments !== null;
+    return this.#parts.log.kept.keep(isCheckpoint ? from : Infinity, snapshot?.info.totalBytes ?? 0);
+  }
+
+  readLog(from: LogIndex, limits: EntryLimits): Promise<OldEntries | null> {
+    return this.#parts.log.read(from, limits);
+  }
+
+  spill(segments: SegmentSet): Promise<void> {
+    return this.#parts.valueFiles.spill(segments);
+  }
+
+  async scrub(): Promise<boolean> {
+    const snapshot = this.#snapshot;
+    if (snapshot === null) return true;
+    const release = this.#parts.valueFiles.hold(snapshot.numbers);
+    return this.#scrubber.step(this.#segmentFilesOf(snapshot)).finally(release);
+  }
+
+  watchDamage(listener: (error: RaftKvError) => void): void {
+    this.#parts.valueFiles.onDamage = listener;
+  }
+
+  async persist({ hardState, writes }: Persist): Promise<void> {
+    assert(!this.#isBusy, "one call at a time, and none after one that was rejected");
+    this.#isBusy = true;
+    if (hardState !== null) await this.#saveHardState(hardState);
+    for (const write of writes) await this.#write(write);
+    await this.#parts.log.sync();
+    this.#requireNextFile();
+    this.#isBusy = false;
+  }
+
+  saveCommitted(position: SnapshotPosition, coversServed: boolean): Promise<void> {
+    return this.#parts.commitFiles.save(position, coversServed);
+  }
+
+  async prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter> {
+    const { fs, directory, stateFile, valueFiles } = this.#parts;
+    const { clusterId } = stateFile.current.identity;
+    const path = `${directory}/${preparedSnapshotName(position.index)}`;
+    const version = versionAt(stateFile.current.raisedAt, position.index);
+    const writer = await SnapshotFileWriter.create(fs, path, {
+      clusterId,
+      position,
+      configuration,
+      version,
+    });
+    const numbers: number[] = [];
+    const release = valueFiles.hold(numbers);
+    let segments: readonly SegmentInfo[] | null = null;
+    return {
+      include: (frozen) => {
+        segments = frozen.map(({ info }) => info);
+        return valueFiles.makeDurable(frozen, numbers);
+      },
+      append: (section) => writer.append(section),
+      finish: async () => {
+        await writer.finish();
+        const info = snapshotInfoOf(position, writer.sum, segments ?? []);
+        this.#prepared = { info, file: writer.sum, segments, numbers, path, release };
+      },
+      abandon: () => writer.abandon().finally(release),
+    };
+  }
+
+  async receiveSnapshot(info: SnapshotInfo): Promise<IncomingSnapshot> {
+    const { directory, stateFile } = this.#parts;
+    const { clusterId } = stateFile.current.identity;
+    const path = `${directory}/${receivedSnapshotName(info.position.index)}`;
+    const received = await IncomingSnapshotFile.create({ ...this.#parts, clusterId }, path, info);
+    this.#received = received;
+    return received;
+  }
+
+  async openSnapshot(): Promise<SnapshotSource | null> {
+    const { fs, directory, valueFiles } = this.#parts;
+    for (let snapshot = this.#snapshot; snapshot !== null; snapshot = this.#snapshot) {
+      const path = `${directory}/${snapshot.name}`;
+      const release = valueFiles.hold(snapshot.numbers);
+      try {
+        const files = [{ path, sum: snapshot.file }, ...this.#segmentFilesOf(snapshot)];
+        return new SnapshotStream(
+          fs,
+          snapshot.info,
+          await openPart(fs, path, 0),
+          files,
+          release,
+          valueFiles.onDamage,
+        );
+      } catch (error) {
+        await release();
+        // Unless a newer snapshot has replaced it meanwhile, it must be there.
+        if (this.#snapshot === snapshot) throw error;
+      }
+    }
+    return null;
+  }
+
+  async close(keepsValues = false): Promise<void> {
+    const { log, lock, valueFiles } = this.#parts;
+    await valueFiles
+      .close(keepsValues)
+      .finally(() => log.close())
+      .finally(() => lock.release());
+  }
+
+  #segmentFilesOf({ segments, numbers }: Snapshot): readonly StreamedFile[] {
+    return (segments ?? []).flatMap((info, at) =>
+      SEGMENT_PARTS.map((part) => ({
+        path: this.#parts.valueFiles.pathOf(numbers[at] ?? 0, part),
+        sum: info[part],
+      })),
+    );
+  }
+
+  async #saveHardState(next: HardState): Promise<void> {
+    const { stateFile } = this.#parts;
+    const { currentTerm, votedFor, abstainsUntil } = stateFile.current.hardState;
+    assert(next.currentTerm >= currentTerm, "currentTerm never falls");
+    const keepsVote = next.currentTerm > currentTerm || votedFor === null || next.votedFor === votedFor;
+    assert(keepsVote, "a vote never changes within a term");
+    const mayAbstain = next.abstainsUntil === null || abstainsUntil !== null;
+    assert(mayAbstain, "a server that has voted does not begin to abstain");
+    await stateFile.save({ hardState: next });
+  }
+
+  async #write(write: LogWrite): Promise<void> {
+    switch (write.kind) {
+      case "append": {
+        const { log, stateFile } = this.#parts;
+        const raisedAt = raisedAtAfter(stateFile.current.raisedAt, write.entries);
+        if (raisedAt !== stateFile.current.raisedAt) await stateFile.save({ raisedAt });
+        await log.append(write.entries);
+        assert(
+          log.lastTerm <= stateFile.current.hardState.currentTerm,
+          "currentTerm is saved before its entries",
+        );
+        return;
+      }
+      case "truncate":
+        return this.#parts.log.truncate(write.from);
+      case "compact":
+        return this.#compact(write.snapshot, write.through);
+      case "install":
+        return this.#install(write.snapshot);
+      default:
+        unreachable(write);
+    }
+  }
+
+  async #compact(snapshot: SnapshotPosition, through: LogIndex): Promise<void> {
+    const { log, stateFile } = this.#parts;
+    assert(through <= snapshot.index, "the snapshot covers the entries that are removed");
+    assert(snapshot.index <= log.lastIndex, "the log has the last entry that the snapshot covers");
+    // Recovery refuses a log that ends before the snapshot: it must have lost its end.
+    await log.sync();
+    await this.#useSnapshot(this.#prepared, snapshot, (named) => stateFile.save(named));
+    await log.compact(through);
+  }
+
+  async #install(snapshot: SnapshotPosition): Promise<void> {
+    const { log, stateFile } = this.#parts;
+    const { content, numbers, path, release, version } = defined(this.#received, "a snapshot was received");
+    const raisedAt = raisedTo(version, snapshot.index);
+    this.#received = null;
+    await this.#useSnapshot({ ...snapshotOf(content, numbers), path, release }, snapshot, (named) =>
+      log.replace(snapshot, (names) => stateFile.save({ ...named, log: names, raisedAt })),
+    );
+  }
+
+  /** Gives a finished snapshot its name, lets `save` name it in the state file, and deletes the one before it. */
+  async #useSnapshot(
+    finished: Finished | null,
+    position: SnapshotPosition,
+    save: (named: Pick<ServerState, "snapshot" | "segments">) => Promise<void>,
+  ): Promise<void> {
+    const { patientFs, directory, valueFiles } = this.#parts;
+    const { path, release, ...snapshot } = defined(finished, "a snapshot is finished before it is used");
+    const { info, segments, numbers } = snapshot;
+    assert(
+      info.position.index === position.index && info.position.term === position.term,
+      "it is the snapshot that was finished last",
+    );
+    const previous = this.#snapshot;
+    assert(
+      position.index >= (previous?.info.position.index ?? 0),
+      "a snapshot is not older than the one before it",
+    );
+    const name = snapshotName(position.index, previous?.name);
+    await patientFs.rename(path, `${directory}/${name}`);
+    await patientFs.syncDirectory(directory);
+    await save({ snapshot: name, segments: segments === null ? undefined : numbers });
+    this.#snapshot = { ...snapshot, name };
+    valueFiles.named(numbers);
+    // Deleting many segments takes long, and the log must not wait for that. A file that stays is deleted with the next ones.
+    void release().catch(() => {});
+    if (previous !== null) await patientFs.removeFile(`${directory}/${previous.name}`);
+  }
+
+  /**
+   * Throws if a file that a restart needs has been deleted or moved. The sync of the log checks the file that it appends to:
+   * a write may be acknowledged in the first 5 ms after `rm -rf raft_state`, but none after that. The other files are checked
+   * in turn, one with every sixteenth write, because a check takes 1.7 µs.
+   */
+  #requireNextFile(): void {
+    this.#writes += 1;
+    if (this.#writes % WRITES_PER_CHECK !== 0) return;
+    const { fs, directory, stateFile } = this.#parts;
+    const { snapshot, log, segments = [] } = stateFile.current;
+    const newest = segments
+      .slice(-1)
+      .flatMap((number) => SEGMENT_PARTS.map((part) => valueFileName(number, part)));
+    const names = snapshot === null ? log : [snapshot, ...log, ...newest];
+    const name = names[(this.#writes / WRITES_PER_CHECK) % (names.length + 1)];
+    const path = name === undefined ? stateFile.path : `${directory}/${name}`;
+    if (!fs.exists(path)) {
+      throw new RaftKvError("io", `${path} was deleted or moved while the server was running`);
+    }
+  }
+}
+
+function snapshotOf({ info, file, segmentList }: SnapshotContent, numbers: readonly number[]): Snapshot {
+  return { info, file, segments: segmentList?.segments ?? null, numbers };
+}

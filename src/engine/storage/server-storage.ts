@@ -1,0 +1,273 @@
+/**
+ * The files of a server, from creation to deletion.
+ *
+ *   <stateDir>/server_<i>.json                identity, term, vote, and which of the other files are in use (state-file.ts)
+ *   <stateDir>/server_<i>.json.tmp            its next version, being written
+ *   <stateDir>/server_<i>/lock                locked by the process that runs the server
+ *   <stateDir>/server_<i>/log-<first index, 16 digits>.bin      a part of the log (log-file.ts)
+ *   <stateDir>/server_<i>/snapshot-<index>.jsonl                the state after that entry (snapshot-file.ts)
+ *   <stateDir>/server_<i>/snapshot-<index>-<n>.jsonl            the same state again, in fewer segments
+ *   <stateDir>/server_<i>/segment-<number>.keys, .values        versions of keys (kv/store/value-segment.ts)
+ *   <stateDir>/server_<i>/snapshot-<index>.jsonl.tmp            a snapshot of the server's own state, being written
+ *   <stateDir>/server_<i>/snapshot-<index>.jsonl.part           a snapshot from a leader, being received
+ *   <stateDir>/server_<i>/commit-hint         with the stop mark beside it: what is known to be committed (commit-files.ts)
+ *
+ * One rule makes every change safe: a log, snapshot or segment file counts only while the state file names it. So a file is
+ * complete and durable before it is named, and it is deleted after it is named no longer. The state file itself is
+ * replaced as a whole.
+ *
+ * Order of writes:
+ *   create     the directories, the snapshot if there is one, the state file
+ *   persist    term and vote, then the changes of the log in order, then one sync. Nothing is acknowledged before that.
+ *     append, truncate    see disk-log.ts
+ *     compact             sync the log, rename the snapshot, name it, delete the one before it; then the log's old segments
+ *     install             rename the snapshot, name it and no log, delete the one before it and the whole log
+ *   checkpoint sync the value segments and the directory, write and sync the snapshot file, then "compact"
+ *   force      see forced-cluster.ts
+ *   erase      the state file, then everything else
+ *
+ * What a crash leaves, and what the next start does:
+ *   server_<i>.json.tmp                            ignore it: the next change replaces it
+ *   files that the state file does not name        delete them
+ *   a value segment longer than its checkpoint says   cut it: the log has the rest
+ *   a torn write at the end of the last log file   cut it off: it was not acknowledged
+ *   a server without a state file                  refuse: it was being created or erased
+ *
+ * What else a start may find:
+ *   a file that the state file names is missing    refuse
+ *   damage in the state file, the snapshot or the log, except for a torn write at its end    refuse
+ *   a log that ends before the snapshot            refuse: it has lost its end
+ *   a term that is later than currentTerm          refuse: the state file is older than the rest
+ *   a log that goes on in files without a name     refuse: the state file is an older copy
+ *   files of format 1                              convert them (legacy/format1-migration.ts)
+ *   a file of another server, cluster or format    refuse
+ *   a lock held by another process                 refuse
+ *   files with other names                         leave them alone
+ *
+ * A start that refuses changes nothing, and names the file.
+ */
+import { assert } from "../../base/assert.ts";
+import { freezeState, type KvState } from "../kv/state/kv-state.ts";
+import type { Configuration } from "../raft/configuration.ts";
+import type { ServerId } from "../raft/entry.ts";
+import { INITIAL_HARD_STATE, type HardState } from "../raft/hard-state.ts";
+import type { SnapshotPosition } from "../raft/snapshot-position.ts";
+import { COMMIT_HINT, CommitFiles } from "./log/commit-files.ts";
+import { makeDirectoryDurably, replaceFile } from "./fs/durable-files.ts";
+import type { FileSystem, Lock } from "./fs/file-system.ts";
+import { migrateFormat1 } from "./legacy/format1-migration.ts";
+import { FORMAT_1_RESERVE } from "./legacy/format1-names.ts";
+import { patientFileSystem, type WhenFull } from "./fs/patient-file-system.ts";
+import { unusable } from "./refusal.ts";
+import { RunningStore } from "./running-storage.ts";
+import { SegmentedLog, type LogOptions } from "./log/disk-log.ts";
+import { isServerData, serverFiles, snapshotName, type ServerFiles } from "./server-files.ts";
+import { readServer, requireServer } from "./recovery/server-recovery.ts";
+import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
+import { encodeStateFile, StateFile, type ServerState } from "./state-file.ts";
+import type { Identity, Recovered, Store } from "./storage.ts";
+import { copySegments, ValueFiles, type OpenSegment } from "./values/value-files.ts";
+import { SEGMENT_PARTS } from "../kv/store/value-segment.ts";
+import { raisedTo } from "./raised-format.ts";
+
+/** What a new server starts with. By default it has never taken part in anything, and its state is empty. */
+export interface Beginning {
+  readonly hardState?: HardState;
+  /** Its term is at most `currentTerm`. */
+  readonly snapshot?: {
+    readonly position: SnapshotPosition;
+    readonly configuration: Configuration;
+    readonly state: KvState;
+  };
+}
+
+export interface OpenOptions extends LogOptions {
+  /** Called when the disk is full. Without it, a write fails with that error. */
+  readonly whenFull?: WhenFull;
+}
+
+/**
+ * Creates the files of a new server. Rejects with RaftKvError "failedPrecondition" if the server has any files: erase
+ * them first. After any other error, erase what was created.
+ */
+export async function createServerStore(
+  fs: FileSystem,
+  stateDir: string,
+  identity: Identity,
+  { hardState = INITIAL_HARD_STATE, snapshot }: Beginning = {},
+): Promise<void> {
+  const { serverId } = identity;
+  const files = serverFiles(stateDir, serverId);
+  const names = (await fs.listDirectory(files.directory)) ?? [];
+  if (fs.exists(files.stateFile) || names.some(isServerData)) {
+    const how = `if ${files.stateFile} was lost, put it back. To begin without this data, move the server's files away`;
+    throw unusable(files.directory, `server ${serverId} already exists: ${how}`);
+  }
+  await makeDirectoryDurably(fs, stateDir);
+  await makeDirectoryDurably(fs, files.directory);
+  const lock = await takeLock(fs, files, serverId);
+  try {
+    if (names.includes(COMMIT_HINT)) {
+      await fs.removeFile(`${files.directory}/${COMMIT_HINT}`);
+      await fs.syncDirectory(files.directory);
+    }
+    const named =
+      snapshot === undefined ? { snapshot: null } : await writeFirstSnapshot(fs, files, identity, snapshot);
+    const raisedAt = snapshot && raisedTo(snapshot.state.clusterInfo.version, snapshot.position.index);
+    const state = { identity, hardState, ...named, log: [], raisedAt };
+    await replaceFile(fs, files.stateFile, encodeStateFile(state));
+  } finally {
+    await lock.release();
+  }
+}
+
+/**
+ * Opens a server's files, and keeps their lock until the store is closed. Rejects with RaftKvError "failedPrecondition"
+ * or "corruption" as the table above says.
+ */
+export async function openServerStore(
+  fs: FileSystem,
+  stateDir: string,
+  serverId: ServerId,
+  options: OpenOptions = {},
+): Promise<{ readonly store: Store; readonly recovered: Recovered }> {
+  const files = serverFiles(stateDir, serverId);
+  await requireServer(fs, files, serverId);
+  const lock = await takeLock(fs, files, serverId);
+  let valueFiles: ValueFiles | null = null;
+  try {
+    const converted = await migrateFormat1(fs, files, serverId);
+    const {
+      state,
+      snapshot,
+      segments,
+      log: found,
+      leftOvers,
+      repairs,
+    } = await readServer(fs, files, serverId);
+    valueFiles = new ValueFiles(fs, files.directory, segments);
+    const { identity, hardState } = state;
+    // A start does not wait for disk space: the caller learns of it.
+    const { whenFull } = options;
+    let isOpen = false;
+    const patientFs = patientFileSystem(fs, async (error) => {
+      if (!isOpen || whenFull === undefined) throw error;
+      await whenFull(error);
+    });
+    // The previous process may have been killed between replacing the state file and making its name durable.
+    await fs.syncDirectory(stateDir);
+    const { directory } = files;
+    for (const path of leftOvers) await fs.removeFile(path);
+    await cutSegments(fs, valueFiles, segments);
+    const commitFiles = new CommitFiles(fs, directory, identity.clusterId);
+    const known = await commitFiles.take(found);
+    // Always: the previous process may have been killed right after it deleted the stop mark.
+    await fs.syncDirectory(directory);
+    const stateFile = new StateFile(patientFs, files.stateFile, state);
+    const saveNames = (log: readonly string[]): Promise<void> => stateFile.save({ log });
+    const log = await SegmentedLog.open(
+      { fs: patientFs, readingFs: fs, directory, owner: identity, saveNames },
+      found,
+      options,
+    );
+    isOpen = true;
+    const parts = { fs, patientFs, directory, stateFile, log, snapshot, valueFiles, lock };
+    const { base, entries } = found;
+    return {
+      store: new RunningStore({ ...parts, commitFiles }),
+      recovered: {
+        identity,
+        hardState,
+        snapshot,
+        log: { base, entries },
+        repairs: [...converted, ...repairs],
+        ...known,
+      },
+    };
+  } catch (error) {
+    await valueFiles?.close().catch(() => {});
+    await lock.release();
+    throw error;
+  }
+}
+
+/** Frees what was appended to segments after their checkpoint. Nothing depends on that being durable. */
+async function cutSegments(
+  fs: FileSystem,
+  valueFiles: ValueFiles,
+  segments: readonly OpenSegment[],
+): Promise<void> {
+  for (const { number, segment, values } of segments) {
+    // A segment that ended with deletions may keep a few of their records, until it is collected.
+    if (values.file.size === segment.values.size) continue;
+    for (const part of SEGMENT_PARTS) {
+      const file = await fs.openAppend(valueFiles.pathOf(number, part));
+      await file.truncate(segment[part].size).finally(() => file.close());
+    }
+  }
+}
+
+/**
+ * Deletes the files of a server. Files that no server has created stay, and so does a directory that contains any.
+ * Rejects with RaftKvError "failedPrecondition" while the server is running.
+ */
+export async function eraseServer(fs: FileSystem, stateDir: string, serverId: ServerId): Promise<void> {
+  const files = serverFiles(stateDir, serverId);
+  const names = await fs.listDirectory(files.directory);
+  if (names === null) return removeState(fs, files);
+  const lock = await takeLock(fs, files, serverId);
+  try {
+    await removeState(fs, files);
+    if (names.includes(FORMAT_1_RESERVE)) await fs.removeFile(`${files.directory}/${FORMAT_1_RESERVE}`);
+    if (names.includes(COMMIT_HINT)) await fs.removeFile(`${files.directory}/${COMMIT_HINT}`);
+    for (const name of names.filter(isServerData)) await fs.removeFile(`${files.directory}/${name}`);
+    await fs.syncDirectory(files.directory);
+    await fs.removeFile(files.lock);
+    await fs.removeDirectory(files.directory);
+    await fs.syncDirectory(stateDir);
+  } finally {
+    await lock.release();
+  }
+}
+
+/** Resolves to what the state file must name, which is durable. */
+async function writeFirstSnapshot(
+  fs: FileSystem,
+  { directory }: ServerFiles,
+  { clusterId }: Identity,
+  { position, configuration, state }: NonNullable<Beginning["snapshot"]>,
+): Promise<Pick<ServerState, "snapshot" | "segments">> {
+  assert(state.appliedIndex === position.index, "a snapshot is the state at its position");
+  const name = snapshotName(position.index);
+  const frozen = freezeState(state);
+  const header = { clusterId, position, configuration, version: state.clusterInfo.version };
+  const writer = await SnapshotFileWriter.create(fs, `${directory}/${name}`, header);
+  try {
+    const segments =
+      frozen.segments === null ? undefined : await copySegments(fs, directory, frozen.segments);
+    for (const section of frozen.sections()) await writer.append(section);
+    await writer.finish();
+    await fs.syncDirectory(directory);
+    return { snapshot: name, segments };
+  } catch (error) {
+    await writer.abandon().catch(() => {});
+    throw error;
+  } finally {
+    frozen.release();
+  }
+}
+
+/** Rejects with RaftKvError "failedPrecondition" while another process has the lock. */
+export async function takeLock(fs: FileSystem, files: ServerFiles, serverId: ServerId): Promise<Lock> {
+  const lock = await fs.lock(files.lock);
+  if (lock !== null) return lock;
+  throw unusable(files.directory, `another process has locked it; stop server ${serverId} first`);
+}
+
+/** Deletes the state file, durably. From then on there is no server. */
+async function removeState(fs: FileSystem, files: ServerFiles): Promise<void> {
+  if ((await fs.listDirectory(files.stateDir)) === null) return;
+  await fs.removeFile(files.stateFileTemporary);
+  await fs.removeFile(files.stateFile);
+  await fs.syncDirectory(files.stateDir);
+}

@@ -1,0 +1,104 @@
+/** Makes a backup (backup-file.ts) from the files of a stopped server, with its whole log. Writes nothing to its directory. */
+import { crc32 } from "node:zlib";
+import { freezeState, type KvState } from "../../kv/state/kv-state.ts";
+import type { FrozenSegment } from "../../kv/store/frozen-store.ts";
+import { SEGMENT_PARTS, type SegmentPart } from "../../kv/store/value-segment.ts";
+import type { ServerId } from "../../raft/entry.ts";
+import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { closeSegments } from "./checkpoint-loading.ts";
+import { orClose, type FileSystem, type Lock } from "../fs/file-system.ts";
+import { unusable } from "../refusal.ts";
+import { checkedPieces, openPart, PIECE_BYTES } from "../values/segment-reading.ts";
+import { serverFiles, valueFileName } from "../server-files.ts";
+import { encodeEnd, encodeSection, encodeSnapshotHeader } from "./snapshot-file.ts";
+import { applyWholeLog, readStoppedServer, type StoppedServer } from "../recovery/stopped-server.ts";
+
+export interface DirectoryBackup extends AsyncDisposable {
+  readonly clusterId: string;
+  readonly position: SnapshotPosition;
+  readonly keys: number;
+  /** Yields the bytes of the backup. Throws RaftKvError "corruption" at a damaged segment. */
+  chunks(): AsyncGenerator<Uint8Array>;
+}
+
+/** Rejects as readStoppedServer, and with RaftKvError "failedPrecondition" if the server runs or has no entry. */
+export async function openDirectoryBackup(
+  fs: FileSystem,
+  stateDir: string,
+  id: ServerId,
+): Promise<DirectoryBackup> {
+  const lock = await lockIfPossible(fs, stateDir, id);
+  const server = await orClose({ close: () => lock.release() }, () => readStoppedServer(fs, stateDir, id));
+  const close = (): Promise<void> => closeSegments(server.segments).finally(() => lock.release());
+  return orClose({ close }, async () => {
+    if (server.last.index === 0) throw unusable(server.files.stateFile, `server ${id} has no data yet`);
+    const state = await applyWholeLog(fs, server);
+    return {
+      clusterId: server.identity.clusterId,
+      position: server.last,
+      keys: state.store.size,
+      chunks: () => chunksOf(fs, server, state),
+      [Symbol.asyncDispose]: close,
+    };
+  });
+}
+
+/** A copy of the directory may lack the file of the lock, or be read-only. No server runs in such a directory. */
+async function lockIfPossible(fs: FileSystem, stateDir: string, id: ServerId): Promise<Lock> {
+  const files = serverFiles(stateDir, id);
+  const none: Lock = { release: async () => {} };
+  const lock = fs.exists(files.lock) ? await fs.lock(files.lock).catch(() => none) : none;
+  if (lock !== null) return lock;
+  throw unusable(files.directory, `server ${id} is running: stop it, or use --address instead of --data-dir`);
+}
+
+async function* chunksOf(fs: FileSystem, server: StoppedServer, state: KvState): AsyncGenerator<Uint8Array> {
+  const { clusterId, serverId: id } = server.identity;
+  const header = encodeSnapshotHeader({
+    clusterId,
+    position: server.last,
+    // A restore replaces the members.
+    configuration: server.configurations[0] ?? [{ id, address: "", voter: true }],
+    version: state.clusterInfo.version,
+  });
+  const frozen = freezeState(state);
+  try {
+    let [sections, checksum] = [0, crc32(header)];
+    yield header;
+    for (const section of frozen.sections()) {
+      const line = encodeSection(section);
+      [sections, checksum] = [sections + 1, crc32(line, checksum)];
+      yield line;
+    }
+    yield encodeEnd(sections, checksum);
+    for (const segment of frozen.segments ?? []) {
+      for (const part of SEGMENT_PARTS) yield* piecesOf(fs, server, segment, part);
+    }
+  } finally {
+    frozen.release();
+  }
+}
+
+/** The segments of the checkpoint are in files. Those that the log has added are in memory, like the log itself. */
+async function* piecesOf(
+  fs: FileSystem,
+  { files, segments }: StoppedServer,
+  { segment, info }: FrozenSegment,
+  part: SegmentPart,
+): AsyncGenerator<Uint8Array> {
+  const { size } = info[part];
+  const filed = segments.find((each) => each.segment === segment);
+  if (filed !== undefined) {
+    const source = await openPart(fs, `${files.directory}/${valueFileName(filed.number, part)}`, size);
+    try {
+      return yield* checkedPieces(source, info[part], PIECE_BYTES);
+    } finally {
+      await source.file.close();
+    }
+  }
+  for (let offset = 0; offset < size; offset += PIECE_BYTES) {
+    const piece = Buffer.allocUnsafe(Math.min(PIECE_BYTES, size - offset));
+    segment[part].readInto(piece, 0, piece.length, offset);
+    yield piece;
+  }
+}

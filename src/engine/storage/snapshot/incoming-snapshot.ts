@@ -1,0 +1,151 @@
+import { defined } from "../../../base/assert.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { SEGMENT_PARTS, type SegmentInfo } from "../../kv/store/value-segment.ts";
+import { loadCheckpoint } from "./checkpoint-loading.ts";
+import { DraftFile } from "../fs/draft-file.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { corrupted } from "../refusal.ts";
+import { SumCheck } from "../values/segment-reading.ts";
+import { readSnapshotFile, SnapshotEnd } from "./snapshot-file.ts";
+import type { StreamedFile } from "./snapshot-stream.ts";
+import {
+  isSameSnapshot,
+  type IncomingSnapshot,
+  type SnapshotContent,
+  type SnapshotInfo,
+} from "../storage.ts";
+import type { OpenSegment, ValueFiles } from "../values/value-files.ts";
+
+export interface Destination {
+  readonly fs: FileSystem;
+  readonly directory: string;
+  readonly clusterId: string;
+  readonly valueFiles: ValueFiles;
+}
+
+/** A file of a segment that has to be received, and where it begins in the stream. */
+interface Expected extends StreamedFile {
+  readonly start: number;
+}
+
+/**
+ * Splits the snapshot that a leader sends (snapshot-stream.ts) into its files. It skips segments that this server has already. So a
+ * follower that has fallen behind again during a long transfer gets only what is new.
+ */
+export class IncomingSnapshotFile implements IncomingSnapshot {
+  readonly info: SnapshotInfo;
+  /** Of the segments, in the order of the checkpoint. */
+  readonly numbers: number[] = [];
+  readonly release: () => Promise<void>;
+  readonly #to: Destination;
+  readonly #file: DraftFile;
+  readonly #end = new SnapshotEnd();
+  /** null until the first file is complete. */
+  #content: SnapshotContent | null = null;
+  /** The last one first. */
+  readonly #expected: Expected[] = [];
+  #current: { readonly file: DraftFile; readonly check: SumCheck } | null = null;
+  #loaded: readonly OpenSegment[] = [];
+
+  private constructor(to: Destination, info: SnapshotInfo, file: DraftFile) {
+    this.info = info;
+    this.#to = to;
+    this.#file = file;
+    this.release = to.valueFiles.hold(this.numbers);
+  }
+
+  /** Starts the file at `path`. Rejects with RaftKvError "io" or "diskFull". */
+  static async create(to: Destination, path: string, info: SnapshotInfo): Promise<IncomingSnapshotFile> {
+    return new IncomingSnapshotFile(to, info, await DraftFile.create(to.fs, path));
+  }
+
+  get path(): string {
+    return this.#file.path;
+  }
+
+  get content(): SnapshotContent {
+    return defined(this.#content, "the snapshot is finished");
+  }
+
+  /** Whether the finished snapshot has a cluster version above the first. */
+  get version(): number {
+    return this.content.state.clusterInfo.version;
+  }
+
+  get size(): number {
+    if (this.#content === null) return this.#file.size;
+    const next = this.#expected.at(-1);
+    return next === undefined ? this.info.totalBytes : next.start + (this.#current?.check.size ?? 0);
+  }
+
+  async append(data: Uint8Array): Promise<void> {
+    const start = this.size;
+    if (start + data.length > this.info.totalBytes)
+      throw corrupted(this.path, null, "it is longer than announced");
+    if (this.#content === null) {
+      await this.#file.append(data.subarray(0, this.#end.take(data)));
+      if (!this.#end.isReached) return;
+      await this.#readFirstFile();
+    }
+    for (let next = this.#expected.at(-1); next !== undefined; next = this.#expected.at(-1)) {
+      const from = this.size - start;
+      if (from >= data.length && next.sum.size > 0) return;
+      const { file, check } = (this.#current ??= {
+        file: await DraftFile.create(this.#to.fs, next.path),
+        check: new SumCheck(next.path, next.sum),
+      });
+      const bytes = data.subarray(from, from + check.missingBytes);
+      check.add(bytes);
+      if (bytes.length > 0) await file.append(bytes);
+      if (check.missingBytes > 0) return;
+      await file.finish();
+      this.#current = null;
+      this.#expected.pop();
+    }
+  }
+
+  async finish(): Promise<SnapshotContent> {
+    const { fs, directory, valueFiles } = this.#to;
+    if (this.#content === null) throw corrupted(this.path, null, "the file is empty or cut short");
+    this.#loaded = await loadCheckpoint(fs, directory, this.#content, this.numbers, 0);
+    valueFiles.adopt(this.#loaded);
+    return this.#content;
+  }
+
+  async abandon(): Promise<void> {
+    await this.#current?.file.abandon();
+    await this.#file.abandon();
+    await this.#to.valueFiles.discard(this.#loaded.map(({ segment }) => segment));
+    await this.release();
+  }
+
+  async #readFirstFile(): Promise<void> {
+    await this.#file.finish();
+    const content = await readSnapshotFile(this.#to.fs, this.path);
+    if (content.clusterId !== this.#to.clusterId) {
+      throw new RaftKvError("failedPrecondition", `${this.path}: belongs to cluster ${content.clusterId}`);
+    }
+    if (!isSameSnapshot(content.info, this.info)) {
+      const [received, announced] = [content.info, this.info].map((info) => JSON.stringify(info));
+      throw new RaftKvError("corruption", `${this.path}: received ${received} instead of ${announced}`);
+    }
+    this.#expect(content.segmentList?.segments ?? []);
+    this.#content = content;
+  }
+
+  #expect(segments: readonly SegmentInfo[]): void {
+    const { valueFiles } = this.#to;
+    let start = this.#file.size;
+    for (const info of segments) {
+      const found = valueFiles.find(info);
+      const number = found ?? valueFiles.newNumber();
+      this.numbers.push(number);
+      for (const part of SEGMENT_PARTS) {
+        if (found === null)
+          this.#expected.push({ path: valueFiles.pathOf(number, part), sum: info[part], start });
+        start += info[part].size;
+      }
+    }
+    this.#expected.reverse();
+  }
+}

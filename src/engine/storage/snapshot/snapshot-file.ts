@@ -1,0 +1,246 @@
+/**
+ * A snapshot file has the state at one position of the log (Raft §7). From cluster version 2 on it is a checkpoint: it names
+ * the value segments that have the keys. Its lines are text records (text-record.ts):
+ *
+ *   <crc> {"format":4,"clusterId":"…","position":{"index":812,"term":7},"configuration":[…]}
+ *   <crc> {"retryCapacity":65536}                   the state in sections, as in kv/state/kv-state.ts
+ *   <crc> {"revisions":[812,0]}
+ *   …
+ *   <crc> {"end":{"sections":5,"checksum":"<CRC-32 of all lines before this one>"}}
+ *
+ * A snapshot is complete and durable before the state file names it. So there are no torn writes to tell from corruption:
+ * any damage means that the whole file is refused. The last line shows that lines are missing, repeated or swapped.
+ */
+import { crc32 } from "node:zlib";
+import { z } from "zod";
+
+import { defined } from "../../../base/assert.ts";
+import { FIRST_VERSION, tooOld } from "../../kv/cluster-version.ts";
+import { KvStateLoader } from "../../kv/state/kv-state-loader.ts";
+import type { Configuration } from "../../raft/configuration.ts";
+import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { checksumText, decodeTextRecord, encodeTextRecord } from "../text-record.ts";
+import { corrupted, unusable, wrongFormat } from "../refusal.ts";
+import { FORMAT } from "../server-files.ts";
+import type { SnapshotContent } from "../storage.ts";
+import { snapshotInfoOf } from "./snapshot-stream.ts";
+import { formatOf, NEWEST_FORMAT } from "../raised-format.ts";
+
+export interface SnapshotHeader {
+  readonly clusterId: string;
+  /** The last entry that the snapshot covers. */
+  readonly position: SnapshotPosition;
+  /** The members at that position. */
+  readonly configuration: Configuration;
+  /** For writing: the cluster version of the state. Absent: the first. */
+  readonly version?: number;
+}
+
+const formatShape = z.object({ format: z.int() });
+const headerShape = z.object({
+  clusterId: z.string(),
+  position: z.object({ index: z.int().min(1), term: z.int().min(1) }),
+  configuration: z
+    .array(z.object({ id: z.int().min(0), address: z.string(), voter: z.boolean() }))
+    .min(1)
+    .refine((members) => members.every(({ id }, at) => at === 0 || id > (members[at - 1]?.id ?? id))),
+});
+
+export type SnapshotPart =
+  | { readonly kind: "header"; readonly header: SnapshotHeader }
+  | { readonly kind: "section"; readonly section: string };
+
+/** Enough for the largest key and value that can be configured. Without a limit, a file without newlines fills the memory. */
+const MAX_LINE_BYTES = 64 * 1024 * 1024;
+const CHUNK_BYTES = 256 * 1024;
+const NEWLINE = 0x0a;
+const END = '{"end":';
+/** After the checksum and a space. */
+const END_AT = 9;
+
+export function encodeSnapshotHeader({
+  clusterId,
+  position,
+  configuration,
+  version = FIRST_VERSION,
+}: SnapshotHeader): Buffer {
+  const format = formatOf(version);
+  return encodeTextRecord(JSON.stringify({ format, clusterId, position, configuration }));
+}
+
+export function encodeSection(section: string): Buffer {
+  return encodeTextRecord(section);
+}
+
+/** Returns the last line. `checksum` is the CRC-32 of all lines before it. */
+export function encodeEnd(sections: number, checksum: number): Buffer {
+  return encodeTextRecord(JSON.stringify({ end: { sections, checksum: checksumText(checksum) } }));
+}
+
+/**
+ * Reads and checks a whole snapshot file, but not its segments. Rejects with RaftKvError "corruption" with the byte offset of the damage,
+ * "failedPrecondition" if the file does not exist or has another format, and "io".
+ */
+export function readSnapshotFile(fs: FileSystem, path: string): Promise<SnapshotContent> {
+  return loadSnapshot(path, chunksOf(fs, path));
+}
+
+/** Yields the content of a file. Throws RaftKvError "failedPrecondition" if it does not exist, and "io". */
+export async function* chunksOf(fs: FileSystem, path: string): AsyncGenerator<Uint8Array> {
+  const file = await fs.openRead(path);
+  if (file === null) throw unusable(path, "there is no such file");
+  try {
+    let offset = 0;
+    for (let chunk = await file.read(0, CHUNK_BYTES); chunk.length > 0;) {
+      offset += chunk.length;
+      yield chunk;
+      chunk = await file.read(offset, CHUNK_BYTES);
+    }
+  } finally {
+    await file.close();
+  }
+}
+
+/** As readSnapshotFile, for a snapshot that comes from elsewhere. `path` is for messages only. Rejects as `chunks`, too. */
+export async function loadSnapshot(
+  path: string,
+  chunks: AsyncIterable<Uint8Array>,
+): Promise<SnapshotContent> {
+  let [totalBytes, checksum] = [0, 0];
+  async function* counted(): AsyncGenerator<Uint8Array> {
+    for await (const chunk of chunks) {
+      totalBytes += chunk.length;
+      checksum = crc32(chunk, checksum);
+      yield chunk;
+    }
+  }
+  let header: SnapshotHeader | null = null;
+  let loader: KvStateLoader | null = null;
+  for await (const part of decodeSnapshot(path, counted())) {
+    if (part.kind === "header") {
+      ({ header } = part);
+      loader = new KvStateLoader(header.position.index);
+    } else {
+      const wrong = loader?.add(part.section) ?? null;
+      if (wrong !== null) throw corrupted(path, null, wrong);
+    }
+  }
+  const { clusterId, position, configuration } = defined(header, "a complete snapshot has a header");
+  const state = loader?.finish() ?? null;
+  if (state === null) throw corrupted(path, null, "the state is not complete");
+  const unsupported = tooOld(state.clusterInfo.version);
+  if (unsupported !== null) throw unusable(path, unsupported.message);
+  const [file, segmentList] = [{ size: totalBytes, checksum }, loader?.segmentList ?? null];
+  const info = snapshotInfoOf(position, file, segmentList?.segments ?? []);
+  return { clusterId, info, configuration, state, segmentList, file };
+}
+
+/** Finds where a snapshot file ends, in bytes that go on with something else. */
+export class SnapshotEnd {
+  /** The beginning of the current line. */
+  #start = "";
+  #isReached = false;
+
+  get isReached(): boolean {
+    return this.#isReached;
+  }
+
+  /** Returns how many of the next bytes belong to the file. */
+  take(bytes: Uint8Array): number {
+    const chunk = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+    let at = 0;
+    while (!this.#isReached && at < chunk.length) {
+      const end = chunk.indexOf(NEWLINE, at) + 1;
+      this.#start += chunk.toString(
+        "latin1",
+        at,
+        Math.min(end || chunk.length, at + END_AT + END.length - this.#start.length),
+      );
+      if (end === 0) return chunk.length;
+      [this.#isReached, this.#start, at] = [this.#start.endsWith(END), "", end];
+    }
+    return at;
+  }
+}
+
+/**
+ * Yields the header and then each section, as soon as its line has been read and checked. Throws RaftKvError "corruption"
+ * with the byte offset of the first damaged line, or "failedPrecondition" for another format. `path` is for messages only.
+ */
+export async function* decodeSnapshot(
+  path: string,
+  chunks: AsyncIterable<Uint8Array>,
+): AsyncGenerator<SnapshotPart> {
+  let [sections, checksum] = [0, 0];
+  let isComplete = false;
+  for await (const { offset, line } of readLines(path, chunks)) {
+    if (isComplete) throw corrupted(path, offset, "the file should end here");
+    const json = decodeTextRecord(line, 0, line.length - 1);
+    if (json === null) {
+      const what =
+        offset === 0 ? "this is not a snapshot, or its first line is damaged" : "this line is damaged";
+      throw corrupted(path, offset, what);
+    }
+    if (offset === 0) {
+      yield { kind: "header", header: decodeHeader(path, json) };
+    } else if (json.startsWith(END)) {
+      if (!encodeEnd(sections, checksum).equals(line)) {
+        throw corrupted(path, offset, "lines before this one are missing, repeated or swapped");
+      }
+      isComplete = true;
+    } else {
+      sections += 1;
+      yield { kind: "section", section: json };
+    }
+    checksum = crc32(line, checksum);
+  }
+  if (!isComplete) throw corrupted(path, null, "the file is empty or cut short");
+}
+
+/** Checks everything, because a snapshot can come from any client that knows the protocol. */
+function decodeHeader(path: string, json: string): SnapshotHeader {
+  const value = parseJson(json);
+  const format = formatShape.safeParse(value).data?.format ?? FORMAT;
+  if (format < FORMAT || format > NEWEST_FORMAT) throw unusable(path, wrongFormat(format, NEWEST_FORMAT));
+  const header = headerShape.safeParse(value);
+  if (!header.success) throw corrupted(path, 0, "this is not the header of a snapshot");
+  return header.data;
+}
+
+function parseJson(text: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return null;
+  }
+}
+
+/** Yields each line with its newline, and where it starts. */
+export async function* readLines(
+  path: string,
+  chunks: AsyncIterable<Uint8Array>,
+): AsyncGenerator<{ readonly offset: number; readonly line: Buffer }> {
+  let offset = 0;
+  /** The beginning of the current line, joined only once: a line may come in many chunks. */
+  let pieces: Buffer[] = [];
+  let length = 0;
+  for await (const bytes of chunks) {
+    const chunk = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+    for (let start = 0; start < chunk.length;) {
+      const newline = chunk.indexOf(NEWLINE, start);
+      const end = newline === -1 ? chunk.length : newline + 1;
+      const piece = chunk.subarray(start, end);
+      pieces.push(piece);
+      length += end - start;
+      start = end;
+      if (length > MAX_LINE_BYTES)
+        throw corrupted(path, offset, `this line has more than ${MAX_LINE_BYTES} bytes`);
+      if (newline === -1) continue;
+      yield { offset, line: pieces.length === 1 ? piece : Buffer.concat(pieces, length) };
+      offset += length;
+      [pieces, length] = [[], 0];
+    }
+  }
+  if (length > 0) throw corrupted(path, offset, "the file ends within this line");
+}

@@ -1,0 +1,117 @@
+/**
+ * A snapshot as one sequence of bytes, for a follower or a backup: its file (snapshot-file.ts), and then the keys and the values
+ * of each segment that it names, as far as it names them.
+ */
+import { combineCrc32 } from "../../../base/crc/crc-combine.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { SEGMENT_PARTS, type FileSum, type SegmentInfo } from "../../kv/store/value-segment.ts";
+import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { openPart, SumCheck, type FilePart } from "../values/segment-reading.ts";
+import type { SnapshotInfo, SnapshotSource } from "../storage.ts";
+import { checksumText } from "../text-record.ts";
+
+export interface StreamedFile {
+  readonly path: string;
+  readonly sum: FileSum;
+}
+
+export function snapshotInfoOf(
+  position: SnapshotPosition,
+  file: FileSum,
+  segments: readonly SegmentInfo[],
+): SnapshotInfo {
+  let { size: totalBytes, checksum } = file;
+  for (const sum of segments.flatMap((info) => SEGMENT_PARTS.map((part) => info[part]))) {
+    totalBytes += sum.size;
+    checksum = combineCrc32(checksum, sum.checksum, sum.size);
+  }
+  return { position, totalBytes, checksum: checksumText(checksum) };
+}
+
+/** Reads the files of a snapshot in a row. A file that is read from its beginning is checked before its last bytes are returned. */
+export class SnapshotStream implements SnapshotSource {
+  readonly info: SnapshotInfo;
+  readonly #fs: FileSystem;
+  readonly #first: FilePart;
+  readonly #files: readonly StreamedFile[];
+  readonly #release: () => Promise<void>;
+  readonly #onDamage: (error: RaftKvError) => void;
+  #open: { readonly number: number; readonly part: FilePart; readonly check: SumCheck } | null = null;
+  #lastRead: Promise<unknown> = Promise.resolve();
+
+  /** `first` is the first of `files`, open: a newer snapshot may replace it. The others stay until `release`. */
+  constructor(
+    fs: FileSystem,
+    info: SnapshotInfo,
+    first: FilePart,
+    files: readonly StreamedFile[],
+    release: () => Promise<void>,
+    onDamage: (error: RaftKvError) => void,
+  ) {
+    this.info = info;
+    this.#fs = fs;
+    this.#first = first;
+    this.#files = files;
+    this.#release = release;
+    this.#onDamage = onDamage;
+  }
+
+  read(offset: number, maxBytes: number): Promise<Uint8Array> {
+    const read = this.#lastRead.then(() => this.#read(offset, maxBytes));
+    this.#lastRead = read.catch(() => null);
+    return read;
+  }
+
+  async close(): Promise<void> {
+    await this.#lastRead;
+    await this.#leave();
+    await this.#first.file.close();
+    await this.#release();
+  }
+
+  async #read(offset: number, maxBytes: number): Promise<Uint8Array> {
+    const pieces: Uint8Array[] = [];
+    let start = 0;
+    for (const [number, file] of this.#files.entries()) {
+      const from = Math.max(offset, start) - start;
+      const length = Math.min(offset + maxBytes - start, file.sum.size) - from;
+      if (length > 0) pieces.push(await this.#readFile(number, file, from, length));
+      start += file.sum.size;
+    }
+    return pieces.length === 1 && pieces[0] !== undefined ? pieces[0] : Buffer.concat(pieces);
+  }
+
+  async #readFile(
+    number: number,
+    { path, sum }: StreamedFile,
+    from: number,
+    length: number,
+  ): Promise<Uint8Array> {
+    // The receiver checks the first file, on which this server's state does not depend.
+    if (number === 0) return this.#first.file.read(from, length);
+    try {
+      if (this.#open?.number !== number) {
+        await this.#leave();
+        this.#open = {
+          number,
+          part: await openPart(this.#fs, path, sum.size),
+          check: new SumCheck(path, sum),
+        };
+      }
+      const { part, check } = this.#open;
+      const bytes = await part.file.read(from, length);
+      if (check.size === from) check.add(bytes);
+      return bytes;
+    } catch (error) {
+      if (error instanceof RaftKvError && error.code === "corruption") this.#onDamage(error);
+      throw error;
+    }
+  }
+
+  async #leave(): Promise<void> {
+    const open = this.#open;
+    this.#open = null;
+    await open?.part.file.close();
+  }
+}

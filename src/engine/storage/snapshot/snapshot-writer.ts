@@ -1,0 +1,61 @@
+import { crc32 } from "node:zlib";
+
+import { defined } from "../../../base/assert.ts";
+import { DraftFile } from "../fs/draft-file.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import type { FileSum } from "../../kv/store/value-segment.ts";
+import { encodeEnd, encodeSnapshotHeader, encodeSection, type SnapshotHeader } from "./snapshot-file.ts";
+
+/** Writes a snapshot file (snapshot-file.ts) of this server's own state. Its methods are those of SnapshotWriter. */
+export class SnapshotFileWriter {
+  readonly #file: DraftFile;
+  #sections = 0;
+  /** Of every byte so far. */
+  #checksum = 0;
+  #sum: FileSum | null = null;
+
+  private constructor(file: DraftFile) {
+    this.#file = file;
+  }
+
+  /** Starts the file at `path`. Rejects with RaftKvError "io" or "diskFull", and then leaves no file. */
+  static async create(fs: FileSystem, path: string, header: SnapshotHeader): Promise<SnapshotFileWriter> {
+    const writer = new SnapshotFileWriter(await DraftFile.create(fs, path));
+    try {
+      await writer.#write(encodeSnapshotHeader(header));
+    } catch (error) {
+      await writer.abandon();
+      throw error;
+    }
+    return writer;
+  }
+
+  get path(): string {
+    return this.#file.path;
+  }
+
+  /** Of the finished file. */
+  get sum(): FileSum {
+    return defined(this.#sum, "the snapshot is finished");
+  }
+
+  async append(section: string): Promise<void> {
+    await this.#write(encodeSection(section));
+    this.#sections += 1;
+  }
+
+  async finish(): Promise<void> {
+    await this.#write(encodeEnd(this.#sections, this.#checksum));
+    await this.#file.finish();
+    this.#sum = { size: this.#file.size, checksum: this.#checksum };
+  }
+
+  abandon(): Promise<void> {
+    return this.#file.abandon();
+  }
+
+  async #write(line: Buffer): Promise<void> {
+    await this.#file.append(line);
+    this.#checksum = crc32(line, this.#checksum);
+  }
+}

@@ -1,0 +1,160 @@
+import type { KvState } from "../kv/state/kv-state.ts";
+import type { Configuration } from "../raft/configuration.ts";
+import type { Persist } from "../raft/batch.ts";
+import type { Entry, LogIndex, ServerId } from "../raft/entry.ts";
+import type { HardState } from "../raft/hard-state.ts";
+import type { SnapshotPosition } from "../raft/snapshot-position.ts";
+import type { RaftKvError } from "../../base/errors.ts";
+import type { FrozenSegment } from "../kv/store/frozen-store.ts";
+import type { SegmentList } from "../kv/store/segment-loader.ts";
+import type { SegmentSet } from "../kv/store/segment-set.ts";
+import type { FileSum } from "../kv/store/value-segment.ts";
+import type { EntryLimits, OldEntries } from "./log/kept-log.ts";
+import type { LongIds } from "./member-ids.ts";
+
+/** What a server's files belong to. Written when the server is created. Only --force-new-cluster changes it. */
+export interface Identity {
+  /** Random; every StartRaft draws another one. */
+  readonly clusterId: string;
+  readonly serverId: ServerId;
+  /** The members when the server was created. Empty if it is to be added to a cluster, whose log names them. */
+  readonly members: Configuration;
+  /** The log entry that made them the members; absent if they were from the start. */
+  readonly membersFrom?: LogIndex;
+  /** The clusters that this server has survived (forced-cluster.ts), the oldest first; absent if there are none. */
+  readonly formerClusters?: readonly string[];
+  /** See member-ids.ts. Absent: the members have small ids. */
+  readonly longIds?: LongIds;
+}
+
+/** What a server finds in its files when it starts. */
+export interface Recovered {
+  readonly identity: Identity;
+  readonly hardState: HardState;
+  /** null: the state begins empty. */
+  readonly snapshot: SnapshotContent | null;
+  /** It begins at or before the entry after the snapshot, and ends at or after the last entry that the snapshot covers. */
+  readonly log: {
+    /** The entry before the first one. */
+    readonly base: SnapshotPosition;
+    readonly entries: readonly Entry[];
+  };
+  /** What `saveCommitted` has left, if the log has that entry. */
+  readonly committed?: { readonly index: LogIndex; readonly coversServed: boolean };
+  /** What the start has changed, for example a torn write that it cut off; one line each. */
+  readonly repairs: readonly string[];
+}
+
+/** A snapshot that was read and checked. */
+export interface SnapshotContent {
+  readonly clusterId: string;
+  readonly info: SnapshotInfo;
+  /** The members at its position. */
+  readonly configuration: Configuration;
+  /** Its store is complete when the segments are loaded. */
+  readonly state: KvState;
+  /** null: the file has the keys itself. */
+  readonly segmentList: SegmentList | null;
+  /** Of the file alone. */
+  readonly file: FileSum;
+}
+
+/** Identifies a snapshot with its segments (snapshot-stream.ts): two with the same info have the same content. */
+export interface SnapshotInfo {
+  readonly position: SnapshotPosition;
+  readonly totalBytes: number;
+  /** CRC-32 of all bytes, 8 lowercase hex digits. */
+  readonly checksum: string;
+}
+
+/** The files of a running server. `persist` takes one call at a time; the snapshot calls may run beside it. */
+export interface Store {
+  /**
+   * Makes term and vote durable, then the changes of the log in their order. Waits while the disk is full. Rejects with
+   * RaftKvError "io" when the disk fails in another way. Then the content of the disk is unknown, and the process must end
+   * without acknowledging anything.
+   *
+   * The write "compact" uses the snapshot that was prepared last, "install" the one that was received last.
+   */
+  persist(persist: Persist): Promise<void>;
+  /**
+   * Tells the next start that an entry is committed, if the disk has room. One call at a time, beside `persist`. `coversServed`: the
+   * server stops, and has never served a later state. Only then is anything synced, which may reject as `persist` does.
+   */
+  saveCommitted(position: SnapshotPosition, coversServed: boolean): Promise<void>;
+  /** The snapshot in use; null if there is none. */
+  readonly snapshotInfo: SnapshotInfo | null;
+  /** The file of that snapshot: its size, and whether it has the keys itself. */
+  readonly snapshotFile: { readonly size: number; readonly hasKeys: boolean } | null;
+  /** About the size of the log's files. They may begin with discarded entries. */
+  readonly logBytes: number;
+  /** Whether `keepLog` keeps any file. */
+  readonly keepsLog: boolean;
+  /**
+   * Keeps the files of entries from `from` on when a checkpoint replaces them, as long as they are smaller than the checkpoint.
+   * Infinity: none. Rejects with RaftKvError "io".
+   */
+  keepLog(from: LogIndex): Promise<void>;
+  /** Reads entries that the snapshot in use covers. Resolves to null if no file has the first one. Rejects with RaftKvError. */
+  readLog(from: LogIndex, limits: EntryLimits): Promise<OldEntries | null>;
+  /** Writes and closes what `segments.needsStorage` is about, without a sync. Rejects as SnapshotWriter does. */
+  spill(segments: SegmentSet): Promise<void>;
+  /** Checks the next piece of the value segments. Resolves to whether it was the last. Rejects with RaftKvError. */
+  scrub(): Promise<boolean>;
+  /** Calls `listener` when a read finds a value segment damaged. That read throws the same error. */
+  watchDamage(listener: (error: RaftKvError) => void): void;
+  /** Begins a snapshot of this server's own state, one at a time. The write "compact" puts it to use. */
+  prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter>;
+  /** Begins to receive a leader's snapshot, one at a time. The write "install" puts it to use. */
+  receiveSnapshot(info: SnapshotInfo): Promise<IncomingSnapshot>;
+  /** Opens the snapshot in use; null if there is none. It stays readable until it is closed. */
+  openSnapshot(): Promise<SnapshotSource | null>;
+  /** `keepsValues`: they stay readable until the process ends, for calls that are still being answered. */
+  close(keepsValues?: boolean): Promise<void>;
+}
+
+/** A snapshot that is being written. Rejects with RaftKvError "diskFull": then abandon it; or "io", as `persist`. */
+export interface SnapshotWriter {
+  /** Makes the segments durable that the sections name. Called before `finish`, while they are frozen. */
+  include(segments: readonly FrozenSegment[]): Promise<void>;
+  /** Appends a section of KvState; they come in the order of kv-state.ts. */
+  append(section: string): Promise<void>;
+  /** Completes the file and makes it durable. */
+  finish(): Promise<void>;
+  /** Deletes the file, finished or not, unless it is in use. */
+  abandon(): Promise<void>;
+}
+
+/** A snapshot that is being received. Rejects as SnapshotWriter does. */
+export interface IncomingSnapshot {
+  readonly info: SnapshotInfo;
+  /** The offset of the next byte that is needed. It skips what this server has already. */
+  readonly size: number;
+  /** Appends the next bytes of the file. */
+  append(data: Uint8Array): Promise<void>;
+  /**
+   * Makes the file durable, checks every checksum and reads the content. Rejects with RaftKvError "corruption" or
+   * "failedPrecondition" if it is not the snapshot that `info` describes: then abandon it.
+   */
+  finish(): Promise<SnapshotContent>;
+  /** Deletes the file, finished or not, unless it is in use. */
+  abandon(): Promise<void>;
+}
+
+/** A snapshot that is open for reading. */
+export interface SnapshotSource {
+  readonly info: SnapshotInfo;
+  /** Returns the bytes from `offset` on; fewer than `maxBytes` only at the end of the file. */
+  read(offset: number, maxBytes: number): Promise<Uint8Array>;
+  close(): Promise<void>;
+}
+
+/** Returns whether two snapshot files have the same content. */
+export function isSameSnapshot(a: SnapshotInfo, b: SnapshotInfo): boolean {
+  return (
+    a.position.index === b.position.index &&
+    a.position.term === b.position.term &&
+    a.totalBytes === b.totalBytes &&
+    a.checksum === b.checksum
+  );
+}

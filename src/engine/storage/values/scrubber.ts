@@ -1,0 +1,39 @@
+import type { FileSystem } from "../fs/file-system.ts";
+import { openPart, PIECE_BYTES, SumCheck } from "./segment-reading.ts";
+import type { StreamedFile } from "../snapshot/snapshot-stream.ts";
+
+/** Reads the files of all segments a piece at a time, to find damage in data that no client reads. */
+export class Scrubber {
+  readonly #fs: FileSystem;
+  /** What is left of this pass, the next file last. */
+  #files: StreamedFile[] = [];
+  #check: SumCheck | null = null;
+
+  constructor(fs: FileSystem) {
+    this.#fs = fs;
+  }
+
+  /**
+   * Checks the next piece. `named` are the files of the checkpoint in use, which the caller holds meanwhile. Resolves to whether
+   * the pass is over. Rejects with RaftKvError "corruption", and as FileSystem.
+   */
+  async step(named: readonly StreamedFile[]): Promise<boolean> {
+    if (this.#files.length === 0) this.#files = named.toReversed();
+    for (let left = PIECE_BYTES; left > 0;) {
+      const next = this.#files.at(-1);
+      if (next === undefined) break;
+      const check = (this.#check ??= new SumCheck(next.path, next.sum));
+      const isNamed = named.some(({ path }) => path === next.path);
+      if (isNamed) {
+        const { file } = await openPart(this.#fs, next.path, next.sum.size);
+        const length = Math.min(left, check.missingBytes);
+        check.add(await file.read(check.size, length).finally(() => file.close()));
+        left -= length;
+      }
+      if (isNamed && check.missingBytes > 0) break;
+      this.#files.pop();
+      this.#check = null;
+    }
+    return this.#files.length === 0;
+  }
+}

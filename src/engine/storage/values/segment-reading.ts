@@ -1,0 +1,125 @@
+/** Reads the files of value segments (kv/store/value-segment.ts), or the parts of a backup that have the same bytes. */
+import { crc32 } from "node:zlib";
+import { RaftKvError } from "../../../base/errors.ts";
+import type { RevisionStore } from "../../kv/store/revision-store.ts";
+import { SegmentLoader } from "../../kv/store/segment-loader.ts";
+import type { SpoolFile } from "../../kv/store/spool.ts";
+import type { FileSum, SegmentInfo, ValueSegment } from "../../kv/store/value-segment.ts";
+import type { Revision } from "../../kv/key-version.ts";
+import type { FileSystem, ReadFile } from "../fs/file-system.ts";
+import { corrupted, missing } from "../refusal.ts";
+
+/** The keys of one such piece take a few milliseconds to load. */
+const KEYS_BYTES = 128 * 1024;
+export const PIECE_BYTES = 1024 * 1024;
+
+/** The bytes of a file from `start` on. */
+export interface FilePart {
+  readonly path: string;
+  readonly file: ReadFile;
+  readonly start: number;
+}
+
+/** Rejects with RaftKvError "corruption" if the file is missing, or has fewer than `size` bytes. */
+export async function openPart(fs: FileSystem, path: string, size: number): Promise<FilePart> {
+  const file = await fs.openRead(path);
+  if (file === null) throw missing(path);
+  if (file.size >= size) return { path, file, start: 0 };
+  await file.close();
+  throw corrupted(path, file.size, `the file is cut short: the checkpoint names ${size} bytes`);
+}
+
+/** Checks the bytes of a file as they come. */
+export class SumCheck {
+  readonly #path: string;
+  readonly #sum: FileSum;
+  #size = 0;
+  #checksum = 0;
+
+  constructor(path: string, sum: FileSum) {
+    this.#path = path;
+    this.#sum = sum;
+  }
+
+  get size(): number {
+    return this.#size;
+  }
+
+  get missingBytes(): number {
+    return this.#sum.size - this.#size;
+  }
+
+  /** Throws RaftKvError "corruption" with the last bytes if any were wrong, and if there are none although some are missing. */
+  add(bytes: Uint8Array): void {
+    if (bytes.length === 0 && this.missingBytes > 0)
+      throw corrupted(this.#path, null, "the file is cut short");
+    this.#size += bytes.length;
+    this.#checksum = crc32(bytes, this.#checksum);
+    if (this.missingBytes === 0 && this.#checksum !== this.#sum.checksum) {
+      throw corrupted(this.#path, null, "the checksum does not match");
+    }
+  }
+}
+
+/** Yields the bytes of a part. Throws as SumCheck. */
+export async function* checkedPieces(
+  { path, file, start }: FilePart,
+  sum: FileSum,
+  maxBytes: number,
+): AsyncGenerator<Buffer> {
+  for (const check = new SumCheck(path, sum); check.missingBytes > 0;) {
+    const piece = await file.read(start + check.size, Math.min(maxBytes, check.missingBytes));
+    check.add(piece);
+    yield Buffer.from(piece.buffer, piece.byteOffset, piece.length);
+  }
+}
+
+/** Rejects as SumCheck. */
+export async function verifyPart(part: FilePart, sum: FileSum): Promise<void> {
+  for await (const _ of checkedPieces(part, sum, PIECE_BYTES));
+}
+
+/** Adds the next segment of a checkpoint to its store. The caller sets the files of its spools. Rejects with RaftKvError. */
+export async function loadSegment(
+  store: RevisionStore,
+  info: SegmentInfo,
+  historyStart: Revision,
+  keys: FilePart,
+): Promise<ValueSegment> {
+  const loader = new SegmentLoader(store, info, historyStart);
+  const wrong = (): RaftKvError =>
+    corrupted(keys.path, null, "the records of a segment do not fit its checkpoint");
+  let rest: Buffer = Buffer.alloc(0);
+  for await (const piece of checkedPieces(keys, info.keys, KEYS_BYTES)) {
+    const bytes = rest.length === 0 ? piece : Buffer.concat([rest, piece]);
+    const used = loader.add(bytes);
+    if (used === null) throw wrong();
+    rest = bytes.subarray(used);
+  }
+  if (rest.length > 0 || !loader.isComplete) throw wrong();
+  return loader.segment;
+}
+
+/** `onDamage` gets each error before it is thrown. */
+export function spoolFileOf(
+  { path, file, start }: FilePart,
+  onDamage: (error: RaftKvError) => void = () => {},
+): SpoolFile {
+  const fail = (error: RaftKvError): never => {
+    onDamage(error);
+    throw error;
+  };
+  return {
+    readInto(target, at, length, offset) {
+      let count: number;
+      try {
+        count = file.readInto(target, at, length, start + offset);
+      } catch (error) {
+        if (!(error instanceof RaftKvError)) throw error;
+        return fail(corrupted(path, start + offset, error.message));
+      }
+      if (count < length) fail(corrupted(path, start + offset + count, "the file is cut short"));
+    },
+    damaged: (offset) => fail(corrupted(path, start + offset, "a value is damaged")),
+  };
+}

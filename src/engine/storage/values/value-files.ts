@@ -1,0 +1,235 @@
+/**
+ * The files of a running server's value segments. A segment gets a number when its first bytes are written. Nothing is synced
+ * before a checkpoint, because the log has the same data until then.
+ *
+ * The files of a number are deleted when the state file does not name it, no store has a segment with it, and nothing holds it.
+ */
+import { assert } from "../../../base/assert.ts";
+import type { RaftKvError } from "../../../base/errors.ts";
+import { holdSegments, type FrozenSegment } from "../../kv/store/frozen-store.ts";
+import type { SegmentSet } from "../../kv/store/segment-set.ts";
+import {
+  SEGMENT_PARTS,
+  type SegmentInfo,
+  type SegmentPart,
+  type ValueSegment,
+} from "../../kv/store/value-segment.ts";
+import { DraftFile } from "../fs/draft-file.ts";
+import type { AppendFile, FileSystem } from "../fs/file-system.ts";
+import { openPart, PIECE_BYTES, spoolFileOf, type FilePart } from "./segment-reading.ts";
+import { valueFileName } from "../server-files.ts";
+
+/** A segment that was loaded from a server's directory. */
+export interface OpenSegment {
+  readonly number: number;
+  readonly segment: ValueSegment;
+  readonly values: FilePart;
+}
+
+interface Filed {
+  readonly number: number;
+  values: FilePart | null;
+  /** Open until the segment is sealed and synced: a sync reports only errors of writes through the same descriptor for certain. */
+  readonly appenders: Partial<Record<SegmentPart, AppendFile>>;
+  readonly syncedBytes: Record<SegmentPart, number>;
+}
+
+export class ValueFiles {
+  onDamage: (error: RaftKvError) => void = () => {};
+  readonly #fs: FileSystem;
+  readonly #directory: string;
+  readonly #filed = new Map<ValueSegment, Filed>();
+  readonly #onDisk: Set<number>;
+  #named: readonly number[];
+  readonly #holds = new Set<{ readonly numbers: readonly number[] }>();
+  #nextNumber: number;
+  #hasNewNames = false;
+  /** Never rejects. */
+  #lastStep: Promise<unknown> = Promise.resolve();
+
+  /** `named` are all that the directory has. */
+  constructor(fs: FileSystem, directory: string, named: readonly OpenSegment[]) {
+    this.#fs = fs;
+    this.#directory = directory;
+    this.#named = named.map(({ number }) => number);
+    this.#onDisk = new Set(this.#named);
+    this.#nextNumber = this.#named.reduce((highest, number) => Math.max(highest, number), 0) + 1;
+    this.adopt(named);
+  }
+
+  pathOf(number: number, part: SegmentPart): string {
+    return `${this.#directory}/${valueFileName(number, part)}`;
+  }
+
+  /** Takes over segments whose files are complete and durable. */
+  adopt(segments: readonly OpenSegment[]): void {
+    for (const { number, segment, values } of segments) {
+      const syncedBytes = { keys: segment.keys.size, values: segment.values.size };
+      this.#filed.set(segment, { number, values, appenders: {}, syncedBytes });
+      segment.values.file = spoolFileOf(values, (error) => this.onDamage(error));
+    }
+  }
+
+  /** Returns a number for files that the caller creates, and must `hold`. */
+  newNumber(): number {
+    this.#onDisk.add(this.#nextNumber);
+    return this.#nextNumber++;
+  }
+
+  /** Keeps the files of these numbers, also of those that are added to the list later, until the returned function is called. */
+  hold(numbers: readonly number[]): () => Promise<void> {
+    const hold = { numbers };
+    this.#holds.add(hold);
+    return () => (this.#holds.delete(hold) ? this.#enqueue(() => this.#sweep()) : Promise.resolve());
+  }
+
+  /** Called when the state file names these segments, and no others. */
+  named(numbers: readonly number[]): void {
+    this.#named = numbers;
+  }
+
+  /** Returns the number of durable files with the content that `info` describes; null if there are none. */
+  find(info: SegmentInfo): number | null {
+    for (const [segment, { number, syncedBytes }] of this.#filed) {
+      const isSame = (part: SegmentPart): boolean =>
+        segment[part].size === info[part].size &&
+        syncedBytes[part] === info[part].size &&
+        segment[part].checksum === info[part].checksum;
+      if (segment.isSealed && this.#named.includes(number) && SEGMENT_PARTS.every(isSame)) return number;
+    }
+    return null;
+  }
+
+  /** Writes the full chunks of a store's segments, and closes those that nothing reads any more. Rejects as AppendFile. */
+  spill(segments: SegmentSet): Promise<void> {
+    return this.#enqueue(async () => {
+      await this.#close(segments.takeUnused());
+      try {
+        for (const segment of segments.takeUnwritten()) await this.#write(segment, null);
+      } catch (error) {
+        segments.writeFailed();
+        throw error;
+      }
+    });
+  }
+
+  /** Makes the segments durable as far as they were frozen, and adds their numbers to `numbers`. Rejects as AppendFile. */
+  makeDurable(frozen: readonly FrozenSegment[], numbers: number[]): Promise<void> {
+    // The checkpoint may be given up while this waits behind a spill, which closes what nothing holds.
+    const release = holdSegments(frozen);
+    return this.#enqueue(async () => {
+      for (const { segment, info } of frozen) {
+        const filed = await this.#write(segment, info);
+        numbers.push(filed.number);
+        for (const part of SEGMENT_PARTS) await this.#sync(segment, filed, part, info[part].size);
+      }
+      if (this.#hasNewNames) await this.#fs.syncDirectory(this.#directory);
+      this.#hasNewNames = false;
+    }).finally(release);
+  }
+
+  /** Closes segments of a store that was never used. */
+  discard(segments: readonly ValueSegment[]): Promise<void> {
+    return this.#enqueue(() => this.#close(segments));
+  }
+
+  /** Deletes nothing: the next start does that. */
+  close(keepsValues = false): Promise<void> {
+    return this.#enqueue(async () => {
+      this.#onDisk.clear();
+      if (!keepsValues) await this.#close([...this.#filed.keys()]);
+    });
+  }
+
+  #enqueue<T>(step: () => Promise<T>): Promise<T> {
+    const result = this.#lastStep.then(step);
+    this.#lastStep = result.catch(() => null);
+    return result;
+  }
+
+  /** Writes full chunks, and everything that `info` covers. */
+  async #write(segment: ValueSegment, info: SegmentInfo | null): Promise<Filed> {
+    let filed = this.#filed.get(segment);
+    if (filed === undefined) {
+      assert(
+        segment.keys.writtenBytes + segment.values.writtenBytes === 0,
+        "a closed segment is not written",
+      );
+      filed = { number: this.newNumber(), values: null, appenders: {}, syncedBytes: { keys: 0, values: 0 } };
+      this.#filed.set(segment, filed);
+    }
+    if (filed.values === null) {
+      this.#hasNewNames = true;
+      for (const part of SEGMENT_PARTS)
+        filed.appenders[part] ??= await this.#fs.openAppend(this.pathOf(filed.number, part));
+      filed.values = await openPart(this.#fs, this.pathOf(filed.number, "values"), 0);
+      segment.values.file = spoolFileOf(filed.values, (error) => this.onDamage(error));
+    }
+    for (const part of SEGMENT_PARTS) {
+      const [spool, file, end] = [segment[part], filed.appenders[part], info?.[part].size ?? 0];
+      if (file === undefined) continue;
+      for (let bytes = spool.unwritten(end); bytes !== null; bytes = spool.unwritten(end)) {
+        // What a full disk has taken of the bytes stays in the file.
+        await file.append(bytes).finally(() => spool.wrote(file.size));
+      }
+    }
+    return filed;
+  }
+
+  async #sync(segment: ValueSegment, filed: Filed, part: SegmentPart, neededBytes: number): Promise<void> {
+    const file = filed.appenders[part];
+    if (file === undefined) return;
+    if (filed.syncedBytes[part] < neededBytes) {
+      const { size } = file;
+      await file.sync();
+      filed.syncedBytes[part] = size;
+    }
+    if (!segment.isSealed || filed.syncedBytes[part] < segment[part].size) return;
+    delete filed.appenders[part];
+    await file.close();
+  }
+
+  async #close(segments: readonly ValueSegment[]): Promise<void> {
+    for (const segment of segments) {
+      const filed = this.#filed.get(segment);
+      this.#filed.delete(segment);
+      for (const file of [filed?.values?.file, ...Object.values(filed?.appenders ?? {})]) await file?.close();
+    }
+    if (segments.length > 0) await this.#sweep();
+  }
+
+  async #sweep(): Promise<void> {
+    const held = [...this.#holds].flatMap(({ numbers }) => numbers);
+    const used = new Set([...this.#named, ...held, ...[...this.#filed.values()].map(({ number }) => number)]);
+    for (const number of [...this.#onDisk].filter((each) => !used.has(each))) {
+      for (const part of SEGMENT_PARTS) await this.#fs.removeFile(this.pathOf(number, part));
+      this.#onDisk.delete(number);
+    }
+  }
+}
+
+/** Copies segments into the directory of a new server, and syncs the files. Resolves to their numbers. */
+export async function copySegments(
+  fs: FileSystem,
+  directory: string,
+  frozen: readonly FrozenSegment[],
+): Promise<readonly number[]> {
+  const piece = Buffer.allocUnsafe(PIECE_BYTES);
+  for (const [at, { segment, info }] of frozen.entries()) {
+    for (const part of SEGMENT_PARTS) {
+      const file = await DraftFile.create(fs, `${directory}/${valueFileName(at + 1, part)}`);
+      try {
+        while (file.size < info[part].size) {
+          const length = Math.min(piece.length, info[part].size - file.size);
+          segment[part].readInto(piece, 0, length, file.size);
+          await file.append(piece.subarray(0, length));
+        }
+        await file.finish();
+      } catch (error) {
+        await file.abandon().catch(() => {});
+        throw error;
+      }
+    }
+  }
+  return frozen.map((_, at) => at + 1);
+}

@@ -1,0 +1,177 @@
+/**
+ * Writes a new bbolt file from its first byte to its last, so that it can be streamed. The metas at its beginning name the root,
+ * which is at its end. So the trees are laid out twice: first to count their pages, and then to fill them.
+ */
+import type { ByteString } from "../../base/byte-string.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import { Pace } from "../../engine/kv/steps.ts";
+import {
+  BRANCH_ELEMENT,
+  BRANCH_PAGE,
+  BUCKET_ELEMENT,
+  BUCKET_HEADER_BYTES,
+  ELEMENT_BYTES,
+  FILE_VERSION,
+  FREELIST_PAGE,
+  LEAF_ELEMENT,
+  LEAF_PAGE,
+  MAGIC,
+  META,
+  META_PAGE,
+  metaChecksum,
+  PAGE,
+  PAGE_HEADER_BYTES,
+} from "./page.ts";
+import {
+  PAGE_BYTES,
+  TreeLayout,
+  type Entries,
+  type Entry,
+  type Nodes,
+  type TreeNode,
+} from "./tree-layout.ts";
+
+/** By name. Each function is called twice, and must return the same entries. */
+export type Buckets = Readonly<Record<ByteString, () => Entries>>;
+
+export interface FileChunk {
+  /** At most CHUNK_BYTES. The caller may keep them. */
+  readonly bytes: Buffer;
+  /** How many bytes of the file come after them. */
+  readonly remainingBytes: number;
+}
+
+const CHUNK_BYTES = 256 * 1024;
+
+/** An empty list spares bbolt reading the whole file when it opens it. */
+const FREELIST = 2;
+const FIRST_TREE_PAGE = 3;
+
+export function entryOf(key: ByteString, value: Uint8Array): Entry {
+  return {
+    keyBytes: key.length,
+    valueBytes: value.length,
+    writeKey: (target, at) => void target.write(key, at, "latin1"),
+    writeValue: (target, at) => target.set(value, at),
+  };
+}
+
+/** Yields the file, and null at the end of a step without a chunk. A step handles about `stepKeys` entries at most. */
+export function* bboltFile(buckets: Buckets, stepKeys: number): Generator<FileChunk | null, void, void> {
+  const counted = new TreeLayout(FIRST_TREE_PAGE, new Pace(stepKeys));
+  let root = 0;
+  for (const node of nodesOf(buckets, counted)) {
+    if (node === null) yield null;
+    else root = node.page;
+  }
+  const out = new PageBuffer(counted.nextPage * PAGE_BYTES);
+  for (const page of [0, 1]) writeMeta(out.add(1), page, root, counted.nextPage);
+  writeHeader(out.add(1).fill(0), FREELIST, 1, FREELIST_PAGE, 0);
+
+  const filled = new TreeLayout(FIRST_TREE_PAGE, new Pace(stepKeys));
+  for (const node of nodesOf(buckets, filled)) {
+    if (node === null) {
+      yield null;
+      continue;
+    }
+    if (!out.hasRoomFor(node.pages)) yield* out.take();
+    // The root bucket comes last, and is one leaf.
+    writeNode(out.add(node.pages), node, node.page === root ? BUCKET_ELEMENT : 0);
+  }
+  if (filled.nextPage !== counted.nextPage) {
+    throw new RaftKvError("unavailable", "the data changed while its snapshot was written; retry");
+  }
+  yield* out.take();
+}
+
+function* nodesOf(buckets: Buckets, layout: TreeLayout): Nodes<void> {
+  const roots: Entry[] = [];
+  for (const [name, entries] of Object.entries(buckets).toSorted(([a], [b]) => (a < b ? -1 : 1))) {
+    const header = Buffer.alloc(BUCKET_HEADER_BYTES);
+    header.writeBigUInt64LE(BigInt(yield* layout.tree(entries())));
+    roots.push(entryOf(name, header));
+  }
+  yield* layout.tree(roots);
+}
+
+/** Collects pages until they make a chunk. */
+class PageBuffer {
+  #bytes = Buffer.alloc(0);
+  #used = 0;
+  #remainingBytes: number;
+
+  constructor(fileBytes: number) {
+    this.#remainingBytes = fileBytes;
+  }
+
+  hasRoomFor(pages: number): boolean {
+    return this.#used + pages * PAGE_BYTES <= this.#bytes.length;
+  }
+
+  /** Returns the next pages. The caller must set every byte of them. */
+  add(pages: number): Buffer {
+    const length = pages * PAGE_BYTES;
+    if (this.#used === 0) this.#bytes = Buffer.allocUnsafeSlow(Math.max(CHUNK_BYTES, length));
+    this.#used += length;
+    return this.#bytes.subarray(this.#used - length, this.#used);
+  }
+
+  *take(): Generator<FileChunk, void, void> {
+    for (let at = 0; at < this.#used; at += CHUNK_BYTES) {
+      const bytes = this.#bytes.subarray(at, Math.min(this.#used, at + CHUNK_BYTES));
+      this.#remainingBytes -= bytes.length;
+      yield { bytes, remainingBytes: this.#remainingBytes };
+    }
+    this.#used = 0;
+  }
+}
+
+function writeHeader(target: Buffer, page: number, pages: number, flags: number, count: number): void {
+  target.writeBigUInt64LE(BigInt(page), PAGE.id);
+  target.writeUInt16LE(flags, PAGE.flags);
+  target.writeUInt16LE(count, PAGE.count);
+  target.writeUInt32LE(pages - 1, PAGE.overflow);
+}
+
+function writeMeta(target: Buffer, page: number, root: number, pages: number): void {
+  writeHeader(target.fill(0), page, 1, META_PAGE, 0);
+  const meta = target.subarray(PAGE_HEADER_BYTES);
+  meta.writeUInt32LE(MAGIC, META.magic);
+  meta.writeUInt32LE(FILE_VERSION, META.version);
+  meta.writeUInt32LE(PAGE_BYTES, META.pageSize);
+  meta.writeBigUInt64LE(BigInt(root), META.root);
+  meta.writeBigUInt64LE(BigInt(FREELIST), META.freelist);
+  meta.writeBigUInt64LE(BigInt(pages), META.pages);
+  // bbolt writes the meta of an even transaction to page 0.
+  meta.writeBigUInt64LE(BigInt(2 + page), META.transaction);
+  meta.writeBigUInt64LE(metaChecksum(meta), META.checksum);
+}
+
+function writeNode(target: Buffer, node: TreeNode, leafFlags: number): void {
+  const { length } = node.kind === "leaf" ? node.entries : node.children;
+  writeHeader(target, node.page, node.pages, node.kind === "leaf" ? LEAF_PAGE : BRANCH_PAGE, length);
+  let element = PAGE_HEADER_BYTES;
+  let at = element + length * ELEMENT_BYTES;
+  if (node.kind === "leaf") {
+    for (const entry of node.entries) {
+      target.writeUInt32LE(leafFlags, element + LEAF_ELEMENT.flags);
+      target.writeUInt32LE(at - element, element + LEAF_ELEMENT.position);
+      target.writeUInt32LE(entry.keyBytes, element + LEAF_ELEMENT.keyLength);
+      target.writeUInt32LE(entry.valueBytes, element + LEAF_ELEMENT.valueLength);
+      entry.writeKey(target, at);
+      entry.writeValue(target, at + entry.keyBytes);
+      at += entry.keyBytes + entry.valueBytes;
+      element += ELEMENT_BYTES;
+    }
+  } else {
+    for (const { first, page } of node.children) {
+      target.writeUInt32LE(at - element, element + BRANCH_ELEMENT.position);
+      target.writeUInt32LE(first.keyBytes, element + BRANCH_ELEMENT.keyLength);
+      target.writeBigUInt64LE(BigInt(page), element + BRANCH_ELEMENT.child);
+      first.writeKey(target, at);
+      at += first.keyBytes;
+      element += ELEMENT_BYTES;
+    }
+  }
+  target.fill(0, at);
+}

@@ -1,0 +1,232 @@
+/**
+ * Reads a bbolt file (page.ts), one page at a time. Pages have no checksums, so everything that can be checked is: a walk visits
+ * each page once at most, and its keys must ascend.
+ */
+import { RaftKvError } from "../../base/errors.ts";
+import type { ReadFile } from "../../engine/storage/fs/file-system.ts";
+import {
+  BRANCH_ELEMENT,
+  BRANCH_PAGE,
+  BUCKET_ELEMENT,
+  BUCKET_HEADER_BYTES,
+  ELEMENT_BYTES,
+  FILE_VERSION,
+  LEAF_ELEMENT,
+  LEAF_PAGE,
+  MAGIC,
+  META,
+  META_BYTES,
+  metaChecksum,
+  PAGE,
+  PAGE_HEADER_BYTES,
+} from "./page.ts";
+
+const MIN_PAGE_BYTES = 512;
+/** A leaf is split only when it has more than four values. So this allows values of 128 MiB. */
+const MAX_NODE_BYTES = 512 * 1024 * 1024;
+const MAX_DEPTH = 64;
+const READ_AHEAD_BYTES = 128 * 1024;
+
+/** A key and its value. Their buffers are views of a page. */
+export interface BoltItem {
+  readonly key: Buffer;
+  readonly value: Buffer;
+  /** Where the value begins in the file. */
+  readonly offset: number;
+  readonly isBucket: boolean;
+}
+
+/** A page with its overflow pages, or the leaf within a bucket's value. */
+interface Node {
+  readonly bytes: Buffer;
+  readonly offset: number;
+}
+
+interface Meta {
+  readonly pageBytes: number;
+  readonly pages: number;
+  readonly root: number;
+  readonly transaction: bigint;
+}
+
+/** Returns whether a file begins as a bbolt file does, in either byte order. */
+export function isBoltFile(file: ReadFile): boolean {
+  const magic = Buffer.alloc(4);
+  file.readInto(magic, 0, 4, PAGE_HEADER_BYTES + META.magic);
+  return magic.readUInt32LE() === MAGIC || magic.readUInt32BE() === MAGIC;
+}
+
+/** Everything throws RaftKvError: "corruption" with the place of the damage, "failedPrecondition" for another format, and "io". */
+export class BoltReader {
+  readonly path: string;
+  readonly file: ReadFile;
+  readonly #meta: Meta;
+  readonly #buckets = new Map<string, BoltItem>();
+  /** The pages that were read last. */
+  #window: Node = { bytes: Buffer.alloc(0), offset: 0 };
+
+  constructor(path: string, file: ReadFile) {
+    this.path = path;
+    this.file = file;
+    this.#meta = this.#latestMeta();
+    const size = this.#meta.pages * this.#meta.pageBytes;
+    if (file.size < size)
+      throw this.damaged(file.size, `the file is cut short: it should have ${size} bytes`);
+    const visited = this.#noPages();
+    for (const item of this.#walk(this.#readNode(this.#meta.root, 0, visited), visited)) {
+      if (!item.isBucket || item.value.length < BUCKET_HEADER_BYTES)
+        throw this.damaged(item.offset, "this is not a bucket");
+      this.#buckets.set(item.key.toString("latin1"), item);
+    }
+  }
+
+  /** Returns whether a transaction was committed since the file was opened. */
+  hasChanged(): boolean {
+    return this.#latestMeta().transaction !== this.#meta.transaction;
+  }
+
+  has(bucket: string): boolean {
+    return this.#buckets.has(bucket);
+  }
+
+  /** Returns the items of a bucket in the order of their keys; none if it does not exist. */
+  items(bucket: string): Iterable<BoltItem> {
+    const item = this.#buckets.get(bucket);
+    if (item === undefined) return [];
+    const { value, offset } = item;
+    const [root, visited] = [Number(value.readBigUInt64LE()), this.#noPages()];
+    if (root !== 0) return this.#walk(this.#readNode(root, offset, visited), visited);
+    const inline = { bytes: value.subarray(BUCKET_HEADER_BYTES), offset: offset + BUCKET_HEADER_BYTES };
+    return this.#walk(inline, visited);
+  }
+
+  /** Looks a key up in a small bucket. */
+  get(bucket: string, key: string): BoltItem | null {
+    for (const item of this.items(bucket)) if (item.key.toString("latin1") === key) return item;
+    return null;
+  }
+
+  /** Fills `target[at..at+length)` with the bytes from `offset` on. */
+  readInto(target: Buffer, at: number, length: number, offset: number): void {
+    const count = this.file.readInto(target, at, length, offset);
+    if (count < length) throw this.damaged(offset + count, "the file is cut short");
+  }
+
+  /** `offset` is null if the damage is not at one place. */
+  damaged(offset: number | null, what: string): RaftKvError {
+    const place = offset === null ? this.path : `${this.path}: byte ${offset}`;
+    return new RaftKvError("corruption", `${place}: ${what}. Use another copy, or save a new snapshot`);
+  }
+
+  #read(offset: number, length: number): Buffer {
+    const bytes = Buffer.allocUnsafe(length);
+    this.readInto(bytes, 0, length, offset);
+    return bytes;
+  }
+
+  /** Reads ahead while the pages follow each other in the file, as most do. */
+  #readPages(offset: number, length: number): Buffer {
+    const end = this.#window.offset + this.#window.bytes.length;
+    if (offset < this.#window.offset || offset + length > end) {
+      const ahead =
+        offset >= end && offset - end < READ_AHEAD_BYTES
+          ? Math.min(2 * this.#window.bytes.length, READ_AHEAD_BYTES)
+          : 0;
+      const size = Math.max(length, Math.min(ahead, this.#meta.pages * this.#meta.pageBytes - offset));
+      this.#window = { bytes: this.#read(offset, size), offset };
+    }
+    return this.#window.bytes.subarray(offset - this.#window.offset, offset - this.#window.offset + length);
+  }
+
+  #latestMeta(): Meta {
+    const first = this.#readMeta(0);
+    // If one is damaged, bbolt uses the other, and can lose a transaction without a word.
+    const second = this.#readMeta(first.pageBytes);
+    return second.transaction > first.transaction ? second : first;
+  }
+
+  #readMeta(offset: number): Meta {
+    const meta = this.#read(offset + PAGE_HEADER_BYTES, META_BYTES);
+    const unsupported = (why: string): RaftKvError =>
+      new RaftKvError("failedPrecondition", `${this.path}: ${why}`);
+    if (meta.readUInt32BE(META.magic) === MAGIC)
+      throw unsupported('a big-endian machine wrote it: copy the keys with "etcdctl make-mirror"');
+    if (meta.readUInt32LE(META.magic) !== MAGIC || meta.readBigUInt64LE(META.checksum) !== metaChecksum(meta))
+      throw this.damaged(offset, "this meta page is damaged");
+    const version = meta.readUInt32LE(META.version);
+    if (version !== FILE_VERSION)
+      throw unsupported(`it has version ${version} of bbolt, not ${FILE_VERSION}`);
+    const pageBytes = meta.readUInt32LE(META.pageSize);
+    if (pageBytes < MIN_PAGE_BYTES || (offset > 0 && pageBytes !== offset))
+      throw this.damaged(offset, `a page cannot have ${pageBytes} bytes`);
+    return {
+      pageBytes,
+      pages: Number(meta.readBigUInt64LE(META.pages)),
+      root: Number(meta.readBigUInt64LE(META.root)),
+      transaction: meta.readBigUInt64LE(META.transaction),
+    };
+  }
+
+  /** Returns a set of pages, with a bit for each. */
+  #noPages(): Uint8Array {
+    return new Uint8Array(Math.ceil(this.#meta.pages / 8));
+  }
+
+  /** `from`: the place that names the page. */
+  #readNode(id: number, from: number, visited: Uint8Array): Node {
+    const { pageBytes, pages } = this.#meta;
+    if (id < 2 || id >= pages) throw this.damaged(from, `there is no page ${id}`);
+    const offset = id * pageBytes;
+    const first = this.#readPages(offset, pageBytes);
+    if (Number(first.readBigUInt64LE(PAGE.id)) !== id) throw this.damaged(offset, `this is not page ${id}`);
+    const count = 1 + first.readUInt32LE(PAGE.overflow);
+    if (id + count > pages || count * pageBytes > MAX_NODE_BYTES)
+      throw this.damaged(offset, `page ${id} is too long`);
+    for (let page = id; page < id + count; page++) {
+      const [at, bit] = [Math.floor(page / 8), 1 << (page % 8)];
+      const bits = visited[at] ?? 0;
+      if ((bits & bit) !== 0) throw this.damaged(from, `page ${page} is used twice`);
+      visited[at] = bits | bit;
+    }
+    return { bytes: count === 1 ? first : this.#readPages(offset, count * pageBytes), offset };
+  }
+
+  *#walk(root: Node, visited: Uint8Array): Generator<BoltItem, void, undefined> {
+    let last: Buffer | null = null;
+    for (const leaf of this.#leaves(root, visited, 0)) {
+      const { bytes, offset } = leaf;
+      const elementsEnd = PAGE_HEADER_BYTES + bytes.readUInt16LE(PAGE.count) * ELEMENT_BYTES;
+      // bbolt leaves no gaps, so this also finds a wrong count, position or length.
+      let start = elementsEnd;
+      for (let at = PAGE_HEADER_BYTES; at < elementsEnd; at += ELEMENT_BYTES) {
+        const middle = start + bytes.readUInt32LE(at + LEAF_ELEMENT.keyLength);
+        const end = middle + bytes.readUInt32LE(at + LEAF_ELEMENT.valueLength);
+        if (at + bytes.readUInt32LE(at + LEAF_ELEMENT.position) !== start || end > bytes.length)
+          throw this.damaged(offset + at, "this element does not fit its page");
+        const key = bytes.subarray(start, middle);
+        if (last !== null && last.compare(key) >= 0)
+          throw this.damaged(offset + start, "this key is out of order");
+        const isBucket = (bytes.readUInt32LE(at + LEAF_ELEMENT.flags) & BUCKET_ELEMENT) !== 0;
+        yield { key, value: bytes.subarray(middle, end), offset: offset + middle, isBucket };
+        [last, start] = [key, end];
+      }
+    }
+  }
+
+  *#leaves(node: Node, visited: Uint8Array, depth: number): Generator<Node, void, undefined> {
+    const { bytes, offset } = node;
+    const wrong = (): RaftKvError => this.damaged(offset, "this is not a page of a tree");
+    if (bytes.length < PAGE_HEADER_BYTES || depth > MAX_DEPTH) throw wrong();
+    const [flags, count] = [bytes.readUInt16LE(PAGE.flags), bytes.readUInt16LE(PAGE.count)];
+    const elementsEnd = PAGE_HEADER_BYTES + count * ELEMENT_BYTES;
+    if (elementsEnd > bytes.length || (count === 0 && depth > 0)) throw wrong();
+    if (flags === LEAF_PAGE) return yield node;
+    if (flags !== BRANCH_PAGE || count === 0) throw wrong();
+    const firstKey = PAGE_HEADER_BYTES + bytes.readUInt32LE(PAGE_HEADER_BYTES + BRANCH_ELEMENT.position);
+    if (firstKey !== elementsEnd) throw wrong();
+    for (let at = PAGE_HEADER_BYTES; at < elementsEnd; at += ELEMENT_BYTES) {
+      const child = Number(bytes.readBigUInt64LE(at + BRANCH_ELEMENT.child));
+      yield* this.#leaves(this.#readNode(child, offset + at, visited), visited, depth + 1);
+    }
+  }
+}

@@ -1,0 +1,117 @@
+/** Distributes sorted entries over the pages of a B+ tree. It reads no value, and holds one unfinished node for each level. */
+import type { Pace } from "../../engine/kv/steps.ts";
+import { ELEMENT_BYTES, PAGE_HEADER_BYTES } from "./page.ts";
+
+/** bbolt takes the page size from the file, whatever the machine has. */
+export const PAGE_BYTES = 4096;
+
+/** A leaf gets further pages until at most this share of it is empty. With one page each, values of 2 KB would waste half. */
+const MAX_EMPTY_SHARE = 1 / 32;
+
+/** So many revisions fit into one page of a branch. */
+const CHILDREN = 119;
+/** bbolt panics when it deletes from the only child of a branch. */
+const MIN_CHILDREN = 2;
+
+/** A key and its value, which are written straight into a page. */
+export interface Entry {
+  readonly keyBytes: number;
+  readonly valueBytes: number;
+  writeKey(target: Buffer, at: number): void;
+  writeValue(target: Buffer, at: number): void;
+}
+
+/** Entries in the order of their keys. null ends a step. */
+export type Entries = Iterable<Entry | null>;
+
+export interface Child {
+  readonly first: Entry;
+  readonly page: number;
+}
+
+/** A node takes `pages` pages from `page` on. */
+export type TreeNode = { readonly page: number; readonly pages: number } & (
+  | { readonly kind: "leaf"; readonly entries: readonly Entry[] }
+  | { readonly kind: "branch"; readonly children: readonly Child[] }
+);
+
+/** Yields nodes in the order of their pages, and null at the end of a step. */
+export type Nodes<R> = Generator<TreeNode | null, R, void>;
+
+/** Gives the nodes of any number of trees consecutive pages. Children come before their parent. */
+export class TreeLayout {
+  readonly #pace: Pace;
+  #nextPage: number;
+  /** The nodes without a parent, from the leaves up. */
+  #levels: Child[][] = [];
+
+  constructor(firstPage: number, pace: Pace) {
+    this.#nextPage = firstPage;
+    this.#pace = pace;
+  }
+
+  get nextPage(): number {
+    return this.#nextPage;
+  }
+
+  /** Returns the page of the root. */
+  *tree(entries: Entries): Nodes<number> {
+    this.#levels = [];
+    let leaf: Entry[] = [];
+    let bytes = PAGE_HEADER_BYTES;
+    for (const entry of entries) {
+      if (entry === null || this.#pace.spend(1)) yield null;
+      if (entry === null) continue;
+      const added = ELEMENT_BYTES + entry.keyBytes + entry.valueBytes;
+      const empty = pagesFor(bytes) * PAGE_BYTES - bytes;
+      if (added > empty && empty <= MAX_EMPTY_SHARE * (bytes + empty)) {
+        yield* this.#leaf(leaf, bytes);
+        [leaf, bytes] = [[], PAGE_HEADER_BYTES];
+      }
+      leaf.push(entry);
+      bytes += added;
+    }
+    let root = this.#nextPage;
+    yield* this.#leaf(leaf, bytes);
+    for (const [level, children] of this.#levels.entries()) {
+      if (children.length === 1) break;
+      root = this.#nextPage;
+      yield* this.#branch(children, level + 1);
+    }
+    return root;
+  }
+
+  *#leaf(entries: readonly Entry[], bytes: number): Nodes<void> {
+    const { page, pages } = this.#allocate(bytes);
+    yield { kind: "leaf", page, pages, entries };
+    const [first] = entries;
+    if (first !== undefined) yield* this.#add({ first, page }, 0);
+  }
+
+  *#branch(children: readonly Child[], level: number): Nodes<void> {
+    const bytes = children.reduce(
+      (sum, { first }) => sum + ELEMENT_BYTES + first.keyBytes,
+      PAGE_HEADER_BYTES,
+    );
+    const { page, pages } = this.#allocate(bytes);
+    yield { kind: "branch", page, pages, children };
+    yield* this.#add({ first: (children[0] as Child).first, page }, level);
+  }
+
+  *#add(child: Child, level: number): Nodes<void> {
+    const children = (this.#levels[level] ??= []);
+    children.push(child);
+    if (children.length === CHILDREN + MIN_CHILDREN)
+      yield* this.#branch(children.splice(0, CHILDREN), level + 1);
+  }
+
+  #allocate(bytes: number): { readonly page: number; readonly pages: number } {
+    const [page, pages] = [this.#nextPage, pagesFor(bytes)];
+    this.#nextPage += pages;
+    return { page, pages };
+  }
+}
+
+function pagesFor(bytes: number): number {
+  return Math.ceil(bytes / PAGE_BYTES);
+}

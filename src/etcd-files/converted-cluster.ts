@@ -1,0 +1,121 @@
+/** The cluster that a cluster of etcd becomes. Each member finds the same one in its own files, whatever its flags say. */
+import { createHash } from "node:crypto";
+import { formatAddress, parseUrl } from "../base/config/peers.ts";
+import { AuthState } from "../engine/kv/auth/auth-state.ts";
+import { ClusterInfo, type MemberAttributes } from "../engine/kv/cluster-info.ts";
+import type { KvState } from "../engine/kv/state/kv-state.ts";
+import { RetryWindow } from "../engine/kv/retries/retry-window.ts";
+import { StateHash } from "../engine/kv/state/state-hash.ts";
+import { FrozenStore } from "../engine/kv/store/frozen-store.ts";
+import { MAX_MEMBERS, type Configuration } from "../engine/raft/configuration.ts";
+import type { ServerId } from "../engine/raft/entry.ts";
+import { restoredBeginning } from "../engine/storage/recovery/restored-state.ts";
+import type { Beginning } from "../engine/storage/server-storage.ts";
+import type { Identity } from "../engine/storage/storage.ts";
+import { notConverted, type EtcdDirectory } from "./data-directory.ts";
+import type { LongIds } from "../engine/storage/member-ids.ts";
+
+/** Members that are stopped one after the other have equal data at different indexes and terms. So the log begins again. */
+export const FIRST_POSITION = { index: 1, term: 1 } as const;
+
+export interface ConvertedMembers {
+  readonly serverId: ServerId;
+  readonly members: Configuration;
+  readonly attributes: ReadonlyMap<ServerId, MemberAttributes>;
+  /** The ids that etcd gave the cluster and its members. */
+  readonly longIds: LongIds;
+}
+
+export interface ConvertedCluster {
+  /** The members and their data, as text. */
+  readonly origin: string;
+  readonly identity: Identity;
+  /** With the hashes of passwords that this member has. */
+  readonly state: KvState;
+}
+
+/** `isAlone`: the other members are left out. Throws RaftKvError "failedPrecondition". */
+export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): ConvertedMembers {
+  const kept = [...etcd.members].filter(([id]) => !isAlone || id === etcd.memberId);
+  if (kept.length > MAX_MEMBERS)
+    throw notConverted(etcd.path, `a cluster has at most ${MAX_MEMBERS} members`);
+  const sorted = kept
+    .map(([etcdId, attributes]) => {
+      const url = parseUrl(attributes.peerUrls[0] ?? "");
+      if (url === null)
+        throw notConverted(etcd.path, `the peer URL of member ${etcdId} is not http(s)://HOST:PORT`);
+      const isLearner = attributes.isLearner && !isAlone;
+      return { etcdId, address: formatAddress(url), attributes: { ...attributes, isLearner } };
+    })
+    .toSorted((a, b) => (a.address < b.address ? -1 : 1));
+  const shared = sorted.find(({ address }, at) => address === sorted[at + 1]?.address)?.address;
+  if (shared !== undefined) {
+    const how = 'etcd still starts on its files: correct that with "etcdctl member update"';
+    throw notConverted(etcd.path, `two members have the peer address ${shared}`, how);
+  }
+  // A voter without a name has never started, and gets its vote when it has caught up (M5). That is safe only while each majority
+  // includes a voter with a name: their logs then have every write.
+  const voters = sorted.filter(({ attributes }) => !attributes.isLearner);
+  const needsUnnamed = 2 * voters.filter(({ attributes }) => attributes.name === "").length > voters.length;
+  const isVoter = ({ name, isLearner }: MemberAttributes): boolean =>
+    !isLearner && (name !== "" || needsUnnamed);
+  if (voters.length === 0) throw notConverted(etcd.path, "its cluster has no voter");
+  return {
+    serverId: sorted.findIndex(({ etcdId }) => etcdId === etcd.memberId),
+    members: sorted.map(({ address, attributes }, id) => ({ id, address, voter: isVoter(attributes) })),
+    attributes: new Map(sorted.map(({ attributes }, id) => [id, attributes])),
+    longIds: { keptCluster: etcd.clusterId, keptMembers: sorted.map(({ etcdId }, id) => ({ id, etcdId })) },
+  };
+}
+
+/** The id of the cluster follows from its origin, so that a member can repeat an interrupted conversion. */
+export function convertedCluster(
+  etcd: EtcdDirectory,
+  { serverId, members, attributes, longIds }: ConvertedMembers,
+  imported: KvState,
+  onHashStep: () => void = () => {},
+): ConvertedCluster {
+  // The hash does not cover saved times, and this member may lack the renewal that has undone one (W5).
+  const { leases } = imported.store;
+  for (const { id } of leases.all()) leases.setRemaining(id, null);
+  const state = {
+    ...imported,
+    appliedIndex: FIRST_POSITION.index,
+    clusterInfo: new ClusterInfo(attributes, [], imported.clusterInfo.version),
+    retries: new RetryWindow(imported.retries.capacity),
+  };
+  const addresses = members.map(({ address, voter }) => (voter ? address : `${address} (no vote)`));
+  const origin = `revision ${state.store.revision}, hash ${hashOf(state, onHashStep)}, cluster ${etcd.clusterId} of ${addresses.join(", ")}`;
+  const clusterId = createHash("sha256").update(origin).digest("hex").slice(0, 32);
+  return { origin, identity: { clusterId, serverId, members, longIds }, state };
+}
+
+/** `auth`: the users and roles that all members begin with. */
+export function convertedBeginning({ identity, state }: ConvertedCluster, auth: AuthState): Beginning {
+  const { hardState, snapshot } = restoredBeginning(
+    { info: { position: FIRST_POSITION }, state: { ...state, auth } },
+    identity,
+  );
+  return {
+    hardState,
+    snapshot: { ...snapshot, state: { ...snapshot.state, clusterInfo: state.clusterInfo } },
+  };
+}
+
+/** Leaves out the hashes of passwords: each member of etcd 3.4 draws its own salts, and keeps them in later versions. */
+function hashOf({ store, auth: own, retries }: KvState, onStep: () => void): string {
+  const users = new Map(
+    Array.from(own.users, ([name, user]) => [name, { ...user, passwordHash: user.passwordHash && "some" }]),
+  );
+  const auth = new AuthState({
+    revision: own.revision,
+    roles: own.roles,
+    users,
+    tokenKey: own.tokenKey && "some",
+  });
+  const hash = new StateHash({ store: new FrozenStore(store, "keys"), auth, ...retries.freeze() });
+  let result = hash.step();
+  for (; result === null; result = hash.step()) onStep();
+  hash.release();
+  return result;
+}

@@ -1,0 +1,181 @@
+/**
+ * The data directory of a stopped member of etcd. Nothing here changes it.
+ *
+ *   member/snap/db        the database (schema.ts)
+ *   member/snap/*.snap    Raft's snapshots: the members, and the keys of the API v2
+ *   member/wal/*.wal      the log (wal.ts), unless --wal-dir has it
+ *
+ * etcd acknowledges a write when it is in the log, and commits its database later. The database is used only if it has the effect
+ * of every entry, committed or not: another member may know that the entry is committed.
+ */
+import { RaftKvError } from "../base/errors.ts";
+import { integerTag } from "../base/protobuf/message-cursor.ts";
+import { CORRUPT, type MemberAttributes } from "../engine/kv/cluster-info.ts";
+import type { KvState } from "../engine/kv/state/kv-state.ts";
+import { orClose, type FileSystem } from "../engine/storage/fs/file-system.ts";
+import { BoltReader } from "./bbolt/reader.ts";
+import { importMembers, wasStored } from "./import-members.ts";
+import { isAuthEnabledIn } from "./import-users.ts";
+import { importDatabase, type ImportProgress } from "./import.ts";
+import { compactedRevisionIn, fieldOf, numberIn, type EtcdId } from "./items.ts";
+import { ETCD_FILES } from "./member-directory.ts";
+import { readRaftSnapshot } from "./raft-snapshot.ts";
+import { withRaftkvBucket } from "./raftkv-bucket.ts";
+import { BUCKETS, META_KEYS } from "./schema.ts";
+import { logFilesIn, readLog, type EtcdLog } from "./wal.ts";
+
+const SNAPSHOT_PROCEDURE =
+  'stop its clients, run "etcdctl snapshot save FILE", and start each member of RaftKV with an empty --data-dir and --restore FILE';
+const IF_SOUND = `etcd still starts on its files. Start it, ${SNAPSHOT_PROCEDURE}`;
+const IF_DAMAGED = `The files are unchanged, but etcd may not start on them either. Restore a backup, or start etcd at a sound member, ${SNAPSHOT_PROCEDURE}`;
+
+/** Returns the error for a directory that is left as it is. */
+export function notConverted(directory: string, why: string, advice: string = IF_SOUND): RaftKvError {
+  const message = `${directory} has files of etcd, which were not converted: ${why}. ${advice}`;
+  return new RaftKvError("failedPrecondition", message);
+}
+
+export interface EtcdDirectory extends AsyncDisposable {
+  readonly path: string;
+  readonly databasePath: string;
+  readonly clusterId: EtcdId;
+  readonly memberId: EtcdId;
+  /** This member is among them. */
+  readonly members: ReadonlyMap<EtcdId, MemberAttributes>;
+  /** They are not converted. */
+  readonly hasV2Keys: boolean;
+  readonly isAuthEnabled: boolean;
+  /** Whether a clean stop leaves the index of the last entry in the database, as from 3.5 on. */
+  readonly recordsEveryEntry: boolean;
+  /** Throws if the log has a write that the database lacks. */
+  requireWholeLog(): void;
+  /** Its store reads the database until this object is disposed. Rejects as `openEtcdDirectory`. */
+  readState(progress: ImportProgress): Promise<KvState>;
+  /** Rejects if etcd has written anything since the directory was opened. */
+  requireUnchanged(): Promise<void>;
+}
+
+/** `logDirectory`: --wal-dir. Rejects with RaftKvError "failedPrecondition", which names the snapshot procedure, and "io". */
+export async function openEtcdDirectory(
+  fs: FileSystem,
+  path: string,
+  logDirectory?: string,
+): Promise<EtcdDirectory> {
+  const etcd = await inspectEtcdDirectory(fs, path, logDirectory);
+  try {
+    etcd.requireWholeLog();
+    return etcd;
+  } catch (error) {
+    await etcd[Symbol.asyncDispose]();
+    throw error;
+  }
+}
+
+/** Opens a directory as `openEtcdDirectory` does, also if its database is behind its log, as while etcd runs. */
+export async function inspectEtcdDirectory(
+  fs: FileSystem,
+  path: string,
+  logDirectory: string = `${path}/${ETCD_FILES}/wal`,
+): Promise<EtcdDirectory> {
+  const databasePath = `${path}/${ETCD_FILES}/snap/db`;
+  const file = await fs.openRead(databasePath);
+  if (file === null) throw notConverted(path, `${databasePath} is missing`, IF_DAMAGED);
+  const refuse = (error: unknown): never => {
+    const isOfContent =
+      error instanceof RaftKvError && ["corruption", "invalidArgument"].includes(error.code);
+    throw isOfContent ? notConverted(path, error.message, IF_DAMAGED) : error;
+  };
+  return orClose(file, async (): Promise<EtcdDirectory> => {
+    const bolt = new BoltReader(databasePath, file);
+    const logFiles = await logFilesIn(fs, logDirectory);
+    if (logFiles.length === 0)
+      throw notConverted(path, `${logDirectory} has no log; if it is elsewhere, give --wal-dir`, IF_DAMAGED);
+    const appliedIndex = numberIn(bolt, BUCKETS.meta, META_KEYS.index);
+    const log = await readLog(fs, logFiles, appliedIndex);
+    // From 3.6 on, etcd itself takes names and URLs from its database.
+    const needsSnapshotFile = bolt.get(BUCKETS.meta, META_KEYS.storageVersion) === null;
+    const snapshot = await readRaftSnapshot(fs, `${path}/${ETCD_FILES}/snap`, log, needsSnapshotFile);
+    const members = importMembers(bolt, log, snapshot);
+    if (!members.has(log.memberId))
+      throw notConverted(path, `member ${log.memberId} is not in its cluster`, IF_DAMAGED);
+    if (hasCorruptAlarm(bolt)) throw notConverted(path, "its cluster has the alarm CORRUPT", IF_DAMAGED);
+    const recordsEveryEntry = bolt.get(BUCKETS.meta, META_KEYS.term) !== null;
+    return {
+      path,
+      databasePath,
+      clusterId: log.clusterId,
+      memberId: log.memberId,
+      members,
+      hasV2Keys: log.hasV2Keys || snapshot.hasV2Keys,
+      isAuthEnabled: isAuthEnabledIn(bolt),
+      recordsEveryEntry,
+      requireWholeLog() {
+        try {
+          const lacking =
+            snapshot.index > appliedIndex ? snapshot.index : firstLacking(bolt, log, appliedIndex);
+          if (lacking === null) return;
+          const why = `its log has a write that its database lacks (entry ${lacking}; the database ends at ${appliedIndex})`;
+          const hint =
+            ". etcd 3.4 does not record a write that changed nothing, so put a key before you stop it";
+          throw notConverted(path, recordsEveryEntry ? why : why + hint);
+        } catch (error) {
+          refuse(error);
+        }
+      },
+      async readState(progress) {
+        try {
+          const imported = importDatabase(bolt, progress);
+          // etcdutl may have restored a snapshot of RaftKV, with passwords that etcd's buckets cannot hold.
+          return { ...imported.state, auth: (await withRaftkvBucket(bolt, imported)).state.auth };
+        } catch (error) {
+          return refuse(error);
+        }
+      },
+      async requireUnchanged() {
+        const isSame = !bolt.hasChanged() && (await logFilesIn(fs, logDirectory)).at(-1) === log.end.path;
+        if (!isSame || (await hasGrown(fs, log))) throw notConverted(path, "etcd is still writing to them");
+      },
+      // The file was only read, so a failure to close it loses nothing.
+      [Symbol.asyncDispose]: () => file.close().catch(() => {}),
+    };
+  }).catch(refuse);
+}
+
+/**
+ * Returns the index of an entry whose effect the database lacks; null if there is none. etcd 3.4 notes its index only with
+ * changes of keys and users, so the database can have the effect of later entries.
+ */
+function firstLacking(
+  bolt: BoltReader,
+  { changes, commitIndex }: EtcdLog,
+  appliedIndex: number,
+): number | null {
+  const leases = new Set(Array.from(bolt.items(BUCKETS.lease), ({ key }) => key.toString("hex")));
+  /** Of each lease only the last change counts. But a grant does not bring back the keys of a revoked lease. */
+  const decided = new Set<bigint>();
+  const has = (change: EtcdLog["changes"][number]): boolean => {
+    if (change.kind === "compaction") return change.revision <= compactedRevisionIn(bolt);
+    if (change.kind === "enableAuth") return isAuthEnabledIn(bolt);
+    // Members are taken from the log (import-members.ts).
+    if (change.kind === "published") return true;
+    if (change.kind === "member")
+      return change.index <= commitIndex && (change.how !== "addLearner" || wasStored(bolt, change.id));
+    if (change.kind !== "lease") return false;
+    if (decided.has(change.id) && change.isGrant) return true;
+    decided.add(change.id);
+    return leases.has(BigInt.asUintN(64, change.id).toString(16).padStart(16, "0")) === change.isGrant;
+  };
+  const later = changes.filter(({ index }) => index > appliedIndex);
+  return later.findLast((change) => !has(change))?.index ?? null;
+}
+
+function hasCorruptAlarm(bolt: BoltReader): boolean {
+  return [...bolt.items(BUCKETS.alarm)].some(({ key }) => fieldOf(key, integerTag(2))?.integer() === CORRUPT);
+}
+
+async function hasGrown(fs: FileSystem, { end }: EtcdLog): Promise<boolean> {
+  const file = await fs.openRead(end.path);
+  if (file === null) return true;
+  const next = await file.read(end.offset, 8).finally(() => file.close());
+  return next.some((byte) => byte !== 0);
+}

@@ -1,0 +1,189 @@
+/**
+ * Turns etcd's versions of keys into the segments of a store. Both are in the order of their revisions. The values stay in etcd's
+ * file: a segment notes where each one is, and reads it from there.
+ */
+import { crc32 } from "node:zlib";
+import { firstWhere } from "../base/bisect.ts";
+import { bytesTag, integerTag, type MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { NO_LEASE, type Revision } from "../engine/kv/key-version.ts";
+import type { RevisionStore } from "../engine/kv/store/revision-store.ts";
+import { SegmentLoader } from "../engine/kv/store/segment-loader.ts";
+import { Spool, type SpoolFile } from "../engine/kv/store/spool.ts";
+import { RECORD_HEAD_BYTES, writeRecordHead, type RecordHead } from "../engine/kv/store/value-segment.ts";
+import type { BoltReader } from "./bbolt/reader.ts";
+import { compactedRevisionIn, decodeItem, decodeRevision, type ChangePlace } from "./items.ts";
+import { BUCKETS } from "./schema.ts";
+
+/** Values that are so close in the file are read with one call. */
+const MAX_GAP_BYTES = 4096;
+const MAX_RUN_BYTES = 256 * 1024;
+/** As in a running store. */
+const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
+/** Revision 1 is that of an empty store. Keys that have it are no changes. */
+const FIRST_CHANGE: Revision = 2;
+
+interface KeyValue extends RecordHead {
+  readonly key: Buffer;
+  readonly value: Buffer;
+  /** Where the value begins in its message. */
+  readonly valueAt: number;
+}
+
+/** Each is called with the bytes since its last call. */
+export interface KeyProgress {
+  readonly indexed: (bytes: number) => void;
+  /** The segments are read, when the store is written somewhere. */
+  readonly copied: (bytes: number) => void;
+}
+
+/** Fills a store that has only its leases. Completes a compaction that etcd has begun. Throws as BoltReader. */
+export function importKeys(bolt: BoltReader, store: RevisionStore, progress: KeyProgress): void {
+  const compacted = compactedRevisionIn(bolt);
+  const segmentBytes = Math.min(
+    MAX_SEGMENT_BYTES,
+    Math.max(store.segments.tuning.segmentBytes, bolt.file.size / 64),
+  );
+  let last: ChangePlace = { revision: 1, number: -1, isDeletion: false };
+  let segment = new ImportedSegment(bolt, progress.copied);
+  for (const item of bolt.items(BUCKETS.key)) {
+    const place = decodeRevision(bolt, item.key, item.offset);
+    if (place.revision > Math.max(1, compacted) && !follows(place, last, compacted))
+      throw bolt.damaged(item.offset, `changes before revision ${place.revision} are missing`);
+    last = place;
+    // "etcdutl snapshot restore --bump-revision" leaves a revision without a key.
+    if (item.value.length === 0 && place.revision <= compacted) continue;
+    const version = decodeItem(bolt, item, (cursor) => decodeKeyValue(cursor, place));
+    if (version === null) throw bolt.damaged(item.offset, `this is not a key of revision ${place.revision}`);
+    segment.add(version, item.offset + version.valueAt);
+    if (segment.size < segmentBytes) continue;
+    segment.loadInto(store, place.revision);
+    progress.indexed(segment.size);
+    segment = new ImportedSegment(bolt, progress.copied);
+  }
+  if (segment.size > 0) segment.loadInto(store, last.revision);
+  progress.indexed(segment.size);
+  store.restoreRevisions(Math.max(last.revision, compacted), compacted);
+  while (store.tidy(false) !== null) progress.indexed(0);
+}
+
+/** After the compacted revision, no change is missing. */
+function follows({ revision, number }: ChangePlace, last: ChangePlace, compacted: Revision): boolean {
+  if (revision === last.revision) return number === last.number + 1;
+  return number === 0 && revision === Math.max(last.revision, compacted) + 1;
+}
+
+/** Returns null if the message does not fit its place. */
+function decodeKeyValue(cursor: MessageCursor, { revision, isDeletion }: ChangePlace): KeyValue | null {
+  let [keyAt, keyEnd, valueAt, valueEnd] = [0, 0, 0, 0];
+  let [createRevision, modRevision, version, lease] = [0, 0, 0, NO_LEASE];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(1)) ({ at: keyAt, end: keyEnd } = cursor.message());
+    else if (tag === integerTag(2)) createRevision = cursor.integer();
+    else if (tag === integerTag(3)) modRevision = cursor.integer();
+    else if (tag === integerTag(4)) version = cursor.integer();
+    else if (tag === bytesTag(5)) ({ at: valueAt, end: valueEnd } = cursor.message());
+    else if (tag === integerTag(6)) lease = cursor.bigInteger();
+    else return null;
+  }
+  const fits = isDeletion
+    ? version === 0 && valueAt === valueEnd && lease === NO_LEASE
+    : version > 0 && modRevision === revision && createRevision > 0 && createRevision <= revision;
+  if (!fits || keyAt === keyEnd) return null;
+  const value = cursor.bytes.subarray(valueAt, valueEnd);
+  return {
+    key: cursor.bytes.subarray(keyAt, keyEnd),
+    value,
+    valueAt,
+    modRevision: revision,
+    createRevision,
+    version,
+    lease,
+    keyLength: keyEnd - keyAt,
+    valueLength: value.length,
+    valueChecksum: crc32(value),
+  };
+}
+
+/** Collects the records of a segment, and then stands for its values file. */
+class ImportedSegment implements SpoolFile {
+  readonly #bolt: BoltReader;
+  readonly #copied: (bytes: number) => void;
+  readonly #keys = new Spool();
+  /** For each record: where its value is in etcd's file, and where it ends in the segment. */
+  readonly #offsets: number[] = [];
+  readonly #ends: number[] = [];
+  readonly #values = { size: 0, checksum: 0 };
+
+  constructor(bolt: BoltReader, copied: (bytes: number) => void) {
+    this.#bolt = bolt;
+    this.#copied = copied;
+  }
+
+  get size(): number {
+    return this.#keys.size + this.#values.size;
+  }
+
+  add(version: KeyValue, offset: number): void {
+    const at = this.#keys.reserve(RECORD_HEAD_BYTES + version.keyLength, MAX_RUN_BYTES);
+    writeRecordHead(this.#keys.tail, at, version);
+    this.#keys.tail.set(version.key, at + RECORD_HEAD_BYTES);
+    this.#values.size += version.valueLength;
+    if (version.valueLength > 0) this.#values.checksum = crc32(version.value, this.#values.checksum);
+    this.#offsets.push(offset);
+    this.#ends.push(this.#values.size);
+  }
+
+  /** `revision`: that of the last record. */
+  loadInto(store: RevisionStore, revision: Revision): void {
+    const keys = this.#keys;
+    const info = {
+      isBase: false,
+      records: this.#ends.length,
+      keys: { size: keys.size, checksum: keys.checksum },
+      values: this.#values,
+      dead: Buffer.alloc(0),
+    };
+    const records = Buffer.allocUnsafe(keys.size);
+    keys.readInto(records, 0, keys.size, 0);
+    store.restoreRevisions(revision, 0);
+    const loader = new SegmentLoader(store, info, FIRST_CHANGE);
+    if (loader.add(records) === null)
+      throw this.#bolt.damaged(null, `a key up to revision ${revision} is damaged`);
+    loader.segment.keys.file = {
+      readInto: (target, at, length, offset) => {
+        keys.readInto(target, at, length, offset);
+        this.#copied(length);
+      },
+      damaged: (offset) => this.damaged(offset),
+    };
+    loader.segment.values.file = this;
+  }
+
+  readInto(target: Buffer, at: number, length: number, offset: number): void {
+    const [offsets, ends, end] = [this.#offsets, this.#ends, offset + length];
+    const startOf = (record: number): number => (record === 0 ? 0 : (ends[record - 1] as number));
+    /** Where the wanted part of a value begins and ends, in etcd's file. */
+    const from = (record: number): number =>
+      (offsets[record] as number) + Math.max(0, offset - startOf(record));
+    const to = (record: number): number =>
+      (offsets[record] as number) + Math.min(end, ends[record] as number) - startOf(record);
+    let record = firstWhere(0, ends.length, (each) => (ends[each] as number) > offset);
+    for (let filled = at; filled < at + length;) {
+      const start = from(record);
+      let next = record + 1;
+      for (; startOf(next) < end && to(next) - start <= MAX_RUN_BYTES; next++) {
+        const gap = from(next) - to(next - 1);
+        if (gap < 0 || gap > MAX_GAP_BYTES) break;
+      }
+      const run = Buffer.allocUnsafe(to(next - 1) - start);
+      this.#bolt.readInto(run, 0, run.length, start);
+      for (; record < next; record++)
+        filled += run.copy(target, filled, from(record) - start, to(record) - start);
+    }
+    this.#copied(length);
+  }
+
+  damaged(_offset: number): never {
+    throw this.#bolt.damaged(null, "the file has changed while it was read");
+  }
+}

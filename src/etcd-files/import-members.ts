@@ -1,0 +1,85 @@
+/**
+ * Finds the members of etcd's cluster as its Raft does at a start: those of the last snapshot, changed by the committed entries
+ * after it.
+ *
+ * The bucket of members cannot be trusted. etcd 3.5.1 to 3.5.19 never update a member there, so it lacks names, promotions and new
+ * URLs, also after an upgrade. After a restore by 3.4 it has the members of the old cluster.
+ */
+import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
+import type { BoltReader } from "./bbolt/reader.ts";
+import type { EtcdId } from "./items.ts";
+import type { MemberChange } from "./logged-change.ts";
+import { parseMember } from "./member-json.ts";
+import type { RaftSnapshot } from "./raft-snapshot.ts";
+import { BUCKETS } from "./schema.ts";
+import type { EtcdLog } from "./wal.ts";
+
+/** Throws as BoltReader. */
+export function importMembers(
+  bolt: BoltReader,
+  log: EtcdLog,
+  snapshot: RaftSnapshot,
+): ReadonlyMap<EtcdId, MemberAttributes> {
+  const members = new Map<EtcdId, MemberAttributes>();
+  for (const [id, isLearner] of snapshot.configuration)
+    members.set(id, { ...memberInSnapshot(bolt, log, snapshot, id), isLearner });
+  const removed = new Set(snapshot.removed);
+  for (const change of log.changes) {
+    if (change.index <= snapshot.index || change.index > log.commitIndex) continue;
+    if (change.kind !== "member" && change.kind !== "published") continue;
+    const { id } = change;
+    const member = members.get(id);
+    if (change.kind === "published") {
+      if (member) members.set(id, { ...member, name: change.name, clientUrls: change.clientUrls });
+    } else if (change.how === "remove") {
+      if (members.delete(id)) removed.add(id);
+    } else if (change.how === "promote") {
+      if (member) members.set(id, { ...member, isLearner: false });
+    } else if (change.how === "update") {
+      if (member && hasFreeUrls(change, members))
+        members.set(id, { ...member, peerUrls: change.member.peerUrls });
+    } else if (!member && !removed.has(id) && wasAdded(bolt, change, members)) {
+      members.set(id, { ...change.member, isLearner: change.how === "addLearner" });
+    }
+  }
+  const lacking = [...members].find(([, { peerUrls }]) => peerUrls.length === 0);
+  if (lacking !== undefined) throw bolt.damaged(null, `member ${lacking[0]} is missing or damaged`);
+  return members;
+}
+
+/** Returns whether the database has a member, now or as a removed one. Throws as BoltReader. */
+export function wasStored(bolt: BoltReader, id: EtcdId): boolean {
+  return [BUCKETS.members, BUCKETS.removedMembers].some((bucket) => bolt.get(bucket, id) !== null);
+}
+
+/** A restore gives its members names only in the database, or with 3.4 only in the entries that add them. */
+function memberInSnapshot(
+  bolt: BoltReader,
+  { changes }: EtcdLog,
+  snapshot: RaftSnapshot,
+  id: EtcdId,
+): Omit<MemberAttributes, "isLearner"> {
+  const sources = [
+    snapshot.members.get(id),
+    parseMember(bolt.get(BUCKETS.members, id)?.value.toString() ?? ""),
+    changes.flatMap((change) => (change.kind === "member" && change.id === id ? [change.member] : []))[0],
+  ].flatMap((source) => source ?? []);
+  const { name = "", clientUrls = [] } = sources.find((source) => source.name !== "") ?? {};
+  return { name, clientUrls, peerUrls: sources[0]?.peerUrls ?? [] };
+}
+
+/** etcd can refuse a change that is in its log. Its limit of learners is in no file, so only the database shows those. */
+function wasAdded(
+  bolt: BoltReader,
+  change: MemberChange,
+  members: ReadonlyMap<EtcdId, MemberAttributes>,
+): boolean {
+  const mayExceedLimit = change.how === "addLearner" && members.values().some(({ isLearner }) => isLearner);
+  return wasStored(bolt, change.id) || (hasFreeUrls(change, members) && !mayExceedLimit);
+}
+
+function hasFreeUrls({ id, member }: MemberChange, members: ReadonlyMap<EtcdId, MemberAttributes>): boolean {
+  return [...members].every(
+    ([otherId, other]) => otherId === id || !other.peerUrls.some((url) => member.peerUrls.includes(url)),
+  );
+}

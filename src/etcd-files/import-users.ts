@@ -1,0 +1,123 @@
+/** Reads etcd's users and roles. */
+import { createHash } from "node:crypto";
+import type { ByteString } from "../base/byte-string.ts";
+import { bytesTag, integerTag, type MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { AuthLoader, authItems } from "../engine/kv/auth/auth-sections.ts";
+import { AuthState, NO_TOKEN_KEY, type User } from "../engine/kv/auth/auth-state.ts";
+import { bcryptCost } from "../engine/kv/auth/password-hash.ts";
+import { ACCESS, byRange, type Permission } from "../engine/kv/auth/permission.ts";
+import { singleKey } from "../engine/kv/key-range.ts";
+import { ROOT } from "../engine/kv/log-rules.ts";
+import type { BoltReader } from "./bbolt/reader.ts";
+import { decodeItem, numberIn } from "./items.ts";
+import { AUTH_KEYS, BUCKETS } from "./schema.ts";
+
+/** Throws as BoltReader. */
+export function importUsers(bolt: BoltReader): AuthState {
+  const roles = new Map(named(bolt, BUCKETS.roles, decodeRole));
+  const found = named(bolt, BUCKETS.users, decodeUser);
+  const isEnabled = isAuthEnabledIn(bolt);
+  const initial = new AuthState();
+  const counted = numberIn(bolt, BUCKETS.auth, AUTH_KEYS.revision);
+  if (!isEnabled && roles.size + found.length === 0 && counted <= initial.revision) return initial;
+  const revision = Math.max(counted, initial.revision + 1);
+  const users = new Map<ByteString, User>();
+  for (const [name, { passwordHash, granted }] of found) {
+    const known = [...new Set(granted)].filter((role) => role === ROOT || roles.has(role));
+    users.set(name, { passwordHash, passwordRevision: revision, roles: known.toSorted() });
+  }
+  const tokenKey = isEnabled ? tokenKeyOf(users) : null;
+  // What a start would refuse is refused now.
+  const loader = new AuthLoader();
+  const sections = authItems(new AuthState({ revision, tokenKey, users, roles }));
+  const auth = sections.every(([name, items]) => loader.add(name, items.flat())) ? loader.finish() : null;
+  if (auth === null) throw bolt.damaged(null, "the users and roles do not fit together");
+  return auth;
+}
+
+/** Throws as BoltReader. */
+export function isAuthEnabledIn(bolt: BoltReader): boolean {
+  const known: readonly string[] = Object.values(AUTH_KEYS);
+  let isEnabled = false;
+  for (const { key, value, offset } of bolt.items(BUCKETS.auth)) {
+    // Damage here must not open the cluster to everybody.
+    const name = key.toString("latin1");
+    const isFlag = name === AUTH_KEYS.isEnabled;
+    if (!known.includes(name) || (isFlag && (value.length !== 1 || value.readUInt8() > 1)))
+      throw bolt.damaged(offset, "it is not clear whether authentication is enabled");
+    isEnabled ||= isFlag && value.readUInt8() === 1;
+  }
+  return isEnabled;
+}
+
+/** etcd's file has no key for tokens, and all members need the same one. The salts of the passwords make it secret. */
+function tokenKeyOf(users: ReadonlyMap<ByteString, User>): string {
+  const hashes = Array.from(users.values(), ({ passwordHash }) => passwordHash);
+  if (hashes.every((hash) => hash === null)) return NO_TOKEN_KEY;
+  return createHash("sha256").update(JSON.stringify(hashes)).digest("base64url");
+}
+
+/** Decodes a bucket of messages whose first field repeats their key. `decode` returns null for damage. */
+function named<T>(
+  bolt: BoltReader,
+  bucket: string,
+  decode: (cursor: MessageCursor) => readonly [name: ByteString, content: T] | null,
+): readonly (readonly [name: ByteString, content: T])[] {
+  return Array.from(bolt.items(bucket), (item) => {
+    const decoded = decodeItem(bolt, item, decode);
+    if (decoded?.[0] === item.key.toString("latin1")) return decoded;
+    throw bolt.damaged(item.offset, `this item of ${bucket} is damaged`);
+  });
+}
+
+function decodeUser(
+  cursor: MessageCursor,
+): readonly [ByteString, { readonly passwordHash: string | null; readonly granted: readonly ByteString[] }] {
+  let [name, hash, hasPassword] = ["", "", true];
+  const granted: ByteString[] = [];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(1)) name = cursor.byteString();
+    else if (tag === bytesTag(2)) hash = cursor.byteString();
+    else if (tag === bytesTag(3)) granted.push(cursor.byteString());
+    else if (tag === bytesTag(4)) {
+      const options = cursor.message();
+      hasPassword = !options.find(integerTag(1)) || options.integer() === 0;
+    } else cursor.skip(tag & 7);
+  }
+  // With another hash than bcrypt, nobody can log in to etcd.
+  return [name, { passwordHash: hasPassword && bcryptCost(hash) !== null ? hash : null, granted }];
+}
+
+function decodeRole(cursor: MessageCursor): readonly [ByteString, readonly Permission[]] | null {
+  let name = "";
+  const granted: Permission[] = [];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(1)) name = cursor.byteString();
+    else if (tag === bytesTag(2)) {
+      const permission = decodePermission(cursor.message());
+      if (permission === null) return null;
+      granted.push(permission);
+    } else cursor.skip(tag & 7);
+  }
+  // etcd can have a range twice, and then grants both.
+  const permissions: Permission[] = [];
+  for (const next of granted.toSorted(byRange)) {
+    const last = permissions.at(-1);
+    if (last === undefined || byRange(last, next) !== 0) permissions.push(next);
+    else if (last.access !== next.access) permissions.splice(-1, 1, { ...next, access: "readWrite" });
+  }
+  return [name, permissions];
+}
+
+function decodePermission(cursor: MessageCursor): Permission | null {
+  let [type, start, end] = [0, "", ""];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === integerTag(1)) type = cursor.integer();
+    else if (tag === bytesTag(2)) start = cursor.byteString();
+    else if (tag === bytesTag(3)) end = cursor.byteString();
+    else cursor.skip(tag & 7);
+  }
+  const access = ACCESS[type];
+  if (access === undefined) return null;
+  return { range: end === "" ? singleKey(start) : { start, end: end === "\0" ? null : end }, access };
+}

@@ -1,0 +1,140 @@
+/** Reads a snapshot of etcd, or the database of a stopped member (schema.ts), as the state of a RaftKV server. */
+import { createHash } from "node:crypto";
+import { crc32 } from "node:zlib";
+import { integerTag, type MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { ClusterInfo } from "../engine/kv/cluster-info.ts";
+import { SEGMENTS_VERSION } from "../engine/kv/cluster-version.ts";
+import { NO_LEASE, type LeaseId } from "../engine/kv/key-version.ts";
+import { sectionsOf, type KvState } from "../engine/kv/state/kv-state.ts";
+import { RETRY_WINDOW_CAPACITY } from "../engine/kv/log-rules.ts";
+import { RetryWindow } from "../engine/kv/retries/retry-window.ts";
+import { isCount } from "../engine/kv/state/sections.ts";
+import { RevisionStore } from "../engine/kv/store/revision-store.ts";
+import { unusable } from "../engine/storage/refusal.ts";
+import { PIECE_BYTES } from "../engine/storage/values/segment-reading.ts";
+import type { SnapshotContent } from "../engine/storage/storage.ts";
+import { checksumText } from "../engine/storage/text-record.ts";
+import type { BoltReader } from "./bbolt/reader.ts";
+import { importKeys } from "./import-keys.ts";
+import { importUsers } from "./import-users.ts";
+import { decodeItem, numberIn } from "./items.ts";
+import { BUCKETS, META_KEYS, SNAPSHOT_HASH_BYTES } from "./schema.ts";
+
+/** In place of the id of the cluster, which etcd's file does not have. */
+const ETCD_CLUSTER = "etcd";
+
+/** Is told often how far a step has got. */
+export type ImportProgress = (
+  step: "checking" | "reading" | "copying",
+  bytes: number,
+  totalBytes: number,
+) => void;
+
+const BLOCK_BYTES = 512;
+const NEWEST_MINOR = 7;
+/** etcd creates them at its first start. A damaged name must not pass for an empty bucket. */
+const NEEDED_BUCKETS = [BUCKETS.key, BUCKETS.meta, BUCKETS.lease, BUCKETS.auth, BUCKETS.users, BUCKETS.roles];
+
+/** Checks the SHA-256 at the end of a snapshot, if there is one. Rejects as BoltReader throws. */
+export async function checkSnapshotHash(bolt: BoltReader, progress: ImportProgress): Promise<void> {
+  const { file } = bolt;
+  const rest = file.size % BLOCK_BYTES;
+  if (rest === 0) return;
+  if (rest !== SNAPSHOT_HASH_BYTES) throw bolt.damaged(file.size, "the file is cut short");
+  const [hash, end] = [createHash("sha256"), file.size - rest];
+  for (let at = 0; at < end; at += PIECE_BYTES) {
+    hash.update(await file.read(at, Math.min(PIECE_BYTES, end - at)));
+    progress("checking", at, end);
+  }
+  if (!hash.digest().equals(await file.read(end, rest)))
+    throw bolt.damaged(null, "the snapshot does not match its SHA-256");
+}
+
+/** The store reads its values from the file, which must stay open. Throws as BoltReader. */
+export function importDatabase(bolt: BoltReader, progress: ImportProgress): SnapshotContent {
+  checkSchema(bolt);
+  // "etcdutl snapshot restore" of 3.4 leaves no term, and a new member has no index.
+  const position = {
+    index: Math.max(1, numberIn(bolt, BUCKETS.meta, META_KEYS.index)),
+    term: Math.max(1, numberIn(bolt, BUCKETS.meta, META_KEYS.term)),
+  };
+  const [auth, store] = [importUsers(bolt), new RevisionStore()];
+  importLeases(bolt, store);
+  let [indexedBytes, copiedBytes] = [0, 0];
+  importKeys(bolt, store, {
+    indexed: (bytes) => progress("reading", (indexedBytes += bytes), bolt.file.size),
+    copied: (bytes) => {
+      // Each server of a restored cluster gets a copy.
+      copiedBytes = (copiedBytes + bytes) % store.segments.size;
+      progress("copying", copiedBytes, store.segments.size);
+    },
+  });
+  const state: KvState = {
+    appliedIndex: position.index,
+    store,
+    retries: new RetryWindow(RETRY_WINDOW_CAPACITY),
+    auth,
+    clusterInfo: new ClusterInfo(new Map(), [], SEGMENTS_VERSION),
+  };
+  // The sections have the checksums of the segments.
+  let checksum = 0;
+  for (const section of sectionsOf(state)) checksum = crc32(section, checksum);
+  const { size } = bolt.file;
+  return {
+    clusterId: ETCD_CLUSTER,
+    info: { position, totalBytes: size, checksum: checksumText(checksum) },
+    configuration: [],
+    state,
+    segmentList: {
+      segments: store.segments.all().map((each) => each.info()),
+      historyStart: store.historyStart,
+    },
+    file: { size, checksum },
+  };
+}
+
+function checkSchema(bolt: BoltReader): void {
+  const lacking = NEEDED_BUCKETS.find((bucket) => !bolt.has(bucket));
+  if (lacking !== undefined)
+    throw bolt.damaged(
+      null,
+      `this is not a database of etcd, or it is damaged: it has no bucket "${lacking}"`,
+    );
+  const version = bolt.get(BUCKETS.meta, META_KEYS.storageVersion)?.value.toString("latin1") ?? "3.5.0";
+  const minor = /^3\.(\d+)\./.exec(version)?.[1];
+  if (minor === undefined || Number(minor) > NEWEST_MINOR) {
+    const found = JSON.stringify(version.slice(0, 20));
+    throw unusable(
+      bolt.path,
+      `etcd ${found} wrote it; this raftkv reads the files of 3.4 to 3.${NEWEST_MINOR}`,
+    );
+  }
+}
+
+function importLeases(bolt: BoltReader, { leases }: RevisionStore): void {
+  for (const item of bolt.items(BUCKETS.lease)) {
+    const { id, ttlSeconds, remainingSeconds } = decodeItem(bolt, item, decodeLease);
+    const fits = item.key.length === 8 && item.key.readBigInt64BE() === id && id !== NO_LEASE;
+    if (!fits || !isCount(ttlSeconds)) throw bolt.damaged(item.offset, "this lease is damaged");
+    leases.grant(id, ttlSeconds);
+    leases.setRemaining(id, remainingSeconds);
+  }
+}
+
+interface EtcdLease {
+  readonly id: LeaseId;
+  readonly ttlSeconds: number;
+  /** At its last checkpoint; 0: there was none. */
+  readonly remainingSeconds: number;
+}
+
+function decodeLease(cursor: MessageCursor): EtcdLease {
+  let [id, ttlSeconds, remainingSeconds] = [NO_LEASE, 0, 0];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === integerTag(1)) id = cursor.bigInteger();
+    else if (tag === integerTag(2)) ttlSeconds = cursor.integer();
+    else if (tag === integerTag(3)) remainingSeconds = cursor.integer();
+    else cursor.skip(tag & 7);
+  }
+  return { id, ttlSeconds, remainingSeconds };
+}

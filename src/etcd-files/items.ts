@@ -1,0 +1,80 @@
+/** Decodes the values in etcd's files. Functions that get a BoltReader throw as it does. */
+import { RaftKvError } from "../base/errors.ts";
+import { integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
+import type { Revision } from "../engine/kv/key-version.ts";
+import type { BoltItem, BoltReader } from "./bbolt/reader.ts";
+import { BUCKETS, META_KEYS, REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE } from "./schema.ts";
+
+export interface ChangePlace {
+  readonly revision: Revision;
+  /** Counts the changes of a revision from 0. */
+  readonly number: number;
+  readonly isDeletion: boolean;
+}
+
+/** Returns what `decode` makes of an item whose value is a protobuf message. */
+export function decodeItem<T>(bolt: BoltReader, item: BoltItem, decode: (cursor: MessageCursor) => T): T {
+  try {
+    return decode(new MessageCursor(item.value));
+  } catch (error) {
+    const isMalformed = error instanceof RaftKvError && error.code === "invalidArgument";
+    throw isMalformed ? bolt.damaged(item.offset, error.message) : error;
+  }
+}
+
+/** Returns a number of 8 bytes in a small bucket; 0 if it is missing. */
+export function numberIn(bolt: BoltReader, bucket: string, key: string): number {
+  const item = bolt.get(bucket, key);
+  if (item === null) return 0;
+  const number = item.value.length === 8 ? countAt(item.value, 0) : null;
+  if (number === null) throw bolt.damaged(item.offset, `${key} is not a number below 2^53`);
+  return number;
+}
+
+/** Returns the revision of the last compaction, finished or not; 0 if there was none. */
+export function compactedRevisionIn(bolt: BoltReader): Revision {
+  const items = [META_KEYS.scheduledCompaction, META_KEYS.finishedCompaction].map((key) =>
+    bolt.get(BUCKETS.meta, key),
+  );
+  return Math.max(
+    ...items.map((item) => (item === null ? 0 : decodeRevision(bolt, item.value, item.offset).revision)),
+  );
+}
+
+/** `offset`: of the item that has these bytes. */
+export function decodeRevision(bolt: BoltReader, bytes: Buffer, offset: number): ChangePlace {
+  const isDeletion = bytes.length === REVISION_BYTES + 1 && bytes[REVISION_BYTES] === TOMBSTONE;
+  const isWellFormed = (isDeletion || bytes.length === REVISION_BYTES) && bytes[8] === REVISION_SEPARATOR;
+  const revision = isWellFormed ? countAt(bytes, 0) : null;
+  const number = isWellFormed ? countAt(bytes, 9) : null;
+  if (revision === null || number === null) throw bolt.damaged(offset, "this is not a revision below 2^53");
+  return { revision, number, isDeletion };
+}
+
+function countAt(bytes: Buffer, at: number): number | null {
+  const count = bytes.readUInt32BE(at) * 2 ** 32 + bytes.readUInt32BE(at + 4);
+  return Number.isSafeInteger(count) ? count : null;
+}
+
+/** The id of a member or a cluster, in hexadecimal, as etcd prints it. */
+export type EtcdId = string;
+
+/** Returns a cursor at the value of a message's field; null if there is none. Throws as MessageCursor. */
+export function fieldOf(message: Buffer, tag: number): MessageCursor | null {
+  const cursor = new MessageCursor(message);
+  return cursor.find(tag) ? cursor : null;
+}
+
+/** Returns 0 if the message lacks the field. Throws as MessageCursor. */
+export function numberAt(message: Buffer, field: number): number {
+  return fieldOf(message, integerTag(field))?.integer() ?? 0;
+}
+
+/** Throws as MessageCursor. */
+export function idOf(message: Buffer, field: number): EtcdId {
+  return etcdIdOf(fieldOf(message, integerTag(field))?.bigInteger() ?? 0n);
+}
+
+export function etcdIdOf(id: bigint): EtcdId {
+  return BigInt.asUintN(64, id).toString(16);
+}

@@ -1,0 +1,122 @@
+/** What an entry of etcd's log changes, as far as a conversion needs to know. */
+import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
+import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
+import type { LeaseId, Revision } from "../engine/kv/key-version.ts";
+import { fieldOf, idOf, numberAt, type EtcdId } from "./items.ts";
+import { isPromotion, parseMember } from "./member-json.ts";
+
+/** In the order of raftpb.ConfChangeType. */
+const MEMBER_CHANGES = ["add", "remove", "update", "addLearner"] as const;
+
+export interface MemberChange {
+  readonly kind: "member";
+  readonly how: (typeof MEMBER_CHANGES)[number] | "promote";
+  readonly id: EtcdId;
+  /** Empty in a removal. */
+  readonly member: MemberAttributes;
+}
+
+const NO_MEMBER: MemberAttributes = { name: "", peerUrls: [], clientUrls: [], isLearner: false };
+
+export type LoggedChange =
+  /** Of keys, users or roles, or one that this program does not know. */
+  | { readonly kind: "write" }
+  | { readonly kind: "lease"; readonly id: LeaseId; readonly isGrant: boolean }
+  | { readonly kind: "compaction"; readonly revision: Revision }
+  | { readonly kind: "enableAuth" }
+  | MemberChange
+  /** Each member logs this when it starts. */
+  | ({ readonly kind: "published"; readonly id: EtcdId } & Pick<MemberAttributes, "name" | "clientUrls">)
+  /** Of a key of the API v2. */
+  | { readonly kind: "v2" };
+
+/**
+ * The fields of InternalRaftRequest that change no data of clients: the id and the header, reads, alarms, checkpoints of leases,
+ * logins, and the version of the cluster.
+ */
+const HARMLESS: ReadonlySet<number> = new Set([
+  1, 100, 3, 10, 11, 1012, 1013, 1102, 1106, 1107, 1202, 1300, 1302, 9900,
+]);
+const REQUEST = {
+  v2: 2,
+  compaction: 7,
+  leaseGrant: 8,
+  leaseRevoke: 9,
+  enableAuth: 1000,
+  publish: 1301,
+} as const;
+const ENTRY = { normal: 0, configuration: 1 } as const;
+
+/** Returns null for an entry that changes nothing. Throws as MessageCursor. */
+export function changeOf(entry: Buffer): LoggedChange | null {
+  const type = numberAt(entry, 1);
+  const data = fieldOf(entry, bytesTag(4))?.view() ?? Buffer.alloc(0);
+  if (type === ENTRY.normal) return requestedChange(data);
+  const how = type === ENTRY.configuration ? MEMBER_CHANGES[numberAt(data, 2)] : undefined;
+  if (how === undefined) return { kind: "write" };
+  const json = fieldOf(data, bytesTag(4))?.view().toString() ?? "";
+  return {
+    kind: "member",
+    how: isPromotion(json) ? "promote" : how,
+    id: idOf(data, 3),
+    member: parseMember(json) ?? NO_MEMBER,
+  };
+}
+
+function requestedChange(data: Buffer): LoggedChange | null {
+  const cursor = new MessageCursor(data);
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    const field = Math.floor(tag / 8);
+    if (HARMLESS.has(field)) {
+      cursor.skip(tag & 7);
+      continue;
+    }
+    const request = cursor.view();
+    switch (field) {
+      case REQUEST.v2:
+        // A request of v2 can also be the whole entry. Then this field is its method, and the next one its path.
+        return v2Change(fieldOf(data, bytesTag(3)) === null ? request : data);
+      case REQUEST.compaction:
+        return { kind: "compaction", revision: numberAt(request, 1) };
+      case REQUEST.leaseGrant:
+      case REQUEST.leaseRevoke: {
+        const isGrant = field === REQUEST.leaseGrant;
+        return {
+          kind: "lease",
+          isGrant,
+          id: fieldOf(request, integerTag(isGrant ? 2 : 1))?.bigInteger() ?? 0n,
+        };
+      }
+      case REQUEST.enableAuth:
+        return { kind: "enableAuth" };
+      case REQUEST.publish:
+        return publication(request);
+      default:
+        return { kind: "write" };
+    }
+  }
+  return null;
+}
+
+function publication(request: Buffer): LoggedChange {
+  const cursor = new MessageCursor(fieldOf(request, bytesTag(2))?.view() ?? Buffer.alloc(0));
+  const clientUrls: string[] = [];
+  let name = "";
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === bytesTag(1)) name = cursor.byteString();
+    else if (tag === bytesTag(2)) clientUrls.push(cursor.byteString());
+    else cursor.skip(tag & 7);
+  }
+  return { kind: "published", id: idOf(request, 1), name, clientUrls };
+}
+
+/** Keys are under /1. Under /0, etcd keeps its members: until 3.5 they publish themselves there. */
+function v2Change(request: Buffer): LoggedChange | null {
+  const [method, path] = [2, 3].map((field) => fieldOf(request, bytesTag(field))?.byteString() ?? "");
+  const id = /^\/0\/members\/(\w+)\/attributes$/.exec(path ?? "")?.[1];
+  if (method === "PUT" && id !== undefined) {
+    const { name, clientUrls } = parseMember(`${fieldOf(request, bytesTag(4))?.view()}`) ?? NO_MEMBER;
+    return { kind: "published", id, name, clientUrls };
+  }
+  return (method === "PUT" || method === "POST") && path?.startsWith("/1/") === true ? { kind: "v2" } : null;
+}

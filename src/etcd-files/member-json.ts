@@ -1,0 +1,41 @@
+/** A member, or a part of one, as etcd writes it in its database, its log and its snapshots. */
+import { z } from "zod";
+import type { ByteString } from "../base/byte-string.ts";
+import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
+
+const memberShape = z.object({
+  peerURLs: z.array(z.string()).nullish(),
+  clientURLs: z.array(z.string()).nullish(),
+  name: z.string().default(""),
+  isLearner: z.boolean().default(false),
+});
+
+/** Returns null if the text is not a member. */
+export function parseMember(json: string): MemberAttributes | null {
+  const member = memberShape.safeParse(parseJson(json)).data;
+  if (member === undefined) return null;
+  return {
+    name: asBytes(member.name),
+    peerUrls: member.peerURLs?.map(asBytes) ?? [],
+    clientUrls: member.clientURLs?.map(asBytes) ?? [],
+    isLearner: member.isLearner,
+  };
+}
+
+/** Returns whether the member of an entry that adds one is a learner that gets its vote. */
+export function isPromotion(json: string): boolean {
+  return z.object({ isPromote: z.literal(true) }).safeParse(parseJson(json)).success;
+}
+
+/** Returns null if the text is not JSON. */
+export function parseJson(text: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return null;
+  }
+}
+
+function asBytes(text: string): ByteString {
+  return Buffer.from(text).toString("latin1");
+}

@@ -1,0 +1,99 @@
+/**
+ * Reads the last snapshot of etcd's Raft, member/snap/<term>-<index>.snap:
+ *
+ *   snappb.Snapshot: CRC-32C | raftpb.Snapshot: the store of the API v2 as JSON | ConfState: voters, learners
+ *
+ * In that store, /0/members/<id> has raftAttributes and, once the member has started, attributes. Keys of clients are under /1.
+ */
+import { z } from "zod";
+import { RaftKvError } from "../base/errors.ts";
+import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
+import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
+import type { FileSystem } from "../engine/storage/fs/file-system.ts";
+import { etcdIdOf, fieldOf, numberAt, type EtcdId } from "./items.ts";
+import { parseJson, parseMember } from "./member-json.ts";
+import { crc32c, type EtcdLog } from "./wal.ts";
+
+export interface RaftSnapshot {
+  /** 0: Raft has never taken one. */
+  readonly index: number;
+  /** Whether each member is a learner. */
+  readonly configuration: ReadonlyMap<EtcdId, boolean>;
+  /** The URLs and names in the store. */
+  readonly members: ReadonlyMap<EtcdId, MemberAttributes>;
+  readonly removed: readonly EtcdId[];
+  readonly hasV2Keys: boolean;
+}
+
+const nodeShape = z.object({
+  Value: z.string().default(""),
+  Children: z.record(z.string(), z.unknown()).nullish(),
+});
+
+/** `directory` is member/snap. `needsFile`: the database cannot stand in for the store. Rejects with RaftKvError. */
+export async function readRaftSnapshot(
+  fs: FileSystem,
+  directory: string,
+  { snapshot }: EtcdLog,
+  needsFile: boolean,
+): Promise<RaftSnapshot> {
+  const [index, term] = [numberAt(snapshot, 1), numberAt(snapshot, 2)];
+  if (index === 0)
+    return { index, configuration: new Map(), members: new Map(), removed: [], hasV2Keys: false };
+  const path = `${directory}/${[term, index].map((number) => number.toString(16).padStart(16, "0")).join("-")}.snap`;
+  const content = checkedContent(Buffer.from((await fs.readFile(path)) ?? []));
+  // From 3.5 on, the log has the configuration, too.
+  const configuration = inner(inner(content, 2), 1) ?? (needsFile ? null : inner(snapshot, 3));
+  if (configuration === null) throw new RaftKvError("corruption", `${path} is missing or damaged`);
+  const root = z.object({ Root: z.unknown() }).safeParse(parseJson(`${inner(content, 1)}`)).data?.Root;
+  const { 0: cluster, 1: keys } = childrenOf(root);
+  const { members, removed_members: removed } = childrenOf(cluster);
+  return {
+    index,
+    configuration: configurationIn(configuration),
+    members: membersIn(members),
+    removed: Object.keys(childrenOf(removed)),
+    hasV2Keys: Object.keys(childrenOf(keys)).length > 0,
+  };
+}
+
+/** Returns null if the file is damaged. */
+function checkedContent(file: Buffer): Buffer | null {
+  try {
+    const content = inner(file, 2);
+    return content !== null && crc32c(content, 0) === numberAt(file, 1) ? content : null;
+  } catch (error) {
+    if (error instanceof RaftKvError) return null;
+    throw error;
+  }
+}
+
+function configurationIn(confState: Buffer): RaftSnapshot["configuration"] {
+  const [configuration, cursor] = [new Map<EtcdId, boolean>(), new MessageCursor(confState)];
+  const [voter, learner] = [integerTag(1), integerTag(2)];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === voter || tag === learner) configuration.set(etcdIdOf(cursor.bigInteger()), tag === learner);
+    else cursor.skip(tag & 7);
+  }
+  return configuration;
+}
+
+function membersIn(directory: unknown): RaftSnapshot["members"] {
+  const members = new Map<EtcdId, MemberAttributes>();
+  for (const [id, node] of Object.entries(childrenOf(directory))) {
+    const { raftAttributes, attributes } = childrenOf(node);
+    const [added, published] = [raftAttributes, attributes].map((part) =>
+      parseMember(nodeShape.safeParse(part).data?.Value ?? ""),
+    );
+    if (added) members.set(id, { ...(published ?? added), peerUrls: added.peerUrls });
+  }
+  return members;
+}
+
+function childrenOf(node: unknown): Readonly<Record<string, unknown>> {
+  return nodeShape.safeParse(node).data?.Children ?? {};
+}
+
+function inner(message: Buffer | null, field: number): Buffer | null {
+  return message === null ? null : (fieldOf(message, bytesTag(field))?.view() ?? null);
+}

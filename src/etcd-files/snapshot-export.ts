@@ -1,0 +1,124 @@
+/**
+ * Writes a state as a snapshot of etcd (schema.ts). It names no storage version and no cluster version, as a file of etcd 3.5
+ * may: so older releases of etcd do not refuse it, and newer ones upgrade it. It has no members, because every restore replaces
+ * them, and no alarms.
+ */
+import { createHash } from "node:crypto";
+import { defined } from "../base/assert.ts";
+import type { ByteString } from "../base/byte-string.ts";
+import { encodeMessage, type Field } from "../base/protobuf/message-writer.ts";
+import type { AuthState, User } from "../engine/kv/auth/auth-state.ts";
+import { encodePermission } from "../engine/kv/auth/permission-message.ts";
+import { type Permission } from "../engine/kv/auth/permission.ts";
+import type { Revision } from "../engine/kv/key-version.ts";
+import type { StateParts } from "../engine/kv/state/kv-state.ts";
+import { Pace, sortedInSteps, type Steps } from "../engine/kv/steps.ts";
+import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
+import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
+import type { SnapshotHeader } from "../engine/storage/snapshot/snapshot-file.ts";
+import { bboltFile, entryOf, type Buckets, type FileChunk } from "./bbolt/bulk-writer.ts";
+import type { Entry } from "./bbolt/tree-layout.ts";
+import { keyEntries, writeRevision } from "./key-entries.ts";
+import { RAFTKV_BUCKET, raftkvEntries } from "./raftkv-bucket.ts";
+import { AUTH_KEYS, BUCKETS, META_KEYS, REVISION_BYTES } from "./schema.ts";
+
+/** Writing so many entries takes a few milliseconds. */
+const STEP_KEYS = 1024;
+
+/**
+ * Yields the file and then its SHA-256, which `remainingBytes` does not count. Yields null at the end of a step without a chunk.
+ * The store must be frozen with its history. Throws RaftKvError if a value is damaged.
+ */
+export function* etcdSnapshot(
+  header: SnapshotHeader,
+  state: StateParts,
+): Generator<FileChunk | null, void, void> {
+  const preparing = bucketsOf(header, state);
+  let step = preparing.next();
+  for (; step.done !== true; step = preparing.next()) yield null;
+  const hash = createHash("sha256");
+  for (const chunk of bboltFile(step.value, STEP_KEYS)) {
+    if (chunk !== null) hash.update(chunk.bytes);
+    yield chunk;
+  }
+  yield { bytes: hash.digest(), remainingBytes: 0 };
+}
+
+function* bucketsOf(header: SnapshotHeader, state: StateParts): Steps<Buckets> {
+  const { store, auth } = state;
+  const pace = new Pace(4 * STEP_KEYS);
+  const base = yield* store.baseVersions(pace);
+  const idAt = (at: number): bigint => unsigned(store.leases[at]?.id ?? 0);
+  const leases = yield* sortedInSteps([...store.leases.keys()], (a, b) => (idAt(a) < idAt(b) ? -1 : 1), pace);
+  return {
+    ...Object.fromEntries(Object.values(BUCKETS).map((name) => [name, () => []])),
+    [BUCKETS.key]: () => keyEntries(store, base),
+    [BUCKETS.lease]: () => leases.values().map((at) => leaseEntry(store, at)),
+    [BUCKETS.meta]: () => metaEntries(header.position, store.compactedRevision),
+    [BUCKETS.auth]: () => authEntries(auth),
+    [BUCKETS.users]: () => namedEntries(auth.users, userFields),
+    [BUCKETS.roles]: () => namedEntries(auth.roles, roleFields),
+    [RAFTKV_BUCKET]: () => raftkvEntries(header, state),
+  };
+}
+
+function leaseEntry({ leases, remainingSeconds }: FrozenStore, at: number): Entry {
+  const { id, ttlSeconds } = defined(leases[at], "the lease was frozen");
+  const lease = encodeMessage([
+    [1, id],
+    [2, ttlSeconds],
+    [3, remainingSeconds[at] ?? 0],
+  ]);
+  return entryOf(uint64(id).toString("latin1"), lease);
+}
+
+function metaEntries({ index, term }: SnapshotPosition, compactedRevision: Revision): readonly Entry[] {
+  const compacted = Buffer.alloc(REVISION_BYTES);
+  writeRevision(compacted, 0, compactedRevision, 0);
+  const compactions =
+    compactedRevision > 0 ? [META_KEYS.finishedCompaction, META_KEYS.scheduledCompaction] : [];
+  return [
+    // Without this key, etcd 3.6 cannot tell the storage version.
+    entryOf(META_KEYS.configuration, Buffer.from('{"auto_leave":false}')),
+    entryOf(META_KEYS.index, uint64(index)),
+    ...compactions.map((key) => entryOf(key, compacted)),
+    entryOf(META_KEYS.term, uint64(term)),
+  ];
+}
+
+function authEntries({ isEnabled, revision }: AuthState): readonly Entry[] {
+  return [
+    entryOf(AUTH_KEYS.isEnabled, Buffer.of(Number(isEnabled))),
+    entryOf(AUTH_KEYS.revision, uint64(revision)),
+  ];
+}
+
+/** Each value is a message with the name in field 1. */
+function* namedEntries<T>(
+  named: ReadonlyMap<ByteString, T>,
+  fieldsOf: (item: T) => readonly Field[],
+): Generator<Entry, void, void> {
+  for (const name of [...named.keys()].toSorted()) {
+    yield entryOf(name, encodeMessage([[1, name], ...fieldsOf(named.get(name) as T)]));
+  }
+}
+
+/** With another hash than bcrypt, etcd refuses the user's logins until the password is changed. */
+function userFields({ passwordHash, roles }: User): readonly Field[] {
+  const options = encodeMessage([[1, Number(passwordHash === null)]]);
+  return [[2, passwordHash ?? ""], ...roles.map((role): Field => [3, role]), [4, options]];
+}
+
+function roleFields(permissions: readonly Permission[]): readonly Field[] {
+  return permissions.map((permission) => [2, encodePermission(permission)]);
+}
+
+function unsigned(value: number | bigint): bigint {
+  return BigInt.asUintN(64, BigInt(value));
+}
+
+function uint64(value: number | bigint): Buffer {
+  const bytes = Buffer.alloc(8);
+  bytes.writeBigUInt64BE(unsigned(value));
+  return bytes;
+}

@@ -1,0 +1,174 @@
+/**
+ * Reads etcd's log. Its files are named <sequence>-<first index>.wal, in hexadecimal, and have frames until a length is 0:
+ *
+ *   length u56, little-endian | 0x80 + the bytes of padding, or 0 | walpb.Record: type, checksum, data | padding
+ *
+ * The checksum is the CRC-32C of the data of all records so far. The first record of a file repeats it.
+ */
+import { RaftKvError } from "../base/errors.ts";
+import { bytesTag, integerTag } from "../base/protobuf/message-cursor.ts";
+import type { FileSystem, ReadFile } from "../engine/storage/fs/file-system.ts";
+import { PIECE_BYTES } from "../engine/storage/values/segment-reading.ts";
+import { fieldOf, idOf, numberAt, type EtcdId } from "./items.ts";
+import { changeOf, type LoggedChange } from "./logged-change.ts";
+
+const FILE_NAME = /^[0-9a-f]{16}-([0-9a-f]{16})\.wal$/;
+const FRAME_BYTES = 8;
+const RECORD = { metadata: 1, entry: 2, hardState: 3, checksum: 4, snapshot: 5 } as const;
+
+export interface EtcdLog {
+  readonly memberId: EtcdId;
+  readonly clusterId: EtcdId;
+  /** The newest walpb.Snapshot: index, term, and from 3.5 on the members. */
+  readonly snapshot: Buffer;
+  /** The entries up to this one are known to be committed. */
+  readonly commitIndex: number;
+  /** All changes of members and of their names, and the other changes after the database's index. */
+  readonly changes: readonly (LoggedChange & { readonly index: number })[];
+  /** Whether a client has written a key of the API v2, which the database does not have. */
+  readonly hasV2Keys: boolean;
+  /** Where the next record would be written. */
+  readonly end: { readonly path: string; readonly offset: number };
+}
+
+export async function logFilesIn(fs: FileSystem, directory: string): Promise<readonly string[]> {
+  const names = (await fs.listDirectory(directory)) ?? [];
+  return names.filter((name) => FILE_NAME.test(name)).map((name) => `${directory}/${name}`);
+}
+
+/** `appliedIndex`: that of the database. Rejects with RaftKvError "corruption", also for a torn write, and "io". */
+export async function readLog(
+  fs: FileSystem,
+  paths: readonly string[],
+  appliedIndex: number,
+): Promise<EtcdLog> {
+  const nameParts = paths.map((path) =>
+    path
+      .slice(-37, -4)
+      .split("-")
+      .map((hex) => Number.parseInt(hex, 16)),
+  );
+  // Files before this one have only entries that the database has, and their checksums would take seconds.
+  const firstChecked = nameParts.findLastIndex(([, firstIndex = 0]) => firstIndex <= appliedIndex);
+  const reader = new LogReader(appliedIndex);
+  let end = { path: "", offset: 0 };
+  for (const [at, path] of paths.entries()) {
+    const file = await fs.openRead(path);
+    const isNext = nameParts[at]?.[0] === (nameParts[0]?.[0] ?? 0) + at;
+    try {
+      if (file === null || !isNext) throw damaged(path, 0, "a file of the log is missing");
+      end = { path, offset: await reader.read(path, file, at >= firstChecked) };
+    } finally {
+      await file?.close();
+    }
+  }
+  const { metadata, snapshot, commitIndex, changes, hasV2Keys } = reader;
+  if (metadata === null || snapshot === null) throw damaged(end.path, 0, "the log has no beginning");
+  return {
+    memberId: idOf(metadata, 1),
+    clusterId: idOf(metadata, 2),
+    snapshot,
+    commitIndex,
+    changes,
+    hasV2Keys,
+    end,
+  };
+}
+
+function damaged(path: string, offset: number, what: string): RaftKvError {
+  return new RaftKvError("corruption", `${path}: byte ${offset}: ${what}`);
+}
+
+class LogReader {
+  metadata: Buffer | null = null;
+  snapshot: Buffer | null = null;
+  readonly changes: (LoggedChange & { readonly index: number })[] = [];
+  hasV2Keys = false;
+  commitIndex: number;
+  readonly #appliedIndex: number;
+  /** null: the file before was not checked. */
+  #checksum: number | null = null;
+
+  constructor(appliedIndex: number) {
+    this.#appliedIndex = appliedIndex;
+    this.commitIndex = appliedIndex;
+  }
+
+  /** Resolves to where the records end. */
+  async read(path: string, file: ReadFile, checks: boolean): Promise<number> {
+    let [piece, start]: [Buffer, number] = [Buffer.alloc(0), 0];
+    const load = async (offset: number, length: number): Promise<void> => {
+      if (offset + length > file.size) throw damaged(path, offset, "this record is cut short");
+      const bytes = await file.read(offset, Math.max(PIECE_BYTES, length));
+      [piece, start] = [Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length), offset];
+    };
+    let offset = 0;
+    while (offset < file.size) {
+      if (offset + FRAME_BYTES > start + piece.length) await load(offset, FRAME_BYTES);
+      const [length, last] = [piece.readUIntLE(offset - start, 6), piece.readUInt8(offset - start + 7)];
+      if (length === 0) break;
+      const frameBytes = FRAME_BYTES + length + (last & 7);
+      if (offset + frameBytes > start + piece.length) await load(offset, frameBytes);
+      const at = offset - start + FRAME_BYTES;
+      if (!this.#add(piece.subarray(at, at + length), checks))
+        throw damaged(path, offset, "this record is damaged or incomplete");
+      offset += frameBytes;
+    }
+    return offset;
+  }
+
+  /** Returns false if the record is damaged. */
+  #add(record: Buffer, checks: boolean): boolean {
+    try {
+      const type = fieldOf(record, integerTag(1))?.integer();
+      const checksum = fieldOf(record, integerTag(2))?.integer() ?? 0;
+      const data = fieldOf(record, bytesTag(3))?.view() ?? Buffer.alloc(0);
+      if (checks) {
+        this.#checksum = crc32c(data, this.#checksum ?? checksum);
+        if (this.#checksum !== checksum) return false;
+      }
+      if (type === RECORD.metadata) this.metadata = Buffer.from(data);
+      else if (type === RECORD.snapshot) this.#addSnapshot(data);
+      else if (type === RECORD.entry) this.#addEntry(data);
+      else if (type === RECORD.hardState) this.commitIndex = Math.max(this.commitIndex, numberAt(data, 3));
+      else return type === RECORD.checksum;
+      return true;
+    } catch (error) {
+      if (error instanceof RaftKvError) return false;
+      throw error;
+    }
+  }
+
+  /** A snapshot that the member takes can be logged after a newer one from the leader. */
+  #addSnapshot(snapshot: Buffer): void {
+    if (this.snapshot === null || numberAt(snapshot, 1) >= numberAt(this.snapshot, 1))
+      this.snapshot = Buffer.from(snapshot);
+  }
+
+  #addEntry(entry: Buffer): void {
+    const index = numberAt(entry, 3);
+    // A leader has replaced the entries from this one on.
+    while ((this.changes.at(-1)?.index ?? -1) >= index) this.changes.pop();
+    const change = changeOf(entry);
+    if (change?.kind === "v2") this.hasV2Keys = true;
+    else if (
+      change !== null &&
+      (change.kind === "member" || change.kind === "published" || index > this.#appliedIndex)
+    )
+      this.changes.push({ ...change, index });
+  }
+}
+
+const CASTAGNOLI = Int32Array.from({ length: 256 }, (_, byte) => {
+  let rest = byte;
+  for (let bit = 0; bit < 8; bit++) rest = (rest >>> 1) ^ ((rest & 1) === 1 ? 0x82f63b78 : 0);
+  return rest;
+});
+
+/** Bun has only the other CRC-32. */
+export function crc32c(bytes: Buffer, before: number): number {
+  let rest = ~before;
+  for (let at = 0; at < bytes.length; at++)
+    rest = (rest >>> 8) ^ (CASTAGNOLI[(rest ^ (bytes[at] as number)) & 0xff] as number);
+  return ~rest >>> 0;
+}

@@ -1,0 +1,270 @@
+/** The client's end of one gRPC call. */
+import type { Connection } from "../http2/connection.ts";
+import { ERROR } from "../http2/frame.ts";
+import type { FixedFields } from "../http2/hpack/header-encoder.ts";
+import { HeaderField } from "../http2/hpack/header-table.ts";
+import { valueOf } from "../http2/request-head.ts";
+import type { Content, Stream, StreamEnd, StreamListener } from "../http2/stream.ts";
+import { MessageReader, type MessageReceiver } from "../message.ts";
+import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
+import { decodeStatusMessage, GrpcError, STATUS } from "../status.ts";
+import { formatTimeout, MAX_TIMER_MS } from "../timeout.ts";
+
+export interface CallOptions {
+  /** After this time the call ends with DEADLINE_EXCEEDED. Infinity: never. */
+  readonly timeoutMs: number;
+  /** The server is not told the timeout, which spares both ends a header that is new each time. */
+  readonly hidesTimeout?: boolean;
+  readonly metadata?: Metadata;
+}
+
+/** How a call ended. */
+export interface CallEnd {
+  /** null: with status OK. */
+  readonly error: GrpcError | null;
+  /**
+   * The server has certainly not processed the call: it was never sent, or the server said so. Then it is safe to send it
+   * again, whatever it does.
+   */
+  readonly isUnseen: boolean;
+}
+
+export interface ResponseHandler extends MessageReceiver {
+  /** Called once, last. */
+  ended(end: CallEnd): void;
+  /** Everything that was sent has left the call's queue. */
+  drained(): void;
+  /** Takes the place of `message`: gets the bytes of all messages as they arrive, with their prefixes. They may be kept. */
+  bytes?(bytes: Buffer): void;
+}
+
+export class ClientCall implements StreamListener {
+  readonly #handler: ResponseHandler;
+  readonly #options: CallOptions;
+  readonly #maxMessageBytes: number;
+  readonly #onTimeout: (call: ClientCall) => void;
+  readonly #deadlineMs: number;
+  readonly #timer: ReturnType<typeof setTimeout> | null;
+  #stream: Stream | null = null;
+  #sentAtMs = Infinity;
+  #headers: readonly HeaderField[] = [];
+  #trailers: readonly HeaderField[] = [];
+  /** null: the server has sent no headers. */
+  #reader: MessageReader | null = null;
+  /** Messages that wait for a connection. */
+  #unsent: { readonly content: Content; readonly isLast: boolean }[] = [];
+  #isOver = false;
+
+  /** `onTimeout` is called when the deadline has passed, before the handler. */
+  constructor(
+    handler: ResponseHandler,
+    options: CallOptions,
+    maxMessageBytes: number,
+    onTimeout: (call: ClientCall) => void,
+  ) {
+    this.#handler = handler;
+    this.#options = options;
+    this.#maxMessageBytes = maxMessageBytes;
+    this.#onTimeout = onTimeout;
+    this.#deadlineMs = performance.now() + options.timeoutMs;
+    this.#timer =
+      options.timeoutMs > MAX_TIMER_MS ? null : setTimeout(() => this.#expire(), options.timeoutMs);
+  }
+
+  get isOver(): boolean {
+    return this.#isOver;
+  }
+
+  /** When the call was sent, on the clock of `performance.now()`; Infinity: it was not. */
+  get sentAtMs(): number {
+    return this.#sentAtMs;
+  }
+
+  /** Whether everything that was sent has left the call's queue. */
+  get isDrained(): boolean {
+    return this.#stream === null ? this.#unsent.length === 0 : this.#stream.queue.length === 0;
+  }
+
+  /** What the server sent before its first message. */
+  get metadata(): Metadata {
+    return metadataOf(this.#headers);
+  }
+
+  /** What the server sent after its last message. */
+  get trailers(): Metadata {
+    return metadataOf(this.#trailers);
+  }
+
+  /** Sends a framed message (message.ts). */
+  send(content: Content, isLast = false): void {
+    if (this.#isOver) return;
+    if (this.#stream === null) this.#unsent.push({ content, isLast });
+    else this.#stream.sendData(content, isLast);
+  }
+
+  /** Tells the server that no more messages will come. */
+  finish(): void {
+    this.send(NO_CONTENT, true);
+  }
+
+  /** Lets the call last beyond its deadline. A server that has begun a unary answer does not enforce that. */
+  dropDeadline(): void {
+    if (this.#timer !== null) clearTimeout(this.#timer);
+  }
+
+  /** Ends the call with status CANCELLED. */
+  cancel(): void {
+    this.fail(new GrpcError(STATUS.cancelled, "the call was cancelled"));
+  }
+
+  /** Sends the call over a connection that can open a stream. */
+  start(connection: Connection, fixed: FixedFields): void {
+    const stream = connection.open(this);
+    this.#stream = stream;
+    this.#sentAtMs = performance.now();
+    const fields = metadataFields(this.#options.metadata ?? []);
+    const remainingMs = this.#deadlineMs - this.#sentAtMs;
+    stream.sendHeaders(
+      fixed,
+      remainingMs === Infinity || this.#options.hidesTimeout === true
+        ? fields
+        : [new HeaderField("grpc-timeout", formatTimeout(remainingMs)), ...fields],
+    );
+    for (const { content, isLast } of this.#unsent) stream.sendData(content, isLast);
+    this.#unsent = [];
+  }
+
+  /** Ends the call from this side. */
+  fail(error: GrpcError): void {
+    const stream = this.#stream;
+    this.#end({ error, isUnseen: stream === null });
+    stream?.reset(ERROR.cancel, error.message);
+  }
+
+  /** Counts bytes that are kept for this call; negative when they are not kept any more. */
+  hold(bytes: number): void {
+    this.#stream?.hold(bytes);
+  }
+
+  /** The messages that have arrived were handled: the server may send more. */
+  allowMore(): void {
+    this.#stream?.allow();
+  }
+
+  /** Asks the handler again whether it `admits` the message that is arriving. */
+  allowRest(): void {
+    if (!this.#isOver) this.#reader?.allowRest();
+  }
+
+  headers(fields: readonly HeaderField[], isLast: boolean): void {
+    if (this.#isOver || this.#stream === null) return;
+    if (isLast) return this.#handleTrailers(fields);
+    const httpStatus = valueOf(fields, ":status") ?? "missing";
+    // 100 to 199 come before the real headers, and mean nothing for gRPC.
+    if (httpStatus.startsWith("1")) return;
+    const isGrpc = valueOf(fields, "content-type")?.startsWith("application/grpc") === true;
+    if (httpStatus !== "200" || !isGrpc) return this.fail(fromHttpStatus(httpStatus));
+    this.#headers = fields;
+    this.#reader = new MessageReader(this.#stream, this.#maxMessageBytes, this.#handler);
+  }
+
+  data(bytes: Buffer, start: number, end: number, isLast: boolean): void {
+    if (this.#isOver) return;
+    try {
+      if (this.#reader === null) throw new GrpcError(STATUS.internal, "data before headers");
+      if (this.#handler.bytes === undefined) this.#reader.read(bytes, start, end);
+      else this.#handler.bytes(bytes.subarray(start, end));
+      if (isLast) throw new GrpcError(STATUS.internal, "the answer ended without a status");
+    } catch (error) {
+      if (!(error instanceof GrpcError)) throw error;
+      this.fail(error);
+    }
+  }
+
+  drained(): void {
+    if (!this.#isOver) this.#handler.drained();
+  }
+
+  closed(end: StreamEnd): void {
+    if (end.kind === "complete" || this.#isOver) return;
+    // A server that has begun to answer has seen the call, whatever it says afterwards.
+    const isUnseen = end.kind === "refused" && this.#reader === null;
+    const isLate = performance.now() >= this.#deadlineMs;
+    const status = end.kind === "reset" ? statusOfReset(end.code, isLate) : STATUS.unavailable;
+    this.#end({ error: new GrpcError(status, end.reason), isUnseen });
+  }
+
+  #handleTrailers(fields: readonly HeaderField[]): void {
+    this.#trailers = fields;
+    const isCut = (this.#reader?.partialBytes ?? 0) > 0;
+    this.#end({ error: errorOf(fields) ?? (isCut ? CUT_ANSWER : null), isUnseen: false });
+    // The server has answered before it had everything.
+    if (this.#stream?.isLocalEnded === false) this.#stream.reset(ERROR.none, "answered");
+  }
+
+  #expire(): void {
+    this.#onTimeout(this);
+    this.fail(new GrpcError(STATUS.deadlineExceeded, "no answer in time"));
+  }
+
+  #end(end: CallEnd): void {
+    if (this.#isOver) return;
+    this.#isOver = true;
+    if (this.#timer !== null) clearTimeout(this.#timer);
+    this.#handler.ended(end);
+  }
+}
+
+const NO_CONTENT = Buffer.alloc(0);
+const CUT_ANSWER = new GrpcError(STATUS.internal, "the answer ended within a message");
+
+/** Returns null if the trailers report success. */
+function errorOf(trailers: readonly HeaderField[]): GrpcError | null {
+  const status = valueOf(trailers, "grpc-status");
+  if (status === "0") return null;
+  if (status === null) return fromHttpStatus(valueOf(trailers, ":status") ?? "missing");
+  return new GrpcError(parseStatus(status), decodeStatusMessage(valueOf(trailers, "grpc-message") ?? ""));
+}
+
+function parseStatus(text: string): number {
+  return /^[0-9]{1,3}$/.test(text) ? Number(text) : STATUS.unknown;
+}
+
+/** https://github.com/grpc/grpc/blob/master/doc/http-grpc-status-mapping.md */
+function fromHttpStatus(httpStatus: string): GrpcError {
+  const message = `no gRPC answer, but HTTP status ${httpStatus}`;
+  switch (httpStatus) {
+    case "400":
+      return new GrpcError(STATUS.internal, message);
+    case "401":
+      return new GrpcError(STATUS.unauthenticated, message);
+    case "403":
+      return new GrpcError(STATUS.permissionDenied, message);
+    case "404":
+      return new GrpcError(STATUS.unimplemented, message);
+    case "429":
+    case "502":
+    case "503":
+    case "504":
+      return new GrpcError(STATUS.unavailable, message);
+    default:
+      return new GrpcError(STATUS.unknown, message);
+  }
+}
+
+/** Returns the status of a call whose stream was reset (gRPC over HTTP/2, "Errors"). */
+function statusOfReset(code: number, isLate: boolean): number {
+  switch (code) {
+    case ERROR.cancel:
+      // Servers cancel calls whose deadline has passed, and may be quicker than our timer.
+      return isLate ? STATUS.deadlineExceeded : STATUS.cancelled;
+    case ERROR.refusedStream:
+      return STATUS.unavailable;
+    case ERROR.enhanceYourCalm:
+      return STATUS.resourceExhausted;
+    case ERROR.inadequateSecurity:
+      return STATUS.permissionDenied;
+    default:
+      return STATUS.internal;
+  }
+}

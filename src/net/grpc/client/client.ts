@@ -1,0 +1,191 @@
+/** A gRPC client of one server. It connects with the first call, and again when a connection is lost. */
+import { ClientCall, type CallOptions, type ResponseHandler } from "./client-call.ts";
+import { openPlain } from "./client-socket.ts";
+import { Connection } from "../http2/connection.ts";
+import type { FixedFields } from "../http2/hpack/header-encoder.ts";
+import { HeaderField } from "../http2/hpack/header-table.ts";
+import { MemoryBudget } from "../http2/memory-budget.ts";
+import { metadataFields, type Metadata } from "../metadata.ts";
+import { GrpcError, STATUS } from "../status.ts";
+import type { ByteStream } from "../tcp-socket.ts";
+
+export interface GrpcClientOptions {
+  readonly maxMessageBytes: number;
+  /** Connects to the address. Default: without TLS. */
+  readonly open?: (address: string) => ByteStream;
+  /** Returns metadata for all calls on a connection that has just been made. */
+  readonly metadata?: () => Metadata;
+  /** After this long without any bytes, the server gets a PING, and as long to answer it. Default: one minute. */
+  readonly silenceMs?: number;
+  /** What the server may send of each answer before we allow more. Default: 1 MiB. */
+  readonly streamWindowBytes?: number;
+}
+
+/**
+ * How long the server may take to accept a connection and to send its first frame. After a network was interrupted, a
+ * new attempt is quicker than TCP, which tries again after 1, 3 and 7 s. Each failed attempt doubles the time, for busy
+ * servers.
+ */
+const MIN_CONNECT_MS = 1000;
+const MAX_CONNECT_MS = 4000;
+
+/**
+ * Pauses after failed attempts to connect; each is twice as long as the last. They are short, so that a server that
+ * was restarted serves its cluster again at once.
+ */
+const MIN_PAUSE_MS = 50;
+const MAX_PAUSE_MS = 200;
+
+const STREAM_WINDOW_BYTES = 1024 * 1024;
+
+/** Only a server needs a limit: a client decides itself what it asks for. */
+const UNLIMITED = new MemoryBudget(Infinity);
+
+export class GrpcClient {
+  /** "host:port". */
+  readonly address: string;
+  readonly #options: GrpcClientOptions;
+  /** Takes new calls; null: there is none. */
+  #connection: Connection | null = null;
+  /** A connection on which the first frame of the server has not arrived yet. */
+  #attempt: Connection | null = null;
+  #connectMs = MIN_CONNECT_MS;
+  #pauseMs = MIN_PAUSE_MS;
+  #pauseEndsAtMs = 0;
+  /** Calls that wait for a connection, or for room on it, with their paths. */
+  readonly #waiting = new Map<ClientCall, string>();
+  /** By path. */
+  readonly #fixedFields = new Map<string, FixedFields>();
+  /** What all calls on this connection have in common. */
+  #metadata: readonly HeaderField[] = [];
+  readonly #onTimeout = (call: ClientCall): void => this.#replaceSilentConnection(call);
+  #isClosed = false;
+
+  constructor(address: string, options: GrpcClientOptions) {
+    this.address = address;
+    this.#options = options;
+  }
+
+  /**
+   * Begins a call. It waits for a connection that is being made; right after a failed attempt it ends with UNAVAILABLE.
+   * `path` is "/package.Service/Method".
+   */
+  call(path: string, options: CallOptions, handler: ResponseHandler): ClientCall {
+    const call = new ClientCall(handler, options, this.#options.maxMessageBytes, this.#onTimeout);
+    if (this.#connection?.canOpen === true) {
+      call.start(this.#connection, this.#fixedFieldsOf(path));
+      return call;
+    }
+    this.#waiting.set(call, path);
+    if (this.#connection === null) this.#connect();
+    return call;
+  }
+
+  /** Lets open calls end, and refuses new ones. */
+  close(): void {
+    this.#isClosed = true;
+    this.#failWaiting(CLOSED);
+    this.#connection?.drain();
+    this.#attempt?.close(CLOSED);
+  }
+
+  #connect(): void {
+    if (this.#attempt !== null) return;
+    if (this.#isClosed) return this.#failSoon(CLOSED);
+    if (performance.now() < this.#pauseEndsAtMs) return this.#failSoon(`cannot reach ${this.address}`);
+    const socket = (this.#options.open ?? openPlain)(this.address);
+    const attempt: Connection = new Connection(socket, {
+      role: "client",
+      memory: UNLIMITED,
+      streamWindowBytes: this.#options.streamWindowBytes ?? STREAM_WINDOW_BYTES,
+      maxStreams: 0,
+      handshakeMs: this.#connectMs,
+      silenceMs: this.#options.silenceMs ?? 60_000,
+      onReady: () => this.#ready(attempt),
+      onRoom: () => this.#startWaiting(),
+      onDraining: () => this.#left(attempt),
+      onClose: (reason) => {
+        if (this.#attempt === attempt) this.#attemptFailed(reason);
+      },
+    });
+    this.#attempt = attempt;
+  }
+
+  #ready(connection: Connection): void {
+    const former = this.#connection;
+    this.#attempt = null;
+    this.#connection = connection;
+    this.#fixedFields.clear();
+    this.#metadata = metadataFields(this.#options.metadata?.() ?? []);
+    this.#connectMs = MIN_CONNECT_MS;
+    this.#pauseMs = MIN_PAUSE_MS;
+    former?.drain();
+    this.#startWaiting();
+  }
+
+  #attemptFailed(reason: string): void {
+    this.#attempt = null;
+    this.#pauseEndsAtMs = performance.now() + this.#pauseMs;
+    this.#pauseMs = Math.min(2 * this.#pauseMs, MAX_PAUSE_MS);
+    this.#connectMs = Math.min(2 * this.#connectMs, MAX_CONNECT_MS);
+    if (this.#connection === null) this.#failWaiting(`cannot reach ${this.address}: ${reason}`);
+  }
+
+  /** The connection takes no new calls any more. */
+  #left(connection: Connection): void {
+    if (this.#connection !== connection) return;
+    this.#connection = null;
+    if (this.#waiting.size > 0) this.#connect();
+  }
+
+  #startWaiting(): void {
+    for (const [call, path] of this.#waiting) {
+      if (this.#connection?.canOpen !== true) return;
+      this.#waiting.delete(call);
+      if (!call.isOver) call.start(this.#connection, this.#fixedFieldsOf(path));
+    }
+  }
+
+  /** Fails the waiting calls after `call` has returned: a caller that tries again at once would never return. */
+  #failSoon(message: string): void {
+    setImmediate(() => {
+      if (this.#connection === null && this.#attempt === null) this.#failWaiting(message);
+    });
+  }
+
+  #failWaiting(message: string): void {
+    const waiting = [...this.#waiting.keys()];
+    this.#waiting.clear();
+    for (const call of waiting) call.fail(new GrpcError(STATUS.unavailable, message));
+  }
+
+  /**
+   * Tries a new connection when a call has timed out and nothing at all came since it was sent. After a network was
+   * interrupted, TCP sends again only after a pause that is as long as the interruption was; a new connection works at
+   * once. It replaces the old one when the first frame of the server arrives.
+   */
+  #replaceSilentConnection(call: ClientCall): void {
+    this.#waiting.delete(call);
+    if (this.#connection !== null && this.#connection.receivedAtMs < call.sentAtMs) this.#connect();
+  }
+
+  #fixedFieldsOf(path: string): FixedFields {
+    let fields = this.#fixedFields.get(path);
+    if (fields === undefined) {
+      fields = [
+        new HeaderField(":method", "POST"),
+        new HeaderField(":scheme", "http"),
+        new HeaderField(":path", path),
+        new HeaderField(":authority", this.address),
+        new HeaderField("te", "trailers"),
+        new HeaderField("content-type", "application/grpc"),
+        new HeaderField("grpc-accept-encoding", "identity"),
+        ...this.#metadata,
+      ];
+      this.#fixedFields.set(path, fields);
+    }
+    return fields;
+  }
+}
+
+const CLOSED = "the client was closed";

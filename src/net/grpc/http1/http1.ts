@@ -1,0 +1,296 @@
+/** Answers requests over HTTP/1: health checks, metrics, JSON, and browsers without TLS. */
+import { EventEmitter } from "node:events";
+import { BadRequest, CHUNK_BYTES, RequestReader, type Head } from "./http1-request.ts";
+import type { MemoryAccount } from "../http2/memory-budget.ts";
+import type { ByteStream } from "../tcp-socket.ts";
+
+/** A request that is not gRPC. */
+export interface HttpRequest {
+  readonly method: string;
+  /** The path and the query. */
+  readonly target: string;
+  /** `name` is in lower case. */
+  readonly header: (name: string) => string | null;
+  readonly body: Buffer;
+  readonly connection: ByteStream;
+  /** Emits "close" when the client gives up, or has got the answer. */
+  readonly exchange: Receiver;
+  /**
+   * Calls `listener`, now or later, if the client closes its sending side before it has the answer. Only HTTP/1 has this: there, a
+   * client that has given up looks like one that still reads.
+   */
+  readonly onHangUp?: (listener: () => void) => void;
+  /** Counts bytes that are kept for this request; negative when they are not kept any more. */
+  readonly hold: (bytes: number) => void;
+}
+
+/**
+ * The promise must not reject. With the header `transfer-encoding`, each piece of the body is sent at once, and the last one may take for
+ * ever. If such a body fails, the answer is cut off, so that the client cannot take it for complete.
+ */
+export type HttpHandler = (request: HttpRequest) => Response | Promise<Response>;
+
+/** How long a client may take for a request, and to close its side after the last answer. */
+const REQUEST_MS = 10_000;
+
+/** Longer than clients keep an unused connection, so that no request meets its end. */
+const IDLE_MS = 10 * 60_000;
+
+/** Of requests that arrive while an earlier one is answered. With more, the client has to wait. */
+const MAX_EARLY_BYTES = 64 * 1024;
+
+export interface Http1Options {
+  readonly memory: MemoryAccount;
+  readonly handle: HttpHandler;
+  readonly maxBodyBytes: number;
+  /** Closes the connection after this time, unless it is called again; null: never. */
+  readonly closeAfter: (delayMs: number | null) => void;
+}
+
+/** One request and its answer. */
+class Exchange extends EventEmitter {
+  destroyed = false;
+  heldBytes = 0;
+  /** Whether the answer is sent in pieces. */
+  isOpenEnded = false;
+}
+
+/** Answers the requests of a connection, one after the other. */
+export class Http1Connection {
+  readonly #socket: ByteStream;
+  readonly #options: Http1Options;
+  /** null: no request is arriving. */
+  #reader: RequestReader | null = null;
+  /** null: no request is being answered. */
+  #exchange: Exchange | null = null;
+  /** What has arrived after the request that is being answered. */
+  readonly #early: Buffer[] = [];
+  #earlyBytes = 0;
+  #unsentBytes = 0;
+  #isPaused = false;
+  /** No further request is served. */
+  #isDraining = false;
+  #hasEnded = false;
+  #hasHungUp = false;
+
+  constructor(socket: ByteStream, options: Http1Options) {
+    this.#socket = socket;
+    this.#options = options;
+    socket.on("data", (bytes: Buffer) => this.receive(bytes));
+    socket.on("drain", () => {
+      options.memory.addUnsent(-this.#unsentBytes);
+      this.#unsentBytes = 0;
+      this.#exchange?.emit("drain");
+    });
+    socket.once("end", () => this.#hungUp());
+    socket.once("close", () => {
+      options.memory.close();
+      this.#closeExchange();
+    });
+  }
+
+  receive(bytes: Buffer): void {
+    if (this.#hasEnded || bytes.length === 0) return;
+    if (this.#exchange !== null) return this.#keep(bytes);
+    if (this.#reader === null) this.#options.closeAfter(REQUEST_MS);
+    const reader = (this.#reader ??= new RequestReader(this.#options.maxBodyBytes));
+    const { heldBytes, head: earlierHead } = reader;
+    let rest: Buffer | null;
+    try {
+      rest = reader.read(bytes);
+    } catch (error) {
+      if (!(error instanceof BadRequest)) throw error;
+      return this.#refuse(error);
+    }
+    this.#options.memory.add(reader.heldBytes - heldBytes);
+    const { head } = reader;
+    if (head === null) return;
+    if (rest !== null) {
+      this.#reader = null;
+      if (rest.length > 0) this.#keep(rest);
+      void this.#serve(head, reader);
+    } else if (earlierHead === null && !head.isOld && hasToken(head, "expect", "100-continue")) {
+      this.#write(Buffer.from("HTTP/1.1 100 Continue\r\n\r\n"));
+    }
+  }
+
+  /** Closes the connection as soon as no request is arriving or being answered. */
+  drain(): void {
+    this.#isDraining = true;
+    // A client does not close its side of an unused connection, so `end` would not be enough.
+    if (this.#exchange === null && this.#reader === null && !this.#hasEnded) this.#socket.destroy();
+  }
+
+  #keep(bytes: Buffer): void {
+    this.#early.push(bytes);
+    this.#countEarly(bytes.length + CHUNK_BYTES);
+  }
+
+  #countEarly(bytes: number): void {
+    this.#earlyBytes += bytes;
+    this.#options.memory.add(bytes);
+    if (this.#isPaused === this.#earlyBytes > MAX_EARLY_BYTES) return;
+    this.#isPaused = !this.#isPaused;
+    if (this.#isPaused) this.#socket.pause?.();
+    else this.#socket.resume?.();
+  }
+
+  #hungUp(): void {
+    this.#hasHungUp = true;
+    this.#exchange?.emit("hangUp");
+    if (this.#exchange === null) this.#end();
+    // A watch without events writes nothing, and would never notice that its client is gone.
+    else if (this.#exchange.isOpenEnded) this.#socket.destroy();
+    // The client may be gone, or may still read.
+    else this.#options.closeAfter(REQUEST_MS);
+  }
+
+  async #serve(head: Head, reader: RequestReader): Promise<void> {
+    const { memory, handle, closeAfter } = this.#options;
+    const exchange = (this.#exchange = new Exchange());
+    const hold = (bytes: number): void => {
+      if (exchange.destroyed) return;
+      exchange.heldBytes += bytes;
+      memory.add(bytes);
+    };
+    exchange.heldBytes = reader.heldBytes;
+    closeAfter(this.#hasHungUp ? REQUEST_MS : null);
+    const onHangUp = (listener: () => void): void =>
+      this.#hasHungUp ? listener() : void exchange.once("hangUp", listener);
+    const request = { ...head, body: reader.takeBody(), connection: this.#socket, exchange, onHangUp, hold };
+    const goesOn = await this.#answer(head, await handle(request), exchange);
+    if (!goesOn) {
+      this.#closeExchange();
+      return this.#end();
+    }
+    closeAfter(IDLE_MS);
+    // A client that does not read its answers cannot ask for more.
+    if (this.#unsentBytes > 0) await new Promise((sent) => exchange.once("drain", sent).once("close", sent));
+    // One request in each turn, however many have arrived together.
+    if (this.#early.length > 0) await new Promise((resolve) => setImmediate(resolve));
+    this.#closeExchange();
+    this.#serveNext();
+  }
+
+  #serveNext(): void {
+    if (this.#socket.destroyed) return;
+    if (this.#isDraining) return this.#end();
+    this.#options.memory.add(-this.#earlyBytes);
+    this.#earlyBytes = 0;
+    for (const bytes of this.#early.splice(0)) this.receive(bytes);
+    this.#countEarly(0);
+    if (this.#hasHungUp && this.#exchange === null) this.#end();
+  }
+
+  /** Resolves to whether the connection can take another request. */
+  async #answer(head: Head, response: Response, exchange: Exchange): Promise<boolean> {
+    const isOpenEnded = response.headers.has("transfer-encoding");
+    const wantsMore = head.isOld
+      ? hasToken(head, "connection", "keep-alive") && !isOpenEnded
+      : !hasToken(head, "connection", "close");
+    const goesOn = wantsMore && !this.#isDraining;
+    const connection = `connection: ${goesOn ? "keep-alive" : "close"}`;
+    if (!isOpenEnded) {
+      const body = Buffer.from(await response.arrayBuffer());
+      const start = headOf(response, [connection, `content-length: ${body.length}`]);
+      this.#write(head.method === "HEAD" ? start : Buffer.concat([start, body]));
+      return goesOn;
+    }
+    exchange.isOpenEnded = true;
+    if (this.#hasHungUp) setImmediate(() => this.#socket.destroy());
+    if (head.isOld) response.headers.delete("transfer-encoding");
+    this.#write(headOf(response, [connection]));
+    const isComplete = await sendPieces(response, exchange, (piece) =>
+      this.#write(head.isOld ? piece : chunkOf(piece)),
+    );
+    exchange.isOpenEnded = false;
+    if (!isComplete) this.#socket.destroy();
+    else if (!head.isOld) this.#write(chunkOf(Buffer.alloc(0)));
+    return goesOn && isComplete;
+  }
+
+  #closeExchange(): void {
+    const exchange = this.#exchange;
+    if (exchange === null) return;
+    this.#exchange = null;
+    exchange.destroyed = true;
+    this.#options.memory.add(-exchange.heldBytes);
+    exchange.emit("close");
+  }
+
+  #refuse({ status, message }: BadRequest): void {
+    if (status === null) return this.#end();
+    const lines = ["connection: close", `content-length: ${message.length + 1}`];
+    this.#write(Buffer.concat([headOf(new Response(null, { status }), lines), Buffer.from(`${message}\n`)]));
+    this.#end();
+  }
+
+  /** Not `destroy`, which a client takes for a failure of the network. */
+  #end(): void {
+    if (this.#hasEnded || this.#socket.destroyed) return;
+    this.#hasEnded = true;
+    this.#options.closeAfter(REQUEST_MS);
+    this.#early.length = 0;
+    this.#countEarly(-this.#earlyBytes);
+    this.#socket.end();
+  }
+
+  #write(bytes: Uint8Array): boolean {
+    if (this.#socket.destroyed || this.#socket.write(bytes)) return true;
+    this.#unsentBytes += bytes.length;
+    this.#options.memory.addUnsent(bytes.length);
+    return false;
+  }
+}
+
+function hasToken({ header }: Head, name: string, token: string): boolean {
+  return (header(name) ?? "").split(",").some((each) => each.trim().toLowerCase() === token);
+}
+
+function chunkOf(piece: Uint8Array): Buffer {
+  return Buffer.concat([Buffer.from(`${piece.length.toString(16)}\r\n`), piece, Buffer.from("\r\n")]);
+}
+
+function headOf({ status, headers }: Response, more: readonly string[]): Buffer {
+  const lines = [`HTTP/1.1 ${status} ${REASONS[status] ?? ""}`, ...more];
+  for (const [name, value] of headers.entries()) lines.push(`${name}: ${value}`);
+  return Buffer.from(`${lines.join("\r\n")}\r\n\r\n`, "latin1");
+}
+
+/** Scripts look for these. node:http has all, but is slow to load. */
+const REASONS: Readonly<Record<number, string>> = {
+  200: "OK",
+  400: "Bad Request",
+  404: "Not Found",
+  503: "Service Unavailable",
+};
+
+/** What takes the pieces of a body: it emits "drain" and "close" as a ByteStream does. */
+type Receiver = EventEmitter & Pick<ByteStream, "destroyed">;
+
+/** `send` returns false if not all bytes could leave. Resolves when everything was sent or the receiver is gone, and to false if the body has failed. */
+export async function sendPieces(
+  { body }: Response,
+  receiver: Receiver,
+  send: (piece: Uint8Array) => boolean,
+): Promise<boolean> {
+  if (body === null) return true;
+  const reader = body.getReader();
+  let goOn: (() => void) | null = null;
+  receiver.on("drain", () => goOn?.());
+  // A body that has failed rejects this, too.
+  const cancel = (): Promise<void> => reader.cancel().catch(() => {});
+  receiver.on("close", () => {
+    void cancel();
+    goOn?.();
+  });
+  if (receiver.destroyed) await cancel();
+  for (;;) {
+    const read = await reader.read().catch(() => null);
+    if (read === null || read.done) return read !== null;
+    if (read.value.length === 0 || send(read.value) || receiver.destroyed) continue;
+    await new Promise<void>((resolve) => {
+      goOn = resolve;
+    });
+  }
+}

@@ -1,0 +1,121 @@
+/**
+ * Decodes header blocks (RFC 7541 §6). Each field begins with one of these bytes:
+ *
+ *   1iiiiiii   the field at index i
+ *   01iiiiii   a field to be added to the table: its name at index i, or, with i = 0, as text; its value as text
+ *   001sssss   the table's new size, before all fields
+ *   000xiiii   as 01, but not added to the table
+ *
+ * A number that does not fit into its bits goes on in the next bytes, 7 bits each, lowest first.
+ */
+import { ConnectionError, ERROR } from "../frame.ts";
+import { decodeHuffman } from "./huffman.ts";
+import { DEFAULT_TABLE_BYTES, HeaderField, HeaderTable } from "./header-table.ts";
+
+/** The fields of one header block. */
+export interface HeaderList {
+  readonly fields: readonly HeaderField[];
+  /** As RFC 7541 §4.1 counts. If this is above the decoder's limit, `fields` is incomplete. */
+  readonly byteLength: number;
+  /** Whether HTTP/2 allows all of the fields. */
+  readonly isValid: boolean;
+}
+
+const NO_BYTES: Buffer = Buffer.alloc(0);
+
+export class HeaderDecoder {
+  readonly #table = new HeaderTable();
+  readonly #maxListBytes: number;
+  /** The block that is being decoded ends at `#end`. */
+  #bytes = NO_BYTES;
+  #at = 0;
+  #end = 0;
+
+  /** `maxListBytes` limits what the fields of one block count together. */
+  constructor(maxListBytes: number) {
+    this.#maxListBytes = maxListBytes;
+  }
+
+  /**
+   * Decodes the complete block `bytes[start..end)`. Throws ConnectionError if it is malformed: the tables of the two ends
+   * would differ from then on.
+   */
+  decode(bytes: Buffer, start = 0, end = bytes.length): HeaderList {
+    this.#bytes = bytes;
+    this.#at = start;
+    this.#end = end;
+    const fields: HeaderField[] = [];
+    let byteLength = 0;
+    let isValid = true;
+    while (this.#at < end) {
+      const first = bytes[this.#at] ?? 0;
+      if ((first & 0xe0) === 0x20) {
+        if (byteLength > 0) throw malformed("a table size after a field");
+        this.#resizeTable(this.#integer(5));
+        continue;
+      }
+      const field = this.#field(first);
+      byteLength += field.byteLength;
+      isValid &&= field.isValid;
+      // One byte can stand for a field of 4 KB. The rest is decoded to keep the table right, but not kept.
+      if (byteLength <= this.#maxListBytes) fields.push(field);
+    }
+    // An idle connection keeps nothing of what the socket delivered.
+    this.#bytes = NO_BYTES;
+    return { fields, byteLength, isValid };
+  }
+
+  #field(first: number): HeaderField {
+    if (first >= 0x80) return this.#indexed(this.#integer(7));
+    const isAdded = first >= 0x40;
+    const nameIndex = this.#integer(isAdded ? 6 : 4);
+    const known = nameIndex === 0 ? null : this.#indexed(nameIndex);
+    const field = new HeaderField(known?.name ?? this.#text(), this.#text(), known);
+    if (isAdded) this.#table.add(field);
+    return field;
+  }
+
+  #indexed(index: number): HeaderField {
+    const field = this.#table.at(index);
+    if (field === null) throw malformed(`no field at index ${index}`);
+    return field;
+  }
+
+  #resizeTable(maxBytes: number): void {
+    if (maxBytes > DEFAULT_TABLE_BYTES) throw malformed(`a table of ${maxBytes} bytes`);
+    this.#table.resize(maxBytes);
+  }
+
+  /** Reads the number in the lowest `prefixBits` bits of the next byte, and in what follows (RFC 7541 §5.1). */
+  #integer(prefixBits: number): number {
+    const prefix = (1 << prefixBits) - 1;
+    let value = this.#byte() & prefix;
+    if (value < prefix) return value;
+    for (let shift = 0; shift <= 21; shift += 7) {
+      const byte = this.#byte();
+      value += (byte & 0x7f) << shift;
+      if (byte < 0x80) return value;
+    }
+    throw malformed("a number that is too large");
+  }
+
+  /** Reads a string: whether it is Huffman-coded (1 bit), its length, its bytes (RFC 7541 §5.2). */
+  #text(): string {
+    const isCoded = (this.#bytes[this.#at] ?? 0) >= 0x80;
+    const length = this.#integer(7);
+    const start = this.#at;
+    const end = start + length;
+    if (end > this.#end) throw malformed("a string that ends after the block");
+    this.#at = end;
+    return isCoded ? decodeHuffman(this.#bytes, start, end) : this.#bytes.toString("latin1", start, end);
+  }
+
+  #byte(): number {
+    if (this.#at >= this.#end) throw malformed("a field that ends after the block");
+    return this.#bytes[this.#at++] ?? 0;
+  }
+}
+
+function malformed(what: string): ConnectionError {
+  return new ConnectionError(ERROR.compression, `header block: ${what}`);
+}

@@ -1,0 +1,85 @@
+/** The Huffman code of HPACK (RFC 7541 §5.2 and appendix B). */
+import { ConnectionError, ERROR } from "../frame.ts";
+
+const END_OF_STRING = 256;
+
+/**
+ * The length of each symbol's code in bits, as one base-36 digit for each of the symbols 0 to 256. That is all of
+ * appendix B: the code is canonical, so codes are counted upwards from shorter to longer ones, and by symbol within
+ * a length.
+ */
+const CODE_LENGTHS =
+  "dnsssssssoussussssssssusssssssss6aacd68baa8b8666555666666678f6ca" +
+  "d67777777777777777777777878djde6f56565666577666567655677777fbeds" +
+  "kmkkmmmnmnnnnnonoomnonnnnlmnmnnomlkmmnnlnmmolmnnllmlnmnnkmmmnmmn" +
+  "qqkjmnmpqqqrrqopjlqrrqrollqqsrrrkoklmllnmmppooqnqrqqrrrrrsrrrrrq" +
+  "u";
+
+/**
+ * The code as a binary tree: `TREE[2 * node + bit]` is the next node, or, below 0, the bitwise complement of the
+ * symbol that is complete.
+ */
+const TREE = buildTree();
+
+function buildTree(): Int16Array {
+  const tree = new Int16Array(2 * END_OF_STRING + 2);
+  const lengths = Array.from(CODE_LENGTHS, (digit) => Number.parseInt(digit, 36));
+  const symbols = [...lengths.keys()].toSorted((a, b) => (lengths[a] ?? 0) - (lengths[b] ?? 0) || a - b);
+  let nodes = 1;
+  let code = 0;
+  let codeLength = 0;
+  for (const symbol of symbols) {
+    const length = lengths[symbol] ?? 0;
+    code *= 2 ** (length - codeLength);
+    codeLength = length;
+    let node = 0;
+    for (let bit = length - 1; bit > 0; bit--) {
+      const branch = 2 * node + ((code >> bit) & 1);
+      if (tree[branch] === 0) tree[branch] = nodes++;
+      node = tree[branch] ?? 0;
+    }
+    tree[2 * node + (code & 1)] = ~symbol;
+    code += 1;
+  }
+  return tree;
+}
+
+/** Takes the text of most fields before it becomes a string: a buffer for each would take longer than decoding it. */
+const SCRATCH = Buffer.alloc(1024);
+
+/** Returns the text that `bytes[start..end)` encodes. Throws ConnectionError if they are not a valid encoding. */
+export function decodeHuffman(bytes: Buffer, start: number, end: number): string {
+  // The shortest code has 5 bits.
+  const maxLength = Math.ceil(((end - start) * 8) / 5);
+  const text = maxLength <= SCRATCH.length ? SCRATCH : Buffer.allocUnsafe(maxLength);
+  let length = 0;
+  let node = 0;
+  /** Bits since the last complete symbol, and whether all of them were 1. */
+  let pendingBits = 0;
+  let onlyOnes = true;
+  for (let at = start; at < end; at++) {
+    const byte = bytes[at] ?? 0;
+    for (let shift = 7; shift >= 0; shift--) {
+      const bit = (byte >> shift) & 1;
+      const next = TREE[2 * node + bit] ?? 0;
+      if (next >= 0) {
+        node = next;
+        pendingBits += 1;
+        onlyOnes &&= bit === 1;
+        continue;
+      }
+      if (~next === END_OF_STRING) throw invalid("an end-of-string symbol");
+      text[length++] = ~next;
+      node = 0;
+      pendingBits = 0;
+      onlyOnes = true;
+    }
+  }
+  // The last byte is filled up with the first bits of the end-of-string code, which are ones.
+  if (pendingBits > 7 || !onlyOnes) throw invalid("wrong padding");
+  return text.toString("latin1", 0, length);
+}
+
+function invalid(what: string): ConnectionError {
+  return new ConnectionError(ERROR.compression, `Huffman code: ${what}`);
+}

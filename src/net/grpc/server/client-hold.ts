@@ -1,0 +1,51 @@
+/** A connection without calls, which shows when the server's process ends. */
+import { Connection } from "../http2/connection.ts";
+import { MemoryBudget } from "../http2/memory-budget.ts";
+import type { ByteStream } from "../tcp-socket.ts";
+
+/**
+ * "closed": the server had answered on the connection. "refused": nothing listens on the port, or the connection was closed
+ * without an answer, as by a proxy whose server is gone. "failed": any other reason, such as a timeout or a bad certificate.
+ */
+export type HoldEnd = "closed" | "refused" | "failed";
+
+const HANDSHAKE_MS = 4000;
+/** PINGs at this interval keep proxies and NAT from dropping the connection. */
+const SILENCE_MS = 10_000;
+const STREAM_WINDOW_BYTES = 65_535;
+/** ENOENT: a Unix socket is gone. The last code is that of a TLS socket which is closed during its handshake. */
+const REFUSALS: ReadonlySet<unknown> = new Set([
+  "ECONNREFUSED",
+  "ECONNRESET",
+  "EPIPE",
+  "ENOENT",
+  "ERR_SOCKET_CLOSED",
+]);
+
+/** Keeps a new socket open, and calls `onEnd` once when it ends. Returns a function that closes it without that call. */
+export function holdConnection(socket: ByteStream, onEnd: (end: HoldEnd) => void): () => void {
+  let end: HoldEnd | null = null;
+  let isCancelled = false;
+  // Before the listeners of the connection, which calls `onClose` from its own.
+  socket.on(
+    "error",
+    (error: Error) => (end ??= "code" in error && REFUSALS.has(error.code) ? "refused" : "failed"),
+  );
+  for (const event of ["end", "close"]) socket.on(event, () => (end ??= "refused"));
+  const connection = new Connection(socket, {
+    role: "client",
+    memory: new MemoryBudget(Infinity),
+    streamWindowBytes: STREAM_WINDOW_BYTES,
+    maxStreams: 0,
+    handshakeMs: HANDSHAKE_MS,
+    silenceMs: SILENCE_MS,
+    onReady: () => (end = "closed"),
+    onClose: () => {
+      if (!isCancelled) onEnd(end ?? "failed");
+    },
+  });
+  return () => {
+    isCancelled = true;
+    connection.close("the connection is not needed any more");
+  };
+}

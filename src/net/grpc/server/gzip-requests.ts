@@ -1,0 +1,132 @@
+/**
+ * Decompresses the messages of a call with `grpc-encoding: gzip`. Answers are never compressed, which gRPC allows.
+ *
+ * 16 KB can become 16 MB and take 50 ms. So a message waits for room, and is decompressed on another thread, up to the limit for messages.
+ */
+import { gunzip } from "node:zlib";
+import type { Claim } from "../http2/room.ts";
+import type { Stream } from "../http2/stream.ts";
+import type { MessageReceiver } from "../message.ts";
+import { GrpcError, STATUS } from "../status.ts";
+
+/** What a waiting message takes in memory beside its bytes. */
+const MESSAGE_BYTES = 128;
+
+/** So that a connection has at most 256 messages in the line for the thread. */
+const MIN_CLAIM_BYTES = 16 * 1024;
+
+interface Handler extends MessageReceiver {
+  ended(): void;
+}
+
+/** Passes messages on in their order. */
+export class GzipRequests implements Handler {
+  readonly #stream: Stream;
+  readonly #maxMessageBytes: number;
+  readonly #handler: Handler;
+  readonly #fail: (error: GrpcError) => void;
+  /** The first one is being decompressed. */
+  #waiting: { readonly bytes: Buffer; readonly isCompressed: boolean }[] = [];
+  #claim: Claim | null = null;
+  #hasEnded = false;
+  #isClosed = false;
+
+  /** `fail` gets the errors that cannot be thrown, because they happen in a later turn. */
+  constructor(stream: Stream, maxMessageBytes: number, handler: Handler, fail: (error: GrpcError) => void) {
+    this.#stream = stream;
+    this.#maxMessageBytes = maxMessageBytes;
+    this.#handler = handler;
+    this.#fail = fail;
+  }
+
+  get isBusy(): boolean {
+    return this.#waiting.length > 0;
+  }
+
+  message(bytes: Buffer): void {
+    if (this.isBusy) this.#add(bytes, false);
+    else this.#handler.message(bytes);
+  }
+
+  compressed(bytes: Buffer): void {
+    this.#add(bytes, true);
+  }
+
+  ended(): void {
+    this.#hasEnded = true;
+    if (!this.isBusy) this.#handler.ended();
+  }
+
+  /** The call is over. */
+  close(): void {
+    this.#isClosed = true;
+    for (const { bytes } of this.#waiting.splice(0)) this.#stream.hold(-bytes.length - MESSAGE_BYTES);
+    this.#claim?.release();
+  }
+
+  #add(bytes: Buffer, isCompressed: boolean): void {
+    if (this.#isClosed) return;
+    this.#stream.hold(bytes.length + MESSAGE_BYTES);
+    if (this.#waiting.push({ bytes, isCompressed }) === 1) this.#claimFor(bytes);
+  }
+
+  #claimFor(bytes: Buffer): void {
+    // The last four bytes announce the size.
+    const announced = bytes.length < 4 ? 0 : bytes.readUInt32LE(bytes.length - 4);
+    const claimed = Math.max(MIN_CLAIM_BYTES, Math.min(announced, this.#maxMessageBytes));
+    const start = (): void => inLine(() => this.#inflate(bytes));
+    this.#claim?.release();
+    this.#claim = this.#stream.memory.inflating.claim(claimed, start);
+    if (this.#claim.isGranted) start();
+  }
+
+  async #inflate(bytes: Buffer): Promise<void> {
+    if (this.#isClosed) return;
+    const outcome = await inflated(bytes, this.#maxMessageBytes);
+    if (this.#isClosed) return;
+    try {
+      if (outcome instanceof GrpcError) throw outcome;
+      // A unary call keeps its room until it is over, because its request may have to wait.
+      if (this.#stream.keepsArrival) this.#claim?.resize(outcome.length);
+      else this.#claim?.release();
+      this.#passFirst(outcome);
+      while (this.#waiting[0]?.isCompressed === false) this.#passFirst(this.#waiting[0].bytes);
+      if (this.#waiting[0] !== undefined) this.#claimFor(this.#waiting[0].bytes);
+      else if (this.#hasEnded && !this.#isClosed) this.#handler.ended();
+    } catch (error) {
+      if (!(error instanceof GrpcError)) throw error;
+      this.#fail(error);
+    }
+  }
+
+  #passFirst(message: Buffer): void {
+    this.#stream.hold(-(this.#waiting.shift()?.bytes.length ?? 0) - MESSAGE_BYTES);
+    this.#handler.message(message);
+  }
+}
+
+let line = Promise.resolve();
+
+/** Runs one job at a time: the same threads sync the log. */
+function inLine(job: () => Promise<void>): void {
+  line = line.then(job);
+}
+
+/** The texts are those of grpc-go. */
+function inflated(bytes: Buffer, maxBytes: number): Promise<Buffer | GrpcError> {
+  return new Promise((resolve) => {
+    gunzip(bytes, { maxOutputLength: maxBytes, chunkSize: 64 * 1024 }, (error, message) => {
+      // A short result is a part of a whole chunk.
+      if (error === null) return resolve(message.length < 32 * 1024 ? Buffer.from(message) : message);
+      const isTooLarge = "code" in error && error.code === "ERR_BUFFER_TOO_LARGE";
+      resolve(
+        isTooLarge
+          ? new GrpcError(
+              STATUS.resourceExhausted,
+              `grpc: received message after decompression larger than max ${maxBytes}`,
+            )
+          : new GrpcError(STATUS.internal, `grpc: failed to decompress the message: ${error.message}`),
+      );
+    });
+  });
+}

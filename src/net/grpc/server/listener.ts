@@ -1,0 +1,130 @@
+import { chmodSync, lstatSync, rmSync } from "node:fs";
+import type { TCPSocketListener } from "bun";
+import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { INHERITED_UMASK } from "../../../base/umask.ts";
+import { withOffers } from "./offered-connection.ts";
+import { isSocketPath, listenTcp, type ByteStream } from "../tcp-socket.ts";
+import { listenTls, type ServerTls } from "../tls/tls-port.ts";
+
+/** These get equal parts of half of the file descriptors of the process. The other half is for files. */
+const listening = new Set<Listener>();
+
+/** The ports of a server, and the connections that came in there. */
+export class Listener {
+  readonly #maxConnections: number;
+  readonly #maxOpenFiles = maxOpenFiles();
+  readonly #tls: ServerTls | null;
+  readonly #onConnection: (socket: ByteStream) => void;
+  readonly #ports: TCPSocketListener[] = [];
+  readonly #sockets = new Set<ByteStream>();
+  /** Connections that `#closeRefused` has not looked at, oldest first. */
+  readonly #unchecked = new Set<ByteStream>();
+
+  /** Connections beyond `maxConnections` are closed at once. */
+  constructor(maxConnections: number, tls: ServerTls | null, onConnection: (socket: ByteStream) => void) {
+    this.#maxConnections = maxConnections;
+    this.#tls = tls;
+    this.#onConnection = onConnection;
+  }
+
+  /**
+   * Listens on `port` at every host. The first must work; others may be missing on this machine, as `::1` without
+   * IPv6. "::" means all addresses, also without IPv6. Rejects with RaftKvError "io" when the port is taken, and listens nowhere then.
+   */
+  async listen(hosts: readonly string[], port: number): Promise<void> {
+    listening.add(this);
+    for (const [position, host] of hosts.entries()) {
+      try {
+        this.#ports.push(this.#open(host, port));
+        // As in etcd, the operator's umask decides who may connect.
+        if (isSocketPath(host)) chmodSync(host, 0o777 & ~INHERITED_UMASK);
+      } catch (error) {
+        if (position > 0 && !isTaken(error)) continue;
+        this.close();
+        const why = isTaken(error)
+          ? "is in use by another process: stop it, or choose another port"
+          : `cannot be opened: ${describeError(error)}`;
+        const what = isSocketPath(host) ? `the socket ${host}` : `port ${port} on ${host}`;
+        throw new RaftKvError("io", `${what} ${why}`, { cause: error });
+      }
+    }
+  }
+
+  /** Accepts no new connections. Open ones stay. */
+  close(): void {
+    listening.delete(this);
+    for (const listener of this.#ports.splice(0)) listener.stop();
+  }
+
+  /** Resolves when all connections are closed. After `graceMs` the remaining ones are cut off. */
+  async allClosed(graceMs: number): Promise<void> {
+    const timer = setTimeout(() => {
+      for (const socket of this.#sockets) socket.destroy();
+    }, graceMs);
+    await Promise.all(Array.from(this.#sockets, closed));
+    clearTimeout(timer);
+  }
+
+  #open(host: string, port: number): TCPSocketListener {
+    const accept = (socket: ByteStream): void => this.#accept(socket);
+    if (isSocketPath(host)) removeOldSocket(host);
+    try {
+      return this.#tls === null
+        ? listenTcp(host, port, accept, withOffers)
+        : listenTls(host, port, accept, this.#tls);
+    } catch (error) {
+      if (host === "::" && !isTaken(error)) return this.#open("0.0.0.0", port);
+      throw error;
+    }
+  }
+
+  #accept(socket: ByteStream): void {
+    const maxConnections = Math.min(this.#maxConnections, this.#maxOpenFiles / 2 / listening.size);
+    if (this.#sockets.size >= maxConnections && !this.#closeRefused()) {
+      socket.destroy();
+      return;
+    }
+    this.#sockets.add(socket);
+    this.#unchecked.add(socket);
+    socket.once("close", () => {
+      this.#sockets.delete(socket);
+      this.#unchecked.delete(socket);
+    });
+    this.#onConnection(socket);
+  }
+
+  /**
+   * Closes the oldest connection that TLS has not admitted. Returns false if there is none. Otherwise clients without a certificate could
+   * take all connections, and keep the other servers out.
+   */
+  #closeRefused(): boolean {
+    for (const socket of this.#unchecked) {
+      this.#unchecked.delete(socket);
+      if ((socket.refusal ?? null) === null) continue;
+      socket.destroy();
+      return true;
+    }
+    return false;
+  }
+}
+
+function isTaken(error: unknown): boolean {
+  return error instanceof Error && "code" in error && error.code === "EADDRINUSE";
+}
+
+/** A killed process leaves its socket behind. Throws if the path is that of any other file. */
+function removeOldSocket(path: string): void {
+  if (lstatSync(path, { throwIfNoEntry: false })?.isSocket() === false) throw new Error("it is another file");
+  rmSync(path, { force: true });
+}
+
+function closed(socket: ByteStream): Promise<void> {
+  return new Promise((resolve) => socket.once("close", () => resolve()));
+}
+
+function maxOpenFiles(): number {
+  const { userLimits } = process.report.getReport() as {
+    userLimits: { open_files: { soft: number | "unlimited" } };
+  };
+  return Number(userLimits.open_files.soft) || Infinity;
+}

@@ -1,0 +1,291 @@
+/**
+ * A gRPC server. Its ports also answer requests that are not gRPC, over HTTP/1 and HTTP/2: the first bytes of a
+ * connection tell the protocol.
+ */
+import type { ByteStream } from "../tcp-socket.ts";
+import { Http1Connection, type HttpHandler } from "../http1/http1.ts";
+import { HttpCall } from "../http1/http-call.ts";
+import { Connection, PREFACE } from "../http2/connection.ts";
+import { FRAME, FRAME_HEADER_BYTES } from "../http2/frame.ts";
+import type { HeaderField } from "../http2/hpack/header-table.ts";
+import { MemoryBudget } from "../http2/memory-budget.ts";
+import { requestHead, valueOf } from "../http2/request-head.ts";
+import type { Stream } from "../http2/stream.ts";
+import { Listener } from "./listener.ts";
+import { ServerCall, type Method } from "./server-call.ts";
+import { socketProblem } from "../socket-problem.ts";
+import { GrpcError, STATUS } from "../status.ts";
+import { TLS_START, type ServerTls } from "../tls/tls-port.ts";
+import { TurnQueue } from "./turn-queue.ts";
+
+export interface GrpcServerOptions {
+  /** By path, "/package.Service/Method". */
+  readonly methods: ReadonlyMap<string, Method>;
+  /** Called before a method begins. May throw GrpcError to refuse the call. */
+  readonly authorize?: (call: ServerCall, path: string) => void;
+  /** Called when a call of a known method begins. The result is called once, when the call has ended, with its status. */
+  readonly observe?: (path: string, call: ServerCall) => (status: number) => void;
+  /** Answers requests that are not gRPC. */
+  readonly http: HttpHandler;
+  /** Larger requests are refused with RESOURCE_EXHAUSTED, also if they are larger only when decompressed. */
+  readonly maxMessageBytes: number | ((path: string) => number);
+  /** Of requests that are not gRPC. Default: 4 MiB. */
+  readonly maxBodyBytes?: number;
+  /**
+   * Makes HTTP/2 wait for the client's first request. Clients of gRPC wait for the server instead, so to them the port is not open yet,
+   * while health checks are answered.
+   */
+  readonly speaksLast?: boolean;
+  /** Calls that one connection may have open; clients keep further ones back. Default: 256. */
+  readonly maxCallsPerConnection?: number;
+  /** Default: connections without TLS. */
+  readonly tls?: ServerTls | null;
+  /** Called when a client could not connect because of TLS, or its requests do not fit into memory. */
+  readonly onRefused?: (clientAddress: string, reason: string) => void;
+  /** Further connections are closed at once. Default: 10,000. With few file descriptors it is less: see listener.ts. */
+  readonly maxConnections?: number;
+  /**
+   * What connections may make the server hold, all together. Clients are slowed down long before (memory-budget.ts). Above a quarter,
+   * connections that read nothing for `stallMs` are closed; above all of it, the one that holds most. Default: 512 MiB.
+   */
+  readonly maxHeldBytes?: number;
+  /** Default: 10 s. Requests that block each other are refused after a fifth of it (http2/stall-watch.ts). */
+  readonly stallMs?: number;
+  /** Called when the server closes a connection because of what its client did, or did not. */
+  readonly onDropped?: (clientAddress: string, reason: string) => void;
+  /** Where connections wait for their turn. Default: a queue of its own. */
+  readonly turns?: TurnQueue;
+  /** A connection that was allowed a call for which this is true waits neither for its turn nor for memory from then on. */
+  readonly isUrgent?: (path: string) => boolean;
+  /** After this long without any bytes, the client gets a PING, and as long to answer it. Default: one minute. */
+  readonly silenceMs?: number;
+}
+
+const MAX_CONNECTIONS = 10_000;
+
+/** Enough for most requests, so that the client need not wait for permission to send the rest. */
+const STREAM_WINDOW_BYTES = 65_535;
+
+/** How long a new connection may take to show its protocol. */
+const HANDSHAKE_MS = 10_000;
+
+/** No HTTP/1 method begins like the preface of HTTP/2. */
+const HTTP2_START = PREFACE.subarray(0, 3);
+
+const DRAIN_CHECK_MS = 5;
+
+export class GrpcServer {
+  readonly #options: GrpcServerOptions;
+  readonly #listener: Listener;
+  readonly #connections = new Map<{ drain(): void }, ByteStream>();
+  readonly #memory: MemoryBudget;
+  readonly #turns: TurnQueue;
+  readonly #maxBodyBytes: number;
+  #state: "serving" | "draining" | "closing" = "serving";
+
+  constructor(options: GrpcServerOptions) {
+    this.#options = options;
+    this.#maxBodyBytes = options.maxBodyBytes ?? 4 * 1024 * 1024;
+    this.#memory = new MemoryBudget(options.maxHeldBytes ?? 512 * 1024 * 1024, options.stallMs);
+    this.#turns = options.turns ?? new TurnQueue();
+    const maxConnections = options.maxConnections ?? MAX_CONNECTIONS;
+    this.#listener = new Listener(maxConnections, options.tls ?? null, (socket) => this.serve(socket));
+  }
+
+  /** What connections make the server hold at the moment; see `maxHeldBytes`. */
+  get heldBytes(): number {
+    return this.#memory.heldBytes;
+  }
+
+  /** See `Listener.listen`. */
+  listen(hosts: readonly string[], port: number): Promise<void> {
+    return this.#listener.listen(hosts, port);
+  }
+
+  /** Serves a connection that was accepted elsewhere, plain or TLS. */
+  serve(socket: ByteStream): void {
+    const giveUp = (): void => socket.destroy();
+    let timer = setTimeout(giveUp, HANDSHAKE_MS);
+    const closeAfter = (delayMs: number | null): void => {
+      clearTimeout(timer);
+      if (delayMs !== null && !socket.destroyed) timer = setTimeout(giveUp, delayMs);
+    };
+    const undetected = { drain: giveUp };
+    if (this.#options.speaksLast === true) this.#keepUntilClosed(socket, undetected);
+    socket.once("close", () => clearTimeout(timer));
+    const failed = (error: Error): void => this.#refused(socket, socketProblem(error));
+    socket.on("error", failed);
+    socket.once("end", giveUp);
+    let start: Buffer = Buffer.alloc(0);
+    const detectProtocol = (bytes: Buffer): void => {
+      const received = Buffer.concat([start, bytes]);
+      if (
+        received.length < HTTP2_START.length ||
+        (this.#options.speaksLast === true && awaitsServer(received))
+      ) {
+        start = received;
+        return;
+      }
+      this.#connections.delete(undetected);
+      socket.off("data", detectProtocol);
+      socket.off("end", giveUp);
+      // "close" follows, and is enough to know.
+      socket.on("error", () => {});
+      socket.off("error", failed);
+      const refusal = socket.refusal ?? null;
+      if (refusal !== null) this.#refused(socket, refusal);
+      if (received.subarray(0, HTTP2_START.length).equals(HTTP2_START)) {
+        if (refusal === null) clearTimeout(timer);
+        this.#serveHttp2(socket, refusal).receive(received);
+      } else if (received[0] === TLS_START) {
+        this.#refused(socket, "the client uses TLS, but this port does not");
+        // An answer without TLS tells the client what is wrong.
+        socket.write(Buffer.from("HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n"));
+        socket.end();
+      } else {
+        const memory = this.#memory.open((reason) => {
+          this.#dropped(socket, reason);
+          socket.destroy();
+        });
+        const handle = this.#httpHandler(refusal);
+        const connection = new Http1Connection(socket, {
+          memory,
+          handle,
+          closeAfter,
+          maxBodyBytes: this.#maxBodyBytes,
+        });
+        this.#keepUntilClosed(socket, connection);
+        connection.receive(received);
+        if (refusal !== null || this.#state !== "serving") connection.drain();
+      }
+    };
+    socket.on("data", detectProtocol);
+  }
+
+  /**
+   * Closes the ports and sends clients elsewhere, but goes on serving the calls that they have sent, and urgent connections. Resolves
+   * when the clients have left. It waits `unaryMs` at most for unary calls, and `streamsMs` for others, which may never end.
+   */
+  async drain(streamsMs: number, unaryMs: number): Promise<void> {
+    if (this.#state !== "serving") return;
+    this.#state = "draining";
+    this.#listener.close();
+    for (const [connection, socket] of this.#connections) {
+      if (!(connection instanceof Connection)) connection.drain();
+      // An internal connection belongs to a request that is being served.
+      else if (!connection.memory.isUrgent && socket.isInternal !== true) connection.announceDrain();
+    }
+    const startMs = performance.now();
+    for (let waitedMs = 0; waitedMs < unaryMs; waitedMs = performance.now() - startMs) {
+      const clients = this.#connections.keys().filter((each) => !isUrgent(each));
+      if (!clients.some((each) => waitedMs < streamsMs || hasUnaryCall(each))) return;
+      await Bun.sleep(DRAIN_CHECK_MS);
+    }
+  }
+
+  /** Refuses new calls, lets open ones end for `graceMs`, then cuts them off. */
+  async close(graceMs: number): Promise<void> {
+    this.#state = "closing";
+    this.#listener.close();
+    for (const connection of this.#connections.keys()) connection.drain();
+    await this.#listener.allClosed(graceMs);
+  }
+
+  #keepUntilClosed(socket: ByteStream, connection: { drain(): void }): void {
+    this.#connections.set(connection, socket);
+    socket.once("close", () => this.#connections.delete(connection));
+  }
+
+  #refused(socket: ByteStream, reason: string): void {
+    this.#options.onRefused?.(socket.remoteAddress ?? "", reason);
+  }
+
+  #dropped(socket: ByteStream, reason: string): void {
+    this.#options.onDropped?.(socket.remoteAddress ?? "", reason);
+  }
+
+  #httpHandler(refusal: string | null): HttpHandler {
+    return refusal === null ? this.#options.http : () => new Response(`${refusal}\n`, { status: 403 });
+  }
+
+  /** With a `refusal`, the first call gets it as its error, and the connection closes. */
+  #serveHttp2(socket: ByteStream, refusal: string | null): Connection {
+    const connection: Connection = new Connection(socket, {
+      role: "server",
+      memory: this.#memory,
+      turns: this.#turns,
+      onDropped: (reason) => this.#dropped(socket, reason),
+      streamWindowBytes: STREAM_WINDOW_BYTES,
+      maxStreams: this.#options.maxCallsPerConnection ?? 256,
+      handshakeMs: HANDSHAKE_MS,
+      silenceMs: this.#options.silenceMs ?? 60_000,
+      accept: (stream, fields, isLast) => {
+        this.#accept(socket, stream, fields, isLast);
+        if (refusal !== null) connection.drain();
+      },
+      onClose: () => this.#connections.delete(connection),
+    });
+    connection.intake.stalls.onRefused = (reason) => this.#refused(socket, reason);
+    this.#connections.set(connection, socket);
+    if (this.#state === "closing") connection.drain();
+    else if (this.#state === "draining" && socket.isInternal !== true) connection.announceDrain();
+    return connection;
+  }
+
+  #accept(socket: ByteStream, stream: Stream, fields: readonly HeaderField[], isLast: boolean): void {
+    const refusal = socket.refusal ?? null;
+    const head = requestHead(fields);
+    if (head.method !== "POST" || !isGrpc(valueOf(fields, "content-type"))) {
+      const call = new HttpCall(socket, stream, head, this.#httpHandler(refusal), this.#maxBodyBytes);
+      stream.listener = call;
+      if (isLast) call.ended();
+      return;
+    }
+    const call = new ServerCall(socket, stream, fields);
+    stream.listener = call;
+    try {
+      if (refusal !== null) throw new GrpcError(STATUS.unauthenticated, refusal);
+      const { maxMessageBytes: limit } = this.#options;
+      call.begin(this.#methodOf(call, head.path), typeof limit === "number" ? limit : limit(head.path));
+      if (this.#options.isUrgent?.(head.path) === true) stream.memory.isUrgent = true;
+    } catch (error) {
+      if (!(error instanceof GrpcError)) throw error;
+      call.fail(error);
+    }
+    if (isLast) call.headers([], true);
+  }
+
+  /** Throws GrpcError if there is no such method, or the caller may not call it. */
+  #methodOf(call: ServerCall, path: string): Method {
+    const method = this.#options.methods.get(path);
+    if (method === undefined) throw new GrpcError(STATUS.unimplemented, `unknown method ${path}`);
+    if (!call.isOver) call.onEnded = this.#options.observe?.(path, call) ?? null;
+    this.#options.authorize?.(call, path);
+    return method;
+  }
+}
+
+function isUrgent(connection: object): boolean {
+  return connection instanceof Connection && connection.memory.isUrgent;
+}
+
+function hasUnaryCall(connection: object): boolean {
+  if (!(connection instanceof Connection)) return false;
+  return [...connection.streams].some(({ listener }) => listener instanceof ServerCall && listener.isUnary);
+}
+
+/** Returns whether the first bytes of a connection are HTTP/2 without a request. */
+function awaitsServer(received: Buffer): boolean {
+  if (!received.subarray(0, HTTP2_START.length).equals(HTTP2_START) || received.length > 1024) return false;
+  let at = PREFACE.length;
+  // A frame begins with its length and its type.
+  for (; at + 4 <= received.length; at += FRAME_HEADER_BYTES + received.readUIntBE(at, 3))
+    if (received[at + 3] === FRAME.headers) return false;
+  return true;
+}
+
+/** "application/grpc", also with a suffix such as "+proto", but not "application/grpc-web". */
+function isGrpc(contentType: string | null): boolean {
+  if (contentType === "application/grpc") return true;
+  return contentType !== null && /^application\/grpc(?:$|[+;])/.test(contentType);
+}

@@ -1,0 +1,99 @@
+import { describeError } from "../../../base/errors.ts";
+import { MessageStream } from "../message-stream.ts";
+import type { CallHandler, Method, ServerCall } from "./server-call.ts";
+import { callErrorOf, GrpcError, STATUS } from "../status.ts";
+import { TurnQueue } from "./turn-queue.ts";
+
+const OWN_TURNS = new TurnQueue();
+
+/**
+ * Serves a call with any number of messages in both directions. The call succeeds when the promise resolves, and ends
+ * with the status of a GrpcError that it rejects with. The promise must settle soon after `ServerStream.signal` aborts.
+ */
+export type ServeStream = (stream: ServerStream) => Promise<void>;
+
+/** Streams wait in `turns` between two messages. Without it, 1.5 MB of empty messages stopped a server for seconds. */
+export function streaming(serve: ServeStream, turns: TurnQueue = OWN_TURNS): Method {
+  return (call) => {
+    const stream = new ServerStream(call, turns);
+    void run(serve, stream);
+    return stream;
+  };
+}
+
+async function run(serve: ServeStream, stream: ServerStream): Promise<void> {
+  const { call } = stream;
+  call.beginWork();
+  try {
+    await serve(stream);
+    call.end();
+  } catch (error) {
+    const known = callErrorOf(error);
+    call.fail(known ?? new GrpcError(STATUS.internal, describeError(error)));
+    // A bug must end the process, not hide behind a failed call.
+    if (known === null) setImmediate(() => raise(error));
+  } finally {
+    stream.close();
+  }
+}
+
+function raise(error: unknown): never {
+  throw error;
+}
+
+/** The messages of a call, as its handler sees them. */
+export class ServerStream extends MessageStream implements CallHandler {
+  readonly call: ServerCall;
+  readonly #cancellation = new AbortController();
+  readonly #deadline: { cancel(): void } | null;
+  readonly #turns: TurnQueue;
+
+  constructor(call: ServerCall, turns: TurnQueue) {
+    super();
+    this.#turns = turns;
+    this.call = call;
+    const { remainingMs } = call;
+    this.#deadline = remainingMs === null ? null : turns.clock.setTimer(remainingMs, () => this.#expire());
+  }
+
+  /** Aborts when the client gives up, its deadline passes, or the connection is lost. */
+  get signal(): AbortSignal {
+    return this.#cancellation.signal;
+  }
+
+  override async *[Symbol.asyncIterator](): AsyncGenerator<Buffer> {
+    for await (const message of super[Symbol.asyncIterator]()) {
+      yield message;
+      if (!this.#turns.hasTime)
+        await new Promise<void>((run) => this.#turns.add({ run }, this.call.connection));
+      if (this.call.isOver) throw new GrpcError(STATUS.cancelled, "the call was cancelled");
+    }
+  }
+
+  /** Resolves when `signal` has aborted. */
+  over(): Promise<void> {
+    const { signal } = this;
+    return new Promise((resolve) => {
+      if (signal.aborted) resolve();
+      else signal.addEventListener("abort", () => resolve());
+    });
+  }
+
+  ended(): void {
+    this.finish("complete");
+  }
+
+  cancelled(): void {
+    this.finish(new GrpcError(STATUS.cancelled, "the call was cancelled"));
+    this.#cancellation.abort();
+  }
+
+  close(): void {
+    this.#deadline?.cancel();
+  }
+
+  #expire(): void {
+    this.call.expire();
+    this.cancelled();
+  }
+}

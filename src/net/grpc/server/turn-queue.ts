@@ -1,0 +1,154 @@
+import { firstWhere } from "../../../base/bisect.ts";
+
+/** How long queued tasks may run in one turn of the event loop. */
+const TURN_MS = 5;
+
+/** A rest ends after so many turns, or sooner if they have much other work. */
+const REST_TURNS = 3;
+const REST_MS = 1;
+
+/** Tasks do not rest before they have run so many times as long as the other work between two of their turns. */
+const TASK_SHARE = 2;
+
+export interface Task {
+  run(): void;
+}
+
+/** The time and the event loop. A simulator has its own. */
+export interface TurnClock {
+  nowMs(): number;
+  setTimer(delayMs: number, action: () => void): { cancel(): void };
+  /** Calls `action` in the next turn of the event loop. */
+  defer(action: () => void): void;
+}
+
+const EVENT_LOOP: TurnClock = {
+  nowMs: () => performance.now(),
+  setTimer(delayMs, action) {
+    const timer = setTimeout(action, delayMs);
+    return { cancel: () => clearTimeout(timer) };
+  },
+  defer: (action) => void setImmediate(action),
+};
+
+/** The tasks of one owner. */
+interface Lane {
+  readonly tasks: Task[];
+  /** How long its tasks have run. A lane that was idle begins with the time of those that were not. */
+  usedMs: number;
+}
+
+/**
+ * Runs tasks for a few milliseconds in each turn of the event loop. Between turns the process reads its sockets and runs its
+ * timers. Without a limit, requests that arrive together would delay everything else until all of them are served.
+ *
+ * The tasks of one owner, such as a connection, run in order. The owner that has had least time is next, so one that asks for
+ * little does not wait for those that ask for much.
+ */
+export class TurnQueue {
+  readonly clock: TurnClock;
+  readonly #lanes = new WeakMap<object, Lane>();
+  /** The lanes with tasks, in the order of `usedMs`. */
+  readonly #due: Lane[] = [];
+  /** `usedMs` of the lane that ran last, before it did. */
+  #usedMs = 0;
+  #running: Lane | null = null;
+  /** When the time for tasks in this turn is over; null: no task has run in it. */
+  #endsAtMs: number | null = null;
+  #restingTurns = 0;
+  /** When tasks ran last. */
+  #leftAtMs = 0;
+  /** The last two pauses between turns with tasks. The shorter one counts: the system may have paused the whole process. */
+  #pauseMs = 0;
+  #earlierPauseMs = 0;
+  readonly #nextTurn = (): void => {
+    const pauseMs = this.clock.nowMs() - this.#leftAtMs;
+    if (this.#restingTurns > 0 && pauseMs < REST_MS) {
+      this.#restingTurns -= 1;
+      return this.clock.defer(this.#nextTurn);
+    }
+    this.#restingTurns = 0;
+    this.#endsAtMs = null;
+    if (this.#due.length === 0) return;
+    this.#earlierPauseMs = this.#pauseMs;
+    this.#pauseMs = pauseMs;
+    this.#runTasks();
+  };
+
+  constructor(clock: TurnClock = EVENT_LOOP) {
+    this.clock = clock;
+  }
+
+  /** Whether a task may run at once: no other one is queued, and there is time left in this turn. */
+  get hasTime(): boolean {
+    return this.#due.length === 0 && this.#running === null && this.clock.nowMs() < this.#turnEndsAtMs();
+  }
+
+  add(task: Task, owner: object = this): void {
+    let lane = this.#lanes.get(owner);
+    if (lane === undefined) this.#lanes.set(owner, (lane = { tasks: [], usedMs: 0 }));
+    lane.tasks.push(task);
+    if (lane.tasks.length === 1 && lane !== this.#running) this.#enter(lane);
+    this.#turnEndsAtMs();
+  }
+
+  /**
+   * Runs no more tasks in this turn and the next few, unless other work fills those. It follows bulk work, which gains nothing from long
+   * turns. A write of another client takes two or three turns at each server that it passes, and would wait in each.
+   */
+  rest(): void {
+    const startMs = this.#turnEndsAtMs() - TURN_MS;
+    const nowMs = this.clock.nowMs();
+    if (nowMs - startMs < TASK_SHARE * Math.min(this.#pauseMs, this.#earlierPauseMs)) return;
+    this.#endsAtMs = -Infinity;
+    this.#restingTurns = REST_TURNS;
+    this.#leftAtMs = nowMs;
+  }
+
+  /** Queues `work`, and settles with its outcome. */
+  run<R>(work: () => R, owner: object = this): Promise<R> {
+    return new Promise((resolve, reject) => {
+      this.add({ run: () => void Promise.try(work).then(resolve, reject) }, owner);
+    });
+  }
+
+  #enter(lane: Lane): void {
+    const due = this.#due;
+    lane.usedMs = Math.max(lane.usedMs, this.#usedMs);
+    const place = firstWhere(0, due.length, (at) => (due[at]?.usedMs ?? 0) > lane.usedMs);
+    due.splice(place, 0, lane);
+  }
+
+  /** Starts a turn if there is none, so that tasks which do not run in this one run in the next. */
+  #turnEndsAtMs(): number {
+    if (this.#endsAtMs === null) {
+      this.#endsAtMs = this.clock.nowMs() + TURN_MS;
+      this.clock.defer(this.#nextTurn);
+    }
+    return this.#endsAtMs;
+  }
+
+  #runTasks(): void {
+    for (let nowMs = this.clock.nowMs(); nowMs < this.#turnEndsAtMs();) {
+      const lane = this.#due.shift();
+      if (lane === undefined) return;
+      this.#usedMs = lane.usedMs;
+      this.#running = lane;
+      lane.tasks.shift()?.run();
+      this.#running = null;
+      const startMs = nowMs;
+      nowMs = this.clock.nowMs();
+      this.#leftAtMs = nowMs;
+      lane.usedMs += nowMs - startMs;
+      if (lane.tasks.length > 0) this.#enter(lane);
+    }
+  }
+}
+
+let lastTurn = Promise.resolve();
+
+/** Resolves for one caller in each turn of the event loop. It is for asynchronous work, whose time a TurnQueue cannot measure. */
+export function ownTurn(): Promise<void> {
+  lastTurn = lastTurn.then(() => new Promise((resolve) => setImmediate(resolve)));
+  return lastTurn;
+}

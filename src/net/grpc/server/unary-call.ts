@@ -1,0 +1,44 @@
+import type { CallEnd, CallOptions, ClientCall, ResponseHandler } from "../client/client-call.ts";
+import type { GrpcClient } from "../client/client.ts";
+import type { Content } from "../http2/stream.ts";
+import { GrpcError, STATUS } from "../status.ts";
+
+/** Gets the answer, or null if the call failed: `end.error` says how. */
+export type UnaryDone = (answer: Buffer | null, end: CallEnd) => void;
+
+/** Sends one framed message (message.ts) and waits for one. */
+export function callUnary(
+  client: GrpcClient,
+  path: string,
+  request: Content,
+  options: CallOptions,
+  done: UnaryDone,
+): ClientCall {
+  const call = client.call(path, options, new UnaryResponse(done));
+  call.send(request, true);
+  return call;
+}
+
+class UnaryResponse implements ResponseHandler {
+  readonly #done: UnaryDone;
+  #answer: Buffer | null = null;
+
+  constructor(done: UnaryDone) {
+    this.#done = done;
+  }
+
+  message(message: Buffer): void {
+    if (this.#answer !== null) throw new GrpcError(STATUS.internal, "more than one answer");
+    this.#answer = message;
+  }
+
+  ended(end: CallEnd): void {
+    if (end.error !== null) this.#done(null, end);
+    else if (this.#answer === null) this.#done(null, { ...end, error: NO_ANSWER });
+    else this.#done(this.#answer, end);
+  }
+
+  drained(): void {}
+}
+
+const NO_ANSWER = new GrpcError(STATUS.internal, "the call succeeded without an answer");

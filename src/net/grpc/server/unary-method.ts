@@ -1,0 +1,97 @@
+import { defined } from "../../../base/assert.ts";
+import { CALL_BYTES, type CallHandler, type Method, type ServerCall } from "./server-call.ts";
+import { GrpcError, STATUS } from "../status.ts";
+import type { Task, TurnQueue } from "./turn-queue.ts";
+
+/**
+ * Serves one message. It must answer with `call.send` and `call.end`, or with `call.fail`, now or later, also if the
+ * call is cancelled meanwhile. It may throw GrpcError before it returns.
+ */
+export type ServeUnary = (request: Buffer, call: ServerCall) => void;
+
+/** Returns how large the answer to a request may be expected to be, if it is made before the client has room for it. May throw GrpcError. */
+export type AnswerSize = (request: Buffer) => number;
+
+/**
+ * Returns a method that takes one message and answers with one. With a queue, the request is served when there is room and it is its
+ * turn; without, as soon as it has arrived. A method that waits for other calls of its server must be `streaming`.
+ */
+export function unary(
+  serve: ServeUnary,
+  queue: TurnQueue | null = null,
+  answerSize: AnswerSize | null = null,
+): Method {
+  return (call) => new UnaryCall(call, serve, queue, answerSize);
+}
+
+const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
+
+class UnaryCall implements CallHandler, Task {
+  readonly #call: ServerCall;
+  readonly #serve: ServeUnary;
+  readonly #queue: TurnQueue | null;
+  /** Counted in the memory of the connection: the client may never end the call, and then it is never served. */
+  #request: Buffer | null = null;
+
+  readonly #answerSize: AnswerSize | null;
+  #waitsForRoom = false;
+
+  constructor(call: ServerCall, serve: ServeUnary, queue: TurnQueue | null, answerSize: AnswerSize | null) {
+    this.#call = call;
+    this.#serve = serve;
+    this.#queue = queue;
+    this.#answerSize = answerSize;
+    if (queue !== null) call.keepArrival();
+  }
+
+  get isUnary(): boolean {
+    return true;
+  }
+
+  message(message: Buffer): void {
+    if (this.#request !== null) throw new GrpcError(STATUS.internal, "more than one request message");
+    this.#request = message;
+    this.#call.hold(message.length);
+    // Some clients need a window even to say that nothing follows.
+    this.#call.allowMore();
+  }
+
+  ended(): void {
+    if (this.#request === null) throw new GrpcError(STATUS.internal, "no request message");
+    const call = this.#call;
+    const queue = this.#queue;
+    const bytes = CALL_BYTES + this.#request.length + (this.#answerSize?.(this.#request) ?? 0);
+    call.beginWork();
+    if (queue === null) return this.run();
+    this.#waitsForRoom = !call.claim(bytes, () => {
+      this.#waitsForRoom = false;
+      queue.add(this, call.connection);
+    });
+    if (this.#waitsForRoom) return;
+    if (queue.hasTime) this.run();
+    else queue.add(this, call.connection);
+  }
+
+  /** Serves the request. */
+  run(): void {
+    const call = this.#call;
+    const request = defined(this.#request, "a request is served once");
+    this.#request = null;
+    call.hold(-request.length);
+    try {
+      // The client may have given up while the request was queued.
+      if (call.isOver || call.remainingMs === 0)
+        throw new GrpcError(STATUS.deadlineExceeded, "the deadline passed before the request was served");
+      this.#serve(request, call);
+    } catch (error) {
+      if (!(error instanceof GrpcError)) throw error;
+      call.fail(error);
+    }
+  }
+
+  cancelled(): void {
+    if (this.#waitsForRoom) this.#call.fail(CANCELLED);
+  }
+
+  drained(): void {}
+}

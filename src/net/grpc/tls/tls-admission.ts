@@ -1,0 +1,93 @@
+/** What a certificate needs besides the signature of a trusted CA. */
+import type { X509Certificate } from "node:crypto";
+import { readFileSync, statSync } from "node:fs";
+import { isIP } from "node:net";
+import { describeError, RaftKvError } from "../../../base/errors.ts";
+import type { Chain } from "./tls-chain.ts";
+import { fieldsOf, revokedSerials, serialKey, type RevokedSerials } from "./tls-der.ts";
+
+/** A certificate must have one of these names, unless there are none. */
+export interface AllowedNames {
+  readonly commonNames: readonly string[];
+  /** Host names and IP addresses. Only the subject alternative names count. */
+  readonly hosts: readonly string[];
+}
+
+/** Returns why a certificate is refused; null: it is not. */
+export function nameRefusal(certificate: X509Certificate, names: AllowedNames | undefined): string | null {
+  if (names === undefined || names.commonNames.length + names.hosts.length === 0) return null;
+  // Of several common names, Go takes the last.
+  const commonName = [certificate.toLegacyObject().subject?.CN ?? ""].flat().at(-1) ?? "";
+  const isAllowed =
+    names.commonNames.includes(commonName) || names.hosts.some((host) => isForHost(certificate, host));
+  return isAllowed ? null : `the certificate of ${JSON.stringify(commonName)} has none of the allowed names`;
+}
+
+/** Returns whether a certificate is valid for a name or an IP address. */
+export function isForHost(certificate: X509Certificate, host: string): boolean {
+  const address = host.replace(/^\[(.*)\]$/, "$1");
+  if (isIP(address) !== 0) return certificate.checkIP(address) !== undefined;
+  // To the TLS library, a leading dot means any subdomain.
+  if (host.startsWith(".")) return false;
+  const options = { subject: "never", partialWildcards: false } as const;
+  return certificate.checkHost(host.replace(/\.$/, ""), options) !== undefined;
+}
+
+/**
+ * A file of revoked certificates. Each handshake uses its present content. As in etcd, only the serial number of a leaf counts,
+ * the expiry of a list does not, and nobody is admitted while the file cannot be read.
+ *
+ * A CA is revoked only by a list of its own issuer, and a root by none: many tools give the first leaf the serial number of its CA.
+ */
+export class RevocationList {
+  readonly #path: string;
+  #version = "";
+  #lists: readonly RevokedSerials[] = [];
+
+  /** Throws RaftKvError "failedPrecondition" if the file cannot be used. */
+  constructor(path: string) {
+    this.#path = path;
+    try {
+      this.#read();
+    } catch (error) {
+      const what = `${path} cannot be used for TLS: ${describeError(error)}`;
+      throw new RaftKvError("failedPrecondition", what, { cause: error });
+    }
+  }
+
+  /** Returns why a certificate is refused, for itself or for one of its issuers; null: it is not. */
+  refusal(chain: Chain): string | null {
+    try {
+      this.#read();
+    } catch {
+      return "the server cannot read its certificate revocation list";
+    }
+    const revoked = chain.find((each, at) => this.#lists.some((list) => isRevoked(each, at === 0, list)));
+    return revoked === undefined
+      ? null
+      : `the certificate with the serial number ${revoked.serialNumber} is revoked`;
+  }
+
+  #read(): void {
+    const { ino, size, ctimeMs } = statSync(this.#path);
+    const version = `${ino} ${size} ${ctimeMs}`;
+    if (version === this.#version) return;
+    this.#lists = revokedSerials(readFileSync(this.#path));
+    this.#version = version;
+  }
+}
+
+function isRevoked(
+  certificate: X509Certificate,
+  isLeaf: boolean,
+  { issuer, serials }: RevokedSerials,
+): boolean {
+  if (!serials.has(serialKey(certificate.serialNumber))) return false;
+  if (isLeaf) return true;
+  try {
+    const isRoot = certificate.subject === certificate.issuer && certificate.verify(certificate.publicKey);
+    return !isRoot && fieldsOf(certificate).issuer === issuer;
+  } catch {
+    return true;
+  }
+}

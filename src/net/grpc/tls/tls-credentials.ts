@@ -1,0 +1,128 @@
+import { createPrivateKey, X509Certificate } from "node:crypto";
+import { readFileSync } from "node:fs";
+import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
+import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { HOW_TO_ALLOW_SIGNATURES } from "../socket-problem.ts";
+import type { Chain } from "./tls-chain.ts";
+import { forbidsSignatures } from "./tls-der.ts";
+
+/** The paths of PEM files. */
+export interface TlsFiles {
+  /** The certificate of this process, followed by intermediate ones; null: it has none, and connects without. */
+  readonly cert: string | null;
+  /** The private key of `cert`. */
+  readonly key: string | null;
+  /** The CAs that sign the certificates of others. */
+  readonly ca: string;
+}
+
+/** Default: TLS 1.2 and later, with the ciphers of the runtime. `ciphers` concerns only TLS 1.2. */
+export type TlsProtocol = Pick<SecureContextOptions, "minVersion" | "maxVersion" | "ciphers" | "ecdhCurve">;
+
+/** How long new files may stay unnoticed. */
+const READ_INTERVAL_MS = 1000;
+
+const PEM_CERTIFICATES = /^-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----/gm;
+
+/**
+ * The certificate of this process and the CAs that it trusts. New connections use the present content of the files, so
+ * renewed certificates and CAs need no restart.
+ */
+export class TlsCredentials {
+  readonly #files: TlsFiles;
+  readonly #onProblem: (message: string) => void;
+  readonly #protocol: TlsProtocol;
+  #texts: readonly string[];
+  #context: SecureContext;
+  /** null: nothing has needed them yet. */
+  #trusted: Chain | null = null;
+  #nextReadAtMs: number;
+  /** How often in a row the files could not be used. */
+  #failures = 0;
+
+  /**
+   * Throws RaftKvError "failedPrecondition" if the files cannot be used. If that happens to later versions of them, the last
+   * good ones stay in use, and `onProblem` is called.
+   */
+  constructor(files: TlsFiles, onProblem: (message: string) => void, protocol: TlsProtocol = {}) {
+    this.#files = files;
+    this.#protocol = protocol;
+    this.#onProblem = onProblem;
+    this.#texts = readTexts(files);
+    this.#context = contextOf(files, this.#texts, protocol);
+    this.#nextReadAtMs = performance.now() + READ_INTERVAL_MS;
+  }
+
+  /** What a new connection needs. */
+  get context(): SecureContext {
+    if (performance.now() >= this.#nextReadAtMs) this.#readAgain();
+    return this.#context;
+  }
+
+  /** The CAs of `context`. */
+  get trusted(): Chain {
+    this.#trusted ??= (this.#texts[0]?.match(PEM_CERTIFICATES) ?? []).flatMap(readable);
+    return this.#trusted;
+  }
+
+  #readAgain(): void {
+    this.#nextReadAtMs = performance.now() + READ_INTERVAL_MS;
+    try {
+      const texts = readTexts(this.#files);
+      if (texts.some((text, at) => text !== this.#texts[at])) {
+        this.#context = contextOf(this.#files, texts, this.#protocol);
+        this.#texts = texts;
+        this.#trusted = null;
+      }
+      this.#failures = 0;
+    } catch (error) {
+      this.#failures += 1;
+      // Once may happen: the certificate was replaced a moment before its key.
+      if (this.#failures === 2) this.#onProblem(describeError(error));
+    }
+  }
+}
+
+/** Returns the texts of ca, cert and key. */
+function readTexts({ ca, cert, key }: TlsFiles): readonly string[] {
+  return [ca, cert, key].map((path) => (path === null ? "" : usable(path, () => readFileSync(path, "utf8"))));
+}
+
+/** Checks the texts one by one: the errors of `createSecureContext` name no file. */
+function contextOf(
+  files: TlsFiles,
+  [ca = "", cert = "", key = ""]: readonly string[],
+  protocol: TlsProtocol,
+): SecureContext {
+  usable(files.ca, () => new X509Certificate(ca));
+  // Every certificate in the file is trusted, also an intermediate CA without its root.
+  const options = { ca, allowPartialTrustChain: true, minVersion: "TLSv1.2", ...protocol } as const;
+  if (files.cert === null || files.key === null) return createSecureContext(options);
+  const certificate = usable(files.cert, () => new X509Certificate(cert));
+  const privateKey = usable(files.key, () => createPrivateKey(key));
+  if (!certificate.checkPrivateKey(privateKey)) {
+    throw new RaftKvError("failedPrecondition", `${files.key} is not the key of ${files.cert}`);
+  }
+  // The TLS library serves with such a certificate only if it is for RSA.
+  if (privateKey.asymmetricKeyType !== "rsa" && usable(files.cert, () => forbidsSignatures(certificate))) {
+    throw new RaftKvError("failedPrecondition", `${files.cert} cannot be used: ${HOW_TO_ALLOW_SIGNATURES}`);
+  }
+  return usable(files.cert, () => createSecureContext({ ...options, cert, key }));
+}
+
+function readable(pem: string): Chain {
+  try {
+    return [new X509Certificate(pem)];
+  } catch {
+    return [];
+  }
+}
+
+function usable<T>(path: string, use: () => T): T {
+  try {
+    return use();
+  } catch (error) {
+    const what = `${path} cannot be used for TLS: ${describeError(error)}`;
+    throw new RaftKvError("failedPrecondition", what, { cause: error });
+  }
+}

@@ -1,0 +1,209 @@
+/** Ports with TLS. */
+import type { X509Certificate } from "node:crypto";
+import type { DetailedPeerCertificate } from "node:tls";
+import type { Socket, SocketHandler, TCPSocketListener, TLSOptions, TLSUpgradeOptions } from "bun";
+import { listenTcp, raise, TcpSocket, type ByteStream } from "../tcp-socket.ts";
+import { nameRefusal, type AllowedNames, type RevocationList } from "./tls-admission.ts";
+import { presentedChain, verifiedChain, type Chain } from "./tls-chain.ts";
+import type { TlsCredentials } from "./tls-credentials.ts";
+import { TurnQueue } from "../server/turn-queue.ts";
+
+export interface ServerTls {
+  readonly credentials: TlsCredentials;
+  /** Serve only clients with a certificate of a trusted CA. */
+  readonly needsClientCertificate: boolean;
+  /** Serve clients without TLS, too. */
+  readonly allowsPlain: boolean;
+  /** With `needsClientCertificate`. Default: any. */
+  readonly allowedNames?: AllowedNames | undefined;
+  /** With `needsClientCertificate`. Default: none. */
+  readonly revoked?: RevocationList | undefined;
+  /** With `needsClientCertificate`: returns why a certificate is refused from an IP address; null: it is not. Must not reject. */
+  readonly sourceRefusal?:
+    ((certificate: X509Certificate, address: string) => Promise<string | null>) | undefined;
+}
+
+/** The first byte of a connection with TLS. No other protocol that we serve begins like this. */
+export const TLS_START = 0x16;
+
+const PROTOCOLS = Buffer.from("\x02h2\x08http/1.1", "latin1");
+
+/** A ClientHello takes about 2 KB, and its client then waits for the answer. */
+const MAX_HELLO_BYTES = 16_384;
+
+/** A thousand handshakes that arrived together delayed heartbeats by 160 ms, and beginning one needs no certificate. */
+const handshakes = new TurnQueue();
+
+/** The bytes of connections whose handshake is queued. */
+const hellos = new WeakMap<TcpSocket, Buffer>();
+
+/** Enough for the headers of a first request, whose answer tells the client why it is refused. */
+const MAX_REFUSED_BYTES = 4096;
+
+const refused = new TurnQueue();
+
+/** How many bytes refused connections have sent. */
+const refusedBytes = new WeakMap<TcpSocket, number>();
+
+/** What connections have sent while their source is checked. They are paused, so it is little. */
+const held = new WeakMap<TcpSocket, Buffer[]>();
+
+/** Like `listenTcp`, but the connections use TLS, or are refused. */
+export function listenTls(
+  host: string,
+  port: number,
+  accept: (socket: ByteStream) => void,
+  tls: ServerTls,
+): TCPSocketListener {
+  const acceptUnproven = (socket: TcpSocket): void => {
+    socket.refusal = "the TLS handshake is not complete";
+    accept(socket);
+  };
+  return listenTcp(host, port, acceptUnproven, (plain) => {
+    const encrypted = tlsHandler(plain, tls);
+    return {
+      ...plain,
+      data(socket, bytes) {
+        const { data: connection } = socket;
+        if (connection.hasBegun) return deliver(connection, bytes);
+        if (bytes[0] === TLS_START || hellos.has(connection)) {
+          return queueHandshake(connection, bytes, (hello) => startTls(socket, hello, tls, encrypted));
+        }
+        connection.hasBegun = true;
+        connection.refusal = tls.allowsPlain ? null : "this port accepts only connections with TLS";
+        deliver(connection, bytes);
+      },
+    };
+  });
+}
+
+/** Passes received bytes on. Refused connections get few, and in turns: malformed frames on 200 of them stopped a leader for 3 s. */
+function deliver(connection: TcpSocket, bytes: Buffer): void {
+  if (connection.refusal === null) return void connection.emit("data", bytes);
+  const waiting = held.get(connection);
+  if (waiting !== undefined) return void waiting.push(Buffer.from(bytes));
+  const before = refusedBytes.get(connection) ?? 0;
+  if (before >= MAX_REFUSED_BYTES) return;
+  refusedBytes.set(connection, before + bytes.length);
+  const start = Buffer.from(bytes.subarray(0, MAX_REFUSED_BYTES - before));
+  refused.add({
+    run() {
+      if (!connection.destroyed) connection.emit("data", start);
+    },
+  });
+}
+
+/** Collects the first bytes of a connection, and calls `start` with them when it is the connection's turn. */
+function queueHandshake(connection: TcpSocket, bytes: Buffer, start: (hello: Buffer) => void): void {
+  const earlier = hellos.get(connection);
+  const hello = earlier === undefined ? bytes : Buffer.concat([earlier, bytes]);
+  if (hello.length > MAX_HELLO_BYTES) return connection.destroy();
+  hellos.set(connection, hello);
+  if (earlier !== undefined) return;
+  handshakes.add({
+    run() {
+      connection.hasBegun = true;
+      if (!connection.destroyed) start(hellos.get(connection) ?? hello);
+      hellos.delete(connection);
+    },
+  });
+}
+
+/**
+ * Each connection is upgraded by itself, so it uses the newest certificates. With 64 callers, a call takes about 1 µs more
+ * of CPU time than without TLS, and 2 to 4 µs more with `node:tls`.
+ */
+function startTls(
+  socket: Socket<TcpSocket>,
+  firstBytes: Buffer,
+  { credentials, needsClientCertificate }: ServerTls,
+  handler: SocketHandler<TcpSocket>,
+): void {
+  const { data: connection } = socket;
+  const tls = {
+    secureContext: credentials.context.context,
+    ALPNProtocols: PROTOCOLS,
+    requestCert: needsClientCertificate,
+    // We refuse these clients ourselves, with a message. Bun would just close the connection.
+    rejectUnauthorized: false,
+  };
+  // `node:tls` uses `secureContext`, `isServer` and `initialData`, too. The types of Bun do not have them.
+  const options = { tls: tls as TLSOptions, isServer: true, initialData: firstBytes, data: connection };
+  const upgrade: TLSUpgradeOptions<TcpSocket> = { ...options, socket: handler };
+  const [encrypted, decrypted] = socket.upgradeTLS(upgrade);
+  connection.secured(decrypted);
+  // It still reports what arrives, encrypted. Nothing listens to that.
+  encrypted.data = new TcpSocket(encrypted);
+  encrypted.data.hasBegun = true;
+}
+
+function tlsHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHandler<TcpSocket> {
+  return {
+    ...plain,
+    open() {},
+    data: ({ data }, bytes) => deliver(data, bytes),
+    handshake(socket, isComplete, error) {
+      if (isComplete) admit(socket, tls);
+      else if (error !== null && !hasLeft(error)) socket.data.emit("error", error);
+    },
+    error(socket, error) {
+      // The peer has broken the protocol. Anything else was thrown by one of the other functions.
+      if ("code" in error && error.code === "EPROTO") socket.data.emit("error", error);
+      else setImmediate(() => raise(error));
+    },
+  };
+}
+
+/** Healthy clients also leave during a handshake, as kube-apiserver does at its start. One that objects to something sends an alert. */
+function hasLeft(error: Error): boolean {
+  return "code" in error && error.code === "ECONNRESET";
+}
+
+/** Decides whether a connection is served. Its bytes wait until that is known. */
+function admit(socket: Socket<TcpSocket>, tls: ServerTls): void {
+  const { data: connection } = socket;
+  if (!tls.needsClientCertificate) return void (connection.refusal = null);
+  const certificate = admittedCertificate(socket, tls);
+  if (typeof certificate === "string")
+    return void (connection.refusal = `this port needs a client certificate: ${certificate}`);
+  connection.certificate = certificate;
+  // A Unix socket has no source address.
+  if (tls.sourceRefusal === undefined || connection.localPath !== null)
+    return void (connection.refusal = null);
+  const waiting: Buffer[] = [];
+  held.set(connection, waiting);
+  connection.pause();
+  const release = (verdict: string | null): void => {
+    held.delete(connection);
+    connection.refusal = verdict;
+    connection.resume();
+    for (const bytes of waiting) if (!connection.destroyed) deliver(connection, bytes);
+  };
+  void tls.sourceRefusal(certificate, connection.remoteAddress ?? "").then(release);
+}
+
+/** Returns the certificate of a client that is admitted, or why it is refused. */
+function admittedCertificate(socket: Socket<TcpSocket>, tls: ServerTls): X509Certificate | string {
+  const certificate = socket.getPeerX509Certificate();
+  if (certificate === undefined) return "there was none";
+  const verified = socket.authorized
+    ? null
+    : verifiedChain(chainOf(socket), tls.credentials.trusted, "client");
+  if (typeof verified === "string") return verified;
+  // A resumed session keeps the verdict of its first handshake.
+  if (Date.parse(certificate.validTo) < Date.now()) return "certificate has expired";
+  return (
+    nameRefusal(certificate, tls.allowedNames) ??
+    tls.revoked?.refusal(verified ?? chainOf(socket)) ??
+    certificate
+  );
+}
+
+interface WithChain {
+  getPeerCertificate(isAbbreviated: false): DetailedPeerCertificate | undefined;
+}
+
+function chainOf(socket: Socket<TcpSocket>): Chain {
+  // `node:tls` uses the parameter, too. The types of Bun do not have it.
+  return presentedChain((socket as unknown as WithChain).getPeerCertificate(false));
+}

@@ -1,0 +1,329 @@
+/**
+ * Creates a cluster whose servers are started one by one, on one or several machines, with `--bootstrap --peers ...`.
+ *
+ *   1. A server without files listens on its port and waits.
+ *   2. The server with the lowest id polls the others until all of them are waiting. Then it draws an id for the new
+ *      cluster and sends it to each of them, once.
+ *   3. A server that receives the id copies the secret of the sender (shared-secret.ts), creates its files and starts.
+ *   4. The server with the lowest id creates its own files last, and starts.
+ *
+ * The servers are started with the same flags after every reboot. A server that has lost its disk must not come back
+ * as a new one, because it has forgotten its votes and the entries that it acknowledged (P9). It cannot: the id of the
+ * cluster is sent only once. The server finds the cluster running and stops with an error that names --rejoin.
+ *
+ * A majority of waiting servers is not enough. Suppose that A and C had created the cluster and acknowledged writes, A has lost
+ * its disk, C is unreachable, and B starts for the first time. A and B see exactly what they see in a new cluster whose C is late.
+ * They would create a second, empty cluster at the same addresses. Only C can tell them that it has no data.
+ *
+ * A server that is killed during steps 2 to 4, which take milliseconds, may miss the id. It needs --rejoin as well.
+ * If all servers have lost their disks, the flags create another, empty cluster. It has a new id, so that servers that
+ * joined the old cluster later do not mix with it (P10).
+ */
+import { defined } from "../../base/assert.ts";
+import { describeError, RaftKvError } from "../../base/errors.ts";
+import { formatPeers } from "../../base/config/peers.ts";
+import { pause } from "../../engine/node/clock.ts";
+import { createLogger, type Logger } from "../../base/observability/logger.ts";
+import type { Configuration } from "../../engine/raft/configuration.ts";
+import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import { createClusterSecret } from "../../auth/cluster-secret.ts";
+import { serverCredentials } from "../../auth/identity.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
+import type { Handlers } from "../../api/rpc-server.ts";
+import type { BootstrapArgs, ServerStatus } from "../../net/wire/wire.ts";
+import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
+import {
+  readBumpedBackup,
+  restoredBeginning,
+  UNBUMPED_RISK,
+} from "../../engine/storage/recovery/restored-state.ts";
+import { isServerData, serverFiles } from "../../engine/storage/server-files.ts";
+import { createServerStore, eraseServer, type Beginning } from "../../engine/storage/server-storage.ts";
+import type { Identity, SnapshotContent } from "../../engine/storage/storage.ts";
+import { askStatus } from "../../net/probe.ts";
+import { loggedProgress } from "./import-progress.ts";
+import { holdingPort, usesLongIds, type NewServer } from "./new-server.ts";
+import { MIN_VOTERS } from "./rejoin.ts";
+import { fetchSecret } from "../shared-secret.ts";
+import { randomId, systemClock } from "../system.ts";
+import { NEW_LONG_IDS } from "../../engine/storage/member-ids.ts";
+import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
+
+const STATUS_TIMEOUT_MS = 1000;
+const CREATE_TIMEOUT_MS = 10_000;
+const POLL_MS = 50;
+const LOG_INTERVAL_MS = 5000;
+
+const WHY_ALL =
+  "A new cluster needs all its members once, because one that does not answer may have the data of an existing cluster. " +
+  "Start them, or leave them out of the first members and add them later";
+
+/** What the first members must agree on besides their addresses. */
+export interface Origin {
+  /** Tells clusters with the same addresses apart; null: none. */
+  readonly token: string | null;
+  /** The backup whose data the cluster begins with; null: it is empty. */
+  readonly backupPath: string | null;
+  /** What is added to the revision of the backup. */
+  readonly bump: number;
+}
+
+const EMPTY_ORIGIN: Origin = { token: null, backupPath: null, bump: 0 };
+
+/** A cluster that is to be created. */
+export interface NewCluster {
+  /** Ascending by id. */
+  readonly members: Configuration;
+  /** Default: no token and no backup. */
+  readonly origin?: Origin;
+  /** Default: a random one. */
+  readonly clusterId?: string;
+  /** For errors: the flags that must be the same at all members. */
+  readonly sharedFlags: string;
+  /** For errors: returns how to replace a member of the cluster that has lost its disk. */
+  readonly howToReplace: (clusterId: string) => string;
+}
+
+/**
+ * Creates the server's files as soon as all members are running, this server among them.
+ * Rejects with RaftKvError: "failedPrecondition" when the cluster is running without this server or a server was
+ * started with other flags; "unavailable" when `stop` is aborted; "io" when the port is in use or a file cannot be
+ * written; "diskFull".
+ */
+export async function bootstrap(server: NewServer, cluster: NewCluster, stop: AbortSignal): Promise<void> {
+  await checkDisk(server);
+  const { origin: { backupPath: path, bump } = EMPTY_ORIGIN, clusterId = randomId() } = cluster;
+  const log = createLogger("server", String(server.id));
+  await using backup =
+    path === null ? null : await readBumpedBackup(server.fs, path, bump, loggedProgress(log));
+  const waiting = new WaitingServer(server, cluster, backup);
+  await holdingPort(
+    server,
+    () => waiting.untilCreated(stop, clusterId),
+    waiting.handlers(),
+    () => waiting.whyWaiting,
+  );
+  if (backup === null) return;
+  const { size: keys, revision } = backup.state.store;
+  log.info("restored a backup", { path, keys, revision });
+  if (bump === 0) log.warn(UNBUMPED_RISK);
+}
+
+/** The segments of a failed restore would fill the disk, and make the next attempt refuse the directory. */
+async function createOrLeaveNothing(
+  { fs, stateDirectory, id }: NewServer,
+  identity: Identity,
+  beginning: Beginning,
+): Promise<void> {
+  const { directory, stateFile } = serverFiles(stateDirectory, id);
+  const wasEmpty = !((await fs.listDirectory(directory)) ?? []).some(isServerData);
+  try {
+    await createServerStore(fs, stateDirectory, identity, beginning);
+  } catch (error) {
+    if (wasEmpty && !fs.exists(stateFile)) await eraseServer(fs, stateDirectory, id).catch(() => {});
+    throw error;
+  }
+}
+
+/** A server that cannot write must fail now: once the others have created the cluster, it could not join them. */
+async function checkDisk({ fs, stateDirectory, id }: NewServer): Promise<void> {
+  const { stateFileTemporary } = serverFiles(stateDirectory, id);
+  await makeDirectoryDurably(fs, stateDirectory);
+  await fs.writeFile(stateFileTemporary, Buffer.alloc(4096));
+  await fs.syncFile(stateFileTemporary);
+  await fs.removeFile(stateFileTemporary);
+}
+
+/** Returns the other members that are not waiting for the new cluster. */
+export async function absentMembers(
+  { id: ownId, addresses }: NewServer,
+  members: Configuration,
+): Promise<readonly { readonly id: ServerId; readonly why: string }[]> {
+  const ask = async (member: Member): Promise<string | null> => {
+    const address = addresses.reached(member);
+    const status = await askStatus(address, STATUS_TIMEOUT_MS);
+    if (status instanceof RaftKvError)
+      return `${address} does not respond (${status.message.replace(`${address}: `, "")})`;
+    return status.clusterId === "" ? null : `${address} already runs cluster ${status.clusterId}`;
+  };
+  const others = members.filter(({ id }) => id !== ownId);
+  const reasons = await Promise.all(others.map(ask));
+  return others.flatMap(({ id }, at) => (typeof reasons[at] === "string" ? [{ id, why: reasons[at] }] : []));
+}
+
+type DrawnIds = Omit<BootstrapArgs, "peers">;
+
+class WaitingServer {
+  readonly #server: NewServer;
+  readonly #members: Configuration;
+  readonly #cluster: NewCluster;
+  readonly #backup: SnapshotContent | null;
+  /** The members and their origin, as text. */
+  readonly #peers: string;
+  readonly #log: Logger;
+  /** null until the id of the cluster is known. */
+  #creation: Promise<void> | null = null;
+  /** As of the last log line. */
+  #absent: readonly string[] = [];
+
+  constructor(server: NewServer, cluster: NewCluster, backup: SnapshotContent | null) {
+    const { members, origin: { token, bump } = EMPTY_ORIGIN } = cluster;
+    this.#server = server;
+    this.#members = members;
+    this.#peers = [
+      formatPeers(members),
+      ...(token === null ? [] : [`token ${token}`]),
+      ...(backup === null ? [] : [`snapshot ${backup.info.position.index}/${backup.info.checksum}`]),
+      ...(bump === 0 ? [] : [`--bump-revision ${bump}`]),
+      // 08cada9 keeps the key of the backup, so it would begin with another state.
+      ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
+    ].join(", ");
+    this.#cluster = cluster;
+    this.#backup = backup;
+    this.#log = createLogger("server", String(server.id));
+  }
+
+  async untilCreated(stop: AbortSignal, clusterId: string): Promise<void> {
+    const { id, addresses } = this.#server;
+    const isLowest = this.#members[0]?.id === id;
+    // When the server with the lowest id runs the cluster, it has sent the id to all others. The others prove nothing:
+    // they may have received the id a moment before this server.
+    const polled = isLowest ? this.#members.slice(1) : this.#members.slice(0, 1);
+    let logAtMs = systemClock.nowMs();
+    for (;;) {
+      const answers = await Promise.all(
+        polled.map(async (member) => {
+          return { member, status: await askStatus(addresses.reached(member), STATUS_TIMEOUT_MS) };
+        }),
+      );
+      if (this.#creation !== null) return this.#creation;
+      const missing = answers.filter(({ member, status }) => !this.#isWaiting(member, status));
+      if (isLowest && missing.length === 0) {
+        const hasLongIds = answers.every(
+          ({ status }) => !(status instanceof RaftKvError) && usesLongIds(status),
+        );
+        return this.#createCluster(polled, { clusterId, hasLongIds });
+      }
+      if (stop.aborted) throw new RaftKvError("unavailable", "stopped before the cluster was created");
+      if (systemClock.nowMs() >= logAtMs) {
+        void this.#logAbsent(stop);
+        logAtMs += LOG_INTERVAL_MS;
+      }
+      await pause(systemClock, POLL_MS);
+    }
+  }
+
+  get whyWaiting(): string {
+    const absent = this.#absent.length === 0 ? "" : `: ${this.#absent.join("; ")}`;
+    return `waits for the other members of a new cluster${absent}. ${WHY_ALL}`;
+  }
+
+  async #logAbsent(stop: AbortSignal): Promise<void> {
+    const absent = await absentMembers(this.#server, this.#members);
+    this.#absent = absent.map(({ id, why }) => `server ${id} at ${why}`);
+    if (absent.length === 0 || this.#creation !== null || stop.aborted) return;
+    this.#log.warn(`waiting for other servers to create the cluster. ${WHY_ALL}`, {
+      servers: absent.map(({ id }) => id),
+      reasons: absent.map(({ why }) => why),
+    });
+  }
+
+  /** Returns false if the server does not answer. Throws if it is not a waiting server of the same cluster. */
+  #isWaiting(member: Member, status: ServerStatus | RaftKvError): boolean {
+    if (status instanceof RaftKvError) return false;
+    const { id, clusterId, peers } = status;
+    const address = this.#server.addresses.reached(member);
+    if (id !== member.id) throw this.#refusal(`server ${id}, not server ${member.id}, runs at ${address}`);
+    if (clusterId !== "") throw this.#refusal(this.#missedCluster(clusterId, address));
+    const flags = this.#cluster.sharedFlags;
+    if (peers !== this.#peers) throw this.#refusal(`server ${id} was started with other ${flags}: ${peers}`);
+    return true;
+  }
+
+  #missedCluster(clusterId: string, address: string): string {
+    const count = this.#members.length;
+    const lostDisk = `if its disk was lost, ${this.#cluster.howToReplace(clusterId)}`;
+    return [
+      `cluster ${clusterId} is running at ${address}, but this server has no files`,
+      ...(count < MIN_VOTERS ? [] : [lostDisk]),
+      "if the cluster has never been used, move the files of all its servers away and start them again",
+    ].join("; ");
+  }
+
+  async #createCluster(others: Configuration, drawn: DrawnIds): Promise<void> {
+    const { clusterId } = drawn;
+    createClusterSecret(this.#server.secretPath);
+    this.#log.info("creating the cluster", { clusterId, servers: this.#members.map(({ id }) => id) });
+    await Promise.all(others.map((member) => this.#sendClusterId(member, drawn)));
+    return this.#create(drawn);
+  }
+
+  /**
+   * Repeats only a call that has certainly not arrived, as on a busy machine: a server that receives the id twice could
+   * have lost its disk in between.
+   */
+  async #sendClusterId(member: Member, drawn: DrawnIds): Promise<void> {
+    const client = new RpcClient("KeyValueStore", this.#server.addresses.reached(member), serverCredentials);
+    const deadlineMs = systemClock.nowMs() + CREATE_TIMEOUT_MS;
+    try {
+      for (;;) {
+        const error = await client
+          .call("Bootstrap", { ...drawn, peers: this.#peers }, CREATE_TIMEOUT_MS)
+          .then(
+            () => null,
+            (reason: unknown) => reason,
+          );
+        if (error === null) return;
+        const hasNotArrived = error instanceof RaftKvError && error.code === "unavailable";
+        if (!hasNotArrived || systemClock.nowMs() >= deadlineMs) {
+          const fields = { id: member.id, error: describeError(error) };
+          return this.#log.warn("a server may have missed the id of the new cluster", fields);
+        }
+        await pause(systemClock, POLL_MS);
+      }
+    } finally {
+      client.close();
+    }
+  }
+
+  #create({ clusterId, hasLongIds }: DrawnIds): Promise<void> {
+    const { id, addresses } = this.#server;
+    const lowest = defined(this.#members[0], "a cluster has members");
+    const identity = {
+      clusterId,
+      serverId: id,
+      members: this.#members,
+      ...(hasLongIds ? { longIds: NEW_LONG_IDS } : {}),
+    };
+    const beginning = this.#backup === null ? {} : restoredBeginning(this.#backup, identity);
+    this.#creation = fetchSecret(this.#server, addresses.reached(lowest)).then(() =>
+      createOrLeaveNothing(this.#server, identity, beginning),
+    );
+    return this.#creation;
+  }
+
+  handlers(): Pick<Handlers<"KeyValueStore">, "Status" | "CheckPeer" | "Bootstrap"> {
+    const { id, secretPath } = this.#server;
+    return {
+      CheckPeer: async () => ({ secretPath }),
+      Status: async () => ({
+        id,
+        role: "waiting",
+        peers: this.#peers,
+        pid: process.pid,
+        supportedVersion: SUPPORTED_VERSION,
+      }),
+      Bootstrap: async ({ peers, ...drawn }) => {
+        if (this.#creation !== null || peers !== this.#peers) {
+          throw this.#refusal("it has received an id already, or was started with other --peers");
+        }
+        await this.#create(drawn);
+        return { success: true };
+      },
+    };
+  }
+
+  #refusal(why: string): RaftKvError {
+    return new RaftKvError("failedPrecondition", `server ${this.#server.id} cannot bootstrap: ${why}`);
+  }
+}

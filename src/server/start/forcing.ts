@@ -1,0 +1,82 @@
+/** What --force-new-cluster (client/forcing.ts) means for the start of the survivor, and for members that it has left behind. */
+import { RaftKvError } from "../../base/errors.ts";
+import { createLogger } from "../../base/observability/logger.ts";
+import { pause } from "../../engine/node/clock.ts";
+import type { Node } from "../../engine/node/node.ts";
+import type { Member } from "../../engine/raft/entry.ts";
+import { serverFiles } from "../../engine/storage/server-files.ts";
+import { probe } from "../../net/probe.ts";
+import { ForceMark, forceNewCluster, type ForcedStart } from "../../client/forcing.ts";
+import { checkPeer } from "../../api/peer/peer-check.ts";
+import type { Addresses } from "../../client/addresses.ts";
+import { createServer, type Creation } from "./creation.ts";
+import type { NewServer } from "./new-server.ts";
+import { systemClock } from "../system.ts";
+
+const POLL_MS = 1000;
+/** A leader asks at every so many polls. */
+const LEADER_POLLS = 5;
+const STATUS_TIMEOUT_MS = 1000;
+
+/** These begin with an empty directory. A conversion of other files has data to survive with. */
+const WITHOUT_OWN_DATA: ReadonlySet<Creation["kind"]> = new Set(["bootstrap", "join", "rejoin"]);
+
+/** Prepares the files for a start with --force-new-cluster. Rejects as createServer and forceNewCluster. */
+export async function createOrForce(
+  server: NewServer,
+  creation: Creation | null,
+  { bump }: ForcedStart,
+  stop: AbortSignal,
+): Promise<void> {
+  const { fs, stateDirectory, id } = server;
+  const log = createLogger("server", String(id));
+  const mark = new ForceMark(fs, stateDirectory, id);
+  const bringsNoData = creation !== null && WITHOUT_OWN_DATA.has(creation.kind);
+  if (bringsNoData && !fs.exists(serverFiles(stateDirectory, id).stateFile)) {
+    // The flags of a new member may be a copy of the survivor's.
+    log.warn(`--force-new-cluster is ignored, because ${stateDirectory} has no data`);
+    await mark.set();
+    return createServer(server, creation, stop);
+  }
+  if (creation !== null) await createServer(server, creation, stop);
+  if (!mark.admitsFlag(log)) return;
+  await forceNewCluster(server, bump, log);
+  await mark.set();
+}
+
+interface OldMember {
+  readonly node: Pick<Node, "status">;
+  readonly addresses: Addresses;
+  readonly clusterId: string;
+}
+
+/**
+ * Rejects with RaftKvError "failedPrecondition" when another member has forced a new cluster (B7). Resolves when `stop` is aborted.
+ * Members that return together would otherwise elect a leader, and serve old data to clients that still list them. A follower leaves
+ * the question to its leader.
+ */
+export async function untilLeftBehind(server: OldMember, stop: AbortSignal): Promise<void> {
+  for (let polls = 0; !stop.aborted; polls += 1) {
+    const { id, leaderId, configuration } = server.node.status();
+    if (leaderId === null || (leaderId === id && polls % LEADER_POLLS === 0)) {
+      const others = configuration.filter((member) => member.id !== id);
+      await Promise.all(others.map((member) => refuseSurvivor(server, member)));
+    }
+    await pause(systemClock, POLL_MS);
+  }
+}
+
+async function refuseSurvivor({ addresses, clusterId }: OldMember, member: Member): Promise<void> {
+  const address = addresses.reached(member);
+  if ((await probe(address, member.id, clusterId, STATUS_TIMEOUT_MS)).kind !== "other") return;
+  const answer = await checkPeer(address).catch((error: unknown) => {
+    if (error instanceof RaftKvError) return null;
+    throw error;
+  });
+  if (answer?.formerClusters?.includes(clusterId) !== true) return;
+  throw new RaftKvError(
+    "failedPrecondition",
+    `the server at ${address} has replaced cluster ${clusterId} with --force-new-cluster, so this member stops. Its files may have ` +
+      'writes that the new cluster lacks: "raftkv snapshot save --data-dir" saves them. Then add it again with an empty directory',
+  );
+}

@@ -1,0 +1,76 @@
+/**
+ * Keeps a member in its cluster that was restarted at a new peer URL before "etcdctl member update".
+ *
+ * In etcd it suffices that this member can connect to the others. Here the leader connects, so the member reports where it is
+ * until the cluster lists that URL. The others keep the report in memory, and use it when the listed URLs fail (net/peer-urls.ts).
+ */
+import { serverCredentials } from "../../auth/identity.ts";
+import { formatAddress, formatUrl, type ServerUrl } from "../../base/config/peers.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import { isLoopback } from "../../base/loopback.ts";
+import { createLogger } from "../../base/observability/logger.ts";
+import { pause } from "../../engine/node/clock.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import type { PeerUrls } from "../../net/peer-urls.ts";
+import { probe } from "../../net/probe.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
+import { systemClock } from "../system.ts";
+
+const INTERVAL_MS = 1000;
+const TIMEOUT_MS = 1000;
+
+/** Resolves when `stop` is aborted. */
+export async function reportMove(
+  urls: PeerUrls,
+  id: ServerId,
+  clusterId: string,
+  stop: AbortSignal,
+): Promise<void> {
+  /** The listed address, if this member has answered there. It may be the original, and this process a copy: that must not replace it. */
+  let answeredAt: string | null = null;
+  let hasWarned = false;
+  for (; !stop.aborted; await pause(systemClock, INTERVAL_MS)) {
+    const members = urls.members();
+    const self = members.find((member) => member.id === id);
+    if (self === undefined || members.length === 1 || self.address === answeredAt) continue;
+    const url = unlistedUrl(urls.own, self.urls);
+    if (url === null) continue;
+    if ((await probe(self.address, id, clusterId, TIMEOUT_MS)).kind === "answered") {
+      answeredAt = self.address;
+      continue;
+    }
+    const peerUrl = formatUrl(url);
+    if (!hasWarned) {
+      const message =
+        'the cluster lists another peer URL for this member: correct the flags, or run "etcdctl member update"';
+      createLogger("server", String(id)).warn(message, { listed: self.urls.map(formatUrl), peerUrl });
+      hasWarned = true;
+    }
+    const others = members.filter((member) => member !== self);
+    await Promise.all(others.map(({ address }) => report(address, { clusterId, id, peerUrl })));
+  }
+}
+
+/** Returns null if one of the member's own URLs is listed, or none can be called from where the listed ones are. */
+function unlistedUrl(own: readonly ServerUrl[], listed: readonly ServerUrl[]): ServerUrl | null {
+  if (own.some((url) => listed.map(formatAddress).includes(formatAddress(url)))) return null;
+  const isLocal = listed.some(({ host }) => isLoopback(host));
+  return (
+    own.find(({ host }) => host !== "0.0.0.0" && host !== "::" && (isLocal || !isLoopback(host))) ?? null
+  );
+}
+
+/** Earlier releases refuse the call, because it has no name. */
+async function report(
+  address: string,
+  request: { clusterId: string; id: ServerId; peerUrl: string },
+): Promise<void> {
+  const client = new RpcClient("KeyValueStore", address, serverCredentials);
+  try {
+    await client.call("Publish", request, TIMEOUT_MS);
+  } catch (error) {
+    if (!(error instanceof RaftKvError)) throw error;
+  } finally {
+    client.close();
+  }
+}

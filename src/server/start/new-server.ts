@@ -1,0 +1,106 @@
+import { RaftKvError } from "../../base/errors.ts";
+import { connectionLog } from "../../base/observability/connection-log.ts";
+import { createLogger } from "../../base/observability/logger.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import { services, type ServiceName } from "../../net/wire/definition.ts";
+import { Guard, NO_USERS } from "../../auth/guard.ts";
+import { CALLS } from "../../auth/call-rights.ts";
+import { RpcServer, type Handlers } from "../../api/rpc-server.ts";
+import { acceptsOnlyCertificates, incomingTls } from "../../net/tls.ts";
+import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
+import { etcdError } from "../../net/wire/etcd-errors.ts";
+import type { Addresses } from "../../client/addresses.ts";
+import { httpService } from "../../api/http/http-service.ts";
+import { NO_SITES } from "../../api/http/other-sites.ts";
+import { NO_LEADER } from "../../client/problems.ts";
+import { gauge } from "../../base/observability/metrics.ts";
+import type { ClientPort, ServerOptions } from "../options.ts";
+import { LONG_IDS_VERSION, reportedVersion } from "../../engine/kv/cluster-version.ts";
+import type { ServerStatus } from "../../net/wire/wire.ts";
+
+/** A server whose files do not exist yet. */
+export interface NewServer {
+  readonly fs: FileSystem;
+  readonly stateDirectory: string;
+  /** Absolute. */
+  readonly secretPath: string;
+  readonly id: ServerId;
+  readonly addresses: Addresses;
+  /** Where it will listen. */
+  readonly hosts: readonly string[];
+  readonly port: number;
+  /** For the health checks that are answered meanwhile. */
+  readonly options?: Pick<ServerOptions, "clientPorts" | "sites" | "version">;
+}
+
+/**
+ * Runs `create` while listening on the server's port. This proves that an earlier process of the server has ended, and
+ * keeps another one from starting. Rejects with RaftKvError "io" if the port is in use. Calls without a handler are
+ * refused with "unavailable", so that a frontend which still takes this server for the leader looks for another one.
+ * All ports answer health checks: the server is alive, and not ready. `whyWaiting` completes "server 1 …" for `raftkv status`.
+ */
+export async function holdingPort<T>(
+  { id, hosts, port, options }: NewServer,
+  create: () => Promise<T>,
+  handlers: Partial<Handlers<"KeyValueStore">> = {},
+  whyWaiting: () => string = () => "is being created: its log tells what it waits for",
+): Promise<T> {
+  const refuse = async (): Promise<never> => {
+    throw new RaftKvError("unavailable", `server ${id} is being created`);
+  };
+  const refusals = (service: ServiceName) =>
+    Object.fromEntries(Object.keys(services[service]).map((name) => [name, refuse]));
+  const log = createLogger("server", String(id));
+  const etcdPaths = [...CALLS.keys()].filter((path) => !path.startsWith("/raft."));
+  const rpcServers: RpcServer[] = [];
+  const newRpcServer = (at: Pick<ClientPort, "hosts" | "tls" | "serves">, speaksLast: boolean): RpcServer => {
+    const server: RpcServer = new RpcServer({
+      tls: at.tls,
+      speaksLast,
+      http: httpService({
+        version: options?.version ?? "",
+        hosts: at.hosts,
+        isEncrypted: at.tls?.allowsPlain === false,
+        sites: (at.serves !== "metrics" ? options?.sites : null) ?? NO_SITES,
+        problems: () => [NO_LEADER],
+        isBehind: () => true,
+        metrics: () => [gauge("etcd_server_has_leader", "Whether this server knows a leader.", false)],
+        serve: (connection) => rpcServer.serve(connection),
+      }),
+      onRefused: connectionLog(log, "connection refused"),
+      onDropped: connectionLog(log, "connection closed"),
+      guard: new Guard({ isEncrypted: acceptsOnlyCertificates(), authority: () => NO_USERS }),
+    });
+    if (at.serves !== "metrics") server.addMethods(etcdPaths.map((path) => [path, refuseWithoutLeader]));
+    rpcServers.push(server);
+    return server;
+  };
+  const rpcServer: RpcServer = newRpcServer({ hosts, tls: incomingTls(), serves: "all" }, false);
+  rpcServer.add("KeyValueStore", { ...refusals("KeyValueStore"), ...handlers } as Handlers<"KeyValueStore">);
+  rpcServer.add("FrontEnd", {
+    ...(refusals("FrontEnd") as unknown as Handlers<"FrontEnd">),
+    Status: async () => ({ code: "UNAVAILABLE", error: `server ${id} ${whyWaiting()}` }),
+  });
+  await rpcServer.listen(hosts, port);
+  try {
+    // As at etcd, clients of gRPC go on waiting for these ports, or use another member.
+    for (const each of (options?.clientPorts ?? []).filter(({ serves }) => serves !== "grpc"))
+      await newRpcServer(each, true).listen(each.hosts, each.port);
+    return await create();
+  } finally {
+    await Promise.all(rpcServers.map((server) => server.close()));
+  }
+}
+
+/**
+ * Returns whether a server has long member ids, or can have them once it is created. If one of the first members runs an earlier
+ * release, all use small ids, so that their answers agree.
+ */
+export function usesLongIds({ clusterId, longIds, supportedVersion }: ServerStatus): boolean {
+  return clusterId === "" ? reportedVersion(supportedVersion) >= LONG_IDS_VERSION : Boolean(longIds);
+}
+
+/** Clients of etcd try again after this error. After UNIMPLEMENTED they would give up. */
+function refuseWithoutLeader(): never {
+  throw etcdError("no leader");
+}

@@ -1,0 +1,162 @@
+import { votersOf, memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
+import type { Entry, LogIndex, ServerId } from "../../../engine/raft/entry.ts";
+import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
+import type { ObservedNode } from "./raft-invariants.ts";
+
+/** A configuration and the index of its entry; 0: servers were created with it. */
+export interface PlacedConfiguration {
+  readonly index: LogIndex;
+  readonly configuration: Configuration;
+}
+
+const NO_CONFIGURATION: PlacedConfiguration = { index: 0, configuration: [] };
+
+/** The configurations in the log of one server. */
+interface ServerView {
+  /** The configuration that the server was created with. Entries up to `index` do not change it. */
+  readonly initial: PlacedConfiguration;
+  /** Ascending. Those before firstLogIndex no longer count. */
+  changes: PlacedConfiguration[];
+  /** The last entry that was read. */
+  scanned: SnapshotPosition;
+  firstLogIndex: LogIndex;
+  /** The result of `latestOf`, which is needed after every event of a leader; null after a scan. */
+  latest: PlacedConfiguration | null;
+}
+
+/**
+ * The configurations of the cluster: the committed ones, and the latest one in the log of each server. They are read from
+ * the entries of the logs, and not from what the servers report as their configuration.
+ */
+export class Configurations {
+  /** Ascending. The first is the configuration of the new cluster. */
+  readonly #committed: PlacedConfiguration[];
+  readonly #views = new Map<ServerId, ServerView>();
+
+  constructor(initial: Configuration) {
+    this.#committed = [{ index: 0, configuration: initial }];
+  }
+
+  /** The latest committed configuration. */
+  get committed(): Configuration {
+    return this.#committed.at(-1)?.configuration ?? [];
+  }
+
+  /** Returns the configuration as of a committed entry. */
+  committedAt(index: LogIndex): Configuration {
+    return this.#committed.findLast((placed) => placed.index <= index)?.configuration ?? [];
+  }
+
+  /** Adds a committed entry. Every entry comes once, in log order. */
+  commit({ index, payload }: Entry): void {
+    if (payload.kind === "configuration")
+      this.#committed.push({ index, configuration: payload.configuration });
+  }
+
+  /** Server `id` starts. It was created with the `initial` configuration. */
+  started(id: ServerId, initial: PlacedConfiguration): void {
+    this.#views.set(id, {
+      initial,
+      changes: [],
+      scanned: { index: 0, term: 0 },
+      firstLogIndex: 1,
+      latest: null,
+    });
+  }
+
+  /** The files of server `id` are gone. */
+  forget(id: ServerId): void {
+    this.#views.delete(id);
+  }
+
+  /** Reads the new entries in the log of a server. */
+  scan(node: ObservedNode): void {
+    const { id, firstLogIndex, lastLogIndex } = node.status();
+    const view = this.#views.get(id);
+    if (view === undefined) return;
+    view.firstLogIndex = firstLogIndex;
+    view.latest = null;
+    const { scanned } = view;
+    const isIntact = scanned.index === 0 || node.termAt(scanned.index) === scanned.term;
+    if (!isIntact) view.changes = [];
+    let index = Math.max(isIntact ? scanned.index + 1 : 0, firstLogIndex);
+    for (; index <= lastLogIndex; index += 1) {
+      const { payload } = node.entryAt(index);
+      if (payload.kind === "configuration")
+        view.changes.push({ index, configuration: payload.configuration });
+    }
+    view.scanned = { index: lastLogIndex, term: node.termAt(lastLogIndex) ?? 0 };
+  }
+
+  /** Returns the latest configuration in the log of server `id`, committed or not. The server must use it. */
+  latestOf(id: ServerId): PlacedConfiguration {
+    const view = this.#views.get(id);
+    if (view === undefined) return NO_CONFIGURATION;
+    return (view.latest ??= this.#latestBefore(id, Infinity));
+  }
+
+  /**
+   * Returns whether the members that server `id` uses depend on an entry in its log. If the disk loses that entry without a
+   * trace, the server uses former members, and may elect itself.
+   */
+  dependOnLog(id: ServerId): boolean {
+    const view = this.#views.get(id);
+    if (view === undefined) return false;
+    const { initial, changes, firstLogIndex } = view;
+    return [initial, ...changes].some(({ index }) => index >= firstLogIndex);
+  }
+
+  /** Returns the configuration that server `id` used before its latest one. */
+  previousOf(id: ServerId): PlacedConfiguration {
+    return this.#latestBefore(id, this.latestOf(id).index);
+  }
+
+  #latestBefore(id: ServerId, end: LogIndex): PlacedConfiguration {
+    const view = this.#views.get(id);
+    if (view === undefined) return NO_CONFIGURATION;
+    const { changes, firstLogIndex, initial } = view;
+    const oldest = firstLogIndex === 1 ? initial.index + 1 : firstLogIndex;
+    const latest = changes.findLast(({ index }) => index < end && index >= oldest);
+    if (latest !== undefined) return latest;
+    if (firstLogIndex === 1) return initial;
+    // Everything before the log is committed.
+    return { index: firstLogIndex - 1, configuration: this.committedAt(firstLogIndex - 1) };
+  }
+
+  /** Returns the index of the entry that added `member`, as server `id` knows it; 0: it belongs to the first members. */
+  addedAt(id: ServerId, member: ServerId): LogIndex {
+    const { firstLogIndex = 1, changes = [] } = this.#views.get(id) ?? {};
+    const own = changes.filter(({ index }) => index >= firstLogIndex);
+    const older = this.#committed.filter(({ index }) => index < (own[0]?.index ?? Infinity));
+    const all = [...older, ...own];
+    const without = all.findLastIndex(({ configuration }) => memberOf(configuration, member) === null);
+    return all[without + 1]?.index ?? 0;
+  }
+
+  /** Returns the voters of the latest configuration in the log of server `id`. */
+  votersOf(id: ServerId): readonly ServerId[] {
+    return votersOf(this.latestOf(id).configuration);
+  }
+
+  /** Returns whether a server is a member, or some log has a later configuration with it. */
+  mayBecomeMember(id: ServerId): boolean {
+    const { index } = this.#committed.at(-1) ?? { index: 0 };
+    const later = [...this.#views.keys()]
+      .map((server) => this.latestOf(server))
+      .filter((placed) => placed.index > index);
+    return [this.committed, ...later.map(({ configuration }) => configuration)].some(
+      (configuration) => memberOf(configuration, id) !== null,
+    );
+  }
+
+  /** The committed configuration, and the one that each server uses. Each of them may become the committed one. */
+  get inUse(): readonly Configuration[] {
+    return [this.committed, ...[...this.#views.keys()].map((id) => this.latestOf(id).configuration)];
+  }
+}
+
+/** Returns "[0 1 2 (3)]": the voters, and in brackets the non-voters. */
+export function describeConfiguration(configuration: Configuration): string {
+  const ids = configuration.map(({ id, voter }) => (voter ? `${id}` : `(${id})`));
+  return `[${ids.join(" ")}]`;
+}

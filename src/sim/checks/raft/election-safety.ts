@@ -1,0 +1,147 @@
+/**
+ * Election Safety (Raft §5.2): at most one leader per term, elected by a majority. That needs more than the paper says,
+ * and all of it is checked here: a server votes once per term, its vote is durable before it is sent, and a server that
+ * lost its disk takes part in no election until it has caught up (P9).
+ */
+import type { LogIndex, ServerId, Term } from "../../../engine/raft/entry.ts";
+import type { HardState } from "../../../engine/raft/hard-state.ts";
+import type { RequestVote } from "../../../engine/raft/message.ts";
+import { hasMajority } from "../../../engine/raft/quorum.ts";
+import type { RaftStatus } from "../../../engine/raft/raft.ts";
+import type { CommittedLog } from "./committed-log.ts";
+import type { Configurations } from "./configurations.ts";
+import type { ExpectedDisk } from "../expected-disk.ts";
+import { check } from "../violation.ts";
+
+export class ElectionSafety {
+  readonly #committed: CommittedLog;
+  readonly #configurations: Configurations;
+  readonly #diskOf: (id: ServerId) => ExpectedDisk;
+  readonly #leaders = new Map<Term, ServerId>();
+  /** The candidate that got a vote, by "voter/term". */
+  readonly #votes = new Map<string, ServerId>();
+  /** For each server that joined with new files: the last committed entry at that time. */
+  readonly #committedAtJoin = new Map<ServerId, LogIndex>();
+  /** Servers that have caught up since they lost their disk. That they vote again may not be durable yet. */
+  readonly #caughtUp = new Set<ServerId>();
+
+  constructor(
+    committed: CommittedLog,
+    configurations: Configurations,
+    diskOf: (id: ServerId) => ExpectedDisk,
+  ) {
+    this.#committed = committed;
+    this.#configurations = configurations;
+    this.#diskOf = diskOf;
+  }
+
+  /** The number of terms that had a leader. */
+  get elections(): number {
+    return this.#leaders.size;
+  }
+
+  /** Returns whether server `id` would abstain from elections if it restarted now. */
+  abstains(id: ServerId): boolean {
+    return this.#diskOf(id).hardState.abstainsUntil !== null;
+  }
+
+  started(id: ServerId): void {
+    this.#caughtUp.delete(id);
+  }
+
+  /** Server `id` joins with new files. Everything up to `committed` was committed before. */
+  joined(id: ServerId, committed: LogIndex): void {
+    this.#committedAtJoin.set(id, committed);
+  }
+
+  /**
+   * Server `id` gets new files. Its candidacies in terms that no other server knows are over, since no vote for them can
+   * reach the process any more. So it may vote for another candidate there.
+   */
+  replaced(id: ServerId, { currentTerm }: HardState): void {
+    for (const [vote, candidate] of this.#votes) {
+      const [voter, term = 0] = vote.split("/").map(Number);
+      if (voter === id && candidate === id && term > currentTerm) this.#votes.delete(vote);
+    }
+  }
+
+  /** Server `id`, which had lost its disk, reports that it votes again. */
+  caughtUp(id: ServerId): void {
+    this.#caughtUp.add(id);
+  }
+
+  /** P9: a server that lost its disk may vote again only when it holds everything that it may have acknowledged before. */
+  persisting(id: ServerId, hardState: HardState | null): void {
+    const disk = this.#diskOf(id);
+    const { abstainsUntil } = disk.hardState;
+    if (abstainsUntil === null || hardState === null) return;
+    const { index, term } = abstainsUntil;
+    const next = hardState.abstainsUntil;
+    if (next !== null) {
+      check("No vote before catching up", next.index === index && next.term === term, () => {
+        return `server ${id} abstained until ${index}(${term}), now until ${next.index}(${next.term})`;
+      });
+      return;
+    }
+    const { lastIndex } = disk;
+    // The disk does not know the term of an entry that only a snapshot contains, but such an entry is committed.
+    const lastTerm = disk.termAt(lastIndex) || (this.#committed.termAt(lastIndex) ?? 0);
+    check("No vote before catching up", lastIndex >= index && lastTerm >= term, () => {
+      return `server ${id} abstains until ${index}(${term}) and votes again at ${lastIndex}(${lastTerm})`;
+    });
+  }
+
+  /** Server `id` sends its vote for `candidate`, or asks for votes as the candidate itself. */
+  voting(id: ServerId, { term, preVote }: RequestVote, candidate: ServerId): void {
+    this.#checkMayVote(id, preVote);
+    if (!preVote) this.#checkVote(id, term, candidate);
+  }
+
+  /** A pre-vote promises nothing, so a server that has caught up may give it before that is durable. */
+  #checkMayVote(id: ServerId, preVote: boolean): void {
+    const mayVote = !this.abstains(id) || (preVote && this.#caughtUp.has(id));
+    check("No vote before catching up", mayVote, () => {
+      return `server ${id} takes part in an election and has not caught up since it lost its disk`;
+    });
+    // It may have lost the entry since it caught up, with the end of its log.
+    const needed = this.#committedAtJoin.get(id) ?? 0;
+    const term = this.#committed.termAt(needed) ?? 0;
+    check("No vote before catching up", needed === 0 || this.#diskOf(id).everHeld(needed, term), () => {
+      return `server ${id} takes part in an election without entry ${needed}, which was committed when it joined`;
+    });
+  }
+
+  #checkVote(id: ServerId, term: Term, candidate: ServerId): void {
+    const vote = `${id}/${term}`;
+    const earlier = this.#votes.get(vote);
+    check("One vote per term", earlier === undefined || earlier === candidate, () => {
+      return `server ${id} voted for ${earlier} and for ${candidate} in term ${term}`;
+    });
+    this.#votes.set(vote, candidate);
+    const { currentTerm, votedFor } = this.#diskOf(id).hardState;
+    const isDurable = currentTerm > term || (currentTerm === term && votedFor === candidate);
+    check("Durable before acknowledged", isDurable, () => {
+      return `server ${id} voted for ${candidate} in term ${term}; durable: a vote for ${votedFor} in term ${currentTerm}`;
+    });
+  }
+
+  becameLeader({ id, currentTerm: term }: RaftStatus): void {
+    const other = this.#leaders.get(term);
+    check("Election Safety", other === undefined || other === id, () => {
+      return `servers ${other} and ${id} both lead term ${term}`;
+    });
+    this.#leaders.set(term, id);
+    const voters = this.#configurations.votersOf(id);
+    const granted = voters.filter((voter) => this.#votedFor(voter, id, term));
+    check("Election Safety", hasMajority(voters, new Set(granted)), () => {
+      return `server ${id} leads term ${term} with the votes of [${granted.join()}] of [${voters.join()}]`;
+    });
+  }
+
+  #votedFor(voter: ServerId, candidate: ServerId, term: Term): boolean {
+    if (this.#votes.get(`${voter}/${term}`) === candidate) return true;
+    // The only voter of a cluster sends no request for votes, but its own vote is durable.
+    const { currentTerm, votedFor } = this.#diskOf(voter).hardState;
+    return voter === candidate && currentTerm === term && votedFor === candidate;
+  }
+}

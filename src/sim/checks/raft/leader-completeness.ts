@@ -1,0 +1,36 @@
+/** Leader Completeness (Raft §5.4): a leader has every entry that was committed in earlier terms. */
+import type { RaftStatus } from "../../../engine/raft/raft.ts";
+import type { CommittedLog } from "./committed-log.ts";
+import type { ObservedNode } from "./raft-invariants.ts";
+import { check } from "../violation.ts";
+
+export class LeaderCompleteness {
+  readonly #committed: CommittedLog;
+
+  constructor(committed: CommittedLog) {
+    this.#committed = committed;
+  }
+
+  /**
+   * A server that was paused while the votes arrived may win its term long after later terms have committed entries. So
+   * only entries that were committed in earlier terms count.
+   */
+  becameLeader({ id, currentTerm, firstLogIndex }: RaftStatus, node: ObservedNode): void {
+    for (const { index, term } of this.#committed.committedBefore(currentTerm)) {
+      check("Leader Completeness", index < firstLogIndex || node.termAt(index) === term, () => {
+        return `server ${id} leads term ${currentTerm} without entry ${index} of term ${term}, which was committed`;
+      });
+    }
+  }
+
+  /** R1: a leader counts replicas only for entries of its own term (Raft §5.4.2). */
+  stepped(before: RaftStatus, after: RaftStatus, node: ObservedNode): void {
+    const { id, role, currentTerm, commitIndex } = after;
+    const leads = role === "leader" && before.role === "leader" && before.currentTerm === currentTerm;
+    if (!leads || commitIndex === before.commitIndex) return;
+    const term = node.termAt(commitIndex);
+    check("Leader Completeness", term === currentTerm, () => {
+      return `server ${id} leads term ${currentTerm} and committed up to entry ${commitIndex} of term ${term}`;
+    });
+  }
+}

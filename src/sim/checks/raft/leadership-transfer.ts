@@ -1,0 +1,43 @@
+/**
+ * Leadership transfer (dissertation §3.10). That a transfer ends in time is checked in timeouts.ts.
+ */
+import type { ServerId } from "../../../engine/raft/entry.ts";
+import type { TimeoutNow } from "../../../engine/raft/message.ts";
+import type { RaftStatus } from "../../../engine/raft/raft.ts";
+import type { ExpectedDisk } from "../expected-disk.ts";
+import type { ObservedNode } from "./raft-invariants.ts";
+import { check } from "../violation.ts";
+
+export class LeadershipTransfer {
+  readonly #diskOf: (id: ServerId) => ExpectedDisk;
+
+  constructor(diskOf: (id: ServerId) => ExpectedDisk) {
+    this.#diskOf = diskOf;
+  }
+
+  /** A leader asks server `to` to take over. `to` must have the whole log: otherwise it cannot win. */
+  askingToTakeOver(node: ObservedNode, to: ServerId): void {
+    const { id, lastLogIndex } = node.status();
+    const term = node.termAt(lastLogIndex) ?? 0;
+    check("Leadership transfer", this.#diskOf(to).heldOnAnyDisk(lastLogIndex, term), () => {
+      return `server ${id} asks server ${to} to take over, which lacks entry ${lastLogIndex} of term ${term}`;
+    });
+  }
+
+  /** A server has handled the request to take over. It may do so only for the leader of its own term. */
+  askedToTakeOver({ term }: TimeoutNow, before: RaftStatus, after: RaftStatus): void {
+    const isNewCandidate = after.role === "candidate" && before.role !== "candidate";
+    check("Leadership transfer", !isNewCandidate || term === before.currentTerm, () => {
+      return `server ${after.id} was in term ${before.currentTerm} and starts an election because the leader of term ${term} asked for it`;
+    });
+  }
+
+  /** The log of a leader does not grow during a transfer, so that the other server can catch up. */
+  stepped(before: RaftStatus, after: RaftStatus): void {
+    const transfers = before.transferTo !== null && before.transferTo === after.transferTo;
+    const grew = after.lastLogIndex > before.lastLogIndex;
+    check("Leadership transfer", !(transfers && before.currentTerm === after.currentTerm && grew), () => {
+      return `server ${after.id} transfers leadership to ${after.transferTo} and appends entry ${after.lastLogIndex}`;
+    });
+  }
+}

@@ -1,0 +1,73 @@
+/**
+ * Log Matching (Raft §5.3): logs that have an entry with the same index and term are identical up to that entry. It is
+ * enough to compare each entry and the term of the one before it: the rest follows by induction.
+ */
+import { writesOf, type Command } from "../../../engine/kv/commands/command.ts";
+import { isSameConfiguration } from "../../../engine/raft/configuration.ts";
+import type { Entry, LogIndex, Term } from "../../../engine/raft/entry.ts";
+import type { ObservedNode } from "./raft-invariants.ts";
+import { check } from "../violation.ts";
+
+export class LogMatching {
+  /** By entryKey. */
+  readonly #entries = new Map<number, { readonly entry: Entry; readonly previousTerm: Term }>();
+
+  /** A server begins to write `entry`, which it has appended to its log. */
+  appending(entry: Entry, node: ObservedNode): void {
+    const { index, term } = entry;
+    const { firstLogIndex, lastLogIndex } = node.status();
+    // The entry may have been truncated or discarded since. Other servers' copies are still compared.
+    if (index < firstLogIndex || index > lastLogIndex || node.entryAt(index) !== entry) return;
+    const previousTerm = node.termAt(index - 1) ?? 0;
+    const known = this.#entries.get(entryKey(index, term));
+    if (known === undefined) {
+      this.#entries.set(entryKey(index, term), { entry, previousTerm });
+      return;
+    }
+    const matches = known.previousTerm === previousTerm && isSameEntry(known.entry, entry);
+    check("Log Matching", matches, () => `two logs differ at or before entry ${index} of term ${term}`);
+  }
+}
+
+/** No run writes nearly as many. */
+const MAX_ENTRIES = 2 ** 22;
+
+/** Returns a number that identifies an entry. */
+export function entryKey(index: LogIndex, term: Term): number {
+  return term * MAX_ENTRIES + index;
+}
+
+/** Returns whether two entries have the same content, whatever their index and term. */
+export function isSameEntry({ payload: a }: Entry, { payload: b }: Entry): boolean {
+  if (a === b) return true;
+  if (a.kind === "command" && b.kind === "command") return a.command.equals(b.command);
+  if (a.kind === "configuration" && b.kind === "configuration") {
+    return isSameConfiguration(a.configuration, b.configuration);
+  }
+  return a.kind === b.kind;
+}
+
+export function isSameCommand(a: Command, b: Command): boolean {
+  const writes = writesOf(a);
+  const others = writesOf(b);
+  return (
+    a.kind === b.kind &&
+    a.request?.clientId === b.request?.clientId &&
+    a.request?.requestId === b.request?.requestId &&
+    a.routed?.routerId === b.routed?.routerId &&
+    a.routed?.routerCall === b.routed?.routerCall &&
+    a.routed?.pending === b.routed?.pending &&
+    writes.length === others.length &&
+    writes.every(({ key, value }, at) => key === others[at]?.key && value === others[at].value)
+  );
+}
+
+/** Returns the writes and all ids of a command. */
+export function describeCommand(command: Command): string {
+  const { request, routed } = command;
+  return [
+    ...writesOf(command).map(({ key, value }) => `${key} = ${value}`),
+    ...(request === null ? [] : [`request ${request.clientId}/${request.requestId}`]),
+    ...(routed === null ? [] : [`call ${Object.values(routed).join("/")}`]),
+  ].join(", ");
+}

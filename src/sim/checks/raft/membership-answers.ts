@@ -1,0 +1,100 @@
+/**
+ * What operators are told about a membership change. "Done": the change is committed, so it stays until a later committed
+ * change replaces it. Any other answer except "unknown": nothing was changed.
+ */
+import type { ChangeOutcome } from "../../../engine/node/pending-proposals.ts";
+import {
+  memberOf,
+  votersOf,
+  type ChangeRefusal,
+  type Configuration,
+  type ConfigurationChange,
+} from "../../../engine/raft/configuration.ts";
+import type { LogIndex, ServerId } from "../../../engine/raft/entry.ts";
+import type { RaftStatus } from "../../../engine/raft/raft.ts";
+import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
+import type { CommittedLog } from "./committed-log.ts";
+import { describeConfiguration, type Configurations } from "./configurations.ts";
+import { check } from "../violation.ts";
+
+/** A server that operators ask for changes. */
+interface ChangingServer {
+  readonly id: ServerId;
+  readonly node: {
+    status(): Pick<RaftStatus, "currentTerm" | "commitIndex" | "lastLogIndex">;
+    changeConfiguration(change: ConfigurationChange): Promise<ChangeOutcome>;
+  } | null;
+  /** Counts a pending call. Returns a function that ends the count once the call is answered. */
+  addPendingClient(call: "change"): () => void;
+}
+
+export class MembershipAnswers {
+  readonly #committed: CommittedLog;
+  readonly #configurations: Configurations;
+
+  constructor(committed: CommittedLog, configurations: Configurations) {
+    this.#committed = committed;
+    this.#configurations = configurations;
+  }
+
+  /** Asks a server for a change and checks its answer. Returns null if the server does not run. */
+  async ask(server: ChangingServer, change: ConfigurationChange): Promise<ChangeOutcome | null> {
+    const { node } = server;
+    if (node === null) return null;
+    const before = node.status();
+    const answer = node.changeConfiguration(change);
+    const after = node.status();
+    const hasAppended = after.lastLogIndex > before.lastLogIndex;
+    const appended = hasAppended ? { index: after.lastLogIndex, term: after.currentTerm } : null;
+    const answered = server.addPendingClient("change");
+    const outcome = await answer.finally(answered);
+    const what = `server ${server.id} was asked to ${change.kind} server ${change.id} and answers "${outcome.kind}"`;
+    if (outcome.kind === "done") this.#checkDone(change, appended, what);
+    else if (outcome.kind !== "unknown") {
+      check("Membership", appended === null, () => `${what}, but entry ${appended?.index} makes the change`);
+    }
+    if (outcome.kind === "refused") this.#checkRefusal(change, outcome.why, before.commitIndex, what);
+    return outcome;
+  }
+
+  #checkDone(change: ConfigurationChange, appended: SnapshotPosition | null, what: string): void {
+    const { index, term } = appended ?? { index: 0, term: 0 };
+    check("Membership", index > 0 && this.#committed.termAt(index) === term, () => {
+      return `${what}, but entry ${index} of term ${term} is not committed`;
+    });
+    const configuration = this.#configurations.committedAt(index);
+    check("Membership", isMade(change, configuration), () => {
+      return `${what}, but the members are ${describeConfiguration(configuration)}`;
+    });
+  }
+
+  /** AddMember succeeds if the server is refused as a voter already. So a refusal must be true of committed members. */
+  #checkRefusal({ id }: ConfigurationChange, why: ChangeRefusal, commitIndex: LogIndex, what: string): void {
+    const configuration = this.#configurations.committedAt(commitIndex);
+    check("Membership", isTrue(why, configuration, id), () => {
+      return `${what} (${why}), but the committed members are ${describeConfiguration(configuration)}`;
+    });
+  }
+}
+
+function isMade({ kind, id }: ConfigurationChange, configuration: Configuration): boolean {
+  const member = memberOf(configuration, id);
+  if (kind === "remove") return member === null;
+  return member?.voter === (kind === "promote");
+}
+
+function isTrue(why: ChangeRefusal, configuration: Configuration, id: ServerId): boolean {
+  const member = memberOf(configuration, id);
+  switch (why) {
+    case "member":
+      return member !== null;
+    case "unknownMember":
+      return member === null;
+    case "voter":
+      return member?.voter === true;
+    case "lastVoter":
+      return member?.voter === true && votersOf(configuration).length === 1;
+    default:
+      return true;
+  }
+}

@@ -1,0 +1,111 @@
+/** The rules for membership changes (dissertation chapter 4), checked after every step of a server. */
+import {
+  isSameConfiguration,
+  memberOf,
+  votersOf,
+  type Configuration,
+} from "../../../engine/raft/configuration.ts";
+import type { LogIndex, Member, ServerId } from "../../../engine/raft/entry.ts";
+import type { RaftStatus } from "../../../engine/raft/raft.ts";
+import { describeConfiguration, type Configurations } from "./configurations.ts";
+import type { ExpectedDisk } from "../expected-disk.ts";
+import type { Timeouts } from "./timeouts.ts";
+import { check } from "../violation.ts";
+
+export class MembershipRules {
+  readonly #configurations: Configurations;
+  readonly #diskOf: (id: ServerId) => ExpectedDisk;
+  readonly #timeouts: Timeouts;
+
+  constructor(configurations: Configurations, diskOf: (id: ServerId) => ExpectedDisk, timeouts: Timeouts) {
+    this.#configurations = configurations;
+    this.#diskOf = diskOf;
+    this.#timeouts = timeouts;
+  }
+
+  /** `before` is undefined after a start. */
+  stepped(before: RaftStatus | undefined, status: RaftStatus): void {
+    this.#checkConfiguration(status);
+    this.#checkCandidate(status);
+    if (before === undefined || status.role !== "leader") return;
+    if (this.#configurations.latestOf(status.id).index > before.lastLogIndex) this.#checkChange(status);
+  }
+
+  /** S5: the snapshot of server `id` at entry `index` names the members as of that entry. */
+  checkSnapshot(id: ServerId, index: LogIndex, configuration: Configuration): void {
+    const expected = this.#configurations.committedAt(index);
+    check("Membership", isSameConfiguration(configuration, expected), () => {
+      return `server ${id}: the members in snapshot ${index} are ${describeConfiguration(configuration)}, not ${describeConfiguration(expected)}`;
+    });
+  }
+
+  /** M3: a server uses the latest configuration in its log, committed or not (dissertation §4.1). */
+  #checkConfiguration({ id, configuration }: RaftStatus): void {
+    const latest = this.#configurations.latestOf(id);
+    check("Membership", isSameConfiguration(configuration, latest.configuration), () => {
+      return `server ${id} uses ${describeConfiguration(configuration)}; the latest in its log, at ${latest.index}, is ${describeConfiguration(latest.configuration)}`;
+    });
+  }
+
+  /** M4: a server that was removed is a candidate only while its removal may be undone (dissertation §4.2.2). */
+  #checkCandidate({ id, role, commitIndex }: RaftStatus): void {
+    if (role !== "preCandidate" && role !== "candidate") return;
+    const latest = this.#configurations.latestOf(id);
+    const previous = this.#configurations.previousOf(id);
+    const mayStand =
+      isVoter(latest.configuration, id) ||
+      (latest.index > commitIndex && isVoter(previous.configuration, id));
+    check("Membership", mayStand, () => {
+      return `server ${id} is a candidate and no voter of ${describeConfiguration(latest.configuration)}`;
+    });
+  }
+
+  /** A leader has appended a configuration. */
+  #checkChange({ id, commitIndex, noopIndex }: RaftStatus): void {
+    const previous = this.#configurations.previousOf(id);
+    const latest = this.#configurations.latestOf(id);
+    const [from, to] = [previous, latest].map(({ configuration }) => describeConfiguration(configuration));
+    const what = `server ${id} changes ${from} to ${to}`;
+    check("Membership", noopIndex !== null && commitIndex >= noopIndex, () => {
+      return `${what} before its no-op is committed (M1)`;
+    });
+    check("Membership", previous.index <= commitIndex, () => {
+      return `${what} before the previous change, at ${previous.index}, is committed (M2)`;
+    });
+    check("Membership", this.#timeouts.reachesMajority(id, votersOf(latest.configuration)), () => {
+      return `${what}, but no majority of the new voters responds`;
+    });
+    const changes = changedMembers(previous.configuration, latest.configuration);
+    check("Membership", changes.length === 1, () => `${what}: ${changes.length} servers at once`);
+    for (const [before, after] of changes) {
+      check("Membership", before !== null || after?.voter === false, () => {
+        return `${what}: a new server votes at once (M5)`;
+      });
+      if (before?.voter === false && after?.voter === true) this.#checkPromotion(id, after.id);
+    }
+  }
+
+  /** M5: a new voter has at least the entry that added it. */
+  #checkPromotion(leader: ServerId, id: ServerId): void {
+    const addedAt = this.#configurations.addedAt(leader, id);
+    const { lastIndex } = this.#diskOf(id);
+    check("Membership", lastIndex >= addedAt, () => {
+      return `server ${leader} promotes server ${id}, which was added by entry ${addedAt} and has ${lastIndex} entries (M5)`;
+    });
+  }
+}
+
+function isVoter(configuration: Configuration, id: ServerId): boolean {
+  return memberOf(configuration, id)?.voter === true;
+}
+
+/** Returns each member that differs, before and after; null: it is no member. */
+function changedMembers(
+  from: Configuration,
+  to: Configuration,
+): readonly (readonly [Member | null, Member | null])[] {
+  const ids = [...new Set([...from, ...to].map(({ id }) => id))];
+  return ids
+    .map((id) => [memberOf(from, id), memberOf(to, id)] as const)
+    .filter(([a, b]) => !isSameConfiguration(a === null ? [] : [a], b === null ? [] : [b]));
+}

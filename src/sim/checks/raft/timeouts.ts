@@ -1,0 +1,237 @@
+/** What a server must do in time, by the slowest clock: see the methods that begin with "check". */
+import { unreachable } from "../../../base/assert.ts";
+import type { PeerRequest } from "../../../engine/node/peer-message.ts";
+import { memberOf } from "../../../engine/raft/configuration.ts";
+import type { ServerId, Term } from "../../../engine/raft/entry.ts";
+import { majority } from "../../../engine/raft/quorum.ts";
+import type { RaftStatus } from "../../../engine/raft/raft.ts";
+import type { Timeline } from "../../world/timeline.ts";
+import { describeConfiguration, type Configurations } from "./configurations.ts";
+import { check } from "../violation.ts";
+
+/** The longest election timeout, measured by a clock that runs 10 % slow. */
+export const ELECTION_TIMEOUT_US = 300_000 * 1.1;
+/** A few ticks of the server and a few turns of its event loop. */
+const REACTION_US = 200_000;
+/** A few turns of the event loop. */
+const TURNS_US = 1000;
+
+/** A running server, as these checks see it. */
+export interface TimedServer {
+  readonly id: ServerId;
+  /** A snapshot chunk waits for the ones before it, so the core does not yet know that the leader sent it. */
+  readonly receivesSnapshot: boolean;
+  /** Returns how many clients wait for an answer to a call that the server accepted as leader before `untilUs`. */
+  pendingClients(untilUs: number): number;
+  /** Returns how many entries and votes other servers have asked it to store before `untilUs`, and got no answer. */
+  pendingWrites(untilUs: number): number;
+}
+
+interface Times {
+  resumedUs: number;
+  /** When the server last had a reason not to start an election. */
+  contactUs: number;
+  transferFailedUs: number;
+  /** When it was first seen not to lead; null while it leads. */
+  lostLeadershipUs: number | null;
+  leadership: { readonly term: Term; readonly sinceUs: number } | null;
+  transferringSinceUs: number;
+  removedSinceUs: number;
+  /** When the disk was first seen to be full; null while it has space. */
+  fullSinceUs: number | null;
+  /** When each other server last responded to a request. */
+  readonly respondedUs: Map<ServerId, number>;
+}
+
+export class Timeouts {
+  readonly #timeline: Timeline;
+  readonly #configurations: Configurations;
+  readonly #servers = new Map<ServerId, Times>();
+
+  constructor(timeline: Timeline, configurations: Configurations) {
+    this.#timeline = timeline;
+    this.#configurations = configurations;
+  }
+
+  started(id: ServerId): void {
+    this.#timesOf(id).contactUs = this.#timeline.nowUs;
+  }
+
+  /** Server `id` runs again after a pause. */
+  resumed(id: ServerId): void {
+    const times = this.#timesOf(id);
+    times.resumedUs = this.#timeline.nowUs;
+    times.contactUs = this.#timeline.nowUs;
+  }
+
+  transferFailed(id: ServerId): void {
+    this.#timesOf(id).transferFailedUs = this.#timeline.nowUs;
+  }
+
+  /** Server `id` installed a snapshot. Its last chunk came earlier: the file was made durable and read in between. */
+  installed(id: ServerId): void {
+    this.#timesOf(id).contactUs = this.#timeline.nowUs;
+  }
+
+  /** Server `id` got a response from `from`. */
+  responded(id: ServerId, from: ServerId): void {
+    this.#timesOf(id).respondedUs.set(from, this.#timeline.nowUs);
+  }
+
+  /** A server has handled a request. Returns whether that must have reset its election timer. */
+  handled(request: PeerRequest, status: RaftStatus): boolean {
+    const isReset = resetsElectionTimer(request, status);
+    if (isReset) this.#timesOf(status.id).contactUs = this.#timeline.nowUs;
+    return isReset;
+  }
+
+  /** Returns when server `id` last had a reason not to start an election: mostly a message from the leader. */
+  lastContactUs(id: ServerId): number {
+    return this.#timesOf(id).contactUs;
+  }
+
+  /** Returns whether a majority of `voters` has responded to server `id`, a leader, within an election timeout. */
+  reachesMajority(id: ServerId, voters: readonly ServerId[]): boolean {
+    const { resumedUs, respondedUs } = this.#timesOf(id);
+    const sinceUs = this.#timeline.nowUs - ELECTION_TIMEOUT_US - REACTION_US;
+    // After a pause, a leader does not know yet how much time has passed.
+    if (resumedUs > sinceUs) return true;
+    const responding = voters.filter(
+      (voter) => voter === id || (respondedUs.get(voter) ?? -Infinity) > sinceUs,
+    );
+    return responding.length >= majority(voters.length);
+  }
+
+  /** `abstains`: the server takes no part in elections after a restart. */
+  stepped(server: TimedServer, status: RaftStatus, abstains: boolean): void {
+    const times = this.#timesOf(server.id);
+    if (status.role === "leader") {
+      times.lostLeadershipUs = null;
+      this.#checkMajorityResponds(times, status);
+      this.#checkGivesUpLeadership(times, status);
+    } else {
+      this.#checkAnswersClients(times, server);
+    }
+    if (status.diskFull) this.#checkAnswersWrites(times, server);
+    else times.fullSinceUs = null;
+    const mayStartElection =
+      status.role === "follower" &&
+      !status.diskFull &&
+      !status.diskStalled &&
+      !abstains &&
+      isVoter(status) &&
+      !server.receivesSnapshot;
+    if (mayStartElection) this.#checkStartsElection(times, server);
+    else times.contactUs = this.#timeline.nowUs;
+  }
+
+  /** E8: a leader steps down when no majority has responded for two election timeouts. */
+  #checkMajorityResponds(times: Times, { id, currentTerm: term }: RaftStatus): void {
+    const { nowUs } = this.#timeline;
+    if (times.leadership?.term !== term) times.leadership = { term, sinceUs: nowUs };
+    const allowedUs = 2 * ELECTION_TIMEOUT_US + REACTION_US;
+    if (nowUs - Math.max(times.resumedUs, times.leadership.sinceUs) < allowedUs) return;
+    const { configuration } = this.#configurations.latestOf(id);
+    let voters = 0;
+    let responding = 0;
+    for (const member of configuration) {
+      if (!member.voter) continue;
+      voters += 1;
+      const respondedUs = member.id === id ? nowUs : (times.respondedUs.get(member.id) ?? -Infinity);
+      if (nowUs - respondedUs < allowedUs) responding += 1;
+    }
+    check("Leader without a majority steps down", responding >= majority(voters), () => {
+      return `server ${id} still leads term ${term}, but only ${responding} voters of ${describeConfiguration(configuration)} responded lately`;
+    });
+  }
+
+  /** A leader that transfers leadership, or that was removed (M4), stops leading soon or gives up the transfer. */
+  #checkGivesUpLeadership(times: Times, status: RaftStatus): void {
+    const { id, transferTo, currentTerm, commitIndex } = status;
+    const { nowUs } = this.#timeline;
+    const isRemoved = !isVoter(status) && this.#configurations.latestOf(id).index <= commitIndex;
+    const leadsSinceUs = times.leadership?.sinceUs ?? 0;
+    times.transferringSinceUs =
+      transferTo === null ? nowUs : Math.max(times.transferringSinceUs, leadsSinceUs);
+    times.removedSinceUs = isRemoved ? Math.max(times.removedSinceUs, leadsSinceUs) : nowUs;
+    const sinceUs = Math.min(times.transferringSinceUs, times.removedSinceUs);
+    const waitsUs = nowUs - Math.max(sinceUs, times.resumedUs, times.transferFailedUs);
+    check("Leadership transfer", waitsUs < ELECTION_TIMEOUT_US + REACTION_US, () => {
+      const why = isRemoved ? "was removed" : `transfers leadership to server ${transferTo}`;
+      return `server ${id} ${why}, and still leads term ${currentTerm} after ${waitsUs / 1e3} ms`;
+    });
+  }
+
+  /** C5: a server that no longer leads has answered every client that waited for it as the leader. */
+  #checkAnswersClients(times: Times, server: TimedServer): void {
+    const { nowUs } = this.#timeline;
+    times.lostLeadershipUs ??= nowUs;
+    const pending = server.pendingClients(times.lostLeadershipUs);
+    const sinceUs = nowUs - Math.max(times.lostLeadershipUs, times.resumedUs);
+    check("Pending requests are answered", pending === 0 || sinceUs < TURNS_US, () => {
+      return `${pending} clients wait for server ${server.id}, which has not led for ${sinceUs / 1e3} ms`;
+    });
+  }
+
+  /** P6: a server with a full disk has answered everyone who waited for a write. Free space may never come. */
+  #checkAnswersWrites(times: Times, server: TimedServer): void {
+    const { nowUs } = this.#timeline;
+    times.fullSinceUs ??= nowUs;
+    const clients = server.pendingClients(0);
+    const isNew = nowUs - Math.max(times.fullSinceUs, times.resumedUs) < TURNS_US;
+    const servers = isNew ? 0 : server.pendingWrites(nowUs - TURNS_US);
+    check("Pending requests are answered", clients + servers === 0, () => {
+      return `${clients} clients and ${servers} requests of other servers wait for a write at server ${server.id}, whose disk is full`;
+    });
+  }
+
+  /** E4: a voter that hears from no leader and gives no vote starts an election. */
+  #checkStartsElection({ contactUs }: Times, { id }: TimedServer): void {
+    const silentUs = this.#timeline.nowUs - contactUs;
+    check(
+      "Follower without a leader starts an election",
+      silentUs < ELECTION_TIMEOUT_US + REACTION_US,
+      () => `server ${id} has heard from no leader for ${silentUs / 1e3} ms and starts no election`,
+    );
+  }
+
+  #timesOf(id: ServerId): Times {
+    const known = this.#servers.get(id);
+    if (known !== undefined) return known;
+    const times: Times = {
+      resumedUs: 0,
+      contactUs: 0,
+      transferFailedUs: 0,
+      lostLeadershipUs: null,
+      fullSinceUs: null,
+      leadership: null,
+      transferringSinceUs: 0,
+      removedSinceUs: 0,
+      respondedUs: new Map(),
+    };
+    this.#servers.set(id, times);
+    return times;
+  }
+}
+
+/** E4: only a message from the leader, or a granted vote, resets the election timer. */
+function resetsElectionTimer(request: PeerRequest, { currentTerm, votedFor, leaderId }: RaftStatus): boolean {
+  switch (request.kind) {
+    case "requestVote":
+      return request.term === currentTerm && !request.preVote && request.candidateId === votedFor;
+    case "appendEntries":
+    case "snapshotChunk":
+      return request.term === currentTerm && request.leaderId === leaderId;
+    case "timeoutNow":
+    case "readIndex":
+    case "hashState":
+    case "versions":
+      return false;
+    default:
+      return unreachable(request);
+  }
+}
+
+function isVoter({ id, configuration }: RaftStatus): boolean {
+  return memberOf(configuration, id)?.voter === true;
+}

@@ -1,0 +1,110 @@
+import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
+import { ACCESS } from "../../../engine/kv/auth/permission.ts";
+import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
+import { GrpcError } from "../../../net/grpc/status.ts";
+import { check } from "../../checks/violation.ts";
+import { NOSPACE } from "../../model/store-model.ts";
+import { ROLE_NOT_FOUND, USER_NOT_FOUND, type Users } from "../../model/users.ts";
+import type { DirectClient } from "./direct-client.ts";
+import { refusalOf } from "./etcd-call.ts";
+import { Fields, request } from "./etcd-messages.ts";
+import { write } from "./judged-calls.ts";
+
+const MAX_PAUSE_US = 400_000;
+/** The share of the rounds that raise an alarm. It holds up all other clients. */
+const ALARMS = 0.1;
+/** No server has this id, so a full disk is another alarm. */
+const ALARMED_MEMBER = 1000;
+/** The values of etcd's AlarmAction. */
+const [LIST, ACTIVATE, DEACTIVATE] = [0, 1, 2];
+
+/** Changes and reads users and roles at random, among so few that many changes are refused. Raises and ends the alarm NOSPACE. */
+export async function administrate(client: DirectClient): Promise<void> {
+  const { random, checks } = client.cluster;
+  while (await client.sleep(random.int(1, MAX_PAUSE_US))) {
+    const [user, role] = [random.pick(["root", "root", "ann"]), random.pick(["root", "reader"])];
+    const range = keysWithPrefix(random.pick(["a", "b"]));
+    const secret = `${random.int(1, 1000)}`;
+    const change = random.pick<AuthChange>([
+      { kind: "addUser", user, passwordHash: secret },
+      { kind: "setPassword", user, passwordHash: random.chance(0.5) ? secret : null },
+      { kind: "deleteUser", user },
+      { kind: "grantRole", user, role },
+      { kind: "grantRole", user: "root", role: "root" },
+      { kind: "revokeRole", user, role },
+      { kind: "addRole", role },
+      { kind: "deleteRole", role },
+      { kind: "grantPermission", role, range, access: random.pick(ACCESS) },
+      { kind: "revokePermission", role, range },
+      { kind: "enable", tokenKey: secret },
+      { kind: "disable" },
+    ]);
+    await Promise.all([write(client, { kind: "auth", change }), readUsers(client, user)]);
+    if (random.chance(ALARMS)) await alarm(client, ACTIVATE);
+    if (checks.stateMachine.model.alarms.size === 0) continue;
+    await alarm(client, LIST);
+    await alarm(client, DEACTIVATE);
+  }
+}
+
+interface UsersRead {
+  readonly method: string;
+  readonly name: string;
+  readonly found: (response: Fields) => readonly unknown[];
+  readonly expected: (state: Users) => Iterable<unknown>;
+}
+
+const names = (response: Fields): readonly string[] => response.allBytes(2);
+
+async function readUsers(client: DirectClient, user: string): Promise<void> {
+  const { random, checks } = client.cluster;
+  const { method, name, found, expected } = random.pick<UsersRead>([
+    {
+      method: "AuthStatus",
+      name: "",
+      found: (status) => [status.integer(2) === 1],
+      expected: (state) => [state.isEnabled],
+    },
+    { method: "UserList", name: "", found: names, expected: ({ users }) => users.keys() },
+    { method: "RoleList", name: "", found: names, expected: ({ roles }) => roles.keys() },
+    {
+      method: "UserGet",
+      name: user,
+      found: names,
+      expected: ({ users }) => users.get(user) ?? [USER_NOT_FOUND],
+    },
+    {
+      method: "RoleGet",
+      name: "reader",
+      found: (role) =>
+        role.messages(2).map((permission) => [permission.bytes(2), ACCESS[permission.integer(1)]]),
+      expected: ({ roles }) => roles.get("reader") ?? [ROLE_NOT_FOUND],
+    },
+  ]);
+  const { userStates } = checks.stateMachine.model;
+  const first = userStates.length - 1;
+  const answer = await client.call(request(`Auth/${method}`, [1, name]), { name });
+  const text = answer instanceof GrpcError ? refusalOf(answer) : answer && found(answer).join();
+  const possible = userStates.slice(first).map((state) => [...expected(state)].map(String).toSorted().join());
+  check("Users", text === null || possible.includes(text), () => {
+    return `${method} ${name} gets "${text}" instead of "${possible.at(-1)}"`;
+  });
+}
+
+async function alarm(client: DirectClient, action: number): Promise<void> {
+  const { alarms, entries } = client.cluster.checks.stateMachine.model;
+  const first = entries.length;
+  const answer = await client.call(
+    request("Maintenance/Alarm", [1, action], [2, ALARMED_MEMBER], [3, NOSPACE]),
+    { action },
+  );
+  if (!(answer instanceof Fields)) return;
+  const isListed = answer.messages(2).some((each) => each.integer(1) === ALARMED_MEMBER);
+  const hasChanged = entries.slice(first).some(({ command }) => command.kind === "clusterInfo");
+  // A server with a full disk lists what it has applied, which may be out of date.
+  if (action === LIST && client.cluster.settings.faults.includes("diskFull")) return;
+  const isActive = action === LIST ? isListed : action === ACTIVATE;
+  check("Alarms", isActive === alarms.size > 0 || hasChanged, () => {
+    return `the alarm is said to be ${isActive ? "active" : "inactive"}, which it never was during the call`;
+  });
+}

@@ -1,0 +1,98 @@
+/** The calls of clients, and how a server answers those of raft.proto. */
+import { unreachable } from "../../../base/assert.ts";
+import type { Command, RoutedCall } from "../../../engine/kv/commands/command.ts";
+import type { CommandResult } from "../../../engine/kv/state-machine.ts";
+import type { Node } from "../../../engine/node/node.ts";
+import type { ServerId } from "../../../engine/raft/entry.ts";
+import { GrpcError } from "../../../net/grpc/status.ts";
+import { ANSWER_LOST } from "../../../net/wire/etcd-errors.ts";
+import type { Checks } from "../../checks/checks.ts";
+import { isUnknownOutcome } from "./etcd-call.ts";
+import type { EtcdRequest, Fields } from "./etcd-messages.ts";
+import type { SimServer } from "../server.ts";
+
+type KeyValueCall =
+  { readonly kind: "put"; readonly command: Command } | { readonly kind: "get"; readonly key: string };
+
+export type SimCall =
+  KeyValueCall | { readonly kind: "etcd"; readonly request: EtcdRequest; readonly routed: RoutedCall | null };
+
+export type ClientAnswer =
+  /** `value` is what a get found. */
+  | { readonly kind: "done"; readonly value: string | null }
+  /** Of etcd's API. null: the state machine has refused the write. */
+  | { readonly kind: "response"; readonly response: Fields | null }
+  /** The server did nothing. `leaderId` is the leader, if the server knows it. */
+  | { readonly kind: "refused"; readonly leaderId: ServerId | null }
+  /** The write may take effect, now or later. */
+  | { readonly kind: "unknown" }
+  /** The write may have taken effect before; servers no longer know. Another attempt would get the same answer. */
+  | { readonly kind: "expired" };
+
+export const REFUSED: ClientAnswer = { kind: "refused", leaderId: null };
+
+/** Returns what an answer of etcd's API means to a client. */
+export function etcdAnswer(answer: Fields | GrpcError): ClientAnswer {
+  if (!(answer instanceof GrpcError)) return { kind: "response", response: answer };
+  if (answer.message === ANSWER_LOST.message) return { kind: "expired" };
+  if (answer.message.endsWith("key not found")) return { kind: "response", response: null };
+  return isUnknownOutcome(answer) ? { kind: "unknown" } : REFUSED;
+}
+
+/** Returns the answer of a running server. Rejects only with a Violation. */
+export function answerCall(
+  server: SimServer,
+  node: Node,
+  call: KeyValueCall,
+  checks: Checks,
+): Promise<ClientAnswer> {
+  switch (call.kind) {
+    case "put":
+      return answerPut(server, node, call.command, checks);
+    case "get":
+      return answerGet(server, node, call.key, checks);
+    default:
+      return unreachable(call);
+  }
+}
+
+async function answerPut(
+  server: SimServer,
+  node: Node,
+  command: Command,
+  checks: Checks,
+): Promise<ClientAnswer> {
+  const outcome = await node.put(command).finally(server.addPendingClient("put"));
+  switch (outcome.kind) {
+    case "done":
+      if (outcome.result.kind === "expired") return { kind: "expired" };
+      if (isRefused(outcome.result)) return REFUSED;
+      checks.answers.acknowledging(server.id, command, outcome.result, node.appliedIndex);
+      return { kind: "done", value: null };
+    case "unknown":
+      return { kind: "unknown" };
+    case "notLeader":
+      return { kind: "refused", leaderId: outcome.leaderId };
+    case "transferring":
+      return { kind: "refused", leaderId: outcome.to };
+    default:
+      return REFUSED;
+  }
+}
+
+/** Only an alarm refuses a put. */
+function isRefused(result: CommandResult): boolean {
+  return result.kind === "refused" || (result.kind === "repeated" && typeof result.answer === "string");
+}
+
+async function answerGet(server: SimServer, node: Node, key: string, checks: Checks): Promise<ClientAnswer> {
+  const acknowledgedBefore = checks.answers.acknowledgedIndex;
+  const read = node.read();
+  // Readers at a follower wait for the leader's answer. Readers at a leader must be answered when it stops leading.
+  const leads = node.status().role === "leader";
+  const outcome = await (leads ? read.finally(server.addPendingClient("get")) : read);
+  if (outcome.kind === "notLeader") return { kind: "refused", leaderId: outcome.leaderId };
+  if (outcome.kind !== "ready") return REFUSED;
+  checks.answers.answeringRead(server.id, acknowledgedBefore, node.appliedIndex);
+  return { kind: "done", value: node.get(key) ?? null };
+}

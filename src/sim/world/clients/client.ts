@@ -1,0 +1,422 @@
+/**
+ * A client. It gets and changes keys, through raft.proto or through etcd's API. It gives up an attempt that takes too long, and
+ * retries. Its operations and their outcomes are the history that is checked for linearizability.
+ */
+import type { Command, WriteIds, RequestId, Write } from "../../../engine/kv/commands/command.ts";
+import type { ServerId } from "../../../engine/raft/entry.ts";
+import { check } from "../../checks/violation.ts";
+import type { History, PutObservation, Value } from "../../linearizability/history.ts";
+import { answerCall, etcdAnswer, REFUSED, type ClientAnswer, type SimCall } from "./client-call.ts";
+import type { SimCluster } from "../cluster.ts";
+import { callOnce } from "./etcd-call.ts";
+import * as etcd from "./etcd-messages.ts";
+import type { SimFrontend } from "./frontend.ts";
+
+/** How a client identifies its writes, which decides whether a retry is recognised. */
+export type ClientKind =
+  /** Every write has a request id of its own. */
+  | "ownRequestIds"
+  /** All writes have the same request id, as those of some existing clients. The calls go through a frontend. */
+  | "sameRequestId"
+  /** No request ids. The calls go through a frontend. */
+  | "throughFrontend"
+  /** No request ids and no frontend: the client must not retry a write that may have taken effect. */
+  | "noIds"
+  /** Calls etcd's API at any member, which gives the ids. The client must not retry either. */
+  | "etcd"
+  /** Calls etcd's API at any member, with the ids of a frontend. */
+  | "etcdThroughFrontend";
+
+const ATTEMPT_MIN_US = 200_000;
+const ATTEMPT_MAX_US = 1_200_000;
+/** A member waits for a leader, and sends a write again by itself. */
+export const ETCD_ATTEMPT_MAX_US = 2_500_000;
+const RETRY_DELAY_MAX_US = 60_000;
+/** How long a client tries before it gives up an operation. */
+const OPERATION_TIMEOUT_US = 6_000_000;
+/** The share of the reads that go to the supposed leader. The others go to any server, member or not. */
+const LEADER_READS = 0.4;
+/** The share of the calls of etcd's API that go to any server. The others go to the same as the last. */
+const NEW_CONNECTIONS = 0.3;
+const MAX_BATCH_WRITES = 4;
+
+interface ClientOperation {
+  /** The key or keys, for the trace. */
+  readonly key: string;
+  readonly call: SimCall;
+  readonly giveUpUs: number;
+  /** An attempt without an answer may have taken effect. */
+  mayHaveHappened: boolean;
+  readonly onDone: (answer: ClientAnswer) => void;
+  readonly onGivenUp: (mayHaveHappened: boolean) => void;
+}
+
+export class SimClient {
+  readonly #id: number;
+  readonly #kind: ClientKind;
+  readonly #cluster: SimCluster;
+  readonly #history: History;
+  readonly #frontend: SimFrontend;
+  #operations = 0;
+  /** What the client knows of the keys. */
+  readonly #seen = new Map<string, Value>();
+  /** The server that the client calls next. A client of raft.proto takes it for the leader. */
+  #server: ServerId;
+  #busy = false;
+  #stopped = false;
+  #thinkTimeUs: number;
+  /** Counts the calls of `resume`, so that an operation planned before a stop does not start after it. */
+  #resumed = 0;
+
+  constructor(id: number, kind: ClientKind, cluster: SimCluster, history: History, frontend: SimFrontend) {
+    this.#id = id;
+    this.#kind = kind;
+    this.#cluster = cluster;
+    this.#history = history;
+    this.#frontend = frontend;
+    this.#thinkTimeUs = cluster.settings.thinkTimeUs;
+    this.#server = cluster.random.int(0, cluster.servers.length - 1);
+    this.#planNext();
+  }
+
+  /** Whether the client has no operation in progress. */
+  get idle(): boolean {
+    return !this.#busy;
+  }
+
+  /** Starts no more operations. */
+  stop(): void {
+    this.#stopped = true;
+  }
+
+  /** Continues after a stop, with a mean time of `thinkTimeUs` between operations. */
+  resume(thinkTimeUs: number): void {
+    this.#thinkTimeUs = thinkTimeUs;
+    this.#stopped = false;
+    this.#resumed += 1;
+    if (!this.#busy) this.#planNext();
+  }
+
+  #planNext(): void {
+    const { timeline, random, settings } = this.#cluster;
+    const resumed = this.#resumed;
+    timeline.schedule(random.int(1, 2 * this.#thinkTimeUs), () => {
+      if (this.#stopped || this.#resumed !== resumed) return;
+      this.#busy = true;
+      this.#operations += 1;
+      const key = `k${random.int(1, settings.keys)}`;
+      if (!random.chance(0.5)) this.#get(key);
+      else if (this.#callsEtcd && random.chance(settings.swapShare)) this.#swap(key);
+      else if (this.#callsEtcd && random.chance(settings.deleteShare)) this.#delete(key);
+      else if (this.#callsEtcd && random.chance(settings.touchShare)) this.#touch(key);
+      else if (random.chance(settings.batchShare)) this.#putMany(key);
+      else this.#put(key);
+    });
+  }
+
+  #put(key: string): void {
+    const { random } = this.#cluster;
+    // Some values fill several sectors of a disk.
+    const length = random.chance(0.1) ? random.int(100, 2000) : 0;
+    const value = `c${this.#id}-${this.#operations}`.padEnd(length, "-");
+    this.#record("puts", { key, value });
+    this.#write([{ key, value }], (ids) => ({ kind: "put", key, value, ...ids }));
+  }
+
+  #putMany(firstKey: string): void {
+    const { random, settings } = this.#cluster;
+    const others = Array.from(
+      { length: random.int(0, MAX_BATCH_WRITES - 1) },
+      () => `k${random.int(1, settings.keys)}`,
+    );
+    const writes = [firstKey, ...others].map((key, n) => ({
+      key,
+      value: `c${this.#id}-${this.#operations}.${n}`,
+    }));
+    this.#record("puts a batch", { writes: writes.map(({ key, value }) => `${key} = ${value}`).join(", ") });
+    this.#write(writes, (ids) => ({ kind: "putMany", writes, ...ids }));
+  }
+
+  /** Sets the key if it still has the value that the client saw last. */
+  #swap(key: string): void {
+    const { timeline } = this.#cluster;
+    const [expected, value] = [this.#seen.get(key) ?? null, `c${this.#id}-${this.#operations}`];
+    this.#record("swaps", { key, expected, value });
+    const invocation = { client: `c${this.#id}`, key, invokedAt: timeline.nowUs };
+    const observe = this.#history.compareAndSwap(invocation, expected, value);
+    this.#operate(key, etcd.swap(key, expected, value), {
+      onDone: (response) => {
+        const answer = etcd.swapOf(response);
+        this.#seen.set(key, answer.swapped ? value : answer.value);
+        const completedAt = timeline.nowUs;
+        observe(
+          answer.swapped
+            ? { kind: "swapped", completedAt }
+            : { kind: "notSwapped", completedAt, value: answer.value },
+        );
+      },
+      onGivenUp: (mayHaveHappened) => observe({ kind: mayHaveHappened ? "unknown" : "failed" }),
+    });
+  }
+
+  #delete(key: string): void {
+    const { timeline } = this.#cluster;
+    this.#record("deletes", { key });
+    const observe = this.#history.put({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs }, null);
+    this.#operate(key, etcd.remove(key), {
+      onDone: () => observe({ kind: "ok", completedAt: timeline.nowUs }),
+      onGivenUp: (mayHaveHappened) => observe({ kind: mayHaveHappened ? "unknown" : "failed" }),
+    });
+  }
+
+  /** Puts a key with the value that it has. Servers refuse that while the key is missing. */
+  #touch(key: string): void {
+    this.#record("touches", { key });
+    this.#operate(key, etcd.put({ key, value: null }), { onDone: () => {}, onGivenUp: () => {} });
+  }
+
+  /** Sends a request of etcd's API. */
+  #operate(
+    key: string,
+    request: etcd.EtcdRequest,
+    observer: {
+      readonly onDone: (response: etcd.Fields) => void;
+      readonly onGivenUp: (mayHaveHappened: boolean) => void;
+    },
+  ): void {
+    const { timeline, checks } = this.#cluster;
+    const numbered = this.#isNumbered && !isRead(request) ? this.#frontend.number() : null;
+    const call: SimCall = { kind: "etcd", request, routed: numbered?.routed ?? null };
+    const responded = checks.answers.calling();
+    this.#attempt({
+      key,
+      call,
+      giveUpUs: timeline.nowUs + OPERATION_TIMEOUT_US,
+      mayHaveHappened: false,
+      onDone: (answer) => {
+        numbered?.answered(call);
+        if (answer.kind !== "response" || answer.response === null) return observer.onGivenUp(false);
+        responded(etcd.headerOf(answer.response).revision);
+        observer.onDone(answer.response);
+      },
+      onGivenUp: (mayHaveHappened) => {
+        numbered?.finished();
+        observer.onGivenUp(mayHaveHappened);
+      },
+    });
+  }
+
+  get #callsEtcd(): boolean {
+    return this.#kind === "etcd" || this.#kind === "etcdThroughFrontend";
+  }
+
+  /** Whether the client's writes go through a frontend, which numbers them. */
+  get #isNumbered(): boolean {
+    return (
+      this.#kind === "throughFrontend" ||
+      this.#kind === "sameRequestId" ||
+      this.#kind === "etcdThroughFrontend"
+    );
+  }
+
+  #writeToEtcd(writes: readonly Write[]): void {
+    const { timeline, checks } = this.#cluster;
+    // A transaction must not put a key twice.
+    const puts = [...new Map(writes.map((write) => [write.key, write])).values()];
+    const [only] = writes.length === 1 ? writes : [];
+    const observe = this.#beginWrites(puts);
+    this.#operate(
+      puts.map(({ key }) => key).join(),
+      only === undefined ? etcd.putAll(puts) : etcd.put(only),
+      {
+        onDone: (response) => {
+          const { revision } = etcd.headerOf(response);
+          const { history } = checks.stateMachine.model;
+          for (const { key, value } of puts) {
+            const pair = history.at(key, revision);
+            const isItsOwn =
+              pair?.value === value && pair.former?.value !== value && pair.modRevision === revision;
+            check(
+              "Revisions",
+              isItsOwn,
+              () => `${key} = ${value} is answered with revision ${revision}, which has not put it`,
+            );
+          }
+          observe({ kind: "ok", completedAt: timeline.nowUs });
+        },
+        onGivenUp: (mayHaveHappened) => observe({ kind: mayHaveHappened ? "unknown" : "failed" }),
+      },
+    );
+  }
+
+  #write(writes: readonly Write[], commandOf: (ids: WriteIds) => Command): void {
+    if (this.#callsEtcd) return this.#writeToEtcd(writes);
+    const { timeline } = this.#cluster;
+    const numbered = this.#isNumbered ? this.#frontend.number() : null;
+    const command = commandOf({ request: this.#requestId(), routed: numbered?.routed ?? null });
+    const call: SimCall = { kind: "put", command };
+    const observe = this.#beginWrites(writes);
+    this.#attempt({
+      key: writes.map(({ key }) => key).join(),
+      call,
+      giveUpUs: timeline.nowUs + OPERATION_TIMEOUT_US,
+      mayHaveHappened: false,
+      onDone: () => {
+        numbered?.answered(call);
+        observe({ kind: "ok", completedAt: timeline.nowUs });
+      },
+      onGivenUp: (mayHaveHappened) => {
+        numbered?.finished();
+        observe({ kind: mayHaveHappened ? "unknown" : "failed" });
+      },
+    });
+  }
+
+  /**
+   * Adds a put for each key to the history, all at the same time. When a batch writes a key twice, only the last value can
+   * ever be read, so the earlier one is not in the history.
+   */
+  #beginWrites(writes: readonly Write[]): (observation: PutObservation) => void {
+    const lastValues = new Map(writes.map(({ key, value }) => [key, value]));
+    const observers = Array.from(lastValues, ([key, value]) =>
+      this.#history.put({ client: `c${this.#id}`, key, invokedAt: this.#cluster.timeline.nowUs }, value),
+    );
+    return (observation) => {
+      for (const observe of observers) observe(observation);
+    };
+  }
+
+  #requestId(): RequestId | null {
+    const clientId = this.#id + 1;
+    if (this.#kind === "sameRequestId") return { clientId, requestId: 1 };
+    return this.#kind === "ownRequestIds" ? { clientId, requestId: this.#operations } : null;
+  }
+
+  #get(key: string): void {
+    const { timeline } = this.#cluster;
+    const observe = this.#history.get({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs });
+    this.#record("gets", { key });
+    const found = (value: Value): void => {
+      this.#seen.set(key, value);
+      observe({ kind: "ok", completedAt: timeline.nowUs, value });
+    };
+    const onGivenUp = (): void => observe({ kind: "unanswered" });
+    if (this.#callsEtcd) {
+      return this.#operate(key, etcd.get(key), {
+        onDone: (response) => found(etcd.valueOf(response)),
+        onGivenUp,
+      });
+    }
+    this.#attempt({
+      key,
+      call: { kind: "get", key },
+      giveUpUs: timeline.nowUs + OPERATION_TIMEOUT_US,
+      mayHaveHappened: false,
+      onDone: (answer) => found(answer.kind === "done" ? answer.value : null),
+      onGivenUp,
+    });
+  }
+
+  #attempt(operation: ClientOperation): void {
+    const { timeline, random } = this.#cluster;
+    if (timeline.nowUs >= operation.giveUpUs) {
+      this.#giveUp(operation);
+      return;
+    }
+    const timeoutUs = random.int(
+      ATTEMPT_MIN_US,
+      this.#kind === "etcd" ? ETCD_ATTEMPT_MAX_US : ATTEMPT_MAX_US,
+    );
+    this.#send(operation.call, timeoutUs, (answer) => this.#handleAnswer(operation, answer));
+    if (operation.mayHaveHappened) this.#deliverLate(operation.call);
+  }
+
+  /**
+   * When a write is sent again, an older one that has been answered since may arrive once more: the frontend had sent it twice,
+   * and a broken connection delivers the first copy only now.
+   */
+  #deliverLate(call: SimCall): void {
+    const { network, random } = this.#cluster;
+    const older = this.#frontend.answeredSince(call);
+    if (older !== null && random.chance(network.settings.lateCalls))
+      this.#send(older, ATTEMPT_MAX_US, () => {});
+  }
+
+  /** `answer` is null when the attempt timed out. */
+  #handleAnswer(operation: ClientOperation, answer: ClientAnswer | null): void {
+    const { timeline, random, servers } = this.#cluster;
+    const { key, call } = operation;
+    if (answer?.kind === "done" || answer?.kind === "response") {
+      this.#record("is answered", answer.kind === "done" ? { key, value: answer.value } : { key });
+      operation.onDone(answer);
+      this.#finish();
+      return;
+    }
+    if (answer === null || answer.kind !== "refused") operation.mayHaveHappened = true;
+    const mustNotRetry = (this.#kind === "noIds" || this.#kind === "etcd") && operation.mayHaveHappened;
+    const isWrite = call.kind === "etcd" ? !isRead(call.request) : call.kind === "put";
+    // Some clients give up after a definite error, which must then be the truth.
+    const isDeterred = this.#kind === "etcd" && random.chance(0.5);
+    if (isWrite && (isDeterred || mustNotRetry || answer?.kind === "expired")) {
+      this.#giveUp(operation);
+      return;
+    }
+    const hint = answer?.kind === "refused" ? answer.leaderId : null;
+    this.#server = hint !== null && hint < servers.length ? hint : random.int(0, servers.length - 1);
+    timeline.schedule(random.int(1, RETRY_DELAY_MAX_US), () => this.#attempt(operation));
+  }
+
+  /** Calls `onAnswer` once; with null if there is no answer in time. */
+  #send(call: SimCall, timeoutUs: number, onAnswer: (answer: ClientAnswer | null) => void): void {
+    const { network, timeline, servers, checks, random, fail } = this.#cluster;
+    if (call.kind === "etcd") {
+      const options = { timeoutUs, routed: call.routed };
+      // Like a connection, the choice lasts for a while.
+      if (random.chance(NEW_CONNECTIONS)) this.#server = random.int(0, servers.length - 1);
+      callOnce(this.#cluster, servers[this.#server] ?? servers[0], call.request, options, (answer) => {
+        onAnswer(answer === null ? null : etcdAnswer(answer));
+      });
+      return;
+    }
+    let isSettled = false;
+    const settle = (answer: ClientAnswer | null): void => {
+      if (!isSettled) onAnswer(answer);
+      isSettled = true;
+    };
+    timeline.schedule(timeoutUs, () => settle(null));
+    const toAnyServer = call.kind === "get" && !random.chance(LEADER_READS);
+    const server = servers[toAnyServer ? random.int(0, servers.length - 1) : this.#server];
+    network.sendForClient(() => {
+      const node = server?.node ?? null;
+      if (server === undefined || node === null) {
+        network.sendForClient(() => settle(REFUSED));
+        return;
+      }
+      server.process.input(0, () => {
+        answerCall(server, node, call, checks)
+          .then((answer) => network.sendForClient(() => settle(answer)))
+          .catch(fail);
+      });
+    });
+  }
+
+  #giveUp(operation: ClientOperation): void {
+    const { key, mayHaveHappened } = operation;
+    this.#record("gives up", { key, mayHaveHappened });
+    operation.onGivenUp(mayHaveHappened);
+    this.#finish();
+  }
+
+  #finish(): void {
+    this.#busy = false;
+    this.#planNext();
+  }
+
+  #record(what: string, detail: unknown): void {
+    this.#cluster.record({ subject: `client ${this.#id}`, what, detail });
+  }
+}
+
+function isRead({ method }: etcd.EtcdRequest): boolean {
+  return method === "KV/Range";
+}

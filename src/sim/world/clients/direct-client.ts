@@ -1,0 +1,66 @@
+import { GrpcError } from "../../../net/grpc/status.ts";
+import type { SimCluster } from "../cluster.ts";
+import { callOnce } from "./etcd-call.ts";
+import type { EtcdRequest, Fields } from "./etcd-messages.ts";
+import type { SimServer } from "../server.ts";
+
+const TIMEOUT_US = 1_000_000;
+
+/** A client that calls servers without a frontend. It gives up a call without an answer, and never repeats one. */
+export class DirectClient {
+  readonly cluster: SimCluster;
+  readonly servers: readonly SimServer[];
+  readonly #timeoutUs: number;
+  readonly #name: string;
+  #calls = 0;
+  #isStopped = false;
+
+  constructor(
+    name: string,
+    cluster: SimCluster,
+    servers: readonly SimServer[] = cluster.servers,
+    timeoutUs: number = TIMEOUT_US,
+  ) {
+    this.servers = servers;
+    this.#timeoutUs = timeoutUs;
+    this.#name = name;
+    this.cluster = cluster;
+  }
+
+  /** Whether no call is in progress. */
+  get idle(): boolean {
+    return this.#calls === 0;
+  }
+
+  /** Resolves to false when the client must not go on. */
+  async sleep(durationUs: number): Promise<boolean> {
+    await new Promise<void>((resolve) => this.cluster.timeline.schedule(durationUs, resolve));
+    return !this.#isStopped;
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+  }
+
+  /** Calls any server. Resolves to null if the client got no answer. `detail` is for the trace. */
+  async call(request: EtcdRequest, detail: object): Promise<Fields | GrpcError | null> {
+    const server = this.pickServer();
+    this.#calls += 1;
+    const answer = await new Promise<Fields | GrpcError | null>((resolve) => {
+      callOnce(this.cluster, server, request, { timeoutUs: this.#timeoutUs }, resolve);
+    });
+    this.#calls -= 1;
+    const outcome = answer instanceof GrpcError ? answer.message : answer === null ? "no answer" : "done";
+    this.record(`${request.method}: ${outcome}`, { server: server.id, ...detail });
+    return answer;
+  }
+
+  pickServer(): SimServer {
+    const [running] = this.cluster.random.shuffle(this.servers.filter(({ node }) => node !== null));
+    return running ?? this.cluster.servers[0];
+  }
+
+  record(what: string, detail: unknown): void {
+    this.cluster.record({ subject: this.#name, what, detail });
+  }
+}

@@ -1,0 +1,319 @@
+/** A call of etcd's API without gRPC: the bytes of the messages travel over the simulated network to the real method. */
+import { smallIdOf } from "../../../engine/storage/member-ids.ts";
+import { defined } from "../../../base/assert.ts";
+import type { RoutedCall } from "../../../engine/kv/commands/command.ts";
+import type { Content } from "../../../net/grpc/http2/stream.ts";
+import { PREFIX_BYTES, prefixOf } from "../../../net/grpc/message.ts";
+import type { CallHandler, LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import { callErrorOf, GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import { formatCallIds, ROUTED_CALL } from "../../../routing/call-ids.ts";
+import { check } from "../../checks/violation.ts";
+import type { SimCluster } from "../cluster.ts";
+import { Fields, headerOf, type EtcdRequest } from "./etcd-messages.ts";
+import type { RunningServer, SimServer } from "../server.ts";
+
+/** A server waits for its client when more messages are on their way. */
+const MAX_UNREAD = 2;
+
+/** The share of a client's time that the server gets. The rest lets its error arrive. */
+const DEADLINE_SHARE = 0.9;
+
+/** How long it takes until the client has room for the next piece of a long message, at most. */
+const MAX_PIECE_US = 50_000;
+
+const REFUSED_CONNECTION = new GrpcError(STATUS.unavailable, "connection refused");
+
+export interface CallOptions {
+  /** Whether the client sends nothing after its request. */
+  readonly isUnary: boolean;
+  readonly timeoutUs?: number;
+  /** The ids that a frontend has given the call. */
+  readonly routed?: RoutedCall | null;
+  /** Called as the server sends a response. Returns what the client does when that arrives. */
+  readonly onSent: (response: Fields, call: MemoryCall) => () => void;
+  readonly onError: (error: GrpcError) => void;
+}
+
+/** The client's end of a call. Responses arrive in order until it is closed. */
+export class EtcdCall {
+  readonly #cluster: SimCluster;
+  #served: MemoryCall | null = null;
+  #isOpen = true;
+
+  constructor(cluster: SimCluster, server: SimServer, request: EtcdRequest, options: CallOptions) {
+    this.#cluster = cluster;
+    const { network } = cluster;
+    const arrive = (action: () => void): void => void (this.#isOpen && action());
+    network.sendForClient(() => {
+      const { state } = server;
+      if (state.kind !== "running") {
+        network.sendForClient(() => arrive(() => options.onError(REFUSED_CONNECTION)));
+        return;
+      }
+      // The request of a client that has given up is still served, unless it would be for ever.
+      if (!this.#isOpen && !options.isUnary) return;
+      const served = new MemoryCall(cluster, state, options, arrive);
+      this.#served = served;
+      state.process.input(0, () => served.begin(request));
+    });
+  }
+
+  /** Sends another message, which may be lost. */
+  send(message: Buffer): void {
+    this.#cluster.network.sendForClient(() => this.#served?.input((handler) => handler.message(message)));
+  }
+
+  /** The client reads nothing for this long. */
+  stall(durationUs: number): void {
+    if (this.#served !== null) this.#served.readsFromUs = this.#cluster.timeline.nowUs + durationUs;
+  }
+
+  close(): void {
+    this.#isOpen = false;
+    this.#served?.cancel();
+  }
+}
+
+/**
+ * Sends a request, and calls `settle` once: with the first response, with the error, or with null after `timeoutUs`. A call without a
+ * response is not cancelled, as if its connection were broken.
+ */
+export function callOnce(
+  cluster: SimCluster,
+  server: SimServer,
+  request: EtcdRequest,
+  { timeoutUs, routed = null }: { readonly timeoutUs: number; readonly routed?: RoutedCall | null },
+  settle: (answer: Fields | GrpcError | null) => void,
+): void {
+  let isSettled = false;
+  const once = (answer: Fields | GrpcError | null): void => {
+    if (!isSettled) settle(answer);
+    isSettled = true;
+  };
+  const onSent = (response: Fields) => (): void => once(response);
+  void new EtcdCall(cluster, server, request, { isUnary: true, timeoutUs, routed, onSent, onError: once });
+  cluster.timeline.schedule(timeoutUs, () => once(null));
+}
+
+/** Whether the error says that a write may have taken effect. After any other, it never does (C2, C7, C8). */
+export function isUnknownOutcome({ message }: GrpcError): boolean {
+  return message.startsWith("etcdserver: request timed out");
+}
+
+/** Faults cause these errors. A server that reports damage without a fault fails the run by itself. */
+const PASSING: ReadonlySet<number> = new Set([
+  STATUS.unavailable,
+  STATUS.deadlineExceeded,
+  STATUS.resourceExhausted,
+  STATUS.dataLoss,
+]);
+
+/** Returns the text of an error that depends on the request and the store; null for any other. */
+export function refusalOf({ status, message }: GrpcError): string | null {
+  return PASSING.has(status) ? null : message.replace("etcdserver: ", "");
+}
+
+/** The server's end: what the services use of ServerCall. Memory is not limited here. */
+export class MemoryCall {
+  readonly connection = {};
+  isOver = false;
+  /** The client reads nothing until then. */
+  readsFromUs = 0;
+  readonly #cluster: SimCluster;
+  readonly #server: RunningServer;
+  readonly #options: CallOptions;
+  readonly #arrive: (action: () => void) => void;
+  readonly #deadlineMs: number | null;
+  #handler: CallHandler | null = null;
+  /** The beginning of a message that is sent in parts. */
+  #partial: Buffer = Buffer.alloc(0);
+  /** A long message, and what was sent after it. */
+  #queue: { readonly pieces: Iterator<Uint8Array>; readonly release?: (() => void) | undefined }[] = [];
+  /** The chunks of a RangeStream so far, which together are one RangeResponse. null: this is another method. */
+  #chunks: string | null = null;
+  /** What is on its way to the client. */
+  readonly #unread: (() => void)[] = [];
+  readonly #setbacksBefore: number;
+
+  constructor(
+    cluster: SimCluster,
+    server: RunningServer,
+    options: CallOptions,
+    arrive: (action: () => void) => void,
+  ) {
+    this.#cluster = cluster;
+    this.#server = server;
+    this.#options = options;
+    this.#arrive = arrive;
+    this.#setbacksBefore = server.machine.setbacks;
+    const { timeoutUs } = options;
+    this.#deadlineMs =
+      timeoutUs === undefined ? null : server.process.nowMs() + (DEADLINE_SHARE * timeoutUs) / 1000;
+  }
+
+  /** Whether a watch may have lost its changes: to a snapshot from the leader, or to the limit of the history. */
+  get hasSetback(): boolean {
+    return this.#server.machine.setbacks > this.#setbacksBefore;
+  }
+
+  begin({ method, body }: EtcdRequest): void {
+    const serve = defined(this.#server.services.methods.get(pathOf(method)), method);
+    if (method === "KV/RangeStream") this.#chunks = "";
+    this.#handler = serve(this as unknown as ServerCall);
+    this.#handler.message(body);
+    if (this.#options.isUnary) this.#handler.ended();
+  }
+
+  /** Runs `action` in the server's process, unless the call is over by then. */
+  input(action: (handler: CallHandler) => void): void {
+    this.#server.process.input(0, () => {
+      if (!this.isOver && this.#handler !== null) action(this.#handler);
+    });
+  }
+
+  cancel(): void {
+    this.input((handler) => {
+      this.isOver = true;
+      this.#dropQueue();
+      handler.cancelled();
+    });
+  }
+
+  get remainingMs(): number | null {
+    return this.#deadlineMs === null ? null : Math.max(0, this.#deadlineMs - this.#server.process.nowMs());
+  }
+
+  get isDrained(): boolean {
+    return this.#unread.length <= MAX_UNREAD && this.#queue.length === 0;
+  }
+
+  header(name: string): string | null {
+    const { routed = null } = this.#options;
+    return name === ROUTED_CALL && routed !== null ? formatCallIds(routed) : null;
+  }
+
+  send(content: Content): void {
+    if (this.isOver) return;
+    const bytes = typeof content === "function" ? content() : content;
+    if (this.#queue.length === 0) this.#write(bytes);
+    else this.#queue.push({ pieces: [Buffer.from(bytes)].values() });
+  }
+
+  sendLong({ byteLength, pieces, release }: LongMessage): void {
+    if (this.isOver) return release?.();
+    this.send(prefixOf(byteLength));
+    if (this.#queue.push({ pieces: pieces[Symbol.iterator](), release }) === 1) this.#planPiece();
+  }
+
+  reply(message: Uint8Array): void {
+    this.send(prefixOf(message.length));
+    this.send(message);
+    this.end();
+  }
+
+  end(): void {
+    this.isOver = true;
+  }
+
+  fail(error: GrpcError): void {
+    const isBug = error.status === STATUS.internal;
+    if (isBug) this.#cluster.fail(error);
+    else if (!this.isOver) this.#post(() => this.#options.onError(error));
+    if (!this.isOver) this.#dropQueue();
+    this.isOver = true;
+  }
+
+  expire(): void {
+    this.fail(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
+  }
+
+  beginWork(): void {}
+  allowMore(): void {}
+  keepArrival(): void {}
+  hold(): void {}
+  claim(): boolean {
+    return true;
+  }
+
+  async roomForAnswer(): Promise<void> {}
+
+  /** Takes a piece when the client has room. So the store may have changed since the message was sent. */
+  #planPiece(): void {
+    const { random, timeline } = this.#cluster;
+    const delayUs = Math.max(random.skewed(1, MAX_PIECE_US), this.readsFromUs - timeline.nowUs);
+    this.#server.process.input(delayUs, () => {
+      try {
+        const piece = this.#queue[0]?.pieces.next();
+        if (piece?.done === false) this.#write(piece.value);
+        else this.#queue.shift()?.release?.();
+      } catch (error) {
+        const known = callErrorOf(error);
+        if (known === null) throw error;
+        this.#post(() => this.#options.onError(known));
+        this.#dropQueue();
+        return this.cancel();
+      }
+      if (this.#queue.length > 0) this.#planPiece();
+      else if (this.#unread.length <= MAX_UNREAD) this.input((handler) => handler.drained());
+    });
+  }
+
+  #dropQueue(): void {
+    for (const { release } of this.#queue.splice(0)) release?.();
+  }
+
+  #write(piece: Uint8Array): void {
+    let bytes: Buffer = Buffer.concat([this.#partial, piece]);
+    while (bytes.length >= PREFIX_BYTES) {
+      const end = PREFIX_BYTES + bytes.readUInt32BE(1);
+      if (end > bytes.length) break;
+      this.#respond(new Fields(bytes.subarray(PREFIX_BYTES, end)));
+      bytes = bytes.subarray(end);
+    }
+    this.#partial = bytes;
+  }
+
+  #respond(message: Fields): void {
+    if (this.#chunks !== null) this.#chunks += message.bytes(1);
+    const response = this.#chunks === null ? message : new Fields(Buffer.from(this.#chunks, "latin1"));
+    // Only the last chunk has a header.
+    if (this.#chunks !== null && response.messages(1).length === 0) return this.#post(() => {});
+    // The service would take a violation for a bug of its own.
+    try {
+      this.#checkHeader(response);
+      this.#post(this.#options.onSent(response, this));
+    } catch (error) {
+      this.#cluster.fail(error);
+    }
+  }
+
+  #checkHeader(response: Fields): void {
+    const { node, machine } = this.#server;
+    const { id } = node.status();
+    const { memberId, revision } = headerOf(response);
+    check(
+      "Revisions",
+      memberId === Number(smallIdOf(id)) && revision >= 1 && revision <= machine.revision,
+      () => {
+        return `server ${id}, at revision ${machine.revision}, answers as member ${memberId} with revision ${revision}`;
+      },
+    );
+  }
+
+  #post(action: () => void): void {
+    this.#unread.push(action);
+    this.#cluster.network.sendForClient(() => this.#read());
+  }
+
+  #read(): void {
+    const { timeline } = this.#cluster;
+    if (timeline.nowUs < this.readsFromUs)
+      return timeline.schedule(this.readsFromUs - timeline.nowUs, () => this.#read());
+    this.#arrive(defined(this.#unread.shift(), "each message arrives once"));
+    if (this.#unread.length === MAX_UNREAD) this.input((handler) => handler.drained());
+  }
+}
+
+function pathOf(method: string): string {
+  return `/${method.includes(".") ? "" : "etcdserverpb."}${method}`;
+}

@@ -1,0 +1,55 @@
+import type { Revision } from "../../../engine/kv/key-version.ts";
+import { GrpcError } from "../../../net/grpc/status.ts";
+import { check } from "../../checks/violation.ts";
+import { COMPACTED, FUTURE_REVISION } from "../../model/evaluation.ts";
+import { hashOfEntries, hashOfKeys } from "../../model/key-hash.ts";
+import type { DirectClient } from "./direct-client.ts";
+import { refusalOf } from "./etcd-call.ts";
+import { headerOf, request } from "./etcd-messages.ts";
+import { operate, write } from "./judged-calls.ts";
+import { RandomOperations } from "./random-operations.ts";
+
+const MAX_PAUSE_US = 200_000;
+const COMPACTIONS = 0.1;
+const HASHES = 0.1;
+
+/** Reads keys at old revisions, and compacts or asks for their hash now and then. */
+export async function readHistory(client: DirectClient): Promise<void> {
+  const { random } = client.cluster;
+  const operations = new RandomOperations(client.cluster);
+  while (await client.sleep(random.int(1, MAX_PAUSE_US))) {
+    const revision = operations.revision();
+    if (random.chance(COMPACTIONS)) await write(client, { kind: "compact", revision });
+    else if (random.chance(HASHES)) await hash(client, random.pick([0, revision]));
+    else await operate(client, { ...operations.range(), revision });
+  }
+}
+
+/** `wanted` 0: the server's revision. Servers answer from what they have applied, which may be out of date. */
+async function hash(client: DirectClient, wanted: Revision): Promise<void> {
+  const { model } = client.cluster.checks.stateMachine;
+  const answer = await client.call(request("Maintenance/HashKV", [1, wanted]), { wanted });
+  if (answer === null) return;
+  if (answer instanceof GrpcError) {
+    const possible = [
+      null,
+      wanted > 1 && FUTURE_REVISION,
+      wanted > 0 && wanted < model.compactedRevision && COMPACTED,
+    ];
+    return check(
+      "Equal hashes",
+      possible.includes(refusalOf(answer)),
+      () => `HashKV of ${wanted}: ${answer.message}`,
+    );
+  }
+  const [found, compacted, revision] = [answer.integer(2), Math.max(0, answer.integer(3)), answer.integer(4)];
+  const { history, clusterVersion } = model;
+  const isReadable =
+    revision === (wanted || revision) && compacted <= revision && revision <= headerOf(answer).revision;
+  const isRight =
+    (clusterVersion >= 3 && found === hashOfEntries(history, revision, compacted)) ||
+    found === hashOfKeys(history, revision);
+  check("Equal hashes", isReadable && isRight, () => {
+    return `HashKV of ${wanted} gets ${found} for revision ${revision}, compacted at ${compacted}, which is not the model's number`;
+  });
+}

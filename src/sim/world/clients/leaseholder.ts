@@ -1,0 +1,122 @@
+import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
+import { check } from "../../checks/violation.ts";
+import type { DirectClient } from "./direct-client.ts";
+import { Fields, grant, headerOf, keepAlive, request, secondsOf } from "./etcd-messages.ts";
+import { operate, write } from "./judged-calls.ts";
+
+/** How long leases last without a renewal. At the right speed, the short time is the least that servers grant. */
+const SHORT_SECONDS = 2;
+const LONG_SECONDS = 6;
+export const MAX_LEASE_US = LONG_SECONDS * 1_000_000;
+const MAX_KEYS = 3;
+const MAX_RENEWALS = 6;
+/** The share of the puts that give a key the new lease. The others take its lease away. */
+const LEASED = 0.8;
+/** The share of the leases that the client revokes. It forgets the others. */
+const REVOKED = 0.4;
+/** The share of the leases whose id a server chooses. */
+const UNNAMED = 0.2;
+
+/**
+ * Grants one lease after the other, puts keys with it, and renews it for a while. The client chooses among a few ids around
+ * `firstLease`, so it uses them again. All its leases get the same keys, often while the lease before still exists.
+ */
+export async function holdLeases(client: DirectClient, firstLease: LeaseId): Promise<void> {
+  const { random, settings } = client.cluster;
+  let lease = firstLease;
+  while (await client.sleep(random.skewed(1, 1_000_000))) {
+    const ttlSeconds = random.pick([SHORT_SECONDS, SHORT_SECONDS + 1, LONG_SECONDS]) * settings.leaseSpeed;
+    const chosen = random.pick([lease, lease, firstLease, -firstLease, firstLease + 2n ** 62n]);
+    const granted = random.chance(UNNAMED)
+      ? await grantUnnamed(client, ttlSeconds)
+      : await grantNamed(client, chosen, ttlSeconds);
+    if (granted === null) continue;
+    lease = granted;
+    const success = Array.from({ length: random.int(1, MAX_KEYS) }, (_, n) => ({
+      kind: "put" as const,
+      key: `lease-${firstLease}/${MAX_KEYS - n}`,
+      // An empty value replaces another one, too.
+      value: random.chance(0.5) ? "" : `${lease}`,
+      lease: random.chance(LEASED) ? lease : NO_LEASE,
+      wantsFormer: false,
+    }));
+    await operate(client, { kind: "transaction", compare: [], success, failure: [] });
+    await use(client, lease);
+    if (!random.chance(REVOKED)) continue;
+    // Without waiting, the next grant can come between this revocation and that of the leader.
+    const revoked = write(client, { kind: "revokeLease", lease }).catch(client.cluster.fail);
+    if (random.chance(0.5)) await revoked;
+  }
+}
+
+async function grantNamed(client: DirectClient, lease: LeaseId, ttlSeconds: number): Promise<LeaseId | null> {
+  const response = await write(client, { kind: "grantLease", lease, ttlSeconds });
+  if (response === null) return null;
+  check("Leases", response.bigInteger(2) === lease && secondsOf(response) === ttlSeconds, () => {
+    return `lease ${lease} of ${ttlSeconds} s is granted as ${response.bigInteger(2)} of ${secondsOf(response)} s`;
+  });
+  return lease;
+}
+
+/** Resolves to the id that a server has chosen; null if there is no response. */
+export async function grantUnnamed(client: DirectClient, ttlSeconds: number): Promise<LeaseId | null> {
+  const { entries } = client.cluster.checks.stateMachine.model;
+  const first = entries.length;
+  // Servers raise a time that is too short.
+  const answer = await client.call(grant(NO_LEASE, ttlSeconds === SHORT_SECONDS ? 1 : ttlSeconds), {
+    ttlSeconds,
+  });
+  if (!(answer instanceof Fields)) return null;
+  const lease = answer.bigInteger(2);
+  const isLogged = entries
+    .slice(first)
+    .some(
+      ({ command }) =>
+        command.kind === "grantLease" && command.lease === lease && command.ttlSeconds === ttlSeconds,
+    );
+  check("Leases", isLogged && lease > 0n && secondsOf(answer) === ttlSeconds, () => {
+    return `a lease of ${ttlSeconds} s is granted as ${lease} of ${secondsOf(answer)} s, which is not in the log`;
+  });
+  return lease;
+}
+
+/** Renews a lease and asks about it, until it has ended or the client needs it no more. */
+async function use(client: DirectClient, lease: LeaseId): Promise<void> {
+  const { random } = client.cluster;
+  for (let left = random.int(0, MAX_RENEWALS); left > 0; left -= 1) {
+    // Some renewals come too late.
+    if (!(await client.sleep(random.int(1, SHORT_SECONDS * random.pick([200_000, 1_200_000]))))) return;
+    await (random.chance(0.7) ? timeToLive(client, lease) : list(client));
+    if (random.chance(0.7) && (await renew(client, lease)) === 0) return;
+  }
+}
+
+/** Resolves to the seconds that the lease has got; null if there is no response. */
+export async function renew(client: DirectClient, lease: LeaseId): Promise<number | null> {
+  const { leases } = client.cluster.checks;
+  const sent = leases.now;
+  const answer = await client.call(keepAlive(lease), { lease });
+  if (!(answer instanceof Fields)) return null;
+  leases.renewed(answer.bigInteger(2), secondsOf(answer), sent);
+  return secondsOf(answer);
+}
+
+/** Resolves to the seconds that the lease has left; null if there is no response. */
+export async function timeToLive(client: DirectClient, lease: LeaseId): Promise<number | null> {
+  const { random, checks } = client.cluster;
+  const [sent, wantsKeys] = [checks.leases.now, random.chance(0.7)];
+  const answer = await client.call(request("Lease/LeaseTimeToLive", [1, lease], [2, Number(wantsKeys)]), {
+    lease,
+  });
+  if (!(answer instanceof Fields)) return null;
+  const [seconds, keys] = [secondsOf(answer), answer.allBytes(5)];
+  checks.leases.told(lease, { seconds, ttlSeconds: answer.integer(4), keys: wantsKeys ? keys : null }, sent);
+  return seconds;
+}
+
+async function list(client: DirectClient): Promise<void> {
+  const answer = await client.call(request("Lease/LeaseLeases"), {});
+  if (!(answer instanceof Fields)) return;
+  const leases = answer.messages(2).map((lease) => lease.bigInteger(1));
+  client.cluster.checks.leases.listed(leases, headerOf(answer).revision);
+}

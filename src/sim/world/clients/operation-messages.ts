@@ -1,0 +1,109 @@
+/** Encodes operations as etcd's requests, and reads their responses (proto/etcd/rpc.proto). It shares no code with the servers' codec. */
+import { unreachable } from "../../../base/assert.ts";
+import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
+import type { Comparison, Operation } from "../../../engine/kv/txn/transaction.ts";
+import { EMPTY_RESPONSE, type ModelResponse } from "../../model/evaluation.ts";
+import { headerOf, keyValueOf, nested, rangeFields, type EtcdRequest, type Fields } from "./etcd-messages.ts";
+
+/** In the order of their numbers in RequestOp and ResponseOp, from 1. */
+const KINDS = ["range", "put", "delete", "transaction"] as const;
+const METHODS = {
+  range: "KV/Range",
+  put: "KV/Put",
+  delete: "KV/DeleteRange",
+  transaction: "KV/Txn",
+} as const;
+
+/** The values of etcd's enums, from 0. */
+export const ORDERS = ["none", "ascending", "descending"] as const;
+export const SORT_TARGETS = ["key", "version", "createRevision", "modRevision", "value"] as const;
+export const RELATIONS = ["equal", "greater", "less", "notEqual"] as const;
+export const COMPARE_TARGETS = ["version", "createRevision", "modRevision", "value", "lease"] as const;
+
+export function operationRequest(operation: Operation): EtcdRequest {
+  return { method: METHODS[operation.kind], body: encodeMessage(fieldsOf(operation)) };
+}
+
+function fieldsOf(operation: Operation): readonly Field[] {
+  switch (operation.kind) {
+    case "range":
+      return [
+        ...rangeFields(operation.range),
+        [3, operation.limit],
+        [4, operation.revision],
+        [5, ORDERS.indexOf(operation.order)],
+        [6, SORT_TARGETS.indexOf(operation.sortBy)],
+        [7, Number(operation.serializable)],
+        [8, Number(operation.keysOnly)],
+        [9, Number(operation.countOnly)],
+        [10, operation.minModRevision],
+        [11, operation.maxModRevision],
+        [12, operation.minCreateRevision],
+        [13, operation.maxCreateRevision],
+      ];
+    case "put":
+      return [
+        [1, operation.key],
+        [2, operation.value ?? ""],
+        [3, operation.lease ?? 0],
+        [4, Number(operation.wantsFormer)],
+        [5, Number(operation.value === null)],
+        [6, Number(operation.lease === null)],
+      ];
+    case "delete":
+      return [...rangeFields(operation.range), [3, Number(operation.wantsFormer)]];
+    case "transaction":
+      return [
+        ...operation.compare.map(comparisonField),
+        ...operation.success.map((each) => nested(2, operationField(each))),
+        ...operation.failure.map((each) => nested(3, operationField(each))),
+      ];
+    default:
+      return unreachable(operation);
+  }
+}
+
+function operationField(operation: Operation): Field {
+  return nested(1 + KINDS.indexOf(operation.kind), ...fieldsOf(operation));
+}
+
+function comparisonField({ range, field, relation, operand }: Comparison): Field {
+  const target = COMPARE_TARGETS.indexOf(field);
+  return nested(
+    1,
+    [1, RELATIONS.indexOf(relation)],
+    [2, target],
+    [4 + target, operand],
+    ...rangeFields(range, 3, 64),
+  );
+}
+
+/** `kind` null: the response has only a header. */
+export function readResponse(kind: Operation["kind"] | null, fields: Fields): ModelResponse {
+  const response = { ...EMPTY_RESPONSE, revision: headerOf(fields).revision };
+  switch (kind) {
+    case null:
+      return response;
+    case "range":
+      return {
+        ...response,
+        pairs: fields.messages(2).map(keyValueOf),
+        more: fields.integer(3) !== 0,
+        count: fields.integer(4),
+      };
+    case "put":
+      return { ...response, pairs: fields.messages(2).map(keyValueOf) };
+    case "delete":
+      return { ...response, count: fields.integer(2), pairs: fields.messages(3).map(keyValueOf) };
+    case "transaction": {
+      const responses = fields
+        .messages(3)
+        .flatMap((each) =>
+          KINDS.flatMap((inner, at) => each.messages(1 + at).map((found) => readResponse(inner, found))),
+        );
+      return { ...response, succeeded: fields.integer(2) !== 0, responses };
+    }
+    default:
+      return unreachable(kind);
+  }
+}

@@ -1,0 +1,205 @@
+/** Draws operations with every option of etcd's API. Numbers and values are mostly those of the store, or next to them. */
+import type { ByteString } from "../../../base/byte-string.ts";
+import type { Random } from "../../../base/random.ts";
+import { keysWithPrefix, singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
+import { NO_LEASE, type LeaseId, type Revision } from "../../../engine/kv/key-version.ts";
+import type {
+  Comparison,
+  DeleteOperation,
+  Operation,
+  PutOperation,
+  RangeOperation,
+  Transaction,
+} from "../../../engine/kv/txn/transaction.ts";
+import { changesKeyTwice } from "../../model/evaluation.ts";
+import type { StoreModel } from "../../model/store-model.ts";
+import type { SimCluster } from "../cluster.ts";
+import { COMPARE_TARGETS, ORDERS, RELATIONS, SORT_TARGETS } from "./operation-messages.ts";
+
+/** The keys that these operations change. Many begin with others, and have the lowest or the highest byte. */
+export const RANGE_KEYS: readonly [ByteString, ...ByteString[]] = [
+  "r/",
+  ...["\0", "a", "b", "\xff"].flatMap((first) =>
+    ["", "\0", "a", "ab", "\xff"].map((rest) => `r/${first}${rest}`),
+  ),
+];
+const ALL_RANGE_KEYS: KeyRange = keysWithPrefix("r/");
+
+export const NO_BOUNDS = {
+  minModRevision: 0,
+  maxModRevision: 0,
+  minCreateRevision: 0,
+  maxCreateRevision: 0,
+} as const;
+
+const MAX_NESTING = 2;
+const UNKNOWN_LEASE = 999n;
+
+export class RandomOperations {
+  readonly #cluster: SimCluster;
+  readonly #random: Random;
+  readonly #model: StoreModel;
+
+  constructor(cluster: SimCluster) {
+    this.#cluster = cluster;
+    this.#random = cluster.random;
+    this.#model = cluster.checks.stateMachine.model;
+  }
+
+  /** Returns a range of RANGE_KEYS. A few end before they begin. */
+  ownRange(): KeyRange {
+    const random = this.#random;
+    const [start, other] = [random.pick(RANGE_KEYS), random.pick(RANGE_KEYS)];
+    const between =
+      start < other || random.chance(0.1) ? { start, end: other } : { start: other, end: start };
+    return random.pick([singleKey(start), keysWithPrefix(start), between, between, ALL_RANGE_KEYS]);
+  }
+
+  /** Returns a range that may have the keys of all clients. */
+  anyRange(): KeyRange {
+    const random = this.#random;
+    if (random.chance(0.7)) return this.ownRange();
+    const key = `k${random.int(1, this.#cluster.settings.keys)}`;
+    const own = random.pick(RANGE_KEYS);
+    return random.pick([
+      singleKey(key),
+      { start: "\0", end: null },
+      { start: own, end: null },
+      { start: key, end: own },
+    ]);
+  }
+
+  /** Returns a revision that can be read, or one just outside of those. */
+  revision(): Revision {
+    const { compactedRevision, revision } = this.#model;
+    const readable = this.#random.int(compactedRevision, revision);
+    return Math.max(1, this.#random.pick([readable, readable, revision, compactedRevision]) + this.#offset());
+  }
+
+  /** Its value is unique, unless the put has options. `withOptions` is the probability of that. */
+  put(key: ByteString = this.#random.pick(RANGE_KEYS), withOptions: number = 0.5): PutOperation {
+    const random = this.#random;
+    const { timeline, settings } = this.#cluster;
+    const padding = ".".repeat(random.skewed(0, settings.maxValueBytes));
+    const unique = `${random.int(0, 2 ** 30)}r${timeline.nowUs}${padding}`;
+    if (!random.chance(withOptions))
+      return { kind: "put", key, value: unique, lease: NO_LEASE, wantsFormer: false };
+    // A missing key would refuse the whole transaction.
+    const keeps = this.#model.history.at(key, Infinity) === null ? 0.02 : 0.25;
+    const value = random.chance(keeps) ? null : random.pick([unique, "", "5", "\xff"]);
+    const lease = random.chance(keeps) ? null : this.#lease();
+    const wantsFormer = random.chance(0.5) || lease === NO_LEASE;
+    return { kind: "put", key, value, lease, wantsFormer };
+  }
+
+  /** Returns a transaction that puts this share of the keys. */
+  fill(share: number): Transaction {
+    const keys = this.#random.shuffle(this.#random.some(RANGE_KEYS, share));
+    return { kind: "transaction", compare: [], success: keys.map((key) => this.put(key, 0.2)), failure: [] };
+  }
+
+  /** Returns a transaction whose answer is too long to be remembered, and has versions that it has deleted. */
+  exchange(): Transaction {
+    const whole = {
+      ...NO_BOUNDS,
+      range: ALL_RANGE_KEYS,
+      revision: 0,
+      limit: 0,
+      countOnly: false,
+      keysOnly: false,
+    };
+    const reads = [
+      { ...this.range(), ...whole },
+      { ...this.range(), ...whole },
+    ];
+    return {
+      kind: "transaction",
+      compare: [],
+      success: [...reads, { ...this.delete(), wantsFormer: true }],
+      failure: [],
+    };
+  }
+
+  delete(): DeleteOperation {
+    return { kind: "delete", range: this.ownRange(), wantsFormer: this.#random.chance(0.5) };
+  }
+
+  range(): RangeOperation {
+    const random = this.#random;
+    const range = this.anyRange();
+    const bound = (field: "modRevision" | "createRevision"): Revision =>
+      random.chance(0.1) ? Math.max(0, (this.#pairIn(range)?.[field] ?? 1) + this.#offset()) : 0;
+    return {
+      kind: "range",
+      range,
+      revision: random.chance(0.6) ? 0 : this.revision(),
+      limit: random.pick([0, 0, 1, 2, random.int(1, RANGE_KEYS.length)]),
+      order: random.pick(ORDERS),
+      sortBy: random.chance(0.4) ? "key" : random.pick(SORT_TARGETS),
+      countOnly: random.chance(0.1),
+      serializable: random.chance(0.4),
+      keysOnly: random.chance(0.2),
+      minModRevision: bound("modRevision"),
+      maxModRevision: bound("modRevision"),
+      minCreateRevision: bound("createRevision"),
+      maxCreateRevision: bound("createRevision"),
+    };
+  }
+
+  /** Few change a key twice. */
+  transaction(mayWrite: boolean): Transaction {
+    for (;;) {
+      const transaction = this.#transaction(mayWrite, 0);
+      if (!changesKeyTwice(transaction) || this.#random.chance(0.1)) return transaction;
+    }
+  }
+
+  /** Returns a transaction that reads the values of all RANGE_KEYS so often before it puts one. */
+  scan(times: number): Transaction {
+    const comparison = { range: ALL_RANGE_KEYS, field: "value", relation: "notEqual", operand: "x" } as const;
+    const compare = Array.from({ length: times }, () => comparison);
+    return { kind: "transaction", compare, success: [this.put()], failure: [] };
+  }
+
+  #transaction(mayWrite: boolean, nesting: number): Transaction {
+    const random = this.#random;
+    const operation = (): Operation => {
+      if (nesting < MAX_NESTING && random.chance(0.15)) return this.#transaction(mayWrite, nesting + 1);
+      if (!mayWrite || random.chance(0.4)) return this.range();
+      return random.chance(0.7) ? this.put() : this.delete();
+    };
+    return {
+      kind: "transaction",
+      compare: Array.from({ length: random.pick([0, 1, 1, 2, 2]) }, () => this.#comparison()),
+      success: Array.from({ length: random.int(0, 3) }, operation),
+      failure: Array.from({ length: random.int(0, 3) }, operation),
+    };
+  }
+
+  #comparison(): Comparison {
+    const random = this.#random;
+    const range = random.chance(0.3) ? singleKey(random.pick(RANGE_KEYS)) : this.anyRange();
+    const [field, relation] = [random.pick(COMPARE_TARGETS), random.pick(RELATIONS)];
+    const pair = this.#pairIn(range);
+    if (field === "value")
+      return { range, field, relation, operand: random.pick([pair?.value ?? "", "", "x"]) };
+    if (field === "lease")
+      return { range, field, relation, operand: (pair?.lease ?? 0n) + BigInt(this.#offset()) };
+    return { range, field, relation, operand: (pair?.[field] ?? 0) + this.#offset() };
+  }
+
+  #pairIn(range: KeyRange): ReturnType<StoreModel["history"]["at"]> {
+    const pairs = this.#model.history.rangeAt(range, Infinity);
+    return pairs[this.#random.int(0, pairs.length - 1)] ?? null;
+  }
+
+  #lease(): LeaseId {
+    return this.#random.chance(0.02)
+      ? UNKNOWN_LEASE
+      : this.#random.pick([NO_LEASE, ...this.#model.leases.keys()]);
+  }
+
+  #offset(): number {
+    return this.#random.pick([-1, 0, 0, 0, 1]);
+  }
+}

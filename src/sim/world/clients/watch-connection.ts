@@ -1,0 +1,168 @@
+/** One stream of a client with its watches. Everything that it gets is compared with the model. */
+import { isEmptyRange } from "../../../engine/kv/key-range.ts";
+import { ExpectedEvents, type WatchEvent } from "../../checks/expected-events.ts";
+import { check } from "../../checks/violation.ts";
+import type { SimCluster } from "../cluster.ts";
+import { EtcdCall } from "./etcd-call.ts";
+import type { SimServer } from "../server.ts";
+import {
+  cancellation,
+  creation,
+  NO_WATCH,
+  watchMessageOf,
+  type WatchMessage,
+  type WatchOptions,
+} from "./watch-messages.ts";
+
+/** A watch as its client knows it. It outlives connections. */
+export interface ClientWatch {
+  readonly options: WatchOptions;
+  /** null: the client does not know yet where it begins. */
+  expected: ExpectedEvents | null;
+}
+
+/** A watch on this stream. */
+interface Opened {
+  readonly watch: ClientWatch;
+  readonly isFromNow: boolean;
+  state: "requested" | "created" | "ended";
+  mayBeCancelled: boolean;
+  /** The events of the fragments so far. */
+  readonly fragments: WatchEvent[];
+  /** Whether the server has said that the watch has every change. */
+  wasInStep: boolean;
+}
+
+/** The server gives the first two watches the ids 0 and 1. The client chooses the others, which may overtake them. */
+const FIRST_CHOSEN_ID = 100;
+
+export class WatchConnection {
+  readonly call: EtcdCall;
+  readonly #cluster: SimCluster;
+  readonly #record: (what: string, detail: unknown) => void;
+  /** By id. */
+  readonly #opened = new Map<number, Opened>();
+  /** How many of the requests so far the server must refuse. */
+  #refusals = 0;
+
+  constructor(
+    cluster: SimCluster,
+    server: SimServer,
+    first: ClientWatch,
+    record: (what: string, detail: unknown) => void,
+  ) {
+    this.#cluster = cluster;
+    this.#record = record;
+    this.call = new EtcdCall(
+      cluster,
+      server,
+      { method: "Watch/Watch", body: this.#request(first) },
+      {
+        isUnary: false,
+        onSent: (response, { hasSetback }) => {
+          const message = watchMessageOf(response);
+          this.#sent(message, hasSetback);
+          return () => this.#receive(message);
+        },
+        onError: ({ message }) => record("cannot watch", message),
+      },
+    );
+  }
+
+  add(watch: ClientWatch): void {
+    this.call.send(this.#request(watch));
+  }
+
+  /** Asks for a watch of an empty range, or else with the id of another one. */
+  addInvalid(options: WatchOptions): void {
+    if (!isEmptyRange(options.range) && this.#opened.get(1)?.state !== "created") return;
+    this.#refusals += 1;
+    this.call.send(creation(1, options, 0));
+  }
+
+  /** Cancels one of the watches. The client continues it on its next connection. */
+  cancelOne(): void {
+    const [[id, opened] = []] = this.#cluster.random.shuffle([...this.#opened]);
+    if (id === undefined || opened === undefined) return;
+    opened.mayBeCancelled = true;
+    this.call.send(cancellation(id));
+  }
+
+  #request(watch: ClientWatch): Buffer {
+    const { size } = this.#opened;
+    const id = size < 2 ? size : FIRST_CHOSEN_ID + size;
+    const from = watch.expected?.nextRevision ?? 0;
+    const isFromNow = from === 0;
+    this.#opened.set(id, {
+      watch,
+      isFromNow,
+      state: "requested",
+      mayBeCancelled: false,
+      fragments: [],
+      wasInStep: false,
+    });
+    this.#record("watches", { id, ...watch.options, from });
+    return creation(size < 2 ? 0 : id, watch.options, from);
+  }
+
+  /** W7: once a watch has had every change, a pin keeps the next ones. */
+  #sent({ kind, id }: WatchMessage, hasSetback: boolean): void {
+    for (const [openedId, opened] of this.#opened) {
+      const isTold = id === openedId || (id === NO_WATCH && opened.state === "created");
+      if (!isTold) continue;
+      if (kind === "progress" || (kind === "created" && opened.isFromNow)) opened.wasInStep = true;
+      check("Watches", kind !== "compacted" || !opened.wasInStep || hasSetback, () => {
+        return "a server ends a watch that had every change";
+      });
+    }
+  }
+
+  #receive(message: WatchMessage): void {
+    const { kind, id, revision, events } = message;
+    this.#record(`gets ${kind}`, {
+      id,
+      revision,
+      events: events.map(({ pair }) => `${pair.key}@${pair.modRevision}`),
+    });
+    if (kind === "refused") {
+      this.#refusals -= 1;
+      return check("Watches", this.#refusals >= 0, () => "a valid watch is refused");
+    }
+    if (kind === "progress" && id === NO_WATCH) {
+      for (const { state, watch } of this.#opened.values())
+        if (state === "created") watch.expected?.progressed(revision);
+      return;
+    }
+    const opened = this.#opened.get(id);
+    // The watch has ended before the request for its id arrived.
+    if (kind === "created" && opened?.state === "ended" && this.#refusals > 0) return this.call.close();
+    check("Watches", opened !== undefined && isExpected(opened, message), () => {
+      return `watch ${id}, which is ${opened?.state ?? "unknown"}, gets "${kind}" without having asked for that`;
+    });
+    if (opened !== undefined) this.#update(opened, message);
+  }
+
+  #update(opened: Opened, { kind, revision, events, isFragment }: WatchMessage): void {
+    const { watch, fragments } = opened;
+    opened.state = kind === "compacted" || kind === "cancelled" ? "ended" : "created";
+    watch.expected ??= new ExpectedEvents(
+      this.#cluster.checks.stateMachine.model,
+      watch.options,
+      revision + 1,
+    );
+    fragments.push(...events);
+    if (kind === "events" && !isFragment) watch.expected.received(fragments.splice(0), revision);
+    else if (kind === "progress") watch.expected.progressed(revision);
+    else if (kind === "compacted") watch.expected.compacted(revision);
+  }
+}
+
+function isExpected(
+  { state, watch, mayBeCancelled, fragments }: Opened,
+  { kind, isFragment }: WatchMessage,
+): boolean {
+  if (state !== (kind === "created" ? "requested" : "created")) return false;
+  if (kind === "events") return !isFragment || watch.options.mayBeSplit;
+  if (fragments.length > 0) return false;
+  return kind === "progress" ? watch.options.wantsProgress : kind !== "cancelled" || mayBeCancelled;
+}

@@ -1,0 +1,69 @@
+/** The messages of etcd's service Watch, as its client writes and reads them (proto/etcd/rpc.proto). */
+import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
+import type { Revision } from "../../../engine/kv/key-version.ts";
+import type { WatchEvent, WatchFilter } from "../../checks/expected-events.ts";
+import { headerOf, keyValueOf, nested, rangeFields, type Fields } from "./etcd-messages.ts";
+
+export interface WatchOptions extends WatchFilter {
+  readonly wantsProgress: boolean;
+  readonly mayBeSplit: boolean;
+}
+
+/** The id of a response that concerns all watches of a stream, or none. */
+export const NO_WATCH = -1;
+
+/** Asks a stream how far it is. */
+export const PROGRESS: Buffer = encodeMessage([nested(3)]);
+
+/** `id` 0: the server chooses one. `startRevision` 0: from now on. */
+export function creation(id: number, options: WatchOptions, startRevision: Revision): Buffer {
+  const filters = `${options.wantsPuts ? "" : "\x00"}${options.wantsDeletions ? "" : "\x01"}`;
+  const fields: readonly Field[] = [
+    ...rangeFields(options.range),
+    [3, startRevision],
+    [4, Number(options.wantsProgress)],
+    [5, filters],
+    [6, Number(options.wantsFormer)],
+    [7, id],
+    [8, Number(options.mayBeSplit)],
+  ];
+  return encodeMessage([nested(1, ...fields)]);
+}
+
+export function cancellation(id: number): Buffer {
+  return encodeMessage([nested(2, [1, id])]);
+}
+
+export interface WatchMessage {
+  readonly kind: "refused" | "created" | "events" | "progress" | "compacted" | "cancelled";
+  readonly id: number;
+  /** That of the header, or the compacted one. */
+  readonly revision: Revision;
+  readonly events: readonly WatchEvent[];
+  /** The next message has more of these events. */
+  readonly isFragment: boolean;
+}
+
+export function watchMessageOf(response: Fields): WatchMessage {
+  const events = response.messages(11).flatMap((event) =>
+    event.messages(2).map((pair) => ({
+      isDeletion: event.integer(1) !== 0,
+      pair: keyValueOf(pair),
+      former: event.messages(3).map(keyValueOf)[0] ?? null,
+    })),
+  );
+  return {
+    kind: events.length > 0 ? "events" : noticeOf(response),
+    id: response.integer(2),
+    revision: response.integer(5) || headerOf(response).revision,
+    events,
+    isFragment: response.integer(7) !== 0,
+  };
+}
+
+function noticeOf(response: Fields): WatchMessage["kind"] {
+  const [isCreated, isCancelled] = [response.integer(3) !== 0, response.integer(4) !== 0];
+  if (isCreated) return isCancelled ? "refused" : "created";
+  if (!isCancelled) return "progress";
+  return response.integer(5) === 0 ? "cancelled" : "compacted";
+}

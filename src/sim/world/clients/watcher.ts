@@ -1,0 +1,121 @@
+/**
+ * A client with a few watches of every kind. Its connection breaks again and again. Then it continues at another server, after the last
+ * revision that each watch has got. On a connection it may stop reading, and cancel a watch.
+ */
+import { isEmptyRange, singleKey } from "../../../engine/kv/key-range.ts";
+import { ExpectedEvents } from "../../checks/expected-events.ts";
+import { range, type SimCluster } from "../cluster.ts";
+import { RandomOperations } from "./random-operations.ts";
+import type { SimServer } from "../server.ts";
+import { WatchConnection, type ClientWatch } from "./watch-connection.ts";
+import { PROGRESS, type WatchOptions } from "./watch-messages.ts";
+
+/** How long a connection lasts, at most. Most are shorter. */
+const MAX_CONNECTION_US = 2_000_000;
+const MIN_CONNECTION_US = 100_000;
+const MAX_WATCHES = 4;
+/** How often a client begins a new watch, instead of continuing the last one. */
+const NEW_WATCHES = 0.1;
+/** The share of the connections on which the client does each of the unusual things. */
+const UNUSUAL = 0.25;
+
+export class SimWatcher {
+  readonly #id: number;
+  readonly #cluster: SimCluster;
+  readonly #operations: RandomOperations;
+  /** Counts the connections. */
+  #connections: number;
+  /** The servers that the client uses while it must get every change; null: its usual ones, and it begins new watches, too. */
+  reliableServers: readonly SimServer[] | null = null;
+  #watches: readonly ClientWatch[];
+
+  readonly #servers: readonly SimServer[];
+  #isStopped = false;
+
+  constructor(
+    id: number,
+    cluster: SimCluster,
+    servers: readonly SimServer[] = cluster.servers,
+    watches: number = cluster.random.int(1, MAX_WATCHES),
+  ) {
+    this.#servers = servers;
+    this.#id = id;
+    this.#cluster = cluster;
+    this.#operations = new RandomOperations(cluster);
+    this.#connections = cluster.random.int(0, cluster.servers.length - 1);
+    this.#watches = range(watches).map(() => this.#newWatch());
+    this.#connect();
+  }
+
+  /** Whether the client has got everything so far. */
+  get isComplete(): boolean {
+    return this.#watches.every(({ expected }) => expected?.isComplete ?? false);
+  }
+
+  /** The present connection is its last. */
+  stop(): void {
+    this.#isStopped = true;
+  }
+
+  #connect(): void {
+    const { timeline, random } = this.#cluster;
+    this.#connections += 1;
+    const isFree = this.reliableServers === null;
+    const servers = this.reliableServers ?? this.#servers;
+    const server = servers[this.#connections % servers.length] ?? this.#cluster.servers[0];
+    this.#watches = this.#watches.map((watch) =>
+      isFree && random.chance(NEW_WATCHES) ? this.#newWatch() : watch,
+    );
+    const [first = this.#newWatch(), ...others] = random.shuffle(this.#watches);
+    const connection = new WatchConnection(this.#cluster, server, first, (what, detail) =>
+      this.#cluster.record({
+        subject: `watcher ${this.#id}`,
+        what: `${what} at server ${server.id}`,
+        detail,
+      }),
+    );
+    const { call } = connection;
+    const lastsUs = random.skewed(MIN_CONNECTION_US, MAX_CONNECTION_US);
+    const sometime = (action: () => void): void => timeline.schedule(random.int(0, lastsUs), action);
+    for (const watch of others) timeline.schedule(random.int(0, lastsUs / 2), () => connection.add(watch));
+    // Without asking, the client would not notice a watch that falls silent: its next connection reads the history.
+    for (const share of [0.2, 0.8]) timeline.schedule(share * lastsUs, () => call.send(PROGRESS));
+    if (isFree && random.chance(UNUSUAL)) sometime(() => call.stall(random.int(1, lastsUs / 2)));
+    if (isFree && random.chance(UNUSUAL)) sometime(() => connection.cancelOne());
+    if (random.chance(UNUSUAL)) sometime(() => connection.addInvalid(this.#options()));
+    timeline.schedule(lastsUs, () => {
+      call.close();
+      if (!this.#isStopped) this.#connect();
+    });
+  }
+
+  /** It begins now, in the past, or in the near future. */
+  #newWatch(): ClientWatch {
+    const { random, checks } = this.#cluster;
+    const { model } = checks.stateMachine;
+    const options = this.#options();
+    if (isEmptyRange(options.range)) return this.#newWatch();
+    const start = random.pick([
+      0,
+      0,
+      random.int(1, model.revision),
+      this.#operations.revision(),
+      model.revision + random.int(1, 4),
+    ]);
+    return { options, expected: start === 0 ? null : new ExpectedEvents(model, options, start) };
+  }
+
+  #options(): WatchOptions {
+    const { random, settings } = this.#cluster;
+    const key = singleKey(`k${random.int(1, settings.keys)}`);
+    const some = settings.rangeClients > 0 ? this.#operations.anyRange() : key;
+    return {
+      range: random.pick([{ start: "\0", end: null }, key, some, some]),
+      wantsPuts: random.chance(0.85),
+      wantsDeletions: random.chance(0.85),
+      wantsFormer: random.chance(0.5),
+      wantsProgress: random.chance(0.3),
+      mayBeSplit: random.chance(0.3),
+    };
+  }
+}

@@ -1,0 +1,138 @@
+import { afterEach, expect, test } from "bun:test";
+import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
+import type { LongMessage, ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
+import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
+import { ResponseHeaders } from "../../../../src/api/etcd/header.ts";
+import { repeatedTransaction } from "../../../../src/api/etcd/kv/repeated-read.ts";
+import { DEFAULT_REQUEST_LIMITS } from "../../../../src/api/etcd/request-limits.ts";
+import { kvService } from "../../../../src/api/etcd/kv/kv-service.ts";
+import type { EtcdContext } from "../../../../src/api/etcd/method.ts";
+import { decodeCommand, encodeCommand, ViewedPut } from "../../../../src/engine/kv/commands/command-codec.ts";
+import type { CommandContent } from "../../../../src/engine/kv/commands/command.ts";
+import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { machineAfter } from "../../../engine/kv/machines.ts";
+import { put } from "../../../engine/node/node-cluster.ts";
+import { VirtualClock } from "../../../engine/node/virtual-clock.ts";
+import { call as callOnce, closeAll, newClient, startServer } from "../../../net/grpc/serving.ts";
+
+afterEach(closeAll);
+
+const CALLS = 1000;
+const KEY = encodeMessage([[1, "k"]]);
+
+test.each([
+  ["a key", "Range", KEY],
+  ["a range", "Range", Buffer.concat([KEY, encodeMessage([[2, "l"]])])],
+  ["a transaction", "Txn", encodeMessage([[2, encodeMessage([[1, KEY]])]])],
+])(
+  "I4: large reads that are confirmed together are not encoded before their client has room: %s",
+  async (_, name, request) => {
+    const counts = { waiting: 0, long: 0, ended: 0 };
+    const confirmation = Promise.withResolvers<void>();
+    const context = {
+      machine: machineAfter([
+        { kind: "put", key: "k", value: "v".repeat(1_000_000), request: null, routed: null },
+      ]),
+      headers: new ResponseHeaders("c", 0, () => 1),
+      queue: new TurnQueue(),
+      requestLimits: DEFAULT_REQUEST_LIMITS,
+      clock: new VirtualClock(),
+      access: {
+        whenReady(_call: ServerCall, _needs: unknown, read: () => unknown) {
+          return this.ready().then(read);
+        },
+        ready() {
+          counts.waiting += 1;
+          return confirmation.promise;
+        },
+      },
+    };
+    const method = new Map(kvService(context as unknown as EtcdContext)).get(`/etcdserverpb.KV/${name}`);
+    const call = {
+      isOver: false,
+      header: () => null,
+      hold() {},
+      beginWork() {},
+      keepArrival() {},
+      allowMore() {},
+      claim: () => true,
+      sendLong: ({ byteLength }: LongMessage) => (counts.long += Number(byteLength > 1_000_000)),
+      end: () => (counts.ended += 1),
+    };
+    for (let n = 0; n < CALLS; n += 1) {
+      const handler = method?.(call as unknown as ServerCall);
+      handler?.message(request);
+      handler?.ended();
+    }
+    await waitFor("all reads wait", () => counts.waiting === CALLS);
+    confirmation.resolve();
+    await waitFor("all calls have ended", () => counts.ended === CALLS);
+    expect(counts.long).toBe(CALLS);
+  },
+);
+
+test("a transaction that a frontend repeats compares and reads as it did the first time", async () => {
+  const machine = machineAfter([put("k", "old")]);
+  const context = {
+    machine,
+    headers: new ResponseHeaders("c", 0, () => 1),
+    queue: new TurnQueue(),
+    requestLimits: DEFAULT_REQUEST_LIMITS,
+    clock: new VirtualClock(),
+    access: { ready: async () => {} },
+  };
+  const { port } = await startServer(Object.fromEntries(kvService(context as unknown as EtcdContext)));
+  const client = newClient(port);
+  const ask = async (request: Buffer) => {
+    const { message, error } = await callOnce(client, "/etcdserverpb.KV/Txn", request);
+    return message ?? error?.message;
+  };
+  const isOld = encodeMessage([
+    [2, 3],
+    [3, "k"],
+    [7, "old"],
+  ]);
+  const request = encodeMessage([
+    [1, isOld],
+    [2, encodeMessage([[1, KEY]])],
+  ]);
+  const first = await ask(request);
+  expect(first).toContain("old");
+  machine.apply(2, put("k", "new"));
+  expect(await ask(request)).not.toContain("old");
+  expect(await ask(repeatedTransaction(request, 2))).toBe(first);
+  expect(await ask(repeatedTransaction(request, 4))).toContain("future revision");
+  machine.store.compact(3);
+  expect(await ask(repeatedTransaction(request, 2))).toContain("has been compacted");
+});
+
+test.each<[string, Buffer, object | string]>([
+  ["a key and a value", Buffer.from("\n\x01k\x12\x02vw"), { kind: "put", key: "k", value: "vw" }],
+  ["an empty value", Buffer.from("\n\x01k\x12\x00"), { kind: "put", key: "k", value: "" }],
+  ["no value", KEY, { kind: "put", key: "k", value: "" }],
+  ["the value first", Buffer.from("\x12\x01v\n\x01k"), { kind: "put", key: "k", value: "v" }],
+  ["two values", Buffer.from("\n\x01k\x12\x01v\x12\x01w"), { kind: "put", key: "k", value: "w" }],
+  ["a lease", Buffer.from("\n\x01k\x12\x01v\x18\x07"), { operation: { key: "k", value: "v", lease: 7n } }],
+  ["an empty key", Buffer.from("\n\x00\x12\x01v"), "key is not provided"],
+  ["a value that is cut off", Buffer.from("\n\x01k\x12\x03vw"), "malformed"],
+])("I5: a put with %s is proposed as it was meant, or refused", async (_, request, expected) => {
+  const proposed: object[] = [];
+  const access = {
+    async apply(_call: ServerCall, _path: string, _request: Buffer, content: CommandContent) {
+      const command = content instanceof ViewedPut ? content : { ...content, request: null, routed: null };
+      proposed.push(decodeCommand(encodeCommand(command)));
+      return Buffer.alloc(0);
+    },
+  };
+  const context = {
+    machine: machineAfter([]),
+    queue: new TurnQueue(),
+    requestLimits: DEFAULT_REQUEST_LIMITS,
+    access,
+  };
+  const { port } = await startServer(Object.fromEntries(kvService(context as unknown as EtcdContext)));
+  const { error } = await callOnce(newClient(port), "/etcdserverpb.KV/Put", request);
+  if (typeof expected === "string")
+    expect([error?.message, proposed]).toEqual([expect.stringContaining(expected), []]);
+  else expect([error, proposed]).toMatchObject([null, [expected]]);
+});

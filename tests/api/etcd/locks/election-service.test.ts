@@ -1,0 +1,43 @@
+/** The service Election by itself, on a store that the test controls. */
+import { afterEach, expect, test } from "bun:test";
+import { electionService } from "../../../../src/api/etcd/locks/election-service.ts";
+import { ResponseHeaders } from "../../../../src/api/etcd/header.ts";
+import type { EtcdContext } from "../../../../src/api/etcd/method.ts";
+import { RaftKvError } from "../../../../src/base/errors.ts";
+import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
+import { WatchHub } from "../../../../src/engine/watch/watch-hub.ts";
+import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
+import { put } from "../../../engine/kv/command-arbitrary.ts";
+import { applyAll } from "../../../engine/kv/machines.ts";
+import { closeAll, startServer } from "../../../net/grpc/serving.ts";
+import { EtcdApi, failure } from "../../../any-etcd/etcd-api.ts";
+import { EVERY_RIGHT } from "../../every-right.ts";
+
+afterEach(closeAll);
+
+test("G6: an observer whose next leader has a damaged value gets a status", async () => {
+  const machine = new KvStateMachine();
+  const context = {
+    machine,
+    hub: new WatchHub(machine),
+    queue: new TurnQueue(),
+    headers: new ResponseHeaders("cluster", 0, () => 1),
+    access: { ready: async () => {} },
+    rights: EVERY_RIGHT,
+  };
+  const { port } = await startServer(Object.fromEntries(electionService(context as unknown as EtcdContext)));
+  const client = new EtcdApi(`127.0.0.1:${port}`);
+  using _ = { [Symbol.dispose]: () => client.close() };
+  applyAll(machine, [put("e/1", "first")]);
+  context.hub.applied();
+  const leaders = client.observe("e");
+  await leaders.next();
+  for (const segment of machine.store.segments.all()) {
+    segment.readValue = () => {
+      throw new RaftKvError("corruption", "a value is damaged");
+    };
+  }
+  applyAll(machine, [put("e/1", "second")]);
+  context.hub.applied();
+  expect(await failure(leaders.next())).toBe("15 this member stops, because a file of it is damaged");
+});

@@ -1,0 +1,36 @@
+import { expect, test } from "bun:test";
+import type { ServerStream } from "../../../../src/net/grpc/server/streaming-method.ts";
+import type { CommandContent } from "../../../../src/engine/kv/commands/command.ts";
+import { singleKey } from "../../../../src/engine/kv/key-range.ts";
+import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
+import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
+import { WatchHub } from "../../../../src/engine/watch/watch-hub.ts";
+import type { EtcdContext } from "../../../../src/api/etcd/method.ts";
+import { takeTurn } from "../../../../src/api/etcd/locks/queue.ts";
+
+test("L4: a server that is behind gives no lock to a client whose lease has ended meanwhile", async () => {
+  const machine = new KvStateMachine();
+  const hub = new WatchHub(machine);
+  const apply = (content: CommandContent): void => {
+    machine.apply(machine.appliedIndex + 1, { ...content, request: null, routed: null } as never);
+    hub.applied();
+  };
+  /** What the other servers have applied, and this one has not. */
+  const missing: CommandContent[] = [];
+  const access = {
+    ready: async () => missing.splice(0).forEach(apply),
+    write: async (_caller: unknown, _path: string, _request: Buffer, content: CommandContent) => {
+      apply(content);
+      return Buffer.alloc(0);
+    },
+  };
+  const put = { kind: "put", key: "lock/1", value: "", lease: NO_LEASE, wantsFormer: false } as const;
+  apply({ kind: "operation", operation: put });
+  apply({ kind: "grantLease", lease: 2n, ttlSeconds: 10 });
+  const stream = { signal: new AbortController().signal, call: {} } as ServerStream;
+  const turn = takeTurn({ machine, hub, access } as unknown as EtcdContext, stream, "lock", 2n, "");
+  await Bun.sleep(1);
+  missing.push({ kind: "revokeLease", lease: 2n });
+  apply({ kind: "operation", operation: { kind: "delete", range: singleKey("lock/1"), wantsFormer: false } });
+  expect(await turn).toBeNull();
+});

@@ -1,0 +1,65 @@
+import { expect, test } from "bun:test";
+import type { ServerCall } from "../../../src/net/grpc/server/server-call.ts";
+import { TurnQueue } from "../../../src/net/grpc/server/turn-queue.ts";
+import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
+import { readRange } from "../../../src/engine/kv/txn/range-read.ts";
+import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
+import { encodeResult } from "../../../src/engine/kv/txn/result-codec.ts";
+import type { OperationResult, RangeResult } from "../../../src/engine/kv/txn/transaction.ts";
+import { inTurns } from "../../../src/api/etcd/long-range.ts";
+import { responseInSteps } from "../../../src/api/etcd/long-result.ts";
+import { EVERY_KEY } from "../../engine/kv/command-arbitrary.ts";
+import { listOf, paceOf } from "../../engine/kv/stores.ts";
+
+const HEADER = Buffer.from("header");
+
+function resultOf(count: number, valueBytes: number): RangeResult {
+  const versions = Array.from({ length: count }, (_, n) => ({
+    key: `k${n}`,
+    value: "\xff".repeat(n % 3 === 2 ? n % 200 : valueBytes),
+    createRevision: 2,
+    modRevision: 2 ** (n % 53),
+    version: 2,
+    lease: [NO_LEASE, 127n, 128n, -5n, 2n ** 56n - 1n, 2n ** 56n, 2n ** 63n - 1n][n % 7] ?? NO_LEASE,
+  }));
+  return { kind: "range", revision: 3, versions: listOf(versions), more: true, count: count + 7 };
+}
+
+function transactionOf(...results: readonly OperationResult[]): OperationResult {
+  return { kind: "transaction", succeeded: results.length > 1, results };
+}
+
+test.each([
+  ["no key", resultOf(0, 0)],
+  ["few keys", resultOf(20, 10)],
+  ["many keys", resultOf(40_000, 10)],
+  ["large values", resultOf(10, 700_000)],
+  ["values of which a few fill a piece", resultOf(100, 50_000)],
+  ["values whose length needs one more byte", resultOf(10, 16_384)],
+  [
+    "transactions",
+    transactionOf(resultOf(0, 0), transactionOf(), transactionOf(resultOf(4, 700_000)), resultOf(3000, 200)),
+  ],
+] as const)("a result with %s is encoded completely, in small pieces", async (_, result) => {
+  const call = { hold() {}, async roomForAnswer() {} } as unknown as ServerCall;
+  const response = await inTurns(new TurnQueue(), call, responseInSteps(HEADER, result));
+  const pieces =
+    "pieces" in response ? Array.from(response.pieces, (piece) => Buffer.from(piece)) : [response];
+  const bytes = Buffer.concat(pieces);
+  expect(bytes.equals(Buffer.concat([HEADER, encodeResult(result)]))).toBe(true);
+  expect(response.byteLength).toBe(bytes.length);
+  expect(Math.max(...pieces.map(({ length }) => length))).toBeLessThan(1_000_000);
+});
+
+test("I4: a range ends when its client gives up", async () => {
+  const store = new RevisionStore();
+  for (let n = 0; n < 3000; n += 1) {
+    store.put(`k${n}`, "", NO_LEASE);
+    store.commit();
+  }
+  const call = { isOver: false, hold: () => (call.isOver = true), async roomForAnswer() {} };
+  const steps = readRange(store, EVERY_KEY, store.revision, paceOf(store));
+  const reading = inTurns(new TurnQueue(), call as unknown as ServerCall, steps);
+  await expect(reading).rejects.toThrow("context canceled");
+  expect(steps.next().done).toBe(true);
+});

@@ -1,0 +1,69 @@
+import { expect, test } from "bun:test";
+import { httpService } from "../../../src/api/http/http-service.ts";
+import { otherSiteRefusal } from "../../../src/api/http/other-sites.ts";
+import { memoryConnection } from "../../../src/net/grpc/memory-socket.ts";
+
+test.each([
+  ["127.0.0.1", "localhost:8001", "http://localhost:8001", "served"],
+  ["127.0.0.1", "[::1]:8001", "http://[::1]:8001", "served"],
+  ["127.0.0.1", null, null, "served"],
+  ["127.0.0.1", "localhost:8001", "http://localhost:3000", "refused"],
+  ["127.0.0.1", "localhost:8001", "null", "refused"],
+  ["127.0.0.1", "example.com:8001", null, "refused"],
+  ["127.0.0.1", "127.0.0.1.example.com:8001", null, "refused"],
+  ["0.0.0.0", "kv.internal:8001", null, "served"],
+  ["0.0.0.0", "example.com:8001", "http://example.com:8001", "refused"],
+  ["kv.internal", "kv.internal:8001", "http://kv.internal:8001", "served"],
+] as const)("on %s, a request with Host %p and Origin %p is %s", (listening, host, origin, outcome) => {
+  const refusal = otherSiteRefusal({ header: (name) => (name === "host" ? host : origin) }, [listening]);
+  expect(refusal === null ? "served" : "refused").toBe(outcome);
+});
+
+test("a port with TLS refuses a page that was loaded from its address without TLS", () => {
+  const refusals = ["https://kv:8001", "http://kv:8001"].map((origin) =>
+    otherSiteRefusal({ header: (name) => (name === "host" ? "kv:8001" : origin) }, ["kv"], true),
+  );
+  expect(refusals).toEqual([null, "this website may not call RaftKV"]);
+});
+
+test.each([
+  [[], [], "localhost", "https://a.example", 403, null],
+  [["https://a.example"], [], "localhost", "https://a.example", 200, "https://a.example"],
+  [["https://a.example"], [], "localhost", "https://b.example", 403, null],
+  [["*"], [], "localhost", "https://b.example", 200, "*"],
+  [[], ["kv.example"], "KV.example:2379", null, 200, null],
+  [[], ["kv.example"], "localhost:2379", null, 421, null],
+  [[], ["::1"], "[::1]:2379", null, 200, null],
+  [[], ["*"], "kv.example", null, 200, null],
+  [[], ["*"], "kv.example", "https://a.example", 403, null],
+] as const)(
+  "with --cors %j and --host-whitelist %j, Host %p and Origin %p get status %d",
+  async (origins, hosts, host, origin, status, allowed) => {
+    const handle = httpService({
+      version: "",
+      hosts: ["127.0.0.1"],
+      isEncrypted: false,
+      sites: { origins, hosts },
+      problems: () => [],
+      metrics: () => [],
+      serve() {},
+    });
+    const { server: connection } = memoryConnection({});
+    const header = (name: string): string | null => (name === "host" ? host : origin);
+    for (const method of ["GET", "OPTIONS"]) {
+      const response = await handle({
+        method,
+        target: "/version",
+        header,
+        body: Buffer.alloc(0),
+        connection,
+        exchange: connection,
+        hold() {},
+      });
+      expect([response.status, response.headers.get("access-control-allow-origin")]).toEqual([
+        status,
+        allowed,
+      ]);
+    }
+  },
+);

@@ -1,0 +1,11 @@
+import { expect, test } from "bun:test";
+import { crc32c } from "../../../src/base/crc/crc32c.ts";
+
+test("CRC-32C has the values of RFC 3720, wherever the bytes are split", () => {
+  const ascending = Buffer.from(Array.from({ length: 32 }, (_, n) => n));
+  expect([Buffer.alloc(32), Buffer.alloc(32, 0xff)].map((bytes) => crc32c(bytes))).toEqual([
+    0x8a9136aa, 0x62a8ab43,
+  ]);
+  for (let at = 0; at <= 32; at++)
+    expect(crc32c(ascending.subarray(at), crc32c(ascending.subarray(0, at)))).toBe(0x46dd794e);
+});

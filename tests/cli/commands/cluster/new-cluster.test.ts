@@ -1,0 +1,84 @@
+import { $ } from "bun";
+import { expect, test } from "bun:test";
+import { encodeText } from "../../../../src/base/text.ts";
+import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
+import { Deployment, PATIENT } from "../../../cluster/harness/deployment.ts";
+import { failureLine, runCommand } from "../../command-answer.ts";
+import { fakeFrontend } from "../../fake-frontend.ts";
+import { raftkvAtTerminal } from "../../terminal-session.ts";
+
+const OLD_FILES = "/state/cluster.replaced-now";
+
+/** Serves a frontend that records the calls that create a cluster. */
+async function recordingFrontend(hasCluster: boolean, isOldRelease = false) {
+  const calls: string[] = [];
+  const frontend = await fakeFrontend({
+    Status: async () =>
+      hasCluster
+        ? {
+            clusterId: "c",
+            members: [
+              { id: 0, address: "a:1", voter: true, reachable: false, supervised: true, server: null },
+            ],
+          }
+        : { code: "NO_CLUSTER", error: "no cluster" },
+    async StartRaft({ arg }) {
+      calls.push(`StartRaft ${arg}`);
+      return {};
+    },
+    async NewCluster({ arg }) {
+      if (isOldRelease) throw new GrpcError(STATUS.unimplemented, "unknown method");
+      calls.push(`NewCluster ${arg}`);
+      return { value: encodeText(hasCluster ? OLD_FILES : "") };
+    },
+  });
+  return { ...frontend, calls, args: (line: string) => [...line.split(" "), "--address", frontend.address] };
+}
+
+test.each([
+  ["new-cluster 3", false, ["NewCluster 3"]],
+  ["new-cluster 3", true, []],
+  ["new-cluster 3 --erase", true, ["StartRaft 3"]],
+  ["new-cluster 3 --erase=false", true, []],
+  ["new-cluster 3 --erase=no", true, []],
+  ["new-cluster 3 --no-erase", true, []],
+  ["new-cluster 3 --erase --set-aside", true, []],
+  ["new-cluster 3 --set-aside --yes", true, ["NewCluster 3"]],
+  ["start 2 --yes", true, ["NewCluster 2"]],
+])("%s, with a cluster: %p, calls %j", async (line, hasCluster, calls) => {
+  await using frontend = await recordingFrontend(hasCluster);
+  const { exitCode } = await runCommand(frontend.args(line));
+  expect([frontend.calls, exitCode === 0]).toEqual([calls, calls.length > 0]);
+});
+
+test("a frontend of an earlier release gets StartRaft only if it has no cluster", async () => {
+  await using empty = await recordingFrontend(false, true);
+  await using full = await recordingFrontend(true, true);
+  expect((await runCommand(empty.args("start 3 --yes"))).exitCode).toBe(0);
+  expect(await failureLine(full.args("start 3 --yes"))).toContain("can only erase its cluster");
+  expect([empty.calls, full.calls]).toEqual([["StartRaft 3"], []]);
+});
+
+test("at a terminal, start asks before it replaces a cluster", async () => {
+  await using frontend = await recordingFrontend(true);
+  const refused = await raftkvAtTerminal(frontend.args("start 2"), ["\n"], import.meta.dir);
+  expect(refused.shown).toContain('run "raftkv start-server 2"');
+  expect([refused.exitCode, frontend.calls]).toEqual([1, []]);
+  const accepted = await raftkvAtTerminal(frontend.args("start 2"), ["y\n"], import.meta.dir);
+  expect(accepted.shown).toContain(`the data of the previous cluster is in ${OLD_FILES}`);
+  expect(frontend.calls).toEqual(["NewCluster 2"]);
+});
+
+test("in a script, start sets the data aside, and the commands that it prints bring the data back", async () => {
+  const cluster = await Deployment.create(PATIENT);
+  await using _ = { [Symbol.asyncDispose]: () => cluster.close() };
+  await cluster.startFrontend();
+  await cluster.startRaft(1);
+  await cluster.put("greeting", "hello");
+  const { code, stderr } = await cluster.run("start", "1");
+  expect([code, await cluster.get("greeting")]).toEqual([0, null]);
+  await cluster.stopFrontend("SIGTERM");
+  await $`sh -ec ${(stderr.match(/^ {2}mv .*$/gm) ?? []).join("\n")}`;
+  await cluster.startFrontend("--start", "1");
+  expect(await cluster.get("greeting")).toBe("hello");
+}, 120_000);

@@ -1,0 +1,28 @@
+import { expect, test } from "bun:test";
+import { runCommandLine } from "../../../src/cli/command-line.ts";
+
+/** Programs that print the choices for the command line in LINE. Without a terminal, zsh has no completion system. */
+const SHELLS = {
+  bash: `eval "$SCRIPT"; COMP_WORDS=(\${LINE}x); COMP_CWORD=$((\${#COMP_WORDS[@]} - 1))
+    _raftkv raftkv "\${LINE##* }"; printf '%s\\n' "\${COMPREPLY[@]}"`,
+  zsh: `_describe() { print -l -- \${(M)choices:#$PREFIX*} }
+    words=("\${(@s: :)LINE}"); CURRENT=$#words; PREFIX=$words[-1]; eval "$SCRIPT"`,
+  fish: `echo $SCRIPT | source; complete -C $LINE`,
+};
+
+for (const [shell, program] of Object.entries(SHELLS)) {
+  test.skipIf(Bun.which(shell) === null)(`${shell} completes commands, and the options of each`, async () => {
+    const result = await runCommandLine(["completion", shell]);
+    const SCRIPT = result.kind === "done" ? String(result.output.stdout) : "";
+    const choices = (typed: string) => {
+      const env = { ...Bun.env, SCRIPT, LINE: `raftkv ${typed}` };
+      const { stdout, stderr } = Bun.spawnSync([shell, "-c", program], { env });
+      return `${stderr}${stdout}`.match(/^[\w-]+/gm)?.toSorted();
+    };
+    expect(choices("mem")).toEqual(["member"]);
+    expect(choices("snapshot ")).toEqual(["restore", "save"]);
+    expect(choices("member add 3 --non")).toEqual(["--non-voter"]);
+    expect(choices("--sta")).toEqual(["--start"]);
+    expect(choices("--mode server --sta")).toEqual(["--state-dir"]);
+  });
+}

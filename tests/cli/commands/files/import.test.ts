@@ -1,0 +1,186 @@
+import { expect, setDefaultTimeout, test } from "bun:test";
+import { join } from "node:path";
+import { formatLine } from "../../../../src/backup/json-lines.ts";
+import type { PutManyArgs, WireReply } from "../../../../src/net/wire/wire.ts";
+import { decodeText } from "../../../../src/base/text.ts";
+import { splitWrite } from "../../../../src/engine/kv/commands/write-codec.ts";
+import { failureLine, runCommand } from "../../command-answer.ts";
+import { fakeFrontend, freePort } from "../../fake-frontend.ts";
+import { fakeServer } from "../../fake-server.ts";
+import { raftkv } from "../../raftkv-process.ts";
+import { temporaryDirectory } from "../../temporary-directory.ts";
+
+setDefaultTimeout(300_000);
+
+/** A frontend that keeps what it receives, except when `refuse` returns an error. */
+async function storingFrontend(refuse: (args: PutManyArgs) => Partial<WireReply> | null = () => null) {
+  const store = new Map<string, string>();
+  const batches: number[] = [];
+  const frontend = await fakeFrontend({
+    async PutMany(args) {
+      const refusal = refuse(args);
+      if (refusal !== null) return refusal;
+      batches.push(args.writes.length);
+      for (const bytes of args.writes) {
+        const { key, value } = splitWrite(bytes);
+        store.set(decodeText(key) ?? "", decodeText(value) ?? "");
+      }
+      return { code: "OK" };
+    },
+  });
+  return { store, batches, ...frontend };
+}
+
+function lines(count: number, keys = count): string {
+  return Array.from({ length: count }, (_, n) => {
+    return formatLine({ key: `k${n % keys}`, value: `v${n}`.padEnd(100, "."), ttl: null });
+  }).join("");
+}
+
+async function fileOf(directory: string, text: string | Uint8Array): Promise<string> {
+  const file = join(directory, "data.jsonl");
+  await Bun.write(file, text);
+  return file;
+}
+
+test("an import writes all lines, and the last line for a key counts", async () => {
+  await using directory = await temporaryDirectory();
+  await using frontend = await storingFrontend();
+  const file = await fileOf(directory.path, lines(20_000, 3000));
+  const { exitCode, output } = await runCommand(["import", file, "--address", frontend.address]);
+  expect([exitCode, output.stdout]).toEqual([
+    0,
+    expect.stringMatching(/^imported 20,000 keys in \d+\.\d s$/),
+  ]);
+  expect(output.json).toMatchObject({ ok: true, file, lines: 20_000 });
+  expect(frontend.store.size).toBe(3000);
+  for (const n of [0, 1999, 2000, 2999]) {
+    const last = n < 2000 ? n + 18_000 : n + 15_000;
+    expect(frontend.store.get(`k${n}`)).toBe(`v${last}`.padEnd(100, "."));
+  }
+});
+
+test("batches that are in flight together have no key in common", async () => {
+  await using directory = await temporaryDirectory();
+  const inFlight = new Set<string>();
+  let overlaps = 0;
+  let batches = 0;
+  const second = Promise.withResolvers<void>();
+  await using frontend = await fakeFrontend({
+    async PutMany({ writes }) {
+      batches += 1;
+      const keys = new Set(writes.map((write) => String(splitWrite(write).key)));
+      if (!keys.isDisjointFrom(inFlight)) overlaps += 1;
+      for (const key of keys) inFlight.add(key);
+      // The first batch ends only when another one is in flight.
+      if (batches === 2) second.resolve();
+      await second.promise;
+      await Bun.sleep((batches * 7) % 20);
+      for (const key of keys) inFlight.delete(key);
+      return { code: "OK" };
+    },
+  });
+  const file = await fileOf(directory.path, lines(30_000, 5000));
+  expect((await runCommand(["import", file, "--address", frontend.address])).exitCode).toBe(0);
+  expect(overlaps).toBe(0);
+});
+
+test("I3: a batch has at most 1,024 lines and 256 KiB, and a larger value is a batch by itself", async () => {
+  await using directory = await temporaryDirectory();
+  await using frontend = await storingFrontend();
+  const large = formatLine({ key: "large", value: "x".repeat(300_000), ttl: null });
+  const many = Array.from({ length: 1500 }, (_, n) =>
+    formatLine({ key: `k${n}`, value: "", ttl: null }),
+  ).join("");
+  const file = await fileOf(directory.path, `${large}${many}${large}`);
+  expect((await runCommand(["import", file, "--address", frontend.address])).exitCode).toBe(0);
+  expect(frontend.batches.toSorted((a, b) => a - b)).toEqual([1, 1, 476, 1024]);
+});
+
+test("I1: unusual keys and values arrive exactly as they are, also from stdin", async () => {
+  await using frontend = await storingFrontend();
+  const texts = ["__proto__", "\0", "\n", '"', "\ud800", "🙂", "\u2028", "x".repeat(300_000)];
+  const stdin = texts
+    .map((text) => `${JSON.stringify({ key: text.slice(0, 4096), value: text })}\n`)
+    .join("");
+  const args = ["import", "-", "--address", frontend.address, "--json"];
+  const { exitCode, stdout, stderr } = await raftkv(args, { stdin });
+  expect([exitCode, stderr]).toEqual([0, ""]);
+  expect(JSON.parse(stdout)).toMatchObject({ ok: true, file: "-", lines: texts.length });
+  expect(frontend.store).toEqual(new Map(texts.map((text) => [text.slice(0, 4096), text])));
+});
+
+test("I2: a bad line ends the import after all lines before it, and the error names it", async () => {
+  await using directory = await temporaryDirectory();
+  await using frontend = await storingFrontend();
+  const file = await fileOf(directory.path, `${lines(5000)}\n{"key":"k"}\n${lines(10)}`);
+  expect(await failureLine(["import", file, "--address", frontend.address])).toBe(
+    `${file}:5002: the field "value" is missing: expected a string or {"base64":"…"}; 5000 lines were imported`,
+  );
+  expect(frontend.store.size).toBe(5000);
+});
+
+test("the output of etcdctl is imported, with a warning about its leases", async () => {
+  await using directory = await temporaryDirectory();
+  await using frontend = await storingFrontend();
+  const kvs = [{ key: btoa("a"), mod_revision: 2, value: btoa("1"), lease: 7 }];
+  const file = await fileOf(directory.path, JSON.stringify({ header: {}, kvs, count: 1 }));
+  const { exitCode, output } = await runCommand(["import", file, "--address", frontend.address]);
+  expect([exitCode, output.stderr]).toEqual([
+    0,
+    "warning: keys that had a lease in etcd, and now do not expire: 1",
+  ]);
+  expect(frontend.store).toEqual(new Map([["a", "1"]]));
+});
+
+test("I2: a write that the cluster refuses is named by its line", async () => {
+  await using directory = await temporaryDirectory();
+  await using frontend = await storingFrontend(() => ({
+    code: "INVALID_ARGUMENT",
+    error: "write 2 of the batch: the key has 9 bytes; the maximum is 8",
+  }));
+  const file = await fileOf(directory.path, `\n${lines(1)}\n${lines(1)}`);
+  expect(await failureLine(["import", file, "--address", frontend.address])).toBe(
+    `${file}:4: the key has 9 bytes; the maximum is 8; 0 lines were imported`,
+  );
+});
+
+test("C2: when the outcome of a batch is unknown, the import ends and reports only what was acknowledged", async () => {
+  await using directory = await temporaryDirectory();
+  let batches = 0;
+  await using frontend = await storingFrontend(() =>
+    ++batches > 3 ? { code: "UNKNOWN_OUTCOME", error: "outcome unknown: no answer" } : null,
+  );
+  const file = await fileOf(directory.path, lines(40_000));
+  const { exitCode, output } = await runCommand(["import", file, "--address", frontend.address]);
+  expect(exitCode).toBe(1);
+  expect(output.stderr).toBe(
+    `raftkv: ${file}: outcome unknown: no answer; ${frontend.store.size} lines were imported`,
+  );
+  expect(output.json).toMatchObject({ error: { code: "unknownOutcome" } });
+});
+
+test("I3: a batch is sent again while the cluster is overloaded, until the timeout", async () => {
+  await using directory = await temporaryDirectory();
+  let refusals = 3;
+  await using frontend = await storingFrontend(() =>
+    refusals-- > 0 ? { code: "OVERLOADED", error: "try again later" } : null,
+  );
+  const file = await fileOf(directory.path, lines(10));
+  const args = ["import", file, "--address", frontend.address];
+  expect((await runCommand(args)).exitCode).toBe(0);
+  expect(frontend.store.size).toBe(10);
+  refusals = Infinity;
+  expect(await failureLine([...args, "--timeout", "0.3"])).toContain("try again later");
+});
+
+test("an unreadable file, an absent frontend and a server in its place are errors of one line", async () => {
+  await using directory = await temporaryDirectory();
+  const unused = ["--address", `127.0.0.1:${await freePort()}`];
+  expect(await failureLine(["import", join(directory.path, "none"), ...unused])).toContain("no such file");
+  expect(await failureLine(["import", directory.path, ...unused])).toContain("directory");
+  const file = await fileOf(directory.path, lines(1));
+  expect(await failureLine(["import", file, ...unused])).toContain("no frontend answers at");
+  await using server = await fakeServer({});
+  expect(await failureLine(["import", file, "--address", server.address])).toContain("is not a frontend");
+});

@@ -1,0 +1,159 @@
+import { expect, setDefaultTimeout, test } from "bun:test";
+import { readdir, readFile, stat } from "node:fs/promises";
+import { join } from "node:path";
+import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
+import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
+import { segmentName } from "../../../../src/engine/storage/server-files.ts";
+import { writeClusterRecord } from "../../../../src/frontend/supervisor/cluster-record.ts";
+import { inspectStateDirectory } from "../../../../src/frontend/supervisor/inspection.ts";
+import { writeInspectedServer } from "../../../engine/storage/recovery/inspected-server.ts";
+import { MEMBERS, SPREAD } from "../../../engine/storage/sample-log.ts";
+import { snapshotBytes } from "../../../engine/storage/sample-snapshot.ts";
+import { failureLine, runCommand } from "../../command-answer.ts";
+import { raftkv } from "../../raftkv-process.ts";
+import { temporaryDirectory } from "../../temporary-directory.ts";
+
+setDefaultTimeout(300_000);
+
+const fs = new OsFileSystem();
+
+async function writeCluster(stateDir: string, recordedId = "cluster-a"): Promise<void> {
+  for (const serverId of [0, 1, 2]) {
+    await writeInspectedServer(fs, stateDir, { clusterId: "cluster-a", serverId, members: MEMBERS });
+  }
+  await writeClusterRecord(fs, stateDir, { state: "started", clusterId: recordedId, members: MEMBERS });
+}
+
+async function flipBit(path: string, offset: number): Promise<void> {
+  const bytes = await readFile(path);
+  bytes[offset] = (bytes[offset] ?? 0) ^ 2;
+  await Bun.write(path, bytes);
+}
+
+/** Returns what an inspection could change by mistake: names, contents and times of change. */
+async function fingerprint(directory: string): Promise<readonly string[]> {
+  const names = (await readdir(directory, { recursive: true })).toSorted();
+  return Promise.all(
+    names.map(async (name) => {
+      const path = join(directory, name);
+      const stats = await stat(path);
+      const text = stats.isFile() ? await Bun.file(path).text() : "";
+      return `${name} ${stats.mtimeMs} ${stats.ctimeMs} ${Bun.hash(text)}`;
+    }),
+  );
+}
+
+test("a state directory without damage is exit code 0, and is not changed", async () => {
+  await using directory = await temporaryDirectory();
+  await writeCluster(directory.path);
+  const before = await fingerprint(directory.path);
+  const { exitCode, stdout, stderr } = await raftkv(["inspect", `${directory.path}/`]);
+  expect([exitCode, stderr]).toEqual([0, ""]);
+  expect(stdout).toStartWith(`${directory.path}: cluster cluster-a, servers 0, 1, 2\n`);
+  expect(stdout.match(/^server [012]: would start$/gm)).toHaveLength(3);
+  expect(stdout).toContain("term 3, vote for server 0");
+  expect(stdout).toContain("state at entry 5, 3 keys");
+  expect(stdout).toMatch(/entries 6 to \d+/);
+  expect(stdout).toEndWith("\nnothing is damaged\n");
+  expect(await fingerprint(directory.path)).toEqual(before);
+});
+
+test("P4: damage is exit code 1, and each damaged place is a line with its file and byte", async () => {
+  await using directory = await temporaryDirectory();
+  await writeCluster(directory.path);
+  const log = join(directory.path, "server_0", segmentName(6));
+  const snapshot = join(directory.path, "server_2", "snapshot-5.jsonl");
+  await flipBit(log, 10);
+  await flipBit(snapshot, 1);
+  const { exitCode, output } = await runCommand(["inspect", directory.path]);
+  expect(exitCode).toBe(1);
+  expect(output.stdout).toContain(`damaged: ${log}: byte 0: `);
+  expect(output.stdout).toContain(`damaged: ${snapshot}: byte 0: `);
+  expect(String(output.stdout).match(/^server [02]: would not start: /gm)).toHaveLength(2);
+  expect(output.stdout).toContain("server 1: would start\n");
+  expect(output.json).toMatchObject({
+    sound: false,
+    cluster: { clusterId: "cluster-a" },
+    servers: { length: 3 },
+  });
+});
+
+test("P7: a damaged cluster.json is damage, and the servers are inspected all the same", async () => {
+  await using directory = await temporaryDirectory();
+  await writeCluster(directory.path);
+  await Bun.write(join(directory.path, "cluster.json"), "{");
+  const { exitCode, output } = await runCommand(["inspect", directory.path]);
+  expect(exitCode).toBe(1);
+  expect(output.stdout).toMatch(/^damaged: .*cluster\.json/m);
+  expect(output.stdout).toContain("server 2: would start\n");
+});
+
+test("P10: a server of another cluster is damage", async () => {
+  await using directory = await temporaryDirectory();
+  await writeCluster(directory.path, "cluster-b");
+  const { exitCode, output } = await runCommand(["inspect", directory.path]);
+  expect(exitCode).toBe(1);
+  expect(output.stdout).toContain("server_2.json: belongs to cluster cluster-a, not to cluster-b");
+});
+
+test("P9: a member without files would not start, unless it may be on another machine", async () => {
+  await using directory = await temporaryDirectory();
+  const identity = { clusterId: "c", serverId: 1, members: initialConfiguration([1]) };
+  await writeInspectedServer(fs, directory.path, identity);
+  await writeClusterRecord(fs, directory.path, { state: "started", clusterId: "c", members: SPREAD });
+  const elsewhere = await runCommand(["inspect", directory.path]);
+  expect([elsewhere.exitCode, elsewhere.output.stdout]).toEqual([0, expect.not.stringContaining("server 7")]);
+  const members = initialConfiguration([0, 1]);
+  await writeClusterRecord(fs, directory.path, { state: "started", clusterId: "c", members });
+  const missing = await runCommand(["inspect", directory.path]);
+  expect([missing.exitCode, missing.output.stdout]).toEqual([
+    1,
+    expect.stringContaining("server 0: would not start"),
+  ]);
+});
+
+test("P10: a running server is reported as running", async () => {
+  await using directory = await temporaryDirectory();
+  await writeCluster(directory.path);
+  const { servers, sound } = await inspectStateDirectory(fs, directory.path, new Set([1]));
+  expect([sound, servers.map(({ start }) => start.kind)]).toEqual([true, ["starts", "running", "starts"]]);
+});
+
+test("a snapshot file is inspected by itself", async () => {
+  await using directory = await temporaryDirectory();
+  const file = join(directory.path, "backup");
+  const bytes = await snapshotBytes();
+  await Bun.write(file, bytes);
+  const { exitCode, output } = await runCommand(["inspect", file]);
+  expect([exitCode, output.stdout]).toEqual([0, `${file}: state at entry 5, 3 keys; not damaged`]);
+  expect(output.json).toMatchObject({ content: { position: { index: 5, term: 2 }, keys: 3 }, damage: null });
+  await Bun.write(file, bytes.subarray(0, -5));
+  const cut = await runCommand(["inspect", file]);
+  expect([cut.exitCode, cut.output.stdout]).toEqual([
+    1,
+    expect.stringMatching(/^damaged: .*backup: byte \d+: /),
+  ]);
+});
+
+test("of a log file, the entries before any damage are printed as lines of JSON", async () => {
+  await using directory = await temporaryDirectory();
+  await writeCluster(directory.path);
+  const log = join(directory.path, "server_0", segmentName(6));
+  const { exitCode, output } = await runCommand(["inspect", log]);
+  const lines = String(output.stdout).split("\n");
+  expect([exitCode, output.stderr]).toEqual([0, null]);
+  expect(lines[1]).toBe(
+    `{"index":7,"term":3,"command":{"kind":"put","key":"k7","value":"3vvvvvvv","request":null,"routed":null}}`,
+  );
+  const { size } = await stat(log);
+  await flipBit(log, size - 5);
+  const damaged = await runCommand(["inspect", log]);
+  expect([damaged.exitCode, damaged.output.stderr]).toEqual([1, expect.stringContaining(`${log}: byte `)]);
+  expect(damaged.output.stdout).toBe(lines.slice(0, -1).join("\n"));
+});
+
+test("P10: a missing path and a directory without a cluster are refused in one line", async () => {
+  await using directory = await temporaryDirectory();
+  expect(await failureLine(["inspect", join(directory.path, "missing")])).toContain("no such file");
+  expect(await failureLine(["inspect", directory.path])).toContain("there are no files of a cluster here");
+});

@@ -1,0 +1,203 @@
+/** The commands for keys and values, with a real cluster. */
+import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { EtcdClient } from "../../../../src/client/etcd-client.ts";
+import { Deployment, EXECUTABLE, PATIENT } from "../../../cluster/harness/deployment.ts";
+import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { failureLine, runCommand } from "../../command-answer.ts";
+
+setDefaultTimeout(300_000);
+
+let cluster: Deployment;
+
+beforeAll(async () => {
+  cluster = await Deployment.create(PATIENT);
+  await cluster.startFrontend("--start", "3");
+  await waitFor("the cluster serves", () => cluster.put("ready", "yes").then(() => true));
+});
+
+afterAll(() => cluster.close());
+
+/** Runs a command in this process. `args` has no "--". */
+function run(...args: readonly string[]) {
+  return runCommand([...args, "--address", cluster.frontendAddress]);
+}
+
+/** Starts a command whose output is collected. `rest` follows "--". */
+function start(args: readonly string[], rest: readonly string[] = [], stdin = new Uint8Array()) {
+  const end = rest.length === 0 ? [] : ["--", ...rest];
+  const child = Bun.spawn([EXECUTABLE, ...args, "--address", cluster.frontendAddress, ...end], {
+    cwd: cluster.directory,
+    stdin: new Blob([stdin]),
+    stdout: "pipe",
+    stderr: "pipe",
+  });
+  const printed: Buffer[] = [];
+  const reading = (async () => {
+    for await (const chunk of child.stdout) printed.push(Buffer.from(chunk));
+  })();
+  return {
+    child,
+    output: () => Buffer.concat(printed),
+    async end() {
+      const stderr = await child.stderr.text();
+      await reading;
+      return { exitCode: await child.exited, stdout: Buffer.concat(printed), stderr };
+    },
+  };
+}
+
+async function jsonLines(...args: readonly string[]): Promise<readonly object[]> {
+  const { stdout } = await start([...args, "--json"]).end();
+  return parseLines(stdout);
+}
+
+function parseLines(text: Buffer): readonly object[] {
+  return text
+    .toString()
+    .split("\n")
+    .filter((line) => line !== "")
+    .map((line) => JSON.parse(line) as object);
+}
+
+test("I1: get prints exactly the bytes that put has read from stdin", async () => {
+  for (const value of [Buffer.of(0xff, 0, 0x0a), Buffer.alloc(1 << 20, "ü\n")]) {
+    const line = Buffer.concat([value, Buffer.from("\n")]);
+    expect(await start(["put", "copy", "-"], [], line).end()).toMatchObject({ exitCode: 0 });
+    expect((await start(["get", "copy"]).end()).stdout.equals(line)).toBe(true);
+  }
+});
+
+test("I1: keys and values that are not text are shown and accepted in base64", async () => {
+  const key = { base64: "YmluL/8=" };
+  await start(["put", "--base64", key.base64, "-"], [], Buffer.of(0xff)).end();
+  expect((await run("get", "--base64", key.base64)).output.json).toEqual({
+    key,
+    found: true,
+    value: { base64: "/w==" },
+  });
+  expect((await run("list", "--prefix", "bin/")).output.stdout).toBe(
+    'KEY                    VALUE\n{"base64":"YmluL/8="}  {"base64":"/w=="}',
+  );
+  expect(await jsonLines("get", "bin/", "--prefix")).toEqual([
+    { key, value: { base64: "/w==" }, revision: expect.any(Number) },
+  ]);
+  expect((await run("delete", "--base64", key.base64)).output.json).toEqual({ deleted: 1 });
+  expect(await failureLine(["get", "--base64", "ü"])).toBe('with --base64, "ü" must be base64');
+});
+
+test("C4: a missing key is exit code 1 and an empty stdout, an empty value is exit code 0", async () => {
+  expect(await run("get", "nope")).toMatchObject({
+    exitCode: 1,
+    output: { stdout: null, stderr: "no such key: nope", json: { key: "nope", found: false, value: null } },
+  });
+  await run("put", "empty", "");
+  expect(await run("get", "empty")).toMatchObject({
+    exitCode: 0,
+    output: { json: { found: true, value: "" } },
+  });
+});
+
+test("list shows keys in their order, also more than fit into one page", async () => {
+  const lines = Array.from(
+    { length: 2500 },
+    (_, n) => `{"key":"many/${String(n).padStart(4, "0")}","value":"${n}"}\n`,
+  );
+  expect((await start(["import", "-"], [], Buffer.from(lines.join(""))).end()).exitCode).toBe(0);
+  const all = await jsonLines("list", "--prefix", "many/", "--keys-only");
+  expect(all.length).toBe(2500);
+  expect(all.at(-1)).toEqual({ key: "many/2499", revision: expect.any(Number) });
+  await run("put", "many/0001", `two\nlines ${"x".repeat(100)}`);
+  expect((await run("list", "--prefix", "many/", "--limit", "2")).output.stdout).toBe(
+    `KEY        VALUE\nmany/0000  0\nmany/0001  two\\nlines ${"x".repeat(49)}…`,
+  );
+});
+
+test("delete says how many keys it has deleted, and fails if that is none", async () => {
+  for (const key of ["gone/1", "gone/2", "gone"]) await run("put", key, "");
+  expect((await run("delete", "gone/", "--prefix")).output.stdout).toBe("deleted 2 keys");
+  expect((await run("delete", "gone")).output.stdout).toBe("deleted 1 key");
+  expect(await run("delete", "gone")).toMatchObject({ exitCode: 1, output: { json: { deleted: 0 } } });
+  expect(await run("delete", "", "--prefix")).toMatchObject({ exitCode: 2 });
+});
+
+test("W6: a key that was put with --ttl is deleted after that time", async () => {
+  expect(await run("put", "short", "life", "--ttl", "2s")).toMatchObject({ exitCode: 0 });
+  await waitFor("the key is deleted", async () => (await run("get", "short")).exitCode === 1);
+});
+
+test("W1: watch prints every change once, also when the leader is killed, until Ctrl-C", async () => {
+  await run("put", "watched/0", "v");
+  const [first] = await jsonLines("list", "--prefix", "watched/");
+  const { revision } = first as { readonly revision: number };
+  const watch = start(["watch", "watched/", "--prefix", "--from", String(revision), "--json"]);
+  await waitFor("the first change is printed", () => parseLines(watch.output()).length === 1);
+  const leader = await cluster.leader(3);
+  await cluster.kill([leader.id]);
+  await cluster.put("watched/1", "v");
+  await cluster.startServer(leader.id);
+  await run("delete", "watched/", "--prefix");
+  await waitFor("all changes are printed", () => parseLines(watch.output()).length >= 4);
+  watch.child.kill("SIGINT");
+  expect(await watch.end()).toMatchObject({ exitCode: 130, stderr: "" });
+  expect(parseLines(watch.output())).toEqual([
+    { type: "put", key: "watched/0", value: "v", revision },
+    { type: "put", key: "watched/1", value: "v", revision: revision + 1 },
+    { type: "delete", key: "watched/0", revision: revision + 2 },
+    { type: "delete", key: "watched/1", revision: revision + 2 },
+  ]);
+});
+
+test("lock runs one command at a time, and passes its signals and exit code on", async () => {
+  const first = start(["lock", "door"], ["sh", "-c", 'trap "exit 7" TERM; echo first; sleep 600 & wait']);
+  await waitFor("the first command runs", () => first.output().length > 0);
+  const second = start(["lock", "door"], ["echo", "second"]);
+  await waitFor("the second one is in the queue", async () => (await keysOfLock("door")).length === 2);
+  expect(second.output().length).toBe(0);
+  first.child.kill("SIGTERM");
+  expect(await first.end()).toMatchObject({ exitCode: 7, stderr: "" });
+  expect(await second.end()).toMatchObject({ exitCode: 0, stdout: Buffer.from("second\n") });
+  expect(await keysOfLock("door")).toEqual([]);
+});
+
+test("the command of a lost lock is killed, with everything that it has started", async () => {
+  const holder = start(
+    ["lock", "lost", "--ttl", "6s"],
+    ["sh", "-c", 'trap "" TERM; echo held; sleep 600; echo late'],
+  );
+  await waitFor("the command runs", () => holder.output().length > 0);
+  const [key = ""] = await keysOfLock("lost");
+  using client = new EtcdClient(cluster.frontendAddress, 30_000);
+  await client.call("Lease/LeaseRevoke", { ID: BigInt.asIntN(64, BigInt(`0x${key.slice(5)}`)).toString() });
+  const { exitCode, stdout, stderr } = await holder.end();
+  expect([exitCode, String(stdout)]).toEqual([1, "held\n"]);
+  expect(stderr).toStartWith('raftkv: the lock "lost" was lost: ');
+});
+
+test("without a leader, commands fail with one clear line, and a lock ends its command in time", async () => {
+  const holder = start(
+    ["lock", "end", "--ttl", "6s"],
+    ["sh", "-c", 'trap "echo ended; exit" TERM; echo held; sleep 600 & wait'],
+  );
+  await waitFor("the command runs", () => holder.output().length > 0);
+  await cluster.kill([0, 1]);
+  // A watch that begins before that would wait for the next leader.
+  await waitFor("the last server knows no leader", async () => {
+    return String((await run("status")).output.stdout).includes("no leader");
+  });
+  const at = ["--timeout", "1", "--address", cluster.frontendAddress];
+  const commands = ["get k", "list", "put k v", "put k v --ttl 5s", "delete k", "watch k"];
+  const lines = await Promise.all(commands.map((command) => failureLine([...command.split(" "), ...at])));
+  for (const line of lines) expect(line).toMatch(/leader|did not answer|no answer/);
+  expect(await failureLine(["lock", "k", ...at, "--", "true"])).toMatch(/leader|did not answer/);
+  expect(await holder.end()).toMatchObject({ exitCode: 1, stdout: Buffer.from("held\nended\n") });
+  expect(await run("get", "ready", "--consistency", "local")).toMatchObject({ exitCode: 0 });
+});
+
+async function keysOfLock(name: string): Promise<readonly string[]> {
+  using client = new EtcdClient(cluster.frontendAddress, 30_000);
+  const { kvs } = await client.call("KV/Range", {
+    key: Buffer.from(`${name}/`),
+    range_end: Buffer.from(`${name}0`),
+  });
+  return kvs.map(({ key }) => key.toString());
+}

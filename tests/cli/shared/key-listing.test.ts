@@ -1,0 +1,27 @@
+import { expect, test } from "bun:test";
+import { printKeys } from "../../../src/cli/shared/key-listing.ts";
+import type { EtcdClient } from "../../../src/client/etcd-client.ts";
+
+/** Lists keys that come one on each page, from a store that changes after each page. */
+async function listed(...keys: string[]) {
+  const revisions: string[] = [];
+  const call = async (_: string, { revision }: { revision: string }) => ({
+    header: { revision: String(revisions.push(revision)) },
+    kvs: [{ key: Buffer.from(keys.shift() ?? ""), value: Buffer.from("v") }],
+    more: keys.length > 0,
+  });
+  const listing = { prefix: Buffer.alloc(0), limit: null, keysOnly: false, serializable: false };
+  const result = await printKeys({ call } as unknown as EtcdClient, listing, false);
+  return { revisions, text: result.kind === "done" ? String(result.output.stdout) : "" };
+}
+
+test("all pages of a listing are read at the revision of the first one", async () => {
+  expect((await listed("a", "b", "c")).revisions).toEqual(["0", "1", "1"]);
+});
+
+test("a very long key is printed in full, and does not make all lines as long", async () => {
+  const long = "b".repeat(10_000);
+  const { text } = await listed("a", long, "c");
+  expect(text).toContain(`${long}  v`);
+  expect(text.length).toBeLessThan(2 * long.length);
+});

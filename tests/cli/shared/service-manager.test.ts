@@ -1,0 +1,64 @@
+import { expect, test } from "bun:test";
+import { symlink } from "node:fs/promises";
+import { join } from "node:path";
+import { extendStartTimeout, notifyReady, senderTo } from "../../../src/cli/shared/service-manager.ts";
+import { createLogger } from "../../../src/base/observability/logger.ts";
+import { openEtcdDirectory } from "../../../src/etcd-files/data-directory.ts";
+import { loggedProgress } from "../../../src/server/start/import-progress.ts";
+import { etcdDisk } from "../../etcd-files/recorded.ts";
+import { spawnRaftkv } from "../raftkv-process.ts";
+import { workingDirectory } from "../working-directory.ts";
+import { temporaryDirectory } from "../temporary-directory.ts";
+import { notifySocket } from "../../cluster/harness/notify-socket.ts";
+import { waitFor } from "../../cluster/harness/waiting.ts";
+
+test.each(["", "@"])("READY=1 reaches the socket %sPATH", async (prefix) => {
+  await using directory = await temporaryDirectory();
+  const name = prefix + join(directory.path, "notify");
+  using systemd = notifySocket(name);
+  await notifyReady(senderTo(name));
+  expect(systemd.messages()).toEqual(["READY=1"]);
+});
+
+test("a long start extends systemd's timeout again and again", async () => {
+  await using directory = await temporaryDirectory();
+  const name = join(directory.path, "notify");
+  using systemd = notifySocket(name);
+  using _ = extendStartTimeout(senderTo(name), 5);
+  await waitFor("two messages have arrived", () => systemd.messages().length >= 2);
+  expect(new Set(systemd.messages())).toEqual(new Set(["EXTEND_TIMEOUT_USEC=90000000"]));
+});
+
+test("the timeout is extended while etcd's data is read, during which no timer fires", async () => {
+  await using etcd = await openEtcdDirectory((await etcdDisk("3.7.4", "/a/")).mount(), "/a");
+  const sent: string[] = [];
+  const extending = extendStartTimeout((text) => sent.push(text) > 0, 0);
+  // The keys are read before this call returns.
+  const reading = etcd.readState(loggedProgress(createLogger("server")));
+  extending?.[Symbol.dispose]();
+  expect(new Set(sent)).toEqual(new Set(["EXTEND_TIMEOUT_USEC=90000000"]));
+  await reading;
+});
+
+// As with MemoryDenyWriteExecute=yes.
+for (const program of ["perl", "python3", "systemd-notify"]) {
+  const path = Bun.which(program, { PATH: "/usr/bin:/bin" });
+  test.skipIf(path === null)(
+    `without a JIT, READY=1 is sent with ${program}, and the log warns`,
+    async () => {
+      const { directory, remove } = await workingDirectory();
+      await using _ = { [Symbol.asyncDispose]: remove };
+      await symlink(path ?? "", join(directory, program));
+      const name = `@${directory}`;
+      using systemd = notifySocket(name);
+      const env = { PATH: directory, NOTIFY_SOCKET: name, BUN_JSC_useJIT: "0" };
+      await using frontend = spawnRaftkv([], { cwd: directory, env });
+      await waitFor("READY=1 has arrived", () => systemd.messages().includes("READY=1"));
+      frontend.kill();
+      const log = await frontend.stderr.text();
+      expect(log).toContain("triples the CPU time");
+      expect(log.includes("NotifyAccess=all")).toBe(program === "systemd-notify");
+    },
+    120_000,
+  );
+}

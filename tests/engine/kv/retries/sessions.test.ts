@@ -1,0 +1,125 @@
+import { describe, expect, test } from "bun:test";
+import { SESSION_CAPACITY } from "../../../../src/engine/kv/log-rules.ts";
+import { Sessions, type Admission } from "../../../../src/engine/kv/retries/sessions.ts";
+import { routedCall } from "../command-arbitrary.ts";
+import { admit } from "../machines.ts";
+
+type Call = readonly [routerId: number, routerCall: number, pending: number];
+
+function admissions(calls: readonly Call[], capacity = 100): readonly Admission[] {
+  const sessions = new Sessions(capacity);
+  return calls.map((call, i) => admit(sessions, i + 1, routedCall(...call)));
+}
+
+function rememberedBy(sessions: Sessions): readonly string[] {
+  return [...sessions.freeze().calls].map(([name]) => name);
+}
+
+describe("a session", () => {
+  test("C1: behaves as the table in sessions.ts shows", () => {
+    const sessions = new Sessions(100);
+    const rows: readonly (readonly [Call, Admission, string])[] = [
+      [[4, 7, 7], "new", "7"],
+      [[4, 9, 7], "new", "7 9"],
+      [[4, 7, 7], "repeated", "7 9"],
+      [[4, 8, 7], "new", "7 9 8"],
+      [[4, 10, 9], "new", "9 10"],
+      [[4, 8, 7], "repeated", "9 10"],
+    ];
+    for (const [i, [call, admission, remembered]] of rows.entries()) {
+      expect([call, admit(sessions, i + 1, routedCall(...call))]).toEqual([call, admission]);
+      const numbers = rememberedBy(sessions).map((name) => name.replace("4/", ""));
+      expect(numbers.join(" ")).toBe(remembered);
+    }
+  });
+
+  test("C1: never applies a call below pending, even one that was not applied before", () => {
+    const calls: readonly Call[] = [
+      [4, 9, 8],
+      [4, 7, 7],
+      [4, 3, 1],
+      [4, 8, 8],
+    ];
+    expect(admissions(calls)).toEqual(["new", "repeated", "repeated", "new"]);
+  });
+
+  test("C1: never lowers pending", () => {
+    const calls: readonly Call[] = [
+      [4, 9, 9],
+      [4, 12, 5],
+      [4, 8, 5],
+    ];
+    expect(admissions(calls)).toEqual(["new", "new", "repeated"]);
+  });
+
+  test("C1: is not affected by the calls of another frontend", () => {
+    const calls: readonly Call[] = [
+      [4, 1, 1],
+      [5, 1, 1],
+      [4, 2, 2],
+      [5, 1, 1],
+      [5, 2, 1],
+      [4, 1, 1],
+    ];
+    expect(admissions(calls)).toEqual(["new", "new", "new", "repeated", "new", "repeated"]);
+  });
+
+  test("C1: remembers all calls after a slow one until that is answered", () => {
+    const sessions = new Sessions(10_000);
+    for (let n = 2; n <= 1000; n += 1) expect(admit(sessions, n, routedCall(4, n, 1))).toBe("new");
+    expect(admit(sessions, 1001, routedCall(4, 1, 1))).toBe("new");
+    expect(rememberedBy(sessions).length).toBe(1000);
+    admit(sessions, 1002, routedCall(4, 1001, 1001));
+    expect(rememberedBy(sessions)).toEqual(["4/1001"]);
+  });
+
+  test("I3: a large step of pending takes no longer to apply than a small one", () => {
+    const largest = Number.MAX_SAFE_INTEGER;
+    const calls: readonly Call[] = [
+      [4, 1, 1],
+      [4, largest, largest],
+      [4, 1, 1],
+    ];
+    expect(admissions(calls)).toEqual(["new", "new", "repeated"]);
+  });
+
+  test("C2: cannot tell whether a call took effect after it was dropped while pending", () => {
+    const calls: readonly Call[] = [
+      [4, 2, 1],
+      [4, 3, 1],
+      [4, 4, 1], // Drops 2.
+      [4, 2, 1],
+      [4, 1, 1],
+      [4, 5, 1],
+      [4, 4, 1],
+    ];
+    const results = ["new", "new", "new", "expired", "expired", "new", "repeated"] as const;
+    expect(admissions(calls, 2)).toEqual([...results]);
+  });
+
+  test("C3: is dropped when as many other frontends have written since", () => {
+    const sessions = new Sessions(10_000);
+    for (let router = 0; router <= SESSION_CAPACITY; router += 1) {
+      admit(sessions, router + 1, routedCall(router, 2, 2));
+    }
+    const remembered = [...sessions.freeze().sessions].map(([routerId]) => Number(routerId));
+    expect([remembered[0], remembered.at(-1)]).toEqual([1, SESSION_CAPACITY]);
+    expect(admit(sessions, 9999, routedCall(0, 2, 2))).toBe("repeated");
+  });
+
+  test("C3: is not changed by a call that does not take effect", () => {
+    const sessions = new Sessions(2);
+    for (let n = 2; n <= 4; n += 1) admit(sessions, n, routedCall(5, n, 1));
+    const before = sessions.digests();
+    const refused = [2, 1, 4].map((n) => admit(sessions, 9, routedCall(5, n, 1)));
+    expect(refused).toEqual(["expired", "expired", "repeated"]);
+    expect(sessions.digests()).toEqual(before);
+  });
+});
+
+test("C3: a call can be dropped after its session", () => {
+  const sessions = new Sessions(1);
+  sessions.restoreCall({ routerId: 4, routerCall: 1, index: 1, answer: null });
+  admit(sessions, 2, routedCall(5, 1));
+  expect([...sessions.freeze().sessions]).toEqual([["5", { pending: 1, forgotten: 0 }]]);
+});

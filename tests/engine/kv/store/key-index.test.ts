@@ -1,0 +1,117 @@
+import { expect, test } from "bun:test";
+import { singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
+import { complete } from "../../../../src/engine/kv/steps.ts";
+import { KeyTable } from "../../../../src/engine/kv/store/key-table.ts";
+import { ALL_KEYS, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
+import { EVERY_KEY } from "../command-arbitrary.ts";
+import { paceOf, rangeIn, tidy } from "../stores.ts";
+
+const COUNT = 3000;
+const keyOf = (number: number): string => String(number).padStart(4, "0");
+const ALL = Array.from({ length: COUNT }, (_, number) => keyOf(number));
+const ORDERS = {
+  ascending: ALL,
+  descending: ALL.toReversed(),
+  scattered: ALL.map((_, number) => keyOf((number * 1103) % COUNT)),
+};
+
+/** Sets the keys, or removes them from the index. */
+function change(store: RevisionStore, keys: readonly string[], value: string | null): void {
+  for (const key of keys) {
+    if (value === null) complete(store.deleteRange(singleKey(key), paceOf(store), () => {}));
+    else store.put(key, value, 0n);
+  }
+  store.commit();
+  store.put("0000", "", 0n);
+  store.commit();
+  store.compact(store.revision);
+  tidy(store);
+}
+
+test.each(Object.entries(ORDERS))("the index keeps keys that are set and deleted in %s order", (_, keys) => {
+  const [store, expected] = [new RevisionStore(), new Set<string>()];
+  const steps = [
+    ["a", 0, 3000],
+    [null, 700, 2100],
+    ["b", 600, 1500],
+    [null, 0, 1000],
+    [null, 0, 3000],
+    ["c", 0, 2000],
+  ] as const;
+  const ranges: readonly KeyRange[] = [ALL_KEYS, { start: "0256", end: "2500" }];
+  for (const [value, from, to] of steps) {
+    const changed = keys.filter((each) => each >= keyOf(from) && each < keyOf(to));
+    change(store, changed, value);
+    for (const key of changed) expected[value === null ? "delete" : "add"](key);
+    expected.add("0000");
+    expect(keys.map((key) => store.get(key) !== null)).toEqual(keys.map((key) => expected.has(key)));
+    for (const range of ranges) {
+      const sorted = [...expected].filter((key) => key >= range.start && key < (range.end ?? "a")).toSorted();
+      const listed = (order: "ascending" | "descending"): readonly string[] =>
+        Array.from(rangeIn(store, { ...EVERY_KEY, range, order }).versions, ({ key }) => key);
+      expect([listed("ascending"), listed("descending").toReversed()]).toEqual([sorted, sorted]);
+      expect(store.index.count(range)).toEqual({ live: sorted.length, all: sorted.length });
+    }
+  }
+});
+
+test("a visit finds each key that stays once, while leaves are divided and removed", () => {
+  const store = new RevisionStore();
+  change(store, ALL, "");
+  const staying = new Set([...ALL.slice(0, 200), ...ALL.slice(1500)]);
+  const found: string[] = [];
+  for (let rest: KeyRange | null = ALL_KEYS; rest !== null;) {
+    const visited: string[] = [];
+    rest = store.index.visit(rest, 50, false, (id) => visited.push(store.live(id).key) > 0);
+    const stayed = visited.filter((key) => staying.has(key));
+    found.push(...stayed);
+    change(
+      store,
+      stayed.flatMap((key) => [..."abc"].map((suffix) => key + suffix)),
+      "",
+    );
+    if (stayed.includes("0100")) change(store, ALL.slice(200, 1500), null);
+  }
+  expect(found).toEqual([...staying]);
+});
+
+test("a key that was just read is found after it has moved, and not after it is gone", () => {
+  const store = new RevisionStore();
+  const valuesOf = (keys: readonly string[]) => keys.map((key) => store.get(key)?.value);
+  const late = ALL.slice(2800);
+  change(store, late, "a");
+  expect(valuesOf(late)).toEqual(late.map(() => "a"));
+  change(store, ALL.slice(2790, 2800), "b");
+  expect(valuesOf(late)).toEqual(late.map(() => "a"));
+  // The leaves still have these keys behind their ends.
+  change(store, late.slice(20).toReversed(), null);
+  expect(valuesOf(late)).toEqual(late.map((_, at) => (at < 20 ? "a" : undefined)));
+  change(store, late, "c");
+  expect(valuesOf(late)).toEqual(late.map(() => "c"));
+  expect(store.size).toBe(211);
+});
+
+test("keys that differ only long before their end are told apart", () => {
+  const store = new RevisionStore();
+  const keys = ["a", "b", "c"].map((first) => first + "x".repeat(200));
+  for (const key of keys.slice(0, 2)) change(store, [key], key.slice(0, 1));
+  expect([...keys, ...keys].map((key) => store.get(key)?.value)).toEqual([
+    "a",
+    "b",
+    undefined,
+    "a",
+    "b",
+    undefined,
+  ]);
+});
+
+test.each([
+  [5, 5],
+  [512, 513],
+])("a key of %d bytes leaves no trace in the next key of its cell, of %d", (before, after) => {
+  const keys = new KeyTable();
+  const ref = keys.add("a".repeat(before));
+  keys.free(ref);
+  expect(keys.add("b".repeat(after))).toBe(ref);
+  expect(keys.text(ref)).toBe("b".repeat(after));
+});

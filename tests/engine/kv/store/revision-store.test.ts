@@ -1,0 +1,297 @@
+import { describe, expect, test } from "bun:test";
+import * as fc from "fast-check";
+import { keysWithPrefix, singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
+import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
+import { readRange } from "../../../../src/engine/kv/txn/range-read.ts";
+import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
+import { EVERY_KEY } from "../command-arbitrary.ts";
+import { changesFrom, paceOf, tidy } from "../stores.ts";
+import { complete, Pace } from "../../../../src/engine/kv/steps.ts";
+import { changesOf } from "../../../../src/engine/kv/store/store-queries.ts";
+import { RECORD_HEAD_BYTES } from "../../../../src/engine/kv/store/value-segment.ts";
+import { FrozenStore } from "../../../../src/engine/kv/store/frozen-store.ts";
+import { Format4Keys, format4Sections } from "../../../../src/engine/kv/legacy/format4-keys.ts";
+
+const ALL: KeyRange = { start: "", end: null };
+
+type Change = readonly [key: string, value: string | null];
+
+function change(store: RevisionStore, ...changes: readonly Change[]): void {
+  for (const [key, value] of changes) {
+    if (value === null) complete(store.deleteRange(singleKey(key), paceOf(store), () => {}));
+    else store.put(key, value, NO_LEASE);
+  }
+  store.commit();
+}
+
+function at(store: RevisionStore, revision: number, range = ALL): string {
+  const found: string[] = [];
+  store.scan(range, revision, ({ key, value }) => found.push(`${key}${value}`));
+  return found.join(" ");
+}
+
+describe("revisions", () => {
+  test("an empty store has revision 1, and only a transaction that changes something raises it", () => {
+    const store = new RevisionStore();
+    change(store, ["a", null]);
+    expect(store.revision).toBe(1);
+    change(store, ["a", "1"], ["b", "1"]);
+    expect(store.revision).toBe(2);
+  });
+
+  test("the changes of a range are found, deletions included, among few versions and many", () => {
+    const store = new RevisionStore();
+    change(store, ["a1", "1"]);
+    change(store, ["b", "1"]);
+    change(store, ["a2", "1"], ["a1", "2"]);
+    change(store, ["a1", null]);
+    change(store, ["b", "2"]);
+    const changes = (since: number): string => {
+      const found = [...changesOf(store, keysWithPrefix("a"), since)].filter(({ key }) => key !== "b");
+      return found.map(({ key, modRevision }) => `${key}@${modRevision}`).join(" ");
+    };
+    expect([2, 4, 5, 6, 7].map(changes)).toEqual(["a1@2 a2@4 a1@4 a1@5", "a2@4 a1@4 a1@5", "a1@5", "", ""]);
+    for (let at = 0; at < 2000; at += 1) change(store, ["a1", "2"]);
+    expect(changes(4)).toStartWith("a2@4 a1@4 a1@5 a1@7 a1@8");
+  });
+
+  test("W3: every revision can be read until it is compacted", () => {
+    const store = new RevisionStore();
+    change(store, ["a", "1"]);
+    change(store, ["b", "1"], ["a", "2"]);
+    change(store, ["a", null]);
+    change(store, ["a", "3"]);
+    expect([2, 3, 4, 5].map((revision) => at(store, revision))).toEqual(["a1", "a2 b1", "b1", "a3 b1"]);
+    store.compact(3);
+    expect([3, 4, 5].map((revision) => at(store, revision))).toEqual(["a2 b1", "b1", "a3 b1"]);
+  });
+
+  test("a key that is created again counts its versions from 1", () => {
+    const store = new RevisionStore();
+    change(store, ["a", "1"]);
+    change(store, ["a", "2"]);
+    expect(store.get("a")).toMatchObject({ createRevision: 2, modRevision: 3, version: 2 });
+    change(store, ["a", null]);
+    expect(store.get("a")).toBeNull();
+    change(store, ["a", "3"]);
+    expect(store.get("a")).toMatchObject({ createRevision: 5, modRevision: 5, version: 1 });
+  });
+
+  test("after a compaction, the history begins with the compacted revision, a deletion included", () => {
+    const store = new RevisionStore();
+    change(store, ["a", "1"]);
+    change(store, ["a", null]);
+    change(store, ["b", "1"]);
+    store.compact(3);
+    const history = changesFrom(store, 3).map(({ key, value, modRevision }) => [key, value, modRevision]);
+    expect(history).toEqual([
+      ["a", null, 3],
+      ["b", "1", 4],
+    ]);
+  });
+
+  test("what was compacted is freed when no reader needs it", () => {
+    const store = new RevisionStore();
+    for (let n = 0; n < 3000; n += 1) change(store, [`k${n % 10}`, `${n}`]);
+    store.compact(store.revision);
+    const release = store.pin(2);
+    tidy(store);
+    expect(store.history.length).toBe(3000);
+    release();
+    tidy(store);
+    expect(store.history.length).toBe(1);
+    const latest = store.get("k3");
+    expect(latest === null ? "missing" : store.history.formerOf(latest)).toBeNull();
+  });
+});
+
+describe("ranges", () => {
+  test("keys are in the order of their bytes, whatever the order in which they came", () => {
+    fc.assert(
+      fc.property(fc.array(fc.string({ unit: "binary-ascii", minLength: 1, maxLength: 3 })), (keys) => {
+        const store = new RevisionStore();
+        for (const key of keys) change(store, [key, ""]);
+        const found: string[] = [];
+        store.scan(ALL, Infinity, ({ key }) => found.push(key));
+        expect(found).toEqual([...new Set(keys)].toSorted());
+      }),
+    );
+  });
+
+  test("a prefix covers exactly the keys that begin with it", () => {
+    const keys = ["a", "ab", "ab\0", "ab\xff", "ac", "b", "\xff", "\xff\xff", "\xffa"];
+    const store = new RevisionStore();
+    for (const key of keys) change(store, [key, ""]);
+    for (const prefix of ["a", "ab", "\xff", "\xff\xff", "x"]) {
+      const expected = keys.filter((key) => key.startsWith(prefix)).toSorted();
+      expect(at(store, Infinity, keysWithPrefix(prefix))).toBe(expected.join(" "));
+    }
+    expect(at(store, Infinity, singleKey("ab"))).toBe("ab");
+  });
+});
+
+test("T3: a frozen store does not change, and is restored exactly", () => {
+  const changes = fc.array(fc.tuple(fc.constantFrom("a", "b", "c"), fc.option(fc.constantFrom("1", "2"))), {
+    maxLength: 30,
+  });
+  fc.assert(
+    fc.property(changes, changes, fc.nat({ max: 30 }), (before, after, compacted) => {
+      const store = new RevisionStore();
+      for (const each of before) change(store, each);
+      if (compacted > 0 && compacted <= store.revision) store.compact(compacted);
+      const { revision } = store;
+      const oldest = Math.max(1, store.compactedRevision);
+      const expected = Array.from({ length: revision - oldest + 1 }, (_, n) => at(store, oldest + n));
+      const frozen = new FrozenStore(store, "history");
+      for (const each of after) change(store, each);
+      store.compact(store.revision + (store.revision > store.compactedRevision ? 0 : 1));
+      tidy(store);
+      const [copy, keys] = [new RevisionStore(), new Format4Keys(frozen.revision, frozen.compactedRevision)];
+      for (const section of format4Sections(frozen)) {
+        const parsed = JSON.parse(section);
+        expect("keys" in parsed ? keys.addKeys(parsed.keys) : keys.addChanges(parsed.changes)).toBe(true);
+      }
+      expect(keys.finish(copy)).toBe(true);
+      copy.restoreRevisions(frozen.revision, frozen.compactedRevision);
+      frozen.release();
+      expect(Array.from({ length: revision - oldest + 1 }, (_, n) => at(copy, oldest + n))).toEqual(expected);
+    }),
+  );
+});
+
+test("a range that is read in steps does not change with the store", () => {
+  const store = new RevisionStore();
+  const keys = Array.from({ length: 5000 }, (_, n) => `${n}`.padStart(4, "0"));
+  for (const key of keys) change(store, [key, "old"]);
+  const all = { ...EVERY_KEY, sortBy: "modRevision", order: "descending" } as const;
+  store.pin(store.revision);
+  const steps = readRange(store, all, store.revision, new Pace(500));
+  let step = steps.next();
+  for (let n = 0; step.done !== true; n += 1, step = steps.next()) {
+    change(
+      store,
+      [`0${n}`, "new"],
+      [`4${n}`, "new"],
+      [keys[n * 500] ?? "", null],
+      [keys.at(-1 - n) ?? "", "new"],
+    );
+    store.compact(store.revision);
+    tidy(store);
+  }
+  expect(Array.from(step.value.versions, ({ key }) => key)).toEqual(keys.toReversed());
+  expect(new Set(Array.from(step.value.versions, ({ value }) => value))).toEqual(new Set(["old"]));
+  expect(step.value.count).toBe(5000);
+});
+
+test("the size in bytes counts the present keys and values besides the history", () => {
+  const store = new RevisionStore();
+  store.put("kept", "old value", 0n);
+  store.put("deleted", "value", 0n);
+  store.commit();
+  store.put("kept", "new", 0n);
+  change(store, ["deleted", null]);
+  expect(store.byteLength - store.history.byteLength).toBe(RECORD_HEAD_BYTES + "kept".length + "new".length);
+});
+
+test("W3: compacted changes stay until the last reader releases them, however often another one does", () => {
+  const store = new RevisionStore();
+  for (const value of "12") change(store, ["a", value]);
+  const [first, second] = [store.pin(2), store.pin(2)];
+  store.compact(3);
+  const lengths = [first, first, second].map((release) => {
+    release();
+    tidy(store);
+    return store.history.length;
+  });
+  expect(lengths).toEqual([2, 2, 1]);
+});
+
+test("I3: a deleted key is forgotten with its last change, and readers skip changes that were dropped", () => {
+  const store = new RevisionStore();
+  change(store, ["a", "1"], ["b", "1"]);
+  change(store, ["a", null]);
+  change(store, ["c", "1"]);
+  const changes = store.history.between(2, 4);
+  store.compact(3);
+  tidy(store);
+  expect([...changes]).toMatchObject([
+    { key: "a", value: null, createRevision: 0, version: 0 },
+    { key: "c" },
+  ]);
+  store.compact(4);
+  tidy(store);
+  expect(store.index.count(ALL)).toEqual({ live: 2, all: 2 });
+  expect([0, 1].map((count) => store.history.revisionAfter(count))).toEqual([4, null]);
+});
+
+test("I4: a step frees at most 2,048 changes", () => {
+  const store = new RevisionStore();
+  for (let n = 0; n < 3000; n += 1) change(store, ["a", "1"]);
+  store.compact(store.revision);
+  const steps = [1, 2, 3].map(() => [store.tidy(false), store.history.length]);
+  expect(steps).toEqual([
+    ["freed", 952],
+    ["freed", 1],
+    [null, 1],
+  ]);
+});
+
+test("the history counts the bytes of the versions that it has replaced, until they are freed", () => {
+  const store = new RevisionStore();
+  for (let n = 0; n < 3; n += 1) change(store, ["a", "x".repeat(64)]);
+  expect(store.history.byteLength).toBe(2 * (RECORD_HEAD_BYTES + 65));
+  store.compact(store.revision);
+  tidy(store);
+  expect(store.history.byteLength).toBe(0);
+});
+
+test("I4: the changes of a range are looked up by key, unless that takes more than 1,000 steps", () => {
+  const store = new RevisionStore();
+  change(store, ["other", ""]);
+  const readsAll = (key: string): boolean => [...changesOf(store, singleKey(key), 2)][0]?.key === "other";
+  for (let n = 0; n < 999; n += 1) change(store, ["a", ""]);
+  expect([readsAll("a"), readsAll("missing")]).toEqual([false, false]);
+  change(store, ["a", ""]);
+  expect(readsAll("a")).toBe(true);
+});
+
+test("S6: the history is encoded in parts of 48 KiB", () => {
+  const store = new RevisionStore();
+  // Each change takes 1 KiB.
+  for (let n = 0; n < 100; n += 1) change(store, [`${n}`.padEnd(1020), ""]);
+  const sections = [...format4Sections(new FrozenStore(store, "history"))].map((section) =>
+    JSON.parse(section),
+  );
+  const parts: string[] = sections.flatMap(({ changes = [] }) => changes);
+  expect(parts.map((part) => Buffer.from(part, "base64").length / 1024)).toEqual([48, 48, 4]);
+});
+
+test("compacted versions give back their rows, and collected segments their size", () => {
+  const store = new RevisionStore();
+  store.segments.tuning = { segmentBytes: 512, chunkBytes: 128, stepKeys: 16 };
+  for (let n = 0; n < 100; n++) change(store, ["a", `${n}`]);
+  store.compact(store.revision);
+  tidy(store);
+  expect(store.versions.count).toBe(1);
+  expect(store.segments.collectedBytes).toBeGreaterThan(0);
+  expect(store.segments.size).toBe(store.segments.all().reduce((sum, { size }) => sum + size, 0));
+});
+
+test("O2: a write of revision 1 leaves nothing of the version that it replaces", () => {
+  const store = new RevisionStore();
+  for (const value of ["1", "2", "3"]) store.putBase("a", value);
+  expect([at(store, 1), store.history.byteLength]).toEqual(["a3", 0]);
+});
+
+test("B8: the versions from before the compacted revision come in the order of their revisions", () => {
+  const store = new RevisionStore();
+  for (const key of "dbeac") change(store, [key, "1"]);
+  store.compact(store.revision);
+  const versions = complete(new FrozenStore(store, "history").baseVersions(paceOf(store)));
+  expect(Array.from(versions, ({ key, modRevision }) => `${key}@${modRevision}`)).toEqual([
+    "d@2",
+    "b@3",
+    "e@4",
+    "a@5",
+  ]);
+});

@@ -1,0 +1,111 @@
+import { expect, mock, test } from "bun:test";
+import { tooOld } from "../../../../src/engine/kv/cluster-version.ts";
+import type { Transport } from "../../../../src/engine/node/transport.ts";
+import { VersionCheck } from "../../../../src/engine/node/checks/version-check.ts";
+import { FakeContext } from "../fake-context.ts";
+import { fill, ledByServer0, NodeCluster } from "../node-cluster.ts";
+
+function install(cluster: NodeCluster, version: number, ...ids: readonly number[]): void {
+  for (const id of ids) cluster.versions.set(id, version);
+}
+
+async function versionsSoon(cluster: NodeCluster): Promise<readonly number[]> {
+  await cluster.clock.advance(1500);
+  return Array.from(cluster.nodes.values(), (node) => node.clusterVersion);
+}
+
+test.each([1, 3])(
+  "V2: a new cluster of %d rises at once, with one entry, and then asks no more",
+  async (size) => {
+    const cluster = new NodeCluster(size);
+    install(cluster, 2, 0, 1, 2);
+    await cluster.until(() => cluster.isReady(0));
+    await cluster.until(() => cluster.node(0).clusterVersion === 2, 50);
+    const questions = cluster.record("versions");
+    expect(await versionsSoon(cluster)).toEqual(Array.from({ length: size }, () => 2));
+    expect(cluster.node(0).status().lastLogIndex).toBe(2);
+    expect(questions).toEqual([]);
+  },
+);
+
+test("V2: the version is the lowest of all members, non-voters too", async () => {
+  const cluster = await ledByServer0(3);
+  cluster.join(3);
+  await cluster.finish(cluster.node(0).changeConfiguration({ kind: "add", id: 3, address: "" }));
+  install(cluster, 3, 0, 1, 2);
+  expect(await versionsSoon(cluster)).toEqual([1, 1, 1, 1]);
+  install(cluster, 2, 3);
+  expect(await versionsSoon(cluster)).toEqual([2, 2, 2, 2]);
+});
+
+test("V2: what a member reported before it fell silent and went back does not count", async () => {
+  const cluster = await ledByServer0(3);
+  install(cluster, 2, 0, 1);
+  expect(await versionsSoon(cluster)).toEqual([1, 1, 1]);
+  cluster.isolate(1);
+  install(cluster, 2, 2);
+  expect(await versionsSoon(cluster)).toEqual([1, 1, 1]);
+  install(cluster, 1, 1);
+  cluster.heal();
+  expect(await versionsSoon(cluster)).toEqual([1, 1, 1]);
+  await cluster.finish(cluster.node(0).changeConfiguration({ kind: "remove", id: 1 }));
+  expect(await versionsSoon(cluster)).toEqual([2, 1, 2]);
+});
+
+test("V2: the version waits for a member that answers, but does not follow the log", async () => {
+  const cluster = await ledByServer0(3);
+  cluster.intercept = (_, to, request) => (to === 2 && request.kind !== "versions" ? null : request);
+  await fill(cluster, 0, 5);
+  install(cluster, 2, 0, 1);
+  await cluster.clock.advance(500);
+  install(cluster, 2, 2);
+  expect(await versionsSoon(cluster)).toEqual([1, 1, 1]);
+  cluster.intercept = (_from, _to, request) => request;
+  expect(await versionsSoon(cluster)).toEqual([2, 2, 2]);
+});
+
+test("V1: a snapshot has the version", async () => {
+  const cluster = await ledByServer0(1);
+  install(cluster, 2, 0);
+  await fill(cluster, 0, 5);
+  await cluster.until(() => cluster.node(0).clusterVersion === 2);
+  await cluster.finish(cluster.node(0).takeSnapshot());
+  expect(cluster.killAndStart(0).clusterVersion).toBe(2);
+});
+
+test.each(["entry", "leader"])("V4: a program stops when the %s shows that it is too old", async (source) => {
+  const cluster = await ledByServer0(3);
+  await cluster.until(() => cluster.node(2).appliedIndex === 1);
+  cluster.intercept = (_, to, request) =>
+    to === 2 && request.kind === "appendEntries" && request.entries.length > 0 ? null : request;
+  install(cluster, 3, 0, 1, 2);
+  expect(await versionsSoon(cluster)).toEqual([3, 3, 1]);
+  await fill(cluster, 0, 5);
+  if (source === "entry")
+    cluster.intercept = (_from, _to, request) => (request.kind === "versions" ? null : request);
+  install(cluster, 2, 2);
+  cluster.killAndStart(2);
+  await cluster.until(() => cluster.failures.length > 0);
+  expect(cluster.failures).toEqual([tooOld(3, 2)]);
+  expect(cluster.node(2).keyCount).toBe(0);
+});
+
+test("V2: a round begins only when the previous one has ended", async () => {
+  const send = mock<Transport["send"]>();
+  const status = { role: "leader", noopIndex: 0, commitIndex: 0, configuration: [{ id: 1 }] };
+  const node = Object.assign(new FakeContext(), {
+    raft: { status: () => status },
+    raftOptions: { id: 0 },
+    transport: { send },
+    supportedVersion: () => 2,
+  });
+  const check = new VersionCheck(node.context, async () => {});
+  const askedAfterPause = async (): Promise<number> => {
+    await node.pass(1000);
+    check.update(node.context.raft.status());
+    return send.mock.calls.length;
+  };
+  expect([await askedAfterPause(), await askedAfterPause()]).toEqual([1, 1]);
+  send.mock.lastCall?.[2](null);
+  expect(await askedAfterPause()).toBe(2);
+});

@@ -1,0 +1,287 @@
+import { assert, defined } from "../../../src/base/assert.ts";
+import { RaftKvError } from "../../../src/base/errors.ts";
+import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
+import type { DiskSpace } from "../../../src/engine/node/upkeep/disk-space.ts";
+import type { Persist } from "../../../src/engine/raft/batch.ts";
+import type { Configuration } from "../../../src/engine/raft/configuration.ts";
+import type { Entry, ServerId } from "../../../src/engine/raft/entry.ts";
+import { INITIAL_HARD_STATE, type HardState } from "../../../src/engine/raft/hard-state.ts";
+import { ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
+import type {
+  Recovered,
+  SnapshotContent,
+  SnapshotInfo,
+  IncomingSnapshot,
+  SnapshotSource,
+  SnapshotWriter,
+  Store,
+} from "../../../src/engine/storage/storage.ts";
+import type { VirtualClock } from "./virtual-clock.ts";
+import type { FrozenSegment } from "../../../src/engine/kv/store/frozen-store.ts";
+import { SegmentLoader } from "../../../src/engine/kv/store/segment-loader.ts";
+import type { SegmentSet } from "../../../src/engine/kv/store/segment-set.ts";
+import type { SpoolFile } from "../../../src/engine/kv/store/spool.ts";
+import { SEGMENT_PARTS } from "../../../src/engine/kv/store/value-segment.ts";
+
+/** The first line is the configuration, the second has the segments, and each other line is a section of the state. */
+interface SnapshotFile {
+  readonly info: SnapshotInfo;
+  readonly bytes: Uint8Array;
+}
+
+/** A store in memory whose delays and failures a test can set. */
+export class FakeStore implements Store {
+  logBytes = 0;
+  keepsLog = false;
+  readonly persists: Persist[] = [];
+  hardState: HardState = INITIAL_HARD_STATE;
+  base: SnapshotPosition = ORIGIN;
+  entries: Entry[] = [];
+  snapshot: SnapshotFile | null = null;
+  /** Snapshots that are not in use yet. They are gone after a restart. */
+  prepared: SnapshotFile | "unfinished" | null = null;
+  received: SnapshotFile | "unfinished" | null = null;
+  /** How many snapshots were begun. */
+  prepareCount = 0;
+  receiveCount = 0;
+  openSources = 0;
+  /** The delay of `persist`; null: it never returns. */
+  delayMs: number | null = 1;
+  /** The delay of each step of a snapshot. */
+  snapshotDelayMs = 1;
+  fails = false;
+  full = false;
+  /** Whether there is space for the log only. */
+  fullForSnapshots = false;
+  /** Belongs to the node that uses the store. */
+  diskSpace: DiskSpace | null = null;
+  readonly #clock: VirtualClock;
+
+  constructor(clock: VirtualClock) {
+    this.#clock = clock;
+  }
+
+  get snapshotInfo(): SnapshotInfo | null {
+    return this.snapshot?.info ?? null;
+  }
+
+  get snapshotFile(): Store["snapshotFile"] {
+    if (this.snapshot === null) return null;
+    const [, segments = ""] = new TextDecoder().decode(this.snapshot.bytes).split("\n");
+    return { size: this.snapshot.bytes.length - segments.length, hasKeys: segments === "null" };
+  }
+
+  async keepLog(_from: number): Promise<void> {}
+
+  async readLog(): ReturnType<Store["readLog"]> {
+    return null;
+  }
+
+  /** The values stay in memory. */
+  async spill(segments: SegmentSet): Promise<void> {
+    segments.takeUnused();
+    segments.takeUnwritten();
+  }
+
+  async scrub(): Promise<boolean> {
+    return true;
+  }
+
+  watchDamage(): void {}
+
+  /** Returns another store with the durable content of this one. */
+  copy(): FakeStore {
+    const { hardState, base, entries, snapshot } = this;
+    return Object.assign(new FakeStore(this.#clock), { hardState, base, snapshot, entries: [...entries] });
+  }
+
+  /** Returns what a starting server finds. */
+  recovered(serverId: ServerId, members: Configuration): Recovered {
+    [this.prepared, this.received, this.openSources] = [null, null, 0];
+    const { hardState, snapshot, base, entries } = this;
+    return {
+      identity: { clusterId: "test", serverId, members },
+      hardState,
+      snapshot: snapshot === null ? null : load(snapshot),
+      log: { base, entries: [...entries] },
+      repairs: [],
+      // A new server has served nothing, so it asks for no read index besides those of the test.
+      committed: { index: 0, coversServed: hardState.currentTerm === 0 },
+    };
+  }
+
+  async persist(persist: Persist): Promise<void> {
+    this.persists.push(persist);
+    for (;;) {
+      await this.#pass(this.delayMs);
+      if (this.fails) throw new RaftKvError("io", "fsync failed");
+      if (!this.full) break;
+      await defined(this.diskSpace, "a process runs").whenFull(noSpace());
+    }
+    this.hardState = persist.hardState ?? this.hardState;
+    for (const write of persist.writes) this.#write(write);
+  }
+
+  async saveCommitted(): Promise<void> {}
+
+  async prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter> {
+    assert(this.prepared === null, "one at a time");
+    assert(configuration.length > 0, "a snapshot names its cluster");
+    this.prepareCount += 1;
+    this.prepared = "unfinished";
+    const sections = [JSON.stringify(configuration), "null"];
+    return {
+      include: async (frozen) => {
+        sections[1] = JSON.stringify(frozen.map(encodeSegment));
+      },
+      append: async (section) => {
+        await this.#snapshotStep();
+        sections.push(section);
+      },
+      finish: async () => {
+        await this.#snapshotStep();
+        const bytes = new TextEncoder().encode(sections.join("\n"));
+        this.prepared = { info: infoOf(position, bytes), bytes };
+      },
+      abandon: async () => {
+        this.prepared = null;
+      },
+    };
+  }
+
+  async receiveSnapshot(info: SnapshotInfo): Promise<IncomingSnapshot> {
+    assert(this.received === null, "one at a time");
+    this.receiveCount += 1;
+    this.received = "unfinished";
+    let bytes = new Uint8Array(0);
+    return {
+      info,
+      get size() {
+        return bytes.length;
+      },
+      append: async (data) => {
+        await this.#snapshotStep();
+        bytes = Uint8Array.from([...bytes, ...data]);
+      },
+      finish: async () => {
+        await this.#snapshotStep();
+        const file = { info: infoOf(info.position, bytes), bytes };
+        if (file.info.checksum !== info.checksum) throw new RaftKvError("corruption", "wrong checksum");
+        const content = load(file);
+        this.received = file;
+        return content;
+      },
+      abandon: async () => {
+        this.received = null;
+      },
+    };
+  }
+
+  async openSnapshot(): Promise<SnapshotSource | null> {
+    if (this.snapshot === null) return null;
+    const { info, bytes } = this.snapshot;
+    this.openSources += 1;
+    return {
+      info,
+      read: async (offset, maxBytes) => bytes.slice(offset, offset + maxBytes),
+      close: async () => {
+        this.openSources -= 1;
+      },
+    };
+  }
+
+  async close(): Promise<void> {}
+
+  /** Returns the position of the entry at `index`. */
+  #positionAt(index: number): SnapshotPosition {
+    if (index <= this.base.index) return this.base;
+    const { term } = defined(this.entries[index - this.base.index - 1], `no entry ${index}`);
+    return { index, term };
+  }
+
+  #write(write: Persist["writes"][number]): void {
+    switch (write.kind) {
+      case "append":
+        this.entries.push(...write.entries);
+        return;
+      case "truncate":
+        this.entries.length = write.from - 1 - this.base.index;
+        return;
+      case "compact": {
+        const base = this.#positionAt(write.through);
+        this.entries.splice(0, base.index - this.base.index);
+        this.snapshot = finished(this.prepared, write.snapshot);
+        [this.base, this.prepared] = [base, null];
+        return;
+      }
+      case "install":
+        this.snapshot = finished(this.received, write.snapshot);
+        [this.base, this.entries, this.received] = [write.snapshot, [], null];
+    }
+  }
+
+  async #snapshotStep(): Promise<void> {
+    await this.#pass(this.snapshotDelayMs);
+    if (this.full || this.fullForSnapshots) throw noSpace();
+  }
+
+  #pass(delayMs: number | null): Promise<void> {
+    return new Promise((resolve) => {
+      if (delayMs !== null) this.#clock.setTimer(delayMs, resolve);
+    });
+  }
+}
+
+function noSpace(): RaftKvError {
+  return new RaftKvError("diskFull", "no space left on device");
+}
+
+function infoOf(position: SnapshotPosition, bytes: Uint8Array): SnapshotInfo {
+  const checksum = Bun.hash.crc32(bytes).toString(16).padStart(8, "0");
+  return { position, totalBytes: bytes.length, checksum };
+}
+
+function finished(file: SnapshotFile | "unfinished" | null, { index }: SnapshotPosition): SnapshotFile {
+  assert(file !== null && file !== "unfinished" && file.info.position.index === index, "it is finished");
+  return file;
+}
+
+function load({ info, bytes }: SnapshotFile): SnapshotContent {
+  const [configuration = "", segments = "", ...sections] = new TextDecoder().decode(bytes).split("\n");
+  const loader = new KvStateLoader(info.position.index);
+  for (const section of sections) {
+    const wrong = loader.add(section);
+    if (wrong !== null) throw new RaftKvError("corruption", wrong);
+  }
+  const state = defined(loader.finish(), "a whole state");
+  const { segmentList } = loader;
+  const encoded: readonly (readonly string[])[] = JSON.parse(segments);
+  for (const [at, segmentInfo] of segmentList?.segments.entries() ?? []) {
+    const [keys, values] = defined(encoded[at], "a segment");
+    const segmentLoader = new SegmentLoader(state.store, segmentInfo, segmentList?.historyStart ?? 0);
+    segmentLoader.add(Buffer.from(keys ?? "", "base64"));
+    segmentLoader.segment.keys.file = fileOf(keys);
+    segmentLoader.segment.values.file = fileOf(values);
+  }
+  state.store.restoreRevisions(state.store.revision, state.store.compactedRevision);
+  const file = { size: bytes.length, checksum: Bun.hash.crc32(bytes) };
+  return { clusterId: "test", info, configuration: JSON.parse(configuration), state, segmentList, file };
+}
+
+function encodeSegment({ segment, info }: FrozenSegment): readonly string[] {
+  return SEGMENT_PARTS.map((part) => {
+    const bytes = Buffer.alloc(info[part].size);
+    segment[part].readInto(bytes, 0, bytes.length, 0);
+    return bytes.toString("base64");
+  });
+}
+
+function fileOf(base64 = ""): SpoolFile {
+  const bytes = Buffer.from(base64, "base64");
+  return {
+    readInto: (target, at, length, offset) => void bytes.copy(target, at, offset, offset + length),
+    damaged: () => {
+      throw new RaftKvError("corruption", "a value is damaged");
+    },
+  };
+}

@@ -1,0 +1,108 @@
+/** How much disk space a server uses: a single server with its real store, on a disk in memory. */
+import { describe, expect, test } from "bun:test";
+import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
+import { DiskSpace } from "../../../../src/engine/node/upkeep/disk-space.ts";
+import { Node } from "../../../../src/engine/node/node.ts";
+import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
+import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import { createServerStore, openServerStore } from "../../../../src/engine/storage/server-storage.ts";
+import { put } from "../node-cluster.ts";
+import { VirtualClock } from "../virtual-clock.ts";
+
+/** Stands for 1 MiB: all sizes are a sixteenth of the real ones, which took gigabytes of copying. */
+const UNIT = 64 * 1024;
+const SEGMENT_BYTES = 16 * UNIT;
+const TUNING = { segmentBytes: 8 * UNIT, chunkBytes: UNIT / 4, stepKeys: 2048 };
+
+interface Machine {
+  readonly clock: VirtualClock;
+  readonly disk: MemoryDisk;
+  readonly node: Node;
+}
+
+/** Starts a server with the defaults of the configuration, to scale. */
+async function singleServer(): Promise<Machine> {
+  const clock = new VirtualClock();
+  const disk = new MemoryDisk();
+  const fs = disk.mount();
+  await createServerStore(fs, "state", {
+    clusterId: "test",
+    serverId: 0,
+    members: initialConfiguration([0]),
+  });
+  const diskSpace = new DiskSpace(clock);
+  const { store, recovered } = await openServerStore(fs, "state", 0, { maxSegmentBytes: SEGMENT_BYTES });
+  const node = new Node({
+    raftOptions: {
+      id: 0,
+      electionTimeoutMinTicks: 15,
+      electionTimeoutMaxTicks: 30,
+      heartbeatTicks: 5,
+      maxBatchEntries: 4096,
+      maxBatchBytes: UNIT,
+      maxInflight: 8,
+      maxCommittedPerBatch: 2048,
+      randomInt: (min) => min,
+    },
+    tickMs: 10,
+    limits: {
+      maxPendingProposals: 1000,
+      maxPendingBytes: 64 * UNIT,
+      maxPendingReads: 10,
+      maxPendingRpcs: 10,
+    },
+    // The data are all that counts here.
+    history: { revisions: 1, bytes: 1 },
+    snapshots: {
+      entries: 100_000,
+      bytes: 16 * UNIT,
+      keepEntries: 4096,
+      transferBytesPerSecond: 64 * UNIT,
+      chunkBytes: UNIT / 4,
+    },
+    clock,
+    transport: { send: () => {}, setPeers: () => {}, hold: () => () => {}, close: () => {} },
+    store,
+    diskSpace,
+    recovered,
+    machine: new KvStateMachine(undefined, TUNING),
+    onEvent: () => {},
+    onFailure: (error) => {
+      throw error;
+    },
+  });
+  node.start();
+  await clock.advance(400);
+  return { clock, disk, node };
+}
+
+/** Puts `count` values, spread over `keys` keys. Returns the maximum size of all files together. */
+async function peakBytes({ clock, disk, node }: Machine, keys: number, count: number, valueLength: number) {
+  let peak = 0;
+  for (let i = 0; i < count; i += 1) {
+    const value = String.fromCharCode(97 + (i % 26)).repeat(valueLength);
+    const outcomes: string[] = [];
+    void node.put(put(`k${i % keys}`, value)).then(({ kind }) => outcomes.push(kind));
+    for (let ms = 0; ms < 10_000 && outcomes.length === 0; ms += 1) await clock.advance(1);
+    expect(outcomes).toEqual(["done"]);
+    peak = Math.max(peak, disk.usedBytes);
+  }
+  return peak;
+}
+
+describe("disk usage", () => {
+  // How many segments a snapshot frees depends on where in a segment it ends.
+  test.each([0, 4, 8, 12])(
+    "S2: is at most three times the data plus two segments of the log and their values, with a snapshot after %d large puts",
+    async (first) => {
+      const machine = await singleServer();
+      await peakBytes(machine, 4, first, UNIT);
+      if (first > 0) void machine.node.takeSnapshot();
+      const peak = await peakBytes(machine, 4, 150, UNIT);
+      expect(machine.node.status().firstLogIndex).toBeGreaterThan(100);
+      // What the log has is in value segments, too, which go after the next checkpoint.
+      expect(peak).toBeLessThan(3 * 4 * UNIT + 2 * 2 * SEGMENT_BYTES);
+    },
+    60_000,
+  );
+});

@@ -1,0 +1,74 @@
+import { expect, test } from "bun:test";
+import { ORIGIN } from "../../../../src/engine/raft/snapshot-position.ts";
+import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import { encodeSegmentHeader, readSegment } from "../../../../src/engine/storage/log/log-file.ts";
+import { SegmentedLog } from "../../../../src/engine/storage/log/disk-log.ts";
+import { segmentName } from "../../../../src/engine/storage/server-files.ts";
+import { read } from "../recovery/damaged-server.ts";
+import { encodeLogRecord, IDENTITY, noop, puts } from "../sample-log.ts";
+
+/** Entry n has term n. */
+const ENTRIES = [1, 2, 3, 4, 5, 6].flatMap((index) => puts(index, 1, index, 200));
+
+/** Returns a log to which the entries were appended without a sync. By default a segment has two of them. */
+async function logOf(entries = ENTRIES, maxSegmentBytes = 450) {
+  const disk = new MemoryDisk();
+  const fs = disk.mount();
+  await fs.makeDirectory("/log");
+  await fs.syncDirectory("/");
+  const saved: (readonly string[])[] = [];
+  const parts = {
+    fs,
+    directory: "/log",
+    owner: IDENTITY,
+    saveNames: async (names: readonly string[]) => void saved.push(names),
+  };
+  const log = await SegmentedLog.open(
+    parts,
+    { base: ORIGIN, entries: [], segments: [], end: 0, tornBytes: 0, paddingBytes: 0 },
+    { maxSegmentBytes },
+  );
+  await log.append(entries);
+  return { disk, fs, log, saved };
+}
+
+test.each([
+  [1, [1, 3, 5]],
+  [2, [3, 5]],
+  [3, [3, 5]],
+  [5, [5]],
+  [6, []],
+])("S2: a compaction through entry %d keeps the segments %j", async (through, kept) => {
+  const { fs, log, saved } = await logOf();
+  await log.compact(through);
+  expect(await fs.listDirectory("/log")).toEqual(kept.map(segmentName));
+  expect(saved.slice(3)).toEqual(kept.length === 3 ? [] : [kept.map(segmentName)]);
+  const [first = 7] = kept;
+  if (kept.length > 0) await log.truncate(first);
+  expect([log.lastIndex, log.lastTerm]).toEqual([first - 1, first - 1]);
+});
+
+test.each([1, 2, 3, 4, 5, 6])(
+  "P1: a truncation from entry %d is durable without another sync",
+  async (from) => {
+    const { disk, fs, log, saved } = await logOf();
+    await log.truncate(from);
+    const { operations } = fs;
+    await log.sync();
+    expect([log.lastIndex, log.lastTerm, fs.operations]).toEqual([from - 1, from - 1, operations]);
+    disk.crash();
+    const files = await Promise.all((saved.at(-1) ?? []).map((name) => read(disk.mount(), `/log/${name}`)));
+    expect(files).toHaveLength(Math.floor(from / 2));
+    expect(files.flatMap((bytes) => readSegment("", bytes, IDENTITY).entries)).toEqual(
+      ENTRIES.slice(0, from - 1),
+    );
+  },
+);
+
+test("a segment that has exactly its size is full", async () => {
+  const size =
+    encodeSegmentHeader(IDENTITY, 1, 0).length +
+    encodeLogRecord({ entry: noop(1, 1), followsSync: true }).length;
+  const { saved } = await logOf([noop(1, 1), noop(2, 1)], size);
+  expect(saved.at(-1)).toEqual([1, 2].map(segmentName));
+});

@@ -1,0 +1,224 @@
+/** What is made from the files of a stopped server: a cluster of one, and a backup. */
+import { describe, expect, test } from "bun:test";
+import { Random } from "../../../../src/base/random.ts";
+import { SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import type { Command } from "../../../../src/engine/kv/commands/command.ts";
+import type { KvState } from "../../../../src/engine/kv/state/kv-state.ts";
+import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
+import { readBackupFile, type Backup } from "../../../../src/backup/backup-file.ts";
+import { openDirectoryBackup } from "../../../../src/engine/storage/snapshot/directory-backup.ts";
+import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
+import { forceServerStore, type Forcing } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
+import { createServerStore, openServerStore } from "../../../../src/engine/storage/server-storage.ts";
+import { findSurvivor } from "../../../../src/engine/storage/recovery/stopped-server.ts";
+import { MemoryDisk, type FileOperation } from "../../../../src/sim/world/memory-file-system.ts";
+import { putMany } from "../../kv/command-arbitrary.ts";
+import { changesFrom, pairOf, type Pair } from "../../kv/stores.ts";
+import { recordedDisk, replay } from "../releases/recorded.ts";
+import { append, configuration, group, IDENTITY, MEMBERS, put, SPREAD, term } from "../sample-log.ts";
+import { FILES, Member, NO_IDS, RAISE, snapshotFiles, STATE_DIR, watchOpenFiles } from "../sample-member.ts";
+
+const FORCING: Forcing = { clusterId: "forced", bump: 0, check: async () => {} };
+const ALONE = [{ id: 1, address: "", voter: true }];
+
+function writes(keys: string, value: string): Command {
+  return putMany([...keys].map((key) => [key, `${key}${value}`.padEnd(60, ".")]));
+}
+
+/** Returns the keys and the history. */
+function readable({ store }: Pick<KvState, "store">): unknown {
+  const found: Pair[] = [];
+  store.scan(ALL_KEYS, store.revision, (version) => found.push(pairOf(version)));
+  return [
+    store.revision,
+    found,
+    changesFrom(store, store.compactedRevision).map(({ modRevision, key, value }) => [
+      modRevision,
+      key,
+      value,
+    ]),
+  ];
+}
+
+/** Resolves to the disk of a member that was killed with entries after its checkpoint, and to what it had. */
+async function survivor(): Promise<{ readonly disk: MemoryDisk; readonly expected: unknown }> {
+  const disk = new MemoryDisk();
+  const member = await Member.create(disk.mount());
+  for (const command of [RAISE, writes("abcdefg", "1"), writes("ab", "2")]) await member.write(command);
+  await member.checkpoint();
+  await member.write(writes("axyz", "3"));
+  await member.write({ kind: "compact", revision: 3, ...NO_IDS });
+  await member.write(writes("bz", "4"));
+  await member.tidy();
+  const expected = readable(member.machine);
+  disk.crash(() => true);
+  return { disk, expected };
+}
+
+async function backupOf(fs: FileSystem, stateDir: string, id: number): Promise<Backup> {
+  await using backup = await openDirectoryBackup(fs, stateDir, id);
+  const elsewhere = new MemoryDisk().mount();
+  await elsewhere.writeFile("/backup", Buffer.concat(await Array.fromAsync(backup.chunks())));
+  return readBackupFile(elsewhere, "/backup");
+}
+
+describe("B5: a forced cluster", () => {
+  test("has the whole log, a new id and one voter, and keeps the segments of the checkpoint", async () => {
+    const { disk, expected } = await survivor();
+    const written: string[] = [];
+    const fs = disk.mount(({ name, path }) => (name === "append.append" && written.push(path), null));
+    const { named: before } = await snapshotFiles(fs);
+    const openFiles = watchOpenFiles(fs);
+    const forced = await forceServerStore(fs, STATE_DIR, 1, FORCING);
+    expect(forced).toMatchObject({
+      last: { index: 6 },
+      keys: 10,
+      former: { others: [{ id: 0 }, { id: 2 }] },
+    });
+    expect(before.filter((name) => written.includes(`${FILES.directory}/${name}`))).toEqual([]);
+    const { found, named } = await snapshotFiles(fs);
+    expect([found, openFiles]).toEqual([named, []]);
+    disk.crash();
+    const { store, recovered } = await openServerStore(disk.mount(), STATE_DIR, 1);
+    expect(recovered).toMatchObject({
+      identity: { clusterId: "forced", members: ALONE, formerClusters: [IDENTITY.clusterId] },
+      snapshot: { configuration: ALONE },
+      repairs: [],
+    });
+    await store.close();
+    expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
+  });
+
+  test("P1: after a power loss or a full disk at each step, the server starts, and can be forced again", async () => {
+    const { disk: original, expected } = await survivor();
+    const operations: FileOperation[] = [];
+    const counting = original.durableCopy().mount((operation) => (operations.push(operation), null));
+    await forceServerStore(counting, STATE_DIR, 1, FORCING);
+    for (const { number, name } of operations) {
+      if (/^read|close$|^openRead$|^listDirectory$/.test(name)) continue;
+      for (const share of [0, 0.5, 1, "full"] as const) {
+        const [disk, random] = [original.durableCopy(), new Random(number)];
+        // A copy begins with nothing synced.
+        disk.crash(() => true);
+        const fault =
+          share === "full"
+            ? ({ kind: "refuse", message: "ENOSPC: full" } as const)
+            : ({ kind: "die", when: "after" } as const);
+        const fs = disk.mount((each) => (each.number === number ? fault : null));
+        await forceServerStore(fs, STATE_DIR, 1, FORCING).catch((error: unknown) =>
+          expect(error).toMatchObject({ code: expect.stringMatching(/^(io|diskFull)$/) }),
+        );
+        disk.crash(() => share === "full" || random.chance(share));
+        expect(readable((await Member.start(disk.durableCopy().mount())).machine)).toEqual(expected);
+        await forceServerStore(disk.mount(), STATE_DIR, 1, { ...FORCING, clusterId: "again" });
+        disk.crash();
+        expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
+      }
+    }
+  });
+
+  test("B2: a bump compacts all earlier revisions, and one that is too large changes nothing", async () => {
+    const { disk, expected } = await survivor();
+    const fs = disk.mount();
+    const tooLarge = forceServerStore(fs, STATE_DIR, 1, { ...FORCING, bump: 2 ** 52 });
+    await expect(tooLarge).rejects.toMatchObject({ code: "invalidArgument" });
+    expect(readable(await backupOf(fs, STATE_DIR, 1).then(({ state }) => state))).toEqual(expected);
+    await forceServerStore(fs, STATE_DIR, 1, { ...FORCING, bump: 1000 });
+    const member = await Member.start(fs);
+    await member.tidy();
+    expect(member.machine.store).toMatchObject({ revision: 1005, compactedRevision: 1005, size: 10 });
+    expect(member.machine.store.get("a")).toMatchObject({ modRevision: 4 });
+  });
+
+  test("makes a voter of a learner that is still catching up, at its address", async () => {
+    const fs = new MemoryDisk().mount();
+    const hardState = { ...term(1), abstainsUntil: { index: 9, term: 1 } };
+    await createServerStore(fs, STATE_DIR, { ...IDENTITY, serverId: 7, members: [] }, { hardState });
+    await expect(forceServerStore(fs, STATE_DIR, 7, FORCING)).rejects.toThrow("not yet received the entry");
+    const { store } = await openServerStore(fs, STATE_DIR, 7);
+    await store.persist(group(null, append(put(1, 1, "k", "v"), configuration(2, 1, SPREAD))));
+    await expect(forceServerStore(fs, STATE_DIR, 7, FORCING)).rejects.toThrow(
+      "another process has locked it",
+    );
+    await store.close();
+    expect(await forceServerStore(fs, STATE_DIR, 7, FORCING)).toMatchObject({ wasCatchingUp: true, keys: 1 });
+    expect(await replay(fs, STATE_DIR, 7)).toMatchObject({
+      hardState: { abstainsUntil: null },
+      snapshot: { configuration: [{ id: 7, address: "[2001:db8::7]:9008", voter: true }] },
+    });
+  });
+});
+
+test("V4: a log that raises the cluster version too far gives neither a backup nor a forced cluster", async () => {
+  const disk = new MemoryDisk();
+  const member = await Member.create(disk.mount());
+  await member.write({
+    kind: "clusterInfo",
+    change: { kind: "version", version: SUPPORTED_VERSION + 1 },
+    ...NO_IDS,
+  });
+  disk.killAll();
+  await expect(backupOf(disk.mount(), STATE_DIR, 1)).rejects.toThrow("too old for its cluster");
+  await expect(forceServerStore(disk.mount(), STATE_DIR, 1, FORCING)).rejects.toThrow(
+    "too old for its cluster",
+  );
+});
+
+test("B5: a backup of a directory has the whole log, and only reads", async () => {
+  const { disk, expected } = await survivor();
+  const used = new Set<string>();
+  const fs = disk.mount(({ name }) => (used.add(name), null));
+  const openFiles = watchOpenFiles(fs);
+  const backup = await backupOf(fs, STATE_DIR, 1);
+  expect(readable(backup.state)).toEqual(expected);
+  expect([backup.info.position, openFiles]).toEqual([{ index: 6, term: 1 }, []]);
+  expect([...used].filter((name) => !/^(read|openRead|listDirectory|lock)/.test(name))).toEqual([]);
+  await Member.start(disk.mount());
+  await expect(backupOf(fs, STATE_DIR, 1)).rejects.toThrow("server 1 is running");
+});
+
+test.each(["d319305", "08cada9"])(
+  "O1: the files of %s give a backup and a forced cluster",
+  async (commit) => {
+    const original = await recordedDisk(commit);
+    for (const stateDir of ["/log-only", "/snapshots"]) {
+      const { machine } = await replay(original.durableCopy().mount(), stateDir, 0);
+      const fs = original.durableCopy().mount();
+      const { state: saved } = await backupOf(fs, stateDir, 0);
+      await forceServerStore(fs, stateDir, 0, FORCING);
+      const { recovered } = await openServerStore(fs, stateDir, 0);
+      for (const state of [saved, recovered.snapshot?.state as KvState]) {
+        expect(readable(state)).toEqual(readable(machine));
+        expect(state.store.leases.digest()).toBe(machine.store.leases.digest());
+        expect(state.auth.users).toEqual(machine.auth.users);
+      }
+    }
+  },
+);
+
+test("the survivor of a directory is the intact server with the latest term, and then the longest log", async () => {
+  const fs = new MemoryDisk().mount();
+  const logs = [
+    [1, 1, 1, 1],
+    [1, 2],
+    [1, 2, 2],
+    [1, 2, 2, 2],
+  ];
+  for (const [serverId, terms] of logs.entries()) {
+    await createServerStore(
+      fs,
+      STATE_DIR,
+      { ...IDENTITY, serverId, members: MEMBERS },
+      { hardState: term(2) },
+    );
+    const { store } = await openServerStore(fs, STATE_DIR, serverId);
+    await store.persist(group(null, append(...terms.map((each, at) => put(at + 1, each, "k", "v")))));
+    await store.close();
+  }
+  await fs.writeFile(`${STATE_DIR}/server_3.json`, Buffer.from("{"));
+  expect(await findSurvivor(fs, STATE_DIR)).toEqual({
+    id: 2,
+    unreadable: [expect.stringContaining("server_3.json")],
+  });
+  await expect(findSurvivor(fs, "/missing")).rejects.toThrow("no server has its files here");
+});

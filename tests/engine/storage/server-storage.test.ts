@@ -1,0 +1,430 @@
+import { expect, test } from "bun:test";
+
+import { array, assert as holds, asyncProperty, integer, oneof, record } from "fast-check";
+
+import type { Persist } from "../../../src/engine/raft/batch.ts";
+import type { Entry } from "../../../src/engine/raft/entry.ts";
+import { ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
+import { MemoryDisk, type FileOperation } from "../../../src/sim/world/memory-file-system.ts";
+import { COMMIT_HINT } from "../../../src/engine/storage/log/commit-files.ts";
+import { makeDirectoryDurably } from "../../../src/engine/storage/fs/durable-files.ts";
+import type { LogOptions } from "../../../src/engine/storage/log/disk-log.ts";
+import {
+  createServerStore,
+  eraseServer,
+  openServerStore,
+} from "../../../src/engine/storage/server-storage.ts";
+import { onBothFileSystems } from "./fs/both-file-systems.ts";
+import {
+  append,
+  compact,
+  contents,
+  group,
+  IDENTITY,
+  killedServer,
+  noop,
+  put,
+  puts,
+  readServer,
+  refusal,
+  term,
+  truncate,
+  writeServer,
+} from "./sample-log.ts";
+import { prepareSnapshot } from "./sample-snapshot.ts";
+
+const SMALL = { maxSegmentBytes: 300 };
+
+onBothFileSystems((fresh) => {
+  test("a new server starts empty", async () => {
+    const { fs, directory } = await fresh();
+    const stateDir = `${directory}/deep/raft_state`;
+    await createServerStore(fs, stateDir, IDENTITY);
+    expect(await readServer(fs, stateDir)).toEqual({
+      identity: IDENTITY,
+      hardState: term(0),
+      snapshot: null,
+      log: { base: ORIGIN, entries: [] },
+      repairs: [],
+    });
+    expect(await fs.listDirectory(stateDir)).toEqual(["server_1", "server_1.json"]);
+    expect(await fs.listDirectory(`${stateDir}/server_1`)).toEqual(["lock"]);
+  });
+
+  test("P1: a restart finds what was persisted, across segments and truncations", async () => {
+    const { fs, directory } = await fresh();
+    await writeServer(
+      fs,
+      directory,
+      [
+        group(term(1, 1), append(noop(1, 1), ...puts(2, 9, 1, 60))),
+        group(term(3), truncate(4), append(noop(4, 3))),
+        group(null, append(...puts(5, 12, 3, 60)), truncate(12), append(...puts(12, 3, 3))),
+        group(term(4, 0)),
+      ],
+      SMALL,
+    );
+    const found = await readServer(fs, directory, SMALL);
+    expect(found.hardState).toEqual(term(4, 0));
+    expect(found.log.entries).toEqual([
+      noop(1, 1),
+      ...puts(2, 2, 1, 60),
+      noop(4, 3),
+      ...puts(5, 7, 3, 60),
+      ...puts(12, 3, 3),
+    ]);
+    expect(found.repairs).toEqual([]);
+    const names = (await fs.listDirectory(`${directory}/server_1`)) ?? [];
+    expect(names.length).toBeGreaterThan(4);
+  });
+
+  test("a restart continues the log, also with another segment size", async () => {
+    const { fs, directory } = await fresh();
+    await createServerStore(fs, directory, IDENTITY);
+    const written: Entry[] = [];
+    for (const maxSegmentBytes of [1, 300, 1_000_000, 500]) {
+      const { store, recovered } = await openServerStore(fs, directory, 1, { maxSegmentBytes });
+      expect(recovered.log.entries).toEqual(written);
+      const more = puts(written.length + 1, 5, maxSegmentBytes === 1 ? 1 : 2, 100);
+      await store.persist(group(term(2), append(...more)));
+      written.push(...more);
+      await store.close();
+    }
+    expect((await readServer(fs, directory)).log.entries).toEqual(written);
+  });
+
+  test("I1: every string is read back as it was written", async () => {
+    const { fs, directory } = await fresh();
+    const strings = [
+      "__proto__",
+      "constructor",
+      "\0",
+      "\n",
+      '"\\',
+      "😀",
+      "\ud800",
+      "",
+      "x".repeat(1_000_000),
+    ];
+    const entries = strings.map((text, at) => put(at + 1, 1, text, text));
+    await writeServer(fs, directory, [group(term(1), append(...entries))]);
+    expect((await readServer(fs, directory)).log.entries).toEqual(entries);
+  });
+
+  test("P10: the files of a running server can be neither opened nor erased", async () => {
+    const { fs, directory } = await fresh();
+    await createServerStore(fs, directory, IDENTITY);
+    const { store } = await openServerStore(fs, directory, 1);
+    for (const call of [openServerStore, eraseServer]) {
+      const error = await refusal(call(fs, directory, 1));
+      expect(error.code).toBe("failedPrecondition");
+      expect(error.message).toContain(`${directory}/server_1`);
+    }
+    await store.persist(group(term(1), append(noop(1, 1))));
+    await store.close();
+    expect((await readServer(fs, directory)).log.entries).toEqual([noop(1, 1)]);
+  });
+
+  test("P7: a server cannot be created again before it is erased", async () => {
+    const { fs, directory } = await fresh();
+    await writeServer(fs, directory, [group(term(1), append(noop(1, 1)))]);
+    const before = await contents(fs, directory);
+    const error = await refusal(createServerStore(fs, directory, { ...IDENTITY, clusterId: "cluster-b" }));
+    expect(error.code).toBe("failedPrecondition");
+    expect(await contents(fs, directory)).toEqual(before);
+    await eraseServer(fs, directory, 1);
+    await createServerStore(fs, directory, { ...IDENTITY, clusterId: "cluster-b" });
+    expect((await readServer(fs, directory)).identity.clusterId).toBe("cluster-b");
+  });
+
+  test("erasing removes the files of one server and no others", async () => {
+    const { fs, directory } = await fresh();
+    const other = { ...IDENTITY, serverId: 2 };
+    await createServerStore(fs, directory, other);
+    await writeServer(fs, directory, [group(term(1), append(...puts(1, 20, 1)))], SMALL);
+    const foreign = [
+      "server_1.log",
+      "server_11.json",
+      "cluster.json",
+      "server_1/notes.txt",
+      "server_1/log-1.bin",
+      "server_1/snapshot-7.jsonl.bak",
+      "server_1/snapshot-07.jsonl",
+    ];
+    for (const name of foreign) await fs.writeFile(`${directory}/${name}`, Buffer.from("foreign"));
+    const snapshots = ["snapshot-7.jsonl", "snapshot-9.jsonl.tmp", "snapshot-12.jsonl.part"];
+    for (const name of [
+      "server_1.json.tmp",
+      `server_1/${COMMIT_HINT}`,
+      ...snapshots.map((each) => `server_1/${each}`),
+    ]) {
+      await fs.writeFile(`${directory}/${name}`, Buffer.from("ours"));
+    }
+    await eraseServer(fs, directory, 1);
+    await eraseServer(fs, directory, 1);
+    const left = Object.keys(await contents(fs, directory)).map((path) => path.slice(directory.length + 1));
+    const kept = ["server_2.json", "server_2/lock"];
+    expect(left.toSorted()).toEqual([...foreign, ...kept].toSorted());
+    for (const name of foreign.filter((each) => each.startsWith("server_1/"))) {
+      await fs.removeFile(`${directory}/${name}`);
+    }
+    await eraseServer(fs, directory, 1);
+    expect(await fs.listDirectory(directory)).not.toContain("server_1");
+    await eraseServer(fs, `${directory}/no/such/directory`, 1);
+  });
+
+  test("random writes and restarts have the same effect as on an array", async () => {
+    const step = record({
+      from: integer({ min: 1, max: 30 }),
+      count: integer({ min: 0, max: 12 }),
+      length: oneof(integer({ min: 1, max: 40 }), integer({ min: 300, max: 1500 })),
+      restart: integer({ min: 0, max: 3 }),
+    });
+    await holds(
+      asyncProperty(array(step, { maxLength: 12 }), async (steps) => {
+        const { fs, directory } = await fresh();
+        await createServerStore(fs, directory, IDENTITY);
+        let { store } = await openServerStore(fs, directory, 1, SMALL);
+        let expected: readonly Entry[] = [];
+        for (const [at, { from, count, length, restart }] of steps.entries()) {
+          const cut = from <= expected.length ? [truncate(from)] : [];
+          const kept = expected.slice(0, from - 1);
+          const added = puts(kept.length + 1, count, at + 1, length);
+          await store.persist(group(term(at + 1), ...cut, append(...added)));
+          expected = [...kept, ...added];
+          if (restart > 0) continue;
+          await store.close();
+          store = (await openServerStore(fs, directory, 1, SMALL)).store;
+        }
+        await store.close();
+        expect((await readServer(fs, directory)).log.entries).toEqual(expected);
+      }),
+      { numRuns: 8 },
+    );
+  }, 60_000);
+});
+
+/** Returns a store, and records the calls of its file system. `plan` returns the error of a call that shall fail. */
+async function watched(plan: (operation: FileOperation) => string | null, options: LogOptions = SMALL) {
+  const operations: FileOperation[] = [];
+  const disk = new MemoryDisk();
+  await killedServer([group(term(1), append(...puts(1, 3, 1)))], {}, disk);
+  const fs = disk.mount((operation) => {
+    operations.push(operation);
+    const message = plan(operation);
+    return message === null ? null : { kind: "refuse", message };
+  });
+  const { store } = await openServerStore(fs, "raft_state", 1, options);
+  operations.length = 0;
+  return { disk, store, operations };
+}
+
+const GROUP: Persist = group(term(2), truncate(3), append(...puts(3, 12, 2, 80)));
+
+test("P5: after a failed write or sync, the store writes nothing more", async () => {
+  const { store, operations } = await watched(() => null);
+  await store.persist(GROUP);
+  const calls = operations.map(({ name }) => name);
+  expect(calls).toContain("append.sync");
+  expect(calls).toContain("syncDirectory");
+  for (const at of calls.keys()) {
+    let counted = 0;
+    let armed = false;
+    const failing = await watched(() => (armed && counted++ === at ? "EIO: input/output error" : null));
+    armed = true;
+    const first = await refusal(failing.store.persist(GROUP));
+    expect([first.code, first.message]).toEqual(["io", expect.stringContaining("EIO")]);
+    const before = failing.operations.length;
+    await expect(failing.store.persist(group(term(3)))).rejects.toThrow("none after one that was rejected");
+    expect(failing.operations.length).toBe(before);
+  }
+});
+
+test("P5: a failed sync acknowledges nothing, and a power loss does not harm earlier entries", async () => {
+  let armed = false;
+  const { disk, store } = await watched(({ name }) =>
+    armed && name === "append.sync" ? "EIO: bad sector" : null,
+  );
+  armed = true;
+  expect((await refusal(store.persist(group(null, append(...puts(4, 2, 1)))))).code).toBe("io");
+  disk.crash();
+  expect((await readServer(disk.mount(), "raft_state")).log.entries).toEqual(puts(1, 3, 1));
+});
+
+test("P5, P6: a server that was killed on a full disk starts with everything acknowledged", async () => {
+  for (const bytes of [0, 1, 40, 100]) {
+    let full = false;
+    const disk = new MemoryDisk();
+    await writeServer(disk.mount(), "raft_state", [group(term(1), append(...puts(1, 3, 1)))]);
+    const mount = disk.mount(({ name }) =>
+      full && name === "append.append" ? { kind: "short", bytes, message: "ENOSPC: no space left" } : null,
+    );
+    const { store } = await openServerStore(mount, "raft_state", 1);
+    full = true;
+    expect((await refusal(store.persist(group(null, append(...puts(4, 2, 1)))))).message).toContain("ENOSPC");
+    disk.kill(mount);
+    const found = await readServer(disk.mount(), "raft_state");
+    expect(found.log.entries.slice(0, 3)).toEqual(puts(1, 3, 1));
+    expect(found.log.entries.length).toBeLessThan(5);
+  }
+});
+
+test("a group costs one write and one sync, however long the log is", async () => {
+  const { store, operations } = await watched(() => null, {});
+  for (const first of [4, 14, 24]) {
+    operations.length = 0;
+    await store.persist(group(null, append(...puts(first, 10, 1))));
+    expect(operations.map(({ name }) => name)).toEqual(["append.append", "append.sync"]);
+  }
+});
+
+test("the hard state is durable before the log changes", async () => {
+  const { store, operations } = await watched(() => null);
+  await store.persist(group(term(2, 1), append(noop(4, 2))));
+  expect(operations.map(({ name }) => name)).toEqual([
+    "writeFile",
+    "syncFile",
+    "rename",
+    "syncDirectory",
+    "append.append",
+    "append.pad",
+    "append.sync",
+  ]);
+});
+
+/** Returns the operations as text, for example "sync 4": the segment that begins with entry 4. */
+function textOf(operations: readonly FileOperation[]): string {
+  const words = operations.map(({ name, path }) => {
+    const firstIndex = /log-0*([0-9]+)/.exec(path)?.[1];
+    return firstIndex === undefined ? name : `${name.replace("append.", "")} ${firstIndex}`;
+  });
+  return words.join(", ");
+}
+
+test("P5: creating or opening a store that fails at any operation leaves no file open", async () => {
+  for (let failing = 0, failed = true; failed; failing++) {
+    const disk = new MemoryDisk();
+    let open = 0;
+    let number = 0;
+    const fs = disk.mount(({ name }) => {
+      if (name === "append.close") open--;
+      else if (number++ === failing) return { kind: "refuse", message: "EIO: bad sector" };
+      else if (name === "openAppend") open++;
+      return null;
+    });
+    failed = await createServerStore(fs, "raft_state", IDENTITY)
+      .then(() => fs.writeFile("raft_state/server_1/snapshot-3.jsonl.tmp", Buffer.of(1)))
+      .then(() => fs.writeFile("raft_state/server_1.json.tmp", Buffer.of(1)))
+      .then(() => openServerStore(fs, "raft_state", 1))
+      .then(
+        ({ store }) => store.close().then(() => false),
+        () => true,
+      );
+    expect([failing, open]).toEqual([failing, 0]);
+  }
+});
+
+test("P2: the directories of a new server are durable, even if a killed process had created some of them", async () => {
+  for (const dies of [0, 1, 2, 3, 4, 5, 6, 7, 8]) {
+    const disk = new MemoryDisk();
+    const first = disk.mount(({ number }) => (number === dies ? { kind: "die", when: "after" } : null));
+    await makeDirectoryDurably(first, "a/b/c").catch(() => {});
+    disk.kill(first);
+    await makeDirectoryDurably(disk.mount(), "a/b/c/d");
+    await createServerStore(disk.mount(), "a/b/c/d", IDENTITY);
+    disk.crash();
+    expect((await readServer(disk.mount(), "a/b/c/d")).identity).toEqual(IDENTITY);
+  }
+});
+
+const REPLACE_STATE = "writeFile, syncFile, rename, syncDirectory";
+
+test("P2: a new segment is durable before the state file names it, and is named before it gets an entry", async () => {
+  const { store, operations } = await watched(() => null, { maxSegmentBytes: 1 });
+  await store.persist(group(null, append(...puts(4, 1, 1))));
+  const created = "openAppend 4, append 4, sync 4, syncDirectory";
+  expect(textOf(operations)).toBe(`${created}, ${REPLACE_STATE}, close 1, append 4, sync 4`);
+});
+
+test("P2: a truncation removes segments from the state file before it deletes them", async () => {
+  const { store, operations } = await watched(() => null, { maxSegmentBytes: 1 });
+  await store.persist(group(null, append(...puts(4, 2, 1))));
+  operations.length = 0;
+  await store.persist(group(null, truncate(2)));
+  const cut = "close 5, openAppend 1, removeFile 4, removeFile 5, truncate 1, sync 1";
+  expect(textOf(operations)).toBe(`${REPLACE_STATE}, ${cut}`);
+});
+
+test("E1: an assertion fails on a changed vote, a lower term or a gap in the log", async () => {
+  const wrong = [
+    [group(term(5, 1)), group(term(5, 2))],
+    [group(term(5, 1)), group(term(5, null))],
+    [group(term(5)), group(term(4))],
+    [group(null, append(noop(5, 1)))],
+    [group(null, append(noop(4, 2)))],
+    [group(null, truncate(4))],
+    [group(null, truncate(0))],
+  ];
+  for (const groups of wrong) {
+    const { store } = await watched(() => null);
+    const last = groups.pop() ?? group(null);
+    for (const persist of groups) await store.persist(persist);
+    await expect(store.persist(last)).rejects.toThrow(expect.objectContaining({ name: "AssertionError" }));
+  }
+});
+
+test("P2: a server in directories that an operator has just created survives a power loss, and so does erasing it", async () => {
+  const disk = new MemoryDisk();
+  await disk.mount().makeDirectory("raft_state/server_1");
+  await createServerStore(disk.mount(), "raft_state", IDENTITY);
+  disk.crash(() => false);
+  expect((await readServer(disk.mount(), "raft_state")).identity).toEqual(IDENTITY);
+  await eraseServer(disk.mount(), "raft_state", 1);
+  disk.crash(() => false);
+  expect(await disk.mount().listDirectory("raft_state")).toEqual([]);
+});
+
+test("P12: a power loss does not give a new server the commit hint of an earlier one", async () => {
+  const disk = new MemoryDisk();
+  const hint = `raft_state/server_1/${COMMIT_HINT}`;
+  await disk.mount().makeDirectory("raft_state/server_1");
+  await disk.mount().writeFile(hint, Buffer.from("earlier"));
+  disk.crash(() => true);
+  await createServerStore(disk.mount(), "raft_state", IDENTITY);
+  disk.crash(() => false);
+  expect(disk.mount().exists(hint)).toBe(false);
+});
+
+/** Returns a running server with one entry, which is killed after its next operation of this name on a path with this ending. */
+async function killedAfter(name: FileOperation["name"], path: string) {
+  const disk = new MemoryDisk();
+  await createServerStore(disk.mount(), "raft_state", IDENTITY);
+  let isArmed = false;
+  const mount = disk.mount((operation) =>
+    isArmed && operation.name === name && operation.path.endsWith(path)
+      ? { kind: "die", when: "after" }
+      : null,
+  );
+  const { store } = await openServerStore(mount, "raft_state", 1);
+  await store.persist(group(term(1), append(noop(1, 1))));
+  isArmed = true;
+  return { disk, mount, store };
+}
+
+test("E2, P2: a vote that a starting server has read survives a power loss", async () => {
+  const { disk, mount, store } = await killedAfter("rename", ".json.tmp");
+  await refusal(store.persist(group(term(2, 0))));
+  disk.kill(mount);
+  const { recovered } = await openServerStore(disk.mount(), "raft_state", 1);
+  expect(recovered.hardState).toEqual(term(2, 0));
+  disk.crash();
+  expect((await readServer(disk.mount(), "raft_state")).hardState).toEqual(term(2, 0));
+});
+
+test("S1: the log is durable up to a snapshot before the state file names the snapshot", async () => {
+  const { disk, store } = await killedAfter("syncDirectory", "raft_state");
+  await prepareSnapshot(store, { index: 2, term: 1 }, [noop(1, 1), noop(2, 1)]);
+  await refusal(store.persist(group(null, append(noop(2, 1)), compact(2, 1, 0))));
+  disk.crash();
+  expect((await readServer(disk.mount(), "raft_state")).log.entries).toHaveLength(2);
+});

@@ -1,0 +1,87 @@
+/** Streams whose answers wait for a window or for memory. */
+import { Duplex } from "node:stream";
+import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { Connection, PREFACE } from "../../../../src/net/grpc/http2/connection.ts";
+import { ERROR } from "../../../../src/net/grpc/http2/frame.ts";
+import { FrameWriter } from "../../../../src/net/grpc/http2/frame-writer.ts";
+import { MemoryBudget } from "../../../../src/net/grpc/http2/memory-budget.ts";
+import { SETTING } from "../../../../src/net/grpc/http2/settings.ts";
+import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { closeAll, onCleanUp } from "../serving.ts";
+
+setDefaultTimeout(300_000);
+
+afterEach(closeAll);
+
+const STREAMS = 1000;
+const FRAMES = 1000;
+const ANSWER = Buffer.alloc(5 * 1024 * 1024);
+
+/** Opens streams with this window on a server whose memory is short after one answer. */
+async function blockedStreams(windowBytes: number) {
+  const seen = { queueReads: 0, encodedAnswers: 0, closeReason: "" };
+  const socket = new Duplex({ read() {}, write: (_bytes, _encoding, done) => done() });
+  onCleanUp(() => socket.destroy());
+  const connection = new Connection(socket, {
+    role: "server",
+    memory: new MemoryBudget(2 * ANSWER.length),
+    streamWindowBytes: 65_535,
+    maxStreams: STREAMS,
+    handshakeMs: 300_000,
+    silenceMs: 300_000,
+    onClose: (reason) => (seen.closeReason = reason),
+    accept(stream) {
+      const { queue } = stream;
+      Object.defineProperty(stream, "queue", {
+        get() {
+          seen.queueReads += 1;
+          return queue;
+        },
+      });
+      stream.sendData(() => {
+        seen.encodedAnswers += 1;
+        return ANSWER;
+      });
+    },
+  });
+  const receive = (count: number, add: (out: FrameWriter, at: number) => void): void => {
+    const out = new FrameWriter();
+    for (let at = 0; at < count; at++) add(out, at);
+    connection.receive(out.take());
+  };
+  connection.receive(PREFACE);
+  receive(1, (out) => out.settings([[SETTING.initialWindowBytes, windowBytes]]));
+  receive(STREAMS, (out, at) => out.headers(2 * at + 1, Buffer.alloc(0), true, 16_384));
+  await new Promise((resolve) => setImmediate(resolve));
+  seen.queueReads = 0;
+  return { seen, receive };
+}
+
+test("window updates of the connection do not visit streams that wait for their own windows", async () => {
+  const { seen, receive } = await blockedStreams(0);
+  receive(FRAMES, (out) => out.windowUpdate(0, 1024));
+  expect(seen.queueReads).toBeLessThan(10 * FRAMES);
+});
+
+test("window updates of one stream do not visit all streams that wait for memory", async () => {
+  const { seen, receive } = await blockedStreams(1);
+  receive(FRAMES, (out) => out.windowUpdate(3, 1024));
+  expect(seen.queueReads).toBeLessThan(10 * FRAMES);
+});
+
+test("a client may change the windows of many streams often, but not without limit", async () => {
+  const { seen, receive } = await blockedStreams(1);
+  const change = (count: number): void =>
+    receive(count, (out, at) => out.settings([[SETTING.initialWindowBytes, at % 2]]));
+  change(100);
+  expect(seen.closeReason).toBe("");
+  change(9000);
+  expect(seen.closeReason).toBe("too many useless frames");
+});
+
+test("an answer that waits for memory is sent when the call that holds the memory is cancelled", async () => {
+  const { seen, receive } = await blockedStreams(1);
+  expect(seen.encodedAnswers).toBe(1);
+  receive(1, (out) => out.resetStream(1, ERROR.cancel));
+  await waitFor("the next answer is encoded", () => seen.encodedAnswers === 2);
+});

@@ -1,0 +1,158 @@
+/** Chains of certificates, as a port and a client judge them. */
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { afterAll, afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { ExtendedKeyUsageExtension, Extension, KeyUsageFlags } from "../../../../src/cli/shared/x509.ts";
+import { openTls } from "../../../../src/net/grpc/client/client-socket.ts";
+import { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
+import { RevocationList } from "../../../../src/net/grpc/tls/tls-admission.ts";
+import { TlsCredentials } from "../../../../src/net/grpc/tls/tls-credentials.ts";
+import { listenTls } from "../../../../src/net/grpc/tls/tls-port.ts";
+import {
+  issue,
+  revocationList,
+  type Issued,
+  type Profile,
+} from "../../../cluster/harness/issued-certificates.ts";
+import { call, closeAll, ECHO, newClient, onCleanUp, serverOptions } from "../serving.ts";
+
+setDefaultTimeout(60_000);
+
+const directory = mkdtempSync(join(tmpdir(), "raftkv-chain-"));
+let files = 0;
+
+afterAll(() => rmSync(directory, { recursive: true }));
+afterEach(closeAll);
+
+const newCa = (profile: Profile = {}): Promise<Issued> =>
+  issue(directory, `ca${files++}`, { isCa: true, ...profile });
+
+const newLeaf = (issuer: Issued, profile: Profile = {}): Promise<Issued> =>
+  issue(directory, `leaf${files++}`, { issuer, hosts: ["127.0.0.1"], ...profile });
+
+/** Resolves to "accepted" or the error, first with `leaf` at the client and then with it at the server. */
+async function verdicts(
+  trusted: readonly Issued[],
+  leaf: Issued,
+  revoked?: RevocationList,
+): Promise<readonly string[]> {
+  const ca = join(directory, `trusted${files++}`);
+  await Bun.write(ca, trusted.map(({ certificate }) => certificate.toString("pem")).join("\n"));
+  const credentials = new TlsCredentials({ ca, cert: leaf.path, key: leaf.path }, () => {});
+  const tls = { credentials, allowsPlain: false, revoked };
+  const verdict = async (isClientJudged: boolean): Promise<string> => {
+    const server = new GrpcServer(serverOptions());
+    const listener = listenTls("127.0.0.1", 0, (socket) => server.serve(socket), {
+      ...tls,
+      needsClientCertificate: isClientJudged,
+    });
+    onCleanUp(() => listener.stop(true));
+    const client = newClient(listener.port, {
+      open: (address) => openTls(address, { ...tls, trustsAnyServer: isClientJudged }),
+    });
+    return (await call(client, ECHO)).error?.message ?? "accepted";
+  };
+  return [await verdict(true), await verdict(false)];
+}
+
+function both(text: string): readonly string[] {
+  return [expect.stringContaining(text), expect.stringContaining(text)];
+}
+
+const der = (tag: number, ...parts: readonly Buffer[]): Buffer => {
+  const content = Buffer.concat(parts);
+  return Buffer.concat([Buffer.of(tag, content.length), content]);
+};
+const network = (first: number): Buffer => der(0x87, Buffer.of(first, 0, 0, 0, 255, 0, 0, 0));
+const domain = (name: string): Buffer => der(0x82, Buffer.from(name));
+
+function constraints(list: "permits" | "excludes", ...bases: readonly Buffer[]): Profile {
+  const subtrees = der(list === "permits" ? 0xa0 : 0xa1, ...bases.map((base) => der(0x30, base)));
+  return { extensions: [new Extension("2.5.29.30", true, new Uint8Array(der(0x30, subtrees)))] };
+}
+
+const usage = (id: string): Profile => ({ extensions: [new ExtendedKeyUsageExtension([id])] });
+const ANY = usage("2.5.29.37.0");
+const withHost = (host: string): Profile => ({ hosts: ["127.0.0.1", host] });
+
+/** The TLS library refuses every chain below this root, so each row is judged by tls-chain.ts. */
+const LOOPBACK = constraints("permits", network(127));
+
+test.each<[string, Profile, Profile, string]>([
+  ["an address that the CA permits", {}, {}, "accepted"],
+  ["an address that it does not permit", {}, withHost("10.0.0.1"), "do not allow"],
+  ["an address of the other family", {}, withHost("::1"), "do not allow"],
+  ["an excluded address", constraints("excludes", network(127)), {}, "do not allow"],
+  ["a permitted host", constraints("permits", domain("a.test")), withHost("X.a.test"), "accepted"],
+  [
+    "a host that only ends alike",
+    constraints("permits", domain("a.test")),
+    withHost("xa.test"),
+    "do not allow",
+  ],
+  [
+    "a wildcard for an excluded host",
+    constraints("excludes", domain("x.a.test")),
+    withHost("*.a.test"),
+    "do not allow",
+  ],
+  ["a constraint on the subject", constraints("permits", der(0xa4, der(0x30))), {}, "cannot be checked"],
+  ["anyExtendedKeyUsage in the leaf", {}, ANY, "accepted"],
+  ["anyExtendedKeyUsage in the CA", ANY, {}, "accepted"],
+  ["any usage below a CA for signing code", usage("1.3.6.1.5.5.7.3.3"), ANY, "extended key usage lacks"],
+  ["an expired leaf", {}, { isExpired: true }, "has expired"],
+  ["an expired CA", { isExpired: true }, {}, "has expired"],
+  ["an issuer that is no CA", { isCa: false }, {}, "no CA"],
+  ["a CA that may not sign certificates", { usage: KeyUsageFlags.digitalSignature }, {}, "no CA"],
+  [
+    "an unknown critical extension",
+    {},
+    { extensions: [new Extension("1.2.3.4", true, Uint8Array.of(5, 0))] },
+    "unknown critical",
+  ],
+])("%s", async (_, branch, leaf, verdict) => {
+  const root = await newCa(LOOPBACK);
+  const issuer = await newCa({ issuer: root, ...branch });
+  expect(await verdicts([root], await newLeaf(issuer, leaf))).toEqual(both(verdict));
+});
+
+test("a chain that is longer than its root allows is refused", async () => {
+  const root = await newCa({ ...LOOPBACK, maxPathLength: 0 });
+  expect(await verdicts([root], await newLeaf(root))).toEqual(both("accepted"));
+  expect(await verdicts([root], await newLeaf(await newCa({ issuer: root })))).toEqual(both("path length"));
+});
+
+test("a server with any usage must still have the name that is called", async () => {
+  const root = await newCa();
+  const leaf = await newLeaf(root, { ...ANY, hosts: ["127.0.0.2"] });
+  expect(await verdicts([root], leaf)).toEqual(["accepted", expect.stringContaining("does not match")]);
+});
+
+test("an old and a new CA may have one name, and a third with that name is not trusted", async () => {
+  const name = { commonName: "etcd-ca" };
+  const [old, current, forged] = [await newCa(name), await newCa(name), await newCa(name)];
+  for (const issuer of [old, current])
+    expect(await verdicts([old, current], await newLeaf(issuer))).toEqual(both("accepted"));
+  expect(await verdicts([old, current], await newLeaf(forged))).toEqual(both("not signed by a trusted CA"));
+});
+
+test.each([{}, ANY])("a revoked leaf does not revoke the CAs with its serial number", async (profile) => {
+  const first = { serialNumber: "01" };
+  const root = await newCa(first);
+  const branch = await newCa({ issuer: root, ...first });
+  const path = join(directory, "crl");
+  for (const issuer of [root, branch]) {
+    const [revoked, other] = [
+      await newLeaf(issuer, { ...profile, ...first }),
+      await newLeaf(issuer, profile),
+    ];
+    await Bun.write(path, await revocationList(issuer, [revoked]));
+    expect(await verdicts([root, issuer], revoked, new RevocationList(path))).toEqual(both("is revoked"));
+    expect(await verdicts([root, issuer], other, new RevocationList(path))).toEqual(both("accepted"));
+  }
+  await Bun.write(path, await revocationList(root, [branch]));
+  expect(await verdicts([root], await newLeaf(branch, profile), new RevocationList(path))).toEqual(
+    both("is revoked"),
+  );
+});
