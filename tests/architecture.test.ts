@@ -1,11 +1,12 @@
 /** The house rules that a reader relies on: which layer may know which, and what the pure core must not touch. */
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 
 const SOURCE = join(import.meta.dir, "../src");
 
 const MAX_LINES = 500;
+const MAX_FILES = 22;
 
 /** The layers, lowest first. Each imports only those before it. A folder that is not here fails the test: give it its place. */
 const LAYERS = [
@@ -16,11 +17,14 @@ const LAYERS = [
   "engine/node",
   "engine/watch",
   "engine/lease",
+  "etcd-files",
   "net/grpc",
   "net",
   "auth",
   "routing",
+  "client",
   "api",
+  "backup",
   "server",
   "frontend",
   "sim",
@@ -60,10 +64,11 @@ const EDGES: Readonly<Record<string, string>> = {
   "auth/cluster-secret.ts": "draws the secret",
   "routing/grpc-link.ts": "draws the id of a process",
   "api/rpc-server.ts": "ends the process after a bug",
-  "api/cluster/": "deadlines of calls to servers, times of events",
+  "client/": "deadlines of calls to servers, times of events",
   "base/self-command.ts": "the path of this executable",
   "base/deadline.ts": "deadlines of calls",
   "base/umask.ts": "the modes of real files",
+  "backup/": "progress",
   "frontend/": "real processes, deadlines and names of calls",
   "sim/campaign/": "progress and speed of a campaign, worker processes",
   "web/": "polling, animations",
@@ -73,7 +78,7 @@ const EDGES: Readonly<Record<string, string>> = {
 };
 
 /** These run in virtual time, so that one seed decides everything. */
-const SIMULATED = /^(base|engine|routing|sim)\/(?!config|observability|scenario|playback)/;
+const SIMULATED = /^(base|engine|etcd-files|routing|sim)\/(?!config|observability|scenario|playback)/;
 
 /** The machine, which is not the same everywhere: what runs in virtual time reaches it through its edges. */
 const MACHINE =
@@ -147,7 +152,7 @@ test("imports go downwards", () => {
 
 test("src/README.md lists every folder, each after the folders that it imports", () => {
   const listed = Array.from(
-    readFileSync(join(SOURCE, "README.md"), "utf8").matchAll(/^([a-z]+)\/ {2,}/gm),
+    readFileSync(join(SOURCE, "README.md"), "utf8").matchAll(/^([a-z-]+)\/ {2,}/gm),
     ([, name]) => name,
   );
   const folders = LAYERS.filter((name) => !name.includes(".")).map((name) => name.split("/")[0]);
@@ -230,6 +235,13 @@ test("relative imports name their file, and nothing is exported by default", () 
 test(`no file is longer than ${MAX_LINES} lines`, () => {
   const long = modules.filter(({ text }) => text.split("\n").length - 1 > MAX_LINES).map(({ path }) => path);
   expect(long).toEqual([]);
+});
+
+test(`no folder but engine/raft has more than ${MAX_FILES} files`, () => {
+  const crowded = [...Map.groupBy(modules, ({ path }) => dirname(path))].filter(
+    ([, all]) => all.length > MAX_FILES,
+  );
+  expect(crowded.map(([folder]) => folder)).toEqual(["engine/raft"]);
 });
 
 test("only main.ts ends the process", () => {

@@ -4,11 +4,13 @@
  * etcd is a backup, too (etcd-files/import.ts).
  */
 import { createHash } from "node:crypto";
+import { RaftKvError } from "../base/errors.ts";
 import { BoltReader, isBoltFile } from "../etcd-files/bbolt/reader.ts";
 import { checkSnapshotHash, importDatabase, type ImportProgress } from "../etcd-files/import.ts";
 import { withRaftkvBucket } from "../etcd-files/raftkv-bucket.ts";
 import { orClose, type FileSystem } from "../engine/storage/fs/file-system.ts";
 import { isFormat1Snapshot, readFormat1Snapshot } from "../engine/storage/legacy/format1-snapshot.ts";
+import { MAX_BUMPED_REVISION } from "../engine/storage/recovery/restored-state.ts";
 import { corrupted } from "../engine/storage/refusal.ts";
 import { chunksOf, loadSnapshot, SnapshotEnd } from "../engine/storage/snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../engine/storage/storage.ts";
@@ -107,4 +109,27 @@ async function checkTrailer({ path, file }: FilePart, snapshotBytes: number): Pr
   if (!expected.equals(await file.read(snapshotBytes, 2 * BLOCK_BYTES))) {
     throw corrupted(path, snapshotBytes, NO_SNAPSHOT);
   }
+}
+
+/**
+ * Reads a backup. Unless `bump` is 0, adds it to the revision, and compacts all revisions before that (B2). Rejects as
+ * readBackupFile, and with RaftKvError "invalidArgument" if the revision gets too high.
+ */
+export async function readBumpedBackup(
+  fs: FileSystem,
+  path: string,
+  bump: number,
+  progress?: ImportProgress,
+): Promise<Backup> {
+  const backup = await readBackupFile(fs, path, progress);
+  if (bump === 0) return backup;
+  const { store } = backup.state;
+  const revision = store.revision + bump;
+  if (revision > MAX_BUMPED_REVISION) {
+    await backup[Symbol.asyncDispose]();
+    const why = `the backup has revision ${store.revision}, and the sum must be at most ${MAX_BUMPED_REVISION}`;
+    throw new RaftKvError("invalidArgument", `--bump-revision ${bump} is too large: ${why}`);
+  }
+  store.restoreRevisions(revision, revision);
+  return backup;
 }

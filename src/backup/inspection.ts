@@ -20,7 +20,7 @@ import { isUnfinished, scanFormat1Segment } from "../engine/storage/legacy/forma
 import { readFormat1Server } from "../engine/storage/legacy/format1-server.ts";
 import { decodeFormat1State } from "../engine/storage/legacy/format1-state.ts";
 import { readSegment, scanSegment } from "../engine/storage/log/log-file.ts";
-import { serverFiles, stateFileServer, valueFileName } from "../engine/storage/server-files.ts";
+import { serverFiles, valueFileName } from "../engine/storage/server-files.ts";
 import { readNamed, readServer } from "../engine/storage/recovery/server-recovery.ts";
 import { decodeStateFile, type ServerState } from "../engine/storage/state-file.ts";
 import { closeSegments, loadCheckpoint } from "../engine/storage/snapshot/checkpoint-loading.ts";
@@ -80,20 +80,8 @@ export interface ServerInspection {
 
 export const HIDDEN = "(hidden)";
 
-const SERVER_DIRECTORY = /^server_(0|[1-9][0-9]{0,8})$/;
-
 /** How often the files of a running server are read again if one seems damaged: it may have been changing. */
 const MAX_ATTEMPTS = 3;
-
-/** Returns the ids of the servers that have a state file or a directory in `stateDir`, ascending. */
-export async function listServers(fs: FileSystem, stateDir: string): Promise<readonly ServerId[]> {
-  const ids = new Set<ServerId>();
-  for (const name of (await fs.listDirectory(stateDir)) ?? []) {
-    const id = stateFileServer(name) ?? SERVER_DIRECTORY.exec(name)?.[1];
-    if (id !== undefined) ids.add(Number(id));
-  }
-  return [...ids].toSorted((left, right) => left - right);
-}
 
 /** Checks every file of one server. */
 export async function inspectServer(

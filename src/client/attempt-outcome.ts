@@ -2,8 +2,7 @@
 import { RaftKvError } from "../base/errors.ts";
 import type { CallEnd } from "../net/grpc/client/client-call.ts";
 import { DAMAGED, STATUS, type GrpcError } from "../net/grpc/status.ts";
-import { ANSWER_LOST, etcdError } from "../net/wire/etcd-errors.ts";
-import { REFUSALS } from "../api/etcd/store-access.ts";
+import { ANSWER_LOST, etcdError, REFUSALS } from "../net/wire/etcd-errors.ts";
 import type { GenericResponse, KeyValue, WireCode } from "../net/wire/wire.ts";
 import { failedReply, OK_REPLY, type FrontendReply } from "./frontend-reply.ts";
 

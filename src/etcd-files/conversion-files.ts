@@ -16,7 +16,7 @@
  */
 import { RaftKvError } from "../base/errors.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { listServers } from "../backup/inspection.ts";
+import { listServers } from "../engine/storage/server-files.ts";
 import { eraseServer } from "../engine/storage/server-storage.ts";
 import { usersPath } from "../engine/storage/users-file.ts";
 import type { EtcdDirectory } from "./data-directory.ts";

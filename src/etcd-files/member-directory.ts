@@ -17,9 +17,8 @@
 import { dirname } from "node:path";
 import { makeDirectoryDurably, replaceFile } from "../engine/storage/fs/durable-files.ts";
 import type { FileSystem, Lock } from "../engine/storage/fs/file-system.ts";
-import { listServers } from "../backup/inspection.ts";
 import { unusable } from "../engine/storage/refusal.ts";
-import { serverFiles } from "../engine/storage/server-files.ts";
+import { serverFiles, listServers } from "../engine/storage/server-files.ts";
 import { takeLock } from "../engine/storage/server-storage.ts";
 import { readIdentities } from "../engine/storage/state-file.ts";
 

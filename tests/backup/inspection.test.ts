@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
-import { inspectServer, isSound, listServers, type ServerInspection } from "../../src/backup/inspection.ts";
-import { segmentName } from "../../src/engine/storage/server-files.ts";
+import { inspectServer, isSound, type ServerInspection } from "../../src/backup/inspection.ts";
+import { segmentName, listServers } from "../../src/engine/storage/server-files.ts";
 import { writeInspectedServer } from "../engine/storage/recovery/inspected-server.ts";
 import { contents, IDENTITY } from "../engine/storage/sample-log.ts";
 

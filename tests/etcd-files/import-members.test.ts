@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { convertedCluster, convertedMembers } from "../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory, type EtcdDirectory } from "../../src/etcd-files/data-directory.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
-import { readBumpedBackup } from "../../src/engine/storage/recovery/restored-state.ts";
+import { readBumpedBackup } from "../../src/backup/backup-file.ts";
 import { bytesOf, etcdDisk } from "./recorded.ts";
 
 const STAGES = [

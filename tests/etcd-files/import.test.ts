@@ -7,7 +7,7 @@ import { defined } from "../../src/base/assert.ts";
 import { Random } from "../../src/base/random.ts";
 import { ALL_KEYS, type RevisionStore } from "../../src/engine/kv/store/revision-store.ts";
 import { initialConfiguration } from "../../src/engine/raft/configuration.ts";
-import { readBackupFile } from "../../src/backup/backup-file.ts";
+import { readBackupFile, readBumpedBackup } from "../../src/backup/backup-file.ts";
 import {
   BRANCH_ELEMENT,
   BRANCH_PAGE,
@@ -22,7 +22,7 @@ import {
 import { BoltReader } from "../../src/etcd-files/bbolt/reader.ts";
 import { BUCKETS, CLUSTER_KEYS, META_KEYS } from "../../src/etcd-files/schema.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
-import { readBumpedBackup, restoredBeginning } from "../../src/engine/storage/recovery/restored-state.ts";
+import { restoredBeginning } from "../../src/engine/storage/recovery/restored-state.ts";
 import { createServerStore, openServerStore } from "../../src/engine/storage/server-storage.ts";
 import type { KvState } from "../../src/engine/kv/state/kv-state.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";

@@ -6,12 +6,7 @@ import { unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { namesLease, type Caller as Origin, type Needs, type Rights } from "../../auth/rights.ts";
 import { ViewedPut } from "../../engine/kv/commands/command-codec.ts";
-import type {
-  Command,
-  CommandContent,
-  CommandRefusal,
-  RoutedCall,
-} from "../../engine/kv/commands/command.ts";
+import type { Command, CommandContent, RoutedCall } from "../../engine/kv/commands/command.ts";
 import type { Answer } from "../../engine/kv/retries/sessions.ts";
 import type { CommandResult } from "../../engine/kv/state-machine.ts";
 import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
@@ -19,7 +14,7 @@ import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import { ANSWER_LOST, etcdError, type EtcdErrorText } from "../../net/wire/etcd-errors.ts";
+import { ANSWER_LOST, etcdError, REFUSALS } from "../../net/wire/etcd-errors.ts";
 import { parseCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
 import type { Answerer, Urgency } from "../../routing/leader-desk.ts";
 import type { WriteOutcome, Writer } from "../../routing/pending-writes.ts";
@@ -266,26 +261,6 @@ function answerOf(result: CommandResult): Answer {
       return unreachable(result);
   }
 }
-
-export const REFUSALS: Readonly<Record<CommandRefusal, EtcdErrorText>> = {
-  leaseNotFound: "requested lease not found",
-  leaseExists: "lease already exists",
-  corrupt: "corrupt cluster",
-  noSpace: "mvcc: database space exceeded",
-  keyNotFound: "key not found",
-  compacted: "mvcc: required revision has been compacted",
-  futureRevision: "mvcc: required revision is a future revision",
-  resultTooLarge: "request is too large",
-  userExists: "user name already exists",
-  userNotFound: "user name not found",
-  roleExists: "role name already exists",
-  roleNotFound: "role name not found",
-  roleNotGranted: "role is not granted to the user",
-  permissionNotGranted: "permission is not granted to the role",
-  rootUserMissing: "root user does not exist",
-  rootRoleMissing: "root user does not have root role",
-  rootNeeded: "invalid auth management",
-};
 
 function routedCallOf(call: Caller): RoutedCall | null {
   const value = call.header(ROUTED_CALL);

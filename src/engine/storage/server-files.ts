@@ -3,6 +3,7 @@ import type { LogIndex, ServerId } from "../raft/entry.ts";
 import { temporaryPath } from "./fs/durable-files.ts";
 import { isFormat1Data } from "./legacy/format1-names.ts";
 import type { SegmentPart } from "../kv/store/value-segment.ts";
+import type { FileSystem } from "./fs/file-system.ts";
 
 /** The format of all files at cluster version 1 (see raised-format.ts). A server refuses files of a format that it does not know. */
 export const FORMAT = 4;
@@ -88,3 +89,15 @@ const LOCK_NAME = "lock";
 const SEGMENT_NAME = /^log-[0-9]{16}\.bin$/;
 const SNAPSHOT_NAME = /^snapshot-([1-9][0-9]*)(?:-([0-9]+))?\.jsonl(?:\.tmp|\.part)?$/;
 const VALUE_FILE_NAME = /^segment-[0-9]{8,}\.(?:keys|values)$/;
+
+const SERVER_DIRECTORY = /^server_(0|[1-9][0-9]{0,8})$/;
+
+/** Returns the ids of the servers that have a state file or a directory in `stateDir`, ascending. */
+export async function listServers(fs: FileSystem, stateDir: string): Promise<readonly ServerId[]> {
+  const ids = new Set<ServerId>();
+  for (const name of (await fs.listDirectory(stateDir)) ?? []) {
+    const id = stateFileServer(name) ?? SERVER_DIRECTORY.exec(name)?.[1];
+    if (id !== undefined) ids.add(Number(id));
+  }
+  return [...ids].toSorted((left, right) => left - right);
+}

@@ -1,7 +1,8 @@
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { inspectServer, isSound, listServers, type ServerInspection } from "../../backup/inspection.ts";
+import { inspectServer, isSound, type ServerInspection } from "../../backup/inspection.ts";
+import { listServers } from "../../engine/storage/server-files.ts";
 import { readClusterRecord, type ClusterRecord } from "./cluster-record.ts";
 
 /** What a state directory holds: the frontend's record of the cluster, and the files of servers. */

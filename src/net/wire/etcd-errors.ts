@@ -1,4 +1,5 @@
 /** The errors of etcd. Its clients compare the texts as well as the codes. */
+import type { CommandRefusal } from "../../engine/kv/commands/command.ts";
 import { GrpcError, STATUS } from "../grpc/status.ts";
 
 const STATUS_OF = {
@@ -68,3 +69,23 @@ export function argumentError(message: string): GrpcError {
   const status = message.startsWith("a message is malformed") ? STATUS.internal : STATUS.invalidArgument;
   return new GrpcError(status, `etcdserver: ${message}`);
 }
+
+export const REFUSALS: Readonly<Record<CommandRefusal, EtcdErrorText>> = {
+  leaseNotFound: "requested lease not found",
+  leaseExists: "lease already exists",
+  corrupt: "corrupt cluster",
+  noSpace: "mvcc: database space exceeded",
+  keyNotFound: "key not found",
+  compacted: "mvcc: required revision has been compacted",
+  futureRevision: "mvcc: required revision is a future revision",
+  resultTooLarge: "request is too large",
+  userExists: "user name already exists",
+  userNotFound: "user name not found",
+  roleExists: "role name already exists",
+  roleNotFound: "role name not found",
+  roleNotGranted: "role is not granted to the user",
+  permissionNotGranted: "permission is not granted to the role",
+  rootUserMissing: "root user does not exist",
+  rootRoleMissing: "root user does not have root role",
+  rootNeeded: "invalid auth management",
+};

@@ -32,11 +32,8 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import type { Handlers } from "../../api/rpc-server.ts";
 import type { BootstrapArgs, ServerStatus } from "../../net/wire/wire.ts";
 import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
-import {
-  readBumpedBackup,
-  restoredBeginning,
-  UNBUMPED_RISK,
-} from "../../engine/storage/recovery/restored-state.ts";
+import { restoredBeginning, UNBUMPED_RISK } from "../../engine/storage/recovery/restored-state.ts";
+import { readBumpedBackup } from "../../backup/backup-file.ts";
 import { isServerData, serverFiles } from "../../engine/storage/server-files.ts";
 import { createServerStore, eraseServer, type Beginning } from "../../engine/storage/server-storage.ts";
 import type { Identity, SnapshotContent } from "../../engine/storage/storage.ts";

@@ -26,7 +26,7 @@ import type {
 import { pause } from "../../../engine/node/clock.ts";
 import { ClientPin } from "../../../engine/watch/client-pin.ts";
 import { needsOfOperation, type Need } from "../../../auth/rights.ts";
-import { etcdError } from "../../../net/wire/etcd-errors.ts";
+import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
 import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { answerSizeOfWrite } from "./answer-size.ts";
 import { inTurns, underPin } from "../long-range.ts";
@@ -35,7 +35,6 @@ import { decoded, firstInteger, method, type EtcdContext, type EtcdMethod, type 
 import { RANGE_STREAM, rangeStream } from "./range-stream.ts";
 import { repeatedAt } from "./repeated-read.ts";
 import { isRaised } from "../request-limits.ts";
-import { REFUSALS } from "../store-access.ts";
 import {
   checkChanges,
   checkComparisons,

@@ -14,12 +14,11 @@ import { needsOfOperation, type Need } from "../../../auth/rights.ts";
 import type { Method } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
-import { etcdError } from "../../../net/wire/etcd-errors.ts";
+import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
 import { checkLeader } from "../leader-requirement.ts";
 import { inSteps, underPin } from "../long-range.ts";
 import { asField, responseInSteps, whole } from "../long-result.ts";
 import { decoded, type EtcdContext } from "../method.ts";
-import { REFUSALS } from "../store-access.ts";
 
 export const RANGE_STREAM = "/etcdserverpb.KV/RangeStream";
 

@@ -18,7 +18,8 @@ import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts
 import { temporaryPath } from "../../../engine/storage/fs/durable-files.ts";
 import type { ImportProgress } from "../../../etcd-files/import.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
-import { readBumpedBackup, restoredBeginning } from "../../../engine/storage/recovery/restored-state.ts";
+import { restoredBeginning } from "../../../engine/storage/recovery/restored-state.ts";
+import { readBumpedBackup } from "../../../backup/backup-file.ts";
 import { createServerStore } from "../../../engine/storage/server-storage.ts";
 import type { SnapshotContent } from "../../../engine/storage/storage.ts";
 import { saveUsers, usersPath } from "../../../engine/storage/users-file.ts";

@@ -1,13 +1,9 @@
 /** How the first state of a restored cluster differs from its backup. Every way of restoring uses this. */
 import { createHmac } from "node:crypto";
-import { RaftKvError } from "../../../base/errors.ts";
 import { AuthState, NO_TOKEN_KEY } from "../../kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../kv/cluster-info.ts";
 import { LONG_IDS_VERSION, SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
-import { readBackupFile, type Backup } from "../../../backup/backup-file.ts";
-import type { ImportProgress } from "../../../etcd-files/import.ts";
-import type { FileSystem } from "../fs/file-system.ts";
 import type { Beginning } from "../server-storage.ts";
 import type { Identity, SnapshotInfo } from "../storage.ts";
 
@@ -17,29 +13,6 @@ export const MAX_BUMPED_REVISION = 2 ** 52;
 export const UNBUMPED_RISK =
   "the revision goes back to that of the backup. Watchers and caches that know a later one, such as those of Kubernetes, miss " +
   "changes without an error. Restart all clients, or restore with --bump-revision 1000000000 --mark-compacted";
-
-/**
- * Reads a backup. Unless `bump` is 0, adds it to the revision, and compacts all revisions before that (B2). Rejects as
- * readBackupFile, and with RaftKvError "invalidArgument" if the revision gets too high.
- */
-export async function readBumpedBackup(
-  fs: FileSystem,
-  path: string,
-  bump: number,
-  progress?: ImportProgress,
-): Promise<Backup> {
-  const backup = await readBackupFile(fs, path, progress);
-  if (bump === 0) return backup;
-  const { store } = backup.state;
-  const revision = store.revision + bump;
-  if (revision > MAX_BUMPED_REVISION) {
-    await backup[Symbol.asyncDispose]();
-    const why = `the backup has revision ${store.revision}, and the sum must be at most ${MAX_BUMPED_REVISION}`;
-    throw new RaftKvError("invalidArgument", `--bump-revision ${bump} is too large: ${why}`);
-  }
-  store.restoreRevisions(revision, revision);
-  return backup;
-}
 
 /** Returns what each server of a restored cluster starts with. The old cluster's member attributes and alarms are left out. */
 export function restoredBeginning(
