@@ -5,7 +5,7 @@ import { memberOf, type ConfigurationChange } from "../engine/raft/configuration
 import type { ServerId } from "../engine/raft/entry.ts";
 
 interface ChangeContext {
-  readonly node: Pick<Node, "status" | "put" | "changeConfiguration">;
+  readonly node: Pick<Node, "status" | "execute" | "changeConfiguration">;
   readonly clock: Clock;
 }
 
@@ -33,7 +33,7 @@ export async function commitChange(
 function reserveId({ node }: ChangeContext, id: ServerId): void {
   if (memberOf(node.status().configuration, id) === null) return;
   const change = { kind: "member", id, attributes: {} } as const;
-  void node.put({ kind: "clusterInfo", change, request: null, routed: null });
+  void node.execute({ kind: "clusterInfo", change, request: null, routed: null });
 }
 
 async function tryChange(

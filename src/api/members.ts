@@ -110,7 +110,7 @@ export class Members {
       const peerUrls = this.withoutRecordedUrls().find((each) => each.id === id)?.peerUrls;
       const attributes = peerUrls === undefined ? description : { ...description, peerUrls };
       const change: InfoChange = { kind: "member", id, attributes };
-      await this.#node.put({ kind: "clusterInfo", change, request: null, routed: null });
+      await this.#node.execute({ kind: "clusterInfo", change, request: null, routed: null });
     } else if (this.#awaitsVote(member)) {
       await this.#node.changeConfiguration({ kind: "promote", id });
     }

@@ -15,11 +15,11 @@ import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
 import { readBackupFile } from "./backup-file.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { convertEntry } from "../engine/storage/legacy/format1-entry.ts";
-import { format1FilesInUse, isFormat1Segment } from "../engine/storage/legacy/format1-names.ts";
-import { isUnfinished, scanFormat1Segment } from "../engine/storage/legacy/format1-log-file.ts";
+import { format1FilesInUse, isFormat1LogFile } from "../engine/storage/legacy/format1-names.ts";
+import { isUnfinished, scanFormat1LogFile } from "../engine/storage/legacy/format1-log-file.ts";
 import { readFormat1Server } from "../engine/storage/legacy/format1-server.ts";
 import { decodeFormat1State } from "../engine/storage/legacy/format1-state.ts";
-import { readSegment, scanSegment } from "../engine/storage/log/log-file.ts";
+import { readLogFile, scanLogFile } from "../engine/storage/log/log-file.ts";
 import { serverFiles, valueFileName } from "../engine/storage/server-files.ts";
 import { readNamed, readServer } from "../engine/storage/recovery/server-recovery.ts";
 import { decodeStateFile, type ServerState } from "../engine/storage/state-file.ts";
@@ -125,9 +125,9 @@ export async function inspectLog(fs: FileSystem, path: string): Promise<LogInspe
     const bytes = await readNamed(fs, path);
     const add = (entry: Entry): number => entries.push(inspectEntry(entry));
     // One file does not tell which writes were repeats, so all are shown.
-    if (isFormat1Segment(basename(path)))
-      scanFormat1Segment(path, bytes, (entry) => add(convertEntry(entry, { admit: () => true })));
-    else scanSegment(path, bytes, add);
+    if (isFormat1LogFile(basename(path)))
+      scanFormat1LogFile(path, bytes, (entry) => add(convertEntry(entry, { admit: () => true })));
+    else scanLogFile(path, bytes, add);
     return { entries, damage: null };
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
@@ -183,8 +183,8 @@ async function inspectFiles(
     const path = `${directory}/${name}`;
     logs.push(
       await inspectFile(path, async () => {
-        if (isFormat1Segment(name)) return inspectFormat1Segment(path, await readNamed(fs, path));
-        const { header, entries } = readSegment(path, await readNamed(fs, path), identity);
+        if (isFormat1LogFile(name)) return inspectFormat1LogFile(path, await readNamed(fs, path));
+        const { header, entries } = readLogFile(path, await readNamed(fs, path), identity);
         const { firstIndex } = header;
         return { kind: "log", firstIndex, lastIndex: firstIndex + entries.length - 1 };
       }),
@@ -272,10 +272,10 @@ export async function inspectSegments(
   return files;
 }
 
-function inspectFormat1Segment(path: string, bytes: Buffer): FileContent {
+function inspectFormat1LogFile(path: string, bytes: Buffer): FileContent {
   // Whether a crash can have left it so is for predictStart to say.
   if (isUnfinished(bytes)) return { kind: "log", firstIndex: 1, lastIndex: 0 };
-  const { header, last } = scanFormat1Segment(path, bytes, () => {});
+  const { header, last } = scanFormat1LogFile(path, bytes, () => {});
   return { kind: "log", firstIndex: header.firstIndex, lastIndex: last.index };
 }
 

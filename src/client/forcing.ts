@@ -12,7 +12,7 @@ import type { Logger } from "../base/observability/logger.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
 import { makeDirectoryDurably } from "../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { forceServerStore, type FormerCluster } from "../engine/storage/recovery/forced-cluster.ts";
+import { forceServerStorage, type FormerCluster } from "../engine/storage/recovery/forced-cluster.ts";
 import { probe } from "../net/probe.ts";
 import type { Addresses } from "./addresses.ts";
 
@@ -91,7 +91,7 @@ export async function forceNewCluster(
     );
   };
   const clusterId = randomUUID();
-  const forced = await forceServerStore(fs, stateDirectory, id, { clusterId, bump, check });
+  const forced = await forceServerStorage(fs, stateDirectory, id, { clusterId, bump, check });
   const { former, last, keys, revision, endedAlarms } = forced;
   log.warn(LOST_WRITES, {
     survivor: id,

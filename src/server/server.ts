@@ -25,7 +25,7 @@ import { CorruptStateError, markCorrupt } from "../engine/storage/recovery/corru
 import { planStandIn } from "../etcd-files/member-directory.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { serverFiles } from "../engine/storage/server-files.ts";
-import { openServerStore } from "../engine/storage/server-storage.ts";
+import { openServerStorage } from "../engine/storage/server-storage.ts";
 import type { Recovered } from "../engine/storage/storage.ts";
 import { latestUsers, savedUsers, saveUsers } from "../engine/storage/users-file.ts";
 import { callerRights } from "../auth/caller-rights.ts";
@@ -106,7 +106,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   else if (creation !== null) await createServer(newServer, creation, options.stop);
   if (options.hasStandIn && creation !== null) await planStandIn(fs, stateDirectory);
   const diskSpace = new DiskSpace(systemClock);
-  const { store, recovered } = await openServerStore(fs, stateDirectory, id, {
+  const { storage, recovered } = await openServerStorage(fs, stateDirectory, id, {
     whenFull: (error) => diskSpace.whenFull(error),
   });
   if (options.forced === null) await new ForceMark(fs, stateDirectory, id).clear();
@@ -167,7 +167,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
         metrics.peers.trafficOf,
       ),
     ),
-    store,
+    storage,
     diskSpace,
     recovered,
     machine,

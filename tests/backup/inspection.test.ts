@@ -2,14 +2,14 @@ import { expect, test } from "bun:test";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
 import { inspectServer, isSound, type ServerInspection } from "../../src/backup/inspection.ts";
-import { segmentName, listServers } from "../../src/engine/storage/server-files.ts";
+import { logFileName, listServers } from "../../src/engine/storage/server-files.ts";
 import { writeInspectedServer } from "../engine/storage/recovery/inspected-server.ts";
 import { contents, IDENTITY } from "../engine/storage/sample-log.ts";
 
 const DIR = "raft_state";
 const STATE = `${DIR}/server_1.json`;
 const SNAPSHOT = `${DIR}/server_1/snapshot-5.jsonl`;
-const FIRST = `${DIR}/server_1/${segmentName(6)}`;
+const FIRST = `${DIR}/server_1/${logFileName(6)}`;
 
 async function server(): Promise<FileSystem> {
   const fs = new MemoryDisk().mount();

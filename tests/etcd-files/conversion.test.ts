@@ -15,7 +15,7 @@ import { openEtcdDirectory } from "../../src/etcd-files/data-directory.ts";
 import { fieldOf } from "../../src/etcd-files/items.ts";
 import { changeOf } from "../../src/etcd-files/logged-change.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
-import { createServerStore, openServerStore } from "../../src/engine/storage/server-storage.ts";
+import { createServerStorage, openServerStorage } from "../../src/engine/storage/server-storage.ts";
 import { bytesOf, etcdDisk, VERSIONS } from "./recorded.ts";
 
 const LOG = "wal/0000000000000000-0000000000000000.wal";
@@ -36,7 +36,7 @@ async function convert(
   const cluster = convertedCluster(etcd, convertedMembers(etcd, false), await etcd.readState(() => {}));
   await meanwhile();
   await replaceEtcdFiles(fs, etcd, () =>
-    createServerStore(fs, path, cluster.identity, convertedBeginning(cluster, cluster.state.auth)),
+    createServerStorage(fs, path, cluster.identity, convertedBeginning(cluster, cluster.state.auth)),
   );
 }
 
@@ -50,9 +50,9 @@ async function expectServer(fs: FileSystem): Promise<void> {
   ]);
   expect(`${await bytesOf(fs, "/b/member")}`).toContain("etcdctl snapshot save");
   expect(await needsConversion(fs, "/b")).toBe(false);
-  const { store, recovered } = await openServerStore(fs, "/b", 1);
+  const { storage, recovered } = await openServerStorage(fs, "/b", 1);
   expect(recovered.snapshot?.state.store.get("old")).toMatchObject({ value: "4", modRevision: 14 });
-  await store.close();
+  await storage.close();
 }
 
 function etcdFilesIn(fs: FileSystem, directory: string): Promise<readonly Buffer[]> {
@@ -251,7 +251,7 @@ describe("a conversion", async () => {
       const disk = small.durableCopy();
       const fs = disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null));
       const create = (): Promise<void> =>
-        createServerStore(fs, "/b", { clusterId: "c", serverId: 1, members: [] });
+        createServerStorage(fs, "/b", { clusterId: "c", serverId: 1, members: [] });
       await expect(replaceEtcdFiles(fs, etcd, create)).rejects.toThrow();
       isDone = fs.operations <= step;
       disk.crash(() => true);

@@ -23,7 +23,7 @@ import { BoltReader } from "../../src/etcd-files/bbolt/reader.ts";
 import { BUCKETS, CLUSTER_KEYS, META_KEYS } from "../../src/etcd-files/schema.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
 import { restoredBeginning } from "../../src/engine/storage/recovery/restored-state.ts";
-import { createServerStore, openServerStore } from "../../src/engine/storage/server-storage.ts";
+import { createServerStorage, openServerStorage } from "../../src/engine/storage/server-storage.ts";
 import type { KvState } from "../../src/engine/kv/state/kv-state.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import { bytesOf, etcdDisk, VERSIONS } from "./recorded.ts";
@@ -35,10 +35,10 @@ const IDENTITY = { clusterId: "new", serverId: 0, members: initialConfiguration(
 async function restored(fs: FileSystem, path: string, bump = 0, directory = "/state"): Promise<KvState> {
   {
     await using backup = await readBumpedBackup(fs, path, bump);
-    await createServerStore(fs, directory, IDENTITY, restoredBeginning(backup, IDENTITY));
+    await createServerStorage(fs, directory, IDENTITY, restoredBeginning(backup, IDENTITY));
   }
-  const { store, recovered } = await openServerStore(fs, directory, 0);
-  await store.close(true);
+  const { storage, recovered } = await openServerStorage(fs, directory, 0);
+  await storage.close(true);
   if (recovered.snapshot === null) throw new Error("no snapshot");
   return recovered.snapshot.state;
 }

@@ -4,7 +4,7 @@ import { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
 import { needsConversion } from "../../src/etcd-files/conversion-files.ts";
 import { followStandIn, planStandIn, writeStandIn } from "../../src/etcd-files/member-directory.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
-import { createServerStore, openServerStore } from "../../src/engine/storage/server-storage.ts";
+import { createServerStorage, openServerStorage } from "../../src/engine/storage/server-storage.ts";
 import { StandIn } from "../../src/server/stand-in.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import { etcdDisk } from "./recorded.ts";
@@ -12,7 +12,7 @@ import { etcdDisk } from "./recorded.ts";
 const NO_MOVES = { setAside: null, broughtBack: null };
 
 function create(fs: FileSystem, clusterId: string): Promise<void> {
-  return createServerStore(fs, "/d", { clusterId, serverId: 0, members: [] });
+  return createServerStorage(fs, "/d", { clusterId, serverId: 0, members: [] });
 }
 
 async function createWithStandIn(fs: FileSystem, id: string): Promise<FileSystem> {
@@ -23,8 +23,8 @@ async function createWithStandIn(fs: FileSystem, id: string): Promise<FileSystem
 }
 
 async function clusterIn(fs: FileSystem, directory: string): Promise<string> {
-  const { store, recovered } = await openServerStore(fs, directory, 0);
-  await store.close();
+  const { storage, recovered } = await openServerStorage(fs, directory, 0);
+  await storage.close();
   return recovered.identity.clusterId;
 }
 
@@ -53,9 +53,9 @@ test("the files stay while member/ does, and are set aside when it is emptied", 
   const fs = await createWithStandIn(new MemoryDisk().mount(), "a");
   expect([await followStandIn(fs, "/d", "x"), await needsConversion(fs, "/d")]).toEqual([NO_MOVES, false]);
   await fs.removeFile("/d/member/snap/db");
-  const { store } = await openServerStore(fs, "/d", 0);
+  const { storage } = await openServerStorage(fs, "/d", 0);
   await expect(followStandIn(fs, "/d", "x")).rejects.toThrow("another process has locked it");
-  await store.close();
+  await storage.close();
   await followStandIn(fs, "/d", "x");
   expect(await fs.listDirectory("/d")).toEqual(["member", "raftkv-set-aside-a"]);
   expect(await needsConversion(fs, "/d")).toBe(false);

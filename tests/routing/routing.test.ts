@@ -182,7 +182,7 @@ test("a leader of 08cada9 gets the client's request with the ids, and its refusa
   const passOn: Writer["passOn"] = (id, routed) =>
     cluster
       .node(id)
-      .put({ ...put("k"), routed })
+      .execute({ ...put("k"), routed })
       .then(() => "committed");
   expect((await cluster.finish(write(1, put("k"), { passOn }))).kind).toBe("done");
   const error = new GrpcError(7, "denied");

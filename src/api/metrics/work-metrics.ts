@@ -14,7 +14,7 @@ import type { Command } from "../../engine/kv/commands/command.ts";
 import type { CommandResult } from "../../engine/kv/state-machine.ts";
 import type { NodeMeter } from "../../engine/node/node-parts.ts";
 import type { FileMeter } from "../../engine/storage/fs/os-file-system.ts";
-import { isSegment, isValueFile } from "../../engine/storage/server-files.ts";
+import { isLogFile, isValueFile } from "../../engine/storage/server-files.ts";
 
 /** As in etcd. */
 const SLOW_APPLY_MS = 100;
@@ -79,7 +79,7 @@ export class WorkMetrics implements NodeMeter {
 
   meterOf(path: string): FileMeter {
     const name = basename(path);
-    if (isSegment(name)) return this.#log;
+    if (isLogFile(name)) return this.#log;
     if (name.endsWith(".part")) return this.#receivedSnapshots;
     return isValueFile(name) ? this.#values : this.#snapshots;
   }

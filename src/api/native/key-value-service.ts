@@ -281,7 +281,7 @@ async function put(
     const error = await capacity.refusalOf(command);
     if (error !== null) return { error, code: "FAILED_PRECONDITION" };
   }
-  return putRefusal(await node.put(command)) ?? { success: true };
+  return putRefusal(await node.execute(command)) ?? { success: true };
 }
 
 /** Returns the refusal for a caller that lacks a right; null if `check` does not throw. */

@@ -27,7 +27,7 @@ import { changeRefusal, notLeader, refusedChange, transferRefusal, type Refusal 
 export interface MembershipContext {
   readonly node: Pick<
     Node,
-    "status" | "clusterVersion" | "put" | "changeConfiguration" | "transferLeadership"
+    "status" | "clusterVersion" | "execute" | "changeConfiguration" | "transferLeadership"
   >;
   readonly identity: Identity;
   readonly addresses: Addresses;

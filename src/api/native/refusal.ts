@@ -4,7 +4,7 @@ import type { CommandResult } from "../../engine/kv/state-machine.ts";
 import type { TransferOutcome } from "../../engine/node/pending-transfers.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Readiness } from "../../engine/node/linearizable-reads.ts";
-import type { ChangeOutcome, PutOutcome } from "../../engine/node/pending-proposals.ts";
+import type { ChangeOutcome, CommandOutcome } from "../../engine/node/pending-proposals.ts";
 import { MAX_MEMBERS, type ChangeRefusal } from "../../engine/raft/configuration.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { TransferRefusal } from "../../engine/raft/transfer.ts";
@@ -49,7 +49,7 @@ export function readRefusal(outcome: Readiness): Refusal | null {
 }
 
 /** Returns null if the write took effect. */
-export function putRefusal(outcome: PutOutcome): Refusal | null {
+export function putRefusal(outcome: CommandOutcome): Refusal | null {
   switch (outcome.kind) {
     case "done":
       if (outcome.result.kind !== "expired") return alarmRefusal(outcome.result);

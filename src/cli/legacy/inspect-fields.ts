@@ -8,10 +8,10 @@ import { COMMIT_HINT, STOP_MARK } from "../../engine/storage/log/commit-files.ts
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import type { FileInspection, ServerInspection } from "../../backup/inspection.ts";
 import { convertEntry } from "../../engine/storage/legacy/format1-entry.ts";
-import { FORMAT_1_RESERVE, isFormat1Segment } from "../../engine/storage/legacy/format1-names.ts";
-import { scanFormat1Segment, type Format1Segment } from "../../engine/storage/legacy/format1-log-file.ts";
+import { FORMAT_1_RESERVE, isFormat1LogFile } from "../../engine/storage/legacy/format1-names.ts";
+import { scanFormat1LogFile, type Format1LogFile } from "../../engine/storage/legacy/format1-log-file.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
-import { readSegment, type LogOwner } from "../../engine/storage/log/log-file.ts";
+import { readLogFile, type LogOwner } from "../../engine/storage/log/log-file.ts";
 import { isServerData, isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
 import { readNamed } from "../../engine/storage/recovery/server-recovery.ts";
 import { readSnapshotFile } from "../../engine/storage/snapshot/snapshot-file.ts";
@@ -59,7 +59,7 @@ async function oldFile(fs: FileSystem, file: FileInspection, owner: LogOwner | n
     return { ...common, kind: "state", state: content?.kind === "state" ? oldState(content.state) : null };
   }
   if (name.startsWith("log-") && content?.kind !== "snapshot") {
-    const details = content && owner && (await segmentFields(fs, path, owner).catch(asNull));
+    const details = content && owner && (await logFileFields(fs, path, owner).catch(asNull));
     return { ...common, kind: "segment", ...details };
   }
   if (isValueFile(name)) return common;
@@ -82,11 +82,11 @@ function oldState(state: ServerState): object {
   return { logReaches: null, installing: null, ...state, hardState: { ...state.hardState, abstainsThrough } };
 }
 
-async function segmentFields(fs: FileSystem, path: string, owner: LogOwner): Promise<object> {
+async function logFileFields(fs: FileSystem, path: string, owner: LogOwner): Promise<object> {
   const bytes = await readNamed(fs, path);
-  const { header, entries, tornBytes, isSealed } = isFormat1Segment(basename(path))
-    ? readFormat1Segment(path, bytes)
-    : { ...readSegment(path, bytes, owner), isSealed: false };
+  const { header, entries, tornBytes, isSealed } = isFormat1LogFile(basename(path))
+    ? readFormat1LogFile(path, bytes)
+    : { ...readLogFile(path, bytes, owner), isSealed: false };
   const { firstIndex, previousTerm } = header;
   const payload = entries.findLast((entry) => entry.payload.kind === "configuration")?.payload;
   return {
@@ -99,12 +99,12 @@ async function segmentFields(fs: FileSystem, path: string, owner: LogOwner): Pro
   };
 }
 
-function readFormat1Segment(path: string, bytes: Buffer): Format1Segment & { entries: readonly Entry[] } {
+function readFormat1LogFile(path: string, bytes: Buffer): Format1LogFile & { entries: readonly Entry[] } {
   const entries: Entry[] = [];
-  const segment = scanFormat1Segment(path, bytes, (entry) => {
+  const logFile = scanFormat1LogFile(path, bytes, (entry) => {
     entries.push(convertEntry(entry, { admit: () => true }));
   });
-  return { ...segment, entries };
+  return { ...logFile, entries };
 }
 
 /** A running server may have deleted the file meanwhile. Damage is reported by today's fields. */

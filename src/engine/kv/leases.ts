@@ -17,7 +17,7 @@ export interface Lease {
 }
 
 /** What a leader has saved of the time of a lease. */
-export type LeaseCheckpoint = Pick<Lease, "id" | "grantIndex" | "remainingSeconds">;
+export type SavedTtl = Pick<Lease, "id" | "grantIndex" | "remainingSeconds">;
 
 interface StoredLease extends Lease {
   remainingSeconds: number | null;
@@ -73,7 +73,7 @@ export class Leases {
   }
 
   /** Only for loading a snapshot. Returns false if the lease does not exist. */
-  restore({ id, grantIndex, remainingSeconds }: LeaseCheckpoint): boolean {
+  restore({ id, grantIndex, remainingSeconds }: SavedTtl): boolean {
     const lease = this.#leases.get(id);
     if (lease === undefined) return false;
     lease.grantIndex = grantIndex;

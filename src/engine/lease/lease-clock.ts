@@ -4,7 +4,7 @@ import type { Lease } from "../kv/leases.ts";
 import type { KvStateMachine } from "../kv/state-machine.ts";
 import type { Clock, Timer } from "../node/clock.ts";
 import type { Node } from "../node/node.ts";
-import { LeaseCheckpoints } from "./saved-ttls.ts";
+import { SavedTtls } from "./saved-ttls.ts";
 import { LeaseTimes, type LeaseTime } from "./lease-times.ts";
 import { PendingRevocations } from "./pending-revocations.ts";
 
@@ -25,15 +25,15 @@ const MAX_REVOKING = 1000;
  * it until it is gone.
  *
  * Only the leader knows when leases were renewed. A new leader gives every lease its whole time again, or what the last
- * checkpoint has left it, so that a change of leaders never shortens one.
+ * saved TTL has left it, so that a change of leaders never shortens one.
  */
 export class LeaseClock {
   /** Only metrics read these. */
   readonly counts = { renewed: 0, expired: 0 };
-  readonly #node: Pick<Node, "status" | "put" | "entryAt">;
+  readonly #node: Pick<Node, "status" | "execute" | "entryAt">;
   readonly #machine: Pick<KvStateMachine, "store" | "clusterInfo" | "appliedIndex">;
   readonly #clock: Clock;
-  readonly #checkpoints: LeaseCheckpoints;
+  readonly #savedTtls: SavedTtls;
   readonly #revocations: PendingRevocations;
   /** When the last check ran, and how much of the time until then does not count. */
   #checkedMs = Infinity;
@@ -47,14 +47,14 @@ export class LeaseClock {
   #timer: Timer | null = null;
 
   constructor(
-    node: Pick<Node, "status" | "put" | "entryAt">,
+    node: Pick<Node, "status" | "execute" | "entryAt">,
     machine: Pick<KvStateMachine, "store" | "clusterInfo" | "appliedIndex">,
     clock: Clock,
   ) {
     this.#node = node;
     this.#machine = machine;
     this.#clock = clock;
-    this.#checkpoints = new LeaseCheckpoints(node);
+    this.#savedTtls = new SavedTtls(node);
     this.#revocations = new PendingRevocations(node);
   }
 
@@ -81,7 +81,7 @@ export class LeaseClock {
 
   /**
    * Gives the lease its whole time again. Returns the time in seconds; 0 if the lease does not exist or has ended. Only a
-   * server that has just confirmed its leadership may call this, and it must wait for `undoCheckpoint` before it answers.
+   * server that has just confirmed its leadership may call this, and it must wait for `undoSavedTtl` before it answers.
    */
   renew(id: LeaseId): number {
     const seconds = this.#beginAgain(id);
@@ -99,13 +99,13 @@ export class LeaseClock {
 
   /**
    * For a lease that was renewed in this turn. Resolves to whether every later leader will honour the renewal; null: that is so
-   * already, because the lease has no checkpoint.
+   * already, because the lease has no saved TTL.
    */
-  undoCheckpoint(id: LeaseId): Promise<boolean> | null {
+  undoSavedTtl(id: LeaseId): Promise<boolean> | null {
     if (this.#leadingTerm() === null) return Promise.resolve(false);
     const lease = this.#machine.store.leases.get(id);
-    const checkpoint = lease === null ? null : this.#presentTimes().of(lease).checkpoint;
-    return checkpoint === null ? null : this.#checkpoints.undo(checkpoint);
+    const saving = lease === null ? null : this.#presentTimes().of(lease).saving;
+    return saving === null ? null : this.#savedTtls.undo(saving);
   }
 
   /** Returns how many whole seconds are left of the lease. Only for a server that leads, as `renew`. */
@@ -124,7 +124,7 @@ export class LeaseClock {
       const hasMore = isLeader && this.#presentTimes().discover(STEP_LEASES);
       if (isLeader && !this.#machine.clusterInfo.isCorrupt) this.#revokeEnded(this.#presentTimes());
       const savesTimes = isLeader && this.#machine.clusterInfo.version > FIRST_VERSION;
-      const isSaving = savesTimes && this.#checkpoints.saveDue(this.#presentTimes());
+      const isSaving = savesTimes && this.#savedTtls.saveDue(this.#presentTimes());
       this.#planCheck(hasMore || isSaving ? STEP_PAUSE_MS : CHECK_MS);
     });
   }
@@ -143,7 +143,7 @@ export class LeaseClock {
       }
       this.#revoking += 1;
       void this.#node
-        .put({ kind: "revokeLease", lease: time.lease.id, request: null, routed: null })
+        .execute({ kind: "revokeLease", lease: time.lease.id, request: null, routed: null })
         .then(
           (outcome) =>
             (this.counts.expired += Number(outcome.kind === "done" && outcome.result.kind === "applied")),
@@ -165,7 +165,7 @@ export class LeaseClock {
     return this.#presentTimes().of(lease).endsAtMs - this.#nowMs();
   }
 
-  /** null also until this leader has applied its no-op: it may know a checkpoint, but not the entry that has undone it. */
+  /** null also until this leader has applied its no-op: it may know a saved TTL, but not the entry that has undone it. */
   #leadingTerm(): number | null {
     const { role, noopIndex, currentTerm } = this.#node.status();
     return role === "leader" && this.#machine.appliedIndex >= (noopIndex ?? 0) ? currentTerm : null;

@@ -1,17 +1,17 @@
-import type { Lease, LeaseCheckpoint, LeaseListener, Leases } from "../kv/leases.ts";
+import type { Lease, SavedTtl, LeaseListener, Leases } from "../kv/leases.ts";
 import type { Clock } from "../node/clock.ts";
 import { Deadlines, type Deadline } from "./deadlines.ts";
 
 export interface LeaseTime extends Deadline {
   readonly lease: Lease;
   /** When its remaining time is saved next; null for a short lease. */
-  readonly checkpoint: CheckpointTime | null;
+  readonly saving: SavingTime | null;
 }
 
-/** What a leader knows of the checkpoints of a long lease. */
-export interface CheckpointTime extends Deadline {
+/** What a leader knows of the saved TTLs of a long lease. */
+export interface SavingTime extends Deadline {
   readonly lease: Lease;
-  /** Counts the checkpoints that may have reached the log, and how many of them a committed reset has followed. */
+  /** Counts the saved TTLs that may have reached the log, and how many of them a committed reset has followed. */
   proposed: number;
   undone: number;
 }
@@ -23,7 +23,7 @@ const LONG_SECONDS = 120;
 const MIN_SAVED_SECONDS = 5;
 
 /** A lease that is not renewed is saved 30 times, but not more often than every 10 s, and at least every 5 minutes. */
-function checkpointIntervalMs({ ttlSeconds }: Lease): number {
+function savingIntervalMs({ ttlSeconds }: Lease): number {
   return 1000 * Math.min(300, Math.max(10, ttlSeconds / 30));
 }
 
@@ -37,7 +37,7 @@ export class LeaseTimes implements LeaseListener {
   /** A lease that is granted again with the same id is another object. */
   readonly #times = Array.from({ length: Number(MAPS) }, () => new Map<Lease, LeaseTime>());
   readonly #deadlines = new Deadlines<LeaseTime>();
-  readonly #checkpoints = new Deadlines<CheckpointTime>();
+  readonly #savedTtls = new Deadlines<SavingTime>();
   readonly #unseen: Iterator<Lease>;
 
   constructor(leases: Leases, clock: Pick<Clock, "nowMs">) {
@@ -66,8 +66,8 @@ export class LeaseTimes implements LeaseListener {
     if (time === undefined) {
       const proposed = Number(lease.remainingSeconds !== null);
       const isLong = proposed > 0 || lease.ttlSeconds >= LONG_SECONDS;
-      const checkpoint = isLong ? { lease, endsAtMs: 0, position: -1, proposed, undone: 0 } : null;
-      time = { lease, endsAtMs: 0, position: -1, checkpoint };
+      const saving = isLong ? { lease, endsAtMs: 0, position: -1, proposed, undone: 0 } : null;
+      time = { lease, endsAtMs: 0, position: -1, saving };
       this.#mapOf(lease).set(lease, time);
       this.begin(time, lease.remainingSeconds ?? lease.ttlSeconds);
     }
@@ -78,15 +78,15 @@ export class LeaseTimes implements LeaseListener {
   begin(time: LeaseTime, seconds: number): void {
     time.endsAtMs = this.#clock.nowMs() + 1000 * seconds;
     this.#deadlines.set(time);
-    if (time.checkpoint !== null) this.#plan(time.checkpoint);
+    if (time.saving !== null) this.#plan(time.saving);
   }
 
-  /** Returns up to `count` checkpoints that are due. They must be proposed in this turn, or never. */
-  takeCheckpoints(count: number): readonly LeaseCheckpoint[] {
+  /** Returns up to `count` saved TTLs that are due. They must be proposed in this turn, or never. */
+  takeDueTtls(count: number): readonly SavedTtl[] {
     const nowMs = this.#clock.nowMs();
-    const due: LeaseCheckpoint[] = [];
+    const due: SavedTtl[] = [];
     while (due.length < count) {
-      const next = this.#checkpoints.earliest;
+      const next = this.#savedTtls.earliest;
       if (next === null || next.endsAtMs > nowMs) break;
       const { id, grantIndex } = next.lease;
       const remainingSeconds = Math.max(
@@ -100,9 +100,9 @@ export class LeaseTimes implements LeaseListener {
     return due;
   }
 
-  #plan(checkpoint: CheckpointTime): void {
-    checkpoint.endsAtMs = this.#clock.nowMs() + checkpointIntervalMs(checkpoint.lease);
-    this.#checkpoints.set(checkpoint);
+  #plan(saving: SavingTime): void {
+    saving.endsAtMs = this.#clock.nowMs() + savingIntervalMs(saving.lease);
+    this.#savedTtls.set(saving);
   }
 
   /** Returns a lease whose time is over; null if there is none. It is not returned again before `putBack`. */
@@ -126,7 +126,7 @@ export class LeaseTimes implements LeaseListener {
     const time = this.#mapOf(lease).get(lease);
     if (time === undefined) return;
     this.#deadlines.delete(time);
-    if (time.checkpoint !== null) this.#checkpoints.delete(time.checkpoint);
+    if (time.saving !== null) this.#savedTtls.delete(time.saving);
     this.#mapOf(lease).delete(lease);
   }
 

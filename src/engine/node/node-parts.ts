@@ -2,7 +2,7 @@ import type { Command, RoutedCall } from "../kv/commands/command.ts";
 import type { CommandResult, KvStateMachine } from "../kv/state-machine.ts";
 import type { RaftOptions } from "../raft/options.ts";
 import type { Raft } from "../raft/raft.ts";
-import type { Recovered, Store } from "../storage/storage.ts";
+import type { Recovered, Storage } from "../storage/storage.ts";
 import type { Clock } from "./clock.ts";
 import type { DiskSpace } from "./upkeep/disk-space.ts";
 import type { NodeEvent } from "./node-event.ts";
@@ -80,12 +80,12 @@ export interface NodeParts {
   readonly supportedVersion?: () => number;
   readonly clock: Clock;
   readonly transport: Transport;
-  readonly store: Store;
-  /** Its `whenFull` is the one that the store was opened with. */
+  readonly storage: Storage;
+  /** Its `whenFull` is the one that the storage was opened with. */
   readonly diskSpace: DiskSpace;
   /** Empty: the node restores the recovered snapshot. */
   readonly machine: KvStateMachine;
-  /** What the store was opened with. */
+  /** What the storage was opened with. */
   readonly recovered: Recovered;
   readonly onEvent: (event: NodeEvent) => void;
   readonly meter?: NodeMeter;

@@ -35,7 +35,7 @@ import {
   PendingProposals,
   type ChangeOutcome,
   type ProposalRefusal,
-  type PutOutcome,
+  type CommandOutcome,
 } from "./pending-proposals.ts";
 import { PendingRpcs } from "./pending-rpcs.ts";
 import { PendingTransfers, type TransferOutcome } from "./pending-transfers.ts";
@@ -68,7 +68,7 @@ export class Node {
   readonly #leaderWatch: LeaderWatch;
   readonly #persister: Persister;
   readonly #diskStall: DiskStall;
-  readonly #puts: PendingProposals<CommandResult>;
+  readonly #writes: PendingProposals<CommandResult>;
   readonly #changes = new PendingProposals<null>(Infinity, Infinity);
   readonly #reads: LinearizableReads;
   readonly #resumption: Resumption;
@@ -93,13 +93,13 @@ export class Node {
   #configuration: Configuration | null = null;
 
   constructor({ recovered, onFailure, ...parts }: NodeParts) {
-    const { limits, clock, tickMs, store, machine, diskSpace } = parts;
+    const { limits, clock, tickMs, storage, machine, diskSpace } = parts;
     this.#raft = recoveredRaft(parts.raftOptions, recovered);
     if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
     this.#onFailure = onFailure;
     const wake = (): void => this.wake();
     this.#context = { ...parts, raft: this.#raft, wake, fail: (error) => this.#fail(error) };
-    this.#puts = new PendingProposals(limits.maxPendingProposals, limits.maxPendingBytes);
+    this.#writes = new PendingProposals(limits.maxPendingProposals, limits.maxPendingBytes);
     this.#reads = new LinearizableReads({
       ...this.#context,
       // A read would see leases that have lost a part of their keys.
@@ -119,14 +119,14 @@ export class Node {
       tickMs,
       () => {
         this.#diskStall.tick(this.#persister.isBusy && !diskSpace.isFull);
-        this.#puts.tick(COMMIT_TIMEOUT_MS / tickMs);
+        this.#writes.tick(COMMIT_TIMEOUT_MS / tickMs);
         if (this.#raft.tick()) this.wake();
         this.#leaderWatch.tick();
       },
       () => this.#input((raft) => raft.stalled()),
     );
     this.#persister = new Persister(
-      store,
+      storage,
       (sequence) => this.#persisted(sequence),
       (error) => this.#fail(error),
     );
@@ -137,10 +137,12 @@ export class Node {
     this.#snapshotTaker = new SnapshotTaker(this.#context);
     this.#applier = new Applier(this.#context, (entry, applied) => this.#applied(entry, applied));
     this.#upkeep = new StoreUpkeep(this.#context);
-    this.#historyLimit = new HistoryLimit(this.#context, (command) => this.put(command));
+    this.#historyLimit = new HistoryLimit(this.#context, (command) => this.execute(command));
     this.#hasher = new StateHasher(this.#context);
-    this.#corruptionCheck = new CorruptionCheck(this.#context, this.#hasher, (command) => this.put(command));
-    this.#versionCheck = new VersionCheck(this.#context, (command) => this.put(command));
+    this.#corruptionCheck = new CorruptionCheck(this.#context, this.#hasher, (command) =>
+      this.execute(command),
+    );
+    this.#versionCheck = new VersionCheck(this.#context, (command) => this.execute(command));
     diskSpace.watch((isFull, why) => this.#diskChanged(isFull, why));
   }
 
@@ -164,8 +166,8 @@ export class Node {
 
   /**
    * A leader first transfers its leadership, for up to half a second. Then the pending writes are finished, unless they
-   * wait for disk space, and the store is closed. Callers whose entries are not applied by then get the outcome "unknown".
-   * `keepsValues`: see `Store.close`. `drain` is awaited after the transfer, while the node still runs.
+   * wait for disk space, and the storage is closed. Callers whose entries are not applied by then get the outcome "unknown".
+   * `keepsValues`: see `Storage.close`. `drain` is awaited after the transfer, while the node still runs.
    */
   stop(keepsValues = false, drain?: (transfer: TransferOutcome) => Promise<void>): Promise<void> {
     this.#stopped ??= this.#stop(keepsValues, drain);
@@ -201,7 +203,7 @@ export class Node {
 
   get stall(): Stall | null {
     if (this.#raft.status().diskStalled) return "disk";
-    return this.#puts.hasOverdue ? "commit" : null;
+    return this.#writes.hasOverdue ? "commit" : null;
   }
 
   get keyCount(): number {
@@ -210,7 +212,7 @@ export class Node {
 
   /** Writes of clients: how many wait to be committed, and how many have ended with an unknown outcome. */
   get proposals(): { readonly pending: number; readonly failed: number } {
-    return { pending: this.#puts.count, failed: this.#puts.unknownCount };
+    return { pending: this.#writes.count, failed: this.#writes.unknownCount };
   }
 
   /**
@@ -231,7 +233,7 @@ export class Node {
   }
 
   /** Resolves when the command is applied on this server, or when its outcome cannot be known any more. */
-  put(command: Command): Promise<PutOutcome> {
+  execute(command: Command): Promise<CommandOutcome> {
     const bytes = encodeCommand(withResultLimit(command, this.clusterVersion));
     return new Promise((settle) => {
       const proposed = this.propose(bytes, command.kind === "auth", settle);
@@ -243,15 +245,15 @@ export class Node {
   propose(
     command: Buffer,
     changesRights: boolean,
-    settle: (outcome: Exclude<PutOutcome, ProposalRefusal>) => void,
+    settle: (outcome: Exclude<CommandOutcome, ProposalRefusal>) => void,
   ): ProposeResult | ProposalRefusal {
     if (this.#state !== "running") return { kind: "stopping" };
-    if (!this.#puts.hasCapacityFor(command.length)) return { kind: "overloaded" };
+    if (!this.#writes.hasCapacityFor(command.length)) return { kind: "overloaded" };
     const proposed = this.#raft.propose({ kind: "command", command });
     if (proposed.kind !== "accepted") return proposed;
     const { index, term } = proposed;
     if (changesRights) this.#rightsChange = proposed;
-    this.#puts.add({ index, term, bytes: command.length, settle });
+    this.#writes.add({ index, term, bytes: command.length, settle });
     this.wake();
     return proposed;
   }
@@ -325,7 +327,7 @@ export class Node {
 
   /** Opens the snapshot in use; null if there is none. Close it before the node stops. */
   openSnapshot(): Promise<SnapshotSource | null> {
-    return this.#context.store.openSnapshot();
+    return this.#context.storage.openSnapshot();
   }
 
   #input(feed: (raft: Raft) => void): void {
@@ -415,7 +417,7 @@ export class Node {
     } else {
       const { command, result } = applied;
       if (command.routed !== null) for (const each of this.#observers) each.applied?.(command.routed, result);
-      this.#puts.applied(index, term, result);
+      this.#writes.applied(index, term, result);
       if (command.kind === "clusterInfo" && this.#versionCheck.stopsAt(this.clusterVersion)) return false;
     }
     this.#snapshotTaker.applied(payload.kind === "command" ? payload.command.length : 0);
@@ -425,7 +427,7 @@ export class Node {
 
   /** Callers wait only while this server leads in the term in which it accepted their entries (C5). */
   get #mustGiveUp(): boolean {
-    return this.#puts.count + this.#changes.count > 0 && this.#raft.status().role !== "leader";
+    return this.#writes.count + this.#changes.count > 0 && this.#raft.status().role !== "leader";
   }
 
   #persisted(sequence: number): void {
@@ -471,7 +473,7 @@ export class Node {
   }
 
   #giveUp(why: string): void {
-    this.#puts.giveUp(why);
+    this.#writes.giveUp(why);
     this.#changes.giveUp(why);
   }
 
@@ -485,7 +487,7 @@ export class Node {
     if (this.#state === "running") this.#halt("stopping", "the server is stopping");
     await Promise.all([this.#persister.idle(), this.#stopSnapshots()]);
     if (this.#state === "stopping") await this.#resumption.saveStop().catch(this.#context.fail);
-    await this.#context.store.close(keepsValues);
+    await this.#context.storage.close(keepsValues);
   }
 
   async #stopSnapshots(): Promise<void> {

@@ -5,7 +5,7 @@ import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type { ProposeResult } from "../raft/raft.ts";
 
 /** The outcome of a write. In all cases but "done" and "unknown", nothing was written. */
-export type PutOutcome =
+export type CommandOutcome =
   /** Committed, and applied on this server: now, or when the same request was made before. */
   { readonly kind: "done"; readonly result: CommandResult } | ProposalRefusal | Unknown;
 

@@ -1,16 +1,16 @@
 import type { Batch, LogWrite } from "../raft/batch.ts";
 import type { Entry } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
-import type { Store } from "../storage/storage.ts";
+import type { Storage } from "../storage/storage.ts";
 
 type Group = NonNullable<Batch["persist"]>;
 
 /**
- * Writes the core's groups to the store in order, with one store call at a time. Groups that come while the disk is busy
+ * Writes the core's groups to the storage in order, with one storage call at a time. Groups that come while the disk is busy
  * go into the next call together, so that one fsync serves all of them (group commit).
  */
 export class Persister {
-  readonly #store: Store;
+  readonly #storage: Storage;
   readonly #onPersisted: (sequence: number) => void;
   readonly #onFailure: (error: unknown) => void;
   readonly #waiting: Group[] = [];
@@ -21,8 +21,12 @@ export class Persister {
    * `onPersisted` receives the sequence number of the last group that is durable. After `onFailure` nothing more is
    * written.
    */
-  constructor(store: Store, onPersisted: (sequence: number) => void, onFailure: (error: unknown) => void) {
-    this.#store = store;
+  constructor(
+    storage: Storage,
+    onPersisted: (sequence: number) => void,
+    onFailure: (error: unknown) => void,
+  ) {
+    this.#storage = storage;
     this.#onPersisted = onPersisted;
     this.#onFailure = onFailure;
   }
@@ -45,7 +49,7 @@ export class Persister {
   async #run(): Promise<void> {
     while (this.#waiting.length > 0 && !this.#hasFailed) {
       const groups = this.#waiting.splice(0);
-      await this.#store.persist(merge(groups)).then(
+      await this.#storage.persist(merge(groups)).then(
         () => this.#onPersisted(groups.at(-1)?.sequence ?? 0),
         (error: unknown) => {
           this.#hasFailed = true;
@@ -66,7 +70,7 @@ function merge(groups: readonly Group[]): {
   return { hardState, writes: joinAppends(groups.flatMap((group) => group.writes)) };
 }
 
-/** Joins successive appends, because each one costs the store a write. */
+/** Joins successive appends, because each one costs the storage a write. */
 function joinAppends(writes: readonly LogWrite[]): readonly LogWrite[] {
   const joined: LogWrite[] = [];
   let entries: Entry[] = [];

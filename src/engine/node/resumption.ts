@@ -114,7 +114,7 @@ export class Resumption {
   async #save(index: LogIndex, coversServed: boolean): Promise<void> {
     const term = this.#context.raft.termAt(index);
     // null: a leader's snapshot is just replacing the log.
-    if (term !== null) await this.#context.store.saveCommitted({ index, term }, coversServed);
+    if (term !== null) await this.#context.storage.saveCommitted({ index, term }, coversServed);
   }
 }
 

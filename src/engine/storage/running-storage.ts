@@ -10,7 +10,7 @@ import type { FileSystem, Lock } from "./fs/file-system.ts";
 import { raisedAtAfter, raisedTo, versionAt } from "./raised-format.ts";
 import { Scrubber } from "./values/scrubber.ts";
 import { openPart } from "./values/segment-reading.ts";
-import type { SegmentedLog } from "./log/disk-log.ts";
+import type { DiskLog } from "./log/disk-log.ts";
 import { preparedSnapshotName, receivedSnapshotName, snapshotName, valueFileName } from "./server-files.ts";
 import { IncomingSnapshotFile } from "./snapshot/incoming-snapshot.ts";
 import { snapshotInfoOf, SnapshotStream, type StreamedFile } from "./snapshot/snapshot-stream.ts";
@@ -22,7 +22,7 @@ import type {
   IncomingSnapshot,
   SnapshotSource,
   SnapshotWriter,
-  Store,
+  Storage,
 } from "./storage.ts";
 import type { ValueFiles } from "./values/value-files.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
@@ -46,13 +46,13 @@ interface Finished extends Snapshot {
   readonly release: () => Promise<void>;
 }
 
-export interface StoreParts {
+export interface StorageParts {
   readonly fs: FileSystem;
   /** The same files, for writes that wait while the disk is full (patient-file-system.ts). */
   readonly patientFs: FileSystem;
   readonly directory: string;
   readonly stateFile: StateFile;
-  readonly log: SegmentedLog;
+  readonly log: DiskLog;
   readonly commitFiles: CommitFiles;
   /** The snapshot in use. */
   readonly snapshot: SnapshotContent | null;
@@ -60,9 +60,9 @@ export interface StoreParts {
   readonly lock: Lock;
 }
 
-/** The store of a running server. The order of its writes is at the top of server-storage.ts. */
-export class RunningStore implements Store {
-  readonly #parts: Omit<StoreParts, "snapshot">;
+/** The storage of a running server. The order of its writes is at the top of server-storage.ts. */
+export class RunningStorage implements Storage {
+  readonly #parts: Omit<StorageParts, "snapshot">;
   readonly #scrubber: Scrubber;
   #snapshot: (Snapshot & { readonly name: string }) | null;
   /** The last snapshot of this server's own state that was finished. */
@@ -72,7 +72,7 @@ export class RunningStore implements Store {
   #isBusy = false;
   #writes = 0;
 
-  constructor({ snapshot, ...parts }: StoreParts) {
+  constructor({ snapshot, ...parts }: StorageParts) {
     const { snapshot: name, segments = [] } = parts.stateFile.current;
     this.#parts = parts;
     this.#scrubber = new Scrubber(parts.fs);
@@ -83,7 +83,7 @@ export class RunningStore implements Store {
     return this.#snapshot?.info ?? null;
   }
 
-  get snapshotFile(): Store["snapshotFile"] {
+  get snapshotFile(): Storage["snapshotFile"] {
     const snapshot = this.#snapshot;
     return snapshot === null ? null : { size: snapshot.file.size, hasKeys: snapshot.segments === null };
   }
@@ -93,7 +93,7 @@ export class RunningStore implements Store {
   }
 
   get keepsLog(): boolean {
-    return this.#parts.log.kept.segments.length > 0;
+    return this.#parts.log.kept.logFiles.length > 0;
   }
 
   keepLog(from: LogIndex): Promise<void> {

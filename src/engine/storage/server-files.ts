@@ -37,7 +37,7 @@ export function stateFileServer(name: string): ServerId | null {
 }
 
 /** Returns the name of the log file that begins with the entry `firstIndex`. Padded, so that `ls` lists them in order. */
-export function segmentName(firstIndex: LogIndex): string {
+export function logFileName(firstIndex: LogIndex): string {
   return `log-${String(firstIndex).padStart(16, "0")}.bin`;
 }
 
@@ -71,7 +71,7 @@ export const CORRUPT_MARK = "corrupt";
 /** Returns whether a name in the server's directory is that of a log, snapshot or value file, finished or not, or CORRUPT_MARK. */
 export function isServerData(name: string): boolean {
   return (
-    isSegment(name) ||
+    isLogFile(name) ||
     isValueFile(name) ||
     SNAPSHOT_NAME.test(name) ||
     name === CORRUPT_MARK ||
@@ -80,7 +80,7 @@ export function isServerData(name: string): boolean {
 }
 
 /** Returns whether a name in the server's directory is that of a log file. */
-export function isSegment(name: string): boolean {
+export function isLogFile(name: string): boolean {
   return SEGMENT_NAME.test(name);
 }
 

@@ -7,7 +7,7 @@
  *   <stateDir>/server_<i>/log-<first index, 16 digits>.bin      a part of the log (log-file.ts)
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl                the state after that entry (snapshot-file.ts)
  *   <stateDir>/server_<i>/snapshot-<index>-<n>.jsonl            the same state again, in fewer segments
- *   <stateDir>/server_<i>/segment-<number>.keys, .values        versions of keys (kv/store/value-segment.ts)
+ *   <stateDir>/server_<i>/segment-<number>.keys, .values        versions of keys (kv/storage/value-segment.ts)
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl.tmp            a snapshot of the server's own state, being written
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl.part           a snapshot from a leader, being received
  *   <stateDir>/server_<i>/commit-hint         with the stop mark beside it: what is known to be committed (commit-files.ts)
@@ -59,13 +59,13 @@ import { migrateFormat1 } from "./legacy/format1-migration.ts";
 import { FORMAT_1_RESERVE } from "./legacy/format1-names.ts";
 import { patientFileSystem, type WhenFull } from "./fs/patient-file-system.ts";
 import { unusable } from "./refusal.ts";
-import { RunningStore } from "./running-storage.ts";
-import { SegmentedLog, type LogOptions } from "./log/disk-log.ts";
+import { RunningStorage } from "./running-storage.ts";
+import { DiskLog, type LogOptions } from "./log/disk-log.ts";
 import { isServerData, serverFiles, snapshotName, type ServerFiles } from "./server-files.ts";
 import { readServer, requireServer } from "./recovery/server-recovery.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
 import { encodeStateFile, StateFile, type ServerState } from "./state-file.ts";
-import type { Identity, Recovered, Store } from "./storage.ts";
+import type { Identity, Recovered, Storage } from "./storage.ts";
 import { copySegments, ValueFiles, type OpenSegment } from "./values/value-files.ts";
 import { SEGMENT_PARTS } from "../kv/store/value-segment.ts";
 import { raisedTo } from "./raised-format.ts";
@@ -90,7 +90,7 @@ export interface OpenOptions extends LogOptions {
  * Creates the files of a new server. Rejects with RaftKvError "failedPrecondition" if the server has any files: erase
  * them first. After any other error, erase what was created.
  */
-export async function createServerStore(
+export async function createServerStorage(
   fs: FileSystem,
   stateDir: string,
   identity: Identity,
@@ -122,15 +122,15 @@ export async function createServerStore(
 }
 
 /**
- * Opens a server's files, and keeps their lock until the store is closed. Rejects with RaftKvError "failedPrecondition"
+ * Opens a server's files, and keeps their lock until the storage is closed. Rejects with RaftKvError "failedPrecondition"
  * or "corruption" as the table above says.
  */
-export async function openServerStore(
+export async function openServerStorage(
   fs: FileSystem,
   stateDir: string,
   serverId: ServerId,
   options: OpenOptions = {},
-): Promise<{ readonly store: Store; readonly recovered: Recovered }> {
+): Promise<{ readonly storage: Storage; readonly recovered: Recovered }> {
   const files = serverFiles(stateDir, serverId);
   await requireServer(fs, files, serverId);
   const lock = await takeLock(fs, files, serverId);
@@ -165,7 +165,7 @@ export async function openServerStore(
     await fs.syncDirectory(directory);
     const stateFile = new StateFile(patientFs, files.stateFile, state);
     const saveNames = (log: readonly string[]): Promise<void> => stateFile.save({ log });
-    const log = await SegmentedLog.open(
+    const log = await DiskLog.open(
       { fs: patientFs, readingFs: fs, directory, owner: identity, saveNames },
       found,
       options,
@@ -174,7 +174,7 @@ export async function openServerStore(
     const parts = { fs, patientFs, directory, stateFile, log, snapshot, valueFiles, lock };
     const { base, entries } = found;
     return {
-      store: new RunningStore({ ...parts, commitFiles }),
+      storage: new RunningStorage({ ...parts, commitFiles }),
       recovered: {
         identity,
         hardState,

@@ -68,7 +68,7 @@ export interface SnapshotInfo {
 }
 
 /** The files of a running server. `persist` takes one call at a time; the snapshot calls may run beside it. */
-export interface Store {
+export interface Storage {
   /**
    * Makes term and vote durable, then the changes of the log in their order. Waits while the disk is full. Rejects with
    * RaftKvError "io" when the disk fails in another way. Then the content of the disk is unknown, and the process must end

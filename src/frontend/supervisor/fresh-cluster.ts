@@ -19,7 +19,7 @@ import { RETRY_WINDOW_CAPACITY } from "../../engine/kv/log-rules.ts";
 import { RetryWindow } from "../../engine/kv/retries/retry-window.ts";
 import { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
-import { createServerStore, type Beginning } from "../../engine/storage/server-storage.ts";
+import { createServerStorage, type Beginning } from "../../engine/storage/server-storage.ts";
 import { latestUsers } from "../../engine/storage/users-file.ts";
 import type { LaunchedServer } from "./launcher.ts";
 import type { LocalServers } from "./local-servers.ts";
@@ -124,7 +124,7 @@ async function createCluster(
     await eraseServers(local.fs, local.stateDirectory);
     for (const { id } of members) {
       const identity = { clusterId, serverId: id, members, longIds: NEW_LONG_IDS };
-      await createServerStore(local.fs, local.stateDirectory, identity, beginningWith(users, members));
+      await createServerStorage(local.fs, local.stateDirectory, identity, beginningWith(users, members));
       launched.push(await local.launch(id));
     }
     const isLed = await waitUntil(deadline, async () => {

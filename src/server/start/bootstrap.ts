@@ -35,7 +35,7 @@ import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
 import { restoredBeginning, UNBUMPED_RISK } from "../../engine/storage/recovery/restored-state.ts";
 import { readBumpedBackup } from "../../backup/backup-file.ts";
 import { isServerData, serverFiles } from "../../engine/storage/server-files.ts";
-import { createServerStore, eraseServer, type Beginning } from "../../engine/storage/server-storage.ts";
+import { createServerStorage, eraseServer, type Beginning } from "../../engine/storage/server-storage.ts";
 import type { Identity, SnapshotContent } from "../../engine/storage/storage.ts";
 import { askStatus } from "../../net/probe.ts";
 import { loggedProgress } from "./import-progress.ts";
@@ -115,7 +115,7 @@ async function createOrLeaveNothing(
   const { directory, stateFile } = serverFiles(stateDirectory, id);
   const wasEmpty = !((await fs.listDirectory(directory)) ?? []).some(isServerData);
   try {
-    await createServerStore(fs, stateDirectory, identity, beginning);
+    await createServerStorage(fs, stateDirectory, identity, beginning);
   } catch (error) {
     if (wasEmpty && !fs.exists(stateFile)) await eraseServer(fs, stateDirectory, id).catch(() => {});
     throw error;

@@ -37,7 +37,7 @@ import {
   type ConvertedMembers,
 } from "../../etcd-files/converted-cluster.ts";
 import { notConverted, type EtcdDirectory } from "../../etcd-files/data-directory.ts";
-import { createServerStore } from "../../engine/storage/server-storage.ts";
+import { createServerStorage } from "../../engine/storage/server-storage.ts";
 import { askStatus } from "../../net/probe.ts";
 import { acceptsOnlyCertificates } from "../../net/tls.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
@@ -106,7 +106,7 @@ class ConvertingServer {
     return replaceEtcdFiles(server.fs, etcd, async () => {
       if (this.#isVoter()) return rejoin(server, { clusterId, members: this.#voters });
       await fetchUsers(server, clusterId, server.addresses.reached(this.#firstVoter()));
-      await createServerStore(server.fs, server.stateDirectory, identity);
+      await createServerStorage(server.fs, server.stateDirectory, identity);
     });
   }
 
@@ -148,7 +148,7 @@ class ConvertingServer {
     }
     const beginning = convertedBeginning(cluster, auth);
     return replaceEtcdFiles(fs, etcd, () =>
-      createServerStore(fs, stateDirectory, this.#identity(), beginning),
+      createServerStorage(fs, stateDirectory, this.#identity(), beginning),
     );
   }
 

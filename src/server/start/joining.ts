@@ -26,7 +26,7 @@ import { serverCredentials } from "../../auth/identity.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { ServerStatus, WireMember } from "../../net/wire/wire.ts";
 import { HOW_TO_SHARE } from "../../api/peer/peer-check.ts";
-import { createServerStore } from "../../engine/storage/server-storage.ts";
+import { createServerStorage } from "../../engine/storage/server-storage.ts";
 import { askStatus } from "../../net/probe.ts";
 import { fetchUsers } from "./first-users.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
@@ -63,7 +63,7 @@ export async function join(server: NewServer, contacts: readonly string[], stop:
     await fetchUsers(server, clusterId, address);
     const identity = { clusterId, serverId: id, members: [], ...longIdsField(status) };
     const hardState = hardStateOfJoiner(term, id, readIndex);
-    await createServerStore(fs, stateDirectory, identity, { hardState });
+    await createServerStorage(fs, stateDirectory, identity, { hardState });
   });
 }
 

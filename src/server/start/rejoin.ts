@@ -28,7 +28,7 @@ import { isSameConfiguration, memberOf, type Configuration } from "../../engine/
 import type { Member, ServerId } from "../../engine/raft/entry.ts";
 import { hardStateAfterLoss } from "../../engine/raft/hard-state.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
-import { createServerStore } from "../../engine/storage/server-storage.ts";
+import { createServerStorage } from "../../engine/storage/server-storage.ts";
 import { probe } from "../../net/probe.ts";
 import { fetchUsers } from "./first-users.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
@@ -69,7 +69,7 @@ export async function rejoin(server: NewServer, { clusterId, members }: DamagedC
     const membersFrom = Math.max(...statuses.map(({ configurationIndex }) => configurationIndex));
     const since = membersFrom === 0 ? {} : { membersFrom };
     const identity = { clusterId, serverId: id, members: configuration, ...since, ...longIdsField(latest) };
-    await createServerStore(fs, stateDirectory, identity, { hardState });
+    await createServerStorage(fs, stateDirectory, identity, { hardState });
   });
 }
 

@@ -13,7 +13,7 @@ import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import type { ServerFiles } from "../../engine/storage/server-files.ts";
-import type { IncomingSnapshot, SnapshotWriter, Store } from "../../engine/storage/storage.ts";
+import type { IncomingSnapshot, SnapshotWriter, Storage } from "../../engine/storage/storage.ts";
 import type { Environment } from "../environment.ts";
 import type { FaultCounter } from "../faults/fault-kinds.ts";
 import { PROCESS_END } from "../world/process-end.ts";
@@ -116,7 +116,7 @@ export class ObservedMachine extends KvStateMachine {
 /** The digest of every snapshot would double the cost of a run, so only one of this many gets it. */
 const SNAPSHOTS_PER_CHECK = 8;
 
-export interface StoreObserver {
+export interface StorageObserver {
   readonly id: ServerId;
   readonly checks: Checks;
   readonly node: () => ObservedNode;
@@ -128,7 +128,7 @@ export interface StoreObserver {
   readonly onPersisted: () => void;
 }
 
-export function observeStore(store: Store, observer: StoreObserver): Store {
+export function observeStorage(storage: Storage, observer: StorageObserver): Storage {
   const { id, checks, node, faults, files, durableFiles, onPersisted } = observer;
   let snapshots = 0;
   const checkCheckpoint = async (): Promise<void> => {
@@ -138,44 +138,44 @@ export function observeStore(store: Store, observer: StoreObserver): Store {
   };
   return {
     get snapshotInfo() {
-      return store.snapshotInfo;
+      return storage.snapshotInfo;
     },
     get snapshotFile() {
-      return store.snapshotFile;
+      return storage.snapshotFile;
     },
     get logBytes() {
-      return store.logBytes;
+      return storage.logBytes;
     },
     get keepsLog() {
-      return store.keepsLog;
+      return storage.keepsLog;
     },
-    keepLog: (from) => store.keepLog(from),
+    keepLog: (from) => storage.keepLog(from),
     readLog: async (from, limits) => {
-      const read = await store.readLog(from, limits);
+      const read = await storage.readLog(from, limits);
       if (read !== null) faults.count("oldEntriesSent");
       return read;
     },
-    spill: (segments) => store.spill(segments),
-    scrub: () => store.scrub(),
+    spill: (segments) => storage.spill(segments),
+    scrub: () => storage.scrub(),
     watchDamage: (listener) =>
-      store.watchDamage((error) => {
+      storage.watchDamage((error) => {
         listener(error);
         throw PROCESS_END;
       }),
     persist: async (persist) => {
       checks.persisting(id, persist, node());
-      const before = store.snapshotInfo;
-      await store.persist(persist);
-      const after = store.snapshotInfo;
+      const before = storage.snapshotInfo;
+      await storage.persist(persist);
+      const after = storage.snapshotInfo;
       if (after !== before && after?.position.index === before?.position.index)
         faults.count("checkpointRepeated");
-      if (after !== before && store.snapshotFile?.hasKeys === false) await checkCheckpoint();
+      if (after !== before && storage.snapshotFile?.hasKeys === false) await checkCheckpoint();
       checks.diskOf(id).persisted(persist);
       onPersisted();
     },
     prepareSnapshot: async (position, configuration) => {
       checks.snapshotContains(id, position, configuration);
-      const writer = await store.prepareSnapshot(position, configuration);
+      const writer = await storage.prepareSnapshot(position, configuration);
       snapshots += 1;
       if (snapshots % SNAPSHOTS_PER_CHECK !== 1) return writer;
       return observeWriter(writer, (sections) =>
@@ -183,12 +183,12 @@ export function observeStore(store: Store, observer: StoreObserver): Store {
       );
     },
     receiveSnapshot: async (info) =>
-      observeIncoming(await store.receiveSnapshot(info), faults, (configuration) =>
+      observeIncoming(await storage.receiveSnapshot(info), faults, (configuration) =>
         checks.snapshotContains(id, info.position, configuration),
       ),
-    saveCommitted: (position, coversServed) => store.saveCommitted(position, coversServed),
-    openSnapshot: () => store.openSnapshot(),
-    close: (keepsValues) => store.close(keepsValues),
+    saveCommitted: (position, coversServed) => storage.saveCommitted(position, coversServed),
+    openSnapshot: () => storage.openSnapshot(),
+    close: (keepsValues) => storage.close(keepsValues),
   };
 }
 

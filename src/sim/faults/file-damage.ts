@@ -8,7 +8,7 @@ import type { ServerId } from "../../engine/raft/entry.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { decodeLogRecord, END } from "../../engine/storage/log/log-record.ts";
 import { SECTOR_BYTES, withoutPadding } from "../../engine/storage/log/log-file.ts";
-import { isSegment, isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
+import { isLogFile, isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
 import { readServer } from "../../engine/storage/recovery/server-recovery.ts";
 import { encodeStateFile } from "../../engine/storage/state-file.ts";
 import { STATE_DIRECTORY, type SimDisk } from "../world/disk.ts";
@@ -153,7 +153,7 @@ export const restoreOldState: Damage = (parts) => {
   const content = runNow(() => readServer(disk.files, files, serverId).catch(() => null));
   if (content === null || content.state.log.length < 2) return null;
   const { state, log } = content;
-  if (log.segments.at(-1)?.terms.at(-1) !== state.hardState.currentTerm) return null;
+  if (log.logFiles.at(-1)?.terms.at(-1) !== state.hardState.currentTerm) return null;
   return changeFile(parts, files.stateFile, () => {
     const changed = encodeStateFile({ ...state, log: state.log.slice(0, -1) });
     return { what: "is an older copy", changed };
@@ -206,7 +206,7 @@ function changeFile(
   const whole = path === null ? null : runNow(() => files.readFile(path));
   if (path === null || whole === null) return null;
   // Damage to the padding of the log does no harm, and no server need notice it.
-  const bytes = isSegment(basename(path)) ? withoutPadding(whole) : whole;
+  const bytes = isLogFile(basename(path)) ? withoutPadding(whole) : whole;
   const result = bytes.length === 0 ? null : change(bytes);
   if (result === null) return null;
   const { what, changed } = result;

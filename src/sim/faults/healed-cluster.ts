@@ -18,8 +18,8 @@ import type { RandomFaults } from "./random-faults.ts";
 
 /** Twenty election timeouts. */
 export const CONVERGENCE_US = 20 * 300_000;
-/** The disk operations between two log segments, one after the other (SegmentedLog). */
-const OPERATIONS_PER_SEGMENT = 9;
+/** The disk operations between two log segments, one after the other (DiskLog). */
+const OPERATIONS_PER_LOG_FILE = 9;
 /** The disk operations with which a value segment is made durable, sent, received and loaded. */
 const OPERATIONS_PER_VALUE_SEGMENT = 24;
 /** The mean size of an entry in the log. */
@@ -78,7 +78,7 @@ export class HealedCluster {
   #endAlarms(): void {
     for (const member of this.cluster.checks.stateMachine.model.alarms) {
       const change = { kind: "alarm", alarm: { member, type: NOSPACE }, isActive: false } as const;
-      this.outcomeOf(this.leader?.node.put({ kind: "clusterInfo", change, request: null, routed: null }));
+      this.outcomeOf(this.leader?.node.execute({ kind: "clusterInfo", change, request: null, routed: null }));
       this.converge("after the alarm has ended");
     }
   }
@@ -249,14 +249,14 @@ export class HealedCluster {
     );
     return (
       messages * (network.latencyMaxUs + disk.latencyMaxUs) +
-      (segments * OPERATIONS_PER_SEGMENT + valueSegments * OPERATIONS_PER_VALUE_SEGMENT) * disk.latencyMaxUs
+      (segments * OPERATIONS_PER_LOG_FILE + valueSegments * OPERATIONS_PER_VALUE_SEGMENT) * disk.latencyMaxUs
     );
   }
 
   /** About how long it takes to send one entry to a follower, to write it there, and to reply. */
   get replicationUs(): number {
     const { network, disk, maxSegmentBytes } = this.cluster.settings;
-    const operations = 1 + (OPERATIONS_PER_SEGMENT * ENTRY_BYTES) / maxSegmentBytes;
+    const operations = 1 + (OPERATIONS_PER_LOG_FILE * ENTRY_BYTES) / maxSegmentBytes;
     return 2 * meanLatencyUs(network) + operations * meanLatencyUs(disk);
   }
 

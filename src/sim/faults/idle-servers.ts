@@ -84,7 +84,7 @@ function checkLogLengths(healed: HealedCluster): void {
   for (let round = 0; round < MAX_SNAPSHOT_ROUNDS && !areShort; round += 1) {
     // Without a new entry there would be nothing to take a snapshot of.
     const value = `end-${round}`;
-    void leader.node.put({ kind: "put", key: "end", value, request: null, routed: null });
+    void leader.node.execute({ kind: "put", key: "end", value, request: null, routed: null });
     healed.run(WAIT_US);
     healed.converge("after one more entry");
     for (const { node } of members) {
@@ -147,7 +147,7 @@ function checkHistories(healed: HealedCluster): void {
   let areShort = tooLong().length === 0;
   for (let attempt = 0; attempt < MAX_ATTEMPTS && !areShort; attempt += 1) {
     // A compaction during a snapshot frees no memory. The next write does.
-    void healed.leader?.node.put(putOf(`history ${attempt}`));
+    void healed.leader?.node.execute(putOf(`history ${attempt}`));
     areShort = healed.runUntil(CONVERGENCE_US, () => tooLong().length === 0);
   }
   check("Bounded history", areShort, () => {
@@ -198,7 +198,7 @@ function refusedWrites(healed: HealedCluster, attempt: number): readonly string[
   const small = putOf(`small ${attempt}`);
   // Its value fills a section, so that the next snapshots have several sections of a kind.
   const large = putOfSize(maxPendingBytes - encodeCommand(small).length, attempt);
-  const puts = [small, large, putOf(`too much ${attempt}`)].map((put) => leader.node.put(put));
+  const puts = [small, large, putOf(`too much ${attempt}`)].map((put) => leader.node.execute(put));
   const outcomes = (healed.outcomeOf(Promise.all(puts)) ?? []).map(({ kind }) => kind);
   return outcomes.join() === "done,done,overloaded"
     ? []

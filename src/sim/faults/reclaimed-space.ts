@@ -24,17 +24,17 @@ export function reclaimSpace(healed: HealedCluster): void {
   healed.beginPhase("most keys are deleted: their disk space must come back");
   const writes = [
     ...DELETED.map((range) =>
-      leader.node.put({
+      leader.node.execute({
         kind: "operation",
         operation: { kind: "delete", range, wantsFormer: false },
         ...NO_IDS,
       }),
     ),
-    leader.node.put({ kind: "put", key: "end", value: "reclaimed", ...NO_IDS }),
+    leader.node.execute({ kind: "put", key: "end", value: "reclaimed", ...NO_IDS }),
   ];
   healed.outcomeOf(Promise.all(writes));
   const { revision } = model;
-  healed.outcomeOf(leader.node.put({ kind: "compact", revision, ...NO_IDS }));
+  healed.outcomeOf(leader.node.execute({ kind: "compact", revision, ...NO_IDS }));
   const liveBytes = model.history
     .rangeAt(ALL_KEYS, revision)
     .reduce((sum, { key, value }) => sum + RECORD_HEAD_BYTES + key.length + value.length, 0);

@@ -30,7 +30,7 @@ export function compactUnderReaders(healed: HealedCluster): void {
   const watcher = new SimWatcher(settings.watchers, cluster, [server], WATCHES);
   const operations = new RandomOperations(cluster);
   const commit = (content: CommandContent): unknown =>
-    healed.outcomeOf(leader.node.put({ ...content, request: null, routed: null }));
+    healed.outcomeOf(leader.node.execute({ ...content, request: null, routed: null }));
   // Otherwise most readers have to give up their pins (W8).
   if (random.chance(UNLIMITED)) Object.assign(cluster.history, { revisions: Infinity, bytes: Infinity });
   for (let round = 0; round < ROUNDS; round += 1) {

@@ -14,7 +14,7 @@ export function stallDisk(healed: HealedCluster): void {
   const { settings } = server.disk;
   server.disk.settings = { ...settings, latencyMinUs: STALL_US, latencyMaxUs: STALL_US };
   let outcome = "no answer";
-  const put = leader.node.put({ kind: "put", key: "end", value: "stall", request: null, routed: null });
+  const put = leader.node.execute({ kind: "put", key: "end", value: "stall", request: null, routed: null });
   put.then(({ kind }) => (outcome = kind), healed.cluster.fail);
   const isHandled = healed.runUntil(STALL_US, () => {
     if (!node.status().diskStalled) return false;

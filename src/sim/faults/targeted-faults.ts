@@ -194,7 +194,7 @@ function leaveFollowerBehind(healed: HealedCluster): void {
   const lastIndex = follower.node?.status().lastLogIndex ?? 0;
   healed.beginPhase(`server ${follower.id} falls behind: it must get a snapshot, or old entries`);
   const value = "-".repeat(SNAPSHOT_CHUNKS * settings.snapshot.maxChunkBytes);
-  void leader.node?.put({ kind: "put", key: "large", value, request: null, routed: null });
+  void leader.node?.execute({ kind: "put", key: "large", value, request: null, routed: null });
   healed.isolate(follower);
   for (const client of clients) client.resume(BUSY_THINK_TIME_US);
   const discards = (): boolean =>
@@ -276,7 +276,7 @@ function sendAtOnce(
   for (const message of range(settings.maxInflight)) {
     const value = `${what}.${message}`;
     timeline.schedule(message * TURNS_US, () => {
-      void node.put({ kind: "put", key: "end", value, request: null, routed: null });
+      void node.execute({ kind: "put", key: "end", value, request: null, routed: null });
     });
   }
   let inFlight = 0;
@@ -302,7 +302,7 @@ function takeSnapshotOnFullDisk(healed: HealedCluster): void {
   const { server, node } = leader;
   healed.beginPhase(`the disk of server ${server.id} has little space for a snapshot`);
   // Without a new entry, the last snapshot would do.
-  healed.outcomeOf(node.put({ kind: "put", key: "end", value: "snapshot", request: null, routed: null }));
+  healed.outcomeOf(node.execute({ kind: "put", key: "end", value: "snapshot", request: null, routed: null }));
   server.disk.fill(random.skewed(0, server.disk.usedBytes));
   healed.outcomeOf(Promise.allSettled([node.takeSnapshot()]));
   server.disk.freeSpace();
@@ -317,7 +317,7 @@ function fillLeadersDisk(healed: HealedCluster): void {
   healed.beginPhase(`the disk of server ${leader.id}, the leader, is full`);
   leader.disk.fill(0);
   // Only a write shows that the disk is full, and a single client may wait for seconds at a removed server.
-  void leader.node?.put({ kind: "put", key: "end", value: "full", request: null, routed: null });
+  void leader.node?.execute({ kind: "put", key: "end", value: "full", request: null, routed: null });
   for (const client of healed.clients) client.resume(BUSY_THINK_TIME_US);
   if (others.length >= majority(votersOf(healed.configuration).length)) {
     const hasNewLeader = (): boolean => {
@@ -368,7 +368,7 @@ function loseTwoLeaders(healed: HealedCluster): void {
   const { server: first, node } = picked.leader;
   healed.beginPhase(`server ${first.id}, the leader, is cut off, and then the next leader`);
   healed.isolate(first);
-  void node.put({ kind: "put", key: "end", value: "older", request: null, routed: null });
+  void node.execute({ kind: "put", key: "end", value: "older", request: null, routed: null });
   const second = leaderAfter(healed, first);
   network.heal();
   healed.isolate(second);
@@ -463,7 +463,7 @@ function repeatForgottenCalls(healed: HealedCluster): void {
   const put = (routerId: number, routerCall: number): void => {
     const value = `call ${routerId}/${routerCall}`;
     const routed = { routerId, routerCall, pending: 1 };
-    void leader.node.put({ kind: "put", key: "call", value, request: null, routed });
+    void leader.node.execute({ kind: "put", key: "call", value, request: null, routed });
   };
   const [frontend, other] = LAST_ROUTER_IDS;
   for (const call of [2, 1]) put(frontend, call);

@@ -80,7 +80,7 @@ function transferToDeadServer(healed: HealedCluster): void {
   follower.server.kill();
   const transfer = healed.outcomeOf(leader.node.transferLeadership(to));
   const command = { kind: "put", key: "end", value: "transferred", request: null, routed: null } as const;
-  const put = healed.outcomeOf(leader.node.put(command));
+  const put = healed.outcomeOf(leader.node.execute(command));
   const status = leader.node.status();
   const stillLeads = status.role === "leader" && status.currentTerm === currentTerm;
   check("Leadership transfer", transfer?.kind === "failed" && stillLeads && put?.kind === "done", () => {
@@ -143,7 +143,7 @@ function undoRemoval(healed: HealedCluster): void {
   healed.beginPhase(`server ${server.id} is cut off before it can replicate the removal of server ${id}`);
   // Without a new entry there would be nothing to take a snapshot of.
   const put = { kind: "put", key: "end", value: "undone", request: null, routed: null } as const;
-  healed.outcomeOf(node.put(put));
+  healed.outcomeOf(node.execute(put));
   checks.membershipAnswers.ask(server, { kind: "remove", id }).catch(fail);
   healed.isolate(server);
   const isReplaced = (): boolean => node.status().role !== "leader" && healed.leader !== null;

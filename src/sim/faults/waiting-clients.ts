@@ -143,7 +143,7 @@ function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void
   ];
   for (const [at, content] of commands.entries()) {
     const routed = { routerId: ROUTER_ID, routerCall: at + 1, pending: 1 };
-    healed.leader?.node.put({ ...content, request: null, routed }).catch(fail);
+    healed.leader?.node.execute({ ...content, request: null, routed }).catch(fail);
   }
   while (timeline.nowUs < untilUs + EXPIRY_DELAY_US) {
     renew(client, lease).catch(fail);

@@ -98,7 +98,7 @@ export class StoreModel implements ModelState {
       case "revokeLease":
         return this.#revoke(command.lease);
       case "leaseTimes":
-        for (const { id, grantIndex, remainingSeconds } of command.checkpoints) {
+        for (const { id, grantIndex, remainingSeconds } of command.savedTtls) {
           const lease = this.leases.get(id);
           if (lease?.grantIndex === grantIndex) lease.savedSeconds = remainingSeconds;
         }

@@ -19,12 +19,12 @@ import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
 import { hardStateAfterLoss, type HardState } from "../../engine/raft/hard-state.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
-import { createServerStore, eraseServer, openServerStore } from "../../engine/storage/server-storage.ts";
-import type { Identity, Recovered, Store } from "../../engine/storage/storage.ts";
+import { createServerStorage, eraseServer, openServerStorage } from "../../engine/storage/server-storage.ts";
+import type { Identity, Recovered, Storage } from "../../engine/storage/storage.ts";
 import type { LeaderDesk } from "../../routing/leader-desk.ts";
 import { BoundedQueues } from "../checks/bounded-queues.ts";
 import type { Checks } from "../checks/checks.ts";
-import { ObservedMachine, observeStore, observeTransport, termOfRequest } from "../checks/observers.ts";
+import { ObservedMachine, observeStorage, observeTransport, termOfRequest } from "../checks/observers.ts";
 import { ServedStates } from "../checks/served-states.ts";
 import { Violation } from "../checks/violation.ts";
 import type { Environment } from "../environment.ts";
@@ -60,7 +60,7 @@ export interface RunningServer {
   readonly kind: "running";
   readonly process: SimProcess;
   readonly node: Node;
-  readonly store: Store;
+  readonly storage: Storage;
   readonly machine: ObservedMachine;
   readonly queues: BoundedQueues;
   readonly services: SimServices;
@@ -134,7 +134,7 @@ export class SimServer implements Endpoint {
   }
   /** The size of its newest snapshot; 0 if there is none, or if the server is not running. */
   get snapshotBytes(): number {
-    return this.#state.kind === "running" ? (this.#state.store.snapshotInfo?.totalBytes ?? 0) : 0;
+    return this.#state.kind === "running" ? (this.#state.storage.snapshotInfo?.totalBytes ?? 0) : 0;
   }
   /** How many messages with entries to a follower have no outcome yet. */
   entriesInFlight(to: ServerId, term: Term): number {
@@ -179,7 +179,7 @@ export class SimServer implements Endpoint {
 
   /** Creates the files of a member of a new cluster, as StartRaft does. */
   create(members: Configuration): void {
-    createServerStore(this.disk.files, STATE_DIRECTORY, this.#identity(members)).catch(this.#parts.fail);
+    createServerStorage(this.disk.files, STATE_DIRECTORY, this.#identity(members)).catch(this.#parts.fail);
     drainMicrotasks();
     this.disk.processDied();
     this.#state = { kind: "down" };
@@ -225,7 +225,7 @@ export class SimServer implements Endpoint {
   #recreate(hardState: HardState, identity: Identity): void {
     this.disk.freeSpace();
     eraseServer(this.disk.files, STATE_DIRECTORY, this.id)
-      .then(() => createServerStore(this.disk.files, STATE_DIRECTORY, identity, { hardState }))
+      .then(() => createServerStorage(this.disk.files, STATE_DIRECTORY, identity, { hardState }))
       .catch(this.#parts.fail);
     drainMicrotasks();
     this.disk.processDied();
@@ -245,13 +245,16 @@ export class SimServer implements Endpoint {
     this.#record("starts");
     const diskSpace = new DiskSpace(process);
     const { maxSegmentBytes } = this.#parts.settings;
-    const options = { maxSegmentBytes, whenFull: (error: RaftKvError) => diskSpace.whenFull(error) };
-    void openServerStore(this.disk.mount(process), STATE_DIRECTORY, this.id, options)
-      .then(({ store, recovered }) => this.#run(process, diskSpace, store, recovered))
+    const options = {
+      maxLogFileBytes: maxSegmentBytes,
+      whenFull: (error: RaftKvError) => diskSpace.whenFull(error),
+    };
+    void openServerStorage(this.disk.mount(process), STATE_DIRECTORY, this.id, options)
+      .then(({ storage, recovered }) => this.#run(process, diskSpace, storage, recovered))
       .catch((error: unknown) => this.#cannotStart(error));
   }
 
-  #run(process: SimProcess, diskSpace: DiskSpace, store: Store, recovered: Recovered): void {
+  #run(process: SimProcess, diskSpace: DiskSpace, storage: Storage, recovered: Recovered): void {
     const { checks, network, settings } = this.#parts;
     this.#recordRecovery(recovered);
     checks.started(this.id, recovered, this.isDamaged);
@@ -262,7 +265,7 @@ export class SimServer implements Endpoint {
       ...nodeOptions(this.id, this.#parts),
       clock: process,
       transport: observeTransport(network.transport(this.id, process), this, checks, queues),
-      store: observeStore(store, {
+      storage: observeStorage(storage, {
         id: this.id,
         checks,
         node: () => node,
@@ -279,7 +282,7 @@ export class SimServer implements Endpoint {
       onFailure: (error) => this.#diskFailed(error),
     });
     const services = startServices({ node, machine, process }, this.#parts);
-    const running = { process, node, store, machine, queues, services };
+    const running = { process, node, storage, machine, queues, services };
     this.#state = { kind: "running", ...running, pendingClients: new Set(), stopping: false };
     checks.timeouts.started(this.id);
     this.#requests = new Map();
@@ -334,7 +337,7 @@ export class SimServer implements Endpoint {
 
   /**
    * Checks what a start would recover if the power failed now. Called whenever the state file was replaced, and when the
-   * store reports a write as durable: random power losses seldom hit the moment between that and an fsync that comes too
+   * storage reports a write as durable: random power losses seldom hit the moment between that and an fsync that comes too
    * late, or between two steps of an installation.
    */
   #checkPowerLoss(): void {
@@ -342,7 +345,7 @@ export class SimServer implements Endpoint {
     const { checks, fail } = this.#parts;
     const expected = checks.diskOf(this.id);
     if (!this.disk.isDirty && !expected.isInstalling) return;
-    openServerStore(this.disk.filesAfterPowerLoss, STATE_DIRECTORY, this.id)
+    openServerStorage(this.disk.filesAfterPowerLoss, STATE_DIRECTORY, this.id)
       .then(({ recovered }) => expected.checkRecovery(recovered, false))
       .catch((error: unknown) => {
         fail(new Violation("Recovery", `if server ${this.id} lost power now: ${String(error)}`));

@@ -49,7 +49,7 @@ test("a snapshot from the leader contains every acknowledged write and can be re
     chunks.push(data);
     offset += data.length;
   }
-  expect(Buffer.concat(chunks)).toEqual(Buffer.from(cluster.store(0).snapshot?.bytes ?? []));
+  expect(Buffer.concat(chunks)).toEqual(Buffer.from(cluster.storage(0).snapshot?.bytes ?? []));
   const end = await handlers(0).ReadSnapshot({ ...snapshot, offset: snapshot.totalBytes }, CONTEXT);
   expect(end.data).toHaveLength(0);
 });
@@ -57,7 +57,7 @@ test("a snapshot from the leader contains every acknowledged write and can be re
 test("a follower takes no snapshot and names the leader", async () => {
   const { cluster, take } = await service();
   expect(await take(1)).toMatchObject({ code: "NOT_LEADER", leaderId: 0 });
-  expect(cluster.store(1).prepareCount).toBe(0);
+  expect(cluster.storage(1).prepareCount).toBe(0);
 });
 
 test("L1: an isolated leader takes no snapshot, because it may lack acknowledged writes", async () => {
@@ -66,12 +66,12 @@ test("L1: an isolated leader takes no snapshot, because it may lack acknowledged
   const reply = handlers(0).TakeSnapshot({}, CONTEXT);
   await cluster.clock.advance(10_000);
   expect(await reply).toMatchObject({ code: "NOT_LEADER" });
-  expect(cluster.store(0).prepareCount).toBe(0);
+  expect(cluster.storage(0).prepareCount).toBe(0);
 });
 
 test("L1: a leader that is deposed during the snapshot still returns every write acknowledged before the call", async () => {
   const { cluster, handlers } = await service();
-  cluster.store(0).snapshotDelayMs = 1000;
+  cluster.storage(0).snapshotDelayMs = 1000;
   const reply = handlers(0).TakeSnapshot({}, CONTEXT);
   await cluster.clock.advance(10);
   cluster.isolate(0);
@@ -81,7 +81,7 @@ test("L1: a leader that is deposed during the snapshot still returns every write
 
 test("P6: on a full disk the error says so", async () => {
   const { cluster, take } = await service();
-  cluster.store(0).fullForSnapshots = true;
+  cluster.storage(0).fullForSnapshots = true;
   expect(await take(0)).toMatchObject({ code: "UNAVAILABLE", error: "no space left on device" });
 });
 

@@ -4,7 +4,7 @@ import { benchJson } from "../../../src/cli/commands/bench/report.ts";
 import type { BenchResult } from "../../../src/cli/commands/bench/run.ts";
 import { oldSimulateFields } from "../../../src/cli/legacy/swarm.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
-import { segmentName } from "../../../src/engine/storage/server-files.ts";
+import { logFileName } from "../../../src/engine/storage/server-files.ts";
 import { checksumText } from "../../../src/engine/storage/text-record.ts";
 import { writeInspectedServer } from "../../engine/storage/recovery/inspected-server.ts";
 import { IDENTITY } from "../../engine/storage/sample-log.ts";
@@ -48,7 +48,7 @@ test("inspect has the fields of d319305", async () => {
     ],
   });
   expect(await inspect(`${server}/snapshot-5.jsonl`)).toMatchObject(snapshotFields);
-  expect(await inspect(`${server}/${segmentName(6)}`)).not.toHaveProperty("kind");
+  expect(await inspect(`${server}/${logFileName(6)}`)).not.toHaveProperty("kind");
   expect(await inspect(stranger)).toMatchObject({ kind: "snapshot", bytes: 0, keys: null, checksum: null });
 });
 

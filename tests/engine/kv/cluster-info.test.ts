@@ -78,7 +78,7 @@ test.each<[string, "corrupt" | "applied", CommandContent]>([
   ["a deletion", "corrupt", { kind: "operation", operation: DELETE }],
   ["a new lease", "corrupt", { kind: "grantLease", lease: 1n, ttlSeconds: 1 }],
   ["a compaction", "corrupt", { kind: "compact", revision: 1 }],
-  ["a checkpoint of leases", "applied", { kind: "leaseTimes", checkpoints: [] }],
+  ["a checkpoint of leases", "applied", { kind: "leaseTimes", savedTtls: [] }],
 ])("D4: during an alarm CORRUPT, the outcome of %s is %p", (_, outcome, content) => {
   const machine = machineAfter([
     logged({ kind: "version", version: 2 }),

@@ -4,7 +4,7 @@ import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { LeaseClock } from "../../../src/engine/lease/lease-clock.ts";
 import type { Node } from "../../../src/engine/node/node.ts";
-import type { PutOutcome } from "../../../src/engine/node/pending-proposals.ts";
+import type { CommandOutcome } from "../../../src/engine/node/pending-proposals.ts";
 import { VirtualClock } from "../node/virtual-clock.ts";
 
 const NO_IDS = { request: null, routed: null };
@@ -31,13 +31,13 @@ class Leader {
         const command = encodeCommand(this.waiting?.[index - this.machine.appliedIndex - 1] as Command);
         return { payload: { kind: "command", command } };
       },
-      put: (command: Command) => Promise.resolve(this.put(command)),
+      execute: (command: Command) => Promise.resolve(this.put(command)),
     };
     this.leases = new LeaseClock(node as unknown as Node, this.machine, this.clock);
     this.leases.start();
   }
 
-  put(command: Command): PutOutcome {
+  put(command: Command): CommandOutcome {
     this.waiting?.push(command);
     if (this.losesCommands || this.waiting !== null) return { kind: "unknown", why: "" };
     return { kind: "done", result: this.machine.apply(this.machine.appliedIndex + 1, command) };
@@ -143,13 +143,13 @@ test("I3: leases that end together leave room for the writes of clients", async 
   const grant = { kind: "grantLease", lease: 0n, ttlSeconds: 2, ...NO_IDS } as const;
   for (let index = 1; index <= 5000; index += 1) machine.apply(index, grant);
   const waiting: (() => void)[] = [];
-  const put = (command: Command): Promise<PutOutcome> =>
+  const put = (command: Command): Promise<CommandOutcome> =>
     new Promise((resolve) => {
       waiting.push(() => {
         resolve({ kind: "done", result: machine.apply(machine.appliedIndex + 1, command) });
       });
     });
-  const node = { status: () => ({ role: "leader", currentTerm: 1 }), put };
+  const node = { status: () => ({ role: "leader", currentTerm: 1 }), execute: put };
   new LeaseClock(node as unknown as Node, machine, clock).start();
   await clock.advance(3000);
   expect(waiting.length).toBeLessThanOrEqual(1000);
@@ -218,7 +218,7 @@ test("W5: a server that no longer leads does not promise that a renewal will be 
   const leader = new Leader();
   leader.grant(7n, 2);
   leader.leases.renew(7n);
-  expect(leader.leases.undoCheckpoint(7n)).toBeNull();
+  expect(leader.leases.undoSavedTtl(7n)).toBeNull();
   leader.role = "follower";
-  expect(await leader.leases.undoCheckpoint(7n)).toBe(false);
+  expect(await leader.leases.undoSavedTtl(7n)).toBe(false);
 });

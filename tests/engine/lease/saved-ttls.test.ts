@@ -4,7 +4,7 @@ import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { LeaseClock } from "../../../src/engine/lease/lease-clock.ts";
 import type { Node } from "../../../src/engine/node/node.ts";
-import type { PutOutcome } from "../../../src/engine/node/pending-proposals.ts";
+import type { CommandOutcome } from "../../../src/engine/node/pending-proposals.ts";
 import { VirtualClock } from "../node/virtual-clock.ts";
 
 const NO_IDS = { request: null, routed: null };
@@ -23,14 +23,14 @@ class Leader {
   constructor(version = 2) {
     const node = {
       status: () => ({ role: "leader", currentTerm: this.#term, noopIndex: this.#noopIndex }),
-      put: (command: Command) => (this.proposed.push(command), this.put(command)),
+      execute: (command: Command) => (this.proposed.push(command), this.put(command)),
     };
     if (version > 1) void this.put({ kind: "clusterInfo", change: { kind: "version", version }, ...NO_IDS });
     this.leases = new LeaseClock(node as unknown as Node, this.machine, this.clock);
     this.leases.start();
   }
 
-  put(command: Command): Promise<PutOutcome> {
+  put(command: Command): Promise<CommandOutcome> {
     const { machine } = this;
     return new Promise((resolve) => {
       this.#waiting.push((isLost) =>
@@ -60,7 +60,7 @@ class Leader {
   }
 
   async renew(id: bigint): Promise<boolean> {
-    return this.leases.renew(id) > 0 && ((await this.leases.undoCheckpoint(id)) ?? true);
+    return this.leases.renew(id) > 0 && ((await this.leases.undoSavedTtl(id)) ?? true);
   }
 }
 
@@ -86,7 +86,7 @@ test.each([
   expect([await leader.renew(7n), leader.proposed]).toEqual([true, []]);
 });
 
-test("W5: a renewal undoes a checkpoint once, also one of an earlier leader", async () => {
+test("W5: a renewal undoes a saved TTL once, also one of an earlier leader", async () => {
   const leader = new Leader();
   leader.grant(7n, 900);
   await leader.clock.advance(100_000);
@@ -98,7 +98,7 @@ test("W5: a renewal undoes a checkpoint once, also one of an earlier leader", as
   expect(leader.leases.remainingSeconds(7n)).toBe(900);
 });
 
-test("W5: a renewal waits until a checkpoint on its way is undone, and is not acknowledged if that is unknown", async () => {
+test("W5: a renewal waits until a saved TTL on its way is undone, and is not acknowledged if that is unknown", async () => {
   const leader = new Leader();
   leader.grant(7n, 900);
   leader.isHeld = true;
@@ -130,7 +130,7 @@ test("W5: a new leader counts no time before it has applied the entries of the o
   expect(leader.machine.store.leases.has(7n)).toBe(true);
 });
 
-test("a checkpoint does not shorten a later lease with the same id", async () => {
+test("a saved TTL does not shorten a later lease with the same id", async () => {
   const leader = new Leader();
   leader.grant(7n, 900);
   leader.isHeld = true;

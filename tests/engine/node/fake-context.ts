@@ -4,13 +4,13 @@ import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { DiskSpace } from "../../../src/engine/node/upkeep/disk-space.ts";
 import type { NodeEvent } from "../../../src/engine/node/node-event.ts";
 import type { NodeContext } from "../../../src/engine/node/node-parts.ts";
-import { FakeStore } from "./fake-storage.ts";
+import { FakeStorage } from "./fake-storage.ts";
 import { VirtualClock } from "./virtual-clock.ts";
 
 /** The surroundings of a single object of a node. A subclass adds what that object needs, such as parts of the core. */
 export class FakeContext {
   readonly clock = new VirtualClock();
-  readonly store = new FakeStore(this.clock);
+  readonly storage = new FakeStorage(this.clock);
   readonly diskSpace = new DiskSpace(this.clock);
   readonly machine = new KvStateMachine();
   readonly events: NodeEvent["kind"][] = [];

@@ -14,7 +14,7 @@ import type {
   IncomingSnapshot,
   SnapshotSource,
   SnapshotWriter,
-  Store,
+  Storage,
 } from "../../../src/engine/storage/storage.ts";
 import type { VirtualClock } from "./virtual-clock.ts";
 import type { FrozenSegment } from "../../../src/engine/kv/store/frozen-store.ts";
@@ -29,8 +29,8 @@ interface SnapshotFile {
   readonly bytes: Uint8Array;
 }
 
-/** A store in memory whose delays and failures a test can set. */
-export class FakeStore implements Store {
+/** A storage in memory whose delays and failures a test can set. */
+export class FakeStorage implements Storage {
   logBytes = 0;
   keepsLog = false;
   readonly persists: Persist[] = [];
@@ -53,7 +53,7 @@ export class FakeStore implements Store {
   full = false;
   /** Whether there is space for the log only. */
   fullForSnapshots = false;
-  /** Belongs to the node that uses the store. */
+  /** Belongs to the node that uses the storage. */
   diskSpace: DiskSpace | null = null;
   readonly #clock: VirtualClock;
 
@@ -65,7 +65,7 @@ export class FakeStore implements Store {
     return this.snapshot?.info ?? null;
   }
 
-  get snapshotFile(): Store["snapshotFile"] {
+  get snapshotFile(): Storage["snapshotFile"] {
     if (this.snapshot === null) return null;
     const [, segments = ""] = new TextDecoder().decode(this.snapshot.bytes).split("\n");
     return { size: this.snapshot.bytes.length - segments.length, hasKeys: segments === "null" };
@@ -73,7 +73,7 @@ export class FakeStore implements Store {
 
   async keepLog(_from: number): Promise<void> {}
 
-  async readLog(): ReturnType<Store["readLog"]> {
+  async readLog(): ReturnType<Storage["readLog"]> {
     return null;
   }
 
@@ -89,10 +89,10 @@ export class FakeStore implements Store {
 
   watchDamage(): void {}
 
-  /** Returns another store with the durable content of this one. */
-  copy(): FakeStore {
+  /** Returns another storage with the durable content of this one. */
+  copy(): FakeStorage {
     const { hardState, base, entries, snapshot } = this;
-    return Object.assign(new FakeStore(this.#clock), { hardState, base, snapshot, entries: [...entries] });
+    return Object.assign(new FakeStorage(this.#clock), { hardState, base, snapshot, entries: [...entries] });
   }
 
   /** Returns what a starting server finds. */

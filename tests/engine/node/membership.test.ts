@@ -47,7 +47,7 @@ describe("a new server", () => {
     const node = cluster.join(3);
     await cluster.clock.advance(5000);
     expect(node.status()).toMatchObject({ role: "follower", currentTerm: 0, configuration: [] });
-    expect(await cluster.finish(node.put(put("k", "v")))).toEqual({ kind: "notLeader", leaderId: null });
+    expect(await cluster.finish(node.execute(put("k", "v")))).toEqual({ kind: "notLeader", leaderId: null });
     expect(await cluster.finish(node.read())).toEqual({ kind: "notLeader", leaderId: null });
     expect(await change(cluster, 3, add(3))).toEqual({ kind: "notLeader", leaderId: null });
     expect(cluster.node(0).status()).toMatchObject({ role: "leader", currentTerm: 1 });
@@ -68,7 +68,7 @@ describe("a new server", () => {
     cluster.isolate(1);
     await fill(cluster, 0, 10);
     cluster.isolate(2);
-    const outcome = cluster.node(0).put(put("k", "v"));
+    const outcome = cluster.node(0).execute(put("k", "v"));
     expect((await cluster.finish(outcome)).kind).toBe("unknown");
   });
 
@@ -93,7 +93,7 @@ describe("a new server", () => {
 
   test("S5: takes no snapshot before it knows the members", async () => {
     const cluster = await ledByServer0(1, { entries: 50 });
-    cluster.store(0).fullForSnapshots = true;
+    cluster.storage(0).fullForSnapshots = true;
     await fill(cluster, 0, 300);
     const node = cluster.join(1);
     // Withhold the end of the log, where the entry with the members is.
@@ -107,7 +107,7 @@ describe("a new server", () => {
     await cluster.clock.advance(100);
     const taken = node.takeSnapshot().catch((error: unknown) => error);
     expect(await cluster.finish(taken)).toMatchObject({ code: "unavailable" });
-    expect(cluster.store(1).prepareCount).toBe(0);
+    expect(cluster.storage(1).prepareCount).toBe(0);
     cluster.intercept = (_from, _to, request) => request;
     await cluster.until(() => cluster.count("snapshotTaken", 1) === 1);
     expect(cluster.failures).toEqual([]);
@@ -150,11 +150,11 @@ describe("a change", () => {
 
   test("C5: ends as unknown when the disk is full or the server stops; later ones are refused", async () => {
     const cluster = await ledByServer0(1);
-    cluster.store(0).full = true;
+    cluster.storage(0).full = true;
     expect((await change(cluster, 0, add(1))).kind).toBe("unknown");
     expect(await change(cluster, 0, add(2))).toEqual({ kind: "diskFull" });
     const other = await ledByServer0(1);
-    other.store(0).delayMs = 1000;
+    other.storage(0).delayMs = 1000;
     const outcome = other.node(0).changeConfiguration(add(1));
     const stopped = other.node(0).stop();
     expect((await other.finish(outcome, 500)).kind).toBe("unknown");
@@ -184,7 +184,7 @@ describe("membership", () => {
   test("M4: a leader that removes itself answers the writes that are committed with the change", async () => {
     const cluster = await ledByServer0(3);
     await fill(cluster, 0, 10);
-    const writes = Array.from({ length: 8 }, (_, n) => cluster.node(0).put(put(`k${n}`, "v")));
+    const writes = Array.from({ length: 8 }, (_, n) => cluster.node(0).execute(put(`k${n}`, "v")));
     const removal = cluster.node(0).changeConfiguration({ kind: "remove", id: 0 });
     const outcomes = await cluster.finish(Promise.all([...writes, removal]));
     expect(outcomes.map(({ kind }) => kind)).toEqual(outcomes.map(() => "done"));
@@ -207,7 +207,9 @@ describe("membership", () => {
     const writing = { over: false };
     const client = async (): Promise<void> => {
       while (!writing.over) {
-        expect(await cluster.node(0).put(put(`k${writes % 7}`, `${writes}`))).toMatchObject({ kind: "done" });
+        expect(await cluster.node(0).execute(put(`k${writes % 7}`, `${writes}`))).toMatchObject({
+          kind: "done",
+        });
         writes += 1;
       }
     };

@@ -9,7 +9,7 @@ import type { PeerReply, PeerRequest } from "../../../src/engine/node/peer-messa
 import type { Transport } from "../../../src/engine/node/transport.ts";
 import { initialConfiguration, type Configuration } from "../../../src/engine/raft/configuration.ts";
 import type { ServerId } from "../../../src/engine/raft/entry.ts";
-import { FakeStore } from "./fake-storage.ts";
+import { FakeStorage } from "./fake-storage.ts";
 import { VirtualClock } from "./virtual-clock.ts";
 
 const LATENCY_MS = 1;
@@ -34,7 +34,7 @@ const SNAPSHOTS: SnapshotOptions = {
 export class NodeCluster {
   readonly clock = new VirtualClock();
   readonly nodes = new Map<ServerId, Node>();
-  readonly stores = new Map<ServerId, FakeStore>();
+  readonly storages = new Map<ServerId, FakeStorage>();
   readonly events: { readonly id: ServerId; readonly event: NodeEvent }[] = [];
   readonly history = { revisions: 1_000_000, bytes: 1_000_000_000 };
   /** For servers that start from now on. */
@@ -72,11 +72,11 @@ export class NodeCluster {
 
   /** Starts the server with the content of its store. */
   start(id: ServerId): Node {
-    const store = this.store(id);
+    const storage = this.storage(id);
     const process = { isDead: false };
     this.#processes.set(id, process);
     const diskSpace = new DiskSpace(this.clock);
-    store.diskSpace = diskSpace;
+    storage.diskSpace = diskSpace;
     const machine = new KvStateMachine();
     this.machines.set(id, machine);
     const node = new Node({
@@ -100,9 +100,9 @@ export class NodeCluster {
       supportedVersion: () => this.versions.get(id) ?? FIRST_VERSION,
       clock: this.clock,
       transport: this.#transportOf(id, process),
-      store,
+      storage,
       diskSpace,
-      recovered: store.recovered(id, this.#created.get(id) ?? []),
+      recovered: storage.recovered(id, this.#created.get(id) ?? []),
       machine,
       onEvent: (event) => !process.isDead && this.events.push({ id, event }),
       onApplied: () => this.onApplied(id),
@@ -123,7 +123,7 @@ export class NodeCluster {
   killAndStart(id: ServerId): Node {
     const process = this.#processes.get(id);
     if (process !== undefined) process.isDead = true;
-    this.stores.set(id, this.store(id).copy());
+    this.storages.set(id, this.storage(id).copy());
     return this.start(id);
   }
 
@@ -163,8 +163,8 @@ export class NodeCluster {
     return node;
   }
 
-  store(id: ServerId): FakeStore {
-    const store = this.stores.get(id);
+  storage(id: ServerId): FakeStorage {
+    const store = this.storages.get(id);
     if (store === undefined) throw new TypeError(`no server ${id}`);
     return store;
   }
@@ -196,7 +196,7 @@ export class NodeCluster {
   }
 
   #create(id: ServerId, members: Configuration): Node {
-    this.stores.set(id, new FakeStore(this.clock));
+    this.storages.set(id, new FakeStorage(this.clock));
     this.#created.set(id, members);
     return this.start(id);
   }
@@ -272,7 +272,7 @@ export async function fill(
 ): Promise<void> {
   for (let at = 0; at < count; at += 100) {
     const keys = Array.from({ length: Math.min(100, count - at) }, (_, i) => `k${first + at + i}`);
-    const outcomes = keys.map((key) => cluster.node(leader).put(put(key, key.padEnd(valueLength, "."))));
+    const outcomes = keys.map((key) => cluster.node(leader).execute(put(key, key.padEnd(valueLength, "."))));
     let pending = outcomes.length;
     for (const outcome of outcomes) void outcome.then(() => (pending -= 1));
     await cluster.until(() => pending === 0);

@@ -12,7 +12,7 @@ async function read(cluster: NodeCluster, id: ServerId, key: string): Promise<st
 }
 
 async function write(cluster: NodeCluster, id: ServerId, key: string, value: string): Promise<void> {
-  expect(await cluster.finish(cluster.node(id).put(put(key, value)))).toMatchObject({ kind: "done" });
+  expect(await cluster.finish(cluster.node(id).execute(put(key, value)))).toMatchObject({ kind: "done" });
 }
 
 /** Begins a read. `outcome` is null until it is settled. */
@@ -55,10 +55,10 @@ describe("a linearizable read", () => {
   test("writes no entry and needs no fsync", async () => {
     const cluster = await ledByServer0(3);
     await cluster.clock.advance(100);
-    const before = [0, 1, 2].map((id) => cluster.store(id).persists.length);
+    const before = [0, 1, 2].map((id) => cluster.storage(id).persists.length);
     for (const id of [0, 1, 2]) await read(cluster, id, "k");
     await cluster.clock.advance(100);
-    expect([0, 1, 2].map((id) => cluster.store(id).persists.length)).toEqual(before);
+    expect([0, 1, 2].map((id) => cluster.storage(id).persists.length)).toEqual(before);
   });
 
   test("works on a single server", async () => {
@@ -179,7 +179,7 @@ describe("a former leader", () => {
       .takeSnapshot()
       .catch((error: unknown) => error);
     expect(await cluster.finish(taken)).toMatchObject({ code: "notLeader" });
-    expect(cluster.store(0).prepareCount).toBe(0);
+    expect(cluster.storage(0).prepareCount).toBe(0);
   });
 });
 
@@ -190,8 +190,8 @@ describe("a new leader", () => {
     cluster.isolate(0);
     await cluster.until(() => cluster.node(1).status().role === "leader");
     expect(cluster.isReady(1)).toBe(false);
-    cluster.store(1).delayMs = 40;
-    cluster.store(2).delayMs = 40;
+    cluster.storage(1).delayMs = 40;
+    cluster.storage(2).delayMs = 40;
     const reading = begin(cluster, 1);
     await cluster.until(() => {
       if (!cluster.isReady(1)) expect(reading.outcome).toBeNull();
@@ -204,9 +204,9 @@ describe("a new leader", () => {
   test("L2, C5: fails its reads when it is deposed before its no-op is committed", async () => {
     const cluster = await ledByServer0(3);
     cluster.isolate(0);
-    for (const id of [1, 2]) cluster.store(id).delayMs = 5;
+    for (const id of [1, 2]) cluster.storage(id).delayMs = 5;
     await cluster.until(() => cluster.node(1).status().role === "leader");
-    for (const id of [1, 2]) cluster.store(id).delayMs = null;
+    for (const id of [1, 2]) cluster.storage(id).delayMs = null;
     const reading = begin(cluster, 1);
     await cluster.clock.advance(10);
     expect(reading.outcome).toBeNull();

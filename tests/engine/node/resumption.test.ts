@@ -44,7 +44,7 @@ test.each([
     const { context, machine } = Object.assign(new FakeContext(), {
       raft: { status: () => status, termAt: () => 1 },
     });
-    const save = spyOn(context.store, "saveCommitted");
+    const save = spyOn(context.storage, "saveCommitted");
     const resumption = new Resumption(context, { lowestReadIndex } as LinearizableReads, {} as Recovered);
     status.commitIndex = 3;
     machine.skip(1);

@@ -1,7 +1,7 @@
 /** Leadership transfers (dissertation §3.10). Server 0 leads at first. */
 import { describe, expect, test } from "bun:test";
 import type { TransferOutcome } from "../../../src/engine/node/pending-transfers.ts";
-import type { PutOutcome } from "../../../src/engine/node/pending-proposals.ts";
+import type { CommandOutcome } from "../../../src/engine/node/pending-proposals.ts";
 import type { ServerId } from "../../../src/engine/raft/entry.ts";
 import { fill, ledByServer0, type NodeCluster, put } from "./node-cluster.ts";
 
@@ -35,14 +35,14 @@ describe("a transfer of leadership", () => {
 
   test("C2: earlier puts succeed, and puts during the transfer are refused", async () => {
     const cluster = await ledByServer0(3);
-    const before = Array.from({ length: 20 }, (_, i) => cluster.node(0).put(put(`a${i}`, "v")));
+    const before = Array.from({ length: 20 }, (_, i) => cluster.node(0).execute(put(`a${i}`, "v")));
     const transferred = cluster.node(0).transferLeadership(1);
-    const refused = await cluster.node(0).put(put("b", "v"));
+    const refused = await cluster.node(0).execute(put("b", "v"));
     expect(refused).toEqual({ kind: "transferring", to: 1 });
     const kinds = (await cluster.finish(Promise.all(before))).map(({ kind }) => kind);
     expect(new Set(kinds)).toEqual(new Set(["done"]));
     await cluster.finish(transferred);
-    expect(await cluster.node(0).put(put("b", "v"))).toEqual({ kind: "notLeader", leaderId: 1 });
+    expect(await cluster.node(0).execute(put("b", "v"))).toEqual({ kind: "notLeader", leaderId: 1 });
     await fill(cluster, 1, 1);
     expect(cluster.node(1).get("b")).toBeUndefined();
   });
@@ -50,8 +50,8 @@ describe("a transfer of leadership", () => {
   test("L1: does not interrupt reads", async () => {
     const cluster = await ledByServer0(3);
     await fill(cluster, 0, 10);
-    cluster.store(1).delayMs = 30;
-    void cluster.node(0).put(put("k", "v"));
+    cluster.storage(1).delayMs = 30;
+    void cluster.node(0).execute(put("k", "v"));
     const transferred = cluster.node(0).transferLeadership(1);
     await cluster.clock.advance(1);
     expect(cluster.node(0).status().transferTo).toBe(1);
@@ -88,10 +88,10 @@ describe("a transfer of leadership", () => {
 
   test("C5: fails when the disk of the leader fails", async () => {
     const cluster = await ledByServer0(3);
-    cluster.store(1).delayMs = 1000;
-    void cluster.node(0).put(put("k", "v"));
+    cluster.storage(1).delayMs = 1000;
+    void cluster.node(0).execute(put("k", "v"));
     const transferred = cluster.node(0).transferLeadership(1);
-    cluster.store(0).fails = true;
+    cluster.storage(0).fails = true;
     expect(await cluster.finish(transferred, 100)).toEqual({ kind: "failed" });
     expect(await transfer(cluster, 0, 1)).toEqual({ kind: "notLeader", leaderId: null });
   });
@@ -110,19 +110,19 @@ describe("a leader that is stopped", () => {
 
   test("completes pending puts and refuses new ones", async () => {
     const cluster = await ledByServer0(3);
-    const waiting = Array.from({ length: 20 }, (_, i) => cluster.node(0).put(put(`a${i}`, "v")));
+    const waiting = Array.from({ length: 20 }, (_, i) => cluster.node(0).execute(put(`a${i}`, "v")));
     const stopped = cluster.node(0).stop();
-    expect((await cluster.node(0).put(put("b", "v"))).kind).toBe("transferring");
+    expect((await cluster.node(0).execute(put("b", "v"))).kind).toBe("transferring");
     const kinds = (await cluster.finish(Promise.all(waiting))).map(({ kind }) => kind);
     expect(new Set(kinds)).toEqual(new Set(["done"]));
     await cluster.finish(stopped);
-    expect((await cluster.node(0).put(put("b", "v"))).kind).toBe("stopping");
+    expect((await cluster.node(0).execute(put("b", "v"))).kind).toBe("stopping");
   });
 
   test("stops within 600 ms if no follower is reachable", async () => {
     const cluster = await ledByServer0(3);
     for (const id of [1, 2]) cluster.isolate(id);
-    const waiting = cluster.node(0).put(put("k", "v"));
+    const waiting = cluster.node(0).execute(put("k", "v"));
     await cluster.finish(cluster.node(0).stop(), 600);
     expect((await waiting).kind).toBe("unknown");
     const alone = await ledByServer0(1);
@@ -146,7 +146,7 @@ describe("a leader that is stopped", () => {
     const client = async (name: string): Promise<number> => {
       let done = 0;
       while (!running.over) {
-        const outcome: PutOutcome = await cluster.node(at).put(put(name, `${done}`));
+        const outcome: CommandOutcome = await cluster.node(at).execute(put(name, `${done}`));
         kinds.add(outcome.kind);
         if (outcome.kind === "done") done += 1;
         else {

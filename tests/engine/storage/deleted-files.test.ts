@@ -5,8 +5,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
-import { createServerStore, openServerStore } from "../../../src/engine/storage/server-storage.ts";
-import type { Store } from "../../../src/engine/storage/storage.ts";
+import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
+import type { Storage } from "../../../src/engine/storage/storage.ts";
 import { append, compact, group, IDENTITY, noop, puts, refusal, term } from "./sample-log.ts";
 import { prepareSnapshot } from "./sample-snapshot.ts";
 
@@ -25,14 +25,14 @@ beforeEach(async () => {
 afterEach(() => rm(directory, { recursive: true, force: true }));
 
 /** Returns a running server with a snapshot and two segments, of which the second takes the appends. */
-async function runningServer(): Promise<Store> {
+async function runningServer(): Promise<Storage> {
   const fs = new OsFileSystem();
-  await createServerStore(fs, stateDir, IDENTITY);
-  const { store } = await openServerStore(fs, stateDir, 1, { maxSegmentBytes: 8000 });
-  await store.persist(group(term(1), append(...ENTRIES)));
-  await prepareSnapshot(store, { index: 2, term: 1 }, ENTRIES);
-  await store.persist(group(null, compact(2, 1, 0)));
-  return store;
+  await createServerStorage(fs, stateDir, IDENTITY);
+  const { storage } = await openServerStorage(fs, stateDir, 1, { maxLogFileBytes: 8000 });
+  await storage.persist(group(term(1), append(...ENTRIES)));
+  await prepareSnapshot(storage, { index: 2, term: 1 }, ENTRIES);
+  await storage.persist(group(null, compact(2, 1, 0)));
+  return storage;
 }
 
 const moveAway = () => rename(stateDir, `${directory}/elsewhere`);

@@ -11,8 +11,8 @@ import type { Entry, LogIndex } from "../../../src/engine/raft/entry.ts";
 import type { HardState } from "../../../src/engine/raft/hard-state.ts";
 import { ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import type { MemoryFileSystem } from "../../../src/sim/world/memory-file-system.ts";
-import { createServerStore, openServerStore } from "../../../src/engine/storage/server-storage.ts";
-import type { Recovered, Store } from "../../../src/engine/storage/storage.ts";
+import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
+import type { Recovered, Storage } from "../../../src/engine/storage/storage.ts";
 import {
   append,
   compact,
@@ -30,7 +30,7 @@ import {
 import { digestOf, leaderSnapshot, machineAt, prepareSnapshot, restored } from "./sample-snapshot.ts";
 
 export const STATE_DIR = "data/raft_state";
-export const OPTIONS = { maxSegmentBytes: 900 };
+export const OPTIONS = { maxLogFileBytes: 900 };
 
 type Step =
   | { readonly kind: "persist"; readonly persist: Persist }
@@ -120,42 +120,42 @@ export const NEWBORN: Durable = {
 export async function live(fs: MemoryFileSystem, life: Life): Promise<Progress> {
   const progress: Progress = { acknowledged: null, inFlight: null };
   try {
-    await createServerStore(fs, STATE_DIR, IDENTITY);
+    await createServerStorage(fs, STATE_DIR, IDENTITY);
     progress.acknowledged = NEWBORN;
-    let { store } = await openServerStore(fs, STATE_DIR, 1, OPTIONS);
+    let { storage } = await openServerStorage(fs, STATE_DIR, 1, OPTIONS);
     const snapshots: { abandon(): Promise<void> }[] = [];
     for (const step of life) {
       switch (step.kind) {
         case "persist":
           progress.inFlight = step.persist;
-          await store.persist(step.persist);
+          await storage.persist(step.persist);
           progress.acknowledged = after(progress.acknowledged, step.persist);
           progress.inFlight = null;
           break;
         case "prepare": {
           const { base, entries } = progress.acknowledged;
-          snapshots.push(await prepareSnapshot(store, step.position, entries, base));
+          snapshots.push(await prepareSnapshot(storage, step.position, entries, base));
           break;
         }
         case "receive":
-          snapshots.push(await receiveSnapshot(store, step.position));
+          snapshots.push(await receiveSnapshot(storage, step.position));
           break;
         case "abandon":
           for (const snapshot of snapshots) await snapshot.abandon();
           break;
         case "restart":
-          await store.close();
-          ({ store } = await openServerStore(fs, STATE_DIR, 1, OPTIONS));
+          await storage.close();
+          ({ storage } = await openServerStorage(fs, STATE_DIR, 1, OPTIONS));
       }
     }
-    await store.close();
+    await storage.close();
   } catch (error) {
     expect(error).toMatchObject({ code: expect.stringMatching(/^(io|diskFull)$/) });
   }
   return progress;
 }
 
-async function receiveSnapshot(store: Store, position: SnapshotPosition) {
+async function receiveSnapshot(store: Storage, position: SnapshotPosition) {
   const { info, bytes } = await leaderSnapshotOnce(position);
   const incoming = await store.receiveSnapshot(info);
   for (let from = 0; from < bytes.length; from += 700)

@@ -10,7 +10,7 @@ import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
 import { MemoryDisk, type MemoryFileSystem } from "../../../src/sim/world/memory-file-system.ts";
 import { LogRecords, type LogRecord } from "../../../src/engine/storage/log/log-record.ts";
 import type { LogOptions } from "../../../src/engine/storage/log/disk-log.ts";
-import { createServerStore, openServerStore } from "../../../src/engine/storage/server-storage.ts";
+import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import type { Identity, SnapshotInfo } from "../../../src/engine/storage/storage.ts";
 
 export const MEMBERS = initialConfiguration([0, 1, 2]);
@@ -100,10 +100,10 @@ export async function writeServer(
   groups: readonly Persist[],
   options: LogOptions = {},
 ): Promise<void> {
-  await createServerStore(fs, stateDir, IDENTITY);
-  const { store } = await openServerStore(fs, stateDir, IDENTITY.serverId, options);
-  for (const persist of groups) await store.persist(persist);
-  await store.close();
+  await createServerStorage(fs, stateDir, IDENTITY);
+  const { storage } = await openServerStorage(fs, stateDir, IDENTITY.serverId, options);
+  for (const persist of groups) await storage.persist(persist);
+  await storage.close();
 }
 
 /** Returns the files of a server that was killed after it had persisted the groups. */
@@ -113,17 +113,17 @@ export async function killedServer(
   disk = new MemoryDisk(),
 ): Promise<MemoryFileSystem> {
   const mount = disk.mount();
-  await createServerStore(mount, "raft_state", IDENTITY);
-  const { store } = await openServerStore(mount, "raft_state", IDENTITY.serverId, options);
-  for (const persist of groups) await store.persist(persist);
+  await createServerStorage(mount, "raft_state", IDENTITY);
+  const { storage } = await openServerStorage(mount, "raft_state", IDENTITY.serverId, options);
+  for (const persist of groups) await storage.persist(persist);
   disk.kill(mount);
   return disk.mount();
 }
 
 /** Starts and stops a server, and returns what it found in its files. */
 export async function readServer(fs: FileSystem, stateDir: string, options: LogOptions = {}) {
-  const { store, recovered } = await openServerStore(fs, stateDir, IDENTITY.serverId, options);
-  await store.close();
+  const { storage, recovered } = await openServerStorage(fs, stateDir, IDENTITY.serverId, options);
+  await storage.close();
   return recovered;
 }
 

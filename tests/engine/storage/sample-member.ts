@@ -9,11 +9,11 @@ import type { StoreTuning } from "../../../src/engine/kv/store/tuning.ts";
 import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
 import { serverFiles, valueFileName } from "../../../src/engine/storage/server-files.ts";
 import {
-  createServerStore,
-  openServerStore,
+  createServerStorage,
+  openServerStorage,
   type Beginning,
 } from "../../../src/engine/storage/server-storage.ts";
-import type { Store } from "../../../src/engine/storage/storage.ts";
+import type { Storage } from "../../../src/engine/storage/storage.ts";
 import { readNamed } from "../../../src/engine/storage/recovery/server-recovery.ts";
 import { decodeStateFile } from "../../../src/engine/storage/state-file.ts";
 import { append, compact, group, IDENTITY, install, MEMBERS, term } from "./sample-log.ts";
@@ -29,7 +29,7 @@ type Pause = () => Promise<void>;
 
 export class Member {
   readonly fs: FileSystem;
-  readonly store: Store;
+  readonly storage: Storage;
   readonly machine: KvStateMachine;
   /** The last entry that is known to be durable. */
   durableIndex = 0;
@@ -37,9 +37,9 @@ export class Member {
   #term = 1;
   readonly #retired: SegmentSet[] = [];
 
-  private constructor(fs: FileSystem, store: Store, tuning: StoreTuning) {
+  private constructor(fs: FileSystem, storage: Storage, tuning: StoreTuning) {
     this.fs = fs;
-    this.store = store;
+    this.storage = storage;
     this.machine = new KvStateMachine(undefined, tuning);
   }
 
@@ -48,16 +48,16 @@ export class Member {
     tuning = TINY,
     beginning: Beginning = { hardState: term(1) },
   ): Promise<Member> {
-    await createServerStore(fs, STATE_DIR, IDENTITY, beginning);
+    await createServerStorage(fs, STATE_DIR, IDENTITY, beginning);
     return Member.start(fs, tuning);
   }
 
   /** Applies the whole log. */
   static async start(fs: FileSystem, tuning = TINY, stateDir = STATE_DIR): Promise<Member> {
-    const { store, recovered } = await openServerStore(fs, stateDir, IDENTITY.serverId, {
+    const { storage, recovered } = await openServerStorage(fs, stateDir, IDENTITY.serverId, {
       whenFull: async () => {},
     });
-    const member = new Member(fs, store, tuning);
+    const member = new Member(fs, storage, tuning);
     const { machine } = member;
     member.#term = recovered.hardState.currentTerm;
     if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
@@ -74,7 +74,7 @@ export class Member {
   async write(command: Command, pause: Pause = async () => {}): Promise<CommandResult> {
     const index = this.machine.appliedIndex + 1;
     const payload = { kind: "command", command: encodeCommand(command) } as const;
-    await this.store.persist(group(null, append({ index, term: this.#term, payload })));
+    await this.storage.persist(group(null, append({ index, term: this.#term, payload })));
     this.durableIndex = index;
     let result = this.machine.begin(index, decodeCommand(payload.command));
     for (; result === null; result = this.machine.resume()) await pause();
@@ -86,7 +86,7 @@ export class Member {
     const { store } = this.machine;
     for (let left = steps; left > 0 && store.tidy(true) !== null; left--);
     for (const segments of [store.segments, ...this.#retired]) {
-      if (segments.needsStorage) await untilThereIsRoom(() => this.store.spill(segments));
+      if (segments.needsStorage) await untilThereIsRoom(() => this.storage.spill(segments));
     }
   }
 
@@ -94,7 +94,7 @@ export class Member {
   checkpoint(pause: Pause = async () => {}): Promise<void> {
     return untilThereIsRoom(async () => {
       const index = this.machine.appliedIndex;
-      const writer = await this.store.prepareSnapshot({ index, term: this.#term }, MEMBERS);
+      const writer = await this.storage.prepareSnapshot({ index, term: this.#term }, MEMBERS);
       const frozen = this.machine.freeze();
       try {
         await pause();
@@ -109,7 +109,7 @@ export class Member {
         throw error;
       }
       await pause();
-      await this.store.persist(group(null, compact(index, this.#term)));
+      await this.storage.persist(group(null, compact(index, this.#term)));
     });
   }
 
@@ -120,9 +120,9 @@ export class Member {
     onTheWay = (piece: Uint8Array, _offset: number) => piece,
   ): Promise<number> {
     return untilThereIsRoom(async () => {
-      const source = defined(await leader.store.openSnapshot(), "the leader has a snapshot");
+      const source = defined(await leader.storage.openSnapshot(), "the leader has a snapshot");
       await using _ = { [Symbol.asyncDispose]: () => source.close() };
-      const incoming = await this.store.receiveSnapshot(source.info);
+      const incoming = await this.storage.receiveSnapshot(source.info);
       let unsent = source.info.totalBytes;
       try {
         while (incoming.size < source.info.totalBytes) {
@@ -139,7 +139,7 @@ export class Member {
         await incoming.abandon();
         throw error;
       }
-      await this.store.persist(group(null, install(source.info)));
+      await this.storage.persist(group(null, install(source.info)));
       this.durableIndex = source.info.position.index;
       return unsent;
     });
@@ -147,14 +147,14 @@ export class Member {
 
   /** Resolves to the snapshot in use, as a backup has it. */
   async backup(): Promise<Uint8Array> {
-    const source = defined(await this.store.openSnapshot(), "there is a snapshot");
+    const source = defined(await this.storage.openSnapshot(), "there is a snapshot");
     return source.read(0, source.info.totalBytes).finally(() => source.close());
   }
 
   /** Resolves when all files that should go are gone. */
   async settled(): Promise<void> {
     await this.tidy(0);
-    await this.store.spill(this.machine.store.segments);
+    await this.storage.spill(this.machine.store.segments);
   }
 }
 

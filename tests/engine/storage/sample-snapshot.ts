@@ -15,7 +15,7 @@ import type {
   SnapshotContent,
   SnapshotInfo,
   SnapshotWriter,
-  Store,
+  Storage,
 } from "../../../src/engine/storage/storage.ts";
 import { IDENTITY, MEMBERS, puts } from "./sample-log.ts";
 import { snapshotInfoOf } from "../../../src/engine/storage/snapshot/snapshot-stream.ts";
@@ -88,7 +88,7 @@ export async function snapshotBytes(machine = sampleMachine(), header = HEADER):
 
 /** Lets a server finish a snapshot of its own log, which consists of `entries` after `base`. */
 export async function prepareSnapshot(
-  store: Store,
+  store: Storage,
   position: SnapshotPosition,
   entries: readonly Entry[],
   base = ORIGIN,

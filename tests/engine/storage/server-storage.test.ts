@@ -10,9 +10,9 @@ import { COMMIT_HINT } from "../../../src/engine/storage/log/commit-files.ts";
 import { makeDirectoryDurably } from "../../../src/engine/storage/fs/durable-files.ts";
 import type { LogOptions } from "../../../src/engine/storage/log/disk-log.ts";
 import {
-  createServerStore,
+  createServerStorage,
   eraseServer,
-  openServerStore,
+  openServerStorage,
 } from "../../../src/engine/storage/server-storage.ts";
 import { onBothFileSystems } from "./fs/both-file-systems.ts";
 import {
@@ -33,13 +33,13 @@ import {
 } from "./sample-log.ts";
 import { prepareSnapshot } from "./sample-snapshot.ts";
 
-const SMALL = { maxSegmentBytes: 300 };
+const SMALL = { maxLogFileBytes: 300 };
 
 onBothFileSystems((fresh) => {
   test("a new server starts empty", async () => {
     const { fs, directory } = await fresh();
     const stateDir = `${directory}/deep/raft_state`;
-    await createServerStore(fs, stateDir, IDENTITY);
+    await createServerStorage(fs, stateDir, IDENTITY);
     expect(await readServer(fs, stateDir)).toEqual({
       identity: IDENTITY,
       hardState: term(0),
@@ -80,15 +80,15 @@ onBothFileSystems((fresh) => {
 
   test("a restart continues the log, also with another segment size", async () => {
     const { fs, directory } = await fresh();
-    await createServerStore(fs, directory, IDENTITY);
+    await createServerStorage(fs, directory, IDENTITY);
     const written: Entry[] = [];
-    for (const maxSegmentBytes of [1, 300, 1_000_000, 500]) {
-      const { store, recovered } = await openServerStore(fs, directory, 1, { maxSegmentBytes });
+    for (const maxLogFileBytes of [1, 300, 1_000_000, 500]) {
+      const { storage, recovered } = await openServerStorage(fs, directory, 1, { maxLogFileBytes });
       expect(recovered.log.entries).toEqual(written);
-      const more = puts(written.length + 1, 5, maxSegmentBytes === 1 ? 1 : 2, 100);
-      await store.persist(group(term(2), append(...more)));
+      const more = puts(written.length + 1, 5, maxLogFileBytes === 1 ? 1 : 2, 100);
+      await storage.persist(group(term(2), append(...more)));
       written.push(...more);
-      await store.close();
+      await storage.close();
     }
     expect((await readServer(fs, directory)).log.entries).toEqual(written);
   });
@@ -113,15 +113,15 @@ onBothFileSystems((fresh) => {
 
   test("P10: the files of a running server can be neither opened nor erased", async () => {
     const { fs, directory } = await fresh();
-    await createServerStore(fs, directory, IDENTITY);
-    const { store } = await openServerStore(fs, directory, 1);
-    for (const call of [openServerStore, eraseServer]) {
+    await createServerStorage(fs, directory, IDENTITY);
+    const { storage } = await openServerStorage(fs, directory, 1);
+    for (const call of [openServerStorage, eraseServer]) {
       const error = await refusal(call(fs, directory, 1));
       expect(error.code).toBe("failedPrecondition");
       expect(error.message).toContain(`${directory}/server_1`);
     }
-    await store.persist(group(term(1), append(noop(1, 1))));
-    await store.close();
+    await storage.persist(group(term(1), append(noop(1, 1))));
+    await storage.close();
     expect((await readServer(fs, directory)).log.entries).toEqual([noop(1, 1)]);
   });
 
@@ -129,18 +129,18 @@ onBothFileSystems((fresh) => {
     const { fs, directory } = await fresh();
     await writeServer(fs, directory, [group(term(1), append(noop(1, 1)))]);
     const before = await contents(fs, directory);
-    const error = await refusal(createServerStore(fs, directory, { ...IDENTITY, clusterId: "cluster-b" }));
+    const error = await refusal(createServerStorage(fs, directory, { ...IDENTITY, clusterId: "cluster-b" }));
     expect(error.code).toBe("failedPrecondition");
     expect(await contents(fs, directory)).toEqual(before);
     await eraseServer(fs, directory, 1);
-    await createServerStore(fs, directory, { ...IDENTITY, clusterId: "cluster-b" });
+    await createServerStorage(fs, directory, { ...IDENTITY, clusterId: "cluster-b" });
     expect((await readServer(fs, directory)).identity.clusterId).toBe("cluster-b");
   });
 
   test("erasing removes the files of one server and no others", async () => {
     const { fs, directory } = await fresh();
     const other = { ...IDENTITY, serverId: 2 };
-    await createServerStore(fs, directory, other);
+    await createServerStorage(fs, directory, other);
     await writeServer(fs, directory, [group(term(1), append(...puts(1, 20, 1)))], SMALL);
     const foreign = [
       "server_1.log",
@@ -183,20 +183,20 @@ onBothFileSystems((fresh) => {
     await holds(
       asyncProperty(array(step, { maxLength: 12 }), async (steps) => {
         const { fs, directory } = await fresh();
-        await createServerStore(fs, directory, IDENTITY);
-        let { store } = await openServerStore(fs, directory, 1, SMALL);
+        await createServerStorage(fs, directory, IDENTITY);
+        let { storage } = await openServerStorage(fs, directory, 1, SMALL);
         let expected: readonly Entry[] = [];
         for (const [at, { from, count, length, restart }] of steps.entries()) {
           const cut = from <= expected.length ? [truncate(from)] : [];
           const kept = expected.slice(0, from - 1);
           const added = puts(kept.length + 1, count, at + 1, length);
-          await store.persist(group(term(at + 1), ...cut, append(...added)));
+          await storage.persist(group(term(at + 1), ...cut, append(...added)));
           expected = [...kept, ...added];
           if (restart > 0) continue;
-          await store.close();
-          store = (await openServerStore(fs, directory, 1, SMALL)).store;
+          await storage.close();
+          storage = (await openServerStorage(fs, directory, 1, SMALL)).storage;
         }
-        await store.close();
+        await storage.close();
         expect((await readServer(fs, directory)).log.entries).toEqual(expected);
       }),
       { numRuns: 8 },
@@ -204,7 +204,7 @@ onBothFileSystems((fresh) => {
   }, 60_000);
 });
 
-/** Returns a store, and records the calls of its file system. `plan` returns the error of a call that shall fail. */
+/** Returns a storage, and records the calls of its file system. `plan` returns the error of a call that shall fail. */
 async function watched(plan: (operation: FileOperation) => string | null, options: LogOptions = SMALL) {
   const operations: FileOperation[] = [];
   const disk = new MemoryDisk();
@@ -214,16 +214,16 @@ async function watched(plan: (operation: FileOperation) => string | null, option
     const message = plan(operation);
     return message === null ? null : { kind: "refuse", message };
   });
-  const { store } = await openServerStore(fs, "raft_state", 1, options);
+  const { storage } = await openServerStorage(fs, "raft_state", 1, options);
   operations.length = 0;
-  return { disk, store, operations };
+  return { disk, storage, operations };
 }
 
 const GROUP: Persist = group(term(2), truncate(3), append(...puts(3, 12, 2, 80)));
 
-test("P5: after a failed write or sync, the store writes nothing more", async () => {
-  const { store, operations } = await watched(() => null);
-  await store.persist(GROUP);
+test("P5: after a failed write or sync, the storage writes nothing more", async () => {
+  const { storage, operations } = await watched(() => null);
+  await storage.persist(GROUP);
   const calls = operations.map(({ name }) => name);
   expect(calls).toContain("append.sync");
   expect(calls).toContain("syncDirectory");
@@ -232,21 +232,21 @@ test("P5: after a failed write or sync, the store writes nothing more", async ()
     let armed = false;
     const failing = await watched(() => (armed && counted++ === at ? "EIO: input/output error" : null));
     armed = true;
-    const first = await refusal(failing.store.persist(GROUP));
+    const first = await refusal(failing.storage.persist(GROUP));
     expect([first.code, first.message]).toEqual(["io", expect.stringContaining("EIO")]);
     const before = failing.operations.length;
-    await expect(failing.store.persist(group(term(3)))).rejects.toThrow("none after one that was rejected");
+    await expect(failing.storage.persist(group(term(3)))).rejects.toThrow("none after one that was rejected");
     expect(failing.operations.length).toBe(before);
   }
 });
 
 test("P5: a failed sync acknowledges nothing, and a power loss does not harm earlier entries", async () => {
   let armed = false;
-  const { disk, store } = await watched(({ name }) =>
+  const { disk, storage } = await watched(({ name }) =>
     armed && name === "append.sync" ? "EIO: bad sector" : null,
   );
   armed = true;
-  expect((await refusal(store.persist(group(null, append(...puts(4, 2, 1)))))).code).toBe("io");
+  expect((await refusal(storage.persist(group(null, append(...puts(4, 2, 1)))))).code).toBe("io");
   disk.crash();
   expect((await readServer(disk.mount(), "raft_state")).log.entries).toEqual(puts(1, 3, 1));
 });
@@ -259,9 +259,11 @@ test("P5, P6: a server that was killed on a full disk starts with everything ack
     const mount = disk.mount(({ name }) =>
       full && name === "append.append" ? { kind: "short", bytes, message: "ENOSPC: no space left" } : null,
     );
-    const { store } = await openServerStore(mount, "raft_state", 1);
+    const { storage } = await openServerStorage(mount, "raft_state", 1);
     full = true;
-    expect((await refusal(store.persist(group(null, append(...puts(4, 2, 1)))))).message).toContain("ENOSPC");
+    expect((await refusal(storage.persist(group(null, append(...puts(4, 2, 1)))))).message).toContain(
+      "ENOSPC",
+    );
     disk.kill(mount);
     const found = await readServer(disk.mount(), "raft_state");
     expect(found.log.entries.slice(0, 3)).toEqual(puts(1, 3, 1));
@@ -270,17 +272,17 @@ test("P5, P6: a server that was killed on a full disk starts with everything ack
 });
 
 test("a group costs one write and one sync, however long the log is", async () => {
-  const { store, operations } = await watched(() => null, {});
+  const { storage, operations } = await watched(() => null, {});
   for (const first of [4, 14, 24]) {
     operations.length = 0;
-    await store.persist(group(null, append(...puts(first, 10, 1))));
+    await storage.persist(group(null, append(...puts(first, 10, 1))));
     expect(operations.map(({ name }) => name)).toEqual(["append.append", "append.sync"]);
   }
 });
 
 test("the hard state is durable before the log changes", async () => {
-  const { store, operations } = await watched(() => null);
-  await store.persist(group(term(2, 1), append(noop(4, 2))));
+  const { storage, operations } = await watched(() => null);
+  await storage.persist(group(term(2, 1), append(noop(4, 2))));
   expect(operations.map(({ name }) => name)).toEqual([
     "writeFile",
     "syncFile",
@@ -301,7 +303,7 @@ function textOf(operations: readonly FileOperation[]): string {
   return words.join(", ");
 }
 
-test("P5: creating or opening a store that fails at any operation leaves no file open", async () => {
+test("P5: creating or opening a storage that fails at any operation leaves no file open", async () => {
   for (let failing = 0, failed = true; failed; failing++) {
     const disk = new MemoryDisk();
     let open = 0;
@@ -312,12 +314,12 @@ test("P5: creating or opening a store that fails at any operation leaves no file
       else if (name === "openAppend") open++;
       return null;
     });
-    failed = await createServerStore(fs, "raft_state", IDENTITY)
+    failed = await createServerStorage(fs, "raft_state", IDENTITY)
       .then(() => fs.writeFile("raft_state/server_1/snapshot-3.jsonl.tmp", Buffer.of(1)))
       .then(() => fs.writeFile("raft_state/server_1.json.tmp", Buffer.of(1)))
-      .then(() => openServerStore(fs, "raft_state", 1))
+      .then(() => openServerStorage(fs, "raft_state", 1))
       .then(
-        ({ store }) => store.close().then(() => false),
+        ({ storage }) => storage.close().then(() => false),
         () => true,
       );
     expect([failing, open]).toEqual([failing, 0]);
@@ -331,7 +333,7 @@ test("P2: the directories of a new server are durable, even if a killed process 
     await makeDirectoryDurably(first, "a/b/c").catch(() => {});
     disk.kill(first);
     await makeDirectoryDurably(disk.mount(), "a/b/c/d");
-    await createServerStore(disk.mount(), "a/b/c/d", IDENTITY);
+    await createServerStorage(disk.mount(), "a/b/c/d", IDENTITY);
     disk.crash();
     expect((await readServer(disk.mount(), "a/b/c/d")).identity).toEqual(IDENTITY);
   }
@@ -340,17 +342,17 @@ test("P2: the directories of a new server are durable, even if a killed process 
 const REPLACE_STATE = "writeFile, syncFile, rename, syncDirectory";
 
 test("P2: a new segment is durable before the state file names it, and is named before it gets an entry", async () => {
-  const { store, operations } = await watched(() => null, { maxSegmentBytes: 1 });
-  await store.persist(group(null, append(...puts(4, 1, 1))));
+  const { storage, operations } = await watched(() => null, { maxLogFileBytes: 1 });
+  await storage.persist(group(null, append(...puts(4, 1, 1))));
   const created = "openAppend 4, append 4, sync 4, syncDirectory";
   expect(textOf(operations)).toBe(`${created}, ${REPLACE_STATE}, close 1, append 4, sync 4`);
 });
 
 test("P2: a truncation removes segments from the state file before it deletes them", async () => {
-  const { store, operations } = await watched(() => null, { maxSegmentBytes: 1 });
-  await store.persist(group(null, append(...puts(4, 2, 1))));
+  const { storage, operations } = await watched(() => null, { maxLogFileBytes: 1 });
+  await storage.persist(group(null, append(...puts(4, 2, 1))));
   operations.length = 0;
-  await store.persist(group(null, truncate(2)));
+  await storage.persist(group(null, truncate(2)));
   const cut = "close 5, openAppend 1, removeFile 4, removeFile 5, truncate 1, sync 1";
   expect(textOf(operations)).toBe(`${REPLACE_STATE}, ${cut}`);
 });
@@ -366,17 +368,17 @@ test("E1: an assertion fails on a changed vote, a lower term or a gap in the log
     [group(null, truncate(0))],
   ];
   for (const groups of wrong) {
-    const { store } = await watched(() => null);
+    const { storage } = await watched(() => null);
     const last = groups.pop() ?? group(null);
-    for (const persist of groups) await store.persist(persist);
-    await expect(store.persist(last)).rejects.toThrow(expect.objectContaining({ name: "AssertionError" }));
+    for (const persist of groups) await storage.persist(persist);
+    await expect(storage.persist(last)).rejects.toThrow(expect.objectContaining({ name: "AssertionError" }));
   }
 });
 
 test("P2: a server in directories that an operator has just created survives a power loss, and so does erasing it", async () => {
   const disk = new MemoryDisk();
   await disk.mount().makeDirectory("raft_state/server_1");
-  await createServerStore(disk.mount(), "raft_state", IDENTITY);
+  await createServerStorage(disk.mount(), "raft_state", IDENTITY);
   disk.crash(() => false);
   expect((await readServer(disk.mount(), "raft_state")).identity).toEqual(IDENTITY);
   await eraseServer(disk.mount(), "raft_state", 1);
@@ -390,7 +392,7 @@ test("P12: a power loss does not give a new server the commit hint of an earlier
   await disk.mount().makeDirectory("raft_state/server_1");
   await disk.mount().writeFile(hint, Buffer.from("earlier"));
   disk.crash(() => true);
-  await createServerStore(disk.mount(), "raft_state", IDENTITY);
+  await createServerStorage(disk.mount(), "raft_state", IDENTITY);
   disk.crash(() => false);
   expect(disk.mount().exists(hint)).toBe(false);
 });
@@ -398,33 +400,33 @@ test("P12: a power loss does not give a new server the commit hint of an earlier
 /** Returns a running server with one entry, which is killed after its next operation of this name on a path with this ending. */
 async function killedAfter(name: FileOperation["name"], path: string) {
   const disk = new MemoryDisk();
-  await createServerStore(disk.mount(), "raft_state", IDENTITY);
+  await createServerStorage(disk.mount(), "raft_state", IDENTITY);
   let isArmed = false;
   const mount = disk.mount((operation) =>
     isArmed && operation.name === name && operation.path.endsWith(path)
       ? { kind: "die", when: "after" }
       : null,
   );
-  const { store } = await openServerStore(mount, "raft_state", 1);
-  await store.persist(group(term(1), append(noop(1, 1))));
+  const { storage } = await openServerStorage(mount, "raft_state", 1);
+  await storage.persist(group(term(1), append(noop(1, 1))));
   isArmed = true;
-  return { disk, mount, store };
+  return { disk, mount, storage };
 }
 
 test("E2, P2: a vote that a starting server has read survives a power loss", async () => {
-  const { disk, mount, store } = await killedAfter("rename", ".json.tmp");
-  await refusal(store.persist(group(term(2, 0))));
+  const { disk, mount, storage } = await killedAfter("rename", ".json.tmp");
+  await refusal(storage.persist(group(term(2, 0))));
   disk.kill(mount);
-  const { recovered } = await openServerStore(disk.mount(), "raft_state", 1);
+  const { recovered } = await openServerStorage(disk.mount(), "raft_state", 1);
   expect(recovered.hardState).toEqual(term(2, 0));
   disk.crash();
   expect((await readServer(disk.mount(), "raft_state")).hardState).toEqual(term(2, 0));
 });
 
 test("S1: the log is durable up to a snapshot before the state file names the snapshot", async () => {
-  const { disk, store } = await killedAfter("syncDirectory", "raft_state");
-  await prepareSnapshot(store, { index: 2, term: 1 }, [noop(1, 1), noop(2, 1)]);
-  await refusal(store.persist(group(null, append(noop(2, 1)), compact(2, 1, 0))));
+  const { disk, storage } = await killedAfter("syncDirectory", "raft_state");
+  await prepareSnapshot(storage, { index: 2, term: 1 }, [noop(1, 1), noop(2, 1)]);
+  await refusal(storage.persist(group(null, append(noop(2, 1)), compact(2, 1, 0))));
   disk.crash();
   expect((await readServer(disk.mount(), "raft_state")).log.entries).toHaveLength(2);
 });

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
-import { forceServerStore } from "../../../src/engine/storage/recovery/forced-cluster.ts";
+import { forceServerStorage } from "../../../src/engine/storage/recovery/forced-cluster.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
-import { createServerStore, openServerStore } from "../../../src/engine/storage/server-storage.ts";
+import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import { readIdentities } from "../../../src/engine/storage/state-file.ts";
 import { writeClusterRecord } from "../../../src/frontend/supervisor/cluster-record.ts";
 import { append, group, put, term } from "../../engine/storage/sample-log.ts";
@@ -16,12 +16,12 @@ async function stoppedCluster(): Promise<Supervised> {
   const { stateDirectory } = supervised;
   const cluster = { clusterId: "old", members: initialConfiguration([0, 1, 2]) };
   for (const serverId of [0, 1, 2]) {
-    await createServerStore(fs, stateDirectory, { ...cluster, serverId }, { hardState: term(1) });
+    await createServerStorage(fs, stateDirectory, { ...cluster, serverId }, { hardState: term(1) });
   }
   await writeClusterRecord(fs, stateDirectory, { ...cluster, state: "started" });
-  const { store } = await openServerStore(fs, stateDirectory, 1);
-  await store.persist(group(null, append(put(1, 1, "k", "v"))));
-  await store.close();
+  const { storage } = await openServerStorage(fs, stateDirectory, 1);
+  await storage.persist(group(null, append(put(1, 1, "k", "v"))));
+  await storage.close();
   await Bun.write(`${stateDirectory}/server_0.json`, "{");
   return supervised;
 }
@@ -43,7 +43,7 @@ test("B5, B6: a frontend forces the most complete server once, and sets the othe
 
 test("B5: a frontend without the flag completes a change that was interrupted, or made by hand", async () => {
   await using supervised = await stoppedCluster();
-  await forceServerStore(fs, supervised.stateDirectory, 1, {
+  await forceServerStorage(fs, supervised.stateDirectory, 1, {
     clusterId: "new",
     bump: 0,
     check: async () => {},

@@ -8,7 +8,7 @@ import { absentMembers } from "../../../src/server/start/bootstrap.ts";
 import { createServer } from "../../../src/server/start/creation.ts";
 import type { NewServer } from "../../../src/server/start/new-server.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
-import { openServerStore } from "../../../src/engine/storage/server-storage.ts";
+import { openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import { freePorts } from "../../cluster/harness/free-ports.ts";
 import { waitFor } from "../../cluster/harness/waiting.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
@@ -70,8 +70,8 @@ async function bootstrap(server: NewServer, ids = [0, 1, 2], stop = NEVER): Prom
 }
 
 async function recover({ fs, id }: NewServer) {
-  const { store, recovered } = await openServerStore(fs, STATE_DIR, id);
-  await store.close();
+  const { storage, recovered } = await openServerStorage(fs, STATE_DIR, id);
+  await storage.close();
   return recovered;
 }
 

@@ -7,7 +7,7 @@ import { defaultConfig } from "../../../src/base/config/config.ts";
 import { convertedMembers } from "../../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../../src/etcd-files/data-directory.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
-import { openServerStore } from "../../../src/engine/storage/server-storage.ts";
+import { openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import type { Recovered } from "../../../src/engine/storage/storage.ts";
 import { convert } from "../../../src/server/start/conversion.ts";
 import { holdingPort, type NewServer } from "../../../src/server/start/new-server.ts";
@@ -51,8 +51,8 @@ async function converted(name: string, stop: AbortSignal = new AbortController()
 }
 
 async function recoveredBy({ stateDirectory, id }: NewServer): Promise<Recovered> {
-  const { store, recovered } = await openServerStore(fs, stateDirectory, id);
-  await store.close();
+  const { storage, recovered } = await openServerStorage(fs, stateDirectory, id);
+  await storage.close();
   return recovered;
 }
 

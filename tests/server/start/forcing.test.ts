@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
-import { createServerStore } from "../../../src/engine/storage/server-storage.ts";
+import { createServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import { readIdentities } from "../../../src/engine/storage/state-file.ts";
 import { ForceMark } from "../../../src/client/forcing.ts";
 import type { RaftStatus } from "../../../src/engine/raft/raft.ts";
@@ -14,7 +14,7 @@ const NEVER = new AbortController().signal;
 async function memberOfThree(basePort: number): Promise<NewServer> {
   const server = newServer(basePort, 0);
   const members = initialConfiguration([0, 1, 2], (id) => `127.0.0.1:${basePort + id}`);
-  await createServerStore(server.fs, STATE_DIR, { clusterId: "old", serverId: 0, members });
+  await createServerStorage(server.fs, STATE_DIR, { clusterId: "old", serverId: 0, members });
   return server;
 }
 

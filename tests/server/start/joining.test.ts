@@ -5,7 +5,7 @@ import { initialConfiguration } from "../../../src/engine/raft/configuration.ts"
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { createServer } from "../../../src/server/start/creation.ts";
 import type { NewServer } from "../../../src/server/start/new-server.ts";
-import { openServerStore } from "../../../src/engine/storage/server-storage.ts";
+import { openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import { freePorts } from "../../cluster/harness/free-ports.ts";
 import { EtcdApi } from "../../any-etcd/etcd-api.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
@@ -43,8 +43,8 @@ async function join(server: NewServer, stop = NEVER, ports = [basePort]): Promis
 }
 
 async function recover({ fs, id }: NewServer) {
-  const { store, recovered } = await openServerStore(fs, STATE_DIR, id);
-  await store.close();
+  const { storage, recovered } = await openServerStorage(fs, STATE_DIR, id);
+  await storage.close();
   return recovered;
 }
 

@@ -6,9 +6,9 @@ import type { NewServer } from "../../../src/server/start/new-server.ts";
 import { rejoin } from "../../../src/server/start/rejoin.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import {
-  createServerStore,
+  createServerStorage,
   eraseServer,
-  openServerStore,
+  openServerStorage,
 } from "../../../src/engine/storage/server-storage.ts";
 import { freePorts } from "../../cluster/harness/free-ports.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
@@ -40,8 +40,8 @@ function lostServer(fs = new MemoryDisk().mount()): NewServer {
 }
 
 async function recover({ fs }: NewServer) {
-  const { store, recovered } = await openServerStore(fs, STATE_DIR, 1);
-  await store.close();
+  const { storage, recovered } = await openServerStorage(fs, STATE_DIR, 1);
+  await storage.close();
   return recovered;
 }
 
@@ -133,14 +133,14 @@ test("P9: a server cannot be replaced in a cluster of fewer than three voters", 
 
 test("P10: existing files are not overwritten", async () => {
   const server = lostServer();
-  await createServerStore(server.fs, STATE_DIR, IDENTITY);
+  await createServerStorage(server.fs, STATE_DIR, IDENTITY);
   await expectRefusal(server, "failedPrecondition", /already exists/);
   expect((await recover(server)).hardState).toMatchObject({ currentTerm: 0, abstainsUntil: null });
 });
 
 test("--rejoin that is left in a command keeps the files, and refuses those of another cluster", async () => {
   const server = lostServer();
-  await createServerStore(server.fs, STATE_DIR, IDENTITY);
+  await createServerStorage(server.fs, STATE_DIR, IDENTITY);
   const start = (clusterId: string): Promise<void> =>
     createFiles(server, { ...CLUSTER, kind: "rejoin", clusterId }, new AbortController().signal);
   await start(CLUSTER_ID);
@@ -172,13 +172,13 @@ test("P1: after a crash at any step, the server either abstains as it must, or d
     await rejoin(lostServer(doomed), CLUSTER).catch(() => {});
     disk.crash();
     const fs = disk.mount();
-    const started = await openServerStore(fs, STATE_DIR, 1).catch((error: unknown) => error);
+    const started = await openServerStorage(fs, STATE_DIR, 1).catch((error: unknown) => error);
     if (started instanceof Error) {
       refusals += 1;
       expect(started).toMatchObject({ code: "failedPrecondition" });
       await eraseServer(fs, STATE_DIR, 1);
       await rejoin(lostServer(fs), CLUSTER);
-      expect((await openServerStore(fs, STATE_DIR, 1)).recovered).toMatchObject(replaced);
+      expect((await openServerStorage(fs, STATE_DIR, 1)).recovered).toMatchObject(replaced);
     } else {
       expect(started).toMatchObject({ recovered: replaced });
     }

@@ -49,7 +49,7 @@ export const clientMutants: readonly Mutant[] = [
     rule: "C2",
     what: "A put is acknowledged when it is in the leader's log.",
     file: "src/engine/node/node.ts",
-    find: "    this.#puts.add({ index, term, bytes: command.length, settle });\n",
+    find: "    this.#writes.add({ index, term, bytes: command.length, settle });\n",
     replace: '      settle({ kind: "done", result: { kind: "applied" } });\n',
   },
   {

@@ -23,8 +23,8 @@ export const diskMutants: readonly Mutant[] = [
     rule: "P1",
     what: "Entries that a killed process left in the page cache count as durable.",
     file: "src/engine/storage/log/disk-log.ts",
-    find: "      await file.sync();\n      return new SegmentedLog",
-    replace: "      return new SegmentedLog",
+    find: "      await file.sync();\n      return new DiskLog",
+    replace: "      return new DiskLog",
     focus: CRASHES,
   },
   {
@@ -41,9 +41,9 @@ export const diskMutants: readonly Mutant[] = [
     rule: "P1",
     what: "The core learns that a group of writes is durable before it is.",
     file: "src/engine/node/persister.ts",
-    find: "      await this.#store.persist(merge(groups)).then(\n        () => this.#onPersisted(groups.at(-1)?.sequence ?? 0),",
+    find: "      await this.#storage.persist(merge(groups)).then(\n        () => this.#onPersisted(groups.at(-1)?.sequence ?? 0),",
     replace:
-      "      this.#onPersisted(groups.at(-1)?.sequence ?? 0);\n      await this.#store.persist(merge(groups)).then(\n        () => {},",
+      "      this.#onPersisted(groups.at(-1)?.sequence ?? 0);\n      await this.#storage.persist(merge(groups)).then(\n        () => {},",
   },
   {
     name: "group-commit-acknowledges-next",
@@ -94,13 +94,13 @@ export const diskMutants: readonly Mutant[] = [
     replace: "      await saveNames",
   },
   {
-    name: "segment-named-before-synced",
+    name: "log-file-named-before-synced",
     rule: "P2",
     what: "The state file names a new segment before the header of the segment is durable.",
     file: "src/engine/storage/log/disk-log.ts",
-    find: "      await file.sync();\n      await fs.syncDirectory(directory);\n      await saveNames([...this.#segments, next].map(({ name }) => name));\n",
+    find: "      await file.sync();\n      await fs.syncDirectory(directory);\n      await saveNames([...this.#logFiles, next].map(({ name }) => name));\n",
     replace:
-      "      await fs.syncDirectory(directory);\n      await saveNames([...this.#segments, next].map(({ name }) => name));\n      await file.sync();\n",
+      "      await fs.syncDirectory(directory);\n      await saveNames([...this.#logFiles, next].map(({ name }) => name));\n      await file.sync();\n",
     focus: ROLLING_POWER_LOSSES,
   },
   {
@@ -254,13 +254,13 @@ export const diskMutants: readonly Mutant[] = [
     focus: CRASHES,
   },
   {
-    name: "empty-segment-loses-one",
+    name: "empty-log-file-loses-one",
     rule: "P8",
     what: "A log with an empty last segment is recovered without its last entry.",
     file: "src/engine/storage/recovery/server-recovery.ts",
-    find: "  return { base, entries, segments, end, tornBytes, paddingBytes };",
+    find: "  return { base, entries, logFiles, end, tornBytes, paddingBytes };",
     replace:
-      "  if (segments.at(-1)?.terms.length === 0) entries.pop();\n  return { base, entries, segments, end, tornBytes, paddingBytes };",
+      "  if (logFiles.at(-1)?.terms.length === 0) entries.pop();\n  return { base, entries, logFiles, end, tornBytes, paddingBytes };",
   },
   {
     name: "recovered-entry-not-applied",

@@ -74,7 +74,7 @@ export const rejoinMutants: readonly Mutant[] = [
     file: "src/engine/storage/server-storage.ts",
     find: "  await requireServer(fs, files, serverId);\n",
     replace:
-      '  const members = [0, 1, 2].map((id) => ({ id, address: "", voter: true }));\n  await requireServer(fs, files, serverId).catch(() => createServerStore(fs, stateDir, { clusterId: "simulated", serverId, members }));\n',
+      '  const members = [0, 1, 2].map((id) => ({ id, address: "", voter: true }));\n  await requireServer(fs, files, serverId).catch(() => createServerStorage(fs, stateDir, { clusterId: "simulated", serverId, members }));\n',
     focus: { ...LOST_DISKS, servers: 3 },
   },
 ];

@@ -140,7 +140,7 @@ async function record(
   attributes: Partial<MemberAttributes>,
 ): Promise<void> {
   const change = { kind: "member", id, attributes } as const;
-  const outcome = await node.put({ kind: "clusterInfo", change, request: null, routed: null });
+  const outcome = await node.execute({ kind: "clusterInfo", change, request: null, routed: null });
   if (outcome.kind !== "done") throw etcdError("request timed out");
 }
 

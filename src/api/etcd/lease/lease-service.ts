@@ -23,7 +23,7 @@ const LEASES = "/etcdserverpb.Lease/LeaseLeases";
 const MIN_TTL_SECONDS = 2;
 const MAX_TTL_SECONDS = 9_000_000_000;
 
-/** The answer of a leader that could not undo the checkpoint of a lease, mostly because it leads no more. */
+/** The answer of a leader that could not undo the saved TTL of a lease, mostly because it leads no more. */
 const ASK_AGAIN = Buffer.alloc(0);
 const MAX_RENEWAL_ATTEMPTS = 3;
 
@@ -117,7 +117,7 @@ function keepAlive(context: EtcdContext): Method {
       [2, id],
       [3, seconds],
     ]);
-    const undoing = seconds > 0 ? leaseClock.undoCheckpoint(id) : null;
+    const undoing = seconds > 0 ? leaseClock.undoSavedTtl(id) : null;
     return undoing?.then((isDone) => (isDone ? fields : ASK_AGAIN)) ?? fields;
   };
   // The time of a lease runs on while a long write is applied, so its renewals must not wait for that (W5).

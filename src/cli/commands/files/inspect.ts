@@ -13,10 +13,10 @@ import {
 } from "../../../backup/inspection.ts";
 import type { FileContent, ServerInspection, StartOutcome } from "../../../backup/inspection.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
-import { isFormat1Segment } from "../../../engine/storage/legacy/format1-names.ts";
+import { isFormat1LogFile } from "../../../engine/storage/legacy/format1-names.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { isAboutNewerFormat } from "../../../engine/storage/refusal.ts";
-import { isSegment } from "../../../engine/storage/server-files.ts";
+import { isLogFile } from "../../../engine/storage/server-files.ts";
 import { inspectStateDirectory, type DirectoryInspection } from "../../../frontend/supervisor/inspection.ts";
 import { ProcessTable } from "../../../frontend/supervisor/process-table.ts";
 import { fileRecords, textRecords } from "./file-records.ts";
@@ -52,7 +52,7 @@ export const inspectCommand = command({
       const directory = await inspectStateDirectory(fs, path, new Set(running.map(({ id }) => id)));
       return verdict(directory.sound, describeDirectory(directory), directory);
     }
-    if (isSegment(basename(path)) || isFormat1Segment(basename(path))) {
+    if (isLogFile(basename(path)) || isFormat1LogFile(basename(path))) {
       const log = await inspectLog(fs, path);
       const lines = log.entries.map((entry) => exactJson(entry)).join("\n");
       const stderr = log.damage === null ? null : faultLine(log.damage);

@@ -20,7 +20,7 @@ import type { ImportProgress } from "../../../etcd-files/import.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { restoredBeginning } from "../../../engine/storage/recovery/restored-state.ts";
 import { readBumpedBackup } from "../../../backup/backup-file.ts";
-import { createServerStore } from "../../../engine/storage/server-storage.ts";
+import { createServerStorage } from "../../../engine/storage/server-storage.ts";
 import type { SnapshotContent } from "../../../engine/storage/storage.ts";
 import { saveUsers, usersPath } from "../../../engine/storage/users-file.ts";
 import { writeClusterRecord } from "../../../frontend/supervisor/cluster-record.ts";
@@ -96,7 +96,7 @@ async function createCluster(
   try {
     await writeClusterRecord(fs, stateDir, { state: "starting", clusterId, members });
     for (const { id: serverId } of members) {
-      await createServerStore(fs, stateDir, { ...cluster, serverId }, beginning);
+      await createServerStorage(fs, stateDir, { ...cluster, serverId }, beginning);
     }
     if (!auth.isInitial) await saveUsers(fs, stateDir, { clusterId, serverId: 0 }, auth);
     await writeClusterRecord(fs, stateDir, { state: "started", clusterId, members });

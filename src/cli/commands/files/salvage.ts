@@ -6,7 +6,7 @@ import { KvStateMachine } from "../../../engine/kv/state-machine.ts";
 import { closeSegments, loadCheckpoint } from "../../../engine/storage/snapshot/checkpoint-loading.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import { readSegment } from "../../../engine/storage/log/log-file.ts";
+import { readLogFile } from "../../../engine/storage/log/log-file.ts";
 import { stateFileServer } from "../../../engine/storage/server-files.ts";
 import { readNamed } from "../../../engine/storage/recovery/server-recovery.ts";
 import { readSnapshotFile } from "../../../engine/storage/snapshot/snapshot-file.ts";
@@ -71,7 +71,7 @@ async function replay(
 ): Promise<string | null> {
   try {
     for (const path of log.map((name) => `${directory}/${name}`)) {
-      for (const { index, payload } of readSegment(path, await readNamed(fs, path), identity).entries) {
+      for (const { index, payload } of readLogFile(path, await readNamed(fs, path), identity).entries) {
         if (index <= machine.appliedIndex) continue;
         if (index > machine.appliedIndex + 1) return `${path}: entries before it are missing`;
         if (payload.kind === "command") machine.apply(index, decodeCommand(payload.command));

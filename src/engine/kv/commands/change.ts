@@ -51,7 +51,7 @@ export function* change(
     case "grantLease":
       return grantLease(store, command, index, clusterVersion);
     case "leaseTimes":
-      for (const { id, grantIndex, remainingSeconds } of command.checkpoints) {
+      for (const { id, grantIndex, remainingSeconds } of command.savedTtls) {
         if (store.leases.get(id)?.grantIndex === grantIndex) store.leases.setRemaining(id, remainingSeconds);
       }
       return { kind: "done", result: EMPTY };

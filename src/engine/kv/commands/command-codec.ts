@@ -11,7 +11,7 @@ import { decodeAuthChange, encodeAuthChange, type AuthChange } from "../auth/aut
 import { parseInfoChange, type InfoChange } from "../cluster-info.ts";
 import type { Command, PutCommand, RoutedCall, Write } from "./command.ts";
 import { NO_LEASE, type LeaseId } from "../key-version.ts";
-import type { LeaseCheckpoint } from "../leases.ts";
+import type { SavedTtl } from "../leases.ts";
 import { isFingerprint } from "../retries/retry-window.ts";
 import { decodeOperation, writeOperation } from "../txn/transaction-codec.ts";
 import { isTransaction, type Operation } from "../txn/transaction.ts";
@@ -35,7 +35,7 @@ const REVISION = 26;
 const AUTH_CHANGE = 27;
 const INFO_CHANGE = 28;
 const MAX_RESULT_KEYS = 32;
-const LEASE_CHECKPOINT = 33;
+const SAVED_TTL = 33;
 const FINGERPRINT = 40;
 
 /** The values of the field `kind`. */
@@ -107,7 +107,7 @@ function rareFields(command: Exclude<Command, { readonly kind: "put" | "operatio
         [LEASE, command.lease],
       ];
     case "leaseTimes":
-      return [[KIND, LEASE_TIMES], ...command.checkpoints.map(checkpointField)];
+      return [[KIND, LEASE_TIMES], ...command.savedTtls.map(savedTtlField)];
     case "compact":
       return [
         [KIND, COMPACT],
@@ -128,9 +128,9 @@ function rareFields(command: Exclude<Command, { readonly kind: "put" | "operatio
   }
 }
 
-function checkpointField({ id, grantIndex, remainingSeconds }: LeaseCheckpoint): Field {
+function savedTtlField({ id, grantIndex, remainingSeconds }: SavedTtl): Field {
   return [
-    LEASE_CHECKPOINT,
+    SAVED_TTL,
     encodeMessage([
       [1, id],
       [2, grantIndex],
@@ -139,7 +139,7 @@ function checkpointField({ id, grantIndex, remainingSeconds }: LeaseCheckpoint):
   ];
 }
 
-function decodeCheckpoint(cursor: MessageCursor): LeaseCheckpoint {
+function decodeSavedTtl(cursor: MessageCursor): SavedTtl {
   let id = NO_LEASE;
   let grantIndex = 0;
   let seconds = 0;
@@ -275,7 +275,7 @@ class RareFields {
   #lease = NO_LEASE;
   #ttlSeconds = 0;
   #revision = 0;
-  readonly #checkpoints: LeaseCheckpoint[] = [];
+  readonly #savedTtls: SavedTtl[] = [];
 
   read(cursor: MessageCursor, tag: number): void {
     if (tag === bytesTag(BATCH)) this.#writes = decodeWriteList(cursor.view());
@@ -284,7 +284,7 @@ class RareFields {
     else if (tag === integerTag(REVISION)) this.#revision = cursor.integer();
     else if (tag === bytesTag(AUTH_CHANGE)) this.#change = decodeAuthChange(cursor.message());
     else if (tag === bytesTag(INFO_CHANGE)) this.#infoChange = parseInfoChange(cursor.byteString());
-    else if (tag === bytesTag(LEASE_CHECKPOINT)) this.#checkpoints.push(decodeCheckpoint(cursor.message()));
+    else if (tag === bytesTag(SAVED_TTL)) this.#savedTtls.push(decodeSavedTtl(cursor.message()));
     else if (tag === bytesTag(FINGERPRINT)) this.#fingerprint = cursor.byteString();
     else cursor.skip(tag & 7);
   }
@@ -304,7 +304,7 @@ class RareFields {
       case REVOKE_LEASE:
         return { kind: "revokeLease", lease: this.#lease, ...ids };
       case LEASE_TIMES:
-        return { kind: "leaseTimes", checkpoints: this.#checkpoints, ...ids };
+        return { kind: "leaseTimes", savedTtls: this.#savedTtls, ...ids };
       case COMPACT:
         return { kind: "compact", revision: this.#revision, ...ids };
       case AUTH:

@@ -3,7 +3,7 @@ import type { AuthChange } from "../auth/auth-change.ts";
 import type { AuthRefusal } from "../auth/auth-state.ts";
 import type { InfoChange } from "../cluster-info.ts";
 import type { LeaseId, Revision } from "../key-version.ts";
-import type { LeaseCheckpoint } from "../leases.ts";
+import type { SavedTtl } from "../leases.ts";
 import type {
   DeleteOperation,
   Operation,
@@ -79,7 +79,7 @@ export interface RevokeLeaseCommand extends WriteIds {
 export interface LeaseTimesCommand extends WriteIds {
   readonly kind: "leaseTimes";
   /** Those of leases that are gone, or were granted again, are skipped. */
-  readonly checkpoints: readonly LeaseCheckpoint[];
+  readonly savedTtls: readonly SavedTtl[];
 }
 
 /** Forgets what only reads before the revision need. */

@@ -29,14 +29,14 @@ export async function sendOldEntries(
   request: InstallSnapshot,
   { waits, maxBytes, mayContinue, pace }: Carrier,
 ): Promise<"done" | "unavailable" | "interrupted"> {
-  const { store, raftOptions } = node;
+  const { storage, raftOptions } = node;
   const through = request.snapshot.index;
   // Messages begin as small as the core's and grow, so that every attempt makes progress on a slow link, too.
   let bytes = Math.min(maxBytes, raftOptions.maxBatchBytes);
   const read = (from: LogIndex): Promise<OldEntries | null> => {
     const limits = { through, maxEntries: raftOptions.maxBatchEntries, maxBytes: bytes };
     bytes = Math.min(maxBytes, 2 * bytes);
-    return store.readLog(from, limits);
+    return storage.readLog(from, limits);
   };
   // The first message has no entries. Its refusal says where the follower's log ends.
   let next: OldEntries | null = { previous: request.snapshot, entries: [] };

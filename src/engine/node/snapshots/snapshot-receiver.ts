@@ -90,7 +90,7 @@ export class SnapshotReceiver {
     }).catch((error: unknown) => this.#node.fail(error));
   }
 
-  /** Resolves when this object no longer uses the store. */
+  /** Resolves when this object no longer uses the storage. */
   async stop(): Promise<void> {
     this.#waits.cancel();
     await this.#enqueue(() => this.#abandon());
@@ -124,8 +124,8 @@ export class SnapshotReceiver {
 
   /** Returns null for a late chunk of a snapshot that another one has replaced. */
   async #fileFor({ info, term, leaderId }: SnapshotChunk): Promise<IncomingSnapshot | null> {
-    const { store, onEvent } = this.#node;
-    if ((store.snapshotInfo?.position.index ?? 0) < this.#installedIndex) {
+    const { storage, onEvent } = this.#node;
+    if ((storage.snapshotInfo?.position.index ?? 0) < this.#installedIndex) {
       throw new RaftKvError("overloaded", "another snapshot is being installed; retry later");
     }
     const incoming = this.#incoming;
@@ -138,7 +138,7 @@ export class SnapshotReceiver {
       if (term < incoming.term || (term === incoming.term && isOlder)) return null;
       await this.#abandon();
     }
-    const file = await store.receiveSnapshot(info);
+    const file = await storage.receiveSnapshot(info);
     this.#incoming = { file, term };
     onEvent({ kind: "snapshotReceiving", from: leaderId, index: info.position.index });
     return file;

@@ -55,7 +55,7 @@ export class SnapshotSender {
     this.#transfers.set(to, transfer);
   }
 
-  /** Resolves when this object no longer uses the store. */
+  /** Resolves when this object no longer uses the storage. */
   async stop(): Promise<void> {
     this.#waits.cancel();
     await Promise.all([...this.#transfers.values()].map(({ done }) => done));
@@ -82,13 +82,13 @@ export class SnapshotSender {
   async #transfer(transfer: Transfer): Promise<InstallSnapshotReply | null> {
     const { to, request } = transfer;
     if (!this.#mayContinue(request)) return null;
-    const source = await this.#node.store.openSnapshot();
+    const source = await this.#node.storage.openSnapshot();
     if (source === null) return null;
     try {
       const { index, term } = source.info.position;
-      // The core switches to a new snapshot slightly before the store does. If they disagree, the core asks again.
+      // The core switches to a new snapshot slightly before the storage does. If they disagree, the core asks again.
       if (index !== request.snapshot.index || term !== request.snapshot.term) return null;
-      if (this.#node.store.snapshotFile?.hasKeys === false) {
+      if (this.#node.storage.snapshotFile?.hasKeys === false) {
         const sent = await sendOldEntries(this.#node, to, request, {
           waits: this.#waits,
           maxBytes: this.#chunkBytes(),
@@ -136,7 +136,7 @@ export class SnapshotSender {
 
   #chunkBytes(): number {
     const { chunkBytes, checkpointChunkBytes = 0, transferBytesPerSecond } = this.#node.snapshots;
-    if (this.#node.store.snapshotFile?.hasKeys !== false) return chunkBytes;
+    if (this.#node.storage.snapshotFile?.hasKeys !== false) return chunkBytes;
     return Math.max(
       chunkBytes,
       Math.min(checkpointChunkBytes, Math.floor(transferBytesPerSecond / MIN_CHUNKS_PER_SECOND)),

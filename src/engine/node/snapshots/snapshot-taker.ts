@@ -3,7 +3,7 @@
  *
  *   1. Freeze the state machine: changes from now on do not affect the snapshot.
  *   2. Make its value segments durable. Write the rest to a file, one section per turn of the event loop, and sync that.
- *   3. Let the core compact its log. This causes the write "compact", with which the store puts the snapshot to use.
+ *   3. Let the core compact its log. This causes the write "compact", with which the storage puts the snapshot to use.
  *
  * After a crash before the end of step 3, the older snapshot and the whole log are still in use (S1, S2). The new snapshot
  * is given up when the disk is full, and when a snapshot from the leader replaces the state meanwhile (S4).
@@ -104,7 +104,7 @@ export class SnapshotTaker {
     if (this.#appliedBytes - this.#quietBytes > QUIET_SHARE * machine.store.segments.tuning.segmentBytes) {
       [this.#quietMs, this.#quietBytes] = [nowMs, this.#appliedBytes];
     }
-    if (this.#node.store.keepsLog) this.#keepLog();
+    if (this.#node.storage.keepsLog) this.#keepLog();
     if (this.#waits.isCancelled || this.#running !== null || diskSpace.isFull) return;
     if (nowMs < this.#notBeforeMs || machine.isApplying) return;
     const share = nowMs - this.#busyMs < IDLE_MS ? SHARE : IDLE_SHARE;
@@ -121,9 +121,9 @@ export class SnapshotTaker {
     this.#running = this.#take(configuration).finally(() => (this.#running = null));
   }
 
-  /** Called when the store has persisted something, perhaps the snapshot. */
+  /** Called when the storage has persisted something, perhaps the snapshot. */
   persisted(): void {
-    const info = this.#node.store.snapshotInfo;
+    const info = this.#node.storage.snapshotInfo;
     if (info === null) return;
     const { index } = info.position;
     if (this.#onUsed !== null && this.#onUsed.index <= index && this.#onUsed.before !== info)
@@ -139,11 +139,11 @@ export class SnapshotTaker {
    * many callers wait.
    */
   async takeNow(): Promise<SnapshotInfo> {
-    const { wake, store, diskSpace, machine } = this.#node;
+    const { wake, storage, diskSpace, machine } = this.#node;
     const index = machine.appliedIndex;
     if (this.#waits.isCancelled) throw stopping();
     if (index === 0) throw new RaftKvError("unavailable", "nothing has been written here yet; retry later");
-    const latest = store.snapshotInfo;
+    const latest = storage.snapshotInfo;
     if (latest !== null && latest.position.index >= index) return latest;
     if (diskSpace.isFull) throw diskFull();
     if (this.#callers.length >= MAX_CALLERS) {
@@ -168,7 +168,7 @@ export class SnapshotTaker {
     this.#collectedBytes = 0;
   }
 
-  /** Resolves when this object no longer uses the store. */
+  /** Resolves when this object no longer uses the storage. */
   async stop(): Promise<void> {
     this.#release();
     this.#waits.cancel();
@@ -178,10 +178,10 @@ export class SnapshotTaker {
 
   /** `share`: how much the log must have grown, relative to the state. */
   #isDue({ snapshotIndex }: RaftStatus, share: number): boolean {
-    const { snapshots, machine, store } = this.#node;
+    const { snapshots, machine, storage } = this.#node;
     const newEntries = machine.appliedIndex - snapshotIndex;
     const newBytes = this.#appliedBytes - this.#coveredBytes;
-    const lastBytes = store.snapshotFile?.size ?? 0;
+    const lastBytes = storage.snapshotFile?.size ?? 0;
     const writtenKeys = this.#takesCheckpoints ? 0 : machine.size;
     return (
       newEntries > 0 &&
@@ -196,21 +196,21 @@ export class SnapshotTaker {
 
   /** Returns whether a checkpoint would let files go: collected segments, or a snapshot from before the cluster version rose. */
   #freesSpace(nowMs: number): boolean {
-    const { machine, store } = this.#node;
+    const { machine, storage } = this.#node;
     if (!this.#takesCheckpoints || nowMs < this.#lastMs + RECLAIM_MS) return false;
     return (
-      machine.store.segments.collectedBytes > this.#collectedBytes || store.snapshotFile?.hasKeys === true
+      machine.store.segments.collectedBytes > this.#collectedBytes || storage.snapshotFile?.hasKeys === true
     );
   }
 
   /** The last file of the log goes only with its last entry. If another one comes meanwhile, this is tried again. */
   #mayDropLog({ lastLogIndex }: RaftStatus, nowMs: number): boolean {
-    const { machine, store, raft, snapshots } = this.#node;
+    const { machine, storage, raft, snapshots } = this.#node;
     if (snapshots.keepsWhenQuiet === true) return false;
     if (!this.#takesCheckpoints || nowMs < Math.max(this.#quietMs, this.#lastMs) + QUIET_MS) return false;
     const { size, tuning } = machine.store.segments;
     return (
-      store.logBytes > BULKY_SHARE * Math.max(size, tuning.segmentBytes) &&
+      storage.logBytes > BULKY_SHARE * Math.max(size, tuning.segmentBytes) &&
       Math.min(machine.appliedIndex, raft.replicatedIndex) >= lastLogIndex
     );
   }
@@ -262,10 +262,10 @@ export class SnapshotTaker {
     frozen: FrozenState,
   ): Promise<SnapshotInfo | null> {
     const { store } = this.#node.machine;
-    const writer = await this.#node.store.prepareSnapshot(position, configuration);
+    const writer = await this.#node.storage.prepareSnapshot(position, configuration);
     try {
       if ((await this.#writeSections(frozen, writer)) && this.#compact(position, store)) {
-        const before = this.#node.store.snapshotInfo;
+        const before = this.#node.storage.snapshotInfo;
         return await this.#waits.until((done) => (this.#onUsed = { index: position.index, before, done }));
       }
     } catch (error) {
@@ -306,8 +306,8 @@ export class SnapshotTaker {
   }
 
   #keepLog(): void {
-    const { raft, store, diskSpace, fail } = this.#node;
-    store.keepLog(diskSpace.isFull ? Infinity : raft.firstLackedIndex).catch(fail);
+    const { raft, storage, diskSpace, fail } = this.#node;
+    storage.keepLog(diskSpace.isFull ? Infinity : raft.firstLackedIndex).catch(fail);
   }
 
   /**
@@ -317,8 +317,8 @@ export class SnapshotTaker {
    * they take no more bytes than that, because then a new snapshot costs the follower less.
    */
   #lastUnneeded(snapshotIndex: LogIndex): LogIndex {
-    const { raft, snapshots, store } = this.#node;
-    const totalBytes = this.#takesCheckpoints ? 0 : (store.snapshotInfo?.totalBytes ?? 0);
+    const { raft, snapshots, storage } = this.#node;
+    const totalBytes = this.#takesCheckpoints ? 0 : (storage.snapshotInfo?.totalBytes ?? 0);
     const snapshotBytes = Math.max(snapshots.bytes, totalBytes);
     const { replicatedIndex } = raft;
     const { firstLogIndex } = raft.status();

@@ -16,7 +16,7 @@ const MAX_INTERVAL_MS = 360_000;
  * continues where the last one stopped. After a start, the first periodic compaction comes a whole period later.
  */
 export class AutoCompaction {
-  readonly #node: Pick<Node, "status" | "put">;
+  readonly #node: Pick<Node, "status" | "execute">;
   readonly #machine: KvStateMachine;
   readonly #clock: Clock;
   readonly #retention: Retention;
@@ -25,7 +25,7 @@ export class AutoCompaction {
   #timer: Timer | null = null;
 
   constructor(
-    node: Pick<Node, "status" | "put">,
+    node: Pick<Node, "status" | "execute">,
     machine: KvStateMachine,
     clock: Clock,
     retention: Retention,
@@ -48,7 +48,7 @@ export class AutoCompaction {
     if (revision <= Math.max(1, store.compactedRevision) || clusterInfo.isCorrupt) return;
     // After a refusal, the next interval proposes it again.
     if (this.#node.status().role === "leader")
-      void this.#node.put({ kind: "compact", revision, request: null, routed: null });
+      void this.#node.execute({ kind: "compact", revision, request: null, routed: null });
   }
 
   stop(): void {

@@ -44,7 +44,7 @@ export class PinLimit {
     this.#node = node;
   }
 
-  /** Called before a snapshot replaces the store. */
+  /** Called before a snapshot replaces the storage. */
   retire(): void {
     this.#retired.push(this.#node.machine.store.segments.pins);
   }

@@ -35,7 +35,7 @@ export class StoreUpkeep {
   constructor(node: NodeContext) {
     this.#node = node;
     this.pinLimit = new PinLimit(node);
-    node.store.watchDamage(node.fail);
+    node.storage.watchDamage(node.fail);
   }
 
   start(): void {
@@ -72,7 +72,7 @@ export class StoreUpkeep {
     if (segments !== undefined) this.#spilling = this.#spill(segments);
   }
 
-  /** Called before a snapshot replaces the store. */
+  /** Called before a snapshot replaces the storage. */
   retire(): void {
     const { segments } = this.#node.machine.store;
     segments.retireAll();
@@ -80,7 +80,7 @@ export class StoreUpkeep {
     if (segments.hasRetired) this.#retired.push(segments);
   }
 
-  /** Resolves when this object no longer uses the store. */
+  /** Resolves when this object no longer uses the storage. */
   async stop(): Promise<void> {
     this.#isStopped = true;
     this.pinLimit.stop();
@@ -89,9 +89,9 @@ export class StoreUpkeep {
   }
 
   async #spill(segments: SegmentSet): Promise<void> {
-    const { store, clock, wake } = this.#node;
+    const { storage, clock, wake } = this.#node;
     try {
-      await store.spill(segments);
+      await storage.spill(segments);
     } catch (error) {
       // The values stay in memory. They cannot grow far: the log needs the same disk.
       if (this.#isTemporary(error)) this.#retry = clock.setTimer(RETRY_MS, () => (this.#retry = null));
@@ -103,10 +103,10 @@ export class StoreUpkeep {
 
   #planScrub(delayMs: number, pieces: number): void {
     if (this.#isStopped) return;
-    const { clock, store } = this.#node;
+    const { clock, storage } = this.#node;
     this.#nextScrub = clock.setTimer(delayMs, () => {
       const restMs = Math.max(MIN_SCRUB_REST_MS, SCRUB_REST_FACTOR * pieces * SCRUB_PAUSE_MS);
-      this.#scrubbing = store.scrub().then(
+      this.#scrubbing = storage.scrub().then(
         (isOver) => (isOver ? this.#planScrub(restMs, 0) : this.#planScrub(SCRUB_PAUSE_MS, pieces + 1)),
         (error: unknown) => (this.#isTemporary(error) ? this.#planScrub(RETRY_MS, pieces) : undefined),
       );

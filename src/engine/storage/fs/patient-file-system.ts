@@ -6,7 +6,7 @@ export type WhenFull = (error: RaftKvError) => Promise<void>;
 
 /**
  * Returns a view of `fs` in which no call fails with "diskFull". A call that finds no free disk space, or no free file
- * descriptor, is undone and repeated until it succeeds. So the store of a running server need not know: its writes take
+ * descriptor, is undone and repeated until it succeeds. So the storage of a running server need not know: its writes take
  * longer while the disk is full, and are not acknowledged before they are done.
  */
 export function patientFileSystem(fs: FileSystem, whenFull: WhenFull): FileSystem {

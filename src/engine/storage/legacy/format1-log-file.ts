@@ -41,7 +41,7 @@ interface Header extends LogOwner {
   readonly previousTerm: Term;
 }
 
-export interface Format1Segment {
+export interface Format1LogFile {
   readonly header: Header;
   /** The last entry, or the one before the file. */
   readonly last: SnapshotPosition;
@@ -64,11 +64,11 @@ export function isUnfinished(bytes: Buffer): boolean {
 }
 
 /** Calls `onEntry` for each entry before the first damage. Throws RaftKvError "corruption" or "failedPrecondition". */
-export function scanFormat1Segment(
+export function scanFormat1LogFile(
   path: string,
   bytes: Buffer,
   onEntry: (entry: Format1Entry) => void,
-): Format1Segment {
+): Format1LogFile {
   const header = recordAt(bytes, 0) as Header | null;
   if (header === null) throw corrupted(path, 0, "the segment's header is damaged");
   if (header.format !== 1) throw unusable(path, wrongFormat(header.format, FORMAT));

@@ -14,8 +14,8 @@ import { ORIGIN } from "../../raft/snapshot-position.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { LogRecords } from "../log/log-record.ts";
-import { encodeSegmentHeader } from "../log/log-file.ts";
-import { isServerData, segmentName, snapshotName, type ServerFiles } from "../server-files.ts";
+import { encodeLogFileHeader } from "../log/log-file.ts";
+import { isServerData, logFileName, snapshotName, type ServerFiles } from "../server-files.ts";
 import { SnapshotFileWriter } from "../snapshot/snapshot-writer.ts";
 import { encodeStateFile } from "../state-file.ts";
 import { FORMAT_1_RESERVE, isFormat1Data } from "./format1-names.ts";
@@ -94,11 +94,11 @@ async function writeLog(
   const records = new LogRecords();
   // The whole file is durable before it counts, so no damage in it is a torn write.
   for (const entry of entries) records.add({ entry, followsSync: true });
-  const name = segmentName(index + 1);
+  const name = logFileName(index + 1);
   const path = `${directory}/${name}`;
   await fs.writeFile(
     path,
-    Buffer.concat([encodeSegmentHeader(state.identity, index + 1, term), records.bytes]),
+    Buffer.concat([encodeLogFileHeader(state.identity, index + 1, term), records.bytes]),
   );
   await fs.syncFile(path);
   return [name];

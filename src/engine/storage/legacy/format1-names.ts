@@ -3,13 +3,13 @@
 /** Keeps disk space for elections, and has no content. */
 export const FORMAT_1_RESERVE = "reserve";
 
-export function isFormat1Segment(name: string): boolean {
+export function isFormat1LogFile(name: string): boolean {
   return /^log-[0-9]{16}\.jsonl$/.test(name);
 }
 
 /** Returns whether the name is that of a log or snapshot file, finished or not. */
 export function isFormat1Data(name: string): boolean {
-  return isFormat1Segment(name) || /^snapshot-[1-9][0-9]*\.json(\.tmp|\.part)?$/.test(name);
+  return isFormat1LogFile(name) || /^snapshot-[1-9][0-9]*\.json(\.tmp|\.part)?$/.test(name);
 }
 
 /** Returns the files that count among the sorted names of a directory: the newest snapshot, and the log in order. */
@@ -21,5 +21,5 @@ export function format1FilesInUse(names: readonly string[]): {
     0,
     ...names.map((name) => Number(/^snapshot-([1-9][0-9]*)\.json$/.exec(name)?.[1] ?? 0)),
   );
-  return { snapshot: newest === 0 ? null : `snapshot-${newest}.json`, log: names.filter(isFormat1Segment) };
+  return { snapshot: newest === 0 ? null : `snapshot-${newest}.json`, log: names.filter(isFormat1LogFile) };
 }

@@ -11,9 +11,9 @@ import { format1FilesInUse } from "./format1-names.ts";
 import { Format1Retries } from "./format1-retries.ts";
 import {
   isUnfinished,
-  scanFormat1Segment,
+  scanFormat1LogFile,
   type Format1Entry,
-  type Format1Segment,
+  type Format1LogFile,
 } from "./format1-log-file.ts";
 import { readFormat1Snapshot } from "./format1-snapshot.ts";
 import { decodeFormat1State, type Format1State } from "./format1-state.ts";
@@ -27,7 +27,7 @@ export interface Format1Server {
   readonly repairs: readonly string[];
 }
 
-interface Segment extends Format1Segment {
+interface LogFile extends Format1LogFile {
   readonly path: string;
   readonly entries: readonly Format1Entry[];
 }
@@ -56,9 +56,9 @@ export async function readFormat1Server(
     names.snapshot === null
       ? { content: null, retries: new Format1Retries() }
       : await readSnapshot(fs, `${directory}/${names.snapshot}`, state);
-  const segments = await readSegments(fs, directory, names.log, state);
-  const entries = entriesAfter(snapshot?.info.position ?? ORIGIN, directory, segments, state);
-  const repairs = segments
+  const logFiles = await readLogFiles(fs, directory, names.log, state);
+  const entries = entriesAfter(snapshot?.info.position ?? ORIGIN, directory, logFiles, state);
+  const repairs = logFiles
     .filter(({ tornBytes }) => tornBytes > 0)
     .map(({ path, end, tornBytes }) => `${path}: byte ${end}: cut off a torn write of ${tornBytes} bytes`);
   repairs.push(`${directory}: converted from format 1; the release that wrote it cannot read the result`);
@@ -76,37 +76,37 @@ async function readSnapshot(
   return snapshot;
 }
 
-async function readSegments(
+async function readLogFiles(
   fs: FileSystem,
   directory: string,
   names: readonly string[],
   { identity, hardState }: Format1State,
-): Promise<readonly Segment[]> {
-  const segments: Segment[] = [];
+): Promise<readonly LogFile[]> {
+  const logFiles: LogFile[] = [];
   for (const name of names) {
     const path = `${directory}/${name}`;
     const bytes = await readNamed(fs, path);
-    const before = segments.at(-1);
+    const before = logFiles.at(-1);
     if (name === names.at(-1) && before?.isSealed === false && before.tornBytes === 0 && isUnfinished(bytes))
       break;
     const entries: Format1Entry[] = [];
-    const segment = scanFormat1Segment(path, bytes, (entry) => entries.push(entry));
-    requireOwner(path, "cluster", segment.header.clusterId, identity.clusterId);
-    requireOwner(path, "server", segment.header.serverId, identity.serverId);
-    requireKnownTerm(path, segment.last, hardState.currentTerm);
-    segments.push({ ...segment, path, entries });
+    const logFile = scanFormat1LogFile(path, bytes, (entry) => entries.push(entry));
+    requireOwner(path, "cluster", logFile.header.clusterId, identity.clusterId);
+    requireOwner(path, "server", logFile.header.serverId, identity.serverId);
+    requireKnownTerm(path, logFile.last, hardState.currentTerm);
+    logFiles.push({ ...logFile, path, entries });
   }
-  return segments;
+  return logFiles;
 }
 
 /** Throws RaftKvError "corruption" if anything that was durable is missing. */
 function entriesAfter(
   snapshot: SnapshotPosition,
   directory: string,
-  segments: readonly Segment[],
+  logFiles: readonly LogFile[],
   { installing, logReaches }: Format1State,
 ): readonly Format1Entry[] {
-  const [first, last] = [segments[0], segments.at(-1)];
+  const [first, last] = [logFiles[0], logFiles.at(-1)];
   if (first === undefined || last === undefined) throw corrupted(directory, null, "the log is missing");
   if (last.isSealed) throw corrupted(last.path, null, "the log file after this one is missing");
   const base = baseOf(first);
@@ -117,11 +117,11 @@ function entriesAfter(
       `entries ${snapshot.index + 1} to ${base.index} are missing before this file`,
     );
   }
-  const entries = segments.flatMap((segment) => segment.entries);
+  const entries = logFiles.flatMap((logFile) => logFile.entries);
   const isInstalled = isSame(snapshot, installing);
   // An installation empties the old log, begins the new one, and then deletes the old one.
   if (isInstalled && entries.length === 0 && isSame(snapshot, last.last)) return [];
-  requireNoGap(segments);
+  requireNoGap(logFiles);
   const reaches = (position: SnapshotPosition): boolean =>
     position.index < base.index || isSame(position, entries[position.index - base.index - 1] ?? base);
   if (isInstalled && !reaches(snapshot)) return [];
@@ -136,19 +136,19 @@ function entriesAfter(
   );
 }
 
-function requireNoGap(segments: readonly Segment[]): void {
-  for (const [at, segment] of segments.entries()) {
-    const before = segments[at - 1];
-    if (before === undefined || isSame(before.last, baseOf(segment))) continue;
+function requireNoGap(logFiles: readonly LogFile[]): void {
+  for (const [at, logFile] of logFiles.entries()) {
+    const before = logFiles[at - 1];
+    if (before === undefined || isSame(before.last, baseOf(logFile))) continue;
     throw corrupted(
-      segment.path,
+      logFile.path,
       0,
       `does not continue the log, which ends with entry ${before.last.index} of term ${before.last.term}`,
     );
   }
 }
 
-function baseOf({ header }: Segment): SnapshotPosition {
+function baseOf({ header }: LogFile): SnapshotPosition {
   return { index: header.firstIndex - 1, term: header.previousTerm };
 }
 

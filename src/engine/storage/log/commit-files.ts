@@ -40,7 +40,7 @@ export class CommitFiles {
     return index === null ? {} : { committed: { index, coversServed: marked !== null } };
   }
 
-  /** Implements Store.saveCommitted. */
+  /** Implements Storage.saveCommitted. */
   async save(position: SnapshotPosition, coversServed: boolean): Promise<void> {
     await this.#write(COMMIT_HINT, position);
     if (!coversServed || !(await this.#write(STOP_MARK, position))) return;

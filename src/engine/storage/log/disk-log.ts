@@ -1,19 +1,19 @@
 /**
- * The log of a running server, in segments: files of bounded size (log-file.ts).
+ * The log of a running server, in log files: files of bounded size (log-file.ts).
  *
- * The state file names the segments that make up the log. Any other log file counts for nothing, and the next start
- * deletes it. So a change of the segments takes effect when the state file is replaced, all at once:
+ * The state file names the log files that make up the log. Any other log file counts for nothing, and the next start
+ * deletes it. So a change of the log files takes effect when the state file is replaced, all at once:
  *
- *   append     The entries go to the end of the last segment in one write. They are durable after the next sync.
+ *   append     The entries go to the end of the last log file in one write. They are durable after the next sync.
  *   pad        After a small append, NULs are written ahead. An fsync of bytes that replace them changes neither the size of the file
- *              nor its blocks, which halves its cost. The padding ends where the segment is full, so only the last one has any.
- *   roll       When the last segment is full: sync it, create the next one and make it durable, name it.
- *   truncate   Name no longer the segments that begin at the entry or after it, and delete them. Then cut the last one.
- *   compact    Name no longer the segments that a snapshot covers completely, and delete them, unless a follower lacks
+ *              nor its blocks, which halves its cost. The padding ends where the log file is full, so only the last one has any.
+ *   roll       When the last log file is full: sync it, create the next one and make it durable, name it.
+ *   truncate   Name no longer the log files that begin at the entry or after it, and delete them. Then cut the last one.
+ *   compact    Name no longer the log files that a snapshot covers completely, and delete them, unless a follower lacks
  *              their entries (kept-log.ts).
  *   replace    Name none, because a received snapshot replaces the log, and delete all.
  *
- * A log without a segment has no entries. It continues after the snapshot, or begins with entry 1.
+ * A log without a log file has no entries. It continues after the snapshot, or begins with entry 1.
  */
 import { assert, defined } from "../../../base/assert.ts";
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
@@ -21,21 +21,21 @@ import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { orClose, type AppendFile, type FileSystem } from "../fs/file-system.ts";
 import { KeptLog, type EntryLimits, type OldEntries } from "./kept-log.ts";
 import { LogRecords } from "./log-record.ts";
-import { encodeSegmentHeader, type LogOwner } from "./log-file.ts";
-import { segmentName } from "../server-files.ts";
+import { encodeLogFileHeader, type LogOwner } from "./log-file.ts";
+import { logFileName } from "../server-files.ts";
 
-const DEFAULT_MAX_SEGMENT_BYTES = 16 * 1024 * 1024;
-/** The padding is as long as the segment so far, up to this. It pays only if it lasts for several appends. */
+const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
+/** The padding is as long as the log file so far, up to this. It pays only if it lasts for several appends. */
 const MAX_PADDING_BYTES = 512 * 1024;
 const MIN_PADDED_APPENDS = 8;
 
 export interface LogOptions {
-  /** A segment of this size is full. At least 1. */
-  readonly maxSegmentBytes?: number;
+  /** A log file of this size is full. At least 1. */
+  readonly maxLogFileBytes?: number;
 }
 
-/** What the log keeps in memory of a segment: 16 bytes for each entry. */
-export interface Segment {
+/** What the log keeps in memory of a log file: 16 bytes for each entry. */
+export interface LogFile {
   /** The name of its file. */
   readonly name: string;
   readonly firstIndex: LogIndex;
@@ -52,8 +52,8 @@ export interface LogContent {
   /** The entry before the first one. */
   readonly base: SnapshotPosition;
   readonly entries: readonly Entry[];
-  readonly segments: readonly Segment[];
-  /** Where the last entry ends in the last segment, in bytes. */
+  readonly logFiles: readonly LogFile[];
+  /** Where the last entry ends in the last log file, in bytes. */
   readonly end: number;
   /** The size of a torn write after it; mostly 0. */
   readonly tornBytes: number;
@@ -67,27 +67,27 @@ export interface LogParts {
   readonly readingFs?: FileSystem;
   readonly directory: string;
   readonly owner: LogOwner;
-  /** Replaces the list of segments in the state file. */
+  /** Replaces the list of log files in the state file. */
   readonly saveNames: (names: readonly string[]) => Promise<void>;
 }
 
-/** Gets segments in place of their deletion. */
-type TakeOver = (segments: readonly Segment[]) => Promise<void>;
+/** Gets log files in place of their deletion. */
+type TakeOver = (logFiles: readonly LogFile[]) => Promise<void>;
 
 /** One call at a time. After a rejection, only `close` may be called. */
-export class SegmentedLog {
+export class DiskLog {
   /** It may be used at any time, and so may `read`. */
   readonly kept: KeptLog;
   readonly #parts: LogParts;
-  readonly #maxSegmentBytes: number;
+  readonly #maxLogFileBytes: number;
   /** The entry before the first one. */
   #base: SnapshotPosition;
-  #segments: readonly Segment[];
-  /** The last segment, which takes the appends; null if there is none. */
+  #logFiles: readonly LogFile[];
+  /** The last log file, which takes the appends; null if there is none. */
   #file: AppendFile | null;
   /** Whether entries were appended since the last sync. */
   #dirty = false;
-  /** Where the padding of the last segment ends; 0: none was written since it was opened or cut. */
+  /** Where the padding of the last log file ends; 0: none was written since it was opened or cut. */
   #paddingEnd = 0;
   /** The records that are being appended. */
   readonly #records = new LogRecords();
@@ -95,67 +95,67 @@ export class SegmentedLog {
   private constructor(
     parts: LogParts,
     base: SnapshotPosition,
-    segments: readonly Segment[],
+    logFiles: readonly LogFile[],
     file: AppendFile | null,
-    { maxSegmentBytes = DEFAULT_MAX_SEGMENT_BYTES }: LogOptions,
+    { maxLogFileBytes = DEFAULT_MAX_LOG_FILE_BYTES }: LogOptions,
   ) {
     this.kept = new KeptLog(parts.fs, parts.readingFs ?? parts.fs, parts.directory);
     this.#parts = parts;
     this.#base = base;
-    this.#segments = segments;
+    this.#logFiles = logFiles;
     this.#file = file;
-    this.#maxSegmentBytes = maxSegmentBytes;
+    this.#maxLogFileBytes = maxLogFileBytes;
   }
 
   /**
-   * Opens a log that recovery has read. Cuts off a torn write, and makes the last segment durable: after a killed process
+   * Opens a log that recovery has read. Cuts off a torn write, and makes the last log file durable: after a killed process
    * its last entries may be in the page cache only.
    */
   static async open(
     parts: LogParts,
-    { base, segments, end, tornBytes, paddingBytes }: LogContent,
+    { base, logFiles, end, tornBytes, paddingBytes }: LogContent,
     options: LogOptions,
-  ): Promise<SegmentedLog> {
-    const last = segments.at(-1);
-    if (last === undefined) return new SegmentedLog(parts, base, segments, null, options);
+  ): Promise<DiskLog> {
+    const last = logFiles.at(-1);
+    if (last === undefined) return new DiskLog(parts, base, logFiles, null, options);
     const file = await parts.fs.openAppend(pathOf(parts, last), paddingBytes);
     return orClose(file, async () => {
       if (tornBytes > 0) await file.truncate(end);
       await file.sync();
-      return new SegmentedLog(parts, base, segments, file, options);
+      return new DiskLog(parts, base, logFiles, file, options);
     });
   }
 
   /** The index of the last entry; that of the entry before the log if it is empty. */
   get lastIndex(): LogIndex {
-    const last = this.#segments.at(-1);
+    const last = this.#logFiles.at(-1);
     return last === undefined ? this.#base.index : last.firstIndex + last.offsets.length - 1;
   }
 
   /** The term of the entry at `lastIndex`. */
   get lastTerm(): Term {
-    const last = this.#segments.at(-1);
+    const last = this.#logFiles.at(-1);
     return last === undefined ? this.#base.term : (last.terms.at(-1) ?? last.previousTerm);
   }
 
   /** About the size of its files. */
   get byteLength(): number {
-    const full = this.#segments.slice(0, -1);
+    const full = this.#logFiles.slice(0, -1);
     return full.reduce((sum, { offsets }) => sum + (offsets.at(-1) ?? 0), this.#file?.size ?? 0);
   }
 
-  /** Implements Store.readLog. */
+  /** Implements Storage.readLog. */
   async read(from: LogIndex, limits: EntryLimits): Promise<OldEntries | null> {
-    const segment = [...this.kept.segments, ...this.#segments].find(
+    const logFile = [...this.kept.logFiles, ...this.#logFiles].find(
       ({ firstIndex, offsets }) => firstIndex <= from && from < firstIndex + offsets.length,
     );
-    return segment === undefined ? null : this.kept.read(segment, from, limits);
+    return logFile === undefined ? null : this.kept.read(logFile, from, limits);
   }
 
   /** Appends entries that follow the last one. They are durable after `sync`. */
   async append(entries: readonly Entry[]): Promise<void> {
     for (let at = 0; at < entries.length;) {
-      if (this.#needsSegment) await this.#roll();
+      if (this.#needsLogFile) await this.#roll();
       at = await this.#appendFrom(entries, at);
     }
   }
@@ -163,9 +163,9 @@ export class SegmentedLog {
   /** Removes the entry at `from` and all after it, durably. */
   async truncate(from: LogIndex): Promise<void> {
     assert(from > this.#base.index && from <= this.lastIndex, `the log has no entry ${from}`);
-    await this.#keep(this.#segments.filter(({ firstIndex }) => firstIndex < from));
+    await this.#keep(this.#logFiles.filter(({ firstIndex }) => firstIndex < from));
     if (this.lastIndex < from) return;
-    const { firstIndex, offsets, terms } = defined(this.#segments.at(-1), "there is a segment");
+    const { firstIndex, offsets, terms } = defined(this.#logFiles.at(-1), "there is a segment");
     const kept = from - firstIndex;
     const file = defined(this.#file, "the last segment is open");
     await file.truncate(defined(offsets[kept], "the segment has the entry"));
@@ -176,10 +176,10 @@ export class SegmentedLog {
     this.#dirty = false;
   }
 
-  /** Removes the segments that have no entry after `through`, durably. A snapshot covers them. */
+  /** Removes the log files that have no entry after `through`, durably. A snapshot covers them. */
   async compact(through: LogIndex): Promise<void> {
     const { lastIndex, lastTerm } = this;
-    const kept = this.#segments.filter(
+    const kept = this.#logFiles.filter(
       ({ firstIndex, offsets }) => firstIndex + offsets.length > through + 1,
     );
     await this.#keep(kept, (covered) => this.kept.add(covered));
@@ -209,19 +209,19 @@ export class SegmentedLog {
     await this.kept.keep(Infinity, 0);
   }
 
-  get #needsSegment(): boolean {
+  get #needsLogFile(): boolean {
     if (this.#file === null) return true;
-    return this.#file.size >= this.#maxSegmentBytes && this.#segments.at(-1)?.offsets.length !== 0;
+    return this.#file.size >= this.#maxLogFileBytes && this.#logFiles.at(-1)?.offsets.length !== 0;
   }
 
-  /** Appends the entries from position `at` on until the segment is full, in one write. Returns the next position. */
+  /** Appends the entries from position `at` on until the log file is full, in one write. Returns the next position. */
   async #appendFrom(entries: readonly Entry[], at: number): Promise<number> {
     const file = defined(this.#file, "the last segment is open");
-    const { offsets, terms } = defined(this.#segments.at(-1), "there is a segment");
+    const { offsets, terms } = defined(this.#logFiles.at(-1), "there is a segment");
     const start = file.size;
     let { lastIndex, lastTerm } = this;
     let next = at;
-    while (next < entries.length && (next === at || start + this.#records.size < this.#maxSegmentBytes)) {
+    while (next < entries.length && (next === at || start + this.#records.size < this.#maxLogFileBytes)) {
       const entry = defined(entries[next], "the position is inside the array");
       const { index, term } = entry;
       assert(index === lastIndex + 1, () => `entry ${index} cannot follow ${lastIndex}`);
@@ -243,57 +243,57 @@ export class SegmentedLog {
   }
 
   async #pad(file: AppendFile, appendedBytes: number): Promise<void> {
-    const byteLength = Math.min(MAX_PADDING_BYTES, file.size, this.#maxSegmentBytes - file.size);
+    const byteLength = Math.min(MAX_PADDING_BYTES, file.size, this.#maxLogFileBytes - file.size);
     if (byteLength < MIN_PADDED_APPENDS * appendedBytes) return;
     this.#paddingEnd = file.size + byteLength;
     await file.pad(byteLength);
   }
 
-  /** Begins a new segment after the last entry. */
+  /** Begins a new log file after the last entry. */
   async #roll(): Promise<void> {
     await this.sync();
     const { fs, directory, owner, saveNames } = this.#parts;
     const firstIndex = this.lastIndex + 1;
-    const name = segmentName(firstIndex);
+    const name = logFileName(firstIndex);
     const next = { name, firstIndex, previousTerm: this.lastTerm, offsets: [], terms: [] };
     const file = await fs.openAppend(pathOf(this.#parts, next));
     await orClose(file, async () => {
       assert(file.size === 0, "a new segment's file did not exist");
-      await file.append(encodeSegmentHeader(owner, firstIndex, next.previousTerm));
+      await file.append(encodeLogFileHeader(owner, firstIndex, next.previousTerm));
       await file.sync();
       await fs.syncDirectory(directory);
-      await saveNames([...this.#segments, next].map(({ name }) => name));
+      await saveNames([...this.#logFiles, next].map(({ name }) => name));
     });
     await this.#file?.close();
-    this.#segments = [...this.#segments, next];
+    this.#logFiles = [...this.#logFiles, next];
     this.#file = file;
     this.#paddingEnd = 0;
   }
 
-  /** Names only these segments in the state file, then deletes the others. */
-  async #keep(kept: readonly Segment[], takeOver?: TakeOver): Promise<void> {
-    if (kept.length === this.#segments.length) return;
+  /** Names only these log files in the state file, then deletes the others. */
+  async #keep(kept: readonly LogFile[], takeOver?: TakeOver): Promise<void> {
+    if (kept.length === this.#logFiles.length) return;
     await this.#parts.saveNames(kept.map(({ name }) => name));
     await this.#drop(kept, takeOver);
   }
 
-  /** Deletes all segments but these, which are the only ones that the state file names. */
-  async #drop(kept: readonly Segment[], takeOver?: TakeOver): Promise<void> {
-    const dropped = this.#segments.filter((segment) => !kept.includes(segment));
+  /** Deletes all log files but these, which are the only ones that the state file names. */
+  async #drop(kept: readonly LogFile[], takeOver?: TakeOver): Promise<void> {
+    const dropped = this.#logFiles.filter((logFile) => !kept.includes(logFile));
     const last = kept.at(-1);
-    if (last !== this.#segments.at(-1)) {
+    if (last !== this.#logFiles.at(-1)) {
       await this.#file?.close();
       this.#file = last === undefined ? null : await this.#parts.fs.openAppend(pathOf(this.#parts, last));
-      // Every segment but the last was synced when it was full.
+      // Every log file but the last was synced when it was full.
       this.#dirty = false;
       this.#paddingEnd = 0;
     }
-    this.#segments = kept;
+    this.#logFiles = kept;
     if (takeOver !== undefined) return takeOver(dropped);
-    for (const segment of dropped) await this.#parts.fs.removeFile(pathOf(this.#parts, segment));
+    for (const logFile of dropped) await this.#parts.fs.removeFile(pathOf(this.#parts, logFile));
   }
 }
 
-function pathOf({ directory }: LogParts, { name }: Segment): string {
+function pathOf({ directory }: LogParts, { name }: LogFile): string {
   return `${directory}/${name}`;
 }

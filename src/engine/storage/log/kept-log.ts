@@ -1,12 +1,12 @@
 /**
- * Segments that have left the log, but whose entries a follower lacks. The state file does not name them, so they are gone after a
+ * Log files that have left the log, but whose entries a follower lacks. The state file does not name them, so they are gone after a
  * restart. Without them, a follower that has got a large checkpoint under load would need the next one, and the next.
  */
 import type { Entry, LogIndex } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { decodeLogRecord, END } from "./log-record.ts";
-import type { Segment } from "./disk-log.ts";
+import type { LogFile } from "./disk-log.ts";
 
 export interface OldEntries {
   readonly previous: SnapshotPosition;
@@ -26,7 +26,7 @@ export class KeptLog {
   readonly #readingFs: FileSystem;
   readonly #directory: string;
   /** Oldest first. */
-  #segments: readonly Segment[] = [];
+  #logFiles: readonly LogFile[] = [];
   #from: LogIndex = Infinity;
   #maxBytes = 0;
   #deleting = Promise.resolve();
@@ -38,8 +38,8 @@ export class KeptLog {
     this.#directory = directory;
   }
 
-  get segments(): readonly Segment[] {
-    return this.#segments;
+  get logFiles(): readonly LogFile[] {
+    return this.#logFiles;
   }
 
   /** From now on, keeps the entries from `from` on, unless they take more than `maxBytes`. Deletes the others. */
@@ -47,32 +47,32 @@ export class KeptLog {
     if (from === this.#from && maxBytes === this.#maxBytes) return this.#deleting;
     this.#from = from;
     this.#maxBytes = maxBytes;
-    this.#select(this.#segments);
+    this.#select(this.#logFiles);
     return this.#deleting;
   }
 
-  /** Takes over segments that a snapshot covers, and deletes those that are not wanted. The log does not wait for older ones. */
-  add(segments: readonly Segment[]): Promise<void> {
-    this.#select([...this.#segments, ...segments], segments);
-    return this.#delete(segments.filter((segment) => !this.#segments.includes(segment)));
+  /** Takes over log files that a snapshot covers, and deletes those that are not wanted. The log does not wait for older ones. */
+  add(logFiles: readonly LogFile[]): Promise<void> {
+    this.#select([...this.#logFiles, ...logFiles], logFiles);
+    return this.#delete(logFiles.filter((logFile) => !this.#logFiles.includes(logFile)));
   }
 
   /** Keeps what is wanted of `all`, and begins to delete the rest, except `left`. `keep` reports a failure of that. */
-  #select(all: readonly Segment[], left: readonly Segment[] = []): void {
+  #select(all: readonly LogFile[], left: readonly LogFile[] = []): void {
     const lacked = all.filter(
       ({ firstIndex, offsets }) => offsets.length > 0 && firstIndex + offsets.length > this.#from,
     );
     const bytes = lacked.reduce((sum, { offsets }) => sum + (offsets.at(-1) ?? 0), 0);
-    this.#segments = bytes > this.#maxBytes ? [] : lacked;
-    const unwanted = all.filter((segment) => !this.#segments.includes(segment) && !left.includes(segment));
+    this.#logFiles = bytes > this.#maxBytes ? [] : lacked;
+    const unwanted = all.filter((logFile) => !this.#logFiles.includes(logFile) && !left.includes(logFile));
     if (unwanted.length === 0) return;
     this.#deleting = this.#deleting.then(() => this.#delete(unwanted));
     this.#deleting.catch(() => {});
   }
 
-  /** Resolves to null if the segment is gone or damaged. Its entries from `from` to `through` must be written. */
-  async read(segment: Segment, from: LogIndex, limits: EntryLimits): Promise<OldEntries | null> {
-    const { name, firstIndex, previousTerm, offsets, terms } = segment;
+  /** Resolves to null if the log file is gone or damaged. Its entries from `from` to `through` must be written. */
+  async read(logFile: LogFile, from: LogIndex, limits: EntryLimits): Promise<OldEntries | null> {
+    const { name, firstIndex, previousTerm, offsets, terms } = logFile;
     const file = await this.#readingFs.openRead(`${this.#directory}/${name}`);
     if (file === null) return null;
     const first = from - firstIndex;
@@ -94,7 +94,7 @@ export class KeptLog {
     return { previous: { index: from - 1, term: terms[first - 1] ?? previousTerm }, entries };
   }
 
-  async #delete(segments: readonly Segment[]): Promise<void> {
-    for (const { name } of segments) await this.#fs.removeFile(`${this.#directory}/${name}`);
+  async #delete(logFiles: readonly LogFile[]): Promise<void> {
+    for (const { name } of logFiles) await this.#fs.removeFile(`${this.#directory}/${name}`);
   }
 }

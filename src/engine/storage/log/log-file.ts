@@ -1,5 +1,5 @@
 /**
- * A segment is one file of the log: a line of text with its header (text-record.ts), then the entries from `firstIndex` on,
+ * A log file is one file of the log: a line of text with its header (text-record.ts), then the entries from `firstIndex` on,
  * each in a record (log-record.ts).
  *
  *   <crc> {"format":4,"clusterId":"…","serverId":0,"firstIndex":1,"previousTerm":0}
@@ -14,7 +14,7 @@
  * loss leaves either a file that ends within the record, or a sector that was never written and reads as NULs. Our records
  * never contain a NUL, and one flipped bit does not make a sector of them.
  *
- * One case cannot be told apart: the disk loses records at the very end of the last segment, although they were synced, or
+ * One case cannot be told apart: the disk loses records at the very end of the last log file, although they were synced, or
  * it damages both the content and the END of the last record. The server then starts, votes, and gets the entries again
  * from the leader. No acknowledged write is lost if a majority of the voters has the entries on disk without this server,
  * and if none of them changed the members.
@@ -37,16 +37,16 @@ export interface LogOwner {
   readonly serverId: ServerId;
 }
 
-interface SegmentHeader extends LogOwner {
+interface LogFileHeader extends LogOwner {
   readonly format: number;
   readonly firstIndex: LogIndex;
   /** The term of the entry before `firstIndex`; 0 if there is none. */
   readonly previousTerm: Term;
 }
 
-/** What a segment holds. */
-export interface SegmentContent {
-  readonly header: SegmentHeader;
+/** What a log file holds. */
+export interface LogFileContent {
+  readonly header: LogFileHeader;
   readonly entries: readonly Entry[];
   /** Where the record of each entry starts, in bytes. */
   readonly offsets: readonly number[];
@@ -58,18 +58,18 @@ export interface SegmentContent {
   readonly paddingBytes: number;
 }
 
-/** Returns the header line of a new segment. */
-export function encodeSegmentHeader(owner: LogOwner, firstIndex: LogIndex, previousTerm: Term): Buffer {
+/** Returns the header line of a new log file. */
+export function encodeLogFileHeader(owner: LogOwner, firstIndex: LogIndex, previousTerm: Term): Buffer {
   const { clusterId, serverId } = owner;
-  const header: SegmentHeader = { format: FORMAT, clusterId, serverId, firstIndex, previousTerm };
+  const header: LogFileHeader = { format: FORMAT, clusterId, serverId, firstIndex, previousTerm };
   return encodeTextRecord(JSON.stringify(header));
 }
 
 /**
- * Reads a whole segment. Throws RaftKvError "corruption" with the byte offset of the first damaged record, or
- * "failedPrecondition" for a segment of another format, cluster or server.
+ * Reads a whole log file. Throws RaftKvError "corruption" with the byte offset of the first damaged record, or
+ * "failedPrecondition" for a log file of another format, cluster or server.
  */
-export function readSegment(path: string, file: Buffer, owner: LogOwner): SegmentContent {
+export function readLogFile(path: string, file: Buffer, owner: LogOwner): LogFileContent {
   const bytes = withoutPadding(file);
   const { header, headerEnd } = readHeader(path, bytes);
   const { clusterId, serverId } = header;
@@ -98,14 +98,14 @@ export function readSegment(path: string, file: Buffer, owner: LogOwner): Segmen
   };
 }
 
-/** Calls `onEntry` for each entry before the first damage, whatever server the segment belongs to. Throws as readSegment. */
-export function scanSegment(path: string, file: Buffer, onEntry: (entry: Entry) => void): void {
+/** Calls `onEntry` for each entry before the first damage, whatever server the log file belongs to. Throws as readLogFile. */
+export function scanLogFile(path: string, file: Buffer, onEntry: (entry: Entry) => void): void {
   const bytes = withoutPadding(file);
   const { header, headerEnd } = readHeader(path, bytes);
   readEntries(path, bytes, headerEnd, header, onEntry);
 }
 
-/** Returns a segment without the NULs at its end. */
+/** Returns a log file without the NULs at its end. */
 export function withoutPadding<Bytes extends Uint8Array>(file: Bytes): Bytes {
   return file.subarray(0, file.findLastIndex((byte) => byte !== NUL) + 1) as Bytes;
 }
@@ -113,11 +113,11 @@ export function withoutPadding<Bytes extends Uint8Array>(file: Bytes): Bytes {
 function readHeader(
   path: string,
   bytes: Buffer,
-): { readonly header: SegmentHeader; readonly headerEnd: number } {
+): { readonly header: LogFileHeader; readonly headerEnd: number } {
   const headerEnd = bytes.indexOf(NEWLINE) + 1;
   const json = headerEnd === 0 ? null : decodeTextRecord(bytes, 0, headerEnd - 1);
   if (json === null) throw corrupted(path, 0, "the segment's header is damaged");
-  const header: SegmentHeader = JSON.parse(json);
+  const header: LogFileHeader = JSON.parse(json);
   if (header.format !== FORMAT) throw unusable(path, wrongFormat(header.format, FORMAT));
   return { header, headerEnd };
 }
@@ -127,7 +127,7 @@ function readEntries(
   path: string,
   bytes: Buffer,
   start: number,
-  { firstIndex, previousTerm }: SegmentHeader,
+  { firstIndex, previousTerm }: LogFileHeader,
   onEntry: (entry: Entry, offset: number) => void,
 ): number {
   let index = firstIndex;

@@ -62,8 +62,8 @@ export interface ForcedCluster {
   readonly endedAlarms: readonly Alarm[];
 }
 
-/** Rejects as openServerStore and `check`, and with RaftKvError "diskFull", or "invalidArgument" for too large a bump. */
-export async function forceServerStore(
+/** Rejects as openServerStorage and `check`, and with RaftKvError "diskFull", or "invalidArgument" for too large a bump. */
+export async function forceServerStorage(
   fs: FileSystem,
   stateDir: string,
   id: ServerId,

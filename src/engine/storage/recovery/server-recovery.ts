@@ -6,13 +6,13 @@ import { refuseCorrupt } from "./corrupt-mark.ts";
 import { STOP_MARK } from "../log/commit-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { ADVICE, corrupted, missing, unusable } from "../refusal.ts";
-import { readSegment } from "../log/log-file.ts";
-import type { LogContent, Segment } from "../log/disk-log.ts";
+import { readLogFile } from "../log/log-file.ts";
+import type { LogContent, LogFile } from "../log/disk-log.ts";
 import {
-  isSegment,
+  isLogFile,
   isServerData,
   isValueFile,
-  segmentName,
+  logFileName,
   valueFileName,
   type ServerFiles,
 } from "../server-files.ts";
@@ -59,7 +59,7 @@ export async function readServer(
   const used = new Set([state.snapshot, ...state.log, ...valueFiles, STOP_MARK]);
   const names = (await fs.listDirectory(files.directory)) ?? [];
   const unused = names.filter((name) => isServerData(name) && !used.has(name));
-  await requireLatestState(fs, files, state, log, unused.filter(isSegment));
+  await requireLatestState(fs, files, state, log, unused.filter(isLogFile));
   const leftOvers = unused.map((name) => `${files.directory}/${name}`);
   const repairs = unused
     // Segments that were begun after the checkpoint are left by every stop.
@@ -119,29 +119,29 @@ async function readLog(
   { identity, hardState, log: names }: ServerState,
   snapshot: SnapshotPosition,
 ): Promise<LogContent> {
-  const segments: Segment[] = [];
+  const logFiles: LogFile[] = [];
   const entries: Entry[] = [];
   let base = snapshot;
   let last = snapshot;
   let [end, tornBytes, paddingBytes] = [0, 0, 0];
   for (const name of names) {
     const path = `${directory}/${name}`;
-    const segment = readSegment(path, await readNamed(fs, path), identity);
-    const { firstIndex, previousTerm } = segment.header;
-    if (segments.length === 0) base = last = { index: firstIndex - 1, term: previousTerm };
-    if (name !== segmentName(last.index + 1) || firstIndex !== last.index + 1 || previousTerm !== last.term) {
+    const logFile = readLogFile(path, await readNamed(fs, path), identity);
+    const { firstIndex, previousTerm } = logFile.header;
+    if (logFiles.length === 0) base = last = { index: firstIndex - 1, term: previousTerm };
+    if (name !== logFileName(last.index + 1) || firstIndex !== last.index + 1 || previousTerm !== last.term) {
       const end = `the log before it ends with entry ${last.index} of term ${last.term}`;
       throw corrupted(path, 0, `begins with entry ${firstIndex} after term ${previousTerm}, but ${end}`);
     }
-    const terms = segment.entries.map(({ term }) => term);
+    const terms = logFile.entries.map(({ term }) => term);
     last = { index: last.index + terms.length, term: terms.at(-1) ?? previousTerm };
     requireKnownTerm(path, last, hardState.currentTerm);
-    ({ end, tornBytes, paddingBytes } = segment);
+    ({ end, tornBytes, paddingBytes } = logFile);
     if (tornBytes > 0 && name !== names.at(-1)) {
       throw corrupted(path, end, "the file is cut short, but it is not the last one of the log");
     }
-    segments.push({ name, firstIndex, previousTerm, offsets: [...segment.offsets], terms });
-    for (const entry of segment.entries) entries.push(entry);
+    logFiles.push({ name, firstIndex, previousTerm, offsets: [...logFile.offsets], terms });
+    for (const entry of logFile.entries) entries.push(entry);
   }
   const { index, term } = snapshot;
   const found = index === base.index ? base.term : entries[index - base.index - 1]?.term;
@@ -153,7 +153,7 @@ async function readLog(
       `the log lacks entry ${index} of term ${term}, which the snapshot proves to be durable`,
     );
   }
-  return { base, entries, segments, end, tornBytes, paddingBytes };
+  return { base, entries, logFiles, end, tornBytes, paddingBytes };
 }
 
 /**
@@ -166,11 +166,11 @@ async function requireLatestState(
   { stateFile, directory }: ServerFiles,
   { identity, hardState }: ServerState,
   { base, entries }: LogContent,
-  unusedSegments: readonly string[],
+  unusedLogFiles: readonly string[],
 ): Promise<void> {
   const lastIndex = base.index + entries.length;
   // Those before the log can be gigabytes: see kept-log.ts.
-  for (const name of unusedSegments.filter((each) => each > segmentName(base.index))) {
+  for (const name of unusedLogFiles.filter((each) => each > logFileName(base.index))) {
     const path = `${directory}/${name}`;
     const last = readLastEntry(path, await readNamed(fs, path), identity);
     if (last === null || last.index <= lastIndex || last.term < hardState.currentTerm) continue;
@@ -185,7 +185,7 @@ async function requireLatestState(
 /** Returns null if there is no entry, or the file cannot be read as a part of this server's log. */
 function readLastEntry(path: string, bytes: Buffer, identity: Identity): Entry | null {
   try {
-    return readSegment(path, bytes, identity).entries.at(-1) ?? null;
+    return readLogFile(path, bytes, identity).entries.at(-1) ?? null;
   } catch (error) {
     if (error instanceof RaftKvError) return null;
     throw error;

@@ -62,7 +62,7 @@ async function answerPut(
   command: Command,
   checks: Checks,
 ): Promise<ClientAnswer> {
-  const outcome = await node.put(command).finally(server.addPendingClient("put"));
+  const outcome = await node.execute(command).finally(server.addPendingClient("put"));
   switch (outcome.kind) {
     case "done":
       if (outcome.result.kind === "expired") return { kind: "expired" };

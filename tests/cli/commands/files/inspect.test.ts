@@ -3,7 +3,7 @@ import { readdir, readFile, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
-import { segmentName } from "../../../../src/engine/storage/server-files.ts";
+import { logFileName } from "../../../../src/engine/storage/server-files.ts";
 import { writeClusterRecord } from "../../../../src/frontend/supervisor/cluster-record.ts";
 import { inspectStateDirectory } from "../../../../src/frontend/supervisor/inspection.ts";
 import { writeInspectedServer } from "../../../engine/storage/recovery/inspected-server.ts";
@@ -61,7 +61,7 @@ test("a state directory without damage is exit code 0, and is not changed", asyn
 test("P4: damage is exit code 1, and each damaged place is a line with its file and byte", async () => {
   await using directory = await temporaryDirectory();
   await writeCluster(directory.path);
-  const log = join(directory.path, "server_0", segmentName(6));
+  const log = join(directory.path, "server_0", logFileName(6));
   const snapshot = join(directory.path, "server_2", "snapshot-5.jsonl");
   await flipBit(log, 10);
   await flipBit(snapshot, 1);
@@ -138,7 +138,7 @@ test("a snapshot file is inspected by itself", async () => {
 test("of a log file, the entries before any damage are printed as lines of JSON", async () => {
   await using directory = await temporaryDirectory();
   await writeCluster(directory.path);
-  const log = join(directory.path, "server_0", segmentName(6));
+  const log = join(directory.path, "server_0", logFileName(6));
   const { exitCode, output } = await runCommand(["inspect", log]);
   const lines = String(output.stdout).split("\n");
   expect([exitCode, output.stderr]).toEqual([0, null]);

@@ -7,7 +7,7 @@ import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { MemoryDisk, type FaultPlan } from "../../../../src/sim/world/memory-file-system.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
-import { openServerStore } from "../../../../src/engine/storage/server-storage.ts";
+import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { latestUsers } from "../../../../src/engine/storage/users-file.ts";
 import { readClusterRecord } from "../../../../src/frontend/supervisor/cluster-record.ts";
 import { FrontendLock } from "../../../../src/frontend/supervisor/frontend-lock.ts";
@@ -43,8 +43,8 @@ test("S5: each restored server starts with the data and the known requests, in a
   expect(record).toMatchObject({ state: "started", members: MEMBERS });
   expect(record?.clusterId).not.toBe("cluster-a");
   for (const serverId of [0, 1, 2]) {
-    const { store, recovered } = await openServerStore(fs, stateDir, serverId);
-    await store.close();
+    const { storage, recovered } = await openServerStorage(fs, stateDir, serverId);
+    await storage.close();
     expect(recovered.identity).toEqual({
       clusterId: record?.clusterId ?? "",
       serverId,
@@ -149,8 +149,8 @@ test.each([
       outcomes.add(record?.state ?? "none");
       if (record?.state !== "started") continue;
       for (const id of [0, 1, 2]) {
-        const { store, recovered } = await openServerStore(after, "/x/restored", id);
-        await store.close();
+        const { storage, recovered } = await openServerStorage(after, "/x/restored", id);
+        await storage.close();
         expect(recovered.snapshot?.state.store.size).toBe(3);
       }
     }

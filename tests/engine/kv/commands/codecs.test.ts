@@ -35,7 +35,7 @@ test.each<CommandContent>([
   { kind: "revokeLease", lease: 2n ** 62n },
   {
     kind: "leaseTimes",
-    checkpoints: [
+    savedTtls: [
       { id: -7n, grantIndex: 9, remainingSeconds: 870 },
       { id: 2n ** 62n, grantIndex: 0, remainingSeconds: null },
     ],

@@ -20,7 +20,7 @@ async function clusterWith(damaged: readonly number[]): Promise<NodeCluster> {
   for (const id of [0, 1, 2]) cluster.versions.set(id, 2);
   for (const id of [0, 1, 2]) cluster.killAndStart(id);
   await cluster.until(() => cluster.isReady(0));
-  await cluster.finish(cluster.node(0).put(put("a", "right")));
+  await cluster.finish(cluster.node(0).execute(put("a", "right")));
   await cluster.clock.advance(100);
   for (const id of damaged) {
     const { store } = defined(cluster.machines.get(id), "a member");
@@ -33,13 +33,15 @@ async function clusterWith(damaged: readonly number[]): Promise<NodeCluster> {
 const alarmsOf = (cluster: NodeCluster): readonly Alarm[] | undefined =>
   cluster.machines.get(1)?.clusterInfo.alarms;
 const write = (cluster: NodeCluster): Promise<unknown> =>
-  cluster.finish(cluster.node(cluster.node(1).status().leaderId ?? 0).put(put("b", "")));
+  cluster.finish(cluster.node(cluster.node(1).status().leaderId ?? 0).execute(put("b", "")));
 
 test("D2, D4: equal members are compared without entries, and an alarm by hand refuses writes until it is ended", async () => {
   const cluster = await clusterWith([]);
   for (const isActive of [true, false]) {
     const change = { kind: "alarm", alarm: { member: "2", type: CORRUPT }, isActive } as const;
-    await cluster.finish(cluster.node(0).put({ kind: "clusterInfo", change, request: null, routed: null }));
+    await cluster.finish(
+      cluster.node(0).execute({ kind: "clusterInfo", change, request: null, routed: null }),
+    );
     const [rounds, index] = [cluster.count("statesEqual"), cluster.node(0).appliedIndex];
     await cluster.until(() => cluster.count("statesEqual") > rounds + 1);
     expect(cluster.node(0).status().lastLogIndex).toBe(index);

@@ -6,13 +6,13 @@ import { fill, ledByServer0, put, type NodeCluster } from "../node-cluster.ts";
 async function putWithStall(cluster: NodeCluster, ids: readonly number[]): Promise<{ kind: string }> {
   await cluster.clock.advance(50);
   const outcome = { kind: "pending" };
-  for (const id of ids) cluster.store(id).delayMs = 8000;
+  for (const id of ids) cluster.storage(id).delayMs = 8000;
   void cluster
     .node(0)
-    .put(put("k", "v"))
+    .execute(put("k", "v"))
     .then(({ kind }) => (outcome.kind = kind));
   await cluster.clock.advance(50);
-  for (const id of ids) cluster.store(id).delayMs = 1;
+  for (const id of ids) cluster.storage(id).delayMs = 1;
   return outcome;
 }
 
@@ -24,7 +24,7 @@ test("P11: a single server reports the stall, ends a write after seven seconds, 
   expect(node.stall).toBeNull();
   await cluster.clock.advance(4000);
   expect([node.stall, node.status().diskFull, outcome.kind]).toEqual(["disk", false, "pending"]);
-  expect(await node.put(put("k", "never"))).toEqual({ kind: "diskStalled" });
+  expect(await node.execute(put("k", "never"))).toEqual({ kind: "diskStalled" });
   expect(await cluster.finish(node.read())).toEqual({ kind: "ready" });
   await cluster.clock.advance(200);
   expect(outcome.kind).toBe("unknown");

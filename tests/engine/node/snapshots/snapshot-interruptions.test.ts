@@ -13,30 +13,30 @@ async function beforeTransfer(): Promise<{ cluster: NodeCluster; whole: Snapshot
   await cluster.loseContact(2);
   await fill(cluster, 0, 20);
   await cluster.finish(cluster.node(0).takeSnapshot());
-  const { info, bytes } = defined(cluster.store(0).snapshot, "the leader has a snapshot");
+  const { info, bytes } = defined(cluster.storage(0).snapshot, "the leader has a snapshot");
   return { cluster, whole: { kind: "snapshotChunk", term: 1, leaderId: 0, info, offset: 0, data: bytes } };
 }
 
 async function duringTransfer(): Promise<NodeCluster> {
   const { cluster } = await beforeTransfer();
   cluster.heal();
-  await cluster.until(() => cluster.store(2).received !== null);
+  await cluster.until(() => cluster.storage(2).received !== null);
   return cluster;
 }
 
 test("S6: a leader whose disk fails stops sending its snapshot", async () => {
   const cluster = await duringTransfer();
-  cluster.store(0).fails = true;
-  void cluster.node(0).put({ kind: "compact", revision: 2, request: null, routed: null });
+  cluster.storage(0).fails = true;
+  void cluster.node(0).execute({ kind: "compact", revision: 2, request: null, routed: null });
   await cluster.until(() => cluster.failures.length > 0);
-  await cluster.until(() => cluster.store(0).openSources === 0, 10);
+  await cluster.until(() => cluster.storage(0).openSources === 0, 10);
 });
 
 test("S6: a leader that loses its majority stops sending its snapshot", async () => {
   const cluster = await duringTransfer();
   cluster.intercept = (_from, _to, request) => (request.kind === "snapshotChunk" ? request : null);
   await cluster.until(() => cluster.node(0).status().role !== "leader");
-  await cluster.until(() => cluster.store(0).openSources === 0, 100);
+  await cluster.until(() => cluster.storage(0).openSources === 0, 100);
 });
 
 test.each([
@@ -44,7 +44,7 @@ test.each([
   ["io", 1],
 ] as const)("P5, P10: the error %s for a received snapshot stops %d servers", async (code, stopped) => {
   const { cluster, whole } = await beforeTransfer();
-  spyOn(cluster.store(2), "receiveSnapshot").mockImplementation(() =>
+  spyOn(cluster.storage(2), "receiveSnapshot").mockImplementation(() =>
     Promise.reject(new RaftKvError(code, "")),
   );
   const reply = cluster.node(2).handleRequest(whole);
@@ -55,17 +55,17 @@ test.each([
 
 test("S3: a complete snapshot is deleted if a later term begins while it is verified", async () => {
   const { cluster, whole } = await beforeTransfer();
-  cluster.store(2).snapshotDelayMs = 20;
+  cluster.storage(2).snapshotDelayMs = 20;
   const reply = cluster.node(2).handleRequest(whole);
-  await cluster.until(() => cluster.store(2).received !== null);
+  await cluster.until(() => cluster.storage(2).received !== null);
   void cluster.node(2).handleRequest(appendEntries(2, [1, 1]));
   expect(await cluster.finish(reply)).toMatchObject({ installed: false, term: 2 });
-  expect(cluster.store(2).received).toBeNull();
+  expect(cluster.storage(2).received).toBeNull();
 });
 
 test("S4: a follower stops writing its own snapshot when it installs the leader's", async () => {
   const { cluster, whole } = await beforeTransfer();
-  const store = cluster.store(2);
+  const store = cluster.storage(2);
   store.snapshotDelayMs = 50;
   const taken = cluster.node(2).takeSnapshot();
   await cluster.clock.advance(1);
@@ -79,12 +79,12 @@ test("S4: a follower stops writing its own snapshot when it installs the leader'
 
 test("a leader that stops waits until the snapshot that it sends is closed", async () => {
   const { cluster } = await beforeTransfer();
-  const store = cluster.store(0);
+  const store = cluster.storage(0);
   const source = defined(await store.openSnapshot(), "the leader has a snapshot");
   const close = () => new Promise<void>((done) => cluster.clock.setTimer(1000, () => done(source.close())));
   store.openSnapshot = async () => ({ ...source, close });
   cluster.heal();
-  await cluster.until(() => cluster.store(2).received !== null);
+  await cluster.until(() => cluster.storage(2).received !== null);
   await cluster.finish(cluster.node(0).stop());
   expect(store.openSources).toBe(0);
 });
@@ -92,7 +92,7 @@ test("a leader that stops waits until the snapshot that it sends is closed", asy
 test("S4: a leader does not send its older snapshot while the newer one is not durable", async () => {
   const { cluster } = await beforeTransfer();
   await fill(cluster, 0, 1);
-  cluster.store(0).delayMs = null;
+  cluster.storage(0).delayMs = null;
   void cluster.node(0).takeSnapshot();
   await cluster.until(() => cluster.count("compacted", 0) === 2);
   cluster.heal();

@@ -38,7 +38,7 @@ test.each([
     installed,
     nextOffset: installed ? BYTES.length : 0,
   });
-  expect([follower.store.receiveCount, follower.events]).toEqual([0, []]);
+  expect([follower.storage.receiveCount, follower.events]).toEqual([0, []]);
 });
 
 test("S4, S6: any leader continues a snapshot, and only the latest leader replaces it", async () => {
@@ -64,8 +64,8 @@ test("a chunk without data is answered without waiting for the disk", async () =
 test("a partial snapshot stays until its entry is committed, and an error while deleting it stops the server", async () => {
   const follower = new Follower();
   const error = new RaftKvError("io", "EIO");
-  const file = await follower.store.receiveSnapshot(chunk(2, 9).info);
-  follower.store.receiveSnapshot = async () => ({ ...file, abandon: () => Promise.reject(error) });
+  const file = await follower.storage.receiveSnapshot(chunk(2, 9).info);
+  follower.storage.receiveSnapshot = async () => ({ ...file, abandon: () => Promise.reject(error) });
   await follower.receive(chunk(2, 9, 0, 0));
   for (const [commitIndex, failures] of [
     [8, []],
@@ -81,10 +81,10 @@ test("a partial snapshot stays until its entry is committed, and an error while 
 
 test("P6: after a full disk, snapshots are refused for two seconds", async () => {
   const follower = new Follower();
-  follower.store.fullForSnapshots = true;
+  follower.storage.fullForSnapshots = true;
   expect(await follower.receive(chunk(2, 9), 2000)).toBe("diskFull");
-  expect([follower.store.received, follower.events.at(-1)]).toEqual([null, "snapshotRefused"]);
-  follower.store.fullForSnapshots = false;
+  expect([follower.storage.received, follower.events.at(-1)]).toEqual([null, "snapshotRefused"]);
+  follower.storage.fullForSnapshots = false;
   expect(await follower.receive(chunk(2, 9), 1)).toBe("diskFull");
   expect(await follower.receive(chunk(2, 9))).toMatchObject({ installed: true });
 });
@@ -97,7 +97,7 @@ test("stopping refuses the chunk that waits for the core and all later ones, and
   expect(await follower.outcomeOf(follower.receiver.stop())).toBeUndefined();
   expect(await follower.outcomeOf(waiting)).toBe("unavailable");
   expect(await follower.receive(chunk(2, 9, 0, 5))).toBe("unavailable");
-  expect([follower.store.received, follower.failures]).toEqual([null, []]);
+  expect([follower.storage.received, follower.failures]).toEqual([null, []]);
 });
 
 test("S4: the state of a snapshot can be taken once, and only while the core decides on it", async () => {
@@ -110,5 +110,5 @@ test("S4: the state of a snapshot can be taken once, and only while the core dec
   expect(follower.receiver.takeState(position).appliedIndex).toBe(9);
   expect(() => follower.receiver.takeState(position)).toThrow("was not given");
   await follower.receiver.stop();
-  expect(follower.store.received).not.toBeNull();
+  expect(follower.storage.received).not.toBeNull();
 });

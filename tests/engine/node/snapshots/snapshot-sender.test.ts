@@ -43,7 +43,7 @@ class Leader extends FakeContext {
     super();
     this.answers = answers;
     const info = { position: { index: 9, term: 1 }, totalBytes: 25, checksum: "" };
-    this.store.snapshot = { info, bytes: Buffer.from("\nnull\n".padEnd(25)) };
+    this.storage.snapshot = { info, bytes: Buffer.from("\nnull\n".padEnd(25)) };
   }
 
   send(request = installSnapshot(2, [9, 1])): Promise<unknown> {
@@ -57,7 +57,7 @@ test("S6: a transfer asks where to begin, and keeps to the limit of bytes per se
   await leader.pass(100);
   expect(await leader.outcomeOf(leader.send(), 20)).toEqual(installReply(2, true));
   expect(leader.sent).toEqual(["0+0 at 100", "0+10 at 100", "10+10 at 110", "20+5 at 120"]);
-  expect([leader.events, leader.store.openSources]).toEqual([["snapshotSending", "snapshotSent"], 0]);
+  expect([leader.events, leader.storage.openSources]).toEqual([["snapshotSending", "snapshotSent"], 0]);
 });
 
 test.each<[string, Answer[], string]>([
@@ -94,7 +94,7 @@ test("E5: a later term of the follower ends the transfer, and reaches the core",
 test.each<[string, (leader: Leader) => unknown]>([
   ["does not lead", ({ status }) => (status.role = "follower")],
   ["leads a later term", ({ status }) => (status.currentTerm = 3)],
-  ["has no snapshot", ({ store }) => (store.snapshot = null)],
+  ["has no snapshot", ({ storage }) => (storage.snapshot = null)],
   ["has stopped", ({ sender }) => sender.stop()],
 ])("a server that %s begins no transfer", async (_, change) => {
   const leader = new Leader();
@@ -107,7 +107,7 @@ test("an unreadable snapshot is reported, and only an unexpected error stops the
   const leader = new Leader();
   const bug = new TypeError();
   for (const error of [new RaftKvError("io", "EIO"), bug]) {
-    leader.store.openSnapshot = () => Promise.reject(error);
+    leader.storage.openSnapshot = () => Promise.reject(error);
     expect(await leader.outcomeOf(leader.send())).toBeNull();
   }
   expect([leader.events, leader.failures]).toEqual([["snapshotUnreadable"], [bug]]);
@@ -120,7 +120,7 @@ test("S4: transfers to one follower run one after the other, and stopping waits 
   const third = leader.send();
   await leader.pass(0);
   expect(leader.sent).toEqual(["0+0 at 0", "0+0 at 50", "0+0 at 50"]);
-  expect(await leader.outcomeOf(leader.sender.stop().then(() => leader.store.openSources))).toBe(0);
+  expect(await leader.outcomeOf(leader.sender.stop().then(() => leader.storage.openSources))).toBe(0);
   expect([await second, await third]).toEqual([null, null]);
 });
 
@@ -136,7 +136,7 @@ test("S7: a follower that entries bring up to a checkpoint gets no chunks", asyn
     },
   });
   const info = { position: { index: 9, term: 1 }, totalBytes: 25, checksum: "" };
-  leader.store.snapshot = { info, bytes: Buffer.from("\n[]\n".padEnd(25)) };
+  leader.storage.snapshot = { info, bytes: Buffer.from("\n[]\n".padEnd(25)) };
   expect(await leader.outcomeOf(leader.send())).toEqual(installReply(2, true));
-  expect([kinds, leader.events, leader.store.openSources]).toEqual([["appendEntries"], [], 0]);
+  expect([kinds, leader.events, leader.storage.openSources]).toEqual([["appendEntries"], [], 0]);
 });

@@ -29,7 +29,7 @@ class Server extends FakeContext {
       this.status.snapshotIndex = snapshot.index;
       this.discarded.push(through);
       const writes = [{ kind: "compact", snapshot, through: 0 }] as const;
-      void this.store.persist({ hardState: null, writes }).then(() => this.taker.persisted());
+      void this.storage.persist({ hardState: null, writes }).then(() => this.taker.persisted());
       return true;
     },
   };
@@ -43,7 +43,7 @@ class Server extends FakeContext {
     this.status.lastLogIndex = this.machine.appliedIndex;
     this.taker.update(this.status as RaftStatus);
     await this.pass(afterMs);
-    return this.store.prepareCount;
+    return this.storage.prepareCount;
   }
 
   /** Returns whether a frozen state keeps compacted changes in memory. */
@@ -95,7 +95,7 @@ test.each([
 ])("G5: the log of a small store %s", async (_, logBytes, entries, replicatedIndex, discarded) => {
   const server = new Server();
   Object.assign(server.snapshots, { entries: Infinity, bytes: Infinity, keepEntries: 4096 });
-  server.store.logBytes = logBytes;
+  server.storage.logBytes = logBytes;
   server.raft.replicatedIndex = replicatedIndex;
   applyAll(server.machine, [RAISE]);
   expect(await server.turn(6, 1000)).toBe(0);
@@ -107,7 +107,7 @@ test.each([
 test("a quiet server keeps its log if it is told to", async () => {
   const server = new Server();
   Object.assign(server.snapshots, { entries: Infinity, bytes: Infinity, keepsWhenQuiet: true });
-  server.store.logBytes = 2_000_000;
+  server.storage.logBytes = 2_000_000;
   applyAll(server.machine, [RAISE]);
   await server.turn(6, 1000);
   for (let second = 1; second <= 6; second++) await server.turn(0, 1000);
@@ -121,7 +121,7 @@ test.each([0, 1, 2])(
     await server.turn(10, steps);
     expect(
       await server.outcomeOf(
-        server.taker.stop().then(() => server.store.prepared),
+        server.taker.stop().then(() => server.storage.prepared),
         1,
       ),
     ).toBeNull();
@@ -133,11 +133,11 @@ test.each([0, 1, 2])(
 
 test("stopping does not wait for the write that puts a snapshot to use, and keeps the file for it", async () => {
   const server = new Server();
-  server.store.delayMs = null;
+  server.storage.delayMs = null;
   await server.turn(10);
   expect(server.holdsHistory()).toBe(false);
   expect(await server.outcomeOf(server.taker.stop())).toBeUndefined();
-  expect(server.store.prepared).not.toBeNull();
+  expect(server.storage.prepared).not.toBeNull();
 });
 
 test.each<[string, (server: Server) => unknown]>([
@@ -147,13 +147,13 @@ test.each<[string, (server: Server) => unknown]>([
   const server = new Server();
   const turn = server.turn(10);
   change(server);
-  expect([await turn, server.store.prepared, server.events, server.failures]).toEqual([1, null, [], []]);
+  expect([await turn, server.storage.prepared, server.events, server.failures]).toEqual([1, null, [], []]);
 });
 
 test("S2: a snapshot counts as taken only when it is in use, and not with an earlier write", async () => {
   const server = new Server();
   await server.turn(10);
-  server.store.delayMs = null;
+  server.storage.delayMs = null;
   await server.turn(10);
   server.taker.persisted();
   expect([await server.turn(10), server.events]).toEqual([2, ["snapshotTaken"]]);
@@ -161,7 +161,7 @@ test("S2: a snapshot counts as taken only when it is in use, and not with an ear
 
 test("P6: a failed snapshot frees its state, and is retried after five seconds, or at once for a caller", async () => {
   const server = new Server();
-  server.store.fullForSnapshots = true;
+  server.storage.fullForSnapshots = true;
   expect([await server.turn(10, 5000), await server.turn(0, 1), await server.turn(0)]).toEqual([1, 1, 2]);
   expect(server.holdsHistory()).toBe(false);
   const taken = server.taker.takeNow().catch(({ code }: RaftKvError) => code);
@@ -181,10 +181,10 @@ test("P6: no snapshot begins while the log waits for disk space, nor afterwards 
 test("P5: an I/O error deletes the snapshot and stops the server", async () => {
   const server = new Server();
   const error = new RaftKvError("io", "EIO");
-  const writer = await server.store.prepareSnapshot({ index: 10, term: 1 }, MEMBERS);
-  server.store.prepareSnapshot = async () => ({ ...writer, finish: () => Promise.reject(error) });
+  const writer = await server.storage.prepareSnapshot({ index: 10, term: 1 }, MEMBERS);
+  server.storage.prepareSnapshot = async () => ({ ...writer, finish: () => Promise.reject(error) });
   await server.turn(10);
-  expect([server.store.prepared, server.events, server.failures]).toEqual([null, [], [error]]);
+  expect([server.storage.prepared, server.events, server.failures]).toEqual([null, [], [error]]);
 });
 
 test("a server that has applied nothing takes no snapshot", async () => {
@@ -196,5 +196,5 @@ test("the event loop gets a turn after each section, however fast the disk is", 
   const server = new Server();
   server.clock.defer = () => {};
   await server.turn(10);
-  expect(server.store.prepared).toBe("unfinished");
+  expect(server.storage.prepared).toBe("unfinished");
 });

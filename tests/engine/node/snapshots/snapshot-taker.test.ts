@@ -21,7 +21,7 @@ describe("a snapshot is due when the log has grown", () => {
     expect(cluster.count("snapshotTaken")).toBe(0);
     await fill(cluster, 0, 1, { first: 98 });
     await cluster.until(() => cluster.count("snapshotTaken") === 1);
-    expect(cluster.store(0).snapshotInfo?.position).toEqual({ index: 100, term: 1 });
+    expect(cluster.storage(0).snapshotInfo?.position).toEqual({ index: 100, term: 1 });
     await fill(cluster, 0, 99, { first: 99 });
     await cluster.clock.advance(100);
     expect(cluster.count("snapshotTaken")).toBe(1);
@@ -44,7 +44,9 @@ describe("a snapshot is due when the log has grown", () => {
   test("by half the number of keys, if that is more", async () => {
     const cluster = await singleServer({ entries: 100 });
     await fill(cluster, 0, 1000);
-    await cluster.until(() => cluster.store(0).snapshotInfo !== null && cluster.store(0).prepared === null);
+    await cluster.until(
+      () => cluster.storage(0).snapshotInfo !== null && cluster.storage(0).prepared === null,
+    );
     const taken = cluster.count("snapshotTaken");
     const { snapshotIndex, lastLogIndex } = cluster.node(0).status();
     // There are 1,000 keys.
@@ -59,7 +61,9 @@ describe("a snapshot is due when the log has grown", () => {
   test("by half the size of the last snapshot, if that is more", async () => {
     const cluster = await singleServer({ bytes: 100_000 });
     await fill(cluster, 0, 40, { valueLength: 10_000 });
-    await cluster.until(() => cluster.store(0).snapshotInfo !== null && cluster.store(0).prepared === null);
+    await cluster.until(
+      () => cluster.storage(0).snapshotInfo !== null && cluster.storage(0).prepared === null,
+    );
     await cluster.finish(cluster.node(0).takeSnapshot());
     const before = cluster.count("snapshotTaken");
     await fill(cluster, 0, 19, { valueLength: 10_000 });
@@ -72,7 +76,9 @@ describe("a snapshot is due when the log has grown", () => {
   test("by an eighth of the last snapshot, if nothing was written for ten seconds", async () => {
     const cluster = await singleServer({ bytes: 10_000 });
     await fill(cluster, 0, 40, { valueLength: 10_000 });
-    await cluster.until(() => cluster.store(0).snapshotInfo !== null && cluster.store(0).prepared === null);
+    await cluster.until(
+      () => cluster.storage(0).snapshotInfo !== null && cluster.storage(0).prepared === null,
+    );
     await cluster.finish(cluster.node(0).takeSnapshot());
     const before = cluster.count("snapshotTaken");
     await fill(cluster, 0, 4, { valueLength: 10_000 });
@@ -89,15 +95,15 @@ describe("a snapshot is due when the log has grown", () => {
 describe("taking a snapshot", () => {
   test("S5: a snapshot contains the state of one moment, and puts continue meanwhile", async () => {
     const cluster = await singleServer({ entries: 500 });
-    cluster.store(0).snapshotDelayMs = 20;
+    cluster.storage(0).snapshotDelayMs = 20;
     await fill(cluster, 0, 499, { valueLength: 1000 });
-    await cluster.until(() => cluster.store(0).prepared !== null);
-    const puts = Array.from({ length: 100 }, (_, i) => cluster.node(0).put(put(`k${i}`, "later")));
+    await cluster.until(() => cluster.storage(0).prepared !== null);
+    const puts = Array.from({ length: 100 }, (_, i) => cluster.node(0).execute(put(`k${i}`, "later")));
     await cluster.clock.advance(10);
     expect((await Promise.all(puts)).every(({ kind }) => kind === "done")).toBe(true);
-    expect(cluster.store(0).prepared).toBe("unfinished");
+    expect(cluster.storage(0).prepared).toBe("unfinished");
     await cluster.until(() => cluster.count("snapshotTaken") === 1);
-    const { snapshot } = cluster.store(0).recovered(0, initialConfiguration([0]));
+    const { snapshot } = cluster.storage(0).recovered(0, initialConfiguration([0]));
     expect(snapshot?.info.position.index).toBe(500);
     expect(snapshot?.state.store.get("k0")?.value.startsWith("k0...")).toBe(true);
     expect(snapshot?.state.store.size).toBe(499);
@@ -107,10 +113,10 @@ describe("taking a snapshot", () => {
     const cluster = await singleServer({ entries: 200 });
     await fill(cluster, 0, 250);
     await cluster.until(() => cluster.count("snapshotTaken") === 1);
-    cluster.store(0).snapshotDelayMs = 1000;
+    cluster.storage(0).snapshotDelayMs = 1000;
     await fill(cluster, 0, 250, { first: 250 });
-    await cluster.until(() => cluster.store(0).prepared !== null);
-    const { index } = cluster.store(0).snapshotInfo?.position ?? { index: 0 };
+    await cluster.until(() => cluster.storage(0).prepared !== null);
+    const { index } = cluster.storage(0).snapshotInfo?.position ?? { index: 0 };
     cluster.killAndStart(0);
     expect(cluster.node(0).appliedIndex).toBe(index);
     await cluster.until(() => cluster.node(0).keyCount === 500);
@@ -121,7 +127,7 @@ describe("taking a snapshot", () => {
     await fill(cluster, 0, 99);
     await cluster.until(() => cluster.count("snapshotTaken") === 1);
     expect(cluster.node(0).status()).toMatchObject({ snapshotIndex: 100, firstLogIndex: 71 });
-    expect(cluster.store(0).persists.flatMap(({ writes }) => writes)).toContainEqual({
+    expect(cluster.storage(0).persists.flatMap(({ writes }) => writes)).toContainEqual({
       kind: "compact",
       snapshot: { index: 100, term: 1 },
       through: 70,
@@ -137,27 +143,27 @@ describe("taking a snapshot", () => {
       routed: null,
       request: { clientId: 7, requestId: 9 },
     } as const;
-    const first = cluster.node(0).put(retried);
+    const first = cluster.node(0).execute(retried);
     await fill(cluster, 0, 150);
     expect(await first).toMatchObject({ result: { kind: "applied" } });
-    await cluster.until(() => cluster.store(0).snapshotInfo !== null);
+    await cluster.until(() => cluster.storage(0).snapshotInfo !== null);
     cluster.killAndStart(0);
     expect(cluster.node(0).status().currentTerm).toBe(1);
     expect(cluster.node(0).get("r")).toBe("1");
     await cluster.clock.advance(ELECTION_MS);
-    const again = cluster.node(0).put(retried);
+    const again = cluster.node(0).execute(retried);
     await cluster.clock.advance(20);
     expect(await again).toEqual({ kind: "done", result: { kind: "repeated", answer: null } });
   });
 
   test("P6: a snapshot that fails on a full disk is retried, and puts continue", async () => {
     const cluster = await singleServer({ entries: 100 });
-    cluster.store(0).fullForSnapshots = true;
+    cluster.storage(0).fullForSnapshots = true;
     await fill(cluster, 0, 300);
     await cluster.until(() => cluster.count("snapshotFailed") === 1);
     await cluster.clock.advance(4000);
-    expect(cluster.store(0)).toMatchObject({ prepareCount: 1, prepared: null });
-    cluster.store(0).fullForSnapshots = false;
+    expect(cluster.storage(0)).toMatchObject({ prepareCount: 1, prepared: null });
+    cluster.storage(0).fullForSnapshots = false;
     await cluster.until(() => cluster.count("snapshotTaken") === 1, 2000);
     expect(cluster.failures).toEqual([]);
   });
@@ -172,7 +178,7 @@ describe("a snapshot on demand", () => {
     await cluster.clock.advance(50);
     const info = await taken;
     expect(info.position.index).toBe(lastLogIndex);
-    expect(cluster.store(0).snapshotInfo).toEqual(info);
+    expect(cluster.storage(0).snapshotInfo).toEqual(info);
   });
 
   test("returns the last snapshot if nothing was applied since", async () => {
@@ -183,12 +189,12 @@ describe("a snapshot on demand", () => {
     const again = cluster.node(0).takeSnapshot();
     await cluster.clock.advance(50);
     expect((await again).position.index).toBe(cluster.node(0).appliedIndex);
-    expect(cluster.store(0).prepareCount).toBe(1);
+    expect(cluster.storage(0).prepareCount).toBe(1);
   });
 
   test("is begun after the current one, once for all callers", async () => {
     const cluster = await singleServer({});
-    cluster.store(0).snapshotDelayMs = 50;
+    cluster.storage(0).snapshotDelayMs = 50;
     await fill(cluster, 0, 50);
     const first = cluster.node(0).takeSnapshot();
     await cluster.clock.advance(10);
@@ -197,37 +203,37 @@ describe("a snapshot on demand", () => {
     await cluster.clock.advance(1000);
     const indexes = (await Promise.all([first, ...others])).map(({ position }) => position.index);
     expect(indexes).toEqual([51, 52, 52]);
-    expect(cluster.store(0).prepareCount).toBe(2);
+    expect(cluster.storage(0).prepareCount).toBe(2);
   });
 
   test("P6: fails on a full disk and leaves no file", async () => {
     const cluster = await singleServer({});
     await fill(cluster, 0, 50);
-    cluster.store(0).fullForSnapshots = true;
+    cluster.storage(0).fullForSnapshots = true;
     const taken = cluster
       .node(0)
       .takeSnapshot()
       .catch((error: unknown) => error);
     await cluster.clock.advance(50);
     expect(await taken).toMatchObject({ code: "diskFull" });
-    expect(cluster.store(0).prepared).toBeNull();
+    expect(cluster.storage(0).prepared).toBeNull();
   });
 
   test("fails when the server stops and leaves no file", async () => {
     const cluster = await singleServer({});
     await fill(cluster, 0, 50);
-    cluster.store(0).snapshotDelayMs = 50;
+    cluster.storage(0).snapshotDelayMs = 50;
     const taken = cluster
       .node(0)
       .takeSnapshot()
       .catch((error: unknown) => error);
     await cluster.clock.advance(10);
-    expect(cluster.store(0).prepared).toBe("unfinished");
+    expect(cluster.storage(0).prepared).toBe("unfinished");
     const stopped = cluster.node(0).stop();
     await cluster.clock.advance(100);
     await stopped;
     expect(await taken).toMatchObject({ code: "unavailable" });
-    expect(cluster.store(0).prepared).toBeNull();
+    expect(cluster.storage(0).prepared).toBeNull();
     expect(cluster.failures).toEqual([]);
   });
 });
@@ -236,7 +242,9 @@ test("I3: a finished snapshot no longer keeps compacted history in memory", asyn
   const cluster = await singleServer({});
   await fill(cluster, 0, 5);
   await cluster.finish(cluster.node(0).takeSnapshot());
-  await cluster.finish(cluster.node(0).put({ kind: "compact", revision: 6, request: null, routed: null }));
+  await cluster.finish(
+    cluster.node(0).execute({ kind: "compact", revision: 6, request: null, routed: null }),
+  );
   await fill(cluster, 0, 1);
   expect(cluster.machines.get(0)?.store.history.length).toBe(2);
 });
@@ -244,7 +252,7 @@ test("I3: a finished snapshot no longer keeps compacted history in memory", asyn
 test("P5: a disk error during a snapshot stops the server", async () => {
   const cluster = await singleServer({ entries: 3 });
   const error = new Error("EIO");
-  cluster.store(0).prepareSnapshot = () => Promise.reject(error);
+  cluster.storage(0).prepareSnapshot = () => Promise.reject(error);
   await fill(cluster, 0, 3);
   expect(cluster.failures).toEqual([error]);
 });
@@ -254,7 +262,7 @@ test("P5: the server stops before it deletes the unfinished snapshot, so that no
   const error = new Error("EIO");
   const fail = () => Promise.reject(error);
   const writer = { include: fail, append: fail, finish: fail, abandon: () => new Promise<void>(() => {}) };
-  cluster.store(0).prepareSnapshot = async () => writer;
+  cluster.storage(0).prepareSnapshot = async () => writer;
   await fill(cluster, 0, 3);
   expect(cluster.failures).toEqual([error]);
 });

@@ -30,7 +30,7 @@ function bytesOf(chunks: readonly SnapshotChunk[]): number {
 /** Returns whether server 2 has received half of the snapshot. */
 function isHalfWay(cluster: NodeCluster, chunks: readonly SnapshotChunk[]): boolean {
   const total = chunks[0]?.info.totalBytes ?? Infinity;
-  return cluster.store(2).received === "unfinished" && bytesOf(chunks) > total / 2;
+  return cluster.storage(2).received === "unfinished" && bytesOf(chunks) > total / 2;
 }
 
 describe("a snapshot transfer", () => {
@@ -38,13 +38,13 @@ describe("a snapshot transfer", () => {
     const cluster = await withLaggard();
     const { currentTerm } = cluster.node(0).status();
     cluster.heal();
-    await cluster.until(() => cluster.store(2).received !== null);
+    await cluster.until(() => cluster.storage(2).received !== null);
     await fill(cluster, 0, 50, { first: 1000 });
     await cluster.until(() => isCaughtUp(cluster));
     expect(cluster.count("installed", 2)).toBeGreaterThan(0);
     expect(cluster.node(2).get("k1049")).toBe("k1049".padEnd(20, "."));
     expect(cluster.node(0).status()).toMatchObject({ role: "leader", currentTerm });
-    expect(cluster.store(0).openSources).toBe(0);
+    expect(cluster.storage(0).openSources).toBe(0);
   });
 
   test("S5: leaves a snapshot from which the follower can restart", async () => {
@@ -53,7 +53,7 @@ describe("a snapshot transfer", () => {
     await cluster.until(() => isCaughtUp(cluster));
     cluster.isolate(2);
     cluster.killAndStart(2);
-    expect(cluster.node(2).appliedIndex).toBe(cluster.store(2).snapshotInfo?.position.index ?? -1);
+    expect(cluster.node(2).appliedIndex).toBe(cluster.storage(2).snapshotInfo?.position.index ?? -1);
     cluster.heal();
     await cluster.until(() => isCaughtUp(cluster));
   });
@@ -78,7 +78,7 @@ describe("a snapshot transfer", () => {
   test("keeps the entries after its snapshot in the log, even if newer snapshots are taken", async () => {
     const cluster = await withLaggard(300, { transferBytesPerSecond: 20_000 });
     cluster.heal();
-    await cluster.until(() => cluster.store(2).received !== null);
+    await cluster.until(() => cluster.storage(2).received !== null);
     const { snapshotIndex } = cluster.node(0).status();
     await fill(cluster, 0, 200, { first: 1000 });
     await cluster.until(() => cluster.node(0).status().snapshotIndex > snapshotIndex);
@@ -104,7 +104,7 @@ describe("a snapshot transfer", () => {
   test("S6: is the only one, even if newer snapshots are taken before the follower has caught up", async () => {
     const cluster = await withLaggard(300, { transferBytesPerSecond: 20_000 });
     cluster.heal();
-    await cluster.until(() => cluster.store(2).received !== null);
+    await cluster.until(() => cluster.storage(2).received !== null);
     await fill(cluster, 0, 150, { first: 1000 });
     await cluster.until(() => cluster.count("installed", 2) === 1);
     // The follower replies to heartbeats, but the entries after the snapshot take their time.
@@ -121,23 +121,23 @@ describe("a snapshot transfer", () => {
   test("S2, S6: keeps no more of the log than the size of the snapshot", async () => {
     const cluster = await withLaggard(300, { transferBytesPerSecond: 2000, bytes: 10_000 });
     cluster.heal();
-    await cluster.until(() => cluster.store(2).received !== null);
+    await cluster.until(() => cluster.storage(2).received !== null);
     const sentIndex = cluster.node(0).status().snapshotIndex;
     const keptCounts: number[] = [];
     while (cluster.node(0).status().firstLogIndex <= sentIndex + 1) {
       await fill(cluster, 0, 100, { valueLength: 100 });
-      await cluster.until(() => cluster.store(0).prepared === null);
+      await cluster.until(() => cluster.storage(0).prepared === null);
       const { snapshotIndex } = cluster.node(0).status();
-      const kept = cluster.store(0).entries.filter(({ index }) => index <= snapshotIndex);
+      const kept = cluster.storage(0).entries.filter(({ index }) => index <= snapshotIndex);
       keptCounts.push(kept.length);
       const keptBytes = kept.reduce((sum, entry) => sum + entryByteLength(entry), 0);
-      expect(keptBytes).toBeLessThanOrEqual(cluster.store(0).snapshotInfo?.totalBytes ?? 0);
+      expect(keptBytes).toBeLessThanOrEqual(cluster.storage(0).snapshotInfo?.totalBytes ?? 0);
     }
     expect(Math.max(...keptCounts)).toBeGreaterThan(100);
-    expect(cluster.store(2).received).toBe("unfinished");
+    expect(cluster.storage(2).received).toBe("unfinished");
     // The follower needs another snapshot now, and not the log before that.
     await fill(cluster, 0, 300, { valueLength: 100 });
-    await cluster.until(() => cluster.store(0).prepared === null);
+    await cluster.until(() => cluster.storage(0).prepared === null);
     const { firstLogIndex, snapshotIndex } = cluster.node(0).status();
     expect(firstLogIndex).toBe(snapshotIndex - 5 + 1);
     await cluster.until(() => isCaughtUp(cluster), 120_000);
@@ -168,7 +168,7 @@ describe("a disturbed transfer", () => {
     await cluster.clock.advance(5000);
     cluster.heal();
     await cluster.until(() => isCaughtUp(cluster));
-    expect(cluster.store(2).receiveCount).toBe(1);
+    expect(cluster.storage(2).receiveCount).toBe(1);
     expect(bytesOf(chunks)).toBeLessThanOrEqual((chunks[0]?.info.totalBytes ?? 0) + 500);
   });
 
@@ -181,7 +181,7 @@ describe("a disturbed transfer", () => {
     };
     cluster.heal();
     await cluster.until(() => isCaughtUp(cluster), 60_000);
-    expect(cluster.store(0).openSources).toBe(0);
+    expect(cluster.storage(0).openSources).toBe(0);
   });
 
   test("S4: is replaced by a transfer from the next leader", async () => {
@@ -195,14 +195,14 @@ describe("a disturbed transfer", () => {
     expect(cluster.node(2).keyCount).toBe(300);
     expect(chunks.at(-1)?.leaderId).toBe(1);
     cluster.heal();
-    await cluster.until(() => isCaughtUp(cluster) && cluster.store(0).openSources === 0);
+    await cluster.until(() => isCaughtUp(cluster) && cluster.storage(0).openSources === 0);
   });
 
   test("S4: leaves no file if the next leader sends the log instead", async () => {
     const cluster = new NodeCluster(3, { entries: 100, keepEntries: 5 });
     await cluster.clock.advance(ELECTION_MS);
     // Server 1 keeps its log, because its snapshot takes long.
-    cluster.store(1).snapshotDelayMs = 60_000;
+    cluster.storage(1).snapshotDelayMs = 60_000;
     await cluster.loseContact(2);
     await fill(cluster, 0, 300, { valueLength: 100 });
     await cluster.until(() => cluster.node(0).status().firstLogIndex > 50);
@@ -211,24 +211,24 @@ describe("a disturbed transfer", () => {
     await cluster.until(() => isHalfWay(cluster, chunks));
     cluster.isolate(0);
     await cluster.until(() => cluster.isReady(1) && cluster.node(2).keyCount === 300);
-    await cluster.until(() => cluster.store(2).received === null);
+    await cluster.until(() => cluster.storage(2).received === null);
     expect(cluster.count("installed", 2)).toBe(0);
   });
 
   test("S4: ends a snapshot that the follower is writing itself", async () => {
     const cluster = new NodeCluster(3, { entries: 100, keepEntries: 5 });
     await cluster.clock.advance(ELECTION_MS);
-    cluster.store(2).snapshotDelayMs = 1000;
+    cluster.storage(2).snapshotDelayMs = 1000;
     await fill(cluster, 0, 120, { valueLength: 100 });
-    await cluster.until(() => cluster.store(2).prepared !== null);
+    await cluster.until(() => cluster.storage(2).prepared !== null);
     await cluster.loseContact(2);
     await fill(cluster, 0, 300, { first: 120, valueLength: 100 });
     await cluster.until(() => cluster.node(0).status().firstLogIndex > 150);
     cluster.heal();
-    cluster.store(2).snapshotDelayMs = 1;
+    cluster.storage(2).snapshotDelayMs = 1;
     await cluster.until(() => isCaughtUp(cluster));
     expect(cluster.count("installed", 2)).toBe(1);
-    await cluster.until(() => cluster.store(2).prepared === null);
+    await cluster.until(() => cluster.storage(2).prepared === null);
     expect(cluster.node(2).keyCount).toBe(420);
     expect(cluster.failures).toEqual([]);
   });
@@ -244,7 +244,7 @@ describe("a disturbed transfer", () => {
     cluster.heal();
     await cluster.until(() => isCaughtUp(cluster), 30_000);
     expect(cluster.count("snapshotRefused", 2)).toBe(1);
-    expect(cluster.store(2).receiveCount).toBe(2);
+    expect(cluster.storage(2).receiveCount).toBe(2);
   });
 
   test("S1: changes nothing if the follower is killed", async () => {
@@ -254,7 +254,7 @@ describe("a disturbed transfer", () => {
     cluster.heal();
     await cluster.until(() => isHalfWay(cluster, chunks));
     cluster.killAndStart(2);
-    expect(cluster.store(2)).toMatchObject({ received: null, snapshot: null });
+    expect(cluster.storage(2)).toMatchObject({ received: null, snapshot: null });
     expect(cluster.node(2).status().lastLogIndex).toBe(appliedIndex);
     await cluster.until(() => isCaughtUp(cluster));
   });
@@ -281,12 +281,12 @@ describe("a chunk", () => {
     await fill(cluster, 0, 20, { first: 2000 });
     await cluster.until(() => isCaughtUp(cluster));
     const { appliedIndex } = cluster.node(2);
-    const receiveCount = cluster.store(2).receiveCount;
+    const receiveCount = cluster.storage(2).receiveCount;
     expect(await ask(cluster, last)).toMatchObject({ installed: true, nextOffset: last.info.totalBytes });
     const older = { ...last.info, position: { index: 5, term: 1 } };
     expect(await ask(cluster, { ...last, offset: 0, info: older })).toMatchObject({ installed: true });
     expect(cluster.node(2).appliedIndex).toBe(appliedIndex);
-    expect(cluster.store(2).receiveCount).toBe(receiveCount);
+    expect(cluster.storage(2).receiveCount).toBe(receiveCount);
     expect(cluster.count("installed", 2)).toBe(1);
   });
 
@@ -320,14 +320,14 @@ describe("a chunk", () => {
     };
     cluster.heal();
     await cluster.until(() => isCaughtUp(cluster));
-    expect(cluster.store(2).receiveCount).toBe(1);
+    expect(cluster.storage(2).receiveCount).toBe(1);
     expect(cluster.count("installed", 2)).toBe(1);
   });
 
   test("S4: of a newer snapshot is refused while the previous one waits for disk space", async () => {
     const cluster = await withLaggard();
     const chunks = cluster.record("snapshotChunk");
-    const store = cluster.store(2);
+    const store = cluster.storage(2);
     cluster.heal();
     await cluster.until(() => store.received !== null);
     store.delayMs = 500;
@@ -373,7 +373,7 @@ describe("a server that stops", () => {
     const stopped = cluster.node(2).stop();
     await cluster.clock.advance(20);
     await stopped;
-    expect(cluster.store(2).received).toBeNull();
+    expect(cluster.storage(2).received).toBeNull();
     expect(cluster.failures).toEqual([]);
   });
 
@@ -382,24 +382,24 @@ describe("a server that stops", () => {
     const chunks = cluster.record("snapshotChunk");
     cluster.heal();
     await cluster.until(() => isHalfWay(cluster, chunks));
-    expect(cluster.store(0).openSources).toBe(1);
+    expect(cluster.storage(0).openSources).toBe(1);
     const stopped = cluster.node(0).stop();
     await cluster.clock.advance(20);
     await stopped;
-    expect(cluster.store(0).openSources).toBe(0);
+    expect(cluster.storage(0).openSources).toBe(0);
     expect(cluster.failures).toEqual([]);
   });
 
   test("while it installs a snapshot completes that first", async () => {
     const cluster = await withLaggard();
     cluster.heal();
-    await cluster.until(() => cluster.store(2).received !== null);
-    cluster.store(2).delayMs = 500;
+    await cluster.until(() => cluster.storage(2).received !== null);
+    cluster.storage(2).delayMs = 500;
     await cluster.until(() => cluster.count("installed", 2) === 1);
     const stopped = cluster.node(2).stop();
     await cluster.clock.advance(1000);
     await stopped;
-    expect(cluster.store(2).snapshotInfo?.position.index).toBe(cluster.node(2).appliedIndex);
+    expect(cluster.storage(2).snapshotInfo?.position.index).toBe(cluster.node(2).appliedIndex);
     expect(cluster.failures).toEqual([]);
   });
 });
@@ -407,9 +407,9 @@ describe("a server that stops", () => {
 test("a put takes no longer while the leader sends a snapshot", async () => {
   const cluster = await withLaggard(300, { transferBytesPerSecond: 20_000 });
   cluster.heal();
-  await cluster.until(() => cluster.store(2).received !== null);
-  const outcome = cluster.node(0).put(put("k", "v"));
+  await cluster.until(() => cluster.storage(2).received !== null);
+  const outcome = cluster.node(0).execute(put("k", "v"));
   await cluster.clock.advance(10);
   expect((await outcome).kind).toBe("done");
-  expect(cluster.store(2).received).toBe("unfinished");
+  expect(cluster.storage(2).received).toBe("unfinished");
 });

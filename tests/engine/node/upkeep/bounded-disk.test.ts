@@ -5,7 +5,7 @@ import { DiskSpace } from "../../../../src/engine/node/upkeep/disk-space.ts";
 import { Node } from "../../../../src/engine/node/node.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
-import { createServerStore, openServerStore } from "../../../../src/engine/storage/server-storage.ts";
+import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { put } from "../node-cluster.ts";
 import { VirtualClock } from "../virtual-clock.ts";
 
@@ -25,13 +25,13 @@ async function singleServer(): Promise<Machine> {
   const clock = new VirtualClock();
   const disk = new MemoryDisk();
   const fs = disk.mount();
-  await createServerStore(fs, "state", {
+  await createServerStorage(fs, "state", {
     clusterId: "test",
     serverId: 0,
     members: initialConfiguration([0]),
   });
   const diskSpace = new DiskSpace(clock);
-  const { store, recovered } = await openServerStore(fs, "state", 0, { maxSegmentBytes: SEGMENT_BYTES });
+  const { storage, recovered } = await openServerStorage(fs, "state", 0, { maxLogFileBytes: SEGMENT_BYTES });
   const node = new Node({
     raftOptions: {
       id: 0,
@@ -62,7 +62,7 @@ async function singleServer(): Promise<Machine> {
     },
     clock,
     transport: { send: () => {}, setPeers: () => {}, hold: () => () => {}, close: () => {} },
-    store,
+    storage,
     diskSpace,
     recovered,
     machine: new KvStateMachine(undefined, TUNING),
@@ -82,7 +82,7 @@ async function peakBytes({ clock, disk, node }: Machine, keys: number, count: nu
   for (let i = 0; i < count; i += 1) {
     const value = String.fromCharCode(97 + (i % 26)).repeat(valueLength);
     const outcomes: string[] = [];
-    void node.put(put(`k${i % keys}`, value)).then(({ kind }) => outcomes.push(kind));
+    void node.execute(put(`k${i % keys}`, value)).then(({ kind }) => outcomes.push(kind));
     for (let ms = 0; ms < 10_000 && outcomes.length === 0; ms += 1) await clock.advance(1);
     expect(outcomes).toEqual(["done"]);
     peak = Math.max(peak, disk.usedBytes);

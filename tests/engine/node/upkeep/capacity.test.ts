@@ -116,7 +116,7 @@ test.each([
     setTimer: (delayMs, action) => ((timer = { atMs: nowMs + delayMs, action }), { cancel: () => {} }),
     defer: () => {},
   };
-  const node = { status: () => ({ role: "leader" }), put: apply } as unknown as Node;
+  const node = { status: () => ({ role: "leader" }), execute: apply } as unknown as Node;
   if (config.retention !== null) new AutoCompaction(node, machine, clock, config.retention).start();
   const lengths: number[] = [];
   while (nowMs < 3 * kept * 1000) {

@@ -22,16 +22,16 @@ describe("a full disk", () => {
   test("P6: on a single server: nothing is acknowledged, reads continue, and writes continue when there is space", async () => {
     const cluster = await withLeader(1);
     await fill(cluster, 0, 10);
-    cluster.store(0).full = true;
-    const waiting = cluster.node(0).put(put("k1", "later"));
+    cluster.storage(0).full = true;
+    const waiting = cluster.node(0).execute(put("k1", "later"));
     await cluster.clock.advance(10);
     expect(await waiting).toEqual({ kind: "unknown", why: "the disk is full" });
-    expect(await cluster.node(0).put(put("k2", "never"))).toEqual({ kind: "diskFull" });
+    expect(await cluster.node(0).execute(put("k2", "never"))).toEqual({ kind: "diskFull" });
     expect(cluster.node(0).status()).toMatchObject({ role: "leader", diskFull: true });
     await cluster.clock.advance(60_000);
     expect(await cluster.finish(cluster.node(0).read())).toEqual({ kind: "ready" });
     expect(cluster.node(0).get("k1")).toBe("k1".padEnd(20, "."));
-    cluster.store(0).full = false;
+    cluster.storage(0).full = false;
     await cluster.until(() => !cluster.node(0).status().diskFull, 1100);
     await cluster.until(() => cluster.node(0).get("k1") === "later");
     expect(cluster.node(0).get("k2")).toBe("k2".padEnd(20, "."));
@@ -42,35 +42,35 @@ describe("a full disk", () => {
 
   test("P6: on the leader: it transfers leadership to a follower with space, and catches up later", async () => {
     const cluster = await withLeader(3);
-    cluster.store(0).full = true;
-    void cluster.node(0).put(put("k", "v"));
+    cluster.storage(0).full = true;
+    void cluster.node(0).execute(put("k", "v"));
     await cluster.until(() => [1, 2].some((id) => cluster.isReady(id)));
     const leader = cluster.isReady(1) ? 1 : 2;
     await fill(cluster, leader, 300);
-    cluster.store(0).full = false;
+    cluster.storage(0).full = false;
     await cluster.until(() => cluster.node(0).appliedIndex === cluster.node(leader).appliedIndex);
     expect(cluster.failures).toEqual([]);
   });
 
   test("P6: on a follower: the others continue, and it catches up when it has space", async () => {
     const cluster = await withLeader(3);
-    cluster.store(2).full = true;
+    cluster.storage(2).full = true;
     await fill(cluster, 0, 400);
     expect(cluster.node(2).status().diskFull).toBe(true);
     expect(cluster.node(2).get("nothing")).toBeUndefined();
-    cluster.store(2).full = false;
+    cluster.storage(2).full = false;
     await cluster.until(() => cluster.node(2).appliedIndex === cluster.node(0).appliedIndex);
     expect(cluster.node(0).status().currentTerm).toBe(1);
   });
 
   test("P6: on all servers: nothing is acknowledged until there is space", async () => {
     const cluster = await withLeader(3);
-    for (const id of [0, 1, 2]) cluster.store(id).full = true;
-    const outcome = cluster.node(0).put(put("k", "v"));
+    for (const id of [0, 1, 2]) cluster.storage(id).full = true;
+    const outcome = cluster.node(0).execute(put("k", "v"));
     await cluster.clock.advance(30_000);
     expect((await outcome).kind).toBe("unknown");
     expect(cluster.node(0).get("k")).toBeUndefined();
-    for (const id of [0, 1, 2]) cluster.store(id).full = false;
+    for (const id of [0, 1, 2]) cluster.storage(id).full = false;
     const hasSpace = (id: number): boolean => !cluster.node(id).status().diskFull;
     await cluster.until(() => [0, 1, 2].every(hasSpace));
     await cluster.until(() => [0, 1, 2].some((id) => cluster.isReady(id)));
@@ -83,12 +83,12 @@ describe("a full disk", () => {
     await cluster.loseContact(2);
     await fill(cluster, 0, 300);
     await cluster.until(() => cluster.node(0).status().firstLogIndex > 50);
-    cluster.store(2).fullForSnapshots = true;
+    cluster.storage(2).fullForSnapshots = true;
     cluster.heal();
     await cluster.clock.advance(20_000);
-    expect(cluster.store(2).receiveCount).toBeLessThan(12);
-    expect(cluster.store(2).received).toBeNull();
-    cluster.store(2).fullForSnapshots = false;
+    expect(cluster.storage(2).receiveCount).toBeLessThan(12);
+    expect(cluster.storage(2).received).toBeNull();
+    cluster.storage(2).fullForSnapshots = false;
     await cluster.until(() => cluster.node(2).appliedIndex === cluster.node(0).appliedIndex);
     expect(cluster.failures).toEqual([]);
   });
@@ -98,30 +98,30 @@ describe("a full disk", () => {
     await fill(cluster, 0, 10);
     void cluster.node(0).takeSnapshot();
     await cluster.clock.advance(50);
-    cluster.store(0).full = true;
-    void cluster.node(0).put(put("k1", "later"));
+    cluster.storage(0).full = true;
+    void cluster.node(0).execute(put("k1", "later"));
     await cluster.clock.advance(10);
     expect(cluster.node(0).status().diskFull).toBe(true);
     const info = await cluster.finish(cluster.node(0).takeSnapshot());
-    expect(cluster.store(0).snapshotInfo).toEqual(info);
-    cluster.store(0).full = false;
+    expect(cluster.storage(0).snapshotInfo).toEqual(info);
+    cluster.storage(0).full = false;
     await cluster.until(() => !cluster.node(0).status().diskFull, 1100);
-    cluster.store(0).full = true;
-    void cluster.node(0).put(put("k2", "later"));
+    cluster.storage(0).full = true;
+    void cluster.node(0).execute(put("k2", "later"));
     await cluster.clock.advance(10);
-    const { prepareCount } = cluster.store(0);
+    const { prepareCount } = cluster.storage(0);
     expect(await cluster.finish(cluster.node(0).takeSnapshot().catch(codeOf))).toBe("diskFull");
-    expect(cluster.store(0).prepareCount).toBe(prepareCount);
+    expect(cluster.storage(0).prepareCount).toBe(prepareCount);
   });
 
   test("P6: makes pending requests for a snapshot fail", async () => {
     const cluster = await withLeader(1);
     await fill(cluster, 0, 10);
-    cluster.store(0).snapshotDelayMs = 1000;
+    cluster.storage(0).snapshotDelayMs = 1000;
     const taken = cluster.node(0).takeSnapshot().catch(codeOf);
     await cluster.clock.advance(10);
-    cluster.store(0).full = true;
-    void cluster.node(0).put(put("k1", "later"));
+    cluster.storage(0).full = true;
+    void cluster.node(0).execute(put("k1", "later"));
     await cluster.clock.advance(10);
     expect(await taken).toBe("diskFull");
     expect(cluster.failures).toEqual([]);
@@ -130,7 +130,7 @@ describe("a full disk", () => {
   test("I3: the number of pending requests for a snapshot is limited", async () => {
     const cluster = await withLeader(1);
     await fill(cluster, 0, 10);
-    cluster.store(0).snapshotDelayMs = 100;
+    cluster.storage(0).snapshotDelayMs = 100;
     const asked = Array.from({ length: 100 }, () =>
       cluster
         .node(0)
@@ -145,8 +145,8 @@ describe("a full disk", () => {
 
   test("does not prevent a server from stopping", async () => {
     const cluster = await withLeader(1);
-    cluster.store(0).full = true;
-    void cluster.node(0).put(put("k", "v"));
+    cluster.storage(0).full = true;
+    void cluster.node(0).execute(put("k", "v"));
     await cluster.clock.advance(150);
     const stopped = cluster.node(0).stop();
     await cluster.clock.advance(10);

@@ -6,7 +6,7 @@ import { FakeContext } from "../fake-context.ts";
 /** Runs for half a minute. An outcome says whether the pass is over. Resolves to the times of the pieces. */
 async function scrubTimes(node: FakeContext, outcomes: (boolean | Error)[]): Promise<readonly number[]> {
   const times: number[] = [];
-  spyOn(node.store, "scrub").mockImplementation(async () => {
+  spyOn(node.storage, "scrub").mockImplementation(async () => {
     times.push(node.clock.nowMs());
     const outcome = outcomes.shift() ?? true;
     if (outcome instanceof Error) throw outcome;
@@ -32,7 +32,7 @@ test("a check is repeated after a lack of space, and damage stops the node", asy
 
 test("values are written again after a pause if the disk was full", async () => {
   const node = new FakeContext();
-  const spill = spyOn(node.store, "spill").mockImplementationOnce(() =>
+  const spill = spyOn(node.storage, "spill").mockImplementationOnce(() =>
     Promise.reject(new RaftKvError("diskFull", "full")),
   );
   const upkeep = new StoreUpkeep(node.context);

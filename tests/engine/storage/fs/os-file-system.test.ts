@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
-import { createServerStore, openServerStore } from "../../../../src/engine/storage/server-storage.ts";
+import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { append, group, IDENTITY, puts, readServer, refusal, term } from "../sample-log.ts";
 
 const fs = new OsFileSystem();
@@ -22,9 +22,9 @@ afterAll(() => promises.rm(directory, { recursive: true, force: true }));
 function otherProcess(stateDir: string) {
   const source = `
     import { OsFileSystem } from ${JSON.stringify(join(import.meta.dir, "../../../../src/engine/storage/fs/os-file-system.ts"))};
-    import { openServerStore } from ${JSON.stringify(join(import.meta.dir, "../../../../src/engine/storage/server-storage.ts"))};
+    import { openServerStorage } from ${JSON.stringify(join(import.meta.dir, "../../../../src/engine/storage/server-storage.ts"))};
     import { append, group, puts, term } from ${JSON.stringify(join(import.meta.dir, "../sample-log.ts"))};
-    const { store } = await openServerStore(new OsFileSystem(), ${JSON.stringify(stateDir)}, 1);
+    const { store } = await openServerStorage(new OsFileSystem(), ${JSON.stringify(stateDir)}, 1);
     await store.persist(group(term(1), append(...puts(1, 3, 1))));
     console.log("ready");
     setInterval(() => store, 1000);
@@ -34,12 +34,12 @@ function otherProcess(stateDir: string) {
 
 test("P1, P10: a killed process releases the lock, and its entries can be read", async () => {
   const stateDir = `${directory}/raft_state`;
-  await createServerStore(fs, stateDir, IDENTITY);
+  await createServerStorage(fs, stateDir, IDENTITY);
   const other = otherProcess(stateDir);
   try {
     const { value } = await other.stdout.getReader().read();
     expect(Buffer.from(value ?? []).toString()).toBe("ready\n");
-    const error = await refusal(openServerStore(fs, stateDir, 1));
+    const error = await refusal(openServerStorage(fs, stateDir, 1));
     expect(error.code).toBe("failedPrecondition");
     expect(error.message).toContain(`${stateDir}/server_1`);
     expect(await fs.lock(`${stateDir}/server_1/lock`)).toBeNull();
@@ -54,10 +54,10 @@ test("P1, P10: a killed process releases the lock, and its entries can be read",
 
 test("only the owner can read the state directory and its files", async () => {
   const stateDir = `${directory}/private`;
-  await createServerStore(fs, stateDir, IDENTITY);
-  const { store } = await openServerStore(fs, stateDir, 1);
-  await store.persist(group(term(1), append(...puts(1, 3, 1))));
-  await store.close();
+  await createServerStorage(fs, stateDir, IDENTITY);
+  const { storage } = await openServerStorage(fs, stateDir, 1);
+  await storage.persist(group(term(1), append(...puts(1, 3, 1))));
+  await storage.close();
   const paths = Array.from(new Bun.Glob("**").scanSync({ cwd: stateDir, onlyFiles: false }));
   expect(paths.toSorted()).toEqual([
     "server_1",
@@ -101,11 +101,11 @@ test("a file can be appended to while it is synced", async () => {
 
 test("200 entries in several segments are read back", async () => {
   const stateDir = `${directory}/other`;
-  await createServerStore(fs, stateDir, IDENTITY);
-  const { store } = await openServerStore(fs, stateDir, 1, { maxSegmentBytes: 2000 });
+  await createServerStorage(fs, stateDir, IDENTITY);
+  const { storage } = await openServerStorage(fs, stateDir, 1, { maxLogFileBytes: 2000 });
   for (let at = 0; at < 20; at++)
-    await store.persist(group(term(1), append(...puts(1 + at * 10, 10, 1, 64))));
-  await store.close();
+    await storage.persist(group(term(1), append(...puts(1 + at * 10, 10, 1, 64))));
+  await storage.close();
   expect((await readServer(fs, stateDir)).log.entries).toEqual(puts(1, 200, 1, 64));
 });
 

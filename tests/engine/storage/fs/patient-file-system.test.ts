@@ -3,8 +3,8 @@ import { expect, test } from "bun:test";
 
 import type { Persist } from "../../../../src/engine/raft/batch.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
-import { createServerStore, openServerStore } from "../../../../src/engine/storage/server-storage.ts";
-import type { Store } from "../../../../src/engine/storage/storage.ts";
+import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
+import type { Storage } from "../../../../src/engine/storage/storage.ts";
 import {
   append,
   compact,
@@ -19,7 +19,7 @@ import {
 } from "../sample-log.ts";
 import { digestOf, leaderSnapshot, prepareSnapshot } from "../sample-snapshot.ts";
 
-const OPTIONS = { maxSegmentBytes: 600 };
+const OPTIONS = { maxLogFileBytes: 600 };
 const ENTRIES = [noop(1, 1), ...puts(2, 14, 1, 120)];
 
 const GROUPS: readonly Persist[] = [
@@ -31,7 +31,7 @@ const GROUPS: readonly Persist[] = [
 ];
 
 /** Persists the groups and creates the snapshots that they use. `around` makes each call. */
-async function run(store: Store, around: (persist: () => Promise<void>) => Promise<void>): Promise<void> {
+async function run(store: Storage, around: (persist: () => Promise<void>) => Promise<void>): Promise<void> {
   const received = await leaderSnapshot({ index: 30, term: 2 });
   for (const each of GROUPS) {
     for (const { kind } of each.writes) {
@@ -54,7 +54,7 @@ async function run(store: Store, around: (persist: () => Promise<void>) => Promi
  */
 async function runWith(fails: (number: number) => "refuse" | number | null) {
   const disk = new MemoryDisk();
-  await createServerStore(disk.mount(), "raft_state", IDENTITY);
+  await createServerStorage(disk.mount(), "raft_state", IDENTITY);
   let number = 0;
   let isPersisting = false;
   let waits = 0;
@@ -79,8 +79,8 @@ async function runWith(fails: (number: number) => "refuse" | number | null) {
     expect(error).toMatchObject({ code: "diskFull" });
     waits++;
   };
-  const { store } = await openServerStore(mount, "raft_state", 1, { ...OPTIONS, whenFull });
-  await run(store, async (persist) => {
+  const { storage } = await openServerStorage(mount, "raft_state", 1, { ...OPTIONS, whenFull });
+  await run(storage, async (persist) => {
     isPersisting = true;
     await persist();
     isPersisting = false;
@@ -112,7 +112,7 @@ test("P6: the result is the same if every third write fails on a full disk", asy
 
 test("P6: a partial write is undone even if cutting the file needs disk space, too", async () => {
   const disk = new MemoryDisk();
-  await createServerStore(disk.mount(), "raft_state", IDENTITY);
+  await createServerStorage(disk.mount(), "raft_state", IDENTITY);
   const message = "ENOSPC: no space left";
   const faults: string[] = [];
   const mount = disk.mount(({ name }) => {
@@ -120,10 +120,13 @@ test("P6: a partial write is undone even if cutting the file needs disk space, t
     faults.shift();
     return name === "append.append" ? { kind: "short", bytes: 30, message } : { kind: "refuse", message };
   });
-  const { store } = await openServerStore(mount, "raft_state", 1, { ...OPTIONS, whenFull: async () => {} });
-  await store.persist(group(term(1), append(...ENTRIES.slice(0, 2))));
+  const { storage } = await openServerStorage(mount, "raft_state", 1, {
+    ...OPTIONS,
+    whenFull: async () => {},
+  });
+  await storage.persist(group(term(1), append(...ENTRIES.slice(0, 2))));
   faults.push("append.append", "append.truncate");
-  await store.persist(group(null, append(...ENTRIES.slice(2))));
+  await storage.persist(group(null, append(...ENTRIES.slice(2))));
   expect(faults).toEqual([]);
   disk.crash();
   expect((await readServer(disk.mount(), "raft_state", OPTIONS)).log.entries).toEqual(ENTRIES);
@@ -131,7 +134,7 @@ test("P6: a partial write is undone even if cutting the file needs disk space, t
 
 test("P6: a write is acknowledged only when there is space again", async () => {
   const disk = new MemoryDisk();
-  await createServerStore(disk.mount(), "raft_state", IDENTITY);
+  await createServerStorage(disk.mount(), "raft_state", IDENTITY);
   const space = Promise.withResolvers<void>();
   const isFull = Promise.withResolvers<void>();
   const whenFull = () => {
@@ -139,11 +142,11 @@ test("P6: a write is acknowledged only when there is space again", async () => {
     return space.promise;
   };
   const mount = disk.mount();
-  const { store } = await openServerStore(mount, "raft_state", 1, { ...OPTIONS, whenFull });
-  await store.persist(group(term(1), append(...ENTRIES.slice(0, 2))));
+  const { storage } = await openServerStorage(mount, "raft_state", 1, { ...OPTIONS, whenFull });
+  await storage.persist(group(term(1), append(...ENTRIES.slice(0, 2))));
   disk.capacityBytes = disk.usedBytes + 40;
   let done = false;
-  const persisted = store.persist(group(null, append(...ENTRIES.slice(2)))).then(() => (done = true));
+  const persisted = storage.persist(group(null, append(...ENTRIES.slice(2)))).then(() => (done = true));
   await isFull.promise;
   expect(done).toBe(false);
   disk.capacityBytes = Number.POSITIVE_INFINITY;
@@ -155,22 +158,22 @@ test("P6: a write is acknowledged only when there is space again", async () => {
 
 test("P6: without `whenFull` the write fails, and a restart finds what was acknowledged before", async () => {
   const disk = new MemoryDisk();
-  await createServerStore(disk.mount(), "raft_state", IDENTITY);
-  const { store } = await openServerStore(disk.mount(), "raft_state", 1, OPTIONS);
-  await store.persist(group(term(1), append(...ENTRIES.slice(0, 2))));
+  await createServerStorage(disk.mount(), "raft_state", IDENTITY);
+  const { storage } = await openServerStorage(disk.mount(), "raft_state", 1, OPTIONS);
+  await storage.persist(group(term(1), append(...ENTRIES.slice(0, 2))));
   disk.capacityBytes = disk.usedBytes + 40;
-  expect((await refusal(store.persist(group(null, append(...ENTRIES.slice(2)))))).code).toBe("diskFull");
-  await store.close();
+  expect((await refusal(storage.persist(group(null, append(...ENTRIES.slice(2)))))).code).toBe("diskFull");
+  await storage.close();
   expect((await readServer(disk.mount(), "raft_state", OPTIONS)).log.entries).toEqual(ENTRIES.slice(0, 2));
 });
 
 test("P6: a store can be closed and opened while the disk is full", async () => {
   const disk = new MemoryDisk();
-  await createServerStore(disk.mount(), "raft_state", IDENTITY);
-  const { store } = await openServerStore(disk.mount(), "raft_state", 1, OPTIONS);
-  await store.persist(group(term(1), append(...ENTRIES)));
+  await createServerStorage(disk.mount(), "raft_state", IDENTITY);
+  const { storage } = await openServerStorage(disk.mount(), "raft_state", 1, OPTIONS);
+  await storage.persist(group(term(1), append(...ENTRIES)));
   disk.capacityBytes = disk.usedBytes;
-  await store.close();
+  await storage.close();
   const { log } = await readServer(disk.mount(), "raft_state", OPTIONS);
   expect(log.entries).toEqual(ENTRIES);
 });

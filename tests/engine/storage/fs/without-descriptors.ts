@@ -5,7 +5,7 @@
 import { closeSync, openSync } from "node:fs";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
-import { createServerStore, openServerStore } from "../../../../src/engine/storage/server-storage.ts";
+import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { append, group, IDENTITY, puts, readServer, term } from "../sample-log.ts";
 
 const stateDir = process.argv[2] ?? "";
@@ -29,18 +29,18 @@ const whenFull = async (error: RaftKvError): Promise<void> => {
 };
 
 const fs = new OsFileSystem();
-await createServerStore(fs, stateDir, IDENTITY);
-const { store } = await openServerStore(fs, stateDir, 1, { maxSegmentBytes: 1, whenFull });
-await store.persist(group(term(1), append(...puts(1, 1, 1))));
+await createServerStorage(fs, stateDir, IDENTITY);
+const { storage } = await openServerStorage(fs, stateDir, 1, { maxLogFileBytes: 1, whenFull });
+await storage.persist(group(term(1), append(...puts(1, 1, 1))));
 useUpDescriptors();
-const snapshot = await store.prepareSnapshot({ index: 1, term: 1 }, IDENTITY.members).then(
+const snapshot = await storage.prepareSnapshot({ index: 1, term: 1 }, IDENTITY.members).then(
   () => "begun",
   (error: unknown) => (error instanceof RaftKvError ? error.code : String(error)),
 );
 // Each of the two writes opens a file: the state file, and the next segment of the log.
-await store.persist(group(term(2)));
+await storage.persist(group(term(2)));
 useUpDescriptors();
-await store.persist(group(null, append(...puts(2, 1, 2))));
-await store.close();
+await storage.persist(group(null, append(...puts(2, 1, 2))));
+await storage.close();
 const { hardState, log } = await readServer(fs, stateDir);
 process.stdout.write(JSON.stringify({ snapshot, waits, hardState, entries: log.entries.length }));

@@ -1,17 +1,17 @@
 import { expect, test } from "bun:test";
 import { ORIGIN } from "../../../../src/engine/raft/snapshot-position.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
-import { encodeSegmentHeader, readSegment } from "../../../../src/engine/storage/log/log-file.ts";
-import { SegmentedLog } from "../../../../src/engine/storage/log/disk-log.ts";
-import { segmentName } from "../../../../src/engine/storage/server-files.ts";
+import { encodeLogFileHeader, readLogFile } from "../../../../src/engine/storage/log/log-file.ts";
+import { DiskLog } from "../../../../src/engine/storage/log/disk-log.ts";
+import { logFileName } from "../../../../src/engine/storage/server-files.ts";
 import { read } from "../recovery/damaged-server.ts";
 import { encodeLogRecord, IDENTITY, noop, puts } from "../sample-log.ts";
 
 /** Entry n has term n. */
 const ENTRIES = [1, 2, 3, 4, 5, 6].flatMap((index) => puts(index, 1, index, 200));
 
-/** Returns a log to which the entries were appended without a sync. By default a segment has two of them. */
-async function logOf(entries = ENTRIES, maxSegmentBytes = 450) {
+/** Returns a log to which the entries were appended without a sync. By default a log file has two of them. */
+async function logOf(entries = ENTRIES, maxLogFileBytes = 450) {
   const disk = new MemoryDisk();
   const fs = disk.mount();
   await fs.makeDirectory("/log");
@@ -23,10 +23,10 @@ async function logOf(entries = ENTRIES, maxSegmentBytes = 450) {
     owner: IDENTITY,
     saveNames: async (names: readonly string[]) => void saved.push(names),
   };
-  const log = await SegmentedLog.open(
+  const log = await DiskLog.open(
     parts,
-    { base: ORIGIN, entries: [], segments: [], end: 0, tornBytes: 0, paddingBytes: 0 },
-    { maxSegmentBytes },
+    { base: ORIGIN, entries: [], logFiles: [], end: 0, tornBytes: 0, paddingBytes: 0 },
+    { maxLogFileBytes },
   );
   await log.append(entries);
   return { disk, fs, log, saved };
@@ -38,11 +38,11 @@ test.each([
   [3, [3, 5]],
   [5, [5]],
   [6, []],
-])("S2: a compaction through entry %d keeps the segments %j", async (through, kept) => {
+])("S2: a compaction through entry %d keeps the log files %j", async (through, kept) => {
   const { fs, log, saved } = await logOf();
   await log.compact(through);
-  expect(await fs.listDirectory("/log")).toEqual(kept.map(segmentName));
-  expect(saved.slice(3)).toEqual(kept.length === 3 ? [] : [kept.map(segmentName)]);
+  expect(await fs.listDirectory("/log")).toEqual(kept.map(logFileName));
+  expect(saved.slice(3)).toEqual(kept.length === 3 ? [] : [kept.map(logFileName)]);
   const [first = 7] = kept;
   if (kept.length > 0) await log.truncate(first);
   expect([log.lastIndex, log.lastTerm]).toEqual([first - 1, first - 1]);
@@ -59,16 +59,16 @@ test.each([1, 2, 3, 4, 5, 6])(
     disk.crash();
     const files = await Promise.all((saved.at(-1) ?? []).map((name) => read(disk.mount(), `/log/${name}`)));
     expect(files).toHaveLength(Math.floor(from / 2));
-    expect(files.flatMap((bytes) => readSegment("", bytes, IDENTITY).entries)).toEqual(
+    expect(files.flatMap((bytes) => readLogFile("", bytes, IDENTITY).entries)).toEqual(
       ENTRIES.slice(0, from - 1),
     );
   },
 );
 
-test("a segment that has exactly its size is full", async () => {
+test("a log file that has exactly its size is full", async () => {
   const size =
-    encodeSegmentHeader(IDENTITY, 1, 0).length +
+    encodeLogFileHeader(IDENTITY, 1, 0).length +
     encodeLogRecord({ entry: noop(1, 1), followsSync: true }).length;
   const { saved } = await logOf([noop(1, 1), noop(2, 1)], size);
-  expect(saved.at(-1)).toEqual([1, 2].map(segmentName));
+  expect(saved.at(-1)).toEqual([1, 2].map(logFileName));
 });

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { encodeCommand } from "../../../../src/engine/kv/commands/command-codec.ts";
 import type { Entry } from "../../../../src/engine/raft/entry.ts";
-import { SegmentedLog } from "../../../../src/engine/storage/log/disk-log.ts";
+import { DiskLog } from "../../../../src/engine/storage/log/disk-log.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 
 const ENTRIES = [1, 1, 1, 2, 2, 2, 2, 3, 3, 3, 3, 3].map((term, at): Entry => {
@@ -11,7 +11,7 @@ const ENTRIES = [1, 1, 1, 2, 2, 2, 2, 3, 3, 3, 3, 3].map((term, at): Entry => {
 });
 const ANY = { through: 12, maxEntries: 100, maxBytes: 10_000 };
 
-/** A log of twelve entries in several segments. */
+/** A log of twelve entries in several log files. */
 async function filledLog() {
   const fs = new MemoryDisk().mount();
   await fs.makeDirectory("/log");
@@ -19,12 +19,12 @@ async function filledLog() {
   const content = {
     base: { index: 0, term: 0 },
     entries: [],
-    segments: [],
+    logFiles: [],
     end: 0,
     tornBytes: 0,
     paddingBytes: 0,
   };
-  const log = await SegmentedLog.open(parts, content, { maxSegmentBytes: 200 });
+  const log = await DiskLog.open(parts, content, { maxLogFileBytes: 200 });
   await log.append(ENTRIES);
   await log.sync();
   const files = async () => (await fs.listDirectory("/log")) ?? [];
@@ -54,7 +54,7 @@ test("files go as the follower catches up, and the last ones when the log closes
   const { log, files } = await filledLog();
   await log.kept.keep(1, Infinity);
   await log.compact(12);
-  const second = log.kept.segments[1]?.firstIndex ?? 0;
+  const second = log.kept.logFiles[1]?.firstIndex ?? 0;
   const all = await files();
   await log.kept.keep(second - 1, Infinity);
   expect(await files()).toEqual(all);
@@ -86,7 +86,7 @@ test("P4: a damaged or missing record is never returned", async () => {
   }
 });
 
-test("a segment whose file is gone gives no entries, and no error", async () => {
+test("a log file whose file is gone gives no entries, and no error", async () => {
   const { fs, log, files } = await filledLog();
   await fs.removeFile(`/log/${(await files())[0]}`);
   expect(await log.read(1, ANY)).toBeNull();

@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
 import { END } from "../../../../src/engine/storage/log/log-record.ts";
 import {
-  encodeSegmentHeader,
-  readSegment,
+  encodeLogFileHeader,
+  readLogFile,
   SECTOR_BYTES,
 } from "../../../../src/engine/storage/log/log-file.ts";
 import { encodeLogRecord, IDENTITY, noop } from "../sample-log.ts";
 
-const HEADER = encodeSegmentHeader(IDENTITY, 1, 0);
+const HEADER = encodeLogFileHeader(IDENTITY, 1, 0);
 const REST_OF_SECTOR = SECTOR_BYTES - HEADER.length;
 
 const garbage = (bytes: number) => Buffer.alloc(bytes, 1);
@@ -21,7 +21,7 @@ test.each([
   ["a file that ends after a few bytes", [garbage(3)]],
 ])("P3: a record is a torn write with %s", (_, parts) => {
   const torn = Buffer.concat(parts);
-  expect(readSegment("", Buffer.concat([HEADER, torn]), IDENTITY)).toMatchObject({
+  expect(readLogFile("", Buffer.concat([HEADER, torn]), IDENTITY)).toMatchObject({
     entries: [],
     tornBytes: torn.length,
   });
@@ -32,5 +32,5 @@ test.each([
   ["NULs only after its end", [garbage(REST_OF_SECTOR - 1), end, nuls(SECTOR_BYTES)], "checksum"],
   ["a later record that follows a sync", [nuls(REST_OF_SECTOR), end, record(false), record(true)], "proves"],
 ])("P4: a record is corrupt with %s", (_, parts, why) => {
-  expect(() => readSegment("", Buffer.concat([HEADER, ...parts]), IDENTITY)).toThrow(why);
+  expect(() => readLogFile("", Buffer.concat([HEADER, ...parts]), IDENTITY)).toThrow(why);
 });

@@ -2,8 +2,8 @@ import { expect, test } from "bun:test";
 import { Random } from "../../../../src/base/random.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import { withoutPadding } from "../../../../src/engine/storage/log/log-file.ts";
-import { segmentName } from "../../../../src/engine/storage/server-files.ts";
-import { createServerStore, openServerStore } from "../../../../src/engine/storage/server-storage.ts";
+import { logFileName } from "../../../../src/engine/storage/server-files.ts";
+import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import {
   append,
@@ -18,7 +18,7 @@ import {
 } from "../sample-log.ts";
 
 const DIRECTORY = "raft_state/server_1";
-const FIRST = `${DIRECTORY}/${segmentName(1)}`;
+const FIRST = `${DIRECTORY}/${logFileName(1)}`;
 const ENTRIES = puts(1, 100, 1, 20);
 const GROUPS = ENTRIES.map((entry) => group(entry.index === 1 ? term(1) : null, append(entry)));
 
@@ -31,10 +31,10 @@ test("small appends leave padding, which the next process overwrites without cal
   const fs = await killedServer(GROUPS);
   expect(await paddingOf(fs)).toBeGreaterThan(0);
   expect(await readServer(fs, "raft_state")).toMatchObject({ log: { entries: ENTRIES }, repairs: [] });
-  const { store } = await openServerStore(fs, "raft_state", IDENTITY.serverId);
+  const { storage } = await openServerStorage(fs, "raft_state", IDENTITY.serverId);
   const more = puts(101, 2, 1, 20);
-  await store.persist(group(null, append(...more)));
-  await store.close();
+  await storage.persist(group(null, append(...more)));
+  await storage.close();
   expect((await readServer(fs, "raft_state")).log.entries).toEqual([...ENTRIES, ...more]);
 });
 
@@ -43,8 +43,8 @@ test("large appends and truncations leave none", async () => {
   expect(await paddingOf(await killedServer([...GROUPS, group(null, truncate(100))]))).toBe(0);
 });
 
-test("a full segment has none, because 08cada9 would refuse it", async () => {
-  const fs = await killedServer(GROUPS, { maxSegmentBytes: 1500 });
+test("a full log file has none, because 08cada9 would refuse it", async () => {
+  const fs = await killedServer(GROUPS, { maxLogFileBytes: 1500 });
   const names = ((await fs.listDirectory(DIRECTORY)) ?? []).filter((name) => name.startsWith("log-"));
   expect(names.length).toBeGreaterThan(2);
   for (const name of names.slice(0, -1)) expect(await paddingOf(fs, `${DIRECTORY}/${name}`)).toBe(0);
@@ -73,12 +73,12 @@ test("P1, P3: a power loss while padding is overwritten loses nothing that was p
     const fs = disk.mount(({ name }) =>
       isDying && name === "append.sync" ? { kind: "die", when: "before" } : null,
     );
-    await createServerStore(fs, "raft_state", IDENTITY);
-    const { store } = await openServerStore(fs, "raft_state", IDENTITY.serverId);
-    for (const each of GROUPS) await store.persist(each);
+    await createServerStorage(fs, "raft_state", IDENTITY);
+    const { storage } = await openServerStorage(fs, "raft_state", IDENTITY.serverId);
+    for (const each of GROUPS) await storage.persist(each);
     const unsynced = puts(101, 8, 1, 200);
     isDying = true;
-    await refusal(store.persist(group(null, append(...unsynced))));
+    await refusal(storage.persist(group(null, append(...unsynced))));
     const random = new Random(seed);
     disk.crash(() => random.chance(0.7));
     const { entries } = (await readServer(disk.mount(), "raft_state")).log;
@@ -91,9 +91,9 @@ test("P1, P3: a power loss while padding is overwritten loses nothing that was p
 test("P6: a disk without room for padding still takes entries", async () => {
   const disk = new MemoryDisk();
   const fs = disk.mount(({ name }) => (name === "append.pad" ? { kind: "refuse", message: "ENOSPC" } : null));
-  await createServerStore(fs, "raft_state", IDENTITY);
-  const { store } = await openServerStore(fs, "raft_state", IDENTITY.serverId);
-  for (const each of GROUPS) await store.persist(each);
-  await store.close();
+  await createServerStorage(fs, "raft_state", IDENTITY);
+  const { storage } = await openServerStorage(fs, "raft_state", IDENTITY.serverId);
+  for (const each of GROUPS) await storage.persist(each);
+  await storage.close();
   expect((await readServer(fs, "raft_state")).log.entries).toEqual(ENTRIES);
 });

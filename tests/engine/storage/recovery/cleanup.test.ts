@@ -4,9 +4,9 @@ import { MemoryDisk, type FaultPlan } from "../../../../src/sim/world/memory-fil
 import { restoredBeginning } from "../../../../src/engine/storage/recovery/restored-state.ts";
 import { DraftFile } from "../../../../src/engine/storage/fs/draft-file.ts";
 import {
-  createServerStore,
+  createServerStorage,
   eraseServer,
-  openServerStore,
+  openServerStorage,
 } from "../../../../src/engine/storage/server-storage.ts";
 import { readSnapshotFile } from "../../../../src/engine/storage/snapshot/snapshot-file.ts";
 import { SnapshotFileWriter } from "../../../../src/engine/storage/snapshot/snapshot-writer.ts";
@@ -58,9 +58,9 @@ test("P5: whichever operation fails, every file is closed and the lock is releas
       return null;
     });
     const live = async (): Promise<void> => {
-      await createServerStore(fs, "raft_state", IDENTITY, beginning);
-      const { store } = await openServerStore(fs, "raft_state", 1, { maxSegmentBytes: 1 });
-      await store.persist(group(null, append(noop(6, 2), noop(7, 2)))).finally(() => store.close());
+      await createServerStorage(fs, "raft_state", IDENTITY, beginning);
+      const { storage } = await openServerStorage(fs, "raft_state", 1, { maxLogFileBytes: 1 });
+      await storage.persist(group(null, append(noop(6, 2), noop(7, 2)))).finally(() => storage.close());
       await readServer(fs, "raft_state");
       await eraseServer(fs, "raft_state", 1);
     };
@@ -75,7 +75,7 @@ test("P5: whichever operation fails, every file is closed and the lock is releas
 
 test("P2: a server that was restored from a backup survives a power loss", async () => {
   const disk = new MemoryDisk();
-  await createServerStore(disk.mount(), "raft_state", IDENTITY, await beginningFromBackup());
+  await createServerStorage(disk.mount(), "raft_state", IDENTITY, await beginningFromBackup());
   disk.crash();
   expect(await readServer(disk.mount(), "raft_state")).toMatchObject({
     hardState: term(2),
@@ -142,25 +142,25 @@ test("P1, P3: what a start has found and repaired survives a power loss", async 
 test("P6: a start neither waits for disk space nor needs any to keep an intact log", async () => {
   const disk = await diskWithServer();
   const options = { whenFull: () => Promise.reject(new Error("it waits")) };
-  const opened = openServerStore(disk.mount(failing("openAppend", "ENOSPC")), "raft_state", 1, options);
+  const opened = openServerStorage(disk.mount(failing("openAppend", "ENOSPC")), "raft_state", 1, options);
   expect((await refusal(opened)).code).toBe("diskFull");
   await readServer(disk.mount(failing("append.truncate", "ENOSPC")), "raft_state");
 });
 
 test("P5: a write that fails for another reason than space is neither undone nor repeated", async () => {
   const fs = (await diskWithServer()).mount(failing("append.append"));
-  const { store } = await openServerStore(fs, "raft_state", 1, {
+  const { storage } = await openServerStorage(fs, "raft_state", 1, {
     whenFull: () => Promise.reject(new Error("it waits")),
   });
   const { operations } = fs;
-  await refusal(store.persist(group(null, append(noop(2, 1)))));
+  await refusal(storage.persist(group(null, append(noop(2, 1)))));
   expect(fs.operations).toBe(operations + 1);
 });
 
 test("P1: a truncated segment that a crash has left is deleted by the next start", async () => {
   const disk = await diskWithServer();
-  const { store } = await openServerStore(disk.mount(failing("removeFile")), "raft_state", 1);
-  await refusal(store.persist(group(term(2), truncate(1))));
+  const { storage } = await openServerStorage(disk.mount(failing("removeFile")), "raft_state", 1);
+  await refusal(storage.persist(group(term(2), truncate(1))));
   disk.crash();
   expect(await readServer(disk.mount(), "raft_state")).toMatchObject({
     log: { entries: [] },

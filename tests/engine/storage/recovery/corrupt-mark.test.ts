@@ -6,7 +6,7 @@ import {
 } from "../../../../src/engine/storage/recovery/corrupt-mark.ts";
 import { makeDirectoryDurably } from "../../../../src/engine/storage/fs/durable-files.ts";
 import { serverFiles } from "../../../../src/engine/storage/server-files.ts";
-import { createServerStore, openServerStore } from "../../../../src/engine/storage/server-storage.ts";
+import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 
 test("D3: the mark refuses a start, also after a power loss", async () => {
@@ -20,7 +20,7 @@ test("D3: the mark refuses a start, also after a power loss", async () => {
 
 test("D3: a store with the mark does not open", async () => {
   const fs = new MemoryDisk().mount();
-  await createServerStore(fs, "/state", { clusterId: "c", serverId: 2, members: [] });
+  await createServerStorage(fs, "/state", { clusterId: "c", serverId: 2, members: [] });
   await markCorrupt(fs, serverFiles("/state", 2));
-  await expect(openServerStore(fs, "/state", 2)).rejects.toThrow(new CorruptStateError(2));
+  await expect(openServerStorage(fs, "/state", 2)).rejects.toThrow(new CorruptStateError(2));
 });

@@ -11,9 +11,9 @@ import {
   type MemoryFileSystem,
 } from "../../../../src/sim/world/memory-file-system.ts";
 import {
-  createServerStore,
+  createServerStorage,
   eraseServer,
-  openServerStore,
+  openServerStorage,
 } from "../../../../src/engine/storage/server-storage.ts";
 import type { Recovered } from "../../../../src/engine/storage/storage.ts";
 import { append, group, IDENTITY, puts, readServer, refusal, term } from "../sample-log.ts";
@@ -60,28 +60,28 @@ async function lifeUntil(life: Life, number: number, when: "before" | "after", k
 async function check(disk: MemoryDisk, progress: Progress, crashAgain = true): Promise<void> {
   const fs = disk.mount();
   if (progress.acknowledged === null) {
-    const started = await openServerStore(fs, STATE_DIR, 1, OPTIONS).catch((error: unknown) => error);
+    const started = await openServerStorage(fs, STATE_DIR, 1, OPTIONS).catch((error: unknown) => error);
     if (started instanceof Error) {
       expect(started).toMatchObject({ code: "failedPrecondition" });
       await eraseServer(fs, STATE_DIR, 1);
-      await createServerStore(fs, STATE_DIR, IDENTITY);
+      await createServerStorage(fs, STATE_DIR, IDENTITY);
       expect((await readServer(fs, STATE_DIR, OPTIONS)).log.entries).toEqual([]);
       return;
     }
     disk.crash();
     return check(disk, { acknowledged: NEWBORN, inFlight: null });
   }
-  let { store, recovered } = await openServerStore(fs, STATE_DIR, 1, OPTIONS);
+  let { storage, recovered } = await openServerStorage(fs, STATE_DIR, 1, OPTIONS);
   const { log, snapshot } = recovered;
   expectReachable(recovered, progress);
   if (crashAgain) {
     disk.crash();
     const first = recovered;
-    ({ store, recovered } = await openServerStore(disk.mount(), STATE_DIR, 1, OPTIONS));
+    ({ storage, recovered } = await openServerStorage(disk.mount(), STATE_DIR, 1, OPTIONS));
     expect(recovered).toEqual({ ...first, repairs: expectLeftOvers(recovered) });
   }
   const more = puts(log.base.index + log.entries.length + 1, 4, 9, 300);
-  await store.persist(group(term(9), append(...more)));
+  await storage.persist(group(term(9), append(...more)));
   disk.crash();
   const again = await readServer(disk.mount(), STATE_DIR, OPTIONS);
   expect(again.hardState).toEqual(term(9));
@@ -160,7 +160,9 @@ describe.each(LIVES)("%s", (_, life) => {
       for (let again = 0; ; again++) {
         const { disk, progress } = await lifeUntil(life, number, "after", keepRandomly(number));
         const mount = disk.mount(dieAt(again, "after"));
-        const started = await openServerStore(mount, STATE_DIR, 1, OPTIONS).catch((error: unknown) => error);
+        const started = await openServerStorage(mount, STATE_DIR, 1, OPTIONS).catch(
+          (error: unknown) => error,
+        );
         const died = started instanceof Error && "code" in started && started.code === "io";
         disk.crash(keepRandomly(again));
         await check(disk, progress);
@@ -177,7 +179,9 @@ describe.each(LIVES)("%s", (_, life) => {
         const progress = await live(first, life);
         disk.kill(first);
         const second = disk.mount(dieAt(again, "after"));
-        const started = await openServerStore(second, STATE_DIR, 1, OPTIONS).catch((error: unknown) => error);
+        const started = await openServerStorage(second, STATE_DIR, 1, OPTIONS).catch(
+          (error: unknown) => error,
+        );
         died = started instanceof Error && "code" in started && started.code === "io";
         disk.crash();
         await check(disk, progress);

@@ -8,15 +8,15 @@ import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { END } from "../../../../src/engine/storage/log/log-record.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import {
-  encodeSegmentHeader,
-  scanSegment,
+  encodeLogFileHeader,
+  scanLogFile,
   SECTOR_BYTES,
 } from "../../../../src/engine/storage/log/log-file.ts";
 import { FORMAT } from "../../../../src/engine/storage/server-files.ts";
 import {
-  createServerStore,
+  createServerStorage,
   eraseServer,
-  openServerStore,
+  openServerStorage,
 } from "../../../../src/engine/storage/server-storage.ts";
 import { decodeStateFile, encodeStateFile } from "../../../../src/engine/storage/state-file.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
@@ -61,21 +61,21 @@ test("P7: a server without any files is refused; the error says what to do", asy
   const fs = new MemoryDisk().mount();
   expect((await refusal(readServer(fs, "raft_state"))).message).toContain("raftkv replace");
   expect(await fs.listDirectory("/")).toEqual([]);
-  await createServerStore(fs, "raft_state", { ...IDENTITY, serverId: 2 });
+  await createServerStorage(fs, "raft_state", { ...IDENTITY, serverId: 2 });
   await expectRefused(fs, "failedPrecondition", STATE, "server 1 has no files");
 });
 
 test("P7, P9: a server without its state file, or without its directory, is refused until it is erased", async () => {
   const headless = await serverWith(STATE, () => null);
   await expectRefused(headless, "failedPrecondition", STATE, "state file is missing");
-  expect((await refusal(createServerStore(headless, "raft_state", IDENTITY))).code).toBe(
+  expect((await refusal(createServerStorage(headless, "raft_state", IDENTITY))).code).toBe(
     "failedPrecondition",
   );
   const fs = await server();
   for (const name of (await fs.listDirectory(DIRECTORY)) ?? []) await fs.removeFile(`${DIRECTORY}/${name}`);
   await fs.removeDirectory(DIRECTORY);
   await expectRefused(fs, "failedPrecondition", DIRECTORY, "directory is missing");
-  expect((await refusal(createServerStore(fs, "raft_state", IDENTITY))).code).toBe("failedPrecondition");
+  expect((await refusal(createServerStorage(fs, "raft_state", IDENTITY))).code).toBe("failedPrecondition");
   await eraseServer(fs, "raft_state", 1);
   expect(await fs.listDirectory("raft_state")).toEqual([]);
 });
@@ -114,7 +114,7 @@ test("P4, P7: a state file, a snapshot or an earlier part of the log that is cut
 
 test("P10: a file of another server, cluster or format is refused", async () => {
   const renamed = await server();
-  await createServerStore(renamed, "raft_state", { ...IDENTITY, serverId: 2 });
+  await createServerStorage(renamed, "raft_state", { ...IDENTITY, serverId: 2 });
   await renamed.rename("raft_state/server_2.json", STATE);
   await expectRefused(renamed, "failedPrecondition", STATE, "belongs to server 2");
   const older = FORMAT - 1;
@@ -241,11 +241,11 @@ test("P7: files of this server that the state file does not name are deleted, wh
 test("P4, P9: an older copy of the state file is refused, because a start would delete what was logged since", async () => {
   const disk = new MemoryDisk();
   const mount = disk.mount();
-  await createServerStore(mount, "raft_state", IDENTITY);
-  const { store } = await openServerStore(mount, "raft_state", 1, OPTIONS);
-  await store.persist(group(term(1), append(...puts(1, 2, 1, 60))));
+  await createServerStorage(mount, "raft_state", IDENTITY);
+  const { storage } = await openServerStorage(mount, "raft_state", 1, OPTIONS);
+  await storage.persist(group(term(1), append(...puts(1, 2, 1, 60))));
   const copy = await read(mount, STATE);
-  await store.persist(group(null, append(...puts(3, 9, 1, 60))));
+  await storage.persist(group(null, append(...puts(3, 9, 1, 60))));
   disk.kill(mount);
   const fs = disk.mount();
   await fs.writeFile(STATE, copy);
@@ -285,10 +285,10 @@ test("P10: a lock file that is missing or empty is created again; any other cont
 test("S2: a leftover segment that ends with the last entry of the snapshot is removed", async () => {
   const fs = await server();
   const segment = await read(fs, LAST);
-  const { store } = await openServerStore(fs, "raft_state", 1, OPTIONS);
-  await prepareSnapshot(store, { index: 10, term: 2 }, ENTRIES);
-  await store.persist(group(null, compact(10, 2)));
-  await store.close();
+  const { storage } = await openServerStorage(fs, "raft_state", 1, OPTIONS);
+  await prepareSnapshot(storage, { index: 10, term: 2 }, ENTRIES);
+  await storage.persist(group(null, compact(10, 2)));
+  await storage.close();
   await fs.writeFile(FIRST, segment);
   expect((await readServer(fs, "raft_state", OPTIONS)).repairs).toHaveLength(1);
   expect(fs.exists(FIRST)).toBe(false);
@@ -296,20 +296,20 @@ test("S2: a leftover segment that ends with the last entry of the snapshot is re
 
 test("P4: a snapshot that is deleted while the server runs is reported when it is opened", async () => {
   const fs = await server();
-  const { store } = await openServerStore(fs, "raft_state", 1, OPTIONS);
+  const { storage } = await openServerStorage(fs, "raft_state", 1, OPTIONS);
   await fs.removeFile(SNAPSHOT);
-  await expect(store.openSnapshot()).rejects.toThrow("the file is missing");
+  await expect(storage.openSnapshot()).rejects.toThrow("the file is missing");
 });
 
 test("a scan of a segment finds the entries before a torn write", async () => {
   const indexes: number[] = [];
-  scanSegment(LAST, (await read(await server(), LAST)).subarray(0, -5), ({ index }) => indexes.push(index));
+  scanLogFile(LAST, (await read(await server(), LAST)).subarray(0, -5), ({ index }) => indexes.push(index));
   expect(indexes).toEqual([8, 9]);
 });
 
 test("P4: a segment is refused if its header alone is wrong, or if it is not the last and ends with a torn write", async () => {
   await expectRefused(
-    await serverWith(LAST, () => encodeSegmentHeader(IDENTITY, 9, 1)),
+    await serverWith(LAST, () => encodeLogFileHeader(IDENTITY, 9, 1)),
     "corruption",
     "begins with entry 9",
   );

@@ -4,8 +4,8 @@ import { expect } from "bun:test";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import { END } from "../../../../src/engine/storage/log/log-record.ts";
-import { segmentName } from "../../../../src/engine/storage/server-files.ts";
-import { createServerStore, openServerStore } from "../../../../src/engine/storage/server-storage.ts";
+import { logFileName } from "../../../../src/engine/storage/server-files.ts";
+import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import {
   append,
   compact,
@@ -22,12 +22,12 @@ import { prepareSnapshot } from "../sample-snapshot.ts";
 
 export const STATE = "raft_state/server_1.json";
 export const DIRECTORY = "raft_state/server_1";
-export const OPTIONS = { maxSegmentBytes: 300 };
+export const OPTIONS = { maxLogFileBytes: 300 };
 export const ENTRIES = [noop(1, 1), ...puts(2, 6, 1, 60), ...puts(8, 3, 2, 60)];
 /** The segments of the log: entries 1 to 4, 5 to 7 and 8 to 10. */
-export const FIRST = `${DIRECTORY}/${segmentName(1)}`;
-export const MIDDLE = `${DIRECTORY}/${segmentName(5)}`;
-export const LAST = `${DIRECTORY}/${segmentName(8)}`;
+export const FIRST = `${DIRECTORY}/${logFileName(1)}`;
+export const MIDDLE = `${DIRECTORY}/${logFileName(5)}`;
+export const LAST = `${DIRECTORY}/${logFileName(8)}`;
 /** The snapshot covers entries 1 to 3, which are also still in the log. */
 export const SNAPSHOT = `${DIRECTORY}/snapshot-3.jsonl`;
 
@@ -35,13 +35,13 @@ export const SNAPSHOT = `${DIRECTORY}/snapshot-3.jsonl`;
 export async function server(): Promise<FileSystem> {
   const disk = new MemoryDisk();
   const mount = disk.mount();
-  await createServerStore(mount, "raft_state", IDENTITY);
-  const { store } = await openServerStore(mount, "raft_state", 1, OPTIONS);
-  await store.persist(group(term(1), append(...ENTRIES.slice(0, 7))));
-  await prepareSnapshot(store, { index: 3, term: 1 }, ENTRIES);
-  await store.persist(group(null, compact(3, 1, 0)));
-  await store.persist(group(term(2), append(...ENTRIES.slice(7, 9))));
-  await store.persist(group(null, append(...ENTRIES.slice(9))));
+  await createServerStorage(mount, "raft_state", IDENTITY);
+  const { storage } = await openServerStorage(mount, "raft_state", 1, OPTIONS);
+  await storage.persist(group(term(1), append(...ENTRIES.slice(0, 7))));
+  await prepareSnapshot(storage, { index: 3, term: 1 }, ENTRIES);
+  await storage.persist(group(null, compact(3, 1, 0)));
+  await storage.persist(group(term(2), append(...ENTRIES.slice(7, 9))));
+  await storage.persist(group(null, append(...ENTRIES.slice(9))));
   disk.kill(mount);
   const fs = disk.mount();
   const names = (await fs.listDirectory(DIRECTORY)) ?? [];

@@ -8,8 +8,8 @@ import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
 import { readBackupFile, type Backup } from "../../../../src/backup/backup-file.ts";
 import { openDirectoryBackup } from "../../../../src/engine/storage/snapshot/directory-backup.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
-import { forceServerStore, type Forcing } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
-import { createServerStore, openServerStore } from "../../../../src/engine/storage/server-storage.ts";
+import { forceServerStorage, type Forcing } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
+import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { findSurvivor } from "../../../../src/engine/storage/recovery/stopped-server.ts";
 import { MemoryDisk, type FileOperation } from "../../../../src/sim/world/memory-file-system.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
@@ -69,7 +69,7 @@ describe("B5: a forced cluster", () => {
     const fs = disk.mount(({ name, path }) => (name === "append.append" && written.push(path), null));
     const { named: before } = await snapshotFiles(fs);
     const openFiles = watchOpenFiles(fs);
-    const forced = await forceServerStore(fs, STATE_DIR, 1, FORCING);
+    const forced = await forceServerStorage(fs, STATE_DIR, 1, FORCING);
     expect(forced).toMatchObject({
       last: { index: 6 },
       keys: 10,
@@ -79,13 +79,13 @@ describe("B5: a forced cluster", () => {
     const { found, named } = await snapshotFiles(fs);
     expect([found, openFiles]).toEqual([named, []]);
     disk.crash();
-    const { store, recovered } = await openServerStore(disk.mount(), STATE_DIR, 1);
+    const { storage, recovered } = await openServerStorage(disk.mount(), STATE_DIR, 1);
     expect(recovered).toMatchObject({
       identity: { clusterId: "forced", members: ALONE, formerClusters: [IDENTITY.clusterId] },
       snapshot: { configuration: ALONE },
       repairs: [],
     });
-    await store.close();
+    await storage.close();
     expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
   });
 
@@ -93,7 +93,7 @@ describe("B5: a forced cluster", () => {
     const { disk: original, expected } = await survivor();
     const operations: FileOperation[] = [];
     const counting = original.durableCopy().mount((operation) => (operations.push(operation), null));
-    await forceServerStore(counting, STATE_DIR, 1, FORCING);
+    await forceServerStorage(counting, STATE_DIR, 1, FORCING);
     for (const { number, name } of operations) {
       if (/^read|close$|^openRead$|^listDirectory$/.test(name)) continue;
       for (const share of [0, 0.5, 1, "full"] as const) {
@@ -105,12 +105,12 @@ describe("B5: a forced cluster", () => {
             ? ({ kind: "refuse", message: "ENOSPC: full" } as const)
             : ({ kind: "die", when: "after" } as const);
         const fs = disk.mount((each) => (each.number === number ? fault : null));
-        await forceServerStore(fs, STATE_DIR, 1, FORCING).catch((error: unknown) =>
+        await forceServerStorage(fs, STATE_DIR, 1, FORCING).catch((error: unknown) =>
           expect(error).toMatchObject({ code: expect.stringMatching(/^(io|diskFull)$/) }),
         );
         disk.crash(() => share === "full" || random.chance(share));
         expect(readable((await Member.start(disk.durableCopy().mount())).machine)).toEqual(expected);
-        await forceServerStore(disk.mount(), STATE_DIR, 1, { ...FORCING, clusterId: "again" });
+        await forceServerStorage(disk.mount(), STATE_DIR, 1, { ...FORCING, clusterId: "again" });
         disk.crash();
         expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
       }
@@ -120,10 +120,10 @@ describe("B5: a forced cluster", () => {
   test("B2: a bump compacts all earlier revisions, and one that is too large changes nothing", async () => {
     const { disk, expected } = await survivor();
     const fs = disk.mount();
-    const tooLarge = forceServerStore(fs, STATE_DIR, 1, { ...FORCING, bump: 2 ** 52 });
+    const tooLarge = forceServerStorage(fs, STATE_DIR, 1, { ...FORCING, bump: 2 ** 52 });
     await expect(tooLarge).rejects.toMatchObject({ code: "invalidArgument" });
     expect(readable(await backupOf(fs, STATE_DIR, 1).then(({ state }) => state))).toEqual(expected);
-    await forceServerStore(fs, STATE_DIR, 1, { ...FORCING, bump: 1000 });
+    await forceServerStorage(fs, STATE_DIR, 1, { ...FORCING, bump: 1000 });
     const member = await Member.start(fs);
     await member.tidy();
     expect(member.machine.store).toMatchObject({ revision: 1005, compactedRevision: 1005, size: 10 });
@@ -133,15 +133,18 @@ describe("B5: a forced cluster", () => {
   test("makes a voter of a learner that is still catching up, at its address", async () => {
     const fs = new MemoryDisk().mount();
     const hardState = { ...term(1), abstainsUntil: { index: 9, term: 1 } };
-    await createServerStore(fs, STATE_DIR, { ...IDENTITY, serverId: 7, members: [] }, { hardState });
-    await expect(forceServerStore(fs, STATE_DIR, 7, FORCING)).rejects.toThrow("not yet received the entry");
-    const { store } = await openServerStore(fs, STATE_DIR, 7);
-    await store.persist(group(null, append(put(1, 1, "k", "v"), configuration(2, 1, SPREAD))));
-    await expect(forceServerStore(fs, STATE_DIR, 7, FORCING)).rejects.toThrow(
+    await createServerStorage(fs, STATE_DIR, { ...IDENTITY, serverId: 7, members: [] }, { hardState });
+    await expect(forceServerStorage(fs, STATE_DIR, 7, FORCING)).rejects.toThrow("not yet received the entry");
+    const { storage } = await openServerStorage(fs, STATE_DIR, 7);
+    await storage.persist(group(null, append(put(1, 1, "k", "v"), configuration(2, 1, SPREAD))));
+    await expect(forceServerStorage(fs, STATE_DIR, 7, FORCING)).rejects.toThrow(
       "another process has locked it",
     );
-    await store.close();
-    expect(await forceServerStore(fs, STATE_DIR, 7, FORCING)).toMatchObject({ wasCatchingUp: true, keys: 1 });
+    await storage.close();
+    expect(await forceServerStorage(fs, STATE_DIR, 7, FORCING)).toMatchObject({
+      wasCatchingUp: true,
+      keys: 1,
+    });
     expect(await replay(fs, STATE_DIR, 7)).toMatchObject({
       hardState: { abstainsUntil: null },
       snapshot: { configuration: [{ id: 7, address: "[2001:db8::7]:9008", voter: true }] },
@@ -159,7 +162,7 @@ test("V4: a log that raises the cluster version too far gives neither a backup n
   });
   disk.killAll();
   await expect(backupOf(disk.mount(), STATE_DIR, 1)).rejects.toThrow("too old for its cluster");
-  await expect(forceServerStore(disk.mount(), STATE_DIR, 1, FORCING)).rejects.toThrow(
+  await expect(forceServerStorage(disk.mount(), STATE_DIR, 1, FORCING)).rejects.toThrow(
     "too old for its cluster",
   );
 });
@@ -185,8 +188,8 @@ test.each(["d319305", "08cada9"])(
       const { machine } = await replay(original.durableCopy().mount(), stateDir, 0);
       const fs = original.durableCopy().mount();
       const { state: saved } = await backupOf(fs, stateDir, 0);
-      await forceServerStore(fs, stateDir, 0, FORCING);
-      const { recovered } = await openServerStore(fs, stateDir, 0);
+      await forceServerStorage(fs, stateDir, 0, FORCING);
+      const { recovered } = await openServerStorage(fs, stateDir, 0);
       for (const state of [saved, recovered.snapshot?.state as KvState]) {
         expect(readable(state)).toEqual(readable(machine));
         expect(state.store.leases.digest()).toBe(machine.store.leases.digest());
@@ -205,15 +208,15 @@ test("the survivor of a directory is the intact server with the latest term, and
     [1, 2, 2, 2],
   ];
   for (const [serverId, terms] of logs.entries()) {
-    await createServerStore(
+    await createServerStorage(
       fs,
       STATE_DIR,
       { ...IDENTITY, serverId, members: MEMBERS },
       { hardState: term(2) },
     );
-    const { store } = await openServerStore(fs, STATE_DIR, serverId);
-    await store.persist(group(null, append(...terms.map((each, at) => put(at + 1, each, "k", "v")))));
-    await store.close();
+    const { storage } = await openServerStorage(fs, STATE_DIR, serverId);
+    await storage.persist(group(null, append(...terms.map((each, at) => put(at + 1, each, "k", "v")))));
+    await storage.close();
   }
   await fs.writeFile(`${STATE_DIR}/server_3.json`, Buffer.from("{"));
   expect(await findSurvivor(fs, STATE_DIR)).toEqual({

@@ -1,7 +1,7 @@
 /** A server with a snapshot and a log of several segments, for tests that inspect it. */
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
-import { createServerStore, openServerStore } from "../../../../src/engine/storage/server-storage.ts";
+import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { readSnapshotFile } from "../../../../src/engine/storage/snapshot/snapshot-file.ts";
 import type { Identity } from "../../../../src/engine/storage/storage.ts";
 import { append, group, IDENTITY, puts, term } from "../sample-log.ts";
@@ -16,11 +16,11 @@ export async function writeInspectedServer(
   const scratch = new MemoryDisk().mount();
   await writeSnapshot(scratch, "/snapshot");
   const { info, state } = await readSnapshotFile(scratch, "/snapshot");
-  await createServerStore(fs, stateDir, identity, {
+  await createServerStorage(fs, stateDir, identity, {
     hardState: term(3, 0),
     snapshot: { position: info.position, configuration: identity.members, state },
   });
-  const { store } = await openServerStore(fs, stateDir, identity.serverId, { maxSegmentBytes: 300 });
-  await store.persist(group(null, append(...puts(6, 15, 3))));
-  await store.close();
+  const { storage } = await openServerStorage(fs, stateDir, identity.serverId, { maxLogFileBytes: 300 });
+  await storage.persist(group(null, append(...puts(6, 15, 3))));
+  await storage.close();
 }

@@ -58,7 +58,7 @@ test.each(["d319305", "08cada9"] as const)(
         await raise(restarted);
         disk.crash();
         const last = await start(disk.mount());
-        expect([last.store.snapshotFile?.hasKeys, contentOf(last)]).toEqual([false, expected]);
+        expect([last.storage.snapshotFile?.hasKeys, contentOf(last)]).toEqual([false, expected]);
       }
     }
   },

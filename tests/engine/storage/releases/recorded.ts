@@ -4,7 +4,7 @@ import { decodeCommand } from "../../../../src/engine/kv/commands/command-codec.
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
-import { openServerStore } from "../../../../src/engine/storage/server-storage.ts";
+import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import type { Recovered } from "../../../../src/engine/storage/storage.ts";
 
 /** Use `durableCopy` for a disk to change. */
@@ -27,9 +27,9 @@ export async function replay(
   stateDir: string,
   id: number,
 ): Promise<Recovered & { readonly machine: KvStateMachine }> {
-  const { store, recovered } = await openServerStore(fs, stateDir, id);
+  const { storage, recovered } = await openServerStorage(fs, stateDir, id);
   // The values of a checkpoint are read from its open segments.
-  if (!recovered.snapshot?.segmentList) await store.close();
+  if (!recovered.snapshot?.segmentList) await storage.close();
   const machine = new KvStateMachine();
   if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
   for (const { index, payload } of recovered.log.entries) {

@@ -4,9 +4,9 @@ import { expect, test } from "bun:test";
 import type { KvState } from "../../../../src/engine/kv/state/kv-state.ts";
 import { ORIGIN, type SnapshotPosition } from "../../../../src/engine/raft/snapshot-position.ts";
 import { MemoryDisk, type FileOperation } from "../../../../src/sim/world/memory-file-system.ts";
-import { createServerStore, openServerStore } from "../../../../src/engine/storage/server-storage.ts";
+import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { readSnapshotFile } from "../../../../src/engine/storage/snapshot/snapshot-file.ts";
-import type { Store } from "../../../../src/engine/storage/storage.ts";
+import type { Storage } from "../../../../src/engine/storage/storage.ts";
 import { onBothFileSystems } from "../fs/both-file-systems.ts";
 import {
   append,
@@ -24,13 +24,13 @@ import {
 } from "../sample-log.ts";
 import { digestOf, leaderSnapshot, machineAt, prepareSnapshot } from "../sample-snapshot.ts";
 
-const SMALL = { maxSegmentBytes: 400 };
+const SMALL = { maxLogFileBytes: 400 };
 const ENTRIES = puts(1, 20, 1, 60);
 
 /** Lets a server receive a complete snapshot. */
-async function receive(store: Store, position: SnapshotPosition) {
+async function receive(storage: Storage, position: SnapshotPosition) {
   const { info, bytes } = await leaderSnapshot(position);
-  const incoming = await store.receiveSnapshot(info);
+  const incoming = await storage.receiveSnapshot(info);
   expect(incoming.size).toBe(0);
   await incoming.append(bytes.subarray(0, 100));
   await incoming.append(bytes.subarray(100));
@@ -42,43 +42,43 @@ async function receive(store: Store, position: SnapshotPosition) {
 }
 
 onBothFileSystems((fresh) => {
-  /** Returns an open store with 20 entries in several segments. */
+  /** Returns an open storage with 20 entries in several segments. */
   async function storeOfTwenty() {
     const { fs, directory } = await fresh();
-    await createServerStore(fs, directory, IDENTITY);
-    const { store } = await openServerStore(fs, directory, 1, SMALL);
-    await store.persist(group(term(3), append(...ENTRIES)));
+    await createServerStorage(fs, directory, IDENTITY);
+    const { storage } = await openServerStorage(fs, directory, 1, SMALL);
+    await storage.persist(group(term(3), append(...ENTRIES)));
     const names = async () => (await fs.listDirectory(`${directory}/server_1`)) ?? [];
-    return { fs, directory, store, names };
+    return { fs, directory, storage, names };
   }
 
   test("S2, S5: a compaction puts a snapshot to use and deletes the log files that it covers", async () => {
-    const { fs, directory, store, names } = await storeOfTwenty();
+    const { fs, directory, storage, names } = await storeOfTwenty();
     const segments = (await names()).filter((name) => name.startsWith("log-")).length;
-    await prepareSnapshot(store, { index: 12, term: 1 }, ENTRIES);
-    expect([store.snapshotInfo, await store.openSnapshot()]).toEqual([null, null]);
-    await store.persist(group(null, compact(12, 1, 9)));
-    expect(store.snapshotInfo?.position).toEqual({ index: 12, term: 1 });
-    await prepareSnapshot(store, { index: 20, term: 1 }, ENTRIES);
-    await store.persist(group(null, compact(20, 1), append(...puts(21, 1, 3))));
-    await store.close();
+    await prepareSnapshot(storage, { index: 12, term: 1 }, ENTRIES);
+    expect([storage.snapshotInfo, await storage.openSnapshot()]).toEqual([null, null]);
+    await storage.persist(group(null, compact(12, 1, 9)));
+    expect(storage.snapshotInfo?.position).toEqual({ index: 12, term: 1 });
+    await prepareSnapshot(storage, { index: 20, term: 1 }, ENTRIES);
+    await storage.persist(group(null, compact(20, 1), append(...puts(21, 1, 3))));
+    await storage.close();
     const left = await names();
     expect(left.filter((name) => name.startsWith("snapshot-"))).toEqual(["snapshot-20.jsonl"]);
     expect(left.filter((name) => name.startsWith("log-")).length).toBeLessThan(Math.min(3, segments));
     const { snapshot, log } = await readServer(fs, directory, SMALL);
     expect(digestOf(snapshot)).toBe(machineAt(ORIGIN, ENTRIES, 20).digest());
-    expect(snapshot?.info).toEqual(store.snapshotInfo ?? expect.anything());
+    expect(snapshot?.info).toEqual(storage.snapshotInfo ?? expect.anything());
     expect(log.entries).toEqual([...ENTRIES, ...puts(21, 1, 3)].slice(log.base.index));
     expect(log.base.term).toBe(1);
   });
 
   test("S3, S5: an installed snapshot replaces the whole log", async () => {
-    const { fs, directory, store, names } = await storeOfTwenty();
-    const { info } = await receive(store, { index: 40, term: 2 });
-    expect(store.snapshotInfo).toBeNull();
-    await store.persist(group(null, install(info), append(...puts(41, 2, 3))));
-    expect(store.snapshotInfo).toEqual(info);
-    await store.close();
+    const { fs, directory, storage, names } = await storeOfTwenty();
+    const { info } = await receive(storage, { index: 40, term: 2 });
+    expect(storage.snapshotInfo).toBeNull();
+    await storage.persist(group(null, install(info), append(...puts(41, 2, 3))));
+    expect(storage.snapshotInfo).toEqual(info);
+    await storage.close();
     expect(await names()).toEqual(["lock", "log-0000000000000041.bin", "snapshot-40.jsonl"]);
     const { snapshot, log, repairs } = await readServer(fs, directory, SMALL);
     expect(snapshot?.info).toEqual(info);
@@ -87,38 +87,38 @@ onBothFileSystems((fresh) => {
   });
 
   test("S6: an open snapshot can be read to its end after a newer one has replaced it", async () => {
-    const { store } = await storeOfTwenty();
-    const { info, bytes } = await receive(store, { index: 30, term: 2 });
-    await store.persist(group(null, install(info)));
-    const source = await store.openSnapshot();
+    const { storage } = await storeOfTwenty();
+    const { info, bytes } = await receive(storage, { index: 30, term: 2 });
+    await storage.persist(group(null, install(info)));
+    const source = await storage.openSnapshot();
     expect(source?.info).toEqual(info);
-    const next = await receive(store, { index: 35, term: 2 });
-    await store.persist(group(null, install(next.info)));
+    const next = await receive(storage, { index: 35, term: 2 });
+    await storage.persist(group(null, install(next.info)));
     expect(Buffer.from((await source?.read(0, 100)) ?? "")).toEqual(Buffer.from(bytes.subarray(0, 100)));
     expect(Buffer.from((await source?.read(100, bytes.length)) ?? "")).toEqual(
       Buffer.from(bytes.subarray(100)),
     );
     expect((await source?.read(bytes.length, 100))?.length).toBe(0);
     await source?.close();
-    await store.close();
+    await storage.close();
   });
 
   test("S1, S4: one snapshot is prepared while another is received; both can be abandoned and begun again", async () => {
-    const { store, names } = await storeOfTwenty();
+    const { storage, names } = await storeOfTwenty();
     const before = await names();
-    const writer = await prepareSnapshot(store, { index: 12, term: 1 }, ENTRIES);
-    const { incoming } = await receive(store, { index: 30, term: 2 });
+    const writer = await prepareSnapshot(storage, { index: 12, term: 1 }, ENTRIES);
+    const { incoming } = await receive(storage, { index: 30, term: 2 });
     expect(await names()).toEqual([...before, "snapshot-12.jsonl.tmp", "snapshot-30.jsonl.part"]);
     for (let times = 0; times < 2; times++) await Promise.all([writer.abandon(), incoming.abandon()]);
     expect(await names()).toEqual(before);
-    await prepareSnapshot(store, { index: 12, term: 1 }, ENTRIES);
-    await store.persist(group(null, compact(12, 1, 0)));
-    await store.close();
+    await prepareSnapshot(storage, { index: 12, term: 1 }, ENTRIES);
+    await storage.persist(group(null, compact(12, 1, 0)));
+    await storage.close();
     expect(await names()).toEqual([...before, "snapshot-12.jsonl"]);
   });
 
   test("S5: a received snapshot that differs from the announced one is refused, and the store goes on", async () => {
-    const { fs, directory, store } = await storeOfTwenty();
+    const { fs, directory, storage } = await storeOfTwenty();
     const { info, bytes } = await leaderSnapshot({ index: 30, term: 2 });
     const foreign = await leaderSnapshot({ index: 30, term: 2 }, "cluster-b");
     const flipped = Buffer.from(bytes).fill(0x41, 200, 201);
@@ -132,13 +132,13 @@ onBothFileSystems((fresh) => {
       [foreign.info, foreign.bytes, "failedPrecondition"],
     ] as const;
     for (const [announced, sent, code] of wrong) {
-      const incoming = await store.receiveSnapshot(announced);
+      const incoming = await storage.receiveSnapshot(announced);
       const error = await refusal(incoming.append(sent).then(() => incoming.finish()));
       expect([error.code, error.message]).toEqual([code, error.message]);
       await incoming.abandon();
     }
-    await store.persist(group(null, append(...puts(21, 1, 1))));
-    await store.close();
+    await storage.persist(group(null, append(...puts(21, 1, 1))));
+    await storage.close();
     expect((await readServer(fs, directory, SMALL)).log.entries).toHaveLength(21);
   });
 
@@ -150,12 +150,12 @@ onBothFileSystems((fresh) => {
     ],
   ])("P9: a server %s keeps abstaining until its hard state says otherwise", async (_, hardState) => {
     const { fs, directory } = await fresh();
-    await createServerStore(fs, directory, IDENTITY, { hardState });
-    const { store, recovered } = await openServerStore(fs, directory, 1);
+    await createServerStorage(fs, directory, IDENTITY, { hardState });
+    const { storage, recovered } = await openServerStorage(fs, directory, 1);
     expect(recovered.hardState).toEqual(hardState);
-    await store.persist(group({ ...hardState, currentTerm: 9, votedFor: null }));
-    await store.persist(group({ currentTerm: 9, votedFor: null, abstainsUntil: null }));
-    await store.close();
+    await storage.persist(group({ ...hardState, currentTerm: 9, votedFor: null }));
+    await storage.persist(group({ currentTerm: 9, votedFor: null, abstainsUntil: null }));
+    await storage.close();
     expect((await readServer(fs, directory)).hardState).toEqual(term(9));
   });
 
@@ -163,14 +163,14 @@ onBothFileSystems((fresh) => {
     const { fs, directory } = await fresh();
     const position = { index: 30, term: 4 };
     const snapshot = { position, configuration: SPREAD, state: await stateAt(position) };
-    await createServerStore(fs, directory, IDENTITY, { hardState: term(4), snapshot });
-    const { store, recovered } = await openServerStore(fs, directory, 1);
+    await createServerStorage(fs, directory, IDENTITY, { hardState: term(4), snapshot });
+    const { storage, recovered } = await openServerStorage(fs, directory, 1);
     expect(recovered.snapshot?.info.position).toEqual(snapshot.position);
     expect(recovered.snapshot?.configuration).toEqual(SPREAD);
     expect(digestOf(recovered.snapshot)).toBe(machineAt(snapshot.position, [], 30).digest());
     expect(recovered.log).toEqual({ base: snapshot.position, entries: [] });
-    await store.persist(group(term(5), append(...puts(31, 1, 5))));
-    await store.close();
+    await storage.persist(group(term(5), append(...puts(31, 1, 5))));
+    await storage.close();
     expect((await readServer(fs, directory)).log.entries).toEqual(puts(31, 1, 5));
   });
 });
@@ -191,10 +191,10 @@ async function watched(plan: (operation: FileOperation) => string | null = () =>
     const message = plan(operation);
     return message === null ? null : { kind: "refuse", message };
   });
-  await createServerStore(fs, "raft_state", IDENTITY);
-  const { store } = await openServerStore(fs, "raft_state", 1, { maxSegmentBytes: 1 });
-  await store.persist(group(term(2), append(...puts(1, 4, 1))));
-  return { disk, store, operations };
+  await createServerStorage(fs, "raft_state", IDENTITY);
+  const { storage } = await openServerStorage(fs, "raft_state", 1, { maxLogFileBytes: 1 });
+  await storage.persist(group(term(2), append(...puts(1, 4, 1))));
+  return { disk, storage, operations };
 }
 
 /** Returns the operations as text, for example "sync log 5": the segment or snapshot with index 5. */
@@ -209,14 +209,14 @@ function textOf(operations: readonly FileOperation[]): string {
 const REPLACE_STATE = "writeFile, syncFile, rename, syncDirectory";
 
 test("P2, S2: a snapshot and its name are durable before the state file names it; old files are deleted after that", async () => {
-  const { store, operations } = await watched();
-  await prepareSnapshot(store, { index: 1, term: 1 }, puts(1, 4, 1));
-  await store.persist(group(null, compact(1, 1)));
+  const { storage, operations } = await watched();
+  await prepareSnapshot(storage, { index: 1, term: 1 }, puts(1, 4, 1));
+  await storage.persist(group(null, compact(1, 1)));
   operations.length = 0;
-  await prepareSnapshot(store, { index: 3, term: 1 }, puts(1, 4, 1));
+  await prepareSnapshot(storage, { index: 3, term: 1 }, puts(1, 4, 1));
   expect(textOf(operations)).toEndWith("sync snapshot 3.tmp, close snapshot 3.tmp");
   operations.length = 0;
-  await store.persist(group(null, compact(3, 1)));
+  await storage.persist(group(null, compact(3, 1)));
   const expected = [
     `rename snapshot 3.tmp, syncDirectory, ${REPLACE_STATE}, removeFile snapshot 1`,
     `${REPLACE_STATE}, removeFile log 2, removeFile log 3`,
@@ -225,20 +225,20 @@ test("P2, S2: a snapshot and its name are durable before the state file names it
 });
 
 test("S2: entries are durable before a snapshot that covers them is used", async () => {
-  const { store, operations } = await watched();
-  await prepareSnapshot(store, { index: 5, term: 1 }, puts(1, 5, 1));
+  const { storage, operations } = await watched();
+  await prepareSnapshot(storage, { index: 5, term: 1 }, puts(1, 5, 1));
   operations.length = 0;
-  await store.persist(group(null, append(...puts(5, 1, 1)), compact(5, 1, 0)));
+  await storage.persist(group(null, append(...puts(5, 1, 1)), compact(5, 1, 0)));
   const words = textOf(operations);
   expect(words.indexOf("sync log 5")).toBeLessThan(words.indexOf("rename snapshot 5.tmp"));
 });
 
 test("P2, S2: an install replaces the names of the log by that of the snapshot, and then deletes the log", async () => {
-  const { store, operations } = await watched();
-  await store.persist(group(null, truncate(2)));
-  const { info } = await receive(store, { index: 9, term: 2 });
+  const { storage, operations } = await watched();
+  await storage.persist(group(null, truncate(2)));
+  const { info } = await receive(storage, { index: 9, term: 2 });
   operations.length = 0;
-  await store.persist(group(null, install(info)));
+  await storage.persist(group(null, install(info)));
   const expected = `rename snapshot 9.part, syncDirectory, ${REPLACE_STATE}, close log 1, removeFile log 1`;
   expect(textOf(operations)).toBe(expected);
 });
@@ -250,15 +250,15 @@ test("P5, P6: a snapshot fails on a full disk, and the log goes on; a failed syn
     ["append.sync", "ENOSPC: no space", "io"],
   ] as const) {
     let armed = false;
-    const { disk, store } = await watched(({ name, path }) =>
+    const { disk, storage } = await watched(({ name, path }) =>
       armed && name === failing && path.includes("snapshot-") ? message : null,
     );
-    const writer = await store.prepareSnapshot({ index: 2, term: 1 }, MEMBERS);
+    const writer = await storage.prepareSnapshot({ index: 2, term: 1 }, MEMBERS);
     armed = true;
     const error = await refusal(writer.append(`{"retryCapacity":9}`).then(() => writer.finish()));
     expect(error.code).toBe(code);
     await writer.abandon();
-    await store.persist(group(null, append(...puts(5, 1, 1))));
+    await storage.persist(group(null, append(...puts(5, 1, 1))));
     disk.crash();
     const { log, snapshot } = await readServer(disk.mount(), "raft_state");
     expect([log.entries.length, snapshot]).toEqual([5, null]);
@@ -268,13 +268,13 @@ test("P5, P6: a snapshot fails on a full disk, and the log goes on; a failed syn
 test("S3: an assertion fails if a snapshot to use is older, unfinished or missing", async () => {
   const bug = expect.objectContaining({ name: "AssertionError" });
   for (const write of [compact(3, 1), compact(2, 2), compact(2, 1, 3), compact(9, 1)]) {
-    const { store } = await watched();
-    await prepareSnapshot(store, { index: 2, term: 1 }, puts(1, 4, 1));
-    await expect(store.persist(group(null, write))).rejects.toThrow(bug);
+    const { storage } = await watched();
+    await prepareSnapshot(storage, { index: 2, term: 1 }, puts(1, 4, 1));
+    await expect(storage.persist(group(null, write))).rejects.toThrow(bug);
   }
-  const { store } = await watched();
-  await expect(store.persist(group(null, compact(2, 1)))).rejects.toThrow(bug);
-  const second = (await watched()).store;
+  const { storage } = await watched();
+  await expect(storage.persist(group(null, compact(2, 1)))).rejects.toThrow(bug);
+  const second = (await watched()).storage;
   await prepareSnapshot(second, { index: 3, term: 1 }, puts(1, 4, 1));
   await second.persist(group(null, compact(3, 1)));
   await prepareSnapshot(second, { index: 2, term: 1 }, puts(1, 4, 1));

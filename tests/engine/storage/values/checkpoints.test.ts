@@ -99,7 +99,7 @@ const LIVES: Record<string, (member: Member) => Promise<void>> = {
       await member.checkpoint();
     }
     expect(member.machine.store.segments.collectedBytes).toBeGreaterThan(0);
-    expect(member.store.snapshotFile?.hasKeys).toBe(false);
+    expect(member.storage.snapshotFile?.hasKeys).toBe(false);
   },
   "transfers of format 4, of a checkpoint, and of what the next one adds": async (member) => {
     await receive(member, 2);
@@ -138,7 +138,7 @@ async function expectRecovery(disk: MemoryDisk, durableIndex: number): Promise<v
 async function expectCleanEnd(member: Member, openFiles: readonly string[]): Promise<void> {
   await member.checkpoint();
   await member.settled();
-  await member.store.close();
+  await member.storage.close();
   const { found, named } = await snapshotFiles(member.fs);
   expect([found, openFiles]).toEqual([named, []]);
 }
@@ -238,7 +238,7 @@ describe.each(Object.entries(DAMAGE))("%s", (_, damage) => {
     forEachFile(/^segment/, async (member, path) => {
       const error = { code: "corruption", message: expect.stringContaining(path) };
       const scrubbing = async (): Promise<void> => {
-        while (!(await member.store.scrub()));
+        while (!(await member.storage.scrub()));
       };
       const follower = await Member.create(new MemoryDisk().mount());
       for (const work of [scrubbing, () => member.backup(), () => follower.receive(member, 50)]) {
@@ -263,7 +263,7 @@ test("P4: a value that is damaged on disk is never served or collected, and the 
   disk.killAll();
   const member = await Member.start(disk.mount());
   const reported: string[] = [];
-  member.store.watchDamage(({ message }) => reported.push(message));
+  member.storage.watchDamage(({ message }) => reported.push(message));
   const path = `${FILES.directory}/${(await snapshotFiles(member.fs)).named.find((name) => name.endsWith(".values"))}`;
   const bytes = Buffer.from((await member.fs.readFile(path)) ?? []);
   await member.fs.writeFile(path, flipped(bytes, bytes.indexOf("d1.")));
@@ -278,7 +278,7 @@ test("S3: a transfer with any wrong byte is refused, and leaves no file and noth
   const fs = new MemoryDisk().mount();
   const openFiles = watchOpenFiles(fs);
   const member = await Member.create(fs);
-  for (let at = 0; at < (leader.store.snapshotInfo?.totalBytes ?? 0); at += 13) {
+  for (let at = 0; at < (leader.storage.snapshotInfo?.totalBytes ?? 0); at += 13) {
     await refusal(member.receive(leader, 700, (piece, offset) => flipped(piece, at - offset)));
     expect([(await snapshotFiles(fs)).found, openFiles]).toEqual([[], []]);
   }
@@ -298,7 +298,7 @@ test("S4: a store that a transfer has replaced writes no more chunks", async () 
 test("S4: a snapshot that is being sent stays whole while its segments are collected, and they go afterwards", async () => {
   const member = await memberAt(4);
   const expected = await member.backup();
-  const source = await member.store.openSnapshot();
+  const source = await member.storage.openSnapshot();
   await writeUpTo(member, 9);
   await member.checkpoint();
   await member.settled();
@@ -330,7 +330,7 @@ test("G5: the segment with the compacted revision is collected, and a restart at
     await member.write(later);
     await member.checkpoint();
     isDone = member.machine.store.tidy(true) === null;
-    await member.store.close();
+    await member.storage.close();
     const restarted = await Member.start(disk.mount(), tuning);
     await restarted.tidy();
     expect(readable(restarted.machine)).toBe(readable(expected));
@@ -347,7 +347,7 @@ test("G5: a checkpoint that could not be opened for a transfer does not keep its
   const member = await memberAt(4, fs);
   const { named: before } = await snapshotFiles(fs);
   isRefused = true;
-  await expect(member.store.openSnapshot()).rejects.toThrow("EIO");
+  await expect(member.storage.openSnapshot()).rejects.toThrow("EIO");
   isRefused = false;
   await writeUpTo(member, LOG.length);
   await member.checkpoint();

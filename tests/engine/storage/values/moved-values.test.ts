@@ -61,16 +61,16 @@ test("G3: a replaced store stays readable while it has any pin, and takes none a
 
 test("G3: a checkpoint that is given up while it waits behind a spill writes no closed segment", async () => {
   const member = await compactedMember();
-  const { machine, store } = member;
-  const writer = await store.prepareSnapshot({ index: machine.appliedIndex, term: 1 }, MEMBERS);
+  const { machine, storage } = member;
+  const writer = await storage.prepareSnapshot({ index: machine.appliedIndex, term: 1 }, MEMBERS);
   const frozen = machine.freeze();
   const { segments } = machine.store;
-  const waiting = [store.spill(segments), writer.include(frozen.segments ?? [])];
+  const waiting = [storage.spill(segments), writer.include(frozen.segments ?? [])];
   frozen.release();
   segments.retireAll();
   await Promise.all(waiting);
   await writer.abandon();
-  await store.spill(segments);
+  await storage.spill(segments);
   expect(segments.hasRetired).toBe(false);
 });
 

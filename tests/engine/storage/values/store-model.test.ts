@@ -150,7 +150,7 @@ class Run {
     this.#endReads();
     const { disk, member } = this.#servers[0] as Server;
     await member.settled();
-    seen.format4 += Number(member.store.snapshotFile?.hasKeys === true);
+    seen.format4 += Number(member.storage.snapshotFile?.hasKeys === true);
     disk.crash(() => this.#random.chance(0.5));
     const fs = disk.mount();
     const openFiles = watchOpenFiles(fs);
@@ -197,7 +197,7 @@ class Run {
       store.size,
       store.size,
     ]);
-    await member.store.close();
+    await member.storage.close();
     expect(openFiles).toEqual([]);
   }
 
