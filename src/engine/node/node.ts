@@ -137,12 +137,11 @@ export class Node {
     this.#snapshotTaker = new SnapshotTaker(this.#context);
     this.#applier = new Applier(this.#context, (entry, applied) => this.#applied(entry, applied));
     this.#upkeep = new StoreUpkeep(this.#context);
-    this.#historyLimit = new HistoryLimit(this.#context, (command) => this.execute(command));
+    const execute = (command: Command): Promise<CommandOutcome> => this.execute(command);
+    this.#historyLimit = new HistoryLimit(this.#context, execute);
     this.#hasher = new StateHasher(this.#context);
-    this.#corruptionCheck = new CorruptionCheck(this.#context, this.#hasher, (command) =>
-      this.execute(command),
-    );
-    this.#versionCheck = new VersionCheck(this.#context, (command) => this.execute(command));
+    this.#corruptionCheck = new CorruptionCheck(this.#context, this.#hasher, execute);
+    this.#versionCheck = new VersionCheck(this.#context, execute);
     diskSpace.watch((isFull, why) => this.#diskChanged(isFull, why));
   }
 

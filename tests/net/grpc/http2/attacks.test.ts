@@ -331,7 +331,7 @@ test("an idle connection does not keep the bytes that it has received", async ()
 
 test("a flood of connections leaves file descriptors for files", async () => {
   const port = await freePorts(2);
-  const script = fileURLToPath(import.meta.resolve("./few-descriptors.ts"));
+  const script = fileURLToPath(import.meta.resolve("../few-descriptors.ts"));
   const command = ["sh", "-c", 'ulimit -n 200 && exec "$0" "$@"', process.execPath, script, String(port)];
   const child = Bun.spawn(command, { stdin: "pipe", stdout: "pipe" });
   onCleanUp(() => child.kill());
