@@ -61,6 +61,8 @@ function grant(healed: HealedCluster, client: DirectClient, seconds: number): Le
 function endLeasesInTime(healed: HealedCluster, client: DirectClient): void {
   const { random, timeline, checks } = healed.cluster;
   healed.beginPhase("leases are not renewed, or only once: each must end in time");
+  // A new leader begins to count at its first look.
+  healed.run(EXPIRY_DELAY_US);
   const ends = new Map<LeaseId, number>();
   const granted = random.shuffle([2, 2, 3, 4, 5]).flatMap((seconds) => {
     const lease = grant(healed, client, seconds);
@@ -72,6 +74,10 @@ function endLeasesInTime(healed: HealedCluster, client: DirectClient): void {
     else ends.set(lease, timeline.nowUs + seconds * SECOND_US);
   }
   for (const [lease, endUs] of [...ends].toSorted((a, b) => a[1] - b[1])) {
+    // The leader may not have revoked it yet.
+    healed.run(endUs - timeline.nowUs);
+    const seconds = random.chance(0.5) ? healed.outcomeOf(renew(client, lease)) : null;
+    check("Leases", (seconds ?? 0) === 0, () => `lease ${lease} is renewed after its time`);
     const allowedUs = endUs + EXPIRY_DELAY_US + 5 * healed.replicationUs - timeline.nowUs;
     const hasEnded = (): boolean => !checks.stateMachine.model.leases.has(lease);
     check(

@@ -270,6 +270,7 @@ export const LEASES: Partial<SimulationSettings> = {
   faultEveryUs: 600_000,
   faults: ["kill", "partition", "pause", "transfer"],
   leaseholders: 6,
+  leaseSpeed: 1,
 };
 
 /** Many writes at each member, and messages that are lost while the leader stays. */

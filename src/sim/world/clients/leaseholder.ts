@@ -38,7 +38,7 @@ export async function holdLeases(client: DirectClient, firstLease: LeaseId): Pro
       // An empty value replaces another one, too.
       value: random.chance(0.5) ? "" : `${lease}`,
       lease: random.chance(LEASED) ? lease : NO_LEASE,
-      wantsFormer: false,
+      wantsFormer: random.chance(0.3),
     }));
     await operate(client, { kind: "transaction", compare: [], success, failure: [] });
     await use(client, lease);
