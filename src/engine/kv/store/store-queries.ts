@@ -6,8 +6,9 @@ import type { RevisionStore } from "./revision-store.ts";
 import { StoredVersion } from "./stored-version.ts";
 import { FORMER, KEY, MOD, NO_VERSION, ORDINAL, VERSION, type VersionId } from "./version-table.ts";
 
-/** How many keys and versions `changesOf` looks at. */
+/** How many keys and versions `changesOf` looks at, at most and for each key of a step. */
 const MAX_LOOKED = 1000;
+const LOOKED_PER_STEP_KEY = 30;
 
 /**
  * Returns how many keys the range had at a revision, which must be pinned. It corrects the present count by the changes since,
@@ -72,18 +73,19 @@ export function* visitAt(
 export function changesOf(store: RevisionStore, range: KeyRange, since: Revision): Iterable<KeyVersion> {
   const { versions, history, revision } = store;
   const first = Math.max(since, store.historyStart);
+  const maxLooked = Math.min(MAX_LOOKED, LOOKED_PER_STEP_KEY * store.segments.tuning.stepKeys);
   const found: VersionId[] = [];
   let looked = 0;
   store.index.visit(range, Infinity, false, (latest) => {
-    for (let id = latest; id !== NO_VERSION && looked <= MAX_LOOKED; id = versions.get(id, FORMER)) {
+    for (let id = latest; id !== NO_VERSION && looked <= maxLooked; id = versions.get(id, FORMER)) {
       const modRevision = versions.wide(id, MOD);
       if (modRevision < first) break;
       if (modRevision <= revision) found.push(id);
       looked += 1;
     }
-    return ++looked <= MAX_LOOKED;
+    return ++looked <= maxLooked;
   });
-  if (looked > MAX_LOOKED) return history.between(since, revision);
+  if (looked > maxLooked) return history.between(since, revision);
   // Ordinals have 32 bits, and begin again at 0.
   const order = (a: VersionId, b: VersionId): number =>
     versions.wide(a, MOD) - versions.wide(b, MOD) ||
