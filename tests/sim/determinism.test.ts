@@ -11,8 +11,8 @@ import { raftkv } from "../cli/raftkv-process.ts";
 /** Far more than the few seconds of CPU time that these seeds cost: only a run that hangs takes this long. */
 setDefaultTimeout(1_200_000);
 
-/** Two runs with many kinds of faults and a light load. */
-const FIRST_SEED = 900_002;
+/** Two runs with many kinds of faults and clients, and a light load. */
+const FIRST_SEED = 902_784;
 const SEEDS = 2;
 
 test("a seed gives the same run every time, also when the run is observed or made by another process", async () => {
