@@ -132,8 +132,8 @@ dist/raftkv-%: | $(BUN_STAMP)
 	@mv $@.source/dist/raftkv $@ && rm -rf $@.source
 
 # An archive carries the manual and the files that it links to.
-MANUAL := LICENSE README.md config.ini src/README.md src/web/README.md tests/README.md tests/mutation/survivors.txt \
-	tests/mutation/harmless.txt $(wildcard docs/* proto/*)
+MANUAL := LICENSE README.md config.ini src/README.md src/RULES.md src/web/README.md tests/README.md \
+	tests/mutation/survivors.txt tests/mutation/harmless.txt $(wildcard docs/* proto/*)
 
 # Bun downloads its runtime for another platform from npm.
 $(ARCHIVES): FOLDER = $(@:.tar.gz=)

@@ -6,7 +6,7 @@
     .venv/bin/python -m pytest tests/python -k election     tests with "election" in their name
 
 The clients are compiled from contract.proto, the API that the first users know. What it says must
-never change. Each docstring begins with the rules of src/README.md that the test covers, if any.
+never change. Each docstring begins with the rules of src/RULES.md that the test covers, if any.
 
 The suite builds dist/raftkv, and starts it in temporary directories, with ports of their own. A failed
 test prints the last lines of all logs and keeps its directory.

@@ -20,7 +20,7 @@
  *
  * Comments cite "Raft", the extended version of Ongaro and Ousterhout, "In Search of an Understandable Consensus
  * Algorithm", and "dissertation", Ongaro, "Consensus: Bridging Theory and Practice". Codes such as E2 stand for the
- * correctness rules in src/README.md.
+ * correctness rules in src/RULES.md.
  */
 import { assert, unreachable } from "../../base/assert.ts";
 import type { Batch, ReadId, RpcId } from "./batch.ts";

@@ -2,7 +2,7 @@
  * Scenarios are scripts that drive a few consensus cores and show what happens. Each file in tests/scenarios/ is a test.
  *
  *     # A server with a majority of the votes leads.           a sentence: the name of the test
- *     # Covers: E1; Raft §5.2, figure 2                        rules of src/README.md, and sources
+ *     # Covers: E1; Raft §5.2, figure 2                        rules of src/RULES.md, and sources
  *                                                              then comments, commands and their output
  *     cluster 3
  *     elect 0

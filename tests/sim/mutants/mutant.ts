@@ -15,7 +15,7 @@ export interface Patch {
 export interface Mutant extends Patch {
   /** A unique name, for the command line. */
   readonly name: string;
-  /** The rule that it breaks; src/README.md lists the rules. */
+  /** The rule that it breaks; src/RULES.md lists the rules. */
   readonly rule: string;
   /** What the mutant does, in one sentence. */
   readonly what: string;
