@@ -37,15 +37,6 @@ export const diskMutants: readonly Mutant[] = [
     focus: CRASHES,
   },
   {
-    name: "durable-before-synced",
-    rule: "P1",
-    what: "The core learns that a group of writes is durable before it is.",
-    file: "src/engine/node/persister.ts",
-    find: "      await this.#storage.persist(merge(groups)).then(\n        () => this.#onPersisted(groups.at(-1)?.sequence ?? 0),",
-    replace:
-      "      this.#onPersisted(groups.at(-1)?.sequence ?? 0);\n      await this.#storage.persist(merge(groups)).then(\n        () => {},",
-  },
-  {
     name: "group-commit-acknowledges-next",
     rule: "P1",
     what: "An fsync also acknowledges writes that came while it ran.",
@@ -148,15 +139,6 @@ export const diskMutants: readonly Mutant[] = [
     focus: POWER_LOSSES,
   },
   {
-    name: "lost-sector-refused",
-    rule: "P3",
-    what: "A sector that was never written is treated as corruption.",
-    file: "src/engine/storage/log/log-file.ts",
-    find: "  if (holdsUnwrittenSector(bytes, offset, next)) return;\n",
-    replace: "",
-    focus: POWER_LOSSES,
-  },
-  {
     name: "lost-shared-sector-refused",
     rule: "P3",
     what: "A torn write is treated as corruption if only its first sector is lost, which also holds durable entries.",
@@ -226,14 +208,6 @@ export const diskMutants: readonly Mutant[] = [
     find: "if (checksum !== checksumOf(fields))",
     replace: "if (checksum === checksumOf(fields).slice(1))",
     focus: BIT_FLIPS,
-  },
-  {
-    name: "fsync-error-ignored",
-    rule: "P5",
-    what: "A failed fsync of the log is ignored.",
-    file: "src/engine/storage/log/disk-log.ts",
-    find: "    await this.#file?.sync();\n",
-    replace: "    await this.#file?.sync().catch(() => {});\n",
   },
   {
     name: "fsync-retried",

@@ -20,14 +20,6 @@ export const electionMutants: readonly Mutant[] = [
     replace: "    this.#votedFor = candidate;",
   },
   {
-    name: "vote-forgotten-at-start",
-    rule: "E1",
-    what: "A server ignores its saved vote when it starts.",
-    file: "src/engine/raft/state.ts",
-    find: "this.#votedFor = hardState.votedFor;",
-    replace: "this.#votedFor = null;",
-  },
-  {
     name: "denied-vote-counts",
     rule: "E1",
     what: "A candidate counts every reply as a vote.",

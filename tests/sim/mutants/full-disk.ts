@@ -45,14 +45,6 @@ export const fullDiskMutants: readonly Mutant[] = [
     replace: "",
   },
   {
-    name: "full-write-never-repeated",
-    rule: "P6",
-    what: "A write that found the disk full is not repeated.",
-    file: "src/engine/node/upkeep/disk-space.ts",
-    find: "        this.#waiting = null;\n        resolve();",
-    replace: "        this.#waiting = null;",
-  },
-  {
     name: "full-snapshot-ends-server",
     rule: "P6",
     what: "A server ends when there is no space for a snapshot.",

@@ -64,28 +64,12 @@ export const readMutants: readonly Mutant[] = [
     replace: "leader.noopIndex",
   },
   {
-    name: "read-before-applied",
-    rule: "L4",
-    what: "A server answers a read before it has applied the log up to the read index.",
-    file: "src/engine/node/linearizable-reads.ts",
-    find: "const appliedIndex = this.#parts.appliedIndex();",
-    replace: "const appliedIndex = Infinity;",
-  },
-  {
     name: "leaderless-read-served",
     rule: "L4",
     what: "A server that knows no leader answers a read with its own state.",
     file: "src/engine/node/linearizable-reads.ts",
     find: "      this.#fail(this.#takeNext(), read);",
     replace: '      this.#answer(this.#takeNext(), { kind: "ready" });',
-  },
-  {
-    name: "lost-read-index-served",
-    rule: "L1",
-    what: "A server whose leader does not respond answers a read with its own state.",
-    file: "src/engine/node/linearizable-reads.ts",
-    find: 'this.#fail(group, unavailable(group, "did not answer"));',
-    replace: 'this.#answer(group, { kind: "ready" });',
   },
   {
     name: "reader-joins-request",

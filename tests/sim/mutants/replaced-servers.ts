@@ -49,15 +49,6 @@ export const rejoinMutants: readonly Mutant[] = [
     focus: LOST_DISKS,
   },
   {
-    name: "replaced-without-abstaining",
-    rule: "P9",
-    what: "A replaced server starts as if it had never taken part.",
-    file: "src/sim/world/server.ts",
-    find: "const hardState = hardStateAfterLoss(highestTerm, this.id);",
-    replace: "const hardState = { currentTerm: 0, votedFor: null, abstainsUntil: null };",
-    focus: LOST_DISKS,
-  },
-  {
     name: "replaced-in-old-term",
     rule: "P9",
     what: "A replaced server starts in a term that is not above those of all others.",

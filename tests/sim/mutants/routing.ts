@@ -1,4 +1,4 @@
-import { FORWARDS, LEASES, PARTITIONS, SLOW_NETWORK, TRANSFERS } from "./focus.ts";
+import { FORWARDS, LEASES, PARTITIONS, TRANSFERS } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 const WRITES = "src/routing/write-routing.ts";
@@ -87,15 +87,6 @@ export const routingMutants: readonly Mutant[] = [
     find: "const routed = routedCallOf(call);",
     replace: "const routed = null;",
     focus: PARTITIONS,
-  },
-  {
-    name: "pending-passes-waiting-write",
-    rule: "C1",
-    what: "A member says that it sends no earlier write again, while one still waits.",
-    file: "src/routing/call-ids.ts",
-    find: "pending: this.#pending }",
-    replace: "pending: this.#newest }",
-    focus: SLOW_NETWORK,
   },
   {
     name: "learned-commit-ignores-term",

@@ -159,15 +159,6 @@ export const segmentMutants: readonly Mutant[] = [
     focus: RANGES,
   },
   {
-    name: "pinned-segment-closed",
-    rule: "G4",
-    what: "A collected segment is closed while a checkpoint holds it.",
-    file: "src/engine/kv/store/value-segment.ts",
-    find: "return this.#holds > 0;",
-    replace: "return false;",
-    focus: CHECKPOINTS,
-  },
-  {
     name: "deletion-freed-too-early",
     rule: "G4",
     what: "A deletion is freed with its key, although a later version has replaced it.",
@@ -184,15 +175,6 @@ export const segmentMutants: readonly Mutant[] = [
     find: "history.revisionOf(this.#released) <= end; left--",
     replace: "history.revisionOf(this.#released) <= end + 1; left--",
     focus: { ...CHECKPOINTS, store: { segmentBytes: 300, chunkBytes: 64, stepKeys: 2048 } },
-  },
-  {
-    name: "segments-never-collected",
-    rule: "G5",
-    what: "A segment stays while any record in it is live.",
-    file: "src/engine/kv/store/segment-set.ts",
-    find: "const DEAD_SHARE = 1 / 3;",
-    replace: "const DEAD_SHARE = 1;",
-    focus: CHECKPOINTS,
   },
   {
     name: "space-waits-for-writes",

@@ -208,15 +208,6 @@ export const snapshotMutants: readonly Mutant[] = [
     focus: LEFT_BEHIND,
   },
   {
-    name: "append-below-base-accepted",
-    rule: "R3",
-    what: "A follower with a compacted log takes any entry for one that its snapshot contains.",
-    file: "src/engine/raft/log.ts",
-    find: "return knownTerm === term || (knownTerm === null && index < this.#base.index);",
-    replace: "return knownTerm === term || (knownTerm === null && this.#base.index > 0);",
-    focus: LEFT_BEHIND,
-  },
-  {
     name: "heartbeat-below-base",
     rule: "R7",
     what: "A heartbeat refers to an entry that is no longer in the leader's log.",

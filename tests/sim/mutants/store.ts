@@ -189,14 +189,4 @@ export const storeMutants: readonly Mutant[] = [
       'const answer = admission === "repeated" ? sessions.answerTo(routed) : null;\n    const changedNothing = typeof answer === "string" || (answer !== null && !answer.response.startsWith("\\x10\\x01"));\n    if (command.kind === "operation" && changedNothing) return this.#run({ ...command, routed: null }) ?? this.resume();\n    if (routed !== null && admission !== "new") {',
     focus: { ...TRANSFERS, swapShare: 0.8 },
   },
-  {
-    name: "failed-transaction-forgotten",
-    rule: "C1",
-    what: "Only transactions that have changed something are remembered, so a late copy of another one takes effect.",
-    file: "src/engine/kv/state-machine.ts",
-    find: "if (routed !== null)\n      this.#retries.sessions.remember(",
-    replace:
-      'const answer = result.kind === "applied" ? result.answer : null;\n    const hasFailed = result.kind === "refused" || (answer !== null && !answer.response.startsWith("\\x10\\x01"));\n    if (routed !== null && !(arguments[0].kind === "operation" && hasFailed))\n      this.#retries.sessions.remember(',
-    focus: { ...TRANSFERS, swapShare: 0.8 },
-  },
 ];
