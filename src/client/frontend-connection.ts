@@ -11,6 +11,7 @@ import { defined } from "../base/assert.ts";
 import { RaftKvError, type ErrorCode } from "../base/errors.ts";
 import { pinnedAddress, splitAddress } from "../net/grpc/client/client-socket.ts";
 import { socketProblem } from "../net/grpc/socket-problem.ts";
+import { pathsWhere } from "../net/methods.ts";
 import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
 import { ownCredentials } from "../auth/identity.ts";
 import { channelCredentials } from "./channel-credentials.ts";
@@ -36,19 +37,9 @@ const ERRORS_BY_TEXT: Readonly<Record<string, ErrorCode>> = {
 };
 
 /** They change nothing, so their outcome is never in doubt. */
-const READS: ReadonlySet<string> = new Set([
-  "/raft.FrontEnd/Get",
-  "/raft.FrontEnd/Status",
-  "/etcdserverpb.KV/Range",
-  "/etcdserverpb.Watch/Watch",
-  "/etcdserverpb.Lease/LeaseKeepAlive",
-  "/etcdserverpb.Auth/AuthStatus",
-  "/etcdserverpb.Auth/Authenticate",
-  "/etcdserverpb.Auth/UserList",
-  "/etcdserverpb.Auth/UserGet",
-  "/etcdserverpb.Auth/RoleList",
-  "/etcdserverpb.Auth/RoleGet",
-]);
+const READS = pathsWhere(
+  ({ frontend, harmless }) => harmless ?? (frontend === "read" || frontend === "localRead"),
+);
 
 // The library logs errors to stderr, which it also returns.
 setLogVerbosity(logVerbosity.NONE);

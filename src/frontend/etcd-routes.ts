@@ -5,6 +5,7 @@
  *   a call that waits   is made again at the next leader (waiting-calls.ts).
  *   a stream            continues at the next leader where the client has left off (stream-relay.ts).
  */
+import { defined } from "../base/assert.ts";
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { OPERATION } from "../engine/kv/txn/transaction-codec.ts";
 import { frameMessage } from "../net/grpc/message.ts";
@@ -13,8 +14,9 @@ import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../net/grpc/server/streaming-method.ts";
 import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import { unary } from "../net/grpc/server/unary-method.ts";
+import { METHODS, type MethodRow } from "../net/methods.ts";
 import { ANSWER_LOST, etcdError } from "../net/wire/etcd-errors.ts";
-import { answerSizeOfWrite, MAY_BE_LARGE } from "../api/etcd/kv/answer-size.ts";
+import { answerSizeOfWrite } from "../api/etcd/kv/answer-size.ts";
 import { AUTHENTICATE } from "../api/etcd/auth/auth-service.ts";
 import { isServing } from "../api/http/probes.ts";
 import { healthWatch } from "../api/etcd/cluster/health-service.ts";
@@ -32,46 +34,6 @@ import { RelayedWatches } from "./relayed-watches.ts";
 import { isWrite, WHOLE, type PassedKind, type Router } from "./router.ts";
 import { relayStream } from "./stream-relay.ts";
 import { relayQueued, relayWaiting } from "./waiting-calls.ts";
-
-/** Each makes one change. */
-const WRITES = [
-  "/etcdserverpb.KV/Put",
-  "/etcdserverpb.KV/DeleteRange",
-  "/etcdserverpb.KV/Txn",
-  "/etcdserverpb.KV/Compact",
-  "/etcdserverpb.Lease/LeaseGrant",
-  "/etcdserverpb.Lease/LeaseRevoke",
-  "/v3lockpb.Lock/Unlock",
-  "/v3electionpb.Election/Proclaim",
-  "/v3electionpb.Election/Resign",
-  "/etcdserverpb.Cluster/MemberAdd",
-  "/etcdserverpb.Cluster/MemberUpdate",
-  "/etcdserverpb.Cluster/MemberPromote",
-  "/etcdserverpb.Cluster/MemberRemove",
-  "/etcdserverpb.Maintenance/MoveLeader",
-  "/etcdserverpb.Auth/AuthEnable",
-  "/etcdserverpb.Auth/AuthDisable",
-  "/etcdserverpb.Auth/UserAdd",
-  "/etcdserverpb.Auth/UserDelete",
-  "/etcdserverpb.Auth/UserChangePassword",
-  "/etcdserverpb.Auth/UserGrantRole",
-  "/etcdserverpb.Auth/UserRevokeRole",
-  "/etcdserverpb.Auth/RoleAdd",
-  "/etcdserverpb.Auth/RoleDelete",
-  "/etcdserverpb.Auth/RoleGrantPermission",
-  "/etcdserverpb.Auth/RoleRevokePermission",
-];
-
-const READS = [
-  "/etcdserverpb.Lease/LeaseTimeToLive",
-  "/v3electionpb.Election/Leader",
-  "/etcdserverpb.Auth/AuthStatus",
-  AUTHENTICATE,
-  "/etcdserverpb.Auth/UserGet",
-  "/etcdserverpb.Auth/UserList",
-  "/etcdserverpb.Auth/RoleGet",
-  "/etcdserverpb.Auth/RoleList",
-];
 
 const RANGE = "/etcdserverpb.KV/Range";
 
@@ -97,18 +59,18 @@ function onlyReads(request: MessageCursor): boolean {
 const isSerializable = (request: MessageCursor): boolean =>
   request.find(integerTag(7)) && request.integer() !== 0;
 
-/** Reads that need no leader, or not always: `isLocal` tells. */
-const LOCAL_READS: readonly (readonly [path: string, isLocal: (request: MessageCursor) => boolean])[] = [
-  [RANGE, isSerializable],
-  ["/etcdserverpb.Lease/LeaseLeases", () => true],
+type KindOf = (request: MessageCursor) => PassedKind;
+
+const rangeKind: KindOf = (request) => (isSerializable(request) ? "localRead" : "read");
+
+/** For the route "byRequest". */
+const KINDS: Readonly<Record<string, KindOf>> = {
+  [RANGE]: rangeKind,
   // The field `linearizable`.
-  ["/etcdserverpb.Cluster/MemberList", (request) => !request.find(integerTag(1)) || request.integer() === 0],
-  ["/etcdserverpb.Maintenance/Status", () => true],
-  ["/etcdserverpb.Maintenance/Hash", () => true],
-  ["/etcdserverpb.Maintenance/HashKV", () => true],
-  ["/etcdserverpb.Maintenance/Defragment", () => true],
-  ["/grpc.health.v1.Health/Check", () => true],
-];
+  "/etcdserverpb.Cluster/MemberList": (request) => (firstInteger(request) === 0 ? "localRead" : "read"),
+  // The action 0 lists the alarms.
+  "/etcdserverpb.Maintenance/Alarm": (request) => (firstInteger(request) === 0 ? "read" : "writeWithoutIds"),
+};
 
 const LEASE_GRANT = "/etcdserverpb.Lease/LeaseGrant";
 const KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive";
@@ -129,7 +91,7 @@ export function etcdRoutes(router: Router, current: CurrentCluster, queue: TurnQ
   };
   const route = (path: string, kindOf: (request: Buffer) => PassedKind): EtcdMethod => {
     // An answer begins to arrive whether or not its client has room.
-    const answerSize = path === RANGE ? MAY_BE_LARGE : answerSizeOfWrite(path);
+    const answerSize = answerSizeOfWrite(path);
     const serve = (request: Buffer, call: ServerCall): void => {
       const kind = kindOf(request);
       if (path === AUTHENTICATE && request.length < CALL_BYTES) call.releaseClaim();
@@ -144,28 +106,21 @@ export function etcdRoutes(router: Router, current: CurrentCluster, queue: TurnQ
     };
     return [path, unary(serve, queue, answerSize)];
   };
-  const queued = (path: string): EtcdMethod => {
-    return [path, relayQueued(leaders, path, (request, call) => pass(LEASE_GRANT, request, call, "write"))];
+  const routed = ([path, { frontend }]: readonly [string, MethodRow]): readonly EtcdMethod[] => {
+    if (frontend === undefined || frontend === "own") return [];
+    if (frontend === "queued") {
+      return [
+        [path, relayQueued(leaders, path, (request, call) => pass(LEASE_GRANT, request, call, "write"))],
+      ];
+    }
+    if (frontend !== "byRequest") return [route(path, () => frontend)];
+    const kindOf = defined(KINDS[path], `nothing tells the kind of a request to ${path}`);
+    return [route(path, (request) => decoded(request, kindOf))];
   };
   return [
-    ...WRITES.map((path) => route(path, () => "write")),
-    ...READS.map((path) => route(path, () => "read")),
-    ...LOCAL_READS.map(([path, isLocal]) => {
-      return route(path, (request) => (decoded(request, isLocal) ? "localRead" : "read"));
-    }),
-    [
-      RANGE_STREAM,
-      pagedRange((request, call) =>
-        pass(RANGE, request, call, decoded(request, isSerializable) ? "localRead" : "read"),
-      ),
-    ],
-    // The action 0 lists the alarms.
-    route("/etcdserverpb.Maintenance/Alarm", (request) =>
-      decoded(request, firstInteger) === 0 ? "read" : "writeWithoutIds",
-    ),
+    ...[...METHODS].flatMap(routed),
+    [RANGE_STREAM, pagedRange((request, call) => pass(RANGE, request, call, decoded(request, rangeKind)))],
     healthWatch(() => isServing(current), queue),
-    queued("/v3lockpb.Lock/Lock"),
-    queued("/v3electionpb.Election/Campaign"),
     [OBSERVE, relayWaiting(leaders, OBSERVE)],
     [SNAPSHOT, streaming((stream) => relaySnapshot(leaders, stream))],
     [KEEP_ALIVE, relayStream(leaders, KEEP_ALIVE, () => new RelayedRenewals())],

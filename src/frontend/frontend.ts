@@ -23,6 +23,7 @@ import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { latestUsers } from "../engine/storage/users-file.ts";
 import { Supervisor, type SupervisorTimings } from "./supervisor/supervisor.ts";
 import { CurrentCluster } from "../client/current-cluster.ts";
+import { pathsWhere } from "../net/methods.ts";
 import { etcdRoutes } from "./etcd-routes.ts";
 import { frontEndService, noServerManager, type ServerManager } from "../api/native/frontend-service.ts";
 import { Membership } from "../client/membership.ts";
@@ -145,26 +146,6 @@ export async function startPointedFrontend(options: PointedFrontendOptions): Pro
   };
 }
 
-/** The calls of the FrontEnd service that start or stop servers here. Their handlers check the rights. */
-const STARTING = [
-  "/raft.FrontEnd/StartRaft",
-  "/raft.FrontEnd/NewCluster",
-  "/raft.FrontEnd/StartServer",
-  "/raft.FrontEnd/StopServer",
-  "/raft.FrontEnd/ReplaceServer",
-];
-
-/** The calls of the FrontEnd service that go to a server, which checks the rights of the client. */
-const PASSED_ON = [
-  "/raft.FrontEnd/Get",
-  "/raft.FrontEnd/Put",
-  "/raft.FrontEnd/PutMany",
-  "/raft.FrontEnd/AddMember",
-  "/raft.FrontEnd/PromoteMember",
-  "/raft.FrontEnd/RemoveMember",
-  "/raft.FrontEnd/TransferLeadership",
-];
-
 /** Serves the FrontEnd service, and keeps the cluster's members up to date. */
 async function serve(
   { config, version, pages }: Pick<FrontendOptions, "config" | "version" | "pages">,
@@ -183,7 +164,6 @@ async function serve(
     serve: (connection) => rpcServer.serve(connection),
     pages,
   });
-  const checkedLater = new Set([...STARTING, ...PASSED_ON]);
   // No server may be running to ask. Their files tell who may start them.
   const users = { auth: new AuthState() };
   const tokens = new Tokens(users, Date.now, config.tokenLifetimeMs);
@@ -192,7 +172,7 @@ async function serve(
   const guard = new Guard({
     isEncrypted: acceptsOnlyTls(),
     authority: () => authority,
-    checkedLater,
+    checkedLater: pathsWhere(({ frontend }) => frontend !== undefined),
     onRefused: connectionLog(log, "call refused"),
   });
   const authorizeStart = async (call: CallContext): Promise<void> => {
@@ -210,8 +190,6 @@ async function serve(
     onDropped: connectionLog(log, "connection closed"),
     guard: config.tls.clients?.ca === config.tls.servers?.ca ? guard : forClients(guard),
   });
-  const routes = etcdRoutes(router, current, rpcServer.queue);
-  for (const [path] of routes) checkedLater.add(path);
   const service = frontEndService({
     current,
     keys: routedKeys(router),
@@ -222,7 +200,7 @@ async function serve(
     savedRightsOf,
   });
   rpcServer.add("FrontEnd", service);
-  rpcServer.addMethods(routes);
+  rpcServer.addMethods(etcdRoutes(router, current, rpcServer.queue));
   await rpcServer.listen(hosts, config.frontEnd.port);
   const refreshing = setInterval(() => void current.refresh(), REFRESH_MS);
   return {

@@ -9,6 +9,7 @@ import { callUnary } from "./grpc/server/unary-call.ts";
 import { services, type ServiceName } from "./wire/definition.ts";
 import type { Outgoing } from "./wire/message-codec.ts";
 import { NO_CREDENTIALS } from "./credentials.ts";
+import { pathsWhere } from "./methods.ts";
 import { newGrpcClient, peerUrls } from "./tls.ts";
 import type { Rpc, ServiceRpcs } from "./wire/wire.ts";
 
@@ -17,8 +18,7 @@ export type RequestOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
 export type ResponseOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
   ServiceRpcs[S][M] extends Rpc<unknown, infer Response> ? Response : never;
 
-/** The frequent calls between servers. They wait in no queue, so their server has no use for a deadline. */
-const SERVED_AT_ONCE: ReadonlySet<string> = new Set(["AppendEntries", "ReadIndex", "Forward"]);
+const HIDE_TIMEOUT = pathsWhere(({ hidesTimeout }) => hidesTimeout === true);
 
 /** Calls one service of one process. It connects with the first call, and again when the connection is lost. */
 export class RpcClient<S extends ServiceName> {
@@ -79,7 +79,7 @@ export class RpcClient<S extends ServiceName> {
     const definition = defined(services[this.#service][method], `no RPC ${this.#service}.${method}`);
     const message = definition.frameRequest(request);
     this.#traffic.sentBytes += message.length;
-    const options = { timeoutMs, hidesTimeout: SERVED_AT_ONCE.has(method), metadata: credentials };
+    const options = { timeoutMs, hidesTimeout: HIDE_TIMEOUT.has(definition.path), metadata: credentials };
     callUnary(this.grpc, definition.path, message, options, (answer, end) => {
       this.#traffic.receivedBytes += answer?.length ?? 0;
       done(answer === null ? this.#errorOf(end) : this.#decoded(answer, definition.responseDeserialize));

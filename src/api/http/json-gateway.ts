@@ -18,72 +18,19 @@ import { frameMessage } from "../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 import { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
+import { METHODS } from "../../net/methods.ts";
 import { schema } from "../../net/wire/definition.ts";
 import { etcdSchema } from "../../net/wire/etcd-schema.ts";
 import { encodeJson } from "./json-request.ts";
 import { JsonResponses, type JsonForm } from "./json-response.ts";
 import { MAX_DEPTH } from "./json-text.ts";
 
-const METHODS: Readonly<Record<string, string>> = {
-  "/v3/kv/range": "etcdserverpb.KV/Range",
-  "/v3/kv/put": "etcdserverpb.KV/Put",
-  "/v3/kv/deleterange": "etcdserverpb.KV/DeleteRange",
-  "/v3/kv/txn": "etcdserverpb.KV/Txn",
-  "/v3/kv/compaction": "etcdserverpb.KV/Compact",
-  "/v3/watch": "etcdserverpb.Watch/Watch",
-  "/v3/lease/grant": "etcdserverpb.Lease/LeaseGrant",
-  "/v3/lease/revoke": "etcdserverpb.Lease/LeaseRevoke",
-  "/v3/kv/lease/revoke": "etcdserverpb.Lease/LeaseRevoke",
-  "/v3/lease/keepalive": "etcdserverpb.Lease/LeaseKeepAlive",
-  "/v3/lease/timetolive": "etcdserverpb.Lease/LeaseTimeToLive",
-  "/v3/kv/lease/timetolive": "etcdserverpb.Lease/LeaseTimeToLive",
-  "/v3/lease/leases": "etcdserverpb.Lease/LeaseLeases",
-  "/v3/kv/lease/leases": "etcdserverpb.Lease/LeaseLeases",
-  "/v3/cluster/member/list": "etcdserverpb.Cluster/MemberList",
-  "/v3/cluster/member/add": "etcdserverpb.Cluster/MemberAdd",
-  "/v3/cluster/member/update": "etcdserverpb.Cluster/MemberUpdate",
-  "/v3/cluster/member/promote": "etcdserverpb.Cluster/MemberPromote",
-  "/v3/cluster/member/remove": "etcdserverpb.Cluster/MemberRemove",
-  "/v3/maintenance/alarm": "etcdserverpb.Maintenance/Alarm",
-  "/v3/maintenance/status": "etcdserverpb.Maintenance/Status",
-  "/v3/maintenance/defragment": "etcdserverpb.Maintenance/Defragment",
-  "/v3/maintenance/hash": "etcdserverpb.Maintenance/Hash",
-  "/v3/maintenance/hashkv": "etcdserverpb.Maintenance/HashKV",
-  "/v3/maintenance/snapshot": "etcdserverpb.Maintenance/Snapshot",
-  "/v3/maintenance/transfer-leadership": "etcdserverpb.Maintenance/MoveLeader",
-  "/v3/auth/enable": "etcdserverpb.Auth/AuthEnable",
-  "/v3/auth/disable": "etcdserverpb.Auth/AuthDisable",
-  "/v3/auth/status": "etcdserverpb.Auth/AuthStatus",
-  "/v3/auth/authenticate": "etcdserverpb.Auth/Authenticate",
-  "/v3/auth/user/add": "etcdserverpb.Auth/UserAdd",
-  "/v3/auth/user/get": "etcdserverpb.Auth/UserGet",
-  "/v3/auth/user/list": "etcdserverpb.Auth/UserList",
-  "/v3/auth/user/delete": "etcdserverpb.Auth/UserDelete",
-  "/v3/auth/user/changepw": "etcdserverpb.Auth/UserChangePassword",
-  "/v3/auth/user/grant": "etcdserverpb.Auth/UserGrantRole",
-  "/v3/auth/user/revoke": "etcdserverpb.Auth/UserRevokeRole",
-  "/v3/auth/role/add": "etcdserverpb.Auth/RoleAdd",
-  "/v3/auth/role/get": "etcdserverpb.Auth/RoleGet",
-  "/v3/auth/role/list": "etcdserverpb.Auth/RoleList",
-  "/v3/auth/role/delete": "etcdserverpb.Auth/RoleDelete",
-  "/v3/auth/role/grant": "etcdserverpb.Auth/RoleGrantPermission",
-  "/v3/auth/role/revoke": "etcdserverpb.Auth/RoleRevokePermission",
-  "/v3/lock/lock": "v3lockpb.Lock/Lock",
-  "/v3/lock/unlock": "v3lockpb.Lock/Unlock",
-  "/v3/election/campaign": "v3electionpb.Election/Campaign",
-  "/v3/election/proclaim": "v3electionpb.Election/Proclaim",
-  "/v3/election/leader": "v3electionpb.Election/Leader",
-  "/v3/election/observe": "v3electionpb.Election/Observe",
-  "/v3/election/resign": "v3electionpb.Election/Resign",
-  // For the dashboard.
-  "/v3/raftkv/Status": "raft.FrontEnd/Status",
-  "/v3/raftkv/WhoAmI": "raft.FrontEnd/WhoAmI",
-  "/v3/raftkv/StartRaft": "raft.FrontEnd/StartRaft",
-  "/v3/raftkv/NewCluster": "raft.FrontEnd/NewCluster",
-  "/v3/raftkv/StartServer": "raft.FrontEnd/StartServer",
-  "/v3/raftkv/StopServer": "raft.FrontEnd/StopServer",
-  "/v3/raftkv/TransferLeadership": "raft.FrontEnd/TransferLeadership",
-};
+/** "package.Service/Method" by the path of a request. */
+const NAMES: ReadonlyMap<string, string> = new Map(
+  [...METHODS].flatMap(([path, { json = [] }]) =>
+    json.map((each) => [`/v3/${each}`, path.slice(1)] as const),
+  ),
+);
 
 /** https://github.com/googleapis/googleapis/blob/master/google/rpc/code.proto */
 const HTTP_STATUS: ReadonlyMap<number, number> = new Map([
@@ -102,12 +49,6 @@ const HTTP_STATUS: ReadonlyMap<number, number> = new Map([
   [STATUS.unavailable, 503],
 ]);
 
-/**
- * These calls can wait without end, so they are cancelled when an HTTP/1 client closes its sending side. Other calls are still answered:
- * `nc` closes that side after its request.
- */
-const WAITS = /\/(Lock|Campaign|Observe|Watch)$/;
-
 /** What the server may send of an answer before its client has taken the earlier parts. */
 const WINDOW_BYTES = 256 * 1024;
 
@@ -121,7 +62,6 @@ const MAX_WHOLE_LINE_BYTES = 8 * 1024 * 1024;
 const queue = new TurnQueue();
 
 /** The beginning of an answer waits here for its turn. So only 64 of those that may be large are begun at a time. */
-const READS = /^etcdserverpb\.KV\/(Range|Txn)$/;
 const EXPECTED_BYTES = 1024 * 1024;
 const answers = new Room({
   totalBytes: 64 * EXPECTED_BYTES,
@@ -146,13 +86,13 @@ const NO_WEBSOCKETS = new GrpcError(
 /** `serve` serves a new connection with gRPC. */
 export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandler {
   return async (request) => {
-    const method = METHODS[request.target.replace(/\?.*/, "").replace("/v3beta/", "/v3/")];
+    const method = NAMES.get(request.target.replace(/\?.*/, "").replace("/v3beta/", "/v3/"));
     if (method === undefined) return failure(new GrpcError(STATUS.notFound, "Not Found"));
     if (request.header("upgrade")?.toLowerCase() === "websocket") return failure(NO_WEBSOCKETS);
     if (request.method !== "POST") return failure(new GrpcError(STATUS.unimplemented, "Method Not Allowed"));
     let claim: Claim | null = null;
     try {
-      if (READS.test(method)) claim = await roomFor(request);
+      if (METHODS.get(`/${method}`)?.largeAnswer === true) claim = await roomFor(request);
       return await call(request, method, serve);
     } catch (error) {
       if (error instanceof GrpcError) return failure(error);
@@ -211,7 +151,8 @@ async function call(
   };
   request.exchange.once("close", close);
   responses.call.send(requests, true);
-  if (WAITS.test(name)) request.onHangUp?.(close);
+  // Other calls are still answered when an HTTP/1 client closes its sending side: `nc` does that after its request.
+  if (METHODS.get(`/${name}`)?.endless === true) request.onHangUp?.(close);
   const isStream = requestStream === true || responseStream === true;
   const body = new Body(responses, isStream, request.hold, close);
   let first: string | null;

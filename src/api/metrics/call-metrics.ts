@@ -11,7 +11,7 @@ import {
 import type { MessageCounts, Traffic } from "../../net/grpc/http2/stream.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
-import { isBetweenServers } from "../../auth/call-rights.ts";
+import { isBetweenServers, METHODS } from "../../net/methods.ts";
 
 /** The names of gRPC's statuses in the metrics of other servers. */
 const CODES: ReadonlyMap<number, string> = new Map(
@@ -22,32 +22,12 @@ const CODES: ReadonlyMap<number, string> = new Map(
   }),
 );
 
-const TYPES: ReadonlyMap<string, string> = new Map([
-  ["Watch", "bidi_stream"],
-  ["LeaseKeepAlive", "bidi_stream"],
-  ["Observe", "server_stream"],
-  ["RangeStream", "server_stream"],
-  ["Snapshot", "server_stream"],
-]);
-
 /** Members and frontends poll each other with this call. */
 const SERVER_STATUS = "/raft.KeyValueStore/Status";
 
-/** These wait by design: for a lock, a process or a transfer of data. Their time would raise etcd's alert for slow requests. */
-const WAITING: ReadonlySet<string> = new Set([
-  "Lock",
-  "Campaign",
-  "StartRaft",
-  "NewCluster",
-  "StartServer",
-  "StopServer",
-  "ReplaceServer",
-  "AddMember",
-  "TakeSnapshot",
-]);
-
 interface Calls {
   readonly labels: Readonly<Record<string, string>>;
+  readonly untimed: boolean;
   started: number;
   readonly ended: Map<number, number>;
   readonly succeeded: Histogram;
@@ -57,7 +37,7 @@ interface Calls {
   readonly peerMethod: string | null;
 }
 
-const isTimed = ({ labels }: Calls): boolean => !WAITING.has(labels["grpc_method"] ?? "");
+const isTimed = ({ untimed }: Calls): boolean => !untimed;
 
 /** Counts the gRPC calls of a process. Of calls between servers it reports only the bytes, as etcd does. */
 export class CallMetrics {
@@ -181,12 +161,14 @@ export class CallMetrics {
     let calls = this.#byPath.get(path);
     if (calls === undefined) {
       const [, service = "", method = ""] = path.split("/");
-      const type = path === "/grpc.health.v1.Health/Watch" ? "server_stream" : TYPES.get(method);
-      const labels = { grpc_type: type ?? "unary", grpc_service: service, grpc_method: method };
+      const { stream, untimed = false } = METHODS.get(path) ?? {};
+      const type = stream === undefined ? "unary" : `${stream}_stream`;
+      const labels = { grpc_type: type, grpc_service: service, grpc_method: method };
       // Dashboards subtract the ended streams from the started ones, and show nothing if one of the series is missing.
       const ended = new Map([[STATUS.ok, 0]]);
       calls = {
         labels,
+        untimed,
         started: 0,
         ended,
         succeeded: new Histogram(),

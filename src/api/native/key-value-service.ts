@@ -38,7 +38,7 @@ import { probe } from "../../net/probe.ts";
 import type { ServerHealth } from "../../client/problems.ts";
 import { isDescription, type Members } from "../members.ts";
 import { acceptsOnlyTls } from "../../net/tls.ts";
-import { isBetweenServers } from "../../auth/call-rights.ts";
+import { isBetweenServers, pathsWhere } from "../../net/methods.ts";
 import { reading, type Rights } from "../../auth/rights.ts";
 import { UNCLAIMED_BYTES } from "../etcd/kv/answer-size.ts";
 import type { Addresses } from "../../client/addresses.ts";
@@ -72,9 +72,7 @@ export interface ServiceContext {
 }
 
 /** Calls that check the rights of their caller themselves, when this server knows the latest ones. */
-export const CHECKED_LATER = ["KeyValueStore", "FrontEnd"].flatMap((service) =>
-  ["Get", "Put", "PutMany"].map((name) => `/raft.${service}/${name}`),
-);
+export const CHECKED_LATER = pathsWhere(({ checkedLater }) => checkedLater === true);
 
 /** Returns the service without the calls between servers. */
 export function clientCalls(service: Handlers<"KeyValueStore">): Handlers<"KeyValueStore"> {

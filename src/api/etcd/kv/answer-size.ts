@@ -1,6 +1,7 @@
 /** Which calls may have a large answer that exists before their client has room for it. Fewer of them are served at a time. */
 import { integerTag } from "../../../base/protobuf/message-cursor.ts";
 import type { AnswerSize } from "../../../net/grpc/server/unary-method.ts";
+import { METHODS } from "../../../net/methods.ts";
 import { decoded } from "../method.ts";
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../request-limits.ts";
 
@@ -15,9 +16,9 @@ const ANY_SIZE: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity 
 
 export const MAY_BE_LARGE: AnswerSize = () => EXPECTED_BYTES;
 
-/** Returns null for a write that never returns values. The function throws GrpcError for a malformed request. */
+/** Returns null for a call that never returns values. The function throws GrpcError for a malformed request. */
 export function answerSizeOfWrite(path: string): AnswerSize | null {
-  if (path === "/etcdserverpb.KV/Txn") return MAY_BE_LARGE;
+  if (METHODS.get(path)?.largeAnswer === true) return MAY_BE_LARGE;
   const field = PREV_KV[path];
   if (field === undefined) return null;
   return (request) =>
