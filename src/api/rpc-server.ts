@@ -81,6 +81,8 @@ export interface RpcServerOptions {
   readonly guard?: Pick<Guard, "check"> | null;
   /** Default: as the process has configured it (tls.ts). */
   readonly tls?: ServerTls | null;
+  /** Where clients' calls wait for their turn. Default: a queue of its own. */
+  readonly queue?: TurnQueue;
   /** The limit for requests to etcd's API. */
   readonly maxRequestBytes?: number;
   /** See GrpcServerOptions. */
@@ -92,8 +94,7 @@ export interface RpcServerOptions {
 /** Serves RPCs of raft.proto on a set of addresses, and other HTTP requests on the same port. */
 export class RpcServer {
   readonly #methods = new Map<string, Method>();
-  /** Where clients' calls wait for their turn. */
-  readonly queue = new TurnQueue();
+  readonly queue: TurnQueue;
   readonly #peerPaths = new Set<string>();
   readonly #server: GrpcServer;
   #graceMs = CLOSE_GRACE_MS;
@@ -111,7 +112,9 @@ export class RpcServer {
     observe,
     maxRequestBytes = MAX_ETCD_REQUEST_BYTES,
     speaksLast = false,
+    queue = new TurnQueue(),
   }: RpcServerOptions = {}) {
+    this.queue = queue;
     this.#server = new GrpcServer({
       tls,
       ...(onRefused === undefined ? {} : { onRefused }),

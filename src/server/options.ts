@@ -2,8 +2,11 @@
  * Everything that decides how a server runs. `raftkv --mode server`, `raftkv etcd` and a frontend's servers differ only in these
  * values. To add an option, give it a field and a value in DEFAULT_OPTIONS: then only the commands that set it change.
  */
+import type { ServerMetrics } from "../api/metrics/server-metrics.ts";
 import type { Config } from "../base/config/config.ts";
 import type { PeerAddress } from "../base/config/peers.ts";
+import type { Logger } from "../base/observability/logger.ts";
+import type { Addresses } from "../client/addresses.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
 import type { Pages } from "../api/http/http-service.ts";
@@ -67,6 +70,14 @@ interface FurtherOptions {
 }
 
 export interface ServerOptions extends RequiredOptions, FurtherOptions {}
+
+/** What every stage of a start has. */
+export interface ServerProcess {
+  readonly options: ServerOptions;
+  readonly log: Logger;
+  readonly metrics: ServerMetrics;
+  readonly addresses: Addresses;
+}
 
 export const DEFAULT_OPTIONS: FurtherOptions = {
   forced: null,

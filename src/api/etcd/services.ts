@@ -6,7 +6,6 @@ import type { Clock } from "../../engine/node/clock.ts";
 import { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { WatchHub } from "../../engine/watch/watch-hub.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Members } from "../members.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Rights } from "../../auth/rights.ts";
@@ -21,36 +20,38 @@ import { kvService } from "./kv/kv-service.ts";
 import { leaseService } from "./lease/lease-service.ts";
 import { lockService } from "./locks/lock-service.ts";
 import type { EtcdMethod } from "./method.ts";
-import { Passwords } from "../../auth/passwords.ts";
+import type { Passwords } from "../../auth/passwords.ts";
 import type { RequestLimits } from "./request-limits.ts";
 import { snapshotMethod } from "./cluster/snapshot-service.ts";
 import { StoreAccess } from "./store-access.ts";
 import type { Tokens } from "../../auth/tokens.ts";
 import { watchMethod } from "./watch/watch-service.ts";
-import { OldLeader } from "./old-leader.ts";
+import type { OldLeader } from "./old-leader.ts";
 import type { Routing } from "../../routing/routing.ts";
 
 export interface EtcdServicesOptions {
-  /** Of new password hashes. Default: as in etcd. */
-  readonly bcryptCost?: number;
   readonly node: Node;
   readonly machine: KvStateMachine;
   readonly capacity: Capacity;
-  readonly clusterId: string;
-  readonly id: ServerId;
   readonly members: Members;
   readonly log: Logger;
   /** See WatchContext. */
   readonly progressMs: number | undefined;
-  /** Returns the "host:port" at which this server reaches another one; null if that is no member. */
-  readonly addressOf: (id: ServerId) => string | null;
+  readonly oldLeader: Pick<OldLeader, "pass">;
+  /** See Engine. */
+  readonly onApplied: (listener: () => void) => void;
   readonly routing: Routing;
   readonly clock: Clock;
+  /** Lets the simulator speed up the time of leases. Default: `clock`. */
+  readonly leaseTime?: Clock;
+  /** See WatchHub. */
+  readonly watchSliceBytes?: number;
   readonly queue: TurnQueue;
   readonly requestLimits: RequestLimits;
   readonly maxLearners: number;
   readonly rights: Rights;
   readonly tokens: Tokens;
+  readonly passwords: Passwords;
   /** Returns a random text that nobody can guess. */
   readonly newSecret: () => string;
   /** Resolves when the users and roles that this server has applied are saved. */
@@ -63,69 +64,29 @@ export class EtcdServices {
   readonly methods: readonly EtcdMethod[];
   readonly access: StoreAccess;
   readonly hub: WatchHub;
-  readonly #rights: Rights;
   readonly leaseClock: LeaseClock;
-  readonly #oldLeader: OldLeader;
 
-  constructor({
-    node,
-    machine,
-    capacity,
-    clusterId,
-    id,
-    members,
-    log,
-    progressMs,
-    addressOf,
-    routing,
-    clock,
-    queue,
-    requestLimits,
-    maxLearners,
-    rights,
-    tokens,
-    bcryptCost,
-    newSecret,
-    usersSaved,
-    checkPeers,
-  }: EtcdServicesOptions) {
+  constructor(options: EtcdServicesOptions) {
+    const { node, machine, capacity, members, routing, oldLeader, clock, queue, rights } = options;
+    const { clusterId, longIds } = members.cluster;
     const headers = new ResponseHeaders(
       clusterId,
-      id,
+      node.status().id,
       () => node.status().currentTerm,
-      members.cluster.longIds,
+      longIds,
     );
-    const oldLeader = new OldLeader(addressOf);
-    const hub = new WatchHub(machine, undefined, queue);
-    const leaseClock = new LeaseClock(node, machine, clock);
+    const hub = new WatchHub(machine, options.watchSliceBytes, queue);
+    const leaseClock = new LeaseClock(node, machine, options.leaseTime ?? clock);
     const access = new StoreAccess(node, routing, oldLeader, headers, clock, rights, capacity);
     const hasLeader = (): boolean => node.status().leaderId !== null;
-    const context = {
-      newSecret,
-      hasLeader,
-      node,
-      machine,
-      capacity,
-      access,
-      rights,
-      headers,
-      hub,
-      leaseClock,
-      requestLimits,
-      maxLearners,
-      queue,
-      members,
-      log,
-      progressMs,
-      clusterId,
-      clock,
-    };
+    const context = { ...options, hasLeader, access, headers, hub, leaseClock, clusterId };
+    options.onApplied(() => {
+      rights.applied();
+      hub.applied();
+    });
     this.access = access;
-    this.#rights = rights;
     this.hub = hub;
     this.leaseClock = leaseClock;
-    this.#oldLeader = oldLeader;
-    this.access = access;
     this.methods = [
       ...kvService(context),
       ...leaseService(context),
@@ -136,13 +97,7 @@ export class EtcdServices {
       alarmMethod(context),
       snapshotMethod(context),
       ...hashService(context),
-      ...authService({
-        ...context,
-        passwords: new Passwords(clock, newSecret(), bcryptCost),
-        tokens,
-        usersSaved,
-        checkPeers,
-      }),
+      ...authService(context),
       ["/etcdserverpb.Watch/Watch", watchMethod(context)],
     ];
   }
@@ -153,12 +108,5 @@ export class EtcdServices {
 
   stop(): void {
     this.leaseClock.stop();
-    this.#oldLeader.close();
-  }
-
-  /** Called when entries were applied. */
-  applied(): void {
-    this.#rights.applied();
-    this.hub.applied();
   }
 }

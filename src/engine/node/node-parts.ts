@@ -19,7 +19,7 @@ export interface NodeLimits {
   readonly maxPendingRpcs: number;
 }
 
-/** How much of the past stays readable. The leader's limits count. */
+/** How much of the past stays readable (upkeep/compactor.ts). Slow readers may keep little more than that. */
 export interface HistoryOptions {
   /** Changes of keys. */
   readonly revisions: number;

@@ -26,7 +26,6 @@ import { CorruptStateError } from "../storage/recovery/corrupt-mark.ts";
 import type { SnapshotInfo, SnapshotSource } from "../storage/storage.ts";
 import { CorruptionCheck } from "./checks/corruption-check.ts";
 import { DiskStall } from "./checks/disk-stall.ts";
-import { HistoryLimit } from "./upkeep/history-limit.ts";
 import { LeaderWatch } from "./checks/leader-watch.ts";
 import { LinearizableReads, requireReady, type Confirmation, type Readiness } from "./linearizable-reads.ts";
 import type { NodeContext, NodeObserver, NodeParts } from "./node-parts.ts";
@@ -79,7 +78,6 @@ export class Node {
   readonly #snapshotTaker: SnapshotTaker;
   readonly #applier: Applier;
   readonly #upkeep: StoreUpkeep;
-  readonly #historyLimit: HistoryLimit;
   readonly #hasher: StateHasher;
   readonly #corruptionCheck: CorruptionCheck;
   readonly #versionCheck: VersionCheck;
@@ -138,7 +136,6 @@ export class Node {
     this.#applier = new Applier(this.#context, (entry, applied) => this.#applied(entry, applied));
     this.#upkeep = new StoreUpkeep(this.#context);
     const execute = (command: Command): Promise<CommandOutcome> => this.execute(command);
-    this.#historyLimit = new HistoryLimit(this.#context, execute);
     this.#hasher = new StateHasher(this.#context);
     this.#corruptionCheck = new CorruptionCheck(this.#context, this.#hasher, execute);
     this.#versionCheck = new VersionCheck(this.#context, execute);
@@ -368,7 +365,6 @@ export class Node {
     this.#transfers.update(status);
     this.#snapshotTaker.update(status);
     this.#snapshotReceiver.update();
-    this.#historyLimit.update(status);
     this.#versionCheck.update(status);
     for (const observer of this.#observers) observer.afterTurn?.();
     if (this.#raft.hasMore || this.#applier.hasMore) this.wake();

@@ -22,6 +22,7 @@ export function createCluster(environment: Environment, hooks: ServerHooks): Sim
   const { retryWindow, leaseSpeed } = settings;
   const checks = new Checks({ timeline, initial: members, retryWindow, leaseSpeed });
   const history = { ...settings.history };
+  const config = { history, retention: null, space: { quotaBytes: null, maxIndexBytes: null } };
   const servers = new Map<ServerId, SimServer>();
   const network = new SimNetwork(environment, settings.network, (id) => {
     const server = servers.get(id);
@@ -30,7 +31,7 @@ export function createCluster(environment: Environment, hooks: ServerHooks): Sim
   const newServer = (id: ServerId): SimServer => {
     const clockRate = 1 + (settings.clockDrift * random.int(-100, 100)) / 100;
     if (clockRate !== 1) faults.count("clockDrift");
-    const server = new SimServer(id, clockRate, { ...environment, ...hooks, network, checks, history });
+    const server = new SimServer(id, clockRate, { ...environment, ...hooks, network, checks, config });
     servers.set(id, server);
     return server;
   };

@@ -1,7 +1,8 @@
 import { FIRST_VERSION, SEGMENTS_VERSION, SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
 import { SECTION_LENGTH } from "../../engine/kv/state/sections.ts";
-import type { NodeLimits, NodeParts } from "../../engine/node/node-parts.ts";
+import type { NodeLimits } from "../../engine/node/node-parts.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
+import type { EngineParts } from "../../server/engine.ts";
 import type { Environment } from "../environment.ts";
 import { NEVER_US, type SimulationSettings } from "../settings.ts";
 
@@ -12,6 +13,9 @@ const TRANSFER_BYTES_PER_SECOND = 1_000_000;
 const MAX_BATCH_BYTES = 10_000;
 
 const SLOW_UPGRADE_US = 5_000_000;
+
+/** Ids below this are those of frontends. */
+const FIRST_ROUTER_ID = 2 ** 32;
 
 /** Low enough to be reached. */
 export const LIMITS: NodeLimits = {
@@ -24,10 +28,17 @@ export const LIMITS: NodeLimits = {
 /** Returns the options of a node: those of a real server, but for the ones that the settings vary. */
 export function nodeOptions(
   id: ServerId,
-  { settings, random, timeline, history }: Environment & Pick<NodeParts, "history">,
+  { settings, random, timeline, config }: Environment & Pick<EngineParts, "config">,
 ): Pick<
-  NodeParts,
-  "raftOptions" | "tickMs" | "limits" | "snapshots" | "history" | "corruptCheckMs" | "supportedVersion"
+  EngineParts,
+  | "raftOptions"
+  | "tickMs"
+  | "limits"
+  | "snapshots"
+  | "config"
+  | "routerId"
+  | "corruptCheckMs"
+  | "supportedVersion"
 > {
   const { maxBatchEntries, maxInflight, snapshot, upgradeAtUs } = settings;
   // The simulated operators would add a server that is too old for its cluster.
@@ -53,7 +64,8 @@ export function nodeOptions(
       randomInt: (min, max) => random.int(min, max),
     },
     limits: LIMITS,
-    history,
+    config,
+    routerId: FIRST_ROUTER_ID + random.int(0, 2 ** 24) * 2 ** 24 + random.int(0, 2 ** 24 - 1),
     corruptCheckMs: 2000,
     supportedVersion: () => {
       if (timeline.nowUs >= upgradedUs) return SUPPORTED_VERSION;

@@ -12,8 +12,7 @@ import { drainMicrotasks } from "bun:jsc";
 import { RaftKvError } from "../../base/errors.ts";
 import { DiskSpace } from "../../engine/node/upkeep/disk-space.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
-import type { NodeParts } from "../../engine/node/node-parts.ts";
-import { Node } from "../../engine/node/node.ts";
+import type { Node } from "../../engine/node/node.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
@@ -22,6 +21,7 @@ import { serverFiles } from "../../engine/storage/server-files.ts";
 import { createServerStorage, eraseServer, openServerStorage } from "../../engine/storage/server-storage.ts";
 import type { Identity, Recovered, Storage } from "../../engine/storage/storage.ts";
 import type { LeaderDesk } from "../../routing/leader-desk.ts";
+import { type Engine, type EngineParts, createEngine } from "../../server/engine.ts";
 import { BoundedQueues } from "../checks/bounded-queues.ts";
 import type { Checks } from "../checks/checks.ts";
 import { ObservedMachine, observeStorage, observeTransport, termOfRequest } from "../checks/observers.ts";
@@ -30,6 +30,7 @@ import { Violation } from "../checks/violation.ts";
 import type { Environment } from "../environment.ts";
 import { crashPointOfEvent, crashPointOfOperation, type CrashPoint } from "../faults/crash-points.ts";
 import { STATE_DIRECTORY, SimDisk } from "./disk.ts";
+import { SimLink } from "./leader-link.ts";
 import type { Endpoint, SimNetwork } from "./network.ts";
 import { nodeOptions } from "./node-options.ts";
 import { SimProcess } from "./process.ts";
@@ -50,7 +51,7 @@ export interface ServerHooks {
   readonly onCaughtUp: (server: SimServer) => void;
 }
 
-interface ServerParts extends Environment, ServerHooks, Pick<NodeParts, "history"> {
+interface ServerParts extends Environment, ServerHooks, Pick<EngineParts, "config"> {
   readonly network: SimNetwork;
   readonly checks: Checks;
 }
@@ -256,19 +257,21 @@ export class SimServer implements Endpoint {
 
   #run(process: SimProcess, diskSpace: DiskSpace, storage: Storage, recovered: Recovered): void {
     const { checks, network, settings } = this.#parts;
-    this.#recordRecovery(recovered);
+    const { hardState, snapshot, log, repairs } = recovered;
+    const [snapshotIndex, entries] = [snapshot?.info.position.index ?? 0, log.entries.length];
+    this.#record("recovered", { ...hardState, snapshotIndex, base: log.base.index, entries, repairs });
     checks.started(this.id, recovered, this.isDamaged);
     this.isDamaged = false;
     const queues = new BoundedQueues(this.id, settings);
     const machine = new ObservedMachine(this.id, checks, this.#parts);
-    const node: Node = new Node({
+    const engine: Engine = createEngine({
       ...nodeOptions(this.id, this.#parts),
       clock: process,
       transport: observeTransport(network.transport(this.id, process), this, checks, queues),
       storage: observeStorage(storage, {
         id: this.id,
         checks,
-        node: () => node,
+        node: () => engine.node,
         faults: this.#parts.faults,
         files: serverFiles(STATE_DIRECTORY, this.id),
         durableFiles: () => (this.isDamaged ? null : this.disk.filesAfterPowerLoss),
@@ -277,23 +280,18 @@ export class SimServer implements Endpoint {
       diskSpace,
       recovered,
       machine,
-      onApplied: () => services.applied(),
+      linkOf: () => new SimLink(this.id, process, this.#parts),
       onEvent: (event) => this.#handleEvent(event),
       onFailure: (error) => this.#diskFailed(error),
     });
-    const services = startServices({ node, machine, process }, this.#parts);
+    const { node } = engine;
+    const services = startServices(engine, process, this.#parts);
     const running = { process, node, storage, machine, queues, services };
     this.#state = { kind: "running", ...running, pendingClients: new Set(), stopping: false };
     checks.timeouts.started(this.id);
     this.#requests = new Map();
     void node.replay();
-    node.start();
-  }
-
-  #recordRecovery({ hardState, snapshot, log, repairs }: Recovered): void {
-    const snapshotIndex = snapshot?.info.position.index ?? 0;
-    const entries = log.entries.length;
-    this.#record("recovered", { ...hardState, snapshotIndex, base: log.base.index, entries, repairs });
+    engine.start();
   }
 
   /** A server has caught up once it is durable that it takes part in elections again. */

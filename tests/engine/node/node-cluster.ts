@@ -1,9 +1,12 @@
+import { defaultConfig } from "../../../src/base/config/config.ts";
 import { FIRST_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
+import { Capacity } from "../../../src/engine/node/upkeep/capacity.ts";
+import { Compactor } from "../../../src/engine/node/upkeep/compactor.ts";
 import { DiskSpace } from "../../../src/engine/node/upkeep/disk-space.ts";
 import type { NodeEvent } from "../../../src/engine/node/node-event.ts";
-import type { NodeLimits, SnapshotOptions } from "../../../src/engine/node/node-parts.ts";
+import type { NodeLimits, SnapshotOptions, HistoryOptions } from "../../../src/engine/node/node-parts.ts";
 import { Node } from "../../../src/engine/node/node.ts";
 import type { PeerReply, PeerRequest } from "../../../src/engine/node/peer-message.ts";
 import type { Transport } from "../../../src/engine/node/transport.ts";
@@ -110,6 +113,7 @@ export class NodeCluster {
     });
     this.nodes.set(id, node);
     node.start();
+    compactorOf(machine, this.history).start(node, this.clock);
     return node;
   }
 
@@ -279,4 +283,11 @@ export async function fill(
     const kinds = new Set((await Promise.all(outcomes)).map(({ kind }) => kind));
     if (kinds.size !== 1 || !kinds.has("done")) throw new Error(`puts ended: ${[...kinds].join(", ")}`);
   }
+}
+
+/** Returns the compactor of a member that has no retention, no quota, and memory and disk space without end. */
+export function compactorOf(machine: KvStateMachine, history: HistoryOptions): Compactor {
+  const config = { ...defaultConfig(), history };
+  const actions = { propose: () => Promise.resolve(), freeCompacted: () => Promise.resolve() };
+  return new Compactor(machine, config, new Capacity(0, machine, config, actions));
 }

@@ -1,17 +1,15 @@
 /**
- * Keeps the store within the quota, the memory and the disk of this member. It only decides what is proposed: a refusal, an
- * alarm or a compaction. An entry that is in the log takes effect here as everywhere (D1).
+ * Keeps the store within the quota, the memory and the disk of this member. It only decides what is proposed: it refuses a
+ * write or raises an alarm. An entry that is in the log takes effect here as everywhere (D1). compactor.ts makes room before that.
  */
-import { DEFAULT_HISTORY, type Config } from "../../../base/config/config.ts";
+import type { Config } from "../../../base/config/config.ts";
 import { NO_SPACE } from "../../kv/cluster-info.ts";
-import { SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
 import { needsSpace, writesOf, type Command } from "../../kv/commands/command.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
 import { MAX_KEY_BUFFERS } from "../../kv/store/key-table.ts";
 import type { Operation } from "../../kv/txn/transaction.ts";
 import type { ServerId } from "../../raft/entry.ts";
 import { alarmMemberOf } from "../checks/corruption-alarms.ts";
-import type { HistoryOptions } from "../node-parts.ts";
 
 /** What the machine offers, in bytes. */
 export interface Resources {
@@ -22,22 +20,12 @@ export interface Resources {
 
 export type Shortage = "quota" | "memory" | "keyBuffers";
 
-/** The defaults of 08cada9, whose members hold the history in memory. */
-const FIRST_VERSION_HISTORY: HistoryOptions = { revisions: 1_000_000, bytes: 256 * 1024 * 1024 };
-
 /** For the runtime, the log and the buffers of clients. */
 const RESERVED_MEMORY_BYTES = 256 * 1024 * 1024;
 /** The ids of versions have 32 bits. */
 const MAX_INDEX_BYTES = 256 * 1024 ** 3;
 /** The rest is for writes that are on their way. */
 const USABLE_KEY_BUFFERS = (7 / 8) * MAX_KEY_BUFFERS;
-/** What a change takes in the index. */
-const CHANGE_BYTES = 72;
-/** From this share of the index's limit on, the history makes room for keys. It keeps MIN_HISTORY_SHARE, for watches. */
-const COMPACTING_SHARE = 0.9;
-const MIN_HISTORY_SHARE = 0.05;
-/** A disk that something else has filled does not take the last changes from the watches. */
-const MIN_HISTORY_BYTES = 16 * 1024 * 1024;
 
 /** What Capacity needs of its member. */
 export interface CapacityActions {
@@ -47,10 +35,10 @@ export interface CapacityActions {
   freeCompacted(): Promise<void>;
 }
 
-export class Capacity implements HistoryOptions {
+export class Capacity {
   readonly #id: ServerId;
   readonly #machine: KvStateMachine;
-  readonly #config: Pick<Config, "history" | "retention" | "space">;
+  readonly #config: Pick<Config, "space">;
   readonly #actions: CapacityActions;
   #alarming: Promise<unknown> | null = null;
   #memoryBytes = Infinity;
@@ -60,7 +48,7 @@ export class Capacity implements HistoryOptions {
   constructor(
     id: ServerId,
     machine: KvStateMachine,
-    config: Pick<Config, "history" | "retention" | "space">,
+    config: Pick<Config, "space">,
     actions: CapacityActions,
   ) {
     this.#id = id;
@@ -88,28 +76,17 @@ export class Capacity implements HistoryOptions {
     return this.#config.space.quotaBytes ?? this.#diskRoom?.segments ?? Number.MAX_SAFE_INTEGER;
   }
 
-  /** How many changes the history may have now. */
-  get revisions(): number {
-    const { history, memoryBytes } = this.#machine.store;
-    const max = this.maxIndexBytes;
-    const fitting = history.length + (COMPACTING_SHARE * max - memoryBytes) / CHANGE_BYTES;
-    return Math.min(this.#wanted("revisions"), Math.max(fitting, (MIN_HISTORY_SHARE * max) / CHANGE_BYTES));
+  /** The disk space that the history takes, and what is free. */
+  get historyRoomBytes(): number {
+    return this.#diskRoom?.history ?? Infinity;
   }
 
-  /** How large the history may be now. It leaves as much of the disk free as it takes. */
-  get bytes(): number {
-    return Math.min(
-      this.#wanted("bytes"),
-      Math.max(MIN_HISTORY_BYTES, (this.#diskRoom?.history ?? Infinity) / 2),
-    );
-  }
-
+  /** How much of the quota or of the index's limit the store takes, whichever share is higher. */
   get usedShare(): number {
-    const { byteLength, memoryBytes, history } = this.#machine.store;
+    const { byteLength, memoryBytes } = this.#machine.store;
     return Math.max(
       byteLength / (this.#config.space.quotaBytes ?? Infinity),
       memoryBytes / this.maxIndexBytes,
-      history.byteLength / Math.max(MIN_HISTORY_BYTES, this.#diskRoom?.history ?? Infinity),
     );
   }
 
@@ -178,13 +155,6 @@ export class Capacity implements HistoryOptions {
     return endsWithDeletion
       ? memoryBytes * (1 - (history.end - history.firstFrom(revision)) / versions.count)
       : memoryBytes;
-  }
-
-  #wanted(limit: "revisions" | "bytes"): number {
-    const { history, retention } = this.#config;
-    const hasOldMembers = this.#machine.clusterInfo.version < SEGMENTS_VERSION;
-    if (hasOldMembers && history[limit] === DEFAULT_HISTORY[limit]) return FIRST_VERSION_HISTORY[limit];
-    return retention === null || hasOldMembers ? history[limit] : Infinity;
   }
 }
 

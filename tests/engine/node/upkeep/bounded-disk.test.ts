@@ -8,6 +8,7 @@ import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { put } from "../node-cluster.ts";
 import { VirtualClock } from "../virtual-clock.ts";
+import { compactorOf } from "../node-cluster.ts";
 
 /** Stands for 1 MiB: all sizes are a sixteenth of the real ones, which took gigabytes of copying. */
 const UNIT = 64 * 1024;
@@ -32,6 +33,9 @@ async function singleServer(): Promise<Machine> {
   });
   const diskSpace = new DiskSpace(clock);
   const { storage, recovered } = await openServerStorage(fs, "state", 0, { maxLogFileBytes: SEGMENT_BYTES });
+  const machine = new KvStateMachine(undefined, TUNING);
+  // The data are all that counts here.
+  const compactor = compactorOf(machine, { revisions: 1, bytes: 1 });
   const node = new Node({
     raftOptions: {
       id: 0,
@@ -51,8 +55,7 @@ async function singleServer(): Promise<Machine> {
       maxPendingReads: 10,
       maxPendingRpcs: 10,
     },
-    // The data are all that counts here.
-    history: { revisions: 1, bytes: 1 },
+    history: compactor,
     snapshots: {
       entries: 100_000,
       bytes: 16 * UNIT,
@@ -65,13 +68,14 @@ async function singleServer(): Promise<Machine> {
     storage,
     diskSpace,
     recovered,
-    machine: new KvStateMachine(undefined, TUNING),
+    machine,
     onEvent: () => {},
     onFailure: (error) => {
       throw error;
     },
   });
   node.start();
+  compactor.start(node, clock);
   await clock.advance(400);
   return { clock, disk, node };
 }

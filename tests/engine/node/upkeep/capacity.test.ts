@@ -2,10 +2,10 @@ import { expect, test } from "bun:test";
 import { parseConfig } from "../../../../src/base/config/config.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
-import { AutoCompaction } from "../../../../src/engine/node/upkeep/auto-compaction.ts";
 import { Capacity } from "../../../../src/engine/node/upkeep/capacity.ts";
 import type { Clock } from "../../../../src/engine/node/clock.ts";
 import type { Node } from "../../../../src/engine/node/node.ts";
+import { Compactor } from "../../../../src/engine/node/upkeep/compactor.ts";
 import { tidy } from "../../kv/stores.ts";
 
 const [MIB, GIB] = [2 ** 20, 2 ** 30];
@@ -20,23 +20,23 @@ function member(settings: string) {
     machine.apply(machine.appliedIndex + 1, command);
   const freeCompacted = async (): Promise<void> => tidy(machine.store);
   const capacity = new Capacity(0, machine, config, { propose: apply, freeCompacted });
-  return { machine, config, apply, capacity };
+  return { machine, apply, capacity, compactor: new Compactor(machine, config, capacity) };
 }
 
 test("the default history grows at cluster version 2, and shrinks for a small disk", () => {
-  const { capacity, apply } = member("");
-  expect([capacity.revisions, capacity.bytes]).toEqual([1_000_000, 256 * MIB]);
+  const { capacity, compactor, apply } = member("");
+  expect([compactor.revisions, compactor.bytes]).toEqual([1_000_000, 256 * MIB]);
   void apply(RAISE);
-  expect([capacity.revisions, capacity.bytes]).toEqual([2_000_000, 8 * GIB]);
+  expect([compactor.revisions, compactor.bytes]).toEqual([2_000_000, 8 * GIB]);
   capacity.measured({ memoryBytes: 4 * GIB + 256 * MIB, freeDiskBytes: GIB });
-  expect([capacity.bytes, capacity.quotaBytes, capacity.maxIndexBytes]).toEqual([GIB / 2, GIB, 2 * GIB]);
+  expect([compactor.bytes, capacity.quotaBytes, capacity.maxIndexBytes]).toEqual([GIB / 2, GIB, 2 * GIB]);
 });
 
 test("a retention takes the place of the limits of the history", () => {
-  const { capacity, apply } = member("[History]\nauto_compaction_retention = 72");
+  const { compactor, apply } = member("[History]\nauto_compaction_retention = 72");
   void apply(RAISE);
   // Only the largest index that a member can have is left.
-  expect([capacity.revisions > 3e9, capacity.bytes]).toEqual([true, Infinity]);
+  expect([compactor.revisions > 3e9, compactor.bytes]).toEqual([true, Infinity]);
 });
 
 test("dead records count against the disk, but not against a quota", () => {
@@ -86,10 +86,10 @@ test("I7: new keys are refused before their references run out, however much mem
 });
 
 test("D1: before the index is full the history must shrink; then only new keys are refused", () => {
-  const { machine, capacity, apply } = member("[Limits]\nmax_index_bytes = 1000000");
+  const { machine, capacity, compactor, apply } = member("[Limits]\nmax_index_bytes = 1000000");
   let count = 0;
   while (machine.store.memoryBytes < 950_000) void apply(put(`k${count++}`));
-  expect(capacity.revisions).toBeLessThan(machine.store.history.length);
+  expect(compactor.revisions).toBeLessThan(machine.store.history.length);
   expect(capacity.shortageFor(put("new"))).toBeNull();
   while (machine.store.memoryBytes < 1_000_000) void apply(put(`k${count++}`));
   expect([put("new"), put("k0")].map((command) => capacity.shortageFor(command))).toEqual(["memory", null]);
@@ -108,7 +108,7 @@ test.each([
   ["revision", "100", 100],
 ])("the mode %s with the retention %s keeps %d revisions of one a second", (mode, retention, kept) => {
   const settings = `[History]\nauto_compaction_mode = ${mode}\nauto_compaction_retention = ${retention}`;
-  const { machine, config, apply } = member(settings);
+  const { machine, compactor, apply } = member(settings);
   let nowMs = 0;
   let timer = { atMs: Infinity, action: (): void => {} };
   const clock: Clock = {
@@ -116,8 +116,8 @@ test.each([
     setTimer: (delayMs, action) => ((timer = { atMs: nowMs + delayMs, action }), { cancel: () => {} }),
     defer: () => {},
   };
-  const node = { status: () => ({ role: "leader" }), execute: apply } as unknown as Node;
-  if (config.retention !== null) new AutoCompaction(node, machine, clock, config.retention).start();
+  const node = { status: () => ({ role: "leader" }), execute: apply, observe: () => {} } as unknown as Node;
+  compactor.start(node, clock);
   const lengths: number[] = [];
   while (nowMs < 3 * kept * 1000) {
     nowMs += 1000;

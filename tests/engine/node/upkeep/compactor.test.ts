@@ -1,13 +1,26 @@
 import { expect, mock, test } from "bun:test";
-import type { Command } from "../../../../src/engine/kv/commands/command.ts";
+import type { Command, CompactCommand } from "../../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
-import { HistoryLimit } from "../../../../src/engine/node/upkeep/history-limit.ts";
-import type { HistoryOptions } from "../../../../src/engine/node/node-parts.ts";
-import type { RaftStatus } from "../../../../src/engine/raft/raft.ts";
+import type { Clock } from "../../../../src/engine/node/clock.ts";
+import type { Node } from "../../../../src/engine/node/node.ts";
+import type { HistoryOptions, NodeObserver } from "../../../../src/engine/node/node-parts.ts";
 import { put, putMany } from "../../kv/command-arbitrary.ts";
 import { applyAll, machineAfter } from "../../kv/machines.ts";
-import { fill, ledByServer0 } from "../node-cluster.ts";
+import { compactorOf, fill, ledByServer0 } from "../node-cluster.ts";
 import { tidy } from "../../kv/stores.ts";
+
+/** Returns a function that ends a turn of a node with a compactor. */
+function turnsOf(
+  machine: KvStateMachine,
+  history: HistoryOptions,
+  execute: (command: CompactCommand) => Promise<unknown>,
+  role = "leader",
+): () => void {
+  const observers: NodeObserver[] = [];
+  const node = { status: () => ({ role }), execute, observe: (each: NodeObserver) => observers.push(each) };
+  compactorOf(machine, history).start(node as unknown as Node, {} as Clock);
+  return () => observers[0]?.afterTurn?.();
+}
 
 /** A leader that applies each command in a turn of its own. Returns the length of its history after each. */
 async function lengthsAfter(
@@ -20,11 +33,11 @@ async function lengthsAfter(
     tidy(machine.store);
     await Promise.resolve();
   };
-  const limit = new HistoryLimit({ machine, history }, apply);
+  const endTurn = turnsOf(machine, history, apply);
   const lengths: number[] = [];
   for (const command of commands) {
     await apply(command);
-    limit.update({ role: "leader" } as RaftStatus);
+    endTurn();
     await Bun.sleep(0);
     lengths.push(machine.store.history.length);
   }
@@ -55,20 +68,17 @@ test("I3: one revision with more changes than the limit is compacted when there 
 test("I3: the size stays near its limit when large values follow many small ones", async () => {
   const machine = new KvStateMachine();
   const compactions: Command[] = [];
-  const limit = new HistoryLimit(
-    { machine, history: { revisions: Infinity, bytes: 2_000_000 } },
-    (command) => {
-      compactions.push(command);
-      return Promise.resolve();
-    },
-  );
+  const endTurn = turnsOf(machine, { revisions: Infinity, bytes: 2_000_000 }, (command) => {
+    compactions.push(command);
+    return Promise.resolve();
+  });
   const apply = (command: Command): unknown => machine.apply(machine.appliedIndex + 1, command);
   for (let n = 0; n < 15_000; n += 1) apply(put("a", ""));
   const large = "x".repeat(100_000);
   const sizes: number[] = [];
   for (let turn = 0; turn < 100; turn += 1) {
     for (let n = 0; n < 8; n += 1) apply(put("a", `${turn} ${n}${large}`));
-    limit.update({ role: "leader" } as RaftStatus);
+    endTurn();
     await Bun.sleep(0);
     for (const command of compactions.splice(0)) apply(command);
     tidy(machine.store);
@@ -81,9 +91,9 @@ test("the leader proposes one compaction at a time, and none for a history that 
   const machine = machineAfter(puts.slice(0, 10));
   const history = { revisions: 10, bytes: machine.store.history.byteLength };
   const propose = mock(() => new Promise(() => {}));
-  const limit = new HistoryLimit({ machine, history }, propose);
+  const endTurn = turnsOf(machine, history, propose);
   for (const proposals of [0, 1, 1]) {
-    limit.update({ role: "leader" } as RaftStatus);
+    endTurn();
     expect(propose).toHaveBeenCalledTimes(proposals);
     applyAll(machine, [put("k", "v")]);
   }
@@ -100,9 +110,7 @@ test("I3: a running leader compacts the history of its followers", async () => {
 function proposed(machine: KvStateMachine, limits: Partial<HistoryOptions>, role = "leader"): number[] {
   const revisions: number[] = [];
   const history = { revisions: Infinity, bytes: Infinity, ...limits };
-  new HistoryLimit({ machine, history }, async ({ revision }) => revisions.push(revision)).update({
-    role,
-  } as RaftStatus);
+  turnsOf(machine, history, async ({ revision }) => revisions.push(revision), role)();
   return revisions;
 }
 

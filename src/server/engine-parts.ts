@@ -1,0 +1,126 @@
+/** What the engine of a real server runs on: the system's clock, sockets, the limits of config.ini, and the log. */
+import type { Config } from "../base/config/config.ts";
+import { KvStateMachine } from "../engine/kv/state-machine.ts";
+import type { NodeEvent } from "../engine/node/node-event.ts";
+import type { Node } from "../engine/node/node.ts";
+import { MAX_CHECKPOINT_CHUNK_BYTES, MAX_CHUNK_BYTES } from "../engine/node/peer-message.ts";
+import type { Logger } from "../base/observability/logger.ts";
+import { memberOf } from "../engine/raft/configuration.ts";
+import type { ServerId } from "../engine/raft/entry.ts";
+import type { RaftOptions } from "../engine/raft/options.ts";
+import { serverCredentials } from "../auth/identity.ts";
+import { PeerTransport } from "../net/peer-transport.ts";
+import type { Addresses } from "../client/addresses.ts";
+import type { EngineParts } from "./engine.ts";
+import type { MemberFiles } from "./files.ts";
+import type { ServerProcess } from "./options.ts";
+import { randomInt, systemClock } from "./system.ts";
+import { GrpcLink, newRouterId } from "../routing/grpc-link.ts";
+
+/** Of one AppendEntries: enough for one fsync of a fast disk, but read and stored within a heartbeat. */
+const MAX_BATCH_ENTRIES = 1024;
+const MAX_BATCH_BYTES = 256 * 1024;
+const MAX_INFLIGHT = 8;
+/** Answering the client of an entry takes some 50 µs, so a batch delays other work by up to 13 ms. */
+const MAX_COMMITTED_PER_BATCH = 256;
+const MAX_PENDING_RPCS = 1024;
+const MAX_PENDING_READS = 8192;
+
+export function engineParts(
+  { options: { config, id }, log, metrics, addresses }: ServerProcess,
+  { storage, recovered, diskSpace, identity }: MemberFiles,
+  onFailure: (error: unknown) => void,
+): EngineParts {
+  return {
+    config,
+    raftOptions: raftOptions(config, id),
+    tickMs: config.raft.tickMs,
+    limits: { ...config.limits, maxPendingRpcs: MAX_PENDING_RPCS, maxPendingReads: MAX_PENDING_READS },
+    corruptCheckMs: config.corruptCheckMs,
+    snapshots: {
+      ...config.snapshot,
+      chunkBytes: MAX_CHUNK_BYTES,
+      checkpointChunkBytes: MAX_CHECKPOINT_CHUNK_BYTES,
+    },
+    clock: systemClock,
+    transport: metrics.peers.measured(
+      new PeerTransport(
+        identity.clusterId,
+        (member) => addresses.reached(member),
+        config.raft.electionTimeoutMaxMs,
+        serverCredentials,
+        metrics.peers.trafficOf,
+      ),
+    ),
+    storage,
+    diskSpace,
+    recovered,
+    machine: new KvStateMachine(),
+    meter: metrics.work,
+    linkOf: (node) =>
+      new GrpcLink(
+        identity.clusterId,
+        memberAddresses(node, addresses),
+        serverCredentials,
+        metrics.peers.trafficOf,
+      ),
+    routerId: newRouterId(),
+    onEvent: (event) => {
+      metrics.happened(event);
+      logEvent(log, event);
+    },
+    onFailure,
+  };
+}
+
+/** Returns a function that gives the "host:port" at which this server reaches another one; null if that is no member. */
+export function memberAddresses(node: Node, addresses: Addresses): (id: ServerId) => string | null {
+  return (id) => {
+    const member = memberOf(node.status().configuration, id);
+    return member === null ? null : addresses.reached(member);
+  };
+}
+
+function raftOptions(config: Config, id: ServerId): RaftOptions {
+  const { tickMs, heartbeatMs, electionTimeoutMinMs, electionTimeoutMaxMs } = config.raft;
+  return {
+    id,
+    electionTimeoutMinTicks: electionTimeoutMinMs / tickMs,
+    electionTimeoutMaxTicks: electionTimeoutMaxMs / tickMs,
+    heartbeatTicks: heartbeatMs / tickMs,
+    maxBatchEntries: MAX_BATCH_ENTRIES,
+    maxBatchBytes: MAX_BATCH_BYTES,
+    maxInflight: MAX_INFLIGHT,
+    pipelinesOnlyFullBatches: true,
+    maxCommittedPerBatch: MAX_COMMITTED_PER_BATCH,
+    randomInt,
+  };
+}
+
+function logEvent(log: Logger, event: NodeEvent): void {
+  const { kind, ...fields } = event;
+  switch (kind) {
+    case "statesDiffer":
+      return log.error(
+        "alarm CORRUPT: the data of the members differs. Replace those that differ from the majority. Without a majority, writes are refused: start all members, or restore a backup",
+        fields,
+      );
+    case "refused":
+    case "diskFull":
+    case "diskStalled":
+    case "followerLostEntries":
+      return log.error(kind, fields);
+    case "slowClientsDropped":
+      return log.warn("space is short: clients that read slowly have lost compacted revisions", fields);
+    case "snapshotFailed":
+    case "snapshotRefused":
+    case "snapshotUnreadable":
+      return log.warn(kind, fields);
+    case "becamePreCandidate":
+    case "compacted":
+    case "snapshotSending":
+      return log.debug(kind, fields);
+    default:
+      return log.info(kind, fields);
+  }
+}

@@ -1,0 +1,62 @@
+/** The second stage of a start: the node, and what runs on it without any client. The simulator starts its members with this, too. */
+import type { Config } from "../base/config/config.ts";
+import type { KvStateMachine } from "../engine/kv/state-machine.ts";
+import type { NodeParts } from "../engine/node/node-parts.ts";
+import { Capacity } from "../engine/node/upkeep/capacity.ts";
+import { Compactor } from "../engine/node/upkeep/compactor.ts";
+import { Node } from "../engine/node/node.ts";
+import type { RoutingParts } from "../routing/write-routing.ts";
+import { createRouting, type Routing } from "../routing/routing.ts";
+
+/** How long a write that exceeds the quota waits for its alarm. */
+const ALARM_WAIT_MS = 2000;
+
+export interface EngineParts extends Omit<NodeParts, "history" | "onApplied"> {
+  readonly config: Pick<Config, "history" | "retention" | "space">;
+  /** Returns the connection to whichever member leads. */
+  readonly linkOf: (node: Node) => RoutingParts["link"];
+  readonly routerId: number;
+}
+
+export interface Engine {
+  readonly node: Node;
+  readonly machine: KvStateMachine;
+  readonly capacity: Capacity;
+  readonly compactor: Compactor;
+  readonly routing: Routing;
+  /** Calls `listener` whenever the state machine has changed, after the listeners that were added before it. */
+  readonly onApplied: (listener: () => void) => void;
+  /** Starts the timers. Until then the node only replays its log, and answers. Everything stops with the node. */
+  readonly start: () => void;
+}
+
+export function createEngine({ config, linkOf, routerId, ...parts }: EngineParts): Engine {
+  const { machine, clock, limits, raftOptions } = parts;
+  const capacity = new Capacity(raftOptions.id, machine, config, {
+    propose: (command): Promise<unknown> =>
+      routing.writes.write(command, { deadlineMs: clock.nowMs() + ALARM_WAIT_MS, isAllowed: () => true }),
+    freeCompacted: (): Promise<void> => node.freeCompacted(),
+  });
+  const compactor = new Compactor(machine, config, capacity);
+  const listeners: (() => void)[] = [];
+  const node: Node = new Node({
+    ...parts,
+    history: compactor,
+    onApplied: () => {
+      for (const listener of listeners) listener();
+    },
+  });
+  const routing = createRouting({ node, clock, link: linkOf(node), routerId, limits });
+  return {
+    node,
+    machine,
+    capacity,
+    compactor,
+    routing,
+    onApplied: (listener) => void listeners.push(listener),
+    start() {
+      node.start();
+      compactor.start(node, clock);
+    },
+  };
+}

@@ -1,0 +1,74 @@
+/** The first stage of a start: creates the files of a member if necessary, and opens them. */
+import { resolve } from "node:path";
+import type { AuthState } from "../engine/kv/auth/auth-state.ts";
+import type { NodeParts } from "../engine/node/node-parts.ts";
+import { DiskSpace } from "../engine/node/upkeep/disk-space.ts";
+import type { Logger } from "../base/observability/logger.ts";
+import { clusterSecretPath, createClusterSecret, useClusterSecret } from "../auth/cluster-secret.ts";
+import type { FileSystem } from "../engine/storage/fs/file-system.ts";
+import { planStandIn } from "../etcd-files/member-directory.ts";
+import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
+import { openServerStorage } from "../engine/storage/server-storage.ts";
+import type { Recovered, Identity } from "../engine/storage/storage.ts";
+import { latestUsers, savedUsers } from "../engine/storage/users-file.ts";
+import { createServer } from "./start/creation.ts";
+import { ForceMark } from "../client/forcing.ts";
+import { createOrForce } from "./start/forcing.ts";
+import type { ServerProcess } from "./options.ts";
+import { systemClock } from "./system.ts";
+
+export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "diskSpace"> {
+  readonly fs: FileSystem;
+  readonly identity: Identity;
+  readonly secretPath: string;
+  /** The latest users and roles in the state directory. */
+  readonly savedUsers: AuthState;
+}
+
+/** Rejects as `startServer`. */
+export async function openFiles({ options, log, metrics, addresses }: ServerProcess): Promise<MemberFiles> {
+  const { id, stateDirectory, creation, listening } = options;
+  const fs = new OsFileSystem((path) => metrics.work.meterOf(path));
+  const secretPath = resolve(options.secretPath ?? clusterSecretPath(stateDirectory));
+  // A server that joins must prove to the leader that it belongs to the cluster.
+  useClusterSecret(secretPath);
+  const newServer = { fs, stateDirectory, secretPath, id, addresses, ...listening, options };
+  if (options.forced !== null) await createOrForce(newServer, creation, options.forced, options.stop);
+  else if (creation !== null) await createServer(newServer, creation, options.stop);
+  if (options.hasStandIn && creation !== null) await planStandIn(fs, stateDirectory);
+  const diskSpace = new DiskSpace(systemClock);
+  const { storage, recovered } = await openServerStorage(fs, stateDirectory, id, {
+    whenFull: (error) => diskSpace.whenFull(error),
+  });
+  if (options.forced === null) await new ForceMark(fs, stateDirectory, id).clear();
+  const { identity } = recovered;
+  // This server may have been down when authentication was enabled. A damaged file of another server must not stop it.
+  const saved = await latestUsers(fs, stateDirectory, identity.clusterId).catch(() =>
+    savedUsers(fs, stateDirectory, identity),
+  );
+  logRecovered(log, recovered);
+  createSecret(log, secretPath);
+  return { fs, storage, recovered, diskSpace, identity, secretPath, savedUsers: saved };
+}
+
+/** A server that cannot create the secret, because the disk is full for example, still serves. */
+function createSecret(log: Logger, path: string): void {
+  try {
+    createClusterSecret(path);
+  } catch (error) {
+    log.warn("servers and commands on this machine cannot prove that they belong to the cluster", { error });
+  }
+}
+
+function logRecovered(log: Logger, { identity, hardState, snapshot, log: found, repairs }: Recovered): void {
+  for (const repair of repairs) log.warn("repaired", { repair });
+  log.info("recovered", {
+    ...hardState,
+    snapshotIndex: snapshot?.info.position.index ?? 0,
+    firstLogIndex: found.base.index + 1,
+    lastLogIndex: found.base.index + found.entries.length,
+    clusterId: identity.clusterId,
+  });
+  const { abstainsUntil } = hardState;
+  if (abstainsUntil !== null) log.warn("does not vote until the log has caught up", { abstainsUntil });
+}

@@ -1,0 +1,97 @@
+/** The last stage of a start: the ports, and which calls each of them serves. */
+import { connectionLog } from "../base/observability/connection-log.ts";
+import { forClients, forJsonClients } from "../auth/guard.ts";
+import { RpcServer, type RpcServerOptions } from "../api/rpc-server.ts";
+import { incomingTls } from "../net/tls.ts";
+import { httpService } from "../api/http/http-service.ts";
+import { memberHealth, serverHealth } from "../api/http/member-health.ts";
+import { NO_SITES } from "../api/http/other-sites.ts";
+import { clientCalls } from "../api/native/key-value-service.ts";
+import type { Engine } from "./engine.ts";
+import type { MemberFiles } from "./files.ts";
+import type { Services } from "./services.ts";
+import type { ServerProcess, ClientPort } from "./options.ts";
+import { systemClock } from "./system.ts";
+
+const ONLY_GRPC = "this port serves only gRPC: see --listen-client-http-urls\n";
+
+type Port = Required<Pick<RpcServerOptions, "guard" | "tls">> &
+  Pick<RpcServerOptions, "queue"> &
+  Pick<ClientPort, "hosts" | "port" | "serves">;
+
+export class Ports {
+  /** The port at which the other servers call this one. */
+  readonly main: RpcServer;
+  readonly #all: { readonly server: RpcServer; readonly at: Port }[] = [];
+
+  constructor(process: ServerProcess, files: MemberFiles, engine: Engine, services: Services) {
+    const { listening, clientPorts } = process.options;
+    const { guard, queue, keyValueStore, frontEnd, etcd } = services;
+    const onRefused = connectionLog(process.log, "connection refused");
+    const add = (at: Port, calls: Services["keyValueStore"]): RpcServer => {
+      const server: RpcServer = new RpcServer({
+        ...at,
+        maxRequestBytes: process.options.requestLimits.maxBytes,
+        http:
+          at.serves === "grpc"
+            ? () => new Response(ONLY_GRPC, { status: 404 })
+            : httpService({
+                ...httpOptions(process, files, engine, services, at),
+                serve: (connection) => server.serve(connection),
+              }),
+        onRefused,
+        onDropped: connectionLog(process.log, "connection closed"),
+        observe: (path, call) => process.metrics.calls.begin(path, call),
+      });
+      this.#all.push({ server, at });
+      if (at.serves === "metrics") return server;
+      server.add("KeyValueStore", calls);
+      server.add("FrontEnd", frontEnd.handlers);
+      server.addMethods(etcd.methods);
+      return server;
+    };
+    this.main = add({ ...listening, tls: incomingTls(), serves: "all", guard, queue }, keyValueStore);
+    for (const at of listening.further ?? []) add({ ...at, serves: "all", guard }, keyValueStore);
+    for (const at of clientPorts) {
+      const checks = at.trustsServerCertificates ? guard : forClients(guard);
+      add(
+        { ...at, guard: at.serves === "http" ? forJsonClients(checks) : checks },
+        clientCalls(keyValueStore),
+      );
+    }
+  }
+
+  /** Rejects with RaftKvError "io" if a port cannot be opened. The ports before it stay open. */
+  async open(): Promise<void> {
+    for (const { server, at } of this.#all) await server.listen(at.hosts, at.port);
+  }
+
+  /** See `RpcServer.drain`. */
+  async drain(): Promise<void> {
+    await Promise.all(this.#all.map(({ server }) => server.drain()));
+  }
+
+  async close(): Promise<void> {
+    await Promise.all(this.#all.map(({ server }) => server.close()));
+  }
+}
+
+function httpOptions(
+  { options, metrics }: ServerProcess,
+  { identity }: MemberFiles,
+  { node, machine, capacity }: Engine,
+  { etcd }: Services,
+  { hosts, tls, serves }: Port,
+): Omit<Parameters<typeof httpService>[0], "serve"> {
+  return {
+    version: options.version,
+    hosts,
+    isEncrypted: tls?.allowsPlain === false,
+    // As in etcd, a port for metrics has no list of hosts.
+    sites: serves === "metrics" ? NO_SITES : options.sites,
+    ...memberHealth(node, () => serverHealth(node, machine, capacity), systemClock),
+    metrics: () => metrics.read(node, machine, capacity, etcd, identity),
+    servesJson: options.servesJson,
+    pages: serves === "metrics" ? undefined : options.pages,
+  };
+}

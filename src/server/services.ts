@@ -1,0 +1,194 @@
+/** The third stage of a start: who may call what, and the handlers of all calls. No port is open yet. */
+import { OldLeader } from "../api/etcd/old-leader.ts";
+import { Passwords } from "../auth/passwords.ts";
+import { connectionLog } from "../base/observability/connection-log.ts";
+import type { Logger } from "../base/observability/logger.ts";
+import { Guard } from "../auth/guard.ts";
+import { clientAddressOf, isFromServer } from "../auth/identity.ts";
+import { TurnQueue } from "../net/grpc/server/turn-queue.ts";
+import type { Handlers } from "../api/rpc-server.ts";
+import { acceptsOnlyCertificates, acceptsOnlyTls } from "../net/tls.ts";
+import { serverFiles } from "../engine/storage/server-files.ts";
+import { saveUsers } from "../engine/storage/users-file.ts";
+import { callerRights } from "../auth/caller-rights.ts";
+import { EtcdServices } from "../api/etcd/services.ts";
+import { Tokens } from "../auth/tokens.ts";
+import { serverHealth } from "../api/http/member-health.ts";
+import { CHECKED_LATER, keyValueService, type ServiceContext } from "../api/native/key-value-service.ts";
+import { MemberFrontEnd } from "../api/native/member-frontend.ts";
+import { OpenSnapshots } from "../api/native/open-snapshots.ts";
+import { KnownUsers } from "../auth/known-users.ts";
+import { Members } from "../api/members.ts";
+import { checkPeers } from "../api/peer/peer-check.ts";
+import { authorityOf, Rights } from "../auth/rights.ts";
+import { memberAddresses } from "./engine-parts.ts";
+import type { Engine } from "./engine.ts";
+import type { MemberFiles } from "./files.ts";
+import { encodeUsers } from "./start/first-users.ts";
+import type { ServerProcess } from "./options.ts";
+import { newSecret, systemClock, timeOfDay } from "./system.ts";
+import { usageMeter } from "./usage-meter.ts";
+
+export interface Services {
+  readonly guard: Guard;
+  readonly users: KnownUsers;
+  readonly members: Members;
+  /** Where the calls at the port for servers wait for their turn, and the long work of all clients. */
+  readonly queue: TurnQueue;
+  readonly keyValueStore: Handlers<"KeyValueStore">;
+  readonly frontEnd: MemberFrontEnd;
+  readonly etcd: EtcdServices;
+  /** Whether other servers prove themselves with the secret of the cluster. */
+  readonly needsSecret: boolean;
+  readonly stop: () => void;
+}
+
+/** Who calls, and what they may do. */
+interface Access extends Pick<Services, "guard" | "users" | "needsSecret"> {
+  readonly tokens: Tokens;
+  readonly rights: Rights;
+  /** The calls whose handlers check the rights. */
+  readonly checkedLater: Set<string>;
+}
+
+export function buildServices(server: ServerProcess, files: MemberFiles, engine: Engine): Services {
+  const { options, log, addresses } = server;
+  const { node, machine } = engine;
+  const access = buildAccess(server, files, engine);
+  const { guard, users, rights, tokens, needsSecret } = access;
+  const members = new Members(node, machine, addresses, options.description, files.identity);
+  const queue = new TurnQueue();
+  const addressOf = memberAddresses(node, addresses);
+  const oldLeader = new OldLeader(addressOf);
+  const etcd = new EtcdServices({
+    ...engine,
+    members,
+    log,
+    progressMs: options.progressMs,
+    requestLimits: options.requestLimits,
+    maxLearners: options.maxLearners,
+    oldLeader,
+    clock: systemClock,
+    queue,
+    rights,
+    tokens,
+    passwords: new Passwords(systemClock, newSecret(), options.bcryptCost),
+    newSecret,
+    usersSaved: () => users.saved(),
+    checkPeers: async () => {
+      const { configuration } = node.status();
+      // This server calls itself, too: the others cannot prove the secret to an address that is not localhost.
+      if (configuration.length > 1 && !acceptsOnlyCertificates())
+        await checkPeers(configuration, addresses, needsSecret && options.secretPath === null);
+    },
+  });
+  for (const [path] of etcd.methods) access.checkedLater.add(path);
+  const context = nativeContext(server, files, engine, access, members);
+  const frontEnd = new MemberFrontEnd({
+    ...context,
+    access: etcd.access,
+    via: options.via,
+    requestTimeoutMs: options.config.frontEnd.requestTimeoutMs,
+  });
+  const stop = (): void => {
+    etcd.stop();
+    oldLeader.close();
+    frontEnd.close();
+  };
+  return {
+    guard,
+    users,
+    members,
+    queue,
+    keyValueStore: keyValueService(context),
+    frontEnd,
+    etcd,
+    needsSecret,
+    stop,
+  };
+}
+
+function buildAccess(
+  { options, log }: ServerProcess,
+  { fs, identity, savedUsers }: MemberFiles,
+  { node, machine, onApplied }: Engine,
+): Access {
+  const { config, stateDirectory } = options;
+  const users = new KnownUsers(machine, savedUsers, (auth) =>
+    saveUsers(fs, stateDirectory, identity, auth).catch((error: unknown) =>
+      log.error("users and roles were not saved: after StartRaft they may be old", { error }),
+    ),
+  );
+  onApplied(() => users.applied());
+  const tokens = new Tokens(
+    users,
+    timeOfDay,
+    options.tokens.lifetimeMs ?? config.tokenLifetimeMs,
+    options.tokens,
+  );
+  const authority = authorityOf(users, (token) => tokens.userOf(token));
+  const checkedLater = new Set(CHECKED_LATER);
+  const needsSecret = !acceptsOnlyCertificates() && !options.isOpen;
+  const arePeersProven = acceptsOnlyCertificates() || needsSecret;
+  const guard = new Guard({
+    isEncrypted: !options.trustsClients && acceptsOnlyTls(),
+    authority: () => authority,
+    arePeersProven,
+    checkedLater,
+    onRefused: connectionLog(log, "call refused"),
+  });
+  const rights = new Rights(guard, node, machine, users);
+  if (!arePeersProven) warnOfUnprovenPeers(log, rights, users);
+  return { guard, users, tokens, rights, needsSecret, checkedLater };
+}
+
+/** Returns what the services of raft.proto need. */
+function nativeContext(
+  { options, log, addresses }: ServerProcess,
+  { identity, secretPath }: MemberFiles,
+  { node, machine, capacity, routing }: Engine,
+  { guard, users, rights, needsSecret }: Access,
+  members: Members,
+): ServiceContext {
+  const { config, id, stateDirectory, version } = options;
+  const onServerRefused = connectionLog(log, "server refused");
+  return {
+    node,
+    capacity,
+    desk: routing.desk,
+    members,
+    rights,
+    snapshots: new OpenSnapshots(systemClock),
+    identity,
+    addresses,
+    limits: config.limits,
+    clock: systemClock,
+    version,
+    health: () => serverHealth(node, machine, capacity),
+    usage: usageMeter(serverFiles(stateDirectory, id).directory, systemClock),
+    valueLength: (key) => machine.store.get(key)?.valueLength ?? 0,
+    rightsOf: (call) => callerRights(call, guard, users.auth),
+    onTooOld: (call, why) => onServerRefused(clientAddressOf(call), why),
+    checkPeer: (call) => ({
+      secretPath: acceptsOnlyCertificates() ? "" : secretPath,
+      // A proof of the secret is for one port, so it does not pass a tunnel.
+      refusesCaller: needsSecret && (options.via.length > 0 || !isFromServer(call)),
+      users: isFromServer(call) ? encodeUsers(users.auth) : "",
+      authEnabled: users.auth.isEnabled,
+      formerClusters: identity.formerClusters ?? [],
+    }),
+  };
+}
+
+/** Warns once, as soon as authentication is enabled: an operator then expects the cluster to be closed. */
+function warnOfUnprovenPeers(log: Logger, rights: Rights, users: KnownUsers): void {
+  const warn = (): void => {
+    if (!users.auth.isEnabled) return;
+    log.warn(
+      "insecure: any program that reaches the port of this server can pose as a server: use certificates between the servers",
+    );
+    forget();
+  };
+  const forget = rights.onChange(warn);
+  warn();
+}
