@@ -18,6 +18,7 @@ import { fieldOf } from "../../src/etcd-files/items.ts";
 import { etcdSnapshot } from "../../src/etcd-files/snapshot-export.ts";
 import { inspectSnapshot } from "../../src/backup/inspection.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
+import { stateDigest } from "../../src/sim/checks/state-digest.ts";
 import { put } from "../engine/kv/command-arbitrary.ts";
 import { applyAll, machineAfter } from "../engine/kv/machines.ts";
 import { tidy } from "../engine/kv/stores.ts";
@@ -146,7 +147,7 @@ test("O1: any state comes back whole from etcd's format, whatever is written, co
       ]);
       for (const step of before) take(machine, step);
       machine.store.leases.setRemaining(7n, 30);
-      const [digest, expected] = [machine.digest(), visible(machine.store)];
+      const [digest, expected] = [stateDigest(machine), visible(machine.store)];
       const rest = [...later];
       const file = exported(machine, () => {
         for (const step of rest.splice(0, 10)) take(machine, step);
@@ -156,7 +157,7 @@ test("O1: any state comes back whole from etcd's format, whatever is written, co
       expect(visible(backup.state.store)).toEqual(expected);
       const copy = new KvStateMachine();
       copy.restore(backup.state);
-      expect(copy.digest()).toBe(digest);
+      expect(stateDigest(copy)).toBe(digest);
       expect(backup).toMatchObject({ clusterId: HEADER.clusterId, configuration: HEADER.configuration });
     }),
     { numRuns: 60 },

@@ -1,7 +1,6 @@
 /** What is known of a cluster beyond Raft's configuration: the names and URLs of members, alarms, and its version. */
 import type { ByteString } from "../../base/byte-string.ts";
 import { FIRST_VERSION } from "./cluster-version.ts";
-import { digestOf } from "./state/running-digest.ts";
 
 export interface MemberAttributes {
   /** "": the member was added, and has not started yet. */
@@ -81,11 +80,6 @@ export class ClusterInfo {
       ...Array.from(this.members, ([id, attributes]) => ({ kind: "member", id, attributes }) as const),
       ...this.alarms.map((alarm) => ({ kind: "alarm", alarm, isActive: true }) as const),
     ];
-  }
-
-  /** For tests: see RunningDigest. */
-  digest(): bigint {
-    return digestOf(this.changes().map((change) => [change.kind, change]));
   }
 }
 

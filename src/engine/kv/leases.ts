@@ -1,6 +1,5 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { NO_LEASE, type LeaseId } from "./key-version.ts";
-import { RunningDigest } from "./state/running-digest.ts";
 
 /**
  * A lease deletes its keys when it is revoked. The state machine knows no time: the leader revokes a lease that its client
@@ -34,7 +33,6 @@ export class Leases {
   /** Set while this server leads. It changes nothing here. */
   listener: LeaseListener | null = null;
   readonly #leases = new Map<LeaseId, StoredLease>();
-  readonly #digest = new RunningDigest();
 
   get size(): number {
     return this.#leases.size;
@@ -56,7 +54,6 @@ export class Leases {
   /** Returns false if the lease exists. */
   grant(id: LeaseId, ttlSeconds: number, grantIndex: number = 0): boolean {
     if (this.#leases.has(id)) return false;
-    this.#digest.toggle(`${id}`, () => ttlSeconds);
     const lease = { id, ttlSeconds, remainingSeconds: null, grantIndex, keys: new Set<ByteString>() };
     this.#leases.set(id, lease);
     this.listener?.granted(lease);
@@ -67,9 +64,7 @@ export class Leases {
   setRemaining(id: LeaseId, seconds: number | null): void {
     const lease = this.#leases.get(id);
     if (lease === undefined) return;
-    this.#digest.toggle(`${id}`, () => digestedOf(lease));
     lease.remainingSeconds = seconds !== null && seconds > 0 && seconds <= lease.ttlSeconds ? seconds : null;
-    this.#digest.toggle(`${id}`, () => digestedOf(lease));
   }
 
   /** Only for loading a snapshot. Returns false if the lease does not exist. */
@@ -85,7 +80,6 @@ export class Leases {
   remove(id: LeaseId): void {
     const lease = this.#leases.get(id);
     if (lease === undefined) return;
-    this.#digest.toggle(`${id}`, () => digestedOf(lease));
     this.#leases.delete(id);
     this.listener?.removed(lease);
   }
@@ -96,17 +90,4 @@ export class Leases {
     if (from !== NO_LEASE) this.#leases.get(from)?.keys.delete(key);
     if (to !== NO_LEASE) this.#leases.get(to)?.keys.add(key);
   }
-
-  /** Of the ids and times, for tests: see RunningDigest. */
-  digest(): bigint {
-    return this.#digest.read(this.#digested());
-  }
-
-  *#digested(): Generator<readonly [name: string, value: unknown], void, undefined> {
-    for (const lease of this.all()) yield [`${lease.id}`, digestedOf(lease)];
-  }
-}
-
-function digestedOf({ ttlSeconds, remainingSeconds }: Lease): unknown {
-  return remainingSeconds === null ? ttlSeconds : [ttlSeconds, remainingSeconds];
 }

@@ -80,6 +80,10 @@ export class KvStateMachine {
     return this.#auth;
   }
 
+  get retries(): RetryWindow {
+    return this.#retries;
+  }
+
   get clusterInfo(): ClusterInfo {
     return this.#clusterInfo;
   }
@@ -184,20 +188,6 @@ export class KvStateMachine {
     this.#auth = auth;
     this.#clusterInfo = clusterInfo;
     this.#appliedIndex = appliedIndex;
-  }
-
-  /** Returns a digest of the whole state, for tests and the simulator: see RunningDigest. */
-  digest(): string {
-    const { revision, compactedRevision } = this.#store;
-    const parts = [
-      this.#store.digest(),
-      this.#store.leases.digest(),
-      ...this.#retries.digests(),
-      this.#auth.digest(),
-      this.#clusterInfo.digest(),
-    ];
-    const numbers = [this.#appliedIndex, revision, compactedRevision];
-    return [...numbers, ...parts.map((part) => part.toString(16).padStart(16, "0"))].join("-");
   }
 
   #finish({ routed }: Command, result: CommandResult): CommandResult {

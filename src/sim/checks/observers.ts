@@ -22,6 +22,7 @@ import type { Checks } from "./checks.ts";
 import { readCheckpoint } from "./durable-checkpoint.ts";
 import type { ObservedNode } from "./raft/raft-invariants.ts";
 import { check } from "./violation.ts";
+import { stateDigest } from "./state-digest.ts";
 
 export class ObservedMachine extends KvStateMachine {
   readonly #id: ServerId;
@@ -109,7 +110,7 @@ export class ObservedMachine extends KvStateMachine {
     this.store.index.leafKeys = this.#leafKeys;
     this.#begun = null;
     this.setbacks += 1;
-    this.#checks.stateMachine.checkState(this.#id, this.appliedIndex, this.digest());
+    this.#checks.stateMachine.checkState(this.#id, this.appliedIndex, stateDigest(this));
   }
 }
 
@@ -249,9 +250,7 @@ function digestOf({ index }: SnapshotPosition, sections: readonly string[]): str
   check("State Machine Safety", state !== null, () => {
     return `snapshot ${index} is invalid: ${refusal ?? "incomplete"}`;
   });
-  const machine = new KvStateMachine();
-  if (state !== null) machine.restore(state);
-  return machine.digest();
+  return stateDigest(state ?? new KvStateMachine());
 }
 
 export interface ObservedServer {

@@ -1,7 +1,7 @@
 /**
  * State Machine Safety (Raft §5.4.3): all servers commit the same entry at each index, get the same result when they apply
- * it, and have the same state afterwards. A state machine of our own applies every entry once and keeps the digest of each
- * state, so that every snapshot can be compared. What it makes of each entry is compared with the model.
+ * it, and have the same state afterwards. A state machine of our own applies every entry once, and what it makes of each is
+ * compared with the model. A snapshot is compared with a replay of the entries up to its index.
  */
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { KvState } from "../../engine/kv/state/kv-state.ts";
@@ -13,6 +13,7 @@ import type { CommittedLog } from "./raft/committed-log.ts";
 import { describeCommand, isSameCommand, isSameEntry } from "./raft/log-matching.ts";
 import { hasChanges, hasHistory } from "./store-changes.ts";
 import { check } from "./violation.ts";
+import { stateDigest } from "./state-digest.ts";
 
 interface Applied {
   readonly command: Command;
@@ -22,15 +23,19 @@ interface Applied {
 export class StateMachineSafety {
   readonly #committed: CommittedLog;
   readonly #machine: KvStateMachine;
-  /** The digest of the state after each entry; the first is that of the empty state. */
-  readonly #digests: string[];
+  /** What `#machine` has applied, from entry 1 on; null: an entry without a command. */
+  readonly #commands: (Command | null)[] = [];
+  /** The revision and the compacted revision after each entry; the first are those of the empty state. */
+  readonly #revisions: string[] = [];
+  /** Each has stopped at an entry whose state was compared. The one that is furthest comes first. */
+  readonly #replays: KvStateMachine[] = [];
   readonly #applied = new Map<LogIndex, Applied>();
   readonly model = new StoreModel();
 
   constructor(committed: CommittedLog, retryWindow: number) {
     this.#committed = committed;
     this.#machine = new KvStateMachine(retryWindow);
-    this.#digests = [this.#machine.digest()];
+    this.#revisions.push(revisionsOf(this.#machine));
   }
 
   /** Server `id` committed an entry that is in its log. Another server had committed `known` there. */
@@ -51,7 +56,7 @@ export class StateMachineSafety {
 
   /** Server `id` has this state after entry `index`, as its own snapshot or one that it installed says. */
   checkState(id: ServerId, index: LogIndex, digest: string): void {
-    check("State Machine Safety", digest === this.#digests[index], () => {
+    check("State Machine Safety", digest === this.#digestAfter(index), () => {
       return `server ${id}: snapshot ${index} is not the state after entry ${index}`;
     });
   }
@@ -59,23 +64,18 @@ export class StateMachineSafety {
   /** Server `id` has this state in a durable checkpoint. The digest of the parts beside the keys is costly, and optional. */
   checkCheckpoint(id: ServerId, state: KvState, withDigest: boolean): void {
     const { appliedIndex: index, store } = state;
-    const isAtIndex = this.#digests[index]?.startsWith(
-      `${index}-${store.revision}-${store.compactedRevision}-`,
-    );
-    check("State Machine Safety", isAtIndex === true && hasHistory(store, this.model.history), () => {
+    const isAtIndex = this.#revisions[index] === revisionsOf(state);
+    check("State Machine Safety", isAtIndex && hasHistory(store, this.model.history), () => {
       return `server ${id}: checkpoint ${index} has other keys or another history than the log up to there`;
     });
-    if (!withDigest) return;
-    const machine = new KvStateMachine();
-    machine.restore(state);
-    this.checkState(id, index, machine.digest());
+    if (withDigest) this.checkState(id, index, stateDigest(state));
   }
 
   /** A server passed an entry that has no command. */
   skipped(index: LogIndex): void {
     if (index !== this.#machine.appliedIndex + 1) return;
     this.#machine.skip(index);
-    this.#digests.push(this.#machine.digest());
+    this.#record(null);
   }
 
   /** A server begins to apply a command. Returns whether it is the first one, and the command takes effect. */
@@ -84,7 +84,7 @@ export class StateMachineSafety {
     const { model } = this;
     const next = model.revision + 1;
     const { kind } = this.#machine.apply(index, command);
-    this.#digests.push(this.#machine.digest());
+    this.#record(command);
     // AppliedOnce judges which commands are new.
     const isNew = kind === "applied" || kind === "refused";
     const isRefused = isNew && typeof model.apply(index, command) === "string";
@@ -120,4 +120,26 @@ export class StateMachineSafety {
     });
     return false;
   }
+
+  #record(command: Command | null): void {
+    this.#commands.push(command);
+    this.#revisions.push(revisionsOf(this.#machine));
+  }
+
+  /** Returns null if no server has applied the entry. A digest after every entry would cost more than the replays do. */
+  #digestAfter(index: LogIndex): string | null {
+    if (index > this.#commands.length) return null;
+    let replay = this.#replays.find(({ appliedIndex }) => appliedIndex <= index);
+    if (replay === undefined)
+      this.#replays.push((replay = new KvStateMachine(this.#machine.retries.capacity)));
+    for (const command of this.#commands.slice(replay.appliedIndex, index)) {
+      if (command === null) replay.skip(replay.appliedIndex + 1);
+      else replay.apply(replay.appliedIndex + 1, command);
+    }
+    return stateDigest(replay);
+  }
+}
+
+function revisionsOf({ store }: KvState): string {
+  return `${store.revision}-${store.compactedRevision}`;
 }

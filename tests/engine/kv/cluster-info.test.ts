@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { CORRUPT, NO_SPACE, parseInfoChange, type InfoChange } from "../../../src/engine/kv/cluster-info.ts";
 import { decodeCommand, encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import { type Command, type CommandContent } from "../../../src/engine/kv/commands/command.ts";
+import { stateDigest } from "../../../src/sim/checks/state-digest.ts";
 import { put } from "./command-arbitrary.ts";
 import { machineAfter, machineFrom, sectionsOf } from "./machines.ts";
 
@@ -22,7 +23,7 @@ test("S5: attributes of members and alarms survive a snapshot, and take no revis
   const restored = machineFrom(sectionsOf(machine), machine.appliedIndex);
   expect(restored.clusterInfo.members.get(3)).toEqual({ name: "\xc3\xa9", peerUrls: ["http://a:1"] });
   expect(restored.clusterInfo.isOutOfSpace).toBeTrue();
-  expect(restored.digest()).toBe(machine.digest());
+  expect(stateDigest(restored)).toBe(stateDigest(machine));
   expect(restored.revision).toBe(1);
 });
 

@@ -2,8 +2,8 @@ import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { RetryWindow } from "../../../src/engine/kv/retries/retry-window.ts";
-import { digestOf } from "../../../src/engine/kv/state/running-digest.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
+import { stateDigest } from "../../../src/sim/checks/state-digest.ts";
 import { anyBytes, collidingLog, collidingCommand, put } from "./command-arbitrary.ts";
 import { KvDouble } from "./kv-double.ts";
 import { applyAll, entriesOf, inOrder, loaded, machineAfter, sectionsOf } from "./machines.ts";
@@ -11,7 +11,7 @@ import { applyAll, entriesOf, inOrder, loaded, machineAfter, sectionsOf } from "
 const capacity = fc.integer({ min: 1, max: 8 });
 
 function digestAfter(...log: readonly (Command | null)[]): string {
-  return machineAfter(log, 2).digest();
+  return stateDigest(machineAfter(log, 2));
 }
 
 describe("data", () => {
@@ -111,17 +111,6 @@ describe("the same log", () => {
       }),
     );
   });
-
-  test("C3: gives the same digest whenever it is first read", () => {
-    fc.assert(
-      fc.property(collidingLog, fc.nat({ max: 60 }), (log, firstRead) => {
-        const early = machineAfter(log.slice(0, firstRead), 4);
-        early.digest();
-        applyAll(early, log.slice(firstRead));
-        expect(early.digest()).toBe(machineAfter(log, 4).digest());
-      }),
-    );
-  });
 });
 
 describe("the digest", () => {
@@ -148,16 +137,6 @@ describe("the digest", () => {
     const two = put("k", "A", { request: [1, 2] });
     expect(digestAfter(one, two)).not.toBe(digestAfter(two, one));
   });
-
-  test("C3: does not depend on the order in which values are hashed", () => {
-    const elements = [
-      ["a", "1"],
-      ["b", "2"],
-      ["__proto__", "3"],
-    ] as const;
-    expect(digestOf(elements)).toBe(digestOf(elements.toReversed()));
-    expect(digestOf([])).toBe(0n);
-  });
 });
 
 test("C3: the digest follows leases, and a lease without an id gets the first free one from its index on", () => {
@@ -165,11 +144,10 @@ test("C3: the digest follows leases, and a lease without an id gets the first fr
   const grant = (lease: bigint): Command => ({ kind: "grantLease", lease, ttlSeconds: 9, ...ids });
   const log: Command[] = [grant(3n), grant(4n), grant(0n), { kind: "revokeLease", lease: 3n, ...ids }];
   const machine = new KvStateMachine(2);
-  machine.digest();
   applyAll(machine, log);
   expect(Array.from(machine.store.leases.all(), ({ id }) => id)).toEqual([4n, 5n]);
-  expect(machine.digest()).toBe(digestAfter(...log));
-  expect(machine.digest()).not.toBe(digestAfter(null, null, null, null));
+  expect(stateDigest(machine)).toBe(digestAfter(...log));
+  expect(stateDigest(machine)).not.toBe(digestAfter(null, null, null, null));
 });
 
 test("the counts for metrics go on when a snapshot replaces the state", () => {

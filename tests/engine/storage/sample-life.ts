@@ -13,6 +13,7 @@ import { ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot
 import type { MemoryFileSystem } from "../../../src/sim/world/memory-file-system.ts";
 import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import type { Recovered, Storage } from "../../../src/engine/storage/storage.ts";
+import { stateDigest } from "../../../src/sim/checks/state-digest.ts";
 import {
   append,
   compact,
@@ -186,11 +187,11 @@ function written(before: Durable, write: LogWrite): Durable {
     case "truncate":
       return { ...before, entries: entries.slice(0, write.from - 1 - base.index) };
     case "compact": {
-      const digest = machineAt(base, entries, write.snapshot.index).digest();
+      const digest = stateDigest(machineAt(base, entries, write.snapshot.index));
       return { ...before, snapshot: write.snapshot, digest };
     }
     case "install": {
-      const digest = machineAt(write.snapshot, [], write.snapshot.index).digest();
+      const digest = stateDigest(machineAt(write.snapshot, [], write.snapshot.index));
       return { ...before, snapshot: write.snapshot, digest, base: write.snapshot, entries: [] };
     }
   }
@@ -242,5 +243,5 @@ export function wholeDigest({ snapshot, log }: Recovered): string {
     if (payload.kind === "command") machine.apply(index, decodeCommand(payload.command));
     else machine.skip(index);
   }
-  return machine.digest();
+  return stateDigest(machine);
 }

@@ -19,6 +19,7 @@ import type {
 } from "../../../src/engine/storage/storage.ts";
 import { IDENTITY, MEMBERS, puts } from "./sample-log.ts";
 import { snapshotInfoOf } from "../../../src/engine/storage/snapshot/snapshot-stream.ts";
+import { stateDigest } from "../../../src/sim/checks/state-digest.ts";
 
 export const HEADER: SnapshotHeader = {
   clusterId: "cluster-a",
@@ -121,7 +122,7 @@ export async function leaderSnapshot(
 
 /** Returns the digest of the state in a snapshot; null if there is no snapshot. */
 export function digestOf(snapshot: SnapshotContent | null): string | null {
-  return snapshot === null ? null : restored(snapshot.state).digest();
+  return snapshot === null ? null : stateDigest(restored(snapshot.state));
 }
 
 /** Returns a machine with a copy of the state. */

@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import type { AuthState } from "../../../src/engine/kv/auth/auth-state.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { latestUsers, savedUsers, saveUsers } from "../../../src/engine/storage/users-file.ts";
+import { authDigest } from "../../../src/sim/checks/state-digest.ts";
 import { authCommand } from "../kv/auth/auth-arbitrary.ts";
 import { machineAfter } from "../kv/machines.ts";
 
@@ -20,7 +21,7 @@ test("the next cluster gets the latest users and roles, whichever server has sav
   await saveUsers(fs, "/state", server(0), usersAfter(1));
   await saveUsers(fs, "/state", server(1), usersAfter(3));
   await saveUsers(fs, "/state", server(12, "old"), usersAfter(2));
-  expect((await latestUsers(fs, "/state")).digest()).toBe(usersAfter(3).digest());
+  expect(authDigest(await latestUsers(fs, "/state"))).toBe(authDigest(usersAfter(3)));
 });
 
 test("a server does not use what it has saved in another cluster", async () => {
@@ -28,7 +29,7 @@ test("a server does not use what it has saved in another cluster", async () => {
   await fs.makeDirectory("/state");
   await saveUsers(fs, "/state", server(0, "old"), usersAfter(3));
   expect((await savedUsers(fs, "/state", server(0))).isInitial).toBe(true);
-  expect((await savedUsers(fs, "/state", server(0, "old"))).digest()).toBe(usersAfter(3).digest());
+  expect(authDigest(await savedUsers(fs, "/state", server(0, "old")))).toBe(authDigest(usersAfter(3)));
 });
 
 test("a new server begins with what the others in its directory have saved in the same cluster", async () => {
@@ -36,8 +37,8 @@ test("a new server begins with what the others in its directory have saved in th
   await fs.makeDirectory("/state");
   await saveUsers(fs, "/state", server(0), usersAfter(2));
   await saveUsers(fs, "/state", server(1, "old"), usersAfter(3));
-  expect((await savedUsers(fs, "/state", server(2))).digest()).toBe(usersAfter(2).digest());
-  expect((await savedUsers(fs, "/state", server(1))).digest()).toBe(usersAfter(2).digest());
+  expect(authDigest(await savedUsers(fs, "/state", server(2)))).toBe(authDigest(usersAfter(2)));
+  expect(authDigest(await savedUsers(fs, "/state", server(1)))).toBe(authDigest(usersAfter(2)));
 });
 
 test("a damaged file is named, and never used", async () => {

@@ -14,6 +14,7 @@ import { holdingPort, type NewServer } from "../../../src/server/start/new-serve
 import { freePorts } from "../../cluster/harness/free-ports.ts";
 import { archiveOf } from "../../etcd-files/recorded.ts";
 import { etcdClusterIdOf, hexIdOf, longIdsField } from "../../../src/engine/storage/member-ids.ts";
+import { authDigest } from "../../../src/sim/checks/state-digest.ts";
 
 const fs = new OsFileSystem();
 /** By directory: the ids of the cluster and of the member in etcd's log. */
@@ -72,7 +73,7 @@ test("members of etcd with equal data begin with one state, also if their hashes
   const all = await Promise.all([first, ...others]);
   expect(all.map(({ identity }) => identity.serverId)).toEqual([0, 1, 2]);
   const states = all.map(
-    ({ identity, snapshot }) => `${identity.clusterId} ${snapshot?.state.auth.digest()}`,
+    ({ identity, snapshot }) => `${identity.clusterId} ${snapshot && authDigest(snapshot.state.auth)}`,
   );
   expect(new Set(states).size).toBe(1);
   expect(all[1]?.snapshot?.state.auth.isEnabled).toBe(true);

@@ -9,6 +9,7 @@ import { Checks } from "../../../src/sim/checks/checks.ts";
 import type { ObservedNode } from "../../../src/sim/checks/raft/raft-invariants.ts";
 import { Timeline } from "../../../src/sim/world/timeline.ts";
 import type { Recovered } from "../../../src/engine/storage/storage.ts";
+import { stateDigest } from "../../../src/sim/checks/state-digest.ts";
 
 function newChecks(initial: Configuration): Checks {
   return new Checks({ timeline: new Timeline(), initial, retryWindow: 9, leaseSpeed: 1 });
@@ -116,8 +117,8 @@ test("State Machine Safety: a snapshot must have the committed position, state a
   const [empty, other] = [new KvStateMachine(9), new KvStateMachine(9)];
   empty.skip(1);
   other.apply(1, { kind: "put", key: "k", value: "v", request: null, routed: null });
-  expect(() => checks.stateMachine.checkState(1, 1, empty.digest())).not.toThrow();
-  expect(() => checks.stateMachine.checkState(1, 1, other.digest())).toThrow("is not the state after");
+  expect(() => checks.stateMachine.checkState(1, 1, stateDigest(empty))).not.toThrow();
+  expect(() => checks.stateMachine.checkState(1, 1, stateDigest(other))).toThrow("is not the state after");
   expect(() => checks.snapshotContains(1, { index: 1, term: 7 }, ALONE)).not.toThrow();
   expect(() => checks.snapshotContains(1, { index: 1, term: 6 }, ALONE)).toThrow("of term 6");
   expect(() => checks.snapshotContains(1, { index: 2, term: 7 }, ALONE)).toThrow("committed there: nothing");

@@ -2,7 +2,6 @@ import { unreachable } from "../../../base/assert.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
 import { ROOT } from "../log-rules.ts";
-import { digestOf } from "../state/running-digest.ts";
 import type { AuthChange } from "./auth-change.ts";
 import { byRange, PermittedKeys, type Permission } from "./permission.ts";
 
@@ -60,7 +59,6 @@ export class AuthState implements Content {
   readonly roles: ReadonlyMap<ByteString, readonly Permission[]>;
   /** By user, filled when they are needed. */
   readonly #rights = new Map<ByteString, Rights>();
-  #digest: bigint | null = null;
 
   constructor({ revision, tokenKey, users, roles }: Content = NOTHING) {
     this.revision = revision;
@@ -196,23 +194,6 @@ export class AuthState implements Content {
       if (this.users.has(user)) this.#rights.set(user, rights);
     }
     return rights;
-  }
-
-  /** For tests: see RunningDigest. */
-  digest(): bigint {
-    this.#digest ??= digestOf([
-      ["state", [this.revision, this.tokenKey]],
-      ...Array.from(this.users, ([name, { passwordHash, passwordRevision, roles }]) => {
-        return [`user ${name}`, [passwordHash, passwordRevision, roles]] as const;
-      }),
-      ...Array.from(this.roles, ([name, permissions]) => {
-        return [
-          `role ${name}`,
-          permissions.map(({ range, access }) => [range.start, range.end, access]),
-        ] as const;
-      }),
-    ]);
-    return this.#digest;
   }
 }
 

@@ -1,6 +1,5 @@
 import { assert } from "../../../base/assert.ts";
 import { FifoList, type Link } from "./fifo-list.ts";
-import { RunningDigest } from "../state/running-digest.ts";
 
 type Named<K, V> = readonly [name: K, value: V];
 
@@ -9,7 +8,6 @@ export class FifoMap<V, K extends string | number = string> {
   readonly capacity: number;
   readonly #links = new Map<K, Link<Named<K, V>>>();
   readonly #list = new FifoList<Named<K, V>>();
-  readonly #digest = new RunningDigest();
 
   /** `capacity`: the maximum number of names, at least 1. */
   constructor(capacity: number) {
@@ -32,14 +30,15 @@ export class FifoMap<V, K extends string | number = string> {
   /** Returns the value that was dropped; null if none was. */
   set(name: K, value: V): V | null {
     const newest = this.#newestIfNamed(name);
-    if (newest !== null) return this.#replace(newest, [name, value]);
+    if (newest !== null) {
+      newest.value = [name, value];
+      return null;
+    }
     const former = this.#links.get(name);
-    if (former !== undefined) this.#remove(former);
+    if (former !== undefined) this.#list.remove(former);
     const dropped = this.#list.size === this.capacity ? this.#list.oldest : null;
     if (dropped !== null) this.delete(dropped[0]);
-    const link = this.#list.add([name, value]);
-    this.#links.set(name, link);
-    if (this.#digest.isRead) this.#toggle(link.value);
+    this.#links.set(name, this.#list.add([name, value]));
     return dropped === null ? null : dropped[1];
   }
 
@@ -54,7 +53,7 @@ export class FifoMap<V, K extends string | number = string> {
     const link = this.#links.get(name);
     if (link === undefined) return;
     this.#links.delete(name);
-    this.#remove(link);
+    this.#list.remove(link);
   }
 
   /** Returns the present entries, oldest first. */
@@ -62,30 +61,9 @@ export class FifoMap<V, K extends string | number = string> {
     return this.#list.values();
   }
 
-  /** The digest of the names and values, but not of their order. */
-  digest(): bigint {
-    const all = this.#digest.isRead ? [] : this.entries();
-    return this.#digest.read(all.map(([name, value]) => [`${name}`, value]));
-  }
-
   /** A name is often used several times in a row. */
   #newestIfNamed(name: K): Link<Named<K, V>> | null {
     const link = this.#list.newestLink;
     return link?.value[0] === name ? link : null;
-  }
-
-  #replace(link: Link<Named<K, V>>, named: Named<K, V>): null {
-    if (this.#digest.isRead) for (const each of [link.value, named]) this.#toggle(each);
-    link.value = named;
-    return null;
-  }
-
-  #remove(link: Link<Named<K, V>>): void {
-    this.#list.remove(link);
-    if (this.#digest.isRead) this.#toggle(link.value);
-  }
-
-  #toggle([name, value]: Named<K, V>): void {
-    this.#digest.toggle(`${name}`, () => value);
   }
 }

@@ -1,13 +1,11 @@
 import { CallMap } from "./call-map.ts";
 import { FifoList, type Link } from "./fifo-list.ts";
-import { RunningDigest } from "../state/running-digest.ts";
 import type { RememberedCall } from "./sessions.ts";
 
 /** The calls that Sessions remembers, in the order of the log. Every routed write passes through here, so it builds no names. */
 export class RememberedCalls {
   readonly #links = new CallMap<Link<RememberedCall>>();
   readonly #list = new FifoList<RememberedCall>();
-  readonly #digest = new RunningDigest();
 
   get size(): number {
     return this.#list.size;
@@ -24,7 +22,6 @@ export class RememberedCalls {
   /** Adds a call that is not remembered. */
   add(call: RememberedCall): void {
     this.#links.set(call.routerId, call.routerCall, this.#list.add(call));
-    if (this.#digest.isRead) this.#toggle(call);
   }
 
   delete(routerId: number, routerCall: number): void {
@@ -32,22 +29,12 @@ export class RememberedCalls {
     if (link === undefined) return;
     this.#links.delete(routerId, routerCall);
     this.#list.remove(link);
-    if (this.#digest.isRead) this.#toggle(link.value);
   }
 
   /** Returns the present calls, oldest first, which can be read later. */
   freeze(): Iterable<readonly [name: string, call: RememberedCall]> {
     const calls = this.#list.values();
     return { [Symbol.iterator]: () => calls.values().map((call) => [nameOf(call), call] as const) };
-  }
-
-  /** For tests: see RunningDigest. */
-  digest(): bigint {
-    return this.#digest.read(this.#digest.isRead ? [] : this.freeze());
-  }
-
-  #toggle(call: RememberedCall): void {
-    this.#digest.toggle(nameOf(call), () => call);
   }
 }
 

@@ -92,11 +92,6 @@ export class RetryWindow {
   restoreRequest(name: string, last: RememberedRequest): boolean {
     return this.#requests.add(name, last);
   }
-
-  /** For tests: see RunningDigest. */
-  digests(): readonly bigint[] {
-    return [this.#requests.digest(), ...this.sessions.digests()];
-  }
 }
 
 /** The content of a RetryWindow at one moment, oldest first. */

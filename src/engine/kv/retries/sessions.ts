@@ -127,11 +127,6 @@ export class Sessions {
   restoreSession(routerId: number, session: Session): boolean {
     return this.#sessions.add(routerId, session);
   }
-
-  /** For tests: see RunningDigest. */
-  digests(): readonly [calls: bigint, sessions: bigint] {
-    return [this.#calls.digest(), this.#sessions.digest()];
-  }
 }
 
 /** The content of Sessions at one moment: the calls oldest first, and the session that was used longest ago first. */

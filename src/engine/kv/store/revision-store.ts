@@ -18,7 +18,6 @@ import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import { onlyKeyOf, type KeyRange } from "../key-range.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type LiveVersion, type Revision } from "../key-version.ts";
 import { Leases } from "../leases.ts";
-import { RunningDigest } from "../state/running-digest.ts";
 import type { Pace, Steps } from "../steps.ts";
 import { History } from "./history.ts";
 import { KeyIndex, type Place } from "./key-index.ts";
@@ -53,7 +52,6 @@ export class RevisionStore implements Tables {
   readonly index = new KeyIndex(this.keys, this.versions);
   readonly history = new History(this);
   counts = new StoreCounts();
-  readonly #digest = new RunningDigest();
   #revision: Revision = 1;
   #compactedRevision: Revision = 0;
   #size = 0;
@@ -259,11 +257,6 @@ export class RevisionStore implements Tables {
     this.#size = this.#reachedSize;
   }
 
-  /** Returns a digest of the present keys, for tests: see RunningDigest. */
-  digest(): bigint {
-    return this.#digest.read(this.#digested());
-  }
-
   #newVersion(former: VersionId, key: ByteString, numbers: VersionNumbers): VersionId {
     const { versions } = this;
     const id = versions.allocate();
@@ -291,12 +284,6 @@ export class RevisionStore implements Tables {
     const from = wasLive ? versions.lease(former) : NO_LEASE;
     const to = versions.lease(id);
     if (from !== to) this.leases.move(key ?? this.keys.text(versions.get(id, KEY)), from, to);
-    if (!this.#digest.isRead) return;
-    for (const each of [former, id]) {
-      if (!versions.isLive(each)) continue;
-      const version = this.live(each);
-      this.#digest.toggle(version.key, () => digestedPart(version));
-    }
   }
 
   #hasUnfreed(end: Revision): boolean {
@@ -351,21 +338,4 @@ export class RevisionStore implements Tables {
     this.segments.kill(id);
     this.versions.free(id);
   }
-
-  *#digested(): Generator<readonly [name: string, value: unknown], void, undefined> {
-    for (const version of this.versionsAt(ALL_KEYS, this.reachedRevision)) {
-      if (version !== null) yield [version.key, digestedPart(version)];
-    }
-  }
-}
-
-function digestedPart({
-  valueLength,
-  valueChecksum,
-  createRevision,
-  modRevision,
-  version,
-  lease,
-}: KeyVersion): unknown {
-  return [valueLength, valueChecksum, createRevision, modRevision, version, `${lease}`];
 }

@@ -22,6 +22,7 @@ import {
   writeSnapshot,
 } from "../../../engine/storage/sample-snapshot.ts";
 import { NEW_LONG_IDS } from "../../../../src/engine/storage/member-ids.ts";
+import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 
 setDefaultTimeout(300_000);
 
@@ -58,8 +59,8 @@ test("S5: each restored server starts with the data and the known requests, in a
     const machine = new KvStateMachine();
     if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
     // All but the last part, which has the cluster version.
-    expect(machine.digest().split("-").slice(0, -1)).toEqual(
-      sampleMachine().digest().split("-").slice(0, -1),
+    expect(stateDigest(machine).split("-").slice(0, -1)).toEqual(
+      stateDigest(sampleMachine()).split("-").slice(0, -1),
     );
   }
   expect((await runCommand(["inspect", stateDir])).exitCode).toBe(0);

@@ -10,6 +10,7 @@ import { WatchHub } from "../../../../src/engine/watch/watch-hub.ts";
 import { Tokens } from "../../../../src/auth/tokens.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { latestUsers } from "../../../../src/engine/storage/users-file.ts";
+import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { runCommand } from "../../command-answer.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
 import { authCommand } from "../../../engine/kv/auth/auth-arbitrary.ts";
@@ -58,7 +59,7 @@ test("B2: old watchers are told of a bump, also after a checkpoint and another r
     for (const from of [1, 3, 130, bumped - 1]) expect(watched(each, from)).toEqual([`compacted ${bumped}`]);
     expect(watched(each, bumped)).toEqual([`a@${bumped + 1}`, `c@${bumped + 2}`]);
     expect(each.store.at("a", bumped)).toMatchObject({ modRevision: 2, version: 1 });
-    expect(each.digest()).toBe(machine.digest());
+    expect(stateDigest(each)).toBe(stateDigest(machine));
   }
   expect((await restored(member, 1)).machine.store.compactedRevision).toBe(bumped + 3);
 });

@@ -6,6 +6,7 @@ import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
 import { PermittedKeys } from "../../../../src/engine/kv/auth/permission.ts";
 import { decodeCommand, encodeCommand } from "../../../../src/engine/kv/commands/command-codec.ts";
 import { isInRange, keysWithPrefix, singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
+import { authDigest, stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { applyAll, machineAfter, machineFrom, sectionsOf } from "../machines.ts";
 import { authChange, authCommand } from "./auth-arbitrary.ts";
 
@@ -161,12 +162,12 @@ test("S5: users and roles are restored from a snapshot exactly, and go on in the
       const machine = machineAfter(before.map(authCommand));
       const frozen = machine.freeze();
       const copy = machineFrom(frozen.sections(), before.length);
-      expect(copy.digest()).toBe(machine.digest());
+      expect(stateDigest(copy)).toBe(stateDigest(machine));
       for (const each of [machine, copy]) applyAll(each, later.map(authCommand));
-      expect(copy.digest()).toBe(machine.digest());
+      expect(stateDigest(copy)).toBe(stateDigest(machine));
       expect(sectionsOf(copy)).toEqual([...sectionsOf(machine)]);
-      expect(machineFrom(frozen.sections(), before.length).digest()).toBe(
-        machineAfter(before.map(authCommand)).digest(),
+      expect(stateDigest(machineFrom(frozen.sections(), before.length))).toBe(
+        stateDigest(machineAfter(before.map(authCommand))),
       );
     }),
     { numRuns: 300 },
@@ -240,7 +241,7 @@ test("S5: permissions are in the order of their ranges, also after one is revoke
   const machine = machineAfter(changes.map(authCommand));
   const { auth } = machineFrom(sectionsOf(machine), changes.length);
   expect([auth.tokenKey, auth.roles.get("r")?.map((each) => each.range)]).toEqual(["k", ranges]);
-  expect(auth.digest()).not.toBe(new AuthState().digest());
+  expect(authDigest(auth)).not.toBe(authDigest(new AuthState()));
   expect(machine.apply(changes.length + 1, authCommand(addRole))).toEqual({
     kind: "refused",
     why: "roleExists",

@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { writesOf } from "../../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
+import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { put, putMany } from "../command-arbitrary.ts";
 import { entriesOf, machineAfter, machineFrom, sectionsOf } from "../machines.ts";
 
@@ -108,7 +109,7 @@ test("C1, S5: a repeated batch is recognised after a restore from a snapshot", (
   );
   const machine = machineAfter([batch]);
   const restored = machineFrom(sectionsOf(machine), 1);
-  expect(restored.digest()).toBe(machine.digest());
+  expect(stateDigest(restored)).toBe(stateDigest(machine));
   expect(restored.apply(2, batch).kind).toBe("repeated");
   expect(
     restored.apply(

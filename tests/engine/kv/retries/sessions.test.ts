@@ -110,10 +110,11 @@ describe("a session", () => {
   test("C3: is not changed by a call that does not take effect", () => {
     const sessions = new Sessions(2);
     for (let n = 2; n <= 4; n += 1) admit(sessions, n, routedCall(5, n, 1));
-    const before = sessions.digests();
+    const { calls, sessions: before } = sessions.freeze();
     const refused = [2, 1, 4].map((n) => admit(sessions, 9, routedCall(5, n, 1)));
     expect(refused).toEqual(["expired", "expired", "repeated"]);
-    expect(sessions.digests()).toEqual(before);
+    const after = sessions.freeze();
+    expect([[...after.calls], after.sessions]).toEqual([[...calls], before]);
   });
 });
 

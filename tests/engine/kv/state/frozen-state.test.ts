@@ -7,6 +7,7 @@ import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { anyBytes, collidingLog, put } from "../command-arbitrary.ts";
 import { applyAll, entriesOf, loaded, machineAfter, machineFrom, sectionsOf, inOrder } from "../machines.ts";
 import { SECTION_LENGTH } from "../../../../src/engine/kv/state/sections.ts";
+import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { tidy } from "../stores.ts";
 
 const capacities = fc.integer({ min: 1, max: 8 });
@@ -43,7 +44,7 @@ describe("a frozen state", () => {
     expect(frozen.appliedIndex).toBe(5000);
     expect(frozen.size).toBe(5000);
     const copy = machineFrom(sections, 5000);
-    expect(copy.digest()).toBe(expected.digest());
+    expect(stateDigest(copy)).toBe(stateDigest(expected));
     expect(entriesOf(copy)).toEqual(entriesOf(expected));
     expect(sections.filter((section) => section !== '{"keys":[]}')).toEqual([...sectionsOf(expected)]);
   });
@@ -57,7 +58,7 @@ describe("a frozen state", () => {
         const copy = machineFrom(frozen.sections(), log.length);
         frozen.release();
         const expected = machineAfter(log, capacity);
-        expect(copy.digest()).toBe(expected.digest());
+        expect(stateDigest(copy)).toBe(stateDigest(expected));
         expect(entriesOf(copy)).toEqual(entriesOf(expected));
       }),
       { numRuns: 300 },
@@ -146,7 +147,7 @@ describe("a restored machine", () => {
           if (command === null) for (const each of [machine, copy]) each.skip(index);
           else expect(copy.apply(index, command)).toEqual(machine.apply(index, command));
         }
-        expect(copy.digest()).toBe(machine.digest());
+        expect(stateDigest(copy)).toBe(stateDigest(machine));
         expect(sectionsOf(copy)).toEqual([...sectionsOf(machine)]);
       }),
       { numRuns: 300 },
@@ -155,13 +156,12 @@ describe("a restored machine", () => {
 
   test("P8: takes data, remembered writes, index and digest from the snapshot", () => {
     const machine = machineAfter([put("old", "A", { request: [1, 1] }), null]);
-    machine.digest();
     const source = machineAfter([put("a", "A"), put("b", "B", { request: [2, 2] }), null]);
     machine.restore(loaded(sectionsOf(source), 3));
     expect(machine.appliedIndex).toBe(3);
     expect(machine.get("old")).toBeUndefined();
     expect(entriesOf(machine)).toEqual(entriesOf(source));
-    expect(machine.digest()).toBe(source.digest());
+    expect(stateDigest(machine)).toBe(stateDigest(source));
     expect(machine.apply(4, put("b", "B", { request: [2, 2] })).kind).toBe("repeated");
     expect(machine.apply(5, put("old", "A", { request: [1, 1] })).kind).toBe("applied");
   });

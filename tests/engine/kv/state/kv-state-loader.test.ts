@@ -4,6 +4,7 @@ import * as fc from "fast-check";
 import { encodeChange } from "../../../../src/engine/kv/legacy/format4-change.ts";
 import { KvStateLoader } from "../../../../src/engine/kv/state/kv-state-loader.ts";
 import { RECORD_HEAD_BYTES } from "../../../../src/engine/kv/store/value-segment.ts";
+import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { collidingLog, put } from "../command-arbitrary.ts";
 import { entriesOf, loaded, machineAfter, machineFrom, sectionsOf } from "../machines.ts";
 import { changesFrom, versionOf } from "../stores.ts";
@@ -239,7 +240,7 @@ test("S5: after a section was removed, repeated or moved, the state is refused o
       fc.pre(kind !== "swap" || i !== j);
       if (sections.length === 0 || refusal(sections, log.length) !== null) return;
       expect(kind).toBe("remove");
-      expect(machineFrom(sections, log.length).digest()).not.toBe(machineAfter(log, 4).digest());
+      expect(stateDigest(machineFrom(sections, log.length))).not.toBe(stateDigest(machineAfter(log, 4)));
     }),
   );
 });

@@ -7,6 +7,7 @@ import { applyAll, machineAfter, machineFrom, sectionsOf } from "../machines.ts"
 import { EVERY_KEY, put } from "../command-arbitrary.ts";
 import { changesFrom, paceOf, rangeIn, tidy } from "../stores.ts";
 import { complete } from "../../../../src/engine/kv/steps.ts";
+import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 
 const CHANGES = 5000;
 
@@ -108,9 +109,9 @@ test("V3: a key that was deleted in the compacted revision and created again has
   tidy(machine.store);
   const copy = machineFrom(sectionsOf(machine), 4);
   expect(changesFrom(copy.store, 3).map(({ value }) => value)).toEqual([null, "new"]);
-  expect([copy.store.at("k", 3), copy.digest(), sectionsOf(copy)]).toEqual([
+  expect([copy.store.at("k", 3), stateDigest(copy), sectionsOf(copy)]).toEqual([
     null,
-    machine.digest(),
+    stateDigest(machine),
     sectionsOf(machine),
   ]);
 });

@@ -19,6 +19,7 @@ import { EVERY_KEY, put as putCommand, putMany } from "../command-arbitrary.ts";
 import { machineFrom, sectionsOf } from "../machines.ts";
 import { outcomeIn, rangeIn } from "../stores.ts";
 import { encodeResult } from "../../../../src/engine/kv/txn/result-codec.ts";
+import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 
 const MIB = "x".repeat(1024 * 1024);
 
@@ -283,11 +284,11 @@ describe("C1: a late duplicate gets the first result and changes nothing, althou
     machine.apply(2, { kind: "grantLease", lease: 7n, ttlSeconds: 10, ...ids });
     machine.apply(3, { kind: "revokeLease", lease: 8n, ...ids });
     for (let index = 4; index < 9; index += 1) machine.apply(index, putCommand("later", "yes"));
-    const before = machine.digest();
+    const before = stateDigest(machine);
     const again = machine.apply(9, command);
     const firstAnswer = first.kind === "refused" ? first.why : first.kind === "applied" && first.answer;
     expect(again).toEqual({ kind: "repeated", answer: firstAnswer as never });
-    expect(machine.digest().replace(/^9-/, "8-")).toBe(before);
+    expect(stateDigest(machine).replace(/^9-/, "8-")).toBe(before);
   });
 });
 

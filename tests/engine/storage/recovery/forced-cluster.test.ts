@@ -12,6 +12,7 @@ import { forceServerStorage, type Forcing } from "../../../../src/engine/storage
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { findSurvivor } from "../../../../src/engine/storage/recovery/stopped-server.ts";
 import { MemoryDisk, type FileOperation } from "../../../../src/sim/world/memory-file-system.ts";
+import { leasesDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
 import { changesFrom, pairOf, type Pair } from "../../kv/stores.ts";
 import { recordedDisk, replay } from "../releases/recorded.ts";
@@ -192,7 +193,7 @@ test.each(["d319305", "08cada9"])(
       const { recovered } = await openServerStorage(fs, stateDir, 0);
       for (const state of [saved, recovered.snapshot?.state as KvState]) {
         expect(readable(state)).toEqual(readable(machine));
-        expect(state.store.leases.digest()).toBe(machine.store.leases.digest());
+        expect(leasesDigest(state.store.leases)).toBe(leasesDigest(machine.store.leases));
         expect(state.auth.users).toEqual(machine.auth.users);
       }
     }

@@ -4,6 +4,7 @@ import type { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts
 import { Member, RAISE } from "../sample-member.ts";
 import { changesFrom, pairOf } from "../../kv/stores.ts";
 import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
+import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { recordedDisk } from "./recorded.ts";
 
 const start = (fs: FileSystem): Promise<Member> => Member.start(fs, undefined, "/snapshots");
@@ -26,7 +27,7 @@ function contentOf({ machine }: Member): unknown {
       value,
     ]),
     // Without the log index and the cluster version.
-    digest: machine.digest().split("-").slice(1, -1),
+    digest: stateDigest(machine).split("-").slice(1, -1),
   };
 }
 

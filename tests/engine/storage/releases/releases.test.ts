@@ -11,6 +11,7 @@ import { chunksOf } from "../../../../src/engine/storage/snapshot/snapshot-file.
 import { readIdentities } from "../../../../src/engine/storage/state-file.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import { inspectStateDirectory } from "../../../../src/frontend/supervisor/inspection.ts";
+import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { recordedDisk, replay } from "./recorded.ts";
 
 const DISKS = {
@@ -59,7 +60,7 @@ describe.each(["d319305", "08cada9", "c2b57a4"] as const)("the files of %s", (co
   const allKeys = { ...FIRST_KEYS, counter: "12", ...(commit === "d319305" ? {} : { leased: "yes" }) };
   // From format 5 on, each server lays out its segments in its own way.
   const stateOf = ({ machine }: { machine: KvStateMachine }): unknown =>
-    commit === "c2b57a4" ? machine.digest() : [...machine.freeze().sections()].join();
+    commit === "c2b57a4" ? stateDigest(machine) : [...machine.freeze().sections()].join();
 
   test.each([
     ["/log-only", [0, 1, 2], FIRST_KEYS, 1],
@@ -99,7 +100,7 @@ describe.each(["d319305", "08cada9", "c2b57a4"] as const)("the files of %s", (co
       const machine = new KvStateMachine();
       await using backup = await readBackupFile(fs, path);
       machine.restore(backup.state);
-      expect(machine.digest()).toBe((await replay(fs, "/snapshots", 0)).machine.digest());
+      expect(stateDigest(machine)).toBe(stateDigest((await replay(fs, "/snapshots", 0)).machine));
       expectRetryIds(machine);
     }
     const lines = (await Array.fromAsync(readLines(chunksOf(fs, "/export")))).flat();

@@ -7,6 +7,7 @@ import { MemoryDisk, type FileOperation } from "../../../../src/sim/world/memory
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { readSnapshotFile } from "../../../../src/engine/storage/snapshot/snapshot-file.ts";
 import type { Storage } from "../../../../src/engine/storage/storage.ts";
+import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { onBothFileSystems } from "../fs/both-file-systems.ts";
 import {
   append,
@@ -37,7 +38,7 @@ async function receive(storage: Storage, position: SnapshotPosition) {
   expect(incoming.size).toBe(info.totalBytes);
   const content = await incoming.finish();
   expect([content.info, content.configuration]).toEqual([info, MEMBERS]);
-  expect(digestOf(content)).toBe(machineAt(position, [], position.index).digest());
+  expect(digestOf(content)).toBe(stateDigest(machineAt(position, [], position.index)));
   return { incoming, info, bytes };
 }
 
@@ -66,7 +67,7 @@ onBothFileSystems((fresh) => {
     expect(left.filter((name) => name.startsWith("snapshot-"))).toEqual(["snapshot-20.jsonl"]);
     expect(left.filter((name) => name.startsWith("log-")).length).toBeLessThan(Math.min(3, segments));
     const { snapshot, log } = await readServer(fs, directory, SMALL);
-    expect(digestOf(snapshot)).toBe(machineAt(ORIGIN, ENTRIES, 20).digest());
+    expect(digestOf(snapshot)).toBe(stateDigest(machineAt(ORIGIN, ENTRIES, 20)));
     expect(snapshot?.info).toEqual(storage.snapshotInfo ?? expect.anything());
     expect(log.entries).toEqual([...ENTRIES, ...puts(21, 1, 3)].slice(log.base.index));
     expect(log.base.term).toBe(1);
@@ -167,7 +168,7 @@ onBothFileSystems((fresh) => {
     const { storage, recovered } = await openServerStorage(fs, directory, 1);
     expect(recovered.snapshot?.info.position).toEqual(snapshot.position);
     expect(recovered.snapshot?.configuration).toEqual(SPREAD);
-    expect(digestOf(recovered.snapshot)).toBe(machineAt(snapshot.position, [], 30).digest());
+    expect(digestOf(recovered.snapshot)).toBe(stateDigest(machineAt(snapshot.position, [], 30)));
     expect(recovered.log).toEqual({ base: snapshot.position, entries: [] });
     await storage.persist(group(term(5), append(...puts(31, 1, 5))));
     await storage.close();

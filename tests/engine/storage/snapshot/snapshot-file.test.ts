@@ -19,6 +19,7 @@ import { onBothFileSystems } from "../fs/both-file-systems.ts";
 import { refusal, SPREAD } from "../sample-log.ts";
 import { HEADER, sampleMachine, snapshotBytes, writeSnapshot } from "../sample-snapshot.ts";
 import { NEWEST_FORMAT } from "../../../../src/engine/storage/raised-format.ts";
+import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 
 /** Decodes a file that is read in chunks of this size. */
 async function decode(bytes: Uint8Array, chunkBytes = bytes.length): Promise<readonly SnapshotPart[]> {
@@ -65,7 +66,7 @@ onBothFileSystems((fresh) => {
       expect(content).toEqual({ clusterId, configuration, info, segmentList: null, file });
       const copy = new KvStateMachine();
       copy.restore(state);
-      expect(copy.digest()).toBe(machine.digest());
+      expect(stateDigest(copy)).toBe(stateDigest(machine));
       expect(entriesOf(copy)).toEqual(entriesOf(machine));
     }
   });

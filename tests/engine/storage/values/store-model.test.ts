@@ -19,6 +19,7 @@ import type {
 import { readBackupFile } from "../../../../src/backup/backup-file.ts";
 import { restoredBeginning } from "../../../../src/engine/storage/recovery/restored-state.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { EVERY_KEY } from "../../kv/command-arbitrary.ts";
 import { pairs, StoreDouble } from "../../kv/store/store-double.ts";
 import { changesFrom, paceOf, pairOf, type Pair } from "../../kv/stores.ts";
@@ -155,7 +156,7 @@ class Run {
     const fs = disk.mount();
     const openFiles = watchOpenFiles(fs);
     this.#servers[0] = { disk, openFiles, member: await Member.start(fs, this.#tuning) };
-    expect(this.#member.machine.digest()).toBe(member.machine.digest());
+    expect(stateDigest(this.#member.machine)).toBe(stateDigest(member.machine));
   }
 
   /** The other server catches up, and takes over. Reads go on in the store that it replaces. */
@@ -166,7 +167,7 @@ class Run {
     this.#servers.reverse();
     const unsent = await this.#member.receive(leader, this.#random.pick([61, 1000, 100_000]));
     seen.reusedBytes += Math.max(0, unsent);
-    expect(this.#member.machine.digest()).toBe(leader.machine.digest());
+    expect(stateDigest(this.#member.machine)).toBe(stateDigest(leader.machine));
   }
 
   async #restoreBackup(): Promise<void> {

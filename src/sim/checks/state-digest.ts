@@ -1,0 +1,62 @@
+/** The digest by which the simulator and tests compare states. Unlike the hash of kv/state/state-hash.ts, it is free to change. */
+import { hash } from "node:crypto";
+import type { AuthState } from "../../engine/kv/auth/auth-state.ts";
+import type { Leases } from "../../engine/kv/leases.ts";
+import type { KvState } from "../../engine/kv/state/kv-state.ts";
+import { ALL_KEYS, type RevisionStore } from "../../engine/kv/store/revision-store.ts";
+
+/** Returns the index, the revision, the compacted revision and a digest of each part, joined by "-". It reads the whole state. */
+export function stateDigest({ appliedIndex, store, retries, auth, clusterInfo }: KvState): string {
+  const { requests, calls, sessions } = retries.freeze();
+  return [
+    appliedIndex,
+    store.revision,
+    store.compactedRevision,
+    keysDigest(store),
+    leasesDigest(store.leases),
+    digestOf(requests),
+    digestOf(calls),
+    digestOf(sessions),
+    authDigest(auth),
+    digestOf(clusterInfo.changes()),
+  ].join("-");
+}
+
+/** The order of the grants does not count: the files of etcd do not keep it. */
+export function leasesDigest(leases: Leases): string {
+  const lines = Array.from(leases.all(), (each) => `${each.id} ${each.ttlSeconds} ${each.remainingSeconds}`);
+  return digestOf(lines.toSorted());
+}
+
+/** The order in which users and roles were added does not count. */
+export function authDigest({ revision, tokenKey, users, roles }: AuthState): string {
+  const lines = [
+    ...Array.from(users, ([name, user]) => [
+      "user",
+      name,
+      user.passwordHash,
+      user.passwordRevision,
+      user.roles,
+    ]),
+    ...Array.from(roles, ([name, all]) => [
+      "role",
+      name,
+      all.map(({ range, access }) => [range.start, range.end, access]),
+    ]),
+  ];
+  return digestOf([revision, tokenKey, ...lines.map((line) => JSON.stringify(line)).toSorted()]);
+}
+
+function keysDigest(store: RevisionStore): string {
+  const versions = [...store.versionsAt(ALL_KEYS, store.reachedRevision)].filter((each) => each !== null);
+  return digestOf(
+    versions.map(({ key, valueLength, valueChecksum, createRevision, modRevision, version, lease }) => {
+      return [key, valueLength, valueChecksum, createRevision, modRevision, version, `${lease}`];
+    }),
+  );
+}
+
+/** JSON escapes lone surrogates, which are all the same character in UTF-8. */
+function digestOf(items: Iterable<unknown>): string {
+  return hash("sha256", JSON.stringify([...items]), "hex").slice(0, 16);
+}
