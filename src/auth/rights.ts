@@ -125,21 +125,10 @@ export class Rights {
     return () => needsOf(content, this.#machine.store);
   }
 
-  /** Whether this server leads, and may not have applied all acknowledged rights yet. `node.read` waits until it has. */
-  get isLeaderBehind(): boolean {
-    return this.#machine.appliedIndex < this.#node.rightsIndex;
-  }
-
   /** Whether this server has begun without data and is still behind. It may have keys from before authentication was enabled. */
   get isCatchingUp(): boolean {
     this.#noteProgress();
     return this.#isCatchingUp;
-  }
-
-  /** Checks a write if this server leads. Others refuse it anyway. Throws GrpcError if the caller lacks a right. */
-  checkWrite(call: Caller, content: CommandContent): void {
-    if (this.#node.status().role !== "leader") return;
-    this.check(call, this.needsOf(content));
   }
 
   /** Resolves when this server knows the latest rights, or cannot. A token can be from an AuthEnable that it has not applied yet. */

@@ -79,7 +79,7 @@ export class GrpcLink implements LeaderLink {
   }
 
   #silenceOf(client: Client, { code, cause }: RaftKvError): Silence {
-    if (cause instanceof GrpcError && cause.status === STATUS.unimplemented) return "oldLeader";
+    if (cause instanceof GrpcError && cause.status === STATUS.unimplemented) return "unimplemented";
     // A connection keeps its first proof of the secret, which may be from before the leader's start.
     if (code === "permissionDenied" && client === this.#client) this.close();
     return ["unavailable", "permissionDenied", "failedPrecondition"].includes(code) ? "unseen" : "lost";

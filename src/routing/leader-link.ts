@@ -56,8 +56,8 @@ export type Silence =
   | "unseen"
   /** The message may have arrived. */
   | "lost"
-  /** The receiver runs 08cada9, which does not know these messages. */
-  | "oldLeader";
+  /** The receiver does not serve the message, and has done nothing. */
+  | "unimplemented";
 
 /**
  * Each method calls `settle` once, later. A link must not send a message again by itself: a refusal and "unseen" tell the caller that no copy

@@ -1,8 +1,7 @@
+import type { Caller } from "../auth/rights.ts";
 import { CallMap } from "../engine/kv/retries/call-map.ts";
 import type { RoutedCall } from "../engine/kv/commands/command.ts";
 import type { CommandResult } from "../engine/kv/state-machine.ts";
-import type { ServerId } from "../engine/raft/entry.ts";
-import type { GrpcError } from "../net/grpc/status.ts";
 import type { Proposal } from "./leader-desk.ts";
 import type { LeaderRefusal } from "./leader-link.ts";
 
@@ -16,21 +15,19 @@ export type WriteOutcome =
   | { readonly kind: "denied" }
   /** No leader has accepted the write in time. `refusal`: the last one; null: there was no leader to ask. */
   | { readonly kind: "timedOut"; readonly refusal: LeaderRefusal | null }
-  | { readonly kind: "refusedByOldLeader"; readonly error: GrpcError }
   | { readonly kind: "overloaded" }
   | { readonly kind: "diskFull" }
   | { readonly kind: "stopping" };
-
-/** What has become of a write that was passed to a leader of 08cada9. An error is a refusal of this attempt. */
-export type PassOutcome = "committed" | "unseen" | "lost" | GrpcError;
 
 /** What routing needs to know of the caller of a write. */
 export interface Writer {
   readonly deadlineMs: number;
   /** Returns whether the caller has the rights, by the state that this member has applied. Asked before each attempt. */
   isAllowed(): boolean;
-  /** Sends the client's own request to a leader of 08cada9. */
-  readonly passOn?: ((leaderId: ServerId, ids: RoutedCall) => Promise<PassOutcome>) | undefined;
+  /** Absent: this member writes for itself. */
+  readonly caller?: Caller;
+  /** The write goes to no other member: it times out as soon as this one does not lead. */
+  readonly needsLeadership?: boolean;
 }
 
 export interface PendingWrite extends Proposal {

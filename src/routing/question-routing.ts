@@ -4,19 +4,15 @@ import type { ServerId, Term } from "../engine/raft/entry.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
 import type { LeaderDesk } from "./leader-desk.ts";
 import type { Question, QuestionReply, Silence } from "./leader-link.ts";
+import type { Writer } from "./pending-writes.ts";
 import { RETRY_MS, type RoutingParts } from "./write-routing.ts";
 
 /** How long a change waits to be applied here. A member that has been removed never applies its removal. */
 const MAX_APPLY_MS = 250;
 
-export interface Asker {
-  readonly deadlineMs: number;
+export interface Asker extends Omit<Writer, "needsLeadership"> {
   /** A change is not repeated after a doubt: the second attempt could be refused because the first has taken effect (C8). */
   readonly isChange: boolean;
-  /** See Writer. */
-  isAllowed(): boolean;
-  /** Sends the client's own request to a leader of 08cada9. */
-  passOn(leaderId: ServerId): Promise<Buffer | GrpcError | "unseen" | "lost">;
 }
 
 /** A GrpcError is the leader's. "timedOut": a change may have taken effect. */
@@ -50,7 +46,7 @@ export class QuestionRouting {
       const reply = await (leaderId === id
         ? this.#desk.answer(question)
         : this.#send(leaderId, question, asker));
-      const outcome = reply === "oldLeader" ? await asker.passOn(leaderId) : await this.#read(reply, asker);
+      const outcome = await this.#read(reply, asker);
       if (typeof outcome !== "string") return outcome;
       if (outcome === "lost" && asker.isChange) break;
     }
@@ -70,10 +66,7 @@ export class QuestionRouting {
     });
   }
 
-  async #read(
-    reply: QuestionReply | "unseen" | "lost",
-    { isChange }: Asker,
-  ): Promise<Buffer | GrpcError | "unseen" | "lost"> {
+  async #read(reply: QuestionReply | Silence, { isChange }: Asker): Promise<Buffer | GrpcError | Silence> {
     if (typeof reply === "string") return reply;
     const { node, clock } = this.#parts;
     const { committed, refusal, answer } = reply;

@@ -4,8 +4,8 @@ import { WriteRouting, type RoutingParts } from "./write-routing.ts";
 
 /** A member's way to the leader, and its side of that when it leads. It stops with the node. */
 export interface Routing {
-  readonly writes: WriteRouting;
-  readonly questions: QuestionRouting;
+  readonly writes: Pick<WriteRouting, "write">;
+  readonly questions: Pick<QuestionRouting, "ask">;
   readonly desk: LeaderDesk;
 }
 

@@ -17,17 +17,11 @@ import type { Command } from "../engine/kv/commands/command.ts";
 import type { Clock, Timer } from "../engine/node/clock.ts";
 import type { NodeLimits } from "../engine/node/node-parts.ts";
 import type { Node } from "../engine/node/node.ts";
-import type { LogIndex, ServerId, Term } from "../engine/raft/entry.ts";
+import type { LogIndex, Term } from "../engine/raft/entry.ts";
 import { CallIds } from "./call-ids.ts";
 import type { LeaderDesk } from "./leader-desk.ts";
 import type { ForwardReply, LeaderLink, Silence } from "./leader-link.ts";
-import {
-  PendingWrites,
-  type PassOutcome,
-  type PendingWrite,
-  type WriteOutcome,
-  type Writer,
-} from "./pending-writes.ts";
+import { PendingWrites, type PendingWrite, type WriteOutcome, type Writer } from "./pending-writes.ts";
 
 /** The pause after a refusal, and the precision of deadlines. */
 export const RETRY_MS = 20;
@@ -64,7 +58,6 @@ export class WriteRouting {
   /** Batches that are committed, and not applied here yet. */
   #committed: (readonly [index: LogIndex, batch: Batch])[] = [];
   #term: Term = 0;
-  #isLeaderOld = false;
   /** Nothing is sent before this entry is applied. */
   #rightsIndex: LogIndex = 0;
   #isPaused = false;
@@ -126,13 +119,9 @@ export class WriteRouting {
     if (diskFull) for (const write of this.#queue.splice(0)) this.#writes.giveUp(write, { kind: "diskFull" });
     if (leaderId === null) return;
     while (this.#queue.length > 0 && !this.#isPaused && node.appliedIndex >= this.#rightsIndex) {
-      if (leaderId !== id && !this.#isLeaderOld && !this.#mayForward) return;
+      if (leaderId !== id && !this.#mayForward) return;
       const batch = this.#takeBatch();
       if (batch.length === 0) continue;
-      if (this.#isLeaderOld) {
-        for (const write of batch) this.#passOn(write, leaderId);
-        continue;
-      }
       this.#inFlight.push(batch);
       const settle = (reply: ForwardReply | Silence): void => this.#replied(batch, reply);
       const checkedIndex = node.appliedIndex;
@@ -154,7 +143,6 @@ export class WriteRouting {
   /** The former leader may be frozen, so nothing waits for its replies. */
   #enterTerm(term: Term): void {
     this.#term = term;
-    this.#isLeaderOld = false;
     this.#isPaused = false;
     this.#rightsIndex = 0;
     this.#requeue(this.#inFlight.splice(0).flat());
@@ -188,8 +176,7 @@ export class WriteRouting {
     if (!remove(this.#inFlight, batch)) return;
     const { node } = this.#parts;
     if (typeof reply === "string") {
-      if (reply === "oldLeader") this.#isLeaderOld = true;
-      else this.#isPaused = true;
+      this.#isPaused = true;
       this.#requeue(batch);
     } else {
       const { refusal, committed } = reply;
@@ -204,21 +191,6 @@ export class WriteRouting {
       }
     }
     if (this.#queue.length > 0) node.wake();
-  }
-
-  #passOn(write: PendingWrite, leaderId: ServerId): void {
-    const batch = [write];
-    this.#inFlight.push(batch);
-    const passed = write.writer.passOn?.(leaderId, write.ids) ?? Promise.resolve<PassOutcome>("unseen");
-    void passed.then((outcome) => {
-      // A committed write stays in flight until this member has applied it: see `#tick`.
-      if (outcome === "committed") return;
-      if (typeof outcome === "string") return this.#replied(batch, outcome);
-      this.#replied(batch, "unseen");
-      // After a doubt, this member's own apply may still have the answer.
-      if (write.doubts === 0) this.#writes.giveUp(write, { kind: "refusedByOldLeader", error: outcome });
-      return;
-    });
   }
 
   #afterTurn(): void {
@@ -254,13 +226,14 @@ export class WriteRouting {
     this.#queue = this.#queue.filter(({ isOver }) => !isOver);
     // A member that is far behind, or whose disk hangs, would keep every write that it has forwarded meanwhile.
     this.#committed = this.#committed.filter(([, batch]) => batch.some(({ isOver }) => !isOver));
-    if (this.#isLeaderOld) this.#inFlight = this.#inFlight.filter((batch) => batch[0]?.isOver !== true);
     if (this.#writes.count > 0) this.#setTimer();
     if (this.#queue.length > 0) node.wake();
   }
 
   #endsIfLate(write: PendingWrite, nowMs: number): boolean {
-    if (nowMs < write.writer.deadlineMs) return false;
+    const { deadlineMs, needsLeadership } = write.writer;
+    const isDeposed = needsLeadership === true && this.#parts.node.status().role !== "leader";
+    if (nowMs < deadlineMs && !isDeposed) return false;
     this.#writes.giveUp(write, { kind: "timedOut", refusal: write.refusal });
     return true;
   }

@@ -1,4 +1,6 @@
 /** What the engine of a real server runs on: the system's clock, sockets, the limits of config.ini, and the log. */
+import { routingWithOldLeaders } from "../api/legacy/old-leader-routing.ts";
+import { oldLeaders } from "../api/legacy/old-leader.ts";
 import type { Config } from "../base/config/config.ts";
 import { KvStateMachine } from "../engine/kv/state-machine.ts";
 import type { NodeEvent } from "../engine/node/node-event.ts";
@@ -65,6 +67,7 @@ export function engineParts(
         metrics.peers.trafficOf,
       ),
     routerId: newRouterId(),
+    routingOf: (parts) => routingWithOldLeaders(parts, oldLeaders(memberAddresses(parts.node, addresses))),
     onEvent: (event) => {
       metrics.happened(event);
       logEvent(log, event);
@@ -74,7 +77,7 @@ export function engineParts(
 }
 
 /** Returns a function that gives the "host:port" at which this server reaches another one; null if that is no member. */
-export function memberAddresses(node: Node, addresses: Addresses): (id: ServerId) => string | null {
+function memberAddresses(node: Node, addresses: Addresses): (id: ServerId) => string | null {
   return (id) => {
     const member = memberOf(node.status().configuration, id);
     return member === null ? null : addresses.reached(member);

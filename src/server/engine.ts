@@ -16,6 +16,8 @@ export interface EngineParts extends Omit<NodeParts, "history" | "onApplied"> {
   /** Returns the connection to whichever member leads. */
   readonly linkOf: (node: Node) => RoutingParts["link"];
   readonly routerId: number;
+  /** Default: `createRouting`. */
+  readonly routingOf?: (parts: RoutingParts) => Routing;
 }
 
 export interface Engine {
@@ -30,7 +32,13 @@ export interface Engine {
   readonly start: () => void;
 }
 
-export function createEngine({ config, linkOf, routerId, ...parts }: EngineParts): Engine {
+export function createEngine({
+  config,
+  linkOf,
+  routerId,
+  routingOf = createRouting,
+  ...parts
+}: EngineParts): Engine {
   const { machine, clock, limits, raftOptions } = parts;
   const capacity = new Capacity(raftOptions.id, machine, config, {
     propose: (command): Promise<unknown> =>
@@ -46,7 +54,7 @@ export function createEngine({ config, linkOf, routerId, ...parts }: EngineParts
       for (const listener of listeners) listener();
     },
   });
-  const routing = createRouting({ node, clock, link: linkOf(node), routerId, limits });
+  const routing = routingOf({ node, clock, link: linkOf(node), routerId, limits });
   return {
     node,
     machine,

@@ -1,5 +1,4 @@
 /** The third stage of a start: who may call what, and the handlers of all calls. No port is open yet. */
-import { OldLeader } from "../api/etcd/old-leader.ts";
 import { Passwords } from "../auth/passwords.ts";
 import { connectionLog } from "../base/observability/connection-log.ts";
 import type { Logger } from "../base/observability/logger.ts";
@@ -21,7 +20,6 @@ import { KnownUsers } from "../auth/known-users.ts";
 import { Members } from "../api/members.ts";
 import { checkPeers } from "../api/peer/peer-check.ts";
 import { authorityOf, Rights } from "../auth/rights.ts";
-import { memberAddresses } from "./engine-parts.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import { encodeUsers } from "./start/first-users.ts";
@@ -58,8 +56,6 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
   const { guard, users, rights, tokens, needsSecret } = access;
   const members = new Members(node, machine, addresses, options.description, files.identity);
   const queue = new TurnQueue();
-  const addressOf = memberAddresses(node, addresses);
-  const oldLeader = new OldLeader(addressOf);
   const etcd = new EtcdServices({
     ...engine,
     members,
@@ -67,7 +63,6 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     progressMs: options.progressMs,
     requestLimits: options.requestLimits,
     maxLearners: options.maxLearners,
-    oldLeader,
     clock: systemClock,
     queue,
     rights,
@@ -83,16 +78,10 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     },
   });
   for (const [path] of etcd.methods) access.checkedLater.add(path);
-  const context = nativeContext(server, files, engine, access, members);
-  const frontEnd = new MemberFrontEnd({
-    ...context,
-    access: etcd.access,
-    via: options.via,
-    requestTimeoutMs: options.config.frontEnd.requestTimeoutMs,
-  });
+  const context = nativeContext(server, files, engine, access, members, etcd);
+  const frontEnd = new MemberFrontEnd({ ...context, via: options.via });
   const stop = (): void => {
     etcd.stop();
-    oldLeader.close();
     frontEnd.close();
   };
   return {
@@ -149,12 +138,14 @@ function nativeContext(
   { node, machine, capacity, routing }: Engine,
   { guard, users, rights, needsSecret }: Access,
   members: Members,
+  etcd: EtcdServices,
 ): ServiceContext {
   const { config, id, stateDirectory, version } = options;
   const onServerRefused = connectionLog(log, "server refused");
   return {
     node,
-    capacity,
+    access: etcd.access,
+    requestTimeoutMs: config.frontEnd.requestTimeoutMs,
     desk: routing.desk,
     members,
     rights,

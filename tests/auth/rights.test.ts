@@ -6,7 +6,6 @@ import { Leases } from "../../src/engine/kv/leases.ts";
 import type { Node } from "../../src/engine/node/node.ts";
 import type { Guard } from "../../src/auth/guard.ts";
 import { ResponseHeaders } from "../../src/api/etcd/header.ts";
-import type { OldLeader } from "../../src/api/etcd/old-leader.ts";
 import type { Routing } from "../../src/routing/routing.ts";
 import type { Writer } from "../../src/routing/pending-writes.ts";
 import { identify } from "../../src/auth/identity.ts";
@@ -75,16 +74,8 @@ function serverAfter(
   } as unknown as Guard;
   const rights = new Rights(guard, node, machine, machine);
   const headers = new ResponseHeaders("c", 0, () => 1);
-  const access = new StoreAccess(
-    node,
-    { writes } as unknown as Routing,
-    {} as OldLeader,
-    headers,
-    new VirtualClock(),
-    rights,
-  );
-  const write = (): Promise<Buffer> =>
-    access.write(ANN, "", Buffer.alloc(0), { kind: "put", key: "k", value: "" });
+  const access = new StoreAccess(node, { writes } as unknown as Routing, headers, new VirtualClock(), rights);
+  const write = (): Promise<Buffer> => access.write(ANN, { kind: "put", key: "k", value: "" });
   return {
     access,
     rights,

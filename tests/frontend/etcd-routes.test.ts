@@ -14,7 +14,7 @@ import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
 import { MAX_CALLS_PER_CONNECTION, RpcServer } from "../../src/api/rpc-server.ts";
 import { etcdError } from "../../src/net/wire/etcd-errors.ts";
-import { OldLeader } from "../../src/api/etcd/old-leader.ts";
+import { OldLeader } from "../../src/api/legacy/old-leader.ts";
 import { answer } from "../../src/api/etcd/method.ts";
 import { freePorts } from "../cluster/harness/free-ports.ts";
 import { waitFor } from "../cluster/harness/waiting.ts";
@@ -178,9 +178,9 @@ test("a read gets its refusal also after a lost attempt", async () => {
 
 test("C7: a follower does not relay the 'leader changed' of an earlier release", async () => {
   serve(0, PUT, (call) => call.fail(etcdError("leader changed")));
-  const leader = new OldLeader((id) => current.connection?.client(id)?.address ?? null);
+  const leader = new OldLeader(current.connection?.client(0)?.address ?? "");
   const caller = { connection: null, header: () => null, remainingMs: null };
-  const outcome = await leader.pass(caller, 0, PUT, Buffer.alloc(0), null);
+  const outcome = await leader.call(caller, [PUT, Buffer.alloc(0)], 7000);
   leader.close();
   expect(outcome).toBe("lost");
 });

@@ -2,14 +2,13 @@
 import { expect, spyOn, test } from "bun:test";
 import type { Command } from "../../src/engine/kv/commands/command.ts";
 import type { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
-import { GrpcError } from "../../src/net/grpc/status.ts";
 import type { Forward, LeaderLink } from "../../src/routing/leader-link.ts";
 import type { Writer } from "../../src/routing/pending-writes.ts";
 import { createRouting } from "../../src/routing/routing.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
 import { NodeCluster } from "../engine/node/node-cluster.ts";
 
-type Fate = "delivered" | "replyLost" | "frozen" | "oldLeader";
+type Fate = "delivered" | "replyLost" | "frozen";
 
 const put = (key: string): Command => ({ kind: "put", key, value: "v", request: null, routed: null });
 
@@ -26,9 +25,7 @@ async function start(snapshots = {}) {
     const fate = net.fate(to);
     if (fate === "frozen") return;
     clock.setTimer(1, () => {
-      if (fate === "oldLeader") settle("oldLeader" as never);
-      else
-        handle((reply) => clock.setTimer(1, () => settle((fate === "replyLost" ? "lost" : reply) as never)));
+      handle((reply) => clock.setTimer(1, () => settle((fate === "replyLost" ? "lost" : reply) as never)));
     });
   };
   const link: LeaderLink = {
@@ -52,7 +49,6 @@ async function start(snapshots = {}) {
       deadlineMs: clock.nowMs() + 7000,
       isChange,
       isAllowed: () => true,
-      passOn: async () => "unseen",
     });
   const asked: number[] = [];
   for (const id of [0, 1, 2]) at(id).desk.serve("who", () => Buffer.from([asked.push(id) && id]));
@@ -176,20 +172,16 @@ test("C1: a frontend's call that reaches a member twice is applied once, and ans
   expect([first.kind, second, versionAt(1, "k")]).toEqual(["done", first, 1]);
 });
 
-test("a leader of 08cada9 gets the client's request with the ids, and its refusal counts", async () => {
-  const { cluster, net, write } = await start();
-  net.fate = () => "oldLeader";
-  const passOn: Writer["passOn"] = (id, routed) =>
-    cluster
-      .node(id)
-      .execute({ ...put("k"), routed })
-      .then(() => "committed");
-  expect((await cluster.finish(write(1, put("k"), { passOn }))).kind).toBe("done");
-  const error = new GrpcError(7, "denied");
-  expect(await cluster.finish(write(1, put("k"), { passOn: async () => error }))).toEqual({
-    kind: "refusedByOldLeader",
-    error,
-  });
+test("a write that needs leadership never leaves its member, and ends when that is deposed", async () => {
+  const { cluster, clock, forwards, write } = await start();
+  const needsLeadership = true;
+  expect((await cluster.finish(write(0, put("a"), { needsLeadership }))).kind).toBe("done");
+  expect((await cluster.finish(write(1, put("b"), { needsLeadership }))).kind).toBe("timedOut");
+  cluster.isolate(0);
+  const sinceMs = clock.nowMs();
+  expect((await cluster.finish(write(0, put("c"), { needsLeadership }))).kind).toBe("unknown");
+  expect(clock.nowMs() - sinceMs).toBeLessThan(2000);
+  expect(forwards).toEqual([]);
 });
 
 test("C8: a change whose reply is lost is not made again", async () => {

@@ -26,7 +26,6 @@ import { snapshotMethod } from "./cluster/snapshot-service.ts";
 import { StoreAccess } from "./store-access.ts";
 import type { Tokens } from "../../auth/tokens.ts";
 import { watchMethod } from "./watch/watch-service.ts";
-import type { OldLeader } from "./old-leader.ts";
 import type { Routing } from "../../routing/routing.ts";
 
 export interface EtcdServicesOptions {
@@ -37,7 +36,6 @@ export interface EtcdServicesOptions {
   readonly log: Logger;
   /** See WatchContext. */
   readonly progressMs: number | undefined;
-  readonly oldLeader: Pick<OldLeader, "pass">;
   /** See Engine. */
   readonly onApplied: (listener: () => void) => void;
   readonly routing: Routing;
@@ -67,7 +65,7 @@ export class EtcdServices {
   readonly leaseClock: LeaseClock;
 
   constructor(options: EtcdServicesOptions) {
-    const { node, machine, capacity, members, routing, oldLeader, clock, queue, rights } = options;
+    const { node, machine, capacity, members, routing, clock, queue, rights } = options;
     const { clusterId, longIds } = members.cluster;
     const headers = new ResponseHeaders(
       clusterId,
@@ -77,7 +75,7 @@ export class EtcdServices {
     );
     const hub = new WatchHub(machine, options.watchSliceBytes, queue);
     const leaseClock = new LeaseClock(node, machine, options.leaseTime ?? clock);
-    const access = new StoreAccess(node, routing, oldLeader, headers, clock, rights, capacity);
+    const access = new StoreAccess(node, routing, headers, clock, rights, capacity);
     const hasLeader = (): boolean => node.status().leaderId !== null;
     const context = { ...options, hasLeader, access, headers, hub, leaseClock, clusterId };
     options.onApplied(() => {

@@ -22,7 +22,6 @@ import type { Asker } from "../../routing/question-routing.ts";
 import type { Routing } from "../../routing/routing.ts";
 import { RETRY_MS } from "../../routing/write-routing.ts";
 import type { ResponseHeaders } from "./header.ts";
-import type { OldLeader } from "./old-leader.ts";
 import { untilResumed } from "./resumed.ts";
 import { writeResult } from "../../engine/kv/txn/result-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
@@ -35,7 +34,6 @@ export type Caller = Origin & Pick<ServerCall, "remainingMs">;
 export class StoreAccess {
   readonly #node: Node;
   readonly #routing: Routing;
-  readonly #oldLeader: Pick<OldLeader, "pass">;
   readonly #clock: Clock;
   readonly #headers: ResponseHeaders;
   readonly #rights: Rights;
@@ -44,7 +42,6 @@ export class StoreAccess {
   constructor(
     node: Node,
     routing: Routing,
-    oldLeader: Pick<OldLeader, "pass">,
     headers: ResponseHeaders,
     clock: Clock,
     rights: Rights,
@@ -55,7 +52,6 @@ export class StoreAccess {
     this.#headers = headers;
     this.#routing = routing;
     this.#node = node;
-    this.#oldLeader = oldLeader;
     this.#clock = clock;
   }
 
@@ -116,7 +112,7 @@ export class StoreAccess {
         deadlineMs: this.#deadlineOf(call),
         isChange,
         isAllowed: () => this.#rights.allows(call, needs),
-        passOn: (leaderId) => this.#oldLeader.pass(call, leaderId, path, request, null),
+        caller: call,
       };
       // What the caller needs may depend on the keys of a lease. An urgent question goes by those that this member knows.
       for (let mustCatchUp = this.#rights.isEnabled && urgency === null; ; mustCatchUp = true) {
@@ -130,12 +126,9 @@ export class StoreAccess {
     };
   }
 
-  /**
-   * Resolves to the response when this member has applied the command. `request` must mean the same command: a leader of 08cada9
-   * gets that. Rejects with GrpcError, also if the caller lacks a right.
-   */
-  async write(call: Caller, path: string, request: Buffer, content: CommandContent): Promise<Buffer> {
-    return this.apply(call, path, request, content, ({ revision, response }, long) =>
+  /** Resolves to the response when this member has applied the command. Rejects with GrpcError, also if the caller lacks a right. */
+  async write(call: Caller, content: CommandContent): Promise<Buffer> {
+    return this.apply(call, content, ({ revision, response }, long) =>
       this.#headers.response(revision, (out) =>
         long === undefined ? out.byteString(response) : writeResult(out, long),
       ),
@@ -145,8 +138,6 @@ export class StoreAccess {
   /** Like `write`, but `respond` encodes the answer. It can read `long` in its turn, or under a pin. May throw GrpcError, too. */
   apply<R>(
     call: Caller,
-    path: string,
-    request: Buffer,
     content: CommandContent,
     respond: (answer: Answer, long: OperationResult | undefined) => R | Promise<R>,
   ): Promise<R> {
@@ -155,29 +146,25 @@ export class StoreAccess {
       content instanceof ViewedPut
         ? new ViewedPut(content.key, content.valueBytes, null, routed)
         : ({ ...content, request: null, routed } as Command);
-    const passOn: Writer["passOn"] = async (leaderId, ids) => {
-      const passed = await this.#oldLeader.pass(call, leaderId, path, request, ids);
-      return Buffer.isBuffer(passed) ? "committed" : passed;
-    };
-    return this.#route(call, command, passOn, (outcome) => {
+    return this.#route(call, command, false, (outcome) => {
       if (outcome.kind !== "done") throw errorOf(outcome);
       const { result } = outcome;
       return respond(answerOf(result), result.kind === "applied" ? result.long : undefined);
     });
   }
 
-  /** Like `write`, for callers with other responses than etcd's. Rejects with GrpcError only if nothing was proposed. */
-  route(call: Caller, command: Command, passOn?: Writer["passOn"]): Promise<RoutedOutcome> {
-    return this.#route(call, command, passOn, (outcome) => outcome);
+  /** Like `write`, for callers with other responses than etcd's. Rejects with GrpcError only if nothing was proposed. See Writer. */
+  route(call: Caller, command: Command, needsLeadership: boolean): Promise<RoutedOutcome> {
+    return this.#route(call, command, needsLeadership, (outcome) => outcome);
   }
 
-  #route<R>(call: Caller, command: Command, passOn: Writer["passOn"], use: UseOutcome<R>): Promise<R> {
+  #route<R>(call: Caller, command: Command, needsLeadership: boolean, use: UseOutcome<R>): Promise<R> {
     const needs = this.#rights.needsOf(command);
     const capacity = this.#capacity;
     if (capacity === null || capacity.shortageFor(command) === null)
-      return this.#write(call, needs, command, passOn, use);
+      return this.#write(call, needs, command, needsLeadership, use);
     return this.#refuseIfShort(call, needs, command, capacity).then(() =>
-      this.#write(call, needs, command, passOn, use),
+      this.#write(call, needs, command, needsLeadership, use),
     );
   }
 
@@ -185,13 +172,14 @@ export class StoreAccess {
     call: Caller,
     needs: Needs,
     command: Command,
-    passOn: Writer["passOn"],
+    needsLeadership: boolean,
     use: UseOutcome<R>,
   ): Promise<R> {
     const writer: Writer = {
       deadlineMs: this.#deadlineOf(call),
       isAllowed: () => this.#rights.allows(call, needs),
-      passOn,
+      caller: call,
+      needsLeadership,
     };
     // This member may not know yet that a right was granted, or which keys a lease has.
     const attempt = (): Promise<R> =>
@@ -220,7 +208,7 @@ export class StoreAccess {
   }
 }
 
-type RoutedOutcome = Exclude<WriteOutcome, { readonly kind: "denied" }>;
+export type RoutedOutcome = Exclude<WriteOutcome, { readonly kind: "denied" }>;
 
 type UseOutcome<R> = (outcome: RoutedOutcome) => R | Promise<R>;
 
@@ -233,8 +221,6 @@ function errorOf(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): Gr
       if (outcome.refusal === "overloaded") return etcdError("too many requests");
       if (outcome.refusal === "diskStalled") return etcdError("request timed out");
       return new GrpcError(STATUS.deadlineExceeded, "context deadline exceeded");
-    case "refusedByOldLeader":
-      return outcome.error;
     case "overloaded":
       return etcdError("too many requests");
     case "diskFull":

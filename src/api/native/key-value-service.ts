@@ -8,10 +8,7 @@ import { peerUrls } from "../../net/tls.ts";
 import { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
 import { reportedVersion, SUPPORTED_VERSION, tooOld } from "../../engine/kv/cluster-version.ts";
-import type { Command } from "../../engine/kv/commands/command.ts";
-import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
 import type { Clock } from "../../engine/node/clock.ts";
-import type { Node } from "../../engine/node/node.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
 import {
   appendEntriesFromWire,
@@ -24,7 +21,6 @@ import {
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import type {
   CallerRights,
-  GenericResponse,
   KeyValue,
   Outgoing,
   Recipient,
@@ -43,16 +39,15 @@ import { reading, type Rights } from "../../auth/rights.ts";
 import { UNCLAIMED_BYTES } from "../etcd/kv/answer-size.ts";
 import type { Addresses } from "../../client/addresses.ts";
 import { membershipHandlers } from "./membership-service.ts";
+import { writeAsLeader, type WriteContext } from "./native-write.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
-import { notLeader, otherLeader, putRefusal, readRefusal, type Refusal } from "./refusal.ts";
+import { notLeader, otherLeader, readRefusal, type Refusal } from "./refusal.ts";
 import { snapshotHandlers } from "./snapshot-service.ts";
 import { leaderReplyToWire } from "../../routing/grpc-link.ts";
 import type { LeaderDesk } from "../../routing/leader-desk.ts";
 import { longIdsField } from "../../engine/storage/member-ids.ts";
 
-export interface ServiceContext {
-  readonly node: Node;
-  readonly capacity: Capacity;
+export interface ServiceContext extends WriteContext {
   readonly desk: LeaderDesk;
   readonly members: Members;
   readonly rights: Rights;
@@ -97,9 +92,9 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
 
     Get: (request, call) => getValue(context, request, call),
 
-    Put: (request, call) => put(context, () => parsePut(request, limits), call),
+    Put: (request, call) => writeAsLeader(context, call, () => parsePut(request, limits)),
 
-    PutMany: (request, call) => put(context, () => parsePutMany(request, limits), call),
+    PutMany: (request, call) => writeAsLeader(context, call, () => parsePutMany(request, limits)),
 
     AppendEntries: async (args) => {
       checkRecipient(identity, args);
@@ -250,36 +245,6 @@ export async function getValue(
     return { key, error, code: "FAILED_PRECONDITION" };
   }
   return { key, value: value ?? "", found: value !== undefined };
-}
-
-/** `parse` throws RaftKvError "invalidArgument" for an invalid request. */
-async function put(
-  { node, rights, capacity }: ServiceContext,
-  parse: () => Command,
-  call: CallContext,
-): Promise<Partial<GenericResponse>> {
-  let command: Command;
-  try {
-    command = parse();
-  } catch (error) {
-    if (!(error instanceof RaftKvError) || error.code !== "invalidArgument") throw error;
-    return { error: error.message, code: "INVALID_ARGUMENT" };
-  }
-  if (rights.isLeaderBehind) {
-    const refusal = readRefusal(await node.read());
-    if (refusal !== null) return refusal;
-  }
-  const denial = denialOf(() => rights.checkWrite(call, command));
-  if (denial !== null) return denial;
-  const { remainingMs } = call;
-  if (remainingMs !== null && remainingMs <= 0) {
-    return { error: "the deadline had passed when the request arrived", code: "UNAVAILABLE" };
-  }
-  if (capacity.shortageFor(command) !== null && node.status().role === "leader") {
-    const error = await capacity.refusalOf(command);
-    if (error !== null) return { error, code: "FAILED_PRECONDITION" };
-  }
-  return putRefusal(await node.execute(command)) ?? { success: true };
 }
 
 /** Returns the refusal for a caller that lacks a right; null if `check` does not throw. */

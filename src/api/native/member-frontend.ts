@@ -8,11 +8,11 @@ import { CurrentCluster } from "../../client/current-cluster.ts";
 import { Membership } from "../../client/membership.ts";
 import type { Handlers } from "../rpc-server.ts";
 import { frontEndService, noServerManager } from "./frontend-service.ts";
-import { serverStatus } from "./key-value-service.ts";
-import { memberKeys, type KeysContext } from "./member-keys.ts";
+import { serverStatus, type ServiceContext } from "./key-value-service.ts";
+import { memberKeys } from "./member-keys.ts";
 import { withNames } from "../../client/member-names.ts";
 
-interface MemberContext extends KeysContext {
+interface MemberContext extends ServiceContext {
   /** Servers that this one reaches at another address than the others do. */
   readonly via: readonly PeerAddress[];
 }
@@ -29,10 +29,7 @@ export class MemberFrontEnd {
     });
     const service = frontEndService({
       current,
-      keys: memberKeys(
-        context,
-        this.#connected((id) => current.connection?.client(id) ?? null),
-      ),
+      keys: memberKeys(context),
       membership: new Membership(current),
       servers: noServerManager("member"),
       version: context.version,

@@ -24,7 +24,10 @@ interface Waiting {
 }
 
 /** Checks all later calls of `writes.write`. It knows an attempt by the question for the writer's rights. */
-export function observeWrites(writes: WriteRouting, { id, clock, linkTimeoutMs, fail }: WriteObserver): void {
+export function observeWrites(
+  writes: Pick<WriteRouting, "write">,
+  { id, clock, linkTimeoutMs, fail }: WriteObserver,
+): void {
   const all = new Set<Waiting>();
   const write = writes.write.bind(writes);
   writes.write = (command, writer) => {

@@ -45,8 +45,6 @@ const NO_LOGINS = {
 
 const ADDRESSES = new Addresses(defaultConfig(), []);
 
-const NO_OLD_LEADER = { pass: () => Promise.resolve("unseen" as const) };
-
 /** Work takes no virtual time, so a plain queue would finish every long read in one turn. This clock advances whenever it is read. */
 class BusyClock implements TurnClock {
   /** How long each turn takes. It has time for one task then. null: it varies. */
@@ -107,7 +105,6 @@ export function startServices(
     log: createLogger("server", String(id)),
     members: new Members(node, machine, ADDRESSES, {}, { clusterId: "simulated" }),
     rights: new Rights(GUARD, node, machine, NOBODY),
-    oldLeader: NO_OLD_LEADER,
     queue: new TurnQueue(settings.rangeClients > 0 ? busyClock : clock),
     watchSliceBytes: random.pick(SLICE_BYTES),
     leaseTime: faster(clock, settings.leaseSpeed),

@@ -4,7 +4,6 @@ import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf
 import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
 import { invalid } from "../../../base/received.ts";
 import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
-import { FIRST_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { ROOT } from "../../../engine/kv/log-rules.ts";
 import { bcryptCost } from "../../../engine/kv/auth/password-hash.ts";
 import { encodePermission } from "../../../engine/kv/auth/permission-message.ts";
@@ -13,8 +12,10 @@ import { isEmptyRange } from "../../../engine/kv/key-range.ts";
 import { rangeOf } from "../../../engine/kv/txn/transaction-codec.ts";
 import { clientAddressOf } from "../../../auth/identity.ts";
 import { NO_NEEDS, type Needs } from "../../../auth/rights.ts";
-import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import type { GrpcError } from "../../../net/grpc/status.ts";
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
+import { checkHashedPassword } from "../../legacy/first-version-limits.ts";
+import { keepAuthRequest } from "../../legacy/old-requests.ts";
 import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
 import type { Passwords } from "../../../auth/passwords.ts";
 import type { Tokens } from "../../../auth/tokens.ts";
@@ -88,7 +89,8 @@ export function authService(context: AuthContext): readonly EtcdMethod[] {
       // Nobody else may keep this server busy with hashes.
       await access.ready(call, NO_NEEDS);
       const content = { kind: "auth", change: await changeOf(fields, context) } as const;
-      const response = await access.write(call, path, request, content);
+      keepAuthRequest(content.change, [path, request]);
+      const response = await access.write(call, content);
       // Otherwise a power failure now could let anybody call StartRaft, although authentication was enabled.
       await access.saved(context.usersSaved());
       return response;
@@ -178,13 +180,7 @@ async function hashOf(
       `hashedPassword must be a bcrypt hash in base64, with a cost of at most ${MAX_BCRYPT_COST}`,
     );
   }
-  // A leader of 08cada9 would get the request, and ignore the field.
-  if (context.machine.clusterInfo.version === FIRST_VERSION) {
-    throw new GrpcError(
-      STATUS.failedPrecondition,
-      "hashedPassword needs cluster version 2: upgrade and start all members",
-    );
-  }
+  checkHashedPassword(context.machine);
   return hash;
 }
 

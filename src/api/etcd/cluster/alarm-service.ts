@@ -52,10 +52,7 @@ export function alarmMethod(context: AlarmContext): EtcdMethod {
       const alarm = asLogged(members, asked);
       const wasActive = machine.clusterInfo.alarms.some((each) => isSameAlarm(each, alarm));
       if (alarm.type === NONE || (!isActive && !wasActive)) return respond([]);
-      await access.write(call, ALARM, request, {
-        kind: "clusterInfo",
-        change: { kind: "alarm", alarm, isActive },
-      });
+      await access.write(call, { kind: "clusterInfo", change: { kind: "alarm", alarm, isActive } });
       return respond([alarm]);
     }
     rights.check(call, NO_NEEDS);

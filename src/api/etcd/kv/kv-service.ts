@@ -28,6 +28,7 @@ import { ClientPin } from "../../../engine/watch/client-pin.ts";
 import { needsOfOperation, type Need } from "../../../auth/rights.ts";
 import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
 import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import { checkComparisons } from "../../legacy/first-version-limits.ts";
 import { answerSizeOfWrite } from "./answer-size.ts";
 import { inTurns, underPin } from "../long-range.ts";
 import { responseInSteps, SMALL_BYTES } from "../long-result.ts";
@@ -35,13 +36,7 @@ import { decoded, firstInteger, method, type EtcdContext, type EtcdMethod, type 
 import { RANGE_STREAM, rangeStream } from "./range-stream.ts";
 import { repeatedAt } from "./repeated-read.ts";
 import { isRaised } from "../request-limits.ts";
-import {
-  checkChanges,
-  checkComparisons,
-  checkOverlap,
-  comparesRanges,
-  maxScansOf,
-} from "./transaction-check.ts";
+import { checkChanges, checkOverlap, comparesRanges, maxScansOf } from "./transaction-check.ts";
 
 const TXN = "/etcdserverpb.KV/Txn";
 
@@ -64,10 +59,8 @@ function write(
   const path = `/etcdserverpb.KV/${name}`;
   const serve: Serve = (_, request, call) => {
     const content = decoded(request, parse, context.requestLimits);
-    if (!hasLowerLimits(context)) return change(context, call, path, request, content);
-    return untilAdmitted(context, () => decoded(request, parse)).then(() =>
-      change(context, call, path, request, content),
-    );
+    if (!hasLowerLimits(context)) return change(context, call, content);
+    return untilAdmitted(context, () => decoded(request, parse)).then(() => change(context, call, content));
   };
   return [path, method(context, serve, answerSizeOfWrite(path))];
 }
@@ -96,11 +89,9 @@ async function untilAdmitted(context: EtcdContext, checkByDefaults: () => void):
 function change(
   context: EtcdContext,
   call: ServerCall,
-  path: string,
-  request: Buffer,
   content: CommandContent,
 ): Promise<Buffer | LongMessage> {
-  return context.access.apply(call, path, request, content, ({ revision, response }, long) =>
+  return context.access.apply(call, content, ({ revision, response }, long) =>
     long === undefined
       ? context.headers.response(revision, (out) => out.byteString(response))
       : longAnswer(context, call, content, revision, long),
@@ -235,7 +226,7 @@ function serveTransaction(
   const { machine, access } = context;
   checkOverlap(operation, maxScansOf(context.requestLimits));
   checkComparisons(machine, operation);
-  if (!isReadOnly(operation)) return change(context, call, TXN, request, { kind: "operation", operation });
+  if (!isReadOnly(operation)) return change(context, call, { kind: "operation", operation });
   const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
   const isReady = isSerializable(operation) ? access.local(call, needs) : access.ready(call, needs);
   return isReady.then(() => read(context, call, operation, repeatedAt(request)));

@@ -1,15 +1,8 @@
 import { unreachable } from "../../../base/assert.ts";
 import { firstWhere } from "../../../base/bisect.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
-import { FIRST_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { isEmptyRange, onlyKeyOf, type KeyRange } from "../../../engine/kv/key-range.ts";
-import type { KvStateMachine } from "../../../engine/kv/state-machine.ts";
-import {
-  isTransaction,
-  type Comparison,
-  type Operation,
-  type Transaction,
-} from "../../../engine/kv/txn/transaction.ts";
+import { isTransaction, type Operation, type Transaction } from "../../../engine/kv/txn/transaction.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import { DEFAULT_REQUEST_LIMITS, maxOperationsInAll, type RequestLimits } from "../request-limits.ts";
 
@@ -20,10 +13,6 @@ import { DEFAULT_REQUEST_LIMITS, maxOperationsInAll, type RequestLimits } from "
 export function maxScansOf({ maxOperations }: RequestLimits): number {
   return 3 * Math.max(maxOperations, DEFAULT_REQUEST_LIMITS.maxOperations);
 }
-
-/** At cluster version 1. A member of 08cada9 does nothing else while it applies a transaction, so it could lose its leader. */
-const FIRST_VERSION_COMPARED = 100_000;
-const FIRST_VERSION_SCANS = 32;
 
 /** Refuses a transaction that may change a key twice. Deleting it twice is no change. Throws GrpcError. */
 export function checkChanges(
@@ -38,21 +27,6 @@ export function checkChanges(
   const rankOf: RankOf = (key) => firstWhere(0, keys.length, (at) => (keys[at] ?? "") >= key);
   changesOf(success, rankOf);
   changesOf(failure, rankOf);
-}
-
-/** Refuses a transaction that compares or scans too many keys for a member of 08cada9, if there may be one. Throws GrpcError. */
-export function checkComparisons(
-  { store, clusterInfo }: Pick<KvStateMachine, "store" | "clusterInfo">,
-  transaction: Transaction,
-): void {
-  if (clusterInfo.version > FIRST_VERSION) return;
-  checkOverlap(transaction, FIRST_VERSION_SCANS);
-  let compared = 0;
-  for (const { range } of comparisonsOf(transaction)) {
-    if (onlyKeyOf(range) !== null) continue;
-    compared += store.index.count(range).live;
-    if (compared > FIRST_VERSION_COMPARED) throw etcdError("too many operations in txn request");
-  }
 }
 
 /** Refuses a transaction that may scan a key too often. Throws GrpcError. */
@@ -91,13 +65,6 @@ export function comparesRanges(operation: Operation): boolean {
     success.some(comparesRanges) ||
     failure.some(comparesRanges)
   );
-}
-
-function* comparisonsOf({ compare, success, failure }: Transaction): Generator<Comparison, void, undefined> {
-  yield* compare;
-  for (const operation of [...success, ...failure]) {
-    if (operation.kind === "transaction") yield* comparisonsOf(operation);
-  }
 }
 
 function countOf(operations: readonly Operation[]): number {

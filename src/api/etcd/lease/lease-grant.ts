@@ -1,5 +1,4 @@
 import { createHash } from "node:crypto";
-import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import type { Caller } from "../store-access.ts";
 import type { EtcdContext } from "../method.ts";
@@ -19,12 +18,7 @@ export function grantLease(
   chosen: LeaseId = NO_LEASE,
 ): Promise<Buffer> {
   const lease = chosen === NO_LEASE ? idFrom(newSecret()) : chosen;
-  // A request that is passed on has the id, too: a leader that runs 08cada9 would take the log index.
-  const request = encodeMessage([
-    [1, ttlSeconds],
-    [2, lease],
-  ]);
-  return access.write(caller, GRANT, request, { kind: "grantLease", lease, ttlSeconds });
+  return access.write(caller, { kind: "grantLease", lease, ttlSeconds });
 }
 
 function idFrom(random: string): LeaseId {

@@ -48,7 +48,7 @@ const grant: Serve = async (context, request, call) => {
 };
 
 const revoke: Serve = async ({ access }, request, call) => {
-  return access.write(call, REVOKE, request, { kind: "revokeLease", lease: decoded(request, decodeId) });
+  return access.write(call, { kind: "revokeLease", lease: decoded(request, decodeId) });
 };
 
 function timeToLive({ machine, headers, access, leaseClock, queue }: EtcdContext): Serve {

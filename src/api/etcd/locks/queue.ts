@@ -26,7 +26,6 @@ import { grantLease } from "../lease/lease-grant.ts";
 import { inSteps } from "../long-range.ts";
 import { decoded, method, type EtcdContext, type Serve } from "../method.ts";
 
-const TXN = "/etcdserverpb.KV/Txn";
 /** Of a lease that is granted because the client named none. */
 export const NEW_LEASE_SECONDS = 60;
 /** Metadata of a frontend, which calls again when its connection is lost. Meanwhile the client must keep its place. */
@@ -209,7 +208,7 @@ export async function transact(
   const request = cursor.view();
   // Servers stop at an entry of the log that they cannot decode: one without a key, for example.
   const operation = decoded(request, (fields) => decodeTransaction(fields));
-  return access.write(caller, TXN, request, { kind: "operation", operation });
+  return access.write(caller, { kind: "operation", operation });
 }
 
 /** Resolves when one of the keys changes, or the client gives up. */

@@ -118,7 +118,7 @@ test.each<[string, Buffer, object | string]>([
 ])("I5: a put with %s is proposed as it was meant, or refused", async (_, request, expected) => {
   const proposed: object[] = [];
   const access = {
-    async apply(_call: ServerCall, _path: string, _request: Buffer, content: CommandContent) {
+    async apply(_call: ServerCall, content: CommandContent) {
       const command = content instanceof ViewedPut ? content : { ...content, request: null, routed: null };
       proposed.push(decodeCommand(encodeCommand(command)));
       return Buffer.alloc(0);

@@ -1,13 +1,10 @@
 import { expect, test } from "bun:test";
+import { checkComparisons } from "../../../../src/api/legacy/first-version-limits.ts";
 import { singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import type { Operation, Transaction } from "../../../../src/engine/kv/txn/transaction.ts";
-import {
-  checkChanges,
-  checkComparisons,
-  checkOverlap,
-} from "../../../../src/api/etcd/kv/transaction-check.ts";
+import { checkChanges, checkOverlap } from "../../../../src/api/etcd/kv/transaction-check.ts";
 import { EVERY_KEY } from "../../../engine/kv/command-arbitrary.ts";
 
 const put = (key: string): Operation => ({

@@ -1,0 +1,163 @@
+/**
+ * Routing during a rolling upgrade from release 0.1, whose leader knows neither Forward nor AskLeader. This adapter stands on both
+ * sides of routing, and acts only at cluster version 1:
+ *
+ *   API --> notes each caller --> routing --> link: if the leader is old, sends each caller's request instead of the message
+ */
+import type { Caller } from "../../auth/rights.ts";
+import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
+import { decodeCommand, encodeCommand } from "../../engine/kv/commands/command-codec.ts";
+import type { Command, RoutedCall } from "../../engine/kv/commands/command.ts";
+import type { ServerId, Term } from "../../engine/raft/entry.ts";
+import { GrpcError } from "../../net/grpc/status.ts";
+import { CallIds, formatCallIds } from "../../routing/call-ids.ts";
+import type {
+  Forward,
+  ForwardReply,
+  LeaderLink,
+  Question,
+  QuestionReply,
+  Silence,
+} from "../../routing/leader-link.ts";
+import type { WriteOutcome, Writer } from "../../routing/pending-writes.ts";
+import { createRouting, type Routing } from "../../routing/routing.ts";
+import type { RoutingParts } from "../../routing/write-routing.ts";
+import type { OldLeader, OldReply } from "./old-leader.ts";
+
+type OldCalls = Pick<OldLeader, "write" | "call" | "close">;
+
+/** Returns null for a server that is no member. */
+type Connect = (id: ServerId) => OldCalls | null;
+
+interface NotedWrite {
+  readonly command: Command;
+  readonly ids: RoutedCall;
+  readonly writer: Writer;
+  refusal: GrpcError | null;
+  isApplied: boolean;
+}
+
+const NO_REFUSAL = { refusal: null, rightsIndex: 0, committed: null } as const;
+
+/** As `createRouting`. A write that an old leader refuses rejects with that GrpcError. */
+export function routingWithOldLeaders(parts: RoutingParts, connect: Connect): Routing {
+  const link = new OldLeaderLink(parts, connect);
+  const { writes, questions, desk } = createRouting({ ...parts, link });
+  const { node } = parts;
+  return {
+    desk,
+    writes: {
+      write: (command, writer) =>
+        node.clusterVersion > FIRST_VERSION
+          ? writes.write(command, writer)
+          : link.write(writes, command, writer),
+    },
+    questions: {
+      ask(topic, body, asker) {
+        if (node.clusterVersion === FIRST_VERSION && asker.caller !== undefined)
+          link.askers.set(body, asker.caller);
+        return questions.ask(topic, body, asker);
+      },
+    },
+  };
+}
+
+class OldLeaderLink implements LeaderLink {
+  /** By the body of the question. */
+  readonly askers = new WeakMap<Buffer, Caller>();
+  readonly #parts: RoutingParts;
+  readonly #connect: Connect;
+  readonly #ids: CallIds;
+  /** By their formatted ids. */
+  readonly #writes = new Map<string, NotedWrite>();
+  #old: { readonly term: Term; readonly leader: OldCalls } | null = null;
+
+  constructor(parts: RoutingParts, connect: Connect) {
+    this.#parts = parts;
+    this.#connect = connect;
+    // Routing numbers other writes with `routerId`. That is random, so the next number is as unique.
+    this.#ids = new CallIds(parts.routerId + 1);
+  }
+
+  /** Gives the write its ids, as a frontend does, to recognise it in `forward`. */
+  async write(writes: Routing["writes"], command: Command, writer: Writer): Promise<WriteOutcome> {
+    const ids = command.routed ?? this.#ids.next();
+    const key = formatCallIds(ids);
+    const noted: NotedWrite = { command, ids, writer, refusal: null, isApplied: false };
+    this.#writes.set(key, noted);
+    const outcome = await writes.write(decodeCommand(encodeCommand(command, ids)), {
+      ...writer,
+      isAllowed: () => noted.refusal === null && writer.isAllowed(),
+    });
+    noted.isApplied = outcome.kind === "done";
+    this.#ids.finished(ids);
+    if (this.#writes.get(key) === noted) this.#writes.delete(key);
+    if (outcome.kind === "denied" && noted.refusal !== null) throw noted.refusal;
+    return outcome;
+  }
+
+  forward(to: ServerId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {
+    const old = this.#oldLeader;
+    if (old === null) this.#parts.link.forward(to, request, this.#noticing(to, settle));
+    else void this.#pass(old, request.commands).then(settle);
+  }
+
+  ask(to: ServerId, question: Question, settle: (reply: QuestionReply | Silence) => void): void {
+    const old = this.#oldLeader;
+    const caller = old === null ? undefined : this.askers.get(question.body);
+    if (old === null || caller === undefined)
+      return this.#parts.link.ask(to, question, this.#noticing(to, settle));
+    void old
+      .call(caller, [question.topic, question.body], question.timeoutMs)
+      .then((answer) => settle(typeof answer === "string" ? answer : { ...NO_REFUSAL, answer }));
+  }
+
+  close(): void {
+    this.#old?.leader.close();
+    this.#old = null;
+    this.#parts.link.close();
+  }
+
+  /** Notes a leader that does not know the message. Routing sends the message again after a pause. */
+  #noticing<R>(to: ServerId, settle: (reply: R | Silence) => void): (reply: R | Silence) => void {
+    const { node } = this.#parts;
+    if (node.clusterVersion > FIRST_VERSION) return settle;
+    return (reply) => {
+      const { currentTerm: term, leaderId } = node.status();
+      const isNews = reply === "unimplemented" && to === leaderId && this.#oldLeader === null;
+      const leader = isNews ? this.#connect(to) : null;
+      if (leader !== null) this.#old = { term, leader };
+      settle(reply);
+    };
+  }
+
+  get #oldLeader(): OldCalls | null {
+    if (this.#old !== null && this.#old.term !== this.#parts.node.status().currentTerm) {
+      this.#old.leader.close();
+      this.#old = null;
+    }
+    return this.#old?.leader ?? null;
+  }
+
+  async #pass(old: OldCalls, commands: readonly Buffer[]): Promise<ForwardReply | Silence> {
+    const writes = commands.map((bytes) => {
+      const { routed } = decodeCommand(bytes);
+      return routed === null ? undefined : this.#writes.get(formatCallIds(routed));
+    });
+    const replies = await Promise.all(writes.map((write) => this.#send(old, write)));
+    // An old leader names no index. After a read, this member has applied what has committed, and answered those callers.
+    if (replies.some((reply) => typeof reply !== "string")) await this.#parts.node.read();
+    const open = replies.filter((_, at) => writes[at]?.isApplied !== true);
+    if (open.length === 0) return { ...NO_REFUSAL, accepted: commands.length };
+    // One reply stands for all writes, so a doubt about one of them counts for all (C8).
+    return open.some((reply) => reply === "lost" || Buffer.isBuffer(reply)) ? "lost" : "unseen";
+  }
+
+  async #send(old: OldCalls, write: NotedWrite | undefined): Promise<OldReply> {
+    if (write?.writer.caller === undefined) return "unseen";
+    const timeoutMs = Math.max(1, Math.ceil(write.writer.deadlineMs - this.#parts.clock.nowMs()));
+    const reply = await old.write(write.writer.caller, write.command, write.ids, timeoutMs);
+    if (reply instanceof GrpcError) write.refusal = reply;
+    return reply;
+  }
+}

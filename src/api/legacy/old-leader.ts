@@ -1,0 +1,133 @@
+/** Calls a leader of release 0.1 as a client would, with the credentials of that client. */
+import type { RaftKvError } from "../../base/errors.ts";
+import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
+import { credentialsOf, serverCredentials } from "../../auth/identity.ts";
+import type { Caller } from "../../auth/rights.ts";
+import { putOutcome } from "../../client/attempt-outcome.ts";
+import type { Command, RoutedCall } from "../../engine/kv/commands/command.ts";
+import { encodeWrite } from "../../engine/kv/commands/write-codec.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import { frameMessage } from "../../net/grpc/message.ts";
+import type { Metadata } from "../../net/grpc/metadata.ts";
+import { callUnary } from "../../net/grpc/server/unary-call.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
+import { newGrpcClient } from "../../net/tls.ts";
+import { etcdError } from "../../net/wire/etcd-errors.ts";
+import type { GenericResponse } from "../../net/wire/wire.ts";
+import { formatCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
+import type { Silence } from "../../routing/leader-link.ts";
+import { etcdRequestOf, type EtcdRequest } from "./old-requests.ts";
+
+/** The response without its header, the leader's refusal, or what is known of a call without an answer. */
+export type OldReply = Buffer | GrpcError | Silence;
+
+/** Keeps the receiver from passing the call on again. */
+const PASSED = "raftkv-passed";
+
+const NOT_LEADER = etcdError("not leader");
+
+/** Release 0.1 says "leader changed" of a write that may still commit (C7). */
+const DOUBTFUL: ReadonlySet<number> = new Set([
+  STATUS.unavailable,
+  STATUS.deadlineExceeded,
+  STATUS.cancelled,
+]);
+
+/** Returns a function that connects to a member. Both functions return null for a server that is no member. */
+export function oldLeaders(addressOf: (id: ServerId) => string | null): (id: ServerId) => OldLeader | null {
+  return (id) => {
+    const address = addressOf(id);
+    return address === null ? null : new OldLeader(address);
+  };
+}
+
+export class OldLeader {
+  readonly #address: string;
+  readonly #etcd: ReturnType<typeof newGrpcClient>;
+  readonly #native: RpcClient<"KeyValueStore">;
+
+  constructor(address: string) {
+    this.#address = address;
+    this.#etcd = newGrpcClient(address, { maxMessageBytes: Infinity });
+    this.#native = new RpcClient("KeyValueStore", address);
+  }
+
+  /** Sends a write in the API that its client has used, because the APIs have different limits. */
+  async write(caller: Caller, command: Command, ids: RoutedCall, timeoutMs: number): Promise<OldReply> {
+    if (caller.header(":path")?.startsWith("/raft.") === true)
+      return this.#put(caller, command, ids, timeoutMs);
+    const request = etcdRequestOf(command);
+    if (request === null) return "unseen";
+    return this.call(caller, request, timeoutMs, [[ROUTED_CALL, formatCallIds(ids)]]);
+  }
+
+  call(
+    caller: Caller,
+    [path, request]: EtcdRequest,
+    timeoutMs: number,
+    more: Metadata = [],
+  ): Promise<OldReply> {
+    const metadata: Metadata = [[PASSED, "1"], ...more, ...this.#credentialsOf(caller)];
+    return new Promise((resolve) => {
+      callUnary(
+        this.#etcd,
+        path,
+        frameMessage(request),
+        { timeoutMs, metadata },
+        (answer, { error, isUnseen }) => {
+          if (answer !== null) resolve(withoutHeader(answer));
+          else if (isUnseen || error?.message === NOT_LEADER.message) resolve("unseen");
+          else resolve(error === null || DOUBTFUL.has(error.status) ? "lost" : error);
+        },
+      );
+    });
+  }
+
+  /** Calls in flight still end. */
+  close(): void {
+    this.#etcd.close();
+    this.#native.close();
+  }
+
+  #put(caller: Caller, command: Command, routed: RoutedCall, timeoutMs: number): Promise<OldReply> {
+    const { routerId, routerCall, pending: routerPending } = routed;
+    const ids = { ...command.request, routerId, routerCall, routerPending };
+    const credentials = this.#credentialsOf(caller);
+    return new Promise((resolve) => {
+      const done = (result: GenericResponse | RaftKvError): void => resolve(replyOf(result));
+      if (command.kind === "put") {
+        const request = {
+          key: Buffer.from(command.key, "latin1"),
+          value: Buffer.from(command.value, "latin1"),
+          ...ids,
+        };
+        this.#native.send("Put", request, timeoutMs, done, credentials);
+      } else if (command.kind === "putMany") {
+        const request = { writes: command.writes.map(encodeWrite), ...ids };
+        this.#native.send("PutMany", request, timeoutMs, done, credentials);
+      } else resolve("unseen");
+    });
+  }
+
+  #credentialsOf(caller: Caller): Metadata {
+    const { connection } = caller;
+    if (connection === null) return serverCredentials(this.#address);
+    return credentialsOf({ connection, header: (name) => caller.header(name) })(this.#address);
+  }
+}
+
+function replyOf(result: GenericResponse | RaftKvError): OldReply {
+  const outcome = putOutcome(result);
+  if (outcome.kind === "unserved") return outcome.doubtful ? "lost" : "unseen";
+  const { code, error = "" } = outcome.reply;
+  if (code === "OVERLOADED") return "unseen";
+  return code === "OK" ? Buffer.alloc(0) : new GrpcError(STATUS.failedPrecondition, error);
+}
+
+function withoutHeader(response: Buffer): Buffer {
+  const cursor = new MessageCursor(response);
+  if (cursor.nextTag() !== bytesTag(1)) return response;
+  cursor.message();
+  return response.subarray(cursor.at);
+}

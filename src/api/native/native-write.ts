@@ -1,0 +1,104 @@
+/** Put and PutMany of raft.proto. They take the path of etcd's writes. Failures are in the replies, never a gRPC status. */
+import { budgetFromNow } from "../../base/deadline.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import { failedReply, OK_REPLY, refusedReply, type FrontendReply } from "../../client/frontend-reply.ts";
+import { unservedReply } from "../../client/leader-call.ts";
+import type { Command } from "../../engine/kv/commands/command.ts";
+import type { Node } from "../../engine/node/node.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import type { GenericResponse } from "../../net/wire/wire.ts";
+import type { RoutedOutcome, StoreAccess } from "../etcd/store-access.ts";
+import type { CallContext } from "../rpc-server.ts";
+import { notLeader, putRefusal } from "./refusal.ts";
+
+export interface WriteContext {
+  readonly node: Node;
+  readonly access: StoreAccess;
+  /** The timeout of a call without a deadline. */
+  readonly requestTimeoutMs: number;
+}
+
+/** Serves a write of the service FrontEnd. As a frontend does, this member replaces any router ids of the client by its own. */
+export function writeAnywhere(
+  { access, requestTimeoutMs }: WriteContext,
+  call: CallContext,
+  parse: () => Command,
+): Promise<FrontendReply> {
+  return replyTo(() =>
+    access
+      .route(answeredInTime(call, requestTimeoutMs), { ...parse(), routed: null }, false)
+      .then(writeReply),
+  );
+}
+
+/** Serves a write of the service KeyValueStore. A member that does not lead refuses it, and names the leader. */
+export async function writeAsLeader(
+  { node, access, requestTimeoutMs }: WriteContext,
+  call: CallContext,
+  parse: () => Command,
+): Promise<Partial<GenericResponse>> {
+  const leads = (): boolean => node.status().role === "leader";
+  const { code = "OK", error = "" } = await replyTo(() => {
+    const command = parse();
+    if (!leads()) return writeReply({ kind: "timedOut", refusal: "notLeader" });
+    return access.route(answeredInTime(call, requestTimeoutMs), command, true).then(writeReply);
+  });
+  if (code === "OK") return { success: true };
+  // After UNAVAILABLE, nothing was written.
+  return code === "UNAVAILABLE" && !leads() ? notLeader(node.status().leaderId) : { code, error };
+}
+
+function writeReply(outcome: RoutedOutcome): FrontendReply {
+  switch (outcome.kind) {
+    case "unknown":
+      return unservedReply({
+        kind: "unserved",
+        doubtful: true,
+        why: "this member has not applied the write in time",
+      });
+    case "timedOut": {
+      if (outcome.refusal === "overloaded") return writeReply({ kind: "overloaded" });
+      const why =
+        outcome.refusal === "diskStalled" ? "the leader's disk hangs" : "no leader served the call in time";
+      return unservedReply({ kind: "unserved", doubtful: false, why });
+    }
+    case "diskFull":
+      return failedReply(
+        "UNAVAILABLE",
+        "the disk of the leader or of this member is full; nothing was written",
+      );
+    default: {
+      const refusal = putRefusal(outcome);
+      return refusal === null ? OK_REPLY : failedReply(refusal.code, refusal.error);
+    }
+  }
+}
+
+type TimedCall = CallContext & { readonly remainingMs: number };
+
+/** Returns the call with an earlier deadline, so that the client gets a reply instead of DEADLINE_EXCEEDED. */
+export function answeredInTime(call: CallContext, timeoutMs: number): TimedCall {
+  const { ms } = budgetFromNow(call.remainingMs, timeoutMs);
+  return { connection: call.connection, header: (name) => call.header(name), remainingMs: ms };
+}
+
+export async function replyTo(serve: () => FrontendReply | Promise<FrontendReply>): Promise<FrontendReply> {
+  try {
+    return await serve();
+  } catch (error) {
+    if (error instanceof RaftKvError) return refusedReply(error);
+    if (!(error instanceof GrpcError)) throw error;
+    const why = error.message.replace(/^etcdserver: /, "");
+    if (error.status === STATUS.permissionDenied || error.status === STATUS.unauthenticated) {
+      return failedReply("PERMISSION_DENIED", why);
+    }
+    if (why === "too many requests")
+      return failedReply("OVERLOADED", `${why}: nothing was done, try again later`);
+    if (error.status === STATUS.resourceExhausted || error.status === STATUS.failedPrecondition)
+      return failedReply("FAILED_PRECONDITION", why);
+    return failedReply(
+      "UNAVAILABLE",
+      `no leader served the call (${why}): nothing was done; see "raftkv status"`,
+    );
+  }
+}
