@@ -365,6 +365,7 @@ describe("while authentication is enabled", () => {
     expect(await read(before)).toBe("");
     await manage("UserChangePassword", { name: "cy", password: "2" });
     expect(await read(before)).toBe("16 etcdserver: invalid auth token");
+    expect(await outcome("Auth/AuthStatus", {}, before)).toBe("16 etcdserver: invalid auth token");
     const after = await as("cy", "2");
     expect(await read(after)).toBe("");
     expect(await read({ metadata: { authorization: `Bearer ${after.metadata["token"]}` } })).toBe("");

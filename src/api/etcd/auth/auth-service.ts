@@ -10,7 +10,7 @@ import { encodePermission } from "../../../engine/kv/auth/permission-message.ts"
 import { ACCESS, type Permission } from "../../../engine/kv/auth/permission.ts";
 import { isEmptyRange } from "../../../engine/kv/key-range.ts";
 import { rangeOf } from "../../../engine/kv/txn/transaction-codec.ts";
-import { clientAddressOf } from "../../../auth/identity.ts";
+import { clientAddressOf, tokenOf } from "../../../auth/identity.ts";
 import { NO_NEEDS, type Needs } from "../../../auth/rights.ts";
 import type { GrpcError } from "../../../net/grpc/status.ts";
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
@@ -104,14 +104,14 @@ export function authService(context: AuthContext): readonly EtcdMethod[] {
    */
   const read = (
     rpc: string,
-    fieldsOf: (name: ByteString) => readonly Field[],
+    fieldsOf: (name: ByteString, token: string | null) => readonly Field[],
     isOwn: (user: ByteString, name: ByteString) => boolean = () => true,
   ): EtcdMethod => {
     const serve: Serve = async (_, request, call) => {
       const [name] = decoded(request, decodeFields);
       const needs: Needs = (user) => (isOwn(user, name) ? [] : ["root"]);
       await access.ready(call, needs);
-      const fields = encodeMessage(fieldsOf(name));
+      const fields = encodeMessage(fieldsOf(name, tokenOf(call)));
       return Buffer.concat([headers.field(machine.revision), fields]);
     };
     return [`/etcdserverpb.Auth/${rpc}`, method(context, serve)];
@@ -138,10 +138,14 @@ export function authService(context: AuthContext): readonly EtcdMethod[] {
   return [
     ...Object.entries(CHANGES).map(([name, changeOf]) => change(name, changeOf)),
     [AUTHENTICATE, method(context, authenticate)],
-    read("AuthStatus", () => [
-      [2, Number(machine.auth.isEnabled)],
-      [3, machine.auth.revision],
-    ]),
+    read("AuthStatus", (_, token) => {
+      // The call needs no token. As in etcd, one that is sent must be valid.
+      if (machine.auth.isEnabled && token !== null) context.tokens.userOf(token);
+      return [
+        [2, Number(machine.auth.isEnabled)],
+        [3, machine.auth.revision],
+      ];
+    }),
     read("UserList", () => sortedNames(machine.auth.users)),
     read("RoleList", () => sortedNames(machine.auth.roles)),
     read(
