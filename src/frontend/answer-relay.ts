@@ -11,6 +11,7 @@
  */
 import { crc32 } from "node:zlib";
 import { bytesTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { HEADER } from "../engine/kv/txn/etcd-fields.ts";
 import { prefixOf, sendMessage } from "../net/grpc/message.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
@@ -141,7 +142,7 @@ function add(progress: Progress, bytes: Buffer): void {
 /** Returns the field `header` with its tag. */
 function headerOf({ head }: ArrivingAnswer): Buffer {
   const cursor = new MessageCursor(head);
-  if (cursor.nextTag() !== bytesTag(1)) return head.subarray(0, 0);
+  if (cursor.nextTag() !== bytesTag(HEADER)) return head.subarray(0, 0);
   cursor.message();
   return head.subarray(0, cursor.at);
 }

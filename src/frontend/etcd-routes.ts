@@ -7,6 +7,7 @@
  */
 import { defined } from "../base/assert.ts";
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { RANGE_REQUEST, TXN_REQUEST } from "../engine/kv/txn/etcd-fields.ts";
 import { OPERATION } from "../engine/kv/txn/transaction-codec.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import { CALL_BYTES, type ServerCall } from "../net/grpc/server/server-call.ts";
@@ -15,12 +16,13 @@ import { streaming, type ServerStream } from "../net/grpc/server/streaming-metho
 import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import { unary } from "../net/grpc/server/unary-method.ts";
 import { METHODS, type MethodRow } from "../net/methods.ts";
+import { fieldIn } from "../net/wire/etcd-codec.ts";
 import { ANSWER_LOST, etcdError } from "../net/wire/etcd-errors.ts";
 import { answerSizeOfWrite } from "../api/etcd/kv/answer-size.ts";
 import { AUTHENTICATE } from "../api/etcd/auth/auth-service.ts";
 import { isServing } from "../api/http/probes.ts";
 import { healthWatch } from "../api/etcd/cluster/health-service.ts";
-import { decoded, firstInteger, type EtcdMethod } from "../api/etcd/method.ts";
+import { decoded, type EtcdMethod } from "../api/etcd/method.ts";
 import { RANGE_STREAM } from "../api/etcd/kv/range-stream.ts";
 import { SNAPSHOT } from "../api/etcd/cluster/snapshot-service.ts";
 import type { CurrentCluster } from "../client/current-cluster.ts";
@@ -42,7 +44,7 @@ const TXN = "/etcdserverpb.KV/Txn";
 /** Returns whether a TxnRequest, which a server has accepted, has only ranges and such transactions. */
 function onlyReads(request: MessageCursor): boolean {
   for (let tag = request.nextTag(); tag !== null; tag = request.nextTag()) {
-    if (tag !== bytesTag(2) && tag !== bytesTag(3)) {
+    if (tag !== bytesTag(TXN_REQUEST.success) && tag !== bytesTag(TXN_REQUEST.failure)) {
       request.skip(tag & 7);
       continue;
     }
@@ -57,19 +59,21 @@ function onlyReads(request: MessageCursor): boolean {
 
 /** Returns the field `serializable` of a RangeRequest. */
 const isSerializable = (request: MessageCursor): boolean =>
-  request.find(integerTag(7)) && request.integer() !== 0;
+  request.find(integerTag(RANGE_REQUEST.serializable)) && request.integer() !== 0;
 
 type KindOf = (request: MessageCursor) => PassedKind;
 
 const rangeKind: KindOf = (request) => (isSerializable(request) ? "localRead" : "read");
 
+const isLinearizable = fieldIn("MemberListRequest", "linearizable", false);
+const actionIn = fieldIn("AlarmRequest", "action", 0);
+
 /** For the route "byRequest". */
 const KINDS: Readonly<Record<string, KindOf>> = {
   [RANGE]: rangeKind,
-  // The field `linearizable`.
-  "/etcdserverpb.Cluster/MemberList": (request) => (firstInteger(request) === 0 ? "localRead" : "read"),
+  "/etcdserverpb.Cluster/MemberList": (request) => (isLinearizable(request) ? "read" : "localRead"),
   // The action 0 lists the alarms.
-  "/etcdserverpb.Maintenance/Alarm": (request) => (firstInteger(request) === 0 ? "read" : "writeWithoutIds"),
+  "/etcdserverpb.Maintenance/Alarm": (request) => (actionIn(request) === 0 ? "read" : "writeWithoutIds"),
 };
 
 const LEASE_GRANT = "/etcdserverpb.Lease/LeaseGrant";

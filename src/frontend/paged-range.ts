@@ -5,6 +5,13 @@
  */
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../base/protobuf/message-writer.ts";
+import {
+  HEADER,
+  KEY_VALUE,
+  RANGE_REQUEST,
+  RANGE_RESPONSE,
+  RANGE_STREAM_RESPONSE,
+} from "../engine/kv/txn/etcd-fields.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
@@ -38,9 +45,9 @@ async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer)
     await stream.room();
     // Of a field that occurs twice, the last one counts.
     const changed = encodeMessage([
-      [1, start],
-      [3, Math.min(maxKeys, left)],
-      [4, revision],
+      [RANGE_REQUEST.key, start],
+      [RANGE_REQUEST.limit, Math.min(maxKeys, left)],
+      [RANGE_REQUEST.revision, revision],
     ]);
     const response = await read(Buffer.concat([request, changed]), stream.call);
     const page = pageOf(response);
@@ -78,11 +85,11 @@ async function sendSorted(read: ReadRange, stream: ServerStream, request: Buffer
 /** `last` has what only the last chunk says. */
 function sendChunk({ call }: ServerStream, fields: readonly Buffer[], last: Page | null): void {
   const end = encodeMessage([
-    [3, Number(last?.more ?? false)],
-    [4, last?.count ?? 0],
+    [RANGE_RESPONSE.more, Number(last?.more ?? false)],
+    [RANGE_RESPONSE.count, last?.count ?? 0],
   ]);
   const chunk = Buffer.concat(last === null ? fields : [last.header, ...fields, end]);
-  call.send(frameMessage(encodeMessage([[1, chunk]])));
+  call.send(frameMessage(encodeMessage([[RANGE_STREAM_RESPONSE.range_response, chunk]])));
 }
 
 /** A RangeResponse. `header` and `fields`, which are its keys, have their tags. */
@@ -102,16 +109,16 @@ function pageOf(response: Buffer): Page {
   let last: MessageCursor | null = null;
   let [more, count] = [false, 0];
   for (let at = 0, tag = cursor.nextTag(); tag !== null; at = cursor.at, tag = cursor.nextTag()) {
-    if (tag === integerTag(3)) more = cursor.integer() !== 0;
-    else if (tag === integerTag(4)) count = cursor.integer();
-    else if (tag === bytesTag(2)) {
+    if (tag === integerTag(RANGE_RESPONSE.more)) more = cursor.integer() !== 0;
+    else if (tag === integerTag(RANGE_RESPONSE.count)) count = cursor.integer();
+    else if (tag === bytesTag(RANGE_RESPONSE.kvs)) {
       last = cursor.message();
       fields.push(response.subarray(at, cursor.at));
     } else {
       cursor.skip(tag & 7);
-      if (tag === bytesTag(1)) header = response.subarray(at, cursor.at);
+      if (tag === bytesTag(HEADER)) header = response.subarray(at, cursor.at);
     }
   }
-  const lastKey = last?.find(bytesTag(1)) === true ? last.byteString() : "";
+  const lastKey = last?.find(bytesTag(KEY_VALUE.key)) === true ? last.byteString() : "";
   return { header, fields, keys: fields.length, lastKey, more, count };
 }

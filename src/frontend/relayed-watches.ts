@@ -3,16 +3,20 @@ import { encodeMessage } from "../base/protobuf/message-writer.ts";
 import { RaftKvError } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { decodeWatchRequest, type WatchId, type WatchRequest } from "../api/etcd/watch/watch-messages.ts";
+import {
+  EVENT,
+  HEADER,
+  RESPONSE_HEADER,
+  WATCH_CREATE_REQUEST,
+  WATCH_REQUEST,
+  WATCH_RESPONSE,
+} from "../engine/kv/txn/etcd-fields.ts";
 import type { RelayedStream } from "./stream-relay.ts";
 
-/** Fields of WatchRequest, WatchCreateRequest and WatchResponse. */
-const CREATE = 1;
-const START_REVISION = 3;
-const WATCH_ID = 7;
-const EVENT = bytesTag(11);
+const EVENTS = bytesTag(WATCH_RESPONSE.events);
 
 /** Asks for a response that says how far all watches of the stream are. */
-const PROGRESS_REQUEST = Buffer.from([bytesTag(3), 0]);
+const PROGRESS_REQUEST = Buffer.from([bytesTag(WATCH_REQUEST.progress_request), 0]);
 
 interface RelayedWatch {
   /** As the client has sent it. */
@@ -141,22 +145,22 @@ function contentOf(request: Buffer): WatchRequest | null {
 /** Returns the request with which another server continues a watch. */
 function continuation(id: WatchId, { request, next }: RelayedWatch): Buffer {
   const cursor = new MessageCursor(request);
-  cursor.find(bytesTag(CREATE));
+  cursor.find(bytesTag(WATCH_REQUEST.create_request));
   // Of a field that comes twice, the last one counts.
   const changes = encodeMessage([
-    [START_REVISION, next],
-    [WATCH_ID, id],
+    [WATCH_CREATE_REQUEST.start_revision, next],
+    [WATCH_CREATE_REQUEST.watch_id, id],
   ]);
-  return encodeMessage([[CREATE, Buffer.concat([cursor.view(), changes])]]);
+  return encodeMessage([[WATCH_REQUEST.create_request, Buffer.concat([cursor.view(), changes])]]);
 }
 
 /** Returns what tells the client that a watch which it knows has ended. `response` refuses to create it again. */
 function cancellation(response: Buffer, id: WatchId): Buffer {
-  // Of a field that comes twice, the last one counts. These are `watch_id` and `created`.
+  // Of a field that comes twice, the last one counts.
   return Buffer.concat([
     response,
-    Buffer.from([integerTag(2), 0, integerTag(3), 0]),
-    encodeMessage([[2, id]]),
+    Buffer.from([integerTag(WATCH_RESPONSE.watch_id), 0, integerTag(WATCH_RESPONSE.created), 0]),
+    encodeMessage([[WATCH_RESPONSE.watch_id, id]]),
   ]);
 }
 
@@ -193,12 +197,12 @@ function summaryOf(response: Buffer): Summary {
   let [events, lastRevision, eventsOfLast] = [0, 0, 0];
   const cursor = new MessageCursor(response);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) revision = revisionIn(cursor.message());
-    else if (tag === integerTag(2)) id = cursor.exactInteger();
-    else if (tag === integerTag(3)) isCreated = cursor.integer() !== 0;
-    else if (tag === integerTag(4)) isCanceled = cursor.integer() !== 0;
-    else if (tag === integerTag(7)) isPart = cursor.integer() !== 0;
-    else if (tag === EVENT) {
+    if (tag === bytesTag(HEADER)) revision = revisionIn(cursor.message());
+    else if (tag === integerTag(WATCH_RESPONSE.watch_id)) id = cursor.exactInteger();
+    else if (tag === integerTag(WATCH_RESPONSE.created)) isCreated = cursor.integer() !== 0;
+    else if (tag === integerTag(WATCH_RESPONSE.canceled)) isCanceled = cursor.integer() !== 0;
+    else if (tag === integerTag(WATCH_RESPONSE.fragment)) isPart = cursor.integer() !== 0;
+    else if (tag === EVENTS) {
       const eventRevision = revisionOf(cursor.message());
       events += 1;
       eventsOfLast = eventRevision === lastRevision ? eventsOfLast + 1 : 1;
@@ -210,12 +214,12 @@ function summaryOf(response: Buffer): Summary {
 
 /** Returns the field `mod_revision` of an event's `kv`. */
 function revisionOf(event: MessageCursor): Revision {
-  return event.find(bytesTag(2)) ? revisionIn(event.message()) : 0;
+  return event.find(bytesTag(EVENT.kv)) ? revisionIn(event.message()) : 0;
 }
 
-/** Returns field 3, which is the revision of a ResponseHeader, and of a KeyValue. */
+/** Returns the revision of a ResponseHeader, or of a KeyValue, whose `mod_revision` has the same number. */
 function revisionIn(message: MessageCursor): Revision {
-  return message.find(integerTag(3)) ? message.integer() : 0;
+  return message.find(integerTag(RESPONSE_HEADER.revision)) ? message.integer() : 0;
 }
 
 /** Returns the response without its first `count` events. */
@@ -225,7 +229,7 @@ function withoutEvents(response: Buffer, count: number): Buffer {
   let [start, left] = [0, count];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     cursor.skip(tag & 7);
-    if (tag === EVENT && left > 0) left -= 1;
+    if (tag === EVENTS && left > 0) left -= 1;
     else kept.push(response.subarray(start, cursor.at));
     start = cursor.at;
   }

@@ -2,13 +2,14 @@
  * Relays calls that wait for their turn, such as Lock. When the server is lost, the next leader gets the same request. A client
  * keeps its place in the queue, because the place has the name of its lease.
  */
-import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
-import { encodeMessage } from "../base/protobuf/message-writer.ts";
+import { bytesTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError } from "../net/grpc/status.ts";
 import { streaming } from "../net/grpc/server/streaming-method.ts";
-import { NO_LEASE, type LeaseId } from "../engine/kv/key-version.ts";
+import { NO_LEASE } from "../engine/kv/key-version.ts";
+import { HEADER } from "../engine/kv/txn/etcd-fields.ts";
+import { encodeFields, fieldIn } from "../net/wire/etcd-codec.ts";
 import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
 import { decoded } from "../api/etcd/method.ts";
 import { NEW_LEASE_SECONDS } from "../api/etcd/locks/queue.ts";
@@ -18,19 +19,21 @@ import { ignoreGrpcError, type LeaderStreams } from "./leader-streams.ts";
 /** Sends a LeaseGrantRequest. */
 export type GrantLease = (request: Buffer, call: ServerCall) => Promise<Buffer>;
 
-/** The field `lease` of LockRequest and CampaignRequest, and the field `ID` of LeaseGrantResponse. */
-const LEASE = integerTag(2);
 /** How long to wait for a leader that frees the place of a client. */
 const LEAVING_MS = 60_000;
-/** The field of a response that is not its header. */
-const CONTENT = bytesTag(2);
+/** The only field of a response that is not its header. */
+const CONTENT = bytesTag(HEADER + 1);
+
+/** A CampaignRequest begins like a LockRequest. */
+const leaseIn = fieldIn("LockRequest", "lease", NO_LEASE);
 
 /** Relays Lock or Campaign. Without a lease, the client gets one here: each server would grant another one. */
 export function relayQueued(leaders: LeaderStreams, path: string, grant: GrantLease): Method {
   return relayWaiting(leaders, path, async (request, call) => {
     if (decoded(request, leaseIn) !== NO_LEASE) return request;
-    const granted = await grant(encodeMessage([[1, NEW_LEASE_SECONDS]]), call);
-    return Buffer.concat([request, encodeMessage([[2, leaseIn(new MessageCursor(granted))]])]);
+    const granted = await grant(encodeFields("LeaseGrantRequest", { TTL: NEW_LEASE_SECONDS }), call);
+    const lease = decoded(granted, fieldIn("LeaseGrantResponse", "ID", NO_LEASE));
+    return Buffer.concat([request, encodeFields("LockRequest", { lease })]);
   });
 }
 
@@ -71,9 +74,4 @@ export function relayWaiting(
       return;
     }
   });
-}
-
-/** Returns the lease in a request, or in a LeaseGrantResponse. */
-function leaseIn(message: MessageCursor): LeaseId {
-  return message.find(LEASE) ? message.bigInteger() : NO_LEASE;
 }

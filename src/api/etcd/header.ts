@@ -1,8 +1,10 @@
 import { bytesTag, integerTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
+import { HEADER, RESPONSE_HEADER } from "../../engine/kv/txn/etcd-fields.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import { etcdClusterIdOf, memberIdOf, type LongIds } from "../../engine/storage/member-ids.ts";
+import { encodeFields, type Fields } from "../../net/wire/etcd-codec.ts";
 
 /** The etcd whose API this is. Some clients turn each part into a number. */
 export const ETCD_VERSION = "3.7.0";
@@ -10,9 +12,9 @@ export const ETCD_VERSION = "3.7.0";
 /** Returns the revision in the header of a response. */
 export function revisionOf(response: Buffer): Revision {
   const cursor = new MessageCursor(response);
-  if (cursor.nextTag() !== bytesTag(1)) return 0;
+  if (cursor.nextTag() !== bytesTag(HEADER)) return 0;
   const header = cursor.message();
-  return header.find(integerTag(3)) ? header.integer() : 0;
+  return header.find(integerTag(RESPONSE_HEADER.revision)) ? header.integer() : 0;
 }
 
 const writer = new MessageWriter();
@@ -25,8 +27,8 @@ export class ResponseHeaders {
 
   constructor(clusterId: string, id: ServerId, term: () => number, longIds?: LongIds) {
     this.#identity = encodeMessage([
-      [1, etcdClusterIdOf({ clusterId, longIds })],
-      [2, memberIdOf({ clusterId, longIds }, id)],
+      [RESPONSE_HEADER.cluster_id, etcdClusterIdOf({ clusterId, longIds })],
+      [RESPONSE_HEADER.member_id, memberIdOf({ clusterId, longIds }, id)],
     ]);
     this.#term = term;
   }
@@ -36,15 +38,20 @@ export class ResponseHeaders {
     return this.response(revision, () => {});
   }
 
+  /** Returns a response off the hot path. `type` is its name in proto/etcd. */
+  message(revision: Revision, type: string, fields: Fields): Buffer {
+    return Buffer.concat([this.field(revision), encodeFields(type, fields)]);
+  }
+
   /** Returns a response. `writeFields` writes the fields after the header, the last one first. */
   response(revision: Revision, writeFields: (out: MessageWriter) => void): Buffer {
     writer.clear();
     writeFields(writer);
     const before = writer.byteLength;
-    writer.field(4, this.#term());
-    writer.field(3, revision);
+    writer.field(RESPONSE_HEADER.raft_term, this.#term());
+    writer.field(RESPONSE_HEADER.revision, revision);
     writer.bytes(this.#identity);
-    writer.beginField(1, before);
+    writer.beginField(HEADER, before);
     return writer.toBuffer(0);
   }
 }

@@ -9,6 +9,14 @@ import { encodeResult, versionBytes, writeVersion } from "../../engine/kv/txn/re
 import type { VersionList } from "../../engine/kv/store/version-list.ts";
 import { OPERATION } from "../../engine/kv/txn/transaction-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
+import {
+  DELETE_RANGE_RESPONSE,
+  HEADER,
+  PUT_RESPONSE,
+  RANGE_RESPONSE,
+  RESPONSE_HEADER,
+  TXN_RESPONSE,
+} from "../../engine/kv/txn/etcd-fields.ts";
 import type { LongMessage } from "../../net/grpc/server/server-call.ts";
 
 /** A piece takes well under a millisecond to encode. */
@@ -47,17 +55,20 @@ export function whole(bytes: Buffer): LongMessage {
 function* measure(result: OperationResult): Generator<number, LongMessage, void> {
   if (result.kind === "range") {
     const rest = encodeResult({ ...result, versions: result.versions.slice(0, 0) });
-    return joined([yield* measureList(2, result.versions), whole(rest)]);
+    return joined([yield* measureList(RANGE_RESPONSE.kvs, result.versions), whole(rest)]);
   }
   if (result.kind !== "transaction") {
     const rest = encodeResult({ ...result, former: result.former.slice(0, 0) });
-    return joined([whole(rest), yield* measureList(result.kind === "put" ? 2 : 3, result.former)]);
+    const field = result.kind === "put" ? PUT_RESPONSE.prev_kv : DELETE_RANGE_RESPONSE.prev_kvs;
+    return joined([whole(rest), yield* measureList(field, result.former)]);
   }
   const parts = [whole(encodeResult({ ...result, results: [] }))];
   for (const each of result.results) {
-    const header = encodeMessage([[3, each.kind === "transaction" ? 0 : each.revision]]);
-    const response = joined([asField(1, whole(header)), yield* measure(each)]);
-    parts.push(asField(3, asField(OPERATION[each.kind], response)));
+    const header = encodeMessage([
+      [RESPONSE_HEADER.revision, each.kind === "transaction" ? 0 : each.revision],
+    ]);
+    const response = joined([asField(HEADER, whole(header)), yield* measure(each)]);
+    parts.push(asField(TXN_RESPONSE.responses, asField(OPERATION[each.kind], response)));
   }
   return joined(parts);
 }

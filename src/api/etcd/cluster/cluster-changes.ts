@@ -1,6 +1,4 @@
 /** The calls of etcd's clients that change the members of the cluster, or its leader. The leader makes the change. */
-import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
-import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { MemberAttributes } from "../../../engine/kv/cluster-info.ts";
 import { pause } from "../../../engine/node/clock.ts";
@@ -11,6 +9,7 @@ import { commitChange } from "../../configuration-change.ts";
 import { peerAddressOf, UNSTARTED } from "../../members.ts";
 import { NO_NEEDS } from "../../../auth/rights.ts";
 import { memberFields, type ClusterContext } from "./cluster-service.ts";
+import { encodeFields, fieldIn, fieldsIn, type Fields } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, type EtcdErrorText } from "../../../net/wire/etcd-errors.ts";
 import { decoded, method, type EtcdMethod, type Serve } from "../method.ts";
 import type { Answerer } from "../../../routing/leader-desk.ts";
@@ -32,7 +31,7 @@ interface ChangeContext extends ClusterContext {
 }
 
 /** Makes a change at the leader. Resolves to the fields of the response, and rejects with GrpcError. */
-type Change = (context: ChangeContext, request: Buffer) => Promise<readonly Field[]>;
+type Change = (context: ChangeContext, request: Buffer) => Promise<Fields>;
 
 export function clusterChanges(context: ClusterContext): readonly EtcdMethod[] {
   const { node, access, headers, clock } = context;
@@ -49,7 +48,7 @@ export function clusterChanges(context: ClusterContext): readonly EtcdMethod[] {
         return make({ ...context, deadlineMs }, request);
       });
       previous = fields.catch(() => {});
-      return encodeMessage(await fields);
+      return encodeFields(`${name}Response`, await fields);
     };
     const ask = access.atLeader(path, answerer, { isChange: true });
     const serve: Serve = async (_, request, call) => {
@@ -60,7 +59,8 @@ export function clusterChanges(context: ClusterContext): readonly EtcdMethod[] {
   };
 
   const transfer: Answerer = async (request) => {
-    const outcome = await node.transferLeadership(namedServer(context, request, "bad leader transferee"));
+    const target = decoded(request, fieldIn("MoveLeaderRequest", "targetID", 0n));
+    const outcome = await node.transferLeadership(serverOf(context, target, "bad leader transferee"));
     if (outcome.kind === "done" || (outcome.kind === "refused" && outcome.why === "self")) return NO_FIELDS;
     throw etcdError(outcome.kind === "refused" ? "bad leader transferee" : "request timed out");
   };
@@ -77,8 +77,8 @@ export function clusterChanges(context: ClusterContext): readonly EtcdMethod[] {
 }
 
 const add: Change = async (context, request) => {
-  const { address, peerUrls } = decodePeerUrls(request, 1);
-  const isLearner = decoded(request, (cursor) => cursor.find(integerTag(2)) && cursor.integer() !== 0);
+  const { address, peerUrls } = decodePeerUrls(request, "MemberAddRequest");
+  const isLearner = decoded(request, fieldIn("MemberAddRequest", "isLearner", false));
   const learners = context.members.list().filter((member) => member.isLearner);
   if (isLearner && learners.length >= context.maxLearners) throw etcdError(REFUSALS.tooMany);
   const id = context.members.unusedId();
@@ -87,12 +87,12 @@ const add: Change = async (context, request) => {
   await record(context, id, { ...UNSTARTED, peerUrls, isLearner });
   await commit(context, { kind: "add", id, address });
   const added = context.members.list().filter((member) => member.id === id);
-  return [...memberFields(2, context.members, added), ...memberFields(3, context.members)];
+  return { member: memberFields(context.members, added), members: memberFields(context.members) };
 };
 
 const update: Change = async (context, request) => {
-  const id = namedServer(context, request);
-  const { address, peerUrls } = decodePeerUrls(request, 2);
+  const id = serverOf(context, decoded(request, fieldIn("MemberUpdateRequest", "ID", 0n)));
+  const { address, peerUrls } = decodePeerUrls(request, "MemberUpdateRequest");
   const member = context.members.list().find((each) => each.id === id);
   if (member === undefined) throw etcdError("member not found");
   await recordSchemes(context, peerUrls);
@@ -101,29 +101,29 @@ const update: Change = async (context, request) => {
     await commit(context, { kind: "move", id, address });
   }
   await record(context, id, { peerUrls });
-  return memberFields(2, context.members);
+  return { members: memberFields(context.members) };
 };
 
 const promote: Change = async (context, request) => {
-  const id = namedServer(context, request);
+  const id = serverOf(context, decoded(request, fieldIn("MemberPromoteRequest", "ID", 0n)));
   if (context.members.unstarted().some((member) => member.id === id)) throw etcdError(REFUSALS.notCaughtUp);
   await commit(context, { kind: "promote", id });
-  return memberFields(2, context.members);
+  return { members: memberFields(context.members) };
 };
 
 const remove: Change = async (context, request) => {
-  await commit(context, { kind: "remove", id: namedServer(context, request) });
-  return memberFields(2, context.members);
+  const id = serverOf(context, decoded(request, fieldIn("MemberRemoveRequest", "ID", 0n)));
+  await commit(context, { kind: "remove", id });
+  return { members: memberFields(context.members) };
 };
 
-/** Returns the server whose member id is field 1 of the request. Throws GrpcError. */
-function namedServer(
+/** Throws GrpcError if no member has the id. */
+function serverOf(
   { members }: ClusterContext,
-  request: Buffer,
+  memberId: bigint,
   ifUnknown: EtcdErrorText = "member not found",
 ): ServerId {
-  const memberId = decoded(request, (cursor) => (cursor.find(integerTag(1)) ? cursor.bigInteger() : 0n));
-  const id = members.serverIdOf(BigInt.asUintN(64, memberId));
+  const id = members.serverIdOf(memberId);
   if (id === null) throw etcdError(ifUnknown);
   return id;
 }
@@ -173,15 +173,11 @@ async function requireFreeAddress(
 
 function decodePeerUrls(
   request: Buffer,
-  field: number,
+  type: string,
 ): { readonly address: string; readonly peerUrls: readonly string[] } {
-  const peerUrls = decoded(request, (cursor: MessageCursor) => {
-    const urls: string[] = [];
-    while (urls.length <= MAX_PEER_URLS && cursor.find(bytesTag(field))) urls.push(cursor.byteString());
-    return urls;
-  });
-  const address = peerAddressOf(peerUrls);
-  if (address === null || peerUrls.length > MAX_PEER_URLS) throw etcdError("given member URLs are invalid");
+  const peerUrls = decoded(request, fieldsIn(type, { peerURLs: [] })).peerURLs;
+  const address = peerUrls.length > MAX_PEER_URLS ? null : peerAddressOf(peerUrls);
+  if (address === null) throw etcdError("given member URLs are invalid");
   return { address, peerUrls };
 }
 

@@ -1,6 +1,4 @@
 /** What etcd's clients ask about the cluster: its members, and the state of one. */
-import { bytesTag } from "../../../base/protobuf/message-cursor.ts";
-import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
 import type { Capacity } from "../../../engine/node/upkeep/capacity.ts";
 import { pause, type Clock } from "../../../engine/node/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
@@ -9,6 +7,7 @@ import type { Members } from "../../members.ts";
 import { hangs, serverProblems } from "../../../client/problems.ts";
 import { NO_NEEDS } from "../../../auth/rights.ts";
 import { alarmText } from "./alarm-service.ts";
+import type { Fields } from "../../../net/wire/etcd-codec.ts";
 import { ETCD_VERSION } from "../header.ts";
 import { healthService } from "./health-service.ts";
 import { method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
@@ -16,9 +15,6 @@ import { method, type EtcdContext, type EtcdMethod, type Serve } from "../method
 /** etcdctl waits for 5 s. */
 const MAX_DEFRAGMENT_MS = 3000;
 const DEFRAGMENT_POLL_MS = 100;
-
-/** The field `downgradeInfo`, which etcd always sends. */
-const NO_DOWNGRADE = Buffer.from([bytesTag(13), 0]);
 
 export interface ClusterContext extends EtcdContext {
   readonly node: Node;
@@ -37,7 +33,7 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
     if (request.length > 0) await access.ready(call, NO_NEEDS);
     else await access.resumed(call);
     rights.check(call, NO_NEEDS);
-    return Buffer.concat([headers.field(0), encodeMessage(memberFields(2, members))]);
+    return headers.message(0, "MemberListResponse", { members: memberFields(members) });
   };
 
   const status: Serve = async (_context, _request, call) => {
@@ -46,23 +42,26 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
     const { leaderId, currentTerm, lastLogIndex, configuration, id, diskFull } = node.status();
     const { size, liveBytes } = machine.store.segments;
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
-    const fields: readonly Field[] = [
-      [2, ETCD_VERSION],
-      [3, Math.max(1, size)],
-      [4, leaderId === null ? 0 : members.memberIdOf(leaderId)],
-      [5, lastLogIndex],
-      [6, currentTerm],
-      [7, machine.appliedIndex],
-      ...(leaderId === null ? [[8, "etcdserver: no leader"] as const] : []),
-      ...(node.stall === "disk" ? [[8, "the disk hangs"] as const] : []),
-      ...(diskFull ? [[8, "the disk is full"] as const] : []),
-      ...machine.clusterInfo.alarms.map((alarm) => [8, alarmText(members, alarm)] as const),
-      [9, Math.max(1, liveBytes)],
-      [10, Number(isLearner)],
-      [11, ETCD_VERSION],
-      [12, capacity.quotaBytes],
-    ];
-    return Buffer.concat([headers.field(machine.revision), encodeMessage(fields), NO_DOWNGRADE]);
+    return headers.message(machine.revision, "StatusResponse", {
+      version: ETCD_VERSION,
+      dbSize: Math.max(1, size),
+      leader: leaderId === null ? 0 : members.memberIdOf(leaderId),
+      raftIndex: lastLogIndex,
+      raftTerm: currentTerm,
+      raftAppliedIndex: machine.appliedIndex,
+      errors: [
+        ...(leaderId === null ? ["etcdserver: no leader"] : []),
+        ...(node.stall === "disk" ? ["the disk hangs"] : []),
+        ...(diskFull ? ["the disk is full"] : []),
+        ...machine.clusterInfo.alarms.map((alarm) => alarmText(members, alarm)),
+      ],
+      dbSizeInUse: Math.max(1, liveBytes),
+      isLearner,
+      storageVersion: ETCD_VERSION,
+      dbSizeQuota: capacity.quotaBytes,
+      // etcd always sends it.
+      downgradeInfo: {},
+    });
   };
 
   const deadBytes = (): number => machine.store.segments.size - machine.store.byteLength;
@@ -91,20 +90,12 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
   ];
 }
 
-/** Returns members as the field `number` of a response. */
+/** Returns members as messages of the type Member. */
 export function memberFields(
-  number: number,
   members: Members,
   listed: ReturnType<Members["list"]> = members.list(),
-): readonly Field[] {
+): readonly Fields[] {
   return listed.map(({ id, name, peerUrls, clientUrls, isLearner }) => {
-    const fields: readonly Field[] = [
-      [1, members.memberIdOf(id)],
-      [2, name],
-      ...peerUrls.map((url) => [3, url] as const),
-      ...clientUrls.map((url) => [4, url] as const),
-      [5, Number(isLearner)],
-    ];
-    return [number, encodeMessage(fields)];
+    return { ID: members.memberIdOf(id), name, peerURLs: peerUrls, clientURLs: clientUrls, isLearner };
   });
 }

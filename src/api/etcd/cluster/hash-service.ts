@@ -1,11 +1,11 @@
 /** Hashes of all keys, with which clients compare the servers. */
-import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import type { ServerCall } from "../../../net/grpc/server/server-call.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import { NO_NEEDS } from "../../../auth/rights.ts";
 import { inSteps } from "../long-range.ts";
-import { decoded, firstInteger, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
+import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
+import { fieldIn } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
 import { Pace } from "../../../engine/kv/steps.ts";
 import { ETCD_HASH_VERSION } from "../../../engine/kv/cluster-version.ts";
@@ -26,25 +26,22 @@ const hash: Serve = async (context, _, call) => {
   const { access, machine, headers } = context;
   await access.local(call, NO_NEEDS);
   const { revision } = machine;
-  return Buffer.concat([
-    headers.field(revision),
-    encodeMessage([[2, await hashAt(context, revision, call)]]),
-  ]);
+  return headers.message(revision, "HashResponse", { hash: await hashAt(context, revision, call) });
 };
 
 const hashKv: Serve = async (context, request, call) => {
   const { access, machine, headers } = context;
-  const wanted = decoded(request, firstInteger);
+  const wanted = decoded(request, fieldIn("HashKVRequest", "revision", 0));
   await access.local(call, NO_NEEDS);
   const revision = wanted > 0 ? wanted : machine.revision;
   const { compactedRevision } = machine.store;
-  const fields = [
-    [2, await hashAt(context, revision, call)],
+  const fields = {
+    hash: await hashAt(context, revision, call),
     // Before the first compaction it is -1.
-    [3, compactedRevision || -1],
-    [4, revision],
-  ] as const;
-  return Buffer.concat([headers.field(machine.revision), encodeMessage(fields)]);
+    compact_revision: compactedRevision || -1,
+    hash_revision: revision,
+  };
+  return headers.message(machine.revision, "HashKVResponse", fields);
 };
 
 /**

@@ -8,6 +8,10 @@ import type { TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
 import { unary } from "../../../net/grpc/server/unary-method.ts";
 import { answer, decoded, type EtcdMethod } from "../method.ts";
 
+/** The only fields of the request and the response. This service is gRPC's own, and not in proto/. */
+const SERVICE_FIELD = 1;
+const STATUS_FIELD = 1;
+
 /** ServingStatus. */
 const SERVING = 1;
 const NOT_SERVING = 2;
@@ -22,7 +26,7 @@ type IsServing = () => Promise<boolean>;
 export function healthService(isServing: IsServing, queue: TurnQueue): readonly EtcdMethod[] {
   const check = async (request: Buffer): Promise<Buffer> => {
     if (!decoded(request, isWholeServer)) throw new GrpcError(STATUS.notFound, "unknown service");
-    return encodeMessage([[1, (await isServing()) ? SERVING : NOT_SERVING]]);
+    return encodeMessage([[STATUS_FIELD, (await isServing()) ? SERVING : NOT_SERVING]]);
   };
   return [
     ["/grpc.health.v1.Health/Check", unary((request, call) => void answer(call, check(request)), queue)],
@@ -61,9 +65,9 @@ export function healthWatch(isServing: IsServing, queue: TurnQueue): EtcdMethod 
 }
 
 function isWholeServer(request: MessageCursor): boolean {
-  return !request.find(bytesTag(1)) || request.byteString() === "";
+  return !request.find(bytesTag(SERVICE_FIELD)) || request.byteString() === "";
 }
 
 function responseOf(status: number): Buffer {
-  return frameMessage(encodeMessage([[1, status]]));
+  return frameMessage(encodeMessage([[STATUS_FIELD, status]]));
 }

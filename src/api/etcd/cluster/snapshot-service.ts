@@ -13,6 +13,7 @@ import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import { NEW_PASSWORD_NEEDED, usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
 import type { StateParts } from "../../../engine/kv/state/kv-state.ts";
 import type { GiveWay } from "../../../engine/kv/store/pins.ts";
+import { SNAPSHOT_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
 import { pause } from "../../../engine/node/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import type { FileChunk } from "../../../etcd-files/bbolt/bulk-writer.ts";
@@ -141,9 +142,9 @@ async function sendChunk(
 ): Promise<void> {
   const fields = new MessageWriter(64);
   fields.integer(bytes.length);
-  fields.integer(bytesTag(3));
-  fields.field(4, ETCD_VERSION);
-  fields.field(2, remainingBytes);
+  fields.integer(bytesTag(SNAPSHOT_RESPONSE.blob));
+  fields.field(SNAPSHOT_RESPONSE.version, ETCD_VERSION);
+  fields.field(SNAPSHOT_RESPONSE.remaining_bytes, remainingBytes);
   fields.bytes(prefixOf(fields.byteLength + bytes.length));
   stream.call.sendPart(fields.toBuffer(0));
   const idle = Promise.withResolvers<never>();

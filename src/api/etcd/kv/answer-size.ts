@@ -1,5 +1,6 @@
 /** Which calls may have a large answer that exists before their client has room for it. Fewer of them are served at a time. */
 import { integerTag } from "../../../base/protobuf/message-cursor.ts";
+import { DELETE_RANGE_REQUEST, PUT_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";
 import type { AnswerSize } from "../../../net/grpc/server/unary-method.ts";
 import { METHODS } from "../../../net/methods.ts";
 import { decoded } from "../method.ts";
@@ -27,6 +28,6 @@ export function answerSizeOfWrite(path: string): AnswerSize | null {
 
 /** The number of the field `prev_kv`. */
 const PREV_KV: Readonly<Record<string, number>> = {
-  "/etcdserverpb.KV/Put": 4,
-  "/etcdserverpb.KV/DeleteRange": 3,
+  "/etcdserverpb.KV/Put": PUT_REQUEST.prev_kv,
+  "/etcdserverpb.KV/DeleteRange": DELETE_RANGE_REQUEST.prev_kv,
 };

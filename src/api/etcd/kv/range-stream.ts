@@ -11,6 +11,7 @@ import { decodeRange } from "../../../engine/kv/txn/transaction-codec.ts";
 import type { RangeOperation, RangeResult } from "../../../engine/kv/txn/transaction.ts";
 import { ClientPin } from "../../../engine/watch/client-pin.ts";
 import { needsOfOperation, type Need } from "../../../auth/rights.ts";
+import { RANGE_STREAM_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
 import type { Method } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
@@ -141,7 +142,12 @@ function* respond(
   chunk: RangeResult,
 ): Generator<number, void, void> {
   const response = yield* responseInSteps(header ?? Buffer.alloc(0), chunk);
-  call.sendLong(underPin(asField(1, "pieces" in response ? response : whole(response)), pin));
+  call.sendLong(
+    underPin(
+      asField(RANGE_STREAM_RESPONSE.range_response, "pieces" in response ? response : whole(response)),
+      pin,
+    ),
+  );
 }
 
 /** Returns the first versions of a range, and the range from the next one on; null if there is none. */

@@ -1,51 +1,45 @@
 /** The service Election of etcd. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { isDamage } from "../../../base/errors.ts";
-import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
-import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
 import type { Method } from "../../../net/grpc/server/server-call.ts";
 import { DAMAGED, GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
-import { NO_LEASE, type LeaseId, type LiveVersion, type Revision } from "../../../engine/kv/key-version.ts";
+import { NO_LEASE, type LiveVersion, type Revision } from "../../../engine/kv/key-version.ts";
 import { encodeVersion } from "../../../engine/kv/txn/result-codec.ts";
 import { Pace, type Steps } from "../../../engine/kv/steps.ts";
 import type { RevisionStore } from "../../../engine/kv/store/revision-store.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
 import type { Need } from "../../../auth/rights.ts";
+import { fieldIn, fieldNumber, fieldsIn } from "../../../net/wire/etcd-codec.ts";
 import { revisionOf } from "../header.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
 import { inSteps } from "../long-range.ts";
 import { decoded, type EtcdContext, type EtcdMethod } from "../method.ts";
 import { firstOf, immediate, leaving, queueOf, takeTurn, transact, waiting } from "./queue.ts";
 
-interface LeaderKey {
-  readonly key: ByteString;
-  readonly revision: number;
-  readonly lease: LeaseId;
-}
+const campaignIn = fieldsIn("CampaignRequest", { name: "", lease: NO_LEASE, value: "" });
+const proclamationIn = fieldsIn("ProclaimRequest", { leader: null, value: "" });
+const resignationIn = fieldsIn("ResignRequest", { leader: null });
+const leaderKeyIn = fieldsIn("LeaderKey", { key: "", rev: 0, lease: NO_LEASE });
+const nameIn = fieldIn("LeaderRequest", "name", "");
 
 export function electionService(context: EtcdContext): readonly EtcdMethod[] {
   const { headers, machine, access } = context;
 
   const campaign = waiting(context, async (stream, request) => {
-    const { name, lease, value } = decoded(request, decodeCampaign);
+    const { name, lease, value } = decoded(request, campaignIn);
     const place = await takeTurn(context, stream, name, lease, value);
     if (place === null) throw electionError("session is expired");
-    const leader = encodeMessage([
-      [1, name],
-      [2, place.key],
-      [3, place.createRevision],
-      [4, place.lease],
-    ]);
-    return Buffer.concat([headers.field(place.enteredRevision), encodeMessage([[2, leader]])]);
+    const leader = { name, key: place.key, rev: place.createRevision, lease: place.lease };
+    return headers.message(place.enteredRevision, "CampaignResponse", { leader });
   });
 
   const proclaim = immediate(context, async (_, request, call) => {
-    const { leader, value } = decoded(request, decodeLeaderRequest);
-    const { key, revision, lease } = required(leader);
+    const { leader, value } = decoded(request, proclamationIn);
+    const { key, rev: revision, lease } = required(leader);
     const isLeader = {
       range: singleKey(key),
       field: "createRevision",
@@ -55,17 +49,17 @@ export function electionService(context: EtcdContext): readonly EtcdMethod[] {
     const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
     const transaction = { kind: "transaction", compare: [isLeader], success: [put], failure: [] } as const;
     const response = await transact(context, call, transaction);
-    if (!succeeded(response)) throw electionError("not leader");
+    if (!decoded(response, fieldIn("TxnResponse", "succeeded", false))) throw electionError("not leader");
     return headers.field(revisionOf(response));
   });
 
   const resign = immediate(context, async (_, request, call) => {
-    const { key, revision } = required(decoded(request, decodeLeaderRequest).leader);
+    const { key, rev: revision } = required(decoded(request, resignationIn).leader);
     return headers.field(revisionOf(await transact(context, call, leaving(key, revision))));
   });
 
   const leader = immediate(context, async (_, request, call) => {
-    const range = queueOf(decoded(request, firstBytes));
+    const range = queueOf(decoded(request, nameIn));
     await access.ready(call, () => [{ access: "read", range }]);
     const { store, revision } = machine;
     const found = await inSteps(context.queue, call, leaderAt(store, range, revision));
@@ -87,7 +81,7 @@ function observe(context: EtcdContext): Method {
   const { rights } = context;
   return streaming(async (stream) => {
     for await (const request of stream) {
-      const range = queueOf(decoded(request, firstBytes));
+      const range = queueOf(decoded(request, nameIn));
       const needs = (): readonly Need[] => [{ access: "read", range }];
       await context.access.ready(stream.call, needs);
       const holder = rights.check(stream.call, needs);
@@ -233,57 +227,18 @@ function leaderAt(store: RevisionStore, range: KeyRange, revision: Revision): St
 }
 
 function leaderOf(version: LiveVersion): Leader {
-  return { key: version.key, modRevision: version.modRevision, field: encodeVersion(2, version) };
+  return {
+    key: version.key,
+    modRevision: version.modRevision,
+    field: encodeVersion(fieldNumber("LeaderResponse", "kv"), version),
+  };
 }
 
-function required(leader: LeaderKey | null): LeaderKey {
+function required(leader: ByteString | null): ReturnType<typeof leaderKeyIn> {
   if (leader === null) throw new GrpcError(STATUS.unknown, '"leader" field must be provided');
-  return leader;
+  return decoded(Buffer.from(leader, "latin1"), leaderKeyIn);
 }
 
 function electionError(why: string): GrpcError {
   return new GrpcError(STATUS.unknown, `election: ${why}`);
-}
-
-/** Returns the field `succeeded` of a TxnResponse. */
-function succeeded(response: Buffer): boolean {
-  return decoded(response, (cursor) => cursor.find(integerTag(2)) && cursor.integer() !== 0);
-}
-
-function decodeCampaign(cursor: MessageCursor): { name: ByteString; lease: LeaseId; value: ByteString } {
-  let [name, lease, value] = ["", NO_LEASE, ""];
-  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) name = cursor.byteString();
-    else if (tag === integerTag(2)) lease = cursor.bigInteger();
-    else if (tag === bytesTag(3)) value = cursor.byteString();
-    else cursor.skip(tag & 7);
-  }
-  return { name, lease, value };
-}
-
-/** Decodes a ProclaimRequest or a ResignRequest. */
-function decodeLeaderRequest(cursor: MessageCursor): { leader: LeaderKey | null; value: ByteString } {
-  let [leader, value]: [LeaderKey | null, ByteString] = [null, ""];
-  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) leader = decodeLeaderKey(cursor.message());
-    else if (tag === bytesTag(2)) value = cursor.byteString();
-    else cursor.skip(tag & 7);
-  }
-  return { leader, value };
-}
-
-function decodeLeaderKey(cursor: MessageCursor): LeaderKey {
-  let [key, revision, lease] = ["", 0, NO_LEASE];
-  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(2)) key = cursor.byteString();
-    else if (tag === integerTag(3)) revision = cursor.integer();
-    else if (tag === integerTag(4)) lease = cursor.bigInteger();
-    else cursor.skip(tag & 7);
-  }
-  return { key, revision, lease };
-}
-
-/** Returns field 1 of a message. */
-function firstBytes(cursor: MessageCursor): ByteString {
-  return cursor.find(bytesTag(1)) ? cursor.byteString() : "";
 }

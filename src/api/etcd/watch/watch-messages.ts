@@ -5,6 +5,13 @@ import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { isLive, type KeyVersion, type LiveVersion, type Revision } from "../../../engine/kv/key-version.ts";
 import { versionBytes, writeVersion } from "../../../engine/kv/txn/result-codec.ts";
 import { rangeOf } from "../../../engine/kv/txn/transaction-codec.ts";
+import {
+  EVENT,
+  WATCH_CANCEL_REQUEST,
+  WATCH_CREATE_REQUEST,
+  WATCH_REQUEST,
+  WATCH_RESPONSE,
+} from "../../../engine/kv/txn/etcd-fields.ts";
 import { requestCursor } from "../request-cursor.ts";
 
 /** Clients may choose any int64. It is a bigint only where a number would be rounded. */
@@ -34,9 +41,10 @@ const NO_DELETIONS = 1;
 export function decodeWatchRequest(bytes: Buffer): WatchRequest | null {
   const cursor = requestCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) return decodeCreation(cursor.message());
-    if (tag === bytesTag(2)) return { kind: "cancel", watchId: decodeCancellation(cursor.message()) };
-    if (tag === bytesTag(3)) return { kind: "progress" };
+    if (tag === bytesTag(WATCH_REQUEST.create_request)) return decodeCreation(cursor.message());
+    if (tag === bytesTag(WATCH_REQUEST.cancel_request))
+      return { kind: "cancel", watchId: decodeCancellation(cursor.message()) };
+    if (tag === bytesTag(WATCH_REQUEST.progress_request)) return { kind: "progress" };
     cursor.skip(tag & 7);
   }
   return null;
@@ -48,16 +56,16 @@ function decodeCreation(cursor: MessageCursor): WatchCreation {
   let [wantsProgress, wantsFormer, mayBeSplit] = [false, false, false];
   const filters = new Set<number>();
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) key = cursor.byteString();
-    else if (tag === bytesTag(2)) rangeEnd = cursor.byteString();
-    else if (tag === integerTag(3)) startRevision = cursor.integer();
-    else if (tag === integerTag(4)) wantsProgress = cursor.integer() !== 0;
-    else if (tag === integerTag(5)) filters.add(cursor.integer());
-    else if (tag === bytesTag(5)) {
+    if (tag === bytesTag(WATCH_CREATE_REQUEST.key)) key = cursor.byteString();
+    else if (tag === bytesTag(WATCH_CREATE_REQUEST.range_end)) rangeEnd = cursor.byteString();
+    else if (tag === integerTag(WATCH_CREATE_REQUEST.start_revision)) startRevision = cursor.integer();
+    else if (tag === integerTag(WATCH_CREATE_REQUEST.progress_notify)) wantsProgress = cursor.integer() !== 0;
+    else if (tag === integerTag(WATCH_CREATE_REQUEST.filters)) filters.add(cursor.integer());
+    else if (tag === bytesTag(WATCH_CREATE_REQUEST.filters)) {
       for (const packed = cursor.message(); packed.at < packed.end;) filters.add(packed.integer());
-    } else if (tag === integerTag(6)) wantsFormer = cursor.integer() !== 0;
-    else if (tag === integerTag(7)) watchId = cursor.exactInteger();
-    else if (tag === integerTag(8)) mayBeSplit = cursor.integer() !== 0;
+    } else if (tag === integerTag(WATCH_CREATE_REQUEST.prev_kv)) wantsFormer = cursor.integer() !== 0;
+    else if (tag === integerTag(WATCH_CREATE_REQUEST.watch_id)) watchId = cursor.exactInteger();
+    else if (tag === integerTag(WATCH_CREATE_REQUEST.fragment)) mayBeSplit = cursor.integer() !== 0;
     else cursor.skip(tag & 7);
   }
   return {
@@ -75,7 +83,7 @@ function decodeCreation(cursor: MessageCursor): WatchCreation {
 }
 
 function decodeCancellation(cursor: MessageCursor): WatchId {
-  return cursor.find(integerTag(1)) ? cursor.exactInteger() : 0;
+  return cursor.find(integerTag(WATCH_CANCEL_REQUEST.watch_id)) ? cursor.exactInteger() : 0;
 }
 
 export interface WatchNotice {
@@ -90,11 +98,11 @@ export interface WatchNotice {
 export function encodeNotice(header: Buffer, notice: WatchNotice): Buffer {
   const { watchId, created = false, canceled = false, compactRevision = 0, cancelReason = "" } = notice;
   const fields: readonly Field[] = [
-    [2, watchId],
-    [3, Number(created)],
-    [4, Number(canceled)],
-    [5, compactRevision],
-    [6, cancelReason],
+    [WATCH_RESPONSE.watch_id, watchId],
+    [WATCH_RESPONSE.created, Number(created)],
+    [WATCH_RESPONSE.canceled, Number(canceled)],
+    [WATCH_RESPONSE.compact_revision, compactRevision],
+    [WATCH_RESPONSE.cancel_reason, cancelReason],
   ];
   return Buffer.concat([header, encodeMessage(fields)]);
 }
@@ -103,8 +111,8 @@ export function encodeNotice(header: Buffer, notice: WatchNotice): Buffer {
 export function encodeEventsStart(header: Buffer, watchId: WatchId, isFragment: boolean): Buffer {
   if (watchId === 0 && !isFragment) return header;
   const fields: readonly Field[] = [
-    [2, watchId],
-    [7, Number(isFragment)],
+    [WATCH_RESPONSE.watch_id, watchId],
+    [WATCH_RESPONSE.fragment, Number(isFragment)],
   ];
   return Buffer.concat([header, encodeMessage(fields)]);
 }
@@ -113,11 +121,11 @@ const DELETE = 1;
 
 /** Writes the field `events` of a WatchResponse. `former`: the version before the change, if the client wants it. */
 export function writeEvent(out: MessageWriter, change: KeyVersion, former: KeyVersion | null): void {
-  out.messageField(11, () => {
-    if (isLive(former)) writeVersion(out, 3, former);
+  out.messageField(WATCH_RESPONSE.events, () => {
+    if (isLive(former)) writeVersion(out, EVENT.prev_kv, former);
     // A deletion has only its key and its revision: the other fields are 0, and are left out.
-    writeVersion(out, 2, change as LiveVersion);
-    if (!isLive(change)) out.field(1, DELETE);
+    writeVersion(out, EVENT.kv, change as LiveVersion);
+    if (!isLive(change)) out.field(EVENT.type, DELETE);
   });
 }
 

@@ -5,6 +5,15 @@ import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { bytesTag } from "../../../base/protobuf/message-cursor.ts";
 import { NO_LEASE, type LiveVersion } from "../key-version.ts";
 import type { Shown, VersionList } from "../store/version-list.ts";
+import {
+  DELETE_RANGE_RESPONSE,
+  HEADER,
+  KEY_VALUE,
+  PUT_RESPONSE,
+  RANGE_RESPONSE,
+  RESPONSE_HEADER,
+  TXN_RESPONSE,
+} from "./etcd-fields.ts";
 import { OPERATION } from "./transaction-codec.ts";
 import type { OperationResult } from "./transaction.ts";
 
@@ -21,18 +30,18 @@ export function encodeResult(result: OperationResult): Buffer {
 export function writeResult(out: MessageWriter, result: OperationResult): void {
   switch (result.kind) {
     case "put":
-      return writeVersions(out, 2, result.former);
+      return writeVersions(out, PUT_RESPONSE.prev_kv, result.former);
     case "delete":
-      writeVersions(out, 3, result.former);
-      return out.field(2, result.count);
+      writeVersions(out, DELETE_RANGE_RESPONSE.prev_kvs, result.former);
+      return out.field(DELETE_RANGE_RESPONSE.deleted, result.count);
     case "range":
-      out.field(4, result.count);
-      out.field(3, Number(result.more));
-      return writeVersions(out, 2, result.versions);
+      out.field(RANGE_RESPONSE.count, result.count);
+      out.field(RANGE_RESPONSE.more, Number(result.more));
+      return writeVersions(out, RANGE_RESPONSE.kvs, result.versions);
     case "transaction":
       for (let at = result.results.length - 1; at >= 0; at--)
         writeResponseOp(out, result.results[at] as OperationResult);
-      return out.field(2, Number(result.succeeded));
+      return out.field(TXN_RESPONSE.succeeded, Number(result.succeeded));
     default:
       return unreachable(result);
   }
@@ -43,10 +52,10 @@ function writeResponseOp(out: MessageWriter, result: OperationResult): void {
   writeResult(out, result);
   const beforeHeader = out.byteLength;
   // The header of a transaction within another one is empty, as in etcd.
-  if (result.kind !== "transaction") out.field(3, result.revision);
-  out.beginField(1, beforeHeader);
+  if (result.kind !== "transaction") out.field(RESPONSE_HEADER.revision, result.revision);
+  out.beginField(HEADER, beforeHeader);
   out.beginField(OPERATION[result.kind], before);
-  out.beginField(3, before);
+  out.beginField(TXN_RESPONSE.responses, before);
 }
 
 /** Returns what `encodeResult` does; null if that has more than `maxBytes`. Then it reads no long value. */
@@ -95,17 +104,17 @@ export function writeVersion(
   shown: Shown = "all",
 ): void {
   const before = out.byteLength;
-  if (shown !== "keys") out.field(6, version.lease);
+  if (shown !== "keys") out.field(KEY_VALUE.lease, version.lease);
   if (shown === "all" && version.valueLength > 0) {
     const at = out.reserve(version.valueLength);
     version.readValue(out.buffer, at);
     out.integer(version.valueLength);
-    out.integer(bytesTag(5));
+    out.integer(bytesTag(KEY_VALUE.value));
   }
-  out.field(4, version.version);
-  out.field(3, version.modRevision);
-  out.field(2, version.createRevision);
-  out.field(1, version.key);
+  out.field(KEY_VALUE.version, version.version);
+  out.field(KEY_VALUE.mod_revision, version.modRevision);
+  out.field(KEY_VALUE.create_revision, version.createRevision);
+  out.field(KEY_VALUE.key, version.key);
   out.beginField(field, before);
 }
 

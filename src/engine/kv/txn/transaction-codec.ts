@@ -14,6 +14,7 @@ import { MAX_OPERATIONS } from "../commands/admission.ts";
 import { onlyKeyOf, singleKey, type KeyRange } from "../key-range.ts";
 import { NO_LEASE } from "../key-version.ts";
 import { MAX_NESTING } from "../log-rules.ts";
+import { COMPARE, DELETE_RANGE_REQUEST, PUT_REQUEST, RANGE_REQUEST, TXN_REQUEST } from "./etcd-fields.ts";
 import type {
   Comparison,
   DeleteOperation,
@@ -34,7 +35,7 @@ const RELATIONS = ["equal", "greater", "less", "notEqual"] as const;
 const COMPARED = ["version", "createRevision", "modRevision", "value", "lease"] as const;
 
 /** The operand of a Compare is in this field, or one after it: one for each of COMPARED. */
-const OPERAND = 4;
+const OPERAND = COMPARE.version;
 
 /** As the end of a range: all keys from its start on. */
 const TO_THE_END = "\0";
@@ -81,19 +82,19 @@ export function decodeRange(cursor: MessageCursor): RangeOperation {
   let minCreateRevision = 0;
   let maxCreateRevision = 0;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) key = cursor.byteString();
-    else if (tag === bytesTag(2)) rangeEnd = cursor.byteString();
-    else if (tag === integerTag(3)) limit = cursor.integer();
-    else if (tag === integerTag(4)) revision = cursor.integer();
-    else if (tag === integerTag(5)) order = cursor.integer();
-    else if (tag === integerTag(6)) sortBy = cursor.integer();
-    else if (tag === integerTag(7)) serializable = cursor.integer() !== 0;
-    else if (tag === integerTag(8)) keysOnly = cursor.integer() !== 0;
-    else if (tag === integerTag(9)) countOnly = cursor.integer() !== 0;
-    else if (tag === integerTag(10)) minModRevision = cursor.integer();
-    else if (tag === integerTag(11)) maxModRevision = cursor.integer();
-    else if (tag === integerTag(12)) minCreateRevision = cursor.integer();
-    else if (tag === integerTag(13)) maxCreateRevision = cursor.integer();
+    if (tag === bytesTag(RANGE_REQUEST.key)) key = cursor.byteString();
+    else if (tag === bytesTag(RANGE_REQUEST.range_end)) rangeEnd = cursor.byteString();
+    else if (tag === integerTag(RANGE_REQUEST.limit)) limit = cursor.integer();
+    else if (tag === integerTag(RANGE_REQUEST.revision)) revision = cursor.integer();
+    else if (tag === integerTag(RANGE_REQUEST.sort_order)) order = cursor.integer();
+    else if (tag === integerTag(RANGE_REQUEST.sort_target)) sortBy = cursor.integer();
+    else if (tag === integerTag(RANGE_REQUEST.serializable)) serializable = cursor.integer() !== 0;
+    else if (tag === integerTag(RANGE_REQUEST.keys_only)) keysOnly = cursor.integer() !== 0;
+    else if (tag === integerTag(RANGE_REQUEST.count_only)) countOnly = cursor.integer() !== 0;
+    else if (tag === integerTag(RANGE_REQUEST.min_mod_revision)) minModRevision = cursor.integer();
+    else if (tag === integerTag(RANGE_REQUEST.max_mod_revision)) maxModRevision = cursor.integer();
+    else if (tag === integerTag(RANGE_REQUEST.min_create_revision)) minCreateRevision = cursor.integer();
+    else if (tag === integerTag(RANGE_REQUEST.max_create_revision)) maxCreateRevision = cursor.integer();
     else cursor.skip(tag & 7);
   }
   return {
@@ -122,12 +123,12 @@ export function decodePut(cursor: MessageCursor): PutOperation {
   let keepsValue = false;
   let keepsLease = false;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) key = cursor.byteString();
-    else if (tag === bytesTag(2)) value = cursor.byteString();
-    else if (tag === integerTag(3)) lease = cursor.bigInteger();
-    else if (tag === integerTag(4)) wantsFormer = cursor.integer() !== 0;
-    else if (tag === integerTag(5)) keepsValue = cursor.integer() !== 0;
-    else if (tag === integerTag(6)) keepsLease = cursor.integer() !== 0;
+    if (tag === bytesTag(PUT_REQUEST.key)) key = cursor.byteString();
+    else if (tag === bytesTag(PUT_REQUEST.value)) value = cursor.byteString();
+    else if (tag === integerTag(PUT_REQUEST.lease)) lease = cursor.bigInteger();
+    else if (tag === integerTag(PUT_REQUEST.prev_kv)) wantsFormer = cursor.integer() !== 0;
+    else if (tag === integerTag(PUT_REQUEST.ignore_value)) keepsValue = cursor.integer() !== 0;
+    else if (tag === integerTag(PUT_REQUEST.ignore_lease)) keepsLease = cursor.integer() !== 0;
     else cursor.skip(tag & 7);
   }
   required(key);
@@ -148,9 +149,9 @@ export function decodeDelete(cursor: MessageCursor): DeleteOperation {
   let rangeEnd = "";
   let wantsFormer = false;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) key = cursor.byteString();
-    else if (tag === bytesTag(2)) rangeEnd = cursor.byteString();
-    else if (tag === integerTag(3)) wantsFormer = cursor.integer() !== 0;
+    if (tag === bytesTag(DELETE_RANGE_REQUEST.key)) key = cursor.byteString();
+    else if (tag === bytesTag(DELETE_RANGE_REQUEST.range_end)) rangeEnd = cursor.byteString();
+    else if (tag === integerTag(DELETE_RANGE_REQUEST.prev_kv)) wantsFormer = cursor.integer() !== 0;
     else cursor.skip(tag & 7);
   }
   return { kind: "delete", range: rangeOf(required(key), rangeEnd), wantsFormer };
@@ -169,9 +170,9 @@ export function decodeTransaction(
   const success: MessageCursor[] = [];
   const failure: MessageCursor[] = [];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) compare.push(cursor.message());
-    else if (tag === bytesTag(2)) success.push(cursor.message());
-    else if (tag === bytesTag(3)) failure.push(cursor.message());
+    if (tag === bytesTag(TXN_REQUEST.compare)) compare.push(cursor.message());
+    else if (tag === bytesTag(TXN_REQUEST.success)) success.push(cursor.message());
+    else if (tag === bytesTag(TXN_REQUEST.failure)) failure.push(cursor.message());
     else cursor.skip(tag & 7);
   }
   const left = maxOperations - Math.max(compare.length, success.length, failure.length);
@@ -196,15 +197,15 @@ function decodeComparison(cursor: MessageCursor): Comparison {
   let rangeEnd = "";
   const operands: (number | bigint | ByteString)[] = [0, 0, 0, "", NO_LEASE];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(1)) relation = cursor.integer();
-    else if (tag === integerTag(2)) target = cursor.integer();
-    else if (tag === bytesTag(3)) key = cursor.byteString();
-    else if (tag === integerTag(4)) operands[0] = cursor.integer();
-    else if (tag === integerTag(5)) operands[1] = cursor.integer();
-    else if (tag === integerTag(6)) operands[2] = cursor.integer();
-    else if (tag === bytesTag(7)) operands[3] = cursor.byteString();
-    else if (tag === integerTag(8)) operands[4] = cursor.bigInteger();
-    else if (tag === bytesTag(64)) rangeEnd = cursor.byteString();
+    if (tag === integerTag(COMPARE.result)) relation = cursor.integer();
+    else if (tag === integerTag(COMPARE.target)) target = cursor.integer();
+    else if (tag === bytesTag(COMPARE.key)) key = cursor.byteString();
+    else if (tag === integerTag(COMPARE.version)) operands[0] = cursor.integer();
+    else if (tag === integerTag(COMPARE.create_revision)) operands[1] = cursor.integer();
+    else if (tag === integerTag(COMPARE.mod_revision)) operands[2] = cursor.integer();
+    else if (tag === bytesTag(COMPARE.value)) operands[3] = cursor.byteString();
+    else if (tag === integerTag(COMPARE.lease)) operands[4] = cursor.bigInteger();
+    else if (tag === bytesTag(COMPARE.range_end)) rangeEnd = cursor.byteString();
     else cursor.skip(tag & 7);
   }
   const range = rangeOf(required(key), rangeEnd);
@@ -239,22 +240,22 @@ function writeRequest(out: MessageWriter, operation: Operation): void {
   switch (operation.kind) {
     case "put": {
       const { key, value, lease, wantsFormer } = operation;
-      out.field(6, Number(lease === null));
-      out.field(5, Number(value === null));
-      out.field(4, Number(wantsFormer));
-      out.field(3, lease ?? NO_LEASE);
-      out.field(2, value ?? "");
-      return out.field(1, key);
+      out.field(PUT_REQUEST.ignore_lease, Number(lease === null));
+      out.field(PUT_REQUEST.ignore_value, Number(value === null));
+      out.field(PUT_REQUEST.prev_kv, Number(wantsFormer));
+      out.field(PUT_REQUEST.lease, lease ?? NO_LEASE);
+      out.field(PUT_REQUEST.value, value ?? "");
+      return out.field(PUT_REQUEST.key, key);
     }
     case "delete":
-      out.field(3, Number(operation.wantsFormer));
-      return writeKeyRange(out, operation.range, 2, 1);
+      out.field(DELETE_RANGE_REQUEST.prev_kv, Number(operation.wantsFormer));
+      return writeKeyRange(out, operation.range, DELETE_RANGE_REQUEST);
     case "range":
       return writeRange(out, operation);
     case "transaction":
-      writeAll(out, 3, operation.failure, writeOperation);
-      writeAll(out, 2, operation.success, writeOperation);
-      return writeAll(out, 1, operation.compare, writeComparison);
+      writeAll(out, TXN_REQUEST.failure, operation.failure, writeOperation);
+      writeAll(out, TXN_REQUEST.success, operation.success, writeOperation);
+      return writeAll(out, TXN_REQUEST.compare, operation.compare, writeComparison);
     default:
       return unreachable(operation);
   }
@@ -274,29 +275,33 @@ function writeAll<T>(
 }
 
 function writeRange(out: MessageWriter, operation: RangeOperation): void {
-  out.field(13, operation.maxCreateRevision);
-  out.field(12, operation.minCreateRevision);
-  out.field(11, operation.maxModRevision);
-  out.field(10, operation.minModRevision);
-  out.field(9, Number(operation.countOnly));
-  out.field(8, Number(operation.keysOnly));
-  out.field(7, Number(operation.serializable));
-  out.field(6, SORT_TARGETS.indexOf(operation.sortBy));
-  out.field(5, SORT_ORDERS.indexOf(operation.order));
-  out.field(4, operation.revision);
-  out.field(3, operation.limit);
-  writeKeyRange(out, operation.range, 2, 1);
+  out.field(RANGE_REQUEST.max_create_revision, operation.maxCreateRevision);
+  out.field(RANGE_REQUEST.min_create_revision, operation.minCreateRevision);
+  out.field(RANGE_REQUEST.max_mod_revision, operation.maxModRevision);
+  out.field(RANGE_REQUEST.min_mod_revision, operation.minModRevision);
+  out.field(RANGE_REQUEST.count_only, Number(operation.countOnly));
+  out.field(RANGE_REQUEST.keys_only, Number(operation.keysOnly));
+  out.field(RANGE_REQUEST.serializable, Number(operation.serializable));
+  out.field(RANGE_REQUEST.sort_target, SORT_TARGETS.indexOf(operation.sortBy));
+  out.field(RANGE_REQUEST.sort_order, SORT_ORDERS.indexOf(operation.order));
+  out.field(RANGE_REQUEST.revision, operation.revision);
+  out.field(RANGE_REQUEST.limit, operation.limit);
+  writeKeyRange(out, operation.range, RANGE_REQUEST);
 }
 
 function writeComparison(out: MessageWriter, { range, field, relation, operand }: Comparison): void {
   const target = COMPARED.indexOf(field);
-  writeKeyRange(out, range, 64, 3);
+  writeKeyRange(out, range, COMPARE);
   out.field(OPERAND + target, operand);
-  out.field(2, target);
-  out.field(1, RELATIONS.indexOf(relation));
+  out.field(COMPARE.target, target);
+  out.field(COMPARE.result, RELATIONS.indexOf(relation));
 }
 
-function writeKeyRange(out: MessageWriter, range: KeyRange, endField: number, keyField: number): void {
-  if (onlyKeyOf(range) === null) out.field(endField, range.end ?? TO_THE_END);
-  out.field(keyField, range.start);
+function writeKeyRange(
+  out: MessageWriter,
+  range: KeyRange,
+  fields: Readonly<Record<"key" | "range_end", number>>,
+): void {
+  if (onlyKeyOf(range) === null) out.field(fields.range_end, range.end ?? TO_THE_END);
+  out.field(fields.key, range.start);
 }

@@ -1,0 +1,41 @@
+import { expect, test } from "bun:test";
+import { MessageCursor } from "../../../src/base/protobuf/message-cursor.ts";
+import * as constants from "../../../src/engine/kv/txn/etcd-fields.ts";
+import { encodeFields, fieldIn, fieldsIn } from "../../../src/net/wire/etcd-codec.ts";
+import { etcdSchema } from "../../../src/net/wire/etcd-schema.ts";
+
+test("the field numbers of the hand-written codecs are those of proto/etcd", () => {
+  const { HEADER, ...messages } = constants;
+  for (const [name, numbers] of Object.entries(messages)) {
+    const type = etcdSchema().lookupType(
+      name.toLowerCase().replaceAll(/(?:^|_)(\w)/g, (_, letter: string) => letter.toUpperCase()),
+    );
+    const declared = Object.fromEntries(type.fieldsArray.map((field) => [field.name, field.id]));
+    expect<object>("header" in declared ? { header: HEADER, ...numbers } : numbers).toEqual(declared);
+  }
+});
+
+test("a message is encoded as protobufjs does it", () => {
+  const member = { ID: 2n ** 64n - 3n, name: "a", peerURLs: ["x", "y"], isLearner: true };
+  const type = etcdSchema().lookupType("MemberAddResponse");
+  const plain = { ...member, ID: String(member.ID) };
+  const expected = type.encode(type.fromObject({ member: plain, members: [{}, plain] })).finish();
+  expect(encodeFields("MemberAddResponse", { member, members: [{}, member] })).toEqual(Buffer.from(expected));
+});
+
+test("ids of 64 bits, and strings that are not UTF-8, stay as they are", () => {
+  const update = { ID: 2n ** 64n - 3n, peerURLs: ["\xff\xfe", "b"] };
+  const decode = fieldsIn("MemberUpdateRequest", { ID: 0n, peerURLs: [] });
+  const bytes = encodeFields("MemberUpdateRequest", update);
+  expect([decode(new MessageCursor(bytes)), decode(new MessageCursor(bytes))]).toEqual([update, update]);
+  const revoke = encodeFields("LeaseRevokeRequest", { ID: 1n - 2n ** 63n });
+  expect(fieldIn("LeaseRevokeRequest", "ID", 0n)(new MessageCursor(revoke))).toBe(1n - 2n ** 63n);
+});
+
+test("an absent message differs from an empty one, and a malformed one is refused", () => {
+  const decode = fieldsIn("ResignRequest", { leader: null });
+  const of = (...bytes: number[]): unknown => decode(new MessageCursor(Buffer.from(bytes))).leader;
+  // The last one has the field with the wire type of an integer.
+  expect([of(), of(10, 0), of(8, 1)]).toEqual([null, "", null]);
+  expect(() => of(10, 5, 1)).toThrow("a message is malformed");
+});
