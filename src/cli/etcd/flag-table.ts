@@ -247,7 +247,7 @@ export const WITHOUT_MEANING: readonly WithoutMeaning[] = [
   {
     reason: "the remaining time of long leases is always saved",
     switches: ["enable-lease-checkpoint", "enable-lease-checkpoint-persist"],
-    gates: ["SavedTtl", "LeaseCheckpointPersist"],
+    gates: ["LeaseCheckpoint", "LeaseCheckpointPersist"],
   },
   {
     reason: "elections always begin with a pre-vote, and need no tuning at the start",

@@ -84,7 +84,7 @@ test.each([
   ["corrupt-check-time", "5", "a duration"],
   ["enable-grpc-gateway", "yes", "true or false"],
   ["feature-gates", "Nope=true", 'unknown gate "Nope"'],
-  ["feature-gates", "SavedTtl", "needs SavedTtl=true"],
+  ["feature-gates", "LeaseCheckpoint", "needs LeaseCheckpoint=true"],
   ["heartbeat-interval", "0", "an integer"],
   ["log-format", "text", "one of json"],
   ["log-outputs", ",", "names"],
