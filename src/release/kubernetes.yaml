@@ -87,7 +87,7 @@ spec:
                     app.kubernetes.io/name: raftkv
       containers:
         - name: raftkv
-          image: raftkv:0.2.0
+          image: raftkv:0.3.0
           command: [raftkv, etcd]
           args:
             - --name=$(POD_NAME)
