@@ -10,22 +10,21 @@ const INTRODUCTION = `<!-- Made from src/cli/etcd/flag-table.ts: bun src/release
 \`raftkv etcd\`, or a link named \`etcd\`, knows every flag of etcd 3.4 to 3.7, with or without the prefix \`experimental-\`. An unknown
 flag is an error.
 
-- **Variables.** \`--data-dir\` can also be \`ETCD_DATA_DIR\`. The flag wins. Unknown variables are skipped.
+- **Variables.** \`--data-dir\` can also be \`ETCD_DATA_DIR\`. If both are given, the flag wins. Unknown variables are ignored.
 - **The file** of \`--config-file\` has the flags as keys, and etcd's sections, such as \`client-transport-security\`. A duration without
-  a unit counts nanoseconds. As in etcd, the file replaces all flags and variables, except those that etcd lacks, from \`--insecure\`
-  on. Unknown keys are logged. Only the first document of the file counts.
-- **\`--check\`** is not in etcd, and is no variable or key. It [reports what a start would refuse](moving-from-etcd.md#checking-first).
+  a unit is in nanoseconds. As in etcd, flags and variables are ignored when a file is given. The exceptions are the last five flags in
+  the table below, which etcd does not have. Unknown keys are logged. Only the first YAML document of the file is read.
+- **\`--check\`** [reports what a start would refuse](moving-from-etcd.md#checking-first). It exists only in RaftKV, and only as a flag.
 - **An empty value** means the default.
-- **A value that cannot be used** is an error. But flags and variables that \`08cada9\` ignored never stop a member: it logs why they
-  have no effect, and uses the default. These are the flags for tokens, compaction, the quota, limits, heartbeats, gates, and the log's
-  format and outputs; in \`--config-file\` they are errors. Peer certificates that cannot be used are only logged if no peer URL has https.
-- **Limits** are those of the member that a client calls; for learners, those of the leader. \`--max-request-bytes\` counts up to 64 MiB.
-  While a member runs \`08cada9\`, writes keep the default limits. Raise \`--election-timeout\` for requests of many megabytes.
-- **Tokens.** Without \`--auth-token-ttl\`, a simple token lasts 24 hours. A new password ends the tokens of its user.
-- **Leases** of two minutes or more keep their remaining time when the leader changes, without any flag. It is saved every 10 s to 5
-  minutes, depending on the TTL, and the next renewal waits for a write to the log. Shorter leases get their whole time again.
+- **An invalid value** is an error, except for [the flags that release 0.1 ignored](upgrades.md#flags-that-01-ignored). Invalid peer
+  certificates are an error only if a peer URL has https. Otherwise they are logged.
+- **Limits on requests** are those of the member that the client calls. \`--max-learners\` is that of the leader. \`--max-request-bytes\` has
+  an effect up to 64 MiB. Raise \`--election-timeout\` for requests of many megabytes.
+- **Tokens.** Without \`--auth-token-ttl\`, a simple token lasts 24 hours. Changing a password invalidates the tokens of that user.
+- **Leases** of two minutes or more keep their remaining time when the leader changes, without any flag. The leader saves that time every
+  10 s to 5 minutes, depending on the TTL. The first renewal after that waits for a write to the log. Shorter leases restart with their full TTL.
 - **systemd** gets \`READY=1\` when the member has caught up with a leader. The start timeout does not run out while the member
-  reads its files, or waits for the others to create or convert a cluster.`;
+  reads its files, or waits for the other members to create or convert a cluster.`;
 
 export function flagsPage(): string {
   const honoured = Object.entries<Parameters[string]>(HONOURED).map(
