@@ -1,38 +1,21 @@
 import { RaftKvError } from "../base/errors.ts";
-import { textOf } from "../base/byte-string.ts";
 import type { EtcdClient } from "../client/etcd-client.ts";
-import type { FrontendClient } from "../client/frontend-client.ts";
-import { MAX_ETCD_REQUEST_BYTES, refusedWrite, type TextLimits } from "../net/wire/arguments.ts";
-import { encodeWrite, splitWrite } from "../engine/kv/commands/write-codec.ts";
-import { LineError, type Line, type RecordPlace } from "./records.ts";
+import { MAX_OPERATIONS } from "../engine/kv/commands/admission.ts";
+import { LineError, type Line } from "./records.ts";
 
-export interface ImportTarget {
-  readonly frontend: FrontendClient;
-  readonly etcd: EtcdClient;
-}
-
-/** Lines that one call writes. */
+/** Lines that one transaction writes. */
 interface LineBatch {
-  /** PutMany takes text without a lease. The rest goes into a smaller transaction. */
-  readonly isPlain: boolean;
   /** All keys get one new lease; null: none. */
   readonly ttl: number | null;
   readonly keys: Set<string>;
-  readonly places: RecordPlace[];
-  readonly writes: Buffer[];
+  readonly lines: Line[];
   bytes: number;
 }
 
 /** A line with a larger value is a batch by itself. */
 const MAX_BATCH_BYTES = 256 * 1024;
-const MAX_BATCH_LINES = 1024;
-/** The limit of etcd. */
-const MAX_OPERATIONS = 128;
 
-/** Of PutMany, as in config.ini. Only the servers know their own. */
-const DEFAULT_LIMITS: TextLimits = { maxKeyBytes: 4096, maxValueBytes: 1024 * 1024 };
-
-const MAX_IN_FLIGHT = 4;
+const MAX_IN_FLIGHT = 16;
 
 /** The pause before an overloaded cluster is asked again. */
 const OVERLOADED_PAUSE_MS = 100;
@@ -45,18 +28,30 @@ const OVERLOADED_PAUSE_MS = 100;
  */
 export async function importLines(
   records: AsyncIterable<readonly Line[]>,
-  target: ImportTarget,
+  etcd: EtcdClient,
   timeoutMs: number,
   onImported: (lines: number) => void,
 ): Promise<void> {
   let imported = 0;
   const inFlight = new Map<LineBatch, Promise<void>>();
   const errors: unknown[] = [];
+  const put = async (lines: readonly Line[]): Promise<void> => {
+    try {
+      await whileOverloaded(() => putLines(lines, etcd), timeoutMs);
+      onImported((imported += lines.length));
+    } catch (error) {
+      const [first, second] = lines;
+      if (!(error instanceof RaftKvError) || error.code !== "invalidArgument" || first === undefined)
+        throw error;
+      if (second === undefined) throw new LineError(first, error.message);
+      // The cluster may have lower limits than the defaults. Otherwise this finds the line that it refuses.
+      await put(lines.slice(0, lines.length >> 1));
+      await put(lines.slice(lines.length >> 1));
+    }
+  };
   const send = async (batch: LineBatch): Promise<void> => {
     try {
-      await putBatch(batch, target, timeoutMs);
-      imported += batch.writes.length;
-      onImported(imported);
+      await put(batch.lines);
     } catch (error) {
       errors.push(error);
     }
@@ -82,18 +77,15 @@ async function* batchesOf(records: AsyncIterable<readonly Line[]>): AsyncGenerat
   try {
     for await (const lines of records) {
       for (const line of lines) {
-        const { key, ttl } = line;
-        const isPlain = isForPutMany(line);
-        const bytes = encodeWrite(line);
-        if (batch !== null && !hasRoom(batch, { isPlain, ttl, key, bytes: bytes.length })) {
+        const bytes = line.key.length + line.value.length;
+        if (batch !== null && !hasRoom(batch, line, bytes)) {
           yield batch;
           batch = null;
         }
-        batch ??= { isPlain, ttl, keys: new Set(), places: [], writes: [], bytes: 0 };
-        batch.keys.add(key);
-        batch.places.push(line);
-        batch.writes.push(bytes);
-        batch.bytes += bytes.length;
+        batch ??= { ttl: line.ttl, keys: new Set(), lines: [], bytes: 0 };
+        batch.keys.add(line.key);
+        batch.lines.push(line);
+        batch.bytes += bytes;
       }
     }
   } catch (error) {
@@ -103,59 +95,37 @@ async function* batchesOf(records: AsyncIterable<readonly Line[]>): AsyncGenerat
   if (batch !== null) yield batch;
 }
 
-function isForPutMany({ key, value, ttl }: Line): boolean {
-  if (ttl !== null || textOf(key) === null || textOf(value) === null) return false;
-  // Clients of etcd can exceed the default limits of PutMany. Raised limits can exceed that of etcd.
-  const fits = key.length <= DEFAULT_LIMITS.maxKeyBytes && value.length <= DEFAULT_LIMITS.maxValueBytes;
-  return fits || encodeWrite({ key, value }).length > MAX_ETCD_REQUEST_BYTES;
+function hasRoom(batch: LineBatch, { ttl }: Line, bytes: number): boolean {
+  return batch.ttl === ttl && batch.bytes + bytes <= MAX_BATCH_BYTES && batch.lines.length < MAX_OPERATIONS;
 }
 
-function hasRoom(
-  batch: LineBatch,
-  { isPlain, ttl, key, bytes }: Pick<LineBatch, "isPlain" | "ttl" | "bytes"> & { readonly key: string },
-): boolean {
-  if (batch.isPlain !== isPlain || batch.ttl !== ttl) return false;
-  if (batch.bytes + bytes > MAX_BATCH_BYTES) return false;
-  if (batch.isPlain) return batch.writes.length < MAX_BATCH_LINES;
-  // A transaction sets each key once.
-  return batch.writes.length < MAX_OPERATIONS && !batch.keys.has(key);
-}
-
-/** Resolves when the batch is committed. Repeats the call while the cluster is overloaded, for up to `timeoutMs`. */
-async function putBatch(batch: LineBatch, target: ImportTarget, timeoutMs: number): Promise<void> {
+/** Repeats `call` while the cluster is overloaded, for up to `timeoutMs`. */
+async function whileOverloaded(call: () => Promise<void>, timeoutMs: number): Promise<void> {
   const deadlineMs = performance.now() + timeoutMs;
   for (;;) {
     try {
-      await sendBatch(batch, target);
-      return;
+      return await call();
     } catch (error) {
-      if (!(error instanceof RaftKvError)) throw error;
-      if (error.code !== "overloaded" || performance.now() > deadlineMs) throw located(error, batch);
+      const isOverloaded = error instanceof RaftKvError && error.code === "overloaded";
+      if (!isOverloaded || performance.now() > deadlineMs) throw error;
     }
     await Bun.sleep(OVERLOADED_PAUSE_MS);
   }
 }
 
-async function sendBatch(
-  { isPlain, ttl, writes }: LineBatch,
-  { frontend, etcd }: ImportTarget,
-): Promise<void> {
-  if (isPlain) {
-    await frontend.call("PutMany", { writes });
-    return;
-  }
+/** Writes lines that have the same TTL, all or none. */
+async function putLines(lines: readonly Line[], etcd: EtcdClient): Promise<void> {
+  const ttl = lines[0]?.ttl ?? null;
   const lease = ttl === null ? {} : { lease: (await etcd.call("Lease/LeaseGrant", { TTL: ttl })).ID };
-  const puts = writes.map((write) => ({ ...splitWrite(write), ...lease }));
+  // A transaction sets each key once.
+  const values = new Map(lines.map(({ key, value }) => [key, value]));
+  const puts = Array.from(values, ([key, value]) => ({
+    key: Buffer.from(key, "latin1"),
+    value: Buffer.from(value, "latin1"),
+    ...lease,
+  }));
   const [first] = puts;
   // The largest put does not fit into a transaction.
   if (first !== undefined && puts.length === 1) await etcd.call("KV/Put", first);
   else await etcd.call("KV/Txn", { success: puts.map((put) => ({ request_put: put })) });
-}
-
-/** The cluster names a bad write by its position in the batch. Returns an error that names its line instead. */
-function located(error: RaftKvError, { places }: LineBatch): RaftKvError {
-  const position = error.code === "invalidArgument" ? refusedWrite(error.message) : null;
-  const place = position === null ? undefined : places[position - 1];
-  if (place === undefined) return error;
-  return new LineError(place, error.message.replace(/^.*write \d+ of the batch: /, ""));
 }

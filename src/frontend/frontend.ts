@@ -11,6 +11,7 @@ import { connectionLog } from "../base/observability/connection-log.ts";
 import { createLogger } from "../base/observability/logger.ts";
 import { AuthState } from "../engine/kv/auth/auth-state.ts";
 import { forClients, Guard } from "../auth/guard.ts";
+import { etcdRequestBytesFor } from "../net/wire/arguments.ts";
 import { RpcServer, type CallContext } from "../api/rpc-server.ts";
 import { acceptsOnlyTls } from "../net/tls.ts";
 import type { CallerRights } from "../net/wire/wire.ts";
@@ -185,6 +186,7 @@ async function serve(
   };
   const rpcServer = new RpcServer({
     http,
+    maxRequestBytes: etcdRequestBytesFor(config.limits),
     observe: (path, call) => calls.begin(path, call),
     onRefused: connectionLog(log, "connection refused"),
     onDropped: connectionLog(log, "connection closed"),

@@ -1,6 +1,8 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { encodeText } from "../../src/base/text.ts";
-import type { ClusterStatus, KeyValue } from "../../src/net/wire/wire.ts";
+import type { ClusterStatus } from "../../src/net/wire/wire.ts";
+import { etcdError } from "../../src/net/wire/etcd-errors.ts";
+import type { PutOperation } from "../../src/engine/kv/txn/transaction.ts";
 import { failureLine, runCommand } from "./command-answer.ts";
 import { fakeFrontend, freePort } from "./fake-frontend.ts";
 import { serverStatus } from "./fake-server.ts";
@@ -61,12 +63,9 @@ async function succeed({ address }: { readonly address: string }, ...args: reado
 }
 
 test("put sends exactly the key and the value, also if they start with a dash", async () => {
-  const puts: KeyValue[] = [];
-  await using frontend = await fakeFrontend({
-    async Put(request) {
-      puts.push(request);
-      return {};
-    },
+  const puts: PutOperation[] = [];
+  await using frontend = await fakeFrontend({}, (each) => {
+    puts.push(...each);
   });
   expect(await succeed(frontend, "put", "greeting", "hello wörld")).toEqual({
     stdout: "OK",
@@ -75,7 +74,7 @@ test("put sends exactly the key and the value, also if they start with a dash", 
   });
   await succeed(frontend, "put", "--", "-k", "--help");
   await succeed(frontend, "put", "empty", "");
-  expect(puts.map(({ key, value }) => [key.toString(), value.toString()])).toEqual([
+  expect(puts.map(({ key, value }) => [key, Buffer.from(value ?? "", "latin1").toString()])).toEqual([
     ["greeting", "hello wörld"],
     ["-k", "--help"],
     ["empty", ""],
@@ -194,10 +193,12 @@ test("transfer-leadership prints the new leader, and fails if that is another se
 
 test("an error of the frontend is printed in its own words, with its code in JSON", async () => {
   const error = "server 7 is not in the cluster";
-  await using frontend = await fakeFrontend({
-    StartServer: async () => ({ error, code: "FAILED_PRECONDITION" }),
-    Put: async () => ({ wrongLeader: true, error: "it may still take effect", code: "UNKNOWN_OUTCOME" }),
-  });
+  await using frontend = await fakeFrontend(
+    {
+      StartServer: async () => ({ error, code: "FAILED_PRECONDITION" }),
+    },
+    () => Promise.reject(etcdError("request timed out")),
+  );
   const at = ["--address", frontend.address];
   expect(await runCommand(["start-server", "7", ...at])).toMatchObject({
     exitCode: 1,
@@ -217,15 +218,13 @@ test("a missing frontend, a timeout and a lost connection are different errors",
   expect(await failureLine(["get", "k", "--address", unused])).toBe(
     `no frontend answers at ${unused}: start one with "raftkv --start 3", or give its address with --address`,
   );
-  await using silent = await fakeFrontend({ Put: () => new Promise(() => {}) });
+  await using silent = await fakeFrontend({}, () => new Promise(() => {}));
   expect(await failureLine(["put", "k", "v", "--timeout", "0.3", "--address", silent.address])).toBe(
     `no answer from ${silent.address} within 0.3 s: a change may still take effect`,
   );
-  const gone = await fakeFrontend({
-    Put: () => {
-      void gone[Symbol.asyncDispose]();
-      return new Promise(() => {});
-    },
+  const gone = await fakeFrontend({}, () => {
+    void gone[Symbol.asyncDispose]();
+    return new Promise(() => {});
   });
   expect(await failureLine(["put", "k", "v", "--address", gone.address])).toContain(
     "broke before the answer came",

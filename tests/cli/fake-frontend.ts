@@ -1,12 +1,24 @@
 import { createServer } from "node:net";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
+import { answer } from "../../src/api/etcd/method.ts";
+import { MessageCursor } from "../../src/base/protobuf/message-cursor.ts";
+import { decodePut, decodeTransaction } from "../../src/engine/kv/txn/transaction-codec.ts";
+import type { PutOperation } from "../../src/engine/kv/txn/transaction.ts";
+import type { Method } from "../../src/net/grpc/server/server-call.ts";
+import { unary } from "../../src/net/grpc/server/unary-method.ts";
 
 export interface FakeFrontend extends AsyncDisposable {
   readonly address: string;
 }
 
+/** Serves the puts of a Put or a Txn of etcd. May throw GrpcError. */
+type Write = (puts: readonly PutOperation[]) => Promise<void> | void;
+
 /** Serves a FrontEnd in this process, on a free port. An RPC without a handler fails. */
-export async function fakeFrontend(handlers: Partial<Handlers<"FrontEnd">>): Promise<FakeFrontend> {
+export async function fakeFrontend(
+  handlers: Partial<Handlers<"FrontEnd">>,
+  write: Write = missing,
+): Promise<FakeFrontend> {
   const server = new RpcServer();
   server.add("FrontEnd", {
     StartRaft: missing,
@@ -25,6 +37,21 @@ export async function fakeFrontend(handlers: Partial<Handlers<"FrontEnd">>): Pro
     TransferLeadership: missing,
     ...handlers,
   });
+  const serving = (putsOf: (request: MessageCursor) => readonly PutOperation[]): Method =>
+    unary((request, call) => {
+      const respond = async (): Promise<Buffer> => (
+        await write(putsOf(new MessageCursor(request))),
+        Buffer.alloc(0)
+      );
+      void answer(call, respond());
+    });
+  server.addMethods([
+    ["/etcdserverpb.KV/Put", serving((request) => [decodePut(request)])],
+    [
+      "/etcdserverpb.KV/Txn",
+      serving((request) => decodeTransaction(request).success.filter((each) => each.kind === "put")),
+    ],
+  ]);
   const port = await freePort();
   await server.listen(["127.0.0.1"], port);
   return { address: `127.0.0.1:${port}`, [Symbol.asyncDispose]: () => server.close() };

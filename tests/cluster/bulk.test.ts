@@ -84,3 +84,29 @@ test("F7: an import continues when the leader is killed, and the last line of ea
   const last = lines.slice(-KEYS).map((line) => line.trimEnd());
   expect(await exportedLines()).toEqual(last.toSorted());
 });
+
+/** Returns the exit codes of `raftkv put` for text, for text with a TTL, and for other bytes. */
+function putsOf({ frontendAddress }: Deployment, bytes: number): Promise<readonly number[]> {
+  const put = (fill: number, ...flags: readonly string[]): Promise<number> =>
+    Bun.spawn([EXECUTABLE, "put", "large", "-", "--timeout", "60", "--address", frontendAddress, ...flags], {
+      stdin: Buffer.alloc(bytes, fill),
+      stdout: "ignore",
+      stderr: "ignore",
+    }).exited;
+  return Promise.all([put(0x61), put(0x61, "--ttl", "1h"), put(0xff)]);
+}
+
+test("put has one limit whatever the data, and max_value_bytes raises it", async () => {
+  expect([await putsOf(cluster, 1_200_000), await putsOf(cluster, 1_600_000)]).toEqual([
+    [0, 0, 0],
+    [1, 1, 1],
+  ]);
+  const raised = await Deployment.create("[Limits]\nmax_value_bytes = 3000000\n");
+  try {
+    await raised.startFrontend();
+    await raised.startRaft(1);
+    expect(await putsOf(raised, 3_000_000)).toEqual([0, 0, 0]);
+  } finally {
+    await raised.close();
+  }
+});

@@ -78,10 +78,9 @@ export function checkPutMany({ writes }: PutManyArgs, limits: TextLimits): numbe
   return bytes;
 }
 
-/** Returns which write of a PutMany, from 1 on, the error message is about; null if it names none. */
-export function refusedWrite(message: string): number | null {
-  const digits = /\bwrite (\d+) of the batch: /.exec(message)?.[1];
-  return digits === undefined ? null : Number(digits);
+/** Returns the limit for requests of etcd's API. It rises with the limits of config.ini, because `raftkv put` uses that API. */
+export function etcdRequestBytesFor({ maxKeyBytes, maxValueBytes }: TextLimits): number {
+  return Math.max(MAX_ETCD_REQUEST_BYTES, maxKeyBytes + maxValueBytes + 2 * MAX_FRAMING_BYTES);
 }
 
 function parseWrite({ key, value }: EncodedWrite, limits: TextLimits): Write {

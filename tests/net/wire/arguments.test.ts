@@ -7,7 +7,6 @@ import {
   parseKey,
   parsePut,
   parsePutMany,
-  refusedWrite,
 } from "../../../src/net/wire/arguments.ts";
 import { encodeText } from "../../../src/base/text.ts";
 import type { KeyValue, PutManyArgs } from "../../../src/net/wire/wire.ts";
@@ -150,9 +149,7 @@ describe("a PutMany", () => {
       const batch = batchOf([write("a", ""), write("b", ""), bytes, bytes]);
       const message = refusal(() => parsePutMany(batch, limits));
       expect(message).toStartWith(`write 3 of the batch: ${what}`);
-      expect(refusedWrite(message)).toBe(3);
     }
-    expect(refusedWrite("the batch is empty")).toBeNull();
   });
 
   test("I1, C1: keeps its writes exactly and in their order, and its ids", () => {

@@ -3,7 +3,6 @@ import { importLines } from "../../../backup/import.ts";
 import { readImportFile } from "../../../backup/import-file.ts";
 import { LineError } from "../../../backup/records.ts";
 import { EtcdClient } from "../../../client/etcd-client.ts";
-import { FrontendClient } from "../../../client/frontend-client.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument } from "../../shared/command.ts";
 import { LiveLine } from "../../shared/live-line.ts";
@@ -22,7 +21,6 @@ export const importCommand = clientCommand({
   timeoutSeconds: 30,
   examples: ["import data.jsonl"],
   async run({ file, address, timeout }) {
-    using frontend = new FrontendClient(address, timeout);
     using etcd = new EtcdClient(address, timeout);
     using progress = new LiveLine();
     const startMs = performance.now();
@@ -31,7 +29,7 @@ export const importCommand = clientCommand({
     const warnings: string[] = [];
     const records = readImportFile(chunks, (warning) => warnings.push(warning));
     try {
-      await importLines(records, { frontend, etcd }, timeout, (imported) => {
+      await importLines(records, etcd, timeout, (imported) => {
         lines = imported;
         progress.show(`${imported.toLocaleString("en")} keys imported`);
       });

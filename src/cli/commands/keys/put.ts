@@ -1,7 +1,5 @@
-import { isUtf8 } from "node:buffer";
 import { RaftKvError } from "../../../base/errors.ts";
 import { EtcdClient } from "../../../client/etcd-client.ts";
-import { FrontendClient } from "../../../client/frontend-client.ts";
 import { MAX_MESSAGE_BYTES } from "../../../net/wire/definition.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
@@ -33,17 +31,10 @@ export const putCommand = clientCommand({
   async run({ key: name, value: text, ttl, base64, address, timeout }) {
     const key = argumentBytes(name, base64);
     const value = text === "-" ? await readStdin() : Buffer.from(text);
-    const result = done("OK", { ok: true, key: keyToJson(key) });
-    // The Put of etcd takes at most 1.5 MiB, whatever max_value_bytes is.
-    if (ttl === null && isUtf8(key) && isUtf8(value)) {
-      using frontend = new FrontendClient(address, timeout);
-      await frontend.call("Put", { key, value });
-      return result;
-    }
     using client = new EtcdClient(address, timeout);
     const lease = ttl === null ? "0" : (await client.call("Lease/LeaseGrant", { TTL: ttl })).ID;
     await client.call("KV/Put", { key, value, lease });
-    return result;
+    return done("OK", { ok: true, key: keyToJson(key) });
   },
 });
 

@@ -11,6 +11,7 @@ import {
 import { oneOf, serverId } from "../../../base/config/value-reader.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
 import type { Creation } from "../../../server/start/creation.ts";
+import { etcdRequestBytesFor } from "../../../net/wire/arguments.ts";
 import { DEFAULT_OPTIONS, type Listening, type ServerOptions } from "../../../server/options.ts";
 import { startServer } from "../../../server/server.ts";
 import { SERVER_ENVIRONMENT } from "../../../frontend/supervisor/launcher.ts";
@@ -143,6 +144,7 @@ export const serverCommand = command({
           );
         const options: ServerOptions = {
           ...DEFAULT_OPTIONS,
+          requestLimits: { ...DEFAULT_OPTIONS.requestLimits, maxBytes: etcdRequestBytesFor(config.limits) },
           ...clientPortOf(
             config,
             clientAddress,

@@ -1,9 +1,9 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
 import { formatLine } from "../../../../src/backup/json-lines.ts";
-import type { PutManyArgs, WireReply } from "../../../../src/net/wire/wire.ts";
+import type { GrpcError } from "../../../../src/net/grpc/status.ts";
+import { etcdError } from "../../../../src/net/wire/etcd-errors.ts";
 import { decodeText } from "../../../../src/base/text.ts";
-import { splitWrite } from "../../../../src/engine/kv/commands/write-codec.ts";
 import { failureLine, runCommand } from "../../command-answer.ts";
 import { fakeFrontend, freePort } from "../../fake-frontend.ts";
 import { fakeServer } from "../../fake-server.ts";
@@ -13,20 +13,15 @@ import { temporaryDirectory } from "../../temporary-directory.ts";
 setDefaultTimeout(300_000);
 
 /** A frontend that keeps what it receives, except when `refuse` returns an error. */
-async function storingFrontend(refuse: (args: PutManyArgs) => Partial<WireReply> | null = () => null) {
+async function storingFrontend(refuse: (keys: readonly string[]) => GrpcError | null = () => null) {
   const store = new Map<string, string>();
   const batches: number[] = [];
-  const frontend = await fakeFrontend({
-    async PutMany(args) {
-      const refusal = refuse(args);
-      if (refusal !== null) return refusal;
-      batches.push(args.writes.length);
-      for (const bytes of args.writes) {
-        const { key, value } = splitWrite(bytes);
-        store.set(decodeText(key) ?? "", decodeText(value) ?? "");
-      }
-      return { code: "OK" };
-    },
+  const textOf = (bytes: string | null): string => decodeText(Buffer.from(bytes ?? "", "latin1")) ?? "";
+  const frontend = await fakeFrontend({}, (puts) => {
+    const refusal = refuse(puts.map(({ key }) => key));
+    if (refusal !== null) throw refusal;
+    batches.push(puts.length);
+    for (const { key, value } of puts) store.set(textOf(key), textOf(value));
   });
   return { store, batches, ...frontend };
 }
@@ -66,35 +61,32 @@ test("batches that are in flight together have no key in common", async () => {
   let overlaps = 0;
   let batches = 0;
   const second = Promise.withResolvers<void>();
-  await using frontend = await fakeFrontend({
-    async PutMany({ writes }) {
-      batches += 1;
-      const keys = new Set(writes.map((write) => String(splitWrite(write).key)));
-      if (!keys.isDisjointFrom(inFlight)) overlaps += 1;
-      for (const key of keys) inFlight.add(key);
-      // The first batch ends only when another one is in flight.
-      if (batches === 2) second.resolve();
-      await second.promise;
-      await Bun.sleep((batches * 7) % 20);
-      for (const key of keys) inFlight.delete(key);
-      return { code: "OK" };
-    },
+  await using frontend = await fakeFrontend({}, async (puts) => {
+    batches += 1;
+    const keys = new Set(puts.map(({ key }) => key));
+    if (!keys.isDisjointFrom(inFlight)) overlaps += 1;
+    for (const key of keys) inFlight.add(key);
+    // The first batch ends only when another one is in flight.
+    if (batches === 2) second.resolve();
+    await second.promise;
+    await Bun.sleep((batches * 7) % 20);
+    for (const key of keys) inFlight.delete(key);
   });
-  const file = await fileOf(directory.path, lines(30_000, 5000));
+  const file = await fileOf(directory.path, lines(6000, 1000));
   expect((await runCommand(["import", file, "--address", frontend.address])).exitCode).toBe(0);
   expect(overlaps).toBe(0);
 });
 
-test("I3: a batch has at most 1,024 lines and 256 KiB, and a larger value is a batch by itself", async () => {
+test("I3: a batch has at most 128 lines and 256 KiB, and a larger value is a batch by itself", async () => {
   await using directory = await temporaryDirectory();
   await using frontend = await storingFrontend();
   const large = formatLine({ key: "large", value: "x".repeat(300_000), ttl: null });
-  const many = Array.from({ length: 1500 }, (_, n) =>
-    formatLine({ key: `k${n}`, value: "", ttl: null }),
-  ).join("");
+  const many = Array.from({ length: 200 }, (_, n) => formatLine({ key: `k${n}`, value: "", ttl: null })).join(
+    "",
+  );
   const file = await fileOf(directory.path, `${large}${many}${large}`);
   expect((await runCommand(["import", file, "--address", frontend.address])).exitCode).toBe(0);
-  expect(frontend.batches.toSorted((a, b) => a - b)).toEqual([1, 1, 476, 1024]);
+  expect(frontend.batches.toSorted((a, b) => a - b)).toEqual([1, 1, 72, 128]);
 });
 
 test("I1: unusual keys and values arrive exactly as they are, also from stdin", async () => {
@@ -135,27 +127,37 @@ test("the output of etcdctl is imported, with a warning about its leases", async
 
 test("I2: a write that the cluster refuses is named by its line", async () => {
   await using directory = await temporaryDirectory();
-  await using frontend = await storingFrontend(() => ({
-    code: "INVALID_ARGUMENT",
-    error: "write 2 of the batch: the key has 9 bytes; the maximum is 8",
-  }));
-  const file = await fileOf(directory.path, `\n${lines(1)}\n${lines(1)}`);
-  expect(await failureLine(["import", file, "--address", frontend.address])).toBe(
-    `${file}:4: the key has 9 bytes; the maximum is 8; 0 lines were imported`,
+  await using frontend = await storingFrontend((keys) =>
+    keys.includes("k2") ? etcdError("request is too large") : null,
   );
+  const file = await fileOf(directory.path, `\n${lines(5)}`);
+  expect(await failureLine(["import", file, "--address", frontend.address])).toBe(
+    `${file}:4: ${frontend.address}: request is too large; 2 lines were imported`,
+  );
+});
+
+test("a cluster that allows smaller transactions gets smaller batches, and a key once in each", async () => {
+  await using directory = await temporaryDirectory();
+  await using frontend = await storingFrontend((keys) => {
+    if (new Set(keys).size < keys.length) return etcdError("duplicate key given in txn request");
+    return keys.length > 20 ? etcdError("too many operations in txn request") : null;
+  });
+  const file = await fileOf(directory.path, lines(120, 40));
+  expect((await runCommand(["import", file, "--address", frontend.address])).output.json).toMatchObject({
+    lines: 120,
+  });
+  expect([frontend.store.size, frontend.store.get("k0")]).toEqual([40, "v80".padEnd(100, ".")]);
 });
 
 test("C2: when the outcome of a batch is unknown, the import ends and reports only what was acknowledged", async () => {
   await using directory = await temporaryDirectory();
   let batches = 0;
-  await using frontend = await storingFrontend(() =>
-    ++batches > 3 ? { code: "UNKNOWN_OUTCOME", error: "outcome unknown: no answer" } : null,
-  );
+  await using frontend = await storingFrontend(() => (++batches > 3 ? etcdError("request timed out") : null));
   const file = await fileOf(directory.path, lines(40_000));
   const { exitCode, output } = await runCommand(["import", file, "--address", frontend.address]);
   expect(exitCode).toBe(1);
   expect(output.stderr).toBe(
-    `raftkv: ${file}: outcome unknown: no answer; ${frontend.store.size} lines were imported`,
+    `raftkv: ${file}: the cluster did not answer (request timed out): a change may still take effect; ${frontend.store.size} lines were imported`,
   );
   expect(output.json).toMatchObject({ error: { code: "unknownOutcome" } });
 });
@@ -164,14 +166,14 @@ test("I3: a batch is sent again while the cluster is overloaded, until the timeo
   await using directory = await temporaryDirectory();
   let refusals = 3;
   await using frontend = await storingFrontend(() =>
-    refusals-- > 0 ? { code: "OVERLOADED", error: "try again later" } : null,
+    refusals-- > 0 ? etcdError("too many requests") : null,
   );
   const file = await fileOf(directory.path, lines(10));
   const args = ["import", file, "--address", frontend.address];
   expect((await runCommand(args)).exitCode).toBe(0);
   expect(frontend.store.size).toBe(10);
   refusals = Infinity;
-  expect(await failureLine([...args, "--timeout", "0.3"])).toContain("try again later");
+  expect(await failureLine([...args, "--timeout", "0.3"])).toContain("too many requests");
 });
 
 test("an unreadable file, an absent frontend and a server in its place are errors of one line", async () => {
