@@ -12,11 +12,12 @@ import { temporaryDirectory } from "../../temporary-directory.ts";
 
 setDefaultTimeout(300_000);
 
+const textOf = (bytes: string | null): string => decodeText(Buffer.from(bytes ?? "", "latin1")) ?? "";
+
 /** A frontend that keeps what it receives, except when `refuse` returns an error. */
 async function storingFrontend(refuse: (keys: readonly string[]) => GrpcError | null = () => null) {
   const store = new Map<string, string>();
   const batches: number[] = [];
-  const textOf = (bytes: string | null): string => decodeText(Buffer.from(bytes ?? "", "latin1")) ?? "";
   const frontend = await fakeFrontend({}, (puts) => {
     const refusal = refuse(puts.map(({ key }) => key));
     if (refusal !== null) throw refusal;
