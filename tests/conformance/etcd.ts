@@ -5,7 +5,7 @@
  *   bun tests/conformance/etcd.ts                # all of them
  *   bun tests/conformance/etcd.ts etcdctl aetcd  # only these
  *
- * It needs Go, Rust and Node.js, with which it fetches and builds these programs (a few minutes the first time), and .venv, as make
+ * It needs Go, Rust, Node.js and Maven, with which it fetches and builds these programs (a few minutes the first time), and .venv, as make
  * creates it.
  */
 import { existsSync } from "node:fs";
@@ -29,6 +29,7 @@ import {
   TOOLS,
   type RunOptions,
 } from "./cases.ts";
+import { testClients } from "./clients.ts";
 import { testDropIn, testJson, underPifpaf } from "./drop-in.ts";
 import { Etcdctl } from "./etcdctl-cases.ts";
 import { testLogins } from "./logins.ts";
@@ -237,10 +238,12 @@ const PARTS: Readonly<Record<string, () => Promise<void>>> = {
   "go-auth": testGoAuth,
   "node-auth": testNodeAuth,
   logins: () => buildRustLogin().then(testLogins),
+  clients: testClients,
 };
 
 const chosen = process.argv.slice(2);
-await buildGoPrograms();
+// The part "clients" builds its own programs.
+if (chosen.join() !== "clients") await buildGoPrograms();
 for (const [name, test] of Object.entries(PARTS)) {
   if (chosen.length === 0 || chosen.includes(name)) await test();
 }

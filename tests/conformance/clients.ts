@@ -1,0 +1,46 @@
+/**
+ * Runs the programs of docs/clients.md as a reader does. In the section of a language, a code block after "Save this as `NAME`:" is
+ * a file, and the block of type sh has the commands. Only the port is changed.
+ */
+import { cp, rm } from "node:fs/promises";
+import { dirname, join } from "node:path";
+import { $ } from "bun";
+import { PATIENT } from "../cluster/harness/deployment.ts";
+import { FRONTEND, SecureCluster } from "../cluster/harness/secure-cluster.ts";
+import { PYTHON, report, TOOLS } from "./cases.ts";
+
+const PAGE = join(import.meta.dir, "../../docs/clients.md");
+const LANGUAGES = ["Go", "Python", "Node.js", "Java"];
+
+export async function testClients(): Promise<void> {
+  const page = await Bun.file(PAGE).text();
+  const [, output] = /Every program prints:\n\n```\n(.+?)```/s.exec(page) ?? [];
+  if (output === undefined) throw new Error(`${PAGE} does not show what the programs print`);
+  const cluster = await SecureCluster.start(PATIENT);
+  try {
+    const sections = page.replaceAll("8001", String(cluster.deployment.basePort + FRONTEND)).split("\n## ");
+    for (const language of LANGUAGES) {
+      const section = sections.find((each) => each.startsWith(`${language}\n`)) ?? "";
+      // Otherwise a program could read the value that the one before it has written.
+      await cluster.deployment.run("delete", "greeting", "--tls", "alice");
+      const { stdout, stderr, exitCode } = await follow(section, language, cluster.pathOf("alice"));
+      const isExpected = exitCode === 0 && stdout.toString().endsWith(output);
+      report(`docs/clients.md: ${language}`, isExpected ? null : `${stdout}${stderr}`.slice(-2000));
+    }
+  } finally {
+    await cluster.close();
+  }
+}
+
+/** Saves the files of a section in an empty directory, and runs its commands there. */
+async function follow(section: string, language: string, certificate: string): Promise<$.ShellOutput> {
+  const directory = join(TOOLS, "clients", language);
+  await rm(directory, { recursive: true, force: true });
+  await cp(certificate, join(directory, "alice"), { recursive: true });
+  for (const [, name = "", text = ""] of section.matchAll(/Save this as `(\S+)`:\n\n```\w+\n(.+?)```/gs)) {
+    await Bun.write(join(directory, name), text);
+  }
+  const [, commands = ""] = /```sh\n(.+?)```/s.exec(section) ?? [];
+  const env = { ...process.env, PATH: `${dirname(PYTHON)}:${process.env["PATH"]}` };
+  return $`timeout 900 sh -ec ${commands}`.cwd(directory).env(env).nothrow().quiet();
+}
