@@ -27,7 +27,10 @@ const BLOCK_BYTES = 512;
 const NO_SNAPSHOT = "this is not a snapshot of RaftKV or etcd, or it is damaged";
 
 /** A backup whose values are read from its file. */
-export interface Backup extends SnapshotContent, AsyncDisposable {}
+export interface Backup extends SnapshotContent, AsyncDisposable {
+  /** Set if the file has the format of etcd. */
+  readonly isOfEtcd?: true;
+}
 
 /** Reads and checks a backup, with or without a trailer. Rejects as readSnapshotFile. */
 export async function readBackupFile(
@@ -64,6 +67,7 @@ async function readEtcdSnapshot(
     await checkSnapshotHash(bolt, progress);
     return {
       ...(await withRaftkvBucket(bolt, importDatabase(bolt, progress))),
+      isOfEtcd: true,
       [Symbol.asyncDispose]: () => file.close().catch(() => {}),
     };
   });

@@ -1,5 +1,6 @@
 import type { ByteString } from "../base/byte-string.ts";
 import { isDamage } from "../base/errors.ts";
+import type { KeyRange } from "../engine/kv/key-range.ts";
 import { ALL_KEYS, type RevisionStore } from "../engine/kv/store/revision-store.ts";
 import { readBackupFile } from "./backup-file.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
@@ -17,13 +18,14 @@ export async function* exportLines(
   chunks: AsyncIterable<Uint8Array>,
   directory: string,
   onKey: () => void = () => {},
+  range: KeyRange = ALL_KEYS,
 ): AsyncGenerator<string> {
   const file = await spool(chunks, directory);
   // The file stays readable when it is removed.
   await using backup = await readBackupFile(new OsFileSystem(), file.path).finally(() =>
     file[Symbol.asyncDispose](),
   );
-  yield* storeLines(backup.state.store, onKey);
+  yield* storeLines(backup.state.store, onKey, undefined, range);
 }
 
 /** Yields the present keys and values as JSON lines. With `onDamaged`, a key whose value is damaged is left out. */
@@ -31,9 +33,10 @@ export async function* storeLines(
   store: RevisionStore,
   onKey: () => void,
   onDamaged?: (key: ByteString) => void,
+  range: KeyRange = ALL_KEYS,
 ): AsyncGenerator<string> {
   let lines = "";
-  for (const version of store.versionsAt(ALL_KEYS, store.revision)) {
+  for (const version of store.versionsAt(range, store.revision)) {
     if (version === null) continue;
     const { key, lease } = version;
     try {

@@ -42,6 +42,9 @@ export type FileContent =
       readonly kind: "snapshot";
       readonly position: SnapshotPosition;
       readonly keys: number | null;
+      /** Only a backup has these two. */
+      readonly format?: "etcd" | "RaftKV";
+      readonly revision?: number;
       /** The users of a backup who could not log in to etcd; absent if there are none. */
       readonly usersWithoutBcrypt?: readonly string[];
     }
@@ -113,6 +116,8 @@ export async function inspectSnapshot(fs: FileSystem, path: string): Promise<Fil
       kind: "snapshot",
       position: info.position,
       keys: state.store.size,
+      format: backup.isOfEtcd ? "etcd" : "RaftKV",
+      revision: state.store.revision,
       ...(users.length > 0 && { usersWithoutBcrypt: users }),
     };
   });

@@ -2,6 +2,7 @@
  * One key in a file for `raftkv import`. The fields of a record show which program has written it:
  *
  *   {"key":"a","value":"1","ttl":30}                 raftkv export: text, or {"base64":"…"}
+ *   {"key":"a","value":"1","revision":5}             raftkv list --json: an import makes new revisions
  *   {"key":"YQ==","value":"MQ==","mod_revision":2}   etcdctl get -w json: key and value in base64, no empty fields
  *   {"key":"a","value":"MQ==","flags":0}             consul kv export: the value in base64
  */
@@ -82,7 +83,7 @@ function fromRaftKv({ key, value, ttl = null, ...others }: Fields, place: Record
   if (typeof format === "number" && format > FORMAT) {
     throw new LineError(place, `it ${wrongFormat(format, FORMAT)}`);
   }
-  const [unknown] = Object.keys(others);
+  const unknown = Object.keys(others).find((name) => name !== "revision");
   if (unknown !== undefined) {
     throw new LineError(place, `the field ${shown(unknown)} is unknown: expected "key", "value" or "ttl"`);
   }

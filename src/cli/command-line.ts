@@ -32,6 +32,8 @@ import {
 } from "./commands/users/role.ts";
 import { salvageCommand } from "./commands/files/salvage.ts";
 import { serverCommand } from "./commands/serve/server.ts";
+import { CONNECTION_OPTIONS } from "./shared/client-command.ts";
+import { suggestion } from "./shared/suggestion.ts";
 import type { CliCommand } from "./shared/command.ts";
 import { commandHelp, groupHelp, programHelp, type CommandGroups } from "./shared/help.ts";
 import { done, UsageError, type CommandResult } from "./shared/result.ts";
@@ -110,7 +112,8 @@ const ALL_COMMANDS: readonly CliCommand[] = [...Object.values(COMMANDS).flat(), 
 
 /** Runs what the arguments of the process ask for. Rejects with UsageError, and as the command does. */
 export async function runCommandLine(typed: readonly string[]): Promise<CommandResult> {
-  const args = currentSpelling(typed);
+  const leading = optionsBeforeCommand(typed);
+  const args = currentSpelling(typed.slice(leading.length));
   const [first = ""] = args;
   if (first === "help") return runCommandLine([...args.slice(1), "--help"]);
   if (first === "--version") return runCommandLine(["version", ...args.slice(1)]);
@@ -124,17 +127,34 @@ export async function runCommandLine(typed: readonly string[]): Promise<CommandR
   const command = ALL_COMMANDS.find(({ name }) => name === args.slice(0, name.split(" ").length).join(" "));
   if (command !== undefined) {
     if (wantsHelp) return helpResult(commandHelp(command));
-    const result = await command.run(args.slice(command.name.split(" ").length));
-    return hasOption(args, "--json") ? withOldFields(command.name, result) : result;
+    const result = await command.run([...leading, ...args.slice(command.name.split(" ").length)]);
+    return hasOption(typed, "--json") ? withOldFields(command.name, result) : result;
   }
   // Such as "member" for "member list" and "member add".
   const group = ALL_COMMANDS.filter(({ name }) => name.startsWith(`${first} `));
+  const names = Object.values(COMMANDS).flatMap((commands) => commands.map(({ name }) => name));
   if (group.length === 0) {
-    throw new UsageError(`unknown command ${JSON.stringify(first)}: "raftkv --help" lists the commands`);
+    const hint = suggestion(first, [...names.map((name) => name.replace(/ .*/, "")), "help"]);
+    throw new UsageError(
+      `unknown command ${JSON.stringify(first)}: "raftkv --help" lists the commands${hint}`,
+    );
   }
   if (wantsHelp) return helpResult(groupHelp(first, group));
-  const unknown = JSON.stringify(args.slice(0, 2).join(" "));
-  throw new UsageError(`unknown command ${unknown}: there are ${group.map(({ name }) => name).join(", ")}`);
+  const unknown = args.slice(0, 2).join(" ");
+  const choices = group.map(({ name }) => name);
+  const hint = args.length > 1 ? suggestion(unknown, choices) : "";
+  throw new UsageError(`unknown command ${JSON.stringify(unknown)}: there are ${choices.join(", ")}${hint}`);
+}
+
+/** Returns --json and the options for the connection at the start of the arguments, if a command follows them. */
+function optionsBeforeCommand(args: readonly string[]): readonly string[] {
+  for (let at = 0; at < args.length; at++) {
+    const arg = args[at] ?? "";
+    if (!arg.startsWith("-")) return args.slice(0, at);
+    if (CONNECTION_OPTIONS.includes(arg)) at += 1;
+    else if (![...CONNECTION_OPTIONS, "--json"].includes(arg.replace(/=.*/s, ""))) break;
+  }
+  return [];
 }
 
 /** Tells whether one of the names is among the options, which end at "--". */

@@ -67,7 +67,7 @@ const SERVICES: Readonly<Record<string, Readonly<Record<string, MethodRow>>>> = 
   "raft.KeyValueStore": {
     ping: { rights: "open" },
     GetState: { rights: "open" },
-    Status: { rights: "open" },
+    Status: { rights: "open", harmless: true },
     WhoAmI: { rights: "open" },
     // A new member calls it before it can prove anything.
     CheckPeer: { rights: "open", peer: "queued" },

@@ -33,6 +33,7 @@ compile() (
     fail "cannot write to $cache: set XDG_CACHE_HOME to a directory for the executable"
   trap 'rm -rf "$work"' EXIT
   trap 'exit 1' INT TERM HUP
+  echo "raftkv: compiling the executable into $cache; this happens once after an installation" >&2
   mkdir "$work/raftkv"
   (cd "$package" && tar -cf - $SOURCES) | tar -xf - -C "$work/raftkv"
   # The dependencies are inside the package after a global install, and beside it after a local one.

@@ -13,7 +13,24 @@ const WRONG: readonly (readonly [args: string, error: string])[] = [
   ["frobnicate", 'unknown command "frobnicate"'],
   ["pu k v", 'unknown command "pu": "raftkv --help" lists the commands'],
   ["toString", 'unknown command "toString"'],
-  ["--json status", 'unexpected argument "status": raftkv COMMAND [OPTIONS]'],
+  ["--start 3 status", 'unexpected argument "status": raftkv COMMAND [OPTIONS]'],
+  ["--json --address h:1 --timeout=5s get", "KEY is missing: raftkv get KEY"],
+  ["--timeout x member list", "--timeout must be"],
+  ["stauts", 'Did you mean "status"?'],
+  ["gte k", 'Did you mean "get"?'],
+  ["del k", 'Did you mean "delete"?'],
+  ["memebr list", 'Did you mean "member"?'],
+  ["member lsit", 'Did you mean "member list"?'],
+  ["get k --adress h:1", 'Did you mean "--address"?'],
+  ["get k --endpoints=h:1", 'Did you mean "--address"?'],
+  ["--strat=3", 'Did you mean "--start"?'],
+  ["etcd --data-dri=x", 'Did you mean "--data-dir"?'],
+  ["get k --address h:1,https://h:2", "--address has an https:// URL: give the certificates with --tls"],
+  ["--servers https://h:1", "--servers has an https:// URL"],
+  ["--mode server --id 0 --join https://h:1", "--join has an https:// URL"],
+  ["get k --address http://h:1/path", "--address must be a reachable host:port"],
+  ["list a b", 'unexpected argument "b": raftkv list [PREFIX]'],
+  ["list a --prefix b", "PREFIX and --prefix exclude each other"],
   ["--mode foo", '--mode must be one of frontend, server, not "foo"'],
   ["--config --json", "--config needs a value"],
   ["--id 1", "unknown option --id"],
@@ -42,13 +59,16 @@ const WRONG: readonly (readonly [args: string, error: string])[] = [
   ["put k v w", 'unexpected argument "w": raftkv put KEY VALUE'],
   ["put k v --adress h:1", 'unknown option --adress: "raftkv put --help" lists the options'],
   ["put k -5", 'unknown option -5: write "--" before'],
-  ["get k --timeout abc", '--timeout must be a number of seconds up to 3600, not "abc"'],
+  [
+    "get k --timeout abc",
+    '--timeout must be a number of seconds up to 3600, or a time such as 500ms, 5s or 2m, not "abc"',
+  ],
   ["get k --timeout 1e9", "--timeout must be a number of seconds"],
   ["get k --timeout", "--timeout needs a value"],
   ["get k --address localhost", "--address must be a reachable host:port"],
   ["get k --address localhost:0", "--address must be a reachable host:port"],
   ["get k --consistency weak", '--consistency must be one of linearizable, local, not "weak"'],
-  ["put k v --ttl 1.5", '--ttl must be a time such as 30s, 5m or 12h, not "1.5"'],
+  ["put k v --ttl 1.5", '--ttl must be a time in whole seconds, such as 30s, 5m, 12h or 7d, not "1.5"'],
   ["put k v --ttl 0s", "--ttl must be a time"],
   ["watch k --from 0", "--from must be an integer from 1"],
   ["lock name", "COMMAND is missing: raftkv lock NAME -- COMMAND"],
@@ -84,6 +104,10 @@ test.each(WRONG)("I2: `raftkv %s` is refused with exit code 2 and one line", asy
   expect(output.stderr).toContain(error);
   expect(output.stderr).not.toContain("\n");
   expect([exitCode, output.stdout]).toEqual([2, null]);
+});
+
+test("a word that is like no command gets no suggestion", async () => {
+  expect(await failureLine(["frobnicate"])).toEndWith("lists the commands");
 });
 
 test("I1: an argument that is not UTF-8 is refused, because it would be altered", async () => {

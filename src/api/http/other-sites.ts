@@ -40,7 +40,7 @@ export function otherSiteRefusal(
     return null;
   // On a network, Prometheus and other programs use names that this process cannot know.
   if (origin === null && !hosts.every(isLoopback)) return null;
-  return "this host name may belong to another website: use localhost, an IP address or TLS";
+  return "this host name may belong to another website: use localhost, an IP address or TLS, or start the member with raftkv etcd --host-whitelist NAME";
 }
 
 /** Returns whether the operator has listed host names, and a request has another one. */

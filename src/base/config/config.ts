@@ -93,17 +93,32 @@ const PENDING_OVERHEAD_BYTES = 1024;
  * @throws RaftKvError "io" when the file cannot be read, and as parseConfig.
  */
 export async function loadConfig(path: string | null): Promise<Config> {
+  return parseConfig(await readText(path), path ?? DEFAULT_PATH);
+}
+
+/**
+ * Returns the frontend's port for a command. Only [FrontEnd] is read, because config.ini may belong to another program.
+ *
+ * @throws RaftKvError "invalidArgument" if that section is malformed: the default port could be that of another cluster.
+ */
+export async function loadFrontendPort(): Promise<number> {
+  const sections = (await readText(null).catch(() => "")).split(/^(?=[ \t]*\[)/m);
+  const text = sections.filter((section) => /^\s*\[\s*FrontEnd\s*\]/i.test(section)).join("");
+  return readSettings(readIni(text, DEFAULT_PATH), DEFAULT_PATH).FrontEnd.port;
+}
+
+async function readText(path: string | null): Promise<string> {
   const name = path ?? DEFAULT_PATH;
   let bytes: Uint8Array;
   try {
     bytes = await readFile(name);
   } catch (cause) {
     const isAbsent = cause instanceof Error && "code" in cause && cause.code === "ENOENT";
-    if (isAbsent && path === null) return defaultConfig();
+    if (isAbsent && path === null) return "";
     const what = isAbsent ? "there is no such file" : `cannot be read: ${describeError(cause)}`;
     throw new RaftKvError("io", `${name}: ${what}`, { cause });
   }
-  return parseConfig(decodeText(bytes, name), name);
+  return decodeText(bytes, name);
 }
 
 export function defaultConfig(): Config {

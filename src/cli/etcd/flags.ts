@@ -2,6 +2,7 @@
 import { resolve } from "node:path";
 import type { Parameters, ValuesOf } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
+import { suggestion } from "../shared/suggestion.ts";
 import { settingsInFile, type Setting } from "./config-file.ts";
 import { HONOURED, OWN_FLAGS, REFUSED, WITHOUT_MEANING } from "./flag-table.ts";
 import { IGNORED_SWITCHES, isToleratedFlag, isToleratedVariable, isUnsetVariable } from "./tolerance.ts";
@@ -134,7 +135,11 @@ function* fromArguments(args: readonly string[]): Generator<Setting> {
     if (name === undefined) throw new UsageError(`unexpected argument ${JSON.stringify(word)}`);
     const isTolerated = isToleratedFlag(currentName(name));
     if (!KNOWN.has(currentName(name)) && !isTolerated) {
-      throw new UsageError(`--${name} is not supported: "raftkv etcd --help" lists the flags`);
+      const hint = suggestion(
+        `--${name}`,
+        Array.from(KNOWN, (each) => `--${each}`),
+      );
+      throw new UsageError(`--${name} is not supported: "raftkv etcd --help" lists the flags${hint}`);
     }
     const isSwitch = SWITCHES.has(currentName(name)) || IGNORED_SWITCHES.test(currentName(name));
     const text = value ?? (isSwitch ? "true" : rest.next().value);

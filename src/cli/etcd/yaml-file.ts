@@ -10,15 +10,46 @@ const CONTINUATION = /^(?![ \t]*(?:#|-\s|$)|---|%|.*:(?:\s|$))/gm;
 const DEEP_INDENT = " ".repeat(64);
 const QUOTE_BEFORE_COMMENT = /^([^"'#\n]*(?:"[^"\n]*"|'[^'\n]*'))#/gm;
 
+/** The search for the line of an error parses the text once for each line. */
+const MAX_SEARCHED_LINES = 2000;
+
 /** Returns the first document. Throws if the file cannot be read or is not YAML. */
 export function readYamlFile(path: string): unknown {
   const text = firstDocument(decode(readFileSync(path)).replaceAll(/\r\n?/g, "\n"));
+  try {
+    return parse(text);
+  } catch (cause) {
+    const line = lineOfError(text);
+    throw line === null ? cause : new Error(`line ${line}: ${Object(cause).message}`, { cause });
+  }
+}
+
+function parse(text: string): unknown {
   try {
     return Bun.YAML.parse(text);
   } catch {
     return Bun.YAML.parse(
       text.replaceAll(CONTINUATION, DEEP_INDENT).replaceAll(QUOTE_BEFORE_COMMENT, "$1 #"),
     );
+  }
+}
+
+/** Bun reports no position. Returns the line after the longest beginning that is YAML; null if that is too far down. */
+function lineOfError(text: string): number | null {
+  const lines = text.trimEnd().split("\n");
+  // The beginning of a JSON file lacks its closing brackets.
+  const endings = text.trimStart().startsWith("{") ? ["", "}", "}}", "]}", "]}}"] : [""];
+  let good = Math.min(lines.length - 1, MAX_SEARCHED_LINES);
+  while (good > 0 && !endings.some((end) => isYaml([...lines.slice(0, good), end].join("\n")))) good -= 1;
+  return good === MAX_SEARCHED_LINES ? null : good + 1;
+}
+
+function isYaml(text: string): boolean {
+  try {
+    parse(text);
+    return true;
+  } catch {
+    return false;
   }
 }
 

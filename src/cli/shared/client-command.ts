@@ -8,18 +8,20 @@ import { clientFilesIn } from "../../base/config/tls.ts";
 import { clusterSecretPath, proofFor, useClusterSecret } from "../../auth/cluster-secret.ts";
 import { callWith, isForServers, serverCredentials } from "../../auth/identity.ts";
 import { connectWithTls } from "../../net/tls.ts";
+import { chooseAddress } from "./chosen-address.ts";
 import {
+  checkHttps,
   command,
   option,
   type CliCommand,
   type CommandDefinition,
+  type Parameter,
   type Parameters,
   type ValuesOf,
 } from "./command.ts";
-import { DEFAULT_ADDRESS } from "./options.ts";
-import { askPassword, passwordIn } from "./password.ts";
+import { withLogin, type Login } from "./password.ts";
 import { UsageError } from "./result.ts";
-import { filePath, reachableAddress, seconds, utf8Text } from "./values.ts";
+import { filePath, reachableAddresses, seconds, utf8Text } from "./values.ts";
 
 /** The default of --secret: where servers of this directory keep it. */
 const SECRET_PATH = clusterSecretPath(SETTINGS.Servers.persistent_state_path.default);
@@ -30,10 +32,10 @@ const TOKEN_RENEWAL_MS = 300_000;
 function connectionOptions(timeoutSeconds: number) {
   return {
     address: option(
-      "HOST:PORT",
-      reachableAddress,
-      "Address of a frontend, or the client port of any member",
-      DEFAULT_ADDRESS,
+      "ADDRESSES",
+      reachableAddresses,
+      "HOST:PORT or URL of a frontend, or of the client port of any member. Of a list with commas, the first that " +
+        "responds is used. If not given, 127.0.0.1 with the port in config.ini, or 8001",
     ),
     tls: option(
       "DIRECTORY",
@@ -41,9 +43,10 @@ function connectionOptions(timeoutSeconds: number) {
       "Use TLS, with the files ca.crt, tls.crt and tls.key in this directory",
     ),
     user: option(
-      "NAME",
+      "NAME[:PASSWORD]",
       utf8Text,
-      "Log in as this user. The password is read from the terminal, unless RAFTKV_PASSWORD is set",
+      "Log in as this user. Others on the machine can see a PASSWORD here. Without it, the terminal asks. With " +
+        "RAFTKV_PASSWORD or --password-file, a colon is part of the name",
     ),
     "password-file": option("FILE", filePath, "Read the password of --user from the first line of this file"),
     secret: option(
@@ -52,17 +55,25 @@ function connectionOptions(timeoutSeconds: number) {
       "Act as root with the secret of the cluster. Only on the machine of a server",
       SECRET_PATH,
     ),
-    timeout: option("SECONDS", seconds, "How long to wait for an answer", String(timeoutSeconds)),
+    timeout: option("TIME", seconds, "How long to wait for an answer", String(timeoutSeconds)),
   };
 }
 
-type ConnectionOptions = ReturnType<typeof connectionOptions>;
-type Connection = ValuesOf<ConnectionOptions>;
+/** The options that may also stand before the name of the command. */
+export const CONNECTION_OPTIONS: readonly string[] = Object.keys(connectionOptions(0)).map(
+  (name) => `--${name}`,
+);
 
-interface ClientCommandDefinition<
-  Arguments extends Parameters,
-  Options extends Parameters,
-> extends CommandDefinition<Arguments, Options, ConnectionOptions> {
+type ConnectionOptions = ReturnType<typeof connectionOptions>;
+
+/** A command gets the one address that was chosen. */
+type ChosenOptions = Omit<ConnectionOptions, "address"> & { readonly address: Parameter<string> };
+type Connection = ValuesOf<ChosenOptions>;
+
+interface ClientCommandDefinition<Arguments extends Parameters, Options extends Parameters> extends Omit<
+  CommandDefinition<Arguments, Options, ChosenOptions>,
+  "sharedOptions"
+> {
   /** The default of --timeout. */
   readonly timeoutSeconds: number;
 }
@@ -76,14 +87,15 @@ export function clientCommand<Arguments extends Parameters, Options extends Para
     ...definition,
     sharedOptions: connectionOptions(timeoutSeconds),
     async run(values) {
-      await prepare(values);
-      return definition.run(values);
+      checkHttps(values, values.tls !== null);
+      const address = await prepare(values);
+      return definition.run({ ...values, address });
     },
   });
 }
 
-/** Sets how this process connects, and for whom it calls. Rejects with UsageError and RaftKvError. */
-async function prepare(connection: Connection): Promise<void> {
+/** Sets how this process connects, and for whom it calls. Resolves to the address. Rejects with UsageError and RaftKvError. */
+async function prepare(connection: ValuesOf<ConnectionOptions>): Promise<string> {
   const { tls, user, "password-file": passwordFile, secret } = connection;
   if (passwordFile !== null && user === null) throw new UsageError("--password-file needs --user");
   const holder = tls === null ? null : useCertificate(tls);
@@ -94,9 +106,10 @@ async function prepare(connection: Connection): Promise<void> {
     const isServer = holder === "server" || (usesSecret && proofFor(address) !== null);
     return isServer ? serverCredentials(address) : [];
   });
-  if (user === null) return;
+  const address = await chooseAddress(connection.address, connection.timeout);
   try {
-    await logIn(connection, user);
+    if (user !== null) await logIn({ ...connection, address }, user);
+    return address;
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
     // Without a leader, some commands work, but only without --user.
@@ -113,22 +126,17 @@ function useCertificate(directory: string): "server" | "client" | null {
 }
 
 /** Calls for the user from now on, if authentication is enabled: scripts need not know whether it is. */
-async function logIn({ address, timeout, ...options }: Connection, name: string): Promise<void> {
+async function logIn({ address, timeout, ...options }: Connection, user: string): Promise<void> {
   using client = new EtcdClient(address, timeout);
   const { enabled } = await client.call("Auth/AuthStatus", {});
   if (!enabled) return;
-  const password = await passwordOf(name, options["password-file"]);
-  const authenticate = async (): Promise<void> => {
+  const authenticate = async (login: Login): Promise<Login> => {
     using connection = new EtcdClient(address, timeout);
-    const { token } = await connection.call("Auth/Authenticate", { name, password });
+    const { token } = await connection.call("Auth/Authenticate", login);
     callWith(() => [["token", token]]);
+    return login;
   };
-  await authenticate();
+  const login = await withLogin(user, options["password-file"], authenticate);
   // A lock may be held for weeks.
-  setInterval(() => void authenticate().catch(() => {}), TOKEN_RENEWAL_MS).unref();
-}
-
-async function passwordOf(user: string, file: string | null): Promise<string> {
-  if (file !== null) return passwordIn(file);
-  return process.env["RAFTKV_PASSWORD"] || askPassword(`Password of ${user}: `, "--password-file");
+  setInterval(() => void authenticate(login).catch(() => {}), TOKEN_RENEWAL_MS).unref();
 }

@@ -5,11 +5,14 @@
 import { parseArgs } from "citty";
 import type { ValueReader } from "../../base/config/value-reader.ts";
 import { UsageError, type CommandResult } from "./result.ts";
+import { suggestion } from "./suggestion.ts";
 
 /** An option, or an argument that is recognised by its position. */
 export interface Parameter<T> {
   readonly help: string;
   readonly isHidden?: true;
+  /** Whether the value may have URLs. */
+  readonly isAddress?: boolean;
   /** What --help calls the value, such as "SECONDS"; null for an option without a value. */
   readonly placeholder: string | null;
   /** The value of an option that is not given, as it would be typed; null: there is none. */
@@ -48,7 +51,7 @@ export interface CommandDefinition<
   Options extends Parameters,
   SharedOptions extends Parameters,
 > extends CommandHelp {
-  /** Required, in this order. */
+  /** In this order. The last ones may be optional. */
   readonly arguments?: Arguments;
   readonly options?: Options;
   /** Options that other commands have, too. --help lists them last. */
@@ -62,6 +65,8 @@ interface CommonValues {
   readonly json: boolean;
   /** The arguments after "--". */
   readonly rest: readonly string[];
+  /** The name of an option that was given an https:// URL, and so needs TLS; null: there is none. */
+  readonly httpsOption: string | null;
 }
 
 export interface CliCommand extends CommandHelp {
@@ -100,6 +105,11 @@ export function argument<T>(reader: ValueReader<T>, help: string): Parameter<T> 
   return option("", reader, help, "");
 }
 
+/** Declares an argument whose value is null when it is left out. */
+export function optionalArgument<T>(reader: ValueReader<T>, help: string): Parameter<T | null> {
+  return option("", reader, help);
+}
+
 /** Declares an option with a value. Without a default, the value is null when the option is not given. */
 export function option<T>(
   placeholder: string,
@@ -118,6 +128,7 @@ export function option<T>(
     help,
     placeholder,
     default: defaultText,
+    isAddress: "isAddress" in reader,
     read(text, name) {
       if (text === null) return null;
       const value = reader.read(text);
@@ -132,6 +143,12 @@ export function flag(help: string): Parameter<boolean> {
   return { help, placeholder: null, default: null, read: (text) => text !== null && text !== "false" };
 }
 
+/** Throws UsageError if an https:// URL would be used without encryption. */
+export function checkHttps({ httpsOption }: Pick<CommonValues, "httpsOption">, hasTls: boolean): void {
+  if (httpsOption === null || hasTls) return;
+  throw new UsageError(`--${httpsOption} has an https:// URL: give the certificates with --tls DIRECTORY`);
+}
+
 /** Keeps an option out of --help and completion. */
 export function hidden<T>(parameter: Parameter<T>): Parameter<T> {
   return { ...parameter, isHidden: true };
@@ -139,7 +156,9 @@ export function hidden<T>(parameter: Parameter<T>): Parameter<T> {
 
 /** Returns how the command is called, without its options. */
 export function synopsisOf({ name, arguments: all, rest }: Omit<CliCommand, "run">, options = ""): string {
-  const names = Object.keys(all).map((each) => each.toUpperCase());
+  const names = Object.entries(all).map(([key, each]) =>
+    (each.default === null ? `[${key}]` : key).toUpperCase(),
+  );
   const words = ["raftkv", name, options, ...names, ...(rest === undefined ? [] : ["--", rest])];
   return words.filter((word) => word !== "").join(" ");
 }
@@ -151,7 +170,7 @@ function parse(command: Omit<CliCommand, "run">, args: readonly string[]): Reado
   const { values, positionals } = tokenize(program, command.options, args.slice(0, end));
   const names = Object.keys(command.arguments).map((name) => name.toUpperCase());
   const synopsis = command.name === "" ? "raftkv COMMAND [OPTIONS]" : synopsisOf(command);
-  if (positionals.length < names.length) {
+  if (Object.values(command.arguments)[positionals.length]?.default === "") {
     throw new UsageError(`${names[positionals.length]} is missing: ${synopsis}`);
   }
   if (positionals.length > names.length) {
@@ -160,8 +179,11 @@ function parse(command: Omit<CliCommand, "run">, args: readonly string[]): Reado
   if (command.rest !== undefined && rest.length === 0) {
     throw new UsageError(`${command.rest} is missing: ${synopsis}`);
   }
+  const isHttps = (name: string): boolean =>
+    command.options[name]?.isAddress === true && /https:\/\//i.test(String(values[name]));
   return Object.fromEntries([
     ["rest", rest],
+    ["httpsOption", Object.keys(values).find(isHttps) ?? null],
     ...Object.entries(command.arguments).map(([name, { read }], at) => [
       name,
       read(positionals[at] ?? null, name.toUpperCase()),
@@ -194,10 +216,15 @@ function tokenize(program: string, parameters: Parameters, args: readonly string
     if (!Object.hasOwn(parameters, option)) {
       // No option has one dash, so this is an argument such as "-5".
       const isArgument = name.length === 1;
+      const known = Object.keys(parameters).filter((each) => !parameters[each]?.isHidden);
+      const hint = suggestion(
+        `--${name}`,
+        [...known, "help"].map((each) => `--${each}`),
+      );
       throw new UsageError(
         isArgument
           ? `unknown option -${name}: write "--" before arguments that begin with "-"`
-          : `unknown option --${name}: "${program} --help" lists the options`,
+          : `unknown option --${name}: "${program} --help" lists the options${hint}`,
       );
     }
     if (value === "" || String(value).startsWith("--")) throw new UsageError(`--${option} needs a value`);

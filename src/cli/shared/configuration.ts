@@ -6,7 +6,7 @@ import { connectionLog } from "../../base/observability/connection-log.ts";
 import { configureLogging, createLogger } from "../../base/observability/logger.ts";
 import { connectWithTls, incomingTls, listenWithTls, serverTls, type TlsOptions } from "../../net/tls.ts";
 import type { ServerTls } from "../../net/grpc/tls/tls-port.ts";
-import type { ValuesOf } from "./command.ts";
+import { checkHttps, type ValuesOf } from "./command.ts";
 import type { TLS_OPTIONS } from "./options.ts";
 import { UsageError } from "./result.ts";
 
@@ -19,12 +19,14 @@ interface Options extends ValuesOf<typeof TLS_OPTIONS> {
   readonly "client-auth"?: "true" | "false" | null;
   /** The option --insecure. */
   readonly insecure: boolean;
+  readonly httpsOption: string | null;
 }
 
 /** Configures the logs and connections of a server or a frontend. Rejects with RaftKvError. */
 export async function configure(role: Role, options: Options): Promise<Config> {
   const loaded = await loadConfig(options.config);
   const tls = withOptions(loaded.tls, options);
+  checkHttps(options, (tls.servers ?? tls.clients) !== null);
   configureLogging(loaded.logLevel);
   const log = createLogger(role, "tls");
   const tlsOptions = tlsOptionsOf(role, tls);

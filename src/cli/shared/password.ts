@@ -1,5 +1,5 @@
-/** Passwords are never arguments: everybody on the machine can read those of a running process. */
-import { openSync, readSync, writeSync } from "node:fs";
+/** Reads passwords. Only --user takes one as an argument, which everybody on the machine can read. */
+import { closeSync, openSync, readSync, writeSync } from "node:fs";
 import { ReadStream } from "node:tty";
 import { RaftKvError } from "../../base/errors.ts";
 
@@ -7,6 +7,40 @@ const CTRL_C = "\u0003";
 const CTRL_U = "\u0015";
 const LINE_ENDS = new Set(["\r", "\n", "\u0004"]);
 const ERASERS = new Set(["\u007F", "\b"]);
+
+export interface Login {
+  readonly name: string;
+  readonly password: string;
+}
+
+/** Calls `logIn` with the name and password that --user and --password-file stand for. Rejects with RaftKvError. */
+export async function withLogin<T>(
+  user: string,
+  file: string | null,
+  logIn: (login: Login) => Promise<T>,
+): Promise<T> {
+  const given = file === null ? process.env["RAFTKV_PASSWORD"] : await passwordIn(file);
+  const [, name, password] = /^([^:]+):(.+)$/s.exec(user) ?? [];
+  if (given || name === undefined || password === undefined) {
+    return logIn({ name: user, password: given || askPassword(`Password of ${user}: `, "--password-file") });
+  }
+  return logIn({ name, password }).catch((error: unknown) => {
+    // A name may have a colon. The prompt does not repeat it, because it may be a mistyped password.
+    const isRefused = error instanceof RaftKvError && error.code === "invalidArgument";
+    if (!isRefused || !hasTerminal()) throw error;
+    const prompt = `Cannot log in as ${name}. If the colon is part of the user name, enter the password: `;
+    return logIn({ name: user, password: askPassword(prompt, "--password-file") });
+  });
+}
+
+function hasTerminal(): boolean {
+  try {
+    closeSync(openTerminal(""));
+    return true;
+  } catch {
+    return false;
+  }
+}
 
 /** Resolves to the first line of the file; of stdin for "-". */
 export async function passwordIn(file: string): Promise<string> {

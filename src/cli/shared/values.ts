@@ -9,10 +9,12 @@ import {
   parseMembers,
   parsePeers,
   PEERS_EXPECTED,
-  type HostAndPort,
-  type PeerAddress,
 } from "../../base/config/peers.ts";
-import type { ValueReader } from "../../base/config/value-reader.ts";
+import { goDurationMs, type ValueReader } from "../../base/config/value-reader.ts";
+
+interface AddressReader<T> extends ValueReader<T> {
+  readonly isAddress: true;
+}
 
 const MAX_SECONDS = 3600;
 
@@ -41,25 +43,24 @@ export const directoryPath: ValueReader<string> = {
   read: (text) => (text === "-" ? null : filePath.read(text)),
 };
 
-/** Seconds on the command line, such as "2.5", and milliseconds in the program. */
+/** Returns the milliseconds of a time such as "1d12h" or "500ms". A number without a unit is seconds. */
+function millisecondsOf(text: string): number {
+  const inHours = text.replace(/^(\d+(?:\.\d+)?)d/, (_, days: string) => `${Number(days) * 24}h`);
+  return Math.round(goDurationMs.read(/^[\d.]+$/.test(text) ? `${text}s` : inHours) ?? NaN);
+}
+
+/** A time to wait, and milliseconds in the program. */
 export const seconds: ValueReader<number> = {
-  expected: `a number of seconds up to ${MAX_SECONDS}`,
-  read(text) {
-    const number = /^\d{1,4}(\.\d{1,3})?$/.test(text) ? Number(text) : Infinity;
-    return number <= MAX_SECONDS ? Math.round(number * 1000) : null;
-  },
+  expected: `a number of seconds up to ${MAX_SECONDS}, or a time such as 500ms, 5s or 2m`,
+  read: (text) => (millisecondsOf(text) <= MAX_SECONDS * 1000 ? millisecondsOf(text) : null),
 };
 
-const UNIT_SECONDS = { s: 1, m: 60, h: 3600 } as const;
-
-/** A time such as "30s", and whole seconds in the program. */
+/** The time of a lease, and whole seconds in the program. */
 export const duration: ValueReader<number> = {
-  expected: "a time such as 30s, 5m or 12h",
+  expected: "a time in whole seconds, such as 30s, 5m, 12h or 7d",
   read(text) {
-    const [, digits, unit] = /^(\d{1,9})([smh])$/.exec(text) ?? [];
-    return digits === undefined || Number(digits) === 0
-      ? null
-      : Number(digits) * UNIT_SECONDS[unit as "s" | "m" | "h"];
+    const count = millisecondsOf(text) / 1000;
+    return Number.isSafeInteger(count) && count > 0 ? count : null;
   },
 };
 
@@ -89,31 +90,33 @@ export const clientName: ValueReader<string> = {
   read: (text) => (/^(?!(ca|server)$)\w[\w.@-]{0,63}$/.test(text) ? text : null),
 };
 
+/** Returns a reader that also accepts each "host:port" as a URL with http or https. */
+function orUrls<T>(expected: string, parse: (text: string) => T | null): AddressReader<T> {
+  const url = /(?<=^|[,=])\s*https?:\/\/([^,/]+)\/?(?=,|$)/gi;
+  return { expected, isAddress: true, read: (text) => parse(text.replaceAll(url, "$1")) };
+}
+
 /** An address to connect to: "host:port". */
-export const reachableAddress: ValueReader<string> = { expected: ADDRESS_EXPECTED, read: parseAddress };
+export const reachableAddress = orUrls(ADDRESS_EXPECTED, parseAddress);
 
-export const listenAddress: ValueReader<HostAndPort> = {
-  expected: "host:port, such as 10.0.0.1:9001 or 0.0.0.0:9001",
-  read: parseHostAndPort,
-};
+export const reachableAddresses = orUrls(`${ADDRESS_EXPECTED}, or a URL, or a list of these`, parseAddresses);
 
-export const addressList: ValueReader<readonly string[]> = {
-  expected: "addresses of servers, such as 10.0.0.1:9001,10.0.0.2:9001",
-  read: parseAddresses,
-};
+export const listenAddress = orUrls("host:port, such as 10.0.0.1:9001 or 0.0.0.0:9001", parseHostAndPort);
 
-export const peerList: ValueReader<readonly PeerAddress[]> = { expected: PEERS_EXPECTED, read: parsePeers };
+export const addressList = orUrls(
+  "addresses of servers, such as 10.0.0.1:9001,10.0.0.2:9001",
+  parseAddresses,
+);
 
-export const members: ValueReader<readonly PeerAddress[]> = {
-  expected: `${PEERS_EXPECTED}, or ids alone, such as 0,1,2`,
-  read: parseMembers,
-};
+export const peerList = orUrls(PEERS_EXPECTED, parsePeers);
+
+export const members = orUrls(`${PEERS_EXPECTED}, or ids alone, such as 0,1,2`, parseMembers);
 
 /** Servers of a running cluster, with or without their ids. */
-export const serverList: ValueReader<readonly Seed[]> = {
-  expected: `${addressList.expected} or 0=10.0.0.1:9001,1=10.0.0.2:9001`,
-  read(text) {
+export const serverList = orUrls<readonly Seed[]>(
+  `${addressList.expected} or 0=10.0.0.1:9001,1=10.0.0.2:9001`,
+  (text) => {
     if (text.includes("=")) return parsePeers(text);
     return parseAddresses(text)?.map((address) => ({ id: null, address })) ?? null;
   },
-};
+);

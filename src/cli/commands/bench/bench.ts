@@ -26,8 +26,8 @@ export const benchCommand = clientCommand({
     rate: option("N", integer(1, 10_000_000), "Calls per second of all clients together"),
     keys: option("N", integer(1, 100_000_000), "Number of keys", "10000"),
     "value-size": option("BYTES", integer(0, 4_194_304), "Size of each value", "256"),
-    duration: option("SECONDS", seconds, "How long to measure", "10"),
-    "warm-up": option("SECONDS", seconds, "How long to load the cluster before the measurement", "2"),
+    duration: option("TIME", seconds, "How long to measure", "10"),
+    "warm-up": option("TIME", seconds, "How long to load the cluster before the measurement", "2"),
     servers: option(
       "ADDRESSES",
       serverList,

@@ -4,11 +4,13 @@ import { backupOutput, isStdout, writeBackup } from "./backup-output.ts";
 import { exportLines } from "../../../backup/export.ts";
 import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
 import { FrontendClient } from "../../../client/frontend-client.ts";
+import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { argument } from "../../shared/command.ts";
+import { argument, option } from "../../shared/command.ts";
+import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { showingBytes } from "../../shared/live-line.ts";
-import { filePath } from "../../shared/values.ts";
+import { filePath, utf8Text } from "../../shared/values.ts";
 
 export const exportCommand = clientCommand({
   name: "export",
@@ -20,11 +22,17 @@ export const exportCommand = clientCommand({
     "The file shows the data at one moment, and has every write that was acknowledged before the command started. The " +
     "cluster keeps serving. The file appears, or replaces an older one, when it is complete. Meanwhile a snapshot takes disk space beside it, or for stdout in $TMPDIR or /var/tmp.",
   arguments: { file: argument(filePath, 'The file to write. "-" writes to stdout') },
+  options: { prefix: option("TEXT", utf8Text, "Only keys that begin with this"), ...BASE64_OPTION },
   timeoutSeconds: 30,
-  examples: ["export data.jsonl", "export - | gzip > data.jsonl.gz"],
-  run: async ({ file, address, timeout }) => ({
+  examples: [
+    "export data.jsonl",
+    "export services.jsonl --prefix /services/",
+    "export - | gzip > data.jsonl.gz",
+  ],
+  run: async ({ file, prefix, base64, address, timeout }) => ({
     kind: "job",
     async run(signal) {
+      const range = keysWithPrefix(argumentBytes(prefix ?? "", base64).toString("latin1"));
       using frontend = new FrontendClient(address, timeout);
       using snapshot = await takeLeaderSnapshot(frontend, timeout);
       const { position, totalBytes } = snapshot.info;
@@ -34,6 +42,7 @@ export const exportCommand = clientCommand({
         showingBytes(snapshot.chunks(signal), totalBytes),
         directory,
         () => (entries += 1),
+        range,
       );
       const warnings = await writeBackup(new OsFileSystem(), file, lines);
       const text = `exported the state at entry ${position.index}${isStdout(file) ? "" : ` to ${file}`}`;

@@ -193,8 +193,11 @@ function contentText(content: FileContent): string {
       const { currentTerm, votedFor } = content.state.hardState;
       return `term ${currentTerm}, ${votedFor === null ? "no vote" : `vote for server ${votedFor}`}`;
     }
-    case "snapshot":
-      return `state at entry ${content.position.index}${content.keys === null ? "" : `, ${content.keys} keys`}`;
+    case "snapshot": {
+      const { format, revision, position, keys } = content;
+      const backup = format === undefined ? "" : `in the format of ${format}, revision ${revision}, `;
+      return `${backup}state at entry ${position.index}${keys === null ? "" : `, ${keys} keys`}`;
+    }
     case "keys":
     case "values":
       return `${content.records} ${content.kind}, ${content.checkedBytes} bytes`;

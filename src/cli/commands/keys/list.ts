@@ -1,9 +1,10 @@
 import { EtcdClient } from "../../../client/etcd-client.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { flag, option } from "../../shared/command.ts";
+import { flag, option, optionalArgument } from "../../shared/command.ts";
 import { printKeys } from "../../shared/key-listing.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
+import { UsageError } from "../../shared/result.ts";
 import { utf8Text } from "../../shared/values.ts";
 
 export const listCommand = clientCommand({
@@ -11,18 +12,25 @@ export const listCommand = clientCommand({
   summary: "List keys and values",
   details:
     "All of them are from the same moment. The table shows the beginning of long values. With --json, each key is a line " +
-    'of JSON: {"key":"…","value":"…","revision":5}.',
+    'of JSON: {"key":"…","value":"…","revision":5}. "raftkv import" reads these lines.',
+  arguments: { PREFIX: optionalArgument(utf8Text, "Only keys that begin with this") },
   options: {
-    prefix: option("TEXT", utf8Text, "Only keys that begin with this"),
+    prefix: option("TEXT", utf8Text, "The same as PREFIX"),
     limit: option("N", integer(1, 1_000_000_000), "Print at most this many keys"),
     "keys-only": flag("Print no values"),
     ...BASE64_OPTION,
   },
   timeoutSeconds: 5,
-  examples: ["list", "list --prefix /services/ --keys-only"],
-  async run({ prefix, limit, "keys-only": keysOnly, base64, json, address, timeout }) {
+  examples: ["list", "list /services/ --keys-only"],
+  async run({ PREFIX, prefix, limit, "keys-only": keysOnly, base64, json, address, timeout }) {
+    if (PREFIX !== null && prefix !== null) throw new UsageError("PREFIX and --prefix exclude each other");
     using client = new EtcdClient(address, timeout);
-    const listing = { prefix: argumentBytes(prefix ?? "", base64), limit, keysOnly, serializable: false };
+    const listing = {
+      prefix: argumentBytes(PREFIX ?? prefix ?? "", base64),
+      limit,
+      keysOnly,
+      serializable: false,
+    };
     return await printKeys(client, listing, json);
   },
 });

@@ -125,7 +125,10 @@ test("a snapshot file is inspected by itself", async () => {
   const bytes = await snapshotBytes();
   await Bun.write(file, bytes);
   const { exitCode, output } = await runCommand(["inspect", file]);
-  expect([exitCode, output.stdout]).toEqual([0, `${file}: state at entry 5, 3 keys; not damaged`]);
+  expect([exitCode, output.stdout]).toEqual([
+    0,
+    `${file}: in the format of RaftKV, revision 5, state at entry 5, 3 keys; not damaged`,
+  ]);
   expect(output.json).toMatchObject({ content: { position: { index: 5, term: 2 }, keys: 3 }, damage: null });
   await Bun.write(file, bytes.subarray(0, -5));
   const cut = await runCommand(["inspect", file]);

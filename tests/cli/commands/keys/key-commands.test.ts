@@ -4,6 +4,9 @@ import { EtcdClient } from "../../../../src/client/etcd-client.ts";
 import { Deployment, EXECUTABLE, PATIENT } from "../../../cluster/harness/deployment.ts";
 import { waitFor } from "../../../cluster/harness/waiting.ts";
 import { failureLine, runCommand } from "../../command-answer.ts";
+import { freePort } from "../../fake-frontend.ts";
+import { raftkv } from "../../raftkv-process.ts";
+import { temporaryDirectory } from "../../temporary-directory.ts";
 
 setDefaultTimeout(300_000);
 
@@ -171,6 +174,39 @@ test("the command of a lost lock is killed, with everything that it has started"
   const { exitCode, stdout, stderr } = await holder.end();
   expect([exitCode, String(stdout)]).toEqual([1, "held\n"]);
   expect(stderr).toStartWith('raftkv: the lock "lost" was lost: ');
+});
+
+test("a command uses the first address of a list that responds", async () => {
+  const [closed, alsoClosed] = [`127.0.0.1:${await freePort()}`, `localhost:${await freePort()}`];
+  using silent = Bun.listen({ hostname: "127.0.0.1", port: 0, socket: { data() {} } });
+  const list = `${closed},127.0.0.1:${silent.port},http://${cluster.frontendAddress}/`;
+  expect((await runCommand(["--address", list, "get", "ready", "--timeout", "1m"])).exitCode).toBe(0);
+  const failure = await failureLine(["put", "k", "v", "--address", `${closed},${alsoClosed}`]);
+  expect(failure).toMatch(new RegExp(`answers at ${closed}.*answers at ${alsoClosed}`));
+});
+
+test("a command takes the port from config.ini, and only without --address", async () => {
+  await using directory = await temporaryDirectory();
+  const get = async (config: string, ...args: readonly string[]): Promise<string> => {
+    await Bun.write(`${directory.path}/config.ini`, config);
+    const { stdout, stderr } = await raftkv(["get", "ready", ...args], { cwd: directory.path });
+    return stdout + stderr;
+  };
+  expect(await get(`[Other]\nno setting\n[frontend]\nport = ${cluster.basePort - 1}\n[Raft]\n?`)).toBe(
+    "yes\n",
+  );
+  expect(await get("[FrontEnd]\nport = x")).toStartWith('raftkv: config.ini: [FrontEnd] port = "x"');
+  expect(await get("[FrontEnd]\nport = x", "--address", cluster.frontendAddress)).toBe("yes\n");
+});
+
+test("the keys with a prefix are listed and exported, and the list can be imported", async () => {
+  for (const key of ["copy", "copy/a", "copy0"]) await run("put", key, "1", "--ttl", "1d");
+  const listed = (await start(["list", "copy/", "--json"]).end()).stdout;
+  expect(parseLines(listed)).toMatchObject([{ key: "copy/a", value: "1" }]);
+  await run("delete", "copy/a");
+  expect((await start(["import", "-"], [], new Uint8Array(listed)).end()).exitCode).toBe(0);
+  const exported = (await start(["export", "-", "--prefix", "copy/"]).end()).stdout;
+  expect(parseLines(exported)).toEqual([{ key: "copy/a", value: "1" }]);
 });
 
 test("without a leader, commands fail with one clear line, and a lock ends its command in time", async () => {

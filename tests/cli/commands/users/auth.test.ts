@@ -79,6 +79,12 @@ test("from no users to a cluster in which each user may do what its roles allow"
     exitCode: 0,
     shown: "Password of alice: \n1\n",
   });
+  expect(await run("--user alice:alice's get config")).toBe("1");
+  // A name may have a colon.
+  await runAsRoot(`user add alice:2 --new-password-file ${root}`);
+  expect(await run(`user get alice:2 --json --user alice:2 --password-file ${root}`)).toContain('"roles":[]');
+  expect((await atTerminal("user get alice:2 --user alice:2", ["root's\r"])).exitCode).toBe(0);
+  await runAsRoot("user delete alice:2");
   expect(await run("put services/web/1 up --user alice", asAlice)).toBe("OK");
   expect(await run("put services/web/2 up --ttl 1h --user alice", asAlice)).toBe("OK");
   expect(await run("put config 2 --user alice", asAlice)).toEndWith("no role of the user alice permits this");

@@ -1,0 +1,28 @@
+/** What other programs call a command or an option. */
+const SYNONYMS: ReadonlyMap<string, string> = new Map([
+  ["set", "put"],
+  ["rm", "delete"],
+  ["ls", "list"],
+  ["--endpoints", "--address"],
+]);
+
+/** Returns the end of an error message, which names the most similar of `names`; "" if none is similar. */
+export function suggestion(typed: string, names: readonly string[]): string {
+  const word = SYNONYMS.get(typed) ?? typed.toLowerCase();
+  const allowed = word.replace(/^--/, "").length > 4 ? 2 : 1;
+  const [nearest] = names
+    .map((name) => ({ name, edits: editsBetween(word, name) }))
+    .filter(({ name, edits }) => edits <= allowed || (word.length > 2 && name.startsWith(word)))
+    .toSorted((a, b) => a.edits - b.edits);
+  return nearest === undefined ? "" : `. Did you mean "${nearest.name}"?`;
+}
+
+/** Counts the characters to add, remove, replace or swap with a neighbour. Any number above `limit` means "more". */
+function editsBetween(a: string, b: string, limit = 2): number {
+  if (a === "" || b === "") return a.length + b.length;
+  if (a[0] === b[0]) return editsBetween(a.slice(1), b.slice(1), limit);
+  if (limit === 0) return Infinity;
+  const after = (inA: number, inB: number): number => 1 + editsBetween(a.slice(inA), b.slice(inB), limit - 1);
+  const isSwap = a[0] === b[1] && a[1] === b[0];
+  return Math.min(after(1, 0), after(0, 1), isSwap ? after(2, 2) : after(1, 1));
+}
