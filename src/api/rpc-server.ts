@@ -13,7 +13,7 @@ import { listensOn } from "../auth/cluster-secret.ts";
 import { MAX_MESSAGE_BYTES, services, type RpcDefinition, type ServiceName } from "../net/wire/definition.ts";
 import type { Guard } from "../auth/guard.ts";
 import type { CallOrigin } from "../auth/identity.ts";
-import { CALLS } from "../auth/call-rights.ts";
+import { METHODS, pathsWhere } from "../net/methods.ts";
 import { MAX_ETCD_REQUEST_BYTES, MAX_RAISED_REQUEST_BYTES } from "../net/wire/arguments.ts";
 import { incomingTls } from "../net/tls.ts";
 import type { Outgoing, Rpc, ServiceRpcs } from "../net/wire/wire.ts";
@@ -33,20 +33,7 @@ export type Handlers<S extends ServiceName> = {
 
 type UnaryHandler = (request: unknown, context: CallContext) => Promise<object>;
 
-/** Calls between servers, served at once. Clients' calls wait for their turn, so that a flood of them delays no heartbeat. */
-const PEER_METHODS: ReadonlySet<string> = new Set([
-  "AppendEntries",
-  "RequestVote",
-  "InstallSnapshot",
-  "ReadIndex",
-  "TimeoutNow",
-  "HashState",
-  "Forward",
-  "AskLeader",
-]);
-
-/** These must hold whatever another member has admitted, whose limit may be higher than ours. */
-const CARRIES_COMMANDS = /\/(?:AppendEntries|Forward)$/;
+const URGENT = pathsWhere(({ peer }) => peer === "urgent" || peer === "commands");
 
 /**
  * Calls that a connection may have open. Some clients use one connection for all their watches, and could not put any more when
@@ -130,7 +117,9 @@ export class RpcServer {
       maxBodyBytes: 2 * (maxRequestBytes + MESSAGE_SLACK_BYTES),
       maxMessageBytes: (path) => {
         if (!path.startsWith("/raft.")) return maxRequestBytes + MESSAGE_SLACK_BYTES;
-        return CARRIES_COMMANDS.test(path) ? MAX_RAISED_REQUEST_BYTES + MAX_MESSAGE_BYTES : MAX_MESSAGE_BYTES;
+        return METHODS.get(path)?.peer === "commands"
+          ? MAX_RAISED_REQUEST_BYTES + MAX_MESSAGE_BYTES
+          : MAX_MESSAGE_BYTES;
       },
       maxCallsPerConnection: MAX_OPEN_CALLS,
     });
@@ -139,7 +128,7 @@ export class RpcServer {
   add<S extends ServiceName>(name: S, handlers: Handlers<S>): void {
     for (const [method, handler] of Object.entries(handlers)) {
       const definition = defined(services[name][method], `no RPC ${name}.${method}`);
-      const queue = PEER_METHODS.has(method) ? null : this.queue;
+      const queue = URGENT.has(definition.path) ? null : this.queue;
       if (queue === null) this.#peerPaths.add(definition.path);
       this.addMethods([[definition.path, methodOf(definition, handler as UnaryHandler, queue)]]);
     }
@@ -148,7 +137,7 @@ export class RpcServer {
   /** Serves methods that are not in raft.proto. */
   addMethods(methods: Iterable<readonly [path: string, method: Method]>): void {
     for (const [path, method] of methods) {
-      assert(CALLS.has(path), `rights.ts does not say who may call ${path}`);
+      assert(METHODS.has(path), `net/methods.ts has no row for ${path}`);
       this.#methods.set(path, method);
     }
   }
@@ -196,7 +185,7 @@ function methodOf(
       );
     },
     queue,
-    path === services.FrontEnd["Get"]?.path ? MAY_BE_LARGE : null,
+    METHODS.get(path)?.largeAnswer === true ? MAY_BE_LARGE : null,
   );
 }
 

@@ -1,6 +1,6 @@
 /** What the services of etcd have in common: each method turns the bytes of a request into those of its response. */
 import { RaftKvError } from "../../base/errors.ts";
-import { integerTag, type MessageCursor } from "../../base/protobuf/message-cursor.ts";
+import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import type { LongMessage, Method, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { callErrorOf, GrpcError, STATUS } from "../../net/grpc/status.ts";
@@ -123,9 +123,4 @@ export function decoded<R>(request: Buffer, decode: (cursor: MessageCursor) => R
     if (error instanceof RaftKvError) throw argumentError(error.message);
     throw error;
   }
-}
-
-/** Returns field 1 of a message, which many requests have alone. */
-export function firstInteger(cursor: MessageCursor): number {
-  return cursor.find(integerTag(1)) ? cursor.integer() : 0;
 }

@@ -7,6 +7,7 @@ import { putOutcome } from "../../client/attempt-outcome.ts";
 import type { Command, RoutedCall } from "../../engine/kv/commands/command.ts";
 import { encodeWrite } from "../../engine/kv/commands/write-codec.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
+import { HEADER } from "../../engine/kv/txn/etcd-fields.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import type { Metadata } from "../../net/grpc/metadata.ts";
 import { callUnary } from "../../net/grpc/server/unary-call.ts";
@@ -127,7 +128,7 @@ function replyOf(result: GenericResponse | RaftKvError): OldReply {
 
 function withoutHeader(response: Buffer): Buffer {
   const cursor = new MessageCursor(response);
-  if (cursor.nextTag() !== bytesTag(1)) return response;
+  if (cursor.nextTag() !== bytesTag(HEADER)) return response;
   cursor.message();
   return response.subarray(cursor.at);
 }

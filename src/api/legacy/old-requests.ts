@@ -1,9 +1,9 @@
 /** Rebuilds the request of a client from its command. A leader of release 0.1 accepts no commands. */
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import { encodeMessage, type Field } from "../../base/protobuf/message-writer.ts";
 import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import { encodeOperation } from "../../engine/kv/txn/transaction-codec.ts";
+import { encodeFields, type Fields } from "../../net/wire/etcd-codec.ts";
 
 export type EtcdRequest = readonly [path: string, request: Buffer];
 
@@ -20,7 +20,7 @@ export function keepAuthRequest(change: AuthChange, request: EtcdRequest): void 
 export function etcdRequestOf(command: Command): EtcdRequest | null {
   switch (command.kind) {
     case "put":
-      return requestTo("KV/Put", [1, command.key], [2, command.value]);
+      return requestTo("KV/Put", "PutRequest", { key: command.key, value: command.value });
     case "operation": {
       // A RequestOp has the request as its only field.
       const cursor = new MessageCursor(encodeOperation(command.operation));
@@ -28,24 +28,31 @@ export function etcdRequestOf(command: Command): EtcdRequest | null {
       return [`/etcdserverpb.${OPERATION_METHODS[command.operation.kind]}`, cursor.view()];
     }
     case "compact":
-      return requestTo("KV/Compact", [1, command.revision]);
+      return requestTo("KV/Compact", "CompactionRequest", { revision: command.revision });
     case "grantLease":
-      return requestTo("Lease/LeaseGrant", [1, command.ttlSeconds], [2, command.lease]);
+      return requestTo("Lease/LeaseGrant", "LeaseGrantRequest", {
+        TTL: command.ttlSeconds,
+        ID: command.lease,
+      });
     case "revokeLease":
-      return requestTo("Lease/LeaseRevoke", [1, command.lease]);
+      return requestTo("Lease/LeaseRevoke", "LeaseRevokeRequest", { ID: command.lease });
     case "auth":
       return authRequests.get(command.change) ?? null;
     case "clusterInfo": {
       if (command.change.kind !== "alarm") return null;
       const { alarm, isActive } = command.change;
       const action = isActive ? 1 : 2;
-      return requestTo("Maintenance/Alarm", [1, action], [2, BigInt(alarm.member)], [3, alarm.type]);
+      return requestTo("Maintenance/Alarm", "AlarmRequest", {
+        action,
+        memberID: BigInt(alarm.member),
+        alarm: alarm.type,
+      });
     }
     default:
       return null;
   }
 }
 
-function requestTo(method: string, ...fields: readonly Field[]): EtcdRequest {
-  return [`/etcdserverpb.${method}`, encodeMessage(fields)];
+function requestTo(method: string, type: string, fields: Fields): EtcdRequest {
+  return [`/etcdserverpb.${method}`, encodeFields(type, fields)];
 }

@@ -1,8 +1,5 @@
 /** The service Auth of etcd: users, their roles, and the tokens that prove who a client is. */
 import { textOf, type ByteString } from "../../../base/byte-string.ts";
-import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
-import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
-import { invalid } from "../../../base/received.ts";
 import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
 import { ROOT } from "../../../engine/kv/log-rules.ts";
 import { bcryptCost } from "../../../engine/kv/auth/password-hash.ts";
@@ -13,6 +10,7 @@ import { rangeOf } from "../../../engine/kv/txn/transaction-codec.ts";
 import { clientAddressOf, tokenOf } from "../../../auth/identity.ts";
 import { NO_NEEDS, type Needs } from "../../../auth/rights.ts";
 import type { GrpcError } from "../../../net/grpc/status.ts";
+import { fieldIn, fieldsIn, type Fields } from "../../../net/wire/etcd-codec.ts";
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { checkHashedPassword } from "../../legacy/first-version-limits.ts";
 import { keepAuthRequest } from "../../legacy/old-requests.ts";
@@ -36,59 +34,100 @@ const MAX_PASSWORD_BYTES = 1024;
 /** All logins wait while one hash is checked. At this cost, that takes some 4 s. */
 const MAX_BCRYPT_COST = 16;
 
-/** The fields 1 to 4 of a request. In all requests they are strings, bytes or messages. */
-type Fields = readonly [ByteString, ByteString, ByteString, ByteString];
+/** Decodes a request, and returns what makes the change of it. Both throw GrpcError. */
+type ChangeOf = (request: Buffer) => (context: AuthContext) => AuthChange | Promise<AuthChange>;
 
-type ChangeOf = (fields: Fields, context: AuthContext) => AuthChange | Promise<AuthChange>;
+/** Decodes the fields `names` of a request as bytes. The first is the name of a user or a role. Throws GrpcError. */
+function textsOf<const N extends readonly string[]>(request: Buffer, type: string, names: N): Texts<N> {
+  const fields = decoded(request, fieldsIn(type, Object.fromEntries(names.map((name) => [name, ""]))));
+  const texts = Object.values(fields);
+  const [name = ""] = texts;
+  if (name.length > MAX_NAME_BYTES) throw argumentError(`a name has more than ${MAX_NAME_BYTES} bytes`);
+  if (textOf(name) === null) throw argumentError("a name is not valid UTF-8");
+  return texts as Texts<N>;
+}
+
+type Texts<N> = { readonly [K in keyof N]: ByteString };
+
+function changeOf<const N extends readonly string[]>(
+  type: string,
+  names: N,
+  make: (texts: Texts<N>, context: AuthContext) => AuthChange | Promise<AuthChange>,
+): ChangeOf {
+  return (request) => make.bind(null, textsOf(request, type, names));
+}
 
 const CHANGES: Readonly<Record<string, ChangeOf>> = {
-  AuthEnable: async (_, { machine, checkPeers, newSecret }) => {
+  AuthEnable: changeOf("AuthEnableRequest", [], async (_, { machine, checkPeers, newSecret }) => {
     if (!machine.auth.isEnabled) await checkPeers();
     return { kind: "enable", tokenKey: newSecret() };
-  },
-  AuthDisable: () => ({ kind: "disable" }),
-  UserAdd: async ([user, password, options, hashed], context) => {
-    if (user === "") throw etcdError("user name is empty");
-    const hasNoPassword = decoded(Buffer.from(options, "latin1"), isFirstTrue);
-    return {
-      kind: "addUser",
-      user,
-      passwordHash: hasNoPassword ? null : await hashOf(password, hashed, context),
-    };
-  },
-  UserChangePassword: async ([user, password, hashed], context) => {
-    return { kind: "setPassword", user, passwordHash: await hashOf(password, hashed, context) };
-  },
-  UserDelete: ([user]) => ({ kind: "deleteUser", user }),
-  UserGrantRole: ([user, role]) => ({ kind: "grantRole", user, role }),
-  UserRevokeRole: ([user, role]) => ({ kind: "revokeRole", user, role }),
-  RoleAdd: ([role]) => {
+  }),
+  AuthDisable: changeOf("AuthDisableRequest", [], () => ({ kind: "disable" })),
+  UserAdd: changeOf(
+    "AuthUserAddRequest",
+    ["name", "password", "options", "hashedPassword"],
+    async ([user, password, options, hashed], context) => {
+      if (user === "") throw etcdError("user name is empty");
+      const hasNoPassword = decoded(
+        Buffer.from(options, "latin1"),
+        fieldIn("UserAddOptions", "no_password", false),
+      );
+      return {
+        kind: "addUser",
+        user,
+        passwordHash: hasNoPassword ? null : await hashOf(password, hashed, context),
+      };
+    },
+  ),
+  UserChangePassword: changeOf(
+    "AuthUserChangePasswordRequest",
+    ["name", "password", "hashedPassword"],
+    async ([user, password, hashed], context) => {
+      return { kind: "setPassword", user, passwordHash: await hashOf(password, hashed, context) };
+    },
+  ),
+  UserDelete: changeOf("AuthUserDeleteRequest", ["name"], ([user]) => ({ kind: "deleteUser", user })),
+  UserGrantRole: changeOf("AuthUserGrantRoleRequest", ["user", "role"], ([user, role]) => {
+    return { kind: "grantRole", user, role };
+  }),
+  UserRevokeRole: changeOf("AuthUserRevokeRoleRequest", ["name", "role"], ([user, role]) => {
+    return { kind: "revokeRole", user, role };
+  }),
+  RoleAdd: changeOf("AuthRoleAddRequest", ["name"], ([role]) => {
     if (role === "") throw etcdError("role name is empty");
     return { kind: "addRole", role };
-  },
-  RoleDelete: ([role]) => ({ kind: "deleteRole", role }),
-  RoleGrantPermission: ([role, permission]) => {
-    const { range, access } = decoded(Buffer.from(permission, "latin1"), decodePermission);
+  }),
+  RoleDelete: changeOf("AuthRoleDeleteRequest", ["role"], ([role]) => ({ kind: "deleteRole", role })),
+  RoleGrantPermission: changeOf("AuthRoleGrantPermissionRequest", ["name", "perm"], ([role, permission]) => {
+    const { permType, key, range_end } = decoded(Buffer.from(permission, "latin1"), PERMISSION);
+    const [range, access] = [rangeOf(key, range_end), ACCESS[permType]];
+    if (access === undefined) throw argumentError("unknown type of permission");
     if (range.start === "" || isEmptyRange(range)) throw etcdError("invalid auth management");
     return { kind: "grantPermission", role, range, access };
-  },
-  RoleRevokePermission: ([role, key, rangeEnd]) => {
-    return { kind: "revokePermission", role, range: rangeOf(key, rangeEnd) };
-  },
+  }),
+  RoleRevokePermission: changeOf(
+    "AuthRoleRevokePermissionRequest",
+    ["role", "key", "range_end"],
+    ([role, key, rangeEnd]) => {
+      return { kind: "revokePermission", role, range: rangeOf(key, rangeEnd) };
+    },
+  ),
 };
+
+const PERMISSION = fieldsIn("Permission", { permType: 0, key: "", range_end: "" });
 
 export const AUTHENTICATE = "/etcdserverpb.Auth/Authenticate";
 
 export function authService(context: AuthContext): readonly EtcdMethod[] {
   const { headers, machine, access } = context;
 
-  const change = (name: string, changeOf: ChangeOf): EtcdMethod => {
+  const change = (name: string, decode: ChangeOf): EtcdMethod => {
     const path = `/etcdserverpb.Auth/${name}`;
     const serve: Serve = async (_, request, call) => {
-      const fields = decoded(request, decodeFields);
+      const make = decode(request);
       // Nobody else may keep this server busy with hashes.
       await access.ready(call, NO_NEEDS);
-      const content = { kind: "auth", change: await changeOf(fields, context) } as const;
+      const content = { kind: "auth", change: await make(context) } as const;
       keepAuthRequest(content.change, [path, request]);
       const response = await access.write(call, content);
       // Otherwise a power failure now could let anybody call StartRaft, although authentication was enabled.
@@ -99,26 +138,27 @@ export function authService(context: AuthContext): readonly EtcdMethod[] {
   };
 
   /**
-   * `fieldsOf` returns the fields after the header. Throws GrpcError. `isOwn` tells whether users may read this about themselves, without
-   * the role root.
+   * `names` has the field of the request that names a user or a role, if there is one. `fieldsOf` returns the fields after the header,
+   * and throws GrpcError. `isOwn` tells whether users may read this about themselves, without the role root.
    */
   const read = (
     rpc: string,
-    fieldsOf: (name: ByteString, token: string | null) => readonly Field[],
+    names: readonly string[],
+    fieldsOf: (name: ByteString, token: string | null) => Fields,
     isOwn: (user: ByteString, name: ByteString) => boolean = () => true,
   ): EtcdMethod => {
+    const type = rpc.startsWith("Auth") ? rpc : `Auth${rpc}`;
     const serve: Serve = async (_, request, call) => {
-      const [name] = decoded(request, decodeFields);
+      const [name = ""] = textsOf(request, `${type}Request`, names);
       const needs: Needs = (user) => (isOwn(user, name) ? [] : ["root"]);
       await access.ready(call, needs);
-      const fields = encodeMessage(fieldsOf(name, tokenOf(call)));
-      return Buffer.concat([headers.field(machine.revision), fields]);
+      return headers.message(machine.revision, `${type}Response`, fieldsOf(name, tokenOf(call)));
     };
     return [`/etcdserverpb.Auth/${rpc}`, method(context, serve)];
   };
 
   const authenticate: Serve = async (_, request, call) => {
-    const [user, password] = decoded(request, decodeFields);
+    const [user, password] = textsOf(request, "AuthenticateRequest", ["name", "password"]);
     if (request.length > 2 * MAX_PASSWORD_BYTES) throw etcdError("request is too large");
     await access.ready(call, NO_NEEDS);
     const { auth } = machine;
@@ -132,37 +172,36 @@ export function authService(context: AuthContext): readonly EtcdMethod[] {
       throw context.rights.refused(call, etcdError("authentication failed, invalid user ID or password"));
     }
     const token = context.tokens.issue(user, passwordRevision);
-    return Buffer.concat([headers.field(machine.revision), encodeMessage([[2, token]])]);
+    return headers.message(machine.revision, "AuthenticateResponse", { token });
   };
 
   return [
-    ...Object.entries(CHANGES).map(([name, changeOf]) => change(name, changeOf)),
+    ...Object.entries(CHANGES).map(([name, decode]) => change(name, decode)),
     [AUTHENTICATE, method(context, authenticate)],
-    read("AuthStatus", (_, token) => {
+    read("AuthStatus", [], (_, token) => {
       // The call needs no token. As in etcd, one that is sent must be valid.
       if (machine.auth.isEnabled && token !== null) context.tokens.userOf(token);
-      return [
-        [2, Number(machine.auth.isEnabled)],
-        [3, machine.auth.revision],
-      ];
+      return { enabled: machine.auth.isEnabled, authRevision: machine.auth.revision };
     }),
-    read("UserList", () => sortedNames(machine.auth.users)),
-    read("RoleList", () => sortedNames(machine.auth.roles)),
+    read("UserList", [], () => ({ users: [...machine.auth.users.keys()].toSorted() })),
+    read("RoleList", [], () => ({ roles: [...machine.auth.roles.keys()].toSorted() })),
     read(
       "UserGet",
+      ["name"],
       (name) => {
         const user = machine.auth.users.get(name);
         if (user === undefined) throw etcdError("user name not found");
-        return user.roles.map((role) => [2, role]);
+        return { roles: user.roles };
       },
       (user, name) => user === name,
     ),
     read(
       "RoleGet",
+      ["role"],
       (name) => {
         const permissions = machine.auth.roles.get(name);
         if (permissions === undefined) throw etcdError("role name not found");
-        return (name === ROOT ? [EVERYTHING] : permissions).map((each) => [2, encodePermission(each)]);
+        return { perm: (name === ROOT ? [EVERYTHING] : permissions).map(encodePermission) };
       },
       (user, role) => machine.auth.users.get(user)?.roles.includes(role) === true,
     ),
@@ -188,41 +227,5 @@ async function hashOf(
   return hash;
 }
 
-function sortedNames(named: ReadonlyMap<ByteString, unknown>): readonly Field[] {
-  return [...named.keys()].toSorted().map((name) => [2, name]);
-}
-
-function decodeFields(cursor: MessageCursor): Fields {
-  const fields: [ByteString, ByteString, ByteString, ByteString] = ["", "", "", ""];
-  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) fields[0] = cursor.byteString();
-    else if (tag === bytesTag(2)) fields[1] = cursor.byteString();
-    else if (tag === bytesTag(3)) fields[2] = cursor.byteString();
-    else if (tag === bytesTag(4)) fields[3] = cursor.byteString();
-    else cursor.skip(tag & 7);
-  }
-  const [name] = fields;
-  if (name.length > MAX_NAME_BYTES) throw invalid(`a name has more than ${MAX_NAME_BYTES} bytes`);
-  if (textOf(name) === null) throw invalid("a name is not valid UTF-8");
-  return fields;
-}
-
-function isFirstTrue(cursor: MessageCursor): boolean {
-  return cursor.find(integerTag(1)) && cursor.integer() !== 0;
-}
-
 /** What the role root may do. */
 const EVERYTHING: Permission = { range: { start: "", end: null }, access: "readWrite" };
-
-function decodePermission(cursor: MessageCursor): Permission {
-  let [accessAt, key, rangeEnd] = [0, "", ""];
-  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(1)) accessAt = cursor.integer();
-    else if (tag === bytesTag(2)) key = cursor.byteString();
-    else if (tag === bytesTag(3)) rangeEnd = cursor.byteString();
-    else cursor.skip(tag & 7);
-  }
-  const access = ACCESS[accessAt];
-  if (access === undefined) throw invalid("unknown type of permission");
-  return { range: rangeOf(key, rangeEnd), access };
-}

@@ -1,11 +1,9 @@
 /** Alarms that clients activate are replicated. A full disk is listed as an alarm, too, and ends by itself. */
-import { integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
-import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
-import { invalid } from "../../../base/received.ts";
 import { isSameAlarm, NO_SPACE, type Alarm } from "../../../engine/kv/cluster-info.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import { NO_NEEDS } from "../../../auth/rights.ts";
-import { etcdError } from "../../../net/wire/etcd-errors.ts";
+import { encodeFields, fieldsIn } from "../../../net/wire/etcd-codec.ts";
+import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { alarmMemberOf } from "../../../engine/node/checks/corruption-alarms.ts";
 import type { Members } from "../../members.ts";
 import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
@@ -29,23 +27,26 @@ export interface AlarmContext extends EtcdContext {
 
 export function alarmMethod(context: AlarmContext): EtcdMethod {
   const { headers, node, machine, access, rights, members } = context;
-  const fieldOf = (alarm: Alarm): Field => alarmField(members, alarm);
+  const encoded = (alarms: readonly Alarm[]): Buffer =>
+    encodeFields("AlarmResponse", {
+      alarms: alarms.map((alarm) => ({ memberID: shownMember(members, alarm), alarm: alarm.type })),
+    });
   const respond = (alarms: readonly Alarm[]): Buffer =>
-    Buffer.concat([headers.field(machine.revision), encodeMessage(alarms.map(fieldOf))]);
+    Buffer.concat([headers.field(machine.revision), encoded(alarms)]);
 
   const list = (request: Buffer): Buffer => {
-    const wanted = decoded(request, decodeRequest).alarm.type;
+    const wanted = decodeRequest(request).alarm.type;
     const { id, diskFull } = node.status();
     const ofDisk = { member: alarmMemberOf(id), type: NO_SPACE };
     const { alarms } = diskFull
       ? machine.clusterInfo.after({ kind: "alarm", alarm: ofDisk, isActive: true })
       : machine.clusterInfo;
-    return encodeMessage(alarms.filter(({ type }) => wanted === NONE || type === wanted).map(fieldOf));
+    return encoded(alarms.filter(({ type }) => wanted === NONE || type === wanted));
   };
   const listAtLeader = access.atLeader(ALARM, list);
 
   const serve: Serve = async (_, request, call) => {
-    const { action, alarm: asked } = decoded(request, decodeRequest);
+    const { action, alarm: asked } = decodeRequest(request);
     const isActive = action === ACTIVATE;
     if (isActive || action === DEACTIVATE) {
       await access.ready(call, () => ["root"]);
@@ -84,22 +85,11 @@ function shownMember(members: MemberIds, { member }: Alarm): bigint {
   return id === null ? BigInt(member) : members.memberIdOf(id);
 }
 
-function alarmField(members: MemberIds, alarm: Alarm): Field {
-  const fields: readonly Field[] = [
-    [1, shownMember(members, alarm)],
-    [2, alarm.type],
-  ];
-  return [2, encodeMessage(fields)];
-}
-
-function decodeRequest(cursor: MessageCursor): { readonly action: number; readonly alarm: Alarm } {
-  let [action, member, type] = [0, 0n, NONE];
-  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(1)) action = cursor.integer();
-    else if (tag === integerTag(2)) member = BigInt.asUintN(64, cursor.bigInteger());
-    else if (tag === integerTag(3)) type = cursor.integer();
-    else cursor.skip(tag & 7);
-  }
-  if (TYPES[type] === undefined) throw invalid("unknown alarm type");
-  return { action, alarm: { member: String(member), type } };
+function decodeRequest(request: Buffer): { readonly action: number; readonly alarm: Alarm } {
+  const { action, memberID, alarm } = decoded(
+    request,
+    fieldsIn("AlarmRequest", { action: 0, memberID: 0n, alarm: NONE }),
+  );
+  if (TYPES[alarm] === undefined) throw argumentError("unknown alarm type");
+  return { action, alarm: { member: String(memberID), type: alarm } };
 }

@@ -26,19 +26,23 @@ import type {
 import { pause } from "../../../engine/node/clock.ts";
 import { ClientPin } from "../../../engine/watch/client-pin.ts";
 import { needsOfOperation, type Need } from "../../../auth/rights.ts";
+import { PUT_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";
+import { fieldIn } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
 import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { checkComparisons } from "../../legacy/first-version-limits.ts";
 import { answerSizeOfWrite } from "./answer-size.ts";
 import { inTurns, underPin } from "../long-range.ts";
 import { responseInSteps, SMALL_BYTES } from "../long-result.ts";
-import { decoded, firstInteger, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
+import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
 import { RANGE_STREAM, rangeStream } from "./range-stream.ts";
 import { repeatedAt } from "./repeated-read.ts";
 import { isRaised } from "../request-limits.ts";
 import { checkChanges, checkOverlap, comparesRanges, maxScansOf } from "./transaction-check.ts";
 
 const TXN = "/etcdserverpb.KV/Txn";
+
+const revisionIn = fieldIn("CompactionRequest", "revision", 0);
 
 export function kvService(context: EtcdContext): readonly EtcdMethod[] {
   return [
@@ -47,7 +51,7 @@ export function kvService(context: EtcdContext): readonly EtcdMethod[] {
     write(context, "Put", (request) => plainPut(request) ?? commandOf(decodePut(request))),
     write(context, "DeleteRange", (request) => ({ kind: "operation", operation: decodeDelete(request) })),
     [TXN, method(context, transaction, answerSizeOfWrite(TXN))],
-    write(context, "Compact", (request) => ({ kind: "compact", revision: firstInteger(request) })),
+    write(context, "Compact", (request) => ({ kind: "compact", revision: revisionIn(request) })),
   ];
 }
 
@@ -168,9 +172,9 @@ function read(
 /** Returns null unless the request is a key and then a value, as clients send most puts. Leaves the cursor where it is. */
 function plainPut({ bytes, at, end }: MessageCursor): CommandContent | null {
   const cursor = new MessageCursor(bytes, at, end);
-  if (cursor.nextTag() !== bytesTag(1)) return null;
+  if (cursor.nextTag() !== bytesTag(PUT_REQUEST.key)) return null;
   const key = cursor.byteString();
-  if (key === "" || cursor.nextTag() !== bytesTag(2)) return null;
+  if (key === "" || cursor.nextTag() !== bytesTag(PUT_REQUEST.value)) return null;
   const length = cursor.integer();
   return cursor.at + length === end
     ? new ViewedPut(key, { bytes, start: cursor.at, length }, null, null)

@@ -1,11 +1,13 @@
 /** The service Lease of etcd. Only the leader counts the time of leases, so other members ask it. */
 import { integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
-import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
+import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import type { Method, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { streaming } from "../../../net/grpc/server/streaming-method.ts";
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import { Pace, sortedInSteps, type Steps } from "../../../engine/kv/steps.ts";
+import { LEASE_KEEP_ALIVE_REQUEST, LEASE_KEEP_ALIVE_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
 import { NO_NEEDS, reading, writingKeysOf, type Need } from "../../../auth/rights.ts";
+import { encodeFields, fieldIn, fieldsIn } from "../../../net/wire/etcd-codec.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import type { Answerer, Urgency } from "../../../routing/leader-desk.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
@@ -27,6 +29,10 @@ const MAX_TTL_SECONDS = 9_000_000_000;
 const ASK_AGAIN = Buffer.alloc(0);
 const MAX_RENEWAL_ATTEMPTS = 3;
 
+const revokedId = fieldIn("LeaseRevokeRequest", "ID", NO_LEASE);
+const askedId = fieldIn("LeaseTimeToLiveRequest", "ID", NO_LEASE);
+const wantsKeys = fieldIn("LeaseTimeToLiveRequest", "keys", false);
+
 export function leaseService(context: EtcdContext): readonly EtcdMethod[] {
   return [
     [GRANT, method(context, grant)],
@@ -38,7 +44,7 @@ export function leaseService(context: EtcdContext): readonly EtcdMethod[] {
 }
 
 const grant: Serve = async (context, request, call) => {
-  const { ttl, id } = decoded(request, decodeGrant);
+  const { TTL: ttl, ID: id } = decoded(request, fieldsIn("LeaseGrantRequest", { TTL: 0, ID: NO_LEASE }));
   if (ttl > MAX_TTL_SECONDS) {
     // As in etcd, a caller without a valid token learns of that first.
     await context.access.ready(call, NO_NEEDS);
@@ -48,19 +54,19 @@ const grant: Serve = async (context, request, call) => {
 };
 
 const revoke: Serve = async ({ access }, request, call) => {
-  return access.write(call, { kind: "revokeLease", lease: decoded(request, decodeId) });
+  return access.write(call, { kind: "revokeLease", lease: decoded(request, revokedId) });
 };
 
 function timeToLive({ machine, headers, access, leaseClock, queue }: EtcdContext): Serve {
   const ask = access.atLeader(TIME_TO_LIVE, async (request) => {
-    const id = decoded(request, decodeId);
+    const id = decoded(request, askedId);
     const lease = machine.store.leases.get(id);
     const keys = lease !== null && decoded(request, wantsKeys) ? [...lease.keys] : [];
-    const times = encodeMessage([
-      [2, id],
-      [3, lease === null ? -1 : leaseClock.remainingSeconds(id)],
-      [4, lease?.ttlSeconds ?? 0],
-    ]);
+    const times = encodeFields("LeaseTimeToLiveResponse", {
+      ID: id,
+      TTL: lease === null ? -1 : leaseClock.remainingSeconds(id),
+      grantedTTL: lease?.ttlSeconds ?? 0,
+    });
     if (keys.length === 0) return times;
     const sorted = await inSteps(
       queue,
@@ -70,12 +76,12 @@ function timeToLive({ machine, headers, access, leaseClock, queue }: EtcdContext
     const pieces = await inSteps(
       queue,
       null,
-      fieldsInSteps(sorted, sorted.length, (key) => [5, key]),
+      fieldsInSteps(sorted, sorted.length, (some) => encodeFields("LeaseTimeToLiveResponse", { keys: some })),
     );
     return Buffer.concat([times, ...pieces]);
   });
   return async (_, request, call) => {
-    const id = decoded(request, decodeId);
+    const id = decoded(request, askedId);
     const hasKeys = decoded(request, wantsKeys);
     const needs = (): Iterable<Need> => (hasKeys ? reading(machine.store.leases.get(id)?.keys ?? []) : []);
     const fields = await ask(call, request, needs);
@@ -90,22 +96,28 @@ const leases: Serve = async ({ machine, headers, access, queue }, _, call) => {
   });
   const header = headers.field(machine.revision);
   const all = machine.store.leases;
-  const steps = fieldsInSteps(all.all(), all.size, ({ id }) => [2, encodeMessage([[1, id]])]);
+  const steps = fieldsInSteps(all.all(), all.size, (some) =>
+    encodeFields("LeaseLeasesResponse", { leases: some.map(({ id }) => ({ ID: id })) }),
+  );
   return Buffer.concat([header, ...(await inSteps(queue, call, steps))]);
 };
 
-/** Encodes a field for each of the first `count` items. More may be added meanwhile. */
-function* fieldsInSteps<T>(items: Iterable<T>, count: number, fieldOf: (item: T) => Field): Steps<Buffer[]> {
+/** Encodes the first `count` items. More may be added meanwhile. */
+function* fieldsInSteps<T>(
+  items: Iterable<T>,
+  count: number,
+  encode: (some: readonly T[]) => Buffer,
+): Steps<Buffer[]> {
   const pieces: Buffer[] = [];
-  const fields: Field[] = [];
+  const some: T[] = [];
   let left = count;
   for (const item of items) {
     if (left-- === 0) break;
-    if (fields.push(fieldOf(item)) < PIECE_KEYS) continue;
-    pieces.push(encodeMessage(fields.splice(0)));
+    if (some.push(item) < PIECE_KEYS) continue;
+    pieces.push(encode(some.splice(0)));
     yield;
   }
-  return [...pieces, encodeMessage(fields)];
+  return [...pieces, encode(some)];
 }
 
 function keepAlive(context: EtcdContext): Method {
@@ -114,8 +126,8 @@ function keepAlive(context: EtcdContext): Method {
     const id = decoded(request, decodeId);
     const seconds = leaseClock.renew(id);
     const fields = encodeMessage([
-      [2, id],
-      [3, seconds],
+      [LEASE_KEEP_ALIVE_RESPONSE.ID, id],
+      [LEASE_KEEP_ALIVE_RESPONSE.TTL, seconds],
     ]);
     const undoing = seconds > 0 ? leaseClock.undoSavedTtl(id) : null;
     return undoing?.then((isDone) => (isDone ? fields : ASK_AGAIN)) ?? fields;
@@ -142,18 +154,9 @@ function keepAlive(context: EtcdContext): Method {
   }, context.queue);
 }
 
-function decodeGrant(cursor: MessageCursor): { readonly ttl: number; readonly id: LeaseId } {
-  let [ttl, id] = [0, NO_LEASE];
-  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(1)) ttl = cursor.integer();
-    else if (tag === integerTag(2)) id = cursor.bigInteger();
-    else cursor.skip(tag & 7);
-  }
-  return { ttl, id };
-}
-
+/** Decodes a LeaseKeepAliveRequest. */
 function decodeId(cursor: MessageCursor): LeaseId {
-  return cursor.find(integerTag(1)) ? cursor.bigInteger() : NO_LEASE;
+  return cursor.find(integerTag(LEASE_KEEP_ALIVE_REQUEST.ID)) ? cursor.bigInteger() : NO_LEASE;
 }
 
 /** A malformed request of another member names no lease here, and gets its error with the answer. */
@@ -163,8 +166,4 @@ function renewedId(request: Buffer): LeaseId {
   } catch {
     return NO_LEASE;
   }
-}
-
-function wantsKeys(cursor: MessageCursor): boolean {
-  return cursor.find(integerTag(2)) && cursor.integer() !== 0;
 }

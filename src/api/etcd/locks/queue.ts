@@ -3,7 +3,7 @@
  * deletes. The oldest key has its turn.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
 import type { Method } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
@@ -20,6 +20,7 @@ import type { Watch } from "../../../engine/watch/watch-hub.ts";
 import { NO_NEEDS } from "../../../auth/rights.ts";
 import { ROUTED_CALL } from "../../../routing/call-ids.ts";
 import type { Caller } from "../store-access.ts";
+import { fieldIn } from "../../../net/wire/etcd-codec.ts";
 import { revisionOf } from "../header.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
 import { grantLease } from "../lease/lease-grant.ts";
@@ -230,6 +231,8 @@ function changeOf(
 }
 
 async function newLease(context: EtcdContext, caller: Caller): Promise<LeaseId> {
-  const cursor = new MessageCursor(await grantLease(context, caller, NEW_LEASE_SECONDS));
-  return cursor.find(integerTag(2)) ? cursor.bigInteger() : NO_LEASE;
+  return decoded(
+    await grantLease(context, caller, NEW_LEASE_SECONDS),
+    fieldIn("LeaseGrantResponse", "ID", NO_LEASE),
+  );
 }
