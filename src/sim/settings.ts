@@ -2,7 +2,9 @@
  * The settings of one simulated run. Every seed draws its own sizes, speeds and faults, and disables most faults: some
  * bugs never show while another fault is active ("swarm testing", Groce et al., 2012).
  */
+import type { Retention } from "../base/config/retention.ts";
 import { Random } from "../base/random.ts";
+import { SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
 import type { StoreTuning } from "../engine/kv/store/tuning.ts";
 import type { HistoryOptions } from "../engine/node/node-parts.ts";
 import {
@@ -52,6 +54,8 @@ export interface SimulationSettings {
   readonly stepUs: number;
   /** How much of the past the servers keep readable. */
   readonly history: HistoryOptions;
+  /** Takes the place of `history` from cluster version 2 on. */
+  readonly retention: Retention | null;
   /** Clients that watch, that hold leases, that read old revisions and compact, and that change users and roles. */
   readonly watchers: number;
   readonly leaseholders: number;
@@ -115,6 +119,11 @@ export const NEVER_US = 3_600_000_000;
 
 /** A server can be replaced from this cluster size on: the others are a majority without it. */
 export const MIN_SERVERS_TO_REPLACE_ONE = 3;
+
+const RETENTIONS: readonly [Retention, Retention] = [
+  { mode: "periodic", ms: 1000 },
+  { mode: "revision", revisions: 10 },
+];
 
 /** Returns the settings that a seed draws. */
 export function settingsOf(seed: number): SimulationSettings {
@@ -182,7 +191,13 @@ export function settingsOf(seed: number): SimulationSettings {
     stepUs: random.pick([0, 1000]),
     leaseSpeed: random.pick([1, 20, 20]),
     contenders: random.pick([0, 0, 0, 0, 3]),
+    retention: random.chance(0.2) ? random.pick(RETENTIONS) : null,
   };
+}
+
+/** A cluster whose servers support the latest version from the start begins there. */
+export function firstVersionOf({ upgradeAtUs }: SimulationSettings): { readonly firstVersion?: number } {
+  return upgradeAtUs === 0 ? { firstVersion: SUPPORTED_VERSION } : {};
 }
 
 /** Returns everything that can happen with these settings, and so must happen in some of many seeds. */

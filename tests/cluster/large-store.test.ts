@@ -5,7 +5,6 @@ import { join } from "node:path";
 import { bytes, EtcdApi, prefix } from "../any-etcd/etcd-api.ts";
 import { raftkv } from "../cli/raftkv-process.ts";
 import { EtcdMembers } from "./harness/etcd-members.ts";
-import { waitFor } from "./harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 
@@ -17,7 +16,6 @@ test("results beyond 32 MiB, the quota and its recovery, and a damaged value", a
   const member = await members.start(0, [0], ...FLAGS, "--quota-backend-bytes=40500000");
   const api = new EtcdApi(members.clientAddress(0));
   using _ = { [Symbol.dispose]: () => api.close() };
-  await waitFor("cluster version 2", () => member.output().includes("clusterVersionRaised"));
   const put = (key: string) => api.call("KV/Put", { key: bytes(key), value: VALUE });
   for (let n = 0; n < 40; n++) await put(`k${n}`);
   const success = [

@@ -29,7 +29,7 @@ import type {
   StringArg,
   Usage,
 } from "../../net/wire/wire.ts";
-import type { Identity } from "../../engine/storage/storage.ts";
+import { type Identity, sharedIdentity } from "../../engine/storage/storage.ts";
 import { probe } from "../../net/probe.ts";
 import type { ServerHealth } from "../../client/problems.ts";
 import { isDescription, type Members } from "../members.ts";
@@ -45,7 +45,6 @@ import { notLeader, otherLeader, readRefusal, type Refusal } from "./refusal.ts"
 import { snapshotHandlers } from "./snapshot-service.ts";
 import { leaderReplyToWire } from "../../routing/grpc-link.ts";
 import type { LeaderDesk } from "../../routing/leader-desk.ts";
-import { longIdsField } from "../../engine/storage/member-ids.ts";
 
 export interface ServiceContext extends WriteContext {
   readonly desk: LeaderDesk;
@@ -208,7 +207,7 @@ export function serverStatus({
     configurationIndex: more.configurationIndex,
     usage: usage(),
     unstarted: members.unstarted(),
-    ...longIdsField(identity),
+    ...sharedIdentity(identity),
     names: members.list().map(({ id, name }) => ({ id, name: Buffer.from(name, "latin1").toString() })),
   };
 }

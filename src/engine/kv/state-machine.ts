@@ -61,6 +61,12 @@ export class KvStateMachine {
     this.#retries = new RetryWindow(retryWindowCapacity);
   }
 
+  /** Sets the cluster version of the empty state. Absent: the first version. */
+  beginAt(version: number | undefined): void {
+    assert(this.#appliedIndex === 0, "only an entry raises the version of a state that has entries");
+    this.#clusterInfo = new ClusterInfo(new Map(), [], version);
+  }
+
   /** The log index of the last entry that was applied or skipped; 0 before the first. */
   get appliedIndex(): number {
     return this.#appliedIndex;

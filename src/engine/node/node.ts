@@ -93,6 +93,7 @@ export class Node {
   constructor({ recovered, onFailure, ...parts }: NodeParts) {
     const { limits, clock, tickMs, storage, machine, diskSpace } = parts;
     this.#raft = recoveredRaft(parts.raftOptions, recovered);
+    if (recovered.snapshot === null) machine.beginAt(recovered.identity.firstVersion);
     if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
     this.#onFailure = onFailure;
     const wake = (): void => this.wake();

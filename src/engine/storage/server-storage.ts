@@ -47,6 +47,7 @@
  * A start that refuses changes nothing, and names the file.
  */
 import { assert } from "../../base/assert.ts";
+import { FIRST_VERSION } from "../kv/cluster-version.ts";
 import { freezeState, type KvState } from "../kv/state/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { ServerId } from "../raft/entry.ts";
@@ -113,7 +114,8 @@ export async function createServerStorage(
     }
     const named =
       snapshot === undefined ? { snapshot: null } : await writeFirstSnapshot(fs, files, identity, snapshot);
-    const raisedAt = snapshot && raisedTo(snapshot.state.clusterInfo.version, snapshot.position.index);
+    const version = snapshot?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_VERSION;
+    const raisedAt = raisedTo(version, snapshot?.position.index ?? 0);
     const state = { identity, hardState, ...named, log: [], raisedAt };
     await replaceFile(fs, files.stateFile, encodeStateFile(state));
   } finally {

@@ -1,3 +1,4 @@
+import { LONG_IDS_VERSION } from "../kv/cluster-version.ts";
 import type { KvState } from "../kv/state/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { Persist } from "../raft/batch.ts";
@@ -10,7 +11,7 @@ import type { SegmentList } from "../kv/store/segment-loader.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import type { FileSum } from "../kv/store/value-segment.ts";
 import type { EntryLimits, OldEntries } from "./log/kept-log.ts";
-import type { LongIds } from "./member-ids.ts";
+import { type LongIds, NEW_LONG_IDS } from "./member-ids.ts";
 
 /** What a server's files belong to. Written when the server is created. Only --force-new-cluster changes it. */
 export interface Identity {
@@ -25,6 +26,25 @@ export interface Identity {
   readonly formerClusters?: readonly string[];
   /** See member-ids.ts. Absent: the members have small ids. */
   readonly longIds?: LongIds;
+  /** The cluster version before the first entry of the log, and so the same at all members. Absent: 1. A snapshot has its own. */
+  readonly firstVersion?: number;
+}
+
+/** Of a new cluster whose first members all support cluster version 3. */
+export const NEW_CLUSTER: Pick<Identity, "longIds" | "firstVersion"> = {
+  longIds: NEW_LONG_IDS,
+  firstVersion: LONG_IDS_VERSION,
+};
+
+/** Returns what a new member must take over from the identity of another one. */
+export function sharedIdentity({
+  longIds,
+  firstVersion,
+}: {
+  readonly longIds?: LongIds | null | undefined;
+  readonly firstVersion?: number | undefined;
+}): Pick<Identity, "longIds" | "firstVersion"> {
+  return { ...(longIds ? { longIds } : {}), ...(firstVersion ? { firstVersion } : {}) };
 }
 
 /** What a server finds in its files when it starts. */

@@ -20,6 +20,7 @@ import { RetryWindow } from "../../engine/kv/retries/retry-window.ts";
 import { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import { createServerStorage, type Beginning } from "../../engine/storage/server-storage.ts";
+import { NEW_CLUSTER } from "../../engine/storage/storage.ts";
 import { latestUsers } from "../../engine/storage/users-file.ts";
 import type { LaunchedServer } from "./launcher.ts";
 import type { LocalServers } from "./local-servers.ts";
@@ -27,7 +28,6 @@ import type { ServerProcess } from "./process-table.ts";
 import { moveServers, prepareReplacedCluster } from "./replaced-cluster.ts";
 import { eraseServers } from "./stopped-servers.ts";
 import { describeRoles, hasOneLeader } from "./server-statuses.ts";
-import { NEW_LONG_IDS } from "../../engine/storage/member-ids.ts";
 
 const STATUS_TIMEOUT_MS = 500;
 
@@ -123,19 +123,14 @@ async function createCluster(
   try {
     await eraseServers(local.fs, local.stateDirectory);
     for (const { id } of members) {
-      const identity = { clusterId, serverId: id, members, longIds: NEW_LONG_IDS };
+      const identity = { clusterId, serverId: id, members, ...NEW_CLUSTER };
       await createServerStorage(local.fs, local.stateDirectory, identity, beginningWith(users, members));
       launched.push(await local.launch(id));
     }
     const isLed = await waitUntil(deadline, async () => {
       signal.throwIfAborted();
       await Promise.all(launched.map((server) => server.checkRunning()));
-      const answers = await clients.statuses(STATUS_TIMEOUT_MS);
-      // The first write of a client comes after the entry that raises the cluster version.
-      return (
-        hasOneLeader(answers) &&
-        answers.some(({ status }) => status?.clusterVersion === status?.supportedVersion)
-      );
+      return hasOneLeader(await clients.statuses(STATUS_TIMEOUT_MS));
     });
     if (!isLed) {
       const roles = describeRoles(await clients.statuses(STATUS_TIMEOUT_MS));
@@ -163,7 +158,7 @@ function beginningWith(auth: AuthState, configuration: Configuration): Beginning
     store,
     retries: new RetryWindow(RETRY_WINDOW_CAPACITY),
     auth,
-    clusterInfo: new ClusterInfo(),
+    clusterInfo: new ClusterInfo(new Map(), [], NEW_CLUSTER.firstVersion),
   };
   return {
     hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },

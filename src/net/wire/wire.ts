@@ -275,6 +275,7 @@ export interface ServerStatus {
   readonly usage: Usage | null;
   readonly unstarted: readonly WireMember[];
   readonly longIds?: LongIds | null;
+  readonly firstVersion?: number;
   readonly names?: readonly { readonly id: number; readonly name: string }[];
 }
 

@@ -36,14 +36,13 @@ import { restoredBeginning, UNBUMPED_RISK } from "../../engine/storage/recovery/
 import { readBumpedBackup } from "../../backup/backup-file.ts";
 import { isServerData, serverFiles } from "../../engine/storage/server-files.ts";
 import { createServerStorage, eraseServer, type Beginning } from "../../engine/storage/server-storage.ts";
-import type { Identity, SnapshotContent } from "../../engine/storage/storage.ts";
+import { type Identity, type SnapshotContent, NEW_CLUSTER } from "../../engine/storage/storage.ts";
 import { askStatus } from "../../net/probe.ts";
 import { loggedProgress } from "./import-progress.ts";
 import { holdingPort, usesLongIds, type NewServer } from "./new-server.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
 import { fetchSecret } from "../shared-secret.ts";
 import { randomId, systemClock } from "../system.ts";
-import { NEW_LONG_IDS } from "../../engine/storage/member-ids.ts";
 import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
@@ -290,7 +289,7 @@ class WaitingServer {
       clusterId,
       serverId: id,
       members: this.#members,
-      ...(hasLongIds ? { longIds: NEW_LONG_IDS } : {}),
+      ...(hasLongIds ? NEW_CLUSTER : {}),
     };
     const beginning = this.#backup === null ? {} : restoredBeginning(this.#backup, identity);
     this.#creation = fetchSecret(this.#server, addresses.reached(lowest)).then(() =>

@@ -23,6 +23,7 @@ import { memberOf } from "../../engine/raft/configuration.ts";
 import type { LogIndex, ServerId } from "../../engine/raft/entry.ts";
 import { hardStateOfJoiner } from "../../engine/raft/hard-state.ts";
 import { serverCredentials } from "../../auth/identity.ts";
+import { sharedIdentity } from "../../engine/storage/storage.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { ServerStatus, WireMember } from "../../net/wire/wire.ts";
 import { HOW_TO_SHARE } from "../../api/peer/peer-check.ts";
@@ -32,7 +33,6 @@ import { fetchUsers } from "./first-users.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "../shared-secret.ts";
 import { systemClock } from "../system.ts";
-import { longIdsField } from "../../engine/storage/member-ids.ts";
 
 /** Enough for an election, if a majority of the cluster is running. */
 const FIND_LEADER_MS = 10_000;
@@ -61,7 +61,7 @@ export async function join(server: NewServer, contacts: readonly string[], stop:
       throw refusal(id, `cluster ${clusterId} has a member of this id, but its files are not here: ${how}`);
     }
     await fetchUsers(server, clusterId, address);
-    const identity = { clusterId, serverId: id, members: [], ...longIdsField(status) };
+    const identity = { clusterId, serverId: id, members: [], ...sharedIdentity(status) };
     const hardState = hardStateOfJoiner(term, id, readIndex);
     await createServerStorage(fs, stateDirectory, identity, { hardState });
   });

@@ -27,13 +27,13 @@ import { reportedVersion, tooOld } from "../../engine/kv/cluster-version.ts";
 import { isSameConfiguration, memberOf, type Configuration } from "../../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../../engine/raft/entry.ts";
 import { hardStateAfterLoss } from "../../engine/raft/hard-state.ts";
+import { sharedIdentity } from "../../engine/storage/storage.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import { createServerStorage } from "../../engine/storage/server-storage.ts";
 import { probe } from "../../net/probe.ts";
 import { fetchUsers } from "./first-users.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "../shared-secret.ts";
-import { longIdsField } from "../../engine/storage/member-ids.ts";
 
 /** With fewer voters, the others may not have every committed entry. */
 export const MIN_VOTERS = 3;
@@ -68,7 +68,7 @@ export async function rejoin(server: NewServer, { clusterId, members }: DamagedC
     const hardState = hardStateAfterLoss(Math.max(...statuses.map(({ term }) => term)), id);
     const membersFrom = Math.max(...statuses.map(({ configurationIndex }) => configurationIndex));
     const since = membersFrom === 0 ? {} : { membersFrom };
-    const identity = { clusterId, serverId: id, members: configuration, ...since, ...longIdsField(latest) };
+    const identity = { clusterId, serverId: id, members: configuration, ...since, ...sharedIdentity(latest) };
     await createServerStorage(fs, stateDirectory, identity, { hardState });
   });
 }

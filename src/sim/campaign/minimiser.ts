@@ -96,6 +96,7 @@ const REDUCTIONS: readonly Reduction[] = [
   (settings) => withEach(settings, "administrators", zero(settings.administrators)),
   (settings) => withEach(settings, "rangeClients", zero(settings.rangeClients)),
   (settings) => withEach(settings, "contenders", zero(settings.contenders)),
+  (settings) => withEach(settings, "retention", settings.retention === null ? [] : [null]),
   (settings) => withEach(settings, "batchShare", zero(settings.batchShare)),
   (settings) => withEach(settings, "swapShare", zero(settings.swapShare)),
   (settings) => withEach(settings, "deleteShare", zero(settings.deleteShare)),

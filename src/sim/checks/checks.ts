@@ -44,6 +44,8 @@ interface CheckOptions {
   readonly initial: Configuration;
   readonly retryWindow: number;
   readonly leaseSpeed: number;
+  /** See Identity. */
+  readonly firstVersion?: number;
 }
 
 export class Checks {
@@ -68,10 +70,10 @@ export class Checks {
   readonly timeouts: Timeouts;
   readonly leases: LeaseTimes;
 
-  constructor({ timeline, initial, retryWindow, leaseSpeed }: CheckOptions) {
+  constructor({ timeline, initial, retryWindow, leaseSpeed, firstVersion }: CheckOptions) {
     this.configurations = new Configurations(initial);
     this.elections = new ElectionSafety(this.#committed, this.configurations, this.diskOf);
-    this.stateMachine = new StateMachineSafety(this.#committed, retryWindow);
+    this.stateMachine = new StateMachineSafety(this.#committed, retryWindow, firstVersion);
     this.#appliedOnce = new AppliedOnce(retryWindow);
     this.answers = new ClientAnswers(this.#appliedOnce);
     this.timeouts = new Timeouts(timeline, this.configurations);

@@ -30,12 +30,21 @@ export class StateMachineSafety {
   /** Each has stopped at an entry whose state was compared. The one that is furthest comes first. */
   readonly #replays: KvStateMachine[] = [];
   readonly #applied = new Map<LogIndex, Applied>();
-  readonly model = new StoreModel();
+  readonly #firstVersion: number | undefined;
+  readonly model: StoreModel;
 
-  constructor(committed: CommittedLog, retryWindow: number) {
+  constructor(committed: CommittedLog, retryWindow: number, firstVersion?: number) {
     this.#committed = committed;
-    this.#machine = new KvStateMachine(retryWindow);
+    this.#firstVersion = firstVersion;
+    this.model = new StoreModel(firstVersion);
+    this.#machine = this.#emptyMachine(retryWindow);
     this.#revisions.push(revisionsOf(this.#machine));
+  }
+
+  #emptyMachine(retryWindow: number): KvStateMachine {
+    const machine = new KvStateMachine(retryWindow);
+    machine.beginAt(this.#firstVersion);
+    return machine;
   }
 
   /** Server `id` committed an entry that is in its log. Another server had committed `known` there. */
@@ -131,7 +140,7 @@ export class StateMachineSafety {
     if (index > this.#commands.length) return null;
     let replay = this.#replays.find(({ appliedIndex }) => appliedIndex <= index);
     if (replay === undefined)
-      this.#replays.push((replay = new KvStateMachine(this.#machine.retries.capacity)));
+      this.#replays.push((replay = this.#emptyMachine(this.#machine.retries.capacity)));
     for (const command of this.#commands.slice(replay.appliedIndex, index)) {
       if (command === null) replay.skip(replay.appliedIndex + 1);
       else replay.apply(replay.appliedIndex + 1, command);

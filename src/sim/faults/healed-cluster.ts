@@ -68,14 +68,14 @@ export class HealedCluster {
     randomFaults.end();
     awaitLatentDamage(this);
     this.converge("after healing");
-    this.#endAlarms();
+    this.endAlarms();
     this.endLeases();
     this.replaceRefused();
     this.#removeEmptyMembers();
   }
 
-  /** An administrator may have stopped before it has ended its alarm. */
-  #endAlarms(): void {
+  /** Ends all alarms NOSPACE. An administrator may have stopped before it has ended its own. */
+  endAlarms(): void {
     for (const member of this.cluster.checks.stateMachine.model.alarms) {
       const change = { kind: "alarm", alarm: { member, type: NOSPACE }, isActive: false } as const;
       this.outcomeOf(this.leader?.node.execute({ kind: "clusterInfo", change, request: null, routed: null }));

@@ -4,12 +4,14 @@
  *   its log becomes short when snapshots are taken
  *   its directory contains only the files that it uses
  *   the disk space of deleted keys comes back
- *   its history of changes is within its limits
+ *   its history of changes is within its limits, or its retention
  *   it accepts as many calls at once as its limits allow, and no more (I3)
  *   it takes a snapshot whenever it is asked for one
  */
 import { basename } from "node:path";
+import type { Retention } from "../../base/config/retention.ts";
 import { RaftKvError } from "../../base/errors.ts";
+import { SEGMENTS_VERSION } from "../../engine/kv/cluster-version.ts";
 import { encodeCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { PutCommand } from "../../engine/kv/commands/command.ts";
 import type { SnapshotChunk } from "../../engine/node/peer-message.ts";
@@ -47,7 +49,10 @@ export function checkIdleServers(healed: HealedCluster): void {
   checkBackups(healed);
   checkLogLengths(healed);
   checkFiles(healed);
-  checkHistories(healed);
+  const { settings, checks } = healed.cluster;
+  if (settings.retention === null || checks.stateMachine.model.clusterVersion < SEGMENTS_VERSION)
+    checkHistories(healed);
+  else checkRetention(healed, settings.retention);
   reclaimSpace(healed);
   // The leader may still have compacted its history.
   healed.converge("after all servers were checked");
@@ -152,6 +157,16 @@ function checkHistories(healed: HealedCluster): void {
   }
   check("Bounded history", areShort, () => {
     return `at most ${revisions} changes of ${bytes} bytes may be left: ${tooLong().join(", ")}`;
+  });
+}
+
+/** The leader must compact what is older than the retention. */
+function checkRetention(healed: HealedCluster, retention: Retention): void {
+  const { model } = healed.cluster.checks.stateMachine;
+  const due = model.revision - (retention.mode === "revision" ? retention.revisions : 0);
+  const isCompacted = healed.runUntil(2 * CONVERGENCE_US, () => Math.max(1, model.compactedRevision) >= due);
+  check("Bounded history", isCompacted, () => {
+    return `the retention keeps nothing before revision ${due}, but the history begins at ${model.compactedRevision}`;
   });
 }
 

@@ -32,6 +32,7 @@ import { MIN_SERVERS_TO_REPLACE_ONE, UNLIMITED_RETRY_WINDOW } from "../settings.
 import { range } from "../world/cluster.ts";
 import type { SimServer } from "../world/server.ts";
 import { flipBitAtLogEnd, loseDisk, loseLogEnd, restoreOldState } from "./file-damage.ts";
+import { fillQuota } from "./full-quota.ts";
 import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "./healed-cluster.ts";
 import { checkIdleServers } from "./idle-servers.ts";
 import { compactUnderReaders } from "./slow-readers.ts";
@@ -78,6 +79,8 @@ const LOST_DISKS = 0.2;
 const STALLED_DISKS = 0.1;
 /** The share of the runs in which a follower that is behind has a full disk. */
 const FULL_FOLLOWERS = 0.3;
+/** The share of the runs in which clients fill the quota. */
+const FULL_QUOTAS = 0.3;
 /** The share of the runs in which two leaders are lost. */
 const TWO_LOST_LEADERS = 0.5;
 /** The share of the runs in which the leader is paused and not killed. A pause takes longer. */
@@ -109,6 +112,7 @@ export function injectTargetedFaults(healed: HealedCluster): void {
   serveWaitingClients(healed);
   compactUnderReaders(healed);
   checkIdleServers(healed);
+  if (healed.cluster.random.chance(FULL_QUOTAS)) fillQuota(healed);
   if (healed.cluster.random.chance(STALLED_DISKS)) stallDisk(healed);
 }
 

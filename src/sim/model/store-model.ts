@@ -46,7 +46,11 @@ export class StoreModel implements ModelState {
   readonly entries: ModelEntry[] = [];
   readonly #timesPut = new Map<ByteString, number>();
   #compactedRevision: Revision = 0;
-  #clusterVersion = 1;
+  #clusterVersion: number;
+
+  constructor(clusterVersion: number = 1) {
+    this.#clusterVersion = clusterVersion;
+  }
 
   get revision(): Revision {
     return this.history.revision;

@@ -2,6 +2,7 @@ import { initialConfiguration } from "../../engine/raft/configuration.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import { Checks } from "../checks/checks.ts";
 import type { Environment } from "../environment.ts";
+import { firstVersionOf } from "../settings.ts";
 import { SimNetwork } from "./network.ts";
 import { SimServer, type ServerHooks } from "./server.ts";
 
@@ -13,6 +14,7 @@ export interface SimCluster extends Environment {
   readonly checks: Checks;
   /** The limits that all servers use now. */
   readonly history: { revisions: number; bytes: number };
+  readonly space: { quotaBytes: number | null };
 }
 
 /** Creates the network and the servers. The members of the new cluster have their files; no server runs yet. */
@@ -20,9 +22,16 @@ export function createCluster(environment: Environment, hooks: ServerHooks): Sim
   const { timeline, settings, random, faults } = environment;
   const members = initialConfiguration(range(settings.servers));
   const { retryWindow, leaseSpeed } = settings;
-  const checks = new Checks({ timeline, initial: members, retryWindow, leaseSpeed });
+  const checks = new Checks({
+    timeline,
+    initial: members,
+    retryWindow,
+    leaseSpeed,
+    ...firstVersionOf(settings),
+  });
   const history = { ...settings.history };
-  const config = { history, retention: null, space: { quotaBytes: null, maxIndexBytes: null } };
+  const space = { quotaBytes: null, maxIndexBytes: null };
+  const config = { history, retention: settings.retention, space };
   const servers = new Map<ServerId, SimServer>();
   const network = new SimNetwork(environment, settings.network, (id) => {
     const server = servers.get(id);
@@ -40,7 +49,7 @@ export function createCluster(environment: Environment, hooks: ServerHooks): Sim
     .slice(1)
     .map(newServer);
   for (const { id } of members) servers.get(id)?.create(members);
-  return { ...environment, network, checks, history, servers: [first, ...others] };
+  return { ...environment, network, checks, history, space, servers: [first, ...others] };
 }
 
 /** Returns the numbers from 0 to `count` - 1. */

@@ -29,6 +29,7 @@ import { ServedStates } from "../checks/served-states.ts";
 import { Violation } from "../checks/violation.ts";
 import type { Environment } from "../environment.ts";
 import { crashPointOfEvent, crashPointOfOperation, type CrashPoint } from "../faults/crash-points.ts";
+import { firstVersionOf } from "../settings.ts";
 import { STATE_DIRECTORY, SimDisk } from "./disk.ts";
 import { SimLink } from "./leader-link.ts";
 import type { Endpoint, SimNetwork } from "./network.ts";
@@ -220,7 +221,13 @@ export class SimServer implements Endpoint {
 
   #identity(members: Configuration, membersFrom: LogIndex = 0): Identity {
     const from = membersFrom === 0 ? {} : { membersFrom };
-    return { clusterId: "simulated", serverId: this.id, members, ...from };
+    return {
+      clusterId: "simulated",
+      serverId: this.id,
+      members,
+      ...from,
+      ...firstVersionOf(this.#parts.settings),
+    };
   }
 
   #recreate(hardState: HardState, identity: Identity): void {

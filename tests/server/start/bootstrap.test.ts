@@ -104,7 +104,7 @@ test("servers that are started one after another create their cluster when all a
   expect(others).toEqual([clusterId, clusterId]);
   for (const server of servers) {
     expect(await recover(server)).toMatchObject({
-      identity: { clusterId, serverId: server.id, members: membersOf([0, 1, 2]) },
+      identity: { clusterId, serverId: server.id, members: membersOf([0, 1, 2]), firstVersion: 3 },
       hardState: { currentTerm: 0, votedFor: null, abstainsUntil: null },
     });
   }
@@ -152,6 +152,14 @@ for (const lost of [0, 1]) {
     expect(await server.fs.listDirectory(STATE_DIR)).toEqual([]);
   });
 }
+
+test("V1: a cluster begins at version 1 if one of its first members runs an earlier release", async () => {
+  await fake(1, { ...waitingStatus(), supportedVersion: 3 });
+  await fake(2, { ...waitingStatus(), supportedVersion: 2 });
+  const server = newServer(basePort, 0);
+  await bootstrap(server);
+  expect((await recover(server)).identity).not.toHaveProperty("firstVersion");
+});
 
 test("P9: the id of a new cluster is sent once, also to a server that does not confirm it", async () => {
   const received: string[] = [];

@@ -68,6 +68,13 @@ test("M5, P9: a joining server starts without members, has voted for itself and 
   });
 });
 
+test("V1: a joining server applies the log from the cluster version at which the others began", async () => {
+  leader.status = { ...leader.status, firstVersion: 3 };
+  const server = newServer(basePort, ID);
+  await join(server);
+  expect(await recover(server)).toMatchObject({ identity: { firstVersion: 3 } });
+});
+
 test("V4: a program that is too old for the cluster does not join", async () => {
   follower.status = { ...follower.status, clusterVersion: 99 };
   const server = newServer(basePort, ID);

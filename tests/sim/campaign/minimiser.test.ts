@@ -81,6 +81,7 @@ test("the minimised run keeps only the settings that the violation needs", async
     administrators: 0,
     rangeClients: 0,
     contenders: 0,
+    retention: null,
     network: { ...COMPLEX.network, ...CONSTANT, duplication: 0, delay: 0 },
     disk: { ...COMPLEX.disk, ...CONSTANT, fsyncError: 0, slow: 0 },
   });

@@ -39,7 +39,8 @@ export const salvageCommand = command({
       state.snapshot === null ? null : await readSnapshotFile(fs, `${directory}/${state.snapshot}`);
     const segments =
       content === null ? [] : await loadCheckpoint(fs, directory, content, state.segments ?? [], -1);
-    if (content !== null) machine.restore(content.state);
+    if (content === null) machine.beginAt(state.identity.firstVersion);
+    else machine.restore(content.state);
     const logDamage = await replay(fs, directory, state, machine);
     const lost: JsonBytes[] = [];
     let keys = 0;

@@ -44,6 +44,12 @@ const SETTINGS = z.strictObject({
     maxChunkBytes: positive(1_000_000),
   }),
   history: z.strictObject({ revisions: positive(1_000_000), bytes: positive(1_000_000_000) }),
+  retention: z
+    .discriminatedUnion("mode", [
+      z.strictObject({ mode: z.literal("periodic"), ms: positive(5000) }),
+      z.strictObject({ mode: z.literal("revision"), revisions: positive(1_000_000) }),
+    ])
+    .nullable(),
   store: z.strictObject({
     segmentBytes: positive(1_000_000_000),
     chunkBytes: positive(1_000_000),

@@ -81,7 +81,7 @@ export async function applyWholeLog(
   { files, identity, snapshot, entries }: StoppedServer,
   spill: (segments: SegmentSet) => Promise<void> = async () => {},
 ): Promise<KvState> {
-  const state = snapshot?.state ?? emptyState();
+  const state = snapshot?.state ?? emptyState(identity);
   const machine = new KvStateMachine();
   machine.restore(state);
   for (const { index, payload } of entries) {
@@ -97,13 +97,13 @@ export async function applyWholeLog(
   return { ...state, appliedIndex: machine.appliedIndex, auth, clusterInfo: machine.clusterInfo };
 }
 
-function emptyState(): KvState {
+function emptyState({ firstVersion }: Identity): KvState {
   return {
     appliedIndex: 0,
     store: new RevisionStore(),
     retries: new RetryWindow(RETRY_WINDOW_CAPACITY),
     auth: new AuthState(),
-    clusterInfo: new ClusterInfo(),
+    clusterInfo: new ClusterInfo(new Map(), [], firstVersion),
   };
 }
 

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"encoding/json"
 	"fmt"
 	"io/fs"
 	"math"
@@ -80,22 +79,6 @@ func newFrontend(program string, members []*member) *member {
 	m.start()
 	m.await()
 	return m
-}
-
-// awaitVersion returns when the cluster has the version of its program. Until then it has lower limits, and another hash.
-func (m *member) awaitVersion() {
-	read := func(args ...string) int {
-		var report struct{ ClusterVersion int }
-		output, _ := exec.Command(m.args[0], append(args, "--json")...).Output()
-		if json.Unmarshal(output, &report) != nil {
-			return -1
-		}
-		return report.ClusterVersion
-	}
-	supported := read("version")
-	eventually(m.name+" does not reach the cluster version of its program", func() bool {
-		return supported > 0 && read("status", "--address", strings.TrimPrefix(m.url, "http://")) == supported
-	})
 }
 
 // freeURLs stays below the ports of outgoing connections, which could take the port of a member that is down.

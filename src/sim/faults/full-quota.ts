@@ -1,0 +1,58 @@
+/** Clients fill the quota through any member, and an operator makes room and ends the alarm NOSPACE (I7). */
+import type { CommandContent } from "../../engine/kv/commands/command.ts";
+import { keysWithPrefix } from "../../engine/kv/key-range.ts";
+import { GrpcError } from "../../net/grpc/status.ts";
+import { check } from "../checks/violation.ts";
+import { plainPut } from "../model/store-model.ts";
+import { DirectClient } from "../world/clients/direct-client.ts";
+import { operationRequest } from "../world/clients/operation-messages.ts";
+import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
+
+const VALUE = "q".repeat(400);
+/** What the quota has left at first. */
+const ROOM_BYTES = 3 * VALUE.length;
+
+export function fillQuota(healed: HealedCluster): void {
+  const { cluster, leader, voters } = healed;
+  if (leader === null) return;
+  healed.beginPhase("clients fill the quota: writes must be refused until there is room again");
+  const servers = voters.map(({ server }) => server);
+  const client = new DirectClient("filler", cluster, servers, CONVERGENCE_US);
+  const { model } = cluster.checks.stateMachine;
+  const put = (n: number) =>
+    healed.outcomeOf(client.call(operationRequest(plainPut({ key: `quota ${n}`, value: VALUE })), { n }));
+  const commit = (content: CommandContent): unknown =>
+    healed.outcomeOf(leader.node.execute({ ...content, request: null, routed: null }));
+  const sizes = servers.map(({ state }) => (state.kind === "running" ? state.machine.store.byteLength : 0));
+  const quotaBytes = Math.max(...sizes) + ROOM_BYTES;
+  cluster.space.quotaBytes = quotaBytes;
+
+  let puts = 0;
+  while (!(put(puts) instanceof GrpcError)) {
+    puts += 1;
+    check(
+      "Alarms",
+      puts * VALUE.length <= quotaBytes,
+      () => `${puts} puts have passed a quota of ${quotaBytes} bytes`,
+    );
+  }
+  healed.converge("after a write was refused");
+  check(
+    "Alarms",
+    puts > 0 && model.alarms.size > 0,
+    () => `put ${puts} is refused, with ${model.alarms.size} alarms`,
+  );
+
+  const range = keysWithPrefix("quota ");
+  commit({ kind: "operation", operation: { kind: "delete", range, wantsFormer: false } });
+  commit({ kind: "compact", revision: model.revision });
+  healed.endAlarms();
+  const answer = put(0);
+  check(
+    "Alarms",
+    !(answer instanceof GrpcError),
+    () => `the quota has room again, but a put gets ${String(answer)}`,
+  );
+  cluster.space.quotaBytes = null;
+  healed.converge("after the quota was filled");
+}
