@@ -15,33 +15,25 @@ import { RaftKvError } from "../../base/errors.ts";
 import { withResultLimit } from "../kv/commands/admission.ts";
 import { encodeCommand } from "../kv/commands/command-codec.ts";
 import type { Command } from "../kv/commands/command.ts";
-import type { CommandResult } from "../kv/state-machine.ts";
-import type { Batch } from "../raft/batch.ts";
-import type { Configuration, ConfigurationChange } from "../raft/configuration.ts";
+import type { ConfigurationChange } from "../raft/configuration.ts";
 import type { Entry, LogIndex, ServerId, Term } from "../raft/entry.ts";
-import type { Reply, Request } from "../raft/message.ts";
 import type { ProposeResult, Raft, RaftStatus } from "../raft/raft.ts";
-import { ORIGIN, type SnapshotPosition } from "../raft/snapshot-position.ts";
+import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import { CorruptStateError } from "../storage/recovery/corrupt-mark.ts";
 import type { SnapshotInfo, SnapshotSource } from "../storage/storage.ts";
 import { CorruptionCheck } from "./checks/corruption-check.ts";
 import { DiskStall } from "./checks/disk-stall.ts";
 import { LeaderWatch } from "./checks/leader-watch.ts";
 import { LinearizableReads, requireReady, type Confirmation, type Readiness } from "./linearizable-reads.ts";
+import { Messenger } from "./messenger.ts";
 import type { NodeContext, NodeObserver, NodeParts } from "./node-parts.ts";
-import { asCoreReply, asPeerReply, type PeerReply, type PeerRequest } from "./peer-message.ts";
-import {
-  PendingProposals,
-  type ChangeOutcome,
-  type ProposalRefusal,
-  type CommandOutcome,
-} from "./pending-proposals.ts";
-import { PendingRpcs } from "./pending-rpcs.ts";
+import type { PeerReply, PeerRequest } from "./peer-message.ts";
+import type { ChangeOutcome, ProposalRefusal, CommandOutcome } from "./pending-proposals.ts";
 import { PendingTransfers, type TransferOutcome } from "./pending-transfers.ts";
 import { Persister } from "./persister.ts";
+import { Proposer } from "./proposer.ts";
 import { recoveredRaft, Resumption } from "./resumption.ts";
 import { SnapshotReceiver } from "./snapshots/snapshot-receiver.ts";
-import { SnapshotSender } from "./snapshots/snapshot-sender.ts";
 import { SnapshotTaker } from "./snapshots/snapshot-taker.ts";
 import { StateHasher } from "./checks/state-hasher.ts";
 import { Ticker } from "./ticker.ts";
@@ -53,8 +45,6 @@ import { StoreUpkeep } from "./upkeep/store-upkeep.ts";
 const TRANSFER_ELECTION_TIMEOUTS = 4;
 /** How long a leader that stops waits for its successor. */
 const STOPPING_TRANSFER_MS = 500;
-/** How long a caller waits for its write to be committed, as at etcd. */
-const COMMIT_TIMEOUT_MS = 7000;
 
 /** What hangs: this server's disk, or a write of this leader that no majority saves. */
 export type Stall = "disk" | "commit";
@@ -67,13 +57,11 @@ export class Node {
   readonly #leaderWatch: LeaderWatch;
   readonly #persister: Persister;
   readonly #diskStall: DiskStall;
-  readonly #writes: PendingProposals<CommandResult>;
-  readonly #changes = new PendingProposals<null>(Infinity, Infinity);
+  readonly #proposer: Proposer;
   readonly #reads: LinearizableReads;
   readonly #resumption: Resumption;
   readonly #transfers: PendingTransfers;
-  readonly #rpcs: PendingRpcs;
-  readonly #snapshotSender: SnapshotSender;
+  readonly #messenger: Messenger;
   readonly #snapshotReceiver: SnapshotReceiver;
   readonly #snapshotTaker: SnapshotTaker;
   readonly #applier: Applier;
@@ -82,13 +70,9 @@ export class Node {
   readonly #corruptionCheck: CorruptionCheck;
   readonly #versionCheck: VersionCheck;
   readonly #observers: NodeObserver[] = [];
-  /** The last change of users or roles that this server has proposed. */
-  #rightsChange = ORIGIN;
   #isTurnRequested = false;
   #state: "running" | "stopping" | "failed" = "running";
   #stopped: Promise<void> | null = null;
-  /** The configuration that the transport uses. */
-  #configuration: Configuration | null = null;
 
   constructor({ recovered, onFailure, ...parts }: NodeParts) {
     const { limits, clock, tickMs, storage, machine, diskSpace } = parts;
@@ -98,7 +82,7 @@ export class Node {
     this.#onFailure = onFailure;
     const wake = (): void => this.wake();
     this.#context = { ...parts, raft: this.#raft, wake, fail: (error) => this.#fail(error) };
-    this.#writes = new PendingProposals(limits.maxPendingProposals, limits.maxPendingBytes);
+    this.#proposer = new Proposer(this.#context);
     this.#reads = new LinearizableReads({
       ...this.#context,
       // A read would see leases that have lost a part of their keys.
@@ -107,7 +91,7 @@ export class Node {
     });
     this.#resumption = new Resumption(this.#context, this.#reads, recovered);
     this.#transfers = new PendingTransfers(this.#raft, clock);
-    this.#rpcs = new PendingRpcs(limits.maxPendingRpcs);
+    this.#messenger = new Messenger(this.#context, (feed) => this.#input(feed));
     this.#diskStall = new DiskStall(tickMs, (isStalled) => {
       this.#input((raft) => raft.setDiskStalled(isStalled));
       parts.onEvent({ kind: isStalled ? "diskStalled" : "diskResponds" });
@@ -118,7 +102,7 @@ export class Node {
       tickMs,
       () => {
         this.#diskStall.tick(this.#persister.isBusy && !diskSpace.isFull);
-        this.#writes.tick(COMMIT_TIMEOUT_MS / tickMs);
+        this.#proposer.tick();
         if (this.#raft.tick()) this.wake();
         this.#leaderWatch.tick();
       },
@@ -129,10 +113,7 @@ export class Node {
       (sequence) => this.#persisted(sequence),
       (error) => this.#fail(error),
     );
-    this.#snapshotSender = new SnapshotSender(this.#context);
-    this.#snapshotReceiver = new SnapshotReceiver(this.#context, (request) =>
-      this.#rpcs.ask((rpc) => this.#input((raft) => raft.handleRequest(rpc, request))),
-    );
+    this.#snapshotReceiver = new SnapshotReceiver(this.#context, (request) => this.#messenger.ask(request));
     this.#snapshotTaker = new SnapshotTaker(this.#context);
     this.#applier = new Applier(this.#context, (entry, applied) => this.#applied(entry, applied));
     this.#upkeep = new StoreUpkeep(this.#context);
@@ -155,7 +136,7 @@ export class Node {
   }
 
   start(): void {
-    this.#updatePeers();
+    this.#messenger.updatePeers(this.#raft.status());
     this.#ticker.start();
     this.#upkeep.start();
     this.#corruptionCheck.start();
@@ -200,7 +181,7 @@ export class Node {
 
   get stall(): Stall | null {
     if (this.#raft.status().diskStalled) return "disk";
-    return this.#writes.hasOverdue ? "commit" : null;
+    return this.#proposer.writes.hasOverdue ? "commit" : null;
   }
 
   get keyCount(): number {
@@ -209,7 +190,7 @@ export class Node {
 
   /** Writes of clients: how many wait to be committed, and how many have ended with an unknown outcome. */
   get proposals(): { readonly pending: number; readonly failed: number } {
-    return { pending: this.#writes.count, failed: this.#writes.unknownCount };
+    return { pending: this.#proposer.writes.count, failed: this.#proposer.writes.unknownCount };
   }
 
   /**
@@ -245,22 +226,12 @@ export class Node {
     settle: (outcome: Exclude<CommandOutcome, ProposalRefusal>) => void,
   ): ProposeResult | ProposalRefusal {
     if (this.#state !== "running") return { kind: "stopping" };
-    if (!this.#writes.hasCapacityFor(command.length)) return { kind: "overloaded" };
-    const proposed = this.#raft.propose({ kind: "command", command });
-    if (proposed.kind !== "accepted") return proposed;
-    const { index, term } = proposed;
-    if (changesRights) this.#rightsChange = proposed;
-    this.#writes.add({ index, term, bytes: command.length, settle });
-    this.wake();
-    return proposed;
+    return this.#proposer.propose(command, changesRights, settle);
   }
 
   /** On a leader, no entry after this one changes users or roles. 0 on other servers. */
   get rightsIndex(): LogIndex {
-    const { noopIndex, currentTerm } = this.#raft.status();
-    return noopIndex !== null && this.#rightsChange.term === currentTerm
-      ? this.#rightsChange.index
-      : (noopIndex ?? 0);
+    return this.#proposer.rightsIndex;
   }
 
   learnCommitted(position: SnapshotPosition): void {
@@ -274,18 +245,7 @@ export class Node {
   /** Resolves when the change is committed, or when its outcome cannot be known any more. */
   changeConfiguration(change: ConfigurationChange): Promise<ChangeOutcome> {
     if (this.#state !== "running") return Promise.resolve({ kind: "stopping" });
-    const changed = this.#raft.changeConfiguration(change);
-    if (changed.kind !== "accepted") return Promise.resolve(changed);
-    const { index, term } = changed;
-    return new Promise((settle) => {
-      this.#changes.add({
-        index,
-        term,
-        bytes: 0,
-        settle: (outcome) => settle(outcome.kind === "done" ? { kind: "done" } : outcome),
-      });
-      this.wake();
-    });
+    return this.#proposer.changeConfiguration(change);
   }
 
   /** Transfers leadership to `to`; null: to the follower with the longest log. Resolves when the new leader is known. */
@@ -307,9 +267,7 @@ export class Node {
     if (request.kind === "readIndex") return this.#reads.handle(request);
     if (request.kind === "versions") return Promise.resolve(this.#versionCheck.reply());
     if (request.kind === "hashState") return Promise.resolve(this.#hasher.handle(request));
-    return this.#rpcs
-      .askBounded((rpc) => this.#input((raft) => raft.handleRequest(rpc, request)))
-      .then(asPeerReply);
+    return this.#messenger.handle(request);
   }
 
   /**
@@ -349,18 +307,19 @@ export class Node {
     // First, so that the batch contains the requests that the reads need.
     this.#reads.ask();
     const batch = this.#raft.takeBatch();
-    const status = this.#updatePeers();
+    const status = this.#raft.status();
+    this.#messenger.updatePeers(status);
     if (batch.persist !== null) this.#persister.add(batch.persist);
-    this.#send(batch);
+    this.#messenger.send(batch);
     if (batch.install !== null) this.#install(batch.install);
     const hasOutput = batch.persist !== null || batch.requests.length > 0;
-    const hasApplied = this.#applier.apply(batch.committed, hasOutput && !this.#mustGiveUp);
+    const hasApplied = this.#applier.apply(batch.committed, hasOutput && !this.#proposer.mustGiveUp);
     if (this.#state === "failed") return;
     if (this.#hasher.isProvenWrong())
       return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
     if (batch.install !== null || hasApplied) this.#context.onApplied?.();
     for (const event of batch.events) this.#context.onEvent(event);
-    if (this.#mustGiveUp) this.#giveUp("leadership was lost before it was committed");
+    if (this.#proposer.mustGiveUp) this.#proposer.giveUp("leadership was lost before it was committed");
     this.#reads.settle(batch.reads, status);
     this.#resumption.update(status);
     this.#transfers.update(status);
@@ -369,32 +328,6 @@ export class Node {
     this.#versionCheck.update(status);
     for (const observer of this.#observers) observer.afterTurn?.();
     if (this.#raft.hasMore || this.#applier.hasMore) this.wake();
-  }
-
-  /** Passes the members of the latest configuration to the transport. */
-  #updatePeers(): RaftStatus {
-    const status = this.#raft.status();
-    const { id, configuration } = status;
-    if (configuration !== this.#configuration) {
-      this.#configuration = configuration;
-      this.#context.transport.setPeers(configuration.filter((member) => member.id !== id));
-    }
-    return status;
-  }
-
-  #send({ requests, replies }: Batch): void {
-    for (const { to, request } of requests) {
-      const settle = (reply: PeerReply | Reply | null): void => this.#settled(to, request, reply);
-      if (request.kind === "installSnapshot") this.#snapshotSender.send(to, request, settle);
-      else this.#context.transport.send(to, request, settle);
-    }
-    for (const { rpc, reply } of replies) this.#rpcs.answer(rpc, reply);
-  }
-
-  #settled(to: ServerId, request: Request, reply: PeerReply | Reply | null): void {
-    this.#input((raft) =>
-      reply === null ? raft.handleLost(to, request) : raft.handleReply(to, request, asCoreReply(reply)),
-    );
   }
 
   #install(position: SnapshotPosition): void {
@@ -409,21 +342,16 @@ export class Node {
   /** Returns false if no later entry may be applied. */
   #applied({ index, term, payload }: Entry, applied: AppliedCommand | null): boolean {
     if (applied === null) {
-      this.#changes.applied(index, term, null);
+      this.#proposer.applied(index, term, null);
     } else {
       const { command, result } = applied;
       if (command.routed !== null) for (const each of this.#observers) each.applied?.(command.routed, result);
-      this.#writes.applied(index, term, result);
+      this.#proposer.applied(index, term, result);
       if (command.kind === "clusterInfo" && this.#versionCheck.stopsAt(this.clusterVersion)) return false;
     }
     this.#snapshotTaker.applied(payload.kind === "command" ? payload.command.length : 0);
     this.#hasher.applied(index);
     return true;
-  }
-
-  /** Callers wait only while this server leads in the term in which it accepted their entries (C5). */
-  get #mustGiveUp(): boolean {
-    return this.#writes.count + this.#changes.count > 0 && this.#raft.status().role !== "leader";
   }
 
   #persisted(sequence: number): void {
@@ -437,7 +365,7 @@ export class Node {
   #diskChanged(isFull: boolean, why: string): void {
     this.#input((raft) => raft.setDiskFull(isFull));
     if (isFull) {
-      this.#giveUp("the disk is full");
+      this.#proposer.giveUp("the disk is full");
       this.#snapshotTaker.diskFull();
     }
     this.#context.onEvent(isFull ? { kind: "diskFull", why } : { kind: "diskHasSpace" });
@@ -461,16 +389,11 @@ export class Node {
     transport.close();
     diskSpace.close();
     this.#stopSnapshots().catch((error: unknown) => this.#fail(error));
-    this.#giveUp(why);
+    this.#proposer.giveUp(why);
     this.#reads.stop();
     this.#transfers.cancel();
     this.#resumption.halt();
     for (const observer of this.#observers) observer.halted?.();
-  }
-
-  #giveUp(why: string): void {
-    this.#writes.giveUp(why);
-    this.#changes.giveUp(why);
   }
 
   async #stop(keepsValues: boolean, drain?: (transfer: TransferOutcome) => Promise<void>): Promise<void> {
@@ -490,7 +413,7 @@ export class Node {
     await Promise.all([
       this.#upkeep.stop(),
       this.#snapshotTaker.stop(),
-      this.#snapshotSender.stop(),
+      this.#messenger.stop(),
       this.#snapshotReceiver.stop(),
     ]);
   }

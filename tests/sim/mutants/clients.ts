@@ -40,7 +40,7 @@ export const clientMutants: readonly Mutant[] = [
     name: "acknowledged-when-logged",
     rule: "C2",
     what: "A put is acknowledged when it is in the leader's log.",
-    file: "src/engine/node/node.ts",
+    file: "src/engine/node/proposer.ts",
     find: "    this.#writes.add({ index, term, bytes: command.length, settle });\n",
     replace: '      settle({ kind: "done", result: { kind: "applied" } });\n',
   },
@@ -56,7 +56,7 @@ export const clientMutants: readonly Mutant[] = [
     name: "unknown-proposed-again",
     rule: "C2",
     what: "A server proposes a put again by itself when its outcome is unknown.",
-    file: "src/engine/node/node.ts",
+    file: "src/engine/node/proposer.ts",
     find: "    const { index, term } = proposed;\n",
     replace:
       '    const { index, term } = proposed;\n    const { currentTerm } = this.#raft.status();\n    if (currentTerm > 2 && index % 5 === 0) this.#raft.propose({ kind: "command", command });\n',
@@ -83,7 +83,7 @@ export const clientMutants: readonly Mutant[] = [
     rule: "C5",
     what: "Pending puts get no answer when the leader steps down.",
     file: "src/engine/node/node.ts",
-    find: '    if (this.#mustGiveUp) this.#giveUp("leadership was lost before it was committed");\n',
+    find: '    if (this.#proposer.mustGiveUp) this.#proposer.giveUp("leadership was lost before it was committed");\n',
     replace: "",
   },
   {

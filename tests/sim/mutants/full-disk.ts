@@ -83,7 +83,7 @@ export const fullDiskMutants: readonly Mutant[] = [
     rule: "P6",
     what: "Puts that a full disk holds up get no answer until there is space.",
     file: "src/engine/node/node.ts",
-    find: '      this.#giveUp("the disk is full");\n',
+    find: '      this.#proposer.giveUp("the disk is full");\n',
     replace: "",
   },
   {

@@ -34,7 +34,7 @@ const INTERVALS = 10;
 const MIN_INTERVAL_MS = 100;
 const MAX_INTERVAL_MS = 360_000;
 
-type Proposer = Pick<Node, "status" | "execute" | "observe">;
+type CompactingNode = Pick<Node, "status" | "execute" | "observe">;
 
 export class Compactor implements HistoryOptions {
   readonly #machine: KvStateMachine;
@@ -70,13 +70,13 @@ export class Compactor implements HistoryOptions {
   }
 
   /** Runs until the node halts. The first periodic compaction comes a whole period later. */
-  start(node: Proposer, clock: Clock): void {
+  start(node: CompactingNode, clock: Clock): void {
     node.observe({ afterTurn: () => this.#keepLimits(node), halted: () => this.#timer?.cancel() });
     const { retention } = this.#config;
     if (retention !== null) this.#keepRetention(node, clock, retention);
   }
 
-  #keepLimits(node: Proposer): void {
+  #keepLimits(node: CompactingNode): void {
     const { history, revision: latest, compactedRevision, isFreeing } = this.#machine.store;
     const { revisions, bytes } = this;
     if (history.length <= revisions && history.byteLength <= bytes) return;
@@ -92,7 +92,7 @@ export class Compactor implements HistoryOptions {
     if (revision <= latest) this.#compact(node, revision);
   }
 
-  #keepRetention(node: Proposer, clock: Clock, retention: Retention): void {
+  #keepRetention(node: CompactingNode, clock: Clock, retention: Retention): void {
     const intervalMs =
       retention.mode === "revision"
         ? REVISION_INTERVAL_MS
@@ -103,7 +103,7 @@ export class Compactor implements HistoryOptions {
   }
 
   /** After a refusal, a later turn or interval proposes the compaction again. */
-  #compact(node: Proposer, revision: Revision): void {
+  #compact(node: CompactingNode, revision: Revision): void {
     if (node.status().role !== "leader" || this.#machine.clusterInfo.isCorrupt) return;
     this.#isCompacting = true;
     void node

@@ -1,0 +1,93 @@
+/** Appends commands and membership changes to a leader's log, and answers their callers when the outcome is known. */
+import type { CommandResult } from "../kv/state-machine.ts";
+import type { ConfigurationChange } from "../raft/configuration.ts";
+import type { LogIndex, Term } from "../raft/entry.ts";
+import type { ProposeResult, Raft } from "../raft/raft.ts";
+import { ORIGIN } from "../raft/snapshot-position.ts";
+import type { NodeContext } from "./node-parts.ts";
+import {
+  PendingProposals,
+  type ChangeOutcome,
+  type ProposalRefusal,
+  type CommandOutcome,
+} from "./pending-proposals.ts";
+
+/** How long a caller waits for its write to be committed, as at etcd. */
+const COMMIT_TIMEOUT_MS = 7000;
+
+export class Proposer {
+  readonly #node: NodeContext;
+  readonly #raft: Raft;
+  readonly #writes: PendingProposals<CommandResult>;
+  readonly #changes = new PendingProposals<null>(Infinity, Infinity);
+  /** The last change of users or roles that this server has proposed. */
+  #rightsChange = ORIGIN;
+
+  constructor(node: NodeContext) {
+    this.#node = node;
+    this.#raft = node.raft;
+    this.#writes = new PendingProposals(node.limits.maxPendingProposals, node.limits.maxPendingBytes);
+  }
+
+  /** The writes of clients. */
+  get writes(): Pick<PendingProposals<CommandResult>, "count" | "unknownCount" | "hasOverdue"> {
+    return this.#writes;
+  }
+
+  propose(
+    command: Buffer,
+    changesRights: boolean,
+    settle: (outcome: Exclude<CommandOutcome, ProposalRefusal>) => void,
+  ): ProposeResult | ProposalRefusal {
+    if (!this.#writes.hasCapacityFor(command.length)) return { kind: "overloaded" };
+    const proposed = this.#raft.propose({ kind: "command", command });
+    if (proposed.kind !== "accepted") return proposed;
+    const { index, term } = proposed;
+    if (changesRights) this.#rightsChange = proposed;
+    this.#writes.add({ index, term, bytes: command.length, settle });
+    this.#node.wake();
+    return proposed;
+  }
+
+  get rightsIndex(): LogIndex {
+    const { noopIndex, currentTerm } = this.#raft.status();
+    return noopIndex !== null && this.#rightsChange.term === currentTerm
+      ? this.#rightsChange.index
+      : (noopIndex ?? 0);
+  }
+
+  changeConfiguration(change: ConfigurationChange): Promise<ChangeOutcome> {
+    const changed = this.#raft.changeConfiguration(change);
+    if (changed.kind !== "accepted") return Promise.resolve(changed);
+    const { index, term } = changed;
+    return new Promise((settle) => {
+      this.#changes.add({
+        index,
+        term,
+        bytes: 0,
+        settle: (outcome) => settle(outcome.kind === "done" ? { kind: "done" } : outcome),
+      });
+      this.#node.wake();
+    });
+  }
+
+  tick(): void {
+    this.#writes.tick(COMMIT_TIMEOUT_MS / this.#node.tickMs);
+  }
+
+  /** `result` is null for an entry without a command. */
+  applied(index: LogIndex, term: Term, result: CommandResult | null): void {
+    if (result === null) this.#changes.applied(index, term, null);
+    else this.#writes.applied(index, term, result);
+  }
+
+  /** Callers wait only while this server leads in the term in which it accepted their entries (C5). */
+  get mustGiveUp(): boolean {
+    return this.#writes.count + this.#changes.count > 0 && this.#raft.status().role !== "leader";
+  }
+
+  giveUp(why: string): void {
+    this.#writes.giveUp(why);
+    this.#changes.giveUp(why);
+  }
+}
