@@ -8,9 +8,9 @@ import { DirectClient } from "../world/clients/direct-client.ts";
 import { operationRequest } from "../world/clients/operation-messages.ts";
 import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
 
-const VALUE = "q".repeat(400);
+const VALUE_BYTES = 400;
 /** What the quota has left at first. */
-const ROOM_BYTES = 3 * VALUE.length;
+const ROOM_BYTES = 3 * VALUE_BYTES;
 
 export function fillQuota(healed: HealedCluster): void {
   const { cluster, leader, voters } = healed;
@@ -20,7 +20,11 @@ export function fillQuota(healed: HealedCluster): void {
   const client = new DirectClient("filler", cluster, servers, CONVERGENCE_US);
   const { model } = cluster.checks.stateMachine;
   const put = (n: number) =>
-    healed.outcomeOf(client.call(operationRequest(plainPut({ key: `quota ${n}`, value: VALUE })), { n }));
+    healed.outcomeOf(
+      client.call(operationRequest(plainPut({ key: `quota ${n}`, value: `${n}`.padEnd(VALUE_BYTES, "q") })), {
+        n,
+      }),
+    );
   const commit = (content: CommandContent): unknown =>
     healed.outcomeOf(leader.node.execute({ ...content, request: null, routed: null }));
   const sizes = servers.map(({ state }) => (state.kind === "running" ? state.machine.store.byteLength : 0));
@@ -32,7 +36,7 @@ export function fillQuota(healed: HealedCluster): void {
     puts += 1;
     check(
       "Alarms",
-      puts * VALUE.length <= quotaBytes,
+      puts * VALUE_BYTES <= quotaBytes,
       () => `${puts} puts have passed a quota of ${quotaBytes} bytes`,
     );
   }
@@ -47,7 +51,7 @@ export function fillQuota(healed: HealedCluster): void {
   commit({ kind: "operation", operation: { kind: "delete", range, wantsFormer: false } });
   commit({ kind: "compact", revision: model.revision });
   healed.endAlarms();
-  const answer = put(0);
+  const answer = put(puts + 1);
   check(
     "Alarms",
     !(answer instanceof GrpcError),
