@@ -100,7 +100,7 @@ compare: build ## Measure RaftKV beside etcd, for ten minutes; needs Go, and roo
 scale: build ## Measure large stores beside etcd; needs Go
 	$(BUN) tests/bench/scale.ts $(ARGS)
 
-conformance: build $(VENV_STAMP) ## Test gRPC, the API of etcd, Kubernetes and the web pages; needs Go, Rust and Chromium
+conformance: build $(VENV_STAMP) ## Test gRPC, the API of etcd, Kubernetes and the web pages; needs Go, Rust, Maven and Chromium
 	RAFTKV_LONG_TESTS=1 $(BUN) test tests/web; web=$$?; \
 	$(BUN) tests/net/grpc/interop/conformance.ts; grpc=$$?; $(BUN) tests/conformance/kubernetes.ts; kubernetes=$$?; \
 	$(BUN) tests/conformance/etcd.ts && exit $$((web || grpc || kubernetes))

@@ -1,5 +1,6 @@
 /** Installs raftkv with npm outside the checkout, and tries it: `make npm`. The git URL installs the last commit. */
 import { $ } from "bun";
+import { match } from "node:assert/strict";
 import { join } from "node:path";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
 import { tryCluster } from "./try-executable.ts";
@@ -28,7 +29,8 @@ for (const [at, { what, flags, bin }] of WAYS.entries()) {
   await $`npm install --prefix ${prefix} --no-audit --no-fund --loglevel=error ${flags}`.cwd(prefix).quiet();
   const executable = `${prefix}/${bin}/raftkv`;
   // A new user has no Bun.
-  const version = await $`env PATH=/usr/bin:/bin ${executable} version`.text();
+  const { stdout: version, stderr } = await $`env PATH=/usr/bin:/bin ${executable} version`.quiet();
+  match(stderr.toString(), /^raftkv: compiling the executable/);
   await tryCluster(executable, prefix);
   process.stdout.write(`tested from ${what}: ${version}`);
 }

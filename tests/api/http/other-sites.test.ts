@@ -19,6 +19,11 @@ test.each([
   expect(refusal === null ? "served" : "refused").toBe(outcome);
 });
 
+test("the refusal of a host name mentions the flag that allows it", () => {
+  const refusal = otherSiteRefusal({ header: (name) => (name === "host" ? "kv:8001" : null) }, ["127.0.0.1"]);
+  expect(refusal).toContain("--host-whitelist");
+});
+
 test("a port with TLS refuses a page that was loaded from its address without TLS", () => {
   const refusals = ["https://kv:8001", "http://kv:8001"].map((origin) =>
     otherSiteRefusal({ header: (name) => (name === "host" ? "kv:8001" : origin) }, ["kv"], true),
