@@ -10,6 +10,7 @@ import { waitFor } from "../cluster/harness/waiting.ts";
 import { bytes } from "../any-etcd/etcd-api.ts";
 import { KeyHistory } from "./history.ts";
 import { MEMBERS, MixedCluster, type Program } from "./mixed-cluster.ts";
+import { writeOtherKinds } from "./other-writes.ts";
 import { Workload } from "./workload.ts";
 
 const OLD: Program = { path: resolve(defined(Bun.argv[2], "the old executable is named")), flags: [] };
@@ -25,6 +26,7 @@ type Plan = (cluster: MixedCluster, step: Step, load: Workload) => Promise<void>
 const straight: Plan = async (cluster, step) => {
   await step("m0, an old leader", () => cluster.lead(0));
   await step("m1 is upgraded", () => restart(cluster, 1, NEW));
+  await step("m1 serves other kinds of writes", () => writeOtherKinds(cluster, 1));
   await step("m2 is upgraded", () => restart(cluster, 2, NEW));
   await step("m0 is upgraded", () => restart(cluster, 0, NEW), SUPPORTED_VERSION);
   await step(

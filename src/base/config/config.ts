@@ -5,6 +5,7 @@ import { describeError, RaftKvError } from "../errors.ts";
 import type { LogLevel } from "../observability/log-line.ts";
 import { encodingOf } from "../text-encoding.ts";
 import { badSetting, findSetting, readIni, type IniSetting } from "./ini-file.ts";
+import { withOldTimes } from "./legacy/old-times.ts";
 import { retentionOf, type Retention } from "./retention.ts";
 import { readSettings, SETTINGS, type SettingValues } from "./settings.ts";
 import { tlsConfigOf, type TlsConfig } from "./tls.ts";
@@ -134,22 +135,7 @@ export function parseConfig(text: string, path: string): Config {
   const given = readIni(text, path);
   const values = readSettings(given, path);
   checkPorts(values, given, path);
-  const defaults = Object.entries(OLD_TIMES).filter(([key]) => findSetting(given, "Raft", key) === null);
-  const old = { ...values, Raft: { ...values.Raft, ...Object.fromEntries(defaults) } };
-  return configOf([values, old, withFinerTick(old)].find(hasFittingTimes) ?? values, path);
-}
-
-/** The defaults of release d319305. They apply to a file whose times do not fit today's defaults. */
-const OLD_TIMES = { tick_ms: 10, heartbeat_ms: 50, election_timeout_min_ms: 150 };
-
-/** Release d319305 accepted an election timeout of one tick more than the heartbeat. With a finer tick, such times fit. */
-function withFinerTick(values: SettingValues): SettingValues {
-  const { tick_ms: tick, ...times } = values.Raft;
-  const multiples = [times.heartbeat_ms, times.election_timeout_min_ms, times.election_timeout_max_ms];
-  if (multiples.some((ms) => ms % tick !== 0)) return values;
-  let finer = Math.ceil(tick / 2);
-  while (tick % finer !== 0) finer -= 1;
-  return { ...values, Raft: { ...times, tick_ms: finer } };
+  return configOf([values, ...withOldTimes(values, given)].find(hasFittingTimes) ?? values, path);
 }
 
 function hasFittingTimes(values: SettingValues): boolean {

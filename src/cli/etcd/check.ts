@@ -12,7 +12,13 @@ import { dataDirectoryOf, readFlags, type Flags, type Settings } from "./flags.t
 import { locateNewMember, serverIn } from "./initial-cluster.ts";
 import { checkLogOutputs, withUsableLogFlags } from "./log-outputs.ts";
 import { checkClientPorts, checkPeerPort } from "./ports.ts";
-import { CLIENT_PORT_FLAGS, PEER_PORT_FLAGS, TOKEN_FLAGS, tolerating, warnOfUnused } from "./tolerance.ts";
+import {
+  CLIENT_PORT_FLAGS,
+  PEER_PORT_FLAGS,
+  TOKEN_FLAGS,
+  tolerating,
+  warnOfUnused,
+} from "../legacy/tolerance.ts";
 
 export const CHECK_FLAG: Parameter<boolean> = flag(
   "Not in etcd: report what a start with these flags would refuse, and change nothing. etcd may be running",

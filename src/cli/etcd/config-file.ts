@@ -11,7 +11,7 @@ export interface Setting {
   readonly text: string;
   /** What error messages call it. */
   readonly source: string;
-  /** Whether a bad value is only logged (tolerance.ts). */
+  /** Whether a bad value is only logged (legacy/tolerance.ts). */
   readonly isTolerated?: boolean;
 }
 

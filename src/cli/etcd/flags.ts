@@ -5,7 +5,12 @@ import { UsageError } from "../shared/result.ts";
 import { suggestion } from "../shared/suggestion.ts";
 import { settingsInFile, type Setting } from "./config-file.ts";
 import { HONOURED, OWN_FLAGS, REFUSED, WITHOUT_MEANING } from "./flag-table.ts";
-import { IGNORED_SWITCHES, isToleratedFlag, isToleratedVariable, isUnsetVariable } from "./tolerance.ts";
+import {
+  IGNORED_SWITCHES,
+  isToleratedFlag,
+  isToleratedVariable,
+  isUnsetVariable,
+} from "../legacy/tolerance.ts";
 
 export type { NamedUrl } from "./flag-values.ts";
 
@@ -15,7 +20,7 @@ export interface Settings {
   readonly flags: Flags;
   /** The names of the settings that have no effect, by the reason. */
   readonly ignored: ReadonlyMap<string, readonly string[]>;
-  /** The names of those that must not keep the member from starting (tolerance.ts). */
+  /** The names of those that must not keep the member from starting (legacy/tolerance.ts). */
   readonly tolerated: ReadonlySet<string>;
 }
 

@@ -4,7 +4,7 @@ import { readFlags } from "../../../src/cli/etcd/flags.ts";
 import { locateNewMember } from "../../../src/cli/etcd/initial-cluster.ts";
 import { openLogOutputs, withUsableLogFlags } from "../../../src/cli/etcd/log-outputs.ts";
 import { timingOf } from "../../../src/cli/etcd/timing.ts";
-import { TOKEN_FLAGS, tolerating } from "../../../src/cli/etcd/tolerance.ts";
+import { TOKEN_FLAGS, tolerating } from "../../../src/cli/legacy/tolerance.ts";
 
 test("without flags, a member has the name and the ports of etcd", () => {
   expect(readFlags([], {}).flags).toMatchObject({

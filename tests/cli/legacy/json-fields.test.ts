@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { createHistogram } from "node:perf_hooks";
 import { benchJson } from "../../../src/cli/commands/bench/report.ts";
+import { oldBenchFields } from "../../../src/cli/legacy/bench-fields.ts";
 import type { BenchResult } from "../../../src/cli/commands/bench/run.ts";
 import { oldSimulateFields } from "../../../src/cli/legacy/swarm.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
@@ -72,10 +73,12 @@ test("bench has the buckets and the rate of d319305", () => {
     [7039, 1],
     [7071, 1],
   ].map(([upToUs, count]) => ({ upToUs, count }));
-  expect(printed(benchJson(result satisfies BenchResult, 6))).toMatchObject({
-    latency: { all: { buckets }, gets: null },
-    rate: { askedPerSecond: 6, achievedPerSecond: 5, longestLagMs: 3, unsent: 2 },
-  });
+  expect(printed({ ...benchJson(result satisfies BenchResult), ...oldBenchFields(result, 6) })).toMatchObject(
+    {
+      latency: { all: { buckets }, gets: null },
+      rate: { askedPerSecond: 6, achievedPerSecond: 5, longestLagMs: 3, unsent: 2 },
+    },
+  );
 });
 
 test("simulate has the names of d319305, also for runs that failed", () => {

@@ -3,6 +3,7 @@ import { runBench } from "./run.ts";
 import { FrontendTarget, ServersTarget } from "./target.ts";
 import { askSeeds, seedAddresses, type Seed } from "../../../frontend/seed-search.ts";
 import { integer, oneOf } from "../../../base/config/value-reader.ts";
+import { oldBenchFields } from "../../legacy/bench-fields.ts";
 import { OLD_BENCH_OPTIONS } from "../../legacy/spellings.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
@@ -72,7 +73,12 @@ export const benchCommand = clientCommand({
         workload,
         jobs: 1,
       };
-      const json = { ...benchJson(result, values.rate), settings, interrupted: signal.aborted };
+      const json = {
+        ...benchJson(result),
+        ...oldBenchFields(result, values.rate),
+        settings,
+        interrupted: signal.aborted,
+      };
       const stderr =
         jobs > 1 ? "--jobs: one process made the load; for more, run several benchmarks at once" : null;
       const output = { stdout: benchText(result), stderr, json };

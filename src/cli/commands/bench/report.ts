@@ -22,8 +22,8 @@ export function benchText(result: BenchResult): string {
   ].join("\n");
 }
 
-export function benchJson(result: BenchResult, askedPerSecond: number | null): object {
-  const { seconds, answered, puts, gets, errors, elections, cpuShare, longestLagMs, unsent } = result;
+export function benchJson(result: BenchResult): object {
+  const { seconds, answered, puts, gets, errors, elections, cpuShare } = result;
   return {
     seconds,
     answered,
@@ -33,30 +33,10 @@ export function benchJson(result: BenchResult, askedPerSecond: number | null): o
     cpuShare,
     puts: latencyJson(puts),
     gets: latencyJson(gets),
-    // The names of release d319305.
-    operations: {
-      answered: result.all.count,
-      failed: [...errors.values()].reduce((sum, { count }) => sum + count, 0),
-      puts: puts.count,
-      gets: gets.count,
-    },
-    answeredMeanwhile: answered,
-    generatorCpuShare: cpuShare,
-    latency: {
-      all: oldLatencyJson(result.all),
-      puts: oldLatencyJson(puts),
-      gets: oldLatencyJson(gets),
-    },
-    rate:
-      askedPerSecond === null
-        ? null
-        : { askedPerSecond, achievedPerSecond: perSecond(result), longestLagMs, unsent },
-    found: gets.count === 0 ? null : result.found / gets.count,
-    unanswered: result.unanswered,
   };
 }
 
-function perSecond({ answered, seconds }: BenchResult): number {
+export function perSecond({ answered, seconds }: BenchResult): number {
   return seconds === 0 ? 0 : answered / seconds;
 }
 
@@ -72,41 +52,12 @@ function latencyRow(label: string, cells: readonly string[]): string {
 }
 
 /** null: nothing was measured. Times are in microseconds. */
-function latencyJson(histogram: RecordableHistogram, suffix = ""): object | null {
+export function latencyJson(histogram: RecordableHistogram, suffix = ""): object | null {
   if (histogram.count === 0) return null;
   const { count, mean, max } = histogram;
   const [p50, p90, p99, p999] = PERCENTILES.map((percentile) => histogram.percentile(percentile));
   const times = Object.entries({ mean, p50, p90, p99, p999, max });
   return { count, ...Object.fromEntries(times.map(([name, us]) => [name + suffix, us])) };
-}
-
-function oldLatencyJson(histogram: RecordableHistogram): object | null {
-  const times = latencyJson(histogram, "Us");
-  // Listing the buckets takes time, so it waits until the JSON is printed.
-  return times && { ...times, buckets: { toJSON: () => bucketsOf(histogram) } };
-}
-
-/** Returns the buckets that hold something, 128 to each doubling. A histogram tells only the latency at a rank. */
-function bucketsOf(histogram: RecordableHistogram): readonly object[] {
-  const total = histogram.count;
-  const bucketAt = (rank: number): number => {
-    const us = histogram.percentile(100 * (rank / total));
-    const width = 2 ** Math.max(0, Math.floor(Math.log2(us)) - 7);
-    return us - (us % width) + width - 1;
-  };
-  const buckets: object[] = [];
-  for (let first = 1; first <= total;) {
-    const upToUs = bucketAt(first);
-    let last = first;
-    for (let step = 1; step >= 1;) {
-      const isInside = last + step <= total && bucketAt(last + step) === upToUs;
-      if (isInside) last += step;
-      step = isInside ? step * 2 : step / 2;
-    }
-    buckets.push({ upToUs, count: last - first + 1 });
-    first = last + 1;
-  }
-  return buckets;
 }
 
 function milliseconds(us: number): string {

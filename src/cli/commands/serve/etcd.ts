@@ -25,7 +25,7 @@ import {
   TOKEN_FLAGS,
   tolerating,
   warnOfUnused,
-} from "../../etcd/tolerance.ts";
+} from "../../legacy/tolerance.ts";
 import type { CliCommand } from "../../shared/command.ts";
 import { commandHelp } from "../../shared/help.ts";
 import { done } from "../../shared/result.ts";

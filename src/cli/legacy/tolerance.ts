@@ -6,8 +6,8 @@ import { RaftKvError } from "../../base/errors.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import type { Parameters } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
-import { HONOURED } from "./flag-table.ts";
-import type { Flags, Settings } from "./flags.ts";
+import { HONOURED } from "../etcd/flag-table.ts";
+import type { Flags, Settings } from "../etcd/flags.ts";
 
 /** As patterns, they also cover flags that etcd does not have. */
 const IGNORED_OPTIONS =

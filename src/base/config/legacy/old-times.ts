@@ -1,0 +1,22 @@
+import { findSetting, type IniSetting } from "../ini-file.ts";
+import type { SettingValues } from "../settings.ts";
+
+/** Returns the ways in which release 0.0 could have meant the times of a file. */
+export function withOldTimes(values: SettingValues, given: readonly IniSetting[]): readonly SettingValues[] {
+  const defaults = Object.entries(OLD_TIMES).filter(([key]) => findSetting(given, "Raft", key) === null);
+  const old = { ...values, Raft: { ...values.Raft, ...Object.fromEntries(defaults) } };
+  return [old, withFinerTick(old)];
+}
+
+/** The defaults of release d319305. They apply to a file whose times do not fit today's defaults. */
+const OLD_TIMES = { tick_ms: 10, heartbeat_ms: 50, election_timeout_min_ms: 150 };
+
+/** Release d319305 accepted an election timeout of one tick more than the heartbeat. With a finer tick, such times fit. */
+function withFinerTick(values: SettingValues): SettingValues {
+  const { tick_ms: tick, ...times } = values.Raft;
+  const multiples = [times.heartbeat_ms, times.election_timeout_min_ms, times.election_timeout_max_ms];
+  if (multiples.some((ms) => ms % tick !== 0)) return values;
+  let finer = Math.ceil(tick / 2);
+  while (tick % finer !== 0) finer -= 1;
+  return { ...values, Raft: { ...times, tick_ms: finer } };
+}

@@ -1,0 +1,58 @@
+/** The fields of `bench --json` in release 0.0. */
+import type { RecordableHistogram } from "node:perf_hooks";
+import { latencyJson, perSecond } from "../commands/bench/report.ts";
+import type { BenchResult } from "../commands/bench/run.ts";
+
+export function oldBenchFields(result: BenchResult, askedPerSecond: number | null): object {
+  const { answered, puts, gets, errors, cpuShare, longestLagMs, unsent } = result;
+  return {
+    operations: {
+      answered: result.all.count,
+      failed: [...errors.values()].reduce((sum, { count }) => sum + count, 0),
+      puts: puts.count,
+      gets: gets.count,
+    },
+    answeredMeanwhile: answered,
+    generatorCpuShare: cpuShare,
+    latency: {
+      all: oldLatencyJson(result.all),
+      puts: oldLatencyJson(puts),
+      gets: oldLatencyJson(gets),
+    },
+    rate:
+      askedPerSecond === null
+        ? null
+        : { askedPerSecond, achievedPerSecond: perSecond(result), longestLagMs, unsent },
+    found: gets.count === 0 ? null : result.found / gets.count,
+    unanswered: result.unanswered,
+  };
+}
+
+function oldLatencyJson(histogram: RecordableHistogram): object | null {
+  const times = latencyJson(histogram, "Us");
+  // Listing the buckets takes time, so it waits until the JSON is printed.
+  return times && { ...times, buckets: { toJSON: () => bucketsOf(histogram) } };
+}
+
+/** Returns the buckets that hold something, 128 to each doubling. A histogram tells only the latency at a rank. */
+function bucketsOf(histogram: RecordableHistogram): readonly object[] {
+  const total = histogram.count;
+  const bucketAt = (rank: number): number => {
+    const us = histogram.percentile(100 * (rank / total));
+    const width = 2 ** Math.max(0, Math.floor(Math.log2(us)) - 7);
+    return us - (us % width) + width - 1;
+  };
+  const buckets: object[] = [];
+  for (let first = 1; first <= total;) {
+    const upToUs = bucketAt(first);
+    let last = first;
+    for (let step = 1; step >= 1;) {
+      const isInside = last + step <= total && bucketAt(last + step) === upToUs;
+      if (isInside) last += step;
+      step = isInside ? step * 2 : step / 2;
+    }
+    buckets.push({ upToUs, count: last - first + 1 });
+    first = last + 1;
+  }
+  return buckets;
+}
