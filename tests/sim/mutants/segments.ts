@@ -207,7 +207,7 @@ export const segmentMutants: readonly Mutant[] = [
     rule: "G6",
     what: "A damaged value is served.",
     file: "src/engine/kv/store/value-segment.ts",
-    find: "if (crcOfRange(target, at, at + length) === checksum) return;",
+    find: "if (crc32(target.subarray(at, at + length)) === checksum) return;",
     replace: "if (checksum >= 0) return;",
     focus: DAMAGE,
   },

@@ -22,10 +22,6 @@ export class FifoList<V> {
     return this.#oldest?.value ?? null;
   }
 
-  get newestLink(): Link<V> | null {
-    return this.#newest;
-  }
-
   add(value: V): Link<V> {
     const link = { value, older: this.#newest, newer: null };
     if (this.#newest === null) this.#oldest = link;

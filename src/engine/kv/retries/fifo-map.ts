@@ -24,16 +24,11 @@ export class FifoMap<V, K extends string | number = string> {
   }
 
   get(name: K): V | undefined {
-    return (this.#newestIfNamed(name) ?? this.#links.get(name))?.value[1];
+    return this.#links.get(name)?.value[1];
   }
 
   /** Returns the value that was dropped; null if none was. */
   set(name: K, value: V): V | null {
-    const newest = this.#newestIfNamed(name);
-    if (newest !== null) {
-      newest.value = [name, value];
-      return null;
-    }
     const former = this.#links.get(name);
     if (former !== undefined) this.#list.remove(former);
     const dropped = this.#list.size === this.capacity ? this.#list.oldest : null;
@@ -59,11 +54,5 @@ export class FifoMap<V, K extends string | number = string> {
   /** Returns the present entries, oldest first. */
   entries(): readonly Named<K, V>[] {
     return this.#list.values();
-  }
-
-  /** A name is often used several times in a row. */
-  #newestIfNamed(name: K): Link<Named<K, V>> | null {
-    const link = this.#list.newestLink;
-    return link?.value[0] === name ? link : null;
   }
 }

@@ -56,9 +56,7 @@ export class KeyIndex {
     let place = this.#hints.get(hash);
     this.#isExact = place >= 0 && this.#isAt(place, key);
     if (!this.#isExact) place = this.#search(key);
-    if (!this.#isExact) return place;
-    this.#hints.set(hash, place);
-    this.#keys.keepText(this.#keyAt(place), key);
+    if (this.#isExact) this.#hints.set(hash, place);
     return place;
   }
 

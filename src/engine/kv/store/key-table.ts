@@ -17,10 +17,6 @@ const LENGTH_BYTES = 4;
 /** A longer key has a buffer of its own. */
 const MAX_CELL_BYTES = BUFFER_BYTES / 4;
 
-/** How many strings of keys are kept, and how long they may be. A key that was just used is mostly needed again, by a response or a watch. */
-const TEXT_SLOTS = 256;
-const MAX_KEPT_LENGTH = 512;
-
 const NO_BUFFER = Buffer.alloc(0);
 
 export class KeyTable {
@@ -28,9 +24,6 @@ export class KeyTable {
   readonly #unusedNumbers: number[] = [];
   /** The first free cell of each size. It has the next one in place of a length. */
   readonly #free = new Map<number, KeyRef>();
-  readonly #texts: ByteString[] = Array.from({ length: TEXT_SLOTS }, () => "");
-  /** The key of each of `#texts`; 0: none. */
-  readonly #textRefs = new Uint32Array(TEXT_SLOTS);
   #current = 0;
   #used = BUFFER_BYTES;
   #usedBytes = 0;
@@ -50,8 +43,6 @@ export class KeyTable {
     const buffer = this.bufferOf(ref);
     buffer.writeUInt32LE(key.length, cellOf(ref));
     buffer.write(key, this.startOf(ref), "latin1");
-    this.#textRefs[slotOf(ref)] = 0;
-    this.keepText(ref, key);
     return ref;
   }
 
@@ -80,16 +71,8 @@ export class KeyTable {
   }
 
   text(ref: KeyRef): ByteString {
-    if (this.#textRefs[slotOf(ref)] === ref) return this.#texts[slotOf(ref)] as ByteString;
     const start = this.startOf(ref);
     return this.bufferOf(ref).toString("latin1", start, start + this.lengthOf(ref));
-  }
-
-  /** `key` equals the stored key, and spares `text` a new string for a while. */
-  keepText(ref: KeyRef, key: ByteString): void {
-    if (key.length > MAX_KEPT_LENGTH) return;
-    this.#texts[slotOf(ref)] = key;
-    this.#textRefs[slotOf(ref)] = ref;
   }
 
   /**
@@ -130,10 +113,6 @@ export class KeyTable {
     this.#buffers[number] = Buffer.allocUnsafeSlow(size);
     return number;
   }
-}
-
-function slotOf(ref: KeyRef): number {
-  return (Math.imul(ref, 0x2545f491) >>> 16) % TEXT_SLOTS;
 }
 
 function cellOf(ref: KeyRef): number {

@@ -1,7 +1,7 @@
 /** The segments of a store: it appends the records of versions, and moves live ones out of segments that are mostly dead. */
+import { crc32 } from "node:zlib";
 import { defined } from "../../../base/assert.ts";
 import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
-import { crcOfRange } from "../../../base/crc/crc-range.ts";
 import type { Revision } from "../key-version.ts";
 import type { KeyTable } from "./key-table.ts";
 import { Pins } from "./pins.ts";
@@ -132,7 +132,7 @@ export class SegmentSet {
       const { tail } = values;
       if (typeof value === "string") tail.write(value, at, "latin1");
       else value.bytes.copy(tail, at, value.start, value.start + value.length);
-      checksum = crcOfRange(tail, at, at + value.length);
+      checksum = crc32(tail.subarray(at, at + value.length));
     }
     this.#versions.set(id, LENGTH, value.length);
     this.#versions.set(id, CHECKSUM, checksum | 0);

@@ -11,8 +11,8 @@
  * Segments of changes are in the order of their revisions. A base segment has versions from before the history, in any order,
  * and all of them together have at most one live record of a key.
  */
+import { crc32 } from "node:zlib";
 import { assert, defined } from "../../../base/assert.ts";
-import { crcOfRange } from "../../../base/crc/crc-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../key-version.ts";
 import { Spool } from "./spool.ts";
 import { NO_VERSION, type VersionId } from "./version-table.ts";
@@ -157,7 +157,7 @@ export class ValueSegment {
   readValue(target: Buffer, at: number, length: number, offset: number, checksum: number): void {
     if (length === 0) return;
     this.values.readInto(target, at, length, offset);
-    if (crcOfRange(target, at, at + length) === checksum) return;
+    if (crc32(target.subarray(at, at + length)) === checksum) return;
     assert(offset < this.values.writtenBytes, "a value in memory has its checksum");
     defined(this.values.file, "what was written has a file").damaged(offset);
   }

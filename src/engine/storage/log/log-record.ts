@@ -15,7 +15,6 @@
  */
 import { crc32 } from "node:zlib";
 
-import { crcOfRange } from "../../../base/crc/crc-range.ts";
 import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { decodeEntry, writeEntry } from "../../raft/entry-codec.ts";
@@ -92,7 +91,7 @@ export class LogRecords {
     const start = writer.reserve(CHECKSUM_BYTES);
     const { buffer } = writer;
     buffer.writeUInt32LE(0, start);
-    buffer.writeUInt32LE(crcOfRange(buffer, start, buffer.length), start);
+    buffer.writeUInt32LE(crc32(buffer.subarray(start)), start);
     this.#reserve(2 * writer.byteLength);
     // Searching a short record takes longer than copying it in JavaScript does.
     if (writer.byteLength > SHORT_BYTES && isPlain(buffer.subarray(start)))
