@@ -9,7 +9,7 @@
  */
 import { formatAddress, parseUrl, urlOfAddress } from "../base/config/peers.ts";
 import type { InfoChange, MemberAttributes } from "../engine/kv/cluster-info.ts";
-import type { KvStateMachine } from "../engine/kv/state-machine.ts";
+import type { StateReader } from "../engine/kv/state-reader.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../engine/raft/entry.ts";
@@ -27,14 +27,14 @@ export const UNSTARTED: Description = { name: "", clientUrls: [] };
 export class Members {
   readonly cluster: Pick<Identity, "clusterId" | "longIds">;
   readonly #node: Node;
-  readonly #machine: Pick<KvStateMachine, "clusterInfo">;
+  readonly #machine: Pick<StateReader, "clusterInfo">;
   readonly #addresses: Addresses;
   readonly #own: Partial<Description>;
 
   /** Without a name in `own`, servers are named after their ids. Without URLs, clients use the same port as peers. */
   constructor(
     node: Node,
-    machine: Pick<KvStateMachine, "clusterInfo">,
+    machine: Pick<StateReader, "clusterInfo">,
     addresses: Addresses,
     own: Partial<Description>,
     cluster: Members["cluster"],

@@ -1,19 +1,19 @@
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
-import type { KvStateMachine } from "../engine/kv/state-machine.ts";
+import type { StateReader } from "../engine/kv/state-reader.ts";
 
 /**
  * The latest users and roles that a server knows. After a restart, those that it has saved are ahead of its state machine until the
  * entries of its log are known to be committed. Without them, it would serve anybody meanwhile.
  */
 export class KnownUsers {
-  readonly #machine: Pick<KvStateMachine, "auth">;
+  readonly #machine: Pick<StateReader, "auth">;
   readonly #save: (auth: AuthState) => Promise<void>;
   #saved: AuthState;
   #saving = Promise.resolve();
 
   /** `saved` are the users from before the restart. `save` replaces them durably, and never rejects. */
   constructor(
-    machine: Pick<KvStateMachine, "auth">,
+    machine: Pick<StateReader, "auth">,
     saved: AuthState,
     save: (auth: AuthState) => Promise<void>,
   ) {

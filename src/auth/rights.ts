@@ -15,7 +15,7 @@ import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { CommandContent } from "../engine/kv/commands/command.ts";
 import { singleKey, type KeyRange } from "../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId } from "../engine/kv/key-version.ts";
-import type { KvStateMachine } from "../engine/kv/state-machine.ts";
+import type { StateReader } from "../engine/kv/state-reader.ts";
 import type { Operation } from "../engine/kv/txn/transaction.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { Authority, Guard } from "./guard.ts";
@@ -64,7 +64,7 @@ const NOBODY = "";
 export class Rights {
   readonly #guard: Guard;
   readonly #node: Pick<Node, "status" | "read" | "rightsIndex">;
-  readonly #machine: Pick<KvStateMachine, "appliedIndex" | "store">;
+  readonly #machine: Pick<StateReader, "appliedIndex" | "store">;
   readonly #users: Users;
   /** The users and roles that the listeners know. */
   #known: AuthState;
@@ -74,7 +74,7 @@ export class Rights {
   constructor(
     guard: Guard,
     node: Pick<Node, "status" | "read" | "rightsIndex">,
-    machine: Pick<KvStateMachine, "appliedIndex" | "store">,
+    machine: Pick<StateReader, "appliedIndex" | "store">,
     users: Users,
   ) {
     this.#guard = guard;
@@ -191,7 +191,7 @@ export function* reading(keys: Iterable<ByteString>): Generator<Need, void, unde
   for (const key of keys) yield { access: "read", range: singleKey(key) };
 }
 
-type Store = Pick<KvStateMachine["store"], "leases">;
+type Store = Pick<StateReader["store"], "leases">;
 
 /** Returns what a user needs for a command. auth/call-rights.ts says who may compact, and who may change users and roles. */
 function* needsOf(content: CommandContent, store: Store): Generator<Need, void, undefined> {

@@ -1,10 +1,9 @@
 /** The number of etcd's HashKV: a CRC-32C of the bucket "key", as a snapshot of this store has it. */
 import { crc32c } from "../base/crc/crc32c.ts";
 import type { LiveVersion, Revision } from "../engine/kv/key-version.ts";
+import type { StateReader } from "../engine/kv/state-reader.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../engine/kv/steps.ts";
-import { FrozenStore } from "../engine/kv/store/frozen-store.ts";
-import { ALL_KEYS, type RevisionStore } from "../engine/kv/store/revision-store.ts";
-import { countAt } from "../engine/kv/store/store-queries.ts";
+import { ALL_KEYS } from "../engine/kv/store/revision-store.ts";
 import { keyEntries } from "./key-entries.ts";
 import { BUCKETS } from "./schema.ts";
 
@@ -12,10 +11,11 @@ import { BUCKETS } from "./schema.ts";
  * Hashes the changes up to a revision, which must be readable in the first step. Of those up to the compacted revision, etcd takes
  * the versions that `revision` still has. If it has no keys, etcd takes all but deletions. Throws RaftKvError if a value is damaged.
  */
-export function* keyHash(store: RevisionStore, revision: Revision, pace: Pace): Steps<number> {
-  const frozen = new FrozenStore(store, "history");
+export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): Steps<number> {
+  const { store } = machine;
+  const frozen = machine.freezeStore();
   try {
-    const hasKeys = (yield* countAt(store, ALL_KEYS, revision, pace)) > 0;
+    const hasKeys = (yield* store.countAt(ALL_KEYS, revision, pace)) > 0;
     const isKept = (version: LiveVersion | null): boolean =>
       version !== null && (!hasKeys || store.at(version.key, revision)?.id === version.id);
     let hash = crc32c(Buffer.from(BUCKETS.key));

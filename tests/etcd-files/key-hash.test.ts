@@ -43,7 +43,7 @@ test.each([
   const machine = machineAfter(LOG);
   const { store } = machine;
   applyAll(machine, [{ kind: "compact", revision, ...NO_IDS }]);
-  const begun = Object.keys(expected).map((at) => keyHash(store, Number(at), new Pace(1)));
+  const begun = Object.keys(expected).map((at) => keyHash(machine, Number(at), new Pace(1)));
   const first = begun.map((steps) => steps.next());
   applyAll(machine, [put("f", "7"), { kind: "compact", revision: 11, ...NO_IDS }]);
   tidy(store);

@@ -1,6 +1,6 @@
 /** What a running server knows of its health. */
 import { CORRUPT } from "../../engine/kv/cluster-info.ts";
-import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
+import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
 import { alarmMemberOf } from "../../engine/node/checks/corruption-alarms.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
@@ -14,7 +14,7 @@ const RETRY_MS = 50;
 
 const TIMED_OUT = "etcdserver: request timed out";
 
-export function serverHealth(node: Node, { clusterInfo }: KvStateMachine, capacity: Capacity): ServerHealth {
+export function serverHealth(node: Node, { clusterInfo }: StateReader, capacity: Capacity): ServerHealth {
   const { id, leaderId, diskFull, abstains, configuration } = node.status();
   const outvoted = clusterInfo.alarms.filter(({ type, isAutomatic }) => type === CORRUPT && isAutomatic);
   return {

@@ -1,7 +1,7 @@
 /** What a cluster refuses at version 1, because a member may run release 0.1. Each function throws GrpcError. */
 import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
 import { onlyKeyOf } from "../../engine/kv/key-range.ts";
-import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
+import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Comparison, Transaction } from "../../engine/kv/txn/transaction.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
@@ -12,7 +12,7 @@ const FIRST_VERSION_COMPARED = 100_000;
 const FIRST_VERSION_SCANS = 32;
 
 /** An old leader would ignore the field `hashedPassword`. */
-export function checkHashedPassword({ clusterInfo }: Pick<KvStateMachine, "clusterInfo">): void {
+export function checkHashedPassword({ clusterInfo }: Pick<StateReader, "clusterInfo">): void {
   if (clusterInfo.version > FIRST_VERSION) return;
   throw new GrpcError(
     STATUS.failedPrecondition,
@@ -22,7 +22,7 @@ export function checkHashedPassword({ clusterInfo }: Pick<KvStateMachine, "clust
 
 /** Refuses a transaction that compares or scans too many keys. */
 export function checkComparisons(
-  { store, clusterInfo }: Pick<KvStateMachine, "store" | "clusterInfo">,
+  { store, clusterInfo }: Pick<StateReader, "store" | "clusterInfo">,
   transaction: Transaction,
 ): void {
   if (clusterInfo.version > FIRST_VERSION) return;
@@ -30,7 +30,7 @@ export function checkComparisons(
   let compared = 0;
   for (const { range } of comparisonsOf(transaction)) {
     if (onlyKeyOf(range) !== null) continue;
-    compared += store.index.count(range).live;
+    compared += store.count(range);
     if (compared > FIRST_VERSION_COMPARED) throw etcdError("too many operations in txn request");
   }
 }

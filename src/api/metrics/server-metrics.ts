@@ -1,5 +1,5 @@
 /** What a server tells Prometheus. Where etcd has the same number, it has the same name here, so that its dashboards and alerts work. */
-import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
+import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { Node } from "../../engine/node/node.ts";
@@ -31,13 +31,13 @@ export class ServerMetrics {
 
   read(
     node: Node,
-    machine: KvStateMachine,
+    machine: StateReader,
     capacity: Capacity,
     services: Services,
     cluster: ClusterIds,
   ): readonly Metric[] {
     const { id, role, leaderId, commitIndex, configuration, diskFull } = node.status();
-    const { store } = machine;
+    const { usage, compactedRevision } = machine.store;
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
     const { pending, failed } = node.proposals;
     return [
@@ -55,14 +55,14 @@ export class ServerMetrics {
       gauge("etcd_server_proposals_pending", "Writes that are not committed yet.", pending),
       counter("etcd_server_proposals_failed_total", "Writes with an unknown outcome.", failed),
       gauge("etcd_mvcc_db_total_size_in_bytes", "What counts against the quota.", capacity.countedBytes),
-      gauge("raftkv_segment_bytes", "The segments, with their dead records.", store.segments.size),
-      gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Keys and their history.", store.byteLength),
+      gauge("raftkv_segment_bytes", "The segments, with their dead records.", usage.fileBytes),
+      gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Keys and their history.", usage.liveBytes),
       gauge(
         "etcd_server_quota_backend_bytes",
         "The quota, or else what the disk has room for.",
         capacity.quotaBytes,
       ),
-      gauge("raftkv_index_bytes", "The memory of the index.", store.memoryBytes),
+      gauge("raftkv_index_bytes", "The memory of the index.", usage.memoryBytes),
       gauge(
         "raftkv_index_limit_bytes",
         "The memory of the index at which new keys are refused.",
@@ -70,8 +70,8 @@ export class ServerMetrics {
       ),
       gauge("etcd_debugging_mvcc_keys_total", "Keys.", machine.size),
       gauge("etcd_debugging_mvcc_current_revision", "The last revision.", machine.revision),
-      gauge("etcd_debugging_mvcc_compact_revision", "The last compacted revision.", store.compactedRevision),
-      gauge("etcd_mvcc_db_open_read_transactions", "Readers that hold a revision.", store.segments.pins.size),
+      gauge("etcd_debugging_mvcc_compact_revision", "The last compacted revision.", compactedRevision),
+      gauge("etcd_mvcc_db_open_read_transactions", "Readers that hold a revision.", usage.pins),
       gauge("raftkv_disk_stalled", "Whether a write to the disk hangs.", node.stall === "disk"),
       gauge("raftkv_disk_full", "Whether writes wait for free disk space.", diskFull),
       ...activity(machine, services),
@@ -83,7 +83,7 @@ export class ServerMetrics {
 }
 
 function activity(
-  { store: { counts }, auth }: KvStateMachine,
+  { store: { counts }, auth }: StateReader,
   { hub, leaseClock }: Services,
 ): readonly Metric[] {
   const { streams, watches, inStep, events, pendingEvents } = hub.counts;

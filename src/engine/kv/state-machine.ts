@@ -159,6 +159,11 @@ export class KvStateMachine {
     return partsOf(this.#settledState(), new FrozenStore(this.#store, "history", giveWay));
   }
 
+  /** Freezes the store alone, which is possible between the steps of an entry, too. The caller releases it. */
+  freezeStore(): FrozenStore {
+    return new FrozenStore(this.#store, "history");
+  }
+
   #settledState(): KvState {
     assert(this.#running === null, "a state is frozen between two entries");
     return {

@@ -1,7 +1,7 @@
 import { FIRST_VERSION } from "../kv/cluster-version.ts";
 import type { LeaseId } from "../kv/key-version.ts";
 import type { Lease } from "../kv/leases.ts";
-import type { KvStateMachine } from "../kv/state-machine.ts";
+import type { StateReader } from "../kv/state-reader.ts";
 import type { Clock, Timer } from "../node/clock.ts";
 import type { Node } from "../node/node.ts";
 import { SavedTtls } from "./saved-ttls.ts";
@@ -31,7 +31,7 @@ export class LeaseClock {
   /** Only metrics read these. */
   readonly counts = { renewed: 0, expired: 0 };
   readonly #node: Pick<Node, "status" | "execute" | "entryAt">;
-  readonly #machine: Pick<KvStateMachine, "store" | "clusterInfo" | "appliedIndex">;
+  readonly #machine: Pick<StateReader, "store" | "clusterInfo" | "appliedIndex">;
   readonly #clock: Clock;
   readonly #savedTtls: SavedTtls;
   readonly #revocations: PendingRevocations;
@@ -48,7 +48,7 @@ export class LeaseClock {
 
   constructor(
     node: Pick<Node, "status" | "execute" | "entryAt">,
-    machine: Pick<KvStateMachine, "store" | "clusterInfo" | "appliedIndex">,
+    machine: Pick<StateReader, "store" | "clusterInfo" | "appliedIndex">,
     clock: Clock,
   ) {
     this.#node = node;

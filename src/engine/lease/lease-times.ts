@@ -1,4 +1,5 @@
-import type { Lease, SavedTtl, LeaseListener, Leases } from "../kv/leases.ts";
+import type { Lease, SavedTtl, LeaseListener } from "../kv/leases.ts";
+import type { LeaseReader } from "../kv/store/store-reader.ts";
 import type { Clock } from "../node/clock.ts";
 import { Deadlines, type Deadline } from "./deadlines.ts";
 
@@ -32,7 +33,7 @@ const MAPS = 64n;
 
 /** When the leases end, as one leader counts it in one term. The time of a lease begins when the leader sees it for the first time. */
 export class LeaseTimes implements LeaseListener {
-  readonly leases: Leases;
+  readonly leases: LeaseReader;
   readonly #clock: Pick<Clock, "nowMs">;
   /** A lease that is granted again with the same id is another object. */
   readonly #times = Array.from({ length: Number(MAPS) }, () => new Map<Lease, LeaseTime>());
@@ -40,7 +41,7 @@ export class LeaseTimes implements LeaseListener {
   readonly #savedTtls = new Deadlines<SavingTime>();
   readonly #unseen: Iterator<Lease>;
 
-  constructor(leases: Leases, clock: Pick<Clock, "nowMs">) {
+  constructor(leases: LeaseReader, clock: Pick<Clock, "nowMs">) {
     this.leases = leases;
     this.#clock = clock;
     this.#unseen = leases.all();

@@ -1,22 +1,19 @@
 import type { KeyVersion, Revision } from "../kv/key-version.ts";
-import type { ChangeNumber } from "../kv/store/history.ts";
-import type { RevisionStore } from "../kv/store/revision-store.ts";
-import { StoredVersion } from "../kv/store/stored-version.ts";
-import { ORDINAL } from "../kv/store/version-table.ts";
+import type { ChangeNumber, StoreReader } from "../kv/store/store-reader.ts";
 
 /**
  * Changes in the history, in their order. Neighbours take two numbers together, so the deletion of a range takes next to no memory.
  * They can be read until the turn ends, or under a pin of the revision before the first one.
  */
 export class ChangeList {
-  readonly store: RevisionStore;
+  readonly store: StoreReader;
   /** Changes up to this revision are shown without the versions that they have replaced. */
   readonly #compactedRevision: Revision;
   /** The first change of each run, and the one after its last. */
   readonly #runs: ChangeNumber[] = [];
   #length = 0;
 
-  constructor(store: RevisionStore, compactedRevision: Revision = 0) {
+  constructor(store: StoreReader, compactedRevision: Revision = 0) {
     this.store = store;
     this.#compactedRevision = compactedRevision;
   }
@@ -45,9 +42,7 @@ export class ChangeList {
 
   /** Appends the change that has made a version. */
   addVersion({ id }: KeyVersion): void {
-    const { history, versions } = this.store;
-    // An ordinal has the lowest 32 bits of the change's number.
-    this.add(history.start + ((versions.get(id, ORDINAL) - history.start) >>> 0));
+    this.add(this.store.history.changeOf(id));
   }
 
   /** Returns an empty list for some of these changes. */
@@ -77,7 +72,7 @@ export class ChangeList {
     for (let at = 0; at < this.#runs.length; at += 2) {
       const end = this.#runs[at + 1] as ChangeNumber;
       for (let change = this.#runs[at] as ChangeNumber; change < end; change++)
-        yield new StoredVersion(store, store.history.idOf(change));
+        yield store.version(store.history.idOf(change));
     }
   }
 }

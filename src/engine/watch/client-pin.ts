@@ -1,6 +1,6 @@
 import type { Revision } from "../kv/key-version.ts";
-import type { KvStateMachine } from "../kv/state-machine.ts";
-import type { RevisionStore } from "../kv/store/revision-store.ts";
+import type { StateReader } from "../kv/state-reader.ts";
+import type { StoreReader } from "../kv/store/store-reader.ts";
 import type { Clock, Timer } from "../node/clock.ts";
 
 const CHECK_MS = 60_000;
@@ -14,8 +14,8 @@ const MAX_OVERDUE_CHECKS = 5;
  * near a limit (node/upkeep/pin-limit.ts).
  */
 export class ClientPin {
-  readonly store: RevisionStore;
-  readonly #machine: Pick<KvStateMachine, "store">;
+  readonly store: StoreReader;
+  readonly #machine: Pick<StateReader, "store">;
   readonly #clock: Pick<Clock, "setTimer"> | null;
   #revision: Revision;
   #unpin: (() => void) | null;
@@ -25,7 +25,7 @@ export class ClientPin {
 
   /** Pins a revision of the present store. Without a clock, the pin does not expire. */
   constructor(
-    machine: Pick<KvStateMachine, "store">,
+    machine: Pick<StateReader, "store">,
     clock: Pick<Clock, "setTimer"> | null,
     revision: Revision,
   ) {

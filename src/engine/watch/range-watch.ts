@@ -1,7 +1,6 @@
 import { isInRange, type KeyRange } from "../kv/key-range.ts";
 import type { Revision } from "../kv/key-version.ts";
 import { Pace, type Steps } from "../kv/steps.ts";
-import { changesOf } from "../kv/store/store-queries.ts";
 import { ChangeList } from "./change-list.ts";
 import type { ClientPin } from "./client-pin.ts";
 import type { Watch, WatchHub } from "./watch-hub.ts";
@@ -132,10 +131,10 @@ export class RangeWatch implements Watch {
   *#sendPart(): Steps<void> {
     const { store } = this.#hub;
     const { revision } = store;
-    const pace = new Pace(store.segments.tuning.stepKeys);
+    const pace = new Pace(store.stepKeys);
     const changes = new ChangeList(store, this.#pin === null ? store.compactedRevision : 0);
     let [bytes, last, end] = [0, 0, revision];
-    for (const change of changesOf(store, this.range, this.#next)) {
+    for (const change of store.changesOf(this.range, this.#next)) {
       if (bytes > this.#hub.maxSliceBytes && change.modRevision !== last) {
         end = last;
         break;

@@ -9,10 +9,9 @@
  */
 import type { KeyRange } from "../kv/key-range.ts";
 import type { Revision } from "../kv/key-version.ts";
-import type { KvStateMachine } from "../kv/state-machine.ts";
+import type { StateReader } from "../kv/state-reader.ts";
 import { Pace, type Steps } from "../kv/steps.ts";
-import type { RevisionStore } from "../kv/store/revision-store.ts";
-import { KEY, LENGTH } from "../kv/store/version-table.ts";
+import type { StoreReader } from "../kv/store/store-reader.ts";
 import type { Clock } from "../node/clock.ts";
 import { ChangeList } from "./change-list.ts";
 import { ClientPin } from "./client-pin.ts";
@@ -45,7 +44,7 @@ type Watches = Set<Watch>;
 
 /** The work on the changes of one store. */
 interface Telling {
-  readonly store: RevisionStore;
+  readonly store: StoreReader;
   readonly steps: Steps<void>;
 }
 
@@ -53,7 +52,7 @@ export class WatchHub {
   readonly maxSliceBytes: number;
   /** Only metrics read these. */
   readonly counts = { streams: 0, watches: 0, inStep: 0, events: 0, pendingEvents: 0 };
-  readonly #machine: KvStateMachine;
+  readonly #machine: StateReader;
   readonly #turns: Turns | null;
   readonly #index = new RangeIndex<Watches>();
   /** All changes up to here were told. */
@@ -62,7 +61,7 @@ export class WatchHub {
   readonly #waiting: (readonly [revision: Revision, action: () => void])[] = [];
 
   /** `maxSliceBytes`: how much a watch sends at once. A revision is never split. Without `turns`, all steps are taken at once. */
-  constructor(machine: KvStateMachine, maxSliceBytes = MAX_SLICE_BYTES, turns: Turns | null = null) {
+  constructor(machine: StateReader, maxSliceBytes = MAX_SLICE_BYTES, turns: Turns | null = null) {
     this.#machine = machine;
     this.#turns = turns;
     this.maxSliceBytes = maxSliceBytes;
@@ -83,7 +82,7 @@ export class WatchHub {
     if (same?.size === 0) this.#index.delete(watch.range);
   }
 
-  get store(): RevisionStore {
+  get store(): StoreReader {
     return this.#machine.store;
   }
 
@@ -124,8 +123,8 @@ export class WatchHub {
     }
   }
 
-  *#tell(store: RevisionStore): Steps<void> {
-    const pace = new Pace(store.segments.tuning.stepKeys);
+  *#tell(store: StoreReader): Steps<void> {
+    const pace = new Pace(store.stepKeys);
     // A snapshot from the leader has taken the place of these changes.
     const hasGap = this.#toldRevision + 1 < store.compactedRevision;
     let unpin = store.pin(this.#toldRevision);
@@ -152,8 +151,8 @@ export class WatchHub {
   }
 
   /** Finds the watches of the next changes: whole revisions, up to a limit. Returns the last revision. */
-  *#match(store: RevisionStore, concerned: Map<Watches, ChangeList>, pace: Pace): Steps<Revision> {
-    const { history, versions, keys, revision } = store;
+  *#match(store: StoreReader, concerned: Map<Watches, ChangeList>, pace: Pace): Steps<Revision> {
+    const { history, revision } = store;
     let change = history.firstFrom(this.#toldRevision + 1);
     let [bytes, last, matches] = [0, 0, 0];
     const found = (watches: Watches): void => {
@@ -168,10 +167,10 @@ export class WatchHub {
       if (bytes > this.maxSliceBytes && modRevision !== last) return last;
       last = modRevision;
       const id = history.idOf(change);
-      const key = keys.text(versions.get(id, KEY));
+      const key = store.keyOf(id);
       matches = 0;
       this.#index.find(key, found);
-      if (matches > 0) bytes += key.length + versions.get(id, LENGTH);
+      if (matches > 0) bytes += key.length + store.numberOf(id, "valueLength");
       if (pace.spend(1 + matches / 4)) yield;
     }
     return revision;

@@ -41,7 +41,7 @@ export function rangeIn(store: RevisionStore, operation: RangeOperation): RangeR
 
 /** Runs a transaction as an entry of 08cada9, without committing it. */
 export function outcomeIn(store: RevisionStore, transaction: Transaction): TransactionOutcome {
-  const run = { store, pace: paceOf(store), revision: Infinity, maxResultKeys: null };
+  const run = { store, writer: store, pace: paceOf(store), revision: Infinity, maxResultKeys: null };
   return complete(runTransaction(run, transaction));
 }
 

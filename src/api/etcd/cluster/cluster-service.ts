@@ -40,11 +40,11 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
     await access.resumed(call);
     rights.check(call, NO_NEEDS);
     const { leaderId, currentTerm, lastLogIndex, configuration, id, diskFull } = node.status();
-    const { size, liveBytes } = machine.store.segments;
+    const { fileBytes, liveBytes } = machine.store.usage;
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
     return headers.message(machine.revision, "StatusResponse", {
       version: ETCD_VERSION,
-      dbSize: Math.max(1, size),
+      dbSize: Math.max(1, fileBytes),
       leader: leaderId === null ? 0 : members.memberIdOf(leaderId),
       raftIndex: lastLogIndex,
       raftTerm: currentTerm,
@@ -64,13 +64,16 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
     });
   };
 
-  const deadBytes = (): number => machine.store.segments.size - machine.store.byteLength;
+  const deadBytes = (): number => machine.store.usage.fileBytes - machine.store.usage.liveBytes;
 
   // Space comes back by itself. This waits for that, so that an alarm NOSPACE which is disarmed next does not return.
   const defragment: Serve = async (_context, _request, call) => {
     rights.check(call, NO_NEEDS);
     const endMs = clock.nowMs() + MAX_DEFRAGMENT_MS;
-    for (let before = -1; (machine.store.isFreeing || before !== deadBytes()) && clock.nowMs() < endMs;) {
+    for (
+      let before = -1;
+      (machine.store.usage.isFreeing || before !== deadBytes()) && clock.nowMs() < endMs;
+    ) {
       before = deadBytes();
       await pause(clock, DEFRAGMENT_POLL_MS);
     }

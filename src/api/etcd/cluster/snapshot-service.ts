@@ -12,7 +12,7 @@ import { streaming, type ServerStream } from "../../../net/grpc/server/streaming
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import { NEW_PASSWORD_NEEDED, usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
 import type { StateParts } from "../../../engine/kv/state/kv-state.ts";
-import type { GiveWay } from "../../../engine/kv/store/pins.ts";
+import type { GiveWay } from "../../../engine/kv/store/store-reader.ts";
 import { SNAPSHOT_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
 import { pause } from "../../../engine/node/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";

@@ -151,7 +151,7 @@ function read(
   const refusal = revisionRefusal(store, repeated);
   if (refusal !== null) throw etcdError(REFUSALS[refusal]);
   const revision = repeated > 0 ? repeated : store.revision;
-  const run = { store, revision, pace: new Pace(store.segments.tuning.stepKeys) };
+  const run = { store, revision, pace: new Pace(store.stepKeys) };
   function* steps(): Generator<number | void, Buffer | LongMessage, void> {
     const all: Transaction =
       operation.kind === "range"

@@ -3,10 +3,8 @@ import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { readRange, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import { Pace, type Steps } from "../../../engine/kv/steps.ts";
-import type { RevisionStore } from "../../../engine/kv/store/revision-store.ts";
-import { countAt, visitAt } from "../../../engine/kv/store/store-queries.ts";
+import type { StoreReader, VersionId } from "../../../engine/kv/store/store-reader.ts";
 import { VersionList } from "../../../engine/kv/store/version-list.ts";
-import { KEY, LENGTH, type VersionId } from "../../../engine/kv/store/version-table.ts";
 import { decodeRange } from "../../../engine/kv/txn/transaction-codec.ts";
 import type { RangeOperation, RangeResult } from "../../../engine/kv/txn/transaction.ts";
 import { ClientPin } from "../../../engine/watch/client-pin.ts";
@@ -69,7 +67,7 @@ async function sendChunks(
   const { store } = pin;
   const { call } = stream;
   const header = headers.field(store.revision);
-  const pace = new Pace(store.segments.tuning.stepKeys);
+  const pace = new Pace(store.stepKeys);
   const maxCount = countOnly ? 0 : limit > 0 ? limit : Infinity;
   let rest: KeyRange | null = range;
   let sent = 0;
@@ -84,7 +82,7 @@ async function sendChunks(
     );
     sent += ids.length;
     const isLast = next === null || sent === maxCount;
-    const unsent = isLast && next !== null ? yield* countAt(store, next, revision, pace) : 0;
+    const unsent = isLast && next !== null ? yield* store.countAt(next, revision, pace) : 0;
     yield* respond(stream, isLast ? header : null, pin, {
       kind: "range",
       revision,
@@ -110,7 +108,7 @@ async function sendSorted(
 ): Promise<void> {
   const { store } = pin;
   const header = headers.field(store.revision);
-  const reading = readRange(store, operation, store.revision, new Pace(store.segments.tuning.stepKeys));
+  const reading = readRange(store, operation, store.revision, new Pace(store.stepKeys));
   const result = await inSteps(queue, stream.call, reading, pin);
   const { versions } = result;
   let end = 0;
@@ -152,22 +150,20 @@ function* respond(
 
 /** Returns the first versions of a range, and the range from the next one on; null if there is none. */
 function* chunkOf(
-  store: RevisionStore,
+  store: StoreReader,
   range: KeyRange,
   revision: Revision,
   maxKeys: number,
   keysOnly: boolean,
   pace: Pace,
 ): Steps<{ readonly ids: readonly VersionId[]; readonly next: KeyRange | null }> {
-  const { keys, versions } = store;
   const ids: VersionId[] = [];
   let next: KeyRange | null = null;
   let bytes = 0;
-  yield* visitAt(store, range, revision, false, pace, (id) => {
-    const key = versions.get(id, KEY);
-    bytes += keys.lengthOf(key) + (keysOnly ? 0 : versions.get(id, LENGTH));
+  yield* store.visitAt(range, revision, false, pace, (id) => {
+    bytes += store.numberOf(id, "keyLength") + (keysOnly ? 0 : store.numberOf(id, "valueLength"));
     if (ids.length < maxKeys && (ids.length === 0 || bytes <= CHUNK_BYTES)) return ids.push(id) > 0;
-    next = { start: keys.text(key), end: range.end };
+    next = { start: store.keyOf(id), end: range.end };
     return false;
   });
   return { ids, next };

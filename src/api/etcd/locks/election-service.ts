@@ -9,7 +9,7 @@ import { singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE, type LiveVersion, type Revision } from "../../../engine/kv/key-version.ts";
 import { encodeVersion } from "../../../engine/kv/txn/result-codec.ts";
 import { Pace, type Steps } from "../../../engine/kv/steps.ts";
-import type { RevisionStore } from "../../../engine/kv/store/revision-store.ts";
+import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
 import type { Need } from "../../../auth/rights.ts";
@@ -164,7 +164,7 @@ class Observer implements WatchReceiver {
   }
 
   /** Takes the steps under a pin. Most have only one, which is taken at once. */
-  #run(store: RevisionStore, revision: Revision, work: Steps<void>): void {
+  #run(store: StoreReader, revision: Revision, work: Steps<void>): void {
     const steps = this.#untilDamage(work);
     if (steps.next().done === true) return;
     const unpin = store.pin(revision);
@@ -191,7 +191,7 @@ class Observer implements WatchReceiver {
   /** While there is a leader, only a change of its key matters: all new keys are younger. */
   *#follow(changes: ChangeList): Steps<void> {
     const { store } = changes;
-    const pace = new Pace(store.segments.tuning.stepKeys);
+    const pace = new Pace(store.stepKeys);
     let told = 0;
     for (const { key, modRevision } of changes) {
       if (this.#isClosed) return;
@@ -203,7 +203,7 @@ class Observer implements WatchReceiver {
     }
   }
 
-  *#tell(store: RevisionStore, revision: Revision): Steps<void> {
+  *#tell(store: StoreReader, revision: Revision): Steps<void> {
     const [known, leader] = [this.#leader, yield* leaderAt(store, this.#range, revision)];
     this.#leader = leader;
     if (leader === null || this.#isClosed) return;
@@ -222,7 +222,7 @@ interface Leader {
 }
 
 /** Returns the oldest key of the range; null: there is none. */
-function leaderAt(store: RevisionStore, range: KeyRange, revision: Revision): Steps<Leader | null> {
+function leaderAt(store: StoreReader, range: KeyRange, revision: Revision): Steps<Leader | null> {
   return firstOf(store, range, revision, (createRevision) => createRevision, leaderOf);
 }
 

@@ -11,9 +11,7 @@ import { streaming, type ServerStream } from "../../../net/grpc/server/streaming
 import { singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type LiveVersion, type Revision } from "../../../engine/kv/key-version.ts";
 import { Pace, type Steps } from "../../../engine/kv/steps.ts";
-import type { RevisionStore } from "../../../engine/kv/store/revision-store.ts";
-import { visitAt } from "../../../engine/kv/store/store-queries.ts";
-import { CREATE, NO_VERSION } from "../../../engine/kv/store/version-table.ts";
+import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import { decodeTransaction, encodeOperation } from "../../../engine/kv/txn/transaction-codec.ts";
 import type { Transaction } from "../../../engine/kv/txn/transaction.ts";
 import type { Watch } from "../../../engine/watch/watch-hub.ts";
@@ -164,7 +162,7 @@ export function leaving(key: ByteString, createRevision: Revision): Transaction 
 
 /** Returns the key of the range that was created last before a revision; null: there is none. */
 function newestOf(
-  store: RevisionStore,
+  store: StoreReader,
   range: KeyRange,
   before: Revision,
 ): Steps<Pick<Place, "key" | "createRevision"> | null> {
@@ -177,7 +175,7 @@ function newestOf(
  * none below Infinity.
  */
 export function* firstOf<R>(
-  store: RevisionStore,
+  store: StoreReader,
   range: KeyRange,
   revision: Revision,
   rankOf: (createRevision: Revision) => number,
@@ -185,13 +183,13 @@ export function* firstOf<R>(
 ): Steps<R | null> {
   const unpin = store.pin(revision);
   try {
-    let [first, lowest] = [NO_VERSION, Infinity];
-    yield* visitAt(store, range, revision, false, new Pace(store.segments.tuning.stepKeys), (id) => {
-      const rank = rankOf(store.versions.wide(id, CREATE));
+    let [first, lowest] = [0, Infinity];
+    yield* store.visitAt(range, revision, false, new Pace(store.stepKeys), (id) => {
+      const rank = rankOf(store.numberOf(id, "createRevision"));
       if (rank < lowest) [first, lowest] = [id, rank];
       return true;
     });
-    return first === NO_VERSION ? null : read(store.live(first));
+    return lowest === Infinity ? null : read(store.live(first));
   } finally {
     unpin();
   }

@@ -49,7 +49,7 @@ export class Selection {
   }
 
   *#measure(changes: ChangeList, creation: WatchCreation, newNumber: () => number): Steps<void> {
-    const pace = new Pace(changes.store.segments.tuning.stepKeys);
+    const pace = new Pace(changes.store.stepKeys);
     let piece: Piece | null = null;
     for (const change of changes) {
       if (isLive(change) ? creation.wantsPuts : creation.wantsDeletions) {

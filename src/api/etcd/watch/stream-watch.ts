@@ -100,7 +100,7 @@ export class StreamWatch implements WatchReceiver {
     const selection = responses.select(this.#creation, changes);
     hub.counts.events += changes.length;
     const first = changes.firstRevision;
-    const isShort = changes.length < changes.store.segments.tuning.stepKeys;
+    const isShort = changes.length < changes.store.stepKeys;
     if (outbox.isEmpty && call.isDrained && isShort && selection.measure()) {
       return this.#respond(selection, revision, selection.bytes > SMALL_BYTES ? hub.pinChanges(first) : null);
     }

@@ -40,7 +40,7 @@ export function* change(
   switch (command.kind) {
     case "operation": {
       const { operation, maxResultKeys = null } = command;
-      const run = { store, pace, revision: Infinity, maxResultKeys };
+      const run = { store, writer: store, pace, revision: Infinity, maxResultKeys };
       if (operation.kind === "transaction") return yield* runTransaction(run, operation);
       const single = { kind: "transaction", compare: [], success: [operation], failure: [] } as const;
       const outcome = yield* runTransaction(run, single);

@@ -1,11 +1,12 @@
 /** The number of HashKV before cluster version 3, which members of earlier releases answer, too. */
 import { crc32 } from "node:zlib";
 import type { Revision } from "../key-version.ts";
+import type { StateReader } from "../state-reader.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
-import { ALL_KEYS, type RevisionStore } from "../store/revision-store.ts";
+import { ALL_KEYS } from "../store/revision-store.ts";
 
 /** Hashes the keys of a revision, which must be readable in the first step. Throws RaftKvError if a value is damaged. */
-export function* earlierKeyHash(store: RevisionStore, revision: Revision, pace: Pace): Steps<number> {
+export function* earlierKeyHash({ store }: StateReader, revision: Revision, pace: Pace): Steps<number> {
   let checksum = crc32(String(revision));
   const release = store.pin(revision);
   try {

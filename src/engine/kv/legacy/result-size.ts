@@ -3,11 +3,11 @@ import { firstWhere } from "../../../base/bisect.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { singleKey } from "../key-range.ts";
 import { IMPLIED_MAX_RESULT_BYTES, KEY_BYTES } from "../log-rules.ts";
-import type { RevisionStore } from "../store/revision-store.ts";
+import type { StoreReader } from "../store/store-reader.ts";
 import type { Operation, PutOperation, RangeOperation, Transaction } from "../txn/transaction.ts";
 
 export function exceedsImpliedLimit(
-  store: RevisionStore,
+  store: StoreReader,
   operations: readonly Exclude<Operation, Transaction>[],
 ): boolean {
   const puts = operations.filter((each) => each.kind === "put").toSorted((a, b) => (a.key < b.key ? -1 : 1));
@@ -25,7 +25,7 @@ export function exceedsImpliedLimit(
 
 /** `puts` are those of the same transaction, sorted by key: the range may return their values, too. */
 function sizeOfRange(
-  store: RevisionStore,
+  store: StoreReader,
   puts: readonly PutOperation[],
   { range, revision, limit }: Pick<RangeOperation, "range" | "revision" | "limit">,
 ): number {

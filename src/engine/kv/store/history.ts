@@ -2,7 +2,7 @@
 import { firstWhere } from "../../../base/bisect.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import { StoredVersion, type Tables } from "./stored-version.ts";
-import { FORMER, MOD, NO_VERSION, type VersionId } from "./version-table.ts";
+import { FORMER, MOD, NO_VERSION, ORDINAL, type VersionId } from "./version-table.ts";
 
 /** Counts the changes since the store was loaded. */
 export type ChangeNumber = number;
@@ -51,6 +51,12 @@ export class History {
   idOf(change: ChangeNumber): VersionId {
     const at = change - this.#base;
     return (this.#pages[Math.floor(at / PAGE_CHANGES)] as Uint32Array)[at % PAGE_CHANGES] as VersionId;
+  }
+
+  /** Returns the change that has made a version. */
+  changeOf(id: VersionId): ChangeNumber {
+    // An ordinal has the lowest 32 bits of the change's number.
+    return this.#start + ((this.#tables.versions.get(id, ORDINAL) - this.#start) >>> 0);
   }
 
   revisionOf(change: ChangeNumber): Revision {

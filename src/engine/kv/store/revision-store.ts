@@ -25,11 +25,14 @@ import { KeyTable } from "./key-table.ts";
 import type { GiveWay } from "./pins.ts";
 import { SegmentSet } from "./segment-set.ts";
 import { StoreCounts } from "./store-counts.ts";
-import { StoredVersion, type Tables } from "./stored-version.ts";
+import { changesOf, countAt, visitAt, type QueriedStore } from "./store-queries.ts";
+import type { StoreReader, StoreUsage, VersionNumber } from "./store-reader.ts";
+import { StoredVersion } from "./stored-version.ts";
 import {
   CREATE,
   FORMER,
   KEY,
+  LENGTH,
   MOD,
   NO_VERSION,
   ORDINAL,
@@ -44,7 +47,7 @@ export const ALL_KEYS: KeyRange = { start: "", end: null };
 /** The numbers of a version. `version` is 0 for a deletion. */
 export type VersionNumbers = Pick<KeyVersion, "createRevision" | "modRevision" | "version" | "lease">;
 
-export class RevisionStore implements Tables {
+export class RevisionStore implements StoreReader, QueriedStore {
   readonly leases = new Leases();
   readonly keys = new KeyTable();
   readonly versions = new VersionTable();
@@ -71,7 +74,6 @@ export class RevisionStore implements Tables {
     return this.#revision + Number(this.#changes > 0);
   }
 
-  /** The oldest revision that can be read; 0: every one. */
   get compactedRevision(): Revision {
     return this.#compactedRevision;
   }
@@ -101,15 +103,33 @@ export class RevisionStore implements Tables {
     return this.keys.usedBytes + this.index.usedBytes + (ROW_BYTES + 8) * this.versions.count;
   }
 
-  /** Returns the version of a key without the changes of a running transaction. */
+  get usage(): StoreUsage {
+    const { segments, memoryBytes, isFreeing } = this;
+    return {
+      liveBytes: segments.liveBytes,
+      fileBytes: segments.size,
+      memoryBytes,
+      pins: segments.pins.size,
+      isFreeing,
+    };
+  }
+
+  get stepKeys(): number {
+    return this.segments.tuning.stepKeys;
+  }
+
   get(key: ByteString): LiveVersion | null {
     return this.at(key, this.#revision);
   }
 
-  /** Returns the version that the key had at a readable revision; null if it was missing. */
   at(key: ByteString, revision: Revision): LiveVersion | null {
+    const id = this.idAt(key, revision);
+    return id === null ? null : this.live(id, key);
+  }
+
+  idAt(key: ByteString, revision: Revision): VersionId | null {
     const id = this.visible(this.index.latest(key), revision);
-    return id === NO_VERSION ? null : this.live(id, key);
+    return id === NO_VERSION ? null : id;
   }
 
   /** Returns the live version that a key had at a readable revision, given its latest one; else NO_VERSION. */
@@ -120,15 +140,47 @@ export class RevisionStore implements Tables {
     return versions.isLive(id) ? id : NO_VERSION;
   }
 
-  /** `id` is no deletion. */
+  version(id: VersionId): KeyVersion {
+    return new StoredVersion(this, id);
+  }
+
   live(id: VersionId, key?: ByteString): LiveVersion {
     return new StoredVersion(this, id, key) as LiveVersion;
   }
 
-  /**
-   * Yields the version of each key of the range at a readable revision, in order; null for a key that had none. The store may
-   * change meanwhile, if the revision is pinned.
-   */
+  keyOf(id: VersionId): ByteString {
+    return this.keys.text(this.versions.get(id, KEY));
+  }
+
+  numberOf(id: VersionId, field: VersionNumber): number {
+    const { keys, versions } = this;
+    if (field === "valueLength") return versions.get(id, LENGTH);
+    if (field === "keyLength") return keys.lengthOf(versions.get(id, KEY));
+    return versions.wide(id, field === "modRevision" ? MOD : field === "createRevision" ? CREATE : VERSION);
+  }
+
+  visitAt(
+    range: KeyRange,
+    revision: Revision,
+    isBackwards: boolean,
+    pace: Pace,
+    found: (id: VersionId) => boolean,
+  ): Steps<void> {
+    return visitAt(this, range, revision, isBackwards, pace, found);
+  }
+
+  countAt(range: KeyRange, revision: Revision, pace: Pace): Steps<number> {
+    return countAt(this, range, revision, pace);
+  }
+
+  count(range: KeyRange): number {
+    return this.index.count(range).live;
+  }
+
+  changesOf(range: KeyRange, since: Revision): Iterable<KeyVersion> {
+    return changesOf(this, range, since);
+  }
+
   *versionsAt(range: KeyRange, revision: Revision): Generator<LiveVersion | null, void, undefined> {
     for (let rest: KeyRange | null = range; rest !== null;) {
       const found: (LiveVersion | null)[] = [];
@@ -215,10 +267,6 @@ export class RevisionStore implements Tables {
     this.#compactedRevision = revision;
   }
 
-  /**
-   * Keeps a readable revision and all later changes readable, until the returned function is called. A reader that waits for a
-   * client must have `giveWay`.
-   */
   pin(revision: Revision, giveWay: GiveWay | null = null): () => void {
     return this.segments.pins.add(revision, giveWay);
   }
@@ -283,7 +331,7 @@ export class RevisionStore implements Tables {
     this.#reachedSize += Number(isLive) - Number(wasLive);
     const from = wasLive ? versions.lease(former) : NO_LEASE;
     const to = versions.lease(id);
-    if (from !== to) this.leases.move(key ?? this.keys.text(versions.get(id, KEY)), from, to);
+    if (from !== to) this.leases.move(key ?? this.keyOf(id), from, to);
   }
 
   #hasUnfreed(end: Revision): boolean {
@@ -298,7 +346,7 @@ export class RevisionStore implements Tables {
     if (!this.isFreeing) return false;
     const end = Math.min(this.#compactedRevision, this.segments.pins.revision);
     if (!this.#hasUnfreed(end)) return false;
-    let left = this.segments.tuning.stepKeys;
+    let left = this.stepKeys;
     for (; left > 0 && this.historyStart < end; left--) {
       const id = history.idOf(history.start);
       history.dropOldest();

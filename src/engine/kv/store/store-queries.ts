@@ -2,9 +2,18 @@
 import { onlyKeyOf, type KeyRange } from "../key-range.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import type { Pace, Steps } from "../steps.ts";
-import type { RevisionStore } from "./revision-store.ts";
-import { StoredVersion } from "./stored-version.ts";
+import type { History } from "./history.ts";
+import type { KeyIndex } from "./key-index.ts";
+import { StoredVersion, type Tables } from "./stored-version.ts";
 import { FORMER, KEY, MOD, NO_VERSION, ORDINAL, VERSION, type VersionId } from "./version-table.ts";
+
+export interface QueriedStore extends Tables {
+  readonly index: KeyIndex;
+  readonly history: History;
+  readonly revision: Revision;
+  readonly historyStart: Revision;
+  visible(latest: VersionId, revision: Revision): VersionId;
+}
 
 /** How many keys and versions `changesOf` looks at, at most and for each key of a step. */
 const MAX_LOOKED = 1000;
@@ -15,7 +24,7 @@ const LOOKED_PER_STEP_KEY = 30;
  * unless the range is smaller than those.
  */
 export function* countAt(
-  store: RevisionStore,
+  store: QueriedStore,
   range: KeyRange,
   revision: Revision,
   pace: Pace,
@@ -45,7 +54,7 @@ export function* countAt(
 
 /** Calls `found` with the live versions of a range at a revision, until it returns false. Between steps, the revision must be pinned. */
 export function* visitAt(
-  store: RevisionStore,
+  store: QueriedStore,
   range: KeyRange,
   revision: Revision,
   isBackwards: boolean,
@@ -70,7 +79,7 @@ export function* visitAt(
  * Returns the committed changes from a revision on, in their order: at least those of the range. If its keys have few versions,
  * it finds them without reading the history, which may have a million changes.
  */
-export function changesOf(store: RevisionStore, range: KeyRange, since: Revision): Iterable<KeyVersion> {
+export function changesOf(store: QueriedStore, range: KeyRange, since: Revision): Iterable<KeyVersion> {
   const { versions, history, revision } = store;
   const first = Math.max(since, store.historyStart);
   const maxLooked = Math.min(MAX_LOOKED, LOOKED_PER_STEP_KEY * store.segments.tuning.stepKeys);

@@ -1,6 +1,5 @@
 import type { LiveVersion } from "../key-version.ts";
-import type { RevisionStore } from "./revision-store.ts";
-import { LENGTH, type VersionId } from "./version-table.ts";
+import type { StoreReader, VersionId } from "./store-reader.ts";
 
 /** What a response shows of its versions. */
 export type Shown = "all" | "keysAndLeases" | "keys";
@@ -8,10 +7,10 @@ export type Shown = "all" | "keysAndLeases" | "keys";
 /** Live versions in a result. They take a number each, and can be read until the turn ends, or under a pin. */
 export class VersionList {
   readonly shown: Shown;
-  readonly #store: RevisionStore;
+  readonly #store: StoreReader;
   readonly #ids: readonly VersionId[];
 
-  constructor(store: RevisionStore, ids: readonly VersionId[], shown: Shown = "all") {
+  constructor(store: StoreReader, ids: readonly VersionId[], shown: Shown = "all") {
     this.shown = shown;
     this.#store = store;
     this.#ids = ids;
@@ -27,7 +26,7 @@ export class VersionList {
 
   /** Returns whether no value is longer. */
   haveValuesUpTo(byteLength: number): boolean {
-    for (const id of this.#ids) if (this.#store.versions.get(id, LENGTH) > byteLength) return false;
+    for (const id of this.#ids) if (this.#store.numberOf(id, "valueLength") > byteLength) return false;
     return true;
   }
 

@@ -2,15 +2,13 @@
 import { onlyKeyOf } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
 import { BYTES_PER_KEY, sortedInSteps, type Pace, type Steps } from "../steps.ts";
-import type { RevisionStore } from "../store/revision-store.ts";
-import { countAt, visitAt } from "../store/store-queries.ts";
+import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { VersionList, type Shown } from "../store/version-list.ts";
-import { CREATE, LENGTH, MOD, NO_VERSION, VERSION, type VersionId } from "../store/version-table.ts";
-import type { RangeOperation, RangeResult } from "./transaction.ts";
+import type { RangeOperation, RangeResult, SortOrder, VersionField } from "./transaction.ts";
 
 /** Returns why a revision cannot be read; null if it can. 0 stands for the present one. */
 export function revisionRefusal(
-  { revision: latest, compactedRevision }: Pick<RevisionStore, "revision" | "compactedRevision">,
+  { revision: latest, compactedRevision }: Pick<StoreReader, "revision" | "compactedRevision">,
   revision: Revision,
 ): "compacted" | "futureRevision" | null {
   if (revision > latest) return "futureRevision";
@@ -22,21 +20,21 @@ export function revisionRefusal(
  * read unless the operation names one.
  */
 export function readKey(
-  store: RevisionStore,
+  store: StoreReader,
   operation: RangeOperation,
   present: Revision,
 ): RangeResult | null {
   const key = onlyKeyOf(operation.range);
   if (key === null) return null;
-  const id = store.visible(store.index.latest(key), operation.revision > 0 ? operation.revision : present);
-  const isShown = id !== NO_VERSION && !operation.countOnly && isWithinBounds(store, id, operation);
+  const id = store.idAt(key, operation.revision > 0 ? operation.revision : present);
+  const isShown = id !== null && !operation.countOnly && isWithinBounds(store, id, operation);
   const versions = listOf(store, isShown ? [id] : [], operation);
-  return { kind: "range", revision: present, versions, more: false, count: Number(id !== NO_VERSION) };
+  return { kind: "range", revision: present, versions, more: false, count: Number(id !== null) };
 }
 
 /** As `readKey`, for any range. Between the steps, the revision that is read must be pinned. */
 export function* readRange(
-  store: RevisionStore,
+  store: StoreReader,
   operation: RangeOperation,
   present: Revision,
   pace: Pace,
@@ -51,11 +49,11 @@ export function* readRange(
   if (!countOnly) {
     const isBackwards = sortBy === "key" && order === "descending";
     const found = (id: VersionId): boolean => !isWithinBounds(store, id, operation) || ids.push(id) < enough;
-    yield* visitAt(store, range, revision, isBackwards, pace, found);
+    yield* store.visitAt(range, revision, isBackwards, pace, found);
   }
   const hasAll = !countOnly && ids.length < enough && !hasBounds(operation);
-  const count = hasAll ? ids.length : yield* countAt(store, range, revision, pace);
-  if (sortBy !== "key") ids = yield* sorted(store, ids, operation, pace);
+  const count = hasAll ? ids.length : yield* store.countAt(range, revision, pace);
+  if (sortBy !== "key") ids = yield* sorted(store, ids, order, sortBy, pace);
   const more = limit > 0 && ids.length > limit;
   if (more) ids.length = limit;
   return { kind: "range", revision: present, versions: listOf(store, ids, operation), more, count };
@@ -66,7 +64,7 @@ function isCutInKeyOrder(operation: RangeOperation): boolean {
   return operation.sortBy === "key" || (operation.order === "none" && !hasBounds(operation));
 }
 
-function listOf(store: RevisionStore, ids: VersionId[], operation: RangeOperation): VersionList {
+function listOf(store: StoreReader, ids: VersionId[], operation: RangeOperation): VersionList {
   // etcd leaves out the leases only if it does not need the values for the order.
   const withoutValues: Shown = operation.sortBy === "value" ? "keysAndLeases" : "keys";
   return new VersionList(store, ids, operation.keysOnly ? withoutValues : "all");
@@ -77,10 +75,10 @@ function hasBounds(operation: RangeOperation): boolean {
   return minModRevision !== 0 || maxModRevision !== 0 || minCreateRevision !== 0 || maxCreateRevision !== 0;
 }
 
-function isWithinBounds({ versions }: RevisionStore, id: VersionId, operation: RangeOperation): boolean {
+function isWithinBounds(store: StoreReader, id: VersionId, operation: RangeOperation): boolean {
   const { minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } = operation;
-  const modRevision = versions.wide(id, MOD);
-  const createRevision = versions.wide(id, CREATE);
+  const modRevision = store.numberOf(id, "modRevision");
+  const createRevision = store.numberOf(id, "createRevision");
   return (
     modRevision >= minModRevision &&
     createRevision >= minCreateRevision &&
@@ -90,20 +88,28 @@ function isWithinBounds({ versions }: RevisionStore, id: VersionId, operation: R
 }
 
 function sorted(
-  store: RevisionStore,
+  store: StoreReader,
   ids: readonly VersionId[],
-  { order, sortBy }: RangeOperation,
+  order: SortOrder,
+  sortBy: Exclude<VersionField, "key">,
   pace: Pace,
 ): Steps<VersionId[]> {
-  const { versions } = store;
   const direction = order === "descending" ? -1 : 1;
   if (sortBy === "value") {
     const byValue = (a: VersionId, b: VersionId): number => {
       const [left, right] = [store.live(a).value, store.live(b).value];
       return left === right ? 0 : left < right ? -direction : direction;
     };
-    return sortedInSteps(ids, byValue, pace, (id) => 64 + (16 * versions.get(id, LENGTH)) / BYTES_PER_KEY);
+    return sortedInSteps(
+      ids,
+      byValue,
+      pace,
+      (id) => 64 + (16 * store.numberOf(id, "valueLength")) / BYTES_PER_KEY,
+    );
   }
-  const field = sortBy === "version" ? VERSION : sortBy === "createRevision" ? CREATE : MOD;
-  return sortedInSteps(ids, (a, b) => direction * (versions.wide(a, field) - versions.wide(b, field)), pace);
+  return sortedInSteps(
+    ids,
+    (a, b) => direction * (store.numberOf(a, sortBy) - store.numberOf(b, sortBy)),
+    pace,
+  );
 }

@@ -5,16 +5,15 @@
  *   2. Check the operations that were chosen.
  *   3. Do them in their order. Ranges see the changes of the operations before them.
  */
-import { unreachable } from "../../../base/assert.ts";
+import { defined, unreachable } from "../../../base/assert.ts";
 import { onlyKeyOf } from "../key-range.ts";
 import { NO_LEASE, type LiveVersion, type Revision } from "../key-version.ts";
 import { exceedsImpliedLimit } from "../legacy/result-size.ts";
 import { readRange, revisionRefusal } from "./range-read.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
-import { countAt } from "../store/store-queries.ts";
+import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { VersionList } from "../store/version-list.ts";
-import type { VersionId } from "../store/version-table.ts";
 import type {
   Comparison,
   DeleteOperation,
@@ -29,7 +28,9 @@ import type {
 } from "./transaction.ts";
 
 export interface Run {
-  readonly store: RevisionStore;
+  readonly store: StoreReader;
+  /** The same store. Absent for a transaction that only reads. */
+  readonly writer?: RevisionStore;
   readonly pace: Pace;
   /** For a transaction that only reads: its revision, which the caller pins. Infinity: it is the entry that is being applied. */
   readonly revision: Revision;
@@ -145,10 +146,7 @@ function flattened({ operations }: Decided, found: Single[]): Single[] {
   return found;
 }
 
-function refusalOf(
-  store: RevisionStore,
-  operation: PutOperation | DeleteOperation,
-): TransactionRefusal | null {
+function refusalOf(store: StoreReader, operation: PutOperation | DeleteOperation): TransactionRefusal | null {
   if (operation.kind === "delete") return null;
   const { key, value, lease } = operation;
   if (lease !== null && lease !== NO_LEASE && !store.leases.has(lease)) return "leaseNotFound";
@@ -167,23 +165,27 @@ function* resultKeys({ store, revision, pace }: Run, operations: readonly Single
     if (operation.kind === "put" || !returnsRange(operation)) continue;
     const isRange = operation.kind === "range";
     const at = isRange && operation.revision > 0 ? operation.revision : Math.min(revision, store.revision);
-    const count = yield* countAt(store, operation.range, at, pace);
+    const count = yield* store.countAt(operation.range, at, pace);
     sum += isRange && operation.limit > 0 ? Math.min(count, operation.limit) : count;
   }
   return sum;
 }
 
 function* perform(run: Run, { succeeded, operations }: Decided): Steps<TransactionResult> {
-  const { store, pace, revision } = run;
+  const { store, writer, pace, revision } = run;
   const results: OperationResult[] = [];
   for (const operation of operations) {
     if (operation.kind === "decided") results.push(yield* perform(run, operation));
-    else if (operation.kind === "put") results.push(put(store, operation));
-    else if (operation.kind === "delete") results.push(yield* deleteRange(run, operation));
-    else results.push(yield* readRange(store, operation, Math.min(revision, store.reachedRevision), pace));
+    else if (operation.kind === "put") results.push(put(writerOf(run), operation));
+    else if (operation.kind === "delete") results.push(yield* deleteRange(writerOf(run), pace, operation));
+    else results.push(yield* readRange(store, operation, writer?.reachedRevision ?? revision, pace));
     if (pace.spend(4)) yield;
   }
   return { kind: "transaction", succeeded, results };
+}
+
+function writerOf({ writer }: Run): RevisionStore {
+  return defined(writer, "only an entry of the log changes the store");
 }
 
 function put(store: RevisionStore, { key, value, lease, wantsFormer }: PutOperation): PutResult {
@@ -197,7 +199,11 @@ function put(store: RevisionStore, { key, value, lease, wantsFormer }: PutOperat
   };
 }
 
-function* deleteRange({ store, pace }: Run, { range, wantsFormer }: DeleteOperation): Steps<DeleteResult> {
+function* deleteRange(
+  store: RevisionStore,
+  pace: Pace,
+  { range, wantsFormer }: DeleteOperation,
+): Steps<DeleteResult> {
   const ids: VersionId[] = [];
   let count = 0;
   yield* store.deleteRange(range, pace, (former) => {

@@ -1,0 +1,81 @@
+/**
+ * All that api/, watch/ and lease/ know of the store (tests/architecture.test.ts). txn/ answers ranges with it.
+ *
+ * A version is named by a number, so that a long result takes little memory. What a reader has found stays readable until the turn
+ * ends, and longer under a pin.
+ */
+import type { ByteString } from "../../../base/byte-string.ts";
+import type { KeyRange } from "../key-range.ts";
+import type { KeyVersion, LiveVersion, Revision } from "../key-version.ts";
+import type { Leases } from "../leases.ts";
+import type { Pace, Steps } from "../steps.ts";
+import type { ChangeNumber, History } from "./history.ts";
+import type { GiveWay } from "./pins.ts";
+import type { StoreCounts } from "./store-counts.ts";
+import type { VersionId } from "./version-table.ts";
+
+export type { ChangeNumber, GiveWay, VersionId };
+
+export type VersionNumber = "version" | "createRevision" | "modRevision" | "keyLength" | "valueLength";
+
+export interface StoreReader {
+  readonly revision: Revision;
+  /** The oldest revision that can be read; 0: every one. */
+  readonly compactedRevision: Revision;
+  readonly leases: LeaseReader;
+  readonly history: Pick<History, "end" | "firstFrom" | "revisionOf" | "idOf" | "changeOf" | "formerOf">;
+  readonly counts: StoreCounts;
+  readonly usage: StoreUsage;
+  /** How many keys long work may handle in one step. */
+  readonly stepKeys: number;
+
+  /** Keeps a readable revision and all later changes until the result is called. A reader that waits for a client needs `giveWay`. */
+  pin(revision: Revision, giveWay?: GiveWay | null): () => void;
+
+  /** Returns the version of a key without the changes of a running transaction; null if it is missing. */
+  get(key: ByteString): LiveVersion | null;
+  /** Returns the version that a key had at a readable revision; null if it was missing. */
+  at(key: ByteString, revision: Revision): LiveVersion | null;
+  /** As `at`, without creating the version. */
+  idAt(key: ByteString, revision: Revision): VersionId | null;
+
+  /** Yields the version of each key of a range at a pinned revision, in order; null for a key that had none. */
+  versionsAt(range: KeyRange, revision: Revision): Iterable<LiveVersion | null>;
+  /** Calls `found` with the live versions of a range at a pinned revision, until it returns false. */
+  visitAt(
+    range: KeyRange,
+    revision: Revision,
+    isBackwards: boolean,
+    pace: Pace,
+    found: (id: VersionId) => boolean,
+  ): Steps<void>;
+  /** Returns how many keys a range had at a pinned revision. */
+  countAt(range: KeyRange, revision: Revision, pace: Pace): Steps<number>;
+  /** Returns at once how many keys a range has, with the changes of a running transaction. */
+  count(range: KeyRange): number;
+  /** Returns the committed changes from a revision on, in their order: at least those of the range. */
+  changesOf(range: KeyRange, since: Revision): Iterable<KeyVersion>;
+
+  /** `id` may be a deletion. */
+  version(id: VersionId): KeyVersion;
+  /** `id` is no deletion. */
+  live(id: VersionId): LiveVersion;
+  /** Like `numberOf`, this reads one field without creating the version. */
+  keyOf(id: VersionId): ByteString;
+  numberOf(id: VersionId, field: VersionNumber): number;
+}
+
+/** The leader's clock of leases may also listen. */
+export type LeaseReader = Pick<Leases, "size" | "has" | "get" | "all" | "listener">;
+
+export interface StoreUsage {
+  /** What the present keys and the history take on disk. */
+  readonly liveBytes: number;
+  /** The segments, with their dead records. */
+  readonly fileBytes: number;
+  /** About what the index takes in memory. */
+  readonly memoryBytes: number;
+  readonly pins: number;
+  /** Whether compacted versions are still to be freed. */
+  readonly isFreeing: boolean;
+}
