@@ -49,6 +49,14 @@ export function isDamage(error: unknown): error is RaftKvError {
   return error instanceof RaftKvError && error.code === "corruption";
 }
 
+export function isDiskFull(error: unknown): error is RaftKvError {
+  return error instanceof RaftKvError && error.code === "diskFull";
+}
+
+export function stoppingError(): RaftKvError {
+  return new RaftKvError("unavailable", "the server is stopping");
+}
+
 /** Returns one line about anything that was thrown. */
 export function describeError(error: unknown): string {
   return (error instanceof Error ? error.message : String(error)).split("\n", 1)[0] ?? "";

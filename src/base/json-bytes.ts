@@ -26,3 +26,12 @@ export function bytesFromBase64(text: string): ByteString | null {
   const bytes = Buffer.from(text, "base64");
   return bytes.toString("base64") === text ? bytes.toString("latin1") : null;
 }
+
+/** Returns null if the text is not JSON. */
+export function jsonOrNull(text: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return null;
+  }
+}

@@ -1,5 +1,6 @@
 /** A member, or a part of one, as etcd writes it in its database, its log and its snapshots. */
 import { z } from "zod";
+import { jsonOrNull } from "../base/json-bytes.ts";
 import type { ByteString } from "../base/byte-string.ts";
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
 
@@ -12,7 +13,7 @@ const memberShape = z.object({
 
 /** Returns null if the text is not a member. */
 export function parseMember(json: string): MemberAttributes | null {
-  const member = memberShape.safeParse(parseJson(json)).data;
+  const member = memberShape.safeParse(jsonOrNull(json)).data;
   if (member === undefined) return null;
   return {
     name: asBytes(member.name),
@@ -24,16 +25,7 @@ export function parseMember(json: string): MemberAttributes | null {
 
 /** Returns whether the member of an entry that adds one is a learner that gets its vote. */
 export function isPromotion(json: string): boolean {
-  return z.object({ isPromote: z.literal(true) }).safeParse(parseJson(json)).success;
-}
-
-/** Returns null if the text is not JSON. */
-export function parseJson(text: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch {
-    return null;
-  }
+  return z.object({ isPromote: z.literal(true) }).safeParse(jsonOrNull(json)).success;
 }
 
 function asBytes(text: string): ByteString {

@@ -6,13 +6,15 @@
  * In that store, /0/members/<id> has raftAttributes and, once the member has started, attributes. Keys of clients are under /1.
  */
 import { z } from "zod";
+import { jsonOrNull } from "../base/json-bytes.ts";
+import { crc32c } from "../base/crc/crc32c.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { etcdIdOf, fieldOf, numberAt, type EtcdId } from "./items.ts";
-import { parseJson, parseMember } from "./member-json.ts";
-import { crc32c, type EtcdLog } from "./wal.ts";
+import { parseMember } from "./member-json.ts";
+import type { EtcdLog } from "./wal.ts";
 
 export interface RaftSnapshot {
   /** 0: Raft has never taken one. */
@@ -45,7 +47,7 @@ export async function readRaftSnapshot(
   // From 3.5 on, the log has the configuration, too.
   const configuration = inner(inner(content, 2), 1) ?? (needsFile ? null : inner(snapshot, 3));
   if (configuration === null) throw new RaftKvError("corruption", `${path} is missing or damaged`);
-  const root = z.object({ Root: z.unknown() }).safeParse(parseJson(`${inner(content, 1)}`)).data?.Root;
+  const root = z.object({ Root: z.unknown() }).safeParse(jsonOrNull(`${inner(content, 1)}`)).data?.Root;
   const { 0: cluster, 1: keys } = childrenOf(root);
   const { members, removed_members: removed } = childrenOf(cluster);
   return {
@@ -61,7 +63,7 @@ export async function readRaftSnapshot(
 function checkedContent(file: Buffer): Buffer | null {
   try {
     const content = inner(file, 2);
-    return content !== null && crc32c(content, 0) === numberAt(file, 1) ? content : null;
+    return content !== null && crc32c(content) === numberAt(file, 1) ? content : null;
   } catch (error) {
     if (error instanceof RaftKvError) return null;
     throw error;

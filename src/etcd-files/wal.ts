@@ -5,6 +5,7 @@
  *
  * The checksum is the CRC-32C of the data of all records so far. The first record of a file repeats it.
  */
+import { crc32c } from "../base/crc/crc32c.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { bytesTag, integerTag } from "../base/protobuf/message-cursor.ts";
 import type { FileSystem, ReadFile } from "../engine/storage/fs/file-system.ts";
@@ -157,18 +158,4 @@ class LogReader {
     )
       this.changes.push({ ...change, index });
   }
-}
-
-const CASTAGNOLI = Int32Array.from({ length: 256 }, (_, byte) => {
-  let rest = byte;
-  for (let bit = 0; bit < 8; bit++) rest = (rest >>> 1) ^ ((rest & 1) === 1 ? 0x82f63b78 : 0);
-  return rest;
-});
-
-/** Bun has only the other CRC-32. */
-export function crc32c(bytes: Buffer, before: number): number {
-  let rest = ~before;
-  for (let at = 0; at < bytes.length; at++)
-    rest = (rest >>> 8) ^ (CASTAGNOLI[(rest ^ (bytes[at] as number)) & 0xff] as number);
-  return ~rest >>> 0;
 }

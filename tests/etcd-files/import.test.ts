@@ -26,6 +26,7 @@ import { restoredBeginning } from "../../src/engine/storage/recovery/restored-st
 import { createServerStorage, openServerStorage } from "../../src/engine/storage/server-storage.ts";
 import type { KvState } from "../../src/engine/kv/state/kv-state.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
+import { scan } from "../engine/kv/scan.ts";
 import { bytesOf, etcdDisk, VERSIONS } from "./recorded.ts";
 
 const PAGE_BYTES = 4096;
@@ -46,7 +47,7 @@ async function restored(fs: FileSystem, path: string, bump = 0, directory = "/st
 /** Returns the keys as etcdctl prints them in JSON. */
 function keysAt(store: RevisionStore, revision: number): object[] {
   const keys: object[] = [];
-  store.scan(ALL_KEYS, revision, ({ key, value, createRevision, modRevision, version, lease }) => {
+  scan(store, ALL_KEYS, revision, ({ key, value, createRevision, modRevision, version, lease }) => {
     keys.push({
       key: btoa(key),
       create_revision: createRevision,

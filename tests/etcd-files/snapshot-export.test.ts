@@ -19,6 +19,7 @@ import { etcdSnapshot } from "../../src/etcd-files/snapshot-export.ts";
 import { inspectSnapshot } from "../../src/backup/inspection.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import { stateDigest } from "../../src/sim/checks/state-digest.ts";
+import { scan } from "../engine/kv/scan.ts";
 import { put } from "../engine/kv/command-arbitrary.ts";
 import { applyAll, machineAfter } from "../engine/kv/machines.ts";
 import { tidy } from "../engine/kv/stores.ts";
@@ -129,7 +130,7 @@ function shown({ key, value, createRevision, modRevision, version, lease }: KeyV
 function visible(store: RevisionStore): unknown {
   const { revision, compactedRevision } = store;
   const oldest: string[] = [];
-  store.scan(ALL_KEYS, Math.max(1, compactedRevision), (version) => oldest.push(shown(version)));
+  scan(store, ALL_KEYS, Math.max(1, compactedRevision), (version) => oldest.push(shown(version)));
   const changes = Array.from(store.history.between(compactedRevision, revision), shown);
   const leased = LEASES.map((id) => [...(store.leases.get(id)?.keys ?? [])].toSorted());
   return { revision, compactedRevision, oldest, changes, leased };

@@ -15,6 +15,7 @@
  * has a leader. A frontend that dies in between leaves no cluster: the next StartRaft removes what is left.
  */
 import { z } from "zod";
+import { jsonOrNull } from "../../base/json-bytes.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import { temporaryPath } from "../../engine/storage/fs/durable-files.ts";
@@ -59,7 +60,7 @@ export async function readClusterRecord(
   const path = clusterRecordPath(stateDirectory);
   const bytes = await fs.readFile(path);
   if (bytes === null) return null;
-  const record = parseJson(Buffer.from(bytes).toString("utf8"));
+  const record = jsonOrNull(Buffer.from(bytes).toString("utf8"));
   const format = z.object({ format: z.int() }).safeParse(record).data?.format ?? FORMAT;
   if (format > FORMAT) throw unusable(path, wrongFormat(format, FORMAT));
   const parsed = recordShape.safeParse(withListedMembers(record));
@@ -107,12 +108,4 @@ export async function prepareClusterRecord(
     await fs.rename(temporary, path);
     await fs.syncDirectory(stateDirectory);
   };
-}
-
-function parseJson(text: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch {
-    return undefined;
-  }
 }

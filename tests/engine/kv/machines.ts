@@ -4,6 +4,7 @@ import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
 import type { KvState } from "../../../src/engine/kv/state/kv-state.ts";
 import type { Admission, Sessions } from "../../../src/engine/kv/retries/sessions.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
+import { scan } from "./scan.ts";
 
 /** Decides on a call, and remembers it if it is new. */
 export function admit(sessions: Sessions, index: number, call: RoutedCall): Admission {
@@ -32,7 +33,7 @@ export function entriesOf({
   store,
 }: Pick<KvStateMachine | KvState, "store">): [key: string, value: string][] {
   const entries: [string, string][] = [];
-  store.scan({ start: "", end: null }, Infinity, ({ key, value }) => entries.push([key, value]));
+  scan(store, { start: "", end: null }, Infinity, ({ key, value }) => entries.push([key, value]));
   return entries;
 }
 

@@ -98,7 +98,7 @@ describe("the same log", () => {
           if (isNew && routed !== null) window.sessions.remember(i + 1, routed, null);
           double.apply(i + 1, command);
         }
-        const requests = [...window.requests()].map(([name, { index }]) => ({ name, index }));
+        const requests = [...window.freeze().requests].map(([name, { index }]) => ({ name, index }));
         expect(requests).toEqual(double.requests.map(({ name, index }) => ({ name, index })));
         const calls = [...window.sessions.freeze().calls].map(([, { routerId, routerCall, index }]) => {
           return { routerId, routerCall, index };

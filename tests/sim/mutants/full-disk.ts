@@ -49,8 +49,8 @@ export const fullDiskMutants: readonly Mutant[] = [
     rule: "P6",
     what: "A server ends when there is no space for a snapshot.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",
-    find: 'return error instanceof RaftKvError && error.code === "diskFull";',
-    replace: 'return error instanceof RaftKvError && error.code !== "diskFull";',
+    find: "if (!isDiskFull(error)) {",
+    replace: "if (isDiskFull(error)) {",
     focus: FULL_DISKS,
   },
   {

@@ -11,6 +11,7 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { ROOT } from "../log-rules.ts";
 import { AuthState, type User } from "./auth-state.ts";
 import { ACCESS, byRange, type Permission } from "./permission.ts";
+import { isCount } from "../state/sections.ts";
 
 export const AUTH_SECTIONS = ["auth", "roles", "permissions", "users", "userRoles"] as const;
 
@@ -121,8 +122,4 @@ export class AuthLoader {
     permissions.push(permission);
     return true;
   }
-}
-
-function isCount(value: unknown): value is number {
-  return Number.isSafeInteger(value) && Number(value) >= 0;
 }

@@ -78,11 +78,6 @@ export class RetryWindow {
     return known === textFingerprint(write.kind === "put" ? pairs[0] : pairs);
   }
 
-  /** The remembered requests, oldest first. */
-  requests(): Iterable<readonly [name: string, last: RememberedRequest]> {
-    return this.#requests.entries();
-  }
-
   /** Returns the present content, which can be read later. */
   freeze(): FrozenRetries {
     return { requests: this.#requests.entries(), ...this.sessions.freeze() };

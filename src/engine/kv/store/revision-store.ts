@@ -192,13 +192,6 @@ export class RevisionStore implements StoreReader, QueriedStore {
     }
   }
 
-  /** Calls `found` for each key of the range, in order, with its version at `revision`, at most the present one. */
-  scan(range: KeyRange, revision: Revision, found: (version: LiveVersion) => void): void {
-    for (const version of this.versionsAt(range, Math.min(revision, this.#revision))) {
-      if (version !== null) found(version);
-    }
-  }
-
   /** Sets a key in the next revision. The transaction ends with `commit`. */
   put(key: ByteString, value: ByteString | ByteRange, lease: LeaseId): void {
     const { versions } = this;

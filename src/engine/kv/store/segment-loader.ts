@@ -8,6 +8,7 @@ import {
   type SegmentInfo,
 } from "./value-segment.ts";
 import { CHECKSUM, FORMER, LENGTH, MOD, NO_VERSION, type VersionId } from "./version-table.ts";
+import { isCount } from "../state/sections.ts";
 
 /** What a checkpoint says of its store. */
 export interface SegmentList {
@@ -78,8 +79,4 @@ export class SegmentLoader {
     const former = versions.get(store.restore(key, head, locate, isChange), FORMER);
     return former === NO_VERSION || (isChange && versions.wide(former, MOD) <= modRevision);
   }
-}
-
-function isCount(value: number): boolean {
-  return Number.isSafeInteger(value) && value >= 0;
 }

@@ -11,7 +11,7 @@
  * of the same snapshot continues it, whichever leader sends it (S6).
  */
 import { assert } from "../../../base/assert.ts";
-import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { stoppingError, describeError, RaftKvError } from "../../../base/errors.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, Term } from "../../raft/entry.ts";
@@ -105,7 +105,7 @@ export class SnapshotReceiver {
 
   async #receive(chunk: SnapshotChunk): Promise<SnapshotChunkReply> {
     const { raft, clock } = this.#node;
-    if (this.#waits.isCancelled) throw stopping();
+    if (this.#waits.isCancelled) throw stoppingError();
     if (chunk.term < raft.status().currentTerm) return this.#reply(0);
     // The core can answer without the snapshot (S3).
     if (this.#hasEntry(chunk.info.position)) return this.#offer(chunk, []);
@@ -164,7 +164,7 @@ export class SnapshotReceiver {
     const snapshot = info.position;
     const request = { kind: "installSnapshot", term, leaderId, snapshot, configuration } as const;
     const reply = await this.#waits.until<Reply>((done) => void this.#ask(request, done));
-    if (reply === null) throw stopping();
+    if (reply === null) throw stoppingError();
     assert(reply.kind === "installSnapshotReply", "a reply of another kind");
     return {
       kind: "snapshotChunkReply",
@@ -185,7 +185,7 @@ export class SnapshotReceiver {
     if (code === "overloaded" || code === "unavailable") throw error;
     if (code !== "diskFull" && code !== "corruption" && code !== "failedPrecondition") {
       fail(error);
-      throw stopping();
+      throw stoppingError();
     }
     onEvent({ kind: "snapshotRefused", from: leaderId, why: describeError(error) });
     await this.#abandon();
@@ -214,8 +214,4 @@ export class SnapshotReceiver {
     const { raft } = this.#node;
     return index <= raft.status().commitIndex || raft.termAt(index) === term;
   }
-}
-
-function stopping(): RaftKvError {
-  return new RaftKvError("unavailable", "the server is stopping");
 }

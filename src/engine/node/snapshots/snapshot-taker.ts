@@ -9,7 +9,7 @@
  * is given up when the disk is full, and when a snapshot from the leader replaces the state meanwhile (S4).
  */
 import { assert } from "../../../base/assert.ts";
-import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { isDiskFull, stoppingError, describeError, RaftKvError } from "../../../base/errors.ts";
 import { SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
 import type { FrozenState } from "../../kv/state/kv-state.ts";
 import type { Configuration } from "../../raft/configuration.ts";
@@ -141,7 +141,7 @@ export class SnapshotTaker {
   async takeNow(): Promise<SnapshotInfo> {
     const { wake, storage, diskSpace, machine } = this.#node;
     const index = machine.appliedIndex;
-    if (this.#waits.isCancelled) throw stopping();
+    if (this.#waits.isCancelled) throw stoppingError();
     if (index === 0) throw new RaftKvError("unavailable", "nothing has been written here yet; retry later");
     const latest = storage.snapshotInfo;
     if (latest !== null && latest.position.index >= index) return latest;
@@ -172,7 +172,7 @@ export class SnapshotTaker {
   async stop(): Promise<void> {
     this.#release();
     this.#waits.cancel();
-    this.#rejectCallers(stopping());
+    this.#rejectCallers(stoppingError());
     while (this.#running !== null) await this.#running;
   }
 
@@ -344,14 +344,6 @@ export class SnapshotTaker {
   }
 }
 
-function isDiskFull(error: unknown): error is RaftKvError {
-  return error instanceof RaftKvError && error.code === "diskFull";
-}
-
 function diskFull(): RaftKvError {
   return new RaftKvError("diskFull", "the disk is full; no snapshot was taken");
-}
-
-function stopping(): RaftKvError {
-  return new RaftKvError("unavailable", "the server is stopping");
 }

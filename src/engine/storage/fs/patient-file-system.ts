@@ -1,4 +1,4 @@
-import { RaftKvError } from "../../../base/errors.ts";
+import { isDiskFull, type RaftKvError } from "../../../base/errors.ts";
 import type { AppendFile, FileSystem } from "./file-system.ts";
 
 /** Resolves when it is time to repeat a call that failed with `error`, a "diskFull". Rejects to give up. */
@@ -68,8 +68,4 @@ async function repeatWhileFull<T>(whenFull: WhenFull, call: () => Promise<T>): P
       await whenFull(error);
     }
   }
-}
-
-function isDiskFull(error: unknown): error is RaftKvError {
-  return error instanceof RaftKvError && error.code === "diskFull";
 }

@@ -14,6 +14,7 @@
 import { crc32 } from "node:zlib";
 import { z } from "zod";
 
+import { jsonOrNull } from "../../../base/json-bytes.ts";
 import { defined } from "../../../base/assert.ts";
 import { FIRST_VERSION, tooOld } from "../../kv/cluster-version.ts";
 import { KvStateLoader } from "../../kv/state/kv-state-loader.ts";
@@ -200,20 +201,12 @@ export async function* decodeSnapshot(
 
 /** Checks everything, because a snapshot can come from any client that knows the protocol. */
 function decodeHeader(path: string, json: string): SnapshotHeader {
-  const value = parseJson(json);
+  const value = jsonOrNull(json);
   const format = formatShape.safeParse(value).data?.format ?? FORMAT;
   if (format < FORMAT || format > NEWEST_FORMAT) throw unusable(path, wrongFormat(format, NEWEST_FORMAT));
   const header = headerShape.safeParse(value);
   if (!header.success) throw corrupted(path, 0, "this is not the header of a snapshot");
   return header.data;
-}
-
-function parseJson(text: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch {
-    return null;
-  }
 }
 
 /** Yields each line with its newline, and where it starts. */

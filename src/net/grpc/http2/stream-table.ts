@@ -14,6 +14,7 @@ export class StreamTable {
   readonly #open: Stream[] = [];
   readonly #isClient: boolean;
   #nextLocalId = 1;
+  /** The highest stream id that the peer has used. */
   #lastPeerId = 0;
   /** Streams that are closed although their handlers still work. */
   #abandoned = 0;
@@ -29,11 +30,6 @@ export class StreamTable {
 
   get isEmpty(): boolean {
     return this.#open.length === 0;
-  }
-
-  /** The highest stream id that the peer has used. */
-  get lastPeerId(): number {
-    return this.#lastPeerId;
   }
 
   get hasUnusedIds(): boolean {

@@ -3,6 +3,7 @@ import { MessageStream } from "../message-stream.ts";
 import type { CallHandler, Method, ServerCall } from "./server-call.ts";
 import { callErrorOf, GrpcError, STATUS } from "../status.ts";
 import { TurnQueue } from "./turn-queue.ts";
+import { raise } from "../tcp-socket.ts";
 
 const OWN_TURNS = new TurnQueue();
 
@@ -35,10 +36,6 @@ async function run(serve: ServeStream, stream: ServerStream): Promise<void> {
   } finally {
     stream.close();
   }
-}
-
-function raise(error: unknown): never {
-  throw error;
 }
 
 /** The messages of a call, as its handler sees them. */

@@ -4,6 +4,7 @@ import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import type { CommandResult, KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import type { RangeOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { encodeResult } from "../../../../src/engine/kv/txn/result-codec.ts";
+import { scan } from "../scan.ts";
 
 export const FIXTURE = `${import.meta.dir}/08cada9.json.br`;
 
@@ -79,7 +80,7 @@ function* stateOf(machine: KvStateMachine): Generator<string, void> {
     else if (revision < store.compactedRevision) yield `${revision}: compacted`;
     else {
       const found: string[] = [];
-      store.scan(ALL_KEYS.range, revision, ({ key, value, createRevision, modRevision, version, lease }) => {
+      scan(store, ALL_KEYS.range, revision, ({ key, value, createRevision, modRevision, version, lease }) => {
         found.push(
           `${revision}: ${[key, short(value), createRevision, modRevision, version, lease].join(" ")}`,
         );

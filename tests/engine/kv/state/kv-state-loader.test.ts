@@ -65,7 +65,7 @@ test("S5: sections of all kinds are loaded, also several of one kind", () => {
     keys: new Set(["__proto__"]),
   });
   expect(retries.capacity).toBe(3);
-  expect([...retries.requests()]).toEqual([
+  expect([...retries.freeze().requests]).toEqual([
     ["1/9", { fingerprint: FINGERPRINT, index: 4 }],
     ["-1/0", { fingerprint: FINGERPRINT, index: 7 }],
   ]);

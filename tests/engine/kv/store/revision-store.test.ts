@@ -11,6 +11,7 @@ import { changesOf } from "../../../../src/engine/kv/store/store-queries.ts";
 import { RECORD_HEAD_BYTES } from "../../../../src/engine/kv/store/value-segment.ts";
 import { FrozenStore } from "../../../../src/engine/kv/store/frozen-store.ts";
 import { Format4Keys, format4Sections } from "../../../../src/engine/kv/legacy/format4-keys.ts";
+import { scan } from "../scan.ts";
 
 const ALL: KeyRange = { start: "", end: null };
 
@@ -26,7 +27,7 @@ function change(store: RevisionStore, ...changes: readonly Change[]): void {
 
 function at(store: RevisionStore, revision: number, range = ALL): string {
   const found: string[] = [];
-  store.scan(range, revision, ({ key, value }) => found.push(`${key}${value}`));
+  scan(store, range, revision, ({ key, value }) => found.push(`${key}${value}`));
   return found.join(" ");
 }
 
@@ -112,7 +113,7 @@ describe("ranges", () => {
         const store = new RevisionStore();
         for (const key of keys) change(store, [key, ""]);
         const found: string[] = [];
-        store.scan(ALL, Infinity, ({ key }) => found.push(key));
+        scan(store, ALL, Infinity, ({ key }) => found.push(key));
         expect(found).toEqual([...new Set(keys)].toSorted());
       }),
     );

@@ -10,6 +10,7 @@ import { checkChanges } from "../../../../src/api/etcd/kv/transaction-check.ts";
 import { machineAfter, machineFrom, sectionsOf } from "../machines.ts";
 import { pairs, StoreDouble } from "./store-double.ts";
 import type { FrozenState } from "../../../../src/engine/kv/state/kv-state.ts";
+import { scan } from "../scan.ts";
 import { changesFrom, pairOf, tidy, type Pair } from "../stores.ts";
 
 /** An entry, or what happens to the server between two entries. */
@@ -102,7 +103,7 @@ function outcomeOf(act: () => string): string {
 
 function contentAt({ store }: KvStateMachine, at: number): readonly Pair[] {
   const found: Pair[] = [];
-  store.scan({ start: "", end: null }, at, (version) => found.push(pairOf(version)));
+  scan(store, { start: "", end: null }, at, (version) => found.push(pairOf(version)));
   return found;
 }
 

@@ -13,6 +13,7 @@ import { createServerStorage, openServerStorage } from "../../../../src/engine/s
 import { findSurvivor } from "../../../../src/engine/storage/recovery/stopped-server.ts";
 import { MemoryDisk, type FileOperation } from "../../../../src/sim/world/memory-file-system.ts";
 import { leasesDigest } from "../../../../src/sim/checks/state-digest.ts";
+import { scan } from "../../kv/scan.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
 import { changesFrom, pairOf, type Pair } from "../../kv/stores.ts";
 import { recordedDisk, replay } from "../releases/recorded.ts";
@@ -29,7 +30,7 @@ function writes(keys: string, value: string): Command {
 /** Returns the keys and the history. */
 function readable({ store }: Pick<KvState, "store">): unknown {
   const found: Pair[] = [];
-  store.scan(ALL_KEYS, store.revision, (version) => found.push(pairOf(version)));
+  scan(store, ALL_KEYS, store.revision, (version) => found.push(pairOf(version)));
   return [
     store.revision,
     found,

@@ -12,6 +12,7 @@ import { readIdentities } from "../../../../src/engine/storage/state-file.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import { inspectStateDirectory } from "../../../../src/frontend/supervisor/inspection.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
+import { scan } from "../../kv/scan.ts";
 import { recordedDisk, replay } from "./recorded.ts";
 
 const DISKS = {
@@ -31,7 +32,8 @@ const FIRST_KEYS = {
 
 function keysOf(machine: KvStateMachine): object {
   const keys: Record<string, string> = {};
-  machine.store.scan(
+  scan(
+    machine.store,
     { start: "", end: null },
     machine.revision,
     ({ key, value }) => void (keys[key] = value),

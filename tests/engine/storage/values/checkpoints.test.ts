@@ -16,6 +16,7 @@ import {
   type FaultPlan,
   type FileOperation,
 } from "../../../../src/sim/world/memory-file-system.ts";
+import { scan } from "../../kv/scan.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
 import { applyAll, machineAfter } from "../../kv/machines.ts";
 import { changesFrom, pairOf, type Pair } from "../../kv/stores.ts";
@@ -52,7 +53,7 @@ const LOG: readonly Command[] = [
 function readable({ store, appliedIndex }: Pick<KvStateMachine, "store" | "appliedIndex">): string {
   const found: Pair[] = [];
   for (const at of [Math.max(1, store.compactedRevision), store.revision])
-    store.scan(ALL_KEYS, at, (version) => found.push(pairOf(version)));
+    scan(store, ALL_KEYS, at, (version) => found.push(pairOf(version)));
   const changes = changesFrom(store, store.compactedRevision).map(({ modRevision, key, value }) => [
     modRevision,
     key,

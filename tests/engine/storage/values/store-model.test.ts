@@ -20,6 +20,7 @@ import { readBackupFile } from "../../../../src/backup/backup-file.ts";
 import { restoredBeginning } from "../../../../src/engine/storage/recovery/restored-state.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
+import { scan } from "../../kv/scan.ts";
 import { EVERY_KEY } from "../../kv/command-arbitrary.ts";
 import { pairs, StoreDouble } from "../../kv/store/store-double.ts";
 import { changesFrom, paceOf, pairOf, type Pair } from "../../kv/stores.ts";
@@ -213,7 +214,7 @@ class Run {
     ]);
     for (const at of [oldest, this.#random.int(oldest, revision), revision]) {
       const found: Pair[] = [];
-      store.scan(ALL_KEYS, at, (version) => found.push(pairOf(version)));
+      scan(store, ALL_KEYS, at, (version) => found.push(pairOf(version)));
       expect(found).toEqual([...contentAt(at)]);
     }
     const kept = events.filter(([at]) => at >= oldest);
