@@ -19,7 +19,7 @@ test("L4: a server that is behind gives no lock to a client whose lease has ende
   const missing: CommandContent[] = [];
   const access = {
     ready: async () => missing.splice(0).forEach(apply),
-    write: async (_caller: unknown, _path: string, _request: Buffer, content: CommandContent) => {
+    write: async (_caller: unknown, content: CommandContent) => {
       apply(content);
       return Buffer.alloc(0);
     },
