@@ -17,7 +17,7 @@ import { etcdError } from "../net/wire/etcd-errors.ts";
 export const DEFAULT_BCRYPT_COST = 10;
 /** bcrypt ignores further bytes. */
 const MAX_BCRYPT_BYTES = 72;
-/** For longer passwords, as OWASP recommends. 08cada9 used it for all. */
+/** For longer passwords, as OWASP recommends. Release 0.1 used it for all. */
 const ARGON2 = { algorithm: "argon2id", memoryCost: 19_456, timeCost: 2 } as const;
 
 /** For users that do not exist: their passwords are wrong after the same time as others. A salt and a digest. */

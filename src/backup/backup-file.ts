@@ -1,5 +1,5 @@
 /**
- * A backup is a snapshot with its segments (snapshot-stream.ts). One that etcdctl has saved from 08cada9 also has a trailer, without
+ * A backup is a snapshot with its segments (snapshot-stream.ts). One that etcdctl has saved from release 0.1 also has a trailer, without
  * which etcdctl refuses it: 1 to 512 zero bytes, up to a multiple of 512, and then the SHA-256 of everything before. A snapshot of
  * etcd is a backup, too (etcd-files/import.ts).
  */

@@ -10,7 +10,7 @@
  *   raftkv-id, and no stand-in          set the files aside: the directory is empty, or has etcd's files
  *   a stand-in of files set aside       set the present files aside, and bring those back
  *   a stand-in of other files           refuse: it is a copy, which has no data
- *   neither                             nothing: 08cada9 refuses "member", so there is none at cluster version 1
+ *   neither                             nothing: release 0.1 refuses "member", so there is none at cluster version 1
  *
  * raftkv-id leaves last and returns first, so the next start finishes a move that was interrupted.
  */
@@ -58,7 +58,7 @@ export async function planStandIn(fs: FileSystem, directory: string): Promise<vo
 }
 
 /**
- * Writes the stand-in, with `newId` unless the files have an id. The caller holds the lock of the server. Files of 08cada9 get
+ * Writes the stand-in, with `newId` unless the files have an id. The caller holds the lock of the server. Files of release 0.1 get
  * none, unless the operator has made "member": that program must go on naming their format as its reason to refuse them.
  */
 export async function writeStandIn(fs: FileSystem, directory: string, newId: string): Promise<void> {

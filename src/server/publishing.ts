@@ -64,7 +64,7 @@ async function publishOnce({ node, members, addresses, clusterId }: Membership):
 export async function removal(membership: Membership, stop: AbortSignal): Promise<void> {
   while (!stop.aborted && !(await isRemoved(membership))) await pause(systemClock, REMOVAL_POLL_MS);
   if (stop.aborted) return;
-  // A directory of 08cada9 has no "member" whose deletion would do (stand-in.ts).
+  // A directory of release 0.1 has no "member" whose deletion would do (stand-in.ts).
   membership.log.warn(
     "this member has been removed from the cluster. To add it again, empty its whole data directory",
   );

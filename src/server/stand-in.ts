@@ -24,7 +24,7 @@ export async function followMemberDirectory(
   if (broughtBack !== null) log.warn('"member" was put back, and so is its data', { from: broughtBack });
 }
 
-/** Writes "member" as soon as the cluster version has risen. Until then 08cada9, which refuses it, may need the files. */
+/** Writes "member" as soon as the cluster version has risen. Until then release 0.1, which refuses it, may need the files. */
 export class StandIn {
   readonly #fs: FileSystem;
   readonly #directory: string;

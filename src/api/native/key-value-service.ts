@@ -111,7 +111,7 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
 
     ReadIndex: async (args, call) => {
       checkRecipient(identity, args);
-      // Servers name their cluster. 08cada9 checks no version when it joins, but it cannot join without this call.
+      // Servers name their cluster. Release 0.1 checks no version when it joins, but it cannot join without this call.
       const refusal =
         args.clusterId === ""
           ? null

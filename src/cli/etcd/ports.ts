@@ -43,7 +43,7 @@ export async function peerPort(flags: Flags, directory: string): Promise<Listeni
   const hasCertificate =
     flags["peer-auto-tls"] || (flags["peer-cert-file"] !== null && hasCa(flags, "peer-"));
   const withoutTls = (error: unknown): null => {
-    // 08cada9 started with any flags for peer certificates if no peer URL had https.
+    // Release 0.1 started with any flags for peer certificates if no peer URL had https.
     const isRefusal = error instanceof UsageError || error instanceof RaftKvError;
     if (!isRefusal || [...urls, ...initial].some(hasTls)) throw error;
     log.warn("the flags for peer certificates have no effect", { reason: error.message });

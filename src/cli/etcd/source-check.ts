@@ -1,6 +1,6 @@
 /**
  * Decides whether a member compares the certificates of the others with their source addresses. etcd does so by default, and
- * 08cada9 never did: its command lines must go on working, also for new clusters. So the default is on only after a conversion of
+ * release 0.1 never did: its command lines must go on working, also for new clusters. So the default is on only after a conversion of
  * etcd's files. An empty file records that.
  */
 import { join } from "node:path";

@@ -1,4 +1,4 @@
-/** The fields of `inspect --json` in release d319305. Today's inspection lacks most of them, so the files are read again. */
+/** The fields of `inspect --json` in release 0.0. Today's inspection lacks most of them, so the files are read again. */
 import { stat } from "node:fs/promises";
 import { basename } from "node:path";
 import { RaftKvError } from "../../base/errors.ts";
@@ -24,7 +24,7 @@ const TEMPORARY = /\.(tmp|part)$/;
 
 export async function oldInspectFields(json: DirectoryInspection | FileInspection): Promise<object> {
   const fs = new OsFileSystem();
-  // The entries of a log file, which d319305 did not print.
+  // The entries of a log file, which release 0.0 did not print.
   if ("entries" in json) return {};
   if (!("servers" in json)) return oldFile(fs, json, null);
   const { stateDir } = json;

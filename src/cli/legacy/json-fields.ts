@@ -1,4 +1,4 @@
-/** Fields that --json had in release d319305, and that follow from today's fields. */
+/** Fields that --json had in release 0.0, and that follow from today's fields. */
 import type { ClusterStatus } from "../../net/wire/wire.ts";
 import type { CommandResult, Done } from "../shared/result.ts";
 import { oldInspectFields } from "./inspect-fields.ts";

@@ -1,4 +1,4 @@
-/** Command lines of release d319305. They keep working, but --help and completion do not show them. */
+/** Command lines of release 0.0. They keep working, but --help and completion do not show them. */
 import { integer, oneOf } from "../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import { hidden, option } from "../shared/command.ts";

@@ -1,4 +1,4 @@
-/** Release d319305 called the settings of a simulated run its swarm, and had other names for some of them. */
+/** Release 0.0 called the settings of a simulated run its swarm, and had other names for some of them. */
 import { z } from "zod";
 import { SESSION_CAPACITY } from "../../engine/kv/log-rules.ts";
 import type { FaultKind } from "../../sim/faults/fault-kinds.ts";

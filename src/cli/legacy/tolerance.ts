@@ -1,5 +1,5 @@
 /**
- * 08cada9 ignored many settings that take effect now. A member that started with one of them must still start, so a value that
+ * Release 0.1 ignored many settings that take effect now. A member that started with one of them must still start, so a value that
  * cannot be used is logged, and the default applies. That release had no --config-file, whose values are refused as in etcd.
  */
 import { RaftKvError } from "../../base/errors.ts";

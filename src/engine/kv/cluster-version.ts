@@ -2,10 +2,11 @@
  * The cluster version says which entries, messages and files every member understands. An entry in the log raises it, and it
  * never falls. Whatever an earlier release would refuse or read differently waits for `ClusterInfo.version` (V1).
  *
- *   1   08cada9
- *   2   c2b57a4: entries carry their result limit, members compare their states, and the alarm CORRUPT refuses writes; snapshots are
- *       checkpoints, and can have a bumped revision; leaders save the remaining time of leases; requests can exceed etcd's default limits
- *   3   this program: HashKV is etcd's number
+ *   1   release 0.1 (08cada9)
+ *   2   release 0.2 (c2b57a4): entries carry their result limit, members compare their states, and the alarm CORRUPT refuses writes;
+ *       snapshots are checkpoints, and can have a bumped revision; leaders save the remaining time of leases; requests can exceed
+ *       etcd's default limits
+ *   3   release 0.3: HashKV is etcd's number
  */
 import { RaftKvError } from "../../base/errors.ts";
 
@@ -24,7 +25,7 @@ export const ETCD_HASH_VERSION = 3;
 /** The highest cluster version that this program understands. */
 export const SUPPORTED_VERSION = 3;
 
-/** Returns the version in a field of a message, which 08cada9 leaves out. */
+/** Returns the version in a field of a message, which release 0.1 leaves out. */
 export function reportedVersion(field: number | undefined): number {
   return field ?? FIRST_VERSION;
 }

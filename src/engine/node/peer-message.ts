@@ -16,7 +16,7 @@ import type {
 import type { SnapshotInfo } from "../storage/storage.ts";
 import type { Asker } from "../raft/reads.ts";
 
-/** Of a snapshot of format 4, and of a backup: 08cada9 refuses more. */
+/** Of a snapshot of format 4, and of a backup: release 0.1 refuses more. */
 export const MAX_CHUNK_BYTES = 256 * 1024;
 
 /** One chunk travels at a time. Between busy servers, smaller ones are hardly faster than the writes that they must overtake. */
@@ -47,7 +47,7 @@ export interface SnapshotChunkReply {
 /** Asks the leader for a read index (dissertation §6.4, last paragraphs). */
 export interface ReadIndex {
   readonly kind: "readIndex";
-  /** Set by a follower that asks for reads which began before this request. 08cada9 leaves it out. */
+  /** Set by a follower that asks for reads which began before this request. Release 0.1 leaves it out. */
   readonly asker?: Asker;
 }
 
@@ -58,7 +58,7 @@ export interface ReadIndexReply {
    * could not confirm that it does.
    */
   readonly readIndex: LogIndex | null;
-  /** The term of that entry, if it is committed. 08cada9 leaves it out. */
+  /** The term of that entry, if it is committed. Release 0.1 leaves it out. */
   readonly indexTerm?: Term;
 }
 

@@ -1,7 +1,7 @@
 /**
  * The ids by which etcd's API names a cluster and its members. Raft, the log and the files use server ids (0, 1, 2, …).
  *
- *   a cluster of 08cada9 or c2b57a4    small ids: the server id plus one, because clients take 0 for "no member"
+ *   a cluster of release 0.1 or 0.2    small ids: the server id plus one, because clients take 0 for "no member"
  *   a later cluster                    long ids: 64 bits of a hash of the cluster id and the server id
  *   kept from before                   those of etcd after a conversion, and the survivor's after --force-new-cluster
  *

@@ -171,7 +171,7 @@ class WaitingServer {
       ...(token === null ? [] : [`token ${token}`]),
       ...(backup === null ? [] : [`snapshot ${backup.info.position.index}/${backup.info.checksum}`]),
       ...(bump === 0 ? [] : [`--bump-revision ${bump}`]),
-      // 08cada9 keeps the key of the backup, so it would begin with another state.
+      // Release 0.1 keeps the key of the backup, so it would begin with another state.
       ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
     ].join(", ");
     this.#cluster = cluster;

@@ -69,7 +69,7 @@ function write(
   return [path, method(context, serve, answerSizeOfWrite(path))];
 }
 
-/** A member of 08cada9 cannot decode a transaction beyond the default limits, nor receive every size. */
+/** A member of release 0.1 cannot decode a transaction beyond the default limits, nor receive every size. */
 function hasLowerLimits({ machine, requestLimits }: EtcdContext): boolean {
   return machine.clusterInfo.version === FIRST_VERSION && isRaised(requestLimits);
 }

@@ -8,10 +8,10 @@ export function withOldTimes(values: SettingValues, given: readonly IniSetting[]
   return [old, withFinerTick(old)];
 }
 
-/** The defaults of release d319305. They apply to a file whose times do not fit today's defaults. */
+/** The defaults of release 0.0. They apply to a file whose times do not fit today's defaults. */
 const OLD_TIMES = { tick_ms: 10, heartbeat_ms: 50, election_timeout_min_ms: 150 };
 
-/** Release d319305 accepted an election timeout of one tick more than the heartbeat. With a finer tick, such times fit. */
+/** Release 0.0 accepted an election timeout of one tick more than the heartbeat. With a finer tick, such times fit. */
 function withFinerTick(values: SettingValues): SettingValues {
   const { tick_ms: tick, ...times } = values.Raft;
   const multiples = [times.heartbeat_ms, times.election_timeout_min_ms, times.election_timeout_max_ms];

@@ -75,7 +75,7 @@ export function* change(
   }
 }
 
-/** Entries of 08cada9 can lack an id. Then the lease gets the first free one from its log index on. */
+/** Entries of release 0.1 can lack an id. Then the lease gets the first free one from its log index on. */
 function grantLease(
   store: RevisionStore,
   { lease, ttlSeconds }: GrantLeaseCommand,

@@ -49,7 +49,7 @@ type Former = Pick<
 >;
 
 /**
- * 08cada9 refuses a key that is created after a deletion without a former version. A compaction has freed that of a deletion in
+ * Release 0.1 refuses a key that is created after a deletion without a former version. A compaction has freed that of a deletion in
  * its revision, and no release serves it.
  */
 function standInBefore(revision: Revision): Former {

@@ -1,6 +1,6 @@
 /**
- * The keys and the history in a snapshot of format 4. A cluster writes these until its version rises, so that 08cada9 can read
- * them. Like 08cada9, the reader holds all values in memory.
+ * The keys and the history in a snapshot of format 4. A cluster writes these until its version rises, so that release 0.1 can read
+ * them. Like release 0.1, the reader holds all values in memory.
  *
  *   {"keys":["k1","v2",2,401,2,0]}    the present keys: key, value, createRevision, modRevision, version, lease (0 or a text)
  *   {"changes":["<base64>"]}          the changes from the compacted revision on, each with what its key was before

@@ -1,4 +1,4 @@
-/** How 08cada9 limits the result of a transaction. Entries that carry no limit of their own keep this meaning (D1). */
+/** How release 0.1 limits the result of a transaction. Entries that carry no limit of their own keep this meaning (D1). */
 import { firstWhere } from "../../../base/bisect.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { singleKey } from "../key-range.ts";

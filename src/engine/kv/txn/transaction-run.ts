@@ -34,7 +34,7 @@ export interface Run {
   readonly pace: Pace;
   /** For a transaction that only reads: its revision, which the caller pins. Infinity: it is the entry that is being applied. */
   readonly revision: Revision;
-  /** null: the limit of 08cada9 applies. */
+  /** null: the limit of release 0.1 applies. */
   readonly maxResultKeys: number | null;
 }
 
