@@ -1,5 +1,5 @@
 import { assert, defined } from "../base/assert.ts";
-import { describeError, RaftKvError, type ErrorCode } from "../base/errors.ts";
+import { describeError, RaftKvError } from "../base/errors.ts";
 import type { HttpHandler } from "../net/grpc/http1/http1.ts";
 import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcServer } from "../net/grpc/server/server.ts";
@@ -11,6 +11,7 @@ import { unary } from "../net/grpc/server/unary-method.ts";
 import { MAY_BE_LARGE } from "./etcd/kv/answer-size.ts";
 import { listensOn } from "../auth/cluster-secret.ts";
 import { MAX_MESSAGE_BYTES, services, type RpcDefinition, type ServiceName } from "../net/wire/definition.ts";
+import { ERRORS } from "../net/wire/error-codes.ts";
 import type { Guard } from "../auth/guard.ts";
 import type { CallOrigin } from "../auth/identity.ts";
 import { METHODS, pathsWhere } from "../net/methods.ts";
@@ -203,7 +204,7 @@ function mayBeLong(value: unknown): boolean {
 
 function fail(call: ServerCall, error: unknown): void {
   if (error instanceof GrpcError) return call.fail(error);
-  const status = error instanceof RaftKvError ? STATUS_OF[error.code] : STATUS.internal;
+  const status = error instanceof RaftKvError ? STATUS[ERRORS[error.code].status] : STATUS.internal;
   call.fail(new GrpcError(status, describeError(error)));
   // A bug must end the process, not hide behind one failed call.
   if (!(error instanceof RaftKvError)) setImmediate(() => raise(error));
@@ -212,18 +213,3 @@ function fail(call: ServerCall, error: unknown): void {
 function raise(error: unknown): never {
   throw error;
 }
-
-const STATUS_OF: Readonly<Record<ErrorCode, number>> = {
-  invalidArgument: STATUS.invalidArgument,
-  overloaded: STATUS.resourceExhausted,
-  notLeader: STATUS.failedPrecondition,
-  noCluster: STATUS.failedPrecondition,
-  failedPrecondition: STATUS.failedPrecondition,
-  unavailable: STATUS.unavailable,
-  diskFull: STATUS.unavailable,
-  unknownOutcome: STATUS.deadlineExceeded,
-  corruption: STATUS.internal,
-  io: STATUS.internal,
-  internal: STATUS.internal,
-  permissionDenied: STATUS.permissionDenied,
-};

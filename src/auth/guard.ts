@@ -2,6 +2,7 @@ import { defined } from "../base/assert.ts";
 import { textOf, type ByteString } from "../base/byte-string.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { TcpSocket } from "../net/grpc/tcp-socket.ts";
+import { etcdError } from "../net/wire/etcd-errors.ts";
 import {
   clientAddressOf,
   identify,
@@ -153,9 +154,7 @@ function isAllowed(needed: Caller, identity: Identity, authority: Authority): bo
 function refusal(path: string, needed: Caller, { kind }: Identity): GrpcError {
   const [, service = "", method = ""] = path.split("/");
   if (!service.startsWith("raft.")) {
-    return kind === "anonymous"
-      ? new GrpcError(STATUS.invalidArgument, "etcdserver: user name is empty")
-      : new GrpcError(STATUS.permissionDenied, "etcdserver: permission denied");
+    return kind === "anonymous" ? etcdError("user name is empty") : etcdError("permission denied");
   }
   return new GrpcError(STATUS.permissionDenied, `${method} ${WHO[needed]}`);
 }

@@ -1,8 +1,8 @@
 /** What a server's answer to one attempt means for the client call. Pure. */
 import { RaftKvError } from "../base/errors.ts";
 import type { CallEnd } from "../net/grpc/client/client-call.ts";
-import { DAMAGED, STATUS, type GrpcError } from "../net/grpc/status.ts";
-import { ANSWER_LOST, etcdError, REFUSALS } from "../net/wire/etcd-errors.ts";
+import { STATUS, type GrpcError } from "../net/grpc/status.ts";
+import { reasonOf } from "../net/wire/error-codes.ts";
 import type { GenericResponse, KeyValue, WireCode } from "../net/wire/wire.ts";
 import { failedReply, OK_REPLY, type FrontendReply } from "./frontend-reply.ts";
 
@@ -55,25 +55,16 @@ export function passedOutcome(
  * Returns whether the error is a verdict of the state machine, which recognises a repeated write. Any other refusal says nothing
  * of earlier attempts, and may even be their effect (C8).
  */
-export function coversEarlierAttempts({ message }: GrpcError): boolean {
-  return VERDICTS.has(message);
+export function coversEarlierAttempts(error: GrpcError): boolean {
+  return reasonOf(error) === "verdict";
 }
 
-const VERDICTS: ReadonlySet<string> = new Set([
-  ...Object.values(REFUSALS)
-    .map((text) => etcdError(text).message)
-    // A server also gives these before it proposes a write.
-    .filter((message) => !/space exceeded|too large|corrupt/.test(message)),
-  "election: not leader",
-  "election: session is expired",
-  "mutex: session is expired",
-]);
-
 /** Returns whether a call that has ended so is sent again. */
-export function isUncertain({ status, message }: GrpcError): boolean {
+export function isUncertain(error: GrpcError): boolean {
+  const reason = reasonOf(error);
   // Another member has an intact copy.
-  if (message === DAMAGED.message) return true;
-  return UNCERTAIN.has(status) && message !== ANSWER_LOST.message;
+  if (reason === "damaged") return true;
+  return UNCERTAIN.has(error.status) && reason !== "answerLost";
 }
 
 const UNCERTAIN: ReadonlySet<number> = new Set([

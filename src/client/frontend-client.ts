@@ -1,8 +1,9 @@
 import type { ServiceDefinition } from "@grpc/grpc-js";
 import { fromJSON } from "@grpc/proto-loader";
 import { defined } from "../base/assert.ts";
-import { RaftKvError, type ErrorCode } from "../base/errors.ts";
+import { RaftKvError } from "../base/errors.ts";
 import { schema } from "../net/wire/definition.ts";
+import { codeOfReply } from "../net/wire/error-codes.ts";
 import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
 import type { ServiceRpcs, WireCode } from "../net/wire/wire.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
@@ -14,18 +15,6 @@ interface CodedReply {
 }
 
 type FrontEndMethod = Exclude<keyof ServiceRpcs["FrontEnd"], "WhoAmI">;
-
-const ERROR_CODES: Readonly<Record<Exclude<WireCode, "OK">, ErrorCode>> = {
-  INVALID_ARGUMENT: "invalidArgument",
-  NOT_LEADER: "notLeader",
-  OVERLOADED: "overloaded",
-  UNKNOWN_OUTCOME: "unknownOutcome",
-  UNAVAILABLE: "unavailable",
-  NO_CLUSTER: "noCluster",
-  FAILED_PRECONDITION: "failedPrecondition",
-  INTERNAL: "internal",
-  PERMISSION_DENIED: "permissionDenied",
-};
 
 /** Loaded by the first call: that takes a quarter of the start of every process. */
 let definitions: ReturnType<typeof fromJSON> | null = null;
@@ -67,5 +56,5 @@ export class FrontendClient implements Disposable {
 
 /** Throws the RaftKvError that the answer of a server or a frontend holds, if any. */
 export function checkReply({ code, error }: CodedReply): void {
-  if (code !== "OK") throw new RaftKvError(ERROR_CODES[code], error);
+  if (code !== "OK") throw new RaftKvError(codeOfReply(code), error);
 }

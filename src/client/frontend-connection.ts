@@ -11,6 +11,8 @@ import { defined } from "../base/assert.ts";
 import { RaftKvError, type ErrorCode } from "../base/errors.ts";
 import { pinnedAddress, splitAddress } from "../net/grpc/client/client-socket.ts";
 import { socketProblem } from "../net/grpc/socket-problem.ts";
+import { REASON_TRAILER } from "../net/grpc/status.ts";
+import { codeOfStatus, reasonOf } from "../net/wire/error-codes.ts";
 import { pathsWhere } from "../net/methods.ts";
 import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
 import { ownCredentials } from "../auth/identity.ts";
@@ -20,21 +22,6 @@ export type RpcDefinition = Pick<
   ServiceDefinition[string],
   "path" | "requestSerialize" | "responseDeserialize"
 >;
-
-/** What gRPC statuses mean, beside those that `#explained` explains. */
-const ERROR_CODES: Readonly<Partial<Record<status, ErrorCode>>> = {
-  [status.INVALID_ARGUMENT]: "invalidArgument",
-  [status.OUT_OF_RANGE]: "invalidArgument",
-  [status.RESOURCE_EXHAUSTED]: "invalidArgument",
-  [status.NOT_FOUND]: "failedPrecondition",
-  [status.FAILED_PRECONDITION]: "failedPrecondition",
-};
-
-/** Errors of etcd whose status has several meanings. */
-const ERRORS_BY_TEXT: Readonly<Record<string, ErrorCode>> = {
-  "too many requests": "overloaded",
-  "mvcc: database space exceeded": "diskFull",
-};
 
 /** They change nothing, so their outcome is never in doubt. */
 const READS = pathsWhere(
@@ -134,6 +121,10 @@ export class FrontendConnection implements Disposable {
   #explained(error: ServiceError, path: string, timeoutMs: number): RaftKvError {
     const address = this.#address;
     const details = error.details.replace(/^etcdserver: /, "");
+    const reason = reasonOf({
+      reason: String(error.metadata.get(REASON_TRAILER)[0] ?? ""),
+      message: error.details,
+    });
     const explain = (code: ErrorCode, message: string) => new RaftKvError(code, message, { cause: error });
     const see = path === "/raft.FrontEnd/Status" ? "see the log of that process" : 'see "raftkv status"';
     const unanswered = (message: string) => {
@@ -160,21 +151,20 @@ export class FrontendConnection implements Disposable {
         `no answer from ${address} within ${timeoutMs / 1000} s: nothing was done; ${see}`,
       );
     }
-    // This text is etcd's for a call without a user. Commands refuse empty names themselves.
-    if (details === "user name is empty") {
+    // Commands refuse empty names themselves.
+    if (reason === "noUser") {
       return explain("permissionDenied", `${address} needs a user: log in with --user NAME`);
     }
-    if (details === "invalid auth token") {
+    if (reason === "invalidToken") {
       return explain("permissionDenied", `${address} does not accept the login any more: log in again`);
     }
-    // This text is etcd's for a write that no leader has got.
-    if (details === "context deadline exceeded") {
+    if (reason === "notProposed") {
       return explain("unavailable", 'the cluster has no leader: nothing was done; see "raftkv status"');
     }
     switch (error.code) {
       case status.UNAVAILABLE:
         return unanswered(
-          details === error.details
+          reason === null || reason === "damaged"
             ? `the connection to ${address} broke before the answer came`
             : `the cluster did not answer (${details})`,
         );
@@ -191,10 +181,7 @@ export class FrontendConnection implements Disposable {
           `${address} is not a frontend, nor a client port of this release: give one with --address`,
         );
       default:
-        return explain(
-          ERRORS_BY_TEXT[details] ?? ERROR_CODES[error.code] ?? "internal",
-          `${address}: ${details}`,
-        );
+        return explain(codeOfStatus(error.code, reason), `${address}: ${details}`);
     }
   }
 }

@@ -1,5 +1,6 @@
-import { describeError, type ErrorCode, type RaftKvError } from "../base/errors.ts";
+import { describeError, type RaftKvError } from "../base/errors.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
+import { ERRORS } from "../net/wire/error-codes.ts";
 import type { WireCode, WireReply } from "../net/wire/wire.ts";
 
 export type FrontendReply = Partial<WireReply> & {
@@ -17,21 +18,6 @@ const WITHOUT_LEADER: ReadonlySet<WireCode> = new Set([
   "NO_CLUSTER",
 ]);
 
-const WIRE_CODES: Readonly<Record<ErrorCode, WireCode>> = {
-  invalidArgument: "INVALID_ARGUMENT",
-  notLeader: "NOT_LEADER",
-  overloaded: "OVERLOADED",
-  unknownOutcome: "UNKNOWN_OUTCOME",
-  unavailable: "UNAVAILABLE",
-  noCluster: "NO_CLUSTER",
-  failedPrecondition: "FAILED_PRECONDITION",
-  corruption: "INTERNAL",
-  diskFull: "UNAVAILABLE",
-  io: "INTERNAL",
-  internal: "INTERNAL",
-  permissionDenied: "PERMISSION_DENIED",
-};
-
 /** Returns the reply to a read, a write or a membership change that failed. `error` is one line for people. */
 export function failedReply(code: WireCode, error: string): FrontendReply {
   return { wrongLeader: WITHOUT_LEADER.has(code), error, code };
@@ -39,10 +25,10 @@ export function failedReply(code: WireCode, error: string): FrontendReply {
 
 /** Returns the reply to a call that was refused before it was sent to any server. */
 export function refusedReply(error: RaftKvError): FrontendReply {
-  return failedReply(WIRE_CODES[error.code], describeError(error));
+  return failedReply(ERRORS[error.code].wire, describeError(error));
 }
 
 /** Returns the reply to a call that starts or stops servers and failed. No leader is involved: wrongLeader=false. */
 export function failedStartReply(error: RaftKvError): FrontendReply {
-  return { wrongLeader: false, error: describeError(error), code: WIRE_CODES[error.code] };
+  return { wrongLeader: false, error: describeError(error), code: ERRORS[error.code].wire };
 }

@@ -11,13 +11,13 @@ import { RANGE_REQUEST, TXN_REQUEST } from "../engine/kv/txn/etcd-fields.ts";
 import { OPERATION } from "../engine/kv/txn/transaction-codec.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import { CALL_BYTES, type ServerCall } from "../net/grpc/server/server-call.ts";
-import { GrpcError, STATUS } from "../net/grpc/status.ts";
+import type { GrpcError } from "../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../net/grpc/server/streaming-method.ts";
 import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import { unary } from "../net/grpc/server/unary-method.ts";
 import { METHODS, type MethodRow } from "../net/methods.ts";
 import { fieldIn } from "../net/wire/etcd-codec.ts";
-import { ANSWER_LOST, etcdError } from "../net/wire/etcd-errors.ts";
+import { ANSWER_LOST, etcdError, NOT_PROPOSED } from "../net/wire/etcd-errors.ts";
 import { answerSizeOfWrite } from "../api/etcd/kv/answer-size.ts";
 import { AUTHENTICATE } from "../api/etcd/auth/auth-service.ts";
 import { isServing } from "../api/http/probes.ts";
@@ -159,5 +159,5 @@ function failure({ code }: FrontendReply, kind: PassedKind): GrpcError {
   if (code === "OVERLOADED") return etcdError("too many requests");
   if (!isWrite(kind)) return etcdError("request timed out");
   if (code === "UNKNOWN_OUTCOME") return ANSWER_LOST;
-  return new GrpcError(STATUS.deadlineExceeded, "context deadline exceeded");
+  return NOT_PROPOSED;
 }

@@ -1,12 +1,13 @@
 import { defined } from "../base/assert.ts";
-import { RaftKvError, type ErrorCode } from "../base/errors.ts";
+import { RaftKvError } from "../base/errors.ts";
 import type { CallEnd } from "./grpc/client/client-call.ts";
 import type { GrpcClient } from "./grpc/client/client.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
 import type { Metadata } from "./grpc/metadata.ts";
-import { STATUS, type GrpcError } from "./grpc/status.ts";
+import { STATUS } from "./grpc/status.ts";
 import { callUnary } from "./grpc/server/unary-call.ts";
 import { services, type ServiceName } from "./wire/definition.ts";
+import { codeOfStatus, reasonOf } from "./wire/error-codes.ts";
 import type { Outgoing } from "./wire/message-codec.ts";
 import { NO_CREDENTIALS } from "./credentials.ts";
 import { pathsWhere } from "./methods.ts";
@@ -102,32 +103,7 @@ export class RpcClient<S extends ServiceName> {
   #errorOf({ error, isUnseen }: CallEnd): RaftKvError {
     const cause = defined(error, "a call without answer has an error");
     if (cause.status === STATUS.unauthenticated) peerUrls()?.refused(this.address);
-    return new RaftKvError(codeOf(cause, isUnseen), `${this.address}: ${cause.message}`, { cause });
-  }
-}
-
-/** What etcd's clients get for a token that is not valid any more. */
-const INVALID_TOKEN = "etcdserver: invalid auth token";
-
-function codeOf({ status, message }: GrpcError, isUnseen: boolean): ErrorCode {
-  if (isUnseen) return "unavailable";
-  switch (status) {
-    case STATUS.unauthenticated:
-      // Otherwise the other process refuses the connection, whatever the call is.
-      return message === INVALID_TOKEN ? "permissionDenied" : "unavailable";
-    case STATUS.unavailable:
-    case STATUS.deadlineExceeded:
-    case STATUS.cancelled:
-      return "unknownOutcome";
-    case STATUS.permissionDenied:
-      return "permissionDenied";
-    case STATUS.invalidArgument:
-    case STATUS.resourceExhausted:
-      return "invalidArgument";
-    case STATUS.failedPrecondition:
-    case STATUS.unimplemented:
-      return "failedPrecondition";
-    default:
-      return "internal";
+    const code = isUnseen ? "unavailable" : codeOfStatus(cause.status, reasonOf(cause));
+    return new RaftKvError(code, `${this.address}: ${cause.message}`, { cause });
   }
 }

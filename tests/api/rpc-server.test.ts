@@ -2,7 +2,9 @@ import { connect as connectSocket, type Socket } from "node:net";
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { PREFACE } from "../../src/net/grpc/http2/connection.ts";
 import { SETTING } from "../../src/net/grpc/http2/settings.ts";
+import { STATUS } from "../../src/net/grpc/status.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
+import { errorWith } from "../../src/net/wire/etcd-errors.ts";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
 import { encodeText } from "../../src/base/text.ts";
 import { freePorts } from "../cluster/harness/free-ports.ts";
@@ -132,4 +134,15 @@ test("F4: a server that closes answers calls in flight, and cuts off those that 
   expect(await ended).toBe("an answer");
   expect(await stuck).toMatchObject({ code: "unknownOutcome" });
   await closed;
+});
+
+test("the reason of an error reaches the caller beside its text", async () => {
+  const refusal = errorWith("invalidToken", STATUS.unauthenticated, "reworded");
+  const { port } = await serve({ ping: () => Promise.reject(refusal) });
+  const client = new RpcClient("KeyValueStore", `127.0.0.1:${port}`);
+  closers.push(() => client.close());
+  expect(await client.call("ping", {}, TIMEOUT_MS).catch((error: unknown) => error)).toMatchObject({
+    code: "permissionDenied",
+    cause: { message: "reworded", reason: "invalidToken" },
+  });
 });

@@ -120,7 +120,7 @@ export function decoded<R>(request: Buffer, decode: (cursor: MessageCursor) => R
   try {
     return decode(requestCursor(request, limits));
   } catch (error) {
-    if (error instanceof RaftKvError) throw argumentError(error.message);
+    if (error instanceof RaftKvError) throw argumentError(error);
     throw error;
   }
 }

@@ -14,7 +14,7 @@ import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import { ANSWER_LOST, etcdError, REFUSALS } from "../../net/wire/etcd-errors.ts";
+import { ANSWER_LOST, etcdError, NOT_PROPOSED, REFUSALS } from "../../net/wire/etcd-errors.ts";
 import { parseCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
 import type { Answerer, Urgency } from "../../routing/leader-desk.ts";
 import type { WriteOutcome, Writer } from "../../routing/pending-writes.ts";
@@ -220,7 +220,7 @@ function errorOf(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): Gr
     case "timedOut":
       if (outcome.refusal === "overloaded") return etcdError("too many requests");
       if (outcome.refusal === "diskStalled") return etcdError("request timed out");
-      return new GrpcError(STATUS.deadlineExceeded, "context deadline exceeded");
+      return NOT_PROPOSED;
     case "overloaded":
       return etcdError("too many requests");
     case "diskFull":

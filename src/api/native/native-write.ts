@@ -6,6 +6,7 @@ import { unservedReply } from "../../client/leader-call.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { reasonOf } from "../../net/wire/error-codes.ts";
 import type { GenericResponse } from "../../net/wire/wire.ts";
 import type { RoutedOutcome, StoreAccess } from "../etcd/store-access.ts";
 import type { CallContext } from "../rpc-server.ts";
@@ -92,7 +93,7 @@ export async function replyTo(serve: () => FrontendReply | Promise<FrontendReply
     if (error.status === STATUS.permissionDenied || error.status === STATUS.unauthenticated) {
       return failedReply("PERMISSION_DENIED", why);
     }
-    if (why === "too many requests")
+    if (reasonOf(error) === "overloaded")
       return failedReply("OVERLOADED", `${why}: nothing was done, try again later`);
     if (error.status === STATUS.resourceExhausted || error.status === STATUS.failedPrecondition)
       return failedReply("FAILED_PRECONDITION", why);

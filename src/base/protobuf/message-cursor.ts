@@ -169,6 +169,8 @@ export class MessageCursor {
   }
 }
 
+export class MalformedMessage extends RaftKvError {}
+
 function malformed(why: string): RaftKvError {
-  return new RaftKvError("invalidArgument", `a message is malformed: ${why}`);
+  return new MalformedMessage("invalidArgument", `a message is malformed: ${why}`);
 }

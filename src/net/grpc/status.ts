@@ -22,6 +22,9 @@ export const STATUS = {
   unauthenticated: 16,
 } as const;
 
+/** The trailer with the reason of a GrpcError. */
+export const REASON_TRAILER = "error-reason";
+
 /** A call that did not succeed. Handlers throw it to choose what the client gets. */
 export class GrpcError extends Error {
   override readonly name = "GrpcError";
@@ -29,15 +32,23 @@ export class GrpcError extends Error {
   readonly status: number;
   /** Sent, or received, beside the status. */
   readonly trailers: readonly HeaderField[];
+  /** Tells programs what the status does not, so that they need not read the message. "": the error has none. */
+  readonly reason: string;
 
-  constructor(status: number, message: string, trailers: readonly HeaderField[] = []) {
+  constructor(status: number, message: string, trailers: readonly HeaderField[] = [], reason = "") {
     super(message);
     this.status = status;
     this.trailers = trailers;
+    this.reason = reason;
   }
 }
 
-export const DAMAGED = new GrpcError(STATUS.dataLoss, "this member stops, because a file of it is damaged");
+export const DAMAGED = new GrpcError(
+  STATUS.dataLoss,
+  "this member stops, because a file of it is damaged",
+  [],
+  "damaged",
+);
 
 /** Returns what a call ends with when its handler throws; null for a bug. A damaged file has stopped its server already. */
 export function callErrorOf(error: unknown): GrpcError | null {

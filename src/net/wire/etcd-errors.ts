@@ -1,73 +1,99 @@
 /** The errors of etcd. Its clients compare the texts as well as the codes. */
+import { describeError, type RaftKvError } from "../../base/errors.ts";
+import { MalformedMessage } from "../../base/protobuf/message-cursor.ts";
 import type { CommandRefusal } from "../../engine/kv/commands/command.ts";
 import { GrpcError, STATUS } from "../grpc/status.ts";
 
-const STATUS_OF = {
-  "key is not provided": STATUS.invalidArgument,
-  "key not found": STATUS.invalidArgument,
-  "value is provided": STATUS.invalidArgument,
-  "lease is provided": STATUS.invalidArgument,
-  "too many operations in txn request": STATUS.invalidArgument,
-  "duplicate key given in txn request": STATUS.invalidArgument,
-  "invalid sort option": STATUS.invalidArgument,
-  "request is too large": STATUS.invalidArgument,
-  "given member URLs are invalid": STATUS.invalidArgument,
-  "user name is empty": STATUS.invalidArgument,
-  "role name is empty": STATUS.invalidArgument,
-  "authentication failed, invalid user ID or password": STATUS.invalidArgument,
-  "invalid auth management": STATUS.invalidArgument,
-  "mvcc: required revision has been compacted": STATUS.outOfRange,
-  "mvcc: required revision is a future revision": STATUS.outOfRange,
-  "too large lease TTL": STATUS.outOfRange,
-  "requested lease not found": STATUS.notFound,
-  "lease already exists": STATUS.failedPrecondition,
-  "user name already exists": STATUS.failedPrecondition,
-  "user name not found": STATUS.failedPrecondition,
-  "role name already exists": STATUS.failedPrecondition,
-  "role name not found": STATUS.failedPrecondition,
-  "role is not granted to the user": STATUS.failedPrecondition,
-  "permission is not granted to the role": STATUS.failedPrecondition,
-  "root user does not exist": STATUS.failedPrecondition,
-  "root user does not have root role": STATUS.failedPrecondition,
-  "authentication is not enabled": STATUS.failedPrecondition,
-  "permission denied": STATUS.permissionDenied,
-  "invalid auth token": STATUS.unauthenticated,
-  "mvcc: database space exceeded": STATUS.resourceExhausted,
-  "too many requests": STATUS.resourceExhausted,
-  "corrupt cluster": STATUS.dataLoss,
-  "member not found": STATUS.notFound,
-  "member ID already exist": STATUS.failedPrecondition,
-  "Peer URLs already exists": STATUS.failedPrecondition,
-  "too many learner members in cluster": STATUS.failedPrecondition,
-  "can only promote a learner member": STATUS.failedPrecondition,
-  "can only promote a learner member which is in sync with leader": STATUS.failedPrecondition,
-  // As etcd answers it, although its clients know another code.
-  "re-configuration failed due to not enough started members": STATUS.unknown,
-  "bad leader transferee": STATUS.failedPrecondition,
-  "unhealthy cluster": STATUS.unavailable,
-  "not leader": STATUS.failedPrecondition,
-  "no leader": STATUS.unavailable,
-  "leader changed": STATUS.unavailable,
-  "request timed out": STATUS.unavailable,
-  "request timed out, possibly due to previous leader failure": STATUS.unavailable,
-  "request timed out, possibly due to connection lost": STATUS.unavailable,
-  "server stopped": STATUS.unavailable,
-} as const;
+/** What RaftKV's own processes read of an error, beside its status. It crosses the wire, so a name never changes. */
+export type Reason =
+  /** The state machine has refused the command. It recognises a repeated write, so this holds for earlier attempts, too. */
+  | "verdict"
+  | "answerLost"
+  /** No leader has got the write. */
+  | "notProposed"
+  /** A file of the member is damaged. */
+  | "damaged"
+  | "noUser"
+  | "invalidToken"
+  | "overloaded"
+  | "noSpace"
+  /** Any other answer of a member or a frontend, as opposed to an error of the connection. */
+  | "other";
 
-export type EtcdErrorText = keyof typeof STATUS_OF;
+/** "request is too large", "corrupt cluster" and a lack of space are no verdicts: a member also gives them before it proposes a write. */
+export const ETCD_ERRORS = {
+  "key is not provided": [STATUS.invalidArgument],
+  "key not found": [STATUS.invalidArgument, "verdict"],
+  "value is provided": [STATUS.invalidArgument],
+  "lease is provided": [STATUS.invalidArgument],
+  "too many operations in txn request": [STATUS.invalidArgument],
+  "duplicate key given in txn request": [STATUS.invalidArgument],
+  "invalid sort option": [STATUS.invalidArgument],
+  "request is too large": [STATUS.invalidArgument],
+  "given member URLs are invalid": [STATUS.invalidArgument],
+  "user name is empty": [STATUS.invalidArgument, "noUser"],
+  "role name is empty": [STATUS.invalidArgument],
+  "authentication failed, invalid user ID or password": [STATUS.invalidArgument],
+  "invalid auth management": [STATUS.invalidArgument, "verdict"],
+  "mvcc: required revision has been compacted": [STATUS.outOfRange, "verdict"],
+  "mvcc: required revision is a future revision": [STATUS.outOfRange, "verdict"],
+  "too large lease TTL": [STATUS.outOfRange],
+  "requested lease not found": [STATUS.notFound, "verdict"],
+  "lease already exists": [STATUS.failedPrecondition, "verdict"],
+  "user name already exists": [STATUS.failedPrecondition, "verdict"],
+  "user name not found": [STATUS.failedPrecondition, "verdict"],
+  "role name already exists": [STATUS.failedPrecondition, "verdict"],
+  "role name not found": [STATUS.failedPrecondition, "verdict"],
+  "role is not granted to the user": [STATUS.failedPrecondition, "verdict"],
+  "permission is not granted to the role": [STATUS.failedPrecondition, "verdict"],
+  "root user does not exist": [STATUS.failedPrecondition, "verdict"],
+  "root user does not have root role": [STATUS.failedPrecondition, "verdict"],
+  "authentication is not enabled": [STATUS.failedPrecondition],
+  "permission denied": [STATUS.permissionDenied],
+  "invalid auth token": [STATUS.unauthenticated, "invalidToken"],
+  "mvcc: database space exceeded": [STATUS.resourceExhausted, "noSpace"],
+  "too many requests": [STATUS.resourceExhausted, "overloaded"],
+  "corrupt cluster": [STATUS.dataLoss],
+  "member not found": [STATUS.notFound],
+  "member ID already exist": [STATUS.failedPrecondition],
+  "Peer URLs already exists": [STATUS.failedPrecondition],
+  "too many learner members in cluster": [STATUS.failedPrecondition],
+  "can only promote a learner member": [STATUS.failedPrecondition],
+  "can only promote a learner member which is in sync with leader": [STATUS.failedPrecondition],
+  // As etcd answers it, although its clients know another code.
+  "re-configuration failed due to not enough started members": [STATUS.unknown],
+  "bad leader transferee": [STATUS.failedPrecondition],
+  "unhealthy cluster": [STATUS.unavailable],
+  "not leader": [STATUS.failedPrecondition],
+  "no leader": [STATUS.unavailable],
+  "leader changed": [STATUS.unavailable],
+  "request timed out": [STATUS.unavailable],
+  "request timed out, possibly due to previous leader failure": [STATUS.unavailable, "answerLost"],
+  "request timed out, possibly due to connection lost": [STATUS.unavailable],
+  "server stopped": [STATUS.unavailable],
+} as const satisfies Readonly<Record<string, readonly [status: number, reason?: Reason]>>;
+
+export type EtcdErrorText = keyof typeof ETCD_ERRORS;
 
 export function etcdError(text: EtcdErrorText): GrpcError {
-  return new GrpcError(STATUS_OF[text], `etcdserver: ${text}`);
+  const [status, reason = "other"] = ETCD_ERRORS[text];
+  return errorWith(reason, status, `etcdserver: ${text}`);
 }
+
+export function errorWith(reason: Reason, status: number, message: string): GrpcError {
+  return new GrpcError(status, message, [], reason);
+}
+
+export const NOT_PROPOSED = errorWith("notProposed", STATUS.deadlineExceeded, "context deadline exceeded");
 
 /** The outcome of a write is unknown, and stays so: the server that would have answered is gone. */
 export const ANSWER_LOST = etcdError("request timed out, possibly due to previous leader failure");
 
-/** Returns the error for arguments that the codec refuses: its messages are texts of etcd. */
-export function argumentError(message: string): GrpcError {
+/** Returns the error for arguments that a codec refuses: its messages are texts of etcd. */
+export function argumentError(cause: string | RaftKvError): GrpcError {
   // As grpc-go answers a broken protobuf.
-  const status = message.startsWith("a message is malformed") ? STATUS.internal : STATUS.invalidArgument;
-  return new GrpcError(status, `etcdserver: ${message}`);
+  const status = cause instanceof MalformedMessage ? STATUS.internal : STATUS.invalidArgument;
+  return errorWith("other", status, `etcdserver: ${describeError(cause)}`);
 }
 
 export const REFUSALS: Readonly<Record<CommandRefusal, EtcdErrorText>> = {

@@ -1,9 +1,9 @@
 /** The service Lock of etcd. */
-import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import { STATUS } from "../../../net/grpc/status.ts";
 import { singleKey } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../engine/kv/key-version.ts";
 import { fieldsIn } from "../../../net/wire/etcd-codec.ts";
-import { etcdError } from "../../../net/wire/etcd-errors.ts";
+import { errorWith, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { revisionOf } from "../header.ts";
 import { decoded, type EtcdContext, type EtcdMethod } from "../method.ts";
 import { immediate, takeTurn, transact, waiting } from "./queue.ts";
@@ -13,7 +13,7 @@ export function lockService(context: EtcdContext): readonly EtcdMethod[] {
   const lock = waiting(context, async (stream, request) => {
     const { name, lease } = decoded(request, fieldsIn("LockRequest", { name: "", lease: NO_LEASE }));
     const place = await takeTurn(context, stream, name, lease, "");
-    if (place === null) throw new GrpcError(STATUS.unknown, "mutex: session is expired");
+    if (place === null) throw errorWith("verdict", STATUS.unknown, "mutex: session is expired");
     return headers.message(machine.revision, "LockResponse", { key: place.key });
   });
   const unlock = immediate(context, async (_, request, call) => {

@@ -234,7 +234,7 @@ function decoded(message: Buffer): ReturnType<typeof decodeWatchRequest> {
   try {
     return decodeWatchRequest(message);
   } catch (error) {
-    if (error instanceof RaftKvError) throw argumentError(error.message);
+    if (error instanceof RaftKvError) throw argumentError(error);
     throw error;
   }
 }

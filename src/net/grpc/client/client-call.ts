@@ -7,7 +7,7 @@ import { valueOf } from "../http2/request-head.ts";
 import type { Content, Stream, StreamEnd, StreamListener } from "../http2/stream.ts";
 import { MessageReader, type MessageReceiver } from "../message.ts";
 import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
-import { decodeStatusMessage, GrpcError, STATUS } from "../status.ts";
+import { decodeStatusMessage, GrpcError, REASON_TRAILER, STATUS } from "../status.ts";
 import { formatTimeout, MAX_TIMER_MS } from "../timeout.ts";
 
 export interface CallOptions {
@@ -223,7 +223,8 @@ function errorOf(trailers: readonly HeaderField[]): GrpcError | null {
   const status = valueOf(trailers, "grpc-status");
   if (status === "0") return null;
   if (status === null) return fromHttpStatus(valueOf(trailers, ":status") ?? "missing");
-  return new GrpcError(parseStatus(status), decodeStatusMessage(valueOf(trailers, "grpc-message") ?? ""));
+  const message = decodeStatusMessage(valueOf(trailers, "grpc-message") ?? "");
+  return new GrpcError(parseStatus(status), message, [], valueOf(trailers, REASON_TRAILER) ?? "");
 }
 
 function parseStatus(text: string): number {

@@ -9,7 +9,7 @@ import type { Claim } from "../http2/room.ts";
 import type { Content, MessageCounts, Stream, StreamEnd, StreamListener, Traffic } from "../http2/stream.ts";
 import { MessageReader, PREFIX_BYTES, prefixOf, sendMessage, type MessageReceiver } from "../message.ts";
 import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
-import { callErrorOf, encodeStatusMessage, GrpcError, STATUS } from "../status.ts";
+import { callErrorOf, encodeStatusMessage, GrpcError, REASON_TRAILER, STATUS } from "../status.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import { parseTimeout } from "../timeout.ts";
 import { TurnQueue } from "./turn-queue.ts";
@@ -409,11 +409,12 @@ export class ServerCall implements StreamListener {
     if (!this.#isErrorQueued) this.#stream.finishWork();
   }
 
-  #sendError({ status, message, trailers }: GrpcError): void {
+  #sendError({ status, message, trailers, reason }: GrpcError): void {
     if (this.#stream.isClosed) return;
     const fields = [
       new HeaderField("grpc-status", String(status)),
       ...(message === "" ? [] : [new HeaderField("grpc-message", encodeStatusMessage(message))]),
+      ...(reason === "" ? [] : [new HeaderField(REASON_TRAILER, reason)]),
       ...trailers,
     ];
     // Without messages, headers and trailers are one.

@@ -1,0 +1,19 @@
+/** Releases 0.1 and 0.2 send errors without a reason, and so does etcd. Their texts tell it. */
+import { ETCD_ERRORS, type Reason } from "../wire/etcd-errors.ts";
+
+const PREFIX = "etcdserver: ";
+
+const ETCD_TEXTS = new Map<string, readonly [number, Reason?]>(Object.entries(ETCD_ERRORS));
+
+const REASONS: ReadonlyMap<string, Reason> = new Map<string, Reason>([
+  ["context deadline exceeded", "notProposed"],
+  ["this member stops, because a file of it is damaged", "damaged"],
+  ["election: not leader", "verdict"],
+  ["election: session is expired", "verdict"],
+  ["mutex: session is expired", "verdict"],
+]);
+
+export function reasonOfText(message: string): Reason | null {
+  if (!message.startsWith(PREFIX)) return REASONS.get(message) ?? null;
+  return ETCD_TEXTS.get(message.slice(PREFIX.length))?.[1] ?? "other";
+}

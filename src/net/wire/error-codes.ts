@@ -1,0 +1,72 @@
+/** How each kind of RaftKvError crosses the wire: in the `Code` of a reply of raft.proto, or as the status of a call. */
+import type { ErrorCode } from "../../base/errors.ts";
+import { STATUS, type GrpcError } from "../grpc/status.ts";
+import { reasonOfText } from "../legacy/error-texts.ts";
+import type { Reason } from "./etcd-errors.ts";
+import type { WireCode } from "./wire.ts";
+
+type Status = keyof typeof STATUS;
+
+interface ErrorRow {
+  /** A reply with this code is read as the first row that has it. */
+  readonly wire: Exclude<WireCode, "OK">;
+  readonly status: Status;
+  /** The statuses that are read as this kind. gRPC itself sends some of them, also after the call has taken effect. */
+  readonly readFrom?: readonly Status[];
+  /** Tells this kind from another one with the same status. */
+  readonly reason?: Reason;
+}
+
+export const ERRORS: Readonly<Record<ErrorCode, ErrorRow>> = {
+  invalidArgument: {
+    wire: "INVALID_ARGUMENT",
+    status: "invalidArgument",
+    readFrom: ["invalidArgument", "outOfRange", "resourceExhausted"],
+  },
+  notLeader: { wire: "NOT_LEADER", status: "failedPrecondition" },
+  overloaded: { wire: "OVERLOADED", status: "resourceExhausted", reason: "overloaded" },
+  unknownOutcome: {
+    wire: "UNKNOWN_OUTCOME",
+    status: "deadlineExceeded",
+    readFrom: ["deadlineExceeded", "unavailable", "cancelled"],
+  },
+  // The other process refuses the connection, whatever the call is.
+  unavailable: { wire: "UNAVAILABLE", status: "unavailable", readFrom: ["unauthenticated"] },
+  diskFull: { wire: "UNAVAILABLE", status: "unavailable", reason: "noSpace" },
+  noCluster: { wire: "NO_CLUSTER", status: "failedPrecondition" },
+  permissionDenied: {
+    wire: "PERMISSION_DENIED",
+    status: "permissionDenied",
+    readFrom: ["permissionDenied"],
+    reason: "invalidToken",
+  },
+  failedPrecondition: {
+    wire: "FAILED_PRECONDITION",
+    status: "failedPrecondition",
+    readFrom: ["failedPrecondition", "notFound", "unimplemented"],
+  },
+  internal: { wire: "INTERNAL", status: "internal" },
+  corruption: { wire: "INTERNAL", status: "internal" },
+  io: { wire: "INTERNAL", status: "internal" },
+};
+
+function codeWhere(has: (row: ErrorRow) => boolean): ErrorCode | undefined {
+  return (Object.keys(ERRORS) as ErrorCode[]).find((code) => has(ERRORS[code]));
+}
+
+export function codeOfReply(code: WireCode): ErrorCode {
+  return codeWhere(({ wire }) => wire === code) ?? "internal";
+}
+
+export function codeOfStatus(status: number, reason: string | null): ErrorCode {
+  return (
+    codeWhere((row) => row.reason === reason) ??
+    codeWhere(({ readFrom = [] }) => readFrom.some((name) => STATUS[name] === status)) ??
+    "internal"
+  );
+}
+
+/** Returns null for an error that no handler has chosen, such as that of a broken connection. */
+export function reasonOf({ reason, message }: Pick<GrpcError, "reason" | "message">): Reason | null {
+  return reason === "" ? reasonOfText(message) : (reason as Reason);
+}

@@ -1,0 +1,44 @@
+import { expect, test } from "bun:test";
+import { coversEarlierAttempts, isUncertain } from "../../../src/client/attempt-outcome.ts";
+import { DAMAGED, GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
+import { codeOfReply, codeOfStatus, reasonOf } from "../../../src/net/wire/error-codes.ts";
+import {
+  errorWith,
+  ETCD_ERRORS,
+  etcdError,
+  NOT_PROPOSED,
+  type EtcdErrorText,
+} from "../../../src/net/wire/etcd-errors.ts";
+
+test("the reason decides, whatever the text is", () => {
+  expect(coversEarlierAttempts(errorWith("verdict", STATUS.unknown, "reworded"))).toBe(true);
+  expect(coversEarlierAttempts(errorWith("other", STATUS.invalidArgument, "etcdserver: key not found"))).toBe(
+    false,
+  );
+  expect(isUncertain(errorWith("answerLost", STATUS.unavailable, "reworded"))).toBe(false);
+  expect(isUncertain(errorWith("damaged", STATUS.dataLoss, "reworded"))).toBe(true);
+});
+
+test("an error of an earlier release has the same reason as ours", () => {
+  const texts = Object.keys(ETCD_ERRORS) as EtcdErrorText[];
+  for (const { status, message, reason } of [...texts.map(etcdError), DAMAGED, NOT_PROPOSED])
+    expect<string | null>(reasonOf(new GrpcError(status, message))).toBe(reason);
+  expect(reasonOf(new GrpcError(STATUS.unavailable, "the connection was lost"))).toBeNull();
+});
+
+test("a refusal that a member also gives before it proposes a write is no verdict", () => {
+  const texts = [
+    "mvcc: database space exceeded",
+    "request is too large",
+    "corrupt cluster",
+    "permission denied",
+  ] as const;
+  expect(texts.map(etcdError).filter(coversEarlierAttempts)).toEqual([]);
+});
+
+test("a code or a status that several kinds of errors share is read as the general one", () => {
+  expect([codeOfReply("UNAVAILABLE"), codeOfReply("INTERNAL")]).toEqual(["unavailable", "internal"]);
+  expect(codeOfStatus(STATUS.unavailable, null)).toBe("unknownOutcome");
+  expect(codeOfStatus(STATUS.resourceExhausted, "other")).toBe("invalidArgument");
+  expect(codeOfStatus(STATUS.resourceExhausted, "noSpace")).toBe("diskFull");
+});
