@@ -174,6 +174,19 @@ test("code for browsers is reached only through web/pages.ts, so that no process
   expect(wrong).toEqual([]);
 });
 
+test("api/, watch/ and lease/ read the store only through its reading interface", () => {
+  const readers = modules.filter(({ layer }) => ["api", "engine/watch", "engine/lease"].includes(layer));
+  const wrong = readers.flatMap(({ path, text, imports }) => [
+    ...imports
+      .filter((name) => /\/kv\/store\/(?!store-reader\.ts|version-list\.ts)/.test(name))
+      .map((name) => `${path} imports ${name}`),
+    // Its `store` has the tables. That of a StateReader does not, so the compiler checks the rest.
+    ...(/\bKvStateMachine\b/.test(codeOf(text)) ? [`${path} uses KvStateMachine`] : []),
+  ]);
+  expect(readers.length).toBeGreaterThan(0);
+  expect(wrong).toEqual([]);
+});
+
 test("raft/ and kv/ are pure: no I/O, no clock, no chance, nothing asynchronous", () => {
   const wrong = modules.flatMap(({ path, layer, text, imports }) => {
     const pureModules = PURE_MODULES[layer];

@@ -7,7 +7,7 @@ import { callErrorOf, GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ServerStream } from "../../net/grpc/server/streaming-method.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import { unary, type AnswerSize } from "../../net/grpc/server/unary-method.ts";
-import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
+import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { WatchHub } from "../../engine/watch/watch-hub.ts";
 import type { Rights } from "../../auth/rights.ts";
@@ -22,7 +22,7 @@ export interface EtcdContext extends LeaderContext {
   /** Returns a random text that nobody can guess. */
   readonly newSecret: () => string;
   /** For reading only. */
-  readonly machine: KvStateMachine;
+  readonly machine: StateReader;
   readonly access: StoreAccess;
   readonly rights: Rights;
   readonly headers: ResponseHeaders;

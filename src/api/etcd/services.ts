@@ -1,6 +1,6 @@
 /** Everything that a server serves to etcd's clients. Every server answers every call. */
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
-import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
+import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
 import type { Clock } from "../../engine/node/clock.ts";
 import { LeaseClock } from "../../engine/lease/lease-clock.ts";
@@ -30,7 +30,7 @@ import type { Routing } from "../../routing/routing.ts";
 
 export interface EtcdServicesOptions {
   readonly node: Node;
-  readonly machine: KvStateMachine;
+  readonly machine: StateReader;
   readonly capacity: Capacity;
   readonly members: Members;
   readonly log: Logger;
