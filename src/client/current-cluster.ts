@@ -56,9 +56,9 @@ export class CurrentCluster {
   }
 
   /** Why there is no connection now. */
-  get absence(): { readonly code: WireCode; readonly error: string } {
+  get absence(): { readonly code: WireCode; readonly error: string; readonly changing?: true } {
     return this.#isChanging
-      ? { code: "UNAVAILABLE", error: CHANGING_MESSAGE }
+      ? { code: "UNAVAILABLE", error: CHANGING_MESSAGE, changing: true }
       : { code: "NO_CLUSTER", error: NO_CLUSTER_MESSAGE };
   }
 

@@ -54,7 +54,8 @@ export class FrontendClient implements Disposable {
   }
 }
 
-/** Throws the RaftKvError that the answer of a server or a frontend holds, if any. */
-export function checkReply({ code, error }: CodedReply): void {
-  if (code !== "OK") throw new RaftKvError(codeOfReply(code), error);
+/** Throws the RaftKvError that the answer of a server or a frontend holds, if any. Its cause is the answer. */
+export function checkReply(reply: CodedReply): void {
+  const { code, error } = reply;
+  if (code !== "OK") throw new RaftKvError(codeOfReply(code), error, { cause: reply });
 }

@@ -97,7 +97,7 @@ export function leaderReplyToWire(reply: ForwardReply | QuestionReply): Partial<
   if ("accepted" in reply) return { ...common, accepted: reply.accepted };
   const { answer } = reply;
   return answer instanceof GrpcError
-    ? { ...common, status: answer.status, error: answer.message }
+    ? { ...common, status: answer.status, error: answer.message, reason: answer.reason }
     : { ...common, answer };
 }
 
@@ -107,6 +107,6 @@ function fromWire(reply: WireLeaderReply): ForwardReply & QuestionReply {
   // A later release may know more reasons.
   const refusal =
     reply.refusal === "" ? null : (REFUSALS.find((each) => each === reply.refusal) ?? "overloaded");
-  const answer = status === STATUS.ok ? reply.answer : new GrpcError(status, error);
+  const answer = status === STATUS.ok ? reply.answer : new GrpcError(status, error, [], reply.reason);
   return { accepted, refusal, rightsIndex, committed, answer };
 }

@@ -14,7 +14,7 @@ import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import { ANSWER_LOST, etcdError, NOT_PROPOSED, REFUSALS } from "../../net/wire/etcd-errors.ts";
+import { ANSWER_LOST, errorWith, etcdError, NOT_PROPOSED, REFUSALS } from "../../net/wire/etcd-errors.ts";
 import { parseCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
 import type { Answerer, Urgency } from "../../routing/leader-desk.ts";
 import type { WriteOutcome, Writer } from "../../routing/pending-writes.ts";
@@ -193,7 +193,9 @@ export class StoreAccess {
     // This member may not know yet of a key or a compaction. And a refusal reveals whether a key exists.
     await this.ready(call, needs);
     const refusal = await capacity.refusalOf(command);
-    if (refusal !== null) throw new GrpcError(STATUS.resourceExhausted, `etcdserver: ${refusal}`);
+    if (refusal === null) return;
+    if (refusal === "quota") throw etcdError("mvcc: database space exceeded");
+    throw errorWith("other", STATUS.resourceExhausted, `etcdserver: ${refusal.message}`);
   }
 
   /** Resolves when `saving` does. Rejects with GrpcError if the disk takes longer than a call may wait. */

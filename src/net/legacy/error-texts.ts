@@ -17,3 +17,8 @@ export function reasonOfText(message: string): Reason | null {
   if (!message.startsWith(PREFIX)) return REASONS.get(message) ?? null;
   return ETCD_TEXTS.get(message.slice(PREFIX.length))?.[1] ?? "other";
 }
+
+/** Stands for the field `changing` of ClusterStatus, which these releases lack. */
+export function isChangingText(message: string): boolean {
+  return message === "the cluster is being started or searched for";
+}

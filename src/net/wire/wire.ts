@@ -183,6 +183,7 @@ export interface WireLeaderReply {
   readonly answer: Buffer;
   readonly status: number;
   readonly error: string;
+  readonly reason: string;
 }
 
 export interface ReadIndexArgs {
@@ -336,6 +337,7 @@ export interface ClusterStatus {
   readonly events: readonly ClusterEvent[];
   /** The member that answers. Absent: a frontend answers. */
   readonly memberId?: number;
+  readonly changing?: boolean;
 }
 
 /** In JSON, bytes are strings in base64. */

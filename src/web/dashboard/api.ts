@@ -11,7 +11,7 @@ export interface Rights extends Omit<CallerRights, "permissions"> {
   readonly permissions: readonly Permission[];
 }
 
-/** Resolves when the response begins. Rejects with a message for the user. */
+/** Resolves when the response begins. Rejects with a message for the user, whose cause is the gRPC status. */
 export async function post(path: string, request: object, signal: AbortSignal): Promise<Response> {
   const token = sessionStorage.getItem(TOKEN);
   const headers = token === null ? {} : { authorization: token };
@@ -24,9 +24,12 @@ export async function post(path: string, request: object, signal: AbortSignal): 
     throw new Error(`RaftKV does not answer at ${location.host}.`, { cause });
   });
   if (response.ok) return response;
-  const failure: { readonly message?: string } = await response.json().catch(() => ({}));
+  const failure: { readonly code?: number; readonly message?: string } = await response
+    .json()
+    .catch(() => ({}));
   throw new Error(
     failure.message?.replace(/^etcdserver: /, "") ?? `RaftKV answers with status ${response.status}.`,
+    { cause: failure.code },
   );
 }
 

@@ -3,6 +3,9 @@ import type { ByteString } from "../../base/byte-string.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { call, post } from "./api.ts";
 
+/** The gRPC status of a read at a compacted revision. */
+const OUT_OF_RANGE = 11;
+
 /** A key at one revision. */
 export interface Version {
   readonly key: ByteString;
@@ -78,7 +81,7 @@ export async function readHistory(
       versions.push(...kvs.map(versionOf));
       if (kvs.length === 0 || versions.at(-1)?.version === 1) return { versions, older: "none" };
     } catch (error) {
-      if (String(error).includes("has been compacted")) return { versions, older: "compacted" };
+      if (error instanceof Error && error.cause === OUT_OF_RANGE) return { versions, older: "compacted" };
       throw error;
     }
   }

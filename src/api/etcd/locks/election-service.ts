@@ -14,6 +14,7 @@ import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
 import type { Need } from "../../../auth/rights.ts";
 import { fieldIn, fieldNumber, fieldsIn } from "../../../net/wire/etcd-codec.ts";
+import { errorWith, type Reason } from "../../../net/wire/etcd-errors.ts";
 import { revisionOf } from "../header.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
 import { inSteps } from "../long-range.ts";
@@ -32,7 +33,7 @@ export function electionService(context: EtcdContext): readonly EtcdMethod[] {
   const campaign = waiting(context, async (stream, request) => {
     const { name, lease, value } = decoded(request, campaignIn);
     const place = await takeTurn(context, stream, name, lease, value);
-    if (place === null) throw electionError("session is expired");
+    if (place === null) throw electionError("verdict", "session is expired");
     const leader = { name, key: place.key, rev: place.createRevision, lease: place.lease };
     return headers.message(place.enteredRevision, "CampaignResponse", { leader });
   });
@@ -49,7 +50,8 @@ export function electionService(context: EtcdContext): readonly EtcdMethod[] {
     const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
     const transaction = { kind: "transaction", compare: [isLeader], success: [put], failure: [] } as const;
     const response = await transact(context, call, transaction);
-    if (!decoded(response, fieldIn("TxnResponse", "succeeded", false))) throw electionError("not leader");
+    if (!decoded(response, fieldIn("TxnResponse", "succeeded", false)))
+      throw electionError("verdict", "not leader");
     return headers.field(revisionOf(response));
   });
 
@@ -63,7 +65,7 @@ export function electionService(context: EtcdContext): readonly EtcdMethod[] {
     await access.ready(call, () => [{ access: "read", range }]);
     const { store, revision } = machine;
     const found = await inSteps(context.queue, call, leaderAt(store, range, revision));
-    if (found === null) throw electionError("no leader");
+    if (found === null) throw electionError("other", "no leader");
     return Buffer.concat([headers.field(revision), found.field]);
   });
 
@@ -239,6 +241,6 @@ function required(leader: ByteString | null): ReturnType<typeof leaderKeyIn> {
   return decoded(Buffer.from(leader, "latin1"), leaderKeyIn);
 }
 
-function electionError(why: string): GrpcError {
-  return new GrpcError(STATUS.unknown, `election: ${why}`);
+function electionError(reason: Reason, why: string): GrpcError {
+  return errorWith(reason, STATUS.unknown, `election: ${why}`);
 }

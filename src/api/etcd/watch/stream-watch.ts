@@ -19,7 +19,7 @@ import type { WatchOutbox } from "./watch-outbox.ts";
 const MAX_WAITING = 4;
 
 /** With DATA_LOSS, etcd's client would end its watches instead of continuing them at another member. */
-const GONE = new GrpcError(STATUS.unavailable, DAMAGED.message);
+const GONE = new GrpcError(STATUS.unavailable, DAMAGED.message, [], DAMAGED.reason);
 
 /** What the watches of a stream have in common. */
 export interface WatchOwner {

@@ -1,5 +1,5 @@
 import { basename, dirname } from "node:path";
-import { CHANGING_MESSAGE } from "../../../client/cluster.ts";
+import { isChangingText } from "../../../net/legacy/error-texts.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { decodeText } from "../../../base/text.ts";
 import { FrontendClient } from "../../../client/frontend-client.ts";
@@ -58,7 +58,8 @@ async function presentMembers(
   const cluster = await frontend.call("Status", {}).catch((error: unknown) => {
     if (!(error instanceof RaftKvError)) throw error;
     if (error.code === "noCluster") return null;
-    if (mayBeStarting && error.message === CHANGING_MESSAGE) return { memberId: undefined, members: [] };
+    const isChanging = Object(error.cause).changing === true || isChangingText(error.message);
+    if (mayBeStarting && isChanging) return { memberId: undefined, members: [] };
     throw error;
   });
   if (cluster?.memberId === undefined) return cluster?.members ?? null;

@@ -120,21 +120,23 @@ export class Capacity {
   }
 
   /**
-   * Resolves to the message for a client whose command is refused; null: it may be proposed. Compacted versions do not count. For
+   * Resolves to why a command is refused; null: it may be proposed. Compacted versions do not count. For
    * the quota it raises the alarm NOSPACE, and then resolves to null: the state machine refuses the command, unless it repeats one
    * that has taken effect (C8).
    */
-  async refusalOf(command: Command): Promise<string | null> {
+  async refusalOf(command: Command): Promise<"quota" | { readonly message: string } | null> {
     if (this.shortageFor(command) !== null) await this.#actions.freeCompacted();
     const shortage = this.shortageFor(command);
     if (shortage === null) return null;
     if (shortage === "keyBuffers") {
       const limit = `${USABLE_KEY_BUFFERS} buffers, each for 64 KiB of keys or one key above 16 KiB`;
-      return `no new keys: the index of server ${this.#id} has reached its limit of ${limit}. Delete keys and compact`;
+      return {
+        message: `no new keys: the index of server ${this.#id} has reached its limit of ${limit}. Delete keys and compact`,
+      };
     }
     if (shortage === "memory") {
       const what = `the index of server ${this.#id} has reached its limit of ${this.maxIndexBytes} bytes of memory`;
-      return `no new keys: ${what}. Delete keys and compact, or add memory`;
+      return { message: `no new keys: ${what}. Delete keys and compact, or add memory` };
     }
     const alarm = { member: alarmMemberOf(this.#id), type: NO_SPACE };
     const change = { kind: "alarm", alarm, isActive: true } as const;
@@ -142,7 +144,7 @@ export class Capacity {
       .propose({ kind: "clusterInfo", change, request: null, routed: null })
       .finally(() => (this.#alarming = null));
     await this.#alarming;
-    return this.#machine.clusterInfo.isOutOfSpace ? null : "mvcc: database space exceeded";
+    return this.#machine.clusterInfo.isOutOfSpace ? null : "quota";
   }
 
   /**

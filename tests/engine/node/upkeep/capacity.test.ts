@@ -81,7 +81,9 @@ test("I7: new keys are refused before their references run out, however much mem
   await apply(put("short"));
   expect([keys.bufferCount, capacity.maxIndexBytes]).toEqual([5, 256 * GIB]);
   Object.defineProperty(keys, "bufferCount", { value: 2 ** 19 - 2 ** 16 });
-  expect(await capacity.refusalOf(put("new"))).toMatch(/^no new keys: .* 458752 buffers/);
+  expect(await capacity.refusalOf(put("new"))).toEqual({
+    message: expect.stringMatching(/^no new keys: .* 458752 buffers/),
+  });
   expect(await capacity.refusalOf(put("short"))).toBeNull();
 });
 
