@@ -1,57 +1,38 @@
-/** The service KeyValueStore: calls from clients, frontends and the other servers of the cluster. */
+/** The service KeyValueStore: the calls of clients and frontends. Those between members are in ../peer/. */
 import { holdsText, type ByteString } from "../../base/byte-string.ts";
-import { RaftKvError } from "../../base/errors.ts";
-import { invalid } from "../../base/received.ts";
 import type { Limits } from "../../base/config/config.ts";
-import { parseUrl } from "../../base/config/peers.ts";
-import { peerUrls } from "../../net/tls.ts";
 import { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
-import { reportedVersion, SUPPORTED_VERSION, tooOld } from "../../engine/kv/cluster-version.ts";
+import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { Clock } from "../../engine/node/clock.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
-import {
-  appendEntriesFromWire,
-  appendEntriesReplyToWire,
-  readIndexFromWire,
-  requestVoteFromWire,
-  timeoutNowFromWire,
-  timeoutNowReplyToWire,
-} from "../../net/wire/codec.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import type {
   CallerRights,
   KeyValue,
   Outgoing,
-  Recipient,
-  PeerCheck,
   ServerStatus,
   StringArg,
   Usage,
 } from "../../net/wire/wire.ts";
-import { type Identity, sharedIdentity } from "../../engine/storage/storage.ts";
+import { sharedIdentity } from "../../engine/storage/storage.ts";
 import { probe } from "../../net/probe.ts";
 import type { ServerHealth } from "../../client/problems.ts";
-import { isDescription, type Members } from "../members.ts";
 import { acceptsOnlyTls } from "../../net/tls.ts";
 import { isBetweenServers, pathsWhere } from "../../net/methods.ts";
 import { reading, type Rights } from "../../auth/rights.ts";
 import { UNCLAIMED_BYTES } from "../etcd/kv/answer-size.ts";
 import type { Addresses } from "../../client/addresses.ts";
+import { peerHandlers, type PeerContext } from "../peer/peer-service.ts";
 import { membershipHandlers } from "./membership-service.ts";
 import { writeAsLeader, type WriteContext } from "./native-write.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
-import { notLeader, otherLeader, readRefusal, type Refusal } from "./refusal.ts";
+import { readRefusal, type Refusal } from "./refusal.ts";
 import { snapshotHandlers } from "./snapshot-service.ts";
-import { leaderReplyToWire } from "../../routing/grpc-link.ts";
-import type { LeaderDesk } from "../../routing/leader-desk.ts";
 
-export interface ServiceContext extends WriteContext {
-  readonly desk: LeaderDesk;
-  readonly members: Members;
+export interface ServiceContext extends WriteContext, PeerContext {
   readonly rights: Rights;
   readonly snapshots: OpenSnapshots;
-  readonly identity: Identity;
   readonly addresses: Addresses;
   readonly limits: Limits;
   readonly clock: Clock;
@@ -61,8 +42,6 @@ export interface ServiceContext extends WriteContext {
   /** Reads nothing from the disk. 0 for a missing key. */
   readonly valueLength: (key: ByteString) => number;
   readonly rightsOf: (call: CallContext) => CallerRights;
-  readonly onTooOld: (call: CallContext, why: string) => void;
-  readonly checkPeer: (call: CallContext) => PeerCheck;
 }
 
 /** Calls that check the rights of their caller themselves, when this server knows the latest ones. */
@@ -75,7 +54,7 @@ export function clientCalls(service: Handlers<"KeyValueStore">): Handlers<"KeyVa
 }
 
 export function keyValueService(context: ServiceContext): Handlers<"KeyValueStore"> {
-  const { node, rights, identity, limits } = context;
+  const { node, rights, limits } = context;
   return {
     ping: async () => ({ success: true }),
 
@@ -95,86 +74,15 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
 
     PutMany: (request, call) => writeAsLeader(context, call, () => parsePutMany(request, limits)),
 
-    AppendEntries: async (args) => {
-      checkRecipient(identity, args);
-      const reply = await node.handleRequest(appendEntriesFromWire(args));
-      if (reply.kind !== "appendEntriesReply") throw new TypeError(`AppendEntries answered by ${reply.kind}`);
-      return appendEntriesReplyToWire(reply);
-    },
-
-    RequestVote: async (args) => {
-      checkRecipient(identity, args);
-      const reply = await node.handleRequest(requestVoteFromWire(args));
-      if (reply.kind !== "requestVoteReply") throw new TypeError(`RequestVote answered by ${reply.kind}`);
-      return { term: reply.term, voteGranted: reply.voteGranted };
-    },
-
-    ReadIndex: async (args, call) => {
-      checkRecipient(identity, args);
-      // Servers name their cluster. Release 0.1 checks no version when it joins, but it cannot join without this call.
-      const refusal =
-        args.clusterId === ""
-          ? null
-          : tooOld(node.clusterVersion, reportedVersion(args.supportedVersion), "a server");
-      if (refusal !== null) {
-        context.onTooOld(call, refusal.message);
-        return { error: refusal.message, code: "FAILED_PRECONDITION" };
-      }
-      const reply = await node.handleRequest(readIndexFromWire(args));
-      if (reply.kind !== "readIndexReply") throw new TypeError(`ReadIndex answered by ${reply.kind}`);
-      if (reply.readIndex === null) return notLeader(otherLeader(node));
-      return { index: reply.readIndex, indexTerm: reply.indexTerm ?? 0 };
-    },
-
-    TimeoutNow: async (args) => {
-      checkRecipient(identity, args);
-      const reply = await node.handleRequest(timeoutNowFromWire(args));
-      if (reply.kind !== "timeoutNowReply") throw new TypeError(`TimeoutNow answered by ${reply.kind}`);
-      return timeoutNowReplyToWire(reply);
-    },
-
-    HashState: async (args) => {
-      checkRecipient(identity, args);
-      const reply = await node.handleRequest({ kind: "hashState", index: args.index, round: args.round });
-      if (reply.kind !== "hashStateReply") throw new TypeError(`HashState answered by ${reply.kind}`);
-      return { hash: reply.hash, isPast: reply.isPast };
-    },
-
-    Forward: async (args) => {
-      checkRecipient(identity, args);
-      return leaderReplyToWire(await new Promise((reply) => context.desk.forwarded(args, reply)));
-    },
-
-    AskLeader: async (args) => {
-      checkRecipient(identity, args);
-      return leaderReplyToWire(await context.desk.answer(args));
-    },
-
-    Bootstrap: async () => {
-      throw new RaftKvError("failedPrecondition", `this server belongs to cluster ${identity.clusterId}`);
-    },
-
-    Publish: async ({ clusterId, id, name, clientUrls, peerUrl }) => {
-      checkRecipient(identity, { clusterId });
-      const url = parseUrl(peerUrl);
-      if (url !== null) {
-        peerUrls()?.reported(id, url);
-        return {};
-      }
-      if (!isDescription({ name, clientUrls })) throw invalid("the name or a client URL is not valid");
-      await context.members.publish(id, { name, clientUrls });
-      return {};
-    },
-
     Status: async () => serverStatus(context),
 
     WhoAmI: async (_, call) => context.rightsOf(call),
 
-    CheckPeer: async (_, call) => context.checkPeer(call),
-
     ...membershipHandlers({ ...context, probe }),
 
-    ...snapshotHandlers(node, context.snapshots, rights, (args) => checkRecipient(identity, args)),
+    ...snapshotHandlers(node, context.snapshots, rights),
+
+    ...peerHandlers(context),
   };
 }
 
@@ -254,21 +162,5 @@ function denialOf(check: () => void): Refusal | null {
   } catch (error) {
     if (error instanceof GrpcError) return { error: error.message, code: "PERMISSION_DENIED" };
     throw error;
-  }
-}
-
-/**
- * Refuses messages for another cluster or server. Two members may have two names of one address, and the sender would count this
- * server twice for a majority. Clients that know only the original contract name no recipient.
- */
-function checkRecipient(identity: Identity, { clusterId, to }: Recipient): void {
-  if (clusterId !== "" && clusterId !== identity.clusterId) {
-    throw new RaftKvError(
-      "failedPrecondition",
-      `this server belongs to cluster ${identity.clusterId}, not ${clusterId}`,
-    );
-  }
-  if (to !== undefined && to !== identity.serverId) {
-    throw new RaftKvError("failedPrecondition", `this is server ${identity.serverId}, not server ${to}`);
   }
 }

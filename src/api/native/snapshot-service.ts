@@ -1,16 +1,11 @@
-/** The RPCs with which a leader sends its snapshot to this server, and a client downloads one. */
+/** The RPCs with which a client downloads a snapshot. */
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { MAX_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
 import { counter, invalid } from "../../base/received.ts";
 import type { Handlers } from "../rpc-server.ts";
-import {
-  chunkFromWire,
-  chunkReplyToWire,
-  snapshotInfoFromWire,
-  snapshotInfoToWire,
-} from "../../net/wire/snapshot-codec.ts";
-import type { Recipient, SnapshotReply } from "../../net/wire/wire.ts";
+import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapshot-codec.ts";
+import type { SnapshotReply } from "../../net/wire/wire.ts";
 import { NO_NEEDS, type Rights } from "../../auth/rights.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
 import { notLeader, otherLeader, readRefusal } from "./refusal.ts";
@@ -19,17 +14,8 @@ export function snapshotHandlers(
   node: Node,
   snapshots: OpenSnapshots,
   rights: Rights,
-  checkRecipient: (recipient: Recipient) => void,
-): Pick<Handlers<"KeyValueStore">, "InstallSnapshot" | "TakeSnapshot" | "ReadSnapshot"> {
+): Pick<Handlers<"KeyValueStore">, "TakeSnapshot" | "ReadSnapshot"> {
   return {
-    InstallSnapshot: async (args) => {
-      checkRecipient(args);
-      const reply = await node.handleRequest(chunkFromWire(args));
-      if (reply.kind !== "snapshotChunkReply")
-        throw new TypeError(`InstallSnapshot answered by ${reply.kind}`);
-      return chunkReplyToWire(reply);
-    },
-
     TakeSnapshot: async ({ anyServer = false, withoutLeader = false }, call) => {
       const reply = await takeSnapshot(node, snapshots, anyServer, withoutLeader);
       // The caller was checked before this server knew the latest rights.

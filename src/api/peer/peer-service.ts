@@ -1,0 +1,147 @@
+/** The calls of the service KeyValueStore that only members make. */
+import { RaftKvError } from "../../base/errors.ts";
+import { invalid } from "../../base/received.ts";
+import { parseUrl } from "../../base/config/peers.ts";
+import { reportedVersion, tooOld } from "../../engine/kv/cluster-version.ts";
+import type { Node } from "../../engine/node/node.ts";
+import type { Identity } from "../../engine/storage/storage.ts";
+import { peerUrls } from "../../net/tls.ts";
+import {
+  appendEntriesFromWire,
+  appendEntriesReplyToWire,
+  readIndexFromWire,
+  requestVoteFromWire,
+  timeoutNowFromWire,
+  timeoutNowReplyToWire,
+} from "../../net/wire/codec.ts";
+import { chunkFromWire, chunkReplyToWire } from "../../net/wire/snapshot-codec.ts";
+import type { PeerCheck, Recipient } from "../../net/wire/wire.ts";
+import { leaderReplyToWire } from "../../routing/grpc-link.ts";
+import type { LeaderDesk } from "../../routing/leader-desk.ts";
+import { isDescription, type Members } from "../members.ts";
+import { notLeader, otherLeader } from "../native/refusal.ts";
+import type { CallContext, Handlers } from "../rpc-server.ts";
+
+export interface PeerContext {
+  readonly node: Node;
+  readonly desk: LeaderDesk;
+  readonly members: Members;
+  readonly identity: Identity;
+  readonly onTooOld: (call: CallContext, why: string) => void;
+  readonly checkPeer: (call: CallContext) => PeerCheck;
+}
+
+type PeerMethod =
+  | "AppendEntries"
+  | "RequestVote"
+  | "ReadIndex"
+  | "TimeoutNow"
+  | "HashState"
+  | "Forward"
+  | "AskLeader"
+  | "Bootstrap"
+  | "Publish"
+  | "InstallSnapshot"
+  | "CheckPeer";
+
+export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore">, PeerMethod> {
+  const { node, identity } = context;
+  return {
+    AppendEntries: async (args) => {
+      checkRecipient(identity, args);
+      const reply = await node.handleRequest(appendEntriesFromWire(args));
+      if (reply.kind !== "appendEntriesReply") throw new TypeError(`AppendEntries answered by ${reply.kind}`);
+      return appendEntriesReplyToWire(reply);
+    },
+
+    RequestVote: async (args) => {
+      checkRecipient(identity, args);
+      const reply = await node.handleRequest(requestVoteFromWire(args));
+      if (reply.kind !== "requestVoteReply") throw new TypeError(`RequestVote answered by ${reply.kind}`);
+      return { term: reply.term, voteGranted: reply.voteGranted };
+    },
+
+    ReadIndex: async (args, call) => {
+      checkRecipient(identity, args);
+      // Servers name their cluster. Release 0.1 checks no version when it joins, but it cannot join without this call.
+      const refusal =
+        args.clusterId === ""
+          ? null
+          : tooOld(node.clusterVersion, reportedVersion(args.supportedVersion), "a server");
+      if (refusal !== null) {
+        context.onTooOld(call, refusal.message);
+        return { error: refusal.message, code: "FAILED_PRECONDITION" };
+      }
+      const reply = await node.handleRequest(readIndexFromWire(args));
+      if (reply.kind !== "readIndexReply") throw new TypeError(`ReadIndex answered by ${reply.kind}`);
+      if (reply.readIndex === null) return notLeader(otherLeader(node));
+      return { index: reply.readIndex, indexTerm: reply.indexTerm ?? 0 };
+    },
+
+    TimeoutNow: async (args) => {
+      checkRecipient(identity, args);
+      const reply = await node.handleRequest(timeoutNowFromWire(args));
+      if (reply.kind !== "timeoutNowReply") throw new TypeError(`TimeoutNow answered by ${reply.kind}`);
+      return timeoutNowReplyToWire(reply);
+    },
+
+    HashState: async (args) => {
+      checkRecipient(identity, args);
+      const reply = await node.handleRequest({ kind: "hashState", index: args.index, round: args.round });
+      if (reply.kind !== "hashStateReply") throw new TypeError(`HashState answered by ${reply.kind}`);
+      return { hash: reply.hash, isPast: reply.isPast };
+    },
+
+    Forward: async (args) => {
+      checkRecipient(identity, args);
+      return leaderReplyToWire(await new Promise((reply) => context.desk.forwarded(args, reply)));
+    },
+
+    AskLeader: async (args) => {
+      checkRecipient(identity, args);
+      return leaderReplyToWire(await context.desk.answer(args));
+    },
+
+    Bootstrap: async () => {
+      throw new RaftKvError("failedPrecondition", `this server belongs to cluster ${identity.clusterId}`);
+    },
+
+    Publish: async ({ clusterId, id, name, clientUrls, peerUrl }) => {
+      checkRecipient(identity, { clusterId });
+      const url = parseUrl(peerUrl);
+      if (url !== null) {
+        peerUrls()?.reported(id, url);
+        return {};
+      }
+      if (!isDescription({ name, clientUrls })) throw invalid("the name or a client URL is not valid");
+      await context.members.publish(id, { name, clientUrls });
+      return {};
+    },
+
+    InstallSnapshot: async (args) => {
+      checkRecipient(identity, args);
+      const reply = await node.handleRequest(chunkFromWire(args));
+      if (reply.kind !== "snapshotChunkReply")
+        throw new TypeError(`InstallSnapshot answered by ${reply.kind}`);
+      return chunkReplyToWire(reply);
+    },
+
+    CheckPeer: async (_, call) => context.checkPeer(call),
+  };
+}
+
+/**
+ * Refuses messages for another cluster or server. Two members may have two names of one address, and the sender would count this
+ * server twice for a majority. Clients that know only the original contract name no recipient.
+ */
+function checkRecipient(identity: Identity, { clusterId, to }: Recipient): void {
+  if (clusterId !== "" && clusterId !== identity.clusterId) {
+    throw new RaftKvError(
+      "failedPrecondition",
+      `this server belongs to cluster ${identity.clusterId}, not ${clusterId}`,
+    );
+  }
+  if (to !== undefined && to !== identity.serverId) {
+    throw new RaftKvError("failedPrecondition", `this is server ${identity.serverId}, not server ${to}`);
+  }
+}
