@@ -263,3 +263,18 @@ test("only main.ts ends the process", () => {
   );
   expect(others.map(({ path }) => path)).toEqual([]);
 });
+
+test("only the list of cluster versions names a release by its commit", () => {
+  const commit = /\b(?!0b)(?=[0-9a-f]*[a-f])(?=[0-9a-f]*\d)[0-9a-f]{7}\b/;
+  const naming = modules.filter(({ text }) => commit.test(text));
+  expect(naming.map(({ path }) => path)).toEqual(["engine/kv/cluster-version.ts"]);
+});
+
+test("routing knows no old release, and only the start of a server knows the adapter for old leaders", () => {
+  const branching = modules.filter(
+    ({ layer, text }) => layer === "routing" && /legacy\/|cluster-version|old ?leader|release \d/i.test(text),
+  );
+  expect(branching.map(({ path }) => path)).toEqual([]);
+  const users = modules.filter(({ imports }) => imports.some((name) => name.includes("/legacy/old-leader")));
+  expect(users.map(({ path }) => path)).toEqual(["server/engine-parts.ts"]);
+});
