@@ -23,7 +23,6 @@ import type {
   RangeOperation,
   Transaction,
 } from "../../../engine/kv/txn/transaction.ts";
-import { pause } from "../../../engine/node/clock.ts";
 import { ClientPin } from "../../../engine/watch/client-pin.ts";
 import { needsOfOperation, type Need } from "../../../auth/rights.ts";
 import { PUT_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";
@@ -63,31 +62,15 @@ function write(
   const path = `/etcdserverpb.KV/${name}`;
   const serve: Serve = (_, request, call) => {
     const content = decoded(request, parse, context.requestLimits);
-    if (!hasLowerLimits(context)) return change(context, call, content);
-    return untilAdmitted(context, () => decoded(request, parse)).then(() => change(context, call, content));
+    if (hasLowerLimits(context)) decoded(request, parse);
+    return change(context, call, content);
   };
   return [path, method(context, serve, answerSizeOfWrite(path))];
 }
 
-/** A member of release 0.1 cannot decode a transaction beyond the default limits, nor receive every size. */
+/** A member of release 0.1 cannot decode a transaction beyond the default limits, nor receive every size. So those limits hold, too. */
 function hasLowerLimits({ machine, requestLimits }: EtcdContext): boolean {
   return machine.clusterInfo.version === FIRST_VERSION && isRaised(requestLimits);
-}
-
-/** A new cluster has version 1 for a moment, too. Its first clients must not notice that. */
-const VERSION_WAIT_MS = 3000;
-const VERSION_POLL_MS = 50;
-
-/** Resolves if `checkByDefaults` throws nothing, or when the configured limits hold. Rejects with its error if that takes long. */
-async function untilAdmitted(context: EtcdContext, checkByDefaults: () => void): Promise<void> {
-  try {
-    checkByDefaults();
-  } catch (error) {
-    for (let waitedMs = 0; hasLowerLimits(context); waitedMs += VERSION_POLL_MS) {
-      if (waitedMs >= VERSION_WAIT_MS) throw error;
-      await pause(context.clock, VERSION_POLL_MS);
-    }
-  }
 }
 
 function change(
@@ -193,8 +176,10 @@ const transaction: Serve = (context, request, call) => {
   const { requestLimits: limits } = context;
   const operation = decoded(request, (cursor) => decodeTransaction(cursor, limits.maxOperations), limits);
   checkChanges(operation, limits);
-  return hasLowerLimits(context) || comparesRanges(operation)
-    ? admitTransaction(context, call, request, operation).then(() =>
+  if (hasLowerLimits(context) && !isReadOnly(operation))
+    checkChanges(decoded(request, (cursor) => decodeTransaction(cursor)));
+  return comparesRanges(operation)
+    ? admitTransaction(context, call, operation).then(() =>
         serveTransaction(context, call, request, operation),
       )
     : serveTransaction(context, call, request, operation);
@@ -204,13 +189,8 @@ const transaction: Serve = (context, request, call) => {
 async function admitTransaction(
   context: EtcdContext,
   call: ServerCall,
-  request: Buffer,
   operation: Transaction,
 ): Promise<void> {
-  if (hasLowerLimits(context) && !isReadOnly(operation)) {
-    await untilAdmitted(context, () => checkChanges(decoded(request, (cursor) => decodeTransaction(cursor))));
-  }
-  if (!comparesRanges(operation)) return;
   // The limit reveals how many keys a range has, and thereby their names. So the rights come first.
   const needs = (): Iterable<Need> => needsOfOperation(operation, context.machine.store);
   try {
