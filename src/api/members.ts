@@ -13,8 +13,7 @@ import type { StateReader } from "../engine/kv/state-reader.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../engine/raft/entry.ts";
-import { incomingTls, peerUrls as chosenUrls } from "../net/tls.ts";
-import type { PeerWithUrls } from "../net/peer-urls.ts";
+import type { PeerWithUrls, PeerUrls } from "../net/peer-urls.ts";
 import type { Addresses } from "../client/addresses.ts";
 import { memberIdOf, serverIdOf } from "../engine/storage/member-ids.ts";
 import type { Identity } from "../engine/storage/storage.ts";
@@ -24,11 +23,18 @@ export type Description = Pick<MemberAttributes, "name" | "clientUrls">;
 
 export const UNSTARTED: Description = { name: "", clientUrls: [] };
 
+/** Which members have TLS: as their `urls` say, or else like this one. */
+interface Schemes {
+  readonly urls: PeerUrls | null;
+  readonly isTls: boolean;
+}
+
 export class Members {
   readonly cluster: Pick<Identity, "clusterId" | "longIds">;
   readonly #node: Node;
   readonly #machine: Pick<StateReader, "clusterInfo">;
   readonly #addresses: Addresses;
+  readonly #schemes: Schemes;
   readonly #own: Partial<Description>;
 
   /** Without a name in `own`, servers are named after their ids. Without URLs, clients use the same port as peers. */
@@ -38,7 +44,9 @@ export class Members {
     addresses: Addresses,
     own: Partial<Description>,
     cluster: Members["cluster"],
+    schemes: Schemes = { urls: null, isTls: false },
   ) {
+    this.#schemes = schemes;
     this.cluster = cluster;
     this.#node = node;
     this.#machine = machine;
@@ -80,7 +88,9 @@ export class Members {
   /** Returns the members whose scheme is known only from the flags of this server, which a restart may change. */
   withoutRecordedUrls(): readonly (Member & MemberAttributes)[] {
     const { members } = this.#machine.clusterInfo;
-    return chosenUrls() === null ? [] : this.list().filter(({ id }) => !members.get(id)?.peerUrls?.length);
+    return this.#schemes.urls === null
+      ? []
+      : this.list().filter(({ id }) => !members.get(id)?.peerUrls?.length);
   }
 
   /** Returns the members that were added and have never started. */
@@ -158,7 +168,7 @@ export class Members {
 
   #urlOf(member: Member): string {
     const address = this.#addresses.advertised(member);
-    const isTls = chosenUrls()?.usesTls(address) ?? incomingTls() !== null;
+    const isTls = this.#schemes.urls?.usesTls(address) ?? this.#schemes.isTls;
     return urlOfAddress(address, isTls);
   }
 }

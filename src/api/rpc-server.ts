@@ -16,7 +16,6 @@ import type { Guard } from "../auth/guard.ts";
 import type { CallOrigin } from "../auth/identity.ts";
 import { METHODS, pathsWhere } from "../net/methods.ts";
 import { MAX_ETCD_REQUEST_BYTES, MAX_RAISED_REQUEST_BYTES } from "../net/wire/arguments.ts";
-import { incomingTls } from "../net/tls.ts";
 import type { Outgoing, Rpc, ServiceRpcs } from "../net/wire/wire.ts";
 
 /** What a handler knows about its call besides the request. */
@@ -67,7 +66,7 @@ export interface RpcServerOptions {
   /** Gets the address of a client whose connection the server has closed, and the reason. Default: `onRefused`. */
   readonly onDropped?: (client: string, reason: string) => void;
   readonly guard?: Pick<Guard, "check"> | null;
-  /** Default: as the process has configured it (tls.ts). */
+  /** Default: without TLS. */
   readonly tls?: ServerTls | null;
   /** Where clients' calls wait for their turn. Default: a queue of its own. */
   readonly queue?: TurnQueue;
@@ -96,7 +95,7 @@ export class RpcServer {
     onRefused,
     onDropped,
     guard = null,
-    tls = incomingTls(),
+    tls = null,
     observe,
     maxRequestBytes = MAX_ETCD_REQUEST_BYTES,
     speaksLast = false,

@@ -31,18 +31,9 @@ const MIN_LENGTH = 32;
 /** By port: the values of `Date.now()` and `performance.now()`. */
 const listeningSince = new Map<number, { readonly dayMs: number; readonly steadyMs: number }>();
 
-let path: string | null = null;
-let secret: string | null = null;
-
 /** Returns where the secret is, if nobody says otherwise. */
 export function clusterSecretPath(stateDirectory: string): string {
   return `${stateDirectory}/secret`;
-}
-
-/** Uses the secret in this file from now on. The file may be created later. */
-export function useClusterSecret(file: string): void {
-  path = file;
-  secret = null;
 }
 
 /** Creates the file, unless it exists. Throws RaftKvError "io". */
@@ -82,52 +73,62 @@ export function copyClusterSecret(source: string, file: string): void {
   createClusterSecret(file, text);
 }
 
-/** Returns a proof for the process at `address`, "host:port"; null: there is no secret, or the address is on another machine. */
-export function proofFor(address: string): string | null {
-  const { host, port } = splitAddress(pinnedAddress(address));
-  const key = readSecret();
-  return key === null || !(isLoopback(host) || isSocketPath(host))
-    ? null
-    : proofAt(key, host, port, Date.now());
-}
-
 /** Notes that this process has begun to listen on the port. */
 export function listensOn(port: number): void {
   listeningSince.set(port, { dayMs: Date.now(), steadyMs: performance.now() });
 }
 
-/** Checks a proof that came in at this local address. */
-export function isProven(proof: string, ipAddress: string, port: number): boolean {
-  const key = readSecret();
-  const [time = ""] = proof.split(".", 1);
-  const since = listeningSince.get(port);
-  if (key === null || since === undefined) return false;
-  // The clock of the machine may have been set since then, before or after the proof was made.
-  const sinceByPresentClockMs = Math.floor(Date.now() - (performance.now() - since.steadyMs));
-  const hasListened = Number(time) >= Math.min(since.dayMs, sinceByPresentClockMs);
-  if (!hasListened) return false;
-  // A port on "::" reports IPv4 addresses in this form.
-  const host = ipAddress.replace(/^::ffff:/, "");
-  const [expected, given] = [Buffer.from(proofAt(key, host, port, Number(time))), Buffer.from(proof)];
-  return expected.length === given.length && timingSafeEqual(expected, given);
+export class ClusterSecret {
+  readonly #path: string | null;
+  #secret: string | null = null;
+
+  /** The file may be created later. null: there is none. */
+  constructor(path: string | null) {
+    this.#path = path;
+  }
+
+  /** Returns a proof for the process at `address`, "host:port"; null: there is no secret, or the address is on another machine. */
+  proofFor(address: string): string | null {
+    const { host, port } = splitAddress(pinnedAddress(address));
+    const key = this.#read();
+    return key === null || !(isLoopback(host) || isSocketPath(host))
+      ? null
+      : proofAt(key, host, port, Date.now());
+  }
+
+  /** Checks a proof that came in at this local address. */
+  isProven(proof: string, ipAddress: string, port: number): boolean {
+    const key = this.#read();
+    const [time = ""] = proof.split(".", 1);
+    const since = listeningSince.get(port);
+    if (key === null || since === undefined) return false;
+    // The clock of the machine may have been set since then, before or after the proof was made.
+    const sinceByPresentClockMs = Math.floor(Date.now() - (performance.now() - since.steadyMs));
+    const hasListened = Number(time) >= Math.min(since.dayMs, sinceByPresentClockMs);
+    if (!hasListened) return false;
+    // A port on "::" reports IPv4 addresses in this form.
+    const host = ipAddress.replace(/^::ffff:/, "");
+    const [expected, given] = [Buffer.from(proofAt(key, host, port, Number(time))), Buffer.from(proof)];
+    return expected.length === given.length && timingSafeEqual(expected, given);
+  }
+
+  /** Returns null if the file cannot be read, or has no secret. */
+  #read(): string | null {
+    if (this.#secret !== null || this.#path === null) return this.#secret;
+    try {
+      const text = readFileSync(this.#path, "utf8").trim();
+      if (text.length >= MIN_LENGTH) this.#secret = text;
+    } catch {
+      // A command of another user may not read it, and a frontend may be there before its servers.
+    }
+    return this.#secret;
+  }
 }
 
 function proofAt(key: string, host: string, port: number, timeMs: number): string {
   // Earlier versions name no host, and must be understood during an upgrade.
   const address = host === "127.0.0.1" ? port : `${host} ${port}`;
   return `${timeMs}.${createHmac("sha256", key).update(`${address} ${timeMs}`).digest("hex")}`;
-}
-
-/** Returns null if the file cannot be read, or has no secret. */
-function readSecret(): string | null {
-  if (secret !== null || path === null) return secret;
-  try {
-    const text = readFileSync(path, "utf8").trim();
-    if (text.length >= MIN_LENGTH) secret = text;
-  } catch {
-    // A command of another user may not read it, and a frontend may be there before its servers.
-  }
-  return secret;
 }
 
 function hasCode(error: unknown, code: string): boolean {

@@ -3,15 +3,7 @@ import { textOf, type ByteString } from "../base/byte-string.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { TcpSocket } from "../net/grpc/tcp-socket.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
-import {
-  clientAddressOf,
-  identify,
-  identityOf,
-  isStranger,
-  takeForClient,
-  type CallOrigin,
-  type Identity,
-} from "./identity.ts";
+import { identityOf, isStranger, type CallOrigin, type Identity, type Trust } from "./identity.ts";
 import { CALLS, KINDS, type Caller } from "./call-rights.ts";
 
 /** What the cluster knows of its users. */
@@ -36,6 +28,7 @@ export interface GuardOptions {
   readonly isEncrypted: boolean;
   /** Whether the other servers have the same secret. With TLS, they have certificates, and this does not matter. */
   readonly arePeersProven?: boolean;
+  readonly trust: Trust;
   readonly authority: () => Authority;
   /**
    * Calls that are checked later, with `authorize`: by the servers to which this process passes them on, with `credentialsOf`, or when
@@ -60,9 +53,11 @@ const WHO: Readonly<Record<Caller, string>> = {
 
 /** Checks whether callers have the right to what they call (rights.ts), before any handler runs. */
 export class Guard {
+  readonly trust: Trust;
   readonly #options: GuardOptions;
 
   constructor(options: GuardOptions) {
+    this.trust = options.trust;
     this.#options = options;
   }
 
@@ -96,7 +91,7 @@ export class Guard {
     const identity = identityOf(call);
     const who = identity.kind === "user" ? ` by the user ${textOf(identity.name)}` : "";
     const reason = `${call.header(":path")}${who}: ${error.message}`;
-    this.#options.onRefused?.(clientAddressOf(call), reason);
+    this.#options.onRefused?.(this.trust.clientAddressOf(call), reason);
     return error;
   }
 
@@ -115,7 +110,7 @@ export class Guard {
     if (needed === "anybody" || (needed === "server" && !isEncrypted && !arePeersProven)) {
       return identityOf(call);
     }
-    const identity = identify(call, isEnabled ? (token) => authority.userOf(token) : null);
+    const identity = this.trust.identify(call, isEnabled ? (token) => authority.userOf(token) : null);
     if (!isAllowed(needed, identity, authority)) throw refusal(path, needed, identity);
     return identity;
   }
@@ -125,7 +120,7 @@ export class Guard {
 export function forClients(guard: Guard): Pick<Guard, "check"> {
   return {
     check(call, path) {
-      takeForClient(call.connection);
+      guard.trust.takeForClient(call.connection);
       guard.check(call, path);
     },
   };

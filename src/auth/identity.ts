@@ -14,13 +14,13 @@
  */
 import type { X509Certificate } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
+import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
-import { NO_CREDENTIALS, type Credentials } from "../net/credentials.ts";
-import { isProven, proofFor } from "./cluster-secret.ts";
-import { connectsWithTls } from "../net/tls.ts";
+import type { Credentials } from "../net/credentials.ts";
+import { ClusterSecret } from "./cluster-secret.ts";
 
 /** Who makes a call. */
 export type Identity =
@@ -29,16 +29,6 @@ export type Identity =
   | { readonly kind: "user"; readonly name: ByteString }
   /** A process of the cluster, or somebody who can read its secret file. It may do everything. */
   | { readonly kind: "server" };
-
-let own: Credentials = NO_CREDENTIALS;
-
-/** With these, a command calls for the one who runs it. */
-export const ownCredentials: Credentials = (address) => own(address);
-
-/** Sets `ownCredentials`. */
-export function callWith(credentials: Credentials): void {
-  own = credentials;
-}
 
 /** What a call says about who makes it. */
 export type CallOrigin = Pick<ServerCall, "header" | "connection">;
@@ -53,14 +43,6 @@ const AUTHENTICATE = "/etcdserverpb.Auth/Authenticate";
 const STRANGER = "stranger";
 const NOTHING: Metadata = [];
 const AS_USER = "user ";
-
-/** What this process says of clients that have proven nothing. */
-let unproven: Metadata = [[AS, "anonymous"]];
-
-/** From now on, clients of this process that have proven nothing are strangers. */
-export function distrustClients(): void {
-  unproven = [[AS, STRANGER]];
-}
 
 export function isStranger(call: CallOrigin): boolean {
   return call.header(AS) === STRANGER;
@@ -81,7 +63,6 @@ interface ProvenClient {
   proof: string | null;
 }
 
-const clients = new WeakMap<ByteStream, ProvenClient>();
 const identities = new WeakMap<CallOrigin, Identity>();
 
 /** Returns who makes the call. Until `identify` was called, the caller is anonymous. */
@@ -89,143 +70,176 @@ export function identityOf(call: CallOrigin): Identity {
   return identities.get(call) ?? ANONYMOUS;
 }
 
-/**
- * Finds out who makes a call. `userOf` returns the user of a token, or throws GrpcError; null: tokens do not count. Throws GrpcError if the
- * caller says that it is a server, and cannot prove it.
- */
-export function identify(call: CallOrigin, userOf: ((token: string) => ByteString) | null): Identity {
-  const named = namedBy(call);
-  if (named === null) {
-    const what = "it has neither a certificate for servers nor the secret of the cluster";
-    throw new GrpcError(STATUS.permissionDenied, `the caller is no process of this cluster: ${what}`);
-  }
-  const token = named.kind === "server" ? null : tokenOf(call);
-  const identity: Identity =
-    token === null || userOf === null ? named : { kind: "user", name: userOf(token) };
-  identities.set(call, identity);
-  return identity;
-}
-
-/** Returns whether the call proves that it comes from a process of the cluster. */
-export function isFromServer(call: CallOrigin): boolean {
-  return namedBy(call)?.kind === "server";
-}
-
-/** With these, a process of the cluster calls for itself. */
-export const serverCredentials: Credentials = (address) => claim(address, "server");
-
-/** Returns what a process of the cluster says of a client when it passes its call on. Without a proof, the client has no rights. */
-export function credentialsOf(call: CallOrigin): Credentials {
-  const credentials = identityCredentials(call);
-  if (call.header(":path") !== AUTHENTICATE) return credentials;
-  // Password guesses are limited for each address.
-  return (address) => [...credentials(address), [FROM, clientAddressOf(call)], ...proofMetadata(address)];
-}
-
-/** Returns the IP address of the client. For Authenticate, that is not the address of a frontend in between. */
-export function clientAddressOf(call: CallOrigin): string {
-  const from = call.header(FROM);
-  const client = clientOf(call.connection);
-  const isPassedOn = from !== null && (client.isServer || hasProof(call, client));
-  return isPassedOn ? from : (call.connection.remoteAddress ?? "");
-}
-
-function identityCredentials(call: CallOrigin): Credentials {
-  const named = namedBy(call) ?? ANONYMOUS;
-  if (named.kind === "server") return serverCredentials;
-  const token = tokenOf(call);
-  const tokens: Metadata = token === null ? NOTHING : [["token", token]];
-  if (named.kind === "user") return (address) => [...claim(address, `${AS_USER}${named.name}`), ...tokens];
-  if (isStranger(call)) return () => [[AS, STRANGER], ...tokens];
-  // Without TLS, the next process cannot take a certificate of this one for the client's.
-  return connectsWithTls() ? () => [...unproven, ...tokens] : () => tokens;
-}
-
-function claim(address: string, who: string): Metadata {
-  return [[AS, who], ...proofMetadata(address)];
-}
-
-function proofMetadata(address: string): Metadata {
-  const proof = proofFor(address);
-  return proof === null ? NOTHING : [[PROOF, proof]];
-}
-
-/** Returns whom the call names, besides its token; null: it cannot prove that. */
-function namedBy(call: CallOrigin): Identity | null {
-  const who = call.header(AS);
-  if (who === "anonymous" || who === STRANGER) return ANONYMOUS;
-  const client = clientOf(call.connection);
-  if (who === null)
-    return client.isServer || client.user === null ? ANONYMOUS : { kind: "user", name: client.user };
-  if (!client.isServer && !hasProof(call, client)) {
-    // A command cannot know that this port takes its certificate for that of a user.
-    const isOwnCall = who === "server" && client.wasServer === true;
-    return isOwnCall && client.user !== null ? { kind: "user", name: client.user } : null;
-  }
-  if (who === "server") return SERVER;
-  return who.startsWith(AS_USER) ? { kind: "user", name: who.slice(AS_USER.length) } : null;
-}
-
-function hasProof(call: CallOrigin, client: ProvenClient): boolean {
-  const proof = call.header(PROOF);
-  if (proof === null) return false;
-  if (proof !== client.proof) {
-    const { localAddress = "", localPort = 0 } = call.connection;
-    if (!isProven(proof, localAddress, localPort)) return false;
-    client.proof = proof;
-  }
-  return true;
-}
-
 /** Returns the token that Authenticate has given to the client. Some clients send it as `authorization`. */
 export function tokenOf(call: Pick<CallOrigin, "header">): string | null {
   return call.header("token") ?? call.header("authorization")?.replace(/^Bearer /, "") ?? null;
 }
 
-/** Makes the certificate of a connection name a user, even if it is also for servers. */
-export function takeForClient(connection: ByteStream): void {
-  const client = clientOf(connection);
-  client.wasServer ??= client.isServer;
-  client.isServer = false;
+export interface TrustOptions {
+  /** Without credentials. */
+  readonly dialer: Dialer;
+  /** The file with the secret of the cluster; null: none. */
+  readonly secretPath: string | null;
+  /** Whether clients of this process that have proven nothing are strangers. */
+  readonly distrustsClients?: boolean;
+  /** See `isForServers`. */
+  readonly ownCertificate?: X509Certificate | null;
 }
 
-/** Makes a connection count as one from a process of the cluster. */
-export function takeForServer(connection: ByteStream): void {
-  clientOf(connection).isServer = true;
-}
+/** How one process of the cluster recognises its callers, and proves itself to other processes. */
+export class Trust {
+  /** For calls that need no rights, or that name their client. */
+  readonly dialer: Dialer;
+  /** With this, the process calls for itself. */
+  readonly asServer: Dialer;
+  readonly secret: ClusterSecret;
+  readonly #ownCertificate: X509Certificate | null;
+  /** What this process says of clients that have proven nothing. */
+  readonly #unproven: Metadata;
+  readonly #clients = new WeakMap<ByteStream, ProvenClient>();
 
-function clientOf(connection: ByteStream): ProvenClient {
-  let client = clients.get(connection);
-  if (client === undefined) {
-    client = { ...readCertificate(connection.certificate ?? null), proof: null };
-    clients.set(connection, client);
+  constructor({ dialer, secretPath, distrustsClients = false, ownCertificate = null }: TrustOptions) {
+    this.dialer = dialer;
+    this.asServer = dialer.with((address) => this.#claim(address, "server"));
+    this.secret = new ClusterSecret(secretPath);
+    this.#ownCertificate = ownCertificate;
+    this.#unproven = [[AS, distrustsClients ? STRANGER : "anonymous"]];
   }
-  return client;
+
+  /**
+   * Finds out who makes a call. `userOf` returns the user of a token, or throws GrpcError; null: tokens do not count. Throws GrpcError if the
+   * caller says that it is a server, and cannot prove it.
+   */
+  identify(call: CallOrigin, userOf: ((token: string) => ByteString) | null): Identity {
+    const named = this.#namedBy(call);
+    if (named === null) {
+      const what = "it has neither a certificate for servers nor the secret of the cluster";
+      throw new GrpcError(STATUS.permissionDenied, `the caller is no process of this cluster: ${what}`);
+    }
+    const token = named.kind === "server" ? null : tokenOf(call);
+    const identity: Identity =
+      token === null || userOf === null ? named : { kind: "user", name: userOf(token) };
+    identities.set(call, identity);
+    return identity;
+  }
+
+  /** Returns whether the call proves that it comes from a process of the cluster. */
+  isFromServer(call: CallOrigin): boolean {
+    return this.#namedBy(call)?.kind === "server";
+  }
+
+  /** Returns what a process of the cluster says of a client when it passes its call on. Without a proof, the client has no rights. */
+  credentialsOf(call: CallOrigin): Credentials {
+    const credentials = this.#identityCredentials(call);
+    if (call.header(":path") !== AUTHENTICATE) return credentials;
+    // Password guesses are limited for each address.
+    return (address) => [
+      ...credentials(address),
+      [FROM, this.clientAddressOf(call)],
+      ...this.#proofMetadata(address),
+    ];
+  }
+
+  /** Returns the IP address of the client. For Authenticate, that is not the address of a frontend in between. */
+  clientAddressOf(call: CallOrigin): string {
+    const from = call.header(FROM);
+    const client = this.#clientOf(call.connection);
+    const isPassedOn = from !== null && (client.isServer || this.#hasProof(call, client));
+    return isPassedOn ? from : (call.connection.remoteAddress ?? "");
+  }
+
+  #identityCredentials(call: CallOrigin): Credentials {
+    const named = this.#namedBy(call) ?? ANONYMOUS;
+    if (named.kind === "server") return this.asServer.credentials;
+    const token = tokenOf(call);
+    const tokens: Metadata = token === null ? NOTHING : [["token", token]];
+    if (named.kind === "user")
+      return (address) => [...this.#claim(address, `${AS_USER}${named.name}`), ...tokens];
+    if (isStranger(call)) return () => [[AS, STRANGER], ...tokens];
+    // Without TLS, the next process cannot take a certificate of this one for the client's.
+    return this.dialer.tls !== null ? () => [...this.#unproven, ...tokens] : () => tokens;
+  }
+
+  #claim(address: string, who: string): Metadata {
+    return [[AS, who], ...this.#proofMetadata(address)];
+  }
+
+  #proofMetadata(address: string): Metadata {
+    const proof = this.secret.proofFor(address);
+    return proof === null ? NOTHING : [[PROOF, proof]];
+  }
+
+  /** Returns whom the call names, besides its token; null: it cannot prove that. */
+  #namedBy(call: CallOrigin): Identity | null {
+    const who = call.header(AS);
+    if (who === "anonymous" || who === STRANGER) return ANONYMOUS;
+    const client = this.#clientOf(call.connection);
+    if (who === null)
+      return client.isServer || client.user === null ? ANONYMOUS : { kind: "user", name: client.user };
+    if (!client.isServer && !this.#hasProof(call, client)) {
+      // A command cannot know that this port takes its certificate for that of a user.
+      const isOwnCall = who === "server" && client.wasServer === true;
+      return isOwnCall && client.user !== null ? { kind: "user", name: client.user } : null;
+    }
+    if (who === "server") return SERVER;
+    return who.startsWith(AS_USER) ? { kind: "user", name: who.slice(AS_USER.length) } : null;
+  }
+
+  #hasProof(call: CallOrigin, client: ProvenClient): boolean {
+    const proof = call.header(PROOF);
+    if (proof === null) return false;
+    if (proof !== client.proof) {
+      const { localAddress = "", localPort = 0 } = call.connection;
+      if (!this.secret.isProven(proof, localAddress, localPort)) return false;
+      client.proof = proof;
+    }
+    return true;
+  }
+
+  /** Makes the certificate of a connection name a user, even if it is also for servers. */
+  takeForClient(connection: ByteStream): void {
+    const client = this.#clientOf(connection);
+    client.wasServer ??= client.isServer;
+    client.isServer = false;
+  }
+
+  /** Makes a connection count as one from a process of the cluster. */
+  takeForServer(connection: ByteStream): void {
+    this.#clientOf(connection).isServer = true;
+  }
+
+  #clientOf(connection: ByteStream): ProvenClient {
+    let client = this.#clients.get(connection);
+    if (client === undefined) {
+      client = { ...readCertificate(connection.certificate ?? null, this.#ownCertificate), proof: null };
+      this.#clients.set(connection, client);
+    }
+    return client;
+  }
 }
 
-let hasUnrestrictedServers = false;
-let serversCallAsClients = false;
+/** Of a process without a secret or a certificate. */
+export const NO_TRUST: Trust = new Trust({ dialer: PLAIN_DIALER, secretPath: null });
 
 /**
- * From now on, certificates with the extended key usage of `own`, with which this server calls the others, are those of servers:
- * also if it has none, or is only for clients.
+ * Returns whether a certificate is one of a server. Without the extended key usage, it is for every use, and by default proves
+ * nothing. If `own` is given, with which this server calls the others, certificates with its usage count too: also if it has
+ * none, or is only for clients.
  */
-export function acceptServersLike(own: X509Certificate): void {
-  hasUnrestrictedServers = own.keyUsage === undefined;
-  serversCallAsClients = own.keyUsage?.includes(SERVER_AUTH) === false;
-}
-
-/** Returns whether a certificate is one of a server. Without the extension, it is for every use, and by default proves nothing. */
-export function isForServers(certificate: X509Certificate): boolean {
+export function isForServers(certificate: X509Certificate, own: X509Certificate | null = null): boolean {
   const uses: readonly string[] | undefined = certificate.keyUsage;
-  return serversCallAsClients || (uses?.includes(SERVER_AUTH) ?? hasUnrestrictedServers);
+  const callsAsClient = own?.keyUsage?.includes(SERVER_AUTH) === false;
+  return callsAsClient || (uses?.includes(SERVER_AUTH) ?? (own !== null && own.keyUsage === undefined));
 }
 
-function readCertificate(certificate: X509Certificate | null): Pick<ProvenClient, "isServer" | "user"> {
+function readCertificate(
+  certificate: X509Certificate | null,
+  own: X509Certificate | null,
+): Pick<ProvenClient, "isServer" | "user"> {
   if (certificate === null) return { isServer: false, user: null };
   const { CN: name } = certificate.toLegacyObject().subject as { readonly CN?: unknown };
   return {
-    isServer: isForServers(certificate),
+    isServer: isForServers(certificate, own),
     // The name is passed on in a header, which cannot have these characters.
     user: typeof name === "string" && /^[^\0\r\n]+$/.test(name) ? Buffer.from(name).toString("latin1") : null,
   };

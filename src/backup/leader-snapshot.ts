@@ -1,8 +1,8 @@
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../base/errors.ts";
 import { checkReply, type FrontendClient } from "../client/frontend-client.ts";
+import type { Dialer } from "../net/dialer.ts";
 import { leaderOf } from "../net/wire/leader-of.ts";
-import { ownCredentials } from "../auth/identity.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../net/wire/snapshot-codec.ts";
 import type { ClusterStatus, MemberStatus } from "../net/wire/wire.ts";
@@ -50,7 +50,9 @@ export async function takeLeaderSnapshot(
     const anyServer = cluster.memberId !== undefined;
     const source = server !== undefined && anyServer ? { ...server, address: frontend.address } : server;
     const snapshot =
-      source === undefined ? null : await takeSnapshotOf(source, { anyServer, withoutLeader }, timeoutMs);
+      source === undefined
+        ? null
+        : await takeSnapshotOf(frontend.dialer, source, { anyServer, withoutLeader }, timeoutMs);
     if (snapshot !== null) return snapshot;
     if (performance.now() > deadlineMs) {
       throw new RaftKvError("unavailable", 'the cluster has no leader: see "raftkv status"');
@@ -71,11 +73,12 @@ function applied({ server }: MemberStatus): number {
 
 /** Returns null if the server is not the leader any more. */
 async function takeSnapshotOf(
+  dialer: Dialer,
   { id, address }: MemberStatus,
   request: { readonly anyServer: boolean; readonly withoutLeader: boolean },
   timeoutMs: number,
 ): Promise<LeaderSnapshot | null> {
-  const server = new RpcClient("KeyValueStore", address, ownCredentials);
+  const server = new RpcClient("KeyValueStore", address, dialer);
   const close = () => server.close();
   try {
     const reply = await server.call("TakeSnapshot", request, timeoutMs);

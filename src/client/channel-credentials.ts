@@ -3,11 +3,9 @@ import { once } from "node:events";
 import { isIP } from "node:net";
 import { CallCredentials, ChannelCredentials, credentials, type experimental } from "@grpc/grpc-js";
 import { connectVerified, type ClientTls } from "../net/grpc/client/client-socket.ts";
-import { outgoingTls } from "../net/tls.ts";
 
-/** Returns the credentials for a server that needs a certificate for `host`, if this process uses TLS. */
-export function channelCredentials(host: string): ChannelCredentials {
-  const tls = outgoingTls();
+/** Returns the credentials for a server that needs a certificate for `host`. `tls` null: without TLS. */
+export function channelCredentials(host: string, tls: ClientTls | null): ChannelCredentials {
   return tls === null ? credentials.createInsecure() : new VerifyingCredentials(host, tls);
 }
 

@@ -1,5 +1,6 @@
 import { RaftKvError } from "../base/errors.ts";
 import type { ServerId, Term } from "../engine/raft/entry.ts";
+import type { Dialer } from "../net/dialer.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import type { AddressOverrides, Cluster } from "./cluster.ts";
 import { remainingMs, type Deadline } from "../base/deadline.ts";
@@ -20,6 +21,7 @@ export interface TermLeader {
 
 export interface ClusterConnectionOptions {
   readonly cluster: Cluster;
+  readonly dialer: Dialer;
   readonly addresses?: AddressOverrides;
   /** Called when the leader describes other members than before. */
   readonly onMembers?: (cluster: Cluster) => void;
@@ -57,10 +59,10 @@ export class ClusterConnection {
   #pauseMs = FIRST_PAUSE_MS;
   #closed = false;
 
-  constructor({ cluster, addresses = new Map(), onMembers = () => {} }: ClusterConnectionOptions) {
+  constructor({ cluster, dialer, addresses = new Map(), onMembers = () => {} }: ClusterConnectionOptions) {
     this.#onMembers = onMembers;
     this.#members = new KnownMembers(cluster, addresses);
-    this.#clients = new ServerClients(this.#members.cluster);
+    this.#clients = new ServerClients(this.#members.cluster, dialer);
   }
 
   /** The cluster with the members that its leader last described. */

@@ -1,3 +1,4 @@
+import type { Trust } from "../auth/identity.ts";
 import { CHANGING_MESSAGE, NO_CLUSTER_MESSAGE, type Cluster } from "./cluster.ts";
 import { deadlineIn, remainingMs, type Deadline } from "../base/deadline.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
@@ -12,13 +13,16 @@ const URGENT_MS = 300;
 
 /** The cluster that calls are routed to. StartRaft replaces it; calls wait meanwhile. */
 export class CurrentCluster {
-  readonly #options: Omit<ClusterConnectionOptions, "cluster">;
+  /** Of the process that routes the calls. */
+  readonly trust: Trust;
+  readonly #options: Omit<ClusterConnectionOptions, "cluster" | "dialer">;
   /** Whether a cluster is being started or searched for. */
   #isChanging = true;
   #connection: ClusterConnection | null = null;
   readonly #waiters = new Set<() => void>();
 
-  constructor(options: Omit<ClusterConnectionOptions, "cluster"> = {}) {
+  constructor(trust: Trust, options: Omit<ClusterConnectionOptions, "cluster" | "dialer"> = {}) {
+    this.trust = trust;
     this.#options = options;
   }
 
@@ -35,7 +39,9 @@ export class CurrentCluster {
     this.#isChanging = cluster === "changing";
     this.#connection?.close();
     const isCluster = cluster !== null && cluster !== "changing";
-    this.#connection = isCluster ? new ClusterConnection({ ...this.#options, cluster }) : null;
+    this.#connection = isCluster
+      ? new ClusterConnection({ ...this.#options, cluster, dialer: this.trust.dialer })
+      : null;
     for (const wake of this.#waiters) wake();
   }
 

@@ -1,5 +1,6 @@
 import { defined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
+import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
 import { etcdSchema } from "../net/wire/etcd-schema.ts";
 import { FrontendConnection, type RpcDefinition } from "./frontend-connection.ts";
 
@@ -78,8 +79,8 @@ export class EtcdClient implements Disposable {
   readonly #connection: FrontendConnection;
 
   /** `address` is "host:port". `timeoutMs` limits each call, but not a watch. */
-  constructor(address: string, timeoutMs: number) {
-    this.#connection = new FrontendConnection(address, timeoutMs);
+  constructor(address: string, timeoutMs: number, dialer: Dialer = PLAIN_DIALER) {
+    this.#connection = new FrontendConnection(address, timeoutMs, dialer);
   }
 
   /** Rejects with RaftKvError. */

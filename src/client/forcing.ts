@@ -7,6 +7,7 @@
  */
 import { randomUUID } from "node:crypto";
 import { dirname } from "node:path";
+import type { Trust } from "../auth/identity.ts";
 import { RaftKvError } from "../base/errors.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
@@ -36,6 +37,7 @@ interface SurvivingServer {
   readonly stateDirectory: string;
   readonly id: ServerId;
   readonly addresses: Addresses;
+  readonly trust: Trust;
 }
 
 /** Records that the last start of a server or a frontend had --force-new-cluster. */
@@ -72,13 +74,15 @@ export class ForceMark {
 
 /** Rejects as forceServerStore, and with RaftKvError "failedPrecondition" while another member leads the cluster. */
 export async function forceNewCluster(
-  { fs, stateDirectory, id, addresses }: SurvivingServer,
+  { fs, stateDirectory, id, addresses, trust }: SurvivingServer,
   bump: number,
   log: Logger,
 ): Promise<void> {
   const check = async ({ clusterId, others }: FormerCluster): Promise<void> => {
     const answers = await Promise.all(
-      others.map((member) => probe(addresses.reached(member), member.id, clusterId, STATUS_TIMEOUT_MS)),
+      others.map((member) =>
+        probe(trust.dialer, addresses.reached(member), member.id, clusterId, STATUS_TIMEOUT_MS),
+      ),
     );
     const leader = others.find(
       (_, at) => answers[at]?.kind === "answered" && answers[at].status.role === "leader",

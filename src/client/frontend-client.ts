@@ -2,6 +2,7 @@ import type { ServiceDefinition } from "@grpc/grpc-js";
 import { fromJSON } from "@grpc/proto-loader";
 import { defined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
+import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
 import { schema } from "../net/wire/definition.ts";
 import { codeOfReply } from "../net/wire/error-codes.ts";
 import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
@@ -28,12 +29,14 @@ function frontEnd(): ServiceDefinition {
 /** Calls the service FrontEnd for a command. */
 export class FrontendClient implements Disposable {
   readonly address: string;
+  readonly dialer: Dialer;
   readonly #connection: FrontendConnection;
 
   /** `address` is "host:port". `timeoutMs` limits each call. */
-  constructor(address: string, timeoutMs: number) {
+  constructor(address: string, timeoutMs: number, dialer: Dialer = PLAIN_DIALER) {
     this.address = address;
-    this.#connection = new FrontendConnection(address, timeoutMs);
+    this.dialer = dialer;
+    this.#connection = new FrontendConnection(address, timeoutMs, dialer);
   }
 
   /** Rejects with RaftKvError when the frontend cannot be reached, and when its answer is an error. */

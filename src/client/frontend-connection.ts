@@ -9,13 +9,13 @@ import {
 } from "@grpc/grpc-js";
 import { defined } from "../base/assert.ts";
 import { RaftKvError, type ErrorCode } from "../base/errors.ts";
+import type { Dialer } from "../net/dialer.ts";
 import { pinnedAddress, splitAddress } from "../net/grpc/client/client-socket.ts";
 import { socketProblem } from "../net/grpc/socket-problem.ts";
 import { REASON_TRAILER } from "../net/grpc/status.ts";
 import { codeOfStatus, reasonOf } from "../net/wire/error-codes.ts";
 import { pathsWhere } from "../net/methods.ts";
 import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
-import { ownCredentials } from "../auth/identity.ts";
 import { channelCredentials } from "./channel-credentials.ts";
 
 export type RpcDefinition = Pick<
@@ -37,15 +37,17 @@ setLogVerbosity(logVerbosity.NONE);
  */
 export class FrontendConnection implements Disposable {
   readonly #address: string;
+  readonly #dialer: Dialer;
   readonly #client: Client;
   readonly #timeoutMs: number;
 
   /** `address` is "host:port". `timeoutMs` limits each call, unless the call has its own limit. */
-  constructor(address: string, timeoutMs: number) {
+  constructor(address: string, timeoutMs: number, dialer: Dialer) {
+    this.#dialer = dialer;
     this.#address = address;
     const { host } = splitAddress(address);
     const target = pinnedAddress(address);
-    this.#client = new Client(target, channelCredentials(host), {
+    this.#client = new Client(target, channelCredentials(host, dialer.tls), {
       "grpc.max_receive_message_length": MAX_MESSAGE_BYTES,
       "grpc.max_send_message_length": MAX_MESSAGE_BYTES,
       "grpc.enable_http_proxy": 0,
@@ -114,7 +116,7 @@ export class FrontendConnection implements Disposable {
 
   #metadata(): Metadata {
     const metadata = new Metadata();
-    for (const [name, value] of ownCredentials(this.#address)) metadata.set(name, String(value));
+    for (const [name, value] of this.#dialer.credentials(this.#address)) metadata.set(name, String(value));
     return metadata;
   }
 

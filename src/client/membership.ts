@@ -9,7 +9,6 @@ import { budgetFromNow, deadlineIn, remainingMs, type CallBudget, type Deadline 
 import { memberOf } from "../engine/raft/configuration.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
 import { encodeText } from "../base/text.ts";
-import { serverCredentials } from "../auth/identity.ts";
 import { NO_CREDENTIALS, type Credentials } from "../net/credentials.ts";
 import type { AddMemberArgs, GenericResponse } from "../net/wire/wire.ts";
 import { MAYBE_DONE, putOutcome, type AttemptOutcome } from "./attempt-outcome.ts";
@@ -80,6 +79,7 @@ export class Membership {
 
   async #admit(id: ServerId, cluster: ClusterConnection | null, deadline: Deadline): Promise<void> {
     if (cluster === null) throw errorOf(this.#current.absenceReply(remainingMs(deadline)));
+    const { credentials } = this.#current.trust.asServer;
     let refusals = 0;
     let isDoubtful = false;
     for (;;) {
@@ -89,8 +89,8 @@ export class Membership {
       if (member?.voter === true) return;
       const change =
         member === null
-          ? changeWith("AddMember", { id, address: "", nonVoter: false }, serverCredentials)
-          : changeWith("PromoteMember", { arg: id }, serverCredentials);
+          ? changeWith("AddMember", { id, address: "", nonVoter: false }, credentials)
+          : changeWith("PromoteMember", { arg: id }, credentials);
       const reply = await changeMembers(cluster, change, { ms: remainingMs(deadline), deadline });
       if (reply.code === "OK") return;
       // A member that cannot be promoted yet is only behind.

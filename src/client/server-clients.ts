@@ -1,4 +1,5 @@
 import type { Member, ServerId } from "../engine/raft/entry.ts";
+import type { Dialer } from "../net/dialer.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import type { Cluster } from "./cluster.ts";
@@ -20,9 +21,11 @@ export interface ServerConnection {
 /** Connections to the servers of one cluster. */
 export class ServerClients {
   readonly #clusterId: string;
+  readonly #dialer: Dialer;
   #connections: readonly ServerConnection[] = [];
 
-  constructor({ clusterId, members }: Cluster) {
+  constructor({ clusterId, members }: Cluster, dialer: Dialer) {
+    this.#dialer = dialer;
     this.#clusterId = clusterId;
     this.setServers(members);
   }
@@ -44,7 +47,7 @@ export class ServerClients {
     const before = this.#connections;
     this.#connections = servers.map(({ id, address }) => {
       const same = before.find((other) => other.id === id && other.client.address === address);
-      return same ?? { id, client: new RpcClient("KeyValueStore", address) };
+      return same ?? { id, client: new RpcClient("KeyValueStore", address, this.#dialer) };
     });
     const kept = new Set(this.#connections);
     for (const connection of before) if (!kept.has(connection)) connection.client.close();

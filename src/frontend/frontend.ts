@@ -2,8 +2,10 @@
  * The frontend process. It routes clients' calls to the servers of a cluster, and either supervises servers on this
  * machine or is pointed at servers that run elsewhere. In the second case it has no files.
  */
+import type { Trust } from "../auth/identity.ts";
 import { selfCommand } from "../base/self-command.ts";
 import { deadlineIn } from "../base/deadline.ts";
+import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
 import { findCluster, seedAddresses, type Seed } from "./seed-search.ts";
 import type { Config } from "../base/config/config.ts";
 import { listenHosts } from "../base/config/peers.ts";
@@ -36,8 +38,15 @@ const REFRESH_MS = 2000;
 /** How long to wait for the servers of a cluster that is started again. */
 const START_MEMBERS_MS = 10_000;
 
-export interface FrontendOptions {
+/** What every frontend has. */
+export interface FrontendBase {
   readonly config: Config;
+  /** Of its port. */
+  readonly tls: ServerTls | null;
+  readonly trust: Trust;
+}
+
+export interface FrontendOptions extends FrontendBase {
   /**
    * The size of the cluster to create if there is none. Servers of an existing cluster are started instead, and keep
    * their data. null: start nothing.
@@ -65,10 +74,11 @@ export interface Frontend {
  * Supervisor.adopt, or as Supervisor.newCluster.
  */
 export async function startFrontend(options: FrontendOptions): Promise<Frontend> {
-  const { config, initialServers, stop, forced = null } = options;
-  const current = new CurrentCluster({ onMembers: (cluster) => supervisor.follow(cluster) });
+  const { config, trust, initialServers, stop, forced = null } = options;
+  const current = new CurrentCluster(trust, { onMembers: (cluster) => supervisor.follow(cluster) });
   const supervisor = new Supervisor({
     config,
+    trust,
     fs: new OsFileSystem(),
     command: options.command ?? selfCommand(),
     logger: createLogger("frontend", "supervisor"),
@@ -112,8 +122,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Frontend>
   };
 }
 
-export interface PointedFrontendOptions {
-  readonly config: Config;
+export interface PointedFrontendOptions extends FrontendBase {
   /** Where to look for the cluster. At least one. */
   readonly seeds: readonly Seed[];
   readonly version: string;
@@ -125,13 +134,13 @@ export interface PointedFrontendOptions {
  * "io" if the port is in use.
  */
 export async function startPointedFrontend(options: PointedFrontendOptions): Promise<Frontend> {
-  const { seeds } = options;
+  const { seeds, trust } = options;
   const logger = createLogger("frontend");
-  const current = new CurrentCluster({ addresses: seedAddresses(seeds) });
+  const current = new CurrentCluster(trust, { addresses: seedAddresses(seeds) });
   const serving = await serve(options, current, noServerManager("frontend"));
   const stop = new AbortController();
   const search = async (): Promise<void> => {
-    const cluster = await findCluster(seeds, logger, stop.signal);
+    const cluster = await findCluster(trust.dialer, seeds, logger, stop.signal);
     if (cluster === null || stop.signal.aborted) return;
     logger.info("cluster found", { ...cluster });
     current.set(cluster);
@@ -149,7 +158,7 @@ export async function startPointedFrontend(options: PointedFrontendOptions): Pro
 
 /** Serves the FrontEnd service, and keeps the cluster's members up to date. */
 async function serve(
-  { config, version, pages }: Pick<FrontendOptions, "config" | "version" | "pages">,
+  { config, tls, trust, version, pages }: Pick<FrontendOptions, keyof FrontendBase | "version" | "pages">,
   current: CurrentCluster,
   servers: ServerManager,
 ): Promise<Pick<RpcServer, "drain" | "close">> {
@@ -157,9 +166,11 @@ async function serve(
   const membership = new Membership(current);
   const calls = new CallMetrics();
   const hosts = listenHosts(config.baseAddress);
+  const isEncrypted = acceptsOnlyTls({ tls });
   const http = httpService({
     version,
     hosts,
+    isEncrypted,
     problems: (isUrgent) => current.problems(isUrgent),
     metrics: () => calls.read(),
     serve: (connection) => rpcServer.serve(connection),
@@ -171,7 +182,8 @@ async function serve(
   const authority = authorityOf(users, (token) => tokens.userOf(token));
   const log = createLogger("frontend");
   const guard = new Guard({
-    isEncrypted: acceptsOnlyTls(),
+    isEncrypted,
+    trust,
     authority: () => authority,
     checkedLater: pathsWhere(({ frontend }) => frontend !== undefined),
     onRefused: connectionLog(log, "call refused"),
@@ -186,6 +198,7 @@ async function serve(
   };
   const rpcServer = new RpcServer({
     http,
+    tls,
     maxRequestBytes: etcdRequestBytesFor(config.limits),
     observe: (path, call) => calls.begin(path, call),
     onRefused: connectionLog(log, "connection refused"),

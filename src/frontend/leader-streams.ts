@@ -5,9 +5,7 @@ import type { Metadata } from "../net/grpc/metadata.ts";
 import { GrpcError } from "../net/grpc/status.ts";
 import type { ServerStream } from "../net/grpc/server/streaming-method.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
-import { credentialsOf } from "../auth/identity.ts";
 import { MAX_CALLS_PER_CONNECTION } from "../api/rpc-server.ts";
-import { newGrpcClient } from "../net/tls.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 import { CALLS_AGAIN } from "../api/etcd/locks/queue.ts";
 import { isUncertain } from "../client/attempt-outcome.ts";
@@ -122,7 +120,7 @@ export class LeaderStreams {
     const metadata: Metadata = [
       ["hasleader", `${needsLeader}`],
       [CALLS_AGAIN, "1"],
-      ...credentialsOf(call)(address),
+      ...this.#current.trust.credentialsOf(call)(address),
     ];
     const options = { timeoutMs: Infinity, metadata };
     const upstream = new Upstream(connection.client, path, options, call);
@@ -152,7 +150,7 @@ export class LeaderStreams {
       const isSuitable = connection.owner === owner && connection.client.address === address;
       if (isSuitable && connection.streams < MAX_STREAMS) return connection;
     }
-    const client = newGrpcClient(address, {
+    const client = this.#current.trust.dialer.newClient(address, {
       maxMessageBytes: Infinity,
       silenceMs: SILENCE_MS,
       streamWindowBytes: WINDOW_BYTES,

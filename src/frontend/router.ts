@@ -11,12 +11,11 @@ import { AUTHENTICATE } from "../api/etcd/auth/auth-service.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
 import { ServerCall } from "../net/grpc/server/server-call.ts";
-import { newGrpcClient } from "../net/tls.ts";
 import { newRouterId } from "../routing/grpc-link.ts";
 import { CallIds, formatCallIds, ROUTED_CALL } from "../routing/call-ids.ts";
 import { parseRequestId } from "../engine/kv/commands/write-ids.ts";
 import { checkPut, checkPutMany, parseKey, type TextLimits } from "../net/wire/arguments.ts";
-import { credentialsOf } from "../auth/identity.ts";
+import type { Trust } from "../auth/identity.ts";
 import { NO_CREDENTIALS } from "../net/credentials.ts";
 import type { GenericResponse, GetKey, KeyValue, PutManyArgs } from "../net/wire/wire.ts";
 import {
@@ -105,8 +104,8 @@ type WireIds = Pick<KeyValue, "routerId" | "routerCall" | "routerPending">;
 export function routedKeys(router: Router): KeyHandlers {
   return {
     Get: (request, call) => getWhenRoom(router, request, call),
-    Put: (request, call) => router.put(request, call.remainingMs, credentialsOf(call)),
-    PutMany: (request, call) => router.putMany(request, call.remainingMs, credentialsOf(call)),
+    Put: (request, call) => router.put(request, call.remainingMs, router.trust.credentialsOf(call)),
+    PutMany: (request, call) => router.putMany(request, call.remainingMs, router.trust.credentialsOf(call)),
   };
 }
 
@@ -118,7 +117,7 @@ function arrivingOutcome(arriving: ArrivingAnswer): AttemptOutcome {
 /** Drops a large value for which the client has no room, and reads it again when there is some. */
 async function getWhenRoom(router: Router, request: GetKey, call: CallContext): Promise<FrontendReply> {
   const tryGet = async (): Promise<FrontendReply | ServerCall> => {
-    const reply = await router.get(request, call.remainingMs, credentialsOf(call));
+    const reply = await router.get(request, call.remainingMs, router.trust.credentialsOf(call));
     const bytes = reply.value?.length ?? 0;
     if (bytes <= UNCLAIMED_BYTES || !(call instanceof ServerCall)) return reply;
     return call.reserveAnswer(bytes, request.key.length) ? reply : call;
@@ -131,6 +130,7 @@ async function getWhenRoom(router: Router, request: GetKey, call: CallContext): 
 }
 
 export class Router {
+  readonly trust: Trust;
   readonly #options: RouterOptions;
   readonly #ids = new CallIds(newRouterId());
   readonly #localReads = new LocalReads();
@@ -138,6 +138,7 @@ export class Router {
   #inFlightBytes = 0;
 
   constructor(options: RouterOptions) {
+    this.trust = options.current.trust;
     this.#options = options;
   }
 
@@ -225,8 +226,11 @@ export class Router {
       (metadata: Metadata): SendAttempt =>
       (client, timeoutMs, done) => {
         if (caller.isOver) return done(GIVEN_UP);
-        const options = { timeoutMs, metadata: [...metadata, ...credentialsOf(caller)(client.address)] };
-        const own = taking.hasOwnConnection ? newGrpcClient(client.address, OWN_CONNECTION) : null;
+        const options = {
+          timeoutMs,
+          metadata: [...metadata, ...this.trust.credentialsOf(caller)(client.address)],
+        };
+        const own = taking.hasOwnConnection ? client.dialer.newClient(client.address, OWN_CONNECTION) : null;
         const attempt = new ArrivingAnswer(
           own ?? client.grpc,
           path,

@@ -2,6 +2,7 @@
 import { RaftKvError } from "../base/errors.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
+import type { Dialer } from "../net/dialer.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import type { AddressOverrides, Cluster } from "../client/cluster.ts";
@@ -28,13 +29,14 @@ export function seedAddresses(seeds: readonly Seed[]): AddressOverrides {
  * cluster is found, whenever the reason changes.
  */
 export async function findCluster(
+  dialer: Dialer,
   seeds: readonly Seed[],
   logger: Logger,
   signal: AbortSignal,
 ): Promise<Cluster | null> {
   let reason = "";
   while (!signal.aborted) {
-    const found = await askSeeds(seeds, STATUS_TIMEOUT_MS);
+    const found = await askSeeds(dialer, seeds, STATUS_TIMEOUT_MS);
     if (!(found instanceof RaftKvError)) return found;
     if (found.message !== reason) logger.warn("no cluster found yet", { reason: found.message });
     reason = found.message;
@@ -47,8 +49,12 @@ export async function findCluster(
  * Asks the servers at the seeds once. Resolves to their cluster, with the members that the most recent answer has, or to
  * the reason why there is none: "unavailable" if no server answers.
  */
-export async function askSeeds(seeds: readonly Seed[], timeoutMs: number): Promise<Cluster | RaftKvError> {
-  const answers = await Promise.all(seeds.map((seed) => askSeed(seed, timeoutMs)));
+export async function askSeeds(
+  dialer: Dialer,
+  seeds: readonly Seed[],
+  timeoutMs: number,
+): Promise<Cluster | RaftKvError> {
+  const answers = await Promise.all(seeds.map((seed) => askSeed(dialer, seed, timeoutMs)));
   const statuses = answers.flatMap((answer) => (answer instanceof RaftKvError ? [] : [answer]));
   const clusterIds = new Set(statuses.map(({ clusterId }) => clusterId));
   if (clusterIds.size > 1) {
@@ -63,8 +69,12 @@ export async function askSeeds(seeds: readonly Seed[], timeoutMs: number): Promi
   return refusal ?? new RaftKvError("unavailable", "no server answers");
 }
 
-async function askSeed({ id, address }: Seed, timeoutMs: number): Promise<ServerStatus | RaftKvError> {
-  const client = new RpcClient("KeyValueStore", address);
+async function askSeed(
+  dialer: Dialer,
+  { id, address }: Seed,
+  timeoutMs: number,
+): Promise<ServerStatus | RaftKvError> {
+  const client = new RpcClient("KeyValueStore", address, dialer);
   try {
     const status = await client.call("Status", {}, timeoutMs);
     if (id !== null && status.id !== id) {

@@ -1,5 +1,6 @@
 import { unreachable } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
+import type { Dialer } from "./dialer.ts";
 import { holdConnection } from "./grpc/server/client-hold.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
 import { reportedVersion, SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
@@ -16,9 +17,7 @@ import {
   timeoutNowReplyFromWire,
   timeoutNowToWire,
 } from "./wire/codec.ts";
-import type { Credentials } from "./credentials.ts";
 import { RpcClient } from "./rpc-client.ts";
-import { peerUrls, socketOpener } from "./tls.ts";
 import { chunkReplyFromWire, chunkToWire } from "./wire/snapshot-codec.ts";
 import type { ServerStatus, WireHashStateReply } from "./wire/wire.ts";
 
@@ -51,7 +50,7 @@ export class PeerTransport implements Transport {
   readonly #clusterId: string;
   readonly #addressOf: (member: Member) => string;
   readonly #electionTimeoutMs: number;
-  readonly #credentials: Credentials;
+  readonly #dialer: Dialer;
   readonly #trafficOf: ((id: ServerId) => Traffic) | undefined;
   readonly #peers = new Map<ServerId, Peer>();
 
@@ -63,10 +62,10 @@ export class PeerTransport implements Transport {
     clusterId: string,
     addressOf: (member: Member) => string,
     electionTimeoutMs: number,
-    credentials: Credentials,
+    dialer: Dialer,
     trafficOf?: (id: ServerId) => Traffic,
   ) {
-    this.#credentials = credentials;
+    this.#dialer = dialer;
     this.#trafficOf = trafficOf;
     this.#clusterId = clusterId;
     this.#addressOf = addressOf;
@@ -79,8 +78,7 @@ export class PeerTransport implements Transport {
       if (peer.urgent.address !== addresses.get(id)) this.#disconnect(id, peer);
     }
     for (const [id, address] of addresses) {
-      if (!this.#peers.has(id))
-        this.#peers.set(id, connect(address, this.#credentials, this.#trafficOf?.(id)));
+      if (!this.#peers.has(id)) this.#peers.set(id, connect(address, this.#dialer, this.#trafficOf?.(id)));
     }
   }
 
@@ -161,7 +159,7 @@ export class PeerTransport implements Transport {
 
   hold(to: ServerId, onEnd: (end: ConnectionEnd) => void): () => void {
     const peer = this.#peers.get(to);
-    if (peer !== undefined) return holdConnection(socketOpener()(peer.urgent.address), onEnd);
+    if (peer !== undefined) return holdConnection(this.#dialer.open(peer.urgent.address), onEnd);
     const failure = setImmediate(() => onEnd("failed"));
     return () => clearImmediate(failure);
   }
@@ -178,7 +176,7 @@ export class PeerTransport implements Transport {
   #reconnect(id: ServerId, peer: Peer): void {
     if (this.#peers.get(id) !== peer) return;
     this.#disconnect(id, peer);
-    this.#peers.set(id, connect(peer.urgent.address, this.#credentials, this.#trafficOf?.(id)));
+    this.#peers.set(id, connect(peer.urgent.address, this.#dialer, this.#trafficOf?.(id)));
   }
 
   /** Calls in flight still end, at their deadlines at the latest. */
@@ -188,14 +186,14 @@ export class PeerTransport implements Transport {
   }
 }
 
-function connect(address: string, credentials: Credentials, traffic?: Traffic): Peer {
-  const newClient = () => new RpcClient("KeyValueStore", address, credentials, traffic);
+function connect(address: string, dialer: Dialer, traffic?: Traffic): Peer {
+  const newClient = () => new RpcClient("KeyValueStore", address, dialer, traffic);
   return { urgent: newClient(), entries: newClient(), chunks: newClient() };
 }
 
 function needsNewConnection({ urgent }: Peer, { code }: RaftKvError): boolean {
   if (code === "permissionDenied") return true;
-  return code === "failedPrecondition" && peerUrls()?.mistaken(urgent.address) === true;
+  return code === "failedPrecondition" && urgent.dialer.urls?.mistaken(urgent.address) === true;
 }
 
 function hashReplyFromWire({ hash, isPast }: WireHashStateReply): PeerReply {

@@ -1,5 +1,6 @@
 import { RaftKvError } from "../base/errors.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
+import type { Dialer } from "./dialer.ts";
 import { RpcClient } from "./rpc-client.ts";
 import type { ServerStatus } from "./wire/wire.ts";
 
@@ -11,12 +12,13 @@ export type Probe =
 
 /** Checks whether server `id` of the cluster runs at `address`. */
 export async function probe(
+  dialer: Dialer,
   address: string,
   id: ServerId,
   clusterId: string,
   timeoutMs: number,
 ): Promise<Probe> {
-  const status = await askStatus(address, timeoutMs);
+  const status = await askStatus(dialer, address, timeoutMs);
   if (status instanceof RaftKvError) return { kind: "silent", error: status };
   if (status.id === id && status.clusterId === clusterId) return { kind: "answered", status };
   const cluster = status.clusterId === "" ? "a new cluster" : `cluster ${status.clusterId}`;
@@ -24,8 +26,12 @@ export async function probe(
 }
 
 /** Returns the status of the server at `address`, or why there is no answer. */
-export async function askStatus(address: string, timeoutMs: number): Promise<ServerStatus | RaftKvError> {
-  const client = new RpcClient("KeyValueStore", address);
+export async function askStatus(
+  dialer: Dialer,
+  address: string,
+  timeoutMs: number,
+): Promise<ServerStatus | RaftKvError> {
+  const client = new RpcClient("KeyValueStore", address, dialer);
   try {
     return await client.call("Status", {}, timeoutMs);
   } catch (error) {

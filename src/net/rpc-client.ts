@@ -1,5 +1,6 @@
 import { defined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
+import { type Dialer, PLAIN_DIALER } from "./dialer.ts";
 import type { CallEnd } from "./grpc/client/client-call.ts";
 import type { GrpcClient } from "./grpc/client/client.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
@@ -9,9 +10,7 @@ import { callUnary } from "./grpc/server/unary-call.ts";
 import { services, type ServiceName } from "./wire/definition.ts";
 import { codeOfStatus, reasonOf } from "./wire/error-codes.ts";
 import type { Outgoing } from "./wire/message-codec.ts";
-import { NO_CREDENTIALS } from "./credentials.ts";
 import { pathsWhere } from "./methods.ts";
-import { newGrpcClient, peerUrls } from "./tls.ts";
 import type { Rpc, ServiceRpcs } from "./wire/wire.ts";
 
 export type RequestOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
@@ -25,26 +24,28 @@ const HIDE_TIMEOUT = pathsWhere(({ hidesTimeout }) => hidesTimeout === true);
 export class RpcClient<S extends ServiceName> {
   /** "host:port". */
   readonly address: string;
+  readonly dialer: Dialer;
   readonly #service: S;
   /** For calls of other services. */
   readonly grpc: GrpcClient;
   readonly #traffic: Traffic;
 
-  /** `credentials` are for all calls. Without any, a call has only those that it is given. */
+  /** The credentials of `dialer` are for all calls. Without any, a call has only those that it is given. */
   constructor(
     service: S,
     address: string,
-    credentials = NO_CREDENTIALS,
+    dialer: Dialer = PLAIN_DIALER,
     traffic: Traffic = { sentBytes: 0, receivedBytes: 0 },
   ) {
     this.#traffic = traffic;
     this.address = address;
     this.#service = service;
-    this.grpc = newGrpcClient(address, {
+    this.dialer = dialer;
+    this.grpc = dialer.newClient(address, {
       // The answer to a range may have any size.
       maxMessageBytes: Infinity,
       // A proof of the secret is for the port that gets it.
-      metadata: () => credentials(peerUrls()?.called(address) ?? address),
+      metadata: () => dialer.credentials(dialer.urls?.called(address) ?? address),
     });
   }
 
@@ -102,7 +103,7 @@ export class RpcClient<S extends ServiceName> {
 
   #errorOf({ error, isUnseen }: CallEnd): RaftKvError {
     const cause = defined(error, "a call without answer has an error");
-    if (cause.status === STATUS.unauthenticated) peerUrls()?.refused(this.address);
+    if (cause.status === STATUS.unauthenticated) this.dialer.urls?.refused(this.address);
     const code = isUnseen ? "unavailable" : codeOfStatus(cause.status, reasonOf(cause));
     return new RaftKvError(code, `${this.address}: ${cause.message}`, { cause });
   }

@@ -3,7 +3,7 @@ import { randomBytes } from "node:crypto";
 import { RaftKvError } from "../base/errors.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
-import type { Credentials } from "../net/credentials.ts";
+import type { Dialer } from "../net/dialer.ts";
 import type { Traffic } from "../net/grpc/http2/stream.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { RpcClient } from "../net/rpc-client.ts";
@@ -41,12 +41,12 @@ export class GrpcLink implements LeaderLink {
   constructor(
     clusterId: string,
     addressOf: (id: ServerId) => string | null,
-    credentials: Credentials,
+    dialer: Dialer,
     trafficOf?: (id: ServerId) => Traffic,
   ) {
     this.#clusterId = clusterId;
     this.#addressOf = addressOf;
-    this.#connect = (address, id) => new RpcClient("KeyValueStore", address, credentials, trafficOf?.(id));
+    this.#connect = (address, id) => new RpcClient("KeyValueStore", address, dialer, trafficOf?.(id));
   }
 
   forward(to: ServerId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {

@@ -10,7 +10,6 @@ import type { Logger } from "../base/observability/logger.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
 import type { RaftOptions } from "../engine/raft/options.ts";
-import { serverCredentials } from "../auth/identity.ts";
 import { PeerTransport } from "../net/peer-transport.ts";
 import type { Addresses } from "../client/addresses.ts";
 import type { EngineParts } from "./engine.ts";
@@ -29,7 +28,7 @@ const MAX_PENDING_RPCS = 1024;
 const MAX_PENDING_READS = 8192;
 
 export function engineParts(
-  { options: { config, id }, log, metrics, addresses }: ServerProcess,
+  { options: { config, id }, log, metrics, addresses, trust }: ServerProcess,
   { storage, recovered, diskSpace, identity }: MemberFiles,
   onFailure: (error: unknown) => void,
 ): EngineParts {
@@ -50,7 +49,7 @@ export function engineParts(
         identity.clusterId,
         (member) => addresses.reached(member),
         config.raft.electionTimeoutMaxMs,
-        serverCredentials,
+        trust.asServer,
         metrics.peers.trafficOf,
       ),
     ),
@@ -63,11 +62,12 @@ export function engineParts(
       new GrpcLink(
         identity.clusterId,
         memberAddresses(node, addresses),
-        serverCredentials,
+        trust.asServer,
         metrics.peers.trafficOf,
       ),
     routerId: newRouterId(),
-    routingOf: (parts) => routingWithOldLeaders(parts, oldLeaders(memberAddresses(parts.node, addresses))),
+    routingOf: (parts) =>
+      routingWithOldLeaders(parts, oldLeaders(trust, memberAddresses(parts.node, addresses))),
     onEvent: (event) => {
       metrics.happened(event);
       logEvent(log, event);

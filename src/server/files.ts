@@ -1,10 +1,9 @@
 /** The first stage of a start: creates the files of a member if necessary, and opens them. */
-import { resolve } from "node:path";
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { NodeParts } from "../engine/node/node-parts.ts";
 import { DiskSpace } from "../engine/node/upkeep/disk-space.ts";
 import type { Logger } from "../base/observability/logger.ts";
-import { clusterSecretPath, createClusterSecret, useClusterSecret } from "../auth/cluster-secret.ts";
+import { createClusterSecret } from "../auth/cluster-secret.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { planStandIn } from "../etcd-files/member-directory.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
@@ -20,19 +19,22 @@ import { systemClock } from "./system.ts";
 export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "diskSpace"> {
   readonly fs: FileSystem;
   readonly identity: Identity;
-  readonly secretPath: string;
   /** The latest users and roles in the state directory. */
   readonly savedUsers: AuthState;
 }
 
 /** Rejects as `startServer`. */
-export async function openFiles({ options, log, metrics, addresses }: ServerProcess): Promise<MemberFiles> {
+export async function openFiles({
+  options,
+  log,
+  metrics,
+  addresses,
+  trust,
+  secretPath,
+}: ServerProcess): Promise<MemberFiles> {
   const { id, stateDirectory, creation, listening } = options;
   const fs = new OsFileSystem((path) => metrics.work.meterOf(path));
-  const secretPath = resolve(options.secretPath ?? clusterSecretPath(stateDirectory));
-  // A server that joins must prove to the leader that it belongs to the cluster.
-  useClusterSecret(secretPath);
-  const newServer = { fs, stateDirectory, secretPath, id, addresses, ...listening, options };
+  const newServer = { fs, stateDirectory, secretPath, id, addresses, trust, ...listening, options };
   if (options.forced !== null) await createOrForce(newServer, creation, options.forced, options.stop);
   else if (creation !== null) await createServer(newServer, creation, options.stop);
   if (options.hasStandIn && creation !== null) await planStandIn(fs, stateDirectory);
@@ -48,7 +50,7 @@ export async function openFiles({ options, log, metrics, addresses }: ServerProc
   );
   logRecovered(log, recovered);
   createSecret(log, secretPath);
-  return { fs, storage, recovered, diskSpace, identity, secretPath, savedUsers: saved };
+  return { fs, storage, recovered, diskSpace, identity, savedUsers: saved };
 }
 
 /** A server that cannot create the secret, because the disk is full for example, still serves. */

@@ -4,14 +4,12 @@
  * A member without certificates cannot connect to one that demands them. In etcd it suffices that one of two members can connect
  * to the other. So here a member with https offers connections to the members with http, which make their calls on these.
  */
-import { isProven, proofFor } from "../auth/cluster-secret.ts";
-import { takeForServer } from "../auth/identity.ts";
+import type { Trust } from "../auth/identity.ts";
 import type { Members } from "../api/members.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
 import { offerConnection, takeOffers } from "../net/grpc/server/offered-connection.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { MAX_OFFERS, type PeerUrls } from "../net/peer-urls.ts";
-import { incomingTls, peerUrls } from "../net/tls.ts";
 import { reportMove } from "./start/moved-member.ts";
 import { systemClock } from "./system.ts";
 
@@ -25,6 +23,8 @@ interface Member {
   readonly members: Members;
   /** The port for the other members. */
   readonly port: number;
+  readonly isTls: boolean;
+  readonly trust: Trust;
   readonly serve: (connection: ByteStream) => void;
   /** Returns whether the other members have to prove the secret of the cluster. */
   readonly needsProof: () => boolean;
@@ -32,17 +32,18 @@ interface Member {
 
 /** Calls the other members by their URLs, and offers or takes connections until `stop` is aborted. Only with etcd's flags. */
 export function followPeerUrls(member: Member, stop: AbortSignal): void {
-  const urls = peerUrls();
+  const { urls } = member.trust.dialer;
   if (urls === null) return;
   urls.members = () => member.members.withUrls();
-  void reportMove(urls, member.id, member.clusterId, stop);
-  if (incomingTls() === null) takeOffers(member.port, (offer, text) => take(urls, member, offer, text));
+  void reportMove(member.trust, urls, member.id, member.clusterId, stop);
+  if (!member.isTls) takeOffers(member.port, (offer, text) => take(urls, member, offer, text));
   else keepOffering(urls, member, stop);
 }
 
 function take(urls: PeerUrls, member: Member, offer: ByteStream, text: string): void {
   const [clusterId, id, proof = ""] = text.split(" ");
-  const isAllowed = !member.needsProof() || isProven(proof, offer.localAddress ?? "", member.port);
+  const isAllowed =
+    !member.needsProof() || member.trust.secret.isProven(proof, offer.localAddress ?? "", member.port);
   if (isAllowed && clusterId === member.clusterId) urls.offered(Number(id), offer);
   else offer.destroy();
 }
@@ -55,7 +56,7 @@ function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
   const offer = (address: string): void => {
     const connection = offerConnection(
       address,
-      `${member.clusterId} ${member.id} ${proofFor(address) ?? ""}`,
+      `${member.clusterId} ${member.id} ${member.trust.secret.proofFor(address) ?? ""}`,
     );
     const withdraw = (): void => {
       expiry.cancel();
@@ -71,7 +72,7 @@ function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
     connection.once("data", (bytes: Buffer) => {
       open.delete(connection);
       // The URL is all that vouches for a member with http.
-      takeForServer(connection);
+      member.trust.takeForServer(connection);
       member.serve(connection);
       connection.emit("data", bytes);
     });

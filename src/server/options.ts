@@ -3,11 +3,14 @@
  * values. To add an option, give it a field and a value in DEFAULT_OPTIONS: then only the commands that set it change.
  */
 import type { ServerMetrics } from "../api/metrics/server-metrics.ts";
+import type { X509Certificate } from "node:crypto";
+import type { Trust } from "../auth/identity.ts";
 import type { Config } from "../base/config/config.ts";
 import type { PeerAddress } from "../base/config/peers.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import type { Addresses } from "../client/addresses.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
+import type { Dialer } from "../net/dialer.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
 import type { Pages } from "../api/http/http-service.ts";
 import { NO_SITES, type Sites } from "../api/http/other-sites.ts";
@@ -28,6 +31,8 @@ interface RequiredOptions {
   readonly creation: Creation | null;
   /** The port for the other servers. It serves clients, too. */
   readonly listening: Listening;
+  /** How it connects to the other servers. */
+  readonly dialer: Dialer;
   readonly version: string;
   /** The dashboard and the playground. */
   readonly pages: Pages;
@@ -48,6 +53,8 @@ interface FurtherOptions {
   readonly via: readonly PeerAddress[];
   /** The file with the secret that all servers of the cluster share. null: a copy in the state directory (shared-secret.ts). */
   readonly secretPath: string | null;
+  /** See TrustOptions. */
+  readonly ownCertificate: X509Certificate | null;
   /** Whether other machines can connect without TLS. Their servers have no way to prove that they are. */
   readonly isOpen: boolean;
   /** Whether every admitted client may manage the cluster until authentication is enabled. Otherwise, with TLS, only root may. */
@@ -77,6 +84,9 @@ export interface ServerProcess {
   readonly log: Logger;
   readonly metrics: ServerMetrics;
   readonly addresses: Addresses;
+  readonly trust: Trust;
+  /** Absolute. */
+  readonly secretPath: string;
 }
 
 export const DEFAULT_OPTIONS: FurtherOptions = {
@@ -86,6 +96,7 @@ export const DEFAULT_OPTIONS: FurtherOptions = {
   description: {},
   via: [],
   secretPath: null,
+  ownCertificate: null,
   isOpen: false,
   trustsClients: false,
   stopsWhenRemoved: false,
@@ -104,6 +115,7 @@ export interface Listening {
   readonly port: number;
   /** The address comes from config.ini, not from --listen. */
   readonly byDefault: boolean;
+  readonly tls: ServerTls | null;
   /** Ports that serve the same, with another number or scheme. */
   readonly further?: readonly Pick<ClientPort, "hosts" | "port" | "tls">[];
 }

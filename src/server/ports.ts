@@ -2,7 +2,6 @@
 import { connectionLog } from "../base/observability/connection-log.ts";
 import { forClients, forJsonClients } from "../auth/guard.ts";
 import { RpcServer, type RpcServerOptions } from "../api/rpc-server.ts";
-import { incomingTls } from "../net/tls.ts";
 import { httpService } from "../api/http/http-service.ts";
 import { memberHealth, serverHealth } from "../api/http/member-health.ts";
 import { NO_SITES } from "../api/http/other-sites.ts";
@@ -50,7 +49,7 @@ export class Ports {
       server.addMethods(etcd.methods);
       return server;
     };
-    this.main = add({ ...listening, tls: incomingTls(), serves: "all", guard, queue }, keyValueStore);
+    this.main = add({ ...listening, serves: "all", guard, queue }, keyValueStore);
     for (const at of listening.further ?? []) add({ ...at, serves: "all", guard }, keyValueStore);
     for (const at of clientPorts) {
       const checks = at.trustsServerCertificates ? guard : forClients(guard);

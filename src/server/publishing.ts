@@ -4,7 +4,7 @@ import { pause } from "../engine/node/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
-import { serverCredentials } from "../auth/identity.ts";
+import type { Trust } from "../auth/identity.ts";
 import { probe } from "../net/probe.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import type { Members } from "../api/members.ts";
@@ -19,6 +19,7 @@ interface Membership {
   readonly node: Node;
   readonly members: Members;
   readonly addresses: Addresses;
+  readonly trust: Trust;
   readonly log: Logger;
   readonly clusterId: string;
 }
@@ -36,7 +37,7 @@ export async function caughtUp(node: Node, stop: AbortSignal): Promise<void> {
 }
 
 /** Resolves to true if nothing was left to do. */
-async function publishOnce({ node, members, addresses, clusterId }: Membership): Promise<boolean> {
+async function publishOnce({ node, members, addresses, clusterId, trust }: Membership): Promise<boolean> {
   if (node.status().leaderId === null || (await node.read()).kind !== "ready") return false;
   const { id, leaderId, configuration } = node.status();
   const self = memberOf(configuration, id);
@@ -49,7 +50,7 @@ async function publishOnce({ node, members, addresses, clusterId }: Membership):
     await members.publish(id, description);
     return false;
   }
-  const client = new RpcClient("KeyValueStore", addresses.reached(leader), serverCredentials);
+  const client = new RpcClient("KeyValueStore", addresses.reached(leader), trust.asServer);
   try {
     await client.call("Publish", { clusterId, id, ...description }, TIMEOUT_MS);
   } catch (error) {
@@ -71,11 +72,13 @@ export async function removal(membership: Membership, stop: AbortSignal): Promis
 }
 
 /** A leader sends a removed server nothing, not even the entry that removes it. So a server without a leader asks the others. */
-async function isRemoved({ node, addresses, clusterId }: Membership): Promise<boolean> {
+async function isRemoved({ node, addresses, clusterId, trust }: Membership): Promise<boolean> {
   const { id, leaderId, configuration } = node.status();
   if (leaderId !== null) return false;
   const answers = await Promise.all(
-    configuration.map((member) => probe(addresses.reached(member), member.id, clusterId, TIMEOUT_MS)),
+    configuration.map((member) =>
+      probe(trust.dialer, addresses.reached(member), member.id, clusterId, TIMEOUT_MS),
+    ),
   );
   return answers.some((answer) => {
     if (answer.kind !== "answered") return false;

@@ -6,6 +6,9 @@
  *   3. Build the services (services.ts).
  *   4. Replay the log, and open the ports (ports.ts).
  */
+import { resolve } from "node:path";
+import { clusterSecretPath } from "../auth/cluster-secret.ts";
+import { Trust } from "../auth/identity.ts";
 import { serverAddress } from "../base/config/config.ts";
 import { isDamage } from "../base/errors.ts";
 import { pause } from "../engine/node/clock.ts";
@@ -50,7 +53,11 @@ const NEW_LEADER_MS = 300;
 export async function startServer(options: ServerOptions): Promise<RunningServer> {
   const { config, id, stateDirectory, version, listening } = options;
   const log = createLogger("server", String(id));
+  const secretPath = resolve(options.secretPath ?? clusterSecretPath(stateDirectory));
+  const trust = new Trust({ ...options, secretPath });
   const server = {
+    trust,
+    secretPath,
     options,
     log,
     metrics: new ServerMetrics(),
@@ -86,6 +93,8 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       id,
       clusterId,
       members,
+      trust,
+      isTls: listening.tls !== null,
       port: listening.port,
       serve: (connection) => ports.main.serve(connection),
       needsProof: () => needsSecret && users.auth.isEnabled,
@@ -96,7 +105,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   services.etcd.start();
   const unwatch = watchResources(stateDirectory, systemClock, (resources) => capacity.measured(resources));
   log.info("serving", { hosts: listening.hosts, port: listening.port, pid: process.pid, version });
-  const membership = { node, members, addresses: server.addresses, log, clusterId };
+  const membership = { node, members, addresses: server.addresses, trust, log, clusterId };
   // A server that joined may have been added by a client of etcd. One that had other options before has published those.
   const mayDiffer = files.identity.members.length === 0 || machine.clusterInfo.members.has(id);
   untilLeftBehind(membership, stopping.signal).catch(ended.reject);

@@ -3,7 +3,6 @@ import { Passwords } from "../auth/passwords.ts";
 import { connectionLog } from "../base/observability/connection-log.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { Guard } from "../auth/guard.ts";
-import { clientAddressOf, isFromServer } from "../auth/identity.ts";
 import { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import type { Handlers } from "../api/rpc-server.ts";
 import { acceptsOnlyCertificates, acceptsOnlyTls } from "../net/tls.ts";
@@ -50,11 +49,14 @@ interface Access extends Pick<Services, "guard" | "users" | "needsSecret"> {
 }
 
 export function buildServices(server: ServerProcess, files: MemberFiles, engine: Engine): Services {
-  const { options, log, addresses } = server;
+  const { options, log, addresses, trust } = server;
   const { node, machine } = engine;
   const access = buildAccess(server, files, engine);
   const { guard, users, rights, tokens, needsSecret } = access;
-  const members = new Members(node, machine, addresses, options.description, files.identity);
+  const members = new Members(node, machine, addresses, options.description, files.identity, {
+    urls: trust.dialer.urls,
+    isTls: options.listening.tls !== null,
+  });
   const queue = new TurnQueue();
   const etcd = new EtcdServices({
     ...engine,
@@ -65,6 +67,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     maxLearners: options.maxLearners,
     clock: systemClock,
     queue,
+    trust,
     rights,
     tokens,
     passwords: new Passwords(systemClock, newSecret(), options.bcryptCost),
@@ -73,8 +76,8 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     checkPeers: async () => {
       const { configuration } = node.status();
       // This server calls itself, too: the others cannot prove the secret to an address that is not localhost.
-      if (configuration.length > 1 && !acceptsOnlyCertificates())
-        await checkPeers(configuration, addresses, needsSecret && options.secretPath === null);
+      if (configuration.length > 1 && !acceptsOnlyCertificates(options.listening))
+        await checkPeers(trust, configuration, addresses, needsSecret && options.secretPath === null);
     },
   });
   for (const [path] of etcd.methods) access.checkedLater.add(path);
@@ -98,7 +101,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
 }
 
 function buildAccess(
-  { options, log }: ServerProcess,
+  { options, log, trust }: ServerProcess,
   { fs, identity, savedUsers }: MemberFiles,
   { node, machine, onApplied }: Engine,
 ): Access {
@@ -117,10 +120,11 @@ function buildAccess(
   );
   const authority = authorityOf(users, (token) => tokens.userOf(token));
   const checkedLater = new Set(CHECKED_LATER);
-  const needsSecret = !acceptsOnlyCertificates() && !options.isOpen;
-  const arePeersProven = acceptsOnlyCertificates() || needsSecret;
+  const needsSecret = !acceptsOnlyCertificates(options.listening) && !options.isOpen;
+  const arePeersProven = acceptsOnlyCertificates(options.listening) || needsSecret;
   const guard = new Guard({
-    isEncrypted: !options.trustsClients && acceptsOnlyTls(),
+    isEncrypted: !options.trustsClients && acceptsOnlyTls(options.listening),
+    trust,
     authority: () => authority,
     arePeersProven,
     checkedLater,
@@ -133,8 +137,8 @@ function buildAccess(
 
 /** Returns what the services of raft.proto need. */
 function nativeContext(
-  { options, log, addresses }: ServerProcess,
-  { identity, secretPath }: MemberFiles,
+  { options, log, addresses, trust, secretPath }: ServerProcess,
+  { identity }: MemberFiles,
   { node, machine, capacity, routing }: Engine,
   { guard, users, rights, needsSecret }: Access,
   members: Members,
@@ -152,6 +156,8 @@ function nativeContext(
     snapshots: new OpenSnapshots(systemClock),
     identity,
     addresses,
+    trust,
+    isEncrypted: acceptsOnlyTls(options.listening),
     limits: config.limits,
     clock: systemClock,
     version,
@@ -159,12 +165,12 @@ function nativeContext(
     usage: usageMeter(serverFiles(stateDirectory, id).directory, systemClock),
     valueLength: (key) => machine.store.get(key)?.valueLength ?? 0,
     rightsOf: (call) => callerRights(call, guard, users.auth),
-    onTooOld: (call, why) => onServerRefused(clientAddressOf(call), why),
+    onTooOld: (call, why) => onServerRefused(trust.clientAddressOf(call), why),
     checkPeer: (call) => ({
-      secretPath: acceptsOnlyCertificates() ? "" : secretPath,
+      secretPath: acceptsOnlyCertificates(options.listening) ? "" : secretPath,
       // A proof of the secret is for one port, so it does not pass a tunnel.
-      refusesCaller: needsSecret && (options.via.length > 0 || !isFromServer(call)),
-      users: isFromServer(call) ? encodeUsers(users.auth) : "",
+      refusesCaller: needsSecret && (options.via.length > 0 || !trust.isFromServer(call)),
+      users: trust.isFromServer(call) ? encodeUsers(users.auth) : "",
       authEnabled: users.auth.isEnabled,
       formerClusters: identity.formerClusters ?? [],
     }),

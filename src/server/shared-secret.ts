@@ -16,12 +16,12 @@ let hasWarned = false;
 
 /** Copies the secret of the member at `address`, unless the new server has one. A failure is logged: it matters only with authentication. */
 export async function fetchSecret(
-  { fs, stateDirectory, id, secretPath }: NewServer,
+  { fs, stateDirectory, id, secretPath, trust }: NewServer,
   address: string,
 ): Promise<void> {
   if (fs.exists(secretPath) || !isLocalAddress(address)) return;
   try {
-    const member = await checkPeer(address);
+    const member = await checkPeer(trust, address);
     if (member.secretPath === "") return;
     await makeDirectoryDurably(fs, stateDirectory);
     copyClusterSecret(member.secretPath, secretPath);

@@ -4,6 +4,7 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:f
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createCa, createCertificate, type Subject } from "../../src/cli/shared/certificates.ts";
+import { PLAIN_DIALER } from "../../src/net/dialer.ts";
 import { openTls } from "../../src/net/grpc/client/client-socket.ts";
 import type { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
@@ -13,9 +14,9 @@ import { GrpcServer } from "../../src/net/grpc/server/server.ts";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import { TlsCredentials } from "../../src/net/grpc/tls/tls-credentials.ts";
 import { unary } from "../../src/net/grpc/server/unary-method.ts";
-import { createClusterSecret, listensOn, useClusterSecret } from "../../src/auth/cluster-secret.ts";
+import { createClusterSecret, listensOn } from "../../src/auth/cluster-secret.ts";
 import { Guard, NO_USERS, type Authority, type GuardOptions } from "../../src/auth/guard.ts";
-import { credentialsOf, identityOf, serverCredentials, type Identity } from "../../src/auth/identity.ts";
+import { identityOf, type Identity, Trust } from "../../src/auth/identity.ts";
 import { CALLS, KINDS, type Caller } from "../../src/auth/call-rights.ts";
 import { freePorts } from "../cluster/harness/free-ports.ts";
 import { call, closeAll, newClient, onCleanUp, serverOptions } from "../net/grpc/serving.ts";
@@ -37,6 +38,8 @@ const USERS: Authority = {
 };
 
 const directory = mkdtempSync(join(tmpdir(), "raftkv-rights-"));
+const trust = new Trust({ dialer: PLAIN_DIALER, secretPath: at("secret") });
+const serverCredentials = trust.asServer.credentials;
 const credentials = new Map<string, TlsCredentials>();
 
 function at(name: string): string {
@@ -54,12 +57,10 @@ beforeAll(async () => {
     credentials.set(name, new TlsCredentials(files, () => {}));
   }
   createClusterSecret(at("secret"));
-  useClusterSecret(at("secret"));
 });
 
 afterAll(async () => {
   await closeAll();
-  useClusterSecret("");
   rmSync(directory, { recursive: true });
 });
 
@@ -75,7 +76,13 @@ async function serve(
   onCall: (served: ServerCall) => void = () => {},
 ): Promise<number> {
   const port = await freePorts(1);
-  const guard = new Guard({ isEncrypted: true, arePeersProven: true, authority: () => NO_USERS, ...options });
+  const guard = new Guard({
+    isEncrypted: true,
+    arePeersProven: true,
+    authority: () => NO_USERS,
+    trust,
+    ...options,
+  });
   const method = unary((request, served) => {
     onCall(served);
     served.send(frameMessage(request));
@@ -197,7 +204,7 @@ test("a call that is passed on has the rights of its client, and no others", asy
   const toLast = clientOf(last, "server");
   const relayed: Promise<unknown>[] = [];
   const pass = (served: ServerCall): void => {
-    const metadata = credentialsOf(served)(`127.0.0.1:${last}`);
+    const metadata = trust.credentialsOf(served)(`127.0.0.1:${last}`);
     relayed.push(call(toLast, KEYS, "", { metadata }));
   };
   const first = await serve({ checkedLater: new Set([KEYS]) }, pass);

@@ -5,10 +5,8 @@ import { join } from "node:path";
 import {
   copyClusterSecret,
   createClusterSecret,
-  isProven,
   listensOn,
-  proofFor,
-  useClusterSecret,
+  ClusterSecret,
 } from "../../src/auth/cluster-secret.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "raftkv-secret-"));
@@ -16,17 +14,16 @@ const directory = mkdtempSync(join(tmpdir(), "raftkv-secret-"));
 afterEach(() => setSystemTime());
 
 afterAll(() => {
-  useClusterSecret("");
   rmSync(directory, { recursive: true });
 });
 
 test("a proof stays valid when the clock is set forward", () => {
   createClusterSecret(join(directory, "secret"));
-  useClusterSecret(join(directory, "secret"));
+  const secret = new ClusterSecret(join(directory, "secret"));
   listensOn(1);
-  const proof = proofFor("localhost:1") ?? "";
+  const proof = secret.proofFor("localhost:1") ?? "";
   setSystemTime(Date.now() + 3_600_000);
-  expect(isProven(proof, "127.0.0.1", 1)).toBe(true);
+  expect(secret.isProven(proof, "127.0.0.1", 1)).toBe(true);
 });
 
 test("a file that is no secret is not copied", () => {

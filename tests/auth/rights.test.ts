@@ -8,7 +8,7 @@ import type { Guard } from "../../src/auth/guard.ts";
 import { ResponseHeaders } from "../../src/api/etcd/header.ts";
 import type { Routing } from "../../src/routing/routing.ts";
 import type { Writer } from "../../src/routing/pending-writes.ts";
-import { identify } from "../../src/auth/identity.ts";
+import { NO_TRUST } from "../../src/auth/identity.ts";
 import { StoreAccess, type Caller } from "../../src/api/etcd/store-access.ts";
 import { needsOfOperation, Rights } from "../../src/auth/rights.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
@@ -32,7 +32,7 @@ const ANN = {
   header: (name: string) => (name === "token" ? "t" : null),
   remainingMs: null,
 } as unknown as Caller;
-identify(ANN as never, () => "ann");
+NO_TRUST.identify(ANN as never, () => "ann");
 
 /**
  * Returns a server that has applied these changes after `WRITER`. `missing` was acknowledged by others, and it applies that when it

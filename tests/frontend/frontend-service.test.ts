@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { NO_TRUST } from "../../src/auth/identity.ts";
 import { RaftKvError, type ErrorCode } from "../../src/base/errors.ts";
 import { CurrentCluster } from "../../src/client/current-cluster.ts";
 import { frontEndService, noServerManager } from "../../src/api/native/frontend-service.ts";
@@ -16,7 +17,7 @@ test.each(["unavailable", "io"] satisfies ErrorCode[])(
     await using fakes = await FakeCluster.start(2);
     fakes.store(0).lead(1);
     fakes.store(0).onRemove = async () => ({ success: true });
-    const current = new CurrentCluster();
+    const current = new CurrentCluster(NO_TRUST);
     current.set(fakes.cluster);
     const service = frontEndService({
       current,

@@ -2,6 +2,7 @@ import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test
 import { rm } from "node:fs/promises";
 import { connect, createServer } from "node:net";
 import { join } from "node:path";
+import { NO_TRUST } from "../../src/auth/identity.ts";
 import { parseConfig, type Config } from "../../src/base/config/config.ts";
 import { startFrontend, type Frontend } from "../../src/frontend/frontend.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
@@ -47,6 +48,8 @@ afterEach(async () => {
 async function start(initialServers: number | null, its: Config = config): Promise<Frontend> {
   const frontend = await startFrontend({
     config: its,
+    tls: null,
+    trust: NO_TRUST,
     initialServers,
     version: "test",
     command: FAKE_COMMAND,

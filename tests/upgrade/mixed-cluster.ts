@@ -3,6 +3,7 @@ import { rmSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 import { defined } from "../../src/base/assert.ts";
 import { RaftKvError } from "../../src/base/errors.ts";
+import { PLAIN_DIALER } from "../../src/net/dialer.ts";
 import { askStatus } from "../../src/net/probe.ts";
 import type { ServerStatus } from "../../src/net/wire/wire.ts";
 import type { EtcdMembers } from "../cluster/harness/etcd-members.ts";
@@ -93,7 +94,7 @@ export class MixedCluster {
 
   status(n: number): Promise<ServerStatus> {
     return waitFor(`the status of m${n}`, async () => {
-      const status = await askStatus(new URL(this.members.peerUrl(n)).host, TIMEOUT_MS);
+      const status = await askStatus(PLAIN_DIALER, new URL(this.members.peerUrl(n)).host, TIMEOUT_MS);
       if (status instanceof RaftKvError) throw status;
       return status;
     });

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { encodeWrite } from "../../src/engine/kv/commands/write-codec.ts";
+import { PLAIN_DIALER } from "../../src/net/dialer.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { bytes } from "../any-etcd/etcd-api.ts";
 import type { MixedCluster } from "./mixed-cluster.ts";
@@ -13,7 +14,11 @@ export async function writeOtherKinds(cluster: MixedCluster, n: number): Promise
   await assert.rejects(cluster.call(n, "Lease/LeaseRevoke", { ID: 1 }), /requested lease not found/);
 
   const address = new URL(cluster.members.peerUrl(n)).host;
-  const native = new RpcClient("FrontEnd", address, () => [["token", cluster.token]]);
+  const native = new RpcClient(
+    "FrontEnd",
+    address,
+    PLAIN_DIALER.with(() => [["token", cluster.token]]),
+  );
   try {
     const put = { key: Buffer.from("other/a"), value: Buffer.from("ü"), clientId: 1, requestId: 1 };
     assert.equal((await native.call("Put", put, 5000)).error, "");

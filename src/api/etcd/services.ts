@@ -1,4 +1,5 @@
 /** Everything that a server serves to etcd's clients. Every server answers every call. */
+import type { Trust } from "../../auth/identity.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
@@ -47,6 +48,7 @@ export interface EtcdServicesOptions {
   readonly queue: TurnQueue;
   readonly requestLimits: RequestLimits;
   readonly maxLearners: number;
+  readonly trust: Trust;
   readonly rights: Rights;
   readonly tokens: Tokens;
   readonly passwords: Passwords;

@@ -16,7 +16,7 @@ export interface HttpServiceOptions extends HealthSource {
   readonly version: string;
   /** Where the port listens. */
   readonly hosts: readonly string[];
-  /** Whether the port serves only clients with TLS. Default: as the process has configured it. */
+  /** Whether the port serves only clients with TLS. Default: no. */
   readonly isEncrypted?: boolean;
   readonly sites?: Sites;
   /** Besides those that every process has. */

@@ -6,7 +6,6 @@
  */
 import { isLoopback } from "../../base/loopback.ts";
 import type { HttpRequest } from "../../net/grpc/http1/http1.ts";
-import { acceptsOnlyTls } from "../../net/tls.ts";
 
 /** What the operator has allowed: --cors and --host-whitelist. In both, "*" stands for all. */
 export interface Sites {
@@ -27,7 +26,7 @@ const FIXED_HOST = /^(?:localhost|[\d.]*|\[[\da-f:.]+\])$/;
 export function otherSiteRefusal(
   { header }: Request,
   hosts: readonly string[],
-  isEncrypted = acceptsOnlyTls(),
+  isEncrypted = false,
   sites = NO_SITES,
 ): string | null {
   const [origin, host] = [header("origin"), header("host") ?? ""];
@@ -44,11 +43,7 @@ export function otherSiteRefusal(
 }
 
 /** Returns whether the operator has listed host names, and a request has another one. */
-export function isMisdirected(
-  { header }: Request,
-  { hosts }: Sites,
-  isEncrypted = acceptsOnlyTls(),
-): boolean {
+export function isMisdirected({ header }: Request, { hosts }: Sites, isEncrypted = false): boolean {
   return hosts.length > 0 && !isEncrypted && !isListed(nameOf(header("host") ?? ""), hosts);
 }
 

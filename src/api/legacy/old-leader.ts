@@ -1,19 +1,19 @@
 /** Calls a leader of release 0.1 as a client would, with the credentials of that client. */
 import type { RaftKvError } from "../../base/errors.ts";
 import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import { credentialsOf, serverCredentials } from "../../auth/identity.ts";
+import type { Trust } from "../../auth/identity.ts";
 import type { Caller } from "../../auth/rights.ts";
 import { putOutcome } from "../../client/attempt-outcome.ts";
 import type { Command, RoutedCall } from "../../engine/kv/commands/command.ts";
 import { encodeWrite } from "../../engine/kv/commands/write-codec.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import { HEADER } from "../../engine/kv/txn/etcd-fields.ts";
+import type { GrpcClient } from "../../net/grpc/client/client.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import type { Metadata } from "../../net/grpc/metadata.ts";
 import { callUnary } from "../../net/grpc/server/unary-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
-import { newGrpcClient } from "../../net/tls.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
 import type { GenericResponse } from "../../net/wire/wire.ts";
 import { formatCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
@@ -36,22 +36,27 @@ const DOUBTFUL: ReadonlySet<number> = new Set([
 ]);
 
 /** Returns a function that connects to a member. Both functions return null for a server that is no member. */
-export function oldLeaders(addressOf: (id: ServerId) => string | null): (id: ServerId) => OldLeader | null {
+export function oldLeaders(
+  trust: Trust,
+  addressOf: (id: ServerId) => string | null,
+): (id: ServerId) => OldLeader | null {
   return (id) => {
     const address = addressOf(id);
-    return address === null ? null : new OldLeader(address);
+    return address === null ? null : new OldLeader(trust, address);
   };
 }
 
 export class OldLeader {
+  readonly #trust: Trust;
   readonly #address: string;
-  readonly #etcd: ReturnType<typeof newGrpcClient>;
+  readonly #etcd: GrpcClient;
   readonly #native: RpcClient<"KeyValueStore">;
 
-  constructor(address: string) {
+  constructor(trust: Trust, address: string) {
+    this.#trust = trust;
     this.#address = address;
-    this.#etcd = newGrpcClient(address, { maxMessageBytes: Infinity });
-    this.#native = new RpcClient("KeyValueStore", address);
+    this.#etcd = trust.dialer.newClient(address, { maxMessageBytes: Infinity });
+    this.#native = new RpcClient("KeyValueStore", address, trust.dialer);
   }
 
   /** Sends a write in the API that its client has used, because the APIs have different limits. */
@@ -113,8 +118,8 @@ export class OldLeader {
 
   #credentialsOf(caller: Caller): Metadata {
     const { connection } = caller;
-    if (connection === null) return serverCredentials(this.#address);
-    return credentialsOf({ connection, header: (name) => caller.header(name) })(this.#address);
+    if (connection === null) return this.#trust.asServer.credentials(this.#address);
+    return this.#trust.credentialsOf({ connection, header: (name) => caller.header(name) })(this.#address);
   }
 }
 

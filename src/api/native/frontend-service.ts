@@ -2,7 +2,6 @@ import { describeError, RaftKvError } from "../../base/errors.ts";
 import { budgetFromNow, type Deadline } from "../../base/deadline.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../../engine/raft/entry.ts";
-import { credentialsOf } from "../../auth/identity.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { encodeText } from "../../base/text.ts";
 import type { CallerRights, ClusterStatus, MemberStatus, WireReply } from "../../net/wire/wire.ts";
@@ -90,11 +89,13 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
     ...keys,
     Status: () => clusterStatus(options),
     WhoAmI: (_, call) => whoAmI(options, call),
-    AddMember: (args, call) => membership.add(args, call.remainingMs, credentialsOf(call)),
-    PromoteMember: ({ arg }, call) => membership.promote(arg, call.remainingMs, credentialsOf(call)),
+    AddMember: (args, call) =>
+      membership.add(args, call.remainingMs, options.current.trust.credentialsOf(call)),
+    PromoteMember: ({ arg }, call) =>
+      membership.promote(arg, call.remainingMs, options.current.trust.credentialsOf(call)),
     RemoveMember: ({ arg }, call) => removeMember(options, arg, call),
     TransferLeadership: ({ to }, call) =>
-      membership.transfer(to ?? null, call.remainingMs, credentialsOf(call)),
+      membership.transfer(to ?? null, call.remainingMs, options.current.trust.credentialsOf(call)),
   };
 }
 
@@ -129,11 +130,11 @@ async function startServer(
 
 /** Removes the server from the cluster, and stops it if it runs here. */
 async function removeMember(
-  { membership, servers }: FrontEndServiceOptions,
+  { current, membership, servers }: FrontEndServiceOptions,
   id: ServerId,
   call: CallContext,
 ): Promise<FrontendReply> {
-  const reply = await membership.remove(id, call.remainingMs, credentialsOf(call));
+  const reply = await membership.remove(id, call.remainingMs, current.trust.credentialsOf(call));
   if (reply.code !== "OK") return reply;
   return replyTo(async () => {
     await servers.retire(id).catch((error: unknown) => {
@@ -174,7 +175,7 @@ function whoAmI(
     return new Promise<CallerRights>((resolve, reject) => {
       const done = (answer: CallerRights | RaftKvError): void =>
         answer instanceof RaftKvError ? reject(answer) : resolve(answer);
-      client.send("WhoAmI", {}, RIGHTS_TIMEOUT_MS, done, credentialsOf(call)(client.address));
+      client.send("WhoAmI", {}, RIGHTS_TIMEOUT_MS, done, current.trust.credentialsOf(call)(client.address));
     });
   });
   return Promise.any(answers).catch(() => savedRightsOf(call));

@@ -18,7 +18,6 @@ import type {
 import { sharedIdentity } from "../../engine/storage/storage.ts";
 import { probe } from "../../net/probe.ts";
 import type { ServerHealth } from "../../client/problems.ts";
-import { acceptsOnlyTls } from "../../net/tls.ts";
 import { isBetweenServers, pathsWhere } from "../../net/methods.ts";
 import { reading, type Rights } from "../../auth/rights.ts";
 import { UNCLAIMED_BYTES } from "../etcd/kv/answer-size.ts";
@@ -34,6 +33,8 @@ export interface ServiceContext extends WriteContext, PeerContext {
   readonly rights: Rights;
   readonly snapshots: OpenSnapshots;
   readonly addresses: Addresses;
+  /** Whether the port for servers serves only clients with TLS. */
+  readonly isEncrypted: boolean;
   readonly limits: Limits;
   readonly clock: Clock;
   readonly version: string;
@@ -78,7 +79,7 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
 
     WhoAmI: async (_, call) => context.rightsOf(call),
 
-    ...membershipHandlers({ ...context, probe }),
+    ...membershipHandlers({ ...context, probe: (...args) => probe(context.trust.dialer, ...args) }),
 
     ...snapshotHandlers(node, context.snapshots, rights),
 
@@ -121,14 +122,14 @@ export function serverStatus({
 }
 
 export async function getValue(
-  { node, rights, limits, valueLength }: ServiceContext,
+  { node, rights, limits, valueLength, isEncrypted }: ServiceContext,
   request: StringArg,
   call: CallContext,
 ): Promise<Outgoing<KeyValue>> {
   // Answers have this copy. `request.arg` would keep the whole request until the client reads.
   const key = parseKey(request.arg, limits);
   // Without TLS, local reads always work, as clients of the original API expect.
-  if (request.consistency === "LINEARIZABLE" || (rights.isCatchingUp && acceptsOnlyTls())) {
+  if (request.consistency === "LINEARIZABLE" || (rights.isCatchingUp && isEncrypted)) {
     const refusal = readRefusal(await node.read());
     if (refusal !== null) return { key, ...refusal };
   }

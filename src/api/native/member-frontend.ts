@@ -24,7 +24,7 @@ export class MemberFrontEnd {
   #isClosed = false;
 
   constructor(context: MemberContext) {
-    const current = new CurrentCluster({
+    const current = new CurrentCluster(context.trust, {
       addresses: new Map(context.via.map(({ id, address }) => [id, address])),
     });
     const service = frontEndService({

@@ -19,7 +19,7 @@ import { invalid } from "../../base/received.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import type { AddMemberArgs, GenericResponse, TransferArgs } from "../../net/wire/wire.ts";
 import type { Identity } from "../../engine/storage/storage.ts";
-import type { probe } from "../../net/probe.ts";
+import type { Probe } from "../../net/probe.ts";
 import { commitChange } from "../configuration-change.ts";
 import type { Addresses } from "../../client/addresses.ts";
 import { changeRefusal, notLeader, refusedChange, transferRefusal, type Refusal } from "./refusal.ts";
@@ -32,7 +32,7 @@ export interface MembershipContext {
   readonly identity: Identity;
   readonly addresses: Addresses;
   readonly clock: Clock;
-  readonly probe: typeof probe;
+  readonly probe: (address: string, id: ServerId, clusterId: string, timeoutMs: number) => Promise<Probe>;
 }
 
 type Answer = Promise<Partial<GenericResponse>>;

@@ -2,7 +2,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
-import { serverCredentials } from "../../auth/identity.ts";
+import type { Trust } from "../../auth/identity.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { PeerCheck } from "../../net/wire/wire.ts";
 import type { Addresses } from "../../client/addresses.ts";
@@ -17,6 +17,7 @@ export const HOW_TO_SHARE =
  * secret.
  */
 export async function checkPeers(
+  trust: Trust,
   members: Configuration,
   addresses: Addresses,
   mustRespond: boolean,
@@ -28,7 +29,7 @@ export async function checkPeers(
         const message = `authentication could split the cluster: the server at ${address} ${why}`;
         return new GrpcError(STATUS.failedPrecondition, message);
       };
-      const check = await checkPeer(address).catch((error: unknown) => {
+      const check = await checkPeer(trust, address).catch((error: unknown) => {
         if (!(error instanceof RaftKvError)) throw error;
         if (mustRespond && member.voter) throw refusal("does not respond: start or remove it");
         return null;
@@ -39,8 +40,8 @@ export async function checkPeers(
 }
 
 /** Rejects with RaftKvError if the server does not respond. */
-export async function checkPeer(address: string): Promise<PeerCheck> {
-  const client = new RpcClient("KeyValueStore", address, serverCredentials);
+export async function checkPeer(trust: Trust, address: string): Promise<PeerCheck> {
+  const client = new RpcClient("KeyValueStore", address, trust.asServer);
   try {
     return await client.call("CheckPeer", {}, ANSWER_TIMEOUT_MS);
   } finally {

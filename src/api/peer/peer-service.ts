@@ -1,11 +1,11 @@
 /** The calls of the service KeyValueStore that only members make. */
+import type { Trust } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { invalid } from "../../base/received.ts";
 import { parseUrl } from "../../base/config/peers.ts";
 import { reportedVersion, tooOld } from "../../engine/kv/cluster-version.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Identity } from "../../engine/storage/storage.ts";
-import { peerUrls } from "../../net/tls.ts";
 import {
   appendEntriesFromWire,
   appendEntriesReplyToWire,
@@ -27,6 +27,7 @@ export interface PeerContext {
   readonly desk: LeaderDesk;
   readonly members: Members;
   readonly identity: Identity;
+  readonly trust: Trust;
   readonly onTooOld: (call: CallContext, why: string) => void;
   readonly checkPeer: (call: CallContext) => PeerCheck;
 }
@@ -110,7 +111,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       checkRecipient(identity, { clusterId });
       const url = parseUrl(peerUrl);
       if (url !== null) {
-        peerUrls()?.reported(id, url);
+        context.trust.dialer.urls?.reported(id, url);
         return {};
       }
       if (!isDescription({ name, clientUrls })) throw invalid("the name or a client URL is not valid");

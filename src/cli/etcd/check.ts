@@ -3,6 +3,7 @@ import { describeError, RaftKvError } from "../../base/errors.ts";
 import { configureLogging } from "../../base/observability/logger.ts";
 import { hasEtcdFiles } from "../../etcd-files/member-directory.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
+import { PLAIN_DIALER } from "../../net/dialer.ts";
 import { checkConversion, type ConversionPlan, type Findings } from "../../server/start/conversion-check.ts";
 import { flag, type Parameter } from "../shared/command.ts";
 import { UsageError, type Done } from "../shared/result.ts";
@@ -39,29 +40,41 @@ export async function checkStart(args: readonly string[]): Promise<Done> {
   const flagArgs = args.filter((arg) => !isCheckFlag(arg) && arg !== "--json");
   const settings = await attempt(findings, () => readFlags(flagArgs, process.env));
   if (settings === null) return report(findings, NO_PLAN);
-  // This configures TLS between the members, on which the check of the files depends.
-  await checkFlags(settings, findings);
-  return report(findings, (await attempt(findings, () => checkFiles(settings.flags, findings))) ?? NO_PLAN);
+  const needsCertificates = await checkFlags(settings, findings);
+  return report(
+    findings,
+    (await attempt(findings, () => checkFiles(settings.flags, needsCertificates, findings))) ?? NO_PLAN,
+  );
 }
 
-async function checkFlags(settings: Settings, findings: Findings): Promise<void> {
+/** Resolves as `checkPeerPort`. */
+async function checkFlags(settings: Settings, findings: Findings): Promise<boolean> {
   const directory = dataDirectoryOf(settings.flags);
   for (const [reason, names] of settings.ignored) warnOfUnused(names, reason);
   for (const step of [
     () => withUsableLogFlags(settings, checkLogOutputs),
     () => bumpOf(settings.flags),
     () => tolerating(settings, TOKEN_FLAGS, clientLimitsOf),
-    () => tolerating(settings, PEER_PORT_FLAGS, (flags) => checkPeerPort(flags, directory)),
-    () => tolerating(settings, CLIENT_PORT_FLAGS, (flags) => checkClientPorts(flags, directory)),
   ])
     await attempt<unknown>(findings, step);
+  const needsCertificates = await attempt(findings, () =>
+    tolerating(settings, PEER_PORT_FLAGS, (flags) => checkPeerPort(flags, directory)),
+  );
+  await attempt(findings, () =>
+    tolerating(settings, CLIENT_PORT_FLAGS, (flags) => checkClientPorts(flags, directory)),
+  );
+  return needsCertificates === true;
 }
 
-async function checkFiles(flags: Flags, findings: Findings): Promise<ConversionPlan> {
+async function checkFiles(
+  flags: Flags,
+  needsCertificates: boolean,
+  findings: Findings,
+): Promise<ConversionPlan> {
   const [fs, path] = [new OsFileSystem(), dataDirectoryOf(flags)];
   if (await hasEtcdFiles(fs, path)) {
     const directory = { fs, path, logDirectory: flags["wal-dir"], isAlone: flags["force-new-cluster"] };
-    return checkConversion(directory, findings);
+    return checkConversion({ ...directory, needsCertificates }, findings);
   }
   if ((await serverIn(path)) !== null) {
     findings.warnings.push(
@@ -71,7 +84,7 @@ async function checkFiles(flags: Flags, findings: Findings): Promise<ConversionP
   }
   findings.warnings.push(`${path} has no files of etcd, so nothing would be converted. Is --data-dir right?`);
   const callsOthers = flags.rejoin || flags["initial-cluster-state"] === "existing";
-  if (!callsOthers) await locateNewMember(flags, new AbortController().signal);
+  if (!callsOthers) await locateNewMember(flags, new AbortController().signal, PLAIN_DIALER);
   return NO_PLAN;
 }
 

@@ -11,6 +11,7 @@ import { openEtcdDirectory } from "../../etcd-files/data-directory.ts";
 import { logFilesIn } from "../../etcd-files/wal.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
+import type { Dialer } from "../../net/dialer.ts";
 import { UsageError } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
 import type { Flags, NamedUrl } from "./flags.ts";
@@ -25,6 +26,7 @@ export async function locateMember(
   flags: Flags,
   directory: string,
   stop: AbortSignal,
+  dialer: Dialer,
 ): Promise<LocatedMember> {
   // Refuses half of a bump, also where the bump would have no effect.
   bumpOf(flags);
@@ -47,11 +49,15 @@ export async function locateMember(
     return { id: existing, creation: null };
   }
   await warnOfUnusedLog(flags, directory);
-  return locateNewMember(flags, stop);
+  return locateNewMember(flags, stop, dialer);
 }
 
 /** Does the same for a member without files. Only one that joins or rejoins calls other members. */
-export async function locateNewMember(flags: Flags, stop: AbortSignal): Promise<LocatedMember> {
+export async function locateNewMember(
+  flags: Flags,
+  stop: AbortSignal,
+  dialer: Dialer,
+): Promise<LocatedMember> {
   const [urls, bump] = [initialUrls(flags), bumpOf(flags)];
   const listed = urls.filter(({ name }) => name === flags.name);
   if (listed.length === 0)
@@ -63,7 +69,7 @@ export async function locateNewMember(flags: Flags, stop: AbortSignal): Promise<
     const cause = flags.rejoin ? "--rejoin" : "--initial-cluster-state existing";
     warnNotRestored(flags, `with ${cause}, the data comes from the other members`);
     const contacts = urls.filter(({ name }) => name !== flags.name).map(formatAddress);
-    return (flags.rejoin ? findLostMember : findAddedMember)({ own, contacts, stop });
+    return (flags.rejoin ? findLostMember : findAddedMember)({ own, contacts, stop, dialer });
   }
   if (bump > 0 && flags.restore === null) throw new UsageError("--bump-revision needs --restore");
   // Sorted, so that the members agree on their ids in whichever order their flags list them.

@@ -6,29 +6,31 @@ import { isLoopback } from "../../base/loopback.ts";
 import { formatUrl, listenHosts, socketHost, type ServerUrl } from "../../base/config/peers.ts";
 import { connectionLog } from "../../base/observability/connection-log.ts";
 import { createLogger } from "../../base/observability/logger.ts";
-import { acceptServersLike } from "../../auth/identity.ts";
+import { Dialer } from "../../net/dialer.ts";
+import type { ClientTls } from "../../net/grpc/client/client-socket.ts";
 import { HOW_TO_ALLOW_SIGNATURES } from "../../net/grpc/socket-problem.ts";
 import { forbidsSignatures } from "../../net/grpc/tls/tls-der.ts";
 import type { ServerTls } from "../../net/grpc/tls/tls-port.ts";
 import { isForSource } from "../../net/grpc/tls/tls-source.ts";
 import { PeerUrls } from "../../net/peer-urls.ts";
-import {
-  connectByUrls,
-  connectWithTls,
-  listenAlsoWithoutTls,
-  listenWithTls,
-  peerUrls,
-  serverTls,
-} from "../../net/tls.ts";
-import type { ClientPort, Listening } from "../../server/options.ts";
+import { serverTls, clientTls, acceptsOnlyCertificates } from "../../net/tls.ts";
+import type { ClientPort, ServerOptions } from "../../server/options.ts";
 import { UsageError } from "../shared/result.ts";
 import type { Flags } from "./flags.ts";
 import { hasCa, protocolOf, restrictions, tlsOptions, type Side } from "./tls-flags.ts";
 
 const log = createLogger("server", "tls");
 
-/** Configures TLS between the members, and returns where they connect. Rejects with UsageError and RaftKvError. */
-export async function peerPort(flags: Flags, directory: string): Promise<Listening> {
+type PeerOptions = Pick<ServerOptions, "listening" | "dialer" | "ownCertificate">;
+
+interface PeerTls {
+  readonly incoming: ServerTls;
+  readonly outgoing: ClientTls;
+  readonly ownCertificate: X509Certificate;
+}
+
+/** Returns where the other members connect, and how this one calls them. Rejects with UsageError and RaftKvError. */
+export async function peerPort(flags: Flags, directory: string): Promise<PeerOptions> {
   const urls = flags["listen-peer-urls"];
   checkReach(flags, "peer-", urls);
   if (hasCa(flags, "") && !(urls.every(({ isTls }) => isTls) && hasCa(flags, "peer-"))) {
@@ -49,18 +51,34 @@ export async function peerPort(flags: Flags, directory: string): Promise<Listeni
     log.warn("the flags for peer certificates have no effect", { reason: error.message });
     return null;
   };
-  const tls =
-    hasCertificate || urls.some(hasTls) ? await peerTls(flags, directory, isTls).catch(withoutTls) : null;
-  if (urls.some((url) => !url.isTls)) listenAlsoWithoutTls();
-  connectByUrls(new PeerUrls(initial, isTls, tls !== null, flags["initial-advertise-peer-urls"] ?? urls));
+  const hosts = (): ReturnType<PeerUrls["hosts"]> => chosen.hosts();
+  const peer =
+    hasCertificate || urls.some(hasTls) ? await peerTls(flags, directory, hosts).catch(withoutTls) : null;
+  const tls = peer?.incoming ?? null;
+  const chosen: PeerUrls = new PeerUrls(
+    initial,
+    isTls,
+    tls !== null,
+    flags["initial-advertise-peer-urls"] ?? urls,
+  );
   const further = urls
     .filter((url) => !isMain(url))
     .map((url) => ({ hosts: hostsOf([url], urls), port: url.port, tls: url.isTls ? tls : null }));
-  return { hosts: hostsOf(urls.filter(isMain), urls), port, byDefault: false, further };
+  return {
+    listening: {
+      hosts: hostsOf(urls.filter(isMain), urls),
+      port,
+      tls: isTls ? tls : null,
+      byDefault: false,
+      further,
+    },
+    dialer: new Dialer(peer?.outgoing ?? null, chosen),
+    ownCertificate: peer?.ownCertificate ?? null,
+  };
 }
 
-/** Makes this member call the others with its certificate, and returns the TLS of its ports. */
-async function peerTls(flags: Flags, directory: string, isMainPort: boolean): Promise<ServerTls> {
+/** `hosts` returns those of the members. */
+async function peerTls(flags: Flags, directory: string, hosts: PeerUrls["hosts"]): Promise<PeerTls> {
   const verifies = hasCa(flags, "peer-");
   if (!verifies && flags["peer-cert-file"] !== null) {
     throw new UsageError("--peer-cert-file needs --peer-trusted-ca-file");
@@ -68,18 +86,22 @@ async function peerTls(flags: Flags, directory: string, isMainPort: boolean): Pr
   const skipsSources = flags["peer-skip-client-san-verification"] === true;
   const options = {
     ...(await tlsOptions(flags, "peer-", directory)),
-    sourceRefusal: skipsSources ? undefined : sourceRefusal,
+    sourceRefusal: skipsSources
+      ? undefined
+      : (certificate: X509Certificate, address: string) => sourceRefusal(certificate, address, hosts()),
   };
   const files = {
     ...options.files,
     cert: flags["peer-client-cert-file"] ?? options.files.cert,
     key: flags["peer-client-key-file"] ?? options.files.key,
   };
-  connectWithTls({ ...options, files, trustsAnyServer: !verifies }, connectionLog(log, "connection failed"));
-  if (isMainPort) listenWithTls(options, verifies);
-  const tls = serverTls(options, verifies);
+  const outgoing = clientTls(
+    { ...options, files, trustsAnyServer: !verifies },
+    connectionLog(log, "connection failed"),
+  );
+  const incoming = serverTls(options, verifies);
   // etcd accepts certificates without an extended key usage, which openssl creates by default.
-  acceptServersLike(certificateIn(files.cert));
+  const ownCertificate = certificateIn(files.cert);
   const callsWithTls = flags["initial-cluster"]?.some(({ name, isTls }) => isTls && name !== flags.name);
   for (const path of new Set([options.files.cert, files.cert])) {
     if (!forbidsSignatures(certificateIn(path))) continue;
@@ -87,11 +109,15 @@ async function peerTls(flags: Flags, directory: string, isMainPort: boolean): Pr
     if (callsWithTls === true) throw new RaftKvError("failedPrecondition", problem);
     log.warn(problem);
   }
-  return tls;
+  return { incoming, outgoing, ownCertificate };
 }
 
-async function sourceRefusal(certificate: X509Certificate, address: string): Promise<string | null> {
-  if (await isForSource(certificate, address, peerUrls()?.hosts() ?? [])) return null;
+async function sourceRefusal(
+  certificate: X509Certificate,
+  address: string,
+  hosts: ReturnType<PeerUrls["hosts"]>,
+): Promise<string | null> {
+  if (await isForSource(certificate, address, hosts)) return null;
   const how = "add that address to it, or start this member with --peer-skip-client-san-verification";
   return `the certificate is not for ${address}, where the connection comes from: ${how}`;
 }
@@ -102,7 +128,7 @@ export async function clientPorts(flags: Flags, directory: string): Promise<read
   const [http, metrics] = [flags["listen-client-http-urls"] ?? [], flags["listen-metrics-urls"] ?? []];
   checkClientUrls(flags);
   const all = [...clients, ...http, ...metrics];
-  const tls = all.some(({ isTls }) => isTls) ? await clientTls(flags, directory) : null;
+  const tls = all.some(({ isTls }) => isTls) ? await clientPortTls(flags, directory) : null;
   // As in etcd, a misspelled cipher suite is refused also without TLS.
   if (tls === null) protocolOf(flags);
   const portsOf = (urls: readonly ServerUrl[], serves: ClientPort["serves"]): readonly ClientPort[] =>
@@ -121,10 +147,12 @@ export async function clientPorts(flags: Flags, directory: string): Promise<read
   ];
 }
 
-/** Rejects as `peerPort`, but creates no certificate. */
-export async function checkPeerPort(flags: Flags, directory: string): Promise<void> {
-  if (createsCertificate(flags, "peer-")) checkReach(flags, "peer-", flags["listen-peer-urls"]);
-  else await peerPort(flags, directory);
+/** Resolves to whether only members with a certificate are admitted. Rejects as `peerPort`, but creates no certificate. */
+export async function checkPeerPort(flags: Flags, directory: string): Promise<boolean> {
+  if (!createsCertificate(flags, "peer-"))
+    return acceptsOnlyCertificates((await peerPort(flags, directory)).listening);
+  checkReach(flags, "peer-", flags["listen-peer-urls"]);
+  return false;
 }
 
 /** Rejects as `clientPorts`, but creates no certificate. */
@@ -147,7 +175,7 @@ function checkClientUrls(flags: Flags): void {
   }
 }
 
-async function clientTls(flags: Flags, directory: string): Promise<ServerTls> {
+async function clientPortTls(flags: Flags, directory: string): Promise<ServerTls> {
   const options = await tlsOptions(flags, "", directory);
   const tls = serverTls(options, hasCa(flags, ""));
   const { cert } = options.files;

@@ -1,6 +1,7 @@
 /** Asks a running cluster for the id of a member, of which etcd's flags give only the URLs. */
 import { RaftKvError } from "../../base/errors.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
+import type { Dialer } from "../../net/dialer.ts";
 import { askStatus } from "../../net/probe.ts";
 import type { ServerStatus, WireMember } from "../../net/wire/wire.ts";
 import type { Creation } from "../../server/start/creation.ts";
@@ -24,6 +25,7 @@ export interface Search {
   /** Those of the other members. */
   readonly contacts: readonly string[];
   readonly stop: AbortSignal;
+  readonly dialer: Dialer;
 }
 
 /** Finds the member that a client has added. Rejects with RaftKvError "failedPrecondition". */
@@ -42,13 +44,15 @@ export async function findLostMember(search: Search): Promise<LocatedMember> {
 }
 
 async function find(
-  { own, contacts, stop }: Search,
+  { own, contacts, stop, dialer }: Search,
   candidatesOf: (status: ServerStatus) => readonly WireMember[],
   whyMissing: string,
 ): Promise<{ readonly id: ServerId; readonly status: ServerStatus }> {
   const giveUpAtMs = performance.now() + SEARCH_MS;
   for (;;) {
-    const answers = await Promise.all(contacts.map((contact) => askStatus(contact, ANSWER_TIMEOUT_MS)));
+    const answers = await Promise.all(
+      contacts.map((contact) => askStatus(dialer, contact, ANSWER_TIMEOUT_MS)),
+    );
     const [status] = answers
       .flatMap((answer) => (answer instanceof RaftKvError ? [] : [answer]))
       .toSorted((a, b) => b.lastApplied - a.lastApplied);

@@ -2,6 +2,7 @@
 import { loadFrontendPort } from "../../base/config/config.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { FrontendConnection, type RpcDefinition } from "../../client/frontend-connection.ts";
+import type { Dialer } from "../../net/dialer.ts";
 
 /** How much earlier each address is tried than the next one. */
 const HEAD_START_MS = 200;
@@ -17,13 +18,17 @@ const PROBE: RpcDefinition = {
  * Resolves to the first of the addresses that responds; for null, to the frontend of config.ini. The command then calls only that
  * one, so no write is sent twice. Rejects with RaftKvError.
  */
-export async function chooseAddress(addresses: readonly string[] | null, timeoutMs: number): Promise<string> {
+export async function chooseAddress(
+  addresses: readonly string[] | null,
+  timeoutMs: number,
+  dialer: Dialer,
+): Promise<string> {
   if (addresses === null) return `127.0.0.1:${await loadFrontendPort()}`;
   if (addresses.length === 1) return addresses.join();
   let chosen: string | null = null;
   const attempts = addresses.map(async (address, at) => {
     await Bun.sleep(at * HEAD_START_MS);
-    if (chosen === null) await probe(address, timeoutMs);
+    if (chosen === null) await probe(address, timeoutMs, dialer);
     return (chosen ??= address);
   });
   return Promise.any(attempts).catch(({ errors }: AggregateError) => {
@@ -31,8 +36,8 @@ export async function chooseAddress(addresses: readonly string[] | null, timeout
   });
 }
 
-async function probe(address: string, timeoutMs: number): Promise<void> {
-  using connection = new FrontendConnection(address, timeoutMs);
+async function probe(address: string, timeoutMs: number, dialer: Dialer): Promise<void> {
+  using connection = new FrontendConnection(address, timeoutMs, dialer);
   await connection.call(PROBE, {}).catch((error: unknown) => {
     // A refusal is a response, too.
     if (!(error instanceof RaftKvError) || error.code === "unavailable") throw error;

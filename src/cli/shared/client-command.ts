@@ -5,9 +5,10 @@ import { RaftKvError } from "../../base/errors.ts";
 import { EtcdClient } from "../../client/etcd-client.ts";
 import { SETTINGS } from "../../base/config/settings.ts";
 import { clientFilesIn } from "../../base/config/tls.ts";
-import { clusterSecretPath, proofFor, useClusterSecret } from "../../auth/cluster-secret.ts";
-import { callWith, isForServers, serverCredentials } from "../../auth/identity.ts";
-import { connectWithTls } from "../../net/tls.ts";
+import { clusterSecretPath } from "../../auth/cluster-secret.ts";
+import { isForServers, Trust } from "../../auth/identity.ts";
+import { Dialer } from "../../net/dialer.ts";
+import { clientTls } from "../../net/tls.ts";
 import { chooseAddress } from "./chosen-address.ts";
 import {
   checkHttps,
@@ -67,7 +68,10 @@ export const CONNECTION_OPTIONS: readonly string[] = Object.keys(connectionOptio
 type ConnectionOptions = ReturnType<typeof connectionOptions>;
 
 /** A command gets the one address that was chosen. */
-type ChosenOptions = Omit<ConnectionOptions, "address"> & { readonly address: Parameter<string> };
+type ChosenOptions = Omit<ConnectionOptions, "address"> & {
+  readonly address: Parameter<string>;
+  readonly dialer: Parameter<Dialer>;
+};
 type Connection = ValuesOf<ChosenOptions>;
 
 interface ClientCommandDefinition<Arguments extends Parameters, Options extends Parameters> extends Omit<
@@ -88,28 +92,24 @@ export function clientCommand<Arguments extends Parameters, Options extends Para
     sharedOptions: connectionOptions(timeoutSeconds),
     async run(values) {
       checkHttps(values, values.tls !== null);
-      const address = await prepare(values);
-      return definition.run({ ...values, address });
+      return definition.run({ ...values, ...(await prepare(values)) });
     },
   });
 }
 
-/** Sets how this process connects, and for whom it calls. Resolves to the address. Rejects with UsageError and RaftKvError. */
-async function prepare(connection: ValuesOf<ConnectionOptions>): Promise<string> {
-  const { tls, user, "password-file": passwordFile, secret } = connection;
+/** Resolves to where and how the command connects, and for whom it calls. Rejects with UsageError and RaftKvError. */
+async function prepare(
+  connection: ValuesOf<ConnectionOptions>,
+): Promise<Pick<Connection, "address" | "dialer">> {
+  const { user, "password-file": passwordFile } = connection;
   if (passwordFile !== null && user === null) throw new UsageError("--password-file needs --user");
-  const holder = tls === null ? null : useCertificate(tls);
-  useClusterSecret(secret);
-  callWith((address) => {
-    // With a client certificate, the command acts as that user, unless --secret is given.
-    const usesSecret = holder !== "client" || secret !== SECRET_PATH;
-    const isServer = holder === "server" || (usesSecret && proofFor(address) !== null);
-    return isServer ? serverCredentials(address) : [];
-  });
-  const address = await chooseAddress(connection.address, connection.timeout);
+  const dialer = dialerOf(connection);
+  const address = await chooseAddress(connection.address, connection.timeout, dialer);
   try {
-    if (user !== null) await logIn({ ...connection, address }, user);
-    return address;
+    return {
+      address,
+      dialer: user === null ? dialer : await logIn({ ...connection, address, dialer }, user),
+    };
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
     // Without a leader, some commands work, but only without --user.
@@ -117,26 +117,35 @@ async function prepare(connection: ValuesOf<ConnectionOptions>): Promise<string>
   }
 }
 
-/** Returns whose certificate is in the directory; null: there is none. */
-function useCertificate(directory: string): "server" | "client" | null {
-  const files = clientFilesIn(directory);
-  connectWithTls({ files, allowsPlain: false, onProblem: () => {} });
-  if (files.cert === null) return null;
-  return isForServers(new X509Certificate(readFileSync(files.cert))) ? "server" : "client";
+/** Calls as a server if the certificate or the secret proves that. */
+function dialerOf({ tls, secret }: ValuesOf<ConnectionOptions>): Dialer {
+  const files = tls === null ? null : clientFilesIn(tls);
+  const dialer = new Dialer(files && clientTls({ files, allowsPlain: false, onProblem: () => {} }));
+  const cert = files?.cert ?? null;
+  const trust = new Trust({ dialer, secretPath: secret });
+  if (cert !== null && isForServers(new X509Certificate(readFileSync(cert)))) return trust.asServer;
+  // With a client certificate, the command acts as that user, unless --secret is given.
+  if (cert !== null && secret === SECRET_PATH) return dialer;
+  return dialer.with((address) =>
+    trust.secret.proofFor(address) === null ? [] : trust.asServer.credentials(address),
+  );
 }
 
-/** Calls for the user from now on, if authentication is enabled: scripts need not know whether it is. */
-async function logIn({ address, timeout, ...options }: Connection, user: string): Promise<void> {
-  using client = new EtcdClient(address, timeout);
+/** Resolves to a dialer that calls for the user, if authentication is enabled: scripts need not know whether it is. */
+async function logIn({ address, timeout, dialer, ...options }: Connection, user: string): Promise<Dialer> {
+  using client = new EtcdClient(address, timeout, dialer);
   const { enabled } = await client.call("Auth/AuthStatus", {});
-  if (!enabled) return;
+  if (!enabled) return dialer;
+  let { credentials } = dialer;
+  const asUser = dialer.with((to) => credentials(to));
   const authenticate = async (login: Login): Promise<Login> => {
-    using connection = new EtcdClient(address, timeout);
+    using connection = new EtcdClient(address, timeout, asUser);
     const { token } = await connection.call("Auth/Authenticate", login);
-    callWith(() => [["token", token]]);
+    credentials = () => [["token", token]];
     return login;
   };
   const login = await withLogin(user, options["password-file"], authenticate);
   // A lock may be held for weeks.
   setInterval(() => void authenticate(login).catch(() => {}), TOKEN_RENEWAL_MS).unref();
+  return asUser;
 }

@@ -4,7 +4,8 @@ import { loadConfig, type Config } from "../../base/config/config.ts";
 import { withCertificatesIn, type CertificateFiles, type TlsConfig } from "../../base/config/tls.ts";
 import { connectionLog } from "../../base/observability/connection-log.ts";
 import { configureLogging, createLogger } from "../../base/observability/logger.ts";
-import { connectWithTls, incomingTls, listenWithTls, serverTls, type TlsOptions } from "../../net/tls.ts";
+import { Dialer } from "../../net/dialer.ts";
+import { serverTls, type TlsOptions, clientTls } from "../../net/tls.ts";
 import type { ServerTls } from "../../net/grpc/tls/tls-port.ts";
 import { checkHttps, type ValuesOf } from "./command.ts";
 import type { TLS_OPTIONS } from "./options.ts";
@@ -22,8 +23,15 @@ interface Options extends ValuesOf<typeof TLS_OPTIONS> {
   readonly httpsOption: string | null;
 }
 
-/** Configures the logs and connections of a server or a frontend. Rejects with RaftKvError. */
-export async function configure(role: Role, options: Options): Promise<Config> {
+interface Configured {
+  readonly config: Config;
+  /** Of the port of a frontend, or of the port at which a server serves the others. */
+  readonly tls: ServerTls | null;
+  readonly dialer: Dialer;
+}
+
+/** Configures the log of a server or a frontend, and reads its settings and certificates. Rejects with RaftKvError. */
+export async function configure(role: Role, options: Options): Promise<Configured> {
   const loaded = await loadConfig(options.config);
   const tls = withOptions(loaded.tls, options);
   checkHttps(options, (tls.servers ?? tls.clients) !== null);
@@ -32,11 +40,12 @@ export async function configure(role: Role, options: Options): Promise<Config> {
   const tlsOptions = tlsOptionsOf(role, tls);
   const isServer = role === "server";
   const portFiles = isServer ? tls.servers : tls.clients;
-  if (portFiles !== null) listenWithTls({ ...tlsOptions, files: portFiles }, isServer || tls.clientAuth);
-  if (tls.servers !== null) {
-    connectWithTls({ ...tlsOptions, files: tls.servers }, connectionLog(log, "connection failed"));
-  }
-  return { ...loaded, tls };
+  const onFailure = connectionLog(log, "connection failed");
+  return {
+    config: { ...loaded, tls },
+    tls: portFiles && serverTls({ ...tlsOptions, files: portFiles }, isServer || tls.clientAuth),
+    dialer: new Dialer(tls.servers && clientTls({ ...tlsOptions, files: tls.servers }, onFailure)),
+  };
 }
 
 /** Returns the TLS of a server's port for clients; null: none. Throws RaftKvError if the files cannot be used. */
@@ -82,7 +91,7 @@ export function checkReach(
   role: Role,
   { tls }: Config,
   hosts: readonly string[],
-  portTls = incomingTls(),
+  portTls: ServerTls | null,
 ): boolean {
   const host = hosts.find((each) => !isLoopback(each));
   // Without --insecure, a frontend that asks for no certificate serves only users.

@@ -57,7 +57,11 @@ async function forceSurvivor(
   await local.processes.endAll(graceMs);
   const { id, unreadable } = await findSurvivor(fs, stateDirectory);
   for (const reason of unreadable) logger.warn("the files of a server are not used", { reason });
-  await forceNewCluster({ fs, stateDirectory, id, addresses: new Addresses(config, []) }, bump, logger);
+  await forceNewCluster(
+    { fs, stateDirectory, id, addresses: new Addresses(config, []), trust: local.trust },
+    bump,
+    logger,
+  );
 }
 
 async function recordSurvivor(local: LocalServers, graceMs: number): Promise<void> {

@@ -1,4 +1,5 @@
 import { resolve } from "node:path";
+import type { Trust } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { withoutAddresses, type Cluster } from "../../client/cluster.ts";
 import { deadlineIn, waitUntil } from "../../base/deadline.ts";
@@ -17,6 +18,7 @@ const LISTED_MS = 1000;
 
 export interface LocalServersOptions {
   readonly config: Config;
+  readonly trust: Trust;
   readonly fs: FileSystem;
   /** Runs this program: see selfCommand. */
   readonly command: readonly string[];
@@ -29,6 +31,7 @@ export interface LocalServersOptions {
 export class LocalServers {
   readonly fs: FileSystem;
   readonly logger: Logger;
+  readonly trust: Trust;
   /** Absolute. */
   readonly stateDirectory: string;
   readonly processes: ProcessTable;
@@ -36,6 +39,7 @@ export class LocalServers {
 
   constructor(options: LocalServersOptions) {
     this.fs = options.fs;
+    this.trust = options.trust;
     this.logger = options.logger;
     this.stateDirectory = resolve(options.config.stateDirectory);
     this.processes = new ProcessTable(this.stateDirectory);

@@ -1,5 +1,6 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { Cluster } from "../../client/cluster.ts";
+import type { Dialer } from "../../net/dialer.ts";
 import { askSeeds, type Seed } from "../seed-search.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Member, ServerId } from "../../engine/raft/entry.ts";
@@ -18,12 +19,13 @@ const STATUS_TIMEOUT_MS = 5000;
  * if one of them cannot be read.
  */
 export async function findUnrecordedCluster(
+  dialer: Dialer,
   fs: FileSystem,
   stateDirectory: string,
   seeds: readonly Seed[],
   logger: Logger,
 ): Promise<Cluster | null> {
-  return (await findByStateFiles(fs, stateDirectory)) ?? (await findByServers(seeds, logger));
+  return (await findByStateFiles(fs, stateDirectory)) ?? (await findByServers(dialer, seeds, logger));
 }
 
 /** The members are the servers that have a state file and those that were members when one of these was created. */
@@ -42,8 +44,12 @@ async function findByStateFiles(fs: FileSystem, stateDirectory: string): Promise
   return { clusterId, members: [...members.values()].toSorted((a, b) => a.id - b.id) };
 }
 
-async function findByServers(seeds: readonly Seed[], logger: Logger): Promise<Cluster | null> {
-  const found = await askSeeds(seeds, STATUS_TIMEOUT_MS);
+async function findByServers(
+  dialer: Dialer,
+  seeds: readonly Seed[],
+  logger: Logger,
+): Promise<Cluster | null> {
+  const found = await askSeeds(dialer, seeds, STATUS_TIMEOUT_MS);
   if (!(found instanceof RaftKvError)) return found;
   if (found.code !== "unavailable") logger.warn("no cluster is taken over", { reason: found.message });
   return null;

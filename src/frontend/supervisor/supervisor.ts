@@ -90,7 +90,8 @@ export class Supervisor {
         return null;
       }
       const seeds = config.active.map((id) => ({ id, address: addressOf(id) }));
-      const found = record ?? (await findUnrecordedCluster(fs, stateDirectory, seeds, logger));
+      const found =
+        record ?? (await findUnrecordedCluster(this.#local.trust.dialer, fs, stateDirectory, seeds, logger));
       if (found === null) return null;
       const cluster = { clusterId: found.clusterId, members: withAddresses(found.members, addressOf) };
       if (record === null) await this.#local.record(cluster);
@@ -157,7 +158,7 @@ export class Supervisor {
         await this.#local.processes.end(server, kill ? 0 : this.#timings.graceMs);
         return;
       }
-      const clients = new ServerClients(cluster);
+      const clients = new ServerClients(cluster, this.#local.trust.dialer);
       if ((await clients.status(id, STATUS_TIMEOUT_MS).finally(() => clients.close())) === null) return;
       throw new RaftKvError(
         "failedPrecondition",
@@ -275,7 +276,10 @@ export class Supervisor {
   ): Promise<boolean> {
     const { clusterId } = await this.#inTurn(async () => this.#clusterFor(id));
     const address = this.#local.addressOf(id);
-    const clients = new ServerClients({ clusterId, members: [{ id, address, voter: false }] });
+    const clients = new ServerClients(
+      { clusterId, members: [{ id, address, voter: false }] },
+      this.#local.trust.dialer,
+    );
     let server = launched;
     try {
       const isServing = await waitUntil(deadline, async () => {
@@ -340,7 +344,7 @@ export class Supervisor {
       throw new RaftKvError("failedPrecondition", `${what}: start it (raftkv start-server ${id}) to add it`);
     }
     await this.#lock.take();
-    const clients = new ServerClients(cluster);
+    const clients = new ServerClients(cluster, this.#local.trust.dialer);
     const statuses = await clients.statuses(WITNESS_TIMEOUT_MS).finally(() => clients.close());
     const isAnswering = statuses.some((answer) => answer.id === id && answer.status !== null);
     const hasEnded = async (): Promise<boolean> => (await this.#find(id)) === undefined;

@@ -27,7 +27,6 @@ import { createLogger, type Logger } from "../../base/observability/logger.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../../engine/raft/entry.ts";
 import { createClusterSecret } from "../../auth/cluster-secret.ts";
-import { serverCredentials } from "../../auth/identity.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { Handlers } from "../../api/rpc-server.ts";
 import type { BootstrapArgs, ServerStatus } from "../../net/wire/wire.ts";
@@ -132,12 +131,12 @@ async function checkDisk({ fs, stateDirectory, id }: NewServer): Promise<void> {
 
 /** Returns the other members that are not waiting for the new cluster. */
 export async function absentMembers(
-  { id: ownId, addresses }: NewServer,
+  { id: ownId, addresses, trust }: NewServer,
   members: Configuration,
 ): Promise<readonly { readonly id: ServerId; readonly why: string }[]> {
   const ask = async (member: Member): Promise<string | null> => {
     const address = addresses.reached(member);
-    const status = await askStatus(address, STATUS_TIMEOUT_MS);
+    const status = await askStatus(trust.dialer, address, STATUS_TIMEOUT_MS);
     if (status instanceof RaftKvError)
       return `${address} does not respond (${status.message.replace(`${address}: `, "")})`;
     return status.clusterId === "" ? null : `${address} already runs cluster ${status.clusterId}`;
@@ -180,7 +179,7 @@ class WaitingServer {
   }
 
   async untilCreated(stop: AbortSignal, clusterId: string): Promise<void> {
-    const { id, addresses } = this.#server;
+    const { id, addresses, trust } = this.#server;
     const isLowest = this.#members[0]?.id === id;
     // When the server with the lowest id runs the cluster, it has sent the id to all others. The others prove nothing:
     // they may have received the id a moment before this server.
@@ -189,7 +188,10 @@ class WaitingServer {
     for (;;) {
       const answers = await Promise.all(
         polled.map(async (member) => {
-          return { member, status: await askStatus(addresses.reached(member), STATUS_TIMEOUT_MS) };
+          return {
+            member,
+            status: await askStatus(trust.dialer, addresses.reached(member), STATUS_TIMEOUT_MS),
+          };
         }),
       );
       if (this.#creation !== null) return this.#creation;
@@ -259,7 +261,8 @@ class WaitingServer {
    * have lost its disk in between.
    */
   async #sendClusterId(member: Member, drawn: DrawnIds): Promise<void> {
-    const client = new RpcClient("KeyValueStore", this.#server.addresses.reached(member), serverCredentials);
+    const { addresses, trust } = this.#server;
+    const client = new RpcClient("KeyValueStore", addresses.reached(member), trust.asServer);
     const deadlineMs = systemClock.nowMs() + CREATE_TIMEOUT_MS;
     try {
       for (;;) {

@@ -28,6 +28,8 @@ export interface CheckedDirectory {
   readonly logDirectory: string | null;
   /** --force-new-cluster. */
   readonly isAlone: boolean;
+  /** Whether the flags admit only members with a certificate. */
+  readonly needsCertificates?: boolean;
 }
 
 export interface Findings {
@@ -73,7 +75,8 @@ class ConversionCheck {
     });
     if (found === null) return { cluster: null, data: null, isIncomplete: this.#isIncomplete };
     try {
-      if (found.isAuthEnabled) requireRecognition(this.#directory, found.cluster.members);
+      if (found.isAuthEnabled && this.#directory.needsCertificates !== true)
+        requireRecognition(this.#directory, found.cluster.members);
     } catch (error) {
       this.#findings.refusals.push(describeError(error));
     }

@@ -18,7 +18,7 @@ import { readFile, stat } from "node:fs/promises";
 import { checkPeer, HOW_TO_SHARE } from "../../api/peer/peer-check.ts";
 import type { Handlers } from "../../api/rpc-server.ts";
 import { createClusterSecret } from "../../auth/cluster-secret.ts";
-import { isFromServer } from "../../auth/identity.ts";
+import type { Trust } from "../../auth/identity.ts";
 import { defined } from "../../base/assert.ts";
 import { isLocalAddress } from "../../base/config/peers.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -116,7 +116,8 @@ class ConvertingServer {
     const { etcd, members } = this.#conversion;
     const state = await etcd.readState(loggedProgress(this.#log));
     const cluster = convertedCluster(etcd, this.#conversion, state, reportLongWork);
-    if (cluster.state.auth.isEnabled) requireRecognition(etcd, members);
+    if (cluster.state.auth.isEnabled && !acceptsOnlyCertificates(this.#server))
+      requireRecognition(etcd, members);
     await etcd.requireUnchanged();
     const isFirst = this.#firstVoter().id === id;
     if (isFirst) createClusterSecret(secretPath);
@@ -134,7 +135,7 @@ class ConvertingServer {
         if (member !== this.#firstVoter()) return true;
         const address = this.#server.addresses.reached(member);
         await fetchSecret(this.#server, address);
-        if (hasPasswords) auth = status.clusterId === "" ? await usersAt(address) : null;
+        if (hasPasswords) auth = status.clusterId === "" ? await usersAt(this.#server.trust, address) : null;
         return true;
       },
     ).finally(() => pause(systemClock, members.length > 1 ? LINGER_MS : 0));
@@ -161,7 +162,7 @@ class ConvertingServer {
     const missing = new Set(this.#voters.filter((voter) => voter.id !== id));
     const ask = async (member: Member): Promise<void> => {
       const address = addresses.reached(member);
-      const status = await askStatus(address, STATUS_TIMEOUT_MS);
+      const status = await askStatus(this.#server.trust.dialer, address, STATUS_TIMEOUT_MS);
       if (status instanceof RaftKvError) return;
       const difference = differenceOf(status, member, defined(this.#cluster, "the files were read"));
       if (difference !== null) throw notConverted(stateDirectory, `the member at ${address} ${difference}`);
@@ -199,7 +200,8 @@ class ConvertingServer {
       CheckPeer: async (_, call) => {
         const { auth } = read().state;
         // Without authentication and certificates, this port will serve a whole snapshot to anybody.
-        const mayKnow = isFromServer(call) || !(auth.isEnabled || acceptsOnlyCertificates());
+        const mayKnow =
+          this.#server.trust.isFromServer(call) || !(auth.isEnabled || acceptsOnlyCertificates(this.#server));
         return { secretPath, users: mayKnow ? JSON.stringify(authItems(auth)) : "" };
       },
     };
@@ -219,8 +221,8 @@ class ConvertingServer {
   }
 }
 
-async function usersAt(address: string): Promise<AuthState> {
-  const { users } = await checkPeer(address);
+async function usersAt(trust: Trust, address: string): Promise<AuthState> {
+  const { users } = await checkPeer(trust, address);
   if (users !== "") return decodeUsers(users, address);
   throw new RaftKvError("failedPrecondition", `${address} does not recognise this server: ${HOW_TO_SHARE}`);
 }
@@ -240,7 +242,7 @@ function differenceOf(
 /** Without certificates, only servers of one machine can prove that they are members (shared-secret.ts). */
 export function requireRecognition({ path }: Pick<EtcdDirectory, "path">, members: readonly Member[]): void {
   const areLocal = members.every(({ address }) => isLocalAddress(address));
-  if (members.length === 1 || areLocal || acceptsOnlyCertificates()) return;
+  if (members.length === 1 || areLocal) return;
   const why = "authentication is enabled, and then members on several machines need certificates";
   const how =
     'give them https and --peer-client-cert-auth, or run "etcdctl auth disable" at etcd, which still starts on its files';

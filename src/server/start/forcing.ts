@@ -1,4 +1,5 @@
 /** What --force-new-cluster (client/forcing.ts) means for the start of the survivor, and for members that it has left behind. */
+import type { Trust } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { pause } from "../../engine/node/clock.ts";
@@ -47,6 +48,7 @@ export async function createOrForce(
 interface OldMember {
   readonly node: Pick<Node, "status">;
   readonly addresses: Addresses;
+  readonly trust: Trust;
   readonly clusterId: string;
 }
 
@@ -66,10 +68,10 @@ export async function untilLeftBehind(server: OldMember, stop: AbortSignal): Pro
   }
 }
 
-async function refuseSurvivor({ addresses, clusterId }: OldMember, member: Member): Promise<void> {
+async function refuseSurvivor({ addresses, trust, clusterId }: OldMember, member: Member): Promise<void> {
   const address = addresses.reached(member);
-  if ((await probe(address, member.id, clusterId, STATUS_TIMEOUT_MS)).kind !== "other") return;
-  const answer = await checkPeer(address).catch((error: unknown) => {
+  if ((await probe(trust.dialer, address, member.id, clusterId, STATUS_TIMEOUT_MS)).kind !== "other") return;
+  const answer = await checkPeer(trust, address).catch((error: unknown) => {
     if (error instanceof RaftKvError) return null;
     throw error;
   });

@@ -22,7 +22,7 @@ import { pause } from "../../engine/node/clock.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
 import type { LogIndex, ServerId } from "../../engine/raft/entry.ts";
 import { hardStateOfJoiner } from "../../engine/raft/hard-state.ts";
-import { serverCredentials } from "../../auth/identity.ts";
+import type { Trust } from "../../auth/identity.ts";
 import { sharedIdentity } from "../../engine/storage/storage.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { ServerStatus, WireMember } from "../../net/wire/wire.ts";
@@ -84,7 +84,9 @@ async function findLeader(
 /** Returns why there is no confirmed leader, if there is none. */
 async function askOnce(server: NewServer, contacts: readonly string[]): Promise<ConfirmedLeader | string> {
   const { id, addresses } = server;
-  const answers = await Promise.all(contacts.map((contact) => askStatus(contact, ANSWER_TIMEOUT_MS)));
+  const answers = await Promise.all(
+    contacts.map((contact) => askStatus(server.trust.dialer, contact, ANSWER_TIMEOUT_MS)),
+  );
   // A contact may be a removed server: it knows no leader, but possibly a later term than the cluster.
   const [latest, ...others] = answers
     .flatMap((answer) => (answer instanceof RaftKvError || answer.members.length === 0 ? [] : [answer]))
@@ -99,7 +101,7 @@ async function askOnce(server: NewServer, contacts: readonly string[]): Promise<
   const leader = leaderOf(latest);
   if (leader === null) return `cluster ${clusterId} has no leader: start a majority of its servers`;
   await fetchSecret(server, addresses.reached(leader));
-  return confirm(clusterId, leader.id, addresses.reached(leader));
+  return confirm(server.trust, clusterId, leader.id, addresses.reached(leader));
 }
 
 function leaderOf({ members, leaderId }: ServerStatus): WireMember | null {
@@ -112,11 +114,12 @@ function leaderOf({ members, leaderId }: ServerStatus): WireMember | null {
  * in it could still be undone.
  */
 async function confirm(
+  trust: Trust,
   clusterId: string,
   leaderId: ServerId,
   address: string,
 ): Promise<ConfirmedLeader | string> {
-  const client = new RpcClient("KeyValueStore", address, serverCredentials);
+  const client = new RpcClient("KeyValueStore", address, trust.asServer);
   const leader = `the leader, server ${leaderId} at ${address},`;
   try {
     const { code, index: readIndex } = await client.call(

@@ -4,7 +4,7 @@
  * In etcd it suffices that this member can connect to the others. Here the leader connects, so the member reports where it is
  * until the cluster lists that URL. The others keep the report in memory, and use it when the listed URLs fail (net/peer-urls.ts).
  */
-import { serverCredentials } from "../../auth/identity.ts";
+import type { Trust } from "../../auth/identity.ts";
 import { formatAddress, formatUrl, type ServerUrl } from "../../base/config/peers.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
@@ -21,6 +21,7 @@ const TIMEOUT_MS = 1000;
 
 /** Resolves when `stop` is aborted. */
 export async function reportMove(
+  trust: Trust,
   urls: PeerUrls,
   id: ServerId,
   clusterId: string,
@@ -35,7 +36,7 @@ export async function reportMove(
     if (self === undefined || members.length === 1 || self.address === answeredAt) continue;
     const url = unlistedUrl(urls.own, self.urls);
     if (url === null) continue;
-    if ((await probe(self.address, id, clusterId, TIMEOUT_MS)).kind === "answered") {
+    if ((await probe(trust.dialer, self.address, id, clusterId, TIMEOUT_MS)).kind === "answered") {
       answeredAt = self.address;
       continue;
     }
@@ -47,7 +48,7 @@ export async function reportMove(
       hasWarned = true;
     }
     const others = members.filter((member) => member !== self);
-    await Promise.all(others.map(({ address }) => report(address, { clusterId, id, peerUrl })));
+    await Promise.all(others.map(({ address }) => report(trust, address, { clusterId, id, peerUrl })));
   }
 }
 
@@ -62,10 +63,11 @@ function unlistedUrl(own: readonly ServerUrl[], listed: readonly ServerUrl[]): S
 
 /** Earlier releases refuse the call, because it has no name. */
 async function report(
+  trust: Trust,
   address: string,
   request: { clusterId: string; id: ServerId; peerUrl: string },
 ): Promise<void> {
-  const client = new RpcClient("KeyValueStore", address, serverCredentials);
+  const client = new RpcClient("KeyValueStore", address, trust.asServer);
   try {
     await client.call("Publish", request, TIMEOUT_MS);
   } catch (error) {

@@ -1,3 +1,4 @@
+import type { Trust } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { connectionLog } from "../../base/observability/connection-log.ts";
 import { createLogger } from "../../base/observability/logger.ts";
@@ -6,7 +7,7 @@ import { services, type ServiceName } from "../../net/wire/definition.ts";
 import { Guard, NO_USERS } from "../../auth/guard.ts";
 import { CALLS } from "../../auth/call-rights.ts";
 import { RpcServer, type Handlers } from "../../api/rpc-server.ts";
-import { acceptsOnlyCertificates, incomingTls } from "../../net/tls.ts";
+import { acceptsOnlyCertificates, type TlsPorts } from "../../net/tls.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
 import type { Addresses } from "../../client/addresses.ts";
@@ -19,13 +20,14 @@ import { LONG_IDS_VERSION, reportedVersion } from "../../engine/kv/cluster-versi
 import type { ServerStatus } from "../../net/wire/wire.ts";
 
 /** A server whose files do not exist yet. */
-export interface NewServer {
+export interface NewServer extends TlsPorts {
   readonly fs: FileSystem;
   readonly stateDirectory: string;
   /** Absolute. */
   readonly secretPath: string;
   readonly id: ServerId;
   readonly addresses: Addresses;
+  readonly trust: Trust;
   /** Where it will listen. */
   readonly hosts: readonly string[];
   readonly port: number;
@@ -40,11 +42,12 @@ export interface NewServer {
  * All ports answer health checks: the server is alive, and not ready. `whyWaiting` completes "server 1 …" for `raftkv status`.
  */
 export async function holdingPort<T>(
-  { id, hosts, port, options }: NewServer,
+  newServer: NewServer,
   create: () => Promise<T>,
   handlers: Partial<Handlers<"KeyValueStore">> = {},
   whyWaiting: () => string = () => "is being created: its log tells what it waits for",
 ): Promise<T> {
+  const { id, hosts, port, tls, trust, options } = newServer;
   const refuse = async (): Promise<never> => {
     throw new RaftKvError("unavailable", `server ${id} is being created`);
   };
@@ -69,13 +72,13 @@ export async function holdingPort<T>(
       }),
       onRefused: connectionLog(log, "connection refused"),
       onDropped: connectionLog(log, "connection closed"),
-      guard: new Guard({ isEncrypted: acceptsOnlyCertificates(), authority: () => NO_USERS }),
+      guard: new Guard({ isEncrypted: acceptsOnlyCertificates(newServer), trust, authority: () => NO_USERS }),
     });
     if (at.serves !== "metrics") server.addMethods(etcdPaths.map((path) => [path, refuseWithoutLeader]));
     rpcServers.push(server);
     return server;
   };
-  const rpcServer: RpcServer = newRpcServer({ hosts, tls: incomingTls(), serves: "all" }, false);
+  const rpcServer: RpcServer = newRpcServer({ hosts, tls, serves: "all" }, false);
   rpcServer.add("KeyValueStore", { ...refusals("KeyValueStore"), ...handlers } as Handlers<"KeyValueStore">);
   rpcServer.add("FrontEnd", {
     ...(refusals("FrontEnd") as unknown as Handlers<"FrontEnd">),

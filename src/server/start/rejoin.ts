@@ -73,9 +73,13 @@ export async function rejoin(server: NewServer, { clusterId, members }: DamagedC
   });
 }
 
-async function ask({ id, addresses }: NewServer, clusterId: string, member: Member): Promise<ServerStatus> {
+async function ask(
+  { id, addresses, trust }: NewServer,
+  clusterId: string,
+  member: Member,
+): Promise<ServerStatus> {
   const address = addresses.reached(member);
-  const found = await probe(address, member.id, clusterId, ANSWER_TIMEOUT_MS);
+  const found = await probe(trust.dialer, address, member.id, clusterId, ANSWER_TIMEOUT_MS);
   switch (found.kind) {
     case "answered":
       if (!found.status.abstains) return found.status;

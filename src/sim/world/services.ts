@@ -4,6 +4,7 @@ import { DEFAULT_REQUEST_LIMITS } from "../../api/etcd/request-limits.ts";
 import { EtcdServices } from "../../api/etcd/services.ts";
 import { Members } from "../../api/members.ts";
 import { Guard, NO_USERS } from "../../auth/guard.ts";
+import { NO_TRUST } from "../../auth/identity.ts";
 import { Rights } from "../../auth/rights.ts";
 import { defaultConfig } from "../../base/config/config.ts";
 import { createLogger } from "../../base/observability/logger.ts";
@@ -33,7 +34,7 @@ const PROGRESS_MS = 100;
 
 /** What the administrators do to users and roles holds up the routing, but locks no client out. */
 const NOBODY = { auth: new KvStateMachine().auth };
-const GUARD = new Guard({ isEncrypted: false, authority: () => NO_USERS });
+const GUARD = new Guard({ isEncrypted: false, trust: NO_TRUST, authority: () => NO_USERS });
 
 /** Nobody logs in, and bcrypt would take real time. */
 const NO_LOGINS = {
@@ -104,6 +105,7 @@ export function startServices(
     clock,
     log: createLogger("server", String(id)),
     members: new Members(node, machine, ADDRESSES, {}, { clusterId: "simulated" }),
+    trust: NO_TRUST,
     rights: new Rights(GUARD, node, machine, NOBODY),
     queue: new TurnQueue(settings.rangeClients > 0 ? busyClock : clock),
     watchSliceBytes: random.pick(SLICE_BYTES),

@@ -5,6 +5,7 @@ import { locateNewMember } from "../../../src/cli/etcd/initial-cluster.ts";
 import { openLogOutputs, withUsableLogFlags } from "../../../src/cli/etcd/log-outputs.ts";
 import { timingOf } from "../../../src/cli/etcd/timing.ts";
 import { TOKEN_FLAGS, tolerating } from "../../../src/cli/legacy/tolerance.ts";
+import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
 
 test("without flags, a member has the name and the ports of etcd", () => {
   expect(readFlags([], {}).flags).toMatchObject({
@@ -132,7 +133,7 @@ function locate(listed: string, advertised: string): Promise<unknown> {
     `--initial-cluster=a=http://${listed}`,
     `--initial-advertise-peer-urls=http://${advertised}`,
   ];
-  return locateNewMember(readFlags(args, {}).flags, new AbortController().signal);
+  return locateNewMember(readFlags(args, {}).flags, new AbortController().signal, PLAIN_DIALER);
 }
 
 test("a host name in --initial-cluster stands for its address", async () => {

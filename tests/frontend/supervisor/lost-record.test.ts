@@ -3,6 +3,7 @@ import type { Cluster } from "../../../src/client/cluster.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
+import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { encodeStateFile } from "../../../src/engine/storage/state-file.ts";
 import type { Identity } from "../../../src/engine/storage/storage.ts";
@@ -16,7 +17,7 @@ async function findAmong(...identities: readonly Identity[]): Promise<Cluster | 
     const state = { identity, hardState: INITIAL_HARD_STATE, snapshot: null, log: [] };
     await fs.writeFile(`/state/server_${identity.serverId}.json`, encodeStateFile(state));
   }
-  return findUnrecordedCluster(fs, "/state", [], createLogger("test"));
+  return findUnrecordedCluster(PLAIN_DIALER, fs, "/state", [], createLogger("test"));
 }
 
 test("P7: the members are the servers with state files, and those that these name", async () => {

@@ -1,14 +1,15 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtemp, readdir, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
+import { Trust } from "../../../src/auth/identity.ts";
 import { Addresses } from "../../../src/client/addresses.ts";
-import { useClusterSecret } from "../../../src/auth/cluster-secret.ts";
 import { defaultConfig } from "../../../src/base/config/config.ts";
 import { convertedMembers } from "../../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../../src/etcd-files/data-directory.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import type { Recovered } from "../../../src/engine/storage/storage.ts";
+import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
 import { convert } from "../../../src/server/start/conversion.ts";
 import { holdingPort, type NewServer } from "../../../src/server/start/new-server.ts";
 import { freePorts } from "../../cluster/harness/free-ports.ts";
@@ -25,7 +26,6 @@ beforeEach(async () => {
   [directory, basePort] = [await mkdtemp(`${tmpdir()}/conversion-`), await freePorts(3)];
   // Each member of 3.4 has its own hashes of the passwords.
   await (await archiveOf("3.4.16")).extract(directory);
-  useClusterSecret(`${directory}/secret`);
 });
 
 afterEach(() => rm(directory, { recursive: true }));
@@ -44,6 +44,8 @@ async function converted(name: string, stop: AbortSignal = new AbortController()
     secretPath: `${directory}/secret`,
     id,
     addresses: new Addresses(defaultConfig(), via),
+    trust: new Trust({ dialer: PLAIN_DIALER, secretPath: `${directory}/secret` }),
+    tls: null,
     hosts: ["127.0.0.1"],
     port: basePort + id,
   };

@@ -1,3 +1,4 @@
+import { NO_TRUST } from "../../../src/auth/identity.ts";
 import { parseConfig } from "../../../src/base/config/config.ts";
 import type { PeerAddress } from "../../../src/base/config/peers.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
@@ -102,6 +103,8 @@ export function newServer(basePort: number, id: number, fs = new MemoryDisk().mo
     secretPath: "/dev/null",
     id,
     addresses,
+    trust: NO_TRUST,
+    tls: null,
     hosts: ["127.0.0.1"],
     port: basePort + id,
   };

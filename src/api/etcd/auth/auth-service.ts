@@ -7,7 +7,7 @@ import { encodePermission } from "../../../engine/kv/auth/permission-message.ts"
 import { ACCESS, type Permission } from "../../../engine/kv/auth/permission.ts";
 import { isEmptyRange } from "../../../engine/kv/key-range.ts";
 import { rangeOf } from "../../../engine/kv/txn/transaction-codec.ts";
-import { clientAddressOf, tokenOf } from "../../../auth/identity.ts";
+import { tokenOf, type Trust } from "../../../auth/identity.ts";
 import { NO_NEEDS, type Needs } from "../../../auth/rights.ts";
 import type { GrpcError } from "../../../net/grpc/status.ts";
 import { fieldIn, fieldsIn, type Fields } from "../../../net/wire/etcd-codec.ts";
@@ -19,6 +19,7 @@ import type { Passwords } from "../../../auth/passwords.ts";
 import type { Tokens } from "../../../auth/tokens.ts";
 
 export interface AuthContext extends EtcdContext {
+  readonly trust: Trust;
   readonly passwords: Passwords;
   readonly tokens: Tokens;
   /** Resolves when the users and roles that this server has applied are saved. */
@@ -166,7 +167,7 @@ export function authService(context: AuthContext): readonly EtcdMethod[] {
     const { passwordHash = null, passwordRevision = 0 } = auth.users.get(user) ?? {};
     call.releaseClaim();
     const isCorrect = await context.passwords
-      .isCorrect(user, password, passwordHash, clientAddressOf(call), call)
+      .isCorrect(user, password, passwordHash, context.trust.clientAddressOf(call), call)
       .catch((error: GrpcError) => Promise.reject(call.isOver ? error : context.rights.refused(call, error)));
     if (!isCorrect) {
       throw context.rights.refused(call, etcdError("authentication failed, invalid user ID or password"));

@@ -1,4 +1,5 @@
 /** The calls of etcd's clients that change the members of the cluster, or its leader. The leader makes the change. */
+import type { Trust } from "../../../auth/identity.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { MemberAttributes } from "../../../engine/kv/cluster-info.ts";
 import { pause } from "../../../engine/node/clock.ts";
@@ -27,13 +28,14 @@ const MAX_PEER_URLS = 16;
 const NO_FIELDS = Buffer.alloc(0);
 
 interface ChangeContext extends ClusterContext {
+  readonly trust: Trust;
   readonly deadlineMs: number;
 }
 
 /** Makes a change at the leader. Resolves to the fields of the response, and rejects with GrpcError. */
 type Change = (context: ChangeContext, request: Buffer) => Promise<Fields>;
 
-export function clusterChanges(context: ClusterContext): readonly EtcdMethod[] {
+export function clusterChanges(context: Omit<ChangeContext, "deadlineMs">): readonly EtcdMethod[] {
   const { node, access, headers, clock } = context;
 
   // One change at a time: two new members would otherwise get the same id.
@@ -157,14 +159,14 @@ async function recordSchemes(context: ChangeContext, newUrls: readonly string[])
  * would be unreachable there.
  */
 async function requireFreeAddress(
-  { members, clusterId, clock }: ChangeContext,
+  { members, clusterId, clock, trust }: ChangeContext,
   id: ServerId,
   address: string,
 ): Promise<void> {
   const isListed = members.list().some((member) => member.address === address);
   if (isListed) throw etcdError(REFUSALS.addressTaken);
   for (let probes = 0; probes < MAX_PROBES; probes++) {
-    const status = await askStatus(address, PROBE_TIMEOUT_MS);
+    const status = await askStatus(trust.dialer, address, PROBE_TIMEOUT_MS);
     if (status instanceof RaftKvError || status.clusterId !== clusterId || status.id === id) return;
     await pause(clock, PROBE_PAUSE_MS);
   }

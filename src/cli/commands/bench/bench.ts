@@ -1,3 +1,4 @@
+import type { Dialer } from "../../../net/dialer.ts";
 import { benchJson, benchText } from "./report.ts";
 import { runBench } from "./run.ts";
 import { FrontendTarget, ServersTarget } from "./target.ts";
@@ -42,16 +43,16 @@ export const benchCommand = clientCommand({
     "bench --reads 0.9 --clients 256",
     "bench --servers 127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003",
   ],
-  run: async ({ address, servers, consistency, timeout, reads, clients, keys, ...values }) => ({
+  run: async ({ address, servers, consistency, timeout, dialer, reads, clients, keys, ...values }) => ({
     kind: "job",
     async run(signal) {
       const { count, seed, jobs } = values;
       const connections = values.connections ?? Math.max(jobs, Math.ceil(clients / CLIENTS_PER_CONNECTION));
-      const calls = { consistency, timeoutMs: timeout, connections };
+      const calls = { dialer, consistency, timeoutMs: timeout, connections };
       using target =
         servers === null
           ? new FrontendTarget(address, calls)
-          : new ServersTarget(await allServers(servers, timeout), calls);
+          : new ServersTarget(await allServers(dialer, servers, timeout), calls);
       using progress = new LiveLine();
       const load = {
         reads,
@@ -88,8 +89,12 @@ export const benchCommand = clientCommand({
 });
 
 /** Returns the addresses of the seeds or, if their cluster has more servers, of all of them. */
-async function allServers(seeds: readonly Seed[], timeoutMs: number): Promise<readonly string[]> {
-  const cluster = await askSeeds(seeds, timeoutMs);
+async function allServers(
+  dialer: Dialer,
+  seeds: readonly Seed[],
+  timeoutMs: number,
+): Promise<readonly string[]> {
+  const cluster = await askSeeds(dialer, seeds, timeoutMs);
   if (cluster instanceof Error || cluster.members.length <= seeds.length)
     return seeds.map(({ address }) => address);
   return cluster.members.map(({ id, address }) => seedAddresses(seeds).get(id) ?? address);

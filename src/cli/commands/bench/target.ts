@@ -2,7 +2,7 @@
 import { defined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { FrontendClient } from "../../../client/frontend-client.ts";
-import { ownCredentials } from "../../../auth/identity.ts";
+import type { Dialer } from "../../../net/dialer.ts";
 import { RpcClient } from "../../../net/rpc-client.ts";
 import type { LoadOperation } from "./workload.ts";
 
@@ -11,6 +11,7 @@ export interface TargetOptions {
   readonly timeoutMs: number;
   /** Connections to the frontend, or to each server. */
   readonly connections: number;
+  readonly dialer: Dialer;
 }
 
 /** How a call ended. `code` is "OK", the code in the reply or, without a reply, that of the RaftKvError. */
@@ -39,7 +40,7 @@ export class FrontendTarget implements BenchTarget {
     this.#options = options;
     this.#clients = Array.from(
       { length: options.connections },
-      () => new RpcClient("FrontEnd", address, ownCredentials),
+      () => new RpcClient("FrontEnd", address, options.dialer),
     );
   }
 
@@ -59,7 +60,11 @@ export class FrontendTarget implements BenchTarget {
   }
 
   async term(): Promise<number> {
-    using frontend = new FrontendClient(inTurn(this.#clients, 0).address, this.#options.timeoutMs);
+    using frontend = new FrontendClient(
+      inTurn(this.#clients, 0).address,
+      this.#options.timeoutMs,
+      this.#options.dialer,
+    );
     const { members } = await frontend.call("Status", {});
     return Math.max(0, ...members.map(({ server }) => server?.term ?? 0));
   }
@@ -83,7 +88,7 @@ export class ServersTarget implements BenchTarget {
     const { connections: length } = options;
     this.#options = options;
     this.#servers = addresses.map((address) =>
-      Array.from({ length }, () => new RpcClient("KeyValueStore", address, ownCredentials)),
+      Array.from({ length }, () => new RpcClient("KeyValueStore", address, options.dialer)),
     );
   }
 

@@ -28,9 +28,9 @@ export const newClusterCommand = clientCommand({
   },
   timeoutSeconds: 20,
   examples: ["new-cluster 3"],
-  async run({ servers, erase, "set-aside": setsAside, yes, address, timeout }) {
+  async run({ servers, erase, "set-aside": setsAside, yes, address, timeout, dialer }) {
     if (erase && setsAside) throw new UsageError("--set-aside and --erase exclude each other");
-    using frontend = new FrontendClient(address, timeout);
+    using frontend = new FrontendClient(address, timeout, dialer);
     let oldFiles: string | null = null;
     if (erase) {
       await frontend.call("StartRaft", { arg: servers });

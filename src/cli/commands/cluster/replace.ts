@@ -17,8 +17,8 @@ export const replaceCommand = clientCommand({
   arguments: { id: MEMBER },
   timeoutSeconds: 30,
   examples: ["replace 2"],
-  async run({ id: given, address, timeout }) {
-    using frontend = new FrontendClient(address, timeout);
+  async run({ id: given, address, timeout, dialer }) {
+    using frontend = new FrontendClient(address, timeout, dialer);
     const id = await serverOf(frontend, given);
     const { value } = await frontend.call("ReplaceServer", { arg: id });
     const oldFiles = decodeText(value) || null;

@@ -13,8 +13,8 @@ export const startServerCommand = clientCommand({
   arguments: { id: MEMBER },
   timeoutSeconds: 20,
   examples: ["start-server 2"],
-  async run({ id: given, address, timeout }) {
-    using frontend = new FrontendClient(address, timeout);
+  async run({ id: given, address, timeout, dialer }) {
+    using frontend = new FrontendClient(address, timeout, dialer);
     const id = await serverOf(frontend, given);
     await frontend.call("StartServer", { arg: id });
     return done(`server ${id} is running`, { ok: true, id });

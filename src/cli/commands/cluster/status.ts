@@ -32,8 +32,8 @@ export const statusCommand = clientCommand({
     "of its newest snapshot. A star marks the leader. The first line names servers that support another version than the cluster has. " +
     "Problems are listed below the table. They do not change the exit code.",
   timeoutSeconds: 5,
-  async run({ address, timeout, tls }) {
-    using frontend = new FrontendClient(address, timeout);
+  async run({ address, timeout, dialer, tls }) {
+    using frontend = new FrontendClient(address, timeout, dialer);
     const { clusterId, version, members } = await frontend
       .call("Status", {})
       .catch(async (error: unknown) => {

@@ -14,8 +14,8 @@ export const stopServerCommand = clientCommand({
   options: { kill: flag("End the process at once, as a crash would") },
   timeoutSeconds: 20,
   examples: ["stop-server 2", "stop-server 0 --kill"],
-  async run({ id: given, kill, address, timeout }) {
-    using frontend = new FrontendClient(address, timeout);
+  async run({ id: given, kill, address, timeout, dialer }) {
+    using frontend = new FrontendClient(address, timeout, dialer);
     const id = await serverOf(frontend, given);
     await frontend.call("StopServer", { id, kill });
     return done(`server ${id} is stopped`, { ok: true, id });

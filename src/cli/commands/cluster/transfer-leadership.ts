@@ -22,8 +22,8 @@ export const transferLeadershipCommand = clientCommand({
   },
   timeoutSeconds: 10,
   examples: ["transfer-leadership", "transfer-leadership --to 2"],
-  async run({ to: given, address, timeout }) {
-    using frontend = new FrontendClient(address, timeout);
+  async run({ to: given, address, timeout, dialer }) {
+    using frontend = new FrontendClient(address, timeout, dialer);
     const to = given === null ? null : await serverOf(frontend, given);
     const { value } = await frontend.call("TransferLeadership", to === null ? {} : { to });
     const leaderId = serverId.read(decodeText(value) ?? "");

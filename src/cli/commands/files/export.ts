@@ -29,11 +29,11 @@ export const exportCommand = clientCommand({
     "export services.jsonl --prefix /services/",
     "export - | gzip > data.jsonl.gz",
   ],
-  run: async ({ file, prefix, base64, address, timeout }) => ({
+  run: async ({ file, prefix, base64, address, timeout, dialer }) => ({
     kind: "job",
     async run(signal) {
       const range = keysWithPrefix(argumentBytes(prefix ?? "", base64).toString("latin1"));
-      using frontend = new FrontendClient(address, timeout);
+      using frontend = new FrontendClient(address, timeout, dialer);
       using snapshot = await takeLeaderSnapshot(frontend, timeout);
       const { position, totalBytes } = snapshot.info;
       let entries = 0;

@@ -20,8 +20,8 @@ export const importCommand = clientCommand({
   arguments: { file: argument(filePath, 'The file to read. "-" reads stdin') },
   timeoutSeconds: 30,
   examples: ["import data.jsonl"],
-  async run({ file, address, timeout }) {
-    using etcd = new EtcdClient(address, timeout);
+  async run({ file, address, timeout, dialer }) {
+    using etcd = new EtcdClient(address, timeout, dialer);
     using progress = new LiveLine();
     const startMs = performance.now();
     let lines = 0;

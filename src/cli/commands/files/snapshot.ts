@@ -40,13 +40,13 @@ export const snapshotSaveCommand = clientCommand({
     "snapshot save --data-dir raft_state backup.json",
     "snapshot save - | gzip > backup.gz",
   ],
-  run: async ({ file, address, timeout, json, "data-dir": directory }) => ({
+  run: async ({ file, address, timeout, dialer, json, "data-dir": directory }) => ({
     kind: "job",
     async run(signal) {
       if (isStdout(file) && process.stdout.isTTY)
         throw new UsageError("a snapshot is not for a terminal: redirect stdout, or name a file");
       if (directory !== null) return saveDirectory(new OsFileSystem(), directory, file, signal);
-      using frontend = new FrontendClient(address, timeout);
+      using frontend = new FrontendClient(address, timeout, dialer);
       using snapshot = await takeLeaderSnapshot(frontend, timeout, false);
       const { position, totalBytes, checksum } = snapshot.info;
       const fileWarnings = await writeBackup(

@@ -16,10 +16,10 @@ export const deleteCommand = clientCommand({
   },
   timeoutSeconds: 5,
   examples: ["delete greeting", "delete /services/ --prefix"],
-  async run({ key, prefix, base64, address, timeout }) {
+  async run({ key, prefix, base64, address, timeout, dialer }) {
     // An unset variable in a script must not delete everything.
     if (key === "") throw new UsageError("KEY must not be empty");
-    using client = new EtcdClient(address, timeout);
+    using client = new EtcdClient(address, timeout, dialer);
     const range = rangeFields(argumentBytes(key, base64), prefix);
     const deleted = Number((await client.call("KV/DeleteRange", range)).deleted);
     const stdout = `deleted ${deleted.toLocaleString("en")} ${deleted === 1 ? "key" : "keys"}`;

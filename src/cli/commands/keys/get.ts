@@ -26,8 +26,8 @@ export const getCommand = clientCommand({
   },
   timeoutSeconds: 5,
   examples: ["get greeting", "get /services/ --prefix", "get greeting --consistency local"],
-  async run({ key, prefix, consistency, base64, json, address, timeout }) {
-    using client = new EtcdClient(address, timeout);
+  async run({ key, prefix, consistency, base64, json, address, timeout, dialer }) {
+    using client = new EtcdClient(address, timeout, dialer);
     const bytes = argumentBytes(key, base64);
     const serializable = consistency === "local";
     if (prefix) {

@@ -22,9 +22,9 @@ export const listCommand = clientCommand({
   },
   timeoutSeconds: 5,
   examples: ["list", "list /services/ --keys-only"],
-  async run({ PREFIX, prefix, limit, "keys-only": keysOnly, base64, json, address, timeout }) {
+  async run({ PREFIX, prefix, limit, "keys-only": keysOnly, base64, json, address, timeout, dialer }) {
     if (PREFIX !== null && prefix !== null) throw new UsageError("PREFIX and --prefix exclude each other");
-    using client = new EtcdClient(address, timeout);
+    using client = new EtcdClient(address, timeout, dialer);
     const listing = {
       prefix: argumentBytes(PREFIX ?? prefix ?? "", base64),
       limit,

@@ -21,11 +21,11 @@ export const lockCommand = clientCommand({
   },
   timeoutSeconds: 5,
   examples: ["lock backup -- ./backup.sh --full", "lock deploy --ttl 2m -- sh -c 'git pull && make install'"],
-  run: async ({ name, rest, ttl, address, timeout }) => ({
+  run: async ({ name, rest, ttl, address, timeout, dialer }) => ({
     kind: "job",
     ownsExitCode: true,
     async run(signal) {
-      using client = new EtcdClient(address, timeout);
+      using client = new EtcdClient(address, timeout, dialer);
       await using lease = await HeldLease.grant(client, ttl);
       await waitForLock(client, name, lease, signal);
       const exitCode = signal.aborted ? Number(signal.reason) : await runWith(lease, rest, signal);

@@ -28,10 +28,10 @@ export const putCommand = clientCommand({
     "put config - < config.yaml",
     'put -- balance "-5"',
   ],
-  async run({ key: name, value: text, ttl, base64, address, timeout }) {
+  async run({ key: name, value: text, ttl, base64, address, timeout, dialer }) {
     const key = argumentBytes(name, base64);
     const value = text === "-" ? await readStdin() : Buffer.from(text);
-    using client = new EtcdClient(address, timeout);
+    using client = new EtcdClient(address, timeout, dialer);
     const lease = ttl === null ? "0" : (await client.call("Lease/LeaseGrant", { TTL: ttl })).ID;
     await client.call("KV/Put", { key, value, lease });
     return done("OK", { ok: true, key: keyToJson(key) });

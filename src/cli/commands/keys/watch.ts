@@ -34,12 +34,12 @@ export const watchCommand = clientCommand({
   },
   timeoutSeconds: 5,
   examples: ["watch greeting", "watch /services/ --prefix --from 100"],
-  async run({ key, prefix, from, base64, json, address, timeout }) {
+  async run({ key, prefix, from, base64, json, address, timeout, dialer }) {
     const creation = { ...rangeFields(argumentBytes(key, base64), prefix), start_revision: from ?? 0 };
     return {
       kind: "job",
       async run(signal) {
-        using client = new EtcdClient(address, timeout);
+        using client = new EtcdClient(address, timeout, dialer);
         /** Where another watch would continue; null: this one has not begun. */
         let next: number | null = null;
         try {

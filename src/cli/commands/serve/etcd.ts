@@ -90,16 +90,17 @@ async function optionsOf(
   const forced = flags["force-new-cluster"] ? { bump: bumpOf(flags) } : null;
   const bumpsNoBackup = forced !== null && flags.restore === null;
   const restoring = bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
+  const limits = await tolerating(settings, TOKEN_FLAGS, clientLimitsOf);
+  const peers = await tolerating(settings, PEER_PORT_FLAGS, (usable) => peerPort(usable, stateDirectory));
   return {
     ...DEFAULT_OPTIONS,
     forced,
-    ...(await tolerating(settings, TOKEN_FLAGS, clientLimitsOf)),
-    // This also configures TLS between the members, which `locateMember` needs.
-    listening: await tolerating(settings, PEER_PORT_FLAGS, (usable) => peerPort(usable, stateDirectory)),
+    ...limits,
+    ...peers,
     clientPorts: await tolerating(settings, CLIENT_PORT_FLAGS, (usable) =>
       clientPorts(usable, stateDirectory),
     ),
-    ...(await locateMember(restoring, stateDirectory, stop)),
+    ...(await locateMember(restoring, stateDirectory, stop, peers.dialer)),
     config: configOf(flags),
     stateDirectory,
     description: {

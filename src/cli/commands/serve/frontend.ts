@@ -5,10 +5,10 @@ import type { Seed } from "../../../frontend/seed-search.ts";
 import { serverAddress, type Config } from "../../../base/config/config.ts";
 import { formatAddress, listenHosts } from "../../../base/config/peers.ts";
 import { integer, oneOf } from "../../../base/config/value-reader.ts";
-import { startFrontend, startPointedFrontend } from "../../../frontend/frontend.ts";
+import { startFrontend, startPointedFrontend, type FrontendBase } from "../../../frontend/frontend.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
-import { clusterSecretPath, useClusterSecret } from "../../../auth/cluster-secret.ts";
-import { distrustClients } from "../../../auth/identity.ts";
+import { clusterSecretPath } from "../../../auth/cluster-secret.ts";
+import { Trust } from "../../../auth/identity.ts";
 import { command, flag, option } from "../../shared/command.ts";
 import { checkReach, configure } from "../../shared/configuration.ts";
 import {
@@ -73,14 +73,14 @@ export const frontendCommand = command({
       throw new UsageError(
         "--force-new-cluster and --servers exclude each other: give it to the surviving server",
       );
-    const config = await configure("frontend", values);
+    const { config, tls, dialer } = await configure("frontend", values);
     const hosts = listenHosts(config.baseAddress);
-    checkReach("frontend", config, hosts);
+    checkReach("frontend", config, hosts, tls);
     const { clientAuth, isInsecure } = config.tls;
-    if (!clientAuth && !isInsecure && !hosts.every(isLoopback)) distrustClients();
+    const distrustsClients = !clientAuth && !isInsecure && !hosts.every(isLoopback);
     const secretPath = secret ?? clusterSecretPath(config.stateDirectory);
-    useClusterSecret(secretPath);
-    if (servers !== null) return routing(config, servers);
+    const base = { config, tls, trust: new Trust({ dialer, secretPath, distrustsClients }) };
+    if (servers !== null) return routing(base, servers);
     // The servers must read the same files.
     const names = ["config", ...Object.keys(TLS_OPTIONS)] as readonly ("config" | keyof typeof TLS_OPTIONS)[];
     const files = [...names.map((name) => [name, values[name]] as const), ["secret", secretPath] as const];
@@ -89,24 +89,25 @@ export const frontendCommand = command({
       ...(clientPort === null ? [] : ["--client-base-port", String(clientPort)]),
       ...(values.insecure ? ["--insecure"] : []),
     ];
-    return supervising(config, [...selfCommand(), ...args], start, forced);
+    return supervising(base, [...selfCommand(), ...args], start, forced);
   },
 });
 
 /** Returns a frontend that starts and supervises the servers of this machine. */
 function supervising(
-  config: Config,
+  base: FrontendBase,
   command: readonly string[],
   initialServers: number | null,
   forced: ForcedStart | null,
 ): Service {
+  const { config } = base;
   const examples = initialServers === null && forced === null ? ["new-cluster 3"] : [];
   return {
     kind: "service",
     name: "frontend",
     async start(stop) {
       const frontend = await startFrontend({
-        config,
+        ...base,
         initialServers,
         forced,
         version: VERSION,
@@ -128,14 +129,14 @@ function supervising(
 }
 
 /** Returns a frontend for servers that were started by other means. */
-function routing(config: Config, seeds: readonly Seed[]): Service {
+function routing(base: FrontendBase, seeds: readonly Seed[]): Service {
   return {
     kind: "service",
     name: "frontend",
     async start() {
-      const frontend = await startPointedFrontend({ config, seeds, version: VERSION, pages: pageResponse });
+      const frontend = await startPointedFrontend({ ...base, seeds, version: VERSION, pages: pageResponse });
       return {
-        announcement: announcement(config, {
+        announcement: announcement(base.config, {
           servers: `routes to the cluster at ${seeds.map(({ address }) => address).join(", ")}`,
           examples: [],
           end: "Ctrl-C stops the frontend. The servers keep running.",

@@ -123,20 +123,20 @@ export const serverCommand = command({
       bump: values.restore === null ? 0 : bump,
       ...values,
     });
-    const config = await configure("server", values);
+    const { config, tls, dialer } = await configure("server", values);
     const clientAddress = values["listen-client"] ?? numberedAddress(config, values["client-base-port"], id);
     if (values["advertise-client"] !== null && clientAddress === null) {
       throw new UsageError("--advertise-client needs --listen-client");
     }
     const stateDirectory = resolve(values["state-dir"] ?? config.stateDirectory);
     const ownAddress = peers?.find((peer) => peer.id === id)?.address ?? "";
-    const listening = listeningOf(id, config, values.listen ?? parseHostAndPort(ownAddress));
+    const listening = { ...listeningOf(id, config, values.listen ?? parseHostAndPort(ownAddress)), tls };
     takeServerName(id, stateDirectory);
     return {
       kind: "service",
       name: "server",
       async start(stop) {
-        const isOpen = checkReach("server", config, listening.hosts);
+        const isOpen = checkReach("server", config, listening.hosts, tls);
         // Not awaited, because a slow name server must not delay the start.
         if (values.listen === null && peers !== null)
           void hiddenNameWarning(id, peers).then(
@@ -157,6 +157,7 @@ export const serverCommand = command({
           creation,
           forced,
           listening,
+          dialer,
           via: via ?? [],
           secretPath: values.secret,
           isOpen,
@@ -228,7 +229,7 @@ function creationOf({
 }
 
 /** `address` null: config.ini decides. */
-function listeningOf(id: number, config: Config, address: HostAndPort | null): Listening {
+function listeningOf(id: number, config: Config, address: HostAndPort | null): Omit<Listening, "tls"> {
   const port = serverPort(config, id);
   if (address === null || (address.host === config.baseAddress && address.port === port)) {
     if (port <= MAX_PORT) return { hosts: listenHosts(config.baseAddress), port, byDefault: true };

@@ -24,8 +24,8 @@ export const authEnableCommand = clientCommand({
     "auth enable",
     "put services/web/1 10.0.0.7:80 --user alice",
   ],
-  async run({ address, timeout }) {
-    using client = new EtcdClient(address, timeout);
+  async run({ address, timeout, dialer }) {
+    using client = new EtcdClient(address, timeout, dialer);
     await client.call("Auth/AuthEnable", {});
     return done("authentication is enabled", { ok: true });
   },
@@ -36,8 +36,8 @@ export const authDisableCommand = clientCommand({
   summary: "Let all clients read and write everything",
   details: 'The users and roles are kept, for the next "raftkv auth enable".',
   timeoutSeconds: 5,
-  async run({ address, timeout }) {
-    using client = new EtcdClient(address, timeout);
+  async run({ address, timeout, dialer }) {
+    using client = new EtcdClient(address, timeout, dialer);
     await client.call("Auth/AuthDisable", {});
     return done("authentication is disabled", { ok: true });
   },
@@ -47,8 +47,8 @@ export const authStatusCommand = clientCommand({
   name: "auth status",
   summary: "Show whether authentication is enabled",
   timeoutSeconds: 5,
-  async run({ address, timeout }) {
-    using client = new EtcdClient(address, timeout);
+  async run({ address, timeout, dialer }) {
+    using client = new EtcdClient(address, timeout, dialer);
     const { enabled } = await client.call("Auth/AuthStatus", {});
     return done(`authentication is ${enabled ? "enabled" : "disabled"}`, { enabled });
   },

@@ -24,8 +24,8 @@ export const userListCommand = clientCommand({
   name: "user list",
   summary: "List the users",
   timeoutSeconds: 5,
-  async run({ address, timeout }) {
-    using client = new EtcdClient(address, timeout);
+  async run({ address, timeout, dialer }) {
+    using client = new EtcdClient(address, timeout, dialer);
     const { users } = await client.call("Auth/UserList", {});
     const rows = users.map((user) => [user]);
     return done(renderTable(["USER"], rows), { users });
@@ -38,8 +38,8 @@ export const userGetCommand = clientCommand({
   arguments: { name: NAME },
   timeoutSeconds: 5,
   examples: ["user get alice"],
-  async run({ name, address, timeout }) {
-    using client = new EtcdClient(address, timeout);
+  async run({ name, address, timeout, dialer }) {
+    using client = new EtcdClient(address, timeout, dialer);
     const { roles } = await client.call("Auth/UserGet", { name });
     const rows = roles.map((role) => [role]);
     return done(renderTable(["ROLE"], rows), { name, roles });
@@ -57,12 +57,19 @@ export const userAddCommand = clientCommand({
   },
   timeoutSeconds: 5,
   examples: ["user add alice", "user add backup --new-password-file backup.password"],
-  async run({ name, "without-password": withoutPassword, [NEW_PASSWORD_FILE]: file, address, timeout }) {
+  async run({
+    name,
+    "without-password": withoutPassword,
+    [NEW_PASSWORD_FILE]: file,
+    address,
+    timeout,
+    dialer,
+  }) {
     if (withoutPassword && file !== null) {
       throw new UsageError(`--without-password and --${NEW_PASSWORD_FILE} exclude each other`);
     }
     const password = withoutPassword ? "" : await newPassword(name, file);
-    using client = new EtcdClient(address, timeout);
+    using client = new EtcdClient(address, timeout, dialer);
     await client.call("Auth/UserAdd", { name, password, options: { no_password: withoutPassword } });
     return done(`created the user ${name}`, { ok: true, name });
   },
@@ -76,9 +83,9 @@ export const userPasswordCommand = clientCommand({
   options: NEW_PASSWORD_OPTION,
   timeoutSeconds: 5,
   examples: ["user password alice"],
-  async run({ name, [NEW_PASSWORD_FILE]: file, address, timeout }) {
+  async run({ name, [NEW_PASSWORD_FILE]: file, address, timeout, dialer }) {
     const password = await newPassword(name, file);
-    using client = new EtcdClient(address, timeout);
+    using client = new EtcdClient(address, timeout, dialer);
     await client.call("Auth/UserChangePassword", { name, password });
     return done(`changed the password of ${name}`, { ok: true, name });
   },
@@ -91,8 +98,8 @@ export const userGrantCommand = clientCommand({
   arguments: { name: NAME, role: ROLE },
   timeoutSeconds: 5,
   examples: ["user grant alice web"],
-  async run({ name, role, address, timeout }) {
-    using client = new EtcdClient(address, timeout);
+  async run({ name, role, address, timeout, dialer }) {
+    using client = new EtcdClient(address, timeout, dialer);
     await client.call("Auth/UserGrantRole", { user: name, role });
     return done(`${name} has the role ${role} now`, { ok: true, name, role });
   },
@@ -104,8 +111,8 @@ export const userRevokeCommand = clientCommand({
   arguments: { name: NAME, role: ROLE },
   timeoutSeconds: 5,
   examples: ["user revoke alice web"],
-  async run({ name, role, address, timeout }) {
-    using client = new EtcdClient(address, timeout);
+  async run({ name, role, address, timeout, dialer }) {
+    using client = new EtcdClient(address, timeout, dialer);
     await client.call("Auth/UserRevokeRole", { name, role });
     return done(`${name} does not have the role ${role} any more`, { ok: true, name, role });
   },
@@ -117,8 +124,8 @@ export const userDeleteCommand = clientCommand({
   arguments: { name: NAME },
   timeoutSeconds: 5,
   examples: ["user delete alice"],
-  async run({ name, address, timeout }) {
-    using client = new EtcdClient(address, timeout);
+  async run({ name, address, timeout, dialer }) {
+    using client = new EtcdClient(address, timeout, dialer);
     await client.call("Auth/UserDelete", { name });
     return done(`deleted the user ${name}`, { ok: true, name });
   },
