@@ -29,12 +29,12 @@ import { ServedStates } from "../checks/served-states.ts";
 import { Violation } from "../checks/violation.ts";
 import type { Environment } from "../environment.ts";
 import { crashPointOfEvent, crashPointOfOperation, type CrashPoint } from "../faults/crash-points.ts";
-import { firstVersionOf } from "../settings.ts";
 import { STATE_DIRECTORY, SimDisk } from "./disk.ts";
 import { SimLink } from "./leader-link.ts";
 import type { Endpoint, SimNetwork } from "./network.ts";
 import { nodeOptions } from "./node-options.ts";
 import { SimProcess } from "./process.ts";
+import { simulatedIdentity, describeRecovered } from "./server-files.ts";
 import { startServices, type SimServices } from "./services.ts";
 
 /** How long a process that ended by itself stays down. */
@@ -181,7 +181,11 @@ export class SimServer implements Endpoint {
 
   /** Creates the files of a member of a new cluster, as StartRaft does. */
   create(members: Configuration): void {
-    createServerStorage(this.disk.files, STATE_DIRECTORY, this.#identity(members)).catch(this.#parts.fail);
+    createServerStorage(
+      this.disk.files,
+      STATE_DIRECTORY,
+      simulatedIdentity(this.id, this.#parts.settings, members),
+    ).catch(this.#parts.fail);
     drainMicrotasks();
     this.disk.processDied();
     this.#state = { kind: "down" };
@@ -193,7 +197,7 @@ export class SimServer implements Endpoint {
    */
   replace(highestTerm: Term, members: Configuration, membersFrom: LogIndex): void {
     const hardState = hardStateAfterLoss(highestTerm, this.id);
-    this.#recreate(hardState, this.#identity(members, membersFrom));
+    this.#recreate(hardState, simulatedIdentity(this.id, this.#parts.settings, members, membersFrom));
     this.#record("is replaced", hardState);
     this.#parts.checks.replaced(this.id, hardState);
     this.start();
@@ -213,21 +217,10 @@ export class SimServer implements Endpoint {
    * is no member, so its earlier votes and entries no longer count. Everything up to `committed` was committed then.
    */
   join(hardState: HardState, committed: LogIndex): void {
-    this.#recreate(hardState, this.#identity([]));
+    this.#recreate(hardState, simulatedIdentity(this.id, this.#parts.settings, []));
     this.#record("joins with new files", hardState);
     this.#parts.checks.joined(this.id, hardState, committed);
     this.start();
-  }
-
-  #identity(members: Configuration, membersFrom: LogIndex = 0): Identity {
-    const from = membersFrom === 0 ? {} : { membersFrom };
-    return {
-      clusterId: "simulated",
-      serverId: this.id,
-      members,
-      ...from,
-      ...firstVersionOf(this.#parts.settings),
-    };
   }
 
   #recreate(hardState: HardState, identity: Identity): void {
@@ -252,9 +245,8 @@ export class SimServer implements Endpoint {
     this.#state = { kind: "starting", process };
     this.#record("starts");
     const diskSpace = new DiskSpace(process);
-    const { maxSegmentBytes } = this.#parts.settings;
     const options = {
-      maxLogFileBytes: maxSegmentBytes,
+      maxLogFileBytes: this.#parts.settings.maxSegmentBytes,
       whenFull: (error: RaftKvError) => diskSpace.whenFull(error),
     };
     void openServerStorage(this.disk.mount(process), STATE_DIRECTORY, this.id, options)
@@ -264,9 +256,7 @@ export class SimServer implements Endpoint {
 
   #run(process: SimProcess, diskSpace: DiskSpace, storage: Storage, recovered: Recovered): void {
     const { checks, network, settings } = this.#parts;
-    const { hardState, snapshot, log, repairs } = recovered;
-    const [snapshotIndex, entries] = [snapshot?.info.position.index ?? 0, log.entries.length];
-    this.#record("recovered", { ...hardState, snapshotIndex, base: log.base.index, entries, repairs });
+    this.#record("recovered", describeRecovered(recovered));
     checks.started(this.id, recovered, this.isDamaged);
     this.isDamaged = false;
     const queues = new BoundedQueues(this.id, settings);

@@ -1,0 +1,21 @@
+/** What the files of a simulated server begin with, and what a start finds in them. */
+import type { Configuration } from "../../engine/raft/configuration.ts";
+import type { LogIndex, ServerId } from "../../engine/raft/entry.ts";
+import type { Identity, Recovered } from "../../engine/storage/storage.ts";
+import { firstVersionOf, type SimulationSettings } from "../settings.ts";
+
+export function simulatedIdentity(
+  serverId: ServerId,
+  settings: SimulationSettings,
+  members: Configuration,
+  membersFrom: LogIndex = 0,
+): Identity {
+  const from = membersFrom === 0 ? {} : { membersFrom };
+  return { clusterId: "simulated", serverId, members, ...from, ...firstVersionOf(settings) };
+}
+
+/** Returns the detail for the trace. */
+export function describeRecovered({ hardState, snapshot, log, repairs }: Recovered): object {
+  const snapshotIndex = snapshot?.info.position.index ?? 0;
+  return { ...hardState, snapshotIndex, base: log.base.index, entries: log.entries.length, repairs };
+}
