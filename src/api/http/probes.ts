@@ -1,5 +1,5 @@
 /** Answers /health, /livez and /readyz with the checks and the texts of etcd. */
-import { counter, family, type Metric } from "../../base/observability/metrics.ts";
+import { counter, gauge, type Metric } from "../../base/observability/metrics.ts";
 import { hangs, type Problem, type ProblemKind } from "../../client/problems.ts";
 
 /** What a process knows of its health. What is missing does not apply to it. */
@@ -159,14 +159,12 @@ export function probeMetrics(): readonly Metric[] {
   return [
     counter("etcd_server_health_success", "Requests for /health that succeeded.", healthCounts.success),
     counter("etcd_server_health_failures", "Requests for /health that failed.", healthCounts.failures),
-    family(
-      "gauge",
+    gauge(
       "etcd_server_healthcheck",
       "Whether a check passed the last time.",
       all.map(({ type, name, isOk }) => [{ name, type }, Number(isOk)]),
     ),
-    family(
-      "counter",
+    counter(
       "etcd_server_healthchecks_total",
       "Checks of /livez and /readyz.",
       all.flatMap((each) =>

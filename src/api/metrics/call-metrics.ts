@@ -1,12 +1,10 @@
 import {
   counter,
-  family,
   gauge,
   histogram,
   Histogram,
   stopwatch,
   type Metric,
-  type Sample,
 } from "../../base/observability/metrics.ts";
 import type { MessageCounts, Traffic } from "../../net/grpc/http2/stream.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
@@ -66,43 +64,35 @@ export class CallMetrics {
   read(): readonly Metric[] {
     const all = [...this.#byPath.values()].filter(({ peerMethod }) => peerMethod === null);
     const ended = all.flatMap(({ labels, ended }) =>
-      Array.from(ended, ([status, value]): Sample => {
-        return { labels: { ...labels, grpc_code: CODES.get(status) ?? String(status) }, value };
-      }),
+      Array.from(
+        ended,
+        ([status, value]) => [{ ...labels, grpc_code: CODES.get(status) ?? String(status) }, value] as const,
+      ),
     );
     const { sentBytes, receivedBytes } = this.#clientTraffic;
     return [
       counter("etcd_network_client_grpc_sent_bytes_total", "Bytes to clients.", sentBytes),
       counter("etcd_network_client_grpc_received_bytes_total", "Bytes from clients.", receivedBytes),
-      {
-        name: "grpc_server_started_total",
-        help: "Calls that have begun.",
-        type: "counter",
-        samples: all.map(({ labels, started }) => ({ labels, value: started })),
-      },
-      {
-        name: "grpc_server_handled_total",
-        help: "Calls that have ended.",
-        type: "counter",
-        samples: ended,
-      },
+      counter(
+        "grpc_server_started_total",
+        "Calls that have begun.",
+        all.map(({ labels, started }) => [labels, started]),
+      ),
+      counter("grpc_server_handled_total", "Calls that have ended.", ended),
       ...(["received", "sent"] as const).map((way) =>
-        family(
-          "counter",
+        counter(
           `grpc_server_msg_${way}_total`,
           `Messages that were ${way}.`,
           all.map(({ labels, messages }) => [labels, messages[way]]),
         ),
       ),
-      {
-        name: "grpc_server_handling_seconds",
-        help: "How long calls took.",
-        type: "histogram",
-        samples: all.filter(isTimed).map(({ labels, succeeded, failed }) => ({
-          labels,
-          value: Histogram.sum([succeeded, failed]),
-        })),
-      },
+      histogram(
+        "grpc_server_handling_seconds",
+        "How long calls took.",
+        all
+          .filter(isTimed)
+          .map(({ labels, succeeded, failed }) => [labels, Histogram.sum([succeeded, failed])]),
+      ),
       ...this.#etcdMetrics(all.filter(({ labels }) => labels["grpc_service"]?.startsWith("raft.") === false)),
     ];
   }
@@ -124,17 +114,16 @@ export class CallMetrics {
     const [defragment, promote] = [of("Defragment"), of("MemberPromote")];
     const refusedPromotions = [...(promote?.ended ?? [])].filter(([status]) => status !== STATUS.ok);
     return [
-      family("counter", "etcd_server_client_requests_total", "Calls of clients.", [
+      counter("etcd_server_client_requests_total", "Calls of clients.", [
         [{ client_api_version: "unknown", type: "unary" }, started(unary)],
         [{ client_api_version: "unknown", type: "stream" }, started(all) - started(unary)],
       ]),
-      family(
-        "histogram",
+      histogram(
         "etcd_server_request_duration_seconds",
         "How long calls of clients take.",
         durations.filter(([, { count }]) => count > 0),
       ),
-      family("histogram", "etcd_server_range_duration_seconds", "How long Range takes.", [
+      histogram("etcd_server_range_duration_seconds", "How long Range takes.", [
         [{ success: "true" }, of("Range")?.succeeded ?? new Histogram()],
         [{ success: "false" }, of("Range")?.failed ?? new Histogram()],
       ]),
@@ -148,8 +137,7 @@ export class CallMetrics {
         defragment !== undefined && defragment.started > defragment.succeeded.count + defragment.failed.count,
       ),
       counter("etcd_server_learner_promote_successes", "Promoted learners.", promote?.succeeded.count ?? 0),
-      family(
-        "counter",
+      counter(
         "etcd_server_learner_promote_failures",
         "Promotions that failed.",
         refusedPromotions.map(([status, count]) => [{ Reason: CODES.get(status) ?? "" }, count]),

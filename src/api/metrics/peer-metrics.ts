@@ -1,5 +1,12 @@
 /** Counts what a server sends to the others, and the snapshots that pass between them. */
-import { family, histogram, Histogram, type Metric } from "../../base/observability/metrics.ts";
+import {
+  counter,
+  gauge,
+  histogram,
+  Histogram,
+  type Metric,
+  type Sample,
+} from "../../base/observability/metrics.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Transport } from "../../engine/node/transport.ts";
@@ -112,52 +119,20 @@ export class PeerMetrics {
     const pair = (other: ServerId) => ({ Local: hexIdOf(cluster, id), Remote: hexIdOf(cluster, other) });
     const members = configuration.map((member) => member.id);
     const others = members.filter((other) => other !== id);
-    const by = (label: string, valueOf: (peer: Peer) => number | Histogram) =>
+    const by = <Value>(label: string, valueOf: (peer: Peer) => Value) =>
       others.map((other) => [{ [label]: hexIdOf(cluster, other) }, valueOf(this.#peerOf(other))] as const);
     // Followers do not talk to each other.
     const active = others
       .filter((other) => leaderId === id || leaderId === other)
       .map((other) => [pair(other), Number(leaderId === other || this.#peerOf(other).isActive)] as const);
-    const transfers = (name: string, label: string, of: (peer: Peer) => Transfers): readonly Metric[] => [
-      family(
-        "counter",
-        `${name}_success`,
-        "Complete snapshots.",
-        by(label, (peer) => of(peer).durations.count),
-      ),
-      family(
-        "counter",
-        `${name}_failures`,
-        "Interrupted snapshots.",
-        by(label, (peer) => of(peer).failures),
-      ),
-      family(
-        "gauge",
-        `${name}_inflights_total`,
-        "Snapshots on their way.",
-        by(label, (peer) => Number(of(peer).isRunning)),
-      ),
-      family(
-        "histogram",
-        `${name}_total_duration_seconds`,
-        "How long snapshots take.",
-        by(label, (peer) => of(peer).durations),
-      ),
-    ];
     const isReceiving = this.#peers.values().some(({ received }) => received.isRunning);
     const bytes = (label: string, way: keyof Traffic) => [
       ...by(label, (peer) => peer.traffic[way]),
       [{ [label]: "0" }, this.#unnamedTraffic[way]] as const,
     ];
     return [
-      family(
-        "counter",
-        "etcd_network_peer_sent_bytes_total",
-        "Bytes to other servers.",
-        bytes("To", "sentBytes"),
-      ),
-      family(
-        "counter",
+      counter("etcd_network_peer_sent_bytes_total", "Bytes to other servers.", bytes("To", "sentBytes")),
+      counter(
         "etcd_network_peer_received_bytes_total",
         "Bytes from other servers.",
         bytes("From", "receivedBytes"),
@@ -167,43 +142,39 @@ export class PeerMetrics {
         "How long it takes to receive and save a leader's snapshot.",
         Histogram.sum(Array.from(this.#peers.values(), ({ received }) => received.durations)),
       ),
-      family(
-        "gauge",
+      gauge(
         "etcd_network_known_peers",
         "Members.",
         members.map((member) => [pair(member), 1]),
       ),
-      family(
-        "gauge",
-        "etcd_network_active_peers",
-        "Whether a leader and its follower are connected.",
-        active,
-      ),
-      family(
-        "counter",
+      gauge("etcd_network_active_peers", "Whether a leader and its follower are connected.", active),
+      counter(
         "etcd_network_disconnected_peers_total",
         "How often a server has stopped answering.",
         others.map((other) => [pair(other), this.#peerOf(other).disconnections]),
       ),
-      family(
-        "histogram",
+      histogram(
         "etcd_network_peer_round_trip_time_seconds",
         "How long heartbeats take.",
         by("To", (peer) => peer.roundTrips),
       ),
-      family(
-        "counter",
+      counter(
         "etcd_network_peer_sent_failures_total",
         "Requests to other servers that were not answered.",
         by("To", (peer) => peer.failures),
       ),
-      ...transfers("etcd_network_snapshot_send", "To", (peer) => peer.sent),
-      ...transfers("etcd_network_snapshot_receive", "From", (peer) => peer.received),
-      family(
-        "gauge",
+      ...transferMetrics(
+        "etcd_network_snapshot_send",
+        by("To", (peer) => peer.sent),
+      ),
+      ...transferMetrics(
+        "etcd_network_snapshot_receive",
+        by("From", (peer) => peer.received),
+      ),
+      gauge(
         "etcd_server_snapshot_apply_in_progress_total",
         "Whether a leader's snapshot is being installed.",
-        [[{}, Number(isReceiving)]],
+        isReceiving,
       ),
     ];
   }
@@ -211,6 +182,21 @@ export class PeerMetrics {
   #peerOf(id: ServerId): Peer {
     return this.#peers.getOrInsertComputed(id, newPeer);
   }
+}
+
+function transferMetrics(name: string, all: readonly Sample<Transfers>[]): readonly Metric[] {
+  const each = <Value>(valueOf: (transfers: Transfers) => Value): readonly Sample<Value>[] =>
+    all.map(([labels, transfers]) => [labels, valueOf(transfers)]);
+  const complete = each(({ durations }) => durations.count);
+  const interrupted = each(({ failures }) => failures);
+  const running = each(({ isRunning }) => Number(isRunning));
+  const durations = each((transfers) => transfers.durations);
+  return [
+    counter(`${name}_success`, "Complete snapshots.", complete),
+    counter(`${name}_failures`, "Interrupted snapshots.", interrupted),
+    gauge(`${name}_inflights_total`, "Snapshots on their way.", running),
+    histogram(`${name}_total_duration_seconds`, "How long snapshots take.", durations),
+  ];
 }
 
 const newPeer = (): Peer => new Peer();

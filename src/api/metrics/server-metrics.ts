@@ -41,11 +41,16 @@ export class ServerMetrics {
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
     const { pending, failed } = node.proposals;
     return [
-      gauge("etcd_server_id", "The id of this server.", 1, { server_id: hexIdOf(cluster, id) }),
-      gauge("etcd_server_version", "The etcd whose API this is.", 1, { server_version: ETCD_VERSION }),
-      gauge("etcd_cluster_version", "The etcd whose API the cluster has.", 1, {
-        cluster_version: ETCD_VERSION.replace(/\.\d+$/, ""),
-      }),
+      gauge("etcd_server_id", "The id of this server.", [[{ server_id: hexIdOf(cluster, id) }, 1]]),
+      gauge("etcd_server_version", "The etcd whose API this is.", [[{ server_version: ETCD_VERSION }, 1]]),
+      gauge("etcd_cluster_version", "The etcd whose API the cluster has.", [
+        [
+          {
+            cluster_version: ETCD_VERSION.replace(/\.\d+$/, ""),
+          },
+          1,
+        ],
+      ]),
       gauge("etcd_server_has_leader", "Whether this server knows a leader.", leaderId !== null),
       gauge("etcd_server_is_leader", "Whether this server leads.", role === "leader"),
       gauge("etcd_server_is_learner", "Whether this server has no vote.", isLearner),

@@ -3,7 +3,6 @@ import { basename } from "node:path";
 import {
   counter,
   epochSeconds,
-  family,
   gauge,
   histogram,
   Histogram,
@@ -170,7 +169,7 @@ export class WorkMetrics implements NodeMeter {
         "How long compactions take.",
         this.#compactions,
       ),
-      family("histogram", "etcd_server_apply_duration_seconds", "How long entries take to apply.", applies),
+      histogram("etcd_server_apply_duration_seconds", "How long entries take to apply.", applies),
       counter("etcd_server_slow_apply_total", "Entries that took more than 100 ms.", this.#slowApplies),
       counter(
         "etcd_server_slow_read_indexes_total",

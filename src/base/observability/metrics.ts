@@ -16,10 +16,10 @@ type Labels = Readonly<Record<string, string>>;
 
 type Series = MetricValueWithName<string>;
 
-export interface Sample {
-  readonly labels: Labels;
-  readonly value: number | Histogram;
-}
+export type Sample<Value = number | Histogram> = readonly [Labels, Value];
+
+/** One value without labels, or one for each set of labels. */
+type Values<Value> = Value | readonly Sample<Value>[];
 
 /** In seconds: from 0.1 ms to 6.6 s. */
 const BOUNDS = Array.from({ length: 17 }, (_, exponent) => 2 ** exponent / 10_000);
@@ -94,26 +94,26 @@ export function epochSeconds(): number {
   return Date.now() / 1000;
 }
 
-export function counter(name: string, help: string, value: number): Metric {
-  return { name, help, type: "counter", samples: [{ labels: {}, value }] };
+export function counter(name: string, help: string, values: Values<number>): Metric {
+  return metric("counter", name, help, values);
 }
 
-export function gauge(name: string, help: string, value: number | boolean, labels: Labels = {}): Metric {
-  return { name, help, type: "gauge", samples: [{ labels, value: Number(value) }] };
+export function gauge(name: string, help: string, values: Values<number> | boolean): Metric {
+  return metric("gauge", name, help, typeof values === "boolean" ? Number(values) : values);
 }
 
-export function histogram(name: string, help: string, value: Histogram): Metric {
-  return { name, help, type: "histogram", samples: [{ labels: {}, value }] };
+export function histogram(name: string, help: string, values: Values<Histogram>): Metric {
+  return metric("histogram", name, help, values);
 }
 
-/** Returns a metric with one series for each set of labels. */
-export function family(
+function metric(
   type: Metric["type"],
   name: string,
   help: string,
-  series: readonly (readonly [Labels, Sample["value"]])[],
+  values: Values<number | Histogram>,
 ): Metric {
-  return { name, help, type, samples: series.map(([labels, value]) => ({ labels, value })) };
+  const isSingle = typeof values === "number" || values instanceof Histogram;
+  return { name, help, type, samples: isSingle ? [[{}, values]] : values };
 }
 
 /** Resolves to the answer to a scrape. */
@@ -121,7 +121,7 @@ export async function metricsResponse(metrics: readonly Metric[]): Promise<Respo
   // The library loads node:http and more, which would slow down the start of every command.
   const { Registry } = await import("@prometheus-io/client");
   const families = metrics.map(({ name, help, type, samples }) => {
-    const values = samples.flatMap(({ labels, value }): readonly Series[] => {
+    const values = samples.flatMap(([labels, value]): readonly Series[] => {
       return typeof value === "number" ? [{ labels, value }] : value.series(name, labels);
     });
     return { name, help, type, values };
