@@ -4,7 +4,7 @@
  */
 import { basename, dirname, resolve } from "node:path";
 import { unreachable } from "../base/assert.ts";
-import { RaftKvError } from "../base/errors.ts";
+import { nullIfExpected, RaftKvError } from "../base/errors.ts";
 import { decodeCommand } from "../engine/kv/commands/command-codec.ts";
 import { usersWithoutBcrypt } from "../engine/kv/auth/password-hash.ts";
 import type { Command } from "../engine/kv/commands/command.ts";
@@ -20,6 +20,7 @@ import { isUnfinished, scanFormat1LogFile } from "../engine/storage/legacy/forma
 import { readFormat1Server } from "../engine/storage/legacy/format1-server.ts";
 import { decodeFormat1State } from "../engine/storage/legacy/format1-state.ts";
 import { readLogFile, scanLogFile } from "../engine/storage/log/log-file.ts";
+import { NewerFormatError } from "../engine/storage/refusal.ts";
 import { serverFiles, valueFileName } from "../engine/storage/server-files.ts";
 import { readNamed, readServer } from "../engine/storage/recovery/server-recovery.ts";
 import { decodeStateFile, type ServerState } from "../engine/storage/state-file.ts";
@@ -27,12 +28,33 @@ import { closeSegments, loadCheckpoint } from "../engine/storage/snapshot/checkp
 import { readSnapshotFile } from "../engine/storage/snapshot/snapshot-file.ts";
 import { openPart, verifyPart } from "../engine/storage/values/segment-reading.ts";
 
+/** Why a file cannot be used. In JSON it is only its message. */
+export class Fault {
+  readonly message: string;
+  readonly code: "damaged" | "newer";
+
+  constructor(message: string, code: Fault["code"] = "damaged") {
+    this.message = message;
+    this.code = code;
+  }
+
+  toJSON(): string {
+    return this.message;
+  }
+}
+
+/** For `catch`: throws anything but a RaftKvError. */
+export function faultOf(error: unknown): Fault {
+  if (!(error instanceof RaftKvError)) throw error;
+  return new Fault(error.message, error instanceof NewerFormatError ? "newer" : "damaged");
+}
+
 export interface FileInspection {
   readonly path: string;
   /** null if the file is damaged or cannot be read. */
   readonly content: FileContent | null;
   /** Why the content is null. Begins with the path. */
-  readonly damage: string | null;
+  readonly damage: Fault | null;
 }
 
 export type FileContent =
@@ -65,14 +87,14 @@ export interface LogInspection {
   /** Those before the first damage. */
   readonly entries: readonly InspectedEntry[];
   /** null if the file is not damaged. Begins with the path. */
-  readonly damage: string | null;
+  readonly damage: Fault | null;
 }
 
 /** What a start of the server would do. */
 export type StartOutcome =
   /** It succeeds, after the repairs, one line for each. */
   | { readonly kind: "starts"; readonly repairs: readonly string[] }
-  | { readonly kind: "refuses"; readonly why: string }
+  | { readonly kind: "refuses"; readonly why: Fault }
   | { readonly kind: "running" };
 
 export interface ServerInspection {
@@ -135,8 +157,7 @@ export async function inspectLog(fs: FileSystem, path: string): Promise<LogInspe
     else scanLogFile(path, bytes, add);
     return { entries, damage: null };
   } catch (error) {
-    if (!(error instanceof RaftKvError)) throw error;
-    return { entries, damage: error.message };
+    return { entries, damage: faultOf(error) };
   }
 }
 
@@ -229,10 +250,7 @@ async function checkpointOf(
 ): Promise<Checkpoint | null> {
   if (snapshot === null || numbers === undefined) return null;
   const path = `${directory}/${snapshot}`;
-  const content = await readSnapshotFile(fs, path).catch((error: unknown) => {
-    if (error instanceof RaftKvError) return null;
-    throw error;
-  });
+  const content = await readSnapshotFile(fs, path).catch(nullIfExpected);
   const infos = content?.segmentList?.segments ?? [];
   return { path, numbers, segments: new Map(infos.map((info, at) => [numbers[at] ?? 0, info])) };
 }
@@ -288,8 +306,7 @@ async function inspectFile(path: string, read: () => Promise<FileContent>): Prom
   try {
     return { path, content: await read(), damage: null };
   } catch (error) {
-    if (!(error instanceof RaftKvError)) throw error;
-    return { path, content: null, damage: error.message };
+    return { path, content: null, damage: faultOf(error) };
   }
 }
 
@@ -302,7 +319,6 @@ async function predictStart(fs: FileSystem, stateDir: string, serverId: ServerId
     await closeSegments(segments);
     return { kind: "starts", repairs };
   } catch (error) {
-    if (error instanceof RaftKvError) return { kind: "refuses", why: error.message };
-    throw error;
+    return { kind: "refuses", why: faultOf(error) };
   }
 }

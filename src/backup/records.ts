@@ -10,7 +10,7 @@ import type { ByteString } from "../base/byte-string.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { bytesFromBase64, bytesFromJson } from "../base/json-bytes.ts";
 import type { Write } from "../engine/kv/commands/command.ts";
-import { wrongFormat } from "../engine/storage/refusal.ts";
+import { describeFormat } from "../engine/storage/refusal.ts";
 
 export interface LineContent extends Write {
   /** null: the key has no lease. */
@@ -81,7 +81,7 @@ export function contentOf(record: unknown, place: RecordPlace): LineContent {
 function fromRaftKv({ key, value, ttl = null, ...others }: Fields, place: RecordPlace): LineContent {
   const { format } = others;
   if (typeof format === "number" && format > FORMAT) {
-    throw new LineError(place, `it ${wrongFormat(format, FORMAT)}`);
+    throw new LineError(place, `it ${describeFormat(format, FORMAT)}`);
   }
   const unknown = Object.keys(others).find((name) => name !== "revision");
   if (unknown !== undefined) {

@@ -53,6 +53,12 @@ export function isDiskFull(error: unknown): error is RaftKvError {
   return error instanceof RaftKvError && error.code === "diskFull";
 }
 
+/** For `catch`: returns null for a RaftKvError, and throws anything else, which is a bug. */
+export function nullIfExpected(error: unknown): null {
+  if (error instanceof RaftKvError) return null;
+  throw error;
+}
+
 export function stoppingError(): RaftKvError {
   return new RaftKvError("unavailable", "the server is stopping");
 }

@@ -94,7 +94,7 @@ test("P4: all damaged and missing files are listed", async () => {
   const inspection = await inspect(fs);
   expect(isSound(inspection)).toBe(false);
   expect(inspection.start.kind).toBe("refuses");
-  const damage = inspection.files.flatMap((file) => (file.damage === null ? [] : [file.damage]));
+  const damage = inspection.files.flatMap((file) => (file.damage === null ? [] : [file.damage.message]));
   expect(damage).toEqual([
     expect.stringMatching(/snapshot-5\.jsonl: byte \d+: /),
     expect.stringContaining(`${FIRST}: the file is missing`),
@@ -120,7 +120,10 @@ test("P7: a server without its state file is reported as unable to start", async
   const { files, start } = await inspect(fs);
   expect([files, start]).toEqual([
     [],
-    { kind: "refuses", why: expect.stringContaining("state file is missing") },
+    {
+      kind: "refuses",
+      why: expect.objectContaining({ message: expect.stringContaining("state file is missing") }),
+    },
   ]);
 });
 

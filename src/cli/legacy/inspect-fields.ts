@@ -1,7 +1,7 @@
 /** The fields of `inspect --json` in release 0.0. Today's inspection lacks most of them, so the files are read again. */
 import { stat } from "node:fs/promises";
 import { basename } from "node:path";
-import { RaftKvError } from "../../base/errors.ts";
+import { nullIfExpected } from "../../base/errors.ts";
 import type { Entry } from "../../engine/raft/entry.ts";
 import { readBackupFile } from "../../backup/backup-file.ts";
 import { COMMIT_HINT, STOP_MARK } from "../../engine/storage/log/commit-files.ts";
@@ -42,7 +42,7 @@ async function oldServer(fs: FileSystem, stateDir: string, server: ServerInspect
   const files: object[] = [];
   for (const file of server.files) files.push(await oldFile(fs, file, owner));
   const known = new Set([basename(lock), COMMIT_HINT, STOP_MARK, FORMAT_1_RESERVE]);
-  const listed = await fs.listDirectory(directory).catch(asNull);
+  const listed = await fs.listDirectory(directory).catch(nullIfExpected);
   const names = (listed ?? []).filter((name) => !known.has(name));
   const path = (name: string): string => `${directory}/${name}`;
   const leftOvers = names.filter((name) => isServerData(name) && TEMPORARY.test(name)).map(path);
@@ -50,6 +50,7 @@ async function oldServer(fs: FileSystem, stateDir: string, server: ServerInspect
   return { ...server, files, leftOvers, strangers: names.filter((name) => !isServerData(name)).map(path) };
 }
 
+/** Ignores files that cannot be read: a running server may have deleted them, and today's fields report damage. */
 async function oldFile(fs: FileSystem, file: FileInspection, owner: LogOwner | null): Promise<object> {
   const { path, content } = file;
   const bytes = (await stat(path).catch(() => null))?.size ?? null;
@@ -59,13 +60,13 @@ async function oldFile(fs: FileSystem, file: FileInspection, owner: LogOwner | n
     return { ...common, kind: "state", state: content?.kind === "state" ? oldState(content.state) : null };
   }
   if (name.startsWith("log-") && content?.kind !== "snapshot") {
-    const details = content && owner && (await logFileFields(fs, path, owner).catch(asNull));
+    const details = content && owner && (await logFileFields(fs, path, owner).catch(nullIfExpected));
     return { ...common, kind: "segment", ...details };
   }
   if (isValueFile(name)) return common;
-  await using backup = content ? await readBackupFile(fs, path).catch(asNull) : null;
+  await using backup = content ? await readBackupFile(fs, path).catch(nullIfExpected) : null;
   // A checkpoint has its segments beside it.
-  const snapshot = backup ?? (content ? await readSnapshotFile(fs, path).catch(asNull) : null);
+  const snapshot = backup ?? (content ? await readSnapshotFile(fs, path).catch(nullIfExpected) : null);
   return {
     position: null,
     keys: null,
@@ -105,10 +106,4 @@ function readFormat1LogFile(path: string, bytes: Buffer): Format1LogFile & { ent
     entries.push(convertEntry(entry, { admit: () => true }));
   });
   return { ...logFile, entries };
-}
-
-/** A running server may have deleted the file meanwhile. Damage is reported by today's fields. */
-function asNull(error: unknown): null {
-  if (error instanceof RaftKvError) return null;
-  throw error;
 }

@@ -15,15 +15,22 @@ export function unusable(path: string, what: string): RaftKvError {
   return new RaftKvError("failedPrecondition", `${path}: ${what}`);
 }
 
-const NEWER = ". A newer raftkv wrote it: use that version or a later one";
-
-/** Returns whether the message of an error is about a file of a newer format. */
-export function isAboutNewerFormat(message: string): boolean {
-  return message.endsWith(NEWER);
+/** A file of a later release. It has its own class, because --json reports the code "failedPrecondition" for it. */
+export class NewerFormatError extends RaftKvError {
+  constructor(message: string) {
+    super("failedPrecondition", message);
+  }
 }
 
-export function wrongFormat(found: number, known: number): string {
-  return `has format ${found}; this version of raftkv reads format ${known}${found > known ? NEWER : ""}`;
+/** Returns the error for a file of the format `found`. */
+export function wrongFormat(path: string, found: number, known: number): RaftKvError {
+  const what = describeFormat(found, known);
+  return found > known ? new NewerFormatError(`${path}: ${what}`) : unusable(path, what);
+}
+
+export function describeFormat(found: number, known: number): string {
+  const advice = found > known ? ". A newer raftkv wrote it: use that version or a later one" : "";
+  return `has format ${found}; this version of raftkv reads format ${known}${advice}`;
 }
 
 export function missing(path: string): RaftKvError {

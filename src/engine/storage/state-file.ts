@@ -94,7 +94,7 @@ export function decodeStateFile(path: string, bytes: Uint8Array): ServerState {
   const { checksum, ...fields } = parseObject(path, bytes);
   const { format } = fields;
   if (Number.isInteger(format) && (format < FORMAT || format > NEWEST_FORMAT))
-    throw unusable(path, wrongFormat(format, NEWEST_FORMAT));
+    throw wrongFormat(path, format, NEWEST_FORMAT);
   if (checksum !== checksumOf(fields)) throw corrupted(path, null, "the checksum does not match");
   const { identity, hardState, snapshot, log, raisedAt, segments } = fields;
   return {

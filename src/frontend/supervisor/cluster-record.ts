@@ -21,7 +21,7 @@ import type { Configuration } from "../../engine/raft/configuration.ts";
 import { temporaryPath } from "../../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { withListedMembers } from "../../engine/storage/legacy/format1-cluster-record.ts";
-import { unusable, wrongFormat } from "../../engine/storage/refusal.ts";
+import { wrongFormat } from "../../engine/storage/refusal.ts";
 
 export interface ClusterRecord {
   readonly state: "starting" | "started";
@@ -62,7 +62,7 @@ export async function readClusterRecord(
   if (bytes === null) return null;
   const record = jsonOrNull(Buffer.from(bytes).toString("utf8"));
   const format = z.object({ format: z.int() }).safeParse(record).data?.format ?? FORMAT;
-  if (format > FORMAT) throw unusable(path, wrongFormat(format, FORMAT));
+  if (format > FORMAT) throw wrongFormat(path, format, FORMAT);
   const parsed = recordShape.safeParse(withListedMembers(record));
   if (parsed.success) {
     const { state, clusterId, members } = parsed.data;

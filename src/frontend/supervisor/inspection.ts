@@ -1,7 +1,7 @@
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { inspectServer, isSound, type ServerInspection } from "../../backup/inspection.ts";
+import { Fault, faultOf, inspectServer, isSound, type ServerInspection } from "../../backup/inspection.ts";
 import { listServers } from "../../engine/storage/server-files.ts";
 import { readClusterRecord, type ClusterRecord } from "./cluster-record.ts";
 
@@ -10,8 +10,8 @@ export interface DirectoryInspection {
   readonly stateDir: string;
   /** null when cluster.json is missing or unreadable. */
   readonly cluster: ClusterRecord | null;
-  /** One line for each fault that is not in the files of one server. */
-  readonly faults: readonly string[];
+  /** The faults that are not in the files of one server. */
+  readonly faults: readonly Fault[];
   readonly servers: readonly ServerInspection[];
   /** Whether nothing is damaged, and every server would start. */
   readonly sound: boolean;
@@ -26,11 +26,8 @@ export async function inspectStateDirectory(
   stateDir: string,
   running: ReadonlySet<ServerId>,
 ): Promise<DirectoryInspection> {
-  const record = await readClusterRecord(fs, stateDir).catch((error: unknown) => {
-    if (error instanceof RaftKvError) return error;
-    throw error;
-  });
-  const cluster = record instanceof RaftKvError ? null : record;
+  const record = await readClusterRecord(fs, stateDir).catch(faultOf);
+  const cluster = record instanceof Fault ? null : record;
   const ids = new Set([...localServers(cluster), ...(await listServers(fs, stateDir))]);
   if (ids.size === 0 && record === null) {
     const advice = "name a state directory, such as raft_state, or a snapshot file";
@@ -44,7 +41,7 @@ export async function inspectStateDirectory(
     servers.push(await inspectServer(fs, stateDir, id, running.has(id)));
   }
   const faults = [
-    ...(record instanceof RaftKvError ? [describeError(record)] : []),
+    ...(record instanceof Fault ? [new Fault(describeError(record.message), record.code)] : []),
     ...clusterMismatches(servers, cluster),
   ];
   return { stateDir, cluster, faults, servers, sound: faults.length === 0 && servers.every(isSound) };
@@ -60,7 +57,7 @@ function localServers(cluster: ClusterRecord | null): readonly ServerId[] {
 function clusterMismatches(
   servers: readonly ServerInspection[],
   cluster: ClusterRecord | null,
-): readonly string[] {
+): readonly Fault[] {
   const stateFiles = servers.flatMap(({ files }) =>
     files.flatMap(({ path, content }) =>
       content?.kind === "state" ? [{ path, clusterId: content.state.identity.clusterId }] : [],
@@ -69,5 +66,5 @@ function clusterMismatches(
   const expected = cluster?.clusterId ?? stateFiles[0]?.clusterId;
   return stateFiles
     .filter(({ clusterId }) => clusterId !== expected)
-    .map(({ path, clusterId }) => `${path}: belongs to cluster ${clusterId}, not to ${expected}`);
+    .map(({ path, clusterId }) => new Fault(`${path}: belongs to cluster ${clusterId}, not to ${expected}`));
 }

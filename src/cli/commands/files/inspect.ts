@@ -1,21 +1,20 @@
 import { stat } from "node:fs/promises";
 import { basename, dirname, resolve } from "node:path";
-import { unreachable } from "../../../base/assert.ts";
-import { RaftKvError } from "../../../base/errors.ts";
+import { defined, unreachable } from "../../../base/assert.ts";
 import { NEW_PASSWORD_NEEDED } from "../../../engine/kv/auth/password-hash.ts";
 import {
   checkpointBeside,
+  faultOf,
   inspectCheckpoint,
   inspectLog,
   inspectSegments,
   inspectSnapshot,
   type Checkpoint,
 } from "../../../backup/inspection.ts";
-import type { FileContent, ServerInspection, StartOutcome } from "../../../backup/inspection.ts";
+import type { Fault, FileContent, ServerInspection, StartOutcome } from "../../../backup/inspection.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { isFormat1LogFile } from "../../../engine/storage/legacy/format1-names.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import { isAboutNewerFormat } from "../../../engine/storage/refusal.ts";
 import { isLogFile } from "../../../engine/storage/server-files.ts";
 import { inspectStateDirectory, type DirectoryInspection } from "../../../frontend/supervisor/inspection.ts";
 import { ProcessTable } from "../../../frontend/supervisor/process-table.ts";
@@ -70,7 +69,9 @@ export const inspectCommand = command({
     const snapshot = await inspectSnapshot(fs, path);
     const { content, damage } = snapshot;
     const text =
-      content === null ? faultLine(damage ?? path) : `${name}: ${contentText(content)}; not damaged`;
+      content === null
+        ? faultLine(defined(damage, `${path} has neither content nor damage`))
+        : `${name}: ${contentText(content)}; not damaged`;
     const users = content?.kind === "snapshot" ? content.usersWithoutBcrypt : undefined;
     const advice = users === undefined ? "" : `\n${NEW_PASSWORD_NEEDED}: ${JSON.stringify(users)}`;
     return verdict(content !== null, text + advice, snapshot);
@@ -82,7 +83,7 @@ const PRINTED_LENGTH = 65_536;
 /** Prints a record a line while they are read. With --json, damage is a last line. */
 async function printRecords(records: AsyncIterable<object>, asJson: boolean): Promise<Done> {
   let lines = "";
-  let damage: string | null = null;
+  let damage: Fault | null = null;
   try {
     for await (const record of records) {
       lines += `${exactJson(record)}\n`;
@@ -91,8 +92,7 @@ async function printRecords(records: AsyncIterable<object>, asJson: boolean): Pr
       lines = "";
     }
   } catch (error) {
-    if (!(error instanceof RaftKvError)) throw error;
-    damage = error.message;
+    damage = faultOf(error);
   }
   if (asJson && damage !== null) lines += `${exactJson({ damage })}\n`;
   await printText(lines);
@@ -109,7 +109,7 @@ async function showCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<D
   const stdout = content === null ? null : records.map(exactJson).join("\n");
   const stderr =
     content === null || damage !== null
-      ? faultLine(damage ?? path)
+      ? faultLine(defined(damage, `${path} has neither content nor damage`))
       : `${path}: ${contentText(content)}; not damaged`;
   return {
     kind: "done",
@@ -123,12 +123,8 @@ function exactJson(value: object): string {
   return JSON.stringify(value, (_, field: unknown) => (typeof field === "bigint" ? `${field}` : field));
 }
 
-function faultKind(message: string): string {
-  return isAboutNewerFormat(message) ? "newer" : "damaged";
-}
-
-function faultLine(message: string): string {
-  return `${faultKind(message)}: ${message}`;
+function faultLine({ code, message }: Fault): string {
+  return `${code}: ${message}`;
 }
 
 function verdict(isSound: boolean, stdout: string, json: object): Done {
@@ -141,7 +137,7 @@ function describeDirectory({ stateDir, cluster, faults, servers, sound }: Direct
     cluster === null ? "no readable record of a cluster" : `cluster ${cluster.clusterId}, servers ${ids}`;
   const refusals = servers.flatMap(({ start }) => (start.kind === "refuses" ? [start.why] : []));
   const damages = servers.flatMap(({ files }) => files.flatMap(({ damage }) => damage ?? []));
-  const isNewer = [...faults, ...refusals, ...damages].every(isAboutNewerFormat);
+  const isNewer = [...faults, ...refusals, ...damages].every(({ code }) => code === "newer");
   const isIncomplete = cluster !== null && cluster.state !== "started";
   return [
     [
@@ -163,7 +159,7 @@ function serverLines({ serverId, files, start }: ServerInspection, stateDir: str
   const rows = files.map(({ path, content, damage }): readonly Cell[] => {
     const name = path.slice(stateDir.length + 1);
     return content === null
-      ? [name, null, { text: faultKind(damage ?? ""), colour: "red" }]
+      ? [name, null, { text: damage?.code ?? "damaged", colour: "red" }]
       : [name, contentText(content), "ok"];
   });
   const details = [
@@ -179,7 +175,7 @@ function startText(start: StartOutcome): string {
     case "starts":
       return "would start";
     case "refuses":
-      return `would not start: ${start.why}`;
+      return `would not start: ${start.why.message}`;
     case "running":
       return "running";
     default:

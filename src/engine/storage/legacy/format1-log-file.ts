@@ -10,7 +10,7 @@
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, Term } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { corrupted, unusable, wrongFormat } from "../refusal.ts";
+import { corrupted, wrongFormat } from "../refusal.ts";
 import { holdsUnwrittenSector, type LogOwner } from "../log/log-file.ts";
 import { FORMAT } from "../server-files.ts";
 import { decodeTextRecord } from "../text-record.ts";
@@ -71,7 +71,7 @@ export function scanFormat1LogFile(
 ): Format1LogFile {
   const header = recordAt(bytes, 0) as Header | null;
   if (header === null) throw corrupted(path, 0, "the segment's header is damaged");
-  if (header.format !== 1) throw unusable(path, wrongFormat(header.format, FORMAT));
+  if (header.format !== 1) throw wrongFormat(path, header.format, FORMAT);
   let last: SnapshotPosition = { index: header.firstIndex - 1, term: header.previousTerm };
   let end = nextLine(bytes, 0);
   for (; end < bytes.length; end = nextLine(bytes, end)) {

@@ -18,7 +18,7 @@ import { z } from "zod";
 import { KvStateLoader } from "../../kv/state/kv-state-loader.ts";
 import { TEXT_MARK } from "../../kv/retries/retry-window.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { corrupted, unusable, wrongFormat } from "../refusal.ts";
+import { corrupted, wrongFormat } from "../refusal.ts";
 import { FORMAT } from "../server-files.ts";
 import { chunksOf, readLines } from "../snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../storage.ts";
@@ -95,7 +95,7 @@ export async function readFormat1Snapshot(
 
 function decodeHeader(path: string, fields: object): z.infer<typeof headerShape> {
   const format = z.object({ snapshot: z.int() }).safeParse(fields).data?.snapshot ?? 1;
-  if (format !== 1) throw unusable(path, wrongFormat(format, FORMAT));
+  if (format !== 1) throw wrongFormat(path, format, FORMAT);
   const header = headerShape.safeParse(fields).data;
   if (header === undefined) throw corrupted(path, 0, "this is not the header of a snapshot");
   return header;

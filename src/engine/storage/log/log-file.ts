@@ -118,7 +118,7 @@ function readHeader(
   const json = headerEnd === 0 ? null : decodeTextRecord(bytes, 0, headerEnd - 1);
   if (json === null) throw corrupted(path, 0, "the segment's header is damaged");
   const header: LogFileHeader = JSON.parse(json);
-  if (header.format !== FORMAT) throw unusable(path, wrongFormat(header.format, FORMAT));
+  if (header.format !== FORMAT) throw wrongFormat(path, header.format, FORMAT);
   return { header, headerEnd };
 }
 

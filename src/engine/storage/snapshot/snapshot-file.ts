@@ -203,7 +203,7 @@ export async function* decodeSnapshot(
 function decodeHeader(path: string, json: string): SnapshotHeader {
   const value = jsonOrNull(json);
   const format = formatShape.safeParse(value).data?.format ?? FORMAT;
-  if (format < FORMAT || format > NEWEST_FORMAT) throw unusable(path, wrongFormat(format, NEWEST_FORMAT));
+  if (format < FORMAT || format > NEWEST_FORMAT) throw wrongFormat(path, format, NEWEST_FORMAT);
   const header = headerShape.safeParse(value);
   if (!header.success) throw corrupted(path, 0, "this is not the header of a snapshot");
   return header.data;

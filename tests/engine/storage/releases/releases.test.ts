@@ -5,7 +5,6 @@ import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { readBackupFile } from "../../../../src/backup/backup-file.ts";
 import { inspectLog, inspectSnapshot } from "../../../../src/backup/inspection.ts";
-import { isAboutNewerFormat } from "../../../../src/engine/storage/refusal.ts";
 import { eraseServer } from "../../../../src/engine/storage/server-storage.ts";
 import { chunksOf } from "../../../../src/engine/storage/snapshot/snapshot-file.ts";
 import { readIdentities } from "../../../../src/engine/storage/state-file.ts";
@@ -155,7 +154,7 @@ test("O4: a log, a backup and an export of a newer format are refused as newer",
   const fs = DISKS["08cada9"].durableCopy().mount();
   await fs.writeFile("/newer", Buffer.concat([encodeTextRecord('{"format":99}'), Buffer.alloc(5000)]));
   for (const inspect of [inspectLog, inspectSnapshot]) {
-    expect((await inspect(fs, "/newer")).damage ?? "").toSatisfy(isAboutNewerFormat);
+    expect((await inspect(fs, "/newer")).damage?.code).toBe("newer");
   }
   await fs.writeFile("/newer", Buffer.from('{"format":2}\n'));
   await expect(Array.fromAsync(readLines(chunksOf(fs, "/newer")))).rejects.toThrow("A newer raftkv");
