@@ -1,6 +1,6 @@
 /** How commands name a member. A number is always a server id, as in earlier releases, also where etcdctl has that id for another member. */
 import { serverId, type ValueReader } from "../../base/config/value-reader.ts";
-import { RaftKvError } from "../../base/errors.ts";
+import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 import { keyToText } from "./keys.ts";
@@ -36,10 +36,7 @@ export interface MemberDetails {
 
 /** Never fails with RaftKvError: a change must not depend on its description. */
 export async function detailsOf(frontend: FrontendClient, id: ServerId | null): Promise<MemberDetails> {
-  const status = await frontend.call("Status", {}).catch((error: unknown) => {
-    if (error instanceof RaftKvError) return null;
-    throw error;
-  });
+  const status = await frontend.call("Status", {}).catch(nullIfExpected);
   const member = status?.members.find((each) => each.id === id);
   if (member === undefined) return { text: "", json: {} };
   return { text: ` (${describe(member)})`, json: { ...namesToJson(member), address: member.address } };

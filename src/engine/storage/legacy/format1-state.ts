@@ -3,6 +3,7 @@
  * checksum is the CRC-32 of the other fields as compact JSON.
  */
 import { crc32 } from "node:zlib";
+import { jsonOrNull } from "../../../base/json-bytes.ts";
 import { initialConfiguration, type Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, ServerId, Term } from "../../raft/entry.ts";
 import type { HardState } from "../../raft/hard-state.ts";
@@ -75,9 +76,5 @@ export function membersOf({ servers = [], members }: MemberFields): Configuratio
 
 /** Returns an object without fields for text that is not JSON. */
 export function parseFields(json: string): object {
-  try {
-    return Object(JSON.parse(json));
-  } catch {
-    return {};
-  }
+  return Object(jsonOrNull(json));
 }
