@@ -56,7 +56,7 @@ test("the inspection of a sound server shows the content of each file", async ()
   const position = { index: 5, term: 2 };
   expect(snapshot).toEqual({
     path: SNAPSHOT,
-    content: { kind: "snapshot", position, keys: 3 },
+    content: { kind: "snapshot", position, keys: 3, format: "RaftKV", revision: 5 },
     damage: null,
   });
   expect(first).toMatchObject({ path: FIRST, content: { kind: "log", firstIndex: 6 } });
