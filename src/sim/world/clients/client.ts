@@ -3,14 +3,19 @@
  * retries. Its operations and their outcomes are the history that is checked for linearizability.
  */
 import type { Command, WriteIds, RequestId, Write } from "../../../engine/kv/commands/command.ts";
+import { singleKey } from "../../../engine/kv/key-range.ts";
+import type { Comparison, Operation } from "../../../engine/kv/txn/transaction.ts";
 import type { ServerId } from "../../../engine/raft/entry.ts";
 import { check } from "../../checks/violation.ts";
 import type { History, PutObservation, Value } from "../../linearizability/history.ts";
+import type { ModelResponse } from "../../model/evaluation.ts";
+import { plainPut } from "../../model/store-model.ts";
 import { answerCall, etcdAnswer, REFUSED, type ClientAnswer, type SimCall } from "./client-call.ts";
 import type { SimCluster } from "../cluster.ts";
 import { callOnce } from "./etcd-call.ts";
-import * as etcd from "./etcd-messages.ts";
-import type { SimFrontend } from "./frontend.ts";
+import type { NumberedCall, SimFrontend } from "./frontend.ts";
+import { operationRequest, readResponse } from "./operation-messages.ts";
+import { plainRange } from "./random-operations.ts";
 
 /** How a client identifies its writes, which decides whether a retry is recognised. */
 export type ClientKind =
@@ -40,15 +45,27 @@ const LEADER_READS = 0.4;
 const NEW_CONNECTIONS = 0.3;
 const MAX_BATCH_WRITES = 4;
 
-interface ClientOperation {
+/** The clients of these kinds send their writes through a frontend, which numbers them. */
+const NUMBERED: ReadonlySet<ClientKind> = new Set([
+  "throughFrontend",
+  "sameRequestId",
+  "etcdThroughFrontend",
+]);
+
+interface Observer<Answer> {
+  readonly onDone: (answer: Answer) => void;
+  readonly onGivenUp: (outcome: { readonly kind: "unknown" | "failed" }) => void;
+}
+
+interface ClientOperation extends Observer<ClientAnswer> {
   /** The key or keys, for the trace. */
   readonly key: string;
   readonly call: SimCall;
+  readonly isWrite: boolean;
+  readonly numbered: NumberedCall | null;
   readonly giveUpUs: number;
   /** An attempt without an answer may have taken effect. */
   mayHaveHappened: boolean;
-  readonly onDone: (answer: ClientAnswer) => void;
-  readonly onGivenUp: (mayHaveHappened: boolean) => void;
 }
 
 export class SimClient {
@@ -144,65 +161,51 @@ export class SimClient {
     this.#record("swaps", { key, expected, value });
     const invocation = { client: `c${this.#id}`, key, invokedAt: timeline.nowUs };
     const observe = this.#history.compareAndSwap(invocation, expected, value);
-    this.#operate(key, etcd.swap(key, expected, value), {
-      onDone: (response) => {
-        const answer = etcd.swapOf(response);
-        this.#seen.set(key, answer.swapped ? value : answer.value);
+    const range = singleKey(key);
+    const comparison: Comparison =
+      expected === null
+        ? { range, field: "createRevision", relation: "equal", operand: 0 }
+        : { range, field: "value", relation: "equal", operand: expected };
+    const [success, failure] = [[plainPut({ key, value })], [plainRange(range)]];
+    const swap: Operation = { kind: "transaction", compare: [comparison], success, failure };
+    this.#operate(key, swap, {
+      onDone: ({ succeeded, responses }) => {
+        const found = succeeded ? value : (responses[0]?.pairs[0]?.value ?? null);
+        this.#seen.set(key, found);
         const completedAt = timeline.nowUs;
         observe(
-          answer.swapped
-            ? { kind: "swapped", completedAt }
-            : { kind: "notSwapped", completedAt, value: answer.value },
+          succeeded ? { kind: "swapped", completedAt } : { kind: "notSwapped", completedAt, value: found },
         );
       },
-      onGivenUp: (mayHaveHappened) => observe({ kind: mayHaveHappened ? "unknown" : "failed" }),
+      onGivenUp: observe,
     });
   }
 
   #delete(key: string): void {
-    const { timeline } = this.#cluster;
     this.#record("deletes", { key });
-    const observe = this.#history.put({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs }, null);
-    this.#operate(key, etcd.remove(key), {
-      onDone: () => observe({ kind: "ok", completedAt: timeline.nowUs }),
-      onGivenUp: (mayHaveHappened) => observe({ kind: mayHaveHappened ? "unknown" : "failed" }),
-    });
+    const deletion: Operation = { kind: "delete", range: singleKey(key), wantsFormer: false };
+    this.#operate(key, deletion, this.#beginWrites([{ key, value: null }]));
   }
 
   /** Puts a key with the value that it has. Servers refuse that while the key is missing. */
   #touch(key: string): void {
     this.#record("touches", { key });
-    this.#operate(key, etcd.put({ key, value: null }), { onDone: () => {}, onGivenUp: () => {} });
+    const touch: Operation = { kind: "put", key, value: null, lease: null, wantsFormer: false };
+    this.#operate(key, touch, this.#beginWrites([]));
   }
 
   /** Sends a request of etcd's API. */
-  #operate(
-    key: string,
-    request: etcd.EtcdRequest,
-    observer: {
-      readonly onDone: (response: etcd.Fields) => void;
-      readonly onGivenUp: (mayHaveHappened: boolean) => void;
-    },
-  ): void {
-    const { timeline, checks } = this.#cluster;
-    const numbered = this.#isNumbered && !isRead(request) ? this.#frontend.number() : null;
-    const call: SimCall = { kind: "etcd", request, routed: numbered?.routed ?? null };
-    const responded = checks.answers.calling();
-    this.#attempt({
-      key,
-      call,
-      giveUpUs: timeline.nowUs + OPERATION_TIMEOUT_US,
-      mayHaveHappened: false,
+  #operate(key: string, operation: Operation, { onDone, onGivenUp }: Observer<ModelResponse>): void {
+    const request = operationRequest(operation);
+    const responded = this.#cluster.checks.answers.calling();
+    this.#begin(key, operation.kind !== "range", (routed) => ({ kind: "etcd", request, routed }), {
       onDone: (answer) => {
-        numbered?.answered(call);
-        if (answer.kind !== "response" || answer.response === null) return observer.onGivenUp(false);
-        responded(etcd.headerOf(answer.response).revision);
-        observer.onDone(answer.response);
+        if (answer.kind !== "response" || answer.response === null) return onGivenUp({ kind: "failed" });
+        const response = readResponse(operation.kind, answer.response);
+        responded(response.revision);
+        onDone(response);
       },
-      onGivenUp: (mayHaveHappened) => {
-        numbered?.finished();
-        observer.onGivenUp(mayHaveHappened);
-      },
+      onGivenUp,
     });
   }
 
@@ -210,80 +213,49 @@ export class SimClient {
     return this.#kind === "etcd" || this.#kind === "etcdThroughFrontend";
   }
 
-  /** Whether the client's writes go through a frontend, which numbers them. */
-  get #isNumbered(): boolean {
-    return (
-      this.#kind === "throughFrontend" ||
-      this.#kind === "sameRequestId" ||
-      this.#kind === "etcdThroughFrontend"
-    );
-  }
-
   #writeToEtcd(writes: readonly Write[]): void {
-    const { timeline, checks } = this.#cluster;
     // A transaction must not put a key twice.
-    const puts = [...new Map(writes.map((write) => [write.key, write])).values()];
-    const [only] = writes.length === 1 ? writes : [];
-    const observe = this.#beginWrites(puts);
-    this.#operate(
-      puts.map(({ key }) => key).join(),
-      only === undefined ? etcd.putAll(puts) : etcd.put(only),
-      {
-        onDone: (response) => {
-          const { revision } = etcd.headerOf(response);
-          const { history } = checks.stateMachine.model;
-          for (const { key, value } of puts) {
-            const pair = history.at(key, revision);
-            const isItsOwn =
-              pair?.value === value && pair.former?.value !== value && pair.modRevision === revision;
-            check(
-              "Revisions",
-              isItsOwn,
-              () => `${key} = ${value} is answered with revision ${revision}, which has not put it`,
-            );
-          }
-          observe({ kind: "ok", completedAt: timeline.nowUs });
-        },
-        onGivenUp: (mayHaveHappened) => observe({ kind: mayHaveHappened ? "unknown" : "failed" }),
+    const puts = lastOfEachKey(writes);
+    const success = puts.map(plainPut);
+    const [only] = writes.length === 1 ? success : [];
+    const { onDone, onGivenUp } = this.#beginWrites(puts);
+    this.#operate(keysOf(puts), only ?? { kind: "transaction", compare: [], success, failure: [] }, {
+      onDone: ({ revision }) => {
+        const { history } = this.#cluster.checks.stateMachine.model;
+        for (const { key, value } of puts) {
+          const pair = history.at(key, revision);
+          const isItsOwn =
+            pair?.value === value && pair.former?.value !== value && pair.modRevision === revision;
+          check("Revisions", isItsOwn, () => {
+            return `${key} = ${value} is answered with revision ${revision}, which has not put it`;
+          });
+        }
+        onDone(null);
       },
-    );
+      onGivenUp,
+    });
   }
 
   #write(writes: readonly Write[], commandOf: (ids: WriteIds) => Command): void {
     if (this.#callsEtcd) return this.#writeToEtcd(writes);
-    const { timeline } = this.#cluster;
-    const numbered = this.#isNumbered ? this.#frontend.number() : null;
-    const command = commandOf({ request: this.#requestId(), routed: numbered?.routed ?? null });
-    const call: SimCall = { kind: "put", command };
-    const observe = this.#beginWrites(writes);
-    this.#attempt({
-      key: writes.map(({ key }) => key).join(),
-      call,
-      giveUpUs: timeline.nowUs + OPERATION_TIMEOUT_US,
-      mayHaveHappened: false,
-      onDone: () => {
-        numbered?.answered(call);
-        observe({ kind: "ok", completedAt: timeline.nowUs });
-      },
-      onGivenUp: (mayHaveHappened) => {
-        numbered?.finished();
-        observe({ kind: mayHaveHappened ? "unknown" : "failed" });
-      },
-    });
+    const request = this.#requestId();
+    const observer = this.#beginWrites(lastOfEachKey(writes));
+    this.#begin(
+      keysOf(writes),
+      true,
+      (routed) => ({ kind: "put", command: commandOf({ request, routed }) }),
+      observer,
+    );
   }
 
-  /**
-   * Adds a put for each key to the history, all at the same time. When a batch writes a key twice, only the last value can
-   * ever be read, so the earlier one is not in the history.
-   */
-  #beginWrites(writes: readonly Write[]): (observation: PutObservation) => void {
-    const lastValues = new Map(writes.map(({ key, value }) => [key, value]));
-    const observers = Array.from(lastValues, ([key, value]) =>
-      this.#history.put({ client: `c${this.#id}`, key, invokedAt: this.#cluster.timeline.nowUs }, value),
+  /** Adds a put for each key to the history, all at the same time. */
+  #beginWrites(writes: readonly { readonly key: string; readonly value: Value }[]): Observer<unknown> {
+    const { timeline } = this.#cluster;
+    const observers = writes.map(({ key, value }) =>
+      this.#history.put({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs }, value),
     );
-    return (observation) => {
-      for (const observe of observers) observe(observation);
-    };
+    const observe = (observation: PutObservation): void => observers.forEach((each) => each(observation));
+    return { onDone: () => observe({ kind: "ok", completedAt: timeline.nowUs }), onGivenUp: observe };
   }
 
   #requestId(): RequestId | null {
@@ -302,19 +274,24 @@ export class SimClient {
     };
     const onGivenUp = (): void => observe({ kind: "unanswered" });
     if (this.#callsEtcd) {
-      return this.#operate(key, etcd.get(key), {
-        onDone: (response) => found(etcd.valueOf(response)),
-        onGivenUp,
-      });
+      const onDone = ({ pairs }: ModelResponse): void => found(pairs[0]?.value ?? null);
+      return this.#operate(key, plainRange(singleKey(key)), { onDone, onGivenUp });
     }
-    this.#attempt({
-      key,
-      call: { kind: "get", key },
-      giveUpUs: timeline.nowUs + OPERATION_TIMEOUT_US,
-      mayHaveHappened: false,
-      onDone: (answer) => found(answer.kind === "done" ? answer.value : null),
-      onGivenUp,
-    });
+    const onDone = (answer: ClientAnswer): void => found(answer.kind === "done" ? answer.value : null);
+    this.#begin(key, false, () => ({ kind: "get", key }), { onDone, onGivenUp });
+  }
+
+  /** Repeats a call until it is answered or given up. */
+  #begin(
+    key: string,
+    isWrite: boolean,
+    callOf: (routed: WriteIds["routed"]) => SimCall,
+    observer: Observer<ClientAnswer>,
+  ): void {
+    const numbered = isWrite && NUMBERED.has(this.#kind) ? this.#frontend.number() : null;
+    const call = callOf(numbered?.routed ?? null);
+    const giveUpUs = this.#cluster.timeline.nowUs + OPERATION_TIMEOUT_US;
+    this.#attempt({ key, call, isWrite, numbered, giveUpUs, mayHaveHappened: false, ...observer });
   }
 
   #attempt(operation: ClientOperation): void {
@@ -345,16 +322,16 @@ export class SimClient {
   /** `answer` is null when the attempt timed out. */
   #handleAnswer(operation: ClientOperation, answer: ClientAnswer | null): void {
     const { timeline, random, servers } = this.#cluster;
-    const { key, call } = operation;
+    const { key, call, isWrite } = operation;
     if (answer?.kind === "done" || answer?.kind === "response") {
       this.#record("is answered", answer.kind === "done" ? { key, value: answer.value } : { key });
+      operation.numbered?.answered(call);
       operation.onDone(answer);
       this.#finish();
       return;
     }
     if (answer === null || answer.kind !== "refused") operation.mayHaveHappened = true;
     const mustNotRetry = (this.#kind === "noIds" || this.#kind === "etcd") && operation.mayHaveHappened;
-    const isWrite = call.kind === "etcd" ? !isRead(call.request) : call.kind === "put";
     // Some clients give up after a definite error, which must then be the truth.
     const isDeterred = this.#kind === "etcd" && random.chance(0.5);
     if (isWrite && (isDeterred || mustNotRetry || answer?.kind === "expired")) {
@@ -403,7 +380,8 @@ export class SimClient {
   #giveUp(operation: ClientOperation): void {
     const { key, mayHaveHappened } = operation;
     this.#record("gives up", { key, mayHaveHappened });
-    operation.onGivenUp(mayHaveHappened);
+    operation.numbered?.finished();
+    operation.onGivenUp({ kind: mayHaveHappened ? "unknown" : "failed" });
     this.#finish();
   }
 
@@ -417,6 +395,11 @@ export class SimClient {
   }
 }
 
-function isRead({ method }: etcd.EtcdRequest): boolean {
-  return method === "KV/Range";
+/** When a batch writes a key twice, only the last value can ever be read. */
+function lastOfEachKey(writes: readonly Write[]): readonly Write[] {
+  return [...new Map(writes.map((write) => [write.key, write])).values()];
+}
+
+function keysOf(writes: readonly Write[]): string {
+  return writes.map(({ key }) => key).join();
 }

@@ -2,21 +2,13 @@
 import { bytesTag, integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
 import { onlyKeyOf, type KeyRange } from "../../../engine/kv/key-range.ts";
-import { NO_LEASE, type LeaseId, type Revision } from "../../../engine/kv/key-version.ts";
-import type { Value } from "../../linearizability/history.ts";
+import type { LeaseId, Revision } from "../../../engine/kv/key-version.ts";
 import type { KeyValue } from "../../model/key-history.ts";
 
 export interface EtcdRequest {
   /** "Service/Method". */
   readonly method: string;
   readonly body: Buffer;
-}
-
-interface Put {
-  readonly key: string;
-  /** null: the key keeps its value and its lease. Servers refuse that while the key is missing. */
-  readonly value: Value;
-  readonly lease?: LeaseId;
 }
 
 export function request(method: string, ...fields: readonly Field[]): EtcdRequest {
@@ -26,39 +18,6 @@ export function request(method: string, ...fields: readonly Field[]): EtcdReques
 /** Returns a field that is a message. */
 export function nested(number: number, ...fields: readonly Field[]): Field {
   return [number, encodeMessage(fields)];
-}
-
-export function put({ key, value, lease = NO_LEASE }: Put): EtcdRequest {
-  const keeps = Number(value === null);
-  return request("KV/Put", [1, key], [2, value ?? ""], [3, lease], [5, keeps], [6, keeps]);
-}
-
-/** Returns a transaction. The keys must differ. */
-export function putAll(puts: readonly Put[]): EtcdRequest {
-  return request("KV/Txn", ...puts.map((each) => nested(2, [2, put(each).body])));
-}
-
-/** Returns a transaction that sets the key to `value` if it has the value `expected`, and otherwise reads it. */
-export function swap(key: string, expected: Value, value: string): EtcdRequest {
-  const [CREATE_REVISION, VALUE] = [1, 3];
-  const comparison =
-    expected === null
-      ? nested(1, [2, CREATE_REVISION], [3, key])
-      : nested(1, [2, VALUE], [3, key], [7, expected]);
-  return request(
-    "KV/Txn",
-    comparison,
-    nested(2, [2, put({ key, value }).body]),
-    nested(3, [1, get(key).body]),
-  );
-}
-
-export function get(key: string): EtcdRequest {
-  return request("KV/Range", [1, key]);
-}
-
-export function remove(key: string): EtcdRequest {
-  return request("KV/DeleteRange", [1, key]);
 }
 
 /** Returns the fields `key` and `range_end`. */
@@ -133,11 +92,6 @@ export function headerOf(response: Fields): { readonly memberId: number; readonl
   return { memberId: header?.integer(2) ?? 0, revision: header?.integer(3) ?? 0 };
 }
 
-/** Reads a RangeResponse. */
-export function valueOf(response: Fields | undefined): Value {
-  return response?.messages(2)[0]?.bytes(5) ?? null;
-}
-
 export function keyValueOf(pair: Fields): KeyValue {
   return {
     key: pair.bytes(1),
@@ -147,11 +101,6 @@ export function keyValueOf(pair: Fields): KeyValue {
     value: pair.bytes(5),
     lease: pair.bigInteger(6),
   };
-}
-
-/** `value` is what the key had instead of the expected one. */
-export function swapOf(response: Fields): { readonly swapped: boolean; readonly value: Value } {
-  return { swapped: response.integer(2) !== 0, value: valueOf(response.messages(3)[0]?.messages(1)[0]) };
 }
 
 /** Reads a LeaseKeepAliveResponse. 0: the lease has ended. */

@@ -32,6 +32,22 @@ export const NO_BOUNDS = {
   maxCreateRevision: 0,
 } as const;
 
+/** Returns a read of the range as it is now, without options. */
+export function plainRange(range: KeyRange): RangeOperation {
+  return {
+    kind: "range",
+    range,
+    revision: 0,
+    limit: 0,
+    order: "none",
+    sortBy: "key",
+    countOnly: false,
+    serializable: false,
+    keysOnly: false,
+    ...NO_BOUNDS,
+  };
+}
+
 const MAX_NESTING = 2;
 const UNKNOWN_LEASE = 999n;
 
@@ -100,18 +116,9 @@ export class RandomOperations {
 
   /** Returns a transaction whose answer is too long to be remembered, and has versions that it has deleted. */
   exchange(): Transaction {
-    const whole = {
-      ...NO_BOUNDS,
-      range: ALL_RANGE_KEYS,
-      revision: 0,
-      limit: 0,
-      countOnly: false,
-      keysOnly: false,
-    };
-    const reads = [
-      { ...this.range(), ...whole },
-      { ...this.range(), ...whole },
-    ];
+    const reads = [this.range(), this.range()].map(({ order, sortBy, serializable }) =>
+      Object.assign(plainRange(ALL_RANGE_KEYS), { order, sortBy, serializable }),
+    );
     return {
       kind: "transaction",
       compare: [],
