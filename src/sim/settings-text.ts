@@ -82,20 +82,13 @@ function percent(share: number): string {
 }
 
 /** Returns the fields of `settings` that differ from `other`. Of a group of fields it returns only those that differ. */
-export function settingsDifference(
-  settings: SimulationSettings,
-  other: SimulationSettings,
-): Readonly<Record<string, unknown>> {
-  return difference(settings, other);
-}
-
-function difference(value: object, other: object): Record<string, unknown> {
+export function settingsDifference(settings: object, other: object): Readonly<Record<string, unknown>> {
   const others = new Map<string, unknown>(Object.entries(other));
-  const different = Object.entries(value).flatMap(([name, field]: [string, unknown]) => {
+  const different = Object.entries(settings).flatMap(([name, field]: [string, unknown]) => {
     const otherField = others.get(name);
     if (JSON.stringify(field) === JSON.stringify(otherField)) return [];
     const grouped = isGroup(field) && isGroup(otherField);
-    return [[name, grouped ? difference(field, otherField) : field]];
+    return [[name, grouped ? settingsDifference(field, otherField) : field]];
   });
   return Object.fromEntries(different);
 }
