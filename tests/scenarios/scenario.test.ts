@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { readScenario, runScenario } from "../../src/sim/scenario/scenario.ts";
+import { readScenario } from "../../src/sim/scenario/scenario.ts";
+import { runScenario } from "./run-scenario.ts";
 
 const HEADER = "# A title.\n# Covers: E1; Raft §5.2\n\n";
 

@@ -2,7 +2,8 @@
 import { expect, test } from "bun:test";
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { readScenario, runScenario } from "../../src/sim/scenario/scenario.ts";
+import { readScenario } from "../../src/sim/scenario/scenario.ts";
+import { runScenario } from "./run-scenario.ts";
 
 const mayUpdate = process.env["UPDATE_SCENARIOS"] === "1";
 

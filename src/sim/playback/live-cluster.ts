@@ -152,8 +152,7 @@ export class LiveCluster {
       const [was, is] = [before[server.id], recorder.lastState(server.id)];
       const text = was && is && describeChange(was, is);
       if (text) recorder.addEvent(`S${server.id} ${text}.`);
-      // A server keeps these lists for tests, and they would grow for as long as the page is open.
-      server.batches.length = 0;
+      // A server keeps its events, and the list would grow for as long as the page is open.
       server.events.length = 0;
     }
   }

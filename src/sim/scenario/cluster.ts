@@ -89,10 +89,10 @@ export class Cluster {
   }
 
   /** Runs `action` on a server, collects the messages that it sends, and checks everything. */
-  act(id: ServerId, action: (server: ManualServer) => void): void {
+  act<T>(id: ServerId, action: (server: ManualServer) => T): T {
     assert(!this.#down.has(id), `server ${id} is down`);
     const server = this.server(id);
-    action(server);
+    const result = action(server);
     for (const { to, request } of server.takeSent()) {
       const call = { from: id, to, request, settled: false };
       this.messages.push({ call, from: id, to, reply: null });
@@ -106,6 +106,7 @@ export class Cluster {
     }
     server.replies.clear();
     this.checker.check(server, this.servers);
+    return result;
   }
 
   #askedOf(id: ServerId): Map<RpcId, Call> {
@@ -124,7 +125,7 @@ export class Cluster {
         }),
       );
     }
-    for (const message of messages) if (!arriving.includes(message)) this.#giveUp(message.call);
+    for (const message of messages) if (!arriving.includes(message)) this.giveUp(message.call);
   }
 
   #canPass({ from, to }: Message): boolean {
@@ -147,7 +148,7 @@ export class Cluster {
 
   lose(message: Message): void {
     this.messages = this.messages.filter((other) => other !== message);
-    this.#giveUp(message.call);
+    this.giveUp(message.call);
   }
 
   /** Lets a request arrive once more. Its second reply is ignored. */
@@ -156,12 +157,7 @@ export class Cluster {
     this.messages.push({ ...message, call: { ...message.call, settled: true } });
   }
 
-  /** Reports a message as lost to its sender, but still delivers it later. */
-  expire(message: Message): void {
-    this.#giveUp(message.call);
-  }
-
-  #giveUp(call: Call): void {
+  protected giveUp(call: Call): void {
     if (call.settled) return;
     call.settled = true;
     this.act(call.from, (server) => server.lose(call.to, call.request));
@@ -173,29 +169,21 @@ export class Cluster {
 
   /** See ManualServer.propose. */
   propose(id: ServerId, ...commands: readonly string[]): boolean {
-    let accepted = false;
-    this.act(id, (server) => void (accepted = server.propose(...commands)));
-    return accepted;
+    return this.act(id, (server) => server.propose(...commands));
   }
 
   change(id: ServerId, change: ConfigurationChange): ChangeResult {
-    let result: ChangeResult = { kind: "notLeader", leaderId: null };
-    this.act(id, (server) => void (result = server.change(change)));
-    return result;
+    return this.act(id, (server) => server.change(change));
   }
 
   transfer(id: ServerId, to: ServerId | null = null): TransferResult {
-    let result: TransferResult = { kind: "notLeader", leaderId: null };
-    this.act(id, (server) => void (result = server.transfer(to)));
-    return result;
+    return this.act(id, (server) => server.transfer(to));
   }
 
   /** Starts a read that must see everything that any server has applied so far. See ManualServer.read. */
   read(id: ServerId): ReadId | null {
-    let read: ReadId | null = null;
     const floor = this.checker.committed.length;
-    this.act(id, (server) => void (read = server.read(floor)));
-    return read;
+    return this.act(id, (server) => server.read(floor));
   }
 
   persist(id: ServerId, count?: number): void {
@@ -204,9 +192,7 @@ export class Cluster {
 
   /** See ManualServer.compact. */
   compact(id: ServerId, through: LogIndex, index?: LogIndex): boolean {
-    let done = false;
-    this.act(id, (server) => void (done = server.compact(through, index)));
-    return done;
+    return this.act(id, (server) => server.compact(through, index));
   }
 
   fillDisk(id: ServerId): void {
@@ -277,7 +263,7 @@ export class Cluster {
     }
     const unanswered = [...this.#askedOf(id).values()];
     this.#askedOf(id).clear();
-    for (const call of unanswered) this.#giveUp(call);
+    for (const call of unanswered) this.giveUp(call);
   }
 
   /** Restarts a crashed server. Some of its pending writes may have become durable. */
@@ -297,10 +283,6 @@ export class Cluster {
     this.#cutLinks.delete(`${from}>${to}`);
   }
 
-  isolate(id: ServerId): void {
-    this.partition([id]);
-  }
-
   /** Cuts all links between `side` and the other servers, in both directions. */
   partition(side: readonly ServerId[]): void {
     for (const a of side) {
@@ -314,44 +296,5 @@ export class Cluster {
 
   healLinks(): void {
     this.#cutLinks.clear();
-  }
-
-  /** Delivers all messages and completes all writes until there are no more. */
-  settle(): void {
-    for (let round = 0; round < 1000; round += 1) {
-      for (const { id, disk } of this.up) if (disk.canComplete) this.persist(id);
-      const [next] = this.messages;
-      if (next === undefined && this.up.every(({ disk }) => !disk.canComplete)) return;
-      for (const message of this.messages) this.deliver(message);
-    }
-    assert(false, "the servers keep sending messages without any time passing");
-  }
-
-  /** Advances the time of all servers. Messages and writes take no time. */
-  run(ticks: number): void {
-    for (let i = 0; i < ticks; i += 1) {
-      for (const { id } of this.up) this.tick(id);
-      this.settle();
-    }
-  }
-
-  /** Runs until the condition holds, and returns how many ticks that took. */
-  runUntil(condition: () => boolean, maxTicks: number): number {
-    for (let ticks = 0; ticks < maxTicks; ticks += 1) {
-      if (condition()) return ticks;
-      this.run(1);
-    }
-    assert(condition(), `the condition does not hold after ${maxTicks} ticks`);
-    return maxTicks;
-  }
-
-  /** Runs until there is a leader whose no-op is committed. */
-  elect(): ManualServer {
-    const ready = (): boolean => {
-      const { leader } = this;
-      return leader !== null && leader.status.commitIndex >= (leader.status.noopIndex ?? Infinity);
-    };
-    this.runUntil(ready, 400);
-    return defined(this.leader, "a leader");
   }
 }

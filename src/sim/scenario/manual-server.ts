@@ -66,11 +66,8 @@ export class ManualServer {
   appliedIndex: LogIndex;
   /** All entries that batches returned as committed since the server started. */
   committed: Entry[] = [];
-  batches: Batch[] = [];
   /** The outcomes of its reads. */
   readonly readIndices = new Map<ReadId, LogIndex | null>();
-  /** How often its disk became full while it was the leader. */
-  timesFullAsLeader = 0;
 
   readonly #options: RaftOptions;
   #raft: Raft;
@@ -103,11 +100,6 @@ export class ManualServer {
     return Array.from({ length }, (_, i) => this.#raft.entryAt(firstLogIndex + i));
   }
 
-  /** The terms of the log entries, as in the figures of the paper. */
-  get terms(): readonly Term[] {
-    return this.log.map(({ term }) => term);
-  }
-
   /** See Raft.termAt. */
   termAt(index: LogIndex): Term | null {
     return this.#raft.termAt(index);
@@ -122,7 +114,7 @@ export class ManualServer {
     const before = this.status;
     const result = inputs(this.#raft);
     do {
-      this.#obey(this.#raft.takeBatch());
+      this.obey(this.#raft.takeBatch());
     } while (this.#raft.hasMore);
     const after = this.status;
     const [violation] = [
@@ -192,7 +184,6 @@ export class ManualServer {
   /** Lets all writes wait from now on, and reports a full disk to the core. */
   fillDisk(): void {
     this.disk.full = true;
-    if (this.status.role === "leader") this.timesFullAsLeader += 1;
     this.turn((raft) => raft.setDiskFull(true));
   }
 
@@ -233,8 +224,7 @@ export class ManualServer {
     return new Raft(this.#options, this.disk.recovered);
   }
 
-  #obey(batch: Batch): void {
-    this.batches.push(batch);
+  protected obey(batch: Batch): void {
     this.events.push(...batch.events);
     for (const outgoing of batch.requests) {
       this.#checkRequest(outgoing);

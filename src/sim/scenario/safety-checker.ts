@@ -2,14 +2,8 @@ import { assert } from "../../base/assert.ts";
 import type { Entry, ServerId, Term } from "../../engine/raft/entry.ts";
 import { votersOf } from "../../engine/raft/configuration.ts";
 import { majority } from "../../engine/raft/quorum.ts";
+import { isSameEntry, LogMatching } from "../checks/raft/log-matching.ts";
 import type { ManualServer } from "./manual-server.ts";
-import { commandText } from "./text-command.ts";
-
-/** What all logs with the same index and term must have in common. */
-interface Known {
-  readonly command: string;
-  readonly previousTerm: Term;
-}
 
 interface Committed {
   readonly entry: Entry;
@@ -24,7 +18,7 @@ interface Committed {
 export class SafetyChecker {
   readonly committed: Committed[] = [];
   readonly #leaders = new Map<Term, ServerId>();
-  readonly #known = new Map<string, Known>();
+  readonly #logMatching = new LogMatching();
   readonly #votes = new Map<string, ServerId>();
   readonly #logsSeen = new Map<ServerId, string>();
   readonly #appliedCount = new Map<ServerId, number>();
@@ -74,27 +68,18 @@ export class SafetyChecker {
     this.#votes.set(key, votedFor);
   }
 
-  /**
-   * Log Matching, by induction: entries with the same index and term have the same command and the same previous term.
-   */
   #checkLogMatching(server: ManualServer): void {
     const { status } = server;
     const seen = `${status.firstLogIndex} ${status.lastLogIndex} ${server.termAt(status.lastLogIndex)}`;
     if (this.#logsSeen.get(server.id) === seen) return;
     this.#logsSeen.set(server.id, seen);
     this.#checkChanges(server);
-    let previousTerm = server.termAt(status.firstLogIndex - 1) ?? 0;
-    for (const entry of server.log) {
-      const { index, term } = entry;
-      const command = textOf(entry);
-      const key = `${index} of term ${term}`;
-      const known = this.#known.get(key);
-      const agrees =
-        known === undefined || (known.command === command && known.previousTerm === previousTerm);
-      assert(agrees, `server ${server.id} has another entry ${key}, or another one before it`);
-      if (known === undefined) this.#known.set(key, { command, previousTerm });
-      previousTerm = term;
-    }
+    const node = {
+      status: () => status,
+      entryAt: server.entryAt.bind(server),
+      termAt: server.termAt.bind(server),
+    };
+    for (const entry of server.log) this.#logMatching.appending(entry, node);
   }
 
   /** State Machine Safety: no two servers apply different entries at the same index. */
@@ -181,11 +166,6 @@ export class SafetyChecker {
   }
 }
 
-function textOf({ payload }: Entry): string {
-  if (payload.kind === "configuration") return JSON.stringify(payload.configuration);
-  return commandText(payload) ?? "-";
-}
-
 function isSame(a: Entry | null | undefined, b: Entry): boolean {
-  return a?.term === b.term && (a.payload === b.payload || textOf(a) === textOf(b));
+  return a?.term === b.term && isSameEntry(a, b);
 }

@@ -1,17 +1,11 @@
 import type { Entry, LogIndex, Payload, ServerId, Term } from "../../engine/raft/entry.ts";
-import { command, commandText } from "./text-command.ts";
+import { command } from "./text-command.ts";
 
 /** Links between servers. `nth` selects a single message in flight, counted from 1. */
 export interface Link {
   readonly froms: readonly ServerId[] | "all";
   readonly tos: readonly ServerId[] | "all";
   readonly nth: number | null;
-}
-
-/** An entry as written in a scenario, without its index. */
-export interface WrittenEntry {
-  readonly term: Term;
-  readonly payload: Payload;
 }
 
 /** The arguments of a command: words, which are taken in order, and `name=value` pairs at any place. */
@@ -95,29 +89,11 @@ function sideOf(ids: string | undefined): readonly ServerId[] | "all" {
   return ids === undefined || ids === "*" ? "all" : idsOf(ids);
 }
 
-/** Parses `1,1:x,2:-`: terms, each with a command or `-` for a no-op. */
-export function entriesOf(text: string): readonly WrittenEntry[] {
-  return text.split(",").map((word) => {
-    const [, term, name] = /^(\d+)(?::(\S+))?$/.exec(word) ?? fail(`"${word}" is not an entry`);
-    return { term: numberOf(term ?? ""), payload: payloadOf(name ?? "") };
+/** Parses `1,1:x,2:-`, the entries after `index`: terms, each with a command or `-` for a no-op. */
+export function entriesAfter(index: LogIndex, text: string): readonly Entry[] {
+  return text.split(",").map((word, at) => {
+    const [, term = "", name = ""] = /^(\d+)(?::(\S+))?$/.exec(word) ?? fail(`"${word}" is not an entry`);
+    const payload: Payload = name === "-" ? { kind: "noop" } : command(name);
+    return { index: index + 1 + at, term: numberOf(term), payload };
   });
-}
-
-function payloadOf(name: string): Payload {
-  return name === "-" ? { kind: "noop" } : command(name);
-}
-
-/** Turns written entries into log entries. Equal text at the same index gives the same entry. */
-export class EntryMaker {
-  readonly #payloads = new Map<string, Payload>();
-
-  entriesAfter(index: LogIndex, written: readonly WrittenEntry[]): readonly Entry[] {
-    return written.map(({ term, payload }, i) => {
-      const place = index + 1 + i;
-      const key = `${place} ${term} ${commandText(payload) ?? "-"}`;
-      const known = this.#payloads.get(key) ?? payload;
-      this.#payloads.set(key, known);
-      return { index: place, term, payload: known };
-    });
-  }
 }

@@ -143,16 +143,17 @@ export class ScenarioCluster extends Cluster {
     return this.up.includes(this.server(id));
   }
 
-  override act(id: ServerId, action: (server: ManualServer) => void): void {
+  override act<T>(id: ServerId, action: (server: ManualServer) => T): T {
     const server = this.server(id);
     const messagesBefore = this.messages.length;
     const eventsBefore = server.events.length;
     const wasLeader = this.isUp(id) && server.status.role === "leader";
     const answeredBefore = server.readIndices.size;
     this.#clocks.acting = id;
-    super.act(id, () => {
-      action(server);
+    const result = super.act(id, () => {
+      const outcome = action(server);
       if (!this.#pausedDisks.has(id)) server.persist();
+      return outcome;
     });
     for (const event of server.events.slice(eventsBefore)) this.#noteEvent(id, event, wasLeader);
     for (const [read, readIndex] of [...server.readIndices].slice(answeredBefore)) {
@@ -161,6 +162,7 @@ export class ScenarioCluster extends Cluster {
       );
     }
     this.#noteSent(this.messages.slice(messagesBefore));
+    return result;
   }
 
   #noteEvent(id: ServerId, event: RaftEvent, wasLeader: boolean): void {
@@ -229,7 +231,7 @@ export class ScenarioCluster extends Cluster {
   }
 
   /** Advances the time of all servers, and delivers everything within each tick. */
-  override run(ticks: number): void {
+  run(ticks: number): void {
     for (this.#runTick = 1; this.#runTick <= ticks; this.#runTick += 1) {
       for (const { id } of this.up) this.tick(id);
       this.settleAmong(this.servers.map((server) => server.id));

@@ -6,8 +6,7 @@ import type { RaftStatus } from "../../engine/raft/raft.ts";
 import { ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { Message } from "./cluster.ts";
 import {
-  EntryMaker,
-  entriesOf,
+  entriesAfter,
   fail,
   idsOf,
   type Link,
@@ -24,7 +23,6 @@ export class ScenarioCommands {
   #spec: { size: number; timeouts: readonly number[]; options: Partial<RaftOptions> } | null = null;
   readonly #given: ScenarioSpec["servers"][number][] = [];
   #cluster: ScenarioCluster | null = null;
-  readonly #entries = new EntryMaker();
   readonly #onStart: (cluster: ScenarioCluster) => void;
 
   /** Calls `onStart` with the cluster once it is set up. */
@@ -44,7 +42,7 @@ export class ScenarioCommands {
     const shown = commands.flatMap(({ name, args }) => {
       const command = COMMANDS[name] ?? fail(`there is no command "${name}"`);
       cluster.observer?.beforeCommand();
-      const lines = command(cluster, args, this.#entries) ?? [];
+      const lines = command(cluster, args) ?? [];
       args.end();
       return lines;
     });
@@ -85,7 +83,7 @@ export class ScenarioCommands {
     for (const id of idsOf(args.word("the ids"))) {
       this.#given[id] = {
         base,
-        ...(log === null ? {} : { log: this.#entries.entriesAfter(base.index, entriesOf(log)) }),
+        ...(log === null ? {} : { log: entriesAfter(base.index, log) }),
         ...(term === null ? {} : { term: numberOf(term) }),
         ...(vote === null ? {} : { votedFor: numberOf(vote) }),
       };
@@ -103,11 +101,7 @@ export class ScenarioCommands {
 }
 
 /** Runs a command. Returns lines that are shown after the changed states. */
-type Command = (
-  cluster: ScenarioCluster,
-  args: ScenarioArguments,
-  entries: EntryMaker,
-) => readonly string[] | void;
+type Command = (cluster: ScenarioCluster, args: ScenarioArguments) => readonly string[] | void;
 
 const COMMANDS: Readonly<Record<string, Command>> = {
   tick(cluster, args) {
@@ -186,9 +180,9 @@ const COMMANDS: Readonly<Record<string, Command>> = {
   heal(cluster) {
     cluster.healLinks();
   },
-  send(cluster, args, entries) {
+  send(cluster, args) {
     const id = idOf(args);
-    cluster.sendByHand(id, requestOf(args, entries, cluster.server(id).status.configuration));
+    cluster.sendByHand(id, requestOf(args, cluster.server(id).status.configuration));
   },
   "pause-disk"(cluster, args) {
     for (const id of idsOrAll(cluster, args.word("the ids"))) cluster.pauseDisk(id);
@@ -337,7 +331,7 @@ function selected(cluster: ScenarioCluster, args: ScenarioArguments): readonly M
   return [...new Set(chosen)];
 }
 
-function requestOf(args: ScenarioArguments, entries: EntryMaker, configuration: Configuration): Request {
+function requestOf(args: ScenarioArguments, configuration: Configuration): Request {
   const kind = args.word("vote, pre-vote, append, snapshot or timeout-now");
   const from = numberOf(args.named("from") ?? fail("expected from="));
   const term = numberOf(args.named("term") ?? fail("expected term="));
@@ -350,7 +344,7 @@ function requestOf(args: ScenarioArguments, entries: EntryMaker, configuration: 
       leaderId: from,
       prevLogIndex,
       prevLogTerm,
-      entries: written === null ? [] : entries.entriesAfter(prevLogIndex, entriesOf(written)),
+      entries: written === null ? [] : entriesAfter(prevLogIndex, written),
       leaderCommit: numberOf(args.named("commit") ?? "0"),
       round: 0,
     };

@@ -79,7 +79,7 @@
 import type { ScenarioCluster } from "./scenario-cluster.ts";
 import { ScenarioCommands } from "./scenario-commands.ts";
 
-const INDENT = "    ";
+export const INDENT = "    ";
 
 export interface Scenario {
   readonly title: string;
@@ -95,13 +95,6 @@ export function readScenario(text: string): Scenario {
     throw new Error('a scenario begins with "# TITLE" and "# Covers: RULES"');
   }
   return { title: title.slice(2).replace(/\.$/, ""), covers, text };
-}
-
-/** Returns the scenario's text with its current output. */
-export function runScenario(scenario: Scenario): string {
-  return Array.from(runLines(scenario))
-    .flatMap(({ line, output }) => [line].concat((output ?? []).map((shown) => `${INDENT}${shown}`)))
-    .join("\n");
 }
 
 /** Runs one line after the other. Comments and empty lines have the output null. */

@@ -1,12 +1,24 @@
 import { assert, defined } from "../../../src/base/assert.ts";
-import type { OutgoingRequest, RpcId } from "../../../src/engine/raft/batch.ts";
-import type { ServerId } from "../../../src/engine/raft/entry.ts";
+import type { Batch, OutgoingRequest, RpcId } from "../../../src/engine/raft/batch.ts";
+import type { ServerId, Term } from "../../../src/engine/raft/entry.ts";
 import type { Reply, Request } from "../../../src/engine/raft/message.ts";
 import { ManualServer } from "../../../src/sim/scenario/manual-server.ts";
 import { accepted, installReply, voteReply } from "./raft-values.ts";
 
 /** A single core whose peers are played by the test. */
 export class TestServer extends ManualServer {
+  readonly batches: Batch[] = [];
+
+  /** The terms of the log entries, as in the figures of the paper. */
+  get terms(): readonly Term[] {
+    return this.log.map(({ term }) => term);
+  }
+
+  protected override obey(batch: Batch): void {
+    this.batches.push(batch);
+    super.obey(batch);
+  }
+
   ask(request: Request): RpcId {
     return this.turn((raft) => this.feed(raft, request));
   }

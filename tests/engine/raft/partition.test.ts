@@ -1,15 +1,16 @@
 import { describe, expect, test } from "bun:test";
 import type { ServerId } from "../../../src/engine/raft/entry.ts";
-import { Cluster, type Message } from "../../../src/sim/scenario/cluster.ts";
+import type { Message } from "../../../src/sim/scenario/cluster.ts";
 import type { ManualServer } from "../../../src/sim/scenario/manual-server.ts";
 import { logOf } from "./raft-values.ts";
 import { Random } from "../../../src/base/random.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 /** The longest election timeout in ticks, as in defaultOptions. */
 const TIMEOUT_TICKS = 20;
 
 /** Returns the ids of all servers except `server`. */
-function othersOf(cluster: Cluster, server: ManualServer): readonly [number, number, ...number[]] {
+function othersOf(cluster: TestCluster, server: ManualServer): readonly [number, number, ...number[]] {
   const [a, b, ...rest] = cluster.servers.map(({ id }) => id).filter((id) => id !== server.id);
   if (a === undefined || b === undefined) throw new Error("at least three servers");
   return [a, b, ...rest];
@@ -18,7 +19,7 @@ function othersOf(cluster: Cluster, server: ManualServer): readonly [number, num
 describe("elections in a cluster", () => {
   for (const size of [1, 2, 3, 5, 7]) {
     test(`Raft §5.2: ${size} servers elect one leader, which stays, and all apply its proposals`, () => {
-      const cluster = new Cluster({ size });
+      const cluster = new TestCluster({ size });
       const leader = cluster.elect();
       const { currentTerm } = leader.status;
       cluster.propose(leader.id, "a", "b");
@@ -40,14 +41,14 @@ describe("elections in a cluster", () => {
         together -= 1;
         return together >= 0 ? min : random.int(min, max);
       };
-      const cluster = new Cluster({ size: 5, options: { randomInt } });
+      const cluster = new TestCluster({ size: 5, options: { randomInt } });
       cluster.runUntil(() => cluster.leader !== null, 10 * TIMEOUT_TICKS);
       expect(cluster.leader?.status.currentTerm).toBeGreaterThan(1);
     }
   });
 
   test("R2, Raft §8: a new leader commits the entries of earlier terms with its no-op, on all servers", () => {
-    const cluster = new Cluster({ size: 3, servers: [0, 1, 2].map(() => ({ log: logOf(1, 1, 2) })) });
+    const cluster = new TestCluster({ size: 3, servers: [0, 1, 2].map(() => ({ log: logOf(1, 1, 2) })) });
     cluster.elect();
     for (const { status } of cluster.servers) expect(status.commitIndex).toBe(4);
   });
@@ -55,7 +56,7 @@ describe("elections in a cluster", () => {
 
 describe("partitions", () => {
   test("E7: a server that returns from isolation has no higher term, and the leader stays", () => {
-    const cluster = new Cluster({ size: 3 });
+    const cluster = new TestCluster({ size: 3 });
     const leader = cluster.elect();
     const { currentTerm } = leader.status;
     const [away] = othersOf(cluster, leader);
@@ -69,15 +70,16 @@ describe("partitions", () => {
     expect(cluster.server(away).committed).toEqual([...leader.log]);
   });
 
-  const losses: readonly (readonly [string, (cluster: Cluster, leader: number, peer: number) => void])[] = [
-    ["can neither send nor receive", (cluster, leader) => cluster.isolate(leader)],
-    ["can send but not receive", (cluster, leader, peer) => cluster.cut(peer, leader)],
-    ["can receive but not send", (cluster, leader, peer) => cluster.cut(leader, peer)],
-  ];
+  const losses: readonly (readonly [string, (cluster: TestCluster, leader: number, peer: number) => void])[] =
+    [
+      ["can neither send nor receive", (cluster, leader) => cluster.isolate(leader)],
+      ["can send but not receive", (cluster, leader, peer) => cluster.cut(peer, leader)],
+      ["can receive but not send", (cluster, leader, peer) => cluster.cut(leader, peer)],
+    ];
   for (const [what, cutOff] of losses) {
     test(`E8: a leader that ${what}: steps down within two election timeouts, and the others elect another`, () => {
       for (const size of [3, 5]) {
-        const cluster = new Cluster({ size });
+        const cluster = new TestCluster({ size });
         const old = cluster.elect();
         for (const peer of othersOf(cluster, old)) cutOff(cluster, old.id, peer);
         cluster.runUntil(() => old.status.role !== "leader", 2 * TIMEOUT_TICKS);
@@ -94,7 +96,7 @@ describe("partitions", () => {
   }
 
   test("E8: uncommitted entries of a deposed leader are replaced by what the majority committed", () => {
-    const cluster = new Cluster({ size: 3 });
+    const cluster = new TestCluster({ size: 3 });
     const old = cluster.elect();
     cluster.isolate(old.id);
     cluster.propose(old.id, "lost", "lost too");
@@ -110,7 +112,7 @@ describe("partitions", () => {
   });
 
   test("E9: a follower that is cut off from the leader, but not from the others, does not depose the leader", () => {
-    const cluster = new Cluster({ size: 3 });
+    const cluster = new TestCluster({ size: 3 });
     const leader = cluster.elect();
     const [blind] = othersOf(cluster, leader);
     cluster.cut(leader.id, blind);
@@ -121,7 +123,7 @@ describe("partitions", () => {
   });
 
   test("E9: a leader that reaches three of five servers stays, and its entries are committed", () => {
-    const cluster = new Cluster({ size: 5 });
+    const cluster = new TestCluster({ size: 5 });
     const leader = cluster.elect();
     for (const blind of othersOf(cluster, leader).slice(0, 2)) {
       cluster.cut(leader.id, blind);
@@ -136,7 +138,7 @@ describe("partitions", () => {
 
   test("E9: five servers in a ring, each connected to two neighbours, keep one leader", () => {
     for (let seed = 1; seed <= 20; seed += 1) {
-      const cluster = new Cluster({ size: 5, seed });
+      const cluster = new TestCluster({ size: 5, seed });
       for (const { id } of cluster.servers) {
         for (const distance of [2, 3]) cluster.cut(id, (id + distance) % 5);
       }
@@ -154,8 +156,8 @@ describe("partitions", () => {
  * Returns situation (c) of the figure: server 0 was elected again, in term 4, and a majority (0, 1, 2) holds the entry
  * of term 2. Only server 0 holds its entry of term 4, here the no-op.
  */
-function figure8c(): { readonly cluster: Cluster; readonly held: () => readonly Message[] } {
-  const cluster = new Cluster({
+function figure8c(): { readonly cluster: TestCluster; readonly held: () => readonly Message[] } {
+  const cluster = new TestCluster({
     size: 5,
     options: { maxBatchEntries: 1, randomInt: (_, max) => max },
     servers: [
@@ -167,7 +169,7 @@ function figure8c(): { readonly cluster: Cluster; readonly held: () => readonly 
     ],
   });
   cluster.partition([0, 1, 2]);
-  const isBehind = (id: ServerId): boolean => cluster.server(id).terms.length < 2;
+  const isBehind = (id: ServerId): boolean => cluster.server(id).log.length < 2;
   const takesEffect = ({ to, reply, call: { request } }: Message): boolean =>
     reply === null &&
     !isBehind(to) &&
@@ -185,12 +187,12 @@ function figure8c(): { readonly cluster: Cluster; readonly held: () => readonly 
 }
 
 /** Advances the time until followers grant pre-votes again, but not until they stand for election themselves. */
-function forgetLeader(cluster: Cluster): void {
+function forgetLeader(cluster: TestCluster): void {
   for (const { id } of cluster.up) cluster.tick(id, 12);
 }
 
 /** Advances only this server's time, through two elections: in the first it may learn of a higher term. */
-function stand(cluster: Cluster, id: ServerId): void {
+function stand(cluster: TestCluster, id: ServerId): void {
   for (let ticks = 0; ticks < 2 * TIMEOUT_TICKS && cluster.server(id).status.role !== "leader"; ticks += 1) {
     cluster.tick(id);
     cluster.settle();
@@ -201,7 +203,7 @@ describe("Raft figure 8", () => {
   test("R1, Raft §5.4.2: an entry of an earlier term on a majority is not committed and can be overwritten (d)", () => {
     const { cluster } = figure8c();
     expect(cluster.server(0).status).toMatchObject({ role: "leader", currentTerm: 4 });
-    expect([0, 1, 2].map((id) => cluster.server(id).terms[1])).toEqual([2, 2, 2]);
+    expect([0, 1, 2].map((id) => cluster.server(id).termAt(2))).toEqual([2, 2, 2]);
     expect(cluster.servers.map(({ status }) => status.commitIndex)).toEqual([0, 0, 0, 0, 0]);
     cluster.crash(0);
     cluster.messages = [];
@@ -211,7 +213,7 @@ describe("Raft figure 8", () => {
     expect(cluster.server(4).status.role).toBe("leader");
     cluster.restart(0);
     cluster.run(2 * TIMEOUT_TICKS);
-    for (const { terms } of cluster.servers) expect(terms.slice(0, 2)).toEqual([1, 3]);
+    for (const { log } of cluster.servers) expect(log.map(({ term }) => term).slice(0, 2)).toEqual([1, 3]);
   });
 
   test("R1, Raft §5.4.2: once the leader's own entry is on a majority, both are committed and stay (e)", () => {
@@ -229,6 +231,6 @@ describe("Raft figure 8", () => {
     stand(cluster, 1);
     cluster.restart(0);
     cluster.run(2 * TIMEOUT_TICKS);
-    for (const { terms } of cluster.servers) expect(terms.slice(0, 3)).toEqual([1, 2, 4]);
+    for (const { log } of cluster.servers) expect(log.map(({ term }) => term).slice(0, 3)).toEqual([1, 2, 4]);
   });
 });

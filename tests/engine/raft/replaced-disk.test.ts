@@ -1,6 +1,5 @@
 import { describe, expect, test } from "bun:test";
 import { hardStateAfterLoss } from "../../../src/engine/raft/hard-state.ts";
-import { Cluster } from "../../../src/sim/scenario/cluster.ts";
 import { TestServer } from "./harness.ts";
 import {
   accepted,
@@ -11,6 +10,7 @@ import {
   requestVote,
   voteReply,
 } from "./raft-values.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 /** A server with an empty disk, while the highest term of the others is 4. */
 const withReplacedDisk = () => new TestServer({ hardState: hardStateAfterLoss(4, 0) });
@@ -104,7 +104,7 @@ describe("P9: a server with a replaced disk", () => {
   });
 
   test("P9: the cluster elects a leader in a later term, the server catches up, and no committed entry is lost", () => {
-    const cluster = new Cluster({ size: 3 });
+    const cluster = new TestCluster({ size: 3 });
     const leader = cluster.elect();
     const [lost, behind] = cluster.servers.filter(({ id }) => id !== leader.id);
     if (lost === undefined || behind === undefined) throw new Error("three servers");

@@ -11,8 +11,9 @@ import { memberOf, votersOf } from "../../../src/engine/raft/configuration.ts";
 import type { Request } from "../../../src/engine/raft/message.ts";
 import { hasMajority } from "../../../src/engine/raft/quorum.ts";
 import type { ServerId } from "../../../src/engine/raft/entry.ts";
-import { Cluster, type Message } from "../../../src/sim/scenario/cluster.ts";
+import type { Message } from "../../../src/sim/scenario/cluster.ts";
 import type { ManualServer } from "../../../src/sim/scenario/manual-server.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 const ELECTION_TIMEOUT_MAX_TICKS = 8;
 const STEPS_PER_SERVER = 400;
@@ -30,16 +31,16 @@ const OPTIONS = {
 };
 
 /** A kind of step, and how often it happens relative to the others. */
-type Step = readonly [weight: number, take: (cluster: Cluster, number: number) => void];
+type Step = readonly [weight: number, take: (cluster: TestCluster, number: number) => void];
 
-function withServer(take: (cluster: Cluster, server: ManualServer, number: number) => void): Step[1] {
+function withServer(take: (cluster: TestCluster, server: ManualServer, number: number) => void): Step[1] {
   return (cluster, number) => {
     const server = pickOrNull(cluster.random, cluster.up);
     if (server !== null) take(cluster, server, number);
   };
 }
 
-function withMessage(take: (cluster: Cluster, message: Message) => void): Step[1] {
+function withMessage(take: (cluster: TestCluster, message: Message) => void): Step[1] {
   return (cluster) => {
     const message = pickOrNull(cluster.random, cluster.messages);
     if (message !== null) take(cluster, message);
@@ -47,32 +48,32 @@ function withMessage(take: (cluster: Cluster, message: Message) => void): Step[1
 }
 
 /** Delivers the message, sometimes together with others for the same server in one turn. */
-function deliverSome(cluster: Cluster, message: Message): void {
+function deliverSome(cluster: TestCluster, message: Message): void {
   const others = cluster.messages.filter((other) => other !== message && other.to === message.to);
   const count = cluster.random.chance(0.3) ? cluster.random.int(1, 4) : 0;
   cluster.deliver(message, ...others.slice(0, count));
 }
 
-function propose(cluster: Cluster, server: ManualServer, number: number): void {
+function propose(cluster: TestCluster, server: ManualServer, number: number): void {
   const leader = cluster.random.chance(0.8) ? (cluster.leader ?? server) : server;
   const count = cluster.random.int(1, 3);
   cluster.propose(leader.id, ...Array.from({ length: count }, (_, i) => `${number}.${i}`));
 }
 
-function crashOrRestart(cluster: Cluster, server: ManualServer): void {
+function crashOrRestart(cluster: TestCluster, server: ManualServer): void {
   const down = pickOrNull(cluster.random, cluster.down);
   if (down !== null && cluster.random.chance(0.7)) cluster.restart(down.id);
   else cluster.crash(server.id);
 }
 
 /** Takes a snapshot, sometimes of an earlier state or an outdated one, and keeps some log entries before it or none. */
-function takeSnapshot(cluster: Cluster, { id, appliedIndex }: ManualServer): void {
+function takeSnapshot(cluster: TestCluster, { id, appliedIndex }: ManualServer): void {
   if (appliedIndex === 0) return;
   const index = Math.max(1, appliedIndex - cluster.random.int(0, 3));
   cluster.compact(id, index - cluster.random.int(0, 4), index);
 }
 
-function toggleDiskSpace(cluster: Cluster, { id, disk }: ManualServer): void {
+function toggleDiskSpace(cluster: TestCluster, { id, disk }: ManualServer): void {
   if (disk.full) cluster.freeDiskSpace(id);
   else if (cluster.random.chance(0.3)) cluster.fillDisk(id);
 }
@@ -82,7 +83,7 @@ function toggleDiskSpace(cluster: Cluster, { id, disk }: ManualServer): void {
  * must be on the other disks. The others notice the failure first, and a configuration change of the lost server has
  * either arrived or never will.
  */
-function loseDisk(cluster: Cluster, { id }: ManualServer): void {
+function loseDisk(cluster: TestCluster, { id }: ManualServer): void {
   if (cluster.servers.some(({ disk }) => disk.hardState.abstainsUntil !== null)) return;
   const configuration = cluster.configurationWithout(id);
   if (configuration === null || votersOf(configuration).length < 3) return;
@@ -99,7 +100,7 @@ function carriesChange(request: Request): boolean {
   return request.entries.some(({ payload }) => payload.kind === "configuration");
 }
 
-function changeLinks(cluster: Cluster, server: ManualServer): void {
+function changeLinks(cluster: TestCluster, server: ManualServer): void {
   const { random, servers } = cluster;
   if (random.chance(0.6)) return cluster.healLinks();
   if (random.chance(0.4))
@@ -109,7 +110,7 @@ function changeLinks(cluster: Cluster, server: ManualServer): void {
 }
 
 /** Requests some change, valid or not, mostly from the leader. */
-function changeMembers(cluster: Cluster, server: ManualServer): void {
+function changeMembers(cluster: TestCluster, server: ManualServer): void {
   const { random, servers } = cluster;
   const leader = random.chance(0.8) ? (cluster.leader ?? server) : server;
   const { configuration } = leader.status;
@@ -131,7 +132,7 @@ function changeMembers(cluster: Cluster, server: ManualServer): void {
  * Starts a server that waits to be added: a new one, or a removed one with an empty disk. It begins in the term of the
  * current leader, which must have committed the removal.
  */
-function join(cluster: Cluster): void {
+function join(cluster: TestCluster): void {
   const { servers, leader, random } = cluster;
   if (leader === null) return;
   const { configuration, configurationIndex, commitIndex, noopIndex, currentTerm } = leader.status;
@@ -143,7 +144,7 @@ function join(cluster: Cluster): void {
   if (id < MAX_SERVERS) cluster.join(id, leader);
 }
 
-function transfer(cluster: Cluster, server: ManualServer): void {
+function transfer(cluster: TestCluster, server: ManualServer): void {
   const { random, servers } = cluster;
   const to = random.chance(0.5) ? null : random.int(0, servers.length - 1);
   cluster.transfer((cluster.leader ?? server).id, to);
@@ -173,7 +174,7 @@ const steps: readonly Step[] = [
 ];
 const totalWeight = steps.reduce((sum, [weight]) => sum + weight, 0);
 
-function pickStep(cluster: Cluster): Step[1] {
+function pickStep(cluster: TestCluster): Step[1] {
   let left = (cluster.random.int(0, 999_999) / 1_000_000) * totalWeight;
   for (const [weight, take] of steps) {
     if (left < weight) return take;
@@ -183,7 +184,7 @@ function pickStep(cluster: Cluster): Step[1] {
 }
 
 /** Repairs everything. Soon there must be one leader, and all members must hold and apply the same log. */
-function converge(cluster: Cluster): void {
+function converge(cluster: TestCluster): void {
   cluster.healLinks();
   for (const { id } of cluster.down) cluster.restart(id);
   for (const { id } of cluster.servers) cluster.freeDiskSpace(id);
@@ -204,8 +205,8 @@ function converge(cluster: Cluster): void {
   }
 }
 
-function runSchedule(size: number, seed: number): Cluster {
-  const cluster = new Cluster({ size, seed, options: OPTIONS });
+function runSchedule(size: number, seed: number): TestCluster {
+  const cluster = new TestCluster({ size, seed, options: OPTIONS });
   let number = 0;
   try {
     for (; number < size * STEPS_PER_SERVER; number += 1) pickStep(cluster)(cluster, number);
@@ -224,11 +225,12 @@ for (const [size, seeds] of [
     let [leaders, committed, reads, fullLeaders] = [0, 0, 0, 0];
     const happened = new Map<string, number>();
     for (let seed = 1; seed <= seeds; seed += 1) {
-      const { checker, servers } = runSchedule(size, seed);
+      const cluster = runSchedule(size, seed);
+      const { checker, servers } = cluster;
+      fullLeaders += cluster.fullLeaders;
       leaders += checker.leaderCount;
       committed += checker.committed.length;
-      for (const { readIndices, timesFullAsLeader } of servers) {
-        fullLeaders += timesFullAsLeader;
+      for (const { readIndices } of servers) {
         for (const readIndex of readIndices.values()) if (readIndex !== null) reads += 1;
       }
       const events = servers.flatMap((server) => server.events);

@@ -29,7 +29,9 @@ test("after each line of each scenario, the recording has the cluster's roles, l
       const line = defined(lines.next().value, "a line of the script");
       expect(line.output, name).toEqual(output);
       if (cluster === null) continue;
-      const actual = cluster.up.map(({ id, status, terms }) => [id, status.role, terms]).join(" ");
+      const actual = cluster.up
+        .map(({ id, status, log }) => [id, status.role, log.map(({ term }) => term)])
+        .join(" ");
       expect(recordedAt(recording, line.endsAt), name).toBe(actual);
       expect(momentAt(recording, line.endsAt).messages, name).toHaveLength(cluster.messages.length);
     }
