@@ -38,22 +38,14 @@ setLogVerbosity(logVerbosity.NONE);
 export class FrontendConnection implements Disposable {
   readonly #address: string;
   readonly #dialer: Dialer;
-  readonly #client: Client;
   readonly #timeoutMs: number;
+  /** null until the first call. */
+  #opened: Client | null = null;
 
   /** `address` is "host:port". `timeoutMs` limits each call, unless the call has its own limit. */
   constructor(address: string, timeoutMs: number, dialer: Dialer) {
     this.#dialer = dialer;
     this.#address = address;
-    const { host } = splitAddress(address);
-    const target = pinnedAddress(address);
-    this.#client = new Client(target, channelCredentials(host, dialer.tls), {
-      "grpc.max_receive_message_length": MAX_MESSAGE_BYTES,
-      "grpc.max_send_message_length": MAX_MESSAGE_BYTES,
-      "grpc.enable_http_proxy": 0,
-      // A lock outlives a frontend that is started again at once.
-      "grpc.max_reconnect_backoff_ms": 1000,
-    });
     this.#timeoutMs = timeoutMs;
   }
 
@@ -111,7 +103,21 @@ export class FrontendConnection implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    this.#client.close();
+    this.#opened?.close();
+  }
+
+  get #client(): Client {
+    if (this.#opened !== null) return this.#opened;
+    const { host } = splitAddress(this.#address);
+    const target = pinnedAddress(this.#address);
+    this.#opened = new Client(target, channelCredentials(host, this.#dialer.tls), {
+      "grpc.max_receive_message_length": MAX_MESSAGE_BYTES,
+      "grpc.max_send_message_length": MAX_MESSAGE_BYTES,
+      "grpc.enable_http_proxy": 0,
+      // A lock outlives a frontend that is started again at once.
+      "grpc.max_reconnect_backoff_ms": 1000,
+    });
+    return this.#opened;
   }
 
   #metadata(): Metadata {

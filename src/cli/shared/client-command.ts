@@ -3,6 +3,7 @@ import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { RaftKvError } from "../../base/errors.ts";
 import { EtcdClient } from "../../client/etcd-client.ts";
+import { FrontendClient } from "../../client/frontend-client.ts";
 import { SETTINGS } from "../../base/config/settings.ts";
 import { clientFilesIn } from "../../base/config/tls.ts";
 import { clusterSecretPath } from "../../auth/cluster-secret.ts";
@@ -74,8 +75,11 @@ type ChosenOptions = Omit<ConnectionOptions, "address"> & {
 };
 type Connection = ValuesOf<ChosenOptions>;
 
+/** They are closed when `run` resolves, so a job creates its own. */
+type Clients = { readonly etcd: Parameter<EtcdClient>; readonly frontend: Parameter<FrontendClient> };
+
 interface ClientCommandDefinition<Arguments extends Parameters, Options extends Parameters> extends Omit<
-  CommandDefinition<Arguments, Options, ChosenOptions>,
+  CommandDefinition<Arguments, Options, ChosenOptions & Clients>,
   "sharedOptions"
 > {
   /** The default of --timeout. */
@@ -92,7 +96,10 @@ export function clientCommand<Arguments extends Parameters, Options extends Para
     sharedOptions: connectionOptions(timeoutSeconds),
     async run(values) {
       checkHttps(values, values.tls !== null);
-      return definition.run({ ...values, ...(await prepare(values)) });
+      const { address, dialer } = await prepare(values);
+      using etcd = new EtcdClient(address, values.timeout, dialer);
+      using frontend = new FrontendClient(address, values.timeout, dialer);
+      return await definition.run({ ...values, address, dialer, etcd, frontend });
     },
   });
 }

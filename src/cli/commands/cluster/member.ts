@@ -1,5 +1,4 @@
 /** `raftkv member …`: which servers belong to the cluster. */
-import { FrontendClient } from "../../../client/frontend-client.ts";
 import { leaderOf } from "../../../net/wire/leader-of.ts";
 import type { MemberStatus } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
@@ -14,8 +13,7 @@ export const memberListCommand = clientCommand({
   name: "member list",
   summary: "List the servers that belong to the cluster",
   timeoutSeconds: 5,
-  async run({ address, timeout, dialer }) {
-    using frontend = new FrontendClient(address, timeout, dialer);
+  async run({ frontend }) {
     const { clusterId, members } = await frontend.call("Status", {});
     const leaderId = leaderOf({ members });
     const rows = members.map((member) => memberRow(member, leaderId));
@@ -58,8 +56,7 @@ export const memberAddCommand = clientCommand({
   },
   timeoutSeconds: 60,
   examples: ["member add 3 --at 10.0.0.4:9001"],
-  async run({ id, at, "non-voter": nonVoter, address, timeout, dialer }) {
-    using frontend = new FrontendClient(address, timeout, dialer);
+  async run({ id, at, "non-voter": nonVoter, frontend }) {
     await frontend.call("AddMember", { id, address: at ?? "", nonVoter });
     const { text, json } = await detailsOf(frontend, id);
     return done(`server ${id} is a ${nonVoter ? "non-voting " : ""}member now${text}`, {
@@ -76,8 +73,7 @@ export const memberPromoteCommand = clientCommand({
   summary: "Give a non-voting server a vote",
   arguments: { id: MEMBER },
   timeoutSeconds: 10,
-  async run({ id: given, address, timeout, dialer }) {
-    using frontend = new FrontendClient(address, timeout, dialer);
+  async run({ id: given, frontend }) {
     const id = await serverOf(frontend, given);
     await frontend.call("PromoteMember", { arg: id });
     const { text, json } = await detailsOf(frontend, id);
@@ -94,8 +90,7 @@ export const memberRemoveCommand = clientCommand({
   arguments: { id: MEMBER },
   timeoutSeconds: 10,
   examples: ["member remove infra2", "member remove 8e9e05c52164694d", "member remove 2"],
-  async run({ id: given, address, timeout, dialer }) {
-    using frontend = new FrontendClient(address, timeout, dialer);
+  async run({ id: given, frontend }) {
     const id = await serverOf(frontend, given);
     const { text, json } = await detailsOf(frontend, id);
     await frontend.call("RemoveMember", { arg: id });

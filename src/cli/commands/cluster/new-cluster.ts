@@ -2,7 +2,7 @@ import { basename, dirname } from "node:path";
 import { isChangingText } from "../../../net/legacy/error-texts.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { decodeText } from "../../../base/text.ts";
-import { FrontendClient } from "../../../client/frontend-client.ts";
+import type { FrontendClient } from "../../../client/frontend-client.ts";
 import { isUnknownCall } from "../../../client/frontend-connection.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
@@ -28,9 +28,8 @@ export const newClusterCommand = clientCommand({
   },
   timeoutSeconds: 20,
   examples: ["new-cluster 3"],
-  async run({ servers, erase, "set-aside": setsAside, yes, address, timeout, dialer }) {
+  async run({ servers, erase, "set-aside": setsAside, yes, address, frontend }) {
     if (erase && setsAside) throw new UsageError("--set-aside and --erase exclude each other");
-    using frontend = new FrontendClient(address, timeout, dialer);
     let oldFiles: string | null = null;
     if (erase) {
       await frontend.call("StartRaft", { arg: servers });

@@ -1,4 +1,3 @@
-import { FrontendClient } from "../../../client/frontend-client.ts";
 import { decodeText } from "../../../base/text.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { MEMBER } from "../../shared/options.ts";
@@ -17,8 +16,7 @@ export const replaceCommand = clientCommand({
   arguments: { id: MEMBER },
   timeoutSeconds: 30,
   examples: ["replace 2"],
-  async run({ id: given, address, timeout, dialer }) {
-    using frontend = new FrontendClient(address, timeout, dialer);
+  async run({ id: given, frontend }) {
     const id = await serverOf(frontend, given);
     const { value } = await frontend.call("ReplaceServer", { arg: id });
     const oldFiles = decodeText(value) || null;

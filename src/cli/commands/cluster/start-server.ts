@@ -1,4 +1,3 @@
-import { FrontendClient } from "../../../client/frontend-client.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { MEMBER } from "../../shared/options.ts";
 import { done } from "../../shared/result.ts";
@@ -13,8 +12,7 @@ export const startServerCommand = clientCommand({
   arguments: { id: MEMBER },
   timeoutSeconds: 20,
   examples: ["start-server 2"],
-  async run({ id: given, address, timeout, dialer }) {
-    using frontend = new FrontendClient(address, timeout, dialer);
+  async run({ id: given, frontend }) {
     const id = await serverOf(frontend, given);
     await frontend.call("StartServer", { arg: id });
     return done(`server ${id} is running`, { ok: true, id });

@@ -1,6 +1,5 @@
 import { clusterProblems, type Problem } from "../../../client/problems.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { FrontendClient } from "../../../client/frontend-client.ts";
 import { askWhyWaiting } from "../../../client/waiting-member.ts";
 import { reportedVersion } from "../../../engine/kv/cluster-version.ts";
 import { leaderOf } from "../../../net/wire/leader-of.ts";
@@ -32,8 +31,7 @@ export const statusCommand = clientCommand({
     "of its newest snapshot. A star marks the leader. The first line names servers that support another version than the cluster has. " +
     "Problems are listed below the table. They do not change the exit code.",
   timeoutSeconds: 5,
-  async run({ address, timeout, dialer, tls }) {
-    using frontend = new FrontendClient(address, timeout, dialer);
+  async run({ address, tls, frontend }) {
     const { clusterId, version, members } = await frontend
       .call("Status", {})
       .catch(async (error: unknown) => {

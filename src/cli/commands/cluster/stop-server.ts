@@ -1,4 +1,3 @@
-import { FrontendClient } from "../../../client/frontend-client.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { flag } from "../../shared/command.ts";
 import { MEMBER } from "../../shared/options.ts";
@@ -14,8 +13,7 @@ export const stopServerCommand = clientCommand({
   options: { kill: flag("End the process at once, as a crash would") },
   timeoutSeconds: 20,
   examples: ["stop-server 2", "stop-server 0 --kill"],
-  async run({ id: given, kill, address, timeout, dialer }) {
-    using frontend = new FrontendClient(address, timeout, dialer);
+  async run({ id: given, kill, frontend }) {
     const id = await serverOf(frontend, given);
     await frontend.call("StopServer", { id, kill });
     return done(`server ${id} is stopped`, { ok: true, id });

@@ -1,5 +1,4 @@
 import { RaftKvError } from "../../../base/errors.ts";
-import { FrontendClient } from "../../../client/frontend-client.ts";
 import { serverId } from "../../../base/config/value-reader.ts";
 import { decodeText } from "../../../base/text.ts";
 import { clientCommand } from "../../shared/client-command.ts";
@@ -22,8 +21,7 @@ export const transferLeadershipCommand = clientCommand({
   },
   timeoutSeconds: 10,
   examples: ["transfer-leadership", "transfer-leadership --to 2"],
-  async run({ to: given, address, timeout, dialer }) {
-    using frontend = new FrontendClient(address, timeout, dialer);
+  async run({ to: given, frontend }) {
     const to = given === null ? null : await serverOf(frontend, given);
     const { value } = await frontend.call("TransferLeadership", to === null ? {} : { to });
     const leaderId = serverId.read(decodeText(value) ?? "");

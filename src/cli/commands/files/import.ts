@@ -2,7 +2,6 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { importLines } from "../../../backup/import.ts";
 import { readImportFile } from "../../../backup/import-file.ts";
 import { LineError } from "../../../backup/records.ts";
-import { EtcdClient } from "../../../client/etcd-client.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument } from "../../shared/command.ts";
 import { LiveLine } from "../../shared/live-line.ts";
@@ -20,8 +19,7 @@ export const importCommand = clientCommand({
   arguments: { file: argument(filePath, 'The file to read. "-" reads stdin') },
   timeoutSeconds: 30,
   examples: ["import data.jsonl"],
-  async run({ file, address, timeout, dialer }) {
-    using etcd = new EtcdClient(address, timeout, dialer);
+  async run({ file, timeout, etcd }) {
     using progress = new LiveLine();
     const startMs = performance.now();
     let lines = 0;

@@ -1,4 +1,3 @@
-import { EtcdClient } from "../../../client/etcd-client.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, rangeFields } from "../../shared/keys.ts";
@@ -16,12 +15,11 @@ export const deleteCommand = clientCommand({
   },
   timeoutSeconds: 5,
   examples: ["delete greeting", "delete /services/ --prefix"],
-  async run({ key, prefix, base64, address, timeout, dialer }) {
+  async run({ key, prefix, base64, etcd }) {
     // An unset variable in a script must not delete everything.
     if (key === "") throw new UsageError("KEY must not be empty");
-    using client = new EtcdClient(address, timeout, dialer);
     const range = rangeFields(argumentBytes(key, base64), prefix);
-    const deleted = Number((await client.call("KV/DeleteRange", range)).deleted);
+    const deleted = Number((await etcd.call("KV/DeleteRange", range)).deleted);
     const stdout = `deleted ${deleted.toLocaleString("en")} ${deleted === 1 ? "key" : "keys"}`;
     return {
       kind: "done",

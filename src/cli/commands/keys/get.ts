@@ -1,4 +1,3 @@
-import { EtcdClient } from "../../../client/etcd-client.ts";
 import { oneOf } from "../../../base/config/value-reader.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag, option } from "../../shared/command.ts";
@@ -26,15 +25,14 @@ export const getCommand = clientCommand({
   },
   timeoutSeconds: 5,
   examples: ["get greeting", "get /services/ --prefix", "get greeting --consistency local"],
-  async run({ key, prefix, consistency, base64, json, address, timeout, dialer }) {
-    using client = new EtcdClient(address, timeout, dialer);
+  async run({ key, prefix, consistency, base64, json, etcd }) {
     const bytes = argumentBytes(key, base64);
     const serializable = consistency === "local";
     if (prefix) {
       const listing = { prefix: bytes, limit: null, keysOnly: false, serializable };
-      return await printKeys(client, listing, json);
+      return await printKeys(etcd, listing, json);
     }
-    const [found] = (await client.call("KV/Range", { key: bytes, serializable })).kvs;
+    const [found] = (await etcd.call("KV/Range", { key: bytes, serializable })).kvs;
     const name = keyToJson(bytes);
     if (found !== undefined)
       return done(found.value, { key: name, found: true, value: keyToJson(found.value) });

@@ -1,4 +1,3 @@
-import { EtcdClient } from "../../../client/etcd-client.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { flag, option, optionalArgument } from "../../shared/command.ts";
@@ -22,15 +21,14 @@ export const listCommand = clientCommand({
   },
   timeoutSeconds: 5,
   examples: ["list", "list /services/ --keys-only"],
-  async run({ PREFIX, prefix, limit, "keys-only": keysOnly, base64, json, address, timeout, dialer }) {
+  async run({ PREFIX, prefix, limit, "keys-only": keysOnly, base64, json, etcd }) {
     if (PREFIX !== null && prefix !== null) throw new UsageError("PREFIX and --prefix exclude each other");
-    using client = new EtcdClient(address, timeout, dialer);
     const listing = {
       prefix: argumentBytes(PREFIX ?? prefix ?? "", base64),
       limit,
       keysOnly,
       serializable: false,
     };
-    return await printKeys(client, listing, json);
+    return await printKeys(etcd, listing, json);
   },
 });

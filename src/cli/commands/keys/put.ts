@@ -1,5 +1,4 @@
 import { RaftKvError } from "../../../base/errors.ts";
-import { EtcdClient } from "../../../client/etcd-client.ts";
 import { MAX_MESSAGE_BYTES } from "../../../net/wire/definition.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
@@ -28,12 +27,11 @@ export const putCommand = clientCommand({
     "put config - < config.yaml",
     'put -- balance "-5"',
   ],
-  async run({ key: name, value: text, ttl, base64, address, timeout, dialer }) {
+  async run({ key: name, value: text, ttl, base64, etcd }) {
     const key = argumentBytes(name, base64);
     const value = text === "-" ? await readStdin() : Buffer.from(text);
-    using client = new EtcdClient(address, timeout, dialer);
-    const lease = ttl === null ? "0" : (await client.call("Lease/LeaseGrant", { TTL: ttl })).ID;
-    await client.call("KV/Put", { key, value, lease });
+    const lease = ttl === null ? "0" : (await etcd.call("Lease/LeaseGrant", { TTL: ttl })).ID;
+    await etcd.call("KV/Put", { key, value, lease });
     return done("OK", { ok: true, key: keyToJson(key) });
   },
 });

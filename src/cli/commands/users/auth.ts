@@ -1,5 +1,4 @@
 /** `raftkv auth …`: whether clients need a user. */
-import { EtcdClient } from "../../../client/etcd-client.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { done } from "../../shared/result.ts";
 
@@ -24,9 +23,8 @@ export const authEnableCommand = clientCommand({
     "auth enable",
     "put services/web/1 10.0.0.7:80 --user alice",
   ],
-  async run({ address, timeout, dialer }) {
-    using client = new EtcdClient(address, timeout, dialer);
-    await client.call("Auth/AuthEnable", {});
+  async run({ etcd }) {
+    await etcd.call("Auth/AuthEnable", {});
     return done("authentication is enabled", { ok: true });
   },
 });
@@ -36,9 +34,8 @@ export const authDisableCommand = clientCommand({
   summary: "Let all clients read and write everything",
   details: 'The users and roles are kept, for the next "raftkv auth enable".',
   timeoutSeconds: 5,
-  async run({ address, timeout, dialer }) {
-    using client = new EtcdClient(address, timeout, dialer);
-    await client.call("Auth/AuthDisable", {});
+  async run({ etcd }) {
+    await etcd.call("Auth/AuthDisable", {});
     return done("authentication is disabled", { ok: true });
   },
 });
@@ -47,9 +44,8 @@ export const authStatusCommand = clientCommand({
   name: "auth status",
   summary: "Show whether authentication is enabled",
   timeoutSeconds: 5,
-  async run({ address, timeout, dialer }) {
-    using client = new EtcdClient(address, timeout, dialer);
-    const { enabled } = await client.call("Auth/AuthStatus", {});
+  async run({ etcd }) {
+    const { enabled } = await etcd.call("Auth/AuthStatus", {});
     return done(`authentication is ${enabled ? "enabled" : "disabled"}`, { enabled });
   },
 });

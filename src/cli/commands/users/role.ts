@@ -1,5 +1,5 @@
 /** `raftkv role …`: manages roles and their permissions. */
-import { EtcdClient, type EtcdPermission } from "../../../client/etcd-client.ts";
+import type { EtcdPermission } from "../../../client/etcd-client.ts";
 import { oneOf } from "../../../base/config/value-reader.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
@@ -26,9 +26,8 @@ export const roleListCommand = clientCommand({
   name: "role list",
   summary: "List the roles",
   timeoutSeconds: 5,
-  async run({ address, timeout, dialer }) {
-    using client = new EtcdClient(address, timeout, dialer);
-    const { roles } = await client.call("Auth/RoleList", {});
+  async run({ etcd }) {
+    const { roles } = await etcd.call("Auth/RoleList", {});
     const rows = roles.map((role) => [role]);
     return done(renderTable(["ROLE"], rows), { roles });
   },
@@ -40,9 +39,8 @@ export const roleGetCommand = clientCommand({
   arguments: { role: ROLE },
   timeoutSeconds: 5,
   examples: ["role get web"],
-  async run({ role, address, timeout, dialer }) {
-    using client = new EtcdClient(address, timeout, dialer);
-    const { perm } = await client.call("Auth/RoleGet", { role });
+  async run({ role, etcd }) {
+    const { perm } = await etcd.call("Auth/RoleGet", { role });
     const rows = perm.map((permission) => [ACCESS_TEXT[permission.permType], describeKeys(permission)]);
     const permissions = perm.map(({ permType, key, range_end: end }) => {
       const rangeEnd = end.length === 0 ? null : keyToJson(end);
@@ -59,9 +57,8 @@ export const roleAddCommand = clientCommand({
   arguments: { role: ROLE },
   timeoutSeconds: 5,
   examples: ["role add web"],
-  async run({ role, address, timeout, dialer }) {
-    using client = new EtcdClient(address, timeout, dialer);
-    await client.call("Auth/RoleAdd", { name: role });
+  async run({ role, etcd }) {
+    await etcd.call("Auth/RoleAdd", { name: role });
     return done(`created the role ${role}`, { ok: true, role });
   },
 });
@@ -78,11 +75,10 @@ export const roleGrantCommand = clientCommand({
   options: RANGE_OPTIONS,
   timeoutSeconds: 5,
   examples: ["role grant web readwrite services/web/ --prefix", "role grant web read config"],
-  async run({ role, access, key, address, timeout, dialer, ...options }) {
+  async run({ role, access, key, etcd, ...options }) {
     const range = selectedRange(key, options);
-    using client = new EtcdClient(address, timeout, dialer);
     const perm = { permType: ACCESS[access], ...range };
-    await client.call("Auth/RoleGrantPermission", { name: role, perm });
+    await etcd.call("Auth/RoleGrantPermission", { name: role, perm });
     const text = `the role ${role} may ${ACCESS_TEXT[perm.permType]} ${describeKeys(range)}`;
     return done(text, { ok: true, role });
   },
@@ -97,10 +93,9 @@ export const roleRevokeCommand = clientCommand({
   options: RANGE_OPTIONS,
   timeoutSeconds: 5,
   examples: ["role revoke web services/web/ --prefix"],
-  async run({ role, key, address, timeout, dialer, ...options }) {
+  async run({ role, key, etcd, ...options }) {
     const range = selectedRange(key, options);
-    using client = new EtcdClient(address, timeout, dialer);
-    await client.call("Auth/RoleRevokePermission", { role, ...range });
+    await etcd.call("Auth/RoleRevokePermission", { role, ...range });
     return done(`the role ${role} has lost its right to ${describeKeys(range)}`, { ok: true, role });
   },
 });
@@ -111,9 +106,8 @@ export const roleDeleteCommand = clientCommand({
   arguments: { role: ROLE },
   timeoutSeconds: 5,
   examples: ["role delete web"],
-  async run({ role, address, timeout, dialer }) {
-    using client = new EtcdClient(address, timeout, dialer);
-    await client.call("Auth/RoleDelete", { role });
+  async run({ role, etcd }) {
+    await etcd.call("Auth/RoleDelete", { role });
     return done(`deleted the role ${role}`, { ok: true, role });
   },
 });

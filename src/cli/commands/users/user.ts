@@ -1,6 +1,5 @@
 /** `raftkv user …`: manages users. */
 import { RaftKvError } from "../../../base/errors.ts";
-import { EtcdClient } from "../../../client/etcd-client.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag, option } from "../../shared/command.ts";
 import { askPassword, passwordIn } from "../../shared/password.ts";
@@ -24,9 +23,8 @@ export const userListCommand = clientCommand({
   name: "user list",
   summary: "List the users",
   timeoutSeconds: 5,
-  async run({ address, timeout, dialer }) {
-    using client = new EtcdClient(address, timeout, dialer);
-    const { users } = await client.call("Auth/UserList", {});
+  async run({ etcd }) {
+    const { users } = await etcd.call("Auth/UserList", {});
     const rows = users.map((user) => [user]);
     return done(renderTable(["USER"], rows), { users });
   },
@@ -38,9 +36,8 @@ export const userGetCommand = clientCommand({
   arguments: { name: NAME },
   timeoutSeconds: 5,
   examples: ["user get alice"],
-  async run({ name, address, timeout, dialer }) {
-    using client = new EtcdClient(address, timeout, dialer);
-    const { roles } = await client.call("Auth/UserGet", { name });
+  async run({ name, etcd }) {
+    const { roles } = await etcd.call("Auth/UserGet", { name });
     const rows = roles.map((role) => [role]);
     return done(renderTable(["ROLE"], rows), { name, roles });
   },
@@ -57,20 +54,12 @@ export const userAddCommand = clientCommand({
   },
   timeoutSeconds: 5,
   examples: ["user add alice", "user add backup --new-password-file backup.password"],
-  async run({
-    name,
-    "without-password": withoutPassword,
-    [NEW_PASSWORD_FILE]: file,
-    address,
-    timeout,
-    dialer,
-  }) {
+  async run({ name, "without-password": withoutPassword, [NEW_PASSWORD_FILE]: file, etcd }) {
     if (withoutPassword && file !== null) {
       throw new UsageError(`--without-password and --${NEW_PASSWORD_FILE} exclude each other`);
     }
     const password = withoutPassword ? "" : await newPassword(name, file);
-    using client = new EtcdClient(address, timeout, dialer);
-    await client.call("Auth/UserAdd", { name, password, options: { no_password: withoutPassword } });
+    await etcd.call("Auth/UserAdd", { name, password, options: { no_password: withoutPassword } });
     return done(`created the user ${name}`, { ok: true, name });
   },
 });
@@ -83,10 +72,9 @@ export const userPasswordCommand = clientCommand({
   options: NEW_PASSWORD_OPTION,
   timeoutSeconds: 5,
   examples: ["user password alice"],
-  async run({ name, [NEW_PASSWORD_FILE]: file, address, timeout, dialer }) {
+  async run({ name, [NEW_PASSWORD_FILE]: file, etcd }) {
     const password = await newPassword(name, file);
-    using client = new EtcdClient(address, timeout, dialer);
-    await client.call("Auth/UserChangePassword", { name, password });
+    await etcd.call("Auth/UserChangePassword", { name, password });
     return done(`changed the password of ${name}`, { ok: true, name });
   },
 });
@@ -98,9 +86,8 @@ export const userGrantCommand = clientCommand({
   arguments: { name: NAME, role: ROLE },
   timeoutSeconds: 5,
   examples: ["user grant alice web"],
-  async run({ name, role, address, timeout, dialer }) {
-    using client = new EtcdClient(address, timeout, dialer);
-    await client.call("Auth/UserGrantRole", { user: name, role });
+  async run({ name, role, etcd }) {
+    await etcd.call("Auth/UserGrantRole", { user: name, role });
     return done(`${name} has the role ${role} now`, { ok: true, name, role });
   },
 });
@@ -111,9 +98,8 @@ export const userRevokeCommand = clientCommand({
   arguments: { name: NAME, role: ROLE },
   timeoutSeconds: 5,
   examples: ["user revoke alice web"],
-  async run({ name, role, address, timeout, dialer }) {
-    using client = new EtcdClient(address, timeout, dialer);
-    await client.call("Auth/UserRevokeRole", { name, role });
+  async run({ name, role, etcd }) {
+    await etcd.call("Auth/UserRevokeRole", { name, role });
     return done(`${name} does not have the role ${role} any more`, { ok: true, name, role });
   },
 });
@@ -124,9 +110,8 @@ export const userDeleteCommand = clientCommand({
   arguments: { name: NAME },
   timeoutSeconds: 5,
   examples: ["user delete alice"],
-  async run({ name, address, timeout, dialer }) {
-    using client = new EtcdClient(address, timeout, dialer);
-    await client.call("Auth/UserDelete", { name });
+  async run({ name, etcd }) {
+    await etcd.call("Auth/UserDelete", { name });
     return done(`deleted the user ${name}`, { ok: true, name });
   },
 });
