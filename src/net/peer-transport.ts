@@ -13,9 +13,7 @@ import {
   appendEntriesToWire,
   readIndexReplyFromWire,
   requestVoteReplyFromWire,
-  requestVoteToWire,
   timeoutNowReplyFromWire,
-  timeoutNowToWire,
 } from "./wire/codec.ts";
 import { RpcClient } from "./rpc-client.ts";
 import { chunkReplyFromWire, chunkToWire } from "./wire/snapshot-codec.ts";
@@ -96,7 +94,7 @@ export class PeerTransport implements Transport {
       };
     switch (request.kind) {
       case "requestVote": {
-        const args = { ...requestVoteToWire(request, this.#clusterId), to };
+        const args = { ...request, clusterId: this.#clusterId, to };
         peer.urgent.send("RequestVote", args, this.#electionTimeoutMs, settleWith(requestVoteReplyFromWire));
         return;
       }
@@ -118,7 +116,7 @@ export class PeerTransport implements Transport {
         return;
       }
       case "timeoutNow": {
-        const args = { ...timeoutNowToWire(request, this.#clusterId), to };
+        const args = { ...request, clusterId: this.#clusterId, to };
         peer.urgent.send("TimeoutNow", args, this.#electionTimeoutMs, settleWith(timeoutNowReplyFromWire));
         return;
       }

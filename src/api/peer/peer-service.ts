@@ -12,9 +12,8 @@ import {
   readIndexFromWire,
   requestVoteFromWire,
   timeoutNowFromWire,
-  timeoutNowReplyToWire,
 } from "../../net/wire/codec.ts";
-import { chunkFromWire, chunkReplyToWire } from "../../net/wire/snapshot-codec.ts";
+import { chunkFromWire } from "../../net/wire/snapshot-codec.ts";
 import type { PeerCheck, Recipient } from "../../net/wire/wire.ts";
 import { leaderReplyToWire } from "../../routing/grpc-link.ts";
 import type { LeaderDesk } from "../../routing/leader-desk.ts";
@@ -83,7 +82,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       checkRecipient(identity, args);
       const reply = await node.handleRequest(timeoutNowFromWire(args));
       if (reply.kind !== "timeoutNowReply") throw new TypeError(`TimeoutNow answered by ${reply.kind}`);
-      return timeoutNowReplyToWire(reply);
+      return reply;
     },
 
     HashState: async (args) => {
@@ -124,7 +123,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       const reply = await node.handleRequest(chunkFromWire(args));
       if (reply.kind !== "snapshotChunkReply")
         throw new TypeError(`InstallSnapshot answered by ${reply.kind}`);
-      return chunkReplyToWire(reply);
+      return reply;
     },
 
     CheckPeer: async (_, call) => context.checkPeer(call),

@@ -1,7 +1,7 @@
 /**
  * Converts the messages between servers, except snapshots, between the core's types and the wire types. Incoming
  * requests are checked here, so that the core can rely on them: an impossible number or entry is refused with RaftKvError
- * "invalidArgument".
+ * "invalidArgument". A message whose fields have the names of raft.proto is sent as it is.
  */
 import { checkCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { ReadIndex, ReadIndexReply } from "../../engine/node/peer-message.ts";
@@ -28,11 +28,6 @@ import type {
   WireRequestVoteReply,
   WireTimeoutNowReply,
 } from "./wire.ts";
-
-export function requestVoteToWire(request: RequestVote, clusterId: string): RequestVoteArgs {
-  const { term, candidateId, lastLogIndex, lastLogTerm, preVote } = request;
-  return { term, candidateId, lastLogIndex, lastLogTerm, preVote, clusterId };
-}
 
 export function requestVoteFromWire(args: RequestVoteArgs): RequestVote {
   return {
@@ -95,16 +90,8 @@ export function appendEntriesReplyFromWire(reply: WireAppendEntriesReply): Appen
   };
 }
 
-export function timeoutNowToWire({ term, leaderId }: TimeoutNow, clusterId: string): TimeoutNowArgs {
-  return { term, leaderId, clusterId };
-}
-
 export function timeoutNowFromWire({ term, leaderId }: TimeoutNowArgs): TimeoutNow {
   return { kind: "timeoutNow", term: counter("term", term), leaderId: counter("leaderId", leaderId) };
-}
-
-export function timeoutNowReplyToWire({ term, success }: TimeoutNowReply): WireTimeoutNowReply {
-  return { term, success };
 }
 
 export function timeoutNowReplyFromWire({ term, success }: WireTimeoutNowReply): TimeoutNowReply {

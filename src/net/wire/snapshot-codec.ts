@@ -65,14 +65,6 @@ export function chunkFromWire(args: InstallSnapshotArgs): SnapshotChunk {
   };
 }
 
-export function chunkReplyToWire({
-  term,
-  nextOffset,
-  installed,
-}: SnapshotChunkReply): WireInstallSnapshotReply {
-  return { term, nextOffset, installed };
-}
-
 /** Throws RaftKvError "invalidArgument". */
 export function chunkReplyFromWire(reply: WireInstallSnapshotReply): SnapshotChunkReply {
   return {

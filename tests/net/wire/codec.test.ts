@@ -14,11 +14,8 @@ import {
   appendEntriesToWire,
   readIndexReplyFromWire,
   requestVoteFromWire,
-  requestVoteToWire,
   timeoutNowFromWire,
   timeoutNowReplyFromWire,
-  timeoutNowReplyToWire,
-  timeoutNowToWire,
 } from "../../../src/net/wire/codec.ts";
 import { services } from "../../../src/net/wire/definition.ts";
 import type { AppendEntriesArgs, WireAppendEntriesReply, WireMember } from "../../../src/net/wire/wire.ts";
@@ -177,9 +174,9 @@ describe("messages between servers", () => {
 
   test("TimeoutNow and its reply are decoded exactly", () => {
     const request = { kind: "timeoutNow", term: 3, leaderId: 0 } as const;
-    expect(timeoutNowFromWire(timeoutNowToWire(request, "c"))).toEqual(request);
+    expect(timeoutNowFromWire({ ...request, clusterId: "c" })).toEqual(request);
     const reply = { kind: "timeoutNowReply", term: 4, success: true } as const;
-    expect(timeoutNowReplyFromWire(timeoutNowReplyToWire(reply))).toEqual(reply);
+    expect(timeoutNowReplyFromWire(reply)).toEqual(reply);
     expect(() => timeoutNowFromWire({ term: -3, leaderId: 0, clusterId: "" })).toThrow(/term is -3/);
   });
 
@@ -199,7 +196,7 @@ describe("messages between servers", () => {
       lastLogTerm: 2,
       preVote: true,
     } as const;
-    expect(requestVoteFromWire(requestVoteToWire(vote, "c"))).toEqual(vote);
+    expect(requestVoteFromWire({ ...vote, clusterId: "c" })).toEqual(vote);
   });
 
   test("R10, P6: an AppendEntries reply contains the conflict hint and whether the disk is full", () => {

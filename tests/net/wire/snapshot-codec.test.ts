@@ -5,7 +5,6 @@ import { services } from "../../../src/net/wire/definition.ts";
 import {
   chunkFromWire,
   chunkReplyFromWire,
-  chunkReplyToWire,
   chunkToWire,
   snapshotInfoFromWire,
   snapshotInfoToWire,
@@ -51,7 +50,7 @@ describe("a chunk of a snapshot", () => {
   test("has a reply that is decoded exactly", () => {
     const rpc = services.KeyValueStore["InstallSnapshot"];
     const reply = { kind: "snapshotChunkReply", term: 3, nextOffset: 77, installed: true } as const;
-    const bytes = rpc?.responseSerialize(chunkReplyToWire(reply)) ?? Buffer.alloc(0);
+    const bytes = rpc?.responseSerialize(reply) ?? Buffer.alloc(0);
     expect(chunkReplyFromWire(rpc?.responseDeserialize(bytes) as WireInstallSnapshotReply)).toEqual(reply);
   });
 
