@@ -30,7 +30,7 @@ export const getCommand = clientCommand({
     const serializable = consistency === "local";
     if (prefix) {
       const listing = { prefix: bytes, limit: null, keysOnly: false, serializable };
-      return await printKeys(etcd, listing, json);
+      return printKeys(etcd, listing, json);
     }
     const [found] = (await etcd.call("KV/Range", { key: bytes, serializable })).kvs;
     const name = keyToJson(bytes);

@@ -29,6 +29,6 @@ export const listCommand = clientCommand({
       keysOnly,
       serializable: false,
     };
-    return await printKeys(etcd, listing, json);
+    return printKeys(etcd, listing, json);
   },
 });
