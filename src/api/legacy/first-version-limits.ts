@@ -1,4 +1,4 @@
-/** What a cluster refuses at version 1, because a member may run release 0.1. Each function throws GrpcError. */
+/** What a cluster refuses at version 1, because a member may run release 0.1. Each check throws GrpcError. */
 import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
 import { onlyKeyOf } from "../../engine/kv/key-range.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
@@ -6,10 +6,17 @@ import type { Comparison, Transaction } from "../../engine/kv/txn/transaction.ts
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
 import { checkOverlap } from "../etcd/kv/transaction-check.ts";
+import type { EtcdContext } from "../etcd/method.ts";
+import { isRaised } from "../etcd/request-limits.ts";
 
 /** An old member does nothing else while it applies a transaction, so it could lose its leader. */
 const FIRST_VERSION_COMPARED = 100_000;
 const FIRST_VERSION_SCANS = 32;
+
+/** An old member cannot decode a transaction beyond the default limits, nor receive every size. So those limits hold, too. */
+export function hasLowerLimits({ machine, requestLimits }: EtcdContext): boolean {
+  return machine.clusterInfo.version === FIRST_VERSION && isRaised(requestLimits);
+}
 
 /** An old leader would ignore the field `hashedPassword`. */
 export function checkHashedPassword({ clusterInfo }: Pick<StateReader, "clusterInfo">): void {

@@ -2,7 +2,6 @@
 import { isDamage } from "../../../base/errors.ts";
 import { bytesTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { MAX_RESULT_KEYS } from "../../../engine/kv/commands/admission.ts";
-import { FIRST_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { readKey, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import { Pace } from "../../../engine/kv/steps.ts";
 import { oldestRevisionOf, runTransaction } from "../../../engine/kv/txn/transaction-run.ts";
@@ -29,14 +28,13 @@ import { PUT_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";
 import { fieldIn } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
 import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
-import { checkComparisons } from "../../legacy/first-version-limits.ts";
+import { checkComparisons, hasLowerLimits } from "../../legacy/first-version-limits.ts";
 import { answerSizeOfWrite } from "./answer-size.ts";
 import { inTurns, underPin } from "../long-range.ts";
 import { responseInSteps, SMALL_BYTES } from "../long-result.ts";
 import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
 import { RANGE_STREAM, rangeStream } from "./range-stream.ts";
 import { repeatedAt } from "./repeated-read.ts";
-import { isRaised } from "../request-limits.ts";
 import { checkChanges, checkOverlap, comparesRanges, maxScansOf } from "./transaction-check.ts";
 
 const TXN = "/etcdserverpb.KV/Txn";
@@ -66,11 +64,6 @@ function write(
     return change(context, call, content);
   };
   return [path, method(context, serve, answerSizeOfWrite(path))];
-}
-
-/** A member of release 0.1 cannot decode a transaction beyond the default limits, nor receive every size. So those limits hold, too. */
-function hasLowerLimits({ machine, requestLimits }: EtcdContext): boolean {
-  return machine.clusterInfo.version === FIRST_VERSION && isRaised(requestLimits);
 }
 
 function change(
