@@ -2,6 +2,7 @@ import { defined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
 import { etcdSchema } from "../net/wire/etcd-schema.ts";
+import { callingUser } from "./frontend-client.ts";
 import { FrontendConnection, type RpcDefinition } from "./frontend-connection.ts";
 
 /** A KeyValue of etcd. Integers are texts: they may have 64 bits. */
@@ -89,7 +90,18 @@ export class EtcdClient implements Disposable {
     request: object,
     timeoutMs?: number,
   ): Promise<EtcdRpcs[M]> {
-    return (await this.#connection.call(definitionOf(method), request, timeoutMs)) as EtcdRpcs[M];
+    try {
+      return (await this.#connection.call(definitionOf(method), request, timeoutMs)) as EtcdRpcs[M];
+    } catch (error) {
+      if (!(error instanceof RaftKvError) || error.code !== "permissionDenied" || !method.startsWith("KV/"))
+        throw error;
+      // The error of etcd does not say whom it is about.
+      const user = await callingUser(this.#connection);
+      if (user === null) throw error;
+      throw new RaftKvError(error.code, `${error.message}: no role of the user ${user} permits this`, {
+        cause: error.cause,
+      });
+    }
   }
 
   /** Yields what a watch reports, until `signal` is aborted. Rejects with RaftKvError when the connection is lost. */

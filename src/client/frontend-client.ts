@@ -57,6 +57,16 @@ export class FrontendClient implements Disposable {
   }
 }
 
+/** Resolves to the user for whom `connection` calls; null if there is none, or rights do not count, or the call fails. */
+export async function callingUser(connection: FrontendConnection): Promise<string | null> {
+  const rpc = defined(frontEnd()["WhoAmI"], "no RPC FrontEnd.WhoAmI");
+  const rights = (await connection.call(rpc, {}).catch(() => null)) as ResponseOf<
+    "FrontEnd",
+    "WhoAmI"
+  > | null;
+  return rights?.authEnabled === true && rights.user !== "" ? rights.user : null;
+}
+
 /** Throws the RaftKvError that the answer of a server or a frontend holds, if any. Its cause is the answer. */
 export function checkReply(reply: CodedReply): void {
   const { code, error } = reply;
