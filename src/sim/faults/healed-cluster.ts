@@ -195,11 +195,7 @@ export class HealedCluster {
 
   /** Cuts all links of a server. */
   isolate(server: SimServer): void {
-    const { network, servers } = this.cluster;
-    for (const other of servers) {
-      network.cut(server.id, other.id);
-      network.cut(other.id, server.id);
-    }
+    this.cluster.network.separate(server, this.cluster.servers);
   }
 
   /**

@@ -204,10 +204,7 @@ export class MembershipActions {
         leader.pause();
         return this.#later(absenceUs, () => leader.resume());
       case "cut":
-        for (const { id } of servers) {
-          network.cut(leader.id, id);
-          network.cut(id, leader.id);
-        }
+        network.separate(leader, servers);
         this.#later(absenceUs, () => network.heal());
     }
   }

@@ -194,12 +194,7 @@ export class RandomFaults {
     const shuffled = random.shuffle(servers);
     const size = random.int(1, servers.length - 1);
     const [left, right] = [shuffled.slice(0, size), shuffled.slice(size)];
-    for (const a of left) {
-      for (const b of right) {
-        network.cut(a.id, b.id);
-        network.cut(b.id, a.id);
-      }
-    }
+    for (const server of left) network.separate(server, right);
     return this.#healLater(`servers [${left.map(({ id }) => id).join(" ")}] are cut off from the others`);
   }
 
@@ -220,8 +215,7 @@ export class RandomFaults {
     const { random, servers, network } = this.#cluster;
     const [a, b] = random.shuffle(servers);
     if (a === undefined || b === undefined) return false;
-    network.cut(a.id, b.id);
-    network.cut(b.id, a.id);
+    network.separate(a, [b]);
     return this.#healLater(`server ${a.id} is cut off from server ${b.id}`);
   }
 

@@ -127,10 +127,7 @@ function followerFaults(healed: HealedCluster): readonly FollowerFault[] {
     },
     {
       what: "is cut off from the leader",
-      begin: (follower, leader) => {
-        network.cut(follower.id, leader.id);
-        network.cut(leader.id, follower.id);
-      },
+      begin: (follower, leader) => network.separate(follower, [leader]),
       end: () => network.heal(),
       mayAskForVotes: true,
     },

@@ -68,6 +68,14 @@ export class SimNetwork {
     this.held.cut(from, to);
   }
 
+  /** Cuts the links between a server and each of the others, in both directions. */
+  separate({ id }: { readonly id: ServerId }, others: readonly { readonly id: ServerId }[]): void {
+    for (const other of others) {
+      this.cut(id, other.id);
+      this.cut(other.id, id);
+    }
+  }
+
   /** Repairs all links. The messages that were held back arrive soon, as when TCP sends them again. */
   heal(): void {
     const { timeline, random } = this.#environment;
