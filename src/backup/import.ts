@@ -1,10 +1,20 @@
+import { textOf } from "../base/byte-string.ts";
 import { RaftKvError } from "../base/errors.ts";
 import type { EtcdClient } from "../client/etcd-client.ts";
-import { MAX_OPERATIONS } from "../engine/kv/commands/admission.ts";
+import type { FrontendClient } from "../client/frontend-client.ts";
+import { encodeWrite } from "../engine/kv/commands/write-codec.ts";
+import { MAX_ANSWER_BYTES } from "../engine/kv/log-rules.ts";
 import { LineError, type Line } from "./records.ts";
 
-/** Lines that one transaction writes. */
+interface Clients {
+  readonly etcd: EtcdClient;
+  readonly frontend: FrontendClient;
+}
+
+/** Lines that one call writes. */
 interface LineBatch {
+  /** Text without a lease goes in PutMany, which is faster than a transaction. */
+  readonly isPlain: boolean;
   /** All keys get one new lease; null: none. */
   readonly ttl: number | null;
   readonly keys: Set<string>;
@@ -15,7 +25,11 @@ interface LineBatch {
 /** A line with a larger value is a batch by itself. */
 const MAX_BATCH_BYTES = 256 * 1024;
 
-const MAX_IN_FLIGHT = 16;
+const MAX_PLAIN_LINES = 1024;
+/** The answer to a transaction has at most 15 bytes for each put. It must be short enough to be remembered, or a change of leaders could lose it. */
+const MAX_TRANSACTION_LINES = MAX_ANSWER_BYTES / 16;
+
+const MAX_IN_FLIGHT = 4;
 
 /** The pause before an overloaded cluster is asked again. */
 const OVERLOADED_PAUSE_MS = 100;
@@ -28,16 +42,16 @@ const OVERLOADED_PAUSE_MS = 100;
  */
 export async function importLines(
   records: AsyncIterable<readonly Line[]>,
-  etcd: EtcdClient,
+  clients: Clients,
   timeoutMs: number,
   onImported: (lines: number) => void,
 ): Promise<void> {
   let imported = 0;
   const inFlight = new Map<LineBatch, Promise<void>>();
   const errors: unknown[] = [];
-  const put = async (lines: readonly Line[]): Promise<void> => {
+  const put = async (lines: readonly Line[], isPlain: boolean): Promise<void> => {
     try {
-      await whileOverloaded(() => putLines(lines, etcd), timeoutMs);
+      await whileOverloaded(() => putLines(lines, isPlain, clients), timeoutMs);
       onImported((imported += lines.length));
     } catch (error) {
       const [first, second] = lines;
@@ -45,13 +59,13 @@ export async function importLines(
         throw error;
       if (second === undefined) throw new LineError(first, error.message);
       // The cluster may have lower limits than the defaults. Otherwise this finds the line that it refuses.
-      await put(lines.slice(0, lines.length >> 1));
-      await put(lines.slice(lines.length >> 1));
+      await put(lines.slice(0, lines.length >> 1), isPlain);
+      await put(lines.slice(lines.length >> 1), isPlain);
     }
   };
   const send = async (batch: LineBatch): Promise<void> => {
     try {
-      await put(batch.lines);
+      await put(batch.lines, batch.isPlain);
     } catch (error) {
       errors.push(error);
     }
@@ -78,11 +92,12 @@ async function* batchesOf(records: AsyncIterable<readonly Line[]>): AsyncGenerat
     for await (const lines of records) {
       for (const line of lines) {
         const bytes = line.key.length + line.value.length;
-        if (batch !== null && !hasRoom(batch, line, bytes)) {
+        const isPlain = line.ttl === null && textOf(line.key) !== null && textOf(line.value) !== null;
+        if (batch !== null && (batch.isPlain !== isPlain || !hasRoom(batch, line, bytes))) {
           yield batch;
           batch = null;
         }
-        batch ??= { ttl: line.ttl, keys: new Set(), lines: [], bytes: 0 };
+        batch ??= { isPlain, ttl: line.ttl, keys: new Set(), lines: [], bytes: 0 };
         batch.keys.add(line.key);
         batch.lines.push(line);
         batch.bytes += bytes;
@@ -96,7 +111,8 @@ async function* batchesOf(records: AsyncIterable<readonly Line[]>): AsyncGenerat
 }
 
 function hasRoom(batch: LineBatch, { ttl }: Line, bytes: number): boolean {
-  return batch.ttl === ttl && batch.bytes + bytes <= MAX_BATCH_BYTES && batch.lines.length < MAX_OPERATIONS;
+  const maxLines = batch.isPlain ? MAX_PLAIN_LINES : MAX_TRANSACTION_LINES;
+  return batch.ttl === ttl && batch.bytes + bytes <= MAX_BATCH_BYTES && batch.lines.length < maxLines;
 }
 
 /** Repeats `call` while the cluster is overloaded, for up to `timeoutMs`. */
@@ -113,8 +129,14 @@ async function whileOverloaded(call: () => Promise<void>, timeoutMs: number): Pr
   }
 }
 
-/** Writes lines that have the same TTL, all or none. */
-async function putLines(lines: readonly Line[], etcd: EtcdClient): Promise<void> {
+/** Writes lines that have the same TTL, all or none. A single line is a put of etcd, so only that limit refuses a line. */
+async function putLines(
+  lines: readonly Line[],
+  isPlain: boolean,
+  { etcd, frontend }: Clients,
+): Promise<void> {
+  if (isPlain && lines.length > 1)
+    return void (await frontend.call("PutMany", { writes: lines.map(encodeWrite) }));
   const ttl = lines[0]?.ttl ?? null;
   const lease = ttl === null ? {} : { lease: (await etcd.call("Lease/LeaseGrant", { TTL: ttl })).ID };
   // A transaction sets each key once.

@@ -19,7 +19,7 @@ export const importCommand = clientCommand({
   arguments: { file: argument(filePath, 'The file to read. "-" reads stdin') },
   timeoutSeconds: 30,
   examples: ["import data.jsonl"],
-  async run({ file, timeout, etcd }) {
+  async run({ file, timeout, etcd, frontend }) {
     using progress = new LiveLine();
     const startMs = performance.now();
     let lines = 0;
@@ -27,7 +27,7 @@ export const importCommand = clientCommand({
     const warnings: string[] = [];
     const records = readImportFile(chunks, (warning) => warnings.push(warning));
     try {
-      await importLines(records, etcd, timeout, (imported) => {
+      await importLines(records, { etcd, frontend }, timeout, (imported) => {
         lines = imported;
         progress.show(`${imported.toLocaleString("en")} keys imported`);
       });

@@ -3,6 +3,8 @@ import { join } from "node:path";
 import { formatLine } from "../../../../src/backup/json-lines.ts";
 import type { GrpcError } from "../../../../src/net/grpc/status.ts";
 import { etcdError } from "../../../../src/net/wire/etcd-errors.ts";
+import type { PutManyArgs, WireReply } from "../../../../src/net/wire/wire.ts";
+import { splitWrite } from "../../../../src/engine/kv/commands/write-codec.ts";
 import { decodeText } from "../../../../src/base/text.ts";
 import { failureLine, runCommand } from "../../command-answer.ts";
 import { fakeFrontend, freePort } from "../../fake-frontend.ts";
@@ -14,16 +16,34 @@ setDefaultTimeout(300_000);
 
 const textOf = (bytes: string | null): string => decodeText(Buffer.from(bytes ?? "", "latin1")) ?? "";
 
+const CODES: Record<number, "OVERLOADED" | "UNKNOWN_OUTCOME"> = { 8: "OVERLOADED", 14: "UNKNOWN_OUTCOME" };
+
+function putsOf(writes: PutManyArgs["writes"]): { key: string; value: string }[] {
+  return writes.map(splitWrite).map(({ key, value }) => ({ key: latin1(key), value: latin1(value) }));
+}
+
+const latin1 = (bytes: Uint8Array): string => Buffer.from(bytes).toString("latin1");
+
 /** A frontend that keeps what it receives, except when `refuse` returns an error. */
 async function storingFrontend(refuse: (keys: readonly string[]) => GrpcError | null = () => null) {
   const store = new Map<string, string>();
   const batches: number[] = [];
-  const frontend = await fakeFrontend({}, (puts) => {
+  const write = (puts: readonly { key: string; value: string | null }[]): void => {
     const refusal = refuse(puts.map(({ key }) => key));
     if (refusal !== null) throw refusal;
     batches.push(puts.length);
     for (const { key, value } of puts) store.set(textOf(key), textOf(value));
-  });
+  };
+  const PutMany = async ({ writes }: PutManyArgs): Promise<Partial<WireReply>> => {
+    try {
+      write(putsOf(writes));
+      return { code: "OK" };
+    } catch (error) {
+      const { status, message } = error as GrpcError;
+      return { code: CODES[status] ?? "INVALID_ARGUMENT", error: message };
+    }
+  };
+  const frontend = await fakeFrontend({ PutMany }, write);
   return { store, batches, ...frontend };
 }
 
@@ -62,32 +82,35 @@ test("batches that are in flight together have no key in common", async () => {
   let overlaps = 0;
   let batches = 0;
   const second = Promise.withResolvers<void>();
-  await using frontend = await fakeFrontend({}, async (puts) => {
-    batches += 1;
-    const keys = new Set(puts.map(({ key }) => key));
-    if (!keys.isDisjointFrom(inFlight)) overlaps += 1;
-    for (const key of keys) inFlight.add(key);
-    // The first batch ends only when another one is in flight.
-    if (batches === 2) second.resolve();
-    await second.promise;
-    await Bun.sleep((batches * 7) % 20);
-    for (const key of keys) inFlight.delete(key);
+  await using frontend = await fakeFrontend({
+    async PutMany({ writes }) {
+      batches += 1;
+      const keys = new Set(putsOf(writes).map(({ key }) => key));
+      if (!keys.isDisjointFrom(inFlight)) overlaps += 1;
+      for (const key of keys) inFlight.add(key);
+      // The first batch ends only when another one is in flight.
+      if (batches === 2) second.resolve();
+      await second.promise;
+      await Bun.sleep((batches * 7) % 20);
+      for (const key of keys) inFlight.delete(key);
+      return { code: "OK" };
+    },
   });
-  const file = await fileOf(directory.path, lines(6000, 1000));
+  const file = await fileOf(directory.path, lines(30_000, 5000));
   expect((await runCommand(["import", file, "--address", frontend.address])).exitCode).toBe(0);
   expect(overlaps).toBe(0);
 });
 
-test("I3: a batch has at most 128 lines and 256 KiB, and a larger value is a batch by itself", async () => {
+test("I3: a batch has at most 1,024 lines and 256 KiB, and a larger value is a batch by itself", async () => {
   await using directory = await temporaryDirectory();
   await using frontend = await storingFrontend();
   const large = formatLine({ key: "large", value: "x".repeat(300_000), ttl: null });
-  const many = Array.from({ length: 200 }, (_, n) => formatLine({ key: `k${n}`, value: "", ttl: null })).join(
-    "",
-  );
+  const many = Array.from({ length: 1500 }, (_, n) =>
+    formatLine({ key: `k${n}`, value: "", ttl: null }),
+  ).join("");
   const file = await fileOf(directory.path, `${large}${many}${large}`);
   expect((await runCommand(["import", file, "--address", frontend.address])).exitCode).toBe(0);
-  expect(frontend.batches.toSorted((a, b) => a - b)).toEqual([1, 1, 72, 128]);
+  expect(frontend.batches.toSorted((a, b) => a - b)).toEqual([1, 1, 476, 1024]);
 });
 
 test("I1: unusual keys and values arrive exactly as they are, also from stdin", async () => {
@@ -137,7 +160,7 @@ test("I2: a write that the cluster refuses is named by its line", async () => {
   );
 });
 
-test("a cluster that allows smaller transactions gets smaller batches, and a key once in each", async () => {
+test("a cluster that refuses a batch gets smaller ones", async () => {
   await using directory = await temporaryDirectory();
   await using frontend = await storingFrontend((keys) => {
     if (new Set(keys).size < keys.length) return etcdError("duplicate key given in txn request");
@@ -150,6 +173,17 @@ test("a cluster that allows smaller transactions gets smaller batches, and a key
   expect([frontend.store.size, frontend.store.get("k0")]).toEqual([40, "v80".padEnd(100, ".")]);
 });
 
+test("C1: bytes that are no text go in transactions whose answer is remembered, with a key once in each", async () => {
+  await using directory = await temporaryDirectory();
+  await using frontend = await storingFrontend();
+  const binary = Array.from({ length: 100 }, (_, n) =>
+    formatLine({ key: `k${n >> 1}`, value: "\xff", ttl: null }),
+  );
+  const file = await fileOf(directory.path, binary.join(""));
+  expect((await runCommand(["import", file, "--address", frontend.address])).exitCode).toBe(0);
+  expect(frontend.batches.toSorted()).toEqual([18, 32]);
+});
+
 test("C2: when the outcome of a batch is unknown, the import ends and reports only what was acknowledged", async () => {
   await using directory = await temporaryDirectory();
   let batches = 0;
@@ -158,7 +192,7 @@ test("C2: when the outcome of a batch is unknown, the import ends and reports on
   const { exitCode, output } = await runCommand(["import", file, "--address", frontend.address]);
   expect(exitCode).toBe(1);
   expect(output.stderr).toBe(
-    `raftkv: ${file}: the cluster did not answer (request timed out): a change may still take effect; ${frontend.store.size} lines were imported`,
+    `raftkv: ${file}: etcdserver: request timed out; ${frontend.store.size} lines were imported`,
   );
   expect(output.json).toMatchObject({ error: { code: "unknownOutcome" } });
 });
