@@ -192,7 +192,7 @@ function contentText(content: FileContent): string {
     case "snapshot": {
       const { format, revision, position, keys } = content;
       const backup = format === undefined ? "" : `in the format of ${format}, revision ${revision}, `;
-      return `${backup}state at entry ${position.index}${keys === null ? "" : `, ${keys} keys`}`;
+      return `${backup}state at entry ${position.index}${keys === null ? "" : `, ${keys} ${keys === 1 ? "key" : "keys"}`}`;
     }
     case "keys":
     case "values":

@@ -70,7 +70,7 @@ export function scanFormat1LogFile(
   onEntry: (entry: Format1Entry) => void,
 ): Format1LogFile {
   const header = recordAt(bytes, 0) as Header | null;
-  if (header === null) throw corrupted(path, 0, "the segment's header is damaged");
+  if (header === null) throw corrupted(path, 0, "the log file's header is damaged");
   if (header.format !== 1) throw wrongFormat(path, header.format, FORMAT);
   let last: SnapshotPosition = { index: header.firstIndex - 1, term: header.previousTerm };
   let end = nextLine(bytes, 0);

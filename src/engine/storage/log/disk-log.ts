@@ -165,10 +165,10 @@ export class DiskLog {
     assert(from > this.#base.index && from <= this.lastIndex, `the log has no entry ${from}`);
     await this.#keep(this.#logFiles.filter(({ firstIndex }) => firstIndex < from));
     if (this.lastIndex < from) return;
-    const { firstIndex, offsets, terms } = defined(this.#logFiles.at(-1), "there is a segment");
+    const { firstIndex, offsets, terms } = defined(this.#logFiles.at(-1), "there is a log file");
     const kept = from - firstIndex;
-    const file = defined(this.#file, "the last segment is open");
-    await file.truncate(defined(offsets[kept], "the segment has the entry"));
+    const file = defined(this.#file, "the last log file is open");
+    await file.truncate(defined(offsets[kept], "the log file has the entry"));
     await file.sync();
     offsets.length = kept;
     terms.length = kept;
@@ -216,8 +216,8 @@ export class DiskLog {
 
   /** Appends the entries from position `at` on until the log file is full, in one write. Returns the next position. */
   async #appendFrom(entries: readonly Entry[], at: number): Promise<number> {
-    const file = defined(this.#file, "the last segment is open");
-    const { offsets, terms } = defined(this.#logFiles.at(-1), "there is a segment");
+    const file = defined(this.#file, "the last log file is open");
+    const { offsets, terms } = defined(this.#logFiles.at(-1), "there is a log file");
     const start = file.size;
     let { lastIndex, lastTerm } = this;
     let next = at;
@@ -258,7 +258,7 @@ export class DiskLog {
     const next = { name, firstIndex, previousTerm: this.lastTerm, offsets: [], terms: [] };
     const file = await fs.openAppend(pathOf(this.#parts, next));
     await orClose(file, async () => {
-      assert(file.size === 0, "a new segment's file did not exist");
+      assert(file.size === 0, "a new log file did not exist");
       await file.append(encodeLogFileHeader(owner, firstIndex, next.previousTerm));
       await file.sync();
       await fs.syncDirectory(directory);

@@ -116,7 +116,7 @@ function readHeader(
 ): { readonly header: LogFileHeader; readonly headerEnd: number } {
   const headerEnd = bytes.indexOf(NEWLINE) + 1;
   const json = headerEnd === 0 ? null : decodeTextRecord(bytes, 0, headerEnd - 1);
-  if (json === null) throw corrupted(path, 0, "the segment's header is damaged");
+  if (json === null) throw corrupted(path, 0, "the log file's header is damaged");
   const header: LogFileHeader = JSON.parse(json);
   if (header.format !== FORMAT) throw wrongFormat(path, header.format, FORMAT);
   return { header, headerEnd };

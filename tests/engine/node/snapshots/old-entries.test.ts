@@ -20,7 +20,7 @@ async function run(replies: (AppendEntriesReply | null)[], turns = Infinity) {
     settle(replies.shift());
   };
   const node = {
-    store: { readLog },
+    storage: { readLog },
     transport: { send },
     raft: { handleReply },
     wake: () => {},

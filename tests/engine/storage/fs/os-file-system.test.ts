@@ -24,10 +24,10 @@ function otherProcess(stateDir: string) {
     import { OsFileSystem } from ${JSON.stringify(join(import.meta.dir, "../../../../src/engine/storage/fs/os-file-system.ts"))};
     import { openServerStorage } from ${JSON.stringify(join(import.meta.dir, "../../../../src/engine/storage/server-storage.ts"))};
     import { append, group, puts, term } from ${JSON.stringify(join(import.meta.dir, "../sample-log.ts"))};
-    const { store } = await openServerStorage(new OsFileSystem(), ${JSON.stringify(stateDir)}, 1);
-    await store.persist(group(term(1), append(...puts(1, 3, 1))));
+    const { storage } = await openServerStorage(new OsFileSystem(), ${JSON.stringify(stateDir)}, 1);
+    await storage.persist(group(term(1), append(...puts(1, 3, 1))));
     console.log("ready");
-    setInterval(() => store, 1000);
+    setInterval(() => storage, 1000);
   `;
   return Bun.spawn([process.execPath, "-e", source], { stdout: "pipe", stderr: "inherit", stdin: "ignore" });
 }

@@ -31,20 +31,20 @@ const GROUPS: readonly Persist[] = [
 ];
 
 /** Persists the groups and creates the snapshots that they use. `around` makes each call. */
-async function run(store: Storage, around: (persist: () => Promise<void>) => Promise<void>): Promise<void> {
+async function run(storage: Storage, around: (persist: () => Promise<void>) => Promise<void>): Promise<void> {
   const received = await leaderSnapshot({ index: 30, term: 2 });
   for (const each of GROUPS) {
     for (const { kind } of each.writes) {
       if (kind === "compact") {
-        await prepareSnapshot(store, { index: 6, term: 1 }, ENTRIES);
+        await prepareSnapshot(storage, { index: 6, term: 1 }, ENTRIES);
       }
       if (kind === "install") {
-        const incoming = await store.receiveSnapshot(received.info);
+        const incoming = await storage.receiveSnapshot(received.info);
         await incoming.append(received.bytes);
         await incoming.finish();
       }
     }
-    await around(() => store.persist(each));
+    await around(() => storage.persist(each));
   }
 }
 
@@ -167,7 +167,7 @@ test("P6: without `whenFull` the write fails, and a restart finds what was ackno
   expect((await readServer(disk.mount(), "raft_state", OPTIONS)).log.entries).toEqual(ENTRIES.slice(0, 2));
 });
 
-test("P6: a store can be closed and opened while the disk is full", async () => {
+test("P6: a storage can be closed and opened while the disk is full", async () => {
   const disk = new MemoryDisk();
   await createServerStorage(disk.mount(), "raft_state", IDENTITY);
   const { storage } = await openServerStorage(disk.mount(), "raft_state", 1, OPTIONS);
