@@ -18,7 +18,7 @@ const SNAPSHOTS = "[Snapshot]\nentries = 100\nbytes = 262144\nkeep_entries = 10\
 const LOAD = { clients: 8, usesFrontend: false, keys: 32, pauseMs: 0 };
 const MAX_CHANGES = 3;
 const MAX_DELAY_MS = 3;
-/** Some large values, because snapshots and log segments also depend on the number of bytes. */
+/** Some large values, because snapshots and log files also depend on the number of bytes. */
 const LARGE_VALUE_BYTES = 100_000;
 const LARGE_VALUES = 0.05;
 

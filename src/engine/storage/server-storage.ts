@@ -7,7 +7,7 @@
  *   <stateDir>/server_<i>/log-<first index, 16 digits>.bin      a part of the log (log-file.ts)
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl                the state after that entry (snapshot-file.ts)
  *   <stateDir>/server_<i>/snapshot-<index>-<n>.jsonl            the same state again, in fewer segments
- *   <stateDir>/server_<i>/segment-<number>.keys, .values        versions of keys (kv/storage/value-segment.ts)
+ *   <stateDir>/server_<i>/segment-<number>.keys, .values        versions of keys (kv/store/value-segment.ts)
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl.tmp            a snapshot of the server's own state, being written
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl.part           a snapshot from a leader, being received
  *   <stateDir>/server_<i>/commit-hint         with the stop mark beside it: what is known to be committed (commit-files.ts)

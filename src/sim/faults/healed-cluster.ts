@@ -18,7 +18,7 @@ import type { RandomFaults } from "./random-faults.ts";
 
 /** Twenty election timeouts. */
 export const CONVERGENCE_US = 20 * 300_000;
-/** The disk operations between two log segments, one after the other (DiskLog). */
+/** The disk operations between two log files, one after the other (DiskLog). */
 const OPERATIONS_PER_LOG_FILE = 9;
 /** The disk operations with which a value segment is made durable, sent, received and loaded. */
 const OPERATIONS_PER_VALUE_SEGMENT = 24;

@@ -106,7 +106,7 @@ export const BIT_FLIPS: Partial<SimulationSettings> = {
   faults: ["bitFlip", "kill"],
 };
 
-/** Power losses during frequent snapshots. Small log segments, so that many are deleted. */
+/** Power losses during frequent snapshots. Small log files, so that many are deleted. */
 export const SNAPSHOT_CRASHES: Partial<SimulationSettings> = {
   servers: 3,
   clients: 6,
@@ -180,7 +180,7 @@ export const LOST_DISKS: Partial<SimulationSettings> = {
   faults: ["diskLost", "partition", "kill", "crashPoint"],
 };
 
-/** POWER_LOSSES with small log segments. */
+/** POWER_LOSSES with small log files. */
 export const ROLLING_POWER_LOSSES: Partial<SimulationSettings> = { ...POWER_LOSSES, maxSegmentBytes: 300 };
 
 /** Lost messages, then a healed network with hardly any load. */

@@ -44,7 +44,7 @@ export class PinLimit {
     this.#node = node;
   }
 
-  /** Called before a snapshot replaces the storage. */
+  /** Called before a snapshot replaces the store. */
   retire(): void {
     this.#retired.push(this.#node.machine.store.segments.pins);
   }

@@ -72,7 +72,7 @@ export class StoreUpkeep {
     if (segments !== undefined) this.#spilling = this.#spill(segments);
   }
 
-  /** Called before a snapshot replaces the storage. */
+  /** Called before a snapshot replaces the store. */
   retire(): void {
     const { segments } = this.#node.machine.store;
     segments.retireAll();

@@ -1,5 +1,5 @@
 /**
- * The log of a running server, in log files: files of bounded size (log-file.ts).
+ * The log of a running server, in files of bounded size (log-file.ts).
  *
  * The state file names the log files that make up the log. Any other log file counts for nothing, and the next start
  * deletes it. So a change of the log files takes effect when the state file is replaced, all at once:

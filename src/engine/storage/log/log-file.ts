@@ -1,5 +1,5 @@
 /**
- * A log file is one file of the log: a line of text with its header (text-record.ts), then the entries from `firstIndex` on,
+ * A log file has a line of text with its header (text-record.ts), then the entries from `firstIndex` on,
  * each in a record (log-record.ts).
  *
  *   <crc> {"format":4,"clusterId":"…","serverId":0,"firstIndex":1,"previousTerm":0}
