@@ -113,6 +113,8 @@ function logEvent(log: Logger, event: NodeEvent): void {
     case "diskStalled":
     case "followerLostEntries":
       return log.error(kind, fields);
+    case "givingWay":
+      return log.warn("this leader cannot serve, and gives way: check its peer port and its network", fields);
     case "slowClientsDropped":
       return log.warn("space is short: clients that read slowly have lost compacted revisions", fields);
     case "snapshotFailed":

@@ -4,6 +4,7 @@ import type { Configuration } from "../raft/configuration.ts";
 import type { ServerId } from "../raft/entry.ts";
 import type { Reply, Request } from "../raft/message.ts";
 import type { Raft, RaftStatus } from "../raft/raft.ts";
+import type { LeaderFitness } from "./checks/leader-fitness.ts";
 import type { NodeContext } from "./node-parts.ts";
 import { asCoreReply, asPeerReply, type PeerReply } from "./peer-message.ts";
 import { PendingRpcs } from "./pending-rpcs.ts";
@@ -15,12 +16,14 @@ type Input = (feed: (raft: Raft) => void) => void;
 export class Messenger {
   readonly #node: NodeContext;
   readonly #input: Input;
+  readonly #fitness: LeaderFitness;
   readonly #rpcs: PendingRpcs;
   readonly #snapshotSender: SnapshotSender;
   /** The configuration that the transport uses. */
   #configuration: Configuration | null = null;
 
-  constructor(node: NodeContext, input: Input) {
+  constructor(node: NodeContext, fitness: LeaderFitness, input: Input) {
+    this.#fitness = fitness;
     this.#node = node;
     this.#input = input;
     this.#rpcs = new PendingRpcs(node.limits.maxPendingRpcs);
@@ -53,7 +56,7 @@ export class Messenger {
       if (request.kind === "installSnapshot") this.#snapshotSender.send(to, request, settle);
       else this.#node.transport.send(to, request, settle);
     }
-    for (const { rpc, reply } of replies) this.#rpcs.answer(rpc, reply);
+    for (const { rpc, reply } of replies) this.#rpcs.answer(rpc, this.#fitness.withReport(reply));
   }
 
   /** Resolves when no snapshot is being sent any more. */
@@ -62,6 +65,8 @@ export class Messenger {
   }
 
   #settled(to: ServerId, request: Request, reply: PeerReply | Reply | null): void {
+    const isHeartbeat = request.kind === "appendEntries" && request.entries.length === 0;
+    if (isHeartbeat && reply?.kind === "appendEntriesReply") this.#fitness.heartbeatAnswered(to, reply);
     this.#input((raft) =>
       reply === null ? raft.handleLost(to, request) : raft.handleReply(to, request, asCoreReply(reply)),
     );

@@ -1,5 +1,6 @@
 import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type { RaftEvent } from "../raft/event.ts";
+import type { LeaderFault } from "./checks/leader-fitness.ts";
 
 /** Something that happened in the core or its driver. For logs and traces, never for decisions. */
 export type NodeEvent =
@@ -20,6 +21,8 @@ export type NodeEvent =
   | { readonly kind: "clusterVersionRaised"; readonly version: number }
   /** So many watches, ranges and backups have lost the compacted revisions that they had pinned. */
   | { readonly kind: "slowClientsDropped"; readonly readers: number; readonly compactedRevision: number }
+  /** This leader cannot serve, and a majority can without it. */
+  | { readonly kind: "givingWay"; readonly term: Term; readonly why: LeaderFault }
   /** A write hangs until `diskResponds`. */
   | { readonly kind: "diskStalled" }
   | { readonly kind: "diskResponds" }

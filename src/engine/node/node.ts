@@ -23,6 +23,7 @@ import { CorruptStateError } from "../storage/recovery/corrupt-mark.ts";
 import type { SnapshotInfo, SnapshotSource } from "../storage/storage.ts";
 import { CorruptionCheck } from "./checks/corruption-check.ts";
 import { DiskStall } from "./checks/disk-stall.ts";
+import { LeaderFitness } from "./checks/leader-fitness.ts";
 import { LeaderWatch } from "./checks/leader-watch.ts";
 import { LinearizableReads, requireReady, type Confirmation, type Readiness } from "./linearizable-reads.ts";
 import { Messenger } from "./messenger.ts";
@@ -91,7 +92,8 @@ export class Node {
     });
     this.#resumption = new Resumption(this.#context, this.#reads, recovered);
     this.#transfers = new PendingTransfers(this.#raft, clock);
-    this.#messenger = new Messenger(this.#context, (feed) => this.#input(feed));
+    const fitness = new LeaderFitness(this.#context);
+    this.#messenger = new Messenger(this.#context, fitness, (feed) => this.#input(feed));
     this.#diskStall = new DiskStall(tickMs, (isStalled) => {
       this.#input((raft) => raft.setDiskStalled(isStalled));
       parts.onEvent({ kind: isStalled ? "diskStalled" : "diskResponds" });
@@ -105,6 +107,7 @@ export class Node {
         this.#proposer.tick();
         if (this.#raft.tick()) this.wake();
         this.#leaderWatch.tick();
+        fitness.tick();
       },
       () => this.#input((raft) => raft.stalled()),
     );

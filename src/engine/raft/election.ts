@@ -51,6 +51,7 @@ function tickEarlyElection(state: RaftState): boolean {
 }
 
 function stand(state: RaftState): void {
+  if (state.isGivingWay) return forgetLeader(state);
   // A candidate has to save its term and vote, for which a full disk has no space.
   if (state.abstains || state.diskFull || !mayStand(state)) forgetLeader(state);
   else becomePreCandidate(state);

@@ -37,5 +37,7 @@ export type StepDownReason =
   | "noQuorum"
   /** A leader has no free disk space, and the others do. */
   | "diskFull"
+  /** A leader cannot serve, and the others can (E13). */
+  | "gaveWay"
   /** A leader was removed from the cluster (M4). */
   | "removed";

@@ -47,6 +47,9 @@ export interface AppendEntriesReply {
   readonly conflict: Conflict | null;
   /** The follower has no free disk space, so it cannot become leader. */
   readonly diskFull: boolean;
+  /** Added and read by the drivers (node/checks/follower-report.ts). The core ignores both. */
+  readonly cannotCallLeader?: boolean | undefined;
+  readonly isWritingSlowly?: boolean | undefined;
 }
 
 /** Lets the leader step back by a whole term instead of by one entry (Raft §5.3, end). */

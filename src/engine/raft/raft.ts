@@ -48,7 +48,7 @@ import { changeConfiguration, type ChangeResult } from "./membership.ts";
 import type { Reply, Request } from "./message.ts";
 import { checkOptions, type RaftOptions } from "./options.ts";
 import type { PersistentState } from "./persistent-state.ts";
-import { firstLackedIndex, replicatedIndex } from "./reachability.ts";
+import { firstLackedIndex, replicatedIndex, successors } from "./reachability.ts";
 import { read, readIndexFor, type Asker, type ReadResult, serveReads } from "./reads.ts";
 import type { Leader, Role } from "./role.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
@@ -61,6 +61,7 @@ import {
 import { RaftState } from "./state.ts";
 import {
   continueTransfer,
+  giveWay,
   handleTimeoutNowReply,
   transferLeadership,
   type TransferResult,
@@ -100,6 +101,8 @@ export interface RaftStatus {
   readonly diskStalled: boolean;
   /** It started with an empty disk and takes no part in elections until it has caught up. */
   readonly abstains: boolean;
+  /** It has just given way as the leader, and starts no election. */
+  readonly isGivingWay: boolean;
   /** The latest configuration in the log, committed or not. Empty: the server waits to be added to a cluster. */
   readonly configuration: Configuration;
   /** The index of that configuration's entry; 0 if the server was created with it. */
@@ -222,6 +225,20 @@ export class Raft {
   /** Transfers leadership to `to`, or, if that is null, to the follower with the longest log (transfer.ts). */
   transferLeadership(to: ServerId | null): TransferResult {
     return transferLeadership(this.#state, to);
+  }
+
+  /** Ends this server's leadership, also if a transfer fails. It then starts no election for a few election timeouts (E13). */
+  giveWay(how: "transfer" | "stepDown"): void {
+    giveWay(this.#state, how);
+  }
+
+  /** On a leader, the reachable voters that have free disk space and are not being sent a snapshot. */
+  get successors(): readonly { readonly id: ServerId; readonly matchIndex: LogIndex }[] {
+    const { role } = this.#state;
+    if (role.kind !== "leader") return [];
+    return successors(this.#state, role)
+      .filter(([, { state }]) => state !== "snapshot")
+      .map(([id, { matchIndex }]) => ({ id, matchIndex }));
   }
 
   /** Reports that an entry is committed, as a leader has said outside AppendEntries. It counts when this log has the entry. */
@@ -360,6 +377,7 @@ export class Raft {
       diskFull: this.#disk.isFull,
       diskStalled: this.#disk.isStalled,
       abstains,
+      isGivingWay: this.#state.isGivingWay,
       configuration: configurations.latest,
       configurationIndex: configurations.latestIndex,
       transferTo: role.kind === "leader" ? (role.transfer?.to ?? null) : null,

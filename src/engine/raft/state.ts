@@ -52,6 +52,8 @@ export class RaftState {
   earlyElection: EarlyElection | null = null;
   /** Nothing more becomes durable here until there is free disk space again. */
   diskFull = false;
+  /** A leader that has given way starts no election before this tick. */
+  standsFromTick = 0;
 
   /** The contents of the next batch (batch.ts). */
   requests: OutgoingRequest[] = [];
@@ -112,6 +114,9 @@ export class RaftState {
   /** Whether this server takes no part in elections, because it has not caught up yet (HardState.abstainsUntil). */
   get abstains(): boolean {
     return this.#abstainsUntil !== null;
+  }
+  get isGivingWay(): boolean {
+    return this.nowTick < this.standsFromTick;
   }
   get leaderId(): ServerId | null {
     if (this.role.kind === "leader") return this.id;

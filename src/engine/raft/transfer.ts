@@ -7,8 +7,8 @@
  *      election.ts), and its higher term makes this leader step down.
  *   3. If the successor refuses, or an election timeout has passed since step 1, the leader gives up and continues.
  *
- * Reads go on meanwhile, since each read confirms the leadership. Besides operators, two conditions begin a transfer:
- * the leader has no free disk space while the others have (P6), or it was removed from the cluster (M4).
+ * Reads go on meanwhile, since each read confirms the leadership. Besides operators, three conditions begin a transfer:
+ * the leader has no free disk space while the others have (P6), it was removed from the cluster (M4), or it gives way (E13).
  */
 import { memberOf } from "./configuration.ts";
 import type { ServerId } from "./entry.ts";
@@ -46,6 +46,17 @@ export function transferLeadership(state: RaftState, to: ServerId | null): Trans
   if (why !== null) return { kind: "refused", why };
   leader.transfer ??= { to: successor, startTick: state.nowTick, request: null, isDue: true };
   return { kind: "accepted", to: successor };
+}
+
+/** Time for a transfer that fails, and for two elections among the other servers. */
+const GIVING_WAY_ELECTION_TIMEOUTS = 3;
+
+/** Implements Raft.giveWay. */
+export function giveWay(state: RaftState, how: "transfer" | "stepDown"): void {
+  if (state.role.kind !== "leader") return;
+  state.standsFromTick = state.nowTick + GIVING_WAY_ELECTION_TIMEOUTS * state.options.electionTimeoutMaxTicks;
+  const isTransferring = how === "transfer" && transferLeadership(state, null).kind === "accepted";
+  if (!isTransferring) state.stepDown(state.currentTerm, "gaveWay");
 }
 
 function refusal(state: RaftState, leader: Leader, to: ServerId): TransferRefusal | null {
@@ -120,5 +131,5 @@ function giveUp(state: RaftState, leader: Leader, { to }: Transfer): void {
   if (isRemoved(state)) state.stepDown(state.currentTerm, "removed");
   else if (state.diskFull && othersHaveDiskSpace(state, leader)) {
     state.stepDown(state.currentTerm, "diskFull");
-  }
+  } else if (state.isGivingWay) state.stepDown(state.currentTerm, "gaveWay");
 }

@@ -74,9 +74,9 @@ export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
 }
 
 export function appendEntriesReplyToWire(reply: AppendEntriesReply): Partial<WireAppendEntriesReply> {
-  const { term, success, conflict, diskFull } = reply;
-  if (conflict === null) return { term, success, diskFull };
-  return { term, success, conflictIndex: conflict.index, conflictTerm: conflict.term, diskFull };
+  const { term, success, conflict, diskFull, cannotCallLeader, isWritingSlowly } = reply;
+  const wire = { term, success, diskFull, cannotCallLeader, isWritingSlowly };
+  return conflict === null ? wire : { ...wire, conflictIndex: conflict.index, conflictTerm: conflict.term };
 }
 
 export function appendEntriesReplyFromWire(reply: WireAppendEntriesReply): AppendEntriesReply {
@@ -87,6 +87,8 @@ export function appendEntriesReplyFromWire(reply: WireAppendEntriesReply): Appen
     success: reply.success,
     conflict: index === 0 ? null : { index, term: counter("conflictTerm", reply.conflictTerm) },
     diskFull: reply.diskFull,
+    cannotCallLeader: reply.cannotCallLeader || undefined,
+    isWritingSlowly: reply.isWritingSlowly || undefined,
   };
 }
 

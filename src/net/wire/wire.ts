@@ -120,6 +120,8 @@ export interface WireAppendEntriesReply {
   readonly conflictIndex: number;
   readonly conflictTerm: number;
   readonly diskFull: boolean;
+  readonly cannotCallLeader?: boolean | undefined;
+  readonly isWritingSlowly?: boolean | undefined;
 }
 
 export interface RequestVoteArgs extends Recipient {

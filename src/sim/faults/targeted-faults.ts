@@ -17,6 +17,7 @@
  *   or it is paused while clients write                         it reports no write as done that the next leader has replaced
  *                                                               (C2)
  *
+ *   the leader cannot be called, or its entries are lost        it gives way (E13)
  *   leadership is transferred, and members change               see targeted-membership-changes.ts
  *   the only voter restarts with a slow disk                    it leads, although it takes longer to save its vote than an
  *                                                               election timeout
@@ -38,6 +39,7 @@ import { checkIdleServers } from "./idle-servers.ts";
 import { compactUnderReaders } from "./slow-readers.ts";
 import { stallDisk } from "./stalled-disk.ts";
 import { makeTargetedMembershipChanges } from "./targeted-membership-changes.ts";
+import { disableLeader } from "./useless-leader.ts";
 import { serveWaitingClients } from "./waiting-clients.ts";
 import { LOG_PATIENCE } from "../../engine/raft/reachability.ts";
 import { ELECTION_TIMEOUT_US } from "../checks/raft/timeouts.ts";
@@ -77,6 +79,7 @@ const SLOW_DISK_US = 100_000;
 /** The share of the runs in which a follower loses its disk or files. It may take long to send it everything. */
 const LOST_DISKS = 0.2;
 const STALLED_DISKS = 0.1;
+const USELESS_LEADERS = 0.15;
 /** The share of the runs in which a follower that is behind has a full disk. */
 const FULL_FOLLOWERS = 0.3;
 /** The share of the runs in which clients fill the quota. */
@@ -113,6 +116,7 @@ export function injectTargetedFaults(healed: HealedCluster): void {
   compactUnderReaders(healed);
   checkIdleServers(healed);
   if (healed.cluster.random.chance(FULL_QUOTAS)) fillQuota(healed);
+  if (healed.cluster.random.chance(USELESS_LEADERS)) disableLeader(healed);
   if (healed.cluster.random.chance(STALLED_DISKS)) stallDisk(healed);
 }
 

@@ -316,6 +316,7 @@ const REASONS: Readonly<Record<StepDownReason, string>> = {
   otherLeader: "another server leads",
   noQuorum: "it cannot reach a majority",
   diskFull: "its disk is full, and the others have space",
+  gaveWay: "it cannot serve, and the others can",
   removed: "it was removed from the cluster",
 };
 

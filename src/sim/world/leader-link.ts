@@ -65,6 +65,7 @@ export class SimLink implements LeaderLink {
       settle(reply);
     };
     const timeout = this.#process.setTimer(LINK_TIMEOUT_MS, () => settleOnce("lost"));
+    if (!network.acceptsCalls(to)) return;
     const sendBack = (reply: R | Silence): void => {
       network.send(to, this.#from, null, () => this.#process.input(0, () => settleOnce(reply)));
     };

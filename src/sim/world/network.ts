@@ -34,6 +34,10 @@ export class SimNetwork {
   readonly endpointOf: (id: ServerId) => Endpoint | null;
   /** Links that are cut, as "from>to". */
   #cuts = new Set<string>();
+  /** Servers that accept no connections. Their own calls are answered. */
+  readonly #blockedPorts = new Set<ServerId>();
+  /** Servers whose messages with entries are lost, as on a path that drops large packets. */
+  readonly #losingEntries = new Set<ServerId>();
   /** The name of each link in the trace, by sender and receiver. */
   readonly #linkNames: string[][] = [];
   /** Messages that wait at a cut link. */
@@ -76,11 +80,27 @@ export class SimNetwork {
     }
   }
 
+  /** Drops the calls of other servers to server `id` until `heal`. */
+  blockPort(id: ServerId): void {
+    this.#blockedPorts.add(id);
+  }
+
+  acceptsCalls(id: ServerId): boolean {
+    return !this.#blockedPorts.has(id);
+  }
+
+  /** Drops each AppendEntries of server `id` that has entries, until `heal`. */
+  loseEntriesOf(id: ServerId): void {
+    this.#losingEntries.add(id);
+  }
+
   /** Repairs all links. The messages that were held back arrive soon, as when TCP sends them again. */
   heal(): void {
     const { timeline, random } = this.#environment;
     const held = this.#held;
     this.#cuts = new Set();
+    this.#blockedPorts.clear();
+    this.#losingEntries.clear();
     this.#held = [];
     this.held.heal();
     for (const arrive of held) timeline.schedule(random.int(1, LATE_MAX_US), arrive);
@@ -129,6 +149,11 @@ export class SimNetwork {
       settle(reply);
     };
     const timeout = process.setTimer(timeoutMs(request), () => settleOnce(null));
+    const hasEntries = request.kind === "appendEntries" && request.entries.length > 0;
+    if (!this.acceptsCalls(to) || (hasEntries && this.#losingEntries.has(from))) {
+      this.#record(from, to, request, "is lost");
+      return;
+    }
     this.send(from, to, request, () => {
       const endpoint = this.endpointOf(to);
       if (endpoint === null) {

@@ -56,6 +56,8 @@ export class NodeCluster {
   ) => request;
   /** Returns the latency of the reply to a request from `from`. */
   replyLatencyMs: (from: ServerId, to: ServerId, request: PeerRequest) => number = () => LATENCY_MS;
+  /** What every transport reports about its transfers. */
+  sinceProgressMs: number | null = null;
   readonly #isolated = new Set<ServerId>();
   readonly #processes = new Map<ServerId, { isDead: boolean }>();
   /** The members that each server was created with. */
@@ -210,6 +212,7 @@ export class NodeCluster {
     let peers: Configuration = [];
     return {
       hold: () => () => {},
+      sinceProgressMs: () => this.sinceProgressMs,
       setPeers: (latest) => {
         peers = latest;
       },

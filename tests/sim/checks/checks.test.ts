@@ -52,6 +52,7 @@ function leader(id: number, log: Log, configuration: Configuration): ObservedNod
     diskFull: false,
     diskStalled: false,
     abstains: false,
+    isGivingWay: false,
     configuration,
     configurationIndex: 0,
     transferTo: null,

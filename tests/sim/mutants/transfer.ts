@@ -68,6 +68,22 @@ export const transferMutants: readonly Mutant[] = [
     },
   },
   {
+    name: "unreachable-leader-stays",
+    rule: "E13",
+    what: "A leader ignores that its followers cannot call it.",
+    file: "src/engine/node/checks/leader-fitness.ts",
+    find: "      if (reply.cannotCallLeader === true) cutOff += 1;\n",
+    replace: "",
+  },
+  {
+    name: "leader-without-commits-stays",
+    rule: "E13",
+    what: "A leader goes on although its entries reach no follower.",
+    file: "src/engine/node/checks/leader-fitness.ts",
+    find: "      if (ms >= this.#patienceMs) starved += 1;\n",
+    replace: "",
+  },
+  {
     name: "stops-without-transfer",
     rule: "F4",
     what: "A leader stops without transferring leadership.",

@@ -118,6 +118,7 @@ export class Timeouts {
       status.role === "follower" &&
       !status.diskFull &&
       !status.diskStalled &&
+      !status.isGivingWay &&
       !abstains &&
       isVoter(status) &&
       !server.receivesSnapshot;

@@ -21,7 +21,12 @@ test.each([1, 3])(
     install(cluster, 2, 0, 1, 2);
     await cluster.until(() => cluster.isReady(0));
     await cluster.until(() => cluster.node(0).clusterVersion === 2, 50);
-    const questions = cluster.record("versions");
+    const questions: unknown[] = [];
+    // Followers send the same request, to see whether they can call the leader.
+    cluster.intercept = (from, _to, request) => {
+      if (from === 0 && request.kind === "versions") questions.push(request);
+      return request;
+    };
     expect(await versionsSoon(cluster)).toEqual(Array.from({ length: size }, () => 2));
     expect(cluster.node(0).status().lastLogIndex).toBe(2);
     expect(questions).toEqual([]);

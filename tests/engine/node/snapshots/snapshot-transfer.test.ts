@@ -172,12 +172,13 @@ describe("a disturbed transfer", () => {
     expect(bytesOf(chunks)).toBeLessThanOrEqual((chunks[0]?.info.totalBytes ?? 0) + 500);
   });
 
-  test("S6: completes even if every third message is lost", async () => {
+  test("S6: completes even if every third chunk is lost", async () => {
     const cluster = await withLaggard();
     let count = 0;
     cluster.intercept = (_from, _to, request) => {
+      if (request.kind !== "snapshotChunk") return request;
       count += 1;
-      return request.kind === "snapshotChunk" && count % 3 === 0 ? null : request;
+      return count % 3 === 0 ? null : request;
     };
     cluster.heal();
     await cluster.until(() => isCaughtUp(cluster), 60_000);

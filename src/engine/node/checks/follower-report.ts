@@ -1,0 +1,75 @@
+/**
+ * What a follower adds to its replies, so that the leader can tell its own faults from those of its followers (leader-fitness.ts).
+ *
+ * Heartbeats and their replies use the leader's connections. Forwarded writes and reads use the follower's, which a firewall
+ * can block alone. So a follower calls its leader once a second, and reports when no call is answered.
+ */
+import type { Term } from "../../raft/entry.ts";
+import type { Reply } from "../../raft/message.ts";
+import type { RaftStatus } from "../../raft/raft.ts";
+import type { Transport } from "../transport.ts";
+
+const CALL_EVERY_MS = 1000;
+/** After a call has failed. */
+const RETRY_MS = 200;
+/** Longer than the deadline of a call, so that one lost call is not reported. */
+const UNANSWERED_MS = 2000;
+const SLOW_WRITE_MS = 500;
+
+/** The calls to the leader of one term. Times are those of FollowerReport. */
+interface Calls {
+  readonly term: Term;
+  /** When the next one is due; Infinity while one is in flight. */
+  dueMs: number;
+  /** When the first one after the last answer was sent; Infinity if there is none. */
+  unansweredSinceMs: number;
+}
+
+export class FollowerReport {
+  readonly #transport: Pick<Transport, "send">;
+  readonly #unansweredMs: number;
+  /** Counted from ticks, so a pause of this process is not held against the leader. */
+  #nowMs = 0;
+  #calls: Calls | null = null;
+  #durableIndex = 0;
+  #writtenMs = 0;
+  #cannotCallLeader = false;
+  #isWritingSlowly = false;
+
+  constructor(transport: Pick<Transport, "send">, electionTimeoutMs: number) {
+    this.#transport = transport;
+    this.#unansweredMs = Math.max(UNANSWERED_MS, electionTimeoutMs);
+  }
+
+  update(status: RaftStatus, elapsedMs: number): void {
+    const { durableIndex, lastLogIndex } = status;
+    this.#nowMs += elapsedMs;
+    if (durableIndex === lastLogIndex || durableIndex !== this.#durableIndex) this.#writtenMs = this.#nowMs;
+    this.#durableIndex = durableIndex;
+    this.#isWritingSlowly = this.#nowMs - this.#writtenMs >= SLOW_WRITE_MS;
+    this.#callLeader(status);
+    this.#cannotCallLeader = this.#nowMs - (this.#calls?.unansweredSinceMs ?? Infinity) >= this.#unansweredMs;
+  }
+
+  /** Returns the reply itself if there is nothing to report. */
+  addTo(reply: Reply): Reply {
+    if (!(this.#cannotCallLeader || this.#isWritingSlowly) || reply.kind !== "appendEntriesReply")
+      return reply;
+    const cannotCallLeader = this.#cannotCallLeader && reply.term === this.#calls?.term;
+    return { ...reply, cannotCallLeader, isWritingSlowly: this.#isWritingSlowly };
+  }
+
+  #callLeader({ id, leaderId, currentTerm: term }: RaftStatus): void {
+    if (leaderId === null || this.#calls?.term !== term) this.#calls = null;
+    if (leaderId === null || leaderId === id) return;
+    const calls = (this.#calls ??= { term, dueMs: this.#nowMs + CALL_EVERY_MS, unansweredSinceMs: Infinity });
+    if (this.#nowMs < calls.dueMs) return;
+    calls.dueMs = Infinity;
+    calls.unansweredSinceMs = Math.min(calls.unansweredSinceMs, this.#nowMs);
+    // Every release answers this request, and waits for neither its disk nor its state machine.
+    this.#transport.send(leaderId, { kind: "versions" }, (reply) => {
+      calls.dueMs = this.#nowMs + (reply === null ? RETRY_MS : CALL_EVERY_MS);
+      if (reply !== null) calls.unansweredSinceMs = Infinity;
+    });
+  }
+}

@@ -1,0 +1,113 @@
+/**
+ * Makes a leader give way when its heartbeats arrive, but it cannot serve (E13). That takes a majority of the voters without
+ * the leader, all reachable and with free disk space, of which one of these is true:
+ *
+ *   - They report that they cannot call the leader (follower-report.ts). The leader transfers its leadership.
+ *   - They lack entries and get none, although no transfer moves and their disks are not slow. A transfer of leadership needs
+ *     the whole log at the successor, so the leader steps down.
+ *
+ * If all members have the same fault, another leader is no better. So a member that has given way does so again only after
+ * one leader has served for a while, or after a minute.
+ */
+import { votersOf } from "../../raft/configuration.ts";
+import type { LogIndex, ServerId, Term } from "../../raft/entry.ts";
+import type { AppendEntriesReply, Reply } from "../../raft/message.ts";
+import { majority } from "../../raft/quorum.ts";
+import type { RaftStatus } from "../../raft/raft.ts";
+import type { NodeContext } from "../node-parts.ts";
+import { FollowerReport } from "./follower-report.ts";
+
+const CHECK_EVERY_MS = 100;
+/** With the election that follows, of up to 2 s with etcd's flags, the cluster serves again within 5 s. */
+const PATIENCE_MS = 2500;
+/** A term that lasts so many times the patience has a leader that serves. */
+const CALM_PATIENCES = 2;
+/** A minute, unless the election timeout is raised. */
+const REPEAT_PATIENCES = 24;
+
+export type LeaderFault = "followersCannotCall" | "entriesDoNotArrive";
+
+/** For how long a follower has lacked the entry after `matchIndex` without a sign of progress. */
+interface Wait {
+  readonly matchIndex: LogIndex;
+  readonly ms: number;
+}
+
+type Parts = Pick<NodeContext, "raft" | "raftOptions" | "tickMs" | "transport" | "onEvent" | "wake">;
+
+export class LeaderFitness {
+  readonly #parts: Parts;
+  readonly #patienceMs: number;
+  readonly #report: FollowerReport;
+  /** The latest reply of each follower to a heartbeat. */
+  readonly #replies = new Map<ServerId, AppendEntriesReply>();
+  #waits = new Map<ServerId, Wait>();
+  #term: Term = 0;
+  #uncheckedMs = 0;
+  /** For how long this term has had a leader without a known fault. */
+  #calmMs = 0;
+  /** Until this member may give way again. */
+  #pauseMs = 0;
+
+  constructor(parts: Parts) {
+    const electionTimeoutMs = parts.raftOptions.electionTimeoutMaxTicks * parts.tickMs;
+    this.#parts = parts;
+    this.#patienceMs = Math.max(PATIENCE_MS, electionTimeoutMs);
+    this.#report = new FollowerReport(parts.transport, electionTimeoutMs);
+  }
+
+  /** Returns a reply of this server with what it has to report as a follower. */
+  withReport(reply: Reply): Reply {
+    return this.#report.addTo(reply);
+  }
+
+  heartbeatAnswered(from: ServerId, reply: AppendEntriesReply): void {
+    this.#replies.set(from, reply);
+  }
+
+  tick(): void {
+    this.#uncheckedMs += this.#parts.tickMs;
+    if (this.#uncheckedMs < CHECK_EVERY_MS) return;
+    this.#check(this.#parts.raft.status(), this.#uncheckedMs);
+    this.#uncheckedMs = 0;
+  }
+
+  #check(status: RaftStatus, elapsedMs: number): void {
+    const { raft, onEvent, wake } = this.#parts;
+    this.#report.update(status, elapsedMs);
+    if (status.currentTerm !== this.#term) {
+      this.#term = status.currentTerm;
+      this.#calmMs = 0;
+      this.#waits.clear();
+    }
+    const why = status.role === "leader" ? this.#fault(status, elapsedMs) : null;
+    this.#calmMs = why === null && status.leaderId !== null ? this.#calmMs + elapsedMs : 0;
+    this.#pauseMs = this.#calmMs >= CALM_PATIENCES * this.#patienceMs ? 0 : this.#pauseMs - elapsedMs;
+    if (why === null || this.#pauseMs > 0) return;
+    this.#pauseMs = REPEAT_PATIENCES * this.#patienceMs;
+    onEvent({ kind: "givingWay", term: this.#term, why });
+    raft.giveWay(why === "followersCannotCall" ? "transfer" : "stepDown");
+    wake();
+  }
+
+  #fault({ configuration, lastLogIndex }: RaftStatus, elapsedMs: number): LeaderFault | null {
+    const waits = new Map<ServerId, Wait>();
+    let cutOff = 0;
+    let starved = 0;
+    for (const { id, matchIndex } of this.#parts.raft.successors) {
+      const reply = this.#replies.get(id);
+      if (reply?.term !== this.#term) continue;
+      if (reply.cannotCallLeader === true) cutOff += 1;
+      if (matchIndex === lastLogIndex || reply.isWritingSlowly === true) continue;
+      const before = this.#waits.get(id);
+      const waitedMs = before?.matchIndex === matchIndex ? before.ms + elapsedMs : 0;
+      const ms = Math.min(waitedMs, this.#parts.transport.sinceProgressMs?.(id) ?? Infinity);
+      waits.set(id, { matchIndex, ms });
+      if (ms >= this.#patienceMs) starved += 1;
+    }
+    this.#waits = waits;
+    const needed = majority(Math.max(1, votersOf(configuration).length));
+    if (starved >= needed) return "entriesDoNotArrive";
+    return cutOff >= needed ? "followersCannotCall" : null;
+  }
+}

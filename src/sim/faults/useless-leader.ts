@@ -1,0 +1,25 @@
+import { check } from "../checks/violation.ts";
+import type { HealedCluster } from "./healed-cluster.ts";
+
+/** Five seconds by the slowest clock. */
+const GIVE_WAY_US = 5_500_000;
+
+/** E13: a leader whose heartbeats arrive gives way if no server can call it, or if its entries are lost. */
+export function disableLeader(healed: HealedCluster): void {
+  const { network, random } = healed.cluster;
+  // A server that has given way during the random faults does so again only after a calm period.
+  healed.run(GIVE_WAY_US);
+  const picked = healed.pickFollower();
+  if (picked === null) return;
+  const { server, node } = picked.leader;
+  const isBlocked = random.chance(0.5);
+  const what = `server ${server.id}, the leader, ${isBlocked ? "accepts no connections" : "loses all messages with entries"}`;
+  healed.beginPhase(`${what}: it must give way`);
+  if (isBlocked) network.blockPort(server.id);
+  else network.loseEntriesOf(server.id);
+  void node.execute({ kind: "put", key: "end", value: "give way", request: null, routed: null });
+  const isReplaced = healed.runUntil(GIVE_WAY_US, () => (healed.leader?.server ?? server) !== server);
+  check("Convergence", isReplaced, () => `${what}, and no other server leads: ${healed.describe()}`);
+  network.heal();
+  healed.converge(`after server ${server.id} gave way`);
+}

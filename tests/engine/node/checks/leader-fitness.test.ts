@@ -1,0 +1,96 @@
+import { expect, test } from "bun:test";
+import type { PeerRequest } from "../../../../src/engine/node/peer-message.ts";
+import { ledByServer0, put, type NodeCluster } from "../node-cluster.ts";
+
+function hasEntries(request: PeerRequest): boolean {
+  return request.kind === "appendEntries" && request.entries.length > 0;
+}
+
+function leaderOf(cluster: NodeCluster): number {
+  return [...cluster.nodes.keys()].find((id) => cluster.isReady(id)) ?? -1;
+}
+
+async function expectLeaderStays(cluster: NodeCluster): Promise<void> {
+  await cluster.clock.advance(8000);
+  expect(cluster.count("givingWay")).toBe(0);
+  expect(cluster.node(0).status()).toMatchObject({ role: "leader", currentTerm: 1 });
+}
+
+test("E13: a leader that its followers cannot call transfers its leadership within 5 s", async () => {
+  const cluster = await ledByServer0(3);
+  cluster.intercept = (_from, to, request) => (to === 0 ? null : request);
+  await cluster.until(() => leaderOf(cluster) > 0, 5000);
+  expect(cluster.count("transferStarted", 0)).toBe(1);
+  await cluster.clock.advance(5000);
+  expect(cluster.count("becameLeader")).toBe(2);
+});
+
+test("E13: it steps down if the transfer fails", async () => {
+  const cluster = await ledByServer0(3);
+  cluster.intercept = (_from, to, request) => (to === 0 || request.kind === "timeoutNow" ? null : request);
+  await cluster.until(() => leaderOf(cluster) > 0, 5000);
+  expect(cluster.count("transferFailed", 0)).toBe(1);
+});
+
+test("E13: a leader whose entries are lost steps down, and does not win the next election with its longer log", async () => {
+  const cluster = await ledByServer0(3);
+  cluster.intercept = (from, _to, request) => (from === 0 && hasEntries(request) ? null : request);
+  const outcome = cluster.node(0).execute(put("a", "1"));
+  await cluster.until(() => leaderOf(cluster) > 0, 5000);
+  expect((await outcome).kind).toBe("unknown");
+  expect(cluster.count("becameLeader")).toBe(2);
+});
+
+test.each([
+  [3, [1]],
+  [5, [1, 2]],
+])("E13: of %d members, the followers %j depose no leader", async (size, troubled) => {
+  const cluster = await ledByServer0(size);
+  cluster.intercept = (from, to, request) =>
+    troubled.includes(from) || (troubled.includes(to) && hasEntries(request)) ? null : request;
+  expect((await cluster.finish(cluster.node(0).execute(put("a", "1")))).kind).toBe("done");
+  await expectLeaderStays(cluster);
+});
+
+test("E13: a leader stays if the others are no majority without it", async () => {
+  const cluster = await ledByServer0(3);
+  cluster.isolate(2);
+  cluster.intercept = (_from, to, request) => (to === 0 || hasEntries(request) ? null : request);
+  void cluster.node(0).execute(put("a", "1"));
+  await expectLeaderStays(cluster);
+});
+
+test("E13: a leader stays while its entries move slowly", async () => {
+  const cluster = await ledByServer0(3);
+  cluster.intercept = (_from, _to, request) => (hasEntries(request) ? null : request);
+  cluster.sinceProgressMs = 1500;
+  void cluster.node(0).execute(put("a", "1"));
+  await expectLeaderStays(cluster);
+});
+
+test("E13: a leader stays while all disks are slow", async () => {
+  const cluster = await ledByServer0(3);
+  for (const storage of cluster.storages.values()) storage.delayMs = 2900;
+  const outcome = cluster.node(0).execute(put("a", "1"));
+  await expectLeaderStays(cluster);
+  expect((await outcome).kind).toBe("done");
+});
+
+test("E13: when all members lose large messages, each gives way once at most, and then the leader stays", async () => {
+  const cluster = await ledByServer0(3);
+  cluster.intercept = (_from, _to, request) =>
+    request.kind === "appendEntries" && request.entries.some(({ payload }) => payload.kind === "command")
+      ? null
+      : request;
+  const retryFor = async (seconds: number): Promise<void> => {
+    for (let i = 0; i < 2 * seconds; i += 1) {
+      for (const node of cluster.nodes.values()) void node.execute(put("a", "1"));
+      await cluster.clock.advance(500);
+    }
+  };
+  await retryFor(12);
+  const elections = cluster.count("becameLeader");
+  await retryFor(20);
+  expect(cluster.count("becameLeader")).toBe(elections);
+  for (const id of cluster.nodes.keys()) expect(cluster.count("givingWay", id)).toBeLessThanOrEqual(1);
+});
