@@ -1,6 +1,7 @@
 import { assert, defined } from "../base/assert.ts";
 import { describeError, RaftKvError } from "../base/errors.ts";
 import type { HttpHandler } from "../net/grpc/http1/http1.ts";
+import type { Caller } from "../net/grpc/server/connection-limit.ts";
 import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcServer } from "../net/grpc/server/server.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
@@ -34,6 +35,8 @@ export type Handlers<S extends ServiceName> = {
 type UnaryHandler = (request: unknown, context: CallContext) => Promise<object>;
 
 const URGENT = pathsWhere(({ peer }) => peer === "urgent" || peer === "commands");
+
+const PROBES = /^\/(?:raft\.\w+\/Status$|grpc\.health\.)/;
 
 /**
  * Calls that a connection may have open. Some clients use one connection for all their watches, and could not put any more when
@@ -110,6 +113,7 @@ export class RpcServer {
       ...(onDropped === undefined ? {} : { onDropped }),
       turns: this.queue,
       isUrgent: (path) => this.#peerPaths.has(path),
+      callerOf,
       methods: this.#methods,
       http: http ?? (() => new Response(null, { status: 404 })),
       speaksLast,
@@ -163,6 +167,13 @@ export class RpcServer {
   close(): Promise<void> {
     return this.#server.close(this.#graceMs);
   }
+}
+
+function callerOf(path: string): Caller {
+  const row = METHODS.get(path);
+  // Anybody can make an open call, so it must not keep a spare connection.
+  if (row?.rights === "raft") return "member";
+  return row?.peer !== undefined || PROBES.test(path) ? "probe" : "client";
 }
 
 function methodOf(

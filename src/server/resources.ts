@@ -39,12 +39,18 @@ export async function cgroupMemoryBytes(root: string = ""): Promise<number> {
     /^\d+:([^:\n]*):(.*)$/gm,
   )) {
     if (controllers !== "" && !controllers.split(",").includes("memory")) continue;
-    const [mount, file] = controllers === "" ? ["", "memory.max"] : ["/memory", "memory.limit_in_bytes"];
+    // Above memory.high, the kernel slows the process down until it is of no use.
+    const [mount, ...files] =
+      controllers === "" ? ["", "memory.max", "memory.high"] : ["/memory", "memory.limit_in_bytes"];
     const names = path.split("/").filter((name) => name !== "");
     // A container may see its own cgroup at the top, whatever the path says.
     for (let depth = names.length; depth >= 0; depth--) {
-      const limit = Number(await read([`/sys/fs/cgroup${mount}`, ...names.slice(0, depth), file].join("/")));
-      if (limit > 0) lowest = Math.min(lowest, limit);
+      for (const file of files) {
+        const limit = Number(
+          await read([`/sys/fs/cgroup${mount}`, ...names.slice(0, depth), file].join("/")),
+        );
+        if (limit > 0) lowest = Math.min(lowest, limit);
+      }
     }
   }
   return lowest;

@@ -10,6 +10,7 @@ test.each<[string, string, Record<string, string>, number]>([
     { "memory/memory.limit_in_bytes": "700\n" },
     700,
   ],
+  ["memory.high", "0::/a\n", { "a/memory.max": "500\n", "a/memory.high": "400\n" }, 400],
   ["none", "0::/\n", { "memory.max": "max\n" }, Infinity],
 ])("the memory limit of a cgroup: %s", async (_, groups, files, bytes) => {
   await using root = await temporaryDirectory();

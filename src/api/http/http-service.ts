@@ -1,8 +1,16 @@
 /** What every port answers over HTTP, as etcd does: to load balancers, Kubernetes and Prometheus. */
 import type { HttpHandler } from "../../net/grpc/http1/http1.ts";
-import { metricsResponse, processMetrics, type Metric } from "../../base/observability/metrics.ts";
+import { droppedLogLines } from "../../base/observability/logger.ts";
+import {
+  counter,
+  gauge,
+  metricsResponse,
+  processMetrics,
+  type Metric,
+} from "../../base/observability/metrics.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
+import { processConnectionLimit } from "../../net/grpc/server/connection-limit.ts";
 import { ownTurn } from "../../net/grpc/server/turn-queue.ts";
 import { ETCD_VERSION } from "../etcd/header.ts";
 import { failure, jsonGateway } from "./json-gateway.ts";
@@ -44,12 +52,24 @@ export function httpService(options: HttpServiceOptions): HttpHandler {
   };
 }
 
+function limitMetrics(): readonly Metric[] {
+  const { max, refusals } = processConnectionLimit();
+  return [
+    gauge("raftkv_connections_limit", "The connections that all ports together serve.", max),
+    counter("raftkv_connections_refused_total", "Connections and calls refused at that limit.", refusals),
+    counter("raftkv_log_lines_dropped_total", "Log lines that their output did not take.", droppedLogLines()),
+  ];
+}
+
 function router(options: HttpServiceOptions): HttpHandler {
   const { version, metrics, serve, pages, servesJson = true } = options;
   const versions = { version, etcdserver: ETCD_VERSION, etcdcluster: ETCD_VERSION, storage: ETCD_VERSION };
   const answers = new Map<string, Answer>([
     ...probes(options),
-    ["/metrics", () => metricsResponse([...processMetrics(), ...probeMetrics(), ...metrics()])],
+    [
+      "/metrics",
+      () => metricsResponse([...processMetrics(), ...limitMetrics(), ...probeMetrics(), ...metrics()]),
+    ],
     ["/version", () => Response.json(versions)],
   ]);
   const gateway = jsonGateway(serve);

@@ -1,6 +1,6 @@
-import { writeSync } from "node:fs";
 import { isatty } from "node:tty";
 import { humanLine, jsonLine, LOG_LEVELS, type LogFields, type LogLevel } from "./log-line.ts";
+import { LogOutput } from "./log-output.ts";
 import type { RotatedLog } from "./rotated-log.ts";
 
 /** Writes log lines under one name. Its methods never throw. */
@@ -47,30 +47,25 @@ export function createLogger(...name: readonly string[]): Logger {
       const line = { timeMs: Date.now(), level, logger, message, fields };
       for (const descriptor of outputs.descriptors) {
         const isShort = outputs.format === null ? isatty(descriptor) : outputs.format === "console";
-        writeAll(descriptor, isShort ? humanLine(line) : jsonLine(line));
+        outputAt(descriptor).write(isShort ? humanLine(line) : jsonLine(line));
       }
       outputs.rotated?.write(outputs.format === "console" ? humanLine(line) : jsonLine(line));
     };
   return { debug: logAt("debug"), info: logAt("info"), warn: logAt("warn"), error: logAt("error") };
 }
 
-const MAX_ATTEMPTS = 100;
-const PAUSE_MS = 1;
+const opened = new Map<number, LogOutput>();
 
-/**
- * Writes the line before it returns, so that the last lines before an exit are not lost. If the output is a full
- * pipe, it waits up to 100 ms, and then drops the rest: a reader that hangs must not stop a server.
- */
-function writeAll(descriptor: number, line: string): void {
-  let rest: Uint8Array = Buffer.from(line);
-  for (let attempt = 0; rest.length > 0 && attempt < MAX_ATTEMPTS;) {
-    try {
-      rest = rest.subarray(writeSync(descriptor, rest));
-    } catch (error) {
-      // Without a reader, or with a full disk, there is nowhere to report that.
-      if (!(error instanceof Error && "code" in error && error.code === "EAGAIN")) return;
-      attempt += 1;
-      Bun.sleepSync(PAUSE_MS);
-    }
-  }
+function outputAt(descriptor: number): LogOutput {
+  const output = opened.get(descriptor) ?? new LogOutput(descriptor, reportDropped);
+  opened.set(descriptor, output);
+  return output;
+}
+
+function reportDropped(lines: number): void {
+  createLogger("log").error("log lines were dropped, because their output did not take them", { lines });
+}
+
+export function droppedLogLines(): number {
+  return opened.values().reduce((sum, { droppedLines }) => sum + droppedLines, 0);
 }

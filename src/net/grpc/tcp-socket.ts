@@ -140,6 +140,9 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   }
 }
 
+/** After this much silence, the system sends ten probes, one each second, and closes the connection if none is answered. */
+const KEEPALIVE_MS = 30_000;
+
 const HANDLER: SocketHandler<TcpSocket> = {
   data: ({ data }, bytes) => void data.emit("data", bytes),
   drain: ({ data }) => data.flush(),
@@ -184,6 +187,7 @@ export function listenTcp(
     ...HANDLER,
     open: (socket) => {
       socket.setNoDelay(true);
+      socket.setKeepAlive(true, KEEPALIVE_MS);
       socket.data = new TcpSocket(socket);
       if (isSocketPath(host)) socket.data.localPath = host;
       accept(socket.data);

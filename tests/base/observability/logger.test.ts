@@ -101,6 +101,23 @@ describe("a process that logs", () => {
     expect(await child.exited).toBe(0);
   });
 
+  test("continues while the reader hangs, and reports the lines that it dropped", async () => {
+    const logging = script(`
+      configureLogging("info");
+      for (let n = 0; n < 600; n += 1) createLogger("test").info("x".repeat(10_000), { n });
+      await Bun.write(Bun.file(3), "logged\\n");`);
+    // The reader begins only when all lines are logged.
+    const pipeline = `d=$(mktemp -d); mkfifo $d/go; "$@" 2>&1 3>$d/go | { read _ <$d/go; cat; }; rm -r $d`;
+    await using child = Bun.spawn(["sh", "-c", pipeline, "sh", ...logging], { stdout: "pipe" });
+    const lines = (await child.stdout.text())
+      .trimEnd()
+      .split("\n")
+      .map((line) => JSON.parse(line));
+    const report = lines.pop();
+    expect(lines.map(({ fields }) => fields.n)).toEqual(lines.map((_, n) => n));
+    expect(report).toMatchObject({ logger: "log", fields: { lines: 600 - lines.length } });
+  });
+
   test("writes short lines to a terminal", async () => {
     const chunks: Uint8Array[] = [];
     const ended = Promise.withResolvers<void>();

@@ -2,27 +2,21 @@ import { chmodSync, lstatSync, rmSync } from "node:fs";
 import type { TCPSocketListener } from "bun";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { INHERITED_UMASK } from "../../../base/umask.ts";
+import type { PortConnections } from "./connection-limit.ts";
 import { withOffers } from "./offered-connection.ts";
 import { isSocketPath, listenTcp, type ByteStream } from "../tcp-socket.ts";
 import { listenTls, type ServerTls } from "../tls/tls-port.ts";
 
-/** These get equal parts of half of the file descriptors of the process. The other half is for files. */
-const listening = new Set<Listener>();
-
 /** The ports of a server, and the connections that came in there. */
 export class Listener {
-  readonly #maxConnections: number;
-  readonly #maxOpenFiles = maxOpenFiles();
+  readonly #admission: PortConnections;
   readonly #tls: ServerTls | null;
   readonly #onConnection: (socket: ByteStream) => void;
   readonly #ports: TCPSocketListener[] = [];
   readonly #sockets = new Set<ByteStream>();
-  /** Connections that `#closeRefused` has not looked at, oldest first. */
-  readonly #unchecked = new Set<ByteStream>();
 
-  /** Connections beyond `maxConnections` are closed at once. */
-  constructor(maxConnections: number, tls: ServerTls | null, onConnection: (socket: ByteStream) => void) {
-    this.#maxConnections = maxConnections;
+  constructor(admission: PortConnections, tls: ServerTls | null, onConnection: (socket: ByteStream) => void) {
+    this.#admission = admission;
     this.#tls = tls;
     this.#onConnection = onConnection;
   }
@@ -32,7 +26,7 @@ export class Listener {
    * IPv6. "::" means all addresses, also without IPv6. Rejects with RaftKvError "io" when the port is taken, and listens nowhere then.
    */
   async listen(hosts: readonly string[], port: number): Promise<void> {
-    listening.add(this);
+    this.#admission.limit.opened(this.#admission);
     for (const [position, host] of hosts.entries()) {
       try {
         this.#ports.push(this.#open(host, port));
@@ -52,7 +46,7 @@ export class Listener {
 
   /** Accepts no new connections. Open ones stay. */
   close(): void {
-    listening.delete(this);
+    this.#admission.limit.closed(this.#admission);
     for (const listener of this.#ports.splice(0)) listener.stop();
   }
 
@@ -79,32 +73,10 @@ export class Listener {
   }
 
   #accept(socket: ByteStream): void {
-    const maxConnections = Math.min(this.#maxConnections, this.#maxOpenFiles / 2 / listening.size);
-    if (this.#sockets.size >= maxConnections && !this.#closeRefused()) {
-      socket.destroy();
-      return;
-    }
+    if (!this.#admission.admit(socket)) return;
     this.#sockets.add(socket);
-    this.#unchecked.add(socket);
-    socket.once("close", () => {
-      this.#sockets.delete(socket);
-      this.#unchecked.delete(socket);
-    });
+    socket.once("close", () => this.#sockets.delete(socket));
     this.#onConnection(socket);
-  }
-
-  /**
-   * Closes the oldest connection that TLS has not admitted. Returns false if there is none. Otherwise clients without a certificate could
-   * take all connections, and keep the other servers out.
-   */
-  #closeRefused(): boolean {
-    for (const socket of this.#unchecked) {
-      this.#unchecked.delete(socket);
-      if ((socket.refusal ?? null) === null) continue;
-      socket.destroy();
-      return true;
-    }
-    return false;
   }
 }
 
@@ -120,11 +92,4 @@ function removeOldSocket(path: string): void {
 
 function closed(socket: ByteStream): Promise<void> {
   return new Promise((resolve) => socket.once("close", () => resolve()));
-}
-
-function maxOpenFiles(): number {
-  const { userLimits } = process.report.getReport() as {
-    userLimits: { open_files: { soft: number | "unlimited" } };
-  };
-  return Number(userLimits.open_files.soft) || Infinity;
 }

@@ -11,6 +11,12 @@ import type { HeaderField } from "../http2/hpack/header-table.ts";
 import { MemoryBudget } from "../http2/memory-budget.ts";
 import { requestHead, valueOf } from "../http2/request-head.ts";
 import type { Stream } from "../http2/stream.ts";
+import {
+  PortConnections,
+  processConnectionLimit,
+  type Caller,
+  type ConnectionLimit,
+} from "./connection-limit.ts";
 import { Listener } from "./listener.ts";
 import { ServerCall, type Method } from "./server-call.ts";
 import { socketProblem } from "../socket-problem.ts";
@@ -40,10 +46,12 @@ export interface GrpcServerOptions {
   readonly maxCallsPerConnection?: number;
   /** Default: connections without TLS. */
   readonly tls?: ServerTls | null;
-  /** Called when a client could not connect because of TLS, or its requests do not fit into memory. */
+  /** Called when a client could not connect because of TLS or the limit of connections, or its requests do not fit into memory. */
   readonly onRefused?: (clientAddress: string, reason: string) => void;
-  /** Further connections are closed at once. Default: 10,000. With few file descriptors it is less: see listener.ts. */
-  readonly maxConnections?: number;
+  /** Default: the limit that all ports of the process share. */
+  readonly connectionLimit?: ConnectionLimit;
+  /** Tells which calls are still served beyond the limit of connections. Default: none. */
+  readonly callerOf?: (path: string) => Caller;
   /**
    * What connections may make the server hold, all together. Clients are slowed down long before (memory-budget.ts). Above a quarter,
    * connections that read nothing for `stallMs` are closed; above all of it, the one that holds most. Default: 512 MiB.
@@ -61,8 +69,6 @@ export interface GrpcServerOptions {
   readonly silenceMs?: number;
 }
 
-const MAX_CONNECTIONS = 10_000;
-
 /** Enough for most requests, so that the client need not wait for permission to send the rest. */
 const STREAM_WINDOW_BYTES = 65_535;
 
@@ -77,6 +83,7 @@ const DRAIN_CHECK_MS = 5;
 export class GrpcServer {
   readonly #options: GrpcServerOptions;
   readonly #listener: Listener;
+  readonly #admission: PortConnections;
   readonly #connections = new Map<{ drain(): void }, ByteStream>();
   readonly #memory: MemoryBudget;
   readonly #turns: TurnQueue;
@@ -88,8 +95,9 @@ export class GrpcServer {
     this.#maxBodyBytes = options.maxBodyBytes ?? 4 * 1024 * 1024;
     this.#memory = new MemoryBudget(options.maxHeldBytes ?? 512 * 1024 * 1024, options.stallMs);
     this.#turns = options.turns ?? new TurnQueue();
-    const maxConnections = options.maxConnections ?? MAX_CONNECTIONS;
-    this.#listener = new Listener(maxConnections, options.tls ?? null, (socket) => this.serve(socket));
+    const limit = options.connectionLimit ?? processConnectionLimit();
+    this.#admission = new PortConnections(limit, (socket, reason) => this.#refused(socket, reason));
+    this.#listener = new Listener(this.#admission, options.tls ?? null, (socket) => this.serve(socket));
   }
 
   /** What connections make the server hold at the moment; see `maxHeldBytes`. */
@@ -220,8 +228,7 @@ export class GrpcServer {
       handshakeMs: HANDSHAKE_MS,
       silenceMs: this.#options.silenceMs ?? 60_000,
       accept: (stream, fields, isLast) => {
-        this.#accept(socket, stream, fields, isLast);
-        if (refusal !== null) connection.drain();
+        if (!this.#accept(socket, stream, fields, isLast) || refusal !== null) connection.drain();
       },
       onClose: () => this.#connections.delete(connection),
     });
@@ -232,27 +239,35 @@ export class GrpcServer {
     return connection;
   }
 
-  #accept(socket: ByteStream, stream: Stream, fields: readonly HeaderField[], isLast: boolean): void {
+  /** Returns false if the connection is beyond the limit, and must close. */
+  #accept(socket: ByteStream, stream: Stream, fields: readonly HeaderField[], isLast: boolean): boolean {
     const refusal = socket.refusal ?? null;
     const head = requestHead(fields);
     if (head.method !== "POST" || !isGrpc(valueOf(fields, "content-type"))) {
       const call = new HttpCall(socket, stream, head, this.#httpHandler(refusal), this.#maxBodyBytes);
       stream.listener = call;
       if (isLast) call.ended();
-      return;
+      return true;
     }
     const call = new ServerCall(socket, stream, fields);
     stream.listener = call;
+    let isAdmitted = true;
     try {
       if (refusal !== null) throw new GrpcError(STATUS.unauthenticated, refusal);
       const { maxMessageBytes: limit } = this.#options;
-      call.begin(this.#methodOf(call, head.path), typeof limit === "number" ? limit : limit(head.path));
+      const method = this.#methodOf(call, head.path);
+      if (this.#admission.isSpare(socket)) {
+        isAdmitted = this.#admission.admitCall(socket, this.#options.callerOf?.(head.path) ?? "client");
+        if (!isAdmitted) throw new GrpcError(STATUS.unavailable, this.#admission.reason);
+      }
+      call.begin(method, typeof limit === "number" ? limit : limit(head.path));
       if (this.#options.isUrgent?.(head.path) === true) stream.memory.isUrgent = true;
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       call.fail(error);
     }
     if (isLast) call.headers([], true);
+    return isAdmitted;
   }
 
   /** Throws GrpcError if there is no such method, or the caller may not call it. */

@@ -1,5 +1,6 @@
 import { connect } from "node:net";
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { ConnectionLimit } from "../../../../src/net/grpc/server/connection-limit.ts";
 import { ERROR, FLAG, FRAME } from "../../../../src/net/grpc/http2/frame.ts";
 import { Liveness } from "../../../../src/net/grpc/http2/liveness.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
@@ -228,7 +229,7 @@ test("a peer that answers each PING is not given up, even if timers are late", a
 
 test("connections beyond the limit are closed", async () => {
   const port = await freePorts(1);
-  const { server } = await startServer({}, { maxConnections: 2 });
+  const { server } = await startServer({}, { connectionLimit: new ConnectionLimit(2, 0) });
   await server.listen(["127.0.0.1"], port);
   onCleanUp(() => server.close(0));
   const clients = [newClient(port), newClient(port)];

@@ -1,4 +1,5 @@
 import { afterAll, afterEach, beforeAll, expect, setDefaultTimeout, setSystemTime, test } from "bun:test";
+import { ConnectionLimit } from "../../../../src/net/grpc/server/connection-limit.ts";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import { connect } from "node:net";
@@ -222,7 +223,7 @@ test("while a cluster changes to TLS, clients and servers with and without it un
 
 test("connections without a certificate cannot keep out a client that has one", async () => {
   const tls = { credentials: own, needsClientCertificate: true, allowsPlain: false };
-  const server = new GrpcServer({ ...serverOptions(), tls, maxConnections: 2 });
+  const server = new GrpcServer({ ...serverOptions(), tls, connectionLimit: new ConnectionLimit(2, 0) });
   const port = await freePorts(1);
   await server.listen(["127.0.0.1"], port);
   onCleanUp(() => server.close(0));

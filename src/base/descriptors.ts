@@ -1,0 +1,39 @@
+/** How a process divides its file descriptors. */
+export interface DescriptorShares {
+  /** For files, outgoing connections and the runtime. */
+  readonly files: number;
+  /** The part of `files` for the value files that stay open. */
+  readonly keptFiles: number;
+  /** For connections of other members and of probes, when clients have taken theirs. */
+  readonly spareConnections: number;
+  /** The rest, for connections at all ports together. */
+  readonly connections: number;
+}
+
+/** Bounds the memory of idle connections where descriptors are plentiful. */
+const MAX_CONNECTIONS = 100_000;
+
+/** Returns the shares of `limit` descriptors, which may be Infinity. */
+export function sharesOf(limit: number): DescriptorShares {
+  const total = Math.min(limit, 2 * MAX_CONNECTIONS);
+  const files = Math.floor(Math.min(total / 2, 256 + total / 32));
+  const spareConnections = Math.floor(Math.min(total / 12, 1024));
+  return {
+    files,
+    keptFiles: Math.floor(Math.min(files / 4 + total / 64, files / 2)),
+    spareConnections,
+    connections: Math.min(total - files - spareConnections, MAX_CONNECTIONS),
+  };
+}
+
+let shares: DescriptorShares | null = null;
+
+/** Returns the shares of this process. */
+export function descriptorShares(): DescriptorShares {
+  if (shares !== null) return shares;
+  const { userLimits } = process.report.getReport() as {
+    userLimits: { open_files: { soft: number | "unlimited" } };
+  };
+  shares = sharesOf(Number(userLimits.open_files.soft) || Infinity);
+  return shares;
+}

@@ -1,0 +1,109 @@
+/**
+ * Writes log lines to a descriptor without waiting for its reader: a reader that hangs must not stop a server.
+ *
+ * A line is written at once if the descriptor takes it. Otherwise it waits in memory, and beyond a limit it is dropped. The descriptor
+ * stays blocking, because other processes share that setting. So poll(2) is asked before each write.
+ */
+import { dlopen } from "bun:ffi";
+import { fstatSync, writeSync } from "node:fs";
+
+const MAX_WAITING_BYTES = 4 * 1024 * 1024;
+const RETRY_MS = 10;
+/** How long an exit waits for a reader that takes nothing. */
+const EXIT_PATIENCE_MS = 1000;
+/** PIPE_BUF: a pipe that is ready takes this much without waiting. */
+const CHUNK_BYTES = process.platform === "darwin" ? 512 : 4096;
+const POLLOUT = 4;
+
+export class LogOutput {
+  /** Since the start of the process. */
+  droppedLines = 0;
+  readonly #descriptor: number;
+  readonly #isReady: () => boolean;
+  readonly #onResumed: (droppedLines: number) => void;
+  readonly #waiting: Uint8Array[] = [];
+  #waitingBytes = 0;
+  #reportedLines = 0;
+  #isRetrying = false;
+
+  /** `onResumed` is called when the output works again after lines were dropped. */
+  constructor(descriptor: number, onResumed: (droppedLines: number) => void) {
+    this.#descriptor = descriptor;
+    this.#isReady = readinessOf(descriptor);
+    this.#onResumed = onResumed;
+    process.on("exit", () => this.#flushBeforeExit());
+  }
+
+  write(line: string): void {
+    if (this.#waitingBytes >= MAX_WAITING_BYTES) this.#flush();
+    if (this.#waitingBytes >= MAX_WAITING_BYTES) {
+      this.droppedLines += 1;
+      return;
+    }
+    const bytes = Buffer.from(line);
+    this.#waiting.push(bytes);
+    this.#waitingBytes += bytes.length;
+    this.#flush();
+  }
+
+  /** Writes what the descriptor takes now. Returns whether it took anything. */
+  #flush(): boolean {
+    let hasWritten = false;
+    for (let line = this.#waiting[0]; line !== undefined && this.#isReady(); line = this.#waiting[0]) {
+      let count = line.length;
+      try {
+        count = writeSync(this.#descriptor, line, 0, Math.min(line.length, CHUNK_BYTES));
+        hasWritten = true;
+      } catch (error) {
+        if (error instanceof Error && "code" in error && error.code === "EAGAIN") break;
+        // The reader has gone, or the disk is full.
+        this.droppedLines += 1;
+        hasWritten = false;
+      }
+      this.#waitingBytes -= count;
+      if (count === line.length) this.#waiting.shift();
+      else this.#waiting[0] = line.subarray(count);
+    }
+    if (this.#waiting.length > 0) this.#retryLater();
+    else if (hasWritten) this.#reportDropped();
+    return hasWritten;
+  }
+
+  #retryLater(): void {
+    if (this.#isRetrying) return;
+    this.#isRetrying = true;
+    setTimeout(() => {
+      this.#isRetrying = false;
+      this.#flush();
+    }, RETRY_MS).unref();
+  }
+
+  #reportDropped(): void {
+    const count = this.droppedLines - this.#reportedLines;
+    this.#reportedLines = this.droppedLines;
+    if (count > 0) this.#onResumed(count);
+  }
+
+  #flushBeforeExit(): void {
+    let giveUpAtMs = performance.now() + EXIT_PATIENCE_MS;
+    while (this.#waiting.length > 0 && performance.now() < giveUpAtMs) {
+      if (this.#flush()) giveUpAtMs = performance.now() + EXIT_PATIENCE_MS;
+      else Bun.sleepSync(1);
+    }
+  }
+}
+
+/** Returns a function that tells whether a write would return at once. Without access to the C library, it always says so. */
+function readinessOf(descriptor: number): () => boolean {
+  try {
+    if (fstatSync(descriptor).isFile()) return () => true;
+    // The loader of musl answers to this name, too.
+    const library = process.platform === "darwin" ? "libSystem.B.dylib" : "libc.so.6";
+    const { poll } = dlopen(library, { poll: { args: ["ptr", "u64", "i32"], returns: "i32" } }).symbols;
+    // struct pollfd, little-endian. An error of the descriptor counts as ready: the write reports it.
+    const request = new Int32Array([descriptor, POLLOUT]);
+    return () => poll(request, 1, 0) > 0;
+  } catch {
+    return () => true;
+  }
+}

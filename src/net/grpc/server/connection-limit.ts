@@ -1,0 +1,122 @@
+/**
+ * Limits the connections of several ports together.
+ *
+ * Beyond the limit, each port still accepts a few spare connections, because only its first request shows whether a connection is
+ * that of a member or a probe. A spare connection serves no calls of clients. It gives way to a newer one, unless a member uses it.
+ */
+import { descriptorShares } from "../../../base/descriptors.ts";
+import type { ByteStream } from "../tcp-socket.ts";
+
+/** What a call may do on a spare connection. "member": it is served, and keeps the connection. "probe": it is served. */
+export type Caller = "member" | "probe" | "client";
+
+export class ConnectionLimit {
+  /** The connections that were refused or closed because of the limit. */
+  refusals = 0;
+  readonly max: number;
+  readonly #maxSpare: number;
+  readonly #ports = new Set<PortConnections>();
+  readonly #sockets = new Set<ByteStream>();
+  /** Connections that `closeRefused` has not looked at, oldest first. */
+  readonly #unchecked = new Set<ByteStream>();
+
+  /** The open ports get equal parts of `maxSpare`. */
+  constructor(max: number, maxSpare: number) {
+    this.max = max;
+    this.#maxSpare = maxSpare;
+  }
+
+  get sparePerPort(): number {
+    return Math.floor(this.#maxSpare / Math.max(1, this.#ports.size));
+  }
+
+  opened(port: PortConnections): void {
+    this.#ports.add(port);
+  }
+
+  closed(port: PortConnections): void {
+    this.#ports.delete(port);
+  }
+
+  /** Counts the connection until it closes. Returns false if the limit is reached. */
+  add(socket: ByteStream): boolean {
+    if (this.#sockets.size >= this.max && !this.#closeRefused()) return false;
+    this.#sockets.add(socket);
+    this.#unchecked.add(socket);
+    socket.once("close", () => {
+      this.#sockets.delete(socket);
+      this.#unchecked.delete(socket);
+    });
+    return true;
+  }
+
+  /**
+   * Closes the oldest connection that TLS has not admitted. Returns false if there is none. Otherwise clients without a certificate could
+   * take all connections.
+   */
+  #closeRefused(): boolean {
+    for (const socket of this.#unchecked) {
+      this.#unchecked.delete(socket);
+      if ((socket.refusal ?? null) === null) continue;
+      socket.destroy();
+      return true;
+    }
+    return false;
+  }
+}
+
+/** Admits the connections of one port. */
+export class PortConnections {
+  readonly limit: ConnectionLimit;
+  readonly #onRefused: (socket: ByteStream, reason: string) => void;
+  /** Oldest first, each with whether a member uses it. */
+  readonly #spare = new Map<ByteStream, boolean>();
+
+  constructor(limit: ConnectionLimit, onRefused: (socket: ByteStream, reason: string) => void) {
+    this.limit = limit;
+    this.#onRefused = onRefused;
+  }
+
+  get reason(): string {
+    return `too many connections: the limit is ${this.limit.max}, and depends on the limit of open files (ulimit -n)`;
+  }
+
+  /** Returns false if it has closed the new connection. */
+  admit(socket: ByteStream): boolean {
+    if (this.limit.add(socket)) return true;
+    this.#spare.set(socket, false);
+    socket.once("close", () => this.#spare.delete(socket));
+    if (this.#spare.size <= this.limit.sparePerPort) return true;
+    const [oldest] = this.#spare.entries().find(([, isMember]) => !isMember) ?? [socket];
+    this.#spare.delete(oldest);
+    this.#refused(oldest);
+    oldest.destroy();
+    return oldest !== socket;
+  }
+
+  isSpare(socket: ByteStream): boolean {
+    return this.#spare.size > 0 && this.#spare.has(socket);
+  }
+
+  /** Returns whether a spare connection may serve a call. It becomes an ordinary connection if one has closed meanwhile. */
+  admitCall(socket: ByteStream, caller: Caller): boolean {
+    if (this.limit.add(socket)) return this.#spare.delete(socket);
+    if (caller === "member") this.#spare.set(socket, true);
+    if (caller !== "client" || this.#spare.get(socket) === true) return true;
+    this.#refused(socket);
+    return false;
+  }
+
+  #refused(socket: ByteStream): void {
+    this.limit.refusals += 1;
+    this.#onRefused(socket, this.reason);
+  }
+}
+
+let ofProcess: ConnectionLimit | null = null;
+
+/** Returns the limit that the ports of this process share. */
+export function processConnectionLimit(): ConnectionLimit {
+  ofProcess ??= new ConnectionLimit(descriptorShares().connections, descriptorShares().spareConnections);
+  return ofProcess;
+}

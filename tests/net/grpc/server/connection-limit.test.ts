@@ -1,0 +1,58 @@
+import { afterEach, expect, test } from "bun:test";
+import { sharesOf } from "../../../../src/base/descriptors.ts";
+import { ConnectionLimit } from "../../../../src/net/grpc/server/connection-limit.ts";
+import { frameMessage } from "../../../../src/net/grpc/message.ts";
+import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
+import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { rawClient } from "../raw-peer.ts";
+import { call, closeAll, ECHO, newClient, onCleanUp, startServer } from "../serving.ts";
+import { freePorts } from "../../../cluster/harness/free-ports.ts";
+
+afterEach(closeAll);
+
+const APPEND = "/test.Service/Append";
+
+test("most descriptors go to connections, and the shares never exceed the limit", () => {
+  expect(sharesOf(4096).connections).toBeGreaterThan(3000);
+  expect(sharesOf(20_000).connections).toBeGreaterThan(15_000);
+  expect(sharesOf(Infinity).connections).toBe(100_000);
+  for (const limit of [64, 256, 1024, 65_536]) {
+    const { files, spareConnections, connections } = sharesOf(limit);
+    expect(files + spareConnections + connections).toBe(limit);
+  }
+});
+
+test("beyond the limit, clients are refused with the reason, and members and probes are served", async () => {
+  const [connectionLimit, reasons, port] = [new ConnectionLimit(1, 3), [] as string[], await freePorts(1)];
+  const append = unary((request, served) => {
+    served.send(frameMessage(request));
+    served.end();
+  });
+  const { server } = await startServer(
+    { [APPEND]: append },
+    {
+      connectionLimit,
+      callerOf: (path) => (path === APPEND ? "member" : "client"),
+      http: () => new Response("ok"),
+      onRefused: (_, reason) => void reasons.push(reason),
+    },
+  );
+  await server.listen(["127.0.0.1"], port);
+  onCleanUp(() => server.close(0));
+  const [first, member] = [newClient(port), newClient(port)];
+  expect((await call(first, ECHO)).error).toBeNull();
+  expect((await call(newClient(port), ECHO)).error?.message).toContain(
+    "too many connections: the limit is 1",
+  );
+  expect([connectionLimit.refusals, reasons.length]).toEqual([1, 1]);
+
+  expect((await call(member, APPEND)).error).toBeNull();
+  const idle = Array.from({ length: 6 }, () => rawClient(port));
+  await waitFor("older spare connections close", () => idle.filter((peer) => peer.isClosed).length >= 4);
+  // A new connection would be refused this call, so the member still has its first one.
+  expect((await call(member, ECHO)).error).toBeNull();
+  expect(await (await fetch(`http://127.0.0.1:${port}/livez`)).text()).toBe("ok");
+
+  first.close();
+  await waitFor("a new client is served", async () => (await call(newClient(port), ECHO)).error === null);
+});
