@@ -106,7 +106,7 @@ export class SnapshotTaker {
     }
     if (this.#node.storage.keepsLog) this.#keepLog();
     if (this.#waits.isCancelled || this.#running !== null || diskSpace.isFull) return;
-    if (nowMs < this.#notBeforeMs || machine.isApplying) return;
+    if (nowMs < this.#notBeforeMs || machine.isApplying || machine.appliedIndex === 0) return;
     const share = nowMs - this.#busyMs < IDLE_MS ? SHARE : IDLE_SHARE;
     const dropsLog = this.#mayDropLog(status, nowMs);
     const isWanted = dropsLog || this.#callers.length > 0;

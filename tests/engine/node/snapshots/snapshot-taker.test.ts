@@ -277,3 +277,16 @@ test("while segments are collected, a checkpoint is taken once a second", async 
   await cluster.clock.advance(2500);
   expect(cluster.count("snapshotTaken")).toBe(3);
 });
+
+test("a new cluster that cannot elect a leader takes no snapshot of nothing", async () => {
+  const cluster = new NodeCluster(2);
+  cluster.isolate(0);
+  cluster.machines.get(0)?.beginAt(3);
+  Object.defineProperty(cluster.storage(0), "logBytes", { value: 2 ** 30 });
+  await cluster.clock.advance(6000);
+  expect([cluster.storage(0).prepared, cluster.count("snapshotTaken"), cluster.failures]).toEqual([
+    null,
+    0,
+    [],
+  ]);
+});
