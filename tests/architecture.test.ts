@@ -67,6 +67,7 @@ const EDGES: Readonly<Record<string, string>> = {
   "client/": "deadlines of calls to servers, times of events",
   "base/self-command.ts": "the path of this executable",
   "base/deadline.ts": "deadlines of calls",
+  "base/descriptors.ts": "the limit of real files",
   "base/umask.ts": "the modes of real files",
   "backup/": "progress",
   "frontend/": "real processes, deadlines and names of calls",

@@ -3,7 +3,7 @@ export interface DescriptorShares {
   /** For files, outgoing connections and the runtime. */
   readonly files: number;
   /** The part of `files` for the value files that stay open. */
-  readonly keptFiles: number;
+  readonly valueFiles: number;
   /** For connections of other members and of probes, when clients have taken theirs. */
   readonly spareConnections: number;
   /** The rest, for connections at all ports together. */
@@ -20,7 +20,7 @@ export function sharesOf(limit: number): DescriptorShares {
   const spareConnections = Math.floor(Math.min(total / 12, 1024));
   return {
     files,
-    keptFiles: Math.floor(Math.min(files / 4 + total / 64, files / 2)),
+    valueFiles: Math.floor(files / 2),
     spareConnections,
     connections: Math.min(total - files - spareConnections, MAX_CONNECTIONS),
   };

@@ -31,8 +31,11 @@ export interface FileSystem {
   /** Resolves to the sorted names in the directory; null if it does not exist. */
   listDirectory(path: string): Promise<readonly string[] | null>;
   syncDirectory(path: string): Promise<void>;
-  /** Resolves to null if the file does not exist. An open file stays readable after it is removed. */
-  openRead(path: string): Promise<ReadFile | null>;
+  /**
+   * Resolves to null if the file does not exist. An open file stays readable after it is removed. With `staysOnDisk`, the caller
+   * keeps the file at its path until it is closed. Any number of such files can be open.
+   */
+  openRead(path: string, staysOnDisk?: boolean): Promise<ReadFile | null>;
   /** Opens a file for appending. Creates it if it does not exist. Its last `paddingBytes` are from `pad`. */
   openAppend(path: string, paddingBytes?: number): Promise<AppendFile>;
   /**

@@ -1,13 +1,15 @@
 /** The file system of the operating system. The only module of storage that calls the operating system. */
 import { dlopen } from "bun:ffi";
 import { Database, SQLiteError } from "bun:sqlite";
-import { constants, existsSync, readSync, statSync, writeSync } from "node:fs";
+import { closeSync, constants, existsSync, openSync, readSync, statSync, writeSync } from "node:fs";
 import { mkdir, open, readdir, rename, rm, rmdir, stat, type FileHandle } from "node:fs/promises";
 
 import { assert } from "../../../base/assert.ts";
+import { descriptorShares } from "../../../base/descriptors.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { restrictUmask } from "../../../base/umask.ts";
 import type { AppendFile, FileSystem, Lock, ReadFile } from "./file-system.ts";
+import { OpenFiles, ReopenedFile } from "./reopened-file.ts";
 
 export interface FileMeter {
   appended(byteLength: number, durationMs: number): void;
@@ -39,6 +41,7 @@ const MACOS =
 const F_FULLFSYNC = 51;
 
 let nuls = Buffer.alloc(0);
+let openFiles: OpenFiles | null = null;
 
 export class OsFileSystem implements FileSystem {
   readonly #meterOf: (path: string) => FileMeter | null;
@@ -98,10 +101,16 @@ export class OsFileSystem implements FileSystem {
     await syncPath(path, `cannot sync directory ${path}`);
   }
 
-  async openRead(path: string): Promise<ReadFile | null> {
+  async openRead(path: string, staysOnDisk = false): Promise<ReadFile | null> {
     return orNull(["ENOENT"], `cannot open ${path}`, async () => {
       const { handle, size } = await openFile(path, "r");
-      return new OsReadFile(path, handle, size);
+      if (!staysOnDisk) return new OsReadFile(path, handle, size);
+      await handle.close();
+      openFiles ??= new OpenFiles(descriptorShares().valueFiles, {
+        open: (name) => openSync(name, READ),
+        close: closeSync,
+      });
+      return new ReopenedReadFile(new ReopenedFile(path, openFiles), size);
     });
   }
 
@@ -227,21 +236,62 @@ class OsReadFile implements ReadFile {
 
   readInto(target: Uint8Array, at: number, maxBytes: number, offset: number): number {
     assert(this.#handle.fd >= 0, () => `${this.#path} is read after it was closed`);
-    try {
-      let filled = 0;
-      for (let count = -1; count !== 0 && filled < maxBytes; filled += count) {
-        count = readSync(this.#handle.fd, target, at + filled, maxBytes - filled, offset + filled);
-      }
-      return filled;
-    } catch (error) {
-      // Callers take an error of the system for damage. Any other one is a bug.
-      if ((error as NodeJS.ErrnoException).syscall === undefined) throw error;
-      throw ioError(`cannot read ${this.#path}`, error);
-    }
+    return readNow(this.#path, this.#handle, target, at, maxBytes, offset);
   }
 
   async close(): Promise<void> {
     await attempt(`cannot close ${this.#path}`, () => this.#handle.close(), ioError);
+  }
+}
+
+class ReopenedReadFile implements ReadFile {
+  readonly size: number;
+  readonly #file: ReopenedFile;
+
+  constructor(file: ReopenedFile, size: number) {
+    this.#file = file;
+    this.size = size;
+  }
+
+  /** Uses a descriptor of its own, because the shared one may be closed during the read. */
+  async read(offset: number, maxBytes: number): Promise<Uint8Array> {
+    const { path } = this.#file;
+    const file = new OsReadFile(
+      path,
+      await attempt(`cannot open ${path}`, () => open(path, READ)),
+      this.size,
+    );
+    return file.read(offset, maxBytes).finally(() => file.close());
+  }
+
+  readInto(target: Uint8Array, at: number, maxBytes: number, offset: number): number {
+    return readNow(this.#file.path, this.#file, target, at, maxBytes, offset);
+  }
+
+  close(): Promise<void> {
+    return attempt(`cannot close ${this.#file.path}`, async () => this.#file.close(), ioError);
+  }
+}
+
+/** See `ReadFile.readInto`. */
+function readNow(
+  path: string,
+  file: { readonly fd: number },
+  target: Uint8Array,
+  at: number,
+  maxBytes: number,
+  offset: number,
+): number {
+  try {
+    let filled = 0;
+    for (let count = -1; count !== 0 && filled < maxBytes; filled += count) {
+      count = readSync(file.fd, target, at + filled, maxBytes - filled, offset + filled);
+    }
+    return filled;
+  } catch (error) {
+    // Callers take an error of the system for damage. Any other one is a bug.
+    if ((error as NodeJS.ErrnoException).syscall === undefined) throw error;
+    throw ioError(`cannot read ${path}`, error);
   }
 }
 

@@ -22,7 +22,7 @@ export function patientFileSystem(fs: FileSystem, whenFull: WhenFull): FileSyste
     makeDirectory: (path) => repeat(() => fs.makeDirectory(path)),
     listDirectory: (path) => repeat(() => fs.listDirectory(path)),
     syncDirectory: (path) => repeat(() => fs.syncDirectory(path)),
-    openRead: (path) => repeat(() => fs.openRead(path)),
+    openRead: (path, staysOnDisk) => repeat(() => fs.openRead(path, staysOnDisk)),
     openAppend: async (path, paddingBytes) =>
       patientFile(await repeat(() => fs.openAppend(path, paddingBytes)), whenFull),
     lock: (path) => repeat(() => fs.lock(path)),

@@ -31,7 +31,7 @@ export async function loadCheckpoint(
       );
       const keys = await openPart(fs, keysPath, info.keys.size);
       const segment = await loadSegment(store, info, historyStart, keys).finally(() => keys.file.close());
-      const values = await openPart(fs, valuesPath, info.values.size);
+      const values = await openPart(fs, valuesPath, info.values.size, true);
       segment.values.file = spoolFileOf(values);
       opened.push({ number, segment, values });
       if (laterBytes <= verifiedBytes) await verifyPart(values, info.values);

@@ -20,9 +20,14 @@ export interface FilePart {
   readonly start: number;
 }
 
-/** Rejects with RaftKvError "corruption" if the file is missing, or has fewer than `size` bytes. */
-export async function openPart(fs: FileSystem, path: string, size: number): Promise<FilePart> {
-  const file = await fs.openRead(path);
+/** Rejects with RaftKvError "corruption" if the file is missing, or has fewer than `size` bytes. `staysOnDisk`: see `openRead`. */
+export async function openPart(
+  fs: FileSystem,
+  path: string,
+  size: number,
+  staysOnDisk = false,
+): Promise<FilePart> {
+  const file = await fs.openRead(path, staysOnDisk);
   if (file === null) throw missing(path);
   if (file.size >= size) return { path, file, start: 0 };
   await file.close();

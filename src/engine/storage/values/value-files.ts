@@ -162,7 +162,7 @@ export class ValueFiles {
       this.#hasNewNames = true;
       for (const part of SEGMENT_PARTS)
         filed.appenders[part] ??= await this.#fs.openAppend(this.pathOf(filed.number, part));
-      filed.values = await openPart(this.#fs, this.pathOf(filed.number, "values"), 0);
+      filed.values = await openPart(this.#fs, this.pathOf(filed.number, "values"), 0, true);
       segment.values.file = spoolFileOf(filed.values, (error) => this.onDamage(error));
     }
     for (const part of SEGMENT_PARTS) {

@@ -1,0 +1,82 @@
+/** Files that are read for a long time, of which only some are open at once: otherwise descriptors would limit the data. */
+import { assert } from "../../../base/assert.ts";
+
+const NO_DESCRIPTOR: ReadonlySet<string | undefined> = new Set(["EMFILE", "ENFILE"]);
+
+/** The calls of the operating system. */
+export interface DescriptorCalls {
+  open(path: string): number;
+  close(descriptor: number): void;
+}
+
+/** The files that are open, oldest first. */
+export class OpenFiles {
+  readonly #maxOpen: number;
+  readonly #system: DescriptorCalls;
+  readonly #files = new Set<ReopenedFile>();
+
+  constructor(maxOpen: number, system: DescriptorCalls) {
+    this.#system = system;
+    this.#maxOpen = maxOpen;
+  }
+
+  /** Returns a descriptor, for which it closes older files if necessary. Throws the error of the system. */
+  open(file: ReopenedFile): number {
+    if (this.#files.size >= this.#maxOpen) this.#closeOldest();
+    for (;;) {
+      try {
+        const descriptor = this.#system.open(file.path);
+        this.#files.add(file);
+        return descriptor;
+      } catch (error) {
+        if (!NO_DESCRIPTOR.has((error as NodeJS.ErrnoException).code) || this.#files.size === 0) throw error;
+        this.#closeOldest();
+      }
+    }
+  }
+
+  close(file: ReopenedFile, descriptor: number): void {
+    this.#files.delete(file);
+    this.#system.close(descriptor);
+  }
+
+  /** Not the least recently used one: tracking that would add work to every read, and opening a file is cheap. */
+  #closeOldest(): void {
+    this.#files.values().next().value?.release();
+  }
+}
+
+/** A file that is opened again when it is needed. It must stay at its path until `close`. */
+export class ReopenedFile {
+  readonly path: string;
+  readonly #openFiles: OpenFiles;
+  #descriptor = -1;
+  #isClosed = false;
+
+  /** Opens the file. Throws the error of the system. */
+  constructor(path: string, openFiles: OpenFiles) {
+    this.path = path;
+    this.#openFiles = openFiles;
+    this.#descriptor = openFiles.open(this);
+  }
+
+  /** Valid only until another file is used, so not for asynchronous reads. Throws the error of the system. */
+  get fd(): number {
+    if (this.#descriptor >= 0) return this.#descriptor;
+    assert(!this.#isClosed, `${this.path} is read after it was closed`);
+    this.#descriptor = this.#openFiles.open(this);
+    return this.#descriptor;
+  }
+
+  /** Gives up the descriptor until the next read. */
+  release(): void {
+    const descriptor = this.#descriptor;
+    this.#descriptor = -1;
+    if (descriptor >= 0) this.#openFiles.close(this, descriptor);
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.release();
+  }
+}
