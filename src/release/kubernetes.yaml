@@ -98,6 +98,8 @@ spec:
             - --initial-advertise-peer-urls=https://$(POD_NAME).raftkv-peers.$(POD_NAMESPACE).svc:2380
             - --initial-cluster=raftkv-0=https://raftkv-0.raftkv-peers.$(POD_NAMESPACE).svc:2380,raftkv-1=https://raftkv-1.raftkv-peers.$(POD_NAMESPACE).svc:2380,raftkv-2=https://raftkv-2.raftkv-peers.$(POD_NAMESPACE).svc:2380
             - --initial-cluster-token=raftkv.$(POD_NAMESPACE)
+            # A member that has lost its volume gets the data from the others.
+            - --auto-rejoin
             # The kubelet has no certificate for its probes. This port serves no keys.
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --cert-file=/run/raftkv-tls/tls.crt

@@ -83,7 +83,7 @@ test("an alarm is listed with the long id, and ends with either id", async () =>
 test("B1: a member that rejoins has its id again, and one that is added has the id that it was given", async () => {
   await kill(1);
   await rm(join(members.directory, "m1.etcd"), { recursive: true });
-  processes[1] = await members.start(1, FIRST, ...FAST, "--rejoin");
+  processes[1] = await members.start(1, FIRST, ...FAST, "--auto-rejoin");
   expect(await ownId(1)).toBe(ids[1] ?? "");
 
   const { member } = await waitFor("a member is added", async () => {

@@ -1,7 +1,7 @@
 /**
  * Checks src/release/kubernetes.yaml: `make kubernetes`. A real API server, which keeps its state in RaftKV, validates the
  * manifests, and the real controllers create the pods. pod-runner.ts then runs those. Needs root, curl, and on the PATH
- * kube-apiserver, kube-controller-manager, kubectl and etcdctl. The Makefile starts this in a network namespace of its own.
+ * kube-apiserver, kube-controller-manager, kubectl and curl. The Makefile starts this in a network namespace of its own.
  */
 import { $ } from "bun";
 import { deepEqual, equal, ok, rejects } from "node:assert/strict";
@@ -18,7 +18,7 @@ const NAMESPACE = "storage";
 const HOSTS = `raftkv,raftkv.${NAMESPACE},raftkv.${NAMESPACE}.svc,*.raftkv-peers.${NAMESPACE}.svc`;
 const CLIENT_MACHINE = 9;
 
-const missing = ["kube-apiserver", "kube-controller-manager", "kubectl", "etcdctl", "curl"].filter(
+const missing = ["kube-apiserver", "kube-controller-manager", "kubectl", "curl"].filter(
   (name) => Bun.which(name) === null,
 );
 if (missing.length > 0) throw new Error(`not on the PATH: ${missing.join(", ")}`);
@@ -172,23 +172,12 @@ async function runPods({ pods, secret }: Created): Promise<void> {
   // As in docs/kubernetes.md.
   const [lost] = others;
   ok(lost !== undefined);
-  const tls = ["--cacert=root/ca.crt", "--cert=root/tls.crt", "--key=root/tls.key"];
-  const etcdctl = (...args: string[]) =>
-    runner.exec(CLIENT_MACHINE, ["etcdctl", `--endpoints=https://${nameOf(last)}:2379`, ...tls, ...args]);
   await runner.stop(lost, "SIGKILL");
   await $`rm -r ${lost.metadata.name}-data`;
-  const [, id = ""] =
-    new RegExp(`^(\\w+), started, ${lost.metadata.name},`, "m").exec(
-      await slowly("there is a member list", () => etcdctl("member", "list")),
-    ) ?? [];
-  await slowly("the member is removed", () => etcdctl("member", "remove", id));
-  await slowly("the member is added", () =>
-    etcdctl("member", "add", lost.metadata.name, `--peer-urls=https://${nameOf(lost)}:2380`),
-  );
-  await runner.start(lost, pods.indexOf(lost), { ETCD_INITIAL_CLUSTER_STATE: "existing" });
+  await runner.start(lost, pods.indexOf(lost));
   await passes(lost, "readinessProbe");
   equal(await client(lost, "get", last.metadata.name, "--tls", "root"), "written\n");
-  print("a pod that has lost its volume is replaced");
+  print("a pod that has lost its volume rejoins by itself");
 }
 
 function kubectl(...args: readonly string[]): Promise<string> {

@@ -53,11 +53,11 @@ export class PodRunner implements AsyncDisposable {
     this.#readSecret = readSecret;
   }
 
-  /** Starts the pod with the address of `machine`. Its volumes keep their files from an earlier start. `configMap` is what envFrom finds. */
-  async start(pod: Pod, machine: number, configMap: Readonly<Record<string, string>> = {}): Promise<void> {
+  /** Starts the pod with the address of `machine`. Its volumes keep their files from an earlier start. */
+  async start(pod: Pod, machine: number): Promise<void> {
     const [{ command, args, volumeMounts }] = pod.spec.containers;
     const { runAsUser, runAsGroup, fsGroup } = pod.spec.securityContext;
-    const variables = { ...configMap, ...variablesOf(pod) };
+    const variables = variablesOf(pod);
     const script = [`mount --bind ${this.#directory}/hosts /etc/hosts`];
     for (const { name, mountPath } of volumeMounts) {
       const volume = await this.#volume(pod, name);

@@ -36,6 +36,9 @@ export const OWN_FLAGS = {
   rejoin: flag(
     "Not in etcd: create the files of this member again after its disk was lost, while all others are running",
   ),
+  "auto-rejoin": flag(
+    "Not in etcd: rejoin without a command if this member has no data, and a running cluster knows it",
+  ),
   restore: option("FILE", filePath, "Not in etcd: bootstrap the cluster with the data of this snapshot"),
   ...BUMP_OPTIONS,
 } satisfies Parameters;

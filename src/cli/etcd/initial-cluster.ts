@@ -12,6 +12,7 @@ import { logFilesIn } from "../../etcd-files/wal.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 import type { Dialer } from "../../net/dialer.ts";
+import type { AutoRejoin } from "../../server/start/auto-rejoin.ts";
 import { UsageError } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
 import type { Flags, NamedUrl } from "./flags.ts";
@@ -93,6 +94,19 @@ export async function locateNewMember(
   };
 }
 
+/** Returns what --auto-rejoin needs to know. */
+export function autoRejoinOf(flags: Flags, directory: string, stop: AbortSignal, dialer: Dialer): AutoRejoin {
+  const urls = initialUrls(flags);
+  return {
+    own: urls.filter(({ name }) => name === flags.name).map(formatAddress),
+    contacts: urls.filter(({ name }) => name !== flags.name).map(formatAddress),
+    stop,
+    dialer,
+    hasData: async () =>
+      (await needsConversion(new OsFileSystem(), directory)) || (await serverIn(directory)) !== null,
+  };
+}
+
 /** As in etcd, a host name stands for its addresses. Rejects with UsageError. */
 async function requireListed(
   url: ServerUrl,
@@ -124,7 +138,7 @@ async function addressesOf(host: string): Promise<readonly string[]> {
 }
 
 /** Not an error: a service manager starts a member with the same flags every time (B4). */
-function warnNotRestored({ restore, "bump-revision": bump }: Flags, why: string): void {
+export function warnNotRestored({ restore, "bump-revision": bump }: Flags, why: string): void {
   if (restore !== null || bump > 0)
     createLogger("server").warn(`nothing was restored: ${why}`, { restore, bump });
 }

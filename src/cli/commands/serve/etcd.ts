@@ -6,6 +6,7 @@ import { retentionOf } from "../../../base/config/retention.ts";
 import { configureLogging, createLogger } from "../../../base/observability/logger.ts";
 import { DEFAULT_OPTIONS, type ServerOptions } from "../../../server/options.ts";
 import { startServer, type RunningServer } from "../../../server/server.ts";
+import { startOrRejoin, type KnownMember } from "../../../server/start/auto-rejoin.ts";
 import { ETCD_VERSION } from "../../../api/etcd/header.ts";
 import { SERVER_ENVIRONMENT } from "../../../frontend/supervisor/launcher.ts";
 import { pageResponse } from "../../../web/pages.ts";
@@ -14,7 +15,7 @@ import { clientLimitsOf } from "../../etcd/client-limits.ts";
 import { FLAG_DETAILS } from "../../etcd/flag-help.ts";
 import { HONOURED } from "../../etcd/flag-table.ts";
 import { dataDirectoryOf, readFlags, type Flags, type Settings } from "../../etcd/flags.ts";
-import { locateMember } from "../../etcd/initial-cluster.ts";
+import { autoRejoinOf, locateMember, warnNotRestored } from "../../etcd/initial-cluster.ts";
 import { clientPorts, peerPort } from "../../etcd/ports.ts";
 import { openLogOutputs, withUsableLogFlags } from "../../etcd/log-outputs.ts";
 import { checksSourcesByDefault, keepCheckingSources } from "../../etcd/source-check.ts";
@@ -75,7 +76,20 @@ async function startMember(settings: Settings, stop: AbortSignal): Promise<Runni
   const checksSources = await checksSourcesByDefault(stateDirectory);
   const skips = given["peer-skip-client-san-verification"] ?? !checksSources;
   const flags = { ...given, "peer-skip-client-san-verification": skips };
-  const server = await startServer(await optionsOf({ ...settings, flags }, stateDirectory, stop));
+  const options = await optionsOf({ ...settings, flags }, stateDirectory, stop);
+  const { forced, dialer } = options;
+  const bumpsNoBackup = forced !== null && flags.restore === null;
+  const restoring = bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
+  const start = async (known: KnownMember | null): Promise<RunningServer> => {
+    if (known !== null) warnNotRestored(flags, "with --auto-rejoin, the data comes from the running cluster");
+    return startServer({
+      ...options,
+      ...(known ?? (await locateMember(restoring, stateDirectory, stop, dialer))),
+    });
+  };
+  const server = await (flags["auto-rejoin"] && forced === null
+    ? startOrRejoin(autoRejoinOf(flags, stateDirectory, stop, dialer), start)
+    : start(null));
   if (checksSources) await keepCheckingSources(stateDirectory);
   return server;
 }
@@ -84,12 +98,10 @@ async function optionsOf(
   settings: Settings,
   stateDirectory: string,
   stop: AbortSignal,
-): Promise<ServerOptions> {
+): Promise<Omit<ServerOptions, "id" | "creation">> {
   const { flags } = settings;
   const progressMs = flags["watch-progress-notify-interval"];
   const forced = flags["force-new-cluster"] ? { bump: bumpOf(flags) } : null;
-  const bumpsNoBackup = forced !== null && flags.restore === null;
-  const restoring = bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
   const limits = await tolerating(settings, TOKEN_FLAGS, clientLimitsOf);
   const peers = await tolerating(settings, PEER_PORT_FLAGS, (usable) => peerPort(usable, stateDirectory));
   return {
@@ -100,7 +112,6 @@ async function optionsOf(
     clientPorts: await tolerating(settings, CLIENT_PORT_FLAGS, (usable) =>
       clientPorts(usable, stateDirectory),
     ),
-    ...(await locateMember(restoring, stateDirectory, stop, peers.dialer)),
     config: configOf(flags),
     stateDirectory,
     description: {

@@ -1,3 +1,4 @@
+import { existsSync } from "node:fs";
 import { resolve } from "node:path";
 import { selfCommand } from "../../../base/self-command.ts";
 import { serverAddress, serverPort, type Config } from "../../../base/config/config.ts";
@@ -10,10 +11,13 @@ import {
 } from "../../../base/config/peers.ts";
 import { oneOf, serverId } from "../../../base/config/value-reader.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
+import { Addresses } from "../../../client/addresses.ts";
+import { serverFiles } from "../../../engine/storage/server-files.ts";
+import { startOrRejoin } from "../../../server/start/auto-rejoin.ts";
 import type { Creation } from "../../../server/start/creation.ts";
 import { etcdRequestBytesFor } from "../../../net/wire/arguments.ts";
 import { DEFAULT_OPTIONS, type Listening, type ServerOptions } from "../../../server/options.ts";
-import { startServer } from "../../../server/server.ts";
+import { startServer, type RunningServer } from "../../../server/server.ts";
 import { SERVER_ENVIRONMENT } from "../../../frontend/supervisor/launcher.ts";
 import { processName } from "../../../frontend/supervisor/process-table.ts";
 import { pageResponse } from "../../../web/pages.ts";
@@ -70,6 +74,9 @@ export const serverCommand = command({
       "Create the files of this server again after its disk was lost, while all other servers are running. Needs " +
         "--peers and --cluster-id",
     ),
+    "auto-rejoin": flag(
+      "With --bootstrap: rejoin if this server has no files, and a running cluster knows it",
+    ),
     peers: option(
       "SERVERS",
       members,
@@ -123,6 +130,8 @@ export const serverCommand = command({
       bump: values.restore === null ? 0 : bump,
       ...values,
     });
+    if (values["auto-rejoin"] && !values.bootstrap)
+      throw new UsageError("--auto-rejoin needs --bootstrap and --peers");
     const { config, tls, dialer } = await configure("server", values);
     const clientAddress = values["listen-client"] ?? numberedAddress(config, values["client-base-port"], id);
     if (values["advertise-client"] !== null && clientAddress === null) {
@@ -165,7 +174,9 @@ export const serverCommand = command({
           pages: pageResponse,
           stop,
         };
-        const server = await startServer(options);
+        const server = await (values["auto-rejoin"] && forced === null
+          ? startRejoining(options, peers ?? [])
+          : startServer(options));
         const announcement = server.isJoining()
           ? waitingAnnouncement(id, config, values.listen, values.advertise)
           : null;
@@ -177,6 +188,24 @@ export const serverCommand = command({
     };
   },
 });
+
+function startRejoining(options: ServerOptions, peers: readonly PeerAddress[]): Promise<RunningServer> {
+  const { id, config, via, dialer, stop, stateDirectory } = options;
+  const [addresses, voters] = [new Addresses(config, via), peers.map((peer) => ({ ...peer, voter: true }))];
+  const search = {
+    own: voters.filter((peer) => peer.id === id).map((peer) => addresses.advertised(peer)),
+    contacts: voters.filter((peer) => peer.id !== id).map((peer) => addresses.reached(peer)),
+    dialer,
+    stop,
+    hasData: async () => existsSync(serverFiles(stateDirectory, id).stateFile),
+  };
+  return startOrRejoin(search, (known) => {
+    if (known === null || known.id === id) return startServer({ ...options, ...known });
+    throw new UsageError(
+      `the running cluster has server ${known.id} at this address, not server ${id}: check --id`,
+    );
+  });
+}
 
 interface CreationValues {
   readonly id: number;

@@ -1,0 +1,96 @@
+/**
+ * Chooses how a server without files starts, for --auto-rejoin: it rejoins if a running cluster has a member at its address.
+ *
+ * Only the choice is made here. rejoin.ts and joining.ts check their conditions as always (P9), and a server that finds no cluster
+ * cannot create one while another member has data (bootstrap.ts). So a wrong choice ends in a refusal, and the choice is made again.
+ */
+import { RaftKvError } from "../../base/errors.ts";
+import { createLogger } from "../../base/observability/logger.ts";
+import { pause } from "../../engine/node/clock.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import type { Dialer } from "../../net/dialer.ts";
+import { askStatus } from "../../net/probe.ts";
+import type { ServerStatus } from "../../net/wire/wire.ts";
+import { systemClock } from "../system.ts";
+import type { Creation } from "./creation.ts";
+import { MIN_VOTERS } from "./rejoin.ts";
+
+const ANSWER_TIMEOUT_MS = 2000;
+const RETRY_MS = 2000;
+
+/** A member that a running cluster has. */
+export interface KnownMember {
+  readonly id: ServerId;
+  readonly creation: Creation;
+}
+
+export interface AutoRejoin {
+  /** The addresses of this server, "host:port". */
+  readonly own: readonly string[];
+  /** Those of the other members. */
+  readonly contacts: readonly string[];
+  readonly dialer: Dialer;
+  readonly stop: AbortSignal;
+  readonly hasData: () => Promise<boolean>;
+  /** The pause between two attempts. Default: 2 s. */
+  readonly retryMs?: number;
+}
+
+/**
+ * Resolves to the result of `start`, which gets null if the server is to start as its other flags say. Repeats it while the cluster
+ * knows the server, but cannot take it back yet. Rejects as `start`, and with RaftKvError "unavailable" when `stop` is aborted.
+ */
+export async function startOrRejoin<T>(
+  search: AutoRejoin,
+  start: (known: KnownMember | null) => Promise<T>,
+): Promise<T> {
+  if (await search.hasData()) return start(null);
+  const log = createLogger("server");
+  for (let known = await findKnown(search); ; known = await findKnown(search)) {
+    try {
+      if (known !== null)
+        log.warn(`this member has no data, and will ${known.creation.kind} its cluster`, { id: known.id });
+      return await start(known);
+    } catch (error) {
+      if (!isRefusal(error) || (await search.hasData())) throw error;
+      // The cluster may have begun to respond only after the choice.
+      const member = known ?? (await findKnown(search));
+      if (member === null || (known !== null && hasTooFewVoters(known))) throw error;
+      if (known !== null) log.warn("waiting to rejoin", { reason: error.message });
+    }
+    await pause(systemClock, search.retryMs ?? RETRY_MS);
+    if (search.stop.aborted) throw new RaftKvError("unavailable", "stopped before the member had rejoined");
+  }
+}
+
+async function findKnown({ own, contacts, dialer }: AutoRejoin): Promise<KnownMember | null> {
+  const answers = await Promise.all(
+    [...own, ...contacts].map((at) => askStatus(dialer, at, ANSWER_TIMEOUT_MS)),
+  );
+  const [status] = answers.filter(isRunning).toSorted((a, b) => b.lastApplied - a.lastApplied);
+  const id = status?.members.find(({ address }) => own.includes(address))?.id;
+  if (status === undefined || id === undefined) return null;
+  // Holding the port proves that the member has ended only if this is the machine that has its address.
+  if (answers.filter(isRunning).some((other) => other.id === id && other.clusterId === status.clusterId)) {
+    throw new RaftKvError(
+      "failedPrecondition",
+      `server ${id} cannot rejoin: it is already running at ${own.join(", ")}`,
+    );
+  }
+  if (status.unstarted.some((member) => member.id === id))
+    return { id, creation: { kind: "join", contacts } };
+  const members = status.members.filter(({ voter }) => voter);
+  return { id, creation: { kind: "rejoin", clusterId: status.clusterId, members } };
+}
+
+function isRunning(answer: ServerStatus | RaftKvError): answer is ServerStatus {
+  return !(answer instanceof RaftKvError) && answer.clusterId !== "";
+}
+
+function isRefusal(error: unknown): error is RaftKvError {
+  return error instanceof RaftKvError && error.code === "failedPrecondition";
+}
+
+function hasTooFewVoters({ creation }: KnownMember): boolean {
+  return creation.kind === "rejoin" && creation.members.length < MIN_VOTERS;
+}
