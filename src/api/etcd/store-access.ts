@@ -11,6 +11,7 @@ import type { Answer } from "../../engine/kv/retries/sessions.ts";
 import type { CommandResult } from "../../engine/kv/state-machine.ts";
 import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
+import type { Readiness } from "../../engine/node/linearizable-reads.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
@@ -69,8 +70,10 @@ export class StoreAccess {
     needs: Needs,
     read: () => R | Promise<R>,
     deadlineMs = this.#deadlineOf(call),
+    attempt: Promise<Readiness> = this.#node.read(),
   ): Promise<R> {
-    return this.#node.read().then(({ kind }) => {
+    return attempt.then((readiness) => {
+      const { kind } = readiness;
       if (kind === "ready") {
         this.#rights.check(call, needs);
         return read();
@@ -78,6 +81,8 @@ export class StoreAccess {
       if (kind === "overloaded") throw etcdError("too many requests");
       if (kind === "stopping") throw etcdError("server stopped");
       if (this.#clock.nowMs() >= deadlineMs) throw etcdError("request timed out");
+      if (kind === "unavailable" && readiness.resume !== undefined)
+        return this.whenReady(call, needs, read, deadlineMs, readiness.resume());
       return pause(this.#clock, RETRY_MS).then(() => this.whenReady(call, needs, read, deadlineMs));
     });
   }

@@ -5,6 +5,7 @@ import { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
 import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { Clock } from "../../engine/node/clock.ts";
+import { MAX_BEHIND_MS } from "../../engine/node/linearizable-reads.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import type {
@@ -130,7 +131,11 @@ export async function getValue(
   const key = parseKey(request.arg, limits);
   // Without TLS, local reads always work, as clients of the original API expect.
   if (request.consistency === "LINEARIZABLE" || (rights.isCatchingUp && isEncrypted)) {
-    const refusal = readRefusal(await node.read());
+    let readiness = await node.read();
+    while (readiness.kind === "unavailable" && readiness.resume !== undefined && mayWaitAgain(call)) {
+      readiness = await readiness.resume();
+    }
+    const refusal = readRefusal(readiness);
     if (refusal !== null) return { key, ...refusal };
   }
   const bytes = valueLength(key);
@@ -164,4 +169,9 @@ function denialOf(check: () => void): Refusal | null {
     if (error instanceof GrpcError) return { error: error.message, code: "PERMISSION_DENIED" };
     throw error;
   }
+}
+
+/** A call without a deadline is refused, so that its client can try another member. */
+function mayWaitAgain(call: CallContext): boolean {
+  return (call.remainingMs ?? 0) > MAX_BEHIND_MS && !(call instanceof ServerCall && call.isOver);
 }

@@ -30,8 +30,11 @@ export type Readiness =
   | { readonly kind: "notLeader"; readonly leaderId: ServerId | null }
   | { readonly kind: "overloaded" }
   | { readonly kind: "stopping" }
-  /** The leader does not reply, or this server is too far behind it. */
-  | { readonly kind: "unavailable"; readonly why: string };
+  /**
+   * The leader does not reply, or this server is too far behind it. In that case `resume` waits again for the same read index.
+   * A new read gets a newer one, which a server that stays behind does not reach in time either (L7).
+   */
+  | { readonly kind: "unavailable"; readonly why: string; readonly resume?: () => Promise<Readiness> };
 
 /** Both promises resolve to whether this server leads. */
 export interface Confirmation {
@@ -46,8 +49,8 @@ const UNCONFIRMED: Confirmation = {
   applied: Promise.resolve(false),
 };
 
-/** How long a read waits for the log to be applied. Longer than that usually takes, but shorter than callers wait. */
-const MAX_BEHIND_MS = 2000;
+/** How long a read waits for the log to be applied, until its caller decides whether to go on. */
+export const MAX_BEHIND_MS = 2000;
 
 export interface ReadsParts {
   readonly clock: Pick<Clock, "nowMs">;
@@ -270,8 +273,28 @@ export class LinearizableReads {
     for (let group = this.#confirmed[0]; group !== undefined; group = this.#confirmed[0]) {
       if (group.confirmedMs > oldestMs) return;
       this.#confirmed.shift();
-      this.#fail(group, { kind: "unavailable", why: "this server is behind the leader" });
+      this.#fail(group, {
+        kind: "unavailable",
+        why: "this server is behind the leader",
+        resume: this.#resumeOf(group),
+      });
     }
+  }
+
+  /** Readers that resume while the first of them waits form one group again. */
+  #resumeOf(late: ConfirmedGroup): () => Promise<Readiness> {
+    let group: ConfirmedGroup | null = null;
+    return () => {
+      if (this.#isStopped || this.#isFull) return this.read();
+      if (group === null || !this.#confirmed.includes(group)) {
+        group = { ...late, ...emptyGroup(), confirmedMs: this.#parts.clock.nowMs() };
+        this.#confirmed.push(group);
+      }
+      group.readers += 1;
+      this.#pending += 1;
+      this.#parts.wake();
+      return group.readiness.promise;
+    };
   }
 
   #fail(group: Group, readiness: Readiness): void {

@@ -267,9 +267,32 @@ describe("a follower", () => {
     await write(cluster, 0, "k", "v");
     const late = begin(cluster, 1);
     await cluster.until(() => late.outcome !== null, 3000);
-    expect(late.outcome).toEqual({ kind: "unavailable", why: "this server is behind the leader" });
+    expect(late.outcome).toMatchObject({ kind: "unavailable", why: "this server is behind the leader" });
     cluster.intercept = (_from, _to, request) => request;
     expect(await read(cluster, 1, "k")).toBe("v");
+  });
+
+  test("L7: resumes a read with its read index, although the leader has gone on", async () => {
+    const cluster = await ledByServer0(3);
+    await cluster.clock.advance(100);
+    let reached = cluster.node(1).status().commitIndex;
+    cluster.intercept = (_from, to, request) => {
+      if (to !== 1 || request.kind !== "appendEntries") return request;
+      return request.entries.some(({ index }) => index > reached) ? null : request;
+    };
+    await write(cluster, 0, "k", "first");
+    const { commitIndex } = cluster.node(0).status();
+    const late = await cluster.finish(cluster.node(1).read());
+    if (late.kind !== "unavailable" || late.resume === undefined)
+      throw new Error("the read cannot be resumed");
+    const [stillLate] = await cluster.finish(Promise.all([late.resume(), late.resume()]));
+    expect(stillLate.kind).toBe("unavailable");
+    reached = commitIndex;
+    await cluster.until(() => cluster.node(1).get("k") === "first");
+    await write(cluster, 0, "k", "second");
+    expect(await cluster.finish(late.resume())).toEqual({ kind: "ready" });
+    expect(cluster.node(1).get("k")).toBe("first");
+    expect((await cluster.finish(cluster.node(1).read())).kind).toBe("unavailable");
   });
 
   test("C5: fails a read at once when it loses the leader whose entries it waits for", async () => {
