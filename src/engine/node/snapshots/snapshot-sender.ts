@@ -1,7 +1,8 @@
 /**
  * Sends snapshots to followers, for the InstallSnapshot requests of the core. The file goes out in chunks, one at a time,
  * and the follower says where the next chunk begins. So a broken transfer resumes, even after a new request of the core,
- * as long as the snapshot is the same.
+ * as long as the snapshot is the same. A transfer that has begun waits for a silent follower, and keeps its snapshot meanwhile,
+ * because the core's next request may name a newer one.
  *
  * If the disk still has the entries that the follower lacks, those go out instead (old-entries.ts).
  *
@@ -11,6 +12,7 @@
  */
 import { assert } from "../../../base/assert.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { memberOf } from "../../raft/configuration.ts";
 import type { ServerId, Term } from "../../raft/entry.ts";
 import type { InstallSnapshot, InstallSnapshotReply } from "../../raft/message.ts";
 import type { SnapshotSource } from "../../storage/storage.ts";
@@ -23,8 +25,14 @@ import type { PeerReply, SnapshotChunk, SnapshotChunkReply } from "../peer-messa
 const MAX_SETBACKS = 5;
 /** The pause after the first of them. It doubles with each one. */
 const FIRST_PAUSE_MS = 50;
+/** How long a transfer that has begun waits for a silent follower. Meanwhile the files of its snapshot stay on the disk. */
+const MAX_SILENCE_MS = 60_000;
 
-/** A chunk takes a slow link only for a moment. */
+/** Chunks follow the measured rate, so that an interruption loses only about this much time. */
+const CHUNK_MS = 1000;
+const MIN_CHUNK_BYTES = 32 * 1024;
+
+/** Under a low `transferBytesPerSecond`, a chunk takes the link only for a moment. */
 const MIN_CHUNKS_PER_SECOND = 32;
 
 const NO_DATA = new Uint8Array(0);
@@ -108,13 +116,19 @@ export class SnapshotSender {
     const { to, request } = transfer;
     const { term, leaderId, snapshot } = request;
     const { info } = source;
-    const chunkBytes = this.#chunkBytes();
+    const { clock, snapshots } = this.#node;
+    const maxChunkBytes = this.#chunkBytes();
+    let chunkBytes = snapshots.chunkBytes;
     let [offset, furthest, setbacks] = [0, 0, 0];
+    let progressedAtMs = -Infinity;
     // At first, and after a lost message, only the follower knows how much it has.
     let asks = true;
     while (setbacks < MAX_SETBACKS && this.#mayContinue(request)) {
       const data = asks ? NO_DATA : await source.read(offset, chunkBytes);
+      await this.#pause(this.#reserve(data.length));
+      const sentAtMs = clock.nowMs();
       const reply = await this.#exchange(to, { kind: "snapshotChunk", term, leaderId, info, offset, data });
+      if (!asks) chunkBytes = Math.min(maxChunkBytes, nextChunkBytes(data.length, clock.nowMs() - sentAtMs));
       if (reply !== null && reply.term > term) return replyOf(reply.term, false);
       if (reply?.installed === true) {
         this.#node.onEvent({ kind: "snapshotSent", to, index: snapshot.index });
@@ -126,12 +140,29 @@ export class SnapshotSender {
       if (offset > furthest) {
         setbacks = 0;
         furthest = offset;
+        progressedAtMs = clock.nowMs();
+      } else if (reply === null && this.#mayWait(transfer, progressedAtMs)) {
+        await this.#pause(FIRST_PAUSE_MS * 2 ** setbacks);
+        setbacks = Math.min(setbacks + 1, MAX_SETBACKS - 2);
+      } else if (hasAsked && reply?.nextOffset === 0 && furthest > 0) {
+        // The follower has lost its part, so the newest snapshot is the best one to begin again with.
+        return null;
       } else if (!hasAsked || asks) {
         await this.#pause(FIRST_PAUSE_MS * 2 ** setbacks);
         setbacks += 1;
       }
     }
     return null;
+  }
+
+  #mayWait(transfer: Transfer, progressedAtMs: number): boolean {
+    const { clock, raft, diskSpace } = this.#node;
+    return (
+      clock.nowMs() - progressedAtMs < MAX_SILENCE_MS &&
+      this.#transfers.get(transfer.to) === transfer &&
+      !diskSpace.isFull &&
+      memberOf(raft.status().configuration, transfer.to) !== null
+    );
   }
 
   #chunkBytes(): number {
@@ -149,7 +180,6 @@ export class SnapshotSender {
   }
 
   async #exchange(to: ServerId, chunk: SnapshotChunk): Promise<SnapshotChunkReply | null> {
-    await this.#pause(this.#reserve(chunk.data.length));
     const { transport } = this.#node;
     const reply = await this.#waits.until<PeerReply | null>((done) => transport.send(to, chunk, done));
     if (reply?.kind === "snapshotChunkReply") return reply;
@@ -170,6 +200,11 @@ export class SnapshotSender {
     if (delayMs <= 0) return;
     await this.#waits.until<void>((done) => this.#node.clock.setTimer(delayMs, () => done()));
   }
+}
+
+/** Returns the size of the chunk after one of `bytes` that took `ms`. */
+function nextChunkBytes(bytes: number, ms: number): number {
+  return Math.max(MIN_CHUNK_BYTES, Math.floor(bytes * Math.min(2, CHUNK_MS / ms)));
 }
 
 function replyOf(term: Term, success: boolean): InstallSnapshotReply {

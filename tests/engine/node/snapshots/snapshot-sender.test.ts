@@ -15,7 +15,7 @@ type Answer = number | "lost" | "installed" | "later term";
 
 /** The leader of term 2, with a snapshot of 25 bytes that is no checkpoint. Its follower gives the answers at once, and then no more. */
 class Leader extends FakeContext {
-  readonly status = { role: "leader", currentTerm: 2 };
+  readonly status = { role: "leader", currentTerm: 2, configuration: [{ id: 1, address: "", voter: true }] };
   readonly raft = { status: () => this.status };
   readonly snapshots = { chunkBytes: 10, transferBytesPerSecond: Infinity };
   readonly sender = new SnapshotSender(this.context);
@@ -84,6 +84,30 @@ test("S6: after a lost chunk the transfer asks again, and progress makes the nex
   const leader = new Leader(0, "lost", 10, "lost", "installed");
   await leader.outcomeOf(leader.send(), 1000);
   expect(leader.sent).toEqual(["0+0 at 0", "0+10 at 0", "0+0 at 50", "10+10 at 50", "10+0 at 100"]);
+});
+
+test("S6: a transfer ends when the follower has lost its part", async () => {
+  const leader = new Leader(0, 10, "lost", 0, 10);
+  expect(await leader.outcomeOf(leader.send(), 1000)).toBeNull();
+  expect(leader.sent).toEqual(["0+0 at 0", "0+10 at 0", "10+10 at 0", "10+0 at 50"]);
+});
+
+test("S6: chunks shrink to what the link carries in a second", async () => {
+  const leader = new Leader();
+  const info = { position: { index: 9, term: 1 }, totalBytes: 500_000, checksum: "" };
+  leader.storage.snapshot = { info, bytes: Buffer.from("\nnull\n".padEnd(info.totalBytes)) };
+  leader.snapshots.chunkBytes = 250_000;
+  const sizes: number[] = [];
+  leader.transport.send = (_to, { offset, data }, settle) => {
+    const nextOffset = offset + data.length;
+    const installed = nextOffset === info.totalBytes;
+    sizes.push(data.length);
+    leader.clock.setTimer(data.length / 100, () =>
+      settle({ kind: "snapshotChunkReply", term: 2, nextOffset, installed }),
+    );
+  };
+  expect(await leader.outcomeOf(leader.send(), 6000)).toEqual(installReply(2, true));
+  expect(sizes).toEqual([0, 250_000, 100_000, 100_000, 50_000]);
 });
 
 test("E5: a later term of the follower ends the transfer, and reaches the core", async () => {

@@ -172,6 +172,38 @@ describe("a disturbed transfer", () => {
     expect(bytesOf(chunks)).toBeLessThanOrEqual((chunks[0]?.info.totalBytes ?? 0) + 500);
   });
 
+  test("S6: resumes with its snapshot, although the leader has a newer one", async () => {
+    const cluster = await withLaggard();
+    const chunks = cluster.record("snapshotChunk");
+    cluster.heal();
+    await cluster.until(() => isHalfWay(cluster, chunks));
+    const { position, totalBytes } = chunks[0]?.info ?? expect.unreachable();
+    cluster.isolate(2);
+    await cluster.clock.advance(10_000);
+    await fill(cluster, 0, 200, { first: 1000 });
+    await cluster.until(() => cluster.node(0).status().snapshotIndex > position.index);
+    cluster.heal();
+    await cluster.until(() => cluster.node(2).appliedIndex >= position.index);
+    expect(cluster.node(2).status().snapshotIndex).toBe(position.index);
+    const ofFirst = chunks.filter(({ info }) => info.position.index === position.index);
+    expect(bytesOf(ofFirst)).toBeLessThanOrEqual(totalBytes + 500);
+    await cluster.until(() => isCaughtUp(cluster));
+  });
+
+  test("S6: closes its snapshot when the follower has been silent for a minute", async () => {
+    const cluster = await withLaggard();
+    const chunks = cluster.record("snapshotChunk");
+    cluster.heal();
+    await cluster.until(() => isHalfWay(cluster, chunks));
+    const index = chunks[0]?.info.position.index ?? 0;
+    cluster.isolate(2);
+    await fill(cluster, 0, 200, { first: 1000 });
+    await cluster.clock.advance(70_000);
+    cluster.heal();
+    await cluster.until(() => cluster.node(2).appliedIndex >= index);
+    expect(cluster.node(2).status().snapshotIndex).toBeGreaterThan(index);
+  });
+
   test("S6: completes even if every third chunk is lost", async () => {
     const cluster = await withLaggard();
     let count = 0;
