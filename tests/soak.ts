@@ -61,6 +61,11 @@ const PARTS: Readonly<Record<string, Part>> = {
     minutes: 30,
     command: [BUN, "tests/chaos/chaos.ts", "--runs", "3"],
   },
+  "narrow-links": {
+    what: "large puts and a snapshot over 1 to 4 Mbit/s (needs unshare, ip and tc)",
+    minutes: 2,
+    command: [BUN, "tests/chaos/narrow-links.ts"],
+  },
   differ: {
     what: "random calls with a new seed, compared with etcd (needs Go)",
     minutes: 20,

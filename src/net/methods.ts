@@ -34,7 +34,7 @@ export interface MethodRow {
    * whose limit may be higher.
    */
   readonly peer?: "queued" | "urgent" | "commands";
-  /** It is frequent and waits in no queue, so its caller sends no deadline. */
+  /** It waits in no queue, and is frequent or has a deadline that moves, so its caller sends no deadline. */
   readonly hidesTimeout?: true;
   readonly stream?: "server" | "bidi";
   /** It can wait without end. */
@@ -82,7 +82,7 @@ const SERVICES: Readonly<Record<string, Readonly<Record<string, MethodRow>>>> = 
     TransferLeadership: { rights: "cluster" },
     AppendEntries: { rights: "raft", peer: "commands", hidesTimeout: true },
     RequestVote: { rights: "raft", peer: "urgent" },
-    InstallSnapshot: { rights: "raft", peer: "urgent" },
+    InstallSnapshot: { rights: "raft", peer: "urgent", hidesTimeout: true },
     ReadIndex: { rights: "raft", peer: "urgent", hidesTimeout: true },
     TimeoutNow: { rights: "raft", peer: "urgent" },
     HashState: { rights: "raft", peer: "urgent" },

@@ -2,6 +2,7 @@ import { unreachable } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import type { Dialer } from "./dialer.ts";
 import { holdConnection } from "./grpc/server/client-hold.ts";
+import type { PaceListener } from "./grpc/http2/pacer.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
 import { reportedVersion, SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../engine/node/peer-message.ts";
@@ -19,16 +20,13 @@ import { RpcClient } from "./rpc-client.ts";
 import { chunkReplyFromWire, chunkToWire } from "./wire/snapshot-codec.ts";
 import type { ServerStatus, WireHashStateReply } from "./wire/wire.ts";
 
-/** Enough for a full batch on a busy machine. After that the leader sends the entries again. */
+/** The silence after which the leader sends entries again. Enough to store a full batch on a busy machine. */
 const APPEND_ENTRIES_TIMEOUT_MS = 1000;
-/**
- * Entries get more time for their size, as on a link of 2 MiB/s. One entry can be far larger than a batch, and an attempt that is
- * cut off starts from the beginning: with a fixed deadline, nothing after that entry would ever be committed.
- */
+/** One entry can be far larger than a batch, so the follower gets more time to store it, as on a disk of 2 MiB/s. */
 const ENTRY_BYTES_PER_MS = 2048;
 /** A leader confirms that it leads within a round trip, or loses leadership soon. */
 const READ_INDEX_TIMEOUT_MS = 500;
-/** A slower transfer is given up. While it lasts, the leader cannot delete the log behind the snapshot. */
+/** The silence after which a chunk counts as lost. */
 const CHUNK_TIMEOUT_MS = 5000;
 /** The receiver checks and installs the whole snapshot before it answers the last chunk. */
 const LAST_CHUNK_TIMEOUT_MS = 60_000;
@@ -41,15 +39,24 @@ interface Peer {
   readonly urgent: RpcClient<"KeyValueStore">;
   readonly entries: RpcClient<"KeyValueStore">;
   readonly chunks: RpcClient<"KeyValueStore">;
+  /** When it last read a part of a large request, on the clock of `performance.now()`; null: never. */
+  progressedAtMs: number | null;
 }
 
-/** Sends the requests of a node to the other servers over gRPC, each with a deadline. */
+/** Learns what passes between this server and the others. */
+export interface LinkObserver {
+  trafficOf(id: ServerId): Traffic;
+  /** Called again and again while large requests to the server are slow. */
+  slow(id: ServerId, bytesPerSecond: number): void;
+}
+
+/** Sends the requests of a node to the other servers over gRPC. The deadlines of entries and chunks measure silence (R12). */
 export class PeerTransport implements Transport {
   readonly #clusterId: string;
   readonly #addressOf: (member: Member) => string;
   readonly #electionTimeoutMs: number;
   readonly #dialer: Dialer;
-  readonly #trafficOf: ((id: ServerId) => Traffic) | undefined;
+  readonly #observer: LinkObserver | undefined;
   readonly #peers = new Map<ServerId, Peer>();
 
   /**
@@ -61,10 +68,10 @@ export class PeerTransport implements Transport {
     addressOf: (member: Member) => string,
     electionTimeoutMs: number,
     dialer: Dialer,
-    trafficOf?: (id: ServerId) => Traffic,
+    observer?: LinkObserver,
   ) {
     this.#dialer = dialer;
-    this.#trafficOf = trafficOf;
+    this.#observer = observer;
     this.#clusterId = clusterId;
     this.#addressOf = addressOf;
     this.#electionTimeoutMs = electionTimeoutMs;
@@ -76,7 +83,7 @@ export class PeerTransport implements Transport {
       if (peer.urgent.address !== addresses.get(id)) this.#disconnect(id, peer);
     }
     for (const [id, address] of addresses) {
-      if (!this.#peers.has(id)) this.#peers.set(id, connect(address, this.#dialer, this.#trafficOf?.(id)));
+      if (!this.#peers.has(id)) this.#peers.set(id, this.#connect(id, address));
     }
   }
 
@@ -155,6 +162,11 @@ export class PeerTransport implements Transport {
     }
   }
 
+  sinceProgressMs(to: ServerId): number | null {
+    const atMs = this.#peers.get(to)?.progressedAtMs ?? null;
+    return atMs === null ? null : performance.now() - atMs;
+  }
+
   hold(to: ServerId, onEnd: (end: ConnectionEnd) => void): () => void {
     const peer = this.#peers.get(to);
     if (peer !== undefined) return holdConnection(this.#dialer.open(peer.urgent.address), onEnd);
@@ -170,11 +182,27 @@ export class PeerTransport implements Transport {
     return Math.max(timeoutMs, this.#electionTimeoutMs);
   }
 
+  #connect(id: ServerId, address: string): Peer {
+    const newClient = (pace?: PaceListener): RpcClient<"KeyValueStore"> =>
+      new RpcClient("KeyValueStore", address, this.#dialer, this.#observer?.trafficOf(id), pace);
+    const pace: PaceListener = {
+      progressed: () => (peer.progressedAtMs = performance.now()),
+      slow: (bytesPerSecond) => this.#observer?.slow(id, bytesPerSecond),
+    };
+    const peer: Peer = {
+      urgent: newClient(),
+      entries: newClient(pace),
+      chunks: newClient(pace),
+      progressedAtMs: null,
+    };
+    return peer;
+  }
+
   /** A connection keeps its first proof of the secret. One from the moment in which the peer opened its port is never accepted. */
   #reconnect(id: ServerId, peer: Peer): void {
     if (this.#peers.get(id) !== peer) return;
     this.#disconnect(id, peer);
-    this.#peers.set(id, connect(peer.urgent.address, this.#dialer, this.#trafficOf?.(id)));
+    this.#peers.set(id, this.#connect(id, peer.urgent.address));
   }
 
   /** Calls in flight still end, at their deadlines at the latest. */
@@ -182,11 +210,6 @@ export class PeerTransport implements Transport {
     this.#peers.delete(id);
     for (const connection of [urgent, entries, chunks]) connection.close();
   }
-}
-
-function connect(address: string, dialer: Dialer, traffic?: Traffic): Peer {
-  const newClient = () => new RpcClient("KeyValueStore", address, dialer, traffic);
-  return { urgent: newClient(), entries: newClient(), chunks: newClient() };
 }
 
 function needsNewConnection({ urgent }: Peer, { code }: RaftKvError): boolean {

@@ -3,6 +3,7 @@ import { RaftKvError } from "../base/errors.ts";
 import { type Dialer, PLAIN_DIALER } from "./dialer.ts";
 import type { CallEnd } from "./grpc/client/client-call.ts";
 import type { GrpcClient } from "./grpc/client/client.ts";
+import type { PaceListener } from "./grpc/http2/pacer.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
 import type { Metadata } from "./grpc/metadata.ts";
 import { STATUS } from "./grpc/status.ts";
@@ -30,12 +31,13 @@ export class RpcClient<S extends ServiceName> {
   readonly grpc: GrpcClient;
   readonly #traffic: Traffic;
 
-  /** The credentials of `dialer` are for all calls. Without any, a call has only those that it is given. */
+  /** The credentials of `dialer` are for all calls. Without any, a call has only those that it is given. `pace`: see GrpcClientOptions. */
   constructor(
     service: S,
     address: string,
     dialer: Dialer = PLAIN_DIALER,
     traffic: Traffic = { sentBytes: 0, receivedBytes: 0 },
+    pace?: PaceListener,
   ) {
     this.#traffic = traffic;
     this.address = address;
@@ -44,6 +46,7 @@ export class RpcClient<S extends ServiceName> {
     this.grpc = dialer.newClient(address, {
       // The answer to a range may have any size.
       maxMessageBytes: Infinity,
+      pace,
       // A proof of the secret is for the port that gets it.
       metadata: () => dialer.credentials(dialer.urls?.called(address) ?? address),
     });

@@ -4,8 +4,8 @@ import { RaftKvError } from "../base/errors.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
 import type { Dialer } from "../net/dialer.ts";
-import type { Traffic } from "../net/grpc/http2/stream.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
+import type { LinkObserver } from "../net/peer-transport.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import type { WireLeaderReply } from "../net/wire/wire.ts";
 import type {
@@ -18,12 +18,18 @@ import type {
   Silence,
 } from "./leader-link.ts";
 
-/** After this, the commands are sent again. A busy leader must not get them twice, and a new one gets them at once anyway. */
+/** After this silence, the commands are sent again. A busy leader must not get them twice, and a new one gets them at once anyway. */
 const FORWARD_TIMEOUT_MS = 5000;
 
 const REFUSALS: readonly LeaderRefusal[] = ["notLeader", "behind", "overloaded", "diskFull", "diskStalled"];
 
 type Client = RpcClient<"KeyValueStore">;
+
+/** Two connections, so that the renewal of a lease does not wait behind a large write (W5). */
+interface Clients {
+  readonly writes: Client;
+  readonly questions: Client;
+}
 
 /** Returns the id of this process for CallIds. */
 export function newRouterId(): number {
@@ -33,33 +39,38 @@ export function newRouterId(): number {
 export class GrpcLink implements LeaderLink {
   readonly #clusterId: string;
   readonly #addressOf: (id: ServerId) => string | null;
-  readonly #connect: (address: string, id: ServerId) => Client;
+  readonly #connect: (address: string, id: ServerId) => Clients;
   /** Of the server that was last taken for the leader. */
-  #client: Client | null = null;
+  #clients: Clients | null = null;
 
   /** `addressOf` returns "host:port"; null for a server that is no member. */
   constructor(
     clusterId: string,
     addressOf: (id: ServerId) => string | null,
     dialer: Dialer,
-    trafficOf?: (id: ServerId) => Traffic,
+    observer?: LinkObserver,
   ) {
     this.#clusterId = clusterId;
     this.#addressOf = addressOf;
-    this.#connect = (address, id) => new RpcClient("KeyValueStore", address, dialer, trafficOf?.(id));
+    this.#connect = (address, id) => ({
+      writes: new RpcClient("KeyValueStore", address, dialer, observer?.trafficOf(id), {
+        slow: (bytesPerSecond) => observer?.slow(id, bytesPerSecond),
+      }),
+      questions: new RpcClient("KeyValueStore", address, dialer, observer?.trafficOf(id)),
+    });
   }
 
   forward(to: ServerId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {
-    const client = this.#clientOf(to);
-    if (client === null) return void Promise.resolve("unseen" as const).then(settle);
+    const client = this.#clientsOf(to)?.writes;
+    if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
     client.send("Forward", { ...request, clusterId: this.#clusterId, to }, FORWARD_TIMEOUT_MS, (reply) => {
       settle(reply instanceof RaftKvError ? this.#silenceOf(client, reply) : fromWire(reply));
     });
   }
 
   ask(to: ServerId, request: Question, settle: (reply: QuestionReply | Silence) => void): void {
-    const client = this.#clientOf(to);
-    if (client === null) return void Promise.resolve("unseen" as const).then(settle);
+    const client = this.#clientsOf(to)?.questions;
+    if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
     client.send("AskLeader", { ...request, clusterId: this.#clusterId, to }, request.timeoutMs, (reply) => {
       settle(reply instanceof RaftKvError ? this.#silenceOf(client, reply) : fromWire(reply));
     });
@@ -67,21 +78,23 @@ export class GrpcLink implements LeaderLink {
 
   /** Calls in flight still end. */
   close(): void {
-    this.#client?.close();
-    this.#client = null;
+    this.#clients?.writes.close();
+    this.#clients?.questions.close();
+    this.#clients = null;
   }
 
-  #clientOf(id: ServerId): Client | null {
+  #clientsOf(id: ServerId): Clients | null {
     const address = this.#addressOf(id);
-    if (address !== this.#client?.address) this.close();
-    if (address !== null) this.#client ??= this.#connect(address, id);
-    return this.#client;
+    if (address !== this.#clients?.writes.address) this.close();
+    if (address !== null) this.#clients ??= this.#connect(address, id);
+    return this.#clients;
   }
 
   #silenceOf(client: Client, { code, cause }: RaftKvError): Silence {
     if (cause instanceof GrpcError && cause.status === STATUS.unimplemented) return "unimplemented";
     // A connection keeps its first proof of the secret, which may be from before the leader's start.
-    if (code === "permissionDenied" && client === this.#client) this.close();
+    const isCurrent = client === this.#clients?.writes || client === this.#clients?.questions;
+    if (code === "permissionDenied" && isCurrent) this.close();
     return ["unavailable", "permissionDenied", "failedPrecondition"].includes(code) ? "unseen" : "lost";
   }
 }

@@ -10,7 +10,7 @@ import type { Logger } from "../base/observability/logger.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
 import type { RaftOptions } from "../engine/raft/options.ts";
-import { PeerTransport } from "../net/peer-transport.ts";
+import { PeerTransport, type LinkObserver } from "../net/peer-transport.ts";
 import type { Addresses } from "../client/addresses.ts";
 import type { EngineParts } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
@@ -32,6 +32,7 @@ export function engineParts(
   { storage, recovered, diskSpace, identity }: MemberFiles,
   onFailure: (error: unknown) => void,
 ): EngineParts {
+  const links: LinkObserver = { trafficOf: metrics.peers.trafficOf, slow: slowLinkLog(log) };
   return {
     config,
     raftOptions: raftOptions(config, id),
@@ -50,7 +51,7 @@ export function engineParts(
         (member) => addresses.reached(member),
         config.raft.electionTimeoutMaxMs,
         trust.asServer,
-        metrics.peers.trafficOf,
+        links,
       ),
     ),
     storage,
@@ -59,12 +60,7 @@ export function engineParts(
     machine: new KvStateMachine(),
     meter: metrics.work,
     linkOf: (node) =>
-      new GrpcLink(
-        identity.clusterId,
-        memberAddresses(node, addresses),
-        trust.asServer,
-        metrics.peers.trafficOf,
-      ),
+      new GrpcLink(identity.clusterId, memberAddresses(node, addresses), trust.asServer, links),
     routerId: newRouterId(),
     routingOf: (parts) =>
       routingWithOldLeaders(parts, oldLeaders(trust, memberAddresses(parts.node, addresses))),
@@ -81,6 +77,16 @@ function memberAddresses(node: Node, addresses: Addresses): (id: ServerId) => st
   return (id) => {
     const member = memberOf(node.status().configuration, id);
     return member === null ? null : addresses.reached(member);
+  };
+}
+
+/** Returns a function that logs a slow link, once for each member. */
+function slowLinkLog(log: Logger): LinkObserver["slow"] {
+  const logged = new Set<ServerId>();
+  return (to, bytesPerSecond) => {
+    if (logged.has(to)) return;
+    logged.add(to);
+    log.warn("the link to a member is slow: large writes and snapshots take long", { to, bytesPerSecond });
   };
 }
 

@@ -6,7 +6,8 @@ import type { Configuration } from "../../src/engine/raft/configuration.ts";
 import { PeerTransport } from "../../src/net/peer-transport.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { MAX_RAISED_REQUEST_BYTES } from "../../src/net/wire/arguments.ts";
-import { RpcServer } from "../../src/api/rpc-server.ts";
+import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
+import { LinkProxy } from "../chaos/link-proxy.ts";
 import { freePorts } from "../cluster/harness/free-ports.ts";
 import { FakeMember } from "../server/start/fake-member.ts";
 
@@ -96,9 +97,38 @@ test("the deadline of entries grows with their size, so that a large one does no
   const [smallMs, largeMs] = [timeoutMsFor(100), timeoutMsFor(MAX_RAISED_REQUEST_BYTES)];
   send.mockRestore();
   expect(smallMs).toBe(1000);
-  // Four followers share 100 Mbit/s.
-  const bytesPerMs = 100_000 / 8 / 4;
+  // A slow disk stores 3 MB/s.
+  const bytesPerMs = 3000;
   expect(largeMs).toBeGreaterThan(MAX_RAISED_REQUEST_BYTES / bytesPerMs);
+});
+
+test("R12: a request outlasts its timeout while the peer reads it, and ends when the peer is silent", async () => {
+  const peer = new RpcServer({ guard: { check() {} } });
+  peer.add("KeyValueStore", {
+    AppendEntries: () => Promise.resolve({ term: 7 }),
+  } as unknown as Handlers<"KeyValueStore">);
+  await before.close();
+  await peer.listen(["127.0.0.1"], port);
+  const proxy = await LinkProxy.to(port);
+  let silenceAt = Infinity;
+  let steps = 0;
+  const progressed = (): void => {
+    steps += 1;
+    if (steps === silenceAt) proxy.treat("forward", { kind: "hold" });
+  };
+  const client = new RpcClient("KeyValueStore", `127.0.0.1:${proxy.port}`, undefined, undefined, {
+    progressed,
+    slow() {},
+  });
+  const append = (): Promise<unknown> =>
+    client.call("AppendEntries", { clusterId: "c".repeat(150_000) }, 600);
+  proxy.treat("forward", { kind: "throttle", bytesPerSecond: 150_000 });
+  expect(await append()).toMatchObject({ term: 7 });
+  silenceAt = steps + 2;
+  await expect(append()).rejects.toThrow("no answer in time");
+  client.close();
+  await proxy.close();
+  await peer.close();
 });
 
 test("a peer that refuses the proof of the secret gets a new connection", async () => {

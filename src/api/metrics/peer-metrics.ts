@@ -99,6 +99,7 @@ export class PeerMetrics {
       setPeers: (peers) => transport.setPeers(peers),
       close: () => transport.close(),
       hold: (to, onEnd) => transport.hold(to, onEnd),
+      sinceProgressMs: (to) => transport.sinceProgressMs?.(to) ?? null,
       send: (to, request, settle) => {
         const peer = this.#peerOf(to);
         const observe = peer.roundTrips.start();

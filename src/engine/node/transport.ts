@@ -22,7 +22,7 @@ export interface Transport {
    * it without that call.
    */
   hold(to: ServerId, onEnd: (end: ConnectionEnd) => void): () => void;
-  /** Returns how long ago `to` last took bytes of entries that it has not answered yet; null if no such transfer is in flight. */
+  /** Returns how long ago `to` last read a part of a large request; null if it never has. */
   sinceProgressMs?(to: ServerId): number | null;
   close(): void;
 }

@@ -3,6 +3,7 @@ import type { Connection } from "../http2/connection.ts";
 import { ERROR } from "../http2/frame.ts";
 import type { FixedFields } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
+import type { Pacer } from "../http2/pacer.ts";
 import { valueOf } from "../http2/request-head.ts";
 import type { Content, Stream, StreamEnd, StreamListener } from "../http2/stream.ts";
 import { MessageReader, type MessageReceiver } from "../message.ts";
@@ -44,7 +45,11 @@ export class ClientCall implements StreamListener {
   readonly #maxMessageBytes: number;
   readonly #onTimeout: (call: ClientCall) => void;
   readonly #deadlineMs: number;
-  readonly #timer: ReturnType<typeof setTimeout> | null;
+  #timer: ReturnType<typeof setTimeout> | null;
+  /** null: the deadline is fixed, because the connection is not paced, or the server has read the request. */
+  #pacer: Pacer | null = null;
+  /** The request ends within so many of the pacer's `sentBytes`. */
+  #pacedEnd = Infinity;
   #stream: Stream | null = null;
   #sentAtMs = Infinity;
   #headers: readonly HeaderField[] = [];
@@ -121,6 +126,7 @@ export class ClientCall implements StreamListener {
   start(connection: Connection, fixed: FixedFields): void {
     const stream = connection.open(this);
     this.#stream = stream;
+    this.#pacer = connection.outbox.pacer;
     this.#sentAtMs = performance.now();
     const fields = metadataFields(this.#options.metadata ?? []);
     const remainingMs = this.#deadlineMs - this.#sentAtMs;
@@ -202,7 +208,22 @@ export class ClientCall implements StreamListener {
     if (this.#stream?.isLocalEnded === false) this.#stream.reset(ERROR.none, "answered");
   }
 
+  /** Moves the deadline if the server has read this request, or those before it, within the timeout. Returns whether it has. */
+  #extend(): boolean {
+    const pacer = this.#pacer;
+    if (pacer === null) return false;
+    const remainingMs = pacer.silentFromMs + this.#options.timeoutMs - performance.now();
+    if (remainingMs <= 0) return false;
+    if (this.isDrained) {
+      this.#pacedEnd = Math.min(this.#pacedEnd, pacer.sentBytes);
+      if (pacer.hasTaken(this.#pacedEnd)) this.#pacer = null;
+    }
+    this.#timer = setTimeout(() => this.#expire(), remainingMs);
+    return true;
+  }
+
   #expire(): void {
+    if (this.#extend()) return;
     this.#onTimeout(this);
     this.fail(new GrpcError(STATUS.deadlineExceeded, "no answer in time"));
   }

@@ -5,6 +5,7 @@ import { Connection } from "../http2/connection.ts";
 import type { FixedFields } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
 import { MemoryBudget } from "../http2/memory-budget.ts";
+import type { PaceListener } from "../http2/pacer.ts";
 import { metadataFields, type Metadata } from "../metadata.ts";
 import { GrpcError, STATUS } from "../status.ts";
 import type { ByteStream } from "../tcp-socket.ts";
@@ -19,6 +20,8 @@ export interface GrpcClientOptions {
   readonly silenceMs?: number;
   /** What the server may send of each answer before we allow more. Default: 1 MiB. */
   readonly streamWindowBytes?: number;
+  /** Requests are paced (pacer.ts), and the timeout of a call starts again whenever the server has read more of them. */
+  readonly pace?: PaceListener | undefined;
 }
 
 /**
@@ -108,6 +111,7 @@ export class GrpcClient {
         if (this.#attempt === attempt) this.#attemptFailed(reason);
       },
     });
+    if (this.#options.pace !== undefined) attempt.outbox.pace(this.#options.pace);
     this.#attempt = attempt;
   }
 

@@ -11,6 +11,7 @@ import { FrameWriter } from "./frame-writer.ts";
 import { HeaderEncoder, type FixedFields } from "./hpack/header-encoder.ts";
 import type { HeaderField } from "./hpack/header-table.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
+import { Pacer, type PaceListener } from "./pacer.ts";
 import { DEFAULT_WINDOW_BYTES, grownWindow, type PeerSettings } from "./settings.ts";
 import type { OutgoingData, Stream } from "./stream.ts";
 
@@ -55,6 +56,8 @@ export interface OutboxListener {
 export class Outbox implements Task {
   /** What leaves with the next write. Control frames are written here directly, followed by `flushSoon`. */
   readonly frames = new FrameWriter();
+  /** null: data leaves as fast as the socket takes it. */
+  pacer: Pacer | null = null;
 
   readonly #socket: ByteStream;
   readonly #peer: PeerSettings;
@@ -101,6 +104,17 @@ export class Outbox implements Task {
       this.flushSoon();
       this.send();
     });
+  }
+
+  /** From now on, messages leave one after the other, and large ones as fast as the peer reads them. */
+  pace(listener: PaceListener): void {
+    this.pacer = new Pacer(
+      {
+        ping: (onAnswer) => this.ping(onAnswer),
+        resume: () => this.send(),
+      },
+      listener,
+    );
   }
 
   /** Applies new settings of the peer. */
@@ -173,7 +187,10 @@ export class Outbox implements Task {
       const stream = this.#ready.shift();
       if (stream === undefined) break;
       stream.isReady = false;
-      if (this.#sendSome(stream)) this.#addReady(stream);
+      if (!this.#sendSome(stream)) continue;
+      // A follower refuses entries that overtake earlier ones.
+      if (this.pacer === null) this.#addReady(stream);
+      else this.#addFirst(stream);
     }
     this.#isSending = false;
     if (this.#writeBytes >= MAX_WRITE_BYTES && !this.#memory.isUrgent) this.#turns?.rest();
@@ -226,8 +243,14 @@ export class Outbox implements Task {
     stream.isReady = true;
   }
 
+  #addFirst(stream: Stream): void {
+    stream.isReady = true;
+    this.#ready.unshift(stream);
+  }
+
   get #isFull(): boolean {
     return (
+      this.pacer?.isFull === true ||
       this.#congestedBytes > 0 ||
       this.#writeBytes >= MAX_WRITE_BYTES ||
       this.#turn === "awaited" ||
@@ -270,6 +293,7 @@ export class Outbox implements Task {
         this.headers(stream, next.fixed, next.others, true);
         return false;
       }
+      if (this.pacer?.isFull === true) return true;
       const sentBytes = this.#sendData(stream, next);
       if (sentBytes === null) return false;
       turnBytes += sentBytes;
@@ -291,14 +315,23 @@ export class Outbox implements Task {
       stream.departure?.growTo(next.content.length);
     }
     const { content, sentBytes } = next;
-    const end = Math.min(content.length, sentBytes + Math.min(windowBytes, this.#peer.maxFrameBytes));
+    const pacedBytes = this.pacer?.admit(content.length - sentBytes) ?? windowBytes;
+    const end = Math.min(
+      content.length,
+      sentBytes + Math.min(windowBytes, pacedBytes, this.#peer.maxFrameBytes),
+    );
     const isComplete = end === content.length;
     const isLast = isComplete && next.isLast;
     const part = sentBytes === 0 && isComplete ? content : content.subarray(sentBytes, end);
-    if (!isComplete && this.frames.length < PROMPT_BYTES) this.#reserve(stream, content.length - sentBytes);
+    if (!isComplete && this.frames.length < PROMPT_BYTES)
+      this.#reserve(
+        stream,
+        Math.min(content.length - sentBytes, this.pacer === null ? Infinity : pacedBytes),
+      );
     this.frames.frame(FRAME.data, isLast ? FLAG.endStream : 0, stream.id, part);
     const byteLength = end - sentBytes;
     next.sentBytes = end;
+    this.pacer?.sent(byteLength, isComplete);
     this.#gathered(stream, byteLength, isComplete);
     if (isComplete) this.#sent(stream, next, content.length);
     return byteLength;

@@ -1,0 +1,157 @@
+/**
+ * Three members share a narrow link. A large put and a snapshot must take at most 1.5 times what the link needs for their bytes, and
+ * must not cost the leader its term. Needs `unshare`, `ip` and `tc`: the link is the loopback device of a new network namespace.
+ * Clients use Unix sockets, so only the members' traffic crosses it.
+ *
+ *   bun tests/chaos/narrow-links.ts [CASE...]       RAFTKV_EXECUTABLE names another build, or etcd
+ */
+import { randomBytes } from "node:crypto";
+import { join } from "node:path";
+import { $ } from "bun";
+import { EtcdMembers } from "../cluster/harness/etcd-members.ts";
+import type { LoggedProcess } from "../cluster/harness/processes.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
+
+const ALL = [0, 1, 2];
+const MAX_RATIO = 1.5;
+/** A transfer is given up after so many times what the link needs. */
+const GIVE_UP_RATIO = 3;
+
+interface Case {
+  readonly kind: "put" | "forwarded put" | "snapshot";
+  readonly bytes: number;
+  readonly mbits: number;
+  readonly electionMs: number;
+}
+
+const CASES: Readonly<Record<string, Case>> = {
+  put: { kind: "put", bytes: 1_400_000, mbits: 4, electionMs: 1000 },
+  forward: { kind: "forwarded put", bytes: 1_400_000, mbits: 4, electionMs: 1000 },
+  narrowest: { kind: "forwarded put", bytes: 500_000, mbits: 1, electionMs: 250 },
+  snapshot: { kind: "snapshot", bytes: 6_000_000, mbits: 2, electionMs: 1000 },
+};
+
+interface Status {
+  readonly header: { readonly member_id: string; readonly revision: string; readonly raft_term: string };
+  readonly leader: string;
+}
+
+class Cluster {
+  readonly #members: EtcdMembers;
+  readonly #electionMs: number;
+
+  constructor(members: EtcdMembers, electionMs: number) {
+    this.#members = members;
+    this.#electionMs = electionMs;
+  }
+
+  start(n: number): Promise<LoggedProcess> {
+    const clients = [`--listen-client-urls=unix://m${n}:0`, `--advertise-client-urls=unix://m${n}:0`];
+    const timing = [`--election-timeout=${this.#electionMs}`, "--heartbeat-interval=50"];
+    return this.#members.start(n, ALL, ...clients, ...timing);
+  }
+
+  async status(n: number): Promise<Status> {
+    return (await this.#post(n, "maintenance/status", {})).json() as Promise<Status>;
+  }
+
+  /** Resolves to whether the put was acknowledged. */
+  async put(n: number, key: string, bytes: number): Promise<boolean> {
+    return (await this.#post(n, "kv/put", { key: btoa(key), value: randomBytes(bytes).toBase64() })).ok;
+  }
+
+  async haveRevision(revision: number): Promise<boolean> {
+    const all = await Promise.all(ALL.map((n) => this.status(n)));
+    return all.every(({ header }) => Number(header.revision) >= revision);
+  }
+
+  /** A quiet member takes a checkpoint, and drops its log, if that is large. */
+  async hasDroppedLog(n: number): Promise<boolean> {
+    const log = await Bun.file(join(this.#members.directory, `m${n}.log`)).text();
+    return log.includes("snapshotTaken");
+  }
+
+  #post(n: number, path: string, request: object): Promise<Response> {
+    const unix = join(this.#members.directory, `m${n}:0`);
+    return fetch(`http://localhost/v3/${path}`, { unix, method: "POST", body: JSON.stringify(request) });
+  }
+}
+
+/** Returns whether the case has passed. */
+async function run({ kind, bytes, mbits, electionMs }: Case): Promise<boolean> {
+  await using members = await EtcdMembers.create();
+  const cluster = new Cluster(members, electionMs);
+  const processes = await Promise.all(ALL.map((n) => cluster.start(n)));
+  await waitFor("a first put", () => cluster.put(0, "first", 10));
+  const statuses = await Promise.all(ALL.map((n) => cluster.status(n)));
+  const leader = statuses.findIndex(({ header, leader: id }) => header.member_id === id);
+  const follower = (leader + 1) % ALL.length;
+  if (kind === "snapshot") await leaveBehind(cluster, leader, processes[follower], bytes);
+  const before = (await cluster.status(leader)).header;
+  const copies = { put: 2, "forwarded put": 3, snapshot: 1 }[kind];
+  const neededMs = (copies * bytes * 8) / (mbits * 1000);
+
+  await $`tc qdisc add dev lo root tbf rate ${mbits}mbit burst 16k latency 1s`;
+  const fromMs = performance.now();
+  // The client may be told that the outcome is unknown, or be cut off at the end. The revisions tell the outcome.
+  const begun =
+    kind === "snapshot"
+      ? cluster.start(follower)
+      : cluster.put(kind === "put" ? leader : follower, "large", bytes);
+  begun.catch(() => null);
+  const revision = Number(before.revision) + Number(kind !== "snapshot");
+  const hasArrived = await waitFor(
+    kind,
+    () => cluster.haveRevision(revision),
+    GIVE_UP_RATIO * neededMs,
+  ).catch(() => false);
+  const ratio = (performance.now() - fromMs) / neededMs;
+  const crossed = Number(/Sent (\d+) bytes/.exec(await $`tc -s qdisc show dev lo`.text())?.[1]);
+  await $`tc qdisc del dev lo root`;
+
+  const terms = Number((await cluster.status(leader)).header.raft_term) - Number(before.raft_term);
+  const log = processes[leader]?.output() ?? "";
+  const warnings = log.split("the link to a member is slow").length - 1;
+  const usedSnapshot = log.includes("snapshotSent");
+  const hasPassed =
+    hasArrived &&
+    ratio <= MAX_RATIO &&
+    terms === 0 &&
+    usedSnapshot === (kind === "snapshot") &&
+    warnings >= 1 &&
+    warnings <= 2;
+  process.stdout.write(
+    `${hasPassed ? "ok" : "FAILED"}: ${kind} of ${bytes / 1e6} MB over ${mbits} Mbit/s ${hasArrived ? "took" : "has not arrived after"} ` +
+      `${((ratio * neededMs) / 1000).toFixed(1)} s, ${ratio.toFixed(2)} times what the link needs; ${(crossed / 1e6).toFixed(1)} MB ` +
+      `crossed it, ${terms} elections, ${warnings} warnings, ${usedSnapshot ? "a" : "no"} snapshot\n`,
+  );
+  return hasPassed;
+}
+
+/** Kills a follower, writes `bytes`, and waits until the leader has dropped its log. */
+async function leaveBehind(
+  cluster: Cluster,
+  leader: number,
+  follower: LoggedProcess | undefined,
+  bytes: number,
+): Promise<void> {
+  follower?.signal("SIGKILL");
+  await follower?.ended;
+  for (let n = 0; n < 60; n += 1) await waitFor("a put", () => cluster.put(leader, `key${n}`, bytes / 60));
+  await waitFor("the log is dropped", () => cluster.hasDroppedLog(leader));
+}
+
+if (process.env["NARROW_LINKS_NAMESPACE"] === undefined) {
+  const command = ["unshare", "--net", "--map-root-user", process.execPath, ...process.argv.slice(1)];
+  const env = { ...process.env, NARROW_LINKS_NAMESPACE: "1" };
+  process.exit(await Bun.spawn(command, { env, stdout: "inherit", stderr: "inherit" }).exited);
+}
+await $`ip link set lo up mtu 1500`;
+let failures = 0;
+for (const name of process.argv.length > 2 ? process.argv.slice(2) : Object.keys(CASES)) {
+  const chosen = CASES[name];
+  if (chosen === undefined)
+    throw new Error(`there is no case "${name}": choose from ${Object.keys(CASES).join(", ")}`);
+  failures += Number(!(await run(chosen)));
+}
+process.exit(failures === 0 ? 0 : 1);

@@ -1,0 +1,110 @@
+/** The pacer on a modelled link, in virtual time. tests/chaos/narrow-links.ts has real ones. */
+import { expect, test } from "bun:test";
+import { Pacer } from "../../../../src/net/grpc/http2/pacer.ts";
+
+const FRAME_BYTES = 16_384;
+
+/** One queue with a rate, and a delay after it. Any number of senders share it. */
+class Link {
+  nowMs = 0;
+  bytesPerMs: number;
+  /** The longest that a heartbeat would have waited in the queue. */
+  maxWaitMs = 0;
+  readonly slowRates: number[] = [];
+  readonly #roundTripMs: number;
+  readonly #answers: { readonly atMs: number; readonly deliver: () => void }[] = [];
+  #freeAtMs = 0;
+
+  constructor(mbits: number, roundTripMs: number) {
+    this.bytesPerMs = 125 * mbits;
+    this.#roundTripMs = roundTripMs;
+  }
+
+  /** Returns a function that begins to send a message over a new connection. */
+  connect(): (bytes: number) => void {
+    let restBytes = 0;
+    const resume = (): void => {
+      while (restBytes > 0 && !pacer.isFull) {
+        const bytes = Math.min(restBytes, FRAME_BYTES, pacer.admit(restBytes));
+        restBytes -= bytes;
+        this.#queue(bytes);
+        pacer.sent(bytes, restBytes === 0);
+      }
+    };
+    const ping = (deliver = (): void => {}): void =>
+      void this.#answers.push({ atMs: this.#queue(17) + this.#roundTripMs, deliver });
+    const pacer = new Pacer(
+      { ping, resume },
+      { slow: (rate) => this.slowRates.push(rate) },
+      () => this.nowMs,
+    );
+    return (bytes) => {
+      restBytes = bytes;
+      resume();
+    };
+  }
+
+  /** Returns how long it took until everything had arrived. */
+  run(): number {
+    const fromMs = this.nowMs;
+    for (let next = this.#answers.shift(); next !== undefined; next = this.#answers.shift()) {
+      this.nowMs = next.atMs;
+      next.deliver();
+    }
+    return this.nowMs - fromMs;
+  }
+
+  #queue(bytes: number): number {
+    this.#freeAtMs = Math.max(this.#freeAtMs, this.nowMs) + bytes / this.bytesPerMs;
+    this.maxWaitMs = Math.max(this.maxWaitMs, this.#freeAtMs - this.nowMs);
+    return this.#freeAtMs;
+  }
+}
+
+test.each([
+  [1, 1, 1, 2e6],
+  [1, 1, 2, 2e6],
+  [4, 20, 2, 2e6],
+  [4, 100, 1, 6e6],
+  [100, 50, 4, 50e6],
+  [1000, 1, 2, 50e6],
+])(
+  "R12: %d Mbit/s with a round trip of %d ms and %d senders is well used, and has a short queue",
+  (mbits, roundTripMs, senders, bytes) => {
+    const link = new Link(mbits, roundTripMs);
+    for (let n = 0; n < senders; n += 1) link.connect()(bytes);
+    expect(link.run()).toBeLessThan((1.25 * senders * bytes) / link.bytesPerMs);
+    expect(link.maxWaitMs).toBeLessThan(200);
+  },
+);
+
+test.each([
+  [4, 1, true],
+  [4, 100, true],
+  [100, 1, false],
+  [100, 100, false],
+])("%d Mbit/s with a round trip of %d ms is reported as slow: %p", (mbits, roundTripMs, isSlow) => {
+  const link = new Link(mbits, roundTripMs);
+  link.connect()(mbits * 1e6);
+  link.run();
+  expect(link.slowRates.length > 0).toBe(isSlow);
+});
+
+test("a link that has become narrow during a pause gets no large burst", () => {
+  const link = new Link(1000, 1);
+  const send = link.connect();
+  send(10e6);
+  link.run();
+  link.nowMs += 1500;
+  link.bytesPerMs = 125;
+  send(1e6);
+  link.run();
+  expect(link.maxWaitMs).toBeLessThan(100);
+  expect(link.slowRates.at(-1)).toBeWithin(110_000, 125_000);
+});
+
+test("a small message needs no PING", () => {
+  const link = new Link(1, 1);
+  link.connect()(4000);
+  expect(link.run()).toBe(0);
+});
