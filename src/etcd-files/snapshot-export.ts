@@ -32,12 +32,13 @@ const STEP_KEYS = 1024;
 export function* etcdSnapshot(
   header: SnapshotHeader,
   state: StateParts,
+  nowMs?: () => number,
 ): Generator<FileChunk | null, void, void> {
   const preparing = bucketsOf(header, state);
   let step = preparing.next();
   for (; step.done !== true; step = preparing.next()) yield null;
   const hash = createHash("sha256");
-  for (const chunk of bboltFile(step.value, STEP_KEYS)) {
+  for (const chunk of bboltFile(step.value, STEP_KEYS, nowMs)) {
     if (chunk !== null) hash.update(chunk.bytes);
     yield chunk;
   }

@@ -3,6 +3,7 @@ import { routingWithOldLeaders } from "../api/legacy/old-leader-routing.ts";
 import { oldLeaders } from "../api/legacy/old-leader.ts";
 import type { Config } from "../base/config/config.ts";
 import { KvStateMachine } from "../engine/kv/state-machine.ts";
+import { DEFAULT_TUNING } from "../engine/kv/store/tuning.ts";
 import type { NodeEvent } from "../engine/node/node-event.ts";
 import type { Node } from "../engine/node/node.ts";
 import { MAX_CHECKPOINT_CHUNK_BYTES, MAX_CHUNK_BYTES } from "../engine/node/peer-message.ts";
@@ -57,7 +58,7 @@ export function engineParts(
     storage,
     diskSpace,
     recovered,
-    machine: new KvStateMachine(),
+    machine: new KvStateMachine(undefined, { ...DEFAULT_TUNING, nowMs: () => performance.now() }),
     meter: metrics.work,
     linkOf: (node) =>
       new GrpcLink(identity.clusterId, memberAddresses(node, addresses), trust.asServer, links),

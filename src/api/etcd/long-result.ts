@@ -6,6 +6,7 @@ import { bytesTag } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";
 import type { LiveVersion } from "../../engine/kv/key-version.ts";
 import { encodeResult, versionBytes, writeVersion } from "../../engine/kv/txn/result-codec.ts";
+import type { Pace } from "../../engine/kv/steps.ts";
 import type { VersionList } from "../../engine/kv/store/version-list.ts";
 import { OPERATION } from "../../engine/kv/txn/transaction-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
@@ -17,7 +18,7 @@ import {
   RESPONSE_HEADER,
   TXN_RESPONSE,
 } from "../../engine/kv/txn/etcd-fields.ts";
-import type { LongMessage } from "../../net/grpc/server/server-call.ts";
+import { PAUSE, type LongMessage } from "../../net/grpc/server/server-call.ts";
 
 /** A piece takes well under a millisecond to encode. */
 export const PIECE_KEYS = 1024;
@@ -29,6 +30,9 @@ const LARGE_PIECE_BYTES = 8192;
 /** Responses up to this size are encoded at once: waiting for room would cost more than they do. */
 export const SMALL_BYTES = 8192;
 
+/** So many values are read without a pause, however slow the disk is. */
+const FEW_KEYS = 16;
+
 /** How many versions are measured in one step. */
 const STEP_KEYS = 8192;
 
@@ -36,11 +40,25 @@ const STEP_KEYS = 8192;
 export function* responseInSteps(
   header: Buffer,
   result: OperationResult,
+  pace: Pace,
 ): Generator<number, Buffer | LongMessage, void> {
-  const body = yield* measure(result);
-  if (body.byteLength <= SMALL_BYTES) return Buffer.concat([header, encodeResult(result)]);
+  const body = yield* measure(result, pace);
+  const isSmall = body.byteLength <= SMALL_BYTES;
+  const count = versionCount(result);
+  if (isSmall && count <= FEW_KEYS) return Buffer.concat([header, encodeResult(result)]);
   const { byteLength, pieces } = joined([whole(header), body]);
-  return { byteLength, pieces: gathered(pieces) };
+  if (!isSmall) return { byteLength, pieces: gathered(pieces) };
+  const parts: Uint8Array[] = [];
+  for (const piece of pieces) {
+    if (piece === PAUSE) yield count;
+    else parts.push(piece);
+  }
+  return Buffer.concat(parts);
+}
+
+function versionCount(result: OperationResult): number {
+  if (result.kind === "transaction") return result.results.reduce((sum, each) => sum + versionCount(each), 0);
+  return (result.kind === "range" ? result.versions : result.former).length;
 }
 
 /** Returns a message that has `message` as its only field. */
@@ -52,38 +70,42 @@ export function whole(bytes: Buffer): LongMessage {
   return { byteLength: bytes.length, pieces: [bytes] };
 }
 
-function* measure(result: OperationResult): Generator<number, LongMessage, void> {
+function* measure(result: OperationResult, pace: Pace): Generator<number, LongMessage, void> {
   if (result.kind === "range") {
     const rest = encodeResult({ ...result, versions: result.versions.slice(0, 0) });
-    return joined([yield* measureList(RANGE_RESPONSE.kvs, result.versions), whole(rest)]);
+    return joined([yield* measureList(RANGE_RESPONSE.kvs, result.versions, pace), whole(rest)]);
   }
   if (result.kind !== "transaction") {
     const rest = encodeResult({ ...result, former: result.former.slice(0, 0) });
     const field = result.kind === "put" ? PUT_RESPONSE.prev_kv : DELETE_RANGE_RESPONSE.prev_kvs;
-    return joined([whole(rest), yield* measureList(field, result.former)]);
+    return joined([whole(rest), yield* measureList(field, result.former, pace)]);
   }
   const parts = [whole(encodeResult({ ...result, results: [] }))];
   for (const each of result.results) {
     const header = encodeMessage([
       [RESPONSE_HEADER.revision, each.kind === "transaction" ? 0 : each.revision],
     ]);
-    const response = joined([asField(HEADER, whole(header)), yield* measure(each)]);
+    const response = joined([asField(HEADER, whole(header)), yield* measure(each, pace)]);
     parts.push(asField(TXN_RESPONSE.responses, asField(OPERATION[each.kind], response)));
   }
   return joined(parts);
 }
 
-function* measureList(field: number, versions: VersionList): Generator<number, LongMessage, void> {
+function* measureList(
+  field: number,
+  versions: VersionList,
+  pace: Pace,
+): Generator<number, LongMessage, void> {
   let byteLength = 0;
   for (let at = 0; at < versions.length; at++) {
     if (at > 0 && at % STEP_KEYS === 0) yield versions.length;
     byteLength += versionBytes(versions.at(at), versions.shown);
   }
-  return { byteLength, pieces: piecesOf(field, versions) };
+  return { byteLength, pieces: piecesOf(field, versions, pace) };
 }
 
 /** A piece that `gathered` does not keep is overwritten by the next one. New buffers would take a tenth of a busy server's time. */
-function* piecesOf(field: number, versions: VersionList): Generator<Buffer> {
+function* piecesOf(field: number, versions: VersionList, pace: Pace): Generator<Uint8Array> {
   let reused: MessageWriter | null = null;
   for (let at = 0; at < versions.length;) {
     const run: LiveVersion[] = [];
@@ -98,7 +120,10 @@ function* piecesOf(field: number, versions: VersionList): Generator<Buffer> {
     if (isReused && bytes > (reused?.buffer.length ?? 0)) reused = new MessageWriter(bytes + (bytes >> 3));
     reused?.clear();
     const out = (isReused ? reused : null) ?? new MessageWriter(bytes);
-    for (const version of run.toReversed()) writeVersion(out, field, version, versions.shown);
+    for (const version of run.toReversed()) {
+      writeVersion(out, field, version, versions.shown);
+      if (pace.isOverdue()) yield PAUSE;
+    }
     yield out.buffer.subarray(out.start);
   }
 }
@@ -115,6 +140,10 @@ function* gathered(pieces: Iterable<Uint8Array>): Generator<Uint8Array> {
   const small: Uint8Array[] = [];
   let bytes = 0;
   for (const piece of pieces) {
+    if (piece === PAUSE) {
+      yield piece;
+      continue;
+    }
     const isLarge = piece.length >= LARGE_PIECE_BYTES;
     if (!isLarge) {
       small.push(piece);

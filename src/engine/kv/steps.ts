@@ -9,21 +9,42 @@ export function complete<R>(steps: Generator<unknown, R, void>): R {
   }
 }
 
-/** Tells long work when a step is over. */
+/** A step of any number of keys ends after this time. On a slow disk, each value can take milliseconds to read. */
+const STEP_MS = 4;
+
+/** Tells long work when a step is over. No result may depend on where the steps end. */
 export class Pace {
   readonly stepKeys: number;
+  readonly #nowMs: (() => number) | undefined;
   #spent = 0;
+  /** Set by the first `spend` of a step, so that the time between steps does not count. */
+  #endsAtMs: number | null = null;
 
-  constructor(stepKeys: number) {
+  /** Without `nowMs`, steps end by their keys alone. */
+  constructor(stepKeys: number, nowMs?: () => number) {
     this.stepKeys = stepKeys;
+    this.#nowMs = nowMs;
   }
 
   /** Counts work on so many keys. Returns whether it is time to yield. */
   spend(keys: number): boolean {
     this.#spent += keys;
-    if (this.#spent < this.stepKeys) return false;
+    if (this.#spent < this.stepKeys && !this.#isLate()) return false;
     this.#spent = 0;
+    this.#endsAtMs = null;
     return true;
+  }
+
+  /** Returns whether it is time to yield, for work that limits its keys itself. */
+  isOverdue(): boolean {
+    return this.spend(0);
+  }
+
+  #isLate(): boolean {
+    if (this.#nowMs === undefined) return false;
+    const nowMs = this.#nowMs();
+    this.#endsAtMs ??= nowMs + STEP_MS;
+    return nowMs >= this.#endsAtMs;
   }
 }
 

@@ -2,6 +2,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { decodeForApplying } from "../kv/commands/command-codec.ts";
 import type { Command } from "../kv/commands/command.ts";
 import type { CommandResult } from "../kv/state-machine.ts";
+import type { Pace } from "../kv/steps.ts";
 import type { Entry } from "../raft/entry.ts";
 import type { NodeContext } from "./node-parts.ts";
 
@@ -70,6 +71,7 @@ export class Applier {
   }
 
   #applyBatch(batch: readonly Entry[]): void {
+    let pace: Pace | null = null;
     for (let entry = batch[this.#done]; entry !== undefined; entry = batch[this.#done]) {
       const wasRunning = this.#running !== null;
       const applied = this.#step(entry);
@@ -78,6 +80,10 @@ export class Applier {
       if (!this.#onApplied(entry, applied)) return;
       // Reads get their turn between two long entries.
       if (wasRunning && this.#done < batch.length) return;
+      // Only operations read values, which is slow on a slow disk.
+      if (applied?.command.kind !== "operation" || this.#done === batch.length) continue;
+      pace ??= this.#node.machine.store.newPace();
+      if (pace.isOverdue()) return;
     }
     this.#batches.shift();
     this.#done = 0;

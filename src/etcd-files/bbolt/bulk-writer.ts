@@ -56,8 +56,12 @@ export function entryOf(key: ByteString, value: Uint8Array): Entry {
   };
 }
 
-/** Yields the file, and null at the end of a step without a chunk. A step handles about `stepKeys` entries at most. */
-export function* bboltFile(buckets: Buckets, stepKeys: number): Generator<FileChunk | null, void, void> {
+/** Yields the file, and null at the end of a step without a chunk. A step handles about `stepKeys` entries at most; see Pace. */
+export function* bboltFile(
+  buckets: Buckets,
+  stepKeys: number,
+  nowMs?: () => number,
+): Generator<FileChunk | null, void, void> {
   const counted = new TreeLayout(FIRST_TREE_PAGE, new Pace(stepKeys));
   let root = 0;
   for (const node of nodesOf(buckets, counted)) {
@@ -68,7 +72,7 @@ export function* bboltFile(buckets: Buckets, stepKeys: number): Generator<FileCh
   for (const page of [0, 1]) writeMeta(out.add(1), page, root, counted.nextPage);
   writeHeader(out.add(1).fill(0), FREELIST, 1, FREELIST_PAGE, 0);
 
-  const filled = new TreeLayout(FIRST_TREE_PAGE, new Pace(stepKeys));
+  const filled = new TreeLayout(FIRST_TREE_PAGE, new Pace(stepKeys, nowMs));
   for (const node of nodesOf(buckets, filled)) {
     if (node === null) {
       yield null;

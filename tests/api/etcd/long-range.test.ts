@@ -1,7 +1,8 @@
 import { expect, test } from "bun:test";
-import type { ServerCall } from "../../../src/net/grpc/server/server-call.ts";
+import { PAUSE, type ServerCall } from "../../../src/net/grpc/server/server-call.ts";
 import { TurnQueue } from "../../../src/net/grpc/server/turn-queue.ts";
 import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
+import { Pace } from "../../../src/engine/kv/steps.ts";
 import { readRange } from "../../../src/engine/kv/txn/range-read.ts";
 import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
 import { encodeResult } from "../../../src/engine/kv/txn/result-codec.ts";
@@ -42,13 +43,51 @@ test.each([
   ],
 ] as const)("a result with %s is encoded completely, in small pieces", async (_, result) => {
   const call = { hold() {}, async roomForAnswer() {} } as unknown as ServerCall;
-  const response = await inTurns(new TurnQueue(), call, responseInSteps(HEADER, result));
+  const response = await inTurns(new TurnQueue(), call, responseInSteps(HEADER, result, new Pace(2048)));
   const pieces =
     "pieces" in response ? Array.from(response.pieces, (piece) => Buffer.from(piece)) : [response];
   const bytes = Buffer.concat(pieces);
   expect(bytes.equals(Buffer.concat([HEADER, encodeResult(result)]))).toBe(true);
   expect(response.byteLength).toBe(bytes.length);
   expect(Math.max(...pieces.map(({ length }) => length))).toBeLessThan(1_000_000);
+});
+
+test.each([
+  ["a long range", 3000, "value", "key"],
+  ["a range of few bytes", 300, "v", "key"],
+  ["a range sorted by value", 300, "value", "value"],
+] as const)("with 2 ms for each value, no step of %s takes 40 ms", (_, count, value, sortBy) => {
+  const store = new RevisionStore();
+  for (let n = 0; n < count; n += 1) store.put(`k${n}`, value, NO_LEASE);
+  store.commit();
+  const { segments } = store;
+  let [nowMs, stepMs, longestMs] = [0, 0, 0];
+  segments.tuning = { ...segments.tuning, nowMs: () => nowMs };
+  const readValue = segments.readValue.bind(segments);
+  segments.readValue = (id, target, at) => {
+    nowMs += 2;
+    stepMs += 2;
+    longestMs = Math.max(longestMs, stepMs);
+    readValue(id, target, at);
+  };
+  const inSteps = <R>(steps: Generator<unknown, R, void>): R => {
+    for (;;) {
+      stepMs = 0;
+      const step = steps.next();
+      if (step.done === true) return step.value;
+    }
+  };
+  const operation = { ...EVERY_KEY, sortBy, order: "ascending" } as const;
+  const result = inSteps(readRange(store, operation, store.revision, store.newPace()));
+  const response = inSteps(responseInSteps(HEADER, result, store.newPace()));
+  const pieces: Buffer[] = [];
+  for (const piece of "pieces" in response ? response.pieces : [response]) {
+    if (piece === PAUSE) stepMs = 0;
+    else pieces.push(Buffer.from(piece));
+  }
+  expect(nowMs).toBeGreaterThanOrEqual(2 * count);
+  expect(longestMs).toBeLessThan(40);
+  expect(Buffer.concat(pieces).equals(Buffer.concat([HEADER, encodeResult(result)]))).toBe(true);
 });
 
 test("I4: a range ends when its client gives up", async () => {

@@ -61,3 +61,20 @@ test("the meter times a long entry once, from its first step to its last", () =>
     [[{ kind: "put" }, result]],
   ]);
 });
+
+test("operations that are slow to apply take several turns", () => {
+  const node = new FakeContext();
+  const { segments } = node.machine.store;
+  let nowMs = 0;
+  segments.tuning = { ...segments.tuning, nowMs: () => nowMs };
+  const operation = { kind: "transaction", compare: [], success: [], failure: [] } as const;
+  const command = encodeCommand({ kind: "operation", operation, request: null, routed: null });
+  const payload = { kind: "command", command } as const;
+  const entries = [1, 2, 3, 4, 5].map((index): Entry => ({ index, term: 1, payload }));
+  const applier = new Applier(node.context, () => (nowMs += 2) > 0);
+  const turns = [entries, []].map((committed) => {
+    applier.apply(committed, false);
+    return node.machine.appliedIndex;
+  });
+  expect([turns, applier.hasMore]).toEqual([[3, 5], false]);
+});

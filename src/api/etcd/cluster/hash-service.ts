@@ -52,5 +52,5 @@ function hashAt({ machine, queue }: EtcdContext, revision: Revision, call: Serve
   const refusal = revisionRefusal(machine.store, revision);
   if (refusal !== null) throw etcdError(REFUSALS[refusal]);
   const hashOf = machine.clusterInfo.version >= ETCD_HASH_VERSION ? keyHash : earlierKeyHash;
-  return inSteps(queue, call, hashOf(machine, revision, new Pace(STEP)));
+  return inSteps(queue, call, hashOf(machine, revision, new Pace(STEP, () => queue.clock.nowMs())));
 }

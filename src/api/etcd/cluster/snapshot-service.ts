@@ -76,7 +76,7 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
       log.warn("a snapshot is sent without a quorum, and may lack the latest writes", { revision });
     const users = usersWithoutBcrypt(state.auth);
     if (users.length > 0) log.warn(NEW_PASSWORD_NEEDED, { users });
-    const chunks = etcdSnapshot(header, state);
+    const chunks = etcdSnapshot(header, state, () => clock.nowMs());
     for (;;) {
       const step = await queue.run(() => (call.isOver ? null : chunks.next()), call.connection);
       if (step === null || step.done === true) return;

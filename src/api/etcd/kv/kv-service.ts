@@ -3,7 +3,6 @@ import { isDamage } from "../../../base/errors.ts";
 import { bytesTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { MAX_RESULT_KEYS } from "../../../engine/kv/commands/admission.ts";
 import { readKey, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
-import { Pace } from "../../../engine/kv/steps.ts";
 import { oldestRevisionOf, runTransaction } from "../../../engine/kv/txn/transaction-run.ts";
 import { ViewedPut } from "../../../engine/kv/commands/command-codec.ts";
 import type { CommandContent } from "../../../engine/kv/commands/command.ts";
@@ -89,12 +88,15 @@ function longAnswer(
   const named = content.kind === "operation" ? oldestRevisionOf(content.operation) : Infinity;
   const hasVersions = listsOf(long).some(({ length }) => length > 0);
   const oldest = hasVersions ? Math.min(revision - 1, named) : revision;
-  return pinned(context, call, oldest, responseInSteps(context.headers.field(revision), long)).catch(
-    (error: unknown) => {
-      // The write has taken effect, and clients take DATA_LOSS for a refusal (C8).
-      throw isDamage(error) ? etcdError("request timed out") : error;
-    },
-  );
+  return pinned(
+    context,
+    call,
+    oldest,
+    responseInSteps(context.headers.field(revision), long, context.machine.store.newPace()),
+  ).catch((error: unknown) => {
+    // The write has taken effect, and clients take DATA_LOSS for a refusal (C8).
+    throw isDamage(error) ? etcdError("request timed out") : error;
+  });
 }
 
 /** Resolves to the response. Pins a revision until nothing more is read for it. */
@@ -127,7 +129,7 @@ function read(
   const refusal = revisionRefusal(store, repeated);
   if (refusal !== null) throw etcdError(REFUSALS[refusal]);
   const revision = repeated > 0 ? repeated : store.revision;
-  const run = { store, revision, pace: new Pace(store.stepKeys) };
+  const run = { store, revision, pace: store.newPace() };
   function* steps(): Generator<number | void, Buffer | LongMessage, void> {
     const all: Transaction =
       operation.kind === "range"
@@ -139,7 +141,7 @@ function read(
     );
     if (outcome.kind === "refused") throw etcdError(REFUSALS[outcome.why]);
     const result = all === operation ? outcome.result : (outcome.result.results[0] ?? outcome.result);
-    return yield* responseInSteps(context.headers.field(revision), result);
+    return yield* responseInSteps(context.headers.field(revision), result, run.pace);
   }
   const oldest = Math.max(store.compactedRevision, Math.min(revision, oldestRevisionOf(operation)));
   return pinned(context, call, oldest, steps());

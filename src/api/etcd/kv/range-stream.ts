@@ -2,7 +2,7 @@
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { readRange, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
-import { Pace, type Steps } from "../../../engine/kv/steps.ts";
+import type { Pace, Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader, VersionId } from "../../../engine/kv/store/store-reader.ts";
 import { VersionList } from "../../../engine/kv/store/version-list.ts";
 import { decodeRange } from "../../../engine/kv/txn/transaction-codec.ts";
@@ -67,7 +67,7 @@ async function sendChunks(
   const { store } = pin;
   const { call } = stream;
   const header = headers.field(store.revision);
-  const pace = new Pace(store.stepKeys);
+  const pace = store.newPace();
   const maxCount = countOnly ? 0 : limit > 0 ? limit : Infinity;
   let rest: KeyRange | null = range;
   let sent = 0;
@@ -108,7 +108,7 @@ async function sendSorted(
 ): Promise<void> {
   const { store } = pin;
   const header = headers.field(store.revision);
-  const reading = readRange(store, operation, store.revision, new Pace(store.stepKeys));
+  const reading = readRange(store, operation, store.revision, store.newPace());
   const result = await inSteps(queue, stream.call, reading, pin);
   const { versions } = result;
   let end = 0;
@@ -139,7 +139,7 @@ function* respond(
   pin: ClientPin,
   chunk: RangeResult,
 ): Generator<number, void, void> {
-  const response = yield* responseInSteps(header ?? Buffer.alloc(0), chunk);
+  const response = yield* responseInSteps(header ?? Buffer.alloc(0), chunk, pin.store.newPace());
   call.sendLong(
     underPin(
       asField(RANGE_STREAM_RESPONSE.range_response, "pieces" in response ? response : whole(response)),

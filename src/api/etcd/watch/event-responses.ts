@@ -2,7 +2,7 @@ import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { isLive, type KeyVersion, type Revision } from "../../../engine/kv/key-version.ts";
 import { Pace, type Steps } from "../../../engine/kv/steps.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
-import type { LongMessage } from "../../../net/grpc/server/server-call.ts";
+import { PAUSE, type LongMessage } from "../../../net/grpc/server/server-call.ts";
 import type { ResponseHeaders } from "../header.ts";
 import { PIECE_KEYS } from "../long-result.ts";
 import {
@@ -121,18 +121,21 @@ export class EventResponses {
     return messages;
   }
 
-  *#piecesOf(start: Buffer, selection: Selection, pieces: readonly Piece[]): Generator<Buffer> {
+  *#piecesOf(start: Buffer, selection: Selection, pieces: readonly Piece[]): Generator<Uint8Array> {
     yield start;
     for (const piece of pieces) {
       yield this.#encoded.find(({ number }) => number === piece.number)?.bytes ??
-        this.#encode(selection, piece);
+        (yield* this.#encode(selection, piece));
     }
   }
 
-  #encode(selection: Selection, { number, changes, bytes }: Piece): Buffer {
+  *#encode(selection: Selection, { number, changes, bytes }: Piece): Generator<Uint8Array, Buffer> {
+    const pace = changes.store.newPace();
     const out = new MessageWriter(bytes);
-    for (const change of [...changes].toReversed())
+    for (const change of [...changes].toReversed()) {
       writeEvent(out, change, selection.formerOf(changes, change));
+      if (pace.isOverdue()) yield PAUSE;
+    }
     const encoded = this.#encoded;
     while (encoded.length >= KEPT_PIECES || (encoded.length > 0 && this.#encodedBytes + bytes > KEPT_BYTES)) {
       this.#encodedBytes -= encoded.shift()?.bytes.length ?? 0;

@@ -15,7 +15,7 @@ import type {
 import type { LeaseId } from "../key-version.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
 import { singleKey } from "../key-range.ts";
-import { Pace, sortedInSteps, type Steps } from "../steps.ts";
+import { sortedInSteps, type Steps } from "../steps.ts";
 import type { OperationResult } from "../txn/transaction.ts";
 import { runTransaction } from "../txn/transaction-run.ts";
 
@@ -36,7 +36,7 @@ export function* change(
   index: number,
   clusterVersion: number,
 ): Steps<ChangeOutcome> {
-  const pace = new Pace(store.segments.tuning.stepKeys);
+  const pace = store.newPace();
   switch (command.kind) {
     case "operation": {
       const { operation, maxResultKeys = null } = command;

@@ -18,7 +18,7 @@ import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import { onlyKeyOf, type KeyRange } from "../key-range.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type LiveVersion, type Revision } from "../key-version.ts";
 import { Leases } from "../leases.ts";
-import type { Pace, Steps } from "../steps.ts";
+import { Pace, type Steps } from "../steps.ts";
 import { History } from "./history.ts";
 import { KeyIndex, type Place } from "./key-index.ts";
 import { KeyTable } from "./key-table.ts";
@@ -116,6 +116,10 @@ export class RevisionStore implements StoreReader, QueriedStore {
 
   get stepKeys(): number {
     return this.segments.tuning.stepKeys;
+  }
+
+  newPace(): Pace {
+    return new Pace(this.stepKeys, this.segments.tuning.nowMs);
   }
 
   get(key: ByteString): LiveVersion | null {

@@ -2,6 +2,7 @@
 import { crc32 } from "node:zlib";
 import { defined } from "../../../base/assert.ts";
 import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
+import { Pace } from "../steps.ts";
 import type { Revision } from "../key-version.ts";
 import type { KeyTable } from "./key-table.ts";
 import { Pins } from "./pins.ts";
@@ -177,7 +178,8 @@ export class SegmentSet {
     const victim = (this.#victim ??= this.#chooseVictim(historyStart));
     if (victim === null) return false;
     const segment = defined(this.#segments.get(victim.handle), "the victim is a segment");
-    const { chunkBytes, stepKeys } = this.tuning;
+    const { chunkBytes, stepKeys, nowMs } = this.tuning;
+    const pace = new Pace(stepKeys, nowMs);
     const endBytes = segment.liveBytes - chunkBytes;
     const endRecord = victim.record + 8 * stepKeys;
     while (segment.liveBytes > Math.max(0, endBytes) && victim.record < endRecord) {
@@ -185,6 +187,7 @@ export class SegmentSet {
       if (id === NO_VERSION) continue;
       const isChange = this.#versions.wide(id, MOD) >= historyStart;
       this.#move(id, isChange ? victim : null);
+      if (pace.isOverdue()) break;
     }
     if (segment.liveBytes > 0) return true;
     this.#segments.get(victim.heir)?.seal();

@@ -28,6 +28,8 @@ export interface StoreReader {
   readonly usage: StoreUsage;
   /** How many keys long work may handle in one step. */
   readonly stepKeys: number;
+  /** Returns the pace for one piece of long work. */
+  newPace(): Pace;
 
   /** Keeps a readable revision and all later changes until the result is called. A reader that waits for a client needs `giveWay`. */
   pin(revision: Revision, giveWay?: GiveWay | null): () => void;

@@ -6,6 +6,8 @@ export interface StoreTuning {
   readonly chunkBytes: number;
   /** How many keys long work handles before it lets the server do other things. That takes a millisecond or two. */
   readonly stepKeys: number;
+  /** The clock by which a step ends sooner, if its values are slow to read. Absent: none. */
+  readonly nowMs?: () => number;
 }
 
 export const DEFAULT_TUNING: StoreTuning = {

@@ -108,7 +108,8 @@ export class Connection implements StreamOwner {
     this.#inbox = new Inbox(socket, options.turns ?? null, this.memory, (bytes, at) => this.#read(bytes, at));
     this.#missingPreface = isClient ? 0 : PREFACE.length;
     this.#liveness = new Liveness(
-      options,
+      // Within one process, a late handshake only means that the process is short of CPU time.
+      socket.isInternal === true ? { ...options, handshakeMs: Infinity } : options,
       () => this.outbox.ping(),
       (reason) => this.#end(ERROR.none, reason),
     );

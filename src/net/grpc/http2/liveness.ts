@@ -1,5 +1,5 @@
 export interface LivenessOptions {
-  /** How long the peer may take until its first frame has arrived. */
+  /** How long the peer may take until its first frame has arrived. Can be Infinity. */
   readonly handshakeMs: number;
   /** A peer that sent nothing for this long gets a PING, and is given up if nothing comes for as long again. */
   readonly silenceMs: number;
@@ -13,12 +13,13 @@ export class Liveness {
   #receivedAtMs = performance.now();
   /** Whether a PING was sent, and nothing has arrived since. */
   #isPinged = false;
-  #timer: ReturnType<typeof setTimeout>;
+  #timer: ReturnType<typeof setTimeout> | undefined;
 
   constructor(options: LivenessOptions, ping: () => void, giveUp: (reason: string) => void) {
     this.#silenceMs = options.silenceMs;
     this.#ping = ping;
     this.#giveUp = giveUp;
+    if (options.handshakeMs === Infinity) return;
     this.#timer = setTimeout(() => giveUp("no handshake in time"), options.handshakeMs);
   }
 

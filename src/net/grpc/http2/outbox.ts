@@ -173,7 +173,7 @@ export class Outbox implements Task {
   run(): void {
     this.#turn = "own";
     this.send();
-    this.#turn = "none";
+    if (this.#turn === "own") this.#turn = "none";
     this.#write();
   }
 
@@ -267,6 +267,13 @@ export class Outbox implements Task {
     return false;
   }
 
+  /** Ends the turn of this connection, because an empty piece says that the next one is slow to make. `run` follows. */
+  #pause(stream: Stream, turns: TurnQueue): void {
+    this.#addReady(stream);
+    if (this.#turn !== "awaited") turns.add(this, this);
+    this.#turn = "awaited";
+  }
+
   /** Returns whether the stream may make its next piece. If not, it becomes ready when it may. */
   #takeRoom(stream: Stream, { nextPiece, unmadeBytes, hasBegun }: OutgoingData): boolean {
     // A stream that has stalled goes on without room: its peer may finish this message before it reads those that have some.
@@ -310,6 +317,11 @@ export class Outbox implements Task {
       if (!this.#takeRoom(stream, next)) return null;
       next.content = next.content();
       if (stream.isClosed) return null;
+      if (next.content.length === 0 && next.nextPiece !== null && this.#turns !== null) {
+        next.content = next.nextPiece;
+        this.#pause(stream, this.#turns);
+        return null;
+      }
       next.unmadeBytes -= next.content.length;
       stream.holdUnsent(next.content.length);
       stream.departure?.growTo(next.content.length);

@@ -32,6 +32,9 @@ export interface CallHandler extends MessageReceiver {
   drained(): void;
 }
 
+/** In place of a piece that takes long to make: the sender asks again in a later turn of the event loop. */
+export const PAUSE: Uint8Array = new Uint8Array(0);
+
 /** A message that is made as it is sent, so that it takes neither much memory nor a long turn. */
 export interface LongMessage {
   /** Of all pieces together. */
