@@ -65,10 +65,9 @@ class Cluster {
     return all.every(({ header }) => Number(header.revision) >= revision);
   }
 
-  /** A quiet member takes a checkpoint, and drops its log, if that is large. */
-  async hasDroppedLog(n: number): Promise<boolean> {
+  async hasLogged(n: number, text: string): Promise<boolean> {
     const log = await Bun.file(join(this.#members.directory, `m${n}.log`)).text();
-    return log.includes("snapshotTaken");
+    return log.includes(text);
   }
 
   #post(n: number, path: string, request: object): Promise<Response> {
@@ -112,7 +111,7 @@ async function run({ kind, bytes, mbits, electionMs }: Case): Promise<boolean> {
   const terms = Number((await cluster.status(leader)).header.raft_term) - Number(before.raft_term);
   const log = processes[leader]?.output() ?? "";
   const warnings = log.split("the link to a member is slow").length - 1;
-  const usedSnapshot = log.includes("snapshotSent");
+  const usedSnapshot = await cluster.hasLogged(follower, "snapshotReceiving");
   const hasPassed =
     hasArrived &&
     ratio <= MAX_RATIO &&
@@ -138,7 +137,8 @@ async function leaveBehind(
   follower?.signal("SIGKILL");
   await follower?.ended;
   for (let n = 0; n < 60; n += 1) await waitFor("a put", () => cluster.put(leader, `key${n}`, bytes / 60));
-  await waitFor("the log is dropped", () => cluster.hasDroppedLog(leader));
+  // A quiet member takes a checkpoint, and drops its log, if that is large.
+  await waitFor("the log is dropped", () => cluster.hasLogged(leader, "snapshotTaken"));
 }
 
 if (process.env["NARROW_LINKS_NAMESPACE"] === undefined) {
