@@ -18,6 +18,7 @@
  *                                                               (C2)
  *
  *   the leader cannot be called, or its entries are lost        it gives way (E13)
+ *   the links of the leader are narrow                          it commits a large put, and keeps its term (R12)
  *   leadership is transferred, and members change               see targeted-membership-changes.ts
  *   the only voter restarts with a slow disk                    it leads, although it takes longer to save its vote than an
  *                                                               election timeout
@@ -36,6 +37,7 @@ import { flipBitAtLogEnd, loseDisk, loseLogEnd, restoreOldState } from "./file-d
 import { fillQuota } from "./full-quota.ts";
 import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "./healed-cluster.ts";
 import { checkIdleServers } from "./idle-servers.ts";
+import { narrowLinks } from "./narrow-links.ts";
 import { compactUnderReaders } from "./slow-readers.ts";
 import { stallDisk } from "./stalled-disk.ts";
 import { makeTargetedMembershipChanges } from "./targeted-membership-changes.ts";
@@ -80,6 +82,7 @@ const SLOW_DISK_US = 100_000;
 const LOST_DISKS = 0.2;
 const STALLED_DISKS = 0.1;
 const USELESS_LEADERS = 0.15;
+const NARROW_LINKS = 0.1;
 /** The share of the runs in which a follower that is behind has a full disk. */
 const FULL_FOLLOWERS = 0.3;
 /** The share of the runs in which clients fill the quota. */
@@ -118,6 +121,7 @@ export function injectTargetedFaults(healed: HealedCluster): void {
   if (healed.cluster.random.chance(FULL_QUOTAS)) fillQuota(healed);
   if (healed.cluster.random.chance(USELESS_LEADERS)) disableLeader(healed);
   if (healed.cluster.random.chance(STALLED_DISKS)) stallDisk(healed);
+  if (healed.cluster.random.chance(NARROW_LINKS)) narrowLinks(healed);
 }
 
 function followerFaults(healed: HealedCluster): readonly FollowerFault[] {

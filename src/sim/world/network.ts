@@ -1,7 +1,7 @@
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Transport } from "../../engine/node/transport.ts";
 import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
-import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import { entryByteLength, type Member, type ServerId } from "../../engine/raft/entry.ts";
 import type { LeaderDesk } from "../../routing/leader-desk.ts";
 import type { Environment } from "../environment.ts";
 import type { NetworkSettings } from "../settings.ts";
@@ -38,6 +38,10 @@ export class SimNetwork {
   readonly #blockedPorts = new Set<ServerId>();
   /** Servers whose messages with entries are lost, as on a path that drops large packets. */
   readonly #losingEntries = new Set<ServerId>();
+  /** The bytes per second at which a server's entries reach each other server. Missing: at once. */
+  readonly #bandwidths = new Map<ServerId, number>();
+  /** Until when narrow links carry entries, by "from>to". */
+  readonly #busyUntilUs = new Map<string, number>();
   /** The name of each link in the trace, by sender and receiver. */
   readonly #linkNames: string[][] = [];
   /** Messages that wait at a cut link. */
@@ -94,6 +98,16 @@ export class SimNetwork {
     this.#losingEntries.add(id);
   }
 
+  /** Gives each link from server `id` a bandwidth for entries, until `heal`. Other messages pass them, as with the real transport. */
+  narrow(id: ServerId, bytesPerSecond: number): void {
+    this.#bandwidths.set(id, bytesPerSecond);
+  }
+
+  /** Whether a narrow link is carrying entries. */
+  get isTransferring(): boolean {
+    return this.#busyUntilUs.values().some((untilUs) => untilUs > this.#environment.timeline.nowUs);
+  }
+
   /** Repairs all links. The messages that were held back arrive soon, as when TCP sends them again. */
   heal(): void {
     const { timeline, random } = this.#environment;
@@ -101,6 +115,8 @@ export class SimNetwork {
     this.#cuts = new Set();
     this.#blockedPorts.clear();
     this.#losingEntries.clear();
+    this.#bandwidths.clear();
+    this.#busyUntilUs.clear();
     this.#held = [];
     this.held.heal();
     for (const arrive of held) timeline.schedule(random.int(1, LATE_MAX_US), arrive);
@@ -124,14 +140,35 @@ export class SimNetwork {
       hold: (to, onEnd) => this.held.open(from, process, to, onEnd),
       send: (to, request, settle) => {
         const peer = memberOf(peers, to);
-        if (peer !== null && isReachable(peer)) this.#call(from, process, to, request, settle);
-        else process.input(0, () => settle(null));
+        if (peer === null || !isReachable(peer)) return process.input(0, () => settle(null));
+        const transferUs = this.#reserve(from, to, request);
+        // The deadline measures silence, so it begins when the last byte has left.
+        if (transferUs === 0) this.#call(from, process, to, request, settle);
+        else process.input(transferUs, () => this.#call(from, process, to, request, settle));
+      },
+      sinceProgressMs: (to) => {
+        const untilUs = this.#busyUntilUs.get(`${from}>${to}`);
+        return untilUs === undefined ? null : Math.max(0, this.#environment.timeline.nowUs - untilUs) / 1000;
       },
       setPeers: (configuration) => {
         peers = configuration;
       },
       close: () => {},
     };
+  }
+
+  /** Returns how long the link needs for the entries of a request, and for those before them. */
+  #reserve(from: ServerId, to: ServerId, request: PeerRequest): number {
+    const bytesPerSecond = this.#bandwidths.get(from);
+    if (bytesPerSecond === undefined || request.kind !== "appendEntries" || request.entries.length === 0)
+      return 0;
+    const { nowUs } = this.#environment.timeline;
+    const bytes = request.entries.reduce((sum, entry) => sum + entryByteLength(entry), 0);
+    const link = `${from}>${to}`;
+    const untilUs =
+      Math.max(nowUs, this.#busyUntilUs.get(link) ?? 0) + Math.ceil((1e6 * bytes) / bytesPerSecond);
+    this.#busyUntilUs.set(link, untilUs);
+    return untilUs - nowUs;
   }
 
   #call(

@@ -84,6 +84,14 @@ export const transferMutants: readonly Mutant[] = [
     replace: "",
   },
   {
+    name: "slow-transfer-deposes",
+    rule: "R12",
+    what: "A leader gives way although its entries move, because they take long.",
+    file: "src/engine/node/checks/leader-fitness.ts",
+    find: "this.#parts.transport.sinceProgressMs?.(id) ?? Infinity",
+    replace: "Infinity",
+  },
+  {
     name: "stops-without-transfer",
     rule: "F4",
     what: "A leader stops without transferring leadership.",

@@ -1,0 +1,28 @@
+import { check } from "../checks/violation.ts";
+import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
+
+const VALUE = "x".repeat(1000);
+/** The put takes longer than any deadline of a message, and than a leader waits for entries that do not move. */
+const TRANSFER_SECONDS = 4;
+
+/** R12: a put that takes seconds to reach the followers is committed, and costs the leader nothing. */
+export function narrowLinks(healed: HealedCluster): void {
+  const { network } = healed.cluster;
+  const picked = healed.pickFollower();
+  if (picked === null) return;
+  const { server, node } = picked.leader;
+  const { currentTerm, lastLogIndex } = node.status();
+  const what = `the links of server ${server.id}, the leader, are narrow`;
+  healed.beginPhase(`${what}: it must commit a large put`);
+  network.narrow(server.id, VALUE.length / TRANSFER_SECONDS);
+  void node.execute({ kind: "put", key: "end", value: VALUE, request: null, routed: null });
+  const leads = (): boolean => node.status().role === "leader" && node.status().currentTerm === currentTerm;
+  const isCommitted = (): boolean => node.status().commitIndex > lastLogIndex;
+  healed.runUntil(TRANSFER_SECONDS * 1e6 + CONVERGENCE_US, () => isCommitted() || !leads());
+  check("Convergence", leads() && isCommitted(), () => {
+    return `${what}, and it ${leads() ? "commits nothing" : "has lost its term"}: ${healed.describe()}`;
+  });
+  healed.runUntil(CONVERGENCE_US, () => !network.isTransferring);
+  network.heal();
+  healed.converge("after the narrow links");
+}
