@@ -58,7 +58,7 @@ export function engineParts(
     storage,
     diskSpace,
     recovered,
-    machine: new KvStateMachine(undefined, { ...DEFAULT_TUNING, nowMs: () => performance.now() }),
+    machine: new KvStateMachine(undefined, { ...DEFAULT_TUNING, nowMs: systemClock.nowMs }),
     meter: metrics.work,
     linkOf: (node) =>
       new GrpcLink(identity.clusterId, memberAddresses(node, addresses), trust.asServer, links),
