@@ -42,7 +42,7 @@ func methodOf(request proto.Message) protoreflect.MethodDescriptor {
 	panic(fmt.Sprintf("no method accepts %T", request))
 }
 
-// A caller says where a call goes, as which user, and whether as JSON over HTTP. A user who has never logged in sends no token.
+// A caller names the target of a call, its user, and whether it is sent as JSON over HTTP. Before its first login, a user has no token.
 type caller struct {
 	*member
 	conn *grpc.ClientConn
