@@ -17,6 +17,7 @@ const KINDS = {
   indexFull: { severity: "error", title: "Memory full" },
   noLeader: { severity: "error", title: "No leader" },
   diverged: { severity: "warning", title: "Alarm CORRUPT" },
+  diskFailing: { severity: "warning", title: "Disk failing" },
   diskLow: { severity: "warning", title: "Disk almost full" },
   unreachable: { severity: "warning", title: "Degraded" },
   cutOff: { severity: "warning", title: "Degraded" },
@@ -39,7 +40,16 @@ export interface Problem {
 /** The part of a server's status that tells its problems. Servers of earlier releases report no alarms. */
 export type ServerHealth = Pick<
   ServerStatus,
-  "id" | "leaderId" | "diskFull" | "stall" | "abstains" | "alarms" | "diverged" | "indexFull"
+  | "id"
+  | "leaderId"
+  | "diskFull"
+  | "stall"
+  | "abstains"
+  | "alarms"
+  | "diverged"
+  | "indexFull"
+  | "repairs"
+  | "diskFailing"
 >;
 
 /** A server learns of a full disk from its next write. Below this much free space, that is near. */
@@ -138,7 +148,7 @@ function alarmProblems({ alarms = [], diverged = [] }: ServerHealth, named: Nami
 }
 
 function ownProblems(
-  { id, diskFull, stall, indexFull, abstains }: ServerHealth,
+  { id, diskFull, stall, indexFull, abstains, repairs, diskFailing }: ServerHealth,
   named: Naming,
 ): readonly Problem[] {
   const all: readonly (readonly [boolean, ProblemKind, string])[] = [
@@ -150,6 +160,11 @@ function ownProblems(
     ],
     [diskFull, "diskFull", "has a full disk, and saves no writes. It continues when you free disk space."],
     [indexFull === true, "indexFull", "has no memory for new keys. Delete keys and compact, or add memory."],
+    [
+      diskFailing === true,
+      "diskFailing",
+      `has repaired damage in its files ${repairs} times. Replace its disk.`,
+    ],
     [abstains, "catchingUp", "is catching up, and does not vote until then."],
   ];
   return all

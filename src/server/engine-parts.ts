@@ -110,6 +110,9 @@ function raftOptions(config: Config, id: ServerId): RaftOptions {
 function logEvent(log: Logger, event: NodeEvent): void {
   const { kind, ...fields } = event;
   switch (kind) {
+    case "repaired":
+      // Repairs has logged it.
+      return;
     case "statesDiffer":
       return log.error(
         "alarm CORRUPT: the data of the members differs. Replace those that differ from the majority. Without a majority, writes are refused: start all members, or restore a backup",

@@ -10,6 +10,7 @@ import { resolve } from "node:path";
 import { clusterSecretPath } from "../auth/cluster-secret.ts";
 import { Trust } from "../auth/identity.ts";
 import { serverAddress } from "../base/config/config.ts";
+import { Repairs } from "../engine/node/repair/repairs.ts";
 import { isDamage } from "../base/errors.ts";
 import { pause } from "../engine/node/clock.ts";
 import type { Node } from "../engine/node/node.ts";
@@ -60,7 +61,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     secretPath,
     options,
     log,
-    metrics: new ServerMetrics(),
+    metrics: new ServerMetrics(new Repairs(log, systemClock)),
     addresses: new Addresses(config, options.via),
   };
   const ended = Promise.withResolvers<void>();

@@ -137,7 +137,7 @@ function buildAccess(
 
 /** Returns what the services of raft.proto need. */
 function nativeContext(
-  { options, log, addresses, trust, secretPath }: ServerProcess,
+  { options, log, addresses, trust, secretPath, metrics }: ServerProcess,
   { identity }: MemberFiles,
   { node, machine, capacity, routing }: Engine,
   { guard, users, rights, needsSecret }: Access,
@@ -161,7 +161,7 @@ function nativeContext(
     limits: config.limits,
     clock: systemClock,
     version,
-    health: () => serverHealth(node, machine, capacity),
+    health: () => serverHealth(node, machine, capacity, metrics.repairs),
     usage: usageMeter(serverFiles(stateDirectory, id).directory, systemClock),
     valueLength: (key) => machine.store.get(key)?.valueLength ?? 0,
     rightsOf: (call) => callerRights(call, guard, users.auth),

@@ -5,6 +5,7 @@ import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
 import { alarmMemberOf } from "../../engine/node/checks/corruption-alarms.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
+import type { Repairs } from "../../engine/node/repair/repairs.ts";
 import { serverProblems, type ServerHealth } from "../../client/problems.ts";
 import type { HealthSource } from "./probes.ts";
 
@@ -14,7 +15,12 @@ const RETRY_MS = 50;
 
 const TIMED_OUT = "etcdserver: request timed out";
 
-export function serverHealth(node: Node, { clusterInfo }: StateReader, capacity: Capacity): ServerHealth {
+export function serverHealth(
+  node: Node,
+  { clusterInfo }: StateReader,
+  capacity: Capacity,
+  repairs: Repairs | null = null,
+): ServerHealth {
   const { id, leaderId, diskFull, abstains, configuration } = node.status();
   const outvoted = clusterInfo.alarms.filter(({ type, isAutomatic }) => type === CORRUPT && isAutomatic);
   return {
@@ -28,6 +34,9 @@ export function serverHealth(node: Node, { clusterInfo }: StateReader, capacity:
       outvoted.some(({ member }) => member === alarmMemberOf(each.id)),
     ),
     ...(capacity.keyShortage === null ? {} : { indexFull: true }),
+    ...(repairs !== null && repairs.total > 0
+      ? { repairs: repairs.total, diskFailing: repairs.areRepeated }
+      : {}),
   };
 }
 

@@ -3,6 +3,7 @@ import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { Node } from "../../engine/node/node.ts";
+import { REPAIR_KINDS, type Repairs } from "../../engine/node/repair/repairs.ts";
 import type { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { WatchHub } from "../../engine/watch/watch-hub.ts";
 import { counter, gauge, type Metric } from "../../base/observability/metrics.ts";
@@ -22,10 +23,16 @@ export class ServerMetrics {
   readonly peers = new PeerMetrics();
   readonly calls = new CallMetrics(this.peers.incomingTrafficOf);
   readonly work = new WorkMetrics();
+  readonly repairs: Repairs;
   #leaderChanges = 0;
+
+  constructor(repairs: Repairs) {
+    this.repairs = repairs;
+  }
 
   happened(event: NodeEvent): void {
     if (event.kind === "leaderKnown" || event.kind === "becameLeader") this.#leaderChanges += 1;
+    if (event.kind === "repaired") this.repairs.record(event);
     this.peers.happened(event);
   }
 
@@ -79,6 +86,11 @@ export class ServerMetrics {
       gauge("etcd_mvcc_db_open_read_transactions", "Readers that hold a revision.", usage.pins),
       gauge("raftkv_disk_stalled", "Whether a write to the disk hangs.", node.stall === "disk"),
       gauge("raftkv_disk_full", "Whether writes wait for free disk space.", diskFull),
+      counter(
+        "raftkv_repairs_total",
+        "Damage that was repaired.",
+        REPAIR_KINDS.map((kind) => [{ kind }, this.repairs.countOf(kind)]),
+      ),
       ...activity(machine, services),
       ...this.work.read(),
       ...this.peers.read(node.status(), cluster),

@@ -1,6 +1,7 @@
 import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type { RaftEvent } from "../raft/event.ts";
 import type { LeaderFault } from "./checks/leader-fitness.ts";
+import type { Repair } from "./repair/repairs.ts";
 
 /** Something that happened in the core or its driver. For logs and traces, never for decisions. */
 export type NodeEvent =
@@ -23,6 +24,7 @@ export type NodeEvent =
   | { readonly kind: "slowClientsDropped"; readonly readers: number; readonly compactedRevision: number }
   /** This leader cannot serve, and a majority can without it. */
   | { readonly kind: "givingWay"; readonly term: Term; readonly why: LeaderFault }
+  | ({ readonly kind: "repaired" } & Repair)
   /** A write hangs until `diskResponds`. */
   | { readonly kind: "diskStalled" }
   | { readonly kind: "diskResponds" }

@@ -271,6 +271,9 @@ export interface ServerStatus {
   readonly alarms?: readonly string[];
   readonly diverged?: readonly WireMember[];
   readonly indexFull?: boolean;
+  readonly repairs?: number;
+  readonly diskFailing?: boolean;
+  readonly damagedValues?: number;
   readonly abstains: boolean;
   readonly members: readonly WireMember[];
   readonly configurationIndex: number;

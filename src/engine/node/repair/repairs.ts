@@ -1,0 +1,57 @@
+/** The one place that logs and counts what a member has repaired. */
+import type { Logger } from "../../../base/observability/logger.ts";
+import type { Clock } from "../clock.ts";
+
+/** What was damaged. "rebuild": all files were replaced with data from the other members. */
+export const REPAIR_KINDS = ["value", "keys", "checkpoint", "log", "state", "rebuild"] as const;
+
+export type RepairKind = (typeof REPAIR_KINDS)[number];
+
+export interface Repair {
+  readonly what: RepairKind;
+  /** Names the file, and what was wrong with it. */
+  readonly why: string;
+  /** How many values were repaired together. Absent: 1. */
+  readonly count?: number;
+}
+
+/** So many repairs within a day are no accident. */
+const REPEATED = 3;
+const DAY_MS = 24 * 60 * 60 * 1000;
+
+export class Repairs {
+  readonly #log: Pick<Logger, "warn" | "error">;
+  readonly #clock: Pick<Clock, "nowMs">;
+  readonly #counts = new Map<RepairKind, number>();
+  /** Of the last REPEATED repairs. */
+  #timesMs: readonly number[] = [];
+
+  constructor(log: Pick<Logger, "warn" | "error">, clock: Pick<Clock, "nowMs">) {
+    this.#log = log;
+    this.#clock = clock;
+  }
+
+  /** Since the process has started. */
+  get total(): number {
+    return REPAIR_KINDS.reduce((sum, kind) => sum + this.countOf(kind), 0);
+  }
+
+  /** Whether the disk should be replaced. */
+  get areRepeated(): boolean {
+    return this.#timesMs.filter((atMs) => this.#clock.nowMs() - atMs < DAY_MS).length >= REPEATED;
+  }
+
+  countOf(kind: RepairKind): number {
+    return this.#counts.get(kind) ?? 0;
+  }
+
+  /** Inside a node, the event "repaired" leads here. */
+  record({ what, why, count = 1 }: Repair): void {
+    this.#counts.set(what, this.countOf(what) + count);
+    this.#timesMs = [...this.#timesMs, this.#clock.nowMs()].slice(-REPEATED);
+    const fields = { what, count, why };
+    if (this.areRepeated)
+      this.#log.error("damage was repaired again: replace the disk of this member", fields);
+    else this.#log.warn("damage was repaired", fields);
+  }
+}
