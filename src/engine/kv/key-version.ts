@@ -16,8 +16,8 @@ export interface KeyVersion {
   readonly valueLength: number;
   /** CRC-32. */
   readonly valueChecksum: number;
-  /** Like `value`, into `target[at..at+valueLength)`. */
-  readValue(target: Buffer, at: number): void;
+  /** Like `value`, into `target[at..at+valueLength)`. `isAlone`: no other value is wanted, so nothing is read ahead. */
+  readValue(target: Buffer, at: number, isAlone?: boolean): void;
   /** When the key was last created. 0 for a deletion, as `version`. */
   readonly createRevision: Revision;
   readonly modRevision: Revision;

@@ -21,6 +21,7 @@ import { StateHash } from "./state/state-hash.ts";
 import type { Steps } from "./steps.ts";
 import { FrozenStore } from "./store/frozen-store.ts";
 import type { GiveWay } from "./store/pins.ts";
+import { textOfValue } from "./store/stored-version.ts";
 import { RevisionStore } from "./store/revision-store.ts";
 import { DEFAULT_TUNING, type StoreTuning } from "./store/tuning.ts";
 import type { OperationResult } from "./txn/transaction.ts";
@@ -106,7 +107,8 @@ export class KvStateMachine {
 
   /** Returns undefined for a missing key, which is different from the value "" (C4). */
   get(key: ByteString): ByteString | undefined {
-    return this.#store.get(key)?.value;
+    const version = this.#store.get(key);
+    return version === null ? undefined : textOfValue(version, true);
   }
 
   /** Applies the entry at `index`, which must be the next one, at once. */

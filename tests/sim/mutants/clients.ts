@@ -75,8 +75,8 @@ export const clientMutants: readonly Mutant[] = [
     rule: "C4",
     what: "A missing key reads as the empty string.",
     file: "src/engine/kv/state-machine.ts",
-    find: "return this.#store.get(key)?.value;",
-    replace: 'return this.#store.get(key)?.value ?? "";',
+    find: "return version === null ? undefined : textOfValue(version, true);",
+    replace: 'return version === null ? "" : textOfValue(version, true);',
   },
   {
     name: "puts-not-answered-on-step-down",

@@ -6,6 +6,7 @@ import { Pace } from "../steps.ts";
 import type { Revision } from "../key-version.ts";
 import type { KeyTable } from "./key-table.ts";
 import { Pins } from "./pins.ts";
+import { ReadAhead } from "./read-ahead.ts";
 import { DEFAULT_TUNING, type StoreTuning } from "./tuning.ts";
 import { RECORD_HEAD_BYTES, ValueSegment, writeRecordHead } from "./value-segment.ts";
 import {
@@ -49,6 +50,7 @@ export class SegmentSet {
   tuning: StoreTuning = DEFAULT_TUNING;
   readonly #keys: KeyTable;
   readonly #versions: VersionTable;
+  readonly #readAhead = new ReadAhead();
   /** By handle, those of changes in the order of their revisions. */
   #segments = new Map<number, ValueSegment>();
   #nextHandle = 0;
@@ -120,6 +122,17 @@ export class SegmentSet {
     const versions = this.#versions;
     const segment = this.#segmentOf(id);
     segment.readValue(target, at, versions.get(id, LENGTH), versions.get(id, OFFSET), versions.checksum(id));
+  }
+
+  /** As `readValue`, for one of many values: its neighbours in the segment may be read with it. */
+  readOneOfMany(id: VersionId, target: Buffer, at: number): void {
+    const versions = this.#versions;
+    const { values } = this.#segmentOf(id);
+    const handle = versions.get(id, SEGMENT);
+    const length = versions.get(id, LENGTH);
+    const offset = versions.get(id, OFFSET);
+    if (!this.#readAhead.read(handle, values, target, at, length, offset, versions.checksum(id)))
+      this.readValue(id, target, at);
   }
 
   /** Writes the record of a version whose key, revisions and lease are set. */
@@ -252,7 +265,7 @@ export class SegmentSet {
     const length = versions.get(id, LENGTH);
     // Read first: a damaged value must leave no gap in the other segment.
     const value = Buffer.allocUnsafe(length);
-    this.readValue(id, value, 0);
+    this.readOneOfMany(id, value, 0);
     const offset = to.values.size;
     if (length > 0) {
       const at = to.values.reserve(length, this.tuning.chunkBytes);

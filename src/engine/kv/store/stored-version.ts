@@ -44,15 +44,21 @@ export class StoredVersion implements KeyVersion {
   }
 
   get value(): ByteString | null {
-    if (this.version === 0) return null;
-    const bytes = this.valueLength <= scratch.length ? scratch : Buffer.allocUnsafe(this.valueLength);
-    this.readValue(bytes, 0);
-    return bytes.toString("latin1", 0, this.valueLength);
+    return this.version === 0 ? null : textOfValue(this, false);
   }
 
-  readValue(target: Buffer, at: number): void {
+  readValue(target: Buffer, at: number, isAlone = false): void {
     const { versions, segments } = this.#tables;
     assert(versions.wide(this.id, MOD) === this.modRevision, "a version is read before it is freed");
-    segments.readValue(this.id, target, at);
+    if (isAlone) segments.readValue(this.id, target, at);
+    else segments.readOneOfMany(this.id, target, at);
   }
+}
+
+/** Reads the value of a version that is no deletion. `isAlone`: as for `readValue`. */
+export function textOfValue(version: KeyVersion, isAlone: boolean): ByteString {
+  const { valueLength } = version;
+  const bytes = valueLength <= scratch.length ? scratch : Buffer.allocUnsafe(valueLength);
+  version.readValue(bytes, 0, isAlone);
+  return bytes.toString("latin1", 0, valueLength);
 }

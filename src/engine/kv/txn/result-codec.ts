@@ -86,7 +86,9 @@ export function listsOf(result: OperationResult): readonly VersionList[] {
 
 /** Writes KeyValues from the last to the first. */
 function writeVersions(out: MessageWriter, field: number, versions: VersionList): void {
-  for (let at = versions.length - 1; at >= 0; at--) writeVersion(out, field, versions.at(at), versions.shown);
+  const isAlone = versions.length === 1;
+  for (let at = versions.length - 1; at >= 0; at--)
+    writeVersion(out, field, versions.at(at), versions.shown, isAlone);
 }
 
 /** Returns a field that is a KeyValue. */
@@ -102,12 +104,13 @@ export function writeVersion(
   field: number,
   version: LiveVersion,
   shown: Shown = "all",
+  isAlone = false,
 ): void {
   const before = out.byteLength;
   if (shown !== "keys") out.field(KEY_VALUE.lease, version.lease);
   if (shown === "all" && version.valueLength > 0) {
     const at = out.reserve(version.valueLength);
-    version.readValue(out.buffer, at);
+    version.readValue(out.buffer, at, isAlone);
     out.integer(version.valueLength);
     out.integer(bytesTag(KEY_VALUE.value));
   }

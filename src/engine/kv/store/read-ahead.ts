@@ -1,0 +1,90 @@
+/**
+ * Reads values that lie near each other in a segment with one read. It keeps the last blocks that it has read, so the values may be
+ * asked for in any order. A block is read only when a second value of it is asked for soon after the first: for values that are
+ * scattered over a large store, the rest of each block would be read in vain.
+ */
+import { crc32 } from "node:zlib";
+import { isDamage } from "../../../base/errors.ts";
+import type { Spool } from "./spool.ts";
+
+/** A block has the values that begin in so many bytes of a file. */
+const BLOCK_BYTES = 64 * 1024;
+/** Longer values are read alone. A block is longer by this much, so that its last value is complete. */
+const MAX_VALUE_BYTES = 16 * 1024;
+/** They take 5 MiB. */
+const MAX_BLOCKS = 64;
+/** How many of the last single reads are remembered. */
+const RECENT_MISSES = 16;
+/** Offsets have 32 bits. */
+const BLOCKS_PER_SEGMENT = 2 ** 32 / BLOCK_BYTES;
+
+interface Block {
+  readonly bytes: Buffer;
+  /** Less than `bytes` has, if the file ended there. */
+  readonly length: number;
+}
+
+export class ReadAhead {
+  /** By their numbers, the oldest first. */
+  readonly #blocks = new Map<number, Block>();
+  /** The numbers of the blocks of the last single reads, in a ring. */
+  readonly #misses = new Float64Array(RECENT_MISSES).fill(-1);
+  #nextMiss = 0;
+
+  /**
+   * Copies a value of the segment `handle` into `target`. Returns false if the caller must read it alone, which is also how damage is
+   * found: a block that disagrees with the value's checksum is dropped, because the file may have been repaired since.
+   */
+  read(
+    handle: number,
+    values: Spool,
+    target: Buffer,
+    at: number,
+    length: number,
+    offset: number,
+    checksum: number,
+  ): boolean {
+    if (length === 0 || length > MAX_VALUE_BYTES || offset + length > values.writtenBytes) return false;
+    const start = offset % BLOCK_BYTES;
+    const number = handle * BLOCKS_PER_SEGMENT + (offset - start) / BLOCK_BYTES;
+    let block = this.#blocks.get(number) ?? null;
+    if (block === null || start + length > block.length) {
+      if (!this.#hasMissedBefore(number)) return false;
+      block = this.#load(number, values, offset - start);
+      if (block === null) return false;
+    }
+    const value = block.bytes.subarray(start, start + length);
+    if (crc32(value) !== checksum) {
+      this.#blocks.delete(number);
+      return false;
+    }
+    target.set(value, at);
+    return true;
+  }
+
+  #hasMissedBefore(number: number): boolean {
+    if (this.#misses.includes(number)) return true;
+    this.#misses[this.#nextMiss] = number;
+    this.#nextMiss = (this.#nextMiss + 1) % RECENT_MISSES;
+    return false;
+  }
+
+  /** Returns null if a part of the block is unreadable. The wanted value may still be intact. */
+  #load(number: number, values: Spool, offset: number): Block | null {
+    const length = Math.min(BLOCK_BYTES + MAX_VALUE_BYTES, values.writtenBytes - offset);
+    const isFull = this.#blocks.size === MAX_BLOCKS && !this.#blocks.has(number);
+    const dropped = isFull ? (this.#blocks.keys().next().value as number) : number;
+    const spare = this.#blocks.get(dropped)?.bytes;
+    this.#blocks.delete(dropped);
+    const bytes = spare !== undefined && spare.length >= length ? spare : Buffer.allocUnsafeSlow(length);
+    try {
+      values.readInto(bytes, 0, length, offset);
+    } catch (error) {
+      if (isDamage(error)) return null;
+      throw error;
+    }
+    const block = { bytes, length };
+    this.#blocks.set(number, block);
+    return block;
+  }
+}
