@@ -32,7 +32,14 @@ export class KnownUsers {
     const { auth } = this.#machine;
     if (auth.revision <= this.#saved.revision) return;
     this.#saved = auth;
+    void this.saveAgain();
+  }
+
+  /** Resolves when the file has the latest users again. */
+  saveAgain(): Promise<void> {
+    const auth = this.#saved;
     this.#saving = this.#saving.then(() => this.#save(auth));
+    return this.#saving;
   }
 
   /** Resolves when all changes that this server has applied are saved. */

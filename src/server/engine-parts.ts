@@ -127,6 +127,8 @@ function logEvent(log: Logger, event: NodeEvent): void {
       return log.warn("this leader cannot serve, and gives way: check its peer port and its network", fields);
     case "slowClientsDropped":
       return log.warn("space is short: clients that read slowly have lost compacted revisions", fields);
+    case "fileDamaged":
+      return log.warn("a file is damaged, and will be written anew from memory", fields);
     case "snapshotFailed":
     case "snapshotRefused":
     case "snapshotUnreadable":

@@ -7,7 +7,7 @@ import { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import type { Handlers } from "../api/rpc-server.ts";
 import { acceptsOnlyCertificates, acceptsOnlyTls } from "../net/tls.ts";
 import { serverFiles } from "../engine/storage/server-files.ts";
-import { saveUsers } from "../engine/storage/users-file.ts";
+import { saveUsers, scrubbedUsers, usersPath } from "../engine/storage/users-file.ts";
 import { callerRights } from "../auth/caller-rights.ts";
 import { EtcdServices } from "../api/etcd/services.ts";
 import { Tokens } from "../auth/tokens.ts";
@@ -102,7 +102,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
 
 function buildAccess(
   { options, log, trust }: ServerProcess,
-  { fs, identity, savedUsers }: MemberFiles,
+  { fs, identity, savedUsers, storage }: MemberFiles,
   { node, machine, onApplied }: Engine,
 ): Access {
   const { config, stateDirectory } = options;
@@ -112,6 +112,8 @@ function buildAccess(
     ),
   );
   onApplied(() => users.applied());
+  const path = usersPath(stateDirectory, identity.serverId);
+  storage.fileScrubber?.add(scrubbedUsers(fs, path, () => users.saveAgain()));
   const tokens = new Tokens(
     users,
     timeOfDay,

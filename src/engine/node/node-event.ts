@@ -24,6 +24,8 @@ export type NodeEvent =
   | { readonly kind: "slowClientsDropped"; readonly readers: number; readonly compactedRevision: number }
   /** This leader cannot serve, and a majority can without it. */
   | { readonly kind: "givingWay"; readonly term: Term; readonly why: LeaderFault }
+  /** A file other than a segment has failed a check. It is written anew from memory. */
+  | { readonly kind: "fileDamaged"; readonly path: string }
   | ({ readonly kind: "repaired" } & Repair)
   /** A write hangs until `diskResponds`. */
   | { readonly kind: "diskStalled" }

@@ -33,6 +33,7 @@ import type { ChangeOutcome, ProposalRefusal, CommandOutcome } from "./pending-p
 import { PendingTransfers, type TransferOutcome } from "./pending-transfers.ts";
 import { Persister } from "./persister.ts";
 import { Proposer } from "./proposer.ts";
+import { FileMender } from "./repair/file-mender.ts";
 import { recoveredRaft, Resumption } from "./resumption.ts";
 import { SnapshotReceiver } from "./snapshots/snapshot-receiver.ts";
 import { SnapshotTaker } from "./snapshots/snapshot-taker.ts";
@@ -67,6 +68,7 @@ export class Node {
   readonly #snapshotTaker: SnapshotTaker;
   readonly #applier: Applier;
   readonly #upkeep: StoreUpkeep;
+  readonly #mender: FileMender;
   readonly #hasher: StateHasher;
   readonly #corruptionCheck: CorruptionCheck;
   readonly #versionCheck: VersionCheck;
@@ -120,6 +122,7 @@ export class Node {
     this.#snapshotTaker = new SnapshotTaker(this.#context);
     this.#applier = new Applier(this.#context, (entry, applied) => this.#applied(entry, applied));
     this.#upkeep = new StoreUpkeep(this.#context);
+    this.#mender = new FileMender(this.#context);
     const execute = (command: Command): Promise<CommandOutcome> => this.execute(command);
     this.#hasher = new StateHasher(this.#context);
     this.#corruptionCheck = new CorruptionCheck(this.#context, this.#hasher, execute);
@@ -142,6 +145,7 @@ export class Node {
     this.#messenger.updatePeers(this.#raft.status());
     this.#ticker.start();
     this.#upkeep.start();
+    this.#mender.start();
     this.#corruptionCheck.start();
   }
 
@@ -326,6 +330,7 @@ export class Node {
     this.#reads.settle(batch.reads, status);
     this.#resumption.update(status);
     this.#transfers.update(status);
+    this.#mender.update();
     this.#snapshotTaker.update(status);
     this.#snapshotReceiver.update();
     this.#versionCheck.update(status);
@@ -415,6 +420,7 @@ export class Node {
   async #stopSnapshots(): Promise<void> {
     await Promise.all([
       this.#upkeep.stop(),
+      this.#mender.stop(),
       this.#snapshotTaker.stop(),
       this.#messenger.stop(),
       this.#snapshotReceiver.stop(),

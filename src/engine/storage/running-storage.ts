@@ -6,6 +6,7 @@ import type { LogIndex } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import type { CommitFiles } from "./log/commit-files.ts";
+import { FileScrubber } from "./file-scrubber.ts";
 import type { FileSystem, Lock } from "./fs/file-system.ts";
 import { raisedAtAfter, raisedTo, versionAt } from "./raised-format.ts";
 import { Scrubber } from "./values/scrubber.ts";
@@ -62,6 +63,7 @@ export interface StorageParts {
 
 /** The storage of a running server. The order of its writes is at the top of server-storage.ts. */
 export class RunningStorage implements Storage {
+  readonly fileScrubber: FileScrubber;
   readonly #parts: Omit<StorageParts, "snapshot">;
   readonly #scrubber: Scrubber;
   #snapshot: (Snapshot & { readonly name: string }) | null;
@@ -77,6 +79,12 @@ export class RunningStorage implements Storage {
     this.#parts = parts;
     this.#scrubber = new Scrubber(parts.fs);
     this.#snapshot = snapshot === null || name === null ? null : { ...snapshotOf(snapshot, segments), name };
+    this.fileScrubber = new FileScrubber({
+      ...parts,
+      checkpoint: () =>
+        this.#snapshot && { path: `${parts.directory}/${this.#snapshot.name}`, sum: this.#snapshot.file },
+    });
+    this.fileScrubber.add(parts.commitFiles.hint);
   }
 
   get snapshotInfo(): SnapshotInfo | null {
@@ -187,6 +195,7 @@ export class RunningStorage implements Storage {
           files,
           release,
           valueFiles.onDamage,
+          () => this.fileScrubber.checkpointDamaged(path),
         );
       } catch (error) {
         await release();

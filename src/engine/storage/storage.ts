@@ -10,6 +10,7 @@ import type { FrozenSegment } from "../kv/store/frozen-store.ts";
 import type { SegmentList } from "../kv/store/segment-loader.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import type { FileSum } from "../kv/store/value-segment.ts";
+import type { FileScrubber } from "./file-scrubber.ts";
 import type { EntryLimits, OldEntries } from "./log/kept-log.ts";
 import { type LongIds, NEW_LONG_IDS } from "./member-ids.ts";
 
@@ -123,6 +124,8 @@ export interface Storage {
   scrub(): Promise<boolean>;
   /** Calls `listener` when a read finds a value segment damaged. That read throws the same error. */
   watchDamage(listener: (error: RaftKvError) => void): void;
+  /** For the other files. Absent: there are none. */
+  readonly fileScrubber?: FileScrubber | undefined;
   /** Begins a snapshot of this server's own state, one at a time. The write "compact" puts it to use. */
   prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter>;
   /** Begins to receive a leader's snapshot, one at a time. The write "install" puts it to use. */

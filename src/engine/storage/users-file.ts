@@ -13,6 +13,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { authItems, AuthLoader, type AuthSection } from "../kv/auth/auth-sections.ts";
 import { AuthState } from "../kv/auth/auth-state.ts";
+import { succeeds, type SmallFile } from "./file-scrubber.ts";
 import { replaceFile } from "./fs/durable-files.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 import type { Identity } from "./storage.ts";
@@ -70,6 +71,12 @@ export async function latestUsers(
     if (saved.auth.revision > latest.revision) latest = saved.auth;
   }
   return latest;
+}
+
+/** Returns a server's file for the scrubber. `save` writes it again, and never rejects. */
+export function scrubbedUsers(fs: FileSystem, path: string, save: () => Promise<void>): SmallFile {
+  const isIntact = (): Promise<boolean> => succeeds(() => read(fs, path));
+  return { path, isDamaged: async () => !(await isIntact()), rewrite: () => save().then(isIntact) };
 }
 
 export function usersPath(stateDir: string, serverId: number): string {

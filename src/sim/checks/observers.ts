@@ -158,6 +158,7 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
     },
     spill: (segments) => storage.spill(segments),
     scrub: () => storage.scrub(),
+    fileScrubber: storage.fileScrubber,
     watchDamage: (listener) =>
       storage.watchDamage((error) => {
         listener(error);

@@ -21,6 +21,7 @@ export type Property =
   | "Bounded history"
   | "Full disk"
   | "Damage is found"
+  | "Damage is repaired"
   | "Linearizable reads"
   | "Linearizability"
   | "Revisions"

@@ -240,7 +240,7 @@ function isTornByFlip(bytes: Buffer, at: number): boolean {
 }
 
 /** Runs an operation on a disk without delays and returns its result: the operation waits only for microtasks. */
-function runNow<T>(operation: () => Promise<T>): T {
+export function runNow<T>(operation: () => Promise<T>): T {
   const results: { readonly value: T }[] = [];
   void operation().then((value) => results.push({ value }));
   drainMicrotasks();

@@ -39,6 +39,7 @@ import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "./healed-
 import { checkIdleServers } from "./idle-servers.ts";
 import { narrowLinks } from "./narrow-links.ts";
 import { compactUnderReaders } from "./slow-readers.ts";
+import { rotFiles } from "./rotting-files.ts";
 import { stallDisk } from "./stalled-disk.ts";
 import { makeTargetedMembershipChanges } from "./targeted-membership-changes.ts";
 import { disableLeader } from "./useless-leader.ts";
@@ -83,6 +84,8 @@ const LOST_DISKS = 0.2;
 const STALLED_DISKS = 0.1;
 const USELESS_LEADERS = 0.15;
 const NARROW_LINKS = 0.1;
+/** The share of the runs in which the files of all running members are damaged. */
+const ROTTING_FILES = 0.2;
 /** The share of the runs in which a follower that is behind has a full disk. */
 const FULL_FOLLOWERS = 0.3;
 /** The share of the runs in which clients fill the quota. */
@@ -122,6 +125,7 @@ export function injectTargetedFaults(healed: HealedCluster): void {
   if (healed.cluster.random.chance(USELESS_LEADERS)) disableLeader(healed);
   if (healed.cluster.random.chance(STALLED_DISKS)) stallDisk(healed);
   if (healed.cluster.random.chance(NARROW_LINKS)) narrowLinks(healed);
+  if (healed.cluster.random.chance(ROTTING_FILES)) rotFiles(healed);
 }
 
 function followerFaults(healed: HealedCluster): readonly FollowerFault[] {

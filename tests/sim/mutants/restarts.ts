@@ -1,7 +1,7 @@
 import { CRASHES, POWER_LOSSES } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
-/** Rule P12: what a server serves after a start. */
+/** Rules P12 and P13: what a server serves after a start, and that its files are fit for one. */
 export const restartMutants: readonly Mutant[] = [
   {
     name: "hint-taken-for-stop-mark",
@@ -29,5 +29,21 @@ export const restartMutants: readonly Mutant[] = [
     find: "readIndex <= raft.status().commitIndex",
     replace: "true",
     focus: POWER_LOSSES,
+  },
+  {
+    name: "damaged-log-kept",
+    rule: "P13",
+    what: "The checkpoint that is to replace a damaged log file keeps the log as any other does.",
+    file: "src/engine/node/snapshots/snapshot-taker.ts",
+    find: "this.#mendedThrough(snapshot.index) ?? 0",
+    replace: "0",
+  },
+  {
+    name: "state-file-not-scrubbed",
+    rule: "P13",
+    what: "Nobody reads the state file before the next start.",
+    file: "src/engine/storage/file-scrubber.ts",
+    find: "    await this.#checkStateFile();\n",
+    replace: "",
   },
 ];

@@ -293,7 +293,7 @@ export const snapshotMutants: readonly Mutant[] = [
     rule: "S2",
     what: "Snapshots are taken, but the log grows forever.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",
-    find: "raft.compact(snapshot, this.#lastUnneeded(snapshot.index),",
+    find: "raft.compact(snapshot, through,",
     replace: "raft.compact(snapshot, 0,",
   },
   {

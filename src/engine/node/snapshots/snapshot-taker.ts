@@ -110,7 +110,7 @@ export class SnapshotTaker {
     const share = nowMs - this.#busyMs < IDLE_MS ? SHARE : IDLE_SHARE;
     const dropsLog = this.#mayDropLog(status, nowMs);
     const isWanted = dropsLog || this.#callers.length > 0;
-    if (!isWanted && !this.#isDue(status, share) && !this.#freesSpace(nowMs)) return;
+    if (!isWanted && !this.#isDue(status, share) && !this.#freesSpace(nowMs) && !this.#mends(nowMs)) return;
     const configuration = this.#appliedConfiguration();
     if (configuration.length === 0) {
       const why = "this server has not caught up with a cluster yet; retry later";
@@ -128,7 +128,7 @@ export class SnapshotTaker {
     const { index } = info.position;
     if (this.#onUsed !== null && this.#onUsed.index <= index && this.#onUsed.before !== info)
       this.#onUsed.done(info);
-    if (this.#callers.length === 0) return;
+    if (this.#callers.length === 0 || this.#isCheckpointDamaged) return;
     for (const caller of this.#callers) if (caller.index <= index) caller.resolve(info);
     this.#callers = this.#callers.filter((caller) => caller.index > index);
   }
@@ -144,7 +144,7 @@ export class SnapshotTaker {
     if (this.#waits.isCancelled) throw stoppingError();
     if (index === 0) throw new RaftKvError("unavailable", "nothing has been written here yet; retry later");
     const latest = storage.snapshotInfo;
-    if (latest !== null && latest.position.index >= index) return latest;
+    if (latest !== null && latest.position.index >= index && !this.#isCheckpointDamaged) return latest;
     if (diskSpace.isFull) throw diskFull();
     if (this.#callers.length >= MAX_CALLERS) {
       throw new RaftKvError("overloaded", "too many callers wait for a snapshot; retry later");
@@ -201,6 +201,24 @@ export class SnapshotTaker {
     return (
       machine.store.segments.collectedBytes > this.#collectedBytes || storage.snapshotFile?.hasKeys === true
     );
+  }
+
+  /** Returns whether a snapshot would replace a damaged file (P13). */
+  #mends(nowMs: number): boolean {
+    const { storage, machine } = this.#node;
+    if (storage.fileScrubber?.hasDamage !== true || nowMs < this.#lastMs + RECLAIM_MS) return false;
+    // Release 0.1 knows no second snapshot at one index.
+    if (!this.#takesCheckpoints && machine.appliedIndex === storage.snapshotInfo?.position.index)
+      return false;
+    return this.#mendedThrough(machine.appliedIndex) !== null;
+  }
+
+  get #isCheckpointDamaged(): boolean {
+    return this.#takesCheckpoints && this.#node.storage.fileScrubber?.isCheckpointDamaged === true;
+  }
+
+  #mendedThrough(index: LogIndex): LogIndex | null {
+    return this.#node.storage.fileScrubber?.mendedThrough(index) ?? null;
   }
 
   /** The last file of the log goes only with its last entry. If another one comes meanwhile, this is tried again. */
@@ -300,7 +318,8 @@ export class SnapshotTaker {
   #compact(snapshot: SnapshotPosition, store: RevisionStore): boolean {
     const { raft, wake, machine } = this.#node;
     this.#keepLog();
-    const compacted = raft.compact(snapshot, this.#lastUnneeded(snapshot.index), store === machine.store);
+    const through = Math.max(this.#lastUnneeded(snapshot.index), this.#mendedThrough(snapshot.index) ?? 0);
+    const compacted = raft.compact(snapshot, through, store === machine.store);
     wake();
     return compacted;
   }

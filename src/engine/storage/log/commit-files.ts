@@ -7,8 +7,8 @@
  *                     until the server runs again, so every start deletes it durably.
  */
 import { RaftKvError } from "../../../base/errors.ts";
-import type { LogIndex } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { succeeds, type SmallFile } from "../file-scrubber.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import type { Recovered } from "../storage.ts";
 import { decodeTextRecord, encodeTextRecord } from "../text-record.ts";
@@ -24,6 +24,9 @@ export class CommitFiles {
   readonly #fs: FileSystem;
   readonly #directory: string;
   readonly #clusterId: string;
+  /** What the hint is known to say; null while it is written. After a power loss, a torn hint is no sign of a bad disk. */
+  #hinted: SnapshotPosition | null = null;
+  #rewriting: Promise<boolean> | null = null;
 
   constructor(fs: FileSystem, directory: string, clusterId: string) {
     this.#fs = fs;
@@ -31,21 +34,52 @@ export class CommitFiles {
     this.#clusterId = clusterId;
   }
 
+  get hint(): SmallFile {
+    const path = `${this.#directory}/${COMMIT_HINT}`;
+    return {
+      path,
+      isDamaged: async () => {
+        const hinted = this.#hinted;
+        if (hinted === null) return false;
+        let isIntact = false;
+        await succeeds(async () => {
+          const bytes = await this.#fs.readFile(path);
+          isIntact = bytes === null || recordOf(bytes) !== null;
+        });
+        return !isIntact && this.#hinted === hinted;
+      },
+      rewrite: async () => {
+        if (this.#hinted === null) return true;
+        this.#rewriting = this.#writeHint(this.#hinted);
+        return this.#rewriting.finally(() => (this.#rewriting = null));
+      },
+    };
+  }
+
   /** Reads both files, and deletes the stop mark. The caller must sync the directory before the server serves. */
   async take(log: Recovered["log"]): Promise<Pick<Recovered, "committed">> {
     const marked = await this.#read(STOP_MARK, log);
     const mark = `${this.#directory}/${STOP_MARK}`;
     if (this.#fs.exists(mark)) await this.#fs.removeFile(mark);
-    const index = marked ?? (await this.#read(COMMIT_HINT, log));
+    this.#hinted = await this.#read(COMMIT_HINT, log);
+    const index = (marked ?? this.#hinted)?.index ?? null;
     return index === null ? {} : { committed: { index, coversServed: marked !== null } };
   }
 
   /** Implements Storage.saveCommitted. */
   async save(position: SnapshotPosition, coversServed: boolean): Promise<void> {
-    await this.#write(COMMIT_HINT, position);
+    if (this.#rewriting !== null) await this.#rewriting;
+    await this.#writeHint(position);
     if (!coversServed || !(await this.#write(STOP_MARK, position))) return;
     await this.#fs.syncFile(`${this.#directory}/${STOP_MARK}`);
     await this.#fs.syncDirectory(this.#directory);
+  }
+
+  async #writeHint({ index, term }: SnapshotPosition): Promise<boolean> {
+    this.#hinted = null;
+    const isWritten = await this.#write(COMMIT_HINT, { index, term });
+    if (isWritten) this.#hinted = { index, term };
+    return isWritten;
   }
 
   /** Resolves to false if the disk refuses. The next write of the log reports that. */
@@ -60,14 +94,18 @@ export class CommitFiles {
     }
   }
 
-  async #read(name: string, { base, entries }: Recovered["log"]): Promise<LogIndex | null> {
+  async #read(name: string, { base, entries }: Recovered["log"]): Promise<SnapshotPosition | null> {
     const path = `${this.#directory}/${name}`;
     if (!this.#fs.exists(path)) return null;
-    const bytes = Buffer.from((await this.#fs.readFile(path)) ?? []);
-    const json = decodeTextRecord(bytes, 0, bytes.indexOf("\n"));
+    const json = recordOf((await this.#fs.readFile(path)) ?? new Uint8Array());
     if (json === null) return null;
     const { clusterId, index, term }: SnapshotPosition & { readonly clusterId: string } = JSON.parse(json);
     const entry = index === base.index ? base : entries[index - base.index - 1];
-    return clusterId === this.#clusterId && entry?.term === term ? index : null;
+    return clusterId === this.#clusterId && entry?.term === term ? { index, term } : null;
   }
+}
+
+function recordOf(content: Uint8Array): string | null {
+  const bytes = Buffer.from(content);
+  return decodeTextRecord(bytes, 0, bytes.indexOf("\n"));
 }

@@ -7,7 +7,7 @@
  *   append     The entries go to the end of the last log file in one write. They are durable after the next sync.
  *   pad        After a small append, NULs are written ahead. An fsync of bytes that replace them changes neither the size of the file
  *              nor its blocks, which halves its cost. The padding ends where the log file is full, so only the last one has any.
- *   roll       When the last log file is full: sync it, create the next one and make it durable, name it.
+ *   roll       When the last log file is full or damaged: sync it, create the next one and make it durable, name it.
  *   truncate   Name no longer the log files that begin at the entry or after it, and delete them. Then cut the last one.
  *   compact    Name no longer the log files that a snapshot covers completely, and delete them, unless a follower lacks
  *              their entries (kept-log.ts).
@@ -16,6 +16,7 @@
  * A log without a log file has no entries. It continues after the snapshot, or begins with entry 1.
  */
 import { assert, defined } from "../../../base/assert.ts";
+import { isDiskFull, RaftKvError } from "../../../base/errors.ts";
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { orClose, type AppendFile, type FileSystem } from "../fs/file-system.ts";
@@ -78,6 +79,8 @@ type TakeOver = (logFiles: readonly LogFile[]) => Promise<void>;
 export class DiskLog {
   /** It may be used at any time, and so may `read`. */
   readonly kept: KeptLog;
+  /** Gets each file of the log that is found damaged. */
+  onDamage: (logFile: LogFile) => Promise<void> = async () => {};
   readonly #parts: LogParts;
   readonly #maxLogFileBytes: number;
   /** The entry before the first one. */
@@ -91,6 +94,11 @@ export class DiskLog {
   #paddingEnd = 0;
   /** The records that are being appended. */
   readonly #records = new LogRecords();
+  /** The first entry that is being appended or removed. */
+  #changingFrom: LogIndex = Infinity;
+  /** How many truncations have begun. */
+  #truncations = 0;
+  readonly #damaged = new WeakSet<LogFile>();
 
   private constructor(
     parts: LogParts,
@@ -129,7 +137,16 @@ export class DiskLog {
   /** The index of the last entry; that of the entry before the log if it is empty. */
   get lastIndex(): LogIndex {
     const last = this.#logFiles.at(-1);
-    return last === undefined ? this.#base.index : last.firstIndex + last.offsets.length - 1;
+    return last === undefined ? this.#base.index : lastIndexOf(last);
+  }
+
+  /** The last entry that `read` finds in a file. */
+  get writtenIndex(): LogIndex {
+    return Math.min(this.lastIndex, this.#changingFrom - 1);
+  }
+
+  get logFiles(): readonly LogFile[] {
+    return this.#logFiles;
   }
 
   /** The term of the entry at `lastIndex`. */
@@ -149,20 +166,44 @@ export class DiskLog {
     const logFile = [...this.kept.logFiles, ...this.#logFiles].find(
       ({ firstIndex, offsets }) => firstIndex <= from && from < firstIndex + offsets.length,
     );
-    return logFile === undefined ? null : this.kept.read(logFile, from, limits);
+    if (logFile === undefined) return null;
+    const truncations = this.#truncations;
+    const isWritten = Math.min(limits.through, lastIndexOf(logFile)) <= this.writtenIndex;
+    const read = await this.kept.read(logFile, from, limits).catch((error: unknown) => {
+      if (!(error instanceof RaftKvError) || isDiskFull(error)) throw error;
+      return null;
+    });
+    if (read === null && isWritten && truncations === this.#truncations) await this.damaged(logFile);
+    return read;
+  }
+
+  /** Appends nothing more to a file that has failed a check, so that a checkpoint can cover it. May be called at any time. */
+  async damaged(logFile: LogFile): Promise<void> {
+    if (!this.#logFiles.includes(logFile) || !this.#parts.fs.exists(pathOf(this.#parts, logFile))) return;
+    this.#damaged.add(logFile);
+    await this.onDamage(logFile);
   }
 
   /** Appends entries that follow the last one. They are durable after `sync`. */
   async append(entries: readonly Entry[]): Promise<void> {
+    this.#changingFrom = this.lastIndex + 1;
     for (let at = 0; at < entries.length;) {
       if (this.#needsLogFile) await this.#roll();
       at = await this.#appendFrom(entries, at);
     }
+    this.#changingFrom = Infinity;
   }
 
   /** Removes the entry at `from` and all after it, durably. */
   async truncate(from: LogIndex): Promise<void> {
     assert(from > this.#base.index && from <= this.lastIndex, `the log has no entry ${from}`);
+    this.#truncations += 1;
+    this.#changingFrom = from;
+    await this.#cut(from);
+    this.#changingFrom = Infinity;
+  }
+
+  async #cut(from: LogIndex): Promise<void> {
     await this.#keep(this.#logFiles.filter(({ firstIndex }) => firstIndex < from));
     if (this.lastIndex < from) return;
     const { firstIndex, offsets, terms } = defined(this.#logFiles.at(-1), "there is a log file");
@@ -211,7 +252,8 @@ export class DiskLog {
 
   get #needsLogFile(): boolean {
     if (this.#file === null) return true;
-    return this.#file.size >= this.#maxLogFileBytes && this.#logFiles.at(-1)?.offsets.length !== 0;
+    const last = this.#logFiles.at(-1) as LogFile;
+    return (this.#file.size >= this.#maxLogFileBytes || this.#damaged.has(last)) && last.offsets.length !== 0;
   }
 
   /** Appends the entries from position `at` on until the log file is full, in one write. Returns the next position. */
@@ -251,6 +293,11 @@ export class DiskLog {
 
   /** Begins a new log file after the last entry. */
   async #roll(): Promise<void> {
+    if (this.#file !== null && this.#file.size < this.#maxLogFileBytes) {
+      // It is damaged, and still has padding.
+      await this.#file.truncate(this.#file.size);
+      this.#dirty = true;
+    }
     await this.sync();
     const { fs, directory, owner, saveNames } = this.#parts;
     const firstIndex = this.lastIndex + 1;
@@ -292,6 +339,11 @@ export class DiskLog {
     if (takeOver !== undefined) return takeOver(dropped);
     for (const logFile of dropped) await this.#parts.fs.removeFile(pathOf(this.#parts, logFile));
   }
+}
+
+/** Returns the index before its first entry if it has none. */
+export function lastIndexOf({ firstIndex, offsets }: LogFile): LogIndex {
+  return firstIndex + offsets.length - 1;
 }
 
 function pathOf({ directory }: LogParts, { name }: LogFile): string {

@@ -28,6 +28,8 @@ import { decodeTextRecord, encodeTextRecord } from "../text-record.ts";
 /** The unit that a disk writes completely or not at all, in bytes. */
 export const SECTOR_BYTES = 512;
 
+export const MAX_HEADER_BYTES = 1024;
+
 const NEWLINE = 0x0a;
 const NUL = 0;
 
@@ -103,6 +105,12 @@ export function scanLogFile(path: string, file: Buffer, onEntry: (entry: Entry) 
   const bytes = withoutPadding(file);
   const { header, headerEnd } = readHeader(path, bytes);
   readEntries(path, bytes, headerEnd, header, onEntry);
+}
+
+/** Returns whether the first MAX_HEADER_BYTES of a log file begin with a header. */
+export function hasIntactHeader(start: Uint8Array): boolean {
+  const bytes = Buffer.from(start);
+  return decodeTextRecord(bytes, 0, bytes.indexOf(NEWLINE)) !== null;
 }
 
 /** Returns a log file without the NULs at its end. */

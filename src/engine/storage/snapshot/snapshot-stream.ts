@@ -2,6 +2,7 @@
  * A snapshot as one sequence of bytes, for a follower or a backup: its file (snapshot-file.ts), and then the keys and the values
  * of each segment that it names, as far as it names them.
  */
+import { defined } from "../../../base/assert.ts";
 import { combineCrc32 } from "../../../base/crc/crc-combine.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { SEGMENT_PARTS, type FileSum, type SegmentInfo } from "../../kv/store/value-segment.ts";
@@ -37,6 +38,8 @@ export class SnapshotStream implements SnapshotSource {
   readonly #files: readonly StreamedFile[];
   readonly #release: () => Promise<void>;
   readonly #onDamage: (error: RaftKvError) => void;
+  readonly #onFirstDamaged: () => Promise<void>;
+  readonly #firstCheck: SumCheck;
   #open: { readonly number: number; readonly part: FilePart; readonly check: SumCheck } | null = null;
   #lastRead: Promise<unknown> = Promise.resolve();
 
@@ -48,6 +51,7 @@ export class SnapshotStream implements SnapshotSource {
     files: readonly StreamedFile[],
     release: () => Promise<void>,
     onDamage: (error: RaftKvError) => void,
+    onFirstDamaged: () => Promise<void>,
   ) {
     this.info = info;
     this.#fs = fs;
@@ -55,6 +59,8 @@ export class SnapshotStream implements SnapshotSource {
     this.#files = files;
     this.#release = release;
     this.#onDamage = onDamage;
+    this.#onFirstDamaged = onFirstDamaged;
+    this.#firstCheck = new SumCheck(first.path, defined(files[0], "a snapshot has a file").sum);
   }
 
   read(offset: number, maxBytes: number): Promise<Uint8Array> {
@@ -88,8 +94,7 @@ export class SnapshotStream implements SnapshotSource {
     from: number,
     length: number,
   ): Promise<Uint8Array> {
-    // The receiver checks the first file, on which this server's state does not depend.
-    if (number === 0) return this.#first.file.read(from, length);
+    if (number === 0) return this.#readFirst(from, length);
     try {
       if (this.#open?.number !== number) {
         await this.#leave();
@@ -105,6 +110,17 @@ export class SnapshotStream implements SnapshotSource {
       return bytes;
     } catch (error) {
       if (error instanceof RaftKvError && error.code === "corruption") this.#onDamage(error);
+      throw error;
+    }
+  }
+
+  async #readFirst(from: number, length: number): Promise<Uint8Array> {
+    try {
+      const bytes = await this.#first.file.read(from, length);
+      if (this.#firstCheck.size === from) this.#firstCheck.add(bytes);
+      return bytes;
+    } catch (error) {
+      if (error instanceof RaftKvError && error.code !== "diskFull") await this.#onFirstDamaged();
       throw error;
     }
   }

@@ -1,0 +1,223 @@
+/**
+ * Looks for damage in the files of a running member other than its segments, and knows which of them are still damaged (P13). The
+ * member's memory has all that they say, so each can be written anew:
+ *
+ *   state file, checkpoint    The next checkpoint replaces both.
+ *   log file                  It gets no more entries, and goes with the first checkpoint that covers it.
+ *   commit hint, users file   They are rewritten at once.
+ *
+ * A file that is missing is no damage: somebody has deleted it, and the member ends (running-storage.ts).
+ */
+import { RaftKvError } from "../../base/errors.ts";
+import type { LogIndex } from "../raft/entry.ts";
+import type { FileSystem } from "./fs/file-system.ts";
+import { lastIndexOf, type DiskLog, type LogFile } from "./log/disk-log.ts";
+import { hasIntactHeader, MAX_HEADER_BYTES } from "./log/log-file.ts";
+import type { StreamedFile } from "./snapshot/snapshot-stream.ts";
+import { decodeStateFile, type StateFile } from "./state-file.ts";
+import { PIECE_BYTES, SumCheck } from "./values/segment-reading.ts";
+
+/** Decoding so many takes a few milliseconds. */
+const PIECE_ENTRIES = 4096;
+
+export interface DamagedFile {
+  readonly what: "checkpoint" | "log" | "state";
+  readonly path: string;
+}
+
+/** A file that its owner can check and write as a whole. */
+export interface SmallFile {
+  readonly path: string;
+  readonly isDamaged: () => Promise<boolean>;
+  /** Resolves to whether that has worked. */
+  readonly rewrite: () => Promise<boolean>;
+}
+
+interface Damage extends DamagedFile {
+  /** Returns the entry up to which a checkpoint must drop the log. */
+  readonly through: () => LogIndex;
+  readonly isReplaced: () => boolean;
+}
+
+export interface ScrubbedFiles {
+  readonly fs: FileSystem;
+  readonly directory: string;
+  readonly stateFile: StateFile;
+  readonly log: DiskLog;
+  /** Returns the file of the snapshot in use. */
+  readonly checkpoint: () => StreamedFile | null;
+}
+
+export class FileScrubber {
+  /** Called once for each damaged file, before it is replaced. Must not reject. */
+  onDamage: (file: DamagedFile) => Promise<void> = async () => {};
+  readonly #files: ScrubbedFiles;
+  readonly #smallFiles: SmallFile[] = [];
+  #damaged: readonly Damage[] = [];
+  /** The files for which `onDamage` is running. */
+  readonly #reporting = new Map<string, Promise<void>>();
+  #pass: AsyncGenerator<void> | null = null;
+
+  constructor(files: ScrubbedFiles) {
+    this.#files = files;
+    files.log.onDamage = (logFile) => this.#logDamaged(logFile);
+  }
+
+  get hasDamage(): boolean {
+    return this.#damaged.length > 0;
+  }
+
+  get isCheckpointDamaged(): boolean {
+    return this.#damaged.some(({ what, isReplaced }) => what === "checkpoint" && !isReplaced());
+  }
+
+  add(file: SmallFile): void {
+    this.#smallFiles.push(file);
+  }
+
+  /** Checks the next piece. Resolves to whether the pass is over. Rejects with RaftKvError "diskFull". One call at a time. */
+  async step(): Promise<boolean> {
+    const pass = this.#pass ?? this.#checkAll();
+    this.#pass = null;
+    if ((await pass.next()).done !== true) this.#pass = pass;
+    return this.#pass === null;
+  }
+
+  /** Returns up to which entry a checkpoint at `index` must drop the log; null if it would replace no damaged file. */
+  mendedThrough(index: LogIndex): LogIndex | null {
+    const needed = this.#damaged.filter((each) => !each.isReplaced() && each.through() <= index);
+    return needed.length === 0 ? null : Math.max(...needed.map(({ through }) => through()));
+  }
+
+  /** Returns the damaged files that are no longer in use, each once. */
+  takeReplaced(): readonly DamagedFile[] {
+    const replaced = this.#damaged.filter(({ isReplaced }) => isReplaced());
+    this.#damaged = this.#damaged.filter((each) => !replaced.includes(each));
+    return replaced;
+  }
+
+  /** Also called by other readers of a checkpoint. */
+  checkpointDamaged(path: string): Promise<void> {
+    const isReplaced = (): boolean => this.#files.checkpoint()?.path !== path;
+    return this.#report({ what: "checkpoint", path, through: () => 0, isReplaced });
+  }
+
+  #logDamaged(logFile: LogFile): Promise<void> {
+    const { directory, log } = this.#files;
+    return this.#report({
+      what: "log",
+      path: `${directory}/${logFile.name}`,
+      through: () => lastIndexOf(logFile),
+      isReplaced: () => !log.logFiles.includes(logFile),
+    });
+  }
+
+  async #report(damage: Damage): Promise<void> {
+    const { path, isReplaced } = damage;
+    if (this.#reporting.has(path)) return this.#reporting.get(path);
+    if (isReplaced() || this.#damaged.some((each) => each.path === path && !each.isReplaced())) return;
+    const reporting = this.onDamage(damage);
+    this.#reporting.set(path, reporting);
+    await reporting;
+    this.#damaged = [...this.#damaged, damage];
+    this.#reporting.delete(path);
+  }
+
+  /** Yields after about PIECE_BYTES. */
+  async *#checkAll(): AsyncGenerator<void> {
+    await this.#checkStateFile();
+    for (const file of this.#smallFiles) await this.#checkSmallFile(file);
+    let unpausedBytes = 0;
+    for (const pieces of [this.#checkCheckpoint(), this.#checkLog()]) {
+      for await (const bytes of pieces) {
+        unpausedBytes += bytes;
+        if (unpausedBytes < PIECE_BYTES / 2) continue;
+        unpausedBytes = 0;
+        yield;
+      }
+    }
+  }
+
+  async #checkStateFile(): Promise<void> {
+    const { fs, stateFile } = this.#files;
+    const { path, current } = stateFile;
+    const isIntact = await succeeds(async () => {
+      const bytes = await fs.readFile(path);
+      if (bytes !== null) decodeStateFile(path, bytes);
+    });
+    const isReplaced = (): boolean => stateFile.current !== current;
+    if (!isIntact) await this.#report({ what: "state", path, through: () => 0, isReplaced });
+  }
+
+  async #checkSmallFile({ path, isDamaged, rewrite }: SmallFile): Promise<void> {
+    if (!(await isDamaged())) return;
+    const damage: Damage = { what: "state", path, through: () => 0, isReplaced: () => true };
+    await this.onDamage(damage);
+    if (await rewrite()) this.#damaged = [...this.#damaged, damage];
+  }
+
+  /** Yields the size of each piece. */
+  async *#checkCheckpoint(): AsyncGenerator<number> {
+    const checkpoint = this.#files.checkpoint();
+    if (checkpoint === null) return;
+    const { path, sum } = checkpoint;
+    for (const check = new SumCheck(path, sum); check.missingBytes > 0;) {
+      const length = Math.min(PIECE_BYTES, check.missingBytes);
+      const { size } = check;
+      const isIntact = await this.#passes(path, size, length, (bytes) => {
+        check.add(bytes);
+        return true;
+      });
+      if (!isIntact) return await this.checkpointDamaged(path);
+      if (check.size === size) return;
+      yield length;
+    }
+  }
+
+  /** Yields the size of each piece. The log itself reports the entries that it cannot read. */
+  async *#checkLog(): AsyncGenerator<number> {
+    const { directory, log } = this.#files;
+    const { logFiles, lastIndex } = log;
+    for (const logFile of logFiles) {
+      const { name, firstIndex, offsets } = logFile;
+      if (!(await this.#passes(`${directory}/${name}`, 0, MAX_HEADER_BYTES, hasIntactHeader)))
+        await log.damaged(logFile);
+      for (let from = firstIndex; log.logFiles.includes(logFile);) {
+        const through = Math.min(lastIndex, lastIndexOf(logFile), log.writtenIndex);
+        if (from > through) break;
+        const read = await log.read(from, { through, maxEntries: PIECE_ENTRIES, maxBytes: PIECE_BYTES });
+        if (read === null) break;
+        const start = offsets[from - firstIndex] ?? 0;
+        from += read.entries.length;
+        const bytes = (offsets[from - firstIndex] ?? offsets.at(-1) ?? 0) - start;
+        yield read.entries.length === PIECE_ENTRIES ? PIECE_BYTES : bytes;
+      }
+    }
+  }
+
+  /** Resolves to whether a part of a file can be read, and passes a test. A file that is gone does. */
+  async #passes(
+    path: string,
+    offset: number,
+    length: number,
+    test: (bytes: Uint8Array) => boolean,
+  ): Promise<boolean> {
+    let hasPassed = true;
+    const isRead = await succeeds(async () => {
+      const file = await this.#files.fs.openRead(path);
+      if (file !== null) hasPassed = test(await file.read(offset, length).finally(() => file.close()));
+    });
+    return isRead && hasPassed;
+  }
+}
+
+/** Resolves to false if `read` finds a file damaged or unreadable. Rejects if there is no free descriptor. */
+export async function succeeds(read: () => Promise<unknown>): Promise<boolean> {
+  try {
+    await read();
+    return true;
+  } catch (error) {
+    if (!(error instanceof RaftKvError) || error.code === "diskFull") throw error;
+    return false;
+  }
+}

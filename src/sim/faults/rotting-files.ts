@@ -1,0 +1,60 @@
+import { basename } from "node:path";
+import { withoutPadding } from "../../engine/storage/log/log-file.ts";
+import { isLogFile, serverFiles } from "../../engine/storage/server-files.ts";
+import { decodeStateFile } from "../../engine/storage/state-file.ts";
+import { check } from "../checks/violation.ts";
+import { STATE_DIRECTORY } from "../world/disk.ts";
+import type { SimServer } from "../world/server.ts";
+import { areFilesValid, runNow } from "./file-damage.ts";
+import type { HealedCluster } from "./healed-cluster.ts";
+
+/** The rest between two passes of the scrubber, a pass, and a checkpoint. */
+const MEND_US = 20_000_000;
+const LOOK_EVERY_US = 2_000_000;
+
+/** P13: all members get a flipped bit at once. Each writes the file anew from its memory, and none ends or loses its vote. */
+export function rotFiles(healed: HealedCluster): void {
+  const { random, timeline } = healed.cluster;
+  healed.beginPhase("a file of every member is damaged while it runs: each must replace it by itself");
+  const { members } = healed;
+  for (const { server } of members) flipBitInUse(healed, server);
+  // At cluster version 1, a snapshot needs a new entry.
+  const writes = members.some(({ node }) => node.clusterVersion === 1) || random.chance(0.5);
+  const endUs = timeline.nowUs + MEND_US + healed.catchUpUs;
+  for (let damaged = members; damaged.length > 0;) {
+    check("Damage is repaired", timeline.nowUs < endUs, () => {
+      return `server ${damaged[0]?.server.id} runs on with a damaged file: ${healed.describe()}`;
+    });
+    const value = `rot ${timeline.nowUs}`;
+    if (writes)
+      void healed.leader?.node.execute({ kind: "put", key: "end", value, request: null, routed: null });
+    healed.run(LOOK_EVERY_US);
+    const hasEnded = members.some(({ server, node }) => server.node !== node);
+    check("Damage is repaired", !hasEnded, () => `a server has ended: ${healed.describe()}`);
+    damaged = damaged.filter(({ server }) => !areFilesValid(server.disk, server.id));
+  }
+  healed.converge("after damaged files were replaced");
+  for (const { server } of members) server.isDamaged = false;
+}
+
+/** Flips a bit in the state file, or in a file that it names. */
+function flipBitInUse({ cluster }: HealedCluster, server: SimServer): void {
+  const { random } = cluster;
+  const { disk, id } = server;
+  const { stateFile, directory } = serverFiles(STATE_DIRECTORY, id);
+  const read = (path: string): Uint8Array => runNow(() => disk.files.readFile(path)) ?? new Uint8Array();
+  const { snapshot, log } = decodeStateFile(stateFile, read(stateFile));
+  const kinds = [snapshot === null ? [] : [snapshot], log].map((names) =>
+    names.map((name) => `${directory}/${name}`),
+  );
+  const [first = stateFile, ...others] = random.pick([[], ...kinds]);
+  const path = random.pick([first, ...others]);
+  const bytes = read(path);
+  const at = random.int(0, (isLogFile(basename(path)) ? withoutPadding(bytes) : bytes).length - 1);
+  server.isDamaged = true;
+  cluster.record({ subject: `server ${id}`, what: `${path} has a flipped bit at byte ${at}` });
+  runNow(async () => {
+    await disk.files.writeFile(path, bytes.with(at, (bytes[at] ?? 0) ^ (1 << random.int(0, 7))));
+    await disk.files.syncFile(path);
+  });
+}
