@@ -45,7 +45,11 @@ export class OpenSnapshots {
       throw new RaftKvError("failedPrecondition", what);
     }
     this.#use(name, open.source);
-    return open.source.read(offset, maxBytes);
+    return open.source.read(offset, maxBytes).catch((error: unknown) => {
+      // The checkpoint that replaces a damaged one can have the same name.
+      if (this.#byName.get(name)?.source === open.source) this.#drop(name);
+      throw error;
+    });
   }
 
   #use(name: string, source: SnapshotSource): void {

@@ -57,3 +57,12 @@ test("a snapshot that is taken twice is open once", async () => {
   expect([first.closed, second.closed]).toEqual([0, 1]);
   expect(await snapshots.read(second.info, 0, 1)).toHaveLength(1);
 });
+
+test("a snapshot that cannot be read gives way to an equal one that has replaced it", async () => {
+  const [damaged, intact] = [new FakeSource(1), new FakeSource(1)];
+  damaged.read = () => Promise.reject(new RaftKvError("corruption", "damaged"));
+  const snapshots = open(damaged);
+  await expect(snapshots.read(damaged.info, 0, 10)).rejects.toThrow("damaged");
+  snapshots.add(intact);
+  expect([await snapshots.read(intact.info, 0, 10), damaged.closed]).toEqual([new Uint8Array(10), 1]);
+});

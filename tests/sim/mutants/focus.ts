@@ -312,3 +312,11 @@ export const LATE_CALLS: Partial<SimulationSettings> = {
     lateCalls: 1,
   },
 };
+
+/** Servers that take no checkpoint and drop no log unless they must. */
+export const LASTING_FILES: Partial<SimulationSettings> = {
+  servers: 5,
+  faults: [],
+  snapshot: { everyEntries: 0, keepEntries: 20, maxChunkBytes: 4000 },
+  store: { segmentBytes: 10_000_000, chunkBytes: 4096, stepKeys: 2048 },
+};

@@ -1,4 +1,4 @@
-import { CRASHES, POWER_LOSSES } from "./focus.ts";
+import { CRASHES, LASTING_FILES, POWER_LOSSES } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 /** Rules P12 and P13: what a server serves after a start, and that its files are fit for one. */
@@ -37,6 +37,7 @@ export const restartMutants: readonly Mutant[] = [
     file: "src/engine/node/snapshots/snapshot-taker.ts",
     find: "this.#mendedThrough(snapshot.index) ?? 0",
     replace: "0",
+    focus: LASTING_FILES,
   },
   {
     name: "state-file-not-scrubbed",
@@ -45,5 +46,6 @@ export const restartMutants: readonly Mutant[] = [
     file: "src/engine/storage/file-scrubber.ts",
     find: "    await this.#checkStateFile();\n",
     replace: "",
+    focus: LASTING_FILES,
   },
 ];

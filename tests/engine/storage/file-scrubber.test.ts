@@ -1,0 +1,98 @@
+import { expect, test } from "bun:test";
+import { defined } from "../../../src/base/assert.ts";
+import { AuthState } from "../../../src/engine/kv/auth/auth-state.ts";
+import type { FileScrubber } from "../../../src/engine/storage/file-scrubber.ts";
+import { withoutPadding } from "../../../src/engine/storage/log/log-file.ts";
+import { saveUsers, scrubbedUsers, usersPath } from "../../../src/engine/storage/users-file.ts";
+import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
+import { put } from "../node/node-cluster.ts";
+import { IDENTITY } from "./sample-log.ts";
+import { FILES, Member, RAISE, STATE_DIR } from "./sample-member.ts";
+
+const LOG = `${FILES.directory}/log-0000000000000003.bin`;
+const CHECKPOINT = `${FILES.directory}/snapshot-2.jsonl`;
+const HINT = `${FILES.directory}/commit-hint`;
+const USERS = usersPath(STATE_DIR, IDENTITY.serverId);
+const ALL_ENTRIES = { through: 4, maxEntries: 10, maxBytes: 1000 };
+
+/** Has a checkpoint at entry 2, and entries 3 and 4 in its log. */
+async function sample() {
+  const disk = new MemoryDisk();
+  const member = await Member.create(disk.mount());
+  for (const command of [RAISE, put("a", "1")]) await member.write(command);
+  await member.checkpoint();
+  for (const key of ["b", "c"]) await member.write(put(key, "2"));
+  await member.storage.saveCommitted({ index: 4, term: 1 }, false);
+  const scrubber = defined(member.storage.fileScrubber, "real storage has one");
+  const save = (): Promise<void> => saveUsers(member.fs, STATE_DIR, IDENTITY, new AuthState());
+  await save();
+  scrubber.add(scrubbedUsers(member.fs, USERS, save));
+  const found: string[] = [];
+  scrubber.onDamage = async ({ path }) => void found.push(path);
+  return { disk, member, scrubber, found };
+}
+
+async function contentOf({ fs }: Member, path: string): Promise<Uint8Array> {
+  return defined(await fs.readFile(path), `${path} exists`).slice();
+}
+
+async function flip(member: Member, path: string, at: number): Promise<void> {
+  const bytes = await contentOf(member, path);
+  await member.fs.writeFile(path, bytes.with(at, (bytes.at(at) ?? 0) ^ (1 << (at % 8))));
+}
+
+async function pass(scrubber: FileScrubber): Promise<void> {
+  while (!(await scrubber.step()));
+}
+
+test("intact files are left alone", async () => {
+  const { scrubber, found } = await sample();
+  await pass(scrubber);
+  expect([found, scrubber.hasDamage]).toEqual([[], false]);
+});
+
+test.each([FILES.stateFile, CHECKPOINT, LOG])(
+  "P13: a flipped bit anywhere in %s is reported once, and a checkpoint replaces the file",
+  async (path) => {
+    const { length } = withoutPadding(await contentOf((await sample()).member, path));
+    for (let at = length - 1; at >= 0; at -= 7) {
+      const { disk, member, scrubber, found } = await sample();
+      await flip(member, path, at);
+      await pass(scrubber);
+      await pass(scrubber);
+      expect([found, scrubber.takeReplaced()]).toEqual([[path], []]);
+      expect(scrubber.mendedThrough(4)).toBe(path === LOG ? 4 : 0);
+      await member.checkpoint();
+      expect(scrubber.takeReplaced()).toMatchObject([{ path }]);
+      disk.killAll();
+      expect((await Member.start(disk.mount())).machine.get("c")).toBe("2");
+    }
+  },
+);
+
+test.each([HINT, USERS])("P13: %s is rewritten at once", async (path) => {
+  const { member, scrubber } = await sample();
+  const intact = await contentOf(member, path);
+  await flip(member, path, 20);
+  await pass(scrubber);
+  expect(scrubber.takeReplaced()).toMatchObject([{ path }]);
+  expect(await contentOf(member, path)).toEqual(intact);
+});
+
+test("P13: entries for a follower are not read from a damaged log file, which gets no more entries", async () => {
+  const { member, scrubber, found } = await sample();
+  await flip(member, LOG, withoutPadding(await contentOf(member, LOG)).length - 3);
+  expect([await member.storage.readLog(3, ALL_ENTRIES), found]).toEqual([null, [LOG]]);
+  await member.write(put("d", "3"));
+  expect([scrubber.mendedThrough(3), scrubber.mendedThrough(5)]).toEqual([null, 4]);
+  expect(member.fs.exists(`${FILES.directory}/log-0000000000000005.bin`)).toBe(true);
+});
+
+test("P13: a backup does not get a damaged checkpoint, and gets the next one", async () => {
+  const { member, scrubber } = await sample();
+  await flip(member, CHECKPOINT, 30);
+  await expect(member.backup()).rejects.toThrow(CHECKPOINT);
+  expect(scrubber.isCheckpointDamaged).toBe(true);
+  await member.checkpoint();
+  expect(await member.backup()).toHaveLength(member.storage.snapshotInfo?.totalBytes ?? -1);
+});
