@@ -19,6 +19,7 @@
  *
  *   the leader cannot be called, or its entries are lost        it gives way (E13)
  *   the links of the leader are narrow                          it commits a large put, and keeps its term (R12)
+ *   reads from the leader's disk are slow                       it answers a long read, and keeps its term (E14)
  *   leadership is transferred, and members change               see targeted-membership-changes.ts
  *   the only voter restarts with a slow disk                    it leads, although it takes longer to save its vote than an
  *                                                               election timeout
@@ -38,6 +39,7 @@ import { fillQuota } from "./full-quota.ts";
 import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "./healed-cluster.ts";
 import { checkIdleServers } from "./idle-servers.ts";
 import { narrowLinks } from "./narrow-links.ts";
+import { slowDownReads } from "./slow-disk.ts";
 import { compactUnderReaders } from "./slow-readers.ts";
 import { rotFiles } from "./rotting-files.ts";
 import { stallDisk } from "./stalled-disk.ts";
@@ -84,6 +86,7 @@ const LOST_DISKS = 0.2;
 const STALLED_DISKS = 0.1;
 const USELESS_LEADERS = 0.15;
 const NARROW_LINKS = 0.1;
+const SLOW_READS = 0.15;
 /** The share of the runs in which the files of all running members are damaged. */
 const ROTTING_FILES = 0.2;
 /** The share of the runs in which a follower that is behind has a full disk. */
@@ -126,6 +129,7 @@ export function injectTargetedFaults(healed: HealedCluster): void {
   if (healed.cluster.random.chance(STALLED_DISKS)) stallDisk(healed);
   if (healed.cluster.random.chance(NARROW_LINKS)) narrowLinks(healed);
   if (healed.cluster.random.chance(ROTTING_FILES)) rotFiles(healed);
+  if (healed.cluster.random.chance(SLOW_READS)) slowDownReads(healed);
 }
 
 function followerFaults(healed: HealedCluster): readonly FollowerFault[] {

@@ -28,6 +28,8 @@ export class SimDisk {
   #foundFull = false;
   /** How many files the last process has open. */
   openFiles = 0;
+  /** How long each read of values blocks the process. */
+  readUs = 0;
   settings: DiskSettings;
 
   constructor(environment: Pick<Environment, "random" | "faults">, settings: DiskSettings, hooks: DiskHooks) {
@@ -37,18 +39,19 @@ export class SimDisk {
     this.#disk = this.#emptyDisk();
   }
 
-  /** Returns the file system that `process` uses. Every operation takes time and ends with the process. */
-  mount(process: SimProcess): FileSystem {
+  /** Returns the file system of the process `clock`. Every operation takes time and ends with the process. */
+  mount(clock: SimProcess): FileSystem {
     const delayed = <T>(operation: () => Promise<T>): Promise<T> =>
       new Promise((resolve, reject) => {
-        process.input(this.#latencyUs(), () => void operation().then(resolve, reject));
+        clock.input(this.#latencyUs(), () => void operation().then(resolve, reject));
       });
     this.openFiles = 0;
     const onOpen = (): (() => void) => {
       this.openFiles += 1;
       return () => (this.openFiles -= 1);
     };
-    return new DelayedFileSystem(this.#disk.mount(this.#plan), delayed, this.#sync, onOpen);
+    const onRead = (): void => clock.block(this.readUs);
+    return new DelayedFileSystem(this.#disk.mount(this.#plan), delayed, this.#sync, onOpen, onRead);
   }
 
   /** The files without delays and faults, to prepare or damage them. */
@@ -188,12 +191,14 @@ class DelayedFileSystem implements FileSystem {
   readonly #delayed: Delay;
   readonly #sync: Sync;
   readonly #onOpen: OnOpen;
+  readonly #onRead: () => void;
 
-  constructor(inner: FileSystem, delayed: Delay, sync: Sync, onOpen: OnOpen) {
+  constructor(inner: FileSystem, delayed: Delay, sync: Sync, onOpen: OnOpen, onRead: () => void) {
     this.#inner = inner;
     this.#delayed = delayed;
     this.#sync = sync;
     this.#onOpen = onOpen;
+    this.#onRead = onRead;
   }
 
   exists(path: string): boolean {
@@ -238,7 +243,10 @@ class DelayedFileSystem implements FileSystem {
     return {
       size: file.size,
       read: (offset, maxBytes) => delayed(() => file.read(offset, maxBytes)),
-      readInto: (target, at, maxBytes, offset) => file.readInto(target, at, maxBytes, offset),
+      readInto: (target, at, maxBytes, offset) => {
+        this.#onRead();
+        return file.readInto(target, at, maxBytes, offset);
+      },
       close: () => delayed(() => file.close()).finally(onClose),
     };
   }

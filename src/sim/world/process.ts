@@ -18,6 +18,7 @@ export class SimProcess implements Clock {
   readonly #onRan: () => void;
   #alive = true;
   #paused = false;
+  #blockedUntilUs = 0;
   #queuedTimers: (() => void)[] = [];
   #queuedInput: (() => void)[] = [];
 
@@ -32,14 +33,28 @@ export class SimProcess implements Clock {
     return this.#paused;
   }
 
+  get isBlocked(): boolean {
+    return this.#blockedUs > 0;
+  }
+
+  /** Spends time within the present action, as a synchronous read does. Nothing else runs in the process meanwhile. */
+  block(durationUs: number): void {
+    this.#blockedUntilUs = this.#timeline.nowUs + this.#blockedUs + durationUs;
+  }
+
+  /** How far the process is ahead of the timeline. */
+  get #blockedUs(): number {
+    return Math.max(0, this.#blockedUntilUs - this.#timeline.nowUs);
+  }
+
   nowMs(): number {
-    return (this.#timeline.nowUs / 1000) * this.#rate;
+    return ((this.#timeline.nowUs + this.#blockedUs) / 1000) * this.#rate;
   }
 
   setTimer(delayMs: number, action: () => void): Timer {
     let pending: (() => void) | null = action;
     const run = (): void => pending?.();
-    this.#timeline.schedule((delayMs * 1000) / this.#rate, () => {
+    this.#timeline.schedule(this.#blockedUs + (delayMs * 1000) / this.#rate, () => {
       // Most timers are timeouts that were cancelled. Nothing runs in the process then, so nothing needs to be checked.
       if (pending !== null) this.#enter(run, this.#queuedTimers);
     });
@@ -47,7 +62,7 @@ export class SimProcess implements Clock {
   }
 
   defer(action: () => void): void {
-    this.input(TURN_US + this.busyUs(), action);
+    this.input(this.#blockedUs + TURN_US + this.busyUs(), action);
   }
 
   /** Runs `action` in the process after `delayUs`: a message arrives, or a disk operation ends. */
@@ -74,6 +89,10 @@ export class SimProcess implements Clock {
 
   #enter(action: () => void, queue: (() => void)[]): void {
     if (!this.#alive) return;
+    if (this.isBlocked) {
+      this.#timeline.schedule(this.#blockedUs, () => this.#enter(action, queue));
+      return;
+    }
     if (this.#paused) {
       queue.push(action);
       return;

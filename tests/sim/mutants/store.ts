@@ -189,4 +189,12 @@ export const storeMutants: readonly Mutant[] = [
       'const answer = admission === "repeated" ? sessions.answerTo(routed) : null;\n    const changedNothing = typeof answer === "string" || (answer !== null && !answer.response.startsWith("\\x10\\x01"));\n    if (command.kind === "operation" && changedNothing) return this.#run({ ...command, routed: null }) ?? this.resume();\n    if (routed !== null && admission !== "new") {',
     focus: { ...TRANSFERS, swapShare: 0.8 },
   },
+  {
+    name: "steps-ignore-time",
+    rule: "E14",
+    what: "A step ends only after its number of keys, however slowly their values are read.",
+    file: "src/engine/kv/steps.ts",
+    find: "return nowMs >= this.#endsAtMs;",
+    replace: "return false;",
+  },
 ];

@@ -7,16 +7,16 @@ import { crc32 } from "node:zlib";
 import { isDamage } from "../../../base/errors.ts";
 import type { Spool } from "./spool.ts";
 
-/** A block has the values that begin in so many bytes of a file. */
-const BLOCK_BYTES = 64 * 1024;
-/** Longer values are read alone. A block is longer by this much, so that its last value is complete. */
-const MAX_VALUE_BYTES = 16 * 1024;
+/** A block has the values that begin in so much of a chunk: 64 KiB, unless the store is tuned. */
+const BLOCK_SHARE = 1 / 4;
+/** Values that are longer than this share of a block are read alone. A block is longer by as much, so that its last value is complete. */
+const MAX_VALUE_SHARE = 1 / 4;
 /** They take 5 MiB. */
 const MAX_BLOCKS = 64;
 /** How many of the last single reads are remembered. */
 const RECENT_MISSES = 16;
 /** Offsets have 32 bits. */
-const BLOCKS_PER_SEGMENT = 2 ** 32 / BLOCK_BYTES;
+const SEGMENT_SPAN = 2 ** 32;
 
 interface Block {
   readonly bytes: Buffer;
@@ -43,14 +43,17 @@ export class ReadAhead {
     length: number,
     offset: number,
     checksum: number,
+    chunkBytes: number,
   ): boolean {
-    if (length === 0 || length > MAX_VALUE_BYTES || offset + length > values.writtenBytes) return false;
-    const start = offset % BLOCK_BYTES;
-    const number = handle * BLOCKS_PER_SEGMENT + (offset - start) / BLOCK_BYTES;
+    const blockBytes = Math.ceil(chunkBytes * BLOCK_SHARE);
+    const maxValueBytes = Math.floor(blockBytes * MAX_VALUE_SHARE);
+    if (length === 0 || length > maxValueBytes || offset + length > values.writtenBytes) return false;
+    const start = offset % blockBytes;
+    const number = handle * SEGMENT_SPAN + offset - start;
     let block = this.#blocks.get(number) ?? null;
     if (block === null || start + length > block.length) {
       if (!this.#hasMissedBefore(number)) return false;
-      block = this.#load(number, values, offset - start);
+      block = this.#load(number, values, offset - start, blockBytes + maxValueBytes);
       if (block === null) return false;
     }
     const value = block.bytes.subarray(start, start + length);
@@ -70,8 +73,8 @@ export class ReadAhead {
   }
 
   /** Returns null if a part of the block is unreadable. The wanted value may still be intact. */
-  #load(number: number, values: Spool, offset: number): Block | null {
-    const length = Math.min(BLOCK_BYTES + MAX_VALUE_BYTES, values.writtenBytes - offset);
+  #load(number: number, values: Spool, offset: number, maxBytes: number): Block | null {
+    const length = Math.min(maxBytes, values.writtenBytes - offset);
     const isFull = this.#blocks.size === MAX_BLOCKS && !this.#blocks.has(number);
     const dropped = isFull ? (this.#blocks.keys().next().value as number) : number;
     const spare = this.#blocks.get(dropped)?.bytes;

@@ -131,7 +131,18 @@ export class SegmentSet {
     const handle = versions.get(id, SEGMENT);
     const length = versions.get(id, LENGTH);
     const offset = versions.get(id, OFFSET);
-    if (!this.#readAhead.read(handle, values, target, at, length, offset, versions.checksum(id)))
+    if (
+      !this.#readAhead.read(
+        handle,
+        values,
+        target,
+        at,
+        length,
+        offset,
+        versions.checksum(id),
+        this.tuning.chunkBytes,
+      )
+    )
       this.readValue(id, target, at);
   }
 

@@ -1,0 +1,55 @@
+import { keysWithPrefix } from "../../engine/kv/key-range.ts";
+import { DEFAULT_TUNING } from "../../engine/kv/store/tuning.ts";
+import { ELECTION_TIMEOUT_US } from "../checks/raft/timeouts.ts";
+import { check } from "../checks/violation.ts";
+import { DirectClient } from "../world/clients/direct-client.ts";
+import { operate } from "../world/clients/judged-calls.ts";
+import { plainRange, RANGE_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
+import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
+
+/** A heartbeat can wait for about a dozen reads: two turns, each with a step of the read and one of a collection. */
+const READ_US = 4000;
+/** The transaction reads all keys so often, which takes several election timeouts. */
+const RANGES = 12;
+/** So small that every value leaves the memory at once, and is read alone. */
+const CHUNK_BYTES = 8;
+
+/** E14: each read from the leader's disk blocks its process. It answers a long read, and keeps its term. */
+export function slowDownReads(healed: HealedCluster): void {
+  const { cluster } = healed;
+  const picked = healed.pickFollower();
+  if (picked === null) return;
+  const { server, node } = picked.leader;
+  if (server.state.kind !== "running") return;
+  const { process: clock, machine } = server.state;
+  const { segments } = machine.store;
+  const { tuning } = segments;
+  const what = `each read from the disk of server ${server.id}, the leader, takes ${READ_US / 1000} ms`;
+  healed.beginPhase(`${what}: it must stay the leader`);
+  const { stepKeys } = DEFAULT_TUNING;
+  segments.tuning = { ...tuning, chunkBytes: CHUNK_BYTES, stepKeys, nowMs: () => clock.nowMs() };
+  for (const segment of segments.all()) segment.values.closeChunk();
+  const operations = new RandomOperations(cluster);
+  const puts = RANGE_KEYS.map((key) => operations.put(key, 0));
+  const fill = { kind: "transaction", compare: [], success: puts, failure: [] } as const;
+  healed.outcomeOf(node.execute({ kind: "operation", operation: fill, request: null, routed: null }));
+  healed.converge("after the keys for slow reads were written");
+
+  const { currentTerm } = node.status();
+  const leads = (): boolean => node.status().role === "leader" && node.status().currentTerm === currentTerm;
+  if (leads()) {
+    const allowedUs = CONVERGENCE_US + 2 * RANGES * RANGE_KEYS.length * READ_US;
+    const client = new DirectClient("reader of a slow disk", cluster, [server], 2 * allowedUs);
+    const ranges = Array.from({ length: RANGES }, () => plainRange(keysWithPrefix("r/")));
+    server.disk.readUs = READ_US;
+    operate(client, { ...fill, success: ranges }).catch(cluster.fail);
+    const isAnswered = healed.runUntil(allowedUs, () => client.idle);
+    server.disk.readUs = 0;
+    healed.runUntil(CONVERGENCE_US, () => !clock.isBlocked);
+    healed.run(ELECTION_TIMEOUT_US);
+    check("Stable leader", leads(), () => `${what}, and it has lost its term: ${healed.describe()}`);
+    check("Pending requests are answered", isAnswered, () => `${what}, and a long read gets no answer`);
+  }
+  segments.tuning = tuning;
+  healed.converge("after the slow disk");
+}
