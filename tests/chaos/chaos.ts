@@ -5,12 +5,15 @@
  *
  * It needs Go for the judge. The default is six runs of ten minutes, or one run if a length is given.
  *
+ * Where it may, it runs in a network namespace of its own, and adds narrow and one-way links (packet-faults.ts).
+ *
  * Run i uses the given seed plus i. The seed decides which faults occur, but not how the processes are scheduled, so a
  * failure may not appear again.
  */
 import { parseArgs } from "node:util";
 import { buildJudge } from "./etcd-history.ts";
 import type { EtcdCounts } from "./etcd-load.ts";
+import { PacketFaults } from "./packet-faults.ts";
 import { chaosRun } from "./run.ts";
 
 /** A cluster that needs longer after a repair has a bug in its reconnects or elections. */
@@ -36,7 +39,13 @@ if (Bun.which("go") === null) {
   print("chaos runs need Go for their judge: https://go.dev/dl/");
   process.exit(2);
 }
+// Before the namespace, in which Go could not download its modules.
 await buildJudge();
+const packets = await PacketFaults.inNamespace();
+if (typeof packets === "string")
+  print(
+    `skipping narrow and one-way links, which need unshare, ip, tc, nft and the right to create namespaces: ${packets}`,
+  );
 
 const stop = new AbortController();
 process.on("SIGTERM", () => stop.abort());
@@ -50,6 +59,7 @@ for (let seed = firstSeed; seed < firstSeed + runs && !stop.signal.aborted; seed
     minFaults: 0,
     minMs: seconds * 1000,
     callsEtcdApi: true,
+    packets: typeof packets === "string" ? undefined : packets,
     report,
     stop: stop.signal,
   });

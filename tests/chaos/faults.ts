@@ -1,8 +1,11 @@
+import { defined } from "../../src/base/assert.ts";
 import type { Random } from "../../src/base/random.ts";
 import type { ServerId } from "../../src/engine/raft/entry.ts";
 import type { ChaosCluster } from "./cluster.ts";
 import { PASS, type Treatment } from "./link-proxy.ts";
 import { ChaosMembership } from "./membership.ts";
+import type { Link } from "./network.ts";
+import type { PacketFaults } from "./packet-faults.ts";
 import { describeFault, type Fault, type PlannedFault, type Shape, type Victim } from "./plan.ts";
 
 /** Causes the planned faults. No process is killed or paused by two faults at the same time. */
@@ -11,12 +14,14 @@ export class ChaosFaults {
   readonly #random: Random;
   readonly #log: (line: string) => void;
   readonly #membership: ChaosMembership;
+  readonly #packets: PacketFaults | undefined;
   /** Processes that a fault is using. */
   readonly #inUse = new Set<ServerId | "frontend">();
   /** How many faults have begun. */
   count = 0;
 
-  constructor(cluster: ChaosCluster, random: Random, log: (line: string) => void) {
+  constructor(cluster: ChaosCluster, random: Random, log: (line: string) => void, packets?: PacketFaults) {
+    this.#packets = packets;
     this.#cluster = cluster;
     this.#random = random;
     this.#log = log;
@@ -41,6 +46,10 @@ export class ChaosFaults {
         return this.#withServers(fault, this.#freeMembers(), (ids) => this.#rollingRestart(ids, forMs));
       case "link":
         return this.#link(fault, forMs);
+      case "narrow":
+      case "blockedPort":
+      case "oneWay":
+        return this.#disturbPackets(fault, forMs);
       case "reset":
         return this.#reset(fault);
       case "partition":
@@ -129,6 +138,24 @@ export class ChaosFaults {
     await this.#treat(links, fault.treatment, forMs);
   }
 
+  async #disturbPackets(
+    fault: Extract<Fault, { kind: "narrow" | "blockedPort" | "oneWay" }>,
+    forMs: number,
+  ): Promise<void> {
+    const packets = defined(this.#packets, "only a run with PacketFaults plans them");
+    const id = await this.#victim(fault.victim);
+    if (id === null) return;
+    const { network, ids } = this.#cluster;
+    const inward = ids.filter((other) => other !== id).map((other): Link => [other, id]);
+    const outward = inward.map(([other]): Link => [id, other]);
+    this.#begin(fault, `server ${id}`);
+    if (fault.kind === "narrow")
+      return packets.narrow(network.packetsOf([...inward, ...outward]), fault.mbits, forMs);
+    if (fault.kind === "blockedPort")
+      return packets.drop({ ...network.packetsOf(inward), fromPorts: [] }, forMs);
+    return packets.drop(network.packetsOf(fault.direction === "in" ? inward : outward), forMs);
+  }
+
   async #reset(fault: Extract<Fault, { kind: "reset" }>): Promise<void> {
     const id = await this.#victim(fault.victim);
     if (id === null) return;
@@ -150,11 +177,7 @@ export class ChaosFaults {
     await this.#treat(links, fault.treatment, forMs);
   }
 
-  async #treat(
-    links: readonly (readonly [from: ServerId, to: ServerId])[],
-    treatment: Treatment,
-    forMs: number,
-  ): Promise<void> {
+  async #treat(links: readonly Link[], treatment: Treatment, forMs: number): Promise<void> {
     for (const [from, to] of links) this.#cluster.network.treat(from, to, treatment);
     await Bun.sleep(forMs);
     for (const [from, to] of links) this.#cluster.network.treat(from, to, PASS);

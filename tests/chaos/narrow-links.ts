@@ -11,6 +11,7 @@ import { $ } from "bun";
 import { EtcdMembers } from "../cluster/harness/etcd-members.ts";
 import type { LoggedProcess } from "../cluster/harness/processes.ts";
 import { waitFor } from "../cluster/harness/waiting.ts";
+import { enterNamespace, narrowQueue } from "./packet-faults.ts";
 
 const ALL = [0, 1, 2];
 const MAX_RATIO = 1.5;
@@ -90,7 +91,7 @@ async function run({ kind, bytes, mbits, electionMs }: Case): Promise<boolean> {
   const copies = { put: 2, "forwarded put": 3, snapshot: 1 }[kind];
   const neededMs = (copies * bytes * 8) / (mbits * 1000);
 
-  await $`tc qdisc add dev lo root tbf rate ${mbits}mbit burst 16k latency 1s`;
+  await $`tc qdisc add dev lo root ${narrowQueue(mbits)}`;
   const fromMs = performance.now();
   // The client may be told that the outcome is unknown, or be cut off at the end. The revisions tell the outcome.
   const begun =
@@ -141,12 +142,7 @@ async function leaveBehind(
   await waitFor("the log is dropped", () => cluster.hasLogged(leader, "snapshotTaken"));
 }
 
-if (process.env["NARROW_LINKS_NAMESPACE"] === undefined) {
-  const command = ["unshare", "--net", "--map-root-user", process.execPath, ...process.argv.slice(1)];
-  const env = { ...process.env, NARROW_LINKS_NAMESPACE: "1" };
-  process.exit(await Bun.spawn(command, { env, stdout: "inherit", stderr: "inherit" }).exited);
-}
-await $`ip link set lo up mtu 1500`;
+await enterNamespace();
 let failures = 0;
 for (const name of process.argv.length > 2 ? process.argv.slice(2) : Object.keys(CASES)) {
   const chosen = CASES[name];

@@ -1,6 +1,9 @@
 import { formatPeers } from "../../src/base/config/peers.ts";
 import type { ServerId } from "../../src/engine/raft/entry.ts";
 import { LinkProxy, PASS, type Treatment } from "./link-proxy.ts";
+import type { Packets } from "./packet-faults.ts";
+
+export type Link = readonly [from: ServerId, to: ServerId];
 
 /**
  * The network between the servers: each server reaches every other one through a proxy. `treat` affects all bytes from
@@ -38,6 +41,14 @@ export class ChaosNetwork {
   treat(from: ServerId, to: ServerId, treatment: Treatment): void {
     this.#link(from, to).treat("forward", treatment);
     this.#link(to, from).treat("backward", treatment);
+  }
+
+  /** Returns the packets that go from the first server of each link to the second, in connections of either. */
+  packetsOf(links: readonly Link[]): Packets {
+    return {
+      toPorts: links.map(([from, to]) => this.#link(from, to).port),
+      fromPorts: links.map(([from, to]) => this.#link(to, from).port),
+    };
   }
 
   /** Resets every connection between the two servers. */

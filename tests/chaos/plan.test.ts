@@ -28,6 +28,13 @@ test("two minutes of chaos contain every kind of fault", () => {
   ]);
 });
 
+test("narrow and one-way links are planned for a run that can cause them", () => {
+  const planned = chaosPlan(new Random(1), true).take(24).toArray();
+  const kinds = planned.flatMap(({ faults }) => faults.map(({ fault }) => fault.kind));
+  expect(kinds).toEqual(expect.arrayContaining(["narrow", "blockedPort", "oneWay"]));
+  expect(describeFault({ kind: "narrow", victim: "leader", mbits: 2 })).toBe("narrow leader 2");
+});
+
 test("a fault is described in one line with all its details", () => {
   const treatment = { kind: "delay", delayMs: 30 } as const;
   const fault = { kind: "link", victim: "leader", treatment, direction: "in", links: "all" } as const;

@@ -33,6 +33,12 @@ export type Fault =
       /** The links to one other server, or to all. */
       readonly links: "one" | "all";
     }
+  /** All traffic between the victim and the other servers shares one link. */
+  | { readonly kind: "narrow"; readonly victim: Victim; readonly mbits: number }
+  /** No packet reaches the victim's port from other servers. The connections that the victim opens work. */
+  | { readonly kind: "blockedPort"; readonly victim: Victim }
+  /** Packets between the victim and the other servers are dropped in one direction, as seen from the victim. */
+  | { readonly kind: "oneWay"; readonly victim: Victim; readonly direction: "in" | "out" }
   /** Resets the connections of the victim. */
   | { readonly kind: "reset"; readonly victim: Victim }
   | { readonly kind: "partition"; readonly shape: Shape; readonly treatment: Treatment }
@@ -84,6 +90,22 @@ const DECK: readonly Draw[] = [
   (random) => ({ fault: { kind: "killFrontend" }, forMs: random.int(0, 1500) }),
 ];
 
+/** They join the deck if the run has PacketFaults. */
+const PACKET_DECK: readonly Draw[] = [
+  (random) => ({
+    fault: { kind: "narrow", victim: random.pick(VICTIMS), mbits: random.pick([1, 2, 4]) },
+    forMs: random.int(2000, 8000),
+  }),
+  (random) => ({
+    fault: { kind: "blockedPort", victim: random.pick(VICTIMS) },
+    forMs: random.int(1500, 6000),
+  }),
+  (random) => ({
+    fault: { kind: "oneWay", victim: random.pick(VICTIMS), direction: random.pick(["in", "out"] as const) },
+    forMs: random.int(500, 4000),
+  }),
+];
+
 function link(random: Random, treatment: Treatment): ReturnType<Draw> {
   const direction = random.pick(["in", "out", "both"] as const);
   const links = random.pick(["one", "all"] as const);
@@ -97,12 +119,12 @@ function partition(random: Random, shape: Shape): ReturnType<Draw> {
 }
 
 /** Yields episodes without end. */
-export function* chaosPlan(random: Random): Generator<Episode, never> {
+export function* chaosPlan(random: Random, hasPacketFaults = false): Generator<Episode, never> {
   let deck: Draw[] = [];
   for (;;) {
     const faults: PlannedFault[] = [];
     for (let count = random.int(1, 3); count > 0; count -= 1) {
-      if (deck.length === 0) deck = random.shuffle(DECK);
+      if (deck.length === 0) deck = random.shuffle(hasPacketFaults ? [...DECK, ...PACKET_DECK] : DECK);
       const drawn = deck.pop()?.(random);
       if (drawn !== undefined)
         faults.push({ ...drawn, afterMs: faults.length === 0 ? 0 : random.int(0, 2000) });
@@ -115,7 +137,7 @@ export function* chaosPlan(random: Random): Generator<Episode, never> {
 export function describeFault(fault: Fault): string {
   const { kind, ...details } = fault;
   const words = Object.values(details).map((detail) =>
-    typeof detail === "string" ? detail : Object.values(detail).join(" "),
+    typeof detail === "object" ? Object.values(detail).join(" ") : detail,
   );
   return [kind, ...words].join(" ");
 }

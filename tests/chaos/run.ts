@@ -15,6 +15,7 @@ import { ChaosCluster } from "./cluster.ts";
 import { EtcdLoad, type EtcdCounts } from "./etcd-load.ts";
 import { ChaosFaults } from "./faults.ts";
 import { ChaosObserver } from "./observer.ts";
+import type { PacketFaults } from "./packet-faults.ts";
 import { chaosPlan, type Episode } from "./plan.ts";
 import { ChaosRecord, type OperationCounts } from "./record.ts";
 import { findErrors } from "./verdict.ts";
@@ -27,6 +28,8 @@ export interface ChaosOptions {
   readonly minMs: number;
   /** Adds the clients of etcd's API. Call `buildJudge` first. */
   readonly callsEtcdApi?: boolean;
+  /** Adds narrow and one-way links. */
+  readonly packets?: PacketFaults | undefined;
   /** Added to config.ini. */
   readonly settings?: string;
   /** Receives a line per minute. */
@@ -93,14 +96,17 @@ class ChaosRun {
     this.#cluster = cluster;
     this.#options = options;
     this.#observer = new ChaosObserver(cluster, this.#record);
-    this.#faults = new ChaosFaults(cluster, new Random(options.seed, STREAM.faults), (line) =>
-      this.#log(line),
+    this.#faults = new ChaosFaults(
+      cluster,
+      new Random(options.seed, STREAM.faults),
+      (line) => this.#log(line),
+      options.packets,
     );
   }
 
   /** Starts the cluster and the clients, and causes faults until there were enough. */
   async disturb(): Promise<void> {
-    const { seed, minFaults, minMs, report, stop } = this.#options;
+    const { seed, minFaults, minMs, report, stop, packets } = this.#options;
     await this.#cluster.start();
     await this.#observer.firstWrite();
     this.#clients = this.#startClients();
@@ -112,7 +118,7 @@ class ChaosRun {
     }
     const fromMs = performance.now();
     let reportAtMs = REPORT_MS;
-    for (const episode of chaosPlan(new Random(seed, STREAM.plan))) {
+    for (const episode of chaosPlan(new Random(seed, STREAM.plan), packets !== undefined)) {
       await this.#play(episode);
       const elapsedMs = performance.now() - fromMs;
       if (elapsedMs >= minMs && this.#faults.count >= minFaults) break;
