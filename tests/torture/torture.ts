@@ -9,6 +9,7 @@
 import { parseArgs } from "node:util";
 import { Random } from "../../src/base/random.ts";
 import { CAN_MOUNT } from "../cluster/harness/small-disk.ts";
+import { flipBits } from "./bit-flips.ts";
 import { crashPoints } from "./crash-points.ts";
 import { damageFiles } from "./damage.ts";
 import { fillDisks } from "./disk-full.ts";
@@ -20,6 +21,7 @@ const REPORT_MS = 60_000;
 const TESTS: Readonly<Record<string, readonly [what: string, rounds: number, run: TortureTest]>> = {
   "kill-all": ["kill all servers under load", 200, killAll],
   damage: ["damage a file of a stopped server", 500, damageFiles],
+  "bit-flips": ["flip a bit in a file of one of three running servers", 500, flipBits],
   "disk-full": ["fill one disk, then all disks", 20, fillDisks],
   "crash-points": ["kill a single server while it changes its files", 100, crashPoints],
 };

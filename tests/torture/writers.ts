@@ -1,9 +1,13 @@
 import type { KvClient, PutEnd } from "../cluster/harness/kv-client.ts";
 import type { Ledger } from "./ledger.ts";
 
+export type WritingClient = Pick<KvClient, "put" | "close">;
+
 export interface WriterOptions {
   /** How many keys they share. */
   readonly keys: number;
+  /** The number of the first one. Absent: 0. */
+  readonly firstKey?: number;
   /** Returns the length of the next value, in bytes. */
   readonly valueBytes: () => number;
   /** Between a reply and the next write. */
@@ -13,7 +17,7 @@ export interface WriterOptions {
 /** Clients that write until they are stopped. Only one of them writes a key at any time. */
 export class Writers {
   readonly #ledger: Ledger;
-  readonly #clients: readonly KvClient[];
+  readonly #clients: readonly WritingClient[];
   readonly #options: WriterOptions;
   readonly #writers: readonly Promise<void>[];
   /** Keys without a pending write. The one that was not used for the longest time is first. */
@@ -23,12 +27,13 @@ export class Writers {
   #stopped = false;
 
   /** `stop` closes the clients. */
-  constructor(ledger: Ledger, clients: readonly KvClient[], options: WriterOptions) {
+  constructor(ledger: Ledger, clients: readonly WritingClient[], options: WriterOptions) {
     this.#ledger = ledger;
     this.#clients = clients;
     this.#options = options;
-    this.#keys = options.keys;
-    this.#freeKeys = Array.from({ length: options.keys }, (_, key) => `key-${key}`);
+    const { keys, firstKey = 0 } = options;
+    this.#keys = firstKey + keys;
+    this.#freeKeys = Array.from({ length: keys }, (_, key) => `key-${firstKey + key}`);
     this.#writers = clients.map((client, at) => this.#run(client, at + 1));
   }
 
@@ -39,7 +44,7 @@ export class Writers {
     for (const client of this.#clients) client.close();
   }
 
-  async #run(client: KvClient, clientId: number): Promise<void> {
+  async #run(client: WritingClient, clientId: number): Promise<void> {
     while (!this.#stopped) {
       const key = this.#freeKeys.shift() ?? this.#newKey();
       const write = this.#ledger.begin(key, this.#options.valueBytes());
