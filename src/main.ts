@@ -8,7 +8,11 @@ import { print } from "./cli/shared/terminal.ts";
 import { isDamage } from "./base/errors.ts";
 import { extendStartTimeout, lacksJit, notifyReady, takeNotifySocket } from "./cli/shared/service-manager.ts";
 import { createLogger, type Logger } from "./base/observability/logger.ts";
+import { selfCommand } from "./base/self-command.ts";
+import { NeedsRebuildError } from "./engine/storage/rebuild/damage.ts";
 
+/** Lets the log be written, and keeps damage that returns at once from taking a whole CPU. */
+const RESTART_PAUSE_MS = 500;
 const UNSAFE = "stopping because it is not safe to continue";
 const DAMAGE_REMEDY =
   "Replace this member: the others have the data. In a cluster of one, restore a backup, or save the intact keys with raftkv salvage";
@@ -56,6 +60,7 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
     using _ = extendStartTimeout(notifySocket);
     running = await service.start(signal);
   } catch (error) {
+    if (error instanceof NeedsRebuildError) await startAgain(log, error, signal);
     if (signal.aborted) return 0;
     throw error;
   }
@@ -74,11 +79,24 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
   try {
     await Promise.race([running.stopped, aborted(signal)]);
   } catch (error) {
+    if (error instanceof NeedsRebuildError) await startAgain(log, error, signal);
     logEnd(log, UNSAFE, error);
     return 1;
   }
   await running.stop();
   return 0;
+}
+
+/** Replaces the process by a new one with the same pid and flags, which needs no supervisor. Returns if that is not possible. */
+async function startAgain(log: Logger, error: Error, signal: AbortSignal): Promise<void> {
+  log.error("a file is damaged: starting again to rebuild it", { why: error.message });
+  await Bun.sleep(RESTART_PAUSE_MS);
+  if (signal.aborted) return;
+  process.execve?.(
+    process.execPath,
+    [process.argv0, ...selfCommand().slice(1), ...process.argv.slice(2)],
+    process.env,
+  );
 }
 
 /** A damaged file is no bug, wherever it is found, and a stack would hide the file's name. */

@@ -89,6 +89,7 @@ const SERVICES: Readonly<Record<string, Readonly<Record<string, MethodRow>>>> = 
     Forward: { rights: "raft", peer: "commands", hidesTimeout: true },
     AskLeader: { rights: "raft", peer: "urgent" },
     Bootstrap: { rights: "raft", peer: "queued" },
+    ReadFile: { rights: "raft", peer: "queued" },
     Publish: { rights: "raft", peer: "queued" },
   },
   "etcdserverpb.KV": {

@@ -49,6 +49,8 @@ interface FurtherOptions {
   readonly sites: Sites;
   /** What the list of members shows of this server. Without a name it is "server-ID"; without URLs, clients use `listening`. */
   readonly description: Partial<Description>;
+  /** Where the flags say that other members are, "host:port". Used only if damaged files no longer tell. */
+  readonly contacts: readonly string[];
   /** Servers that this one reaches at another address than the others do. */
   readonly via: readonly PeerAddress[];
   /** The file with the secret that all servers of the cluster share. null: a copy in the state directory (shared-secret.ts). */
@@ -94,6 +96,7 @@ export const DEFAULT_OPTIONS: FurtherOptions = {
   clientPorts: [],
   sites: NO_SITES,
   description: {},
+  contacts: [],
   via: [],
   secretPath: null,
   ownCertificate: null,

@@ -1,7 +1,7 @@
 /**
  * Starts one member in four stages. Each returns what the later ones use:
  *
- *   1. Open the files (files.ts).
+ *   1. Open the files (files.ts), and rebuild them if they are damaged (start/rebuilding.ts).
  *   2. Create the engine (engine.ts, engine-parts.ts).
  *   3. Build the services (services.ts).
  *   4. Replay the log, and open the ports (ports.ts).
@@ -17,6 +17,7 @@ import type { Node } from "../engine/node/node.ts";
 import { createLogger } from "../base/observability/logger.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import { CorruptStateError, markCorrupt } from "../engine/storage/recovery/corrupt-mark.ts";
+import { markDamaged, NeedsRebuildError } from "../engine/storage/rebuild/damage.ts";
 import { serverFiles } from "../engine/storage/server-files.ts";
 import { ServerMetrics } from "../api/metrics/server-metrics.ts";
 import { Addresses } from "../client/addresses.ts";
@@ -27,6 +28,7 @@ import { Ports } from "./ports.ts";
 import { buildServices } from "./services.ts";
 import { followPeerUrls } from "./mixed-schemes.ts";
 import { untilLeftBehind } from "./start/forcing.ts";
+import { openOrRebuild } from "./start/rebuilding.ts";
 import type { ServerOptions, ServerProcess } from "./options.ts";
 import { caughtUp, publish, removal } from "./publishing.ts";
 import { watchResources } from "./resources.ts";
@@ -65,9 +67,10 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     addresses: new Addresses(config, options.via),
   };
   const ended = Promise.withResolvers<void>();
-  const onFailure = (error: unknown): void => endAfter(error, server, files, ports, ended.reject);
+  const onFailure = (error: unknown): void =>
+    endAfter(error, server, files, engine.node, ports, ended.reject);
 
-  const files = await openFiles(server);
+  const files = await openOrRebuild(server, () => openFiles(server));
   const engine = createEngine(engineParts(server, files, onFailure));
   const services = buildServices(server, files, engine);
   const ports: Ports = new Ports(server, files, engine, services);
@@ -144,6 +147,7 @@ function endAfter(
   failure: unknown,
   { options, log }: ServerProcess,
   { fs }: MemberFiles,
+  node: Node,
   ports: Ports,
   end: (failure: unknown) => void,
 ): void {
@@ -155,8 +159,14 @@ function endAfter(
       )
       .then(() => end(failure));
   } else if (isDamage(failure)) {
+    const prepareRebuild = async (): Promise<unknown> => {
+      await ports.close();
+      if (node.status().configuration.every(({ id }) => id === options.id)) return failure;
+      await markDamaged(fs, serverFiles(options.stateDirectory, options.id));
+      return new NeedsRebuildError(failure);
+    };
     // The call that has found the damage gets its error first.
-    systemClock.defer(() => void ports.close().then(() => end(failure)));
+    systemClock.defer(() => void prepareRebuild().then(end, () => end(failure)));
   } else end(failure);
 }
 

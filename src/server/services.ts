@@ -19,6 +19,7 @@ import { KnownUsers } from "../auth/known-users.ts";
 import { Members } from "../api/members.ts";
 import { checkPeers } from "../api/peer/peer-check.ts";
 import { authorityOf, Rights } from "../auth/rights.ts";
+import { readFileHandler } from "../api/peer/member-files.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import { encodeUsers } from "./start/first-users.ts";
@@ -140,7 +141,7 @@ function buildAccess(
 /** Returns what the services of raft.proto need. */
 function nativeContext(
   { options, log, addresses, trust, secretPath, metrics }: ServerProcess,
-  { identity }: MemberFiles,
+  { fs, identity }: MemberFiles,
   { node, machine, capacity, routing }: Engine,
   { guard, users, rights, needsSecret }: Access,
   members: Members,
@@ -163,6 +164,7 @@ function nativeContext(
     limits: config.limits,
     clock: systemClock,
     version,
+    readFile: readFileHandler(fs, serverFiles(stateDirectory, id), identity.clusterId),
     health: () => serverHealth(node, machine, capacity, metrics.repairs),
     usage: usageMeter(serverFiles(stateDirectory, id).directory, systemClock),
     valueLength: (key) => machine.store.get(key)?.valueLength ?? 0,

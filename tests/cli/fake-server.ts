@@ -30,6 +30,7 @@ export async function fakeServer(
     AskLeader: missing,
     TimeoutNow: missing,
     WhoAmI: missing,
+    ReadFile: missing,
     Publish: missing,
     CheckPeer: missing,
     Bootstrap: missing,

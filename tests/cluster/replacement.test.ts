@@ -1,6 +1,6 @@
-/** `raftkv replace` brings back a server that has lost its disk. */
+/** `raftkv replace` brings back a server that has lost its disk. One with damaged files needs no command. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { readdir, rm } from "node:fs/promises";
+import { readdir, readFile, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "./harness/deployment.ts";
 import { SteadyLoad } from "./harness/steady-load.ts";
@@ -51,14 +51,30 @@ test("P9: a server without files is refused, replaced under load, and votes agai
   await cluster.hasCaughtUp(leader, 3);
 });
 
-test("P4, P9: a server with a damaged file is refused and replaced, and its old files are kept", async () => {
+test("P4, P9: a server whose state file is lost rebuilds itself, and keeps that file", async () => {
   const damaged = await killFollower();
   const name = `server_${damaged}.json`;
   await Bun.write(join(cluster.stateDirectory, name), "garbage");
-  expect((await cluster.startServer(damaged)).error).toContain(name);
-  expect(await cluster.run("replace", String(damaged))).toMatchObject({ code: 0, stderr: "" });
-  const kept = (await readdir(cluster.stateDirectory)).find((entry) => entry.includes(".replaced-")) ?? "";
-  expect(await Bun.file(join(cluster.stateDirectory, kept, name)).text()).toBe("garbage");
-  expect(await readdir(join(cluster.stateDirectory, kept, `server_${damaged}`))).not.toEqual([]);
+  expect((await cluster.startServer(damaged)).error).toBe("");
+  const kept = join(cluster.stateDirectory, `server_${damaged}`, `damaged-1-${name}`);
+  expect(await Bun.file(kept).text()).toBe("garbage");
   await votesAgain(damaged);
+  expect(await cluster.getOn(damaged, "after the replacement")).toBe("value");
+});
+
+test("P14: two servers with damaged logs rebuild each other, while the third is behind", async () => {
+  const behind = await killFollower();
+  const damaged = [(behind + 1) % 3, (behind + 2) % 3];
+  for (const id of damaged) await cluster.put(`key ${id}`, `damaged at ${id}`);
+  await cluster.kill(damaged);
+  for (const id of damaged) {
+    const directory = join(cluster.stateDirectory, `server_${id}`);
+    for (const name of (await readdir(directory)).filter((each) => each.startsWith("log-"))) {
+      const bytes = await readFile(join(directory, name));
+      const at = bytes.indexOf(`damaged at ${id}`);
+      if (at !== -1) await Bun.write(join(directory, name), bytes.fill("D", at, at + 1));
+    }
+  }
+  await Promise.all([behind, ...damaged].map((id) => cluster.startServer(id)));
+  for (const id of damaged) expect(await cluster.get(`key ${id}`)).toBe(`damaged at ${id}`);
 });

@@ -66,6 +66,7 @@ export class FakeStore {
       AskLeader: never,
       TimeoutNow: never,
       WhoAmI: never,
+      ReadFile: never,
       Publish: never,
       CheckPeer: never,
       Bootstrap: never,

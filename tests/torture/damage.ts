@@ -1,8 +1,8 @@
 /**
- * Damages a file of one stopped server, and starts it while the others serve (P3, P4, P7). Either it catches up, or it
- * refuses to start with one clear line. It must never return a wrong value, or make the others return one.
+ * Damages a file of one stopped server, and starts it while the others serve (P3, P4, P7). It must rebuild the file and catch up.
+ * It must never return a wrong value, or make the others return one.
  */
-import { cp, open, readdir, rm, truncate } from "node:fs/promises";
+import { open, readdir, truncate } from "node:fs/promises";
 import { basename, join } from "node:path";
 import type { Random } from "../../src/base/random.ts";
 import { bootstrapFlags, Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../cluster/harness/deployment.ts";
@@ -21,14 +21,13 @@ export const damageFiles: TortureTest = async (rounds, random, onRound) => {
   const deployment = await Deployment.create(PATIENT + FREQUENT_SNAPSHOTS + SHORT_HISTORY);
   const run = new TortureRun(deployment, SERVERS, random);
   const readers: Reader[] = [];
-  let refused = 0;
   const damageRandomServer = async (): Promise<void> => {
     const victim = random.pick(SERVERS);
     const start = (): Promise<ProcessEnd | null> => {
       readers[victim]?.serverRestarts();
       return deployment.launchAndWait(victim);
     };
-    if (await damageOnce(run, random, victim, start)) refused += 1;
+    await damageOnce(run, random, victim, start);
   };
   try {
     await Promise.all(SERVERS.map((id) => deployment.launchAndWait(id, bootstrapFlags(SERVERS.length))));
@@ -36,40 +35,29 @@ export const damageFiles: TortureTest = async (rounds, random, onRound) => {
     const result = await run.repeat(rounds, LOAD, damageRandomServer, onRound);
     const { acknowledged, reads } = run.ledger;
     const counts = `${acknowledged} writes acknowledged, ${reads} reads checked`;
-    return { ...result, summary: `${result.rounds - refused} started, ${refused} refused; ${counts}` };
+    return { ...result, summary: counts };
   } finally {
     await Promise.all(readers.map((reader) => reader.stop()));
     await run.close();
   }
 };
 
-/** Returns whether the server refused to start with the damaged file. */
 async function damageOnce(
-  { deployment, ledger, auditor }: TortureRun,
+  { deployment, auditor }: TortureRun,
   random: Random,
   victim: number,
   start: () => Promise<ProcessEnd | null>,
-): Promise<boolean> {
+): Promise<void> {
   await deployment.signal(victim, random.chance(STOPPED_CLEANLY) ? "SIGTERM" : "SIGKILL");
   // Once this write is acknowledged, the other two servers have everything that was committed before.
   await auditor.write();
-  const backup = join(deployment.directory, "backup");
-  await copyServer(deployment.stateDirectory, backup, victim);
   const what = `server ${victim}, ${await damageRandomFile(random, deployment.stateDirectory, victim)}`;
 
   const refusal = await start();
-  if (refusal !== null) {
-    if (!isClear(refusal, deployment)) {
-      ledger.errors.push(`${what}: unclear error, exit code ${refusal.code}: ${refusal.output}`);
-    }
-    await copyServer(backup, deployment.stateDirectory, victim);
-    const end = await start();
-    if (end !== null) throw new Error(`${what}: does not start with its backup: ${end.output}`);
-  }
+  if (refusal !== null) throw new Error(`${what}: does not start: ${refusal.output}`);
   await auditor.check([victim]).catch((error: unknown) => {
     throw new Error(`${what}: does not catch up`, { cause: error });
   });
-  return refusal !== null;
 }
 
 /** Flips a bit, zeroes some bytes or truncates a file of the server. Returns a description. */
@@ -116,20 +104,4 @@ async function change(
   } finally {
     await file.close();
   }
-}
-
-/** Replaces the server's files in `to` by those in `from`. */
-async function copyServer(from: string, to: string, id: number): Promise<void> {
-  for (const name of [`server_${id}.json`, `server_${id}`]) {
-    await rm(join(to, name), { recursive: true, force: true });
-    await cp(join(from, name), join(to, name), { recursive: true });
-  }
-}
-
-/** Returns whether the server printed exactly one line that is not a log line, which names a file. */
-function isClear({ code, output }: ProcessEnd, deployment: Deployment): boolean {
-  const [line, ...more] = output.split("\n").filter((text) => !text.startsWith("{"));
-  return (
-    code === 1 && more.length === 0 && line?.startsWith(`raftkv: ${deployment.stateDirectory}/`) === true
-  );
 }

@@ -26,7 +26,7 @@ test("P1, S1, S2: a single server is killed while it changes its files, and has 
   expect(await crashPoints(4, new Random(2))).toMatchObject({ rounds: 4, errors: [] });
 });
 
-test("P3, P4, P7: a server with a damaged file catches up or refuses to start", async () => {
+test("P3, P4, P7: a server with a damaged file rebuilds it, and catches up", async () => {
   expect(await damageFiles(3, new Random(3))).toMatchObject({ rounds: 3, errors: [] });
 });
 

@@ -28,6 +28,7 @@ export interface PeerContext {
   readonly identity: Identity;
   readonly trust: Trust;
   readonly onTooOld: (call: CallContext, why: string) => void;
+  readonly readFile: Handlers<"KeyValueStore">["ReadFile"];
   readonly checkPeer: (call: CallContext) => PeerCheck;
 }
 
@@ -40,6 +41,7 @@ type PeerMethod =
   | "Forward"
   | "AskLeader"
   | "Bootstrap"
+  | "ReadFile"
   | "Publish"
   | "InstallSnapshot"
   | "CheckPeer";
@@ -105,6 +107,8 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
     Bootstrap: async () => {
       throw new RaftKvError("failedPrecondition", `this server belongs to cluster ${identity.clusterId}`);
     },
+
+    ReadFile: context.readFile,
 
     Publish: async ({ clusterId, id, name, clientUrls, peerUrl }) => {
       checkRecipient(identity, { clusterId });

@@ -10,6 +10,8 @@ import { convertedMembers } from "../../etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../etcd-files/data-directory.ts";
 import { logFilesIn } from "../../etcd-files/wal.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
+import { hasDamagedState } from "../../engine/storage/rebuild/damage.ts";
+import { listServers, serverFiles } from "../../engine/storage/server-files.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import type { AutoRejoin } from "../../server/start/auto-rejoin.ts";
@@ -69,7 +71,7 @@ export async function locateNewMember(
   if (flags.rejoin || flags["initial-cluster-state"] === "existing") {
     const cause = flags.rejoin ? "--rejoin" : "--initial-cluster-state existing";
     warnNotRestored(flags, `with ${cause}, the data comes from the other members`);
-    const contacts = urls.filter(({ name }) => name !== flags.name).map(formatAddress);
+    const contacts = contactsOf(flags);
     return (flags.rejoin ? findLostMember : findAddedMember)({ own, contacts, stop, dialer });
   }
   if (bump > 0 && flags.restore === null) throw new UsageError("--bump-revision needs --restore");
@@ -99,12 +101,19 @@ export function autoRejoinOf(flags: Flags, directory: string, stop: AbortSignal,
   const urls = initialUrls(flags);
   return {
     own: urls.filter(({ name }) => name === flags.name).map(formatAddress),
-    contacts: urls.filter(({ name }) => name !== flags.name).map(formatAddress),
+    contacts: contactsOf(flags),
     stop,
     dialer,
     hasData: async () =>
       (await needsConversion(new OsFileSystem(), directory)) || (await serverIn(directory)) !== null,
   };
+}
+
+/** Returns the addresses of the other members in --initial-cluster. */
+export function contactsOf(flags: Flags): readonly string[] {
+  return initialUrls(flags)
+    .filter(({ name }) => name !== flags.name)
+    .map(formatAddress);
 }
 
 /** As in etcd, a host name stands for its addresses. Rejects with UsageError. */
@@ -158,6 +167,9 @@ function initialUrls(flags: Flags): readonly NamedUrl[] {
 /** Returns the id of the server whose files are in the directory; null if there are none. */
 export async function serverIn(directory: string): Promise<ServerId | null> {
   const fs = new OsFileSystem();
+  const [id, ...otherIds] = await listServers(fs, directory);
+  if (id !== undefined && otherIds.length === 0 && (await hasDamagedState(fs, serverFiles(directory, id))))
+    return id;
   const [identity, ...others] = await readIdentities(fs, directory);
   if (others.length > 0 || identity?.members.some(({ address }) => address === "")) {
     const how = 'start it with "raftkv", or use --restore with an empty --data-dir';

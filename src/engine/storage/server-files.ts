@@ -47,6 +47,30 @@ export function snapshotName(index: LogIndex, previous: string | null = null): s
   return `snapshot-${index}${Number(previousIndex) === index ? `-${Number(repetition) + 1}` : ""}.jsonl`;
 }
 
+/** Returns the index of a finished snapshot; null for any other name. */
+export function snapshotIndexOf(name: string): LogIndex | null {
+  const index = name.endsWith(".jsonl") ? SNAPSHOT_NAME.exec(name)?.[1] : undefined;
+  return index === undefined ? null : Number(index);
+}
+
+/** Returns the name under which a file is kept after the rebuild with this number (rebuild/damaged-files.ts). */
+export function damagedCopyName(number: number, name: string): string {
+  return `damaged-${number}-${name}`;
+}
+
+/** Returns null if the name is not that of such a copy. */
+export function damagedCopyNumber(name: string): number | null {
+  const number = /^damaged-([0-9]+)-/.exec(name)?.[1];
+  return number === undefined ? null : Number(number);
+}
+
+/** An empty file. A running member has found damage, so the next start reads all values, and not only the newest. */
+export const DAMAGE_MARK = "damage-found";
+
+export function isRebuildFile(name: string): boolean {
+  return name === DAMAGE_MARK || damagedCopyNumber(name) !== null;
+}
+
 export function valueFileName(number: number, part: SegmentPart): string {
   return `segment-${String(number).padStart(8, "0")}.${part}`;
 }

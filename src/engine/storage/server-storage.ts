@@ -44,7 +44,7 @@
  *   a lock held by another process                 refuse
  *   files with other names                         leave them alone
  *
- * A start that refuses changes nothing, and names the file.
+ * A start that refuses changes nothing, and names the file. After damage, rebuild/ makes files that the next start accepts.
  */
 import { assert } from "../../base/assert.ts";
 import { FIRST_VERSION } from "../kv/cluster-version.ts";
@@ -62,7 +62,7 @@ import { patientFileSystem, type WhenFull } from "./fs/patient-file-system.ts";
 import { unusable } from "./refusal.ts";
 import { RunningStorage } from "./running-storage.ts";
 import { DiskLog, type LogOptions } from "./log/disk-log.ts";
-import { isServerData, serverFiles, snapshotName, type ServerFiles } from "./server-files.ts";
+import { isRebuildFile, isServerData, serverFiles, snapshotName, type ServerFiles } from "./server-files.ts";
 import { readServer, requireServer } from "./recovery/server-recovery.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
 import { encodeStateFile, StateFile, type ServerState } from "./state-file.ts";
@@ -222,7 +222,8 @@ export async function eraseServer(fs: FileSystem, stateDir: string, serverId: Se
     await removeState(fs, files);
     if (names.includes(FORMAT_1_RESERVE)) await fs.removeFile(`${files.directory}/${FORMAT_1_RESERVE}`);
     if (names.includes(COMMIT_HINT)) await fs.removeFile(`${files.directory}/${COMMIT_HINT}`);
-    for (const name of names.filter(isServerData)) await fs.removeFile(`${files.directory}/${name}`);
+    for (const name of names.filter((each) => isServerData(each) || isRebuildFile(each)))
+      await fs.removeFile(`${files.directory}/${name}`);
     await fs.syncDirectory(files.directory);
     await fs.removeFile(files.lock);
     await fs.removeDirectory(files.directory);

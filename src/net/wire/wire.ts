@@ -291,6 +291,12 @@ export interface Usage {
   readonly freeDiskBytes: number;
 }
 
+interface ReadFileArgs {
+  readonly clusterId: string;
+  readonly name: string;
+  readonly offset: number;
+}
+
 interface PublishArgs {
   readonly clusterId: string;
   readonly id: number;
@@ -396,6 +402,7 @@ export interface KeyValueStoreRpcs {
   readonly HashState: Rpc<HashStateArgs, WireHashStateReply>;
   readonly Forward: Rpc<ForwardArgs, WireLeaderReply>;
   readonly AskLeader: Rpc<AskLeaderArgs, WireLeaderReply>;
+  readonly ReadFile: Rpc<ReadFileArgs, SnapshotData>;
   readonly Publish: Rpc<PublishArgs, Empty>;
   readonly CheckPeer: Rpc<Empty, PeerCheck>;
   readonly Bootstrap: Rpc<BootstrapArgs, GenericResponse>;

@@ -4,7 +4,7 @@ import { connectionLog } from "../../base/observability/connection-log.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import { services, type ServiceName } from "../../net/wire/definition.ts";
-import { Guard, NO_USERS } from "../../auth/guard.ts";
+import { Guard, NO_USERS, type Authority } from "../../auth/guard.ts";
 import { CALLS } from "../../auth/call-rights.ts";
 import { RpcServer, type Handlers } from "../../api/rpc-server.ts";
 import { acceptsOnlyCertificates, type TlsPorts } from "../../net/tls.ts";
@@ -31,6 +31,8 @@ export interface NewServer extends TlsPorts {
   /** Where it will listen. */
   readonly hosts: readonly string[];
   readonly port: number;
+  /** Decides who may call while the port is held. Absent: there are no users. */
+  readonly authority?: Authority;
   /** For the health checks that are answered meanwhile. */
   readonly options?: Pick<ServerOptions, "clientPorts" | "sites" | "version">;
 }
@@ -72,7 +74,11 @@ export async function holdingPort<T>(
       }),
       onRefused: connectionLog(log, "connection refused"),
       onDropped: connectionLog(log, "connection closed"),
-      guard: new Guard({ isEncrypted: acceptsOnlyCertificates(newServer), trust, authority: () => NO_USERS }),
+      guard: new Guard({
+        isEncrypted: acceptsOnlyCertificates(newServer),
+        trust,
+        authority: () => newServer.authority ?? NO_USERS,
+      }),
     });
     if (at.serves !== "metrics") server.addMethods(etcdPaths.map((path) => [path, refuseWithoutLeader]));
     rpcServers.push(server);

@@ -19,7 +19,7 @@
  * entries. And with two of three members abstaining, no leader could be elected at all.
  *
  * Creating the state file is the last action of step 3, and atomic. A crash before it may leave a log without a state
- * file. No server starts with that; `raftkv replace` moves it aside and tries again.
+ * file. The next start treats that as damage (rebuilding.ts).
  */
 import { defined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -27,6 +27,7 @@ import { reportedVersion, tooOld } from "../../engine/kv/cluster-version.ts";
 import { isSameConfiguration, memberOf, type Configuration } from "../../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../../engine/raft/entry.ts";
 import { hardStateAfterLoss } from "../../engine/raft/hard-state.ts";
+import type { ServerState } from "../../engine/storage/state-file.ts";
 import { sharedIdentity } from "../../engine/storage/storage.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import { createServerStorage } from "../../engine/storage/server-storage.ts";
@@ -51,26 +52,36 @@ export interface DamagedCluster {
  * voters, another member does not respond, is catching up itself or belongs to another cluster, a membership change is
  * in progress, or the server has files; "io" when its port is in use or a file cannot be written; "diskFull".
  */
-export async function rejoin(server: NewServer, { clusterId, members }: DamagedCluster): Promise<void> {
-  const { fs, stateDirectory, id } = server;
-  checkVoterCount(id, members.length);
+export async function rejoin(server: NewServer, cluster: DamagedCluster): Promise<void> {
+  checkVoterCount(server.id, cluster.members.length);
   await holdingPort(server, async () => {
-    const others = members.filter((member) => member.id !== id);
-    const statuses = await Promise.all(others.map((member) => ask(server, clusterId, member)));
-    const unsupported = tooOld(Math.max(...statuses.map((status) => reportedVersion(status.clusterVersion))));
-    if (unsupported !== null) throw refusal(id, unsupported.message);
-    const configuration = commonConfiguration(server, statuses);
-    checkVoters(id, configuration, members);
-    for (const member of others) await fetchSecret(server, server.addresses.reached(member));
-    const latest = statuses.reduce((a, b) => (b.lastApplied > a.lastApplied ? b : a));
-    const source = defined(memberOf(others, latest.id), "only members were asked");
-    await fetchUsers(server, clusterId, server.addresses.reached(source));
-    const hardState = hardStateAfterLoss(Math.max(...statuses.map(({ term }) => term)), id);
-    const membersFrom = Math.max(...statuses.map(({ configurationIndex }) => configurationIndex));
-    const since = membersFrom === 0 ? {} : { membersFrom };
-    const identity = { clusterId, serverId: id, members: configuration, ...since, ...sharedIdentity(latest) };
-    await createServerStorage(fs, stateDirectory, identity, { hardState });
+    const { identity, hardState } = await planRejoin(server, cluster);
+    await createServerStorage(server.fs, server.stateDirectory, identity, { hardState });
   });
+}
+
+/** Does step 2, and resolves to what the new state file must have. The caller holds the server's port. Rejects as `rejoin`. */
+export async function planRejoin(
+  server: NewServer,
+  { clusterId, members }: DamagedCluster,
+): Promise<Pick<ServerState, "identity" | "hardState">> {
+  const { id } = server;
+  checkVoterCount(id, members.length);
+  const others = members.filter((member) => member.id !== id);
+  const statuses = await Promise.all(others.map((member) => ask(server, clusterId, member)));
+  const unsupported = tooOld(Math.max(...statuses.map((status) => reportedVersion(status.clusterVersion))));
+  if (unsupported !== null) throw refusal(id, unsupported.message);
+  const configuration = commonConfiguration(server, statuses);
+  checkVoters(id, configuration, members);
+  for (const member of others) await fetchSecret(server, server.addresses.reached(member));
+  const latest = statuses.reduce((a, b) => (b.lastApplied > a.lastApplied ? b : a));
+  const source = defined(memberOf(others, latest.id), "only members were asked");
+  await fetchUsers(server, clusterId, server.addresses.reached(source));
+  const hardState = hardStateAfterLoss(Math.max(...statuses.map(({ term }) => term)), id);
+  const membersFrom = Math.max(...statuses.map(({ configurationIndex }) => configurationIndex));
+  const since = membersFrom === 0 ? {} : { membersFrom };
+  const identity = { clusterId, serverId: id, members: configuration, ...since, ...sharedIdentity(latest) };
+  return { identity, hardState };
 }
 
 async function ask(

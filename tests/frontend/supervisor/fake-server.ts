@@ -134,6 +134,7 @@ async function serve(): Promise<void> {
     AskLeader: unused,
     TimeoutNow: unused,
     WhoAmI: unused,
+    ReadFile: unused,
     Publish: unused,
     CheckPeer: unused,
     Bootstrap: unused,

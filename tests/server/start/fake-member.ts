@@ -65,6 +65,7 @@ export class FakeMember {
       Forward: refuse,
       AskLeader: refuse,
       WhoAmI: refuse,
+      ReadFile: refuse,
       Publish: refuse,
       CheckPeer: async () => ({ formerClusters: this.formerClusters }),
       AddMember: refuse,

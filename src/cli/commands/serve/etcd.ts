@@ -15,7 +15,7 @@ import { clientLimitsOf } from "../../etcd/client-limits.ts";
 import { FLAG_DETAILS } from "../../etcd/flag-help.ts";
 import { HONOURED } from "../../etcd/flag-table.ts";
 import { dataDirectoryOf, readFlags, type Flags, type Settings } from "../../etcd/flags.ts";
-import { autoRejoinOf, locateMember, warnNotRestored } from "../../etcd/initial-cluster.ts";
+import { autoRejoinOf, contactsOf, locateMember, warnNotRestored } from "../../etcd/initial-cluster.ts";
 import { clientPorts, peerPort } from "../../etcd/ports.ts";
 import { openLogOutputs, withUsableLogFlags } from "../../etcd/log-outputs.ts";
 import { checksSourcesByDefault, keepCheckingSources } from "../../etcd/source-check.ts";
@@ -112,6 +112,7 @@ async function optionsOf(
     clientPorts: await tolerating(settings, CLIENT_PORT_FLAGS, (usable) =>
       clientPorts(usable, stateDirectory),
     ),
+    contacts: contactsOf(flags),
     config: configOf(flags),
     stateDirectory,
     description: {

@@ -167,6 +167,11 @@ export const serverCommand = command({
           forced,
           listening,
           dialer,
+          contacts:
+            values.join ??
+            (peers ?? [])
+              .filter((peer) => peer.id !== id)
+              .map((peer) => new Addresses(config, via ?? []).reached(peer)),
           via: via ?? [],
           secretPath: values.secret,
           isOpen,

@@ -2,7 +2,7 @@
 import type { Logger } from "../../../base/observability/logger.ts";
 import type { Clock } from "../clock.ts";
 
-/** What was damaged. "rebuild": all files were replaced with data from the other members. */
+/** What was damaged. "rebuild": files were rebuilt at a start. */
 export const REPAIR_KINDS = ["value", "keys", "checkpoint", "log", "state", "rebuild"] as const;
 
 export type RepairKind = (typeof REPAIR_KINDS)[number];
@@ -15,7 +15,7 @@ export interface Repair {
   readonly count?: number;
 }
 
-/** So many repairs within a day are no accident. */
+/** So many repairs within a day, or rebuilds at any time, are no accident. */
 const REPEATED = 3;
 const DAY_MS = 24 * 60 * 60 * 1000;
 
@@ -31,18 +31,24 @@ export class Repairs {
     this.#clock = clock;
   }
 
-  /** Since the process has started. */
+  /** Since the process has started, and all rebuilds. */
   get total(): number {
     return REPAIR_KINDS.reduce((sum, kind) => sum + this.countOf(kind), 0);
   }
 
   /** Whether the disk should be replaced. */
   get areRepeated(): boolean {
+    if (this.countOf("rebuild") >= REPEATED) return true;
     return this.#timesMs.filter((atMs) => this.#clock.nowMs() - atMs < DAY_MS).length >= REPEATED;
   }
 
   countOf(kind: RepairKind): number {
     return this.#counts.get(kind) ?? 0;
+  }
+
+  /** Takes over the count of rebuilds from the member's files. */
+  recallRebuilds(count: number): void {
+    this.#counts.set("rebuild", count);
   }
 
   /** Inside a node, the event "repaired" leads here. */

@@ -1,0 +1,103 @@
+/** Tells damage, which a rebuild mends, from the other reasons for which a start refuses the files of a member (P4, P10). */
+import { isDamage, RaftKvError } from "../../../base/errors.ts";
+import type { ServerId } from "../../raft/entry.ts";
+import { replaceFile } from "../fs/durable-files.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { isFormat1Data } from "../legacy/format1-names.ts";
+import { COMMIT_HINT } from "../log/commit-files.ts";
+import { readServer } from "../recovery/server-recovery.ts";
+import { CORRUPT_MARK, DAMAGE_MARK, isLogFile, isServerData, type ServerFiles } from "../server-files.ts";
+import { closeSegments } from "../snapshot/checkpoint-loading.ts";
+import { decodeStateFile, encodeStateFile } from "../state-file.ts";
+
+/** Trying every bit of a larger state file would take more than a few seconds. */
+const MAX_CORRECTED_BYTES = 8 * 1024;
+
+/** Ends a running member that has found damage which it cannot repair. The process starts again, and rebuilds its files. */
+export class NeedsRebuildError extends RaftKvError {
+  constructor(damage: RaftKvError) {
+    super("corruption", damage.message, { cause: damage });
+  }
+}
+
+export interface Damage {
+  /** Why a start refuses the files. */
+  readonly error: RaftKvError;
+  /** Of the first damaged file. */
+  readonly path: string;
+}
+
+/** Reads all files that a start reads. Resolves to null if they are intact, or are refused for another reason than damage. */
+export async function findDamage(fs: FileSystem, files: ServerFiles, id: ServerId): Promise<Damage | null> {
+  const names = await fs.listDirectory(files.directory);
+  if (names?.some((name) => name === CORRUPT_MARK || isFormat1Data(name)) === true) return null;
+  try {
+    await closeSegments(
+      (await readServer(fs, files, id, isMarkedDamaged(fs, files) ? Infinity : undefined)).segments,
+    );
+    return null;
+  } catch (error) {
+    if (!(error instanceof RaftKvError)) throw error;
+    const name = names?.find((each) => error.message.startsWith(`${files.directory}/${each}:`));
+    const path = name === undefined ? files.stateFile : `${files.directory}/${name}`;
+    const lacksDirectory = names === null && fs.exists(files.stateFile);
+    return isDamage(error) || lacksDirectory || (await hasDamagedState(fs, files)) ? { error, path } : null;
+  }
+}
+
+export function markDamaged(fs: FileSystem, { directory }: ServerFiles): Promise<void> {
+  return fs.writeFile(`${directory}/${DAMAGE_MARK}`, new Uint8Array());
+}
+
+export function isMarkedDamaged(fs: FileSystem, { directory }: ServerFiles): boolean {
+  return fs.exists(`${directory}/${DAMAGE_MARK}`);
+}
+
+export async function unmarkDamaged(fs: FileSystem, files: ServerFiles): Promise<void> {
+  if (isMarkedDamaged(fs, files)) await fs.removeFile(`${files.directory}/${DAMAGE_MARK}`);
+}
+
+/** Resolves to whether a member has run with these files, and its state file is damaged or missing. */
+export async function hasDamagedState(
+  fs: FileSystem,
+  { stateFile, directory }: ServerFiles,
+): Promise<boolean> {
+  const names = (await fs.listDirectory(directory)) ?? [];
+  if (names.some(isFormat1Data)) return false;
+  const bytes = await fs.readFile(stateFile);
+  // An interrupted restore leaves a snapshot alone.
+  if (bytes === null)
+    return names.some(isLogFile) || (names.includes(COMMIT_HINT) && names.some(isServerData));
+  try {
+    decodeStateFile(stateFile, bytes);
+    return false;
+  } catch (error) {
+    return isDamage(error) || correctedStateFile(bytes) !== null;
+  }
+}
+
+/** Resolves to whether the state file had one flipped bit, and is right again. No other member has its term and vote. */
+export async function correctStateFile(fs: FileSystem, files: ServerFiles): Promise<boolean> {
+  const bytes = (await hasDamagedState(fs, files)) ? await fs.readFile(files.stateFile) : null;
+  const corrected = bytes === null ? null : correctedStateFile(bytes);
+  if (corrected !== null) await replaceFile(fs, files.stateFile, corrected);
+  return corrected !== null;
+}
+
+/** Returns the state file that differs from the damaged `bytes` in one bit, as its checksum proves; null if there is none. */
+function correctedStateFile(bytes: Uint8Array): Uint8Array | null {
+  if (bytes.length > MAX_CORRECTED_BYTES) return null;
+  const trial = Buffer.from(bytes);
+  for (const [at, byte] of bytes.entries()) {
+    for (let bit = 0; bit < 8; bit++) {
+      trial[at] = byte ^ (1 << bit);
+      try {
+        if (trial.equals(encodeStateFile(decodeStateFile("", trial)))) return trial;
+      } catch {
+        // It was another bit.
+      }
+    }
+    trial[at] = byte;
+  }
+  return null;
+}

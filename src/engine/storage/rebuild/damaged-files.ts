@@ -1,0 +1,52 @@
+/**
+ * Keeps the damaged file of each of the last rebuilds for inspection, as `damaged-<number of the rebuild>-<name>` in the member's
+ * directory. The highest number is the count of rebuilds, which so survives restarts.
+ */
+import { basename } from "node:path";
+import type { FileSystem } from "../fs/file-system.ts";
+import { damagedCopyName, damagedCopyNumber, type ServerFiles } from "../server-files.ts";
+import { nullIfExpected } from "./file-source.ts";
+
+const KEPT_FILES = 3;
+const MAX_KEPT_BYTES = 32 * 1024 * 1024;
+
+export interface DamagedFile {
+  readonly name: string;
+  /** Its first 32 MiB; empty if it is missing. */
+  readonly bytes: Uint8Array;
+}
+
+export async function readDamagedFile(fs: FileSystem, path: string): Promise<DamagedFile> {
+  const read = async (): Promise<Uint8Array | undefined> => {
+    const file = await fs.openRead(path);
+    return file?.read(0, MAX_KEPT_BYTES).finally(() => file.close());
+  };
+  return { name: basename(path), bytes: (await read().catch(nullIfExpected)) ?? new Uint8Array() };
+}
+
+/** Resolves to how often the member was rebuilt. */
+export async function countRebuilds(fs: FileSystem, { directory }: ServerFiles): Promise<number> {
+  const names = (await fs.listDirectory(directory)) ?? [];
+  return Math.max(0, ...names.map((name) => damagedCopyNumber(name) ?? 0));
+}
+
+/** Counts a rebuild, and resolves to the path of the copy. On a full disk the copy is empty, or missing. */
+export async function keepDamagedFile(
+  fs: FileSystem,
+  files: ServerFiles,
+  { name, bytes }: DamagedFile,
+): Promise<string> {
+  const { directory } = files;
+  const number = (await countRebuilds(fs, files)) + 1;
+  for (const each of (await fs.listDirectory(directory)) ?? []) {
+    if ((damagedCopyNumber(each) ?? number) <= number - KEPT_FILES)
+      await fs.removeFile(`${directory}/${each}`);
+  }
+  const path = `${directory}/${damagedCopyName(number, name)}`;
+  await fs
+    .writeFile(path, bytes)
+    .catch(() => fs.writeFile(path, new Uint8Array()))
+    .then(() => fs.syncDirectory(directory))
+    .catch(nullIfExpected);
+  return path;
+}

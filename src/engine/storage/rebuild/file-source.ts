@@ -1,0 +1,41 @@
+/** Reads the files of a member for a rebuild. That needs only its disk, so a member that is damaged itself can help another one. */
+import { RaftKvError } from "../../../base/errors.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { isServerData, type ServerFiles } from "../server-files.ts";
+
+/** The name under which a source has its state file. */
+export const STATE_FILE = "state";
+/** Takes two seconds at 1 Mbit/s. */
+const CHUNK_BYTES = 256 * 1024;
+
+/** Resolves to the bytes of a file from `offset` on: one chunk, or fewer at its end. A missing file is empty. Rejects with RaftKvError. */
+export type FileSource = (name: string, offset: number) => Promise<Uint8Array>;
+
+export function localSource(fs: FileSystem, { stateFile, directory }: ServerFiles): FileSource {
+  return async (name, offset) => {
+    if (name !== STATE_FILE && !isServerData(name))
+      throw new RaftKvError("invalidArgument", `${JSON.stringify(name)} is no file of a member`);
+    const file = await fs.openRead(name === STATE_FILE ? stateFile : `${directory}/${name}`);
+    return file === null ? new Uint8Array() : file.read(offset, CHUNK_BYTES).finally(() => file.close());
+  };
+}
+
+/** Resolves to the first `maxBytes` of a file, or to as many as can be read. */
+export async function readFrom(source: FileSource, name: string, maxBytes = Infinity): Promise<Buffer> {
+  const chunks: Uint8Array[] = [];
+  let size = 0;
+  while (size < maxBytes) {
+    const chunk = await source(name, size).catch(nullIfExpected);
+    if (chunk === null) break;
+    chunks.push(chunk);
+    size += chunk.length;
+    if (chunk.length < CHUNK_BYTES) break;
+  }
+  return Buffer.concat(chunks, Math.min(size, maxBytes));
+}
+
+/** Returns null for an operating error, and throws a bug again. */
+export function nullIfExpected(error: unknown): null {
+  if (error instanceof RaftKvError) return null;
+  throw error;
+}

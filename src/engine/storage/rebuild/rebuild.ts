@@ -1,0 +1,246 @@
+/**
+ * Rebuilds the damaged files of a stopped member, so that it forgets nothing (P14). This is protocol-aware recovery (Alagappan et al.,
+ * FAST 2018). It needs the member's state file and the end of its log, but no leader and no majority:
+ *
+ *   1. Put the log together, backwards from its end, from the log files of all members (log-fragment.ts).
+ *   2. Find a snapshot that reaches that log: its own, or that of any member. A snapshot has only committed entries, so it may
+ *      replace a log that is shorter or contradicts it, as one from a leader does.
+ *   3. Write the files of that snapshot that are missing or damaged here (segment-copy.ts), and the entries after it.
+ *   4. Replace the state file.
+ *
+ * The member then has every entry that it has acknowledged, and votes at once. Step 3 replaces a file only by one that has all its
+ * content, so after a crash before step 4 the next start has at least as much to work with.
+ */
+import { FIRST_VERSION } from "../../kv/cluster-version.ts";
+import { SEGMENT_PARTS, type SegmentInfo, type SegmentPart } from "../../kv/store/value-segment.ts";
+import type { Entry, LogIndex } from "../../raft/entry.ts";
+import type { HardState } from "../../raft/hard-state.ts";
+import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { makeDirectoryDurably, replaceFile } from "../fs/durable-files.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { encodeLogFileHeader } from "../log/log-file.ts";
+import { LogRecords } from "../log/log-record.ts";
+import { raisedAtAfter, raisedTo } from "../raised-format.ts";
+import {
+  isValueFile,
+  logFileName,
+  receivedSnapshotName,
+  snapshotName,
+  valueFileName,
+  type ServerFiles,
+} from "../server-files.ts";
+import { loadSnapshot } from "../snapshot/snapshot-file.ts";
+import { decodeStateFile, encodeStateFile, type ServerState } from "../state-file.ts";
+import type { Identity, SnapshotContent } from "../storage.ts";
+import { localSource, nullIfExpected, readFrom, STATE_FILE, type FileSource } from "./file-source.ts";
+import {
+  provenSuffix,
+  readFragment,
+  recogniseRecords,
+  type LogFragment,
+  type LogSuffix,
+} from "./log-fragment.ts";
+import { lastIndexOf, type Remains } from "./remains.ts";
+import { hasSum, intactCopy } from "./segment-copy.ts";
+
+/** A member whose state file could be read. */
+interface Donor {
+  readonly source: FileSource;
+  readonly state: ServerState;
+}
+
+interface Rebuild {
+  readonly fs: FileSystem;
+  readonly files: ServerFiles;
+  readonly own: Donor;
+  /** This member is the first. */
+  readonly donors: readonly Donor[];
+}
+
+/**
+ * Resolves to whether the files are whole again. If not, nothing is lost: `others` may have more later. The caller holds the
+ * member's lock. Rejects with RaftKvError "io" or "diskFull".
+ */
+export async function rebuildFiles(
+  fs: FileSystem,
+  files: ServerFiles,
+  remains: Remains,
+  others: readonly FileSource[],
+): Promise<boolean> {
+  const { state, log, snapshotPosition } = remains;
+  if (state === null) return false;
+  const own = { source: localSource(fs, files), state };
+  const found = await Promise.all(others.map((source) => donorOf(source, state).catch(nullIfExpected)));
+  const donors = [own, ...found.filter((donor) => donor !== null)];
+  const fragments = (await Promise.all(donors.slice(1).map(fragmentsOf))).flat();
+  for (const fragment of log) recogniseRecords(fragment, fragments);
+  const lastIndex = lastIndexOf(remains);
+  if (lastIndex === null) return false;
+  const suffix = provenSuffix(lastIndex, [...log, ...anchorAt(snapshotPosition)], fragments);
+  const rebuild = { fs, files, own, donors };
+  for (const donor of donors) if (await rebuildFrom(rebuild, donor, suffix)) return true;
+  return false;
+}
+
+/** Gives the member no data, and the hard state of one that rejoins (P9). Its next start deletes the other files. */
+export async function emptyFiles(
+  fs: FileSystem,
+  files: ServerFiles,
+  identity: Identity,
+  hardState: HardState,
+): Promise<void> {
+  await makeDirectoryDurably(fs, files.directory);
+  const raisedAt = raisedTo(identity.firstVersion ?? FIRST_VERSION, 0);
+  const state = { identity, hardState, snapshot: null, log: [], raisedAt };
+  await replaceFile(fs, files.stateFile, encodeStateFile(state));
+}
+
+async function donorOf(source: FileSource, { identity }: ServerState): Promise<Donor | null> {
+  const state = decodeStateFile(STATE_FILE, await readFrom(source, STATE_FILE));
+  return state.identity.clusterId === identity.clusterId ? { source, state } : null;
+}
+
+/** A running member may replace entries between two chunks, which would mix two logs. So only what two reads agree on counts. */
+async function fragmentsOf({ source, state }: Donor): Promise<readonly LogFragment[]> {
+  const fragments: LogFragment[] = [];
+  for (const name of state.log) {
+    const first = await readFrom(source, name);
+    const second = await readFrom(source, name, first.length);
+    const end = first.equals(second) ? first.length : first.findIndex((byte, at) => byte !== second[at]);
+    fragments.push(readFragment(name, first.subarray(0, end)));
+  }
+  return fragments;
+}
+
+/** The last entry of the member's snapshot belongs to its log, also if no log file has it. */
+function anchorAt(position: SnapshotPosition | null): readonly LogFragment[] {
+  if (position === null) return [];
+  const terms = new Map([[position.index, position.term]]);
+  return [{ entries: new Map(), terms, gaps: new Map(), lastIndex: position.index }];
+}
+
+/** Steps 2 to 4, with the snapshot of `donor`. */
+async function rebuildFrom(rebuild: Rebuild, donor: Donor, suffix: LogSuffix): Promise<boolean> {
+  const { fs, files, own } = rebuild;
+  const { identity } = own.state;
+  const name = donor.state.snapshot;
+  const bytes = name === null ? null : await readFrom(donor.source, name);
+  const content = bytes === null ? null : await loadSnapshot("", chunkOf(bytes)).catch(nullIfExpected);
+  if (bytes !== null && content?.clusterId !== identity.clusterId) return false;
+  const position = content?.info.position ?? ORIGIN;
+  const entries = entriesAfter(position, suffix);
+  if (entries === null) return false;
+  const segments = content?.segmentList ? await gatherSegments(rebuild, donor, content) : undefined;
+  if (segments === null) return false;
+  let { snapshot } = own.state;
+  if (donor !== own) {
+    snapshot = bytes === null ? null : snapshotName(position.index, snapshot);
+    if (bytes !== null && snapshot !== null) await writeWhole(rebuild, snapshot, bytes);
+  }
+  const log = await writeLog(rebuild, position, entries);
+  const version = content?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_VERSION;
+  const raisedAt = raisedAtAfter(raisedTo(version, position.index), entries);
+  // The donor's term is at least that of the leader which has committed its snapshot.
+  const { currentTerm } = donor.state.hardState;
+  const kept = own.state.hardState;
+  const hardState = currentTerm > kept.currentTerm ? { ...kept, currentTerm, votedFor: null } : kept;
+  const state = { identity, hardState, snapshot, log, raisedAt, segments };
+  await replaceFile(fs, files.stateFile, encodeStateFile(state));
+  return true;
+}
+
+/** Returns the entries that stay in the log with a snapshot at this position; null if the snapshot does not reach them. */
+function entriesAfter({ index, term }: SnapshotPosition, suffix: LogSuffix): readonly Entry[] | null {
+  const { baseIndex, baseTerm, entries } = suffix;
+  if (index < baseIndex) return null;
+  const later = entries.slice(index - baseIndex);
+  if (later.length === 0 || index === 0 || later[0]?.term === term) return later;
+  const ownTerm = index === baseIndex ? baseTerm : entries[index - baseIndex - 1]?.term;
+  if (ownTerm === null) return null;
+  return ownTerm === term ? later : [];
+}
+
+/** Resolves to the numbers of intact files for the segments of a checkpoint; null if no member can supply one. */
+async function gatherSegments(
+  rebuild: Rebuild,
+  donor: Donor,
+  { segmentList }: SnapshotContent,
+): Promise<readonly number[] | null> {
+  const { fs, files, own } = rebuild;
+  const names = (await fs.listDirectory(files.directory)) ?? [];
+  const present = names.filter(isValueFile).map((name) => Number(name.replaceAll(/\D/g, "")));
+  const firstNew = Math.max(0, ...present, ...(own.state.segments ?? [])) + 1;
+  const numbers: number[] = [];
+  let isComplete = false;
+  try {
+    for (const [at, info] of (segmentList?.segments ?? []).entries()) {
+      const damaged: SegmentPart[] = [];
+      for (const part of SEGMENT_PARTS)
+        if (!hasSum(await readPart(own, at, info, part), info[part])) damaged.push(part);
+      const staysInPlace = donor === own || damaged.length === 0;
+      const number = (staysInPlace ? own.state.segments?.[at] : undefined) ?? firstNew + at;
+      numbers.push(number);
+      for (const part of number < firstNew ? damaged : SEGMENT_PARTS) {
+        const readers = rebuild.donors.map((each) => () => readPart(each, at, info, part));
+        const bytes = await intactCopy(info[part], readers);
+        if (bytes === null) return null;
+        await writeWhole(rebuild, valueFileName(number, part), bytes);
+      }
+    }
+    isComplete = true;
+    return numbers;
+  } finally {
+    for (const number of isComplete ? [] : numbers.filter((each) => each >= firstNew))
+      for (const part of SEGMENT_PARTS)
+        await fs.removeFile(`${files.directory}/${valueFileName(number, part)}`);
+  }
+}
+
+/** Members that have applied the same entries mostly have the same segments, in the same order. */
+async function readPart(
+  { source, state }: Donor,
+  at: number,
+  info: SegmentInfo,
+  part: SegmentPart,
+): Promise<Buffer> {
+  const number = state.segments?.[at];
+  return number === undefined
+    ? Buffer.alloc(0)
+    : readFrom(source, valueFileName(number, part), info[part].size);
+}
+
+/** Resolves to the names of the log's files. */
+async function writeLog(
+  rebuild: Rebuild,
+  { index, term }: SnapshotPosition,
+  entries: readonly Entry[],
+): Promise<readonly string[]> {
+  if (entries.length === 0) return [];
+  const firstIndex: LogIndex = index + 1;
+  const records = new LogRecords();
+  // The file is durable as a whole, so damage in it is never a torn write.
+  for (const entry of entries) records.add({ entry, followsSync: true });
+  const header = encodeLogFileHeader(rebuild.own.state.identity, firstIndex, term);
+  await writeWhole(rebuild, logFileName(firstIndex), Buffer.concat([header, records.bytes]));
+  return [logFileName(firstIndex)];
+}
+
+/** As replaceFile, through a temporary file that a start deletes. */
+async function writeWhole({ fs, files: { directory } }: Rebuild, name: string, bytes: Buffer): Promise<void> {
+  const temporary = `${directory}/${receivedSnapshotName(1)}`;
+  await makeDirectoryDurably(fs, directory);
+  await fs.removeFile(temporary);
+  try {
+    await fs.writeFile(temporary, bytes);
+  } catch (error) {
+    await fs.removeFile(temporary);
+    throw error;
+  }
+  await fs.syncFile(temporary);
+  await fs.rename(temporary, `${directory}/${name}`);
+  await fs.syncDirectory(directory);
+}
+
+async function* chunkOf(bytes: Uint8Array): AsyncGenerator<Uint8Array> {
+  yield bytes;
+}

@@ -1,0 +1,125 @@
+/** What the damaged files of a member still tell. Reading them changes nothing. */
+import { isDamage } from "../../../base/errors.ts";
+import type { Configuration } from "../../raft/configuration.ts";
+import type { LogIndex, ServerId } from "../../raft/entry.ts";
+import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { COMMIT_HINT } from "../log/commit-files.ts";
+import { readLogFile } from "../log/log-file.ts";
+import { unusable } from "../refusal.ts";
+import { isLogFile, snapshotIndexOf, type ServerFiles } from "../server-files.ts";
+import { decodeStateFile, type ServerState } from "../state-file.ts";
+import { decodeTextRecord } from "../text-record.ts";
+import { localSource, readFrom, STATE_FILE } from "./file-source.ts";
+import { hasIntactEnd, readFragment, type LogFragment } from "./log-fragment.ts";
+
+const HEADER_BYTES = 64 * 1024;
+
+export interface Remains {
+  /** null: the state file is lost, or is an older copy. */
+  readonly state: ServerState | null;
+  /** null: no file names it. */
+  readonly clusterId: string | null;
+  /** The latest that is readable; empty if there is none. */
+  readonly configuration: Configuration;
+  /** One for each file of the log, in order. */
+  readonly log: readonly LogFragment[];
+  /** From the first line of the snapshot, if that is intact. */
+  readonly snapshotPosition: SnapshotPosition | null;
+}
+
+/** The first line of a log file, a snapshot or the commit hint. */
+interface Header {
+  readonly clusterId?: string;
+  readonly serverId?: ServerId;
+  readonly position?: SnapshotPosition;
+  readonly configuration?: Configuration;
+}
+
+/** Rejects with RaftKvError "failedPrecondition" for files of another member, cluster or format. */
+export async function readRemains(fs: FileSystem, files: ServerFiles, id: ServerId): Promise<Remains> {
+  const source = localSource(fs, files);
+  const state = stateOrNull(files.stateFile, await readFrom(source, STATE_FILE));
+  const names = (await fs.listDirectory(files.directory)) ?? [];
+  const snapshot = state === null ? names.find((name) => snapshotIndexOf(name) !== null) : state.snapshot;
+  const snapshotHeader = snapshot ? headerOf(await readFrom(source, snapshot, HEADER_BYTES)) : {};
+  const hint = Buffer.from((await fs.readFile(`${files.directory}/${COMMIT_HINT}`)) ?? []);
+  let clusterId = state?.identity.clusterId ?? snapshotHeader.clusterId;
+  const fragments = new Map<string, LogFragment>();
+  for (const name of new Set([...names.filter(isLogFile), ...(state?.log ?? [])].toSorted())) {
+    const path = `${files.directory}/${name}`;
+    // Not `readFrom`: after a failed read, a part of the log would pass for all of it.
+    const bytes = Buffer.from((await fs.readFile(path)) ?? []);
+    clusterId ??= headerOf(bytes).clusterId;
+    const isNamed = state?.log.includes(name) ?? true;
+    const end = isNamed ? intactEnd(path, bytes, clusterId ?? "", id) : bytes.length;
+    fragments.set(name, readFragment(name, bytes.subarray(0, end)));
+  }
+  if ((snapshotHeader.clusterId ?? clusterId) !== clusterId)
+    throw unusable(`${files.directory}/${snapshot}`, `belongs to another cluster than ${clusterId}`);
+  const log = (state?.log ?? [...fragments.keys()]).flatMap((name) => fragments.get(name) ?? []);
+  const snapshotPosition = snapshotHeader.position ?? null;
+  const changes = log
+    .flatMap(({ entries }) => [...entries.values()])
+    .flatMap(({ payload }) => (payload.kind === "configuration" ? [payload.configuration] : []));
+  const isLatest =
+    state !== null &&
+    (snapshotPosition?.term ?? 0) <= state.hardState.currentTerm &&
+    !isOlderCopy(state, names, fragments);
+  return {
+    state: isLatest ? state : null,
+    clusterId: clusterId ?? headerOf(hint).clusterId ?? null,
+    configuration: changes.at(-1) ?? snapshotHeader.configuration ?? state?.identity.members ?? [],
+    log,
+    snapshotPosition,
+  };
+}
+
+/** Returns the index at which the log ended before the damage; null if the member may have forgotten later entries. */
+export function lastIndexOf({ state, log }: Remains): LogIndex | null {
+  if (state === null) return null;
+  const [last, snapshotIndex] = [log.at(-1), snapshotIndexOf(state.snapshot ?? "") ?? 0];
+  if (last === undefined) return snapshotIndex;
+  const lastIndex = Math.max(snapshotIndex, ...log.map((fragment) => fragment.lastIndex));
+  return hasIntactEnd(last) && last.lastIndex === lastIndex ? lastIndex : null;
+}
+
+/** Returns null for a damaged file. Throws as decodeStateFile for another format. */
+function stateOrNull(path: string, bytes: Uint8Array): ServerState | null {
+  try {
+    return decodeStateFile(path, bytes);
+  } catch (error) {
+    if (isDamage(error)) return null;
+    throw error;
+  }
+}
+
+/** Returns whether other files were written after the state file, whose term and vote may then be outdated. */
+function isOlderCopy(
+  { hardState: { currentTerm }, snapshot, log }: ServerState,
+  names: readonly string[],
+  fragments: ReadonlyMap<string, LogFragment>,
+): boolean {
+  const snapshotIndex = snapshotIndexOf(snapshot ?? "") ?? 0;
+  const wasReplaced = snapshot !== null && !names.includes(snapshot);
+  if (wasReplaced && names.some((name) => (snapshotIndexOf(name) ?? 0) >= snapshotIndex)) return true;
+  const namedEnd = fragments.get(log.at(-1) ?? "")?.lastIndex ?? snapshotIndex;
+  return [...fragments.values()].some(({ terms, entries, lastIndex }) => {
+    const term = terms.get(lastIndex) ?? 0;
+    return term > currentTerm || (term === currentTerm && entries.size > 0 && lastIndex > namedEnd);
+  });
+}
+
+/** Returns the size of a log file without a torn write, which only an otherwise intact file can be said to have. */
+function intactEnd(path: string, bytes: Buffer, clusterId: string, serverId: ServerId): number {
+  try {
+    return readLogFile(path, bytes, { clusterId, serverId }).end;
+  } catch (error) {
+    if (isDamage(error)) return bytes.length;
+    throw error;
+  }
+}
+
+function headerOf(bytes: Buffer): Header {
+  return JSON.parse(decodeTextRecord(bytes, 0, bytes.indexOf("\n")) ?? "{}");
+}

@@ -1,0 +1,188 @@
+/**
+ * Starts a member whose files are damaged (P4). It holds its ports, lets other damaged members read its files, and tries these in turn
+ * until one succeeds:
+ *
+ *   1. Correct a flipped bit in the state file.
+ *   2. Fetch what is damaged from any members, so that nothing is forgotten (storage/rebuild/rebuild.ts).
+ *   3. Begin empty and abstain, as after a lost disk. All other voters must be running and voting (rejoin.ts).
+ *
+ * Until then it gives up none of its files: they may have the last copy of an entry.
+ */
+import { once } from "node:events";
+import { NO_USERS } from "../../auth/guard.ts";
+import { readFileHandler } from "../../api/peer/member-files.ts";
+import { isDiskFull, RaftKvError } from "../../base/errors.ts";
+import { pause } from "../../engine/node/clock.ts";
+import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
+import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
+import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
+import {
+  correctStateFile,
+  findDamage,
+  hasDamagedState,
+  isMarkedDamaged,
+  unmarkDamaged,
+  type Damage,
+} from "../../engine/storage/rebuild/damage.ts";
+import {
+  countRebuilds,
+  keepDamagedFile,
+  readDamagedFile,
+} from "../../engine/storage/rebuild/damaged-files.ts";
+import { nullIfExpected, type FileSource } from "../../engine/storage/rebuild/file-source.ts";
+import { emptyFiles, rebuildFiles } from "../../engine/storage/rebuild/rebuild.ts";
+import { readRemains, type Remains } from "../../engine/storage/rebuild/remains.ts";
+import { ADVICE } from "../../engine/storage/refusal.ts";
+import { listServers, serverFiles, type ServerFiles } from "../../engine/storage/server-files.ts";
+import { takeLock } from "../../engine/storage/server-storage.ts";
+import { latestUsers } from "../../engine/storage/users-file.ts";
+import { askStatus } from "../../net/probe.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
+import type { ServerStatus } from "../../net/wire/wire.ts";
+import type { ServerProcess } from "../options.ts";
+import { systemClock } from "../system.ts";
+import { holdingPort, type NewServer } from "./new-server.ts";
+import { planRejoin } from "./rejoin.ts";
+
+const STATUS_TIMEOUT_MS = 2000;
+const READ_TIMEOUT_MS = 10_000;
+/** The pause between two attempts doubles, because each may read the logs of all members. */
+const FIRST_PAUSE_MS = 250;
+const LAST_PAUSE_MS = 4000;
+const WAITING =
+  "the files of this member are damaged, and stay as they are until other members can supply the data. Start all members. " +
+  'If they are lost for good, see "A lost majority" in the manual, or raftkv salvage';
+
+interface DamagedServer extends NewServer {
+  readonly files: ServerFiles;
+  readonly process: ServerProcess;
+}
+
+/** Resolves to the result of `open`, after a rebuild if it needs one. Rejects as `open` if no other member can have the data. */
+export async function openOrRebuild<T>(process: ServerProcess, open: () => Promise<T>): Promise<T> {
+  const { options } = process;
+  const { id, stateDirectory } = options;
+  const [fs, files] = [new OsFileSystem(), serverFiles(stateDirectory, id)];
+  if (options.forced !== null || options.creation?.kind === "convert") return open();
+  const server = { ...process, ...options.listening, fs, files, id, stateDirectory, process };
+  process.metrics.repairs.recallRebuilds(await countRebuilds(fs, files));
+  // Before `open`, which would take a member without a state file for a new one (P7).
+  if (isMarkedDamaged(fs, files) || (await hasDamagedState(fs, files))) await rebuild(server);
+  await unmarkDamaged(fs, files);
+  return open().catch(async (error: unknown) => {
+    if (!(error instanceof RaftKvError) || !(await rebuild(server))) throw error;
+    return open();
+  });
+}
+
+/** Resolves to false if the files have no damage. */
+async function rebuild(server: DamagedServer): Promise<boolean> {
+  const { fs, files, id, process } = server;
+  const damage = await findDamage(fs, files, id);
+  if (damage === null) return false;
+  await makeDirectoryDurably(fs, files.directory);
+  const lock = await takeLock(fs, files, id);
+  try {
+    const damaged = await readDamagedFile(fs, damage.path);
+    const left = (await correctStateFile(fs, files)) ? await findDamage(fs, files, id) : damage;
+    if (left !== null) await rebuildFromOthers(server, left);
+    const kept = await keepDamagedFile(fs, files, damaged);
+    process.metrics.repairs.record({ what: "rebuild", why: `${causeOf(damage)}. A copy is in ${kept}` });
+    return true;
+  } finally {
+    await lock.release();
+  }
+}
+
+/** Rejects with the error of `damage` if the member knows no other one. */
+async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise<void> {
+  const { fs, files, id, stateDirectory, process } = server;
+  const remains = await readRemains(fs, files, id);
+  if (await rebuildFiles(fs, files, remains, []).catch(falseIfDiskFull)) return;
+  const { clusterId, configuration } = remains;
+  const contacts = await contactsOf(server, configuration);
+  if (clusterId === null || contacts.length === 0) throw damage.error;
+  process.log.warn("the files of this member are damaged: rebuilding them", { why: causeOf(damage) });
+  // If the users cannot be read, only members are admitted.
+  const users = await latestUsers(fs, stateDirectory, clusterId).catch(nullIfExpected);
+  const authority = { ...NO_USERS, isEnabled: users?.isEnabled ?? true };
+  let reason = "";
+  const keepTrying = async (): Promise<void> => {
+    for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(2 * pauseMs, LAST_PAUSE_MS)) {
+      const obstacle = await attempt(server, remains, clusterId, contacts);
+      if (obstacle === null) return;
+      if (obstacle !== reason) process.log.error(WAITING, { reason: obstacle });
+      reason = obstacle;
+      await Promise.race([pause(systemClock, pauseMs), once(process.options.stop, "abort")]);
+      if (process.options.stop.aborted) throw damage.error;
+    }
+  };
+  await holdingPort(
+    { ...server, authority },
+    keepTrying,
+    { ReadFile: readFileHandler(fs, files, clusterId) },
+    () => `has damaged files, and waits for the other members: ${reason}`,
+  );
+}
+
+/** Resolves to null when the files are usable, or else to what the member waits for. */
+async function attempt(
+  server: DamagedServer,
+  remains: Remains,
+  clusterId: string,
+  contacts: readonly string[],
+): Promise<string | null> {
+  const { fs, files, id, trust, addresses } = server;
+  const answers = await Promise.all(contacts.map((at) => askStatus(trust.dialer, at, STATUS_TIMEOUT_MS)));
+  const [latest] = answers
+    .filter((answer): answer is ServerStatus => !(answer instanceof RaftKvError))
+    .filter((status) => status.clusterId === clusterId)
+    .toSorted((a, b) => b.lastApplied - a.lastApplied);
+  const members = latest?.members ?? remains.configuration;
+  const others = members.filter((member) => member.id !== id).map((member) => addresses.reached(member));
+  const clients = (others.length > 0 ? others : contacts).map(
+    (at) => new RpcClient("KeyValueStore", at, trust.asServer),
+  );
+  try {
+    const sources = clients.map((client): FileSource => {
+      return async (name, offset) =>
+        (await client.call("ReadFile", { clusterId, name, offset }, READ_TIMEOUT_MS)).data;
+    });
+    if (await rebuildFiles(fs, files, remains, sources).catch(falseIfDiskFull)) return null;
+    if (latest === undefined) return "no other member is running with intact files";
+    const voters = members.filter(({ voter }) => voter);
+    const { identity, hardState } = await planRejoin(server, { clusterId, members: voters });
+    const { formerClusters } = remains.state?.identity ?? {};
+    await emptyFiles(fs, files, { ...identity, ...(formerClusters ? { formerClusters } : {}) }, hardState);
+    return null;
+  } catch (error) {
+    if (error instanceof RaftKvError && error.code !== "io") return error.message;
+    throw error;
+  } finally {
+    for (const client of clients) client.close();
+  }
+}
+
+/** Returns the addresses of the other members: as the files have them, or else as the flags or the state directory do. */
+async function contactsOf(server: DamagedServer, configuration: Configuration): Promise<readonly string[]> {
+  const { fs, stateDirectory, id, addresses, process } = server;
+  const isKnown = memberOf(configuration, id) !== null;
+  const neighbours = (await listServers(fs, stateDirectory)).map((each) => ({
+    id: each,
+    address: "",
+    voter: true,
+  }));
+  const members = configuration.length > 0 ? configuration : neighbours;
+  const known = members.filter((member) => member.id !== id).map((member) => addresses.reached(member));
+  return [...new Set([...known, ...(isKnown && known.length === 0 ? [] : process.options.contacts)])];
+}
+
+/** Beginning empty needs no disk space. */
+function falseIfDiskFull(error: unknown): false {
+  if (isDiskFull(error)) return false;
+  throw error;
+}
+
+function causeOf({ error }: Damage): string {
+  return error.message.replace(`. ${ADVICE}`, "");
+}

@@ -1,0 +1,172 @@
+/** Rebuilds from the files of other members (P14). All members have the same id here, which a donor's files need not have. */
+import { expect, test } from "bun:test";
+import type { Entry } from "../../../../src/engine/raft/entry.ts";
+import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
+import { correctStateFile, findDamage } from "../../../../src/engine/storage/rebuild/damage.ts";
+import { countRebuilds, keepDamagedFile } from "../../../../src/engine/storage/rebuild/damaged-files.ts";
+import { localSource } from "../../../../src/engine/storage/rebuild/file-source.ts";
+import { rebuildFiles } from "../../../../src/engine/storage/rebuild/rebuild.ts";
+import { readRemains } from "../../../../src/engine/storage/rebuild/remains.ts";
+import { valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import { putMany } from "../../kv/command-arbitrary.ts";
+import {
+  cutAt,
+  DIRECTORY,
+  ENTRIES,
+  FIRST,
+  flip,
+  LAST,
+  MIDDLE,
+  OPTIONS,
+  read,
+  recordStart,
+  server,
+  serverWith,
+  SNAPSHOT,
+  STATE,
+} from "../recovery/damaged-server.ts";
+import { append, contents, group, killedServer, noop, puts, readServer, term } from "../sample-log.ts";
+import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
+
+async function rebuild(fs: FileSystem, ...others: readonly FileSystem[]): Promise<boolean> {
+  const sources = others.map((other) => localSource(other, FILES));
+  return rebuildFiles(fs, FILES, await readRemains(fs, FILES, 1), sources);
+}
+
+async function expectWhole(fs: FileSystem): Promise<void> {
+  const { hardState, snapshot, log } = await readServer(fs, STATE_DIR, OPTIONS);
+  expect([hardState, log.entries]).toEqual([term(2), ENTRIES.slice(snapshot?.info.position.index)]);
+}
+
+async function expectWaits(fs: FileSystem, ...others: readonly FileSystem[]): Promise<void> {
+  const before = await contents(fs, STATE_DIR);
+  expect(await rebuild(fs, ...others)).toBe(false);
+  expect(await contents(fs, STATE_DIR)).toEqual(before);
+}
+
+const withLog = (entries: readonly Entry[]): Promise<FileSystem> =>
+  killedServer([group(term(2), append(...entries))]);
+const garble = (record: number) => (bytes: Buffer) =>
+  bytes.fill("?", recordStart(bytes, record) + 9, recordStart(bytes, record) + 19);
+
+test("a flipped bit anywhere in the log or the snapshot loses nothing", async () => {
+  const donor = await server();
+  for (const path of [FIRST, MIDDLE, LAST, SNAPSHOT]) {
+    const size = (await read(donor, path)).findLastIndex((byte) => byte !== 0) + 1;
+    for (let at = size - 1; at >= 0; at -= 29) {
+      const fs = await serverWith(path, flip(at, 1 << (at % 8)));
+      expect([(await findDamage(fs, FILES, 1))?.path, at, await rebuild(fs, donor)]).toEqual([
+        path,
+        at,
+        true,
+      ]);
+      await expectWhole(fs);
+    }
+  }
+});
+
+test("damage in entries that the snapshot covers needs no other member", async () => {
+  const fs = await serverWith(FIRST, garble(3));
+  expect(await rebuild(fs)).toBe(true);
+  await expectWhole(fs);
+});
+
+test("two members with different damaged entries rebuild each other, and not from one that is behind", async () => {
+  const [a, b] = [await serverWith(MIDDLE, garble(3)), await serverWith(LAST, garble(2))];
+  const behind = await withLog(ENTRIES.slice(0, 5));
+  await expectWaits(a, behind);
+  expect([await rebuild(a, behind, b), await rebuild(b, behind, a)]).toEqual([true, true]);
+  await expectWhole(a);
+  await expectWhole(b);
+});
+
+test("an entry of another leader does not fill a gap", async () => {
+  const fs = await serverWith(LAST, garble(1));
+  await expectWaits(fs, await withLog([...ENTRIES.slice(0, 7), ...puts(8, 3, 1, 60)]));
+});
+
+test("a member that may have lost the end of its log is not rebuilt", async () => {
+  for (const change of [garble(3), cutAt(20), () => null])
+    await expectWaits(await serverWith(LAST, change), await server());
+});
+
+test("a snapshot that does not reach the log is not used", async () => {
+  const fs = await serverWith(SNAPSHOT, () => null);
+  await fs.removeFile(FIRST);
+  await expectWaits(fs, await withLog([noop(1, 1)]));
+  expect(await rebuild(fs, await withLog(ENTRIES.slice(0, 4)))).toBe(true);
+  await expectWhole(fs);
+});
+
+test("a flipped bit in the state file is corrected, and other damage there is not", async () => {
+  const intact = await read(await server(), STATE);
+  const fs = await serverWith(STATE, flip(intact.indexOf("4"), 8));
+  expect([await correctStateFile(fs, FILES), await read(fs, STATE)]).toEqual([true, intact]);
+  const lost = await serverWith(STATE, cutAt(30));
+  expect(await correctStateFile(lost, FILES)).toBe(false);
+  await expectWaits(lost, await server());
+});
+
+const KEYS = [..."abcdefghijkl"];
+const KEYS_FILE = `${DIRECTORY}/${valueFileName(1, "keys")}`;
+
+/** Returns the disk of a killed member that took a checkpoint after so many of its writes. */
+async function diskWith(
+  checkpointAfter: number,
+  path: string,
+  change: (bytes: Buffer) => Buffer,
+): Promise<MemoryDisk> {
+  const disk = new MemoryDisk();
+  const member = await Member.create(disk.mount());
+  await member.write(RAISE);
+  for (const [at, key] of KEYS.entries()) {
+    await member.write(putMany([[key, key.repeat(60)]]));
+    if (at + 1 === checkpointAfter) await member.checkpoint();
+  }
+  await member.fs.writeFile(path, change(await read(member.fs, path)));
+  await member.fs.syncFile(path);
+  disk.killAll();
+  return disk;
+}
+
+async function expectAllKeys(fs: FileSystem): Promise<void> {
+  const { machine } = await Member.start(fs);
+  expect(KEYS.map((key) => machine.get(key))).toEqual(KEYS.map((key) => key.repeat(60)));
+}
+
+test("two copies of a keys file that are damaged in different records give an intact one", async () => {
+  const fs = (await diskWith(12, KEYS_FILE, flip(1))).mount();
+  await expectWaits(fs, (await diskWith(12, KEYS_FILE, flip(1))).mount());
+  expect(await rebuild(fs, (await diskWith(12, KEYS_FILE, flip(30))).mount())).toBe(true);
+  await expectAllKeys(fs);
+});
+
+test.each([4, 12])(
+  "a power loss at any step of a rebuild from a checkpoint after %d writes loses nothing",
+  async (writes) => {
+    const donor = (await diskWith(writes, KEYS_FILE, (bytes) => bytes)).mount();
+    for (let step = 0, isDone = false; !isDone; step++) {
+      const disk = await diskWith(8, `${DIRECTORY}/snapshot-9.jsonl`, flip(300));
+      let count = 0;
+      const dying = disk.mount(() => (count++ === step ? { kind: "die", when: "after" } : null));
+      isDone = await rebuild(dying, donor).catch(() => false);
+      disk.crash(() => step % 2 === 0);
+      const fs = disk.mount();
+      if ((await findDamage(fs, FILES, 1)) !== null)
+        expect([step, await rebuild(fs, donor)]).toEqual([step, true]);
+      await expectAllKeys(fs);
+    }
+  },
+);
+
+test("the damaged files of the last three rebuilds are kept, and all are counted", async () => {
+  const fs = await server();
+  for (let count = 0; count < 11; count++)
+    await keepDamagedFile(fs, FILES, { name: "x", bytes: Buffer.of(count) });
+  const kept = (await fs.listDirectory(DIRECTORY))?.filter((name) => name.startsWith("damaged-"));
+  expect([await countRebuilds(fs, FILES), kept]).toEqual([
+    11,
+    ["damaged-10-x", "damaged-11-x", "damaged-9-x"],
+  ]);
+});
