@@ -51,6 +51,7 @@ export const flipBits: TortureTest = async (flips, random, onRound) => {
   };
   try {
     await Promise.all(SERVERS.map((id) => deployment.launchAndWait(id, bootstrapFlags(SERVERS.length))));
+    if (!(await allRun(run))) throw new Error("the cluster does not start");
     await fill(run, load);
     readers.push(...SERVERS.map((id) => new Reader(deployment, ledger, id)));
     transactions = new Writers(ledger, [load.transactionClient(), load.transactionClient()], TRANSACTIONS);

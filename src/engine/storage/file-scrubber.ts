@@ -13,6 +13,7 @@ import type { LogIndex } from "../raft/entry.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 import { lastIndexOf, type DiskLog, type LogFile } from "./log/disk-log.ts";
 import { hasIntactHeader, MAX_HEADER_BYTES } from "./log/log-file.ts";
+import { keepWhileRunning } from "./rebuild/damaged-files.ts";
 import type { StreamedFile } from "./snapshot/snapshot-stream.ts";
 import { decodeStateFile, type StateFile } from "./state-file.ts";
 import { PIECE_BYTES, SumCheck } from "./values/segment-reading.ts";
@@ -49,12 +50,12 @@ export interface ScrubbedFiles {
 }
 
 export class FileScrubber {
-  /** Called once for each damaged file, before it is replaced. Must not reject. */
-  onDamage: (file: DamagedFile) => Promise<void> = async () => {};
+  /** Called once for each damaged file, when a copy of it has been kept. */
+  onDamage: (file: DamagedFile) => void = () => {};
   readonly #files: ScrubbedFiles;
   readonly #smallFiles: SmallFile[] = [];
   #damaged: readonly Damage[] = [];
-  /** The files for which `onDamage` is running. */
+  /** The files that are being copied. */
   readonly #reporting = new Map<string, Promise<void>>();
   #pass: AsyncGenerator<void> | null = null;
 
@@ -116,11 +117,16 @@ export class FileScrubber {
     const { path, isReplaced } = damage;
     if (this.#reporting.has(path)) return this.#reporting.get(path);
     if (isReplaced() || this.#damaged.some((each) => each.path === path && !each.isReplaced())) return;
-    const reporting = this.onDamage(damage);
+    const reporting = this.#keepCopy(damage);
     this.#reporting.set(path, reporting);
     await reporting;
     this.#damaged = [...this.#damaged, damage];
     this.#reporting.delete(path);
+  }
+
+  async #keepCopy(damage: Damage): Promise<void> {
+    await keepWhileRunning(this.#files.fs, this.#files.directory, damage.path);
+    this.onDamage(damage);
   }
 
   /** Yields after about PIECE_BYTES. */
@@ -152,7 +158,7 @@ export class FileScrubber {
   async #checkSmallFile({ path, isDamaged, rewrite }: SmallFile): Promise<void> {
     if (!(await isDamaged())) return;
     const damage: Damage = { what: "state", path, through: () => 0, isReplaced: () => true };
-    await this.onDamage(damage);
+    await this.#keepCopy(damage);
     if (await rewrite()) this.#damaged = [...this.#damaged, damage];
   }
 

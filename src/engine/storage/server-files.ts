@@ -8,6 +8,9 @@ import type { FileSystem } from "./fs/file-system.ts";
 /** The format of all files at cluster version 1 (see raised-format.ts). A server refuses files of a format that it does not know. */
 export const FORMAT = 4;
 
+/** Copies of the damaged files that a start has found, and of those that a running server has. */
+export type CopySeries = "damaged" | "damaged-running";
+
 export interface ServerFiles {
   readonly stateDir: string;
   /** A server exists if this file does. */
@@ -54,21 +57,21 @@ export function snapshotIndexOf(name: string): LogIndex | null {
 }
 
 /** Returns the name under which a file is kept after the rebuild with this number (rebuild/damaged-files.ts). */
-export function damagedCopyName(number: number, name: string): string {
-  return `damaged-${number}-${name}`;
+export function damagedCopyName(number: number, name: string, series: CopySeries): string {
+  return `${series}-${number}-${name}`;
 }
 
 /** Returns null if the name is not that of such a copy. */
-export function damagedCopyNumber(name: string): number | null {
-  const number = /^damaged-([0-9]+)-/.exec(name)?.[1];
-  return number === undefined ? null : Number(number);
+export function damagedCopyNumber(name: string, series: CopySeries): number | null {
+  const [, found, number] = DAMAGED_COPY.exec(name) ?? [];
+  return found === series ? Number(number) : null;
 }
 
 /** An empty file. A running member has found damage, so the next start reads all values, and not only the newest. */
 export const DAMAGE_MARK = "damage-found";
 
 export function isRebuildFile(name: string): boolean {
-  return name === DAMAGE_MARK || damagedCopyNumber(name) !== null;
+  return name === DAMAGE_MARK || DAMAGED_COPY.test(name);
 }
 
 export function valueFileName(number: number, part: SegmentPart): string {
@@ -109,6 +112,7 @@ export function isLogFile(name: string): boolean {
 }
 
 const STATE_FILE_NAME = /^server_(0|[1-9][0-9]{0,8})\.json$/;
+const DAMAGED_COPY = /^(damaged|damaged-running)-([0-9]+)-/;
 const LOCK_NAME = "lock";
 const SEGMENT_NAME = /^log-[0-9]{16}\.bin$/;
 const SNAPSHOT_NAME = /^snapshot-([1-9][0-9]*)(?:-([0-9]+))?\.jsonl(?:\.tmp|\.part)?$/;

@@ -3,6 +3,7 @@ import { defined } from "../../../src/base/assert.ts";
 import { AuthState } from "../../../src/engine/kv/auth/auth-state.ts";
 import type { FileScrubber } from "../../../src/engine/storage/file-scrubber.ts";
 import { withoutPadding } from "../../../src/engine/storage/log/log-file.ts";
+import { countRebuilds } from "../../../src/engine/storage/rebuild/damaged-files.ts";
 import { saveUsers, scrubbedUsers, usersPath } from "../../../src/engine/storage/users-file.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { put } from "../node/node-cluster.ts";
@@ -28,7 +29,7 @@ async function sample() {
   await save();
   scrubber.add(scrubbedUsers(member.fs, USERS, save));
   const found: string[] = [];
-  scrubber.onDamage = async ({ path }) => void found.push(path);
+  scrubber.onDamage = ({ path }) => void found.push(path);
   return { disk, member, scrubber, found };
 }
 
@@ -77,6 +78,20 @@ test.each([HINT, USERS])("P13: %s is rewritten at once", async (path) => {
   await pass(scrubber);
   expect(scrubber.takeReplaced()).toMatchObject([{ path }]);
   expect(await contentOf(member, path)).toEqual(intact);
+});
+
+test("copies of the last three damaged files are kept, and count as no rebuilds", async () => {
+  const { member, scrubber } = await sample();
+  for (let at = 20; at < 24; at++) {
+    await flip(member, HINT, at);
+    await pass(scrubber);
+  }
+  const names = (await member.fs.listDirectory(FILES.directory)) ?? [];
+  const copies = names.filter((name) => name.startsWith("damaged"));
+  expect(copies).toEqual([2, 3, 4].map((number) => `damaged-running-${number}-commit-hint`));
+  await flip(member, HINT, 23);
+  expect(await contentOf(member, `${FILES.directory}/${copies[2]}`)).toEqual(await contentOf(member, HINT));
+  expect(await countRebuilds(member.fs, FILES)).toBe(0);
 });
 
 test("P13: entries for a follower are not read from a damaged log file, which gets no more entries", async () => {

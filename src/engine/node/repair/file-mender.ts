@@ -26,7 +26,7 @@ export class FileMender {
     this.#node = node;
     this.#scrubber = node.storage.fileScrubber;
     if (this.#scrubber === undefined) return;
-    this.#scrubber.onDamage = async ({ path }) => {
+    this.#scrubber.onDamage = ({ path }) => {
       node.onEvent({ kind: "fileDamaged", path });
       this.#remind();
     };

@@ -1,10 +1,11 @@
 /**
  * Keeps the damaged file of each of the last rebuilds for inspection, as `damaged-<number of the rebuild>-<name>` in the member's
- * directory. The highest number is the count of rebuilds, which so survives restarts.
+ * directory. The highest number is the count of rebuilds, which so survives restarts. Files that a running member has written anew
+ * have a series of their own, `damaged-running-<number>-<name>`.
  */
 import { basename } from "node:path";
 import type { FileSystem } from "../fs/file-system.ts";
-import { damagedCopyName, damagedCopyNumber, type ServerFiles } from "../server-files.ts";
+import { damagedCopyName, damagedCopyNumber, type CopySeries, type ServerFiles } from "../server-files.ts";
 import { nullIfExpected } from "./file-source.ts";
 
 const KEPT_FILES = 3;
@@ -25,28 +26,46 @@ export async function readDamagedFile(fs: FileSystem, path: string): Promise<Dam
 }
 
 /** Resolves to how often the member was rebuilt. */
-export async function countRebuilds(fs: FileSystem, { directory }: ServerFiles): Promise<number> {
-  const names = (await fs.listDirectory(directory)) ?? [];
-  return Math.max(0, ...names.map((name) => damagedCopyNumber(name) ?? 0));
+export function countRebuilds(fs: FileSystem, { directory }: ServerFiles): Promise<number> {
+  return lastNumber(fs, directory, "damaged");
 }
 
 /** Counts a rebuild, and resolves to the path of the copy. On a full disk the copy is empty, or missing. */
 export async function keepDamagedFile(
   fs: FileSystem,
-  files: ServerFiles,
-  { name, bytes }: DamagedFile,
+  { directory }: ServerFiles,
+  file: DamagedFile,
 ): Promise<string> {
-  const { directory } = files;
-  const number = (await countRebuilds(fs, files)) + 1;
+  const path = await writeCopy(fs, directory, file, "damaged");
+  await fs.syncDirectory(directory).catch(nullIfExpected);
+  return path;
+}
+
+/** Copies a file of a running member, if the disk allows it. Nothing is synced: a failed sync would have to end the member (P5). */
+export async function keepWhileRunning(fs: FileSystem, directory: string, path: string): Promise<void> {
+  await writeCopy(fs, directory, await readDamagedFile(fs, path), "damaged-running").catch(nullIfExpected);
+}
+
+async function lastNumber(fs: FileSystem, directory: string, series: CopySeries): Promise<number> {
+  const names = (await fs.listDirectory(directory)) ?? [];
+  return Math.max(0, ...names.map((name) => damagedCopyNumber(name, series) ?? 0));
+}
+
+async function writeCopy(
+  fs: FileSystem,
+  directory: string,
+  { name, bytes }: DamagedFile,
+  series: CopySeries,
+): Promise<string> {
+  const number = (await lastNumber(fs, directory, series)) + 1;
   for (const each of (await fs.listDirectory(directory)) ?? []) {
-    if ((damagedCopyNumber(each) ?? number) <= number - KEPT_FILES)
+    if ((damagedCopyNumber(each, series) ?? number) <= number - KEPT_FILES)
       await fs.removeFile(`${directory}/${each}`);
   }
-  const path = `${directory}/${damagedCopyName(number, name)}`;
+  const path = `${directory}/${damagedCopyName(number, name, series)}`;
   await fs
     .writeFile(path, bytes)
     .catch(() => fs.writeFile(path, new Uint8Array()))
-    .then(() => fs.syncDirectory(directory))
     .catch(nullIfExpected);
   return path;
 }
