@@ -255,14 +255,20 @@ async function checkpointOf(
   return { path, numbers, segments: new Map(infos.map((info, at) => [numbers[at] ?? 0, info])) };
 }
 
-/** Checks a checkpoint and the keys of its segments. It holds their index in memory, but no values. */
+/** Checks a checkpoint and the records of its segments. It holds their index in memory, but no values. */
 export function inspectCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<FileInspection> {
   const { path, numbers } = checkpoint;
   return inspectFile(path, async () => {
     const content = await readSnapshotFile(fs, path);
     const { position } = content.info;
     try {
-      await closeSegments(await loadCheckpoint(fs, dirname(path), content, numbers, -1));
+      const opened = await loadCheckpoint(fs, dirname(path), content, numbers, -1);
+      try {
+        // A lost value that was moved is in a file with the right checksum.
+        content.state.store.segments.readAll();
+      } finally {
+        await closeSegments(opened);
+      }
       return { kind: "snapshot", position, keys: content.state.store.size };
     } catch (error) {
       // The damage is reported with the file that has it.

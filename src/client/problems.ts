@@ -17,6 +17,7 @@ const KINDS = {
   indexFull: { severity: "error", title: "Memory full" },
   noLeader: { severity: "error", title: "No leader" },
   diverged: { severity: "warning", title: "Alarm CORRUPT" },
+  damagedValues: { severity: "warning", title: "Damaged values" },
   diskFailing: { severity: "warning", title: "Disk failing" },
   diskLow: { severity: "warning", title: "Disk almost full" },
   unreachable: { severity: "warning", title: "Degraded" },
@@ -50,6 +51,7 @@ export type ServerHealth = Pick<
   | "indexFull"
   | "repairs"
   | "diskFailing"
+  | "damagedValues"
 >;
 
 /** A server learns of a full disk from its next write. Below this much free space, that is near. */
@@ -148,7 +150,7 @@ function alarmProblems({ alarms = [], diverged = [] }: ServerHealth, named: Nami
 }
 
 function ownProblems(
-  { id, diskFull, stall, indexFull, abstains, repairs, diskFailing }: ServerHealth,
+  { id, diskFull, stall, indexFull, abstains, repairs, diskFailing, damagedValues = 0 }: ServerHealth,
   named: Naming,
 ): readonly Problem[] {
   const all: readonly (readonly [boolean, ProblemKind, string])[] = [
@@ -164,6 +166,11 @@ function ownProblems(
       diskFailing === true,
       "diskFailing",
       `has repaired damage in its files ${repairs} times. Replace its disk.`,
+    ],
+    [
+      damagedValues > 0,
+      "damagedValues",
+      `has damaged values without a copy so far: ${damagedValues}. Start all members. Its log names the keys.`,
     ],
     [abstains, "catchingUp", "is catching up, and does not vote until then."],
   ];

@@ -3,6 +3,7 @@ import { crc32c } from "../base/crc/crc32c.ts";
 import type { LiveVersion, Revision } from "../engine/kv/key-version.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../engine/kv/steps.ts";
+import { patiently } from "../engine/kv/damaged-values.ts";
 import { ALL_KEYS } from "../engine/kv/store/revision-store.ts";
 import { keyEntries } from "./key-entries.ts";
 import { BUCKETS } from "./schema.ts";
@@ -26,7 +27,8 @@ export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): 
       if (entry.revision > frozen.compactedRevision || isKept(entry.version)) {
         if (length > bytes.length) bytes = Buffer.allocUnsafe(2 * length);
         entry.writeKey(bytes, 0);
-        entry.writeValue(bytes, entry.keyBytes);
+        const target = bytes;
+        yield* patiently(() => entry.writeValue(target, entry.keyBytes));
         hash = crc32c(bytes.subarray(0, length), hash);
       }
       if (pace.spend(2 + (2 * length) / BYTES_PER_KEY)) yield;

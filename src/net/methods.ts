@@ -86,6 +86,7 @@ const SERVICES: Readonly<Record<string, Readonly<Record<string, MethodRow>>>> = 
     ReadIndex: { rights: "raft", peer: "urgent", hidesTimeout: true },
     TimeoutNow: { rights: "raft", peer: "urgent" },
     HashState: { rights: "raft", peer: "urgent" },
+    FetchValues: { rights: "raft", peer: "commands" },
     Forward: { rights: "raft", peer: "commands", hidesTimeout: true },
     AskLeader: { rights: "raft", peer: "urgent" },
     Bootstrap: { rights: "raft", peer: "queued" },

@@ -18,12 +18,14 @@ import {
 } from "./wire/codec.ts";
 import { RpcClient } from "./rpc-client.ts";
 import { chunkReplyFromWire, chunkToWire } from "./wire/snapshot-codec.ts";
-import type { ServerStatus, WireHashStateReply } from "./wire/wire.ts";
+import type { ServerStatus, WireFetchValuesReply, WireHashStateReply } from "./wire/wire.ts";
 
 /** The silence after which the leader sends entries again. Enough to store a full batch on a busy machine. */
 const APPEND_ENTRIES_TIMEOUT_MS = 1000;
 /** One entry can be far larger than a batch, so the follower gets more time to store it, as on a disk of 2 MiB/s. */
 const ENTRY_BYTES_PER_MS = 2048;
+/** Copies of damaged values get the time that they take at half a Mbit/s. */
+const COPY_BYTES_PER_MS = 64;
 /** A leader confirms that it leads within a round trip, or loses leadership soon. */
 const READ_INDEX_TIMEOUT_MS = 500;
 /** The silence after which a chunk counts as lost. */
@@ -152,6 +154,18 @@ export class PeerTransport implements Transport {
         );
         return;
       }
+      case "fetchValues": {
+        const values = request.values.map((name) => ({ ...name, key: Buffer.from(name.key, "latin1") }));
+        const bytes = values.reduce((sum, { valueLength }) => sum + valueLength, 0);
+        const timeoutMs = this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS) + Math.floor(bytes / COPY_BYTES_PER_MS);
+        peer.chunks.send(
+          "FetchValues",
+          { values, clusterId: this.#clusterId, to },
+          timeoutMs,
+          settleWith(copiesFromWire),
+        );
+        return;
+      }
       case "versions": {
         const decode = (status: ServerStatus): PeerReply => versionsFromWire(status, to, this.#clusterId);
         peer.urgent.send("Status", {}, this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS), settleWith(decode));
@@ -215,6 +229,10 @@ export class PeerTransport implements Transport {
 function needsNewConnection({ urgent }: Peer, { code }: RaftKvError): boolean {
   if (code === "permissionDenied") return true;
   return code === "failedPrecondition" && urgent.dialer.urls?.mistaken(urgent.address) === true;
+}
+
+function copiesFromWire(reply: WireFetchValuesReply): PeerReply {
+  return { ...reply, kind: "fetchValuesReply" };
 }
 
 function hashReplyFromWire({ hash, isPast }: WireHashStateReply): PeerReply {

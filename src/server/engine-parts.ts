@@ -123,6 +123,8 @@ function logEvent(log: Logger, event: NodeEvent): void {
     case "diskStalled":
     case "followerLostEntries":
       return log.error(kind, fields);
+    case "valueMissing":
+      return log.error("a damaged value is not repaired", fields);
     case "givingWay":
       return log.warn("this leader cannot serve, and gives way: check its peer port and its network", fields);
     case "slowClientsDropped":

@@ -29,7 +29,6 @@ import { DirectClient } from "./world/clients/direct-client.ts";
 import { SimFrontend } from "./world/clients/frontend.ts";
 import { readHistory } from "./world/clients/historian.ts";
 import { holdLeases } from "./world/clients/leaseholder.ts";
-import { PROCESS_END } from "./world/process-end.ts";
 import { changeRanges } from "./world/clients/range-client.ts";
 import type { SimServer } from "./world/server.ts";
 import { Timeline } from "./world/timeline.ts";
@@ -123,7 +122,7 @@ class Simulation {
       faults: new FaultCounter(timeline),
       record: (event: Omit<TraceEvent, "atUs">) => this.#trace.add(timeline.nowUs, event),
       fail: (error: unknown) => {
-        if (error !== PROCESS_END) this.#failure ??= error;
+        this.#failure ??= error;
       },
     };
     return createCluster(environment, {

@@ -75,6 +75,10 @@ function describeMessage(message: PeerRequest | PeerReply): string {
       return "asks for the versions";
     case "versionsReply":
       return `has cluster version ${message.cluster}, and supports ${message.supported}`;
+    case "fetchValues":
+      return `asks for ${message.values.length} values`;
+    case "fetchValuesReply":
+      return `returns ${message.values.filter(({ length }) => length > 0).length} values`;
     case "hashState":
       return `asks for the hash of the state after entry ${message.index}`;
     case "hashStateReply":

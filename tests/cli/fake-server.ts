@@ -26,6 +26,7 @@ export async function fakeServer(
     ReadSnapshot: missing,
     ReadIndex: missing,
     HashState: missing,
+    FetchValues: missing,
     Forward: missing,
     AskLeader: missing,
     TimeoutNow: missing,

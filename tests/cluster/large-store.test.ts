@@ -47,16 +47,26 @@ test("results beyond 32 MiB, the quota and its recovery, and a damaged value", a
   );
 
   const stateDirectory = join(members.directory, "m0.etcd");
-  const path = await damageValue(join(stateDirectory, "server_0"), "wwww");
-  expect(await api.call("KV/Range", { key: bytes("victim") }).catch(String)).toMatch(/^(?:Error: )?1[35] /);
+  await damageValue(join(stateDirectory, "server_0"), "wwww");
+  const get = (key: string) => api.call("KV/Range", { key: bytes(key) });
+  // A long response that has begun can only be reset.
+  expect(await get("victim").catch(String)).toMatch(/^(?:Error: )?1[35] /);
+  expect(await get("victim").catch(String)).toMatch(/15 the value of key "victim" .* no member has a copy/);
+  expect(await get("intact")).toMatchObject({ count: "1" });
+  member.signal("SIGTERM");
   const { code, output } = await member.ended;
   const errors = output.split("\n").filter((line) => line.includes('"error"'));
-  expect([code, errors]).toEqual([1, [expect.stringContaining(path)]]);
+  expect([code, errors]).toEqual([0, [expect.stringContaining("victim")]]);
   expect(output).not.toMatch(/stack|bug/);
 
   const inspected = JSON.parse((await raftkv(["inspect", stateDirectory, "--json"])).stdout);
   expect(inspected).toMatchObject({ sound: false, servers: [{ strangers: [] }] });
-  expect(inspected.servers[0].files).toContainEqual(expect.objectContaining({ path, content: null }));
+  const directory = join(stateDirectory, "server_0");
+  const paths = (await readdir(directory))
+    .filter((name) => name.endsWith(".values"))
+    .map((name) => join(directory, name));
+  const path = /[^" ]+\.values(?=: )/.exec(JSON.stringify(inspected))?.[0] ?? "";
+  expect(paths).toContain(path);
   const records = await raftkv(["inspect", path]);
   expect([records.exitCode, records.stdout.match(/"key":"\w+"[^\n{]{0,200}"damaged":true/g)]).toEqual([
     1,
@@ -66,8 +76,8 @@ test("results beyond 32 MiB, the quota and its recovery, and a damaged value", a
   expect(JSON.parse(saved.stdout)).toMatchObject({ keys: 4, lost: ["victim"], logDamage: null });
 });
 
-/** Changes a byte of the value that begins with `start`. Resolves to the path of its file. */
-async function damageValue(directory: string, start: string): Promise<string> {
+/** Changes a byte of the value that begins with `start`. */
+async function damageValue(directory: string, start: string): Promise<void> {
   for (const name of (await readdir(directory))
     .filter((each) => each.endsWith(".values"))
     .toSorted()
@@ -76,7 +86,7 @@ async function damageValue(directory: string, start: string): Promise<string> {
     const at = (await file.readFile()).indexOf(start);
     if (at === -1) continue;
     await file.write("!", at + 10);
-    return join(directory, name);
+    return;
   }
   throw new Error("no file has the value");
 }

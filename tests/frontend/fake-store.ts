@@ -62,6 +62,7 @@ export class FakeStore {
       ReadSnapshot: never,
       ReadIndex: never,
       HashState: never,
+      FetchValues: never,
       Forward: never,
       AskLeader: never,
       TimeoutNow: never,

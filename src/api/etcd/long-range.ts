@@ -1,8 +1,10 @@
 /** Lets a server do other things while it answers a range of many keys. */
+import { DamagedValue } from "../../engine/kv/damaged-values.ts";
 import type { ClientPin } from "../../engine/watch/client-pin.ts";
 import type { LongMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
+import { explained, untilChanged } from "./damaged-value.ts";
 
 /** The least that work of several steps claims. So a connection has four at a time, and its others wait without growing. */
 const LONG_WORK_BYTES = 1024 * 1024;
@@ -19,13 +21,17 @@ const CANCELLED = new GrpcError(STATUS.cancelled, "context canceled");
 export async function inTurns<R>(
   queue: TurnQueue,
   call: ServerCall,
-  steps: Generator<number | void, R, void>,
+  steps: Generator<number | DamagedValue | void, R, void>,
   pin: ClientPin | null = null,
 ): Promise<R> {
-  const next = (): IteratorResult<number | void, R> => nextStep(call, steps, pin);
+  const next = (): IteratorResult<number | DamagedValue | void, R> => nextStep(call, steps, pin);
   for (let kept = 0; ;) {
     const step = queue.hasTime ? next() : await queue.run(next, call.connection);
     if (step.done === true) return step.value;
+    if (step.value instanceof DamagedValue) {
+      await repaired(queue, call, steps, step.value);
+      continue;
+    }
     const keeps = step.value ?? Math.max(1, kept);
     call.hold((keeps - kept) * REFERENCE_BYTES);
     kept = keeps;
@@ -39,14 +45,29 @@ export async function inTurns<R>(
  */
 export async function inSteps<R>(
   queue: TurnQueue,
-  call: Pick<ServerCall, "isOver" | "connection"> | null,
+  call: (Pick<ServerCall, "isOver" | "connection"> & Deadline) | null,
   steps: Generator<unknown, R, void>,
   pin: ClientPin | null = null,
 ): Promise<R> {
   const next = (): IteratorResult<unknown, R> => nextStep(call, steps, pin);
   let step = next();
-  while (step.done !== true) step = await queue.run(next, call?.connection);
+  while (step.done !== true) {
+    if (step.value instanceof DamagedValue) await repaired(queue, call, steps, step.value);
+    step = await queue.run(next, call?.connection);
+  }
   return step.value;
+}
+
+type Deadline = Partial<Pick<ServerCall, "remainingMs">>;
+
+/** Resolves when the next step may be taken. At the deadline, the steps get the error. */
+async function repaired(
+  { clock }: TurnQueue,
+  call: Deadline | null,
+  steps: Generator<unknown, unknown, void>,
+  damaged: DamagedValue,
+): Promise<void> {
+  if (!(await untilChanged(clock, call, damaged))) steps.throw(explained(damaged));
 }
 
 function nextStep<T, R>(
@@ -56,7 +77,11 @@ function nextStep<T, R>(
 ): IteratorResult<T, R> {
   // A client that has given up must not cost more.
   if (call?.isOver === true) return steps.throw(CANCELLED);
-  return pin?.isHeld === false ? steps.throw(TOO_SLOW) : steps.next();
+  try {
+    return pin?.isHeld === false ? steps.throw(TOO_SLOW) : steps.next();
+  } catch (error) {
+    throw explained(error);
+  }
 }
 
 const TOO_SLOW = new GrpcError(

@@ -5,7 +5,8 @@
 import { bytesTag } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";
 import type { LiveVersion } from "../../engine/kv/key-version.ts";
-import { encodeResult, versionBytes, writeVersion } from "../../engine/kv/txn/result-codec.ts";
+import { patiently, type DamagedValue } from "../../engine/kv/damaged-values.ts";
+import { encodeResult, listsOf, versionBytes, writeVersion } from "../../engine/kv/txn/result-codec.ts";
 import type { Pace } from "../../engine/kv/steps.ts";
 import type { VersionList } from "../../engine/kv/store/version-list.ts";
 import { OPERATION } from "../../engine/kv/txn/transaction-codec.ts";
@@ -19,6 +20,7 @@ import {
   TXN_RESPONSE,
 } from "../../engine/kv/txn/etcd-fields.ts";
 import { PAUSE, type LongMessage } from "../../net/grpc/server/server-call.ts";
+import { WAIT, waitOrThrow } from "./damaged-value.ts";
 
 /** A piece takes well under a millisecond to encode. */
 export const PIECE_KEYS = 1024;
@@ -41,15 +43,19 @@ export function* responseInSteps(
   header: Buffer,
   result: OperationResult,
   pace: Pace,
-): Generator<number, Buffer | LongMessage, void> {
+): Generator<number | DamagedValue, Buffer | LongMessage, void> {
   const body = yield* measure(result, pace);
   const isSmall = body.byteLength <= SMALL_BYTES;
   const count = versionCount(result);
-  if (isSmall && count <= FEW_KEYS) return Buffer.concat([header, encodeResult(result)]);
+  const encoded = (): Buffer => Buffer.concat([header, encodeResult(result)]);
+  if (isSmall && count <= FEW_KEYS) return yield* patiently(encoded);
+  // A message that has begun cannot end with an explanation.
+  for (const list of listsOf(result)) yield* patiently(() => list.checkKnown());
   const { byteLength, pieces } = joined([whole(header), body]);
   if (!isSmall) return { byteLength, pieces: gathered(pieces) };
   const parts: Uint8Array[] = [];
   for (const piece of pieces) {
+    if (piece === WAIT) return yield* patiently(encoded);
     if (piece === PAUSE) yield count;
     else parts.push(piece);
   }
@@ -120,8 +126,15 @@ function* piecesOf(field: number, versions: VersionList, pace: Pace): Generator<
     if (isReused && bytes > (reused?.buffer.length ?? 0)) reused = new MessageWriter(bytes + (bytes >> 3));
     reused?.clear();
     const out = (isReused ? reused : null) ?? new MessageWriter(bytes);
-    for (const version of run.toReversed()) {
-      writeVersion(out, field, version, versions.shown);
+    for (let left = run.length; left > 0;) {
+      const before = out.byteLength;
+      try {
+        writeVersion(out, field, run[left - 1] as LiveVersion, versions.shown);
+        left -= 1;
+      } catch (error) {
+        out.cutTo(before);
+        yield waitOrThrow(error);
+      }
       if (pace.isOverdue()) yield PAUSE;
     }
     yield out.buffer.subarray(out.start);
@@ -140,7 +153,7 @@ function* gathered(pieces: Iterable<Uint8Array>): Generator<Uint8Array> {
   const small: Uint8Array[] = [];
   let bytes = 0;
   for (const piece of pieces) {
-    if (piece === PAUSE) {
+    if (piece === PAUSE || piece === WAIT) {
       yield piece;
       continue;
     }

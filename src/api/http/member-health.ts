@@ -34,6 +34,7 @@ export function serverHealth(
       outvoted.some(({ member }) => member === alarmMemberOf(each.id)),
     ),
     ...(capacity.keyShortage === null ? {} : { indexFull: true }),
+    ...(node.damagedValues === 0 ? {} : { damagedValues: node.damagedValues }),
     ...(repairs !== null && repairs.total > 0
       ? { repairs: repairs.total, diskFailing: repairs.areRepeated }
       : {}),

@@ -21,6 +21,8 @@ import { probe } from "../../net/probe.ts";
 import type { ServerHealth } from "../../client/problems.ts";
 import { isBetweenServers, pathsWhere } from "../../net/methods.ts";
 import { reading, type Rights } from "../../auth/rights.ts";
+import { DamagedValue } from "../../engine/kv/damaged-values.ts";
+import { untilChanged } from "../etcd/damaged-value.ts";
 import { UNCLAIMED_BYTES } from "../etcd/kv/answer-size.ts";
 import type { Addresses } from "../../client/addresses.ts";
 import { peerHandlers, type PeerContext } from "../peer/peer-service.ts";
@@ -123,10 +125,11 @@ export function serverStatus({
 }
 
 export async function getValue(
-  { node, rights, limits, valueLength, isEncrypted }: ServiceContext,
+  context: ServiceContext,
   request: StringArg,
   call: CallContext,
 ): Promise<Outgoing<KeyValue>> {
+  const { node, rights, limits, valueLength, isEncrypted } = context;
   // Answers have this copy. `request.arg` would keep the whole request until the client reads.
   const key = parseKey(request.arg, limits);
   // Without TLS, local reads always work, as clients of the original API expect.
@@ -149,7 +152,20 @@ export async function getValue(
   }
   const denial = denialOf(() => rights.check(call, () => reading([key])));
   if (denial !== null) return { key, ...denial };
-  const value = node.get(key);
+  let value: string | undefined;
+  try {
+    value = node.get(key);
+  } catch (error) {
+    if (!(error instanceof DamagedValue)) throw error;
+    const deadline = call instanceof ServerCall ? call : null;
+    if (error.mayArrive && (await untilChanged(context.clock, deadline, error)))
+      return getValue(context, request, call);
+    return {
+      key,
+      error: error.explanation,
+      code: error.search === "lost" ? "FAILED_PRECONDITION" : "UNAVAILABLE",
+    };
+  }
   // The value may have grown while the call waited.
   if (call instanceof ServerCall && (value?.length ?? 0) > Math.max(bytes, UNCLAIMED_BYTES))
     call.reserveAnswer(value?.length ?? 0, request.arg.length);

@@ -38,6 +38,7 @@ type PeerMethod =
   | "ReadIndex"
   | "TimeoutNow"
   | "HashState"
+  | "FetchValues"
   | "Forward"
   | "AskLeader"
   | "Bootstrap"
@@ -92,6 +93,14 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       const reply = await node.handleRequest({ kind: "hashState", index: args.index, round: args.round });
       if (reply.kind !== "hashStateReply") throw new TypeError(`HashState answered by ${reply.kind}`);
       return { hash: reply.hash, isPast: reply.isPast };
+    },
+
+    FetchValues: async (args) => {
+      checkRecipient(identity, args);
+      const values = args.values.map((name) => ({ ...name, key: name.key.toString("latin1") }));
+      const reply = await node.handleRequest({ kind: "fetchValues", values });
+      if (reply.kind !== "fetchValuesReply") throw new TypeError(`FetchValues answered by ${reply.kind}`);
+      return reply;
     },
 
     Forward: async (args) => {

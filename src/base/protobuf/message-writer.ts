@@ -42,6 +42,11 @@ export class MessageWriter {
     return this.#start;
   }
 
+  /** Forgets what was written since `byteLength` had this value. */
+  cutTo(byteLength: number): void {
+    this.#start = this.#bytes.length - byteLength;
+  }
+
   /** Forgets what was written. */
   clear(): void {
     if (this.#bytes.length > KEPT_BYTES) this.#bytes = Buffer.allocUnsafe(FIRST_BYTES);

@@ -19,6 +19,7 @@ import { RetryWindow } from "./retries/retry-window.ts";
 import type { Answer, RememberedCall } from "./retries/sessions.ts";
 import { StateHash } from "./state/state-hash.ts";
 import type { Steps } from "./steps.ts";
+import { DamagedValue } from "./damaged-values.ts";
 import { FrozenStore } from "./store/frozen-store.ts";
 import type { GiveWay } from "./store/pins.ts";
 import { textOfValue } from "./store/stored-version.ts";
@@ -54,6 +55,7 @@ export class KvStateMachine {
   readonly #tuning: StoreTuning;
   /** The entry after `#appliedIndex`, if it takes more steps. */
   #running: { readonly command: Command; readonly steps: Steps<ChangeOutcome> } | null = null;
+  #awaited: DamagedValue | null = null;
 
   /** The capacity of the retry window must be the same on every server. Only tests change it. */
   constructor(retryWindowCapacity = RETRY_WINDOW_CAPACITY, tuning = DEFAULT_TUNING) {
@@ -105,6 +107,11 @@ export class KvStateMachine {
     return this.#running !== null;
   }
 
+  /** The damaged value without which the running entry cannot take its next step. */
+  get awaited(): DamagedValue | null {
+    return this.#awaited;
+  }
+
   /** Returns undefined for a missing key, which is different from the value "" (C4). */
   get(key: ByteString): ByteString | undefined {
     const version = this.#store.get(key);
@@ -120,7 +127,7 @@ export class KvStateMachine {
 
   /**
    * Begins to apply the entry at `index`, which must be the next one. Returns null if that takes more steps: call `resume`. Throws
-   * RaftKvError if a value that the command needs is damaged. Then this machine must not be used any more.
+   * DamagedValue if the command needs one that nobody repairs. Then this machine must not be used any more.
    */
   begin(index: number, command: Command): CommandResult | null {
     this.#expect(index);
@@ -139,10 +146,17 @@ export class KvStateMachine {
   resume(): CommandResult | null {
     const { command, steps } = defined(this.#running, "an entry was begun");
     const step = steps.next();
+    this.#awaited = step.done === true ? null : (step.value ?? null);
     if (step.done !== true) return null;
-    this.#running = null;
     const outcome = step.value;
-    return this.#finish(command, outcome.kind === "refused" ? outcome : this.#appliedWith(outcome.result));
+    const result = outcome.kind === "refused" ? outcome : this.#appliedWith(outcome.result);
+    if (result instanceof DamagedValue) {
+      this.#awaited = result;
+      this.#running = { command, steps: finishedWith(outcome) };
+      return null;
+    }
+    this.#running = null;
+    return this.#finish(command, result);
   }
 
   /** Skips the entry at `index`, which has no command and must be the next one. */
@@ -195,6 +209,7 @@ export class KvStateMachine {
     );
     store.segments.tuning = this.#tuning;
     store.counts = this.#store.counts;
+    this.#awaited = null;
     this.#running = null;
     this.#store = store;
     this.#retries = retries;
@@ -254,9 +269,16 @@ export class KvStateMachine {
     return this.#applied("");
   }
 
-  #appliedWith(result: OperationResult | Buffer): CommandResult {
+  /** Returns a value that the answer waits for. With a lost one the command takes effect, and only its answer fails. */
+  #appliedWith(result: OperationResult | Buffer): CommandResult | DamagedValue {
     if (Buffer.isBuffer(result)) return this.#applied(result.toString("latin1"));
-    const response = encodeShortResult(result, MAX_ANSWER_BYTES);
+    let response: ByteString | null = null;
+    try {
+      response = encodeShortResult(result, MAX_ANSWER_BYTES);
+    } catch (error) {
+      if (!(error instanceof DamagedValue) || error.search === "abandoned") throw error;
+      if (error.mayArrive) return error;
+    }
     return response === null ? { ...this.#applied(""), long: result } : this.#applied(response);
   }
 
@@ -271,6 +293,11 @@ export class KvStateMachine {
       () => `entry ${index} applied after entry ${this.#appliedIndex}`,
     );
   }
+}
+
+function* finishedWith(outcome: ChangeOutcome): Steps<ChangeOutcome> {
+  yield;
+  return outcome;
 }
 
 /** Returns what a repetition of the command is told. */

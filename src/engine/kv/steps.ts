@@ -1,5 +1,10 @@
-/** Work in steps. Its owner may do other things between them, and must take all steps or call `return`. */
-export type Steps<R> = Generator<void, R, void>;
+import type { DamagedValue } from "./damaged-values.ts";
+
+/**
+ * Work in steps. Its owner may do other things between them, and must take all steps or call `return`. After a step that yields a
+ * damaged value, the next one is in vain until that has changed.
+ */
+export type Steps<R> = Generator<DamagedValue | void, R, void>;
 
 /** Takes all steps at once. */
 export function complete<R>(steps: Generator<unknown, R, void>): R {

@@ -27,6 +27,8 @@ export type NodeEvent =
   /** A file other than a segment has failed a check. It is written anew from memory. */
   | { readonly kind: "fileDamaged"; readonly path: string }
   | ({ readonly kind: "repaired" } & Repair)
+  /** A damaged value is lost, or no copy has arrived for seconds. */
+  | { readonly kind: "valueMissing"; readonly what: string; readonly why: string }
   /** A write hangs until `diskResponds`. */
   | { readonly kind: "diskStalled" }
   | { readonly kind: "diskResponds" }

@@ -34,6 +34,7 @@ import { PendingTransfers, type TransferOutcome } from "./pending-transfers.ts";
 import { Persister } from "./persister.ts";
 import { Proposer } from "./proposer.ts";
 import { FileMender } from "./repair/file-mender.ts";
+import { ValueRepair } from "./repair/value-repair.ts";
 import { recoveredRaft, Resumption } from "./resumption.ts";
 import { SnapshotReceiver } from "./snapshots/snapshot-receiver.ts";
 import { SnapshotTaker } from "./snapshots/snapshot-taker.ts";
@@ -69,6 +70,7 @@ export class Node {
   readonly #applier: Applier;
   readonly #upkeep: StoreUpkeep;
   readonly #mender: FileMender;
+  readonly #valueRepair: ValueRepair;
   readonly #hasher: StateHasher;
   readonly #corruptionCheck: CorruptionCheck;
   readonly #versionCheck: VersionCheck;
@@ -123,6 +125,7 @@ export class Node {
     this.#applier = new Applier(this.#context, (entry, applied) => this.#applied(entry, applied));
     this.#upkeep = new StoreUpkeep(this.#context);
     this.#mender = new FileMender(this.#context);
+    this.#valueRepair = new ValueRepair(this.#context);
     const execute = (command: Command): Promise<CommandOutcome> => this.execute(command);
     this.#hasher = new StateHasher(this.#context);
     this.#corruptionCheck = new CorruptionCheck(this.#context, this.#hasher, execute);
@@ -189,6 +192,16 @@ export class Node {
   get stall(): Stall | null {
     if (this.#raft.status().diskStalled) return "disk";
     return this.#proposer.writes.hasOverdue ? "commit" : null;
+  }
+
+  /** How many values are damaged, and have no copy here yet. */
+  get damagedValues(): number {
+    return this.#context.machine.store.segments.damaged.missing.size;
+  }
+
+  /** See ValueRepair. */
+  untilRepaired(): Promise<void> {
+    return this.#valueRepair.untilRepaired();
   }
 
   get keyCount(): number {
@@ -273,6 +286,7 @@ export class Node {
     if (request.kind === "snapshotChunk") return this.#snapshotReceiver.handle(request);
     if (request.kind === "readIndex") return this.#reads.handle(request);
     if (request.kind === "versions") return Promise.resolve(this.#versionCheck.reply());
+    if (request.kind === "fetchValues") return Promise.resolve(this.#valueRepair.handle(request));
     if (request.kind === "hashState") return Promise.resolve(this.#hasher.handle(request));
     return this.#messenger.handle(request);
   }
@@ -284,6 +298,7 @@ export class Node {
    */
   async takeSnapshot(): Promise<SnapshotInfo> {
     if (this.#raft.status().role === "leader") requireReady(await this.read());
+    await this.#valueRepair.untilRepaired();
     return this.#snapshotTaker.takeNow();
   }
 
@@ -334,8 +349,9 @@ export class Node {
     this.#snapshotTaker.update(status);
     this.#snapshotReceiver.update();
     this.#versionCheck.update(status);
+    this.#valueRepair.update();
     for (const observer of this.#observers) observer.afterTurn?.();
-    if (this.#raft.hasMore || this.#applier.hasMore) this.wake();
+    if (this.#raft.hasMore || (this.#applier.hasMore && this.#context.machine.awaited === null)) this.wake();
   }
 
   #install(position: SnapshotPosition): void {
@@ -345,6 +361,7 @@ export class Node {
     this.#applier.clear();
     this.#upkeep.retire();
     this.#context.machine.restore(state);
+    this.#valueRepair.followStore();
   }
 
   /** Returns false if no later entry may be applied. */
@@ -393,6 +410,7 @@ export class Node {
     this.#ticker.stop();
     this.#leaderWatch.stop();
     this.#corruptionCheck.stop();
+    this.#valueRepair.stop();
     this.#hasher.cancel();
     transport.close();
     diskSpace.close();

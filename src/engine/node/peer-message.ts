@@ -3,6 +3,8 @@
  * in chunks, and a server that does not lead sends ReadIndex to the leader for its readers.
  */
 import { assert } from "../../base/assert.ts";
+import type { Revision } from "../kv/key-version.ts";
+import type { ValueName } from "../kv/damaged-values.ts";
 import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type {
   AppendEntries,
@@ -78,6 +80,21 @@ export interface HashStateReply {
   readonly isPast: boolean;
 }
 
+/** Asks any member for copies of damaged values (repair/value-repair.ts). Earlier releases do not answer. */
+export interface FetchValues {
+  readonly kind: "fetchValues";
+  readonly values: readonly ValueName[];
+}
+
+export interface FetchValuesReply {
+  readonly kind: "fetchValuesReply";
+  /** In the order of the request. Empty: the member has no intact copy. */
+  readonly values: readonly Uint8Array[];
+  readonly revision: Revision;
+  readonly compactedRevision: Revision;
+  readonly appliedIndex: LogIndex;
+}
+
 /** Asks a member what version-check.ts needs. It travels as the call Status, which every release answers. */
 interface Versions {
   readonly kind: "versions";
@@ -93,7 +110,7 @@ export interface VersionsReply {
 }
 
 export type PeerRequest =
-  RequestVote | AppendEntries | SnapshotChunk | TimeoutNow | ReadIndex | HashState | Versions;
+  RequestVote | AppendEntries | SnapshotChunk | TimeoutNow | ReadIndex | HashState | FetchValues | Versions;
 export type PeerReply =
   | RequestVoteReply
   | AppendEntriesReply
@@ -101,6 +118,7 @@ export type PeerReply =
   | TimeoutNowReply
   | ReadIndexReply
   | HashStateReply
+  | FetchValuesReply
   | VersionsReply;
 
 export function asPeerReply(reply: Reply): PeerReply {
@@ -113,6 +131,7 @@ export function asCoreReply(reply: PeerReply | Reply): Reply {
     reply.kind !== "snapshotChunkReply" &&
       reply.kind !== "readIndexReply" &&
       reply.kind !== "hashStateReply" &&
+      reply.kind !== "fetchValuesReply" &&
       reply.kind !== "versionsReply",
     "a reply of another kind",
   );

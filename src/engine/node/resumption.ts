@@ -60,7 +60,9 @@ export class Resumption {
 
   /** Called in every turn, after entries are applied. */
   update(status: RaftStatus): void {
-    if (this.#isReplaying && this.#context.machine.appliedIndex >= this.#commitIndexAtStart) {
+    const { machine } = this.#context;
+    // The member that has a copy of a damaged value may itself wait for one from this member, so the ports must open.
+    if (this.#isReplaying && (machine.appliedIndex >= this.#commitIndexAtStart || machine.awaited !== null)) {
       this.#isReplaying = false;
       this.#replayed.resolve();
     }

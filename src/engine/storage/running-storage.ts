@@ -12,7 +12,7 @@ import { raisedAtAfter, raisedTo, versionAt } from "./raised-format.ts";
 import { Scrubber } from "./values/scrubber.ts";
 import { openPart } from "./values/segment-reading.ts";
 import type { DiskLog } from "./log/disk-log.ts";
-import { preparedSnapshotName, receivedSnapshotName, snapshotName, valueFileName } from "./server-files.ts";
+import { preparedSnapshotName, receivedSnapshotName, snapshotName } from "./server-files.ts";
 import { IncomingSnapshotFile } from "./snapshot/incoming-snapshot.ts";
 import { snapshotInfoOf, SnapshotStream, type StreamedFile } from "./snapshot/snapshot-stream.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
@@ -77,7 +77,7 @@ export class RunningStorage implements Storage {
   constructor({ snapshot, ...parts }: StorageParts) {
     const { snapshot: name, segments = [] } = parts.stateFile.current;
     this.#parts = parts;
-    this.#scrubber = new Scrubber(parts.fs);
+    this.#scrubber = new Scrubber(parts.fs, (path, error) => parts.valueFiles.reportDamage(path, error));
     this.#snapshot = snapshot === null || name === null ? null : { ...snapshotOf(snapshot, segments), name };
     this.fileScrubber = new FileScrubber({
       ...parts,
@@ -123,10 +123,6 @@ export class RunningStorage implements Storage {
     if (snapshot === null) return true;
     const release = this.#parts.valueFiles.hold(snapshot.numbers);
     return this.#scrubber.step(this.#segmentFilesOf(snapshot)).finally(release);
-  }
-
-  watchDamage(listener: (error: RaftKvError) => void): void {
-    this.#parts.valueFiles.onDamage = listener;
   }
 
   async persist({ hardState, writes }: Persist): Promise<void> {
@@ -194,7 +190,7 @@ export class RunningStorage implements Storage {
           await openPart(fs, path, 0),
           files,
           release,
-          valueFiles.onDamage,
+          (file, error) => void valueFiles.reportDamage(file, error),
           () => this.fileScrubber.checkpointDamaged(path),
         );
       } catch (error) {
@@ -316,11 +312,8 @@ export class RunningStorage implements Storage {
     this.#writes += 1;
     if (this.#writes % WRITES_PER_CHECK !== 0) return;
     const { fs, directory, stateFile } = this.#parts;
-    const { snapshot, log, segments = [] } = stateFile.current;
-    const newest = segments
-      .slice(-1)
-      .flatMap((number) => SEGMENT_PARTS.map((part) => valueFileName(number, part)));
-    const names = snapshot === null ? log : [snapshot, ...log, ...newest];
+    const { snapshot, log } = stateFile.current;
+    const names = snapshot === null ? log : [snapshot, ...log];
     const name = names[(this.#writes / WRITES_PER_CHECK) % (names.length + 1)];
     const path = name === undefined ? stateFile.path : `${directory}/${name}`;
     if (!fs.exists(path)) {

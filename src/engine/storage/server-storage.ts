@@ -146,7 +146,7 @@ export async function openServerStorage(
       log: found,
       leftOvers,
       repairs,
-    } = await readServer(fs, files, serverId);
+    } = await readServer(fs, files, serverId, undefined, true);
     valueFiles = new ValueFiles(fs, files.directory, segments);
     const { identity, hardState } = state;
     // A start does not wait for disk space: the caller learns of it.
@@ -201,7 +201,7 @@ async function cutSegments(
 ): Promise<void> {
   for (const { number, segment, values } of segments) {
     // A segment that ended with deletions may keep a few of their records, until it is collected.
-    if (values.file.size === segment.values.size) continue;
+    if (values.file.size <= segment.values.size) continue;
     for (const part of SEGMENT_PARTS) {
       const file = await fs.openAppend(valueFiles.pathOf(number, part));
       await file.truncate(segment[part].size).finally(() => file.close());

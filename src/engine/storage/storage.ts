@@ -5,7 +5,6 @@ import type { Persist } from "../raft/batch.ts";
 import type { Entry, LogIndex, ServerId } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
-import type { RaftKvError } from "../../base/errors.ts";
 import type { FrozenSegment } from "../kv/store/frozen-store.ts";
 import type { SegmentList } from "../kv/store/segment-loader.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
@@ -122,8 +121,6 @@ export interface Storage {
   spill(segments: SegmentSet): Promise<void>;
   /** Checks the next piece of the value segments. Resolves to whether it was the last. Rejects with RaftKvError. */
   scrub(): Promise<boolean>;
-  /** Calls `listener` when a read finds a value segment damaged. That read throws the same error. */
-  watchDamage(listener: (error: RaftKvError) => void): void;
   /** For the other files. Absent: there are none. */
   readonly fileScrubber?: FileScrubber | undefined;
   /** Begins a snapshot of this server's own state, one at a time. The write "compact" puts it to use. */

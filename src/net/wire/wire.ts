@@ -164,6 +164,22 @@ export interface WireHashStateReply {
   readonly isPast: boolean;
 }
 
+interface FetchValuesArgs extends Recipient {
+  readonly values: readonly {
+    readonly key: Buffer;
+    readonly modRevision: number;
+    readonly valueLength: number;
+    readonly valueChecksum: number;
+  }[];
+}
+
+export interface WireFetchValuesReply {
+  readonly values: readonly Uint8Array[];
+  readonly revision: number;
+  readonly compactedRevision: number;
+  readonly appliedIndex: number;
+}
+
 interface ForwardArgs extends Recipient {
   readonly commands: readonly Buffer[];
   readonly checkedIndex: number;
@@ -399,6 +415,7 @@ export interface KeyValueStoreRpcs {
   readonly ReadSnapshot: Rpc<ReadSnapshotArgs, SnapshotData>;
   readonly ReadIndex: Rpc<ReadIndexArgs, WireReadIndexReply>;
   readonly TimeoutNow: Rpc<TimeoutNowArgs, WireTimeoutNowReply>;
+  readonly FetchValues: Rpc<FetchValuesArgs, WireFetchValuesReply>;
   readonly HashState: Rpc<HashStateArgs, WireHashStateReply>;
   readonly Forward: Rpc<ForwardArgs, WireLeaderReply>;
   readonly AskLeader: Rpc<AskLeaderArgs, WireLeaderReply>;

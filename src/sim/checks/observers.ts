@@ -16,7 +16,6 @@ import type { ServerFiles } from "../../engine/storage/server-files.ts";
 import type { IncomingSnapshot, SnapshotWriter, Storage } from "../../engine/storage/storage.ts";
 import type { Environment } from "../environment.ts";
 import type { FaultCounter } from "../faults/fault-kinds.ts";
-import { PROCESS_END } from "../world/process-end.ts";
 import type { BoundedQueues } from "./bounded-queues.ts";
 import type { Checks } from "./checks.ts";
 import { readCheckpoint } from "./durable-checkpoint.ts";
@@ -159,11 +158,6 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
     spill: (segments) => storage.spill(segments),
     scrub: () => storage.scrub(),
     fileScrubber: storage.fileScrubber,
-    watchDamage: (listener) =>
-      storage.watchDamage((error) => {
-        listener(error);
-        throw PROCESS_END;
-      }),
     persist: async (persist) => {
       checks.persisting(id, persist, node());
       const before = storage.snapshotInfo;
@@ -280,7 +274,12 @@ export function observeTransport(
       transport.send(to, request, (reply) => {
         onOutcome();
         onReply(reply);
-        if (reply !== null && reply.kind !== "hashStateReply" && reply.kind !== "versionsReply")
+        if (
+          reply !== null &&
+          reply.kind !== "hashStateReply" &&
+          reply.kind !== "fetchValuesReply" &&
+          reply.kind !== "versionsReply"
+        )
           checks.timeouts.responded(id, to);
         settle(reply);
         if (server.node !== null && !server.isStopping) checks.sawTerm(termOf(reply), server.node.status());

@@ -69,7 +69,7 @@ export const FAULT_KINDS = [
   "segmentReused",
   /** A leader read entries from its disk for a follower, in place of sending a checkpoint. */
   "oldEntriesSent",
-  /** A running server found a damaged segment, and ended. */
+  /** A running server found damage, and repaired it. */
   "damageFound",
   "memberAdded",
   "memberPromoted",

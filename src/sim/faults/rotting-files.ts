@@ -5,6 +5,7 @@ import { decodeStateFile } from "../../engine/storage/state-file.ts";
 import { check } from "../checks/violation.ts";
 import { STATE_DIRECTORY } from "../world/disk.ts";
 import type { SimServer } from "../world/server.ts";
+import { damageValues } from "./damaged-values.ts";
 import { areFilesValid, runNow } from "./file-damage.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
@@ -35,6 +36,7 @@ export function rotFiles(healed: HealedCluster): void {
   }
   healed.converge("after damaged files were replaced");
   for (const { server } of members) server.isDamaged = false;
+  damageValues(healed);
 }
 
 /** Flips a bit in the state file, or in a file that it names. */

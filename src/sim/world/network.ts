@@ -295,6 +295,7 @@ function timeoutMs(request: PeerRequest): number {
       return REQUEST_VOTE_TIMEOUT_MS;
     case "appendEntries":
     case "hashState":
+    case "fetchValues":
     case "versions":
       return APPEND_ENTRIES_TIMEOUT_MS;
     case "snapshotChunk": {

@@ -1,5 +1,4 @@
 import type { Clock, Timer } from "../../engine/node/clock.ts";
-import { PROCESS_END } from "./process-end.ts";
 import type { Timeline } from "./timeline.ts";
 
 /** How long a turn of the event loop takes. */
@@ -97,11 +96,7 @@ export class SimProcess implements Clock {
       queue.push(action);
       return;
     }
-    try {
-      action();
-    } catch (error) {
-      if (error !== PROCESS_END) throw error;
-    }
+    action();
     this.#onRan();
   }
 }

@@ -258,7 +258,7 @@ export class SimServer implements Endpoint {
     const { checks, network, settings } = this.#parts;
     this.#record("recovered", describeRecovered(recovered));
     checks.started(this.id, recovered, this.isDamaged);
-    this.isDamaged = false;
+    this.isDamaged &&= recovered.snapshot?.state.store.segments.hasDamagedSegment === true;
     const queues = new BoundedQueues(this.id, settings);
     const machine = new ObservedMachine(this.id, checks, this.#parts);
     const engine: Engine = createEngine({
@@ -306,6 +306,9 @@ export class SimServer implements Endpoint {
     switch (event.kind) {
       case "snapshotTaken":
         faults.count("snapshotTaken");
+        break;
+      case "repaired":
+        faults.count("damageFound");
         break;
       case "votesAgain":
         checks.elections.caughtUp(this.id);
@@ -373,7 +376,6 @@ export class SimServer implements Endpoint {
   /** Ends the process, as a real server does. What could not be written is gone from the page cache too. */
   #diskFailed(error: unknown): void {
     if (this.isDamaged && error instanceof RaftKvError && error.code === "corruption") {
-      this.#parts.faults.count("damageFound");
       this.#record("ends because a file is damaged", { error: error.message });
       this.kill();
       this.#restartLater();

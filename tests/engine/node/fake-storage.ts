@@ -87,8 +87,6 @@ export class FakeStorage implements Storage {
     return true;
   }
 
-  watchDamage(): void {}
-
   /** Returns another storage with the durable content of this one. */
   copy(): FakeStorage {
     const { hardState, base, entries, snapshot } = this;

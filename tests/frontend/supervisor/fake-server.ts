@@ -130,6 +130,7 @@ async function serve(): Promise<void> {
     TransferLeadership: async () => ({ success: true, leaderId: 0 }),
     ReadIndex: unused,
     HashState: unused,
+    FetchValues: unused,
     Forward: unused,
     AskLeader: unused,
     TimeoutNow: unused,

@@ -62,6 +62,7 @@ export class FakeMember {
       ReadSnapshot: refuse,
       TimeoutNow: refuse,
       HashState: refuse,
+      FetchValues: refuse,
       Forward: refuse,
       AskLeader: refuse,
       WhoAmI: refuse,

@@ -1,4 +1,5 @@
 import { clientMutants } from "./clients.ts";
+import { damagedValueMutants } from "./damaged-values.ts";
 import { diskMutants } from "./disk.ts";
 import { electionMutants } from "./election.ts";
 import { fullDiskMutants } from "./full-disk.ts";
@@ -29,6 +30,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...clientMutants,
   ...storeMutants,
   ...segmentMutants,
+  ...damagedValueMutants,
   ...operationMutants,
   ...routingMutants,
 ];

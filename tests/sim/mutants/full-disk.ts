@@ -49,8 +49,8 @@ export const fullDiskMutants: readonly Mutant[] = [
     rule: "P6",
     what: "A server ends when there is no space for a snapshot.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",
-    find: "if (!isDiskFull(error)) {",
-    replace: "if (isDiskFull(error)) {",
+    find: "if (!isTemporary(error)) {",
+    replace: "if (isTemporary(error)) {",
     focus: FULL_DISKS,
   },
   {

@@ -17,8 +17,8 @@ export const storeMutants: readonly Mutant[] = [
     rule: "W1",
     what: "A watch that is in step gets the latest change first.",
     file: "src/api/etcd/watch/event-responses.ts",
-    find: "of [...changes].toReversed())",
-    replace: "of changes)",
+    find: "const rest = [...changes];",
+    replace: "const rest = [...changes].toReversed();",
     focus: WATCHES,
   },
   {
@@ -159,8 +159,8 @@ export const storeMutants: readonly Mutant[] = [
     rule: "C4",
     what: "A transaction that puts an empty value leaves the key the one that it had.",
     file: "src/engine/kv/txn/transaction-run.ts",
-    find: 'value ?? former?.value ?? ""',
-    replace: 'value || former?.value || ""',
+    find: "operation.value ?? (yield*",
+    replace: "operation.value || (yield*",
   },
   {
     name: "refused-call-forgotten",

@@ -12,6 +12,7 @@ import { streaming, type ServerStream } from "../../../net/grpc/server/streaming
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import { NEW_PASSWORD_NEEDED, usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
 import type { StateParts } from "../../../engine/kv/state/kv-state.ts";
+import { awaitable, DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import type { GiveWay } from "../../../engine/kv/store/store-reader.ts";
 import { SNAPSHOT_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
 import { pause } from "../../../engine/node/clock.ts";
@@ -21,6 +22,7 @@ import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
 import type { SnapshotHeader } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { NO_NEEDS } from "../../../auth/rights.ts";
 import { RETRY_MS } from "../../../routing/write-routing.ts";
+import { explained, untilChanged } from "../damaged-value.ts";
 import { ETCD_VERSION } from "../header.ts";
 import { checkLeader } from "../leader-requirement.ts";
 import type { EtcdContext, EtcdMethod } from "../method.ts";
@@ -45,7 +47,7 @@ export interface SnapshotContext extends Pick<
   EtcdContext,
   "machine" | "rights" | "queue" | "clock" | "hasLeader"
 > {
-  readonly node: Pick<Node, "read" | "status" | "termAt">;
+  readonly node: Pick<Node, "read" | "status" | "termAt" | "untilRepaired">;
   readonly clusterId: string;
   readonly log: Pick<Logger, "warn">;
 }
@@ -53,6 +55,7 @@ export interface SnapshotContext extends Pick<
 export function snapshotMethod(context: SnapshotContext): EtcdMethod {
   const serve = (stream: ServerStream): Promise<void> =>
     sendBackup(context, stream).catch((error: unknown) => {
+      if (error instanceof DamagedValue) throw explained(error);
       throw error instanceof RaftKvError ? new GrpcError(STATUS.unavailable, error.message) : error;
     });
   return [SNAPSHOT, streaming(serve, context.queue)];
@@ -76,15 +79,38 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
       log.warn("a snapshot is sent without a quorum, and may lack the latest writes", { revision });
     const users = usersWithoutBcrypt(state.auth);
     if (users.length > 0) log.warn(NEW_PASSWORD_NEEDED, { users });
-    const chunks = etcdSnapshot(header, state, () => clock.nowMs());
+    const chunks = patientChunks(() => etcdSnapshot(header, state, () => clock.nowMs()));
     for (;;) {
       const step = await queue.run(() => (call.isOver ? null : chunks.next()), call.connection);
       if (step === null || step.done === true) return;
-      if (step.value !== null) await sendChunk(context, stream, step.value);
+      if (step.value instanceof DamagedValue) {
+        if (!(await untilChanged(clock, call, step.value))) throw step.value;
+        await context.node.untilRepaired();
+      } else if (step.value !== null) await sendChunk(context, stream, step.value);
       progressMs = clock.nowMs();
     }
   } finally {
     state.store.release();
+  }
+}
+
+/** After a damaged value, makes the same file again, and skips what was sent. */
+function* patientChunks(
+  begin: () => Iterable<FileChunk | null>,
+): Generator<FileChunk | DamagedValue | null, void, void> {
+  for (let sentBytes = 0; ;) {
+    let end = 0;
+    try {
+      for (const chunk of begin()) {
+        end += chunk?.bytes.length ?? 0;
+        if (chunk === null || end <= sentBytes) yield null;
+        else yield { ...chunk, bytes: chunk.bytes.subarray(chunk.bytes.length - (end - sentBytes)) };
+        sentBytes = Math.max(sentBytes, end);
+      }
+      return;
+    } catch (error) {
+      yield awaitable(error);
+    }
   }
 }
 

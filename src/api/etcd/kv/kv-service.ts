@@ -1,7 +1,7 @@
 /** The service KV of etcd. */
-import { isDamage } from "../../../base/errors.ts";
 import { bytesTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { MAX_RESULT_KEYS } from "../../../engine/kv/commands/admission.ts";
+import { DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import { readKey, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import { oldestRevisionOf, runTransaction } from "../../../engine/kv/txn/transaction-run.ts";
 import { ViewedPut } from "../../../engine/kv/commands/command-codec.ts";
@@ -25,13 +25,15 @@ import { ClientPin } from "../../../engine/watch/client-pin.ts";
 import { needsOfOperation, type Need } from "../../../auth/rights.ts";
 import { PUT_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";
 import { fieldIn } from "../../../net/wire/etcd-codec.ts";
-import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
+import { errorWith, etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
 import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { checkComparisons, hasLowerLimits } from "../../legacy/first-version-limits.ts";
 import { answerSizeOfWrite } from "./answer-size.ts";
-import { inTurns, underPin } from "../long-range.ts";
+import { inSteps, inTurns, underPin } from "../long-range.ts";
 import { responseInSteps, SMALL_BYTES } from "../long-result.ts";
 import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
+import { ordersValues, readOrdered } from "./ordered-values.ts";
 import { RANGE_STREAM, rangeStream } from "./range-stream.ts";
 import { repeatedAt } from "./repeated-read.ts";
 import { checkChanges, checkOverlap, comparesRanges, maxScansOf } from "./transaction-check.ts";
@@ -95,7 +97,8 @@ function longAnswer(
     responseInSteps(context.headers.field(revision), long, context.machine.store.newPace()),
   ).catch((error: unknown) => {
     // The write has taken effect, and clients take DATA_LOSS for a refusal (C8).
-    throw isDamage(error) ? etcdError("request timed out") : error;
+    if (!(error instanceof GrpcError) || error.status !== STATUS.dataLoss) throw error;
+    throw errorWith("answerLost", STATUS.unavailable, `the write has taken effect, but ${error.message}`);
   });
 }
 
@@ -104,7 +107,7 @@ async function pinned(
   { queue, machine, clock }: EtcdContext,
   call: ServerCall,
   revision: Revision,
-  steps: Generator<number | void, Buffer | LongMessage, void>,
+  steps: Generator<number | DamagedValue | void, Buffer | LongMessage, void>,
 ): Promise<Buffer | LongMessage> {
   const pin = new ClientPin(machine, clock, revision);
   try {
@@ -130,7 +133,7 @@ function read(
   if (refusal !== null) throw etcdError(REFUSALS[refusal]);
   const revision = repeated > 0 ? repeated : store.revision;
   const run = { store, revision, pace: store.newPace() };
-  function* steps(): Generator<number | void, Buffer | LongMessage, void> {
+  function* steps(): Generator<number | DamagedValue | void, Buffer | LongMessage, void> {
     const all: Transaction =
       operation.kind === "range"
         ? { kind: "transaction", compare: [], success: [operation], failure: [] }
@@ -205,8 +208,16 @@ function serveTransaction(
   const { machine, access } = context;
   checkOverlap(operation, maxScansOf(context.requestLimits));
   checkComparisons(machine, operation);
-  if (!isReadOnly(operation)) return change(context, call, { kind: "operation", operation });
   const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
+  if (!isReadOnly(operation)) {
+    const propose = (): Promise<Buffer | LongMessage> =>
+      change(context, call, { kind: "operation", operation });
+    if (!ordersValues(operation)) return propose();
+    return access
+      .ready(call, needs)
+      .then(() => inSteps(context.queue, call, readOrdered(machine, operation)))
+      .then(propose);
+  }
   const isReady = isSerializable(operation) ? access.local(call, needs) : access.ready(call, needs);
   return isReady.then(() => read(context, call, operation, repeatedAt(request)));
 }
@@ -235,9 +246,14 @@ function answerRange(
   // Most ranges are one key, which would take 2 µs longer to read and encode in steps.
   const found = operation.revision === 0 ? readKey(machine.store, operation, machine.revision) : null;
   if (found === null || !found.versions.haveValuesUpTo(SMALL_BYTES)) return read(context, call, operation);
+  try {
+    // Through a promise, the answer would wait for those of all reads that were confirmed with it.
+    call.reply(headers.response(found.revision, (out) => writeResult(out, found)));
+  } catch (error) {
+    if (error instanceof DamagedValue) return read(context, call, operation);
+    throw error;
+  }
   machine.store.counts.ranges += 1;
-  // Through a promise, the answer would wait for those of all reads that were confirmed with it.
-  call.reply(headers.response(found.revision, (out) => writeResult(out, found)));
   return null;
 }
 

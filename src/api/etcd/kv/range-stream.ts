@@ -4,6 +4,7 @@ import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { readRange, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import type { Pace, Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader, VersionId } from "../../../engine/kv/store/store-reader.ts";
+import type { DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import { VersionList } from "../../../engine/kv/store/version-list.ts";
 import { decodeRange } from "../../../engine/kv/txn/transaction-codec.ts";
 import type { RangeOperation, RangeResult } from "../../../engine/kv/txn/transaction.ts";
@@ -71,7 +72,10 @@ async function sendChunks(
   const maxCount = countOnly ? 0 : limit > 0 ? limit : Infinity;
   let rest: KeyRange | null = range;
   let sent = 0;
-  function* sendChunk(from: KeyRange, maxKeys: number): Generator<number | void, KeyRange | null, void> {
+  function* sendChunk(
+    from: KeyRange,
+    maxKeys: number,
+  ): Generator<number | DamagedValue | void, KeyRange | null, void> {
     const { ids, next } = yield* chunkOf(
       store,
       from,
@@ -112,7 +116,7 @@ async function sendSorted(
   const result = await inSteps(queue, stream.call, reading, pin);
   const { versions } = result;
   let end = 0;
-  function* sendChunk(maxKeys: number): Generator<number, boolean, void> {
+  function* sendChunk(maxKeys: number): Generator<number | DamagedValue, boolean, void> {
     const start = end;
     for (let bytes = 0; end < Math.min(versions.length, start + maxKeys); end++) {
       const { key, valueLength } = versions.at(end);
@@ -138,7 +142,7 @@ function* respond(
   header: Buffer | null,
   pin: ClientPin,
   chunk: RangeResult,
-): Generator<number, void, void> {
+): Generator<number | DamagedValue, void, void> {
   const response = yield* responseInSteps(header ?? Buffer.alloc(0), chunk, pin.store.newPace());
   call.sendLong(
     underPin(

@@ -1,9 +1,9 @@
 /** The service Election of etcd. */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { isDamage } from "../../../base/errors.ts";
+import { DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
 import type { Method } from "../../../net/grpc/server/server-call.ts";
-import { DAMAGED, GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE, type LiveVersion, type Revision } from "../../../engine/kv/key-version.ts";
@@ -17,6 +17,7 @@ import { fieldIn, fieldNumber, fieldsIn } from "../../../net/wire/etcd-codec.ts"
 import { errorWith, type Reason } from "../../../net/wire/etcd-errors.ts";
 import { revisionOf } from "../header.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
+import { explained } from "../damaged-value.ts";
 import { inSteps } from "../long-range.ts";
 import { decoded, type EtcdContext, type EtcdMethod } from "../method.ts";
 import { firstOf, immediate, leaving, queueOf, takeTurn, transact, waiting } from "./queue.ts";
@@ -184,9 +185,9 @@ class Observer implements WatchReceiver {
     try {
       yield* steps;
     } catch (error) {
-      if (!isDamage(error)) throw error;
+      if (!(error instanceof DamagedValue || error instanceof GrpcError)) throw error;
       this.close();
-      this.#stream.call.fail(DAMAGED);
+      this.#stream.call.fail(error instanceof GrpcError ? error : explained(error));
     }
   }
 

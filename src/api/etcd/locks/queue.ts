@@ -10,6 +10,7 @@ import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type LiveVersion, type Revision } from "../../../engine/kv/key-version.ts";
+import { patiently } from "../../../engine/kv/damaged-values.ts";
 import { Pace, type Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import { decodeTransaction, encodeOperation } from "../../../engine/kv/txn/transaction-codec.ts";
@@ -189,7 +190,7 @@ export function* firstOf<R>(
       if (rank < lowest) [first, lowest] = [id, rank];
       return true;
     });
-    return lowest === Infinity ? null : read(store.live(first));
+    return lowest === Infinity ? null : yield* patiently(() => read(store.live(first)));
   } finally {
     unpin();
   }

@@ -3,6 +3,7 @@ import { isLive, type KeyVersion, type Revision } from "../../../engine/kv/key-v
 import { Pace, type Steps } from "../../../engine/kv/steps.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { PAUSE, type LongMessage } from "../../../net/grpc/server/server-call.ts";
+import { waitOrThrow } from "../damaged-value.ts";
 import type { ResponseHeaders } from "../header.ts";
 import { PIECE_KEYS } from "../long-result.ts";
 import {
@@ -132,8 +133,16 @@ export class EventResponses {
   *#encode(selection: Selection, { number, changes, bytes }: Piece): Generator<Uint8Array, Buffer> {
     const pace = changes.store.newPace();
     const out = new MessageWriter(bytes);
-    for (const change of [...changes].toReversed()) {
-      writeEvent(out, change, selection.formerOf(changes, change));
+    const rest = [...changes];
+    for (let change = rest.at(-1); change !== undefined; change = rest.at(-1)) {
+      const before = out.byteLength;
+      try {
+        writeEvent(out, change, selection.formerOf(changes, change));
+        rest.pop();
+      } catch (error) {
+        out.cutTo(before);
+        yield waitOrThrow(error);
+      }
       if (pace.isOverdue()) yield PAUSE;
     }
     const encoded = this.#encoded;

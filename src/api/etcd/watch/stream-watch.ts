@@ -1,4 +1,3 @@
-import { isDamage } from "../../../base/errors.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
@@ -6,9 +5,10 @@ import type { ClientPin } from "../../../engine/watch/client-pin.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
 import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
 import { prefixOf } from "../../../net/grpc/message.ts";
-import type { ServerCall } from "../../../net/grpc/server/server-call.ts";
-import { DAMAGED, GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { EventResponses, Selection } from "./event-responses.ts";
+import { WAIT } from "../damaged-value.ts";
 import { underPin } from "../long-range.ts";
 import { SMALL_BYTES } from "../long-result.ts";
 import { MAX_RESPONSE_BYTES } from "../method.ts";
@@ -17,9 +17,6 @@ import type { WatchOutbox } from "./watch-outbox.ts";
 
 /** So many lists of changes may wait in the outbox for one watch. With more, it falls behind and shares no encoding. */
 const MAX_WAITING = 4;
-
-/** With DATA_LOSS, etcd's client would end its watches instead of continuing them at another member. */
-const GONE = new GrpcError(STATUS.unavailable, DAMAGED.message, [], DAMAGED.reason);
 
 /** What the watches of a stream have in common. */
 export interface WatchOwner {
@@ -102,7 +99,12 @@ export class StreamWatch implements WatchReceiver {
     const first = changes.firstRevision;
     const isShort = changes.length < changes.store.stepKeys;
     if (outbox.isEmpty && call.isDrained && isShort && selection.measure()) {
-      return this.#respond(selection, revision, selection.bytes > SMALL_BYTES ? hub.pinChanges(first) : null);
+      return this.#respond(
+        selection,
+        first,
+        revision,
+        selection.bytes > SMALL_BYTES ? hub.pinChanges(first) : null,
+      );
     }
     const pin = hub.pinChanges(first);
     this.#waiting += 1;
@@ -130,15 +132,15 @@ export class StreamWatch implements WatchReceiver {
     if (this.#dropping > 0) {
       this.#dropping -= 1;
       pin.release();
-    } else if (selection.measure()) this.#respond(selection, revision, pin);
+    } else if (selection.measure()) this.#respond(selection, first, revision, pin);
     else return false;
     this.#waiting -= 1;
     return true;
   }
 
   /** Releases the pin when all is encoded. Without a pin, the selection must be small. */
-  #respond(selection: Selection, revision: Revision, pin: ClientPin | null): void {
-    const { responses, call } = this.#owner;
+  #respond(selection: Selection, first: Revision, revision: Revision, pin: ClientPin | null): void {
+    const { responses } = this.#owner;
     const messages = responses.messages(selection, this.#id, revision, this.#creation.mayBeSplit);
     this.#hasSent ||= messages.length > 0;
     const byteLength = messages[0]?.byteLength ?? 0;
@@ -146,19 +148,41 @@ export class StreamWatch implements WatchReceiver {
       pin?.release();
       const what = `a response of ${byteLength} bytes, the limit is ${MAX_RESPONSE_BYTES}: set "fragment"`;
       this.#owner.fail(new GrpcError(STATUS.resourceExhausted, what));
-    } else if (pin === null || selection.bytes <= SMALL_BYTES) {
-      try {
-        for (const each of messages) call.send(Buffer.concat([prefixOf(each.byteLength), ...each.pieces]));
-      } catch (error) {
-        if (!isDamage(error)) throw error;
-        this.#owner.fail(GONE);
+    } else if (pin !== null && selection.bytes > SMALL_BYTES) this.#sendLong(messages, pin);
+    else if (this.#sendAtOnce(messages)) pin?.release();
+    else {
+      const again = responses.messages(selection, this.#id, revision, this.#creation.mayBeSplit);
+      this.#sendLong(again, pin ?? this.#owner.hub.pinChanges(first));
+    }
+  }
+
+  /** Returns false, and sends nothing, if a damaged value must be waited for. */
+  #sendAtOnce(messages: readonly LongMessage[]): boolean {
+    const framed: Buffer[] = [];
+    try {
+      for (const { byteLength, pieces } of messages) {
+        const parts: Uint8Array[] = [prefixOf(byteLength)];
+        for (const piece of pieces) {
+          if (piece === WAIT) return false;
+          parts.push(piece);
+        }
+        framed.push(Buffer.concat(parts));
       }
-      pin?.release();
-    } else {
-      for (const message of messages) {
-        const long = underPin(message, pin);
-        call.sendLong(message === messages.at(-1) ? { ...long, release: () => pin.release() } : long);
-      }
+    } catch (error) {
+      if (!(error instanceof GrpcError)) throw error;
+      this.#owner.fail(error);
+      return true;
+    }
+    for (const message of framed) this.#owner.call.send(message);
+    return true;
+  }
+
+  #sendLong(messages: readonly LongMessage[], pin: ClientPin): void {
+    for (const message of messages) {
+      const long = underPin(message, pin);
+      this.#owner.call.sendLong(
+        message === messages.at(-1) ? { ...long, release: () => pin.release() } : long,
+      );
     }
   }
 }

@@ -3,6 +3,7 @@ import { crc32 } from "node:zlib";
 import type { Revision } from "../key-version.ts";
 import type { StateReader } from "../state-reader.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
+import { patiently } from "../damaged-values.ts";
 import { ALL_KEYS } from "../store/revision-store.ts";
 
 /** Hashes the keys of a revision, which must be readable in the first step. Throws RaftKvError if a value is damaged. */
@@ -13,7 +14,8 @@ export function* earlierKeyHash({ store }: StateReader, revision: Revision, pace
     for (const found of store.versionsAt(ALL_KEYS, revision)) {
       if (pace.spend(1 + (2 * (found?.valueLength ?? 0)) / BYTES_PER_KEY)) yield;
       if (found === null) continue;
-      const { key, value, lease, version, createRevision, modRevision } = found;
+      const { key, lease, version, createRevision, modRevision } = found;
+      const value = yield* patiently(() => found.value);
       const numbers = [key.length, value.length, lease, version, createRevision, modRevision].join(" ");
       checksum = crc32(`${numbers} ${key}${value}`, checksum);
     }

@@ -23,7 +23,8 @@ import { History } from "./history.ts";
 import { KeyIndex, type Place } from "./key-index.ts";
 import { KeyTable } from "./key-table.ts";
 import type { GiveWay } from "./pins.ts";
-import { SegmentSet } from "./segment-set.ts";
+import { DamagedValue, type ValueName } from "../damaged-values.ts";
+import { SegmentSet, type LostValue } from "./segment-set.ts";
 import { StoreCounts } from "./store-counts.ts";
 import { changesOf, countAt, visitAt, type QueriedStore } from "./store-queries.ts";
 import type { StoreReader, StoreUsage, VersionNumber } from "./store-reader.ts";
@@ -152,6 +153,25 @@ export class RevisionStore implements StoreReader, QueriedStore {
     return new StoredVersion(this, id, key) as LiveVersion;
   }
 
+  checkKnown(id: VersionId): void {
+    if (this.segments.damaged.missing.size > 0) this.segments.checkKnown(id);
+  }
+
+  /** Returns a value for another member, also one that is compacted but not freed; null if there is no intact one. */
+  copyOf({ key, modRevision, valueLength, valueChecksum }: ValueName): Buffer | null {
+    const version = this.at(key, modRevision);
+    if (version?.modRevision !== modRevision) return null;
+    if (version.valueLength !== valueLength || version.valueChecksum !== valueChecksum) return null;
+    const bytes = Buffer.allocUnsafe(valueLength);
+    try {
+      version.readValue(bytes, 0);
+      return bytes;
+    } catch (error) {
+      if (error instanceof DamagedValue) return null;
+      throw error;
+    }
+  }
+
   keyOf(id: VersionId): ByteString {
     return this.keys.text(this.versions.get(id, KEY));
   }
@@ -197,7 +217,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
   }
 
   /** Sets a key in the next revision. The transaction ends with `commit`. */
-  put(key: ByteString, value: ByteString | ByteRange, lease: LeaseId): void {
+  put(key: ByteString, value: ByteString | ByteRange | LostValue, lease: LeaseId): void {
     const { versions } = this;
     const place = this.index.seek(key);
     const former = this.index.found(place);
@@ -270,7 +290,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
 
   /**
    * Does a step of freeing compacted versions, or else of collecting segments. Returns which; null if there is nothing to do.
-   * Throws RaftKvError if a value is damaged.
+   * Throws DamagedValue only if nobody repairs this store.
    */
   tidy(mayCollect: boolean): "freed" | "collected" | null {
     if (this.#free()) return "freed";

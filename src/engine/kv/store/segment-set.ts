@@ -2,13 +2,15 @@
 import { crc32 } from "node:zlib";
 import { defined } from "../../../base/assert.ts";
 import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
+import { isDamage } from "../../../base/errors.ts";
 import { Pace } from "../steps.ts";
 import type { Revision } from "../key-version.ts";
+import { DamagedValue, DamagedValues, type ValueName } from "../damaged-values.ts";
 import type { KeyTable } from "./key-table.ts";
 import { Pins } from "./pins.ts";
 import { ReadAhead } from "./read-ahead.ts";
 import { DEFAULT_TUNING, type StoreTuning } from "./tuning.ts";
-import { RECORD_HEAD_BYTES, ValueSegment, writeRecordHead } from "./value-segment.ts";
+import { RECORD_HEAD_BYTES, ValueSegment, writeRecordHead, type SegmentDamage } from "./value-segment.ts";
 import {
   CHECKSUM,
   CREATE,
@@ -36,6 +38,15 @@ const MAX_SMALL_SEGMENTS = 8;
  */
 const HISTORY_DEAD_SHARE = 1 / 16;
 
+/** A collection that meets a damaged value looks this far for others, so that they are fetched together. */
+const LOOK_AHEAD_RECORDS = 512;
+const LOOK_AHEAD_BYTES = 2 * 1024 * 1024;
+
+/** Takes the place of a value of which no member has a copy. The record keeps the checksum, so these bytes are never served. */
+export interface LostValue extends ByteRange {
+  readonly lost: DamagedValue;
+}
+
 /** The segment that is being collected. */
 interface Victim {
   readonly handle: number;
@@ -43,10 +54,16 @@ interface Victim {
   record: number;
   /** The handle of the segment that gets its changes; -1 before the first. */
   heir: number;
+  /** How many of its values were replaced by copies, and how many are lost. */
+  mended: number;
+  lost: number;
 }
 
 export class SegmentSet {
   readonly pins = new Pins();
+  readonly damaged = new DamagedValues();
+  /** Called when a damaged segment has been collected. */
+  onRepaired: ((damage: SegmentDamage, values: number) => void) | null = null;
   tuning: StoreTuning = DEFAULT_TUNING;
   readonly #keys: KeyTable;
   readonly #versions: VersionTable;
@@ -60,6 +77,8 @@ export class SegmentSet {
   #victim: Victim | null = null;
   /** Segments that were collected, or whose store was replaced, until storage closes them. */
   #retired: ValueSegment[] = [];
+  /** The damaged value that the collection has last waited for. */
+  #lookedFrom: VersionId = NO_VERSION;
   #size = 0;
   #liveBytes = 0;
   #collectedBytes = 0;
@@ -117,11 +136,54 @@ export class SegmentSet {
     return unused;
   }
 
-  /** Reads a value from where it is now. Throws RaftKvError if it is damaged. */
+  /** Reads a value from where it is now. Throws DamagedValue. */
   readValue(id: VersionId, target: Buffer, at: number): void {
     const versions = this.#versions;
     const segment = this.#segmentOf(id);
-    segment.readValue(target, at, versions.get(id, LENGTH), versions.get(id, OFFSET), versions.checksum(id));
+    const { missing, copies } = this.damaged;
+    if (missing.size + copies.size > 0) {
+      this.checkKnown(id);
+      if (copies.get(id)?.copy(target, at) !== undefined) return;
+    }
+    try {
+      segment.readValue(
+        target,
+        at,
+        versions.get(id, LENGTH),
+        versions.get(id, OFFSET),
+        versions.checksum(id),
+      );
+    } catch (error) {
+      if (!isDamage(error)) throw error;
+      segment.markDamaged(error.message);
+      throw this.damaged.note(id, this.#nameOf(id), error.message);
+    }
+  }
+
+  /** Reads every live value, at once. Throws DamagedValue. */
+  readAll(): void {
+    for (const segment of this.#segments.values()) {
+      for (let record = 0; record < segment.records; record++) {
+        const id = segment.idOf(record);
+        if (id !== NO_VERSION) this.readOneOfMany(id, Buffer.allocUnsafe(this.#versions.get(id, LENGTH)), 0);
+      }
+    }
+  }
+
+  /** Throws DamagedValue if an earlier read has, and no copy has arrived since. */
+  checkKnown(id: VersionId): void {
+    const known = this.damaged.missing.get(id);
+    if (known !== undefined) throw known;
+  }
+
+  /** Takes what another member has sent for a damaged value, if that is a copy. */
+  mend(damaged: DamagedValue, bytes: Uint8Array): void {
+    if (this.damaged.accept(damaged, bytes)) this.#segmentOf(damaged.id).markDamaged(damaged.message);
+  }
+
+  /** Whether a segment is known to be damaged, and still to be collected. */
+  get hasDamagedSegment(): boolean {
+    return this.#segments.values().some(({ damage }) => damage !== null);
   }
 
   /** As `readValue`, for one of many values: its neighbours in the segment may be read with it. */
@@ -147,7 +209,7 @@ export class SegmentSet {
   }
 
   /** Writes the record of a version whose key, revisions and lease are set. */
-  append(id: VersionId, value: ByteString | ByteRange, isBase: boolean): void {
+  append(id: VersionId, value: ByteString | ByteRange | LostValue, isBase: boolean): void {
     const segment = this.#headFor(isBase);
     const { values } = segment;
     const offset = values.size;
@@ -159,13 +221,16 @@ export class SegmentSet {
       else value.bytes.copy(tail, at, value.start, value.start + value.length);
       checksum = crc32(tail.subarray(at, at + value.length));
     }
+    const lost = typeof value !== "string" && "lost" in value ? value.lost : null;
     this.#versions.set(id, LENGTH, value.length);
-    this.#versions.set(id, CHECKSUM, checksum | 0);
+    this.#versions.set(id, CHECKSUM, (lost === null ? checksum : lost.value.valueChecksum) | 0);
+    if (lost !== null) this.damaged.note(id, this.#nameOf(id), lost.message);
     this.#appendRecord(segment, isBase ? this.#baseHead : this.#changesHead, id, offset);
   }
 
   /** Adds a segment whose files exist. Returns its handle. */
   adopt(segment: ValueSegment): number {
+    segment.damaged = this.damaged;
     this.#size += segment.size;
     this.#segments.set(this.#nextHandle, segment);
     return this.#nextHandle++;
@@ -181,6 +246,11 @@ export class SegmentSet {
   }
 
   kill(id: VersionId): void {
+    if (this.damaged.missing.size + this.damaged.copies.size > 0) this.damaged.forget(id);
+    this.#killRecord(id);
+  }
+
+  #killRecord(id: VersionId): void {
     const bytes = this.bytesOf(id);
     this.#segmentOf(id).kill(this.#versions.get(id, RECORD), bytes);
     this.#liveBytes -= bytes;
@@ -196,7 +266,7 @@ export class SegmentSet {
 
   /**
    * Moves about a chunk of live records out of a segment. Changes from `historyStart` on keep their order. Returns false if no
-   * segment is worth that. Throws RaftKvError if a value is damaged.
+   * segment is worth that, or a damaged value must be waited for.
    */
   collect(historyStart: Revision): boolean {
     const victim = (this.#victim ??= this.#chooseVictim(historyStart));
@@ -210,7 +280,12 @@ export class SegmentSet {
       const id = segment.idOf(victim.record++);
       if (id === NO_VERSION) continue;
       const isChange = this.#versions.wide(id, MOD) >= historyStart;
-      this.#move(id, isChange ? victim : null);
+      const value = this.#valueToMove(id, victim);
+      if (value === null) {
+        this.#lookAhead(segment, --victim.record);
+        return false;
+      }
+      this.#move(id, value, isChange ? victim : null);
       if (pace.isOverdue()) break;
     }
     if (segment.liveBytes > 0) return true;
@@ -221,6 +296,9 @@ export class SegmentSet {
     this.#size -= segment.size;
     this.#collectedBytes += segment.size;
     this.#victim = null;
+    // Without a copy or a loss, the damage was in a dead value.
+    if (segment.damage !== null && (victim.mended > 0 || victim.lost === 0))
+      this.onRepaired?.(segment.damage, Math.max(1, victim.mended));
     return true;
   }
 
@@ -246,6 +324,8 @@ export class SegmentSet {
   }
 
   #chooseVictim(historyStart: Revision): Victim | null {
+    if (this.damaged.hasNewSegment) this.#tidyAt = null;
+    this.damaged.hasNewSegment = false;
     if (this.#tidyAt === historyStart) return null;
     const smallBytes = this.tuning.segmentBytes / 8;
     const old = [...this.#segments].filter(([, { lastRevision }]) => lastRevision < historyStart);
@@ -261,28 +341,86 @@ export class SegmentSet {
       if (share >= mostDead && (isSealed || size - liveBytes >= smallBytes))
         [victim, mostDead] = [each, share];
     }
+    victim = [...this.#segments].find(([, { damage }]) => damage !== null) ?? victim;
     if (victim === undefined) {
       this.#tidyAt = historyStart;
       return null;
     }
     victim[1].seal();
-    return { handle: victim[0], record: 0, heir: -1 };
+    return { handle: victim[0], record: 0, heir: -1, mended: 0, lost: 0 };
+  }
+
+  #nameOf(id: VersionId): ValueName {
+    const versions = this.#versions;
+    return {
+      key: this.#keys.text(versions.get(id, KEY)),
+      modRevision: versions.wide(id, MOD),
+      valueLength: versions.get(id, LENGTH),
+      valueChecksum: versions.checksum(id),
+    };
+  }
+
+  /** Returns null if the value must be waited for. A lost one is moved as it is, so that checkpoints can be sent again. */
+  #valueToMove(id: VersionId, victim: Victim): Buffer | null {
+    const value = Buffer.allocUnsafe(this.#versions.get(id, LENGTH));
+    const damaged = this.#tryRead(id, value);
+    if (damaged === null) {
+      if (this.damaged.copies.delete(id)) victim.mended += 1;
+      return value;
+    }
+    if (damaged.search === "abandoned") throw damaged;
+    if (damaged.search !== "lost") return null;
+    victim.lost += 1;
+    return this.remainsOf(id);
+  }
+
+  /** Returns the bytes that the file has in the place of a value, unchecked; zeros where it cannot be read. */
+  remainsOf(id: VersionId): Buffer {
+    const bytes = Buffer.alloc(this.#versions.get(id, LENGTH));
+    try {
+      this.#segmentOf(id).values.readInto(bytes, 0, bytes.length, this.#versions.get(id, OFFSET));
+    } catch (error) {
+      if (!isDamage(error)) throw error;
+    }
+    return bytes;
+  }
+
+  #lookAhead(segment: ValueSegment, from: number): void {
+    if (this.#lookedFrom === segment.idOf(from)) return;
+    this.#lookedFrom = segment.idOf(from);
+    const pace = new Pace(Infinity, this.tuning.nowMs);
+    for (let [at, bytes] = [from, 0]; at < from + LOOK_AHEAD_RECORDS && bytes < LOOK_AHEAD_BYTES; at++) {
+      const id = segment.idOf(at);
+      if (id === NO_VERSION) continue;
+      const length = this.#versions.get(id, LENGTH);
+      bytes += length;
+      this.#tryRead(id, Buffer.allocUnsafe(length));
+      if (pace.isOverdue()) return;
+    }
+  }
+
+  #tryRead(id: VersionId, target: Buffer): DamagedValue | null {
+    try {
+      this.checkKnown(id);
+      if (this.damaged.copies.has(id)) this.readValue(id, target, 0);
+      else this.readOneOfMany(id, target, 0);
+      return null;
+    } catch (error) {
+      if (error instanceof DamagedValue) return error;
+      throw error;
+    }
   }
 
   /** Moves a version to the heir of `victim`, or without one to a base segment. */
-  #move(id: VersionId, victim: Victim | null): void {
-    const versions = this.#versions;
+  #move(id: VersionId, value: Buffer, victim: Victim | null): void {
     const to = victim === null ? this.#headFor(true) : this.#heirOf(victim);
-    const length = versions.get(id, LENGTH);
-    // Read first: a damaged value must leave no gap in the other segment.
-    const value = Buffer.allocUnsafe(length);
-    this.readOneOfMany(id, value, 0);
+    const { length } = value;
     const offset = to.values.size;
     if (length > 0) {
       const at = to.values.reserve(length, this.tuning.chunkBytes);
       value.copy(to.values.tail, at);
     }
-    this.kill(id);
+    this.#killRecord(id);
     this.#appendRecord(to, victim?.heir ?? this.#baseHead, id, offset);
   }
 
@@ -291,6 +429,7 @@ export class SegmentSet {
     const known = this.#segments.get(victim.heir);
     if (known !== undefined) return known;
     const heir = new ValueSegment(false);
+    heir.damaged = this.damaged;
     victim.heir = this.#nextHandle++;
     const segments = [...this.#segments];
     const at = segments.findIndex(([handle]) => handle === victim.handle);

@@ -62,6 +62,8 @@ export interface StoreReader {
   version(id: VersionId): KeyVersion;
   /** `id` is no deletion. */
   live(id: VersionId): LiveVersion;
+  /** Throws DamagedValue if the value is known to be damaged. Reads nothing. */
+  checkKnown(id: VersionId): void;
   /** Like `numberOf`, this reads one field without creating the version. */
   keyOf(id: VersionId): ByteString;
   numberOf(id: VersionId, field: VersionNumber): number;

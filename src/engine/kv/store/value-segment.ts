@@ -13,6 +13,7 @@
  */
 import { crc32 } from "node:zlib";
 import { assert, defined } from "../../../base/assert.ts";
+import type { DamagedValues } from "../damaged-values.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../key-version.ts";
 import { Spool } from "./spool.ts";
 import { NO_VERSION, type VersionId } from "./version-table.ts";
@@ -73,12 +74,22 @@ export type SegmentPart = "keys" | "values";
 
 export const SEGMENT_PARTS: readonly SegmentPart[] = ["keys", "values"];
 
+export interface SegmentDamage {
+  readonly part: SegmentPart;
+  /** Names the file. */
+  readonly why: string;
+}
+
 export class ValueSegment {
   readonly isBase: boolean;
   readonly keys: Spool;
   readonly values: Spool;
   /** Nothing more is appended. */
   isSealed: boolean;
+  /** null: none is known. A damaged segment is collected first. */
+  damage: SegmentDamage | null = null;
+  /** Those of its store. */
+  damaged: DamagedValues | null = null;
   /** Of its last change; 0 in a base segment. */
   lastRevision: Revision = 0;
   /** The version of each record, or NO_VERSION for a dead one. */
@@ -145,6 +156,11 @@ export class ValueSegment {
       this.#holds -= Number(isHeld);
       isHeld = false;
     };
+  }
+
+  markDamaged(why: string, part: SegmentPart = "values"): void {
+    this.damage ??= { part, why };
+    this.damaged?.segmentDamaged();
   }
 
   seal(): void {

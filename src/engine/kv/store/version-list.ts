@@ -30,6 +30,11 @@ export class VersionList {
     return true;
   }
 
+  /** Throws DamagedValue if a value that is shown is known to be damaged. */
+  checkKnown(): void {
+    if (this.shown === "all") for (const id of this.#ids) this.#store.checkKnown(id);
+  }
+
   slice(start: number, end: number): VersionList {
     return new VersionList(this.#store, this.#ids.slice(start, end), this.shown);
   }

@@ -3,6 +3,7 @@ import { onlyKeyOf } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
 import { BYTES_PER_KEY, sortedInSteps, type Pace, type Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
+import { awaitable } from "../damaged-values.ts";
 import { VersionList, type Shown } from "../store/version-list.ts";
 import type { RangeOperation, RangeResult, SortOrder, VersionField } from "./transaction.ts";
 
@@ -87,7 +88,7 @@ function isWithinBounds(store: StoreReader, id: VersionId, operation: RangeOpera
   );
 }
 
-function sorted(
+function* sorted(
   store: StoreReader,
   ids: readonly VersionId[],
   order: SortOrder,
@@ -100,14 +101,16 @@ function sorted(
       const [left, right] = [store.live(a).value, store.live(b).value];
       return left === right ? 0 : left < right ? -direction : direction;
     };
-    return sortedInSteps(
-      ids,
-      byValue,
-      pace,
-      (id) => 64 + (16 * store.numberOf(id, "valueLength")) / BYTES_PER_KEY,
-    );
+    const cost = (id: VersionId): number => 64 + (16 * store.numberOf(id, "valueLength")) / BYTES_PER_KEY;
+    for (;;) {
+      try {
+        return yield* sortedInSteps(ids, byValue, pace, cost);
+      } catch (error) {
+        yield awaitable(error);
+      }
+    }
   }
-  return sortedInSteps(
+  return yield* sortedInSteps(
     ids,
     (a, b) => direction * (store.numberOf(a, sortBy) - store.numberOf(b, sortBy)),
     pace,

@@ -6,12 +6,15 @@
  *   3. Do them in their order. Ranges see the changes of the operations before them.
  */
 import { defined, unreachable } from "../../../base/assert.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
 import { onlyKeyOf } from "../key-range.ts";
 import { NO_LEASE, type LiveVersion, type Revision } from "../key-version.ts";
 import { exceedsImpliedLimit } from "../legacy/result-size.ts";
 import { readRange, revisionRefusal } from "./range-read.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
+import { DamagedValue, isCopy, patiently } from "../damaged-values.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
+import type { LostValue } from "../store/segment-set.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { VersionList } from "../store/version-list.ts";
 import type {
@@ -22,6 +25,7 @@ import type {
   OperationResult,
   PutOperation,
   PutResult,
+  RangeOperation,
   Transaction,
   TransactionRefusal,
   TransactionResult,
@@ -94,7 +98,10 @@ function* decide(run: Run, { compare, success, failure }: Transaction): Steps<De
     if (key === null) succeeded = yield* isTrueOfRange(run, comparison);
     else {
       const version = run.store.at(key, run.revision);
-      succeeded = matches(version, comparison);
+      succeeded =
+        comparison.field === "value"
+          ? yield* matchesValue(run, version, comparison)
+          : matches(version, comparison);
       if (run.pace.spend(costOf(version, comparison))) yield;
     }
     if (!succeeded) break;
@@ -106,14 +113,43 @@ function* decide(run: Run, { compare, success, failure }: Transaction): Steps<De
   return { kind: "decided", succeeded, operations };
 }
 
-function* isTrueOfRange({ store, revision, pace }: Run, comparison: Comparison): Steps<boolean> {
+function* isTrueOfRange(run: Run, comparison: Comparison): Steps<boolean> {
+  const { store, revision, pace } = run;
   let isEmpty = true;
   for (const version of store.versionsAt(comparison.range, revision)) {
-    if (version !== null && !matches(version, comparison)) return false;
+    if (version !== null) {
+      const isMatch =
+        comparison.field === "value"
+          ? yield* matchesValue(run, version, comparison)
+          : matches(version, comparison);
+      if (!isMatch) return false;
+    }
     isEmpty &&= version === null;
     if (pace.spend(costOf(version, comparison))) yield;
   }
   return !isEmpty || matches(null, comparison);
+}
+
+/** The length and the checksum of a lost value still tell whether the operand is that value. */
+function* matchesValue(run: Run, version: LiveVersion | null, comparison: Comparison): Steps<boolean> {
+  const { relation, operand } = comparison;
+  for (;;) {
+    try {
+      return matches(version, comparison);
+    } catch (error) {
+      const isLost = error instanceof DamagedValue && error.search === "lost";
+      if (isLost && run.writer !== undefined && (relation === "equal" || relation === "notEqual"))
+        return isCopy(error.value, Buffer.from(String(operand), "latin1")) === (relation === "equal");
+      yield awaitedBy(run, error);
+    }
+  }
+}
+
+/** For `catch`. An entry waits even for a lost value: any other outcome could differ from that at another member. */
+function awaitedBy({ writer }: Run, error: unknown): DamagedValue {
+  if (error instanceof DamagedValue && (error.mayArrive || (writer !== undefined && error.search === "lost")))
+    return error;
+  throw error;
 }
 
 /** Returns what a comparison counts, in keys. */
@@ -176,8 +212,11 @@ function* perform(run: Run, { succeeded, operations }: Decided): Steps<Transacti
   const results: OperationResult[] = [];
   for (const operation of operations) {
     if (operation.kind === "decided") results.push(yield* perform(run, operation));
-    else if (operation.kind === "put") results.push(put(writerOf(run), operation));
+    else if (operation.kind === "put")
+      results.push(put(writerOf(run), operation, operation.value ?? (yield* keptValue(store, operation))));
     else if (operation.kind === "delete") results.push(yield* deleteRange(writerOf(run), pace, operation));
+    else if (operation.sortBy === "value" && writer !== undefined)
+      results.push(yield* sortedByValue(run, operation));
     else results.push(yield* readRange(store, operation, writer?.reachedRevision ?? revision, pace));
     if (pace.spend(4)) yield;
   }
@@ -188,9 +227,34 @@ function writerOf({ writer }: Run): RevisionStore {
   return defined(writer, "only an entry of the log changes the store");
 }
 
-function put(store: RevisionStore, { key, value, lease, wantsFormer }: PutOperation): PutResult {
-  const former = wantsFormer || value === null || lease === null ? store.at(key, Infinity) : null;
-  store.put(key, value ?? former?.value ?? "", lease ?? former?.lease ?? NO_LEASE);
+function* sortedByValue(run: Run, operation: RangeOperation): Steps<OperationResult> {
+  for (;;) {
+    try {
+      return yield* readRange(run.store, operation, writerOf(run).reachedRevision, run.pace);
+    } catch (error) {
+      yield awaitedBy(run, error);
+    }
+  }
+}
+
+/** Returns the value for a put that keeps it. A lost one stays lost. */
+function* keptValue(store: StoreReader, { key }: PutOperation): Steps<ByteString | LostValue> {
+  try {
+    return yield* patiently(() => store.at(key, Infinity)?.value ?? "");
+  } catch (error) {
+    if (!(error instanceof DamagedValue) || error.search !== "lost") throw error;
+    const length = error.value.valueLength;
+    return { bytes: Buffer.alloc(length), start: 0, length, lost: error };
+  }
+}
+
+function put(
+  store: RevisionStore,
+  { key, lease, wantsFormer }: PutOperation,
+  value: ByteString | LostValue,
+): PutResult {
+  const former = wantsFormer || lease === null ? store.at(key, Infinity) : null;
+  store.put(key, value, lease ?? former?.lease ?? NO_LEASE);
   const ids = wantsFormer && former !== null ? [former.id] : [];
   return {
     kind: "put",

@@ -12,6 +12,7 @@ import { assert } from "../../../base/assert.ts";
 import { isDiskFull, stoppingError, describeError, RaftKvError } from "../../../base/errors.ts";
 import { SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
 import type { FrozenState } from "../../kv/state/kv-state.ts";
+import { DamagedValue } from "../../kv/damaged-values.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import { entryByteLength, type LogIndex } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
@@ -258,7 +259,7 @@ export class SnapshotTaker {
       this.#node.meter?.snapshotSaved(clock.nowMs() - this.#lastMs);
       onEvent({ kind: "snapshotTaken", ...info.position, bytes: info.totalBytes });
     } catch (error) {
-      if (!isDiskFull(error)) {
+      if (!isTemporary(error)) {
         fail(error);
         return;
       }
@@ -288,9 +289,9 @@ export class SnapshotTaker {
       }
     } catch (error) {
       // At once: after a failed fsync of the directory, the log's next one would succeed in vain (P5).
-      if (!isDiskFull(error)) this.#node.fail(error);
+      if (!isTemporary(error)) this.#node.fail(error);
       await writer.abandon();
-      if (isDiskFull(error)) throw error;
+      if (isTemporary(error)) throw error;
       return null;
     } finally {
       this.#onUsed = null;
@@ -361,6 +362,11 @@ export class SnapshotTaker {
     this.#callers = [];
     for (const { reject } of callers) reject(error);
   }
+}
+
+/** Only a snapshot of format 4 reads values. */
+function isTemporary(error: unknown): error is RaftKvError {
+  return isDiskFull(error) || error instanceof DamagedValue;
 }
 
 function diskFull(): RaftKvError {

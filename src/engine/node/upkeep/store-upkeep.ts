@@ -35,7 +35,6 @@ export class StoreUpkeep {
   constructor(node: NodeContext) {
     this.#node = node;
     this.pinLimit = new PinLimit(node);
-    node.storage.watchDamage(node.fail);
   }
 
   start(): void {

@@ -48,6 +48,7 @@ export async function readServer(
   files: ServerFiles,
   serverId: ServerId,
   verifiedBytes: number = VERIFIED_BYTES,
+  repairsValues = false,
 ): Promise<ServerContent> {
   await requireServer(fs, files, serverId);
   refuseCorrupt(fs, files, serverId);
@@ -70,7 +71,9 @@ export async function readServer(
     repairs.push(`${path}: byte ${log.end}: cut off a torn write of ${log.tornBytes} bytes`);
   }
   const segments =
-    snapshot === null ? [] : await loadCheckpoint(fs, files.directory, snapshot, numbers, verifiedBytes);
+    snapshot === null
+      ? []
+      : await loadCheckpoint(fs, files.directory, snapshot, numbers, verifiedBytes, repairsValues);
   return { state, snapshot, segments, log, leftOvers, repairs };
 }
 

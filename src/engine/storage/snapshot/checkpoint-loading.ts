@@ -1,14 +1,22 @@
 import { SEGMENT_PARTS } from "../../kv/store/value-segment.ts";
-import type { FileSystem } from "../fs/file-system.ts";
+import type { FileSystem, ReadFile } from "../fs/file-system.ts";
 import { corrupted } from "../refusal.ts";
-import { loadSegment, openPart, spoolFileOf, verifyPart } from "../values/segment-reading.ts";
+import { isUnreadable, loadSegment, openPart, spoolFileOf, verifyPart } from "../values/segment-reading.ts";
 import { valueFileName } from "../server-files.ts";
 import type { SnapshotContent } from "../storage.ts";
 import type { OpenSegment } from "../values/value-files.ts";
 
+const NO_FILE: ReadFile = {
+  size: 0,
+  read: async () => new Uint8Array(0),
+  readInto: () => 0,
+  close: async () => {},
+};
+
 /**
  * Completes the store of a snapshot with the segments that have these numbers in a server's directory. The values of the newest
- * segments are checked, up to `verifiedBytes`. The caller must close the result. Rejects with RaftKvError "corruption" or "io".
+ * segments are checked, up to `verifiedBytes`. With `repairsValues`, a damaged values file only marks its segment.
+ * The caller must close the result. Rejects with RaftKvError "corruption" or "io".
  */
 export async function loadCheckpoint(
   fs: FileSystem,
@@ -16,6 +24,7 @@ export async function loadCheckpoint(
   { state: { store }, segmentList }: SnapshotContent,
   numbers: readonly number[],
   verifiedBytes: number,
+  repairsValues = false,
 ): Promise<readonly OpenSegment[]> {
   const { segments = [], historyStart = 0 } = segmentList ?? {};
   if (numbers.length !== segments.length) {
@@ -31,10 +40,18 @@ export async function loadCheckpoint(
       );
       const keys = await openPart(fs, keysPath, info.keys.size);
       const segment = await loadSegment(store, info, historyStart, keys).finally(() => keys.file.close());
-      const values = await openPart(fs, valuesPath, info.values.size, true);
+      const mark = (error: unknown): void => {
+        if (!repairsValues || !isUnreadable(error)) throw error;
+        segment.markDamaged(error.message);
+      };
+      const values = await openPart(fs, valuesPath, info.values.size, true).catch(async (error: unknown) => {
+        mark(error);
+        const rest = await fs.openRead(valuesPath, true).catch(() => null);
+        return { path: valuesPath, file: rest ?? NO_FILE, start: 0 };
+      });
       segment.values.file = spoolFileOf(values);
       opened.push({ number, segment, values });
-      if (laterBytes <= verifiedBytes) await verifyPart(values, info.values);
+      if (laterBytes <= verifiedBytes) await verifyPart(values, info.values).catch(mark);
       laterBytes -= info.values.size;
     }
   } catch (error) {

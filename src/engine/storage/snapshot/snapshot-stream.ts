@@ -37,7 +37,7 @@ export class SnapshotStream implements SnapshotSource {
   readonly #first: FilePart;
   readonly #files: readonly StreamedFile[];
   readonly #release: () => Promise<void>;
-  readonly #onDamage: (error: RaftKvError) => void;
+  readonly #onDamage: (path: string, error: unknown) => void;
   readonly #onFirstDamaged: () => Promise<void>;
   readonly #firstCheck: SumCheck;
   #open: { readonly number: number; readonly part: FilePart; readonly check: SumCheck } | null = null;
@@ -50,7 +50,7 @@ export class SnapshotStream implements SnapshotSource {
     first: FilePart,
     files: readonly StreamedFile[],
     release: () => Promise<void>,
-    onDamage: (error: RaftKvError) => void,
+    onDamage: (path: string, error: unknown) => void,
     onFirstDamaged: () => Promise<void>,
   ) {
     this.info = info;
@@ -109,7 +109,7 @@ export class SnapshotStream implements SnapshotSource {
       if (check.size === from) check.add(bytes);
       return bytes;
     } catch (error) {
-      if (error instanceof RaftKvError && error.code === "corruption") this.#onDamage(error);
+      this.#onDamage(path, error);
       throw error;
     }
   }

@@ -5,17 +5,20 @@ import type { StreamedFile } from "../snapshot/snapshot-stream.ts";
 /** Reads the files of all segments a piece at a time, to find damage in data that no client reads. */
 export class Scrubber {
   readonly #fs: FileSystem;
+  readonly #onError: (path: string, error: unknown) => boolean;
   /** What is left of this pass, the next file last. */
   #files: StreamedFile[] = [];
   #check: SumCheck | null = null;
 
-  constructor(fs: FileSystem) {
+  /** `onError` returns whether it has dealt with the error. Then the pass goes on with the next file. */
+  constructor(fs: FileSystem, onError: (path: string, error: unknown) => boolean) {
+    this.#onError = onError;
     this.#fs = fs;
   }
 
   /**
    * Checks the next piece. `named` are the files of the checkpoint in use, which the caller holds meanwhile. Resolves to whether
-   * the pass is over. Rejects with RaftKvError "corruption", and as FileSystem.
+   * the pass is over. Rejects as FileSystem.
    */
   async step(named: readonly StreamedFile[]): Promise<boolean> {
     if (this.#files.length === 0) this.#files = named.toReversed();
@@ -23,14 +26,17 @@ export class Scrubber {
       const next = this.#files.at(-1);
       if (next === undefined) break;
       const check = (this.#check ??= new SumCheck(next.path, next.sum));
-      const isNamed = named.some(({ path }) => path === next.path);
-      if (isNamed) {
-        const { file } = await openPart(this.#fs, next.path, next.sum.size);
-        const length = Math.min(left, check.missingBytes);
-        check.add(await file.read(check.size, length).finally(() => file.close()));
-        left -= length;
+      try {
+        if (named.some(({ path }) => path === next.path)) {
+          const { file } = await openPart(this.#fs, next.path, next.sum.size);
+          const length = Math.min(left, check.missingBytes);
+          left -= length;
+          check.add(await file.read(check.size, length).finally(() => file.close()));
+          if (check.missingBytes > 0) break;
+        }
+      } catch (error) {
+        if (!this.#onError(next.path, error)) throw error;
       }
-      if (isNamed && check.missingBytes > 0) break;
       this.#files.pop();
       this.#check = null;
     }

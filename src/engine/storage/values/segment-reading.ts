@@ -34,6 +34,11 @@ export async function openPart(
   throw corrupted(path, file.size, `the file is cut short: the checkpoint names ${size} bytes`);
 }
 
+/** Returns whether a read has failed because of the file, and not for lack of descriptors. */
+export function isUnreadable(error: unknown): error is RaftKvError {
+  return error instanceof RaftKvError && (error.code === "corruption" || error.code === "io");
+}
+
 /** Checks the bytes of a file as they come. */
 export class SumCheck {
   readonly #path: string;
@@ -105,15 +110,7 @@ export async function loadSegment(
   return loader.segment;
 }
 
-/** `onDamage` gets each error before it is thrown. */
-export function spoolFileOf(
-  { path, file, start }: FilePart,
-  onDamage: (error: RaftKvError) => void = () => {},
-): SpoolFile {
-  const fail = (error: RaftKvError): never => {
-    onDamage(error);
-    throw error;
-  };
+export function spoolFileOf({ path, file, start }: FilePart): SpoolFile {
   return {
     readInto(target, at, length, offset) {
       let count: number;
@@ -121,10 +118,12 @@ export function spoolFileOf(
         count = file.readInto(target, at, length, start + offset);
       } catch (error) {
         if (!(error instanceof RaftKvError)) throw error;
-        return fail(corrupted(path, start + offset, error.message));
+        throw corrupted(path, start + offset, error.message);
       }
-      if (count < length) fail(corrupted(path, start + offset + count, "the file is cut short"));
+      if (count < length) throw corrupted(path, start + offset + count, "the file is cut short");
     },
-    damaged: (offset) => fail(corrupted(path, start + offset, "a value is damaged")),
+    damaged(offset) {
+      throw corrupted(path, start + offset, "a value is damaged");
+    },
   };
 }

@@ -5,7 +5,6 @@
  * The files of a number are deleted when the state file does not name it, no store has a segment with it, and nothing holds it.
  */
 import { assert } from "../../../base/assert.ts";
-import type { RaftKvError } from "../../../base/errors.ts";
 import { holdSegments, type FrozenSegment } from "../../kv/store/frozen-store.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
 import {
@@ -16,7 +15,7 @@ import {
 } from "../../kv/store/value-segment.ts";
 import { DraftFile } from "../fs/draft-file.ts";
 import type { AppendFile, FileSystem } from "../fs/file-system.ts";
-import { openPart, PIECE_BYTES, spoolFileOf, type FilePart } from "./segment-reading.ts";
+import { isUnreadable, openPart, PIECE_BYTES, spoolFileOf, type FilePart } from "./segment-reading.ts";
 import { valueFileName } from "../server-files.ts";
 
 /** A segment that was loaded from a server's directory. */
@@ -35,7 +34,6 @@ interface Filed {
 }
 
 export class ValueFiles {
-  onDamage: (error: RaftKvError) => void = () => {};
   readonly #fs: FileSystem;
   readonly #directory: string;
   readonly #filed = new Map<ValueSegment, Filed>();
@@ -66,8 +64,18 @@ export class ValueFiles {
     for (const { number, segment, values } of segments) {
       const syncedBytes = { keys: segment.keys.size, values: segment.values.size };
       this.#filed.set(segment, { number, values, appenders: {}, syncedBytes });
-      segment.values.file = spoolFileOf(values, (error) => this.onDamage(error));
+      segment.values.file = spoolFileOf(values);
     }
+  }
+
+  /** Returns whether `error` means that a file of a segment is damaged. The segment is then collected, unless it has been already. */
+  reportDamage(path: string, error: unknown): boolean {
+    if (!isUnreadable(error)) return false;
+    for (const [segment, { number }] of this.#filed) {
+      const part = SEGMENT_PARTS.find((each) => this.pathOf(number, each) === path);
+      if (part !== undefined) segment.markDamaged(error.message, part);
+    }
+    return true;
   }
 
   /** Returns a number for files that the caller creates, and must `hold`. */
@@ -95,6 +103,7 @@ export class ValueFiles {
         segment[part].size === info[part].size &&
         syncedBytes[part] === info[part].size &&
         segment[part].checksum === info[part].checksum;
+      if (segment.damage !== null) continue;
       if (segment.isSealed && this.#named.includes(number) && SEGMENT_PARTS.every(isSame)) return number;
     }
     return null;
@@ -163,7 +172,7 @@ export class ValueFiles {
       for (const part of SEGMENT_PARTS)
         filed.appenders[part] ??= await this.#fs.openAppend(this.pathOf(filed.number, part));
       filed.values = await openPart(this.#fs, this.pathOf(filed.number, "values"), 0, true);
-      segment.values.file = spoolFileOf(filed.values, (error) => this.onDamage(error));
+      segment.values.file = spoolFileOf(filed.values);
     }
     for (const part of SEGMENT_PARTS) {
       const [spool, file, end] = [segment[part], filed.appenders[part], info?.[part].size ?? 0];

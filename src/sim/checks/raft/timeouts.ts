@@ -226,6 +226,7 @@ function resetsElectionTimer(request: PeerRequest, { currentTerm, votedFor, lead
     case "timeoutNow":
     case "readIndex":
     case "hashState":
+    case "fetchValues":
     case "versions":
       return false;
     default:

@@ -1,4 +1,5 @@
 /** The calls of clients, and how a server answers those of raft.proto. */
+import { isDamage } from "../../../base/errors.ts";
 import { unreachable } from "../../../base/assert.ts";
 import type { Command, RoutedCall } from "../../../engine/kv/commands/command.ts";
 import type { CommandResult } from "../../../engine/kv/state-machine.ts";
@@ -94,5 +95,10 @@ async function answerGet(server: SimServer, node: Node, key: string, checks: Che
   if (outcome.kind === "notLeader") return { kind: "refused", leaderId: outcome.leaderId };
   if (outcome.kind !== "ready") return REFUSED;
   checks.answers.answeringRead(server.id, acknowledgedBefore, node.appliedIndex);
-  return { kind: "done", value: node.get(key) ?? null };
+  try {
+    return { kind: "done", value: node.get(key) ?? null };
+  } catch (error) {
+    if (isDamage(error)) return REFUSED;
+    throw error;
+  }
 }

@@ -39,5 +39,5 @@ test("G6: an observer whose next leader has a damaged value gets a status", asyn
   }
   applyAll(machine, [put("e/1", "second")]);
   context.hub.applied();
-  expect(await failure(leaders.next())).toBe("15 this member stops, because a file of it is damaged");
+  expect(await failure(leaders.next())).toStartWith('14 the value of key "e/1" at revision');
 });

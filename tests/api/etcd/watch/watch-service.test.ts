@@ -256,7 +256,7 @@ test.each([
   ["in step", 0],
   ["behind", 2],
 ])(
-  "G6: a watch that is %s and meets a damaged value is sent to another member",
+  "G6: a watch that is %s and meets a damaged value that nobody repairs is sent to another member",
   async (_, start_revision) => {
     const [watch, other] = [client.watch(), client.watch()];
     await other.create("b");
@@ -267,7 +267,7 @@ test.each([
       };
     }
     const ended = failure(watch.create("a", { start_revision }).then(() => (put("a", "2"), watch.next())));
-    expect(await ended).toBe("14 this member stops, because a file of it is damaged");
+    expect(await ended).toStartWith('14 the value of key "a" at revision');
     put("b");
     expect(await other.next()).toStartWith("0: put b=");
     other.cancel();

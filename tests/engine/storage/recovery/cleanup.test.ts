@@ -51,8 +51,11 @@ test("P5: whichever operation fails, every file is closed and the lock is releas
   for (let at = 0, hasFailed = true; hasFailed; at++) {
     const disk = new MemoryDisk();
     let [open, count] = [0, 0];
-    const fs = disk.mount(({ name }) => {
+    const fs = disk.mount(({ name, path }) => {
       if (name.endsWith(".close")) open--;
+      // A start repairs values that it cannot read (G6).
+      else if (path.endsWith(".values") && (name === "openRead" || name === "read.read"))
+        open += Number(name === "openRead");
       else if (count++ === at) return { kind: "refuse", message: "EIO" };
       else if (name.startsWith("open")) open++;
       return null;

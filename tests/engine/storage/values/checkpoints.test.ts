@@ -205,6 +205,10 @@ const DAMAGE: Record<string, (bytes: Uint8Array) => Uint8Array | null> = {
   "a deletion": () => null,
 };
 
+function damageOf({ machine }: Member): readonly string[] {
+  return machine.store.segments.all().flatMap(({ damage }) => damage?.why ?? []);
+}
+
 describe.each(Object.entries(DAMAGE))("%s", (_, damage) => {
   /** Calls `check` for each file with content, after damaging it under a running member. */
   async function forEachFile(
@@ -214,7 +218,7 @@ describe.each(Object.entries(DAMAGE))("%s", (_, damage) => {
     const names = (await snapshotFiles((leaders.get(9) as Member).fs)).named.filter((name) =>
       pattern.test(name),
     );
-    expect(names.length).toBeGreaterThan(3);
+    expect(names.length).toBeGreaterThan(1);
     for (const name of names) {
       const [disk, path] = [new MemoryDisk(), `${FILES.directory}/${name}`];
       const member = await memberAt(9, disk.mount());
@@ -226,8 +230,8 @@ describe.each(Object.entries(DAMAGE))("%s", (_, damage) => {
     }
   }
 
-  test("P4: a start refuses it in any file of a checkpoint, names that file, and changes nothing", () =>
-    forEachFile(/./, async (_member, path, disk) => {
+  test("P4: a start refuses it in a checkpoint or its keys, names that file, and changes nothing", () =>
+    forEachFile(/(?<!\.values)$/, async (_member, path, disk) => {
       disk.killAll();
       const fs = disk.mount();
       const [openFiles, before] = [watchOpenFiles(fs), await contents(fs, STATE_DIR)];
@@ -235,14 +239,19 @@ describe.each(Object.entries(DAMAGE))("%s", (_, damage) => {
       expect([await contents(fs, STATE_DIR), openFiles]).toEqual([before, []]);
     }));
 
+  test("G6: a start marks the segment of a damaged values file", () =>
+    forEachFile(/\.values$/, async (_member, path, disk) => {
+      disk.killAll();
+      expect(damageOf(await Member.start(disk.mount()))).toEqual([expect.stringContaining(path)]);
+    }));
+
   test("P4: the scrubber finds it in any segment, and no follower or backup gets it", () =>
     forEachFile(/^segment/, async (member, path) => {
       const error = { code: "corruption", message: expect.stringContaining(path) };
-      const scrubbing = async (): Promise<void> => {
-        while (!(await member.storage.scrub()));
-      };
+      while (!(await member.storage.scrub()));
+      expect(damageOf(member)).toEqual([expect.stringContaining(path)]);
       const follower = await Member.create(new MemoryDisk().mount());
-      for (const work of [scrubbing, () => member.backup(), () => follower.receive(member, 50)]) {
+      for (const work of [() => member.backup(), () => follower.receive(member, 50)]) {
         expect(await refusal(work())).toMatchObject(error);
       }
       expect((await snapshotFiles(follower.fs)).found).toEqual([]);
@@ -263,15 +272,13 @@ test("P4: a value that is damaged on disk is never served or collected, and the 
   await memberAt(4, disk.mount());
   disk.killAll();
   const member = await Member.start(disk.mount());
-  const reported: string[] = [];
-  member.storage.watchDamage(({ message }) => reported.push(message));
   const path = `${FILES.directory}/${(await snapshotFiles(member.fs)).named.find((name) => name.endsWith(".values"))}`;
   const bytes = Buffer.from((await member.fs.readFile(path)) ?? []);
   await member.fs.writeFile(path, flipped(bytes, bytes.indexOf("d1.")));
   expect(() => member.machine.get("d")).toThrow(path);
   expect(member.machine.get("c")).toStartWith("c1.");
   expect((await refusal(writeUpTo(member, 6))).message).toContain(path);
-  expect(reported).toEqual([expect.stringContaining(path), expect.stringContaining(path)]);
+  expect(damageOf(member)).toEqual([expect.stringContaining(path)]);
 });
 
 test("S3: a transfer with any wrong byte is refused, and leaves no file and nothing open", async () => {

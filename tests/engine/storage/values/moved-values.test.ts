@@ -76,10 +76,8 @@ test("G3: a checkpoint that is given up while it waits behind a spill writes no 
 
 test("G6: reading a closed file is a bug, not damage", async () => {
   const part = await openPart(new OsFileSystem(), import.meta.path, 0);
-  const damage: unknown[] = [];
-  const file = spoolFileOf(part, (error) => damage.push(error));
+  const file = spoolFileOf(part);
   expect(() => file.readInto(Buffer.alloc(1), 0, 2, 0)).toThrow(RangeError);
   await part.file.close();
   expect(() => file.readInto(Buffer.alloc(1), 0, 1, 0)).toThrow(AssertionError);
-  expect(damage).toEqual([]);
 });

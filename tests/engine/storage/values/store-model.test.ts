@@ -47,7 +47,7 @@ class Run {
   readonly #keyCount: number;
   readonly #model = new StoreDouble();
   /** Each step continues one long read. */
-  readonly #readers = new Set<Generator<void, void, void>>();
+  readonly #readers = new Set<Generator<unknown, void, void>>();
   #servers: Server[] = [];
 
   constructor(seed: number) {
@@ -131,7 +131,7 @@ class Run {
     const [revision, present] = [operation.revision || store.revision, store.revision];
     const release = store.pin(revision);
     const wait = this.#random.int(0, 60);
-    function* reader(): Generator<void, void, void> {
+    function* reader(): Generator<unknown, void, void> {
       const result = yield* readRange(store, operation, present, paceOf(store));
       for (let left = wait; left > 0; left--) yield;
       expect(textOf({ kind: "transaction", succeeded: true, results: [result] })).toBe(

@@ -1,0 +1,45 @@
+/**
+ * An entry that orders values cannot be applied if one of them is lost, and would hold up all later ones (G11). So they are read
+ * before it is proposed.
+ */
+import type { KeyRange } from "../../../engine/kv/key-range.ts";
+import type { Revision } from "../../../engine/kv/key-version.ts";
+import type { StateReader } from "../../../engine/kv/state-reader.ts";
+import { BYTES_PER_KEY, type Steps } from "../../../engine/kv/steps.ts";
+import { patiently } from "../../../engine/kv/damaged-values.ts";
+import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
+import type { Comparison, Operation } from "../../../engine/kv/txn/transaction.ts";
+
+export function ordersValues(operation: Operation): boolean {
+  if (operation.kind !== "transaction") return operation.kind === "range" && operation.sortBy === "value";
+  const { compare, success, failure } = operation;
+  return compare.some(isOrdering) || success.some(ordersValues) || failure.some(ordersValues);
+}
+
+/** Throws DamagedValue if one is lost. */
+export function* readOrdered(machine: StateReader, operation: Operation): Steps<void> {
+  if (operation.kind === "range" && operation.sortBy === "value")
+    yield* readAll(machine, operation.range, operation.revision);
+  if (operation.kind !== "transaction") return;
+  for (const { range } of operation.compare.filter(isOrdering)) yield* readAll(machine, range, 0);
+  for (const inner of [...operation.success, ...operation.failure]) yield* readOrdered(machine, inner);
+}
+
+function isOrdering({ field, relation }: Comparison): boolean {
+  return field === "value" && (relation === "greater" || relation === "less");
+}
+
+function* readAll({ store }: StateReader, range: KeyRange, wanted: Revision): Steps<void> {
+  if (revisionRefusal(store, wanted) !== null) return;
+  const revision = wanted > 0 ? wanted : store.revision;
+  const pace = store.newPace();
+  const unpin = store.pin(revision);
+  try {
+    for (const version of store.versionsAt(range, revision)) {
+      const value = yield* patiently(() => version?.value ?? "");
+      if (pace.spend(1 + value.length / BYTES_PER_KEY)) yield;
+    }
+  } finally {
+    unpin();
+  }
+}

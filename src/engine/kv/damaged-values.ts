@@ -1,0 +1,131 @@
+/** The values of a store that cannot be read, until a copy from another member is stored in their place (G6). */
+import { crc32 } from "node:zlib";
+import type { ByteString } from "../../base/byte-string.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import type { KeyVersion } from "./key-version.ts";
+import type { VersionId } from "./store/version-table.ts";
+
+/** Names a value at every member. */
+export type ValueName = Pick<KeyVersion, "key" | "modRevision" | "valueLength" | "valueChecksum">;
+
+/**
+ * "sought": the other members are being asked. "overdue": for seconds, one that may have a copy has not answered. "lost": no member
+ * has a copy. "abandoned": nobody asks, because the store is not that of a running member.
+ */
+export type Search = "sought" | "overdue" | "lost" | "abandoned";
+
+const SHOWN_KEY_BYTES = 200;
+
+/** What a read of the value throws. */
+export class DamagedValue extends RaftKvError {
+  readonly id: VersionId;
+  readonly value: ValueName;
+  search: Search;
+  /** Whether a copy has arrived, or the version is freed. */
+  isGone = false;
+  readonly #waiting = new Set<() => void>();
+
+  /** `why` names the file. */
+  constructor(id: VersionId, value: ValueName, why: string, search: Search) {
+    super("corruption", why);
+    this.id = id;
+    this.value = value;
+    this.search = search;
+  }
+
+  /** Whether a reader should wait for a copy. */
+  get mayArrive(): boolean {
+    return this.search === "sought" || this.search === "overdue";
+  }
+
+  /** For a client that gets no value. */
+  get explanation(): string {
+    const what = `the value of key ${shown(this.value.key)} at revision ${this.value.modRevision} is damaged`;
+    return this.search === "lost"
+      ? `${what}, and no member has a copy: put or delete the key, or restore a backup`
+      : `${what}, and a member that may have a copy has not sent it yet`;
+  }
+
+  /** Calls `action` when reading again may have another outcome. Returns a function that cancels that. */
+  onChange(action: () => void): () => void {
+    this.#waiting.add(action);
+    return () => void this.#waiting.delete(action);
+  }
+
+  changed(): void {
+    for (const action of this.#waiting) action();
+    this.#waiting.clear();
+  }
+}
+
+function shown(key: ByteString): string {
+  return JSON.stringify(Buffer.from(key.slice(0, SHOWN_KEY_BYTES), "latin1").toString());
+}
+
+export class DamagedValues {
+  /** Called when there is something to repair. null: nobody repairs this store. */
+  onFound: (() => void) | null = null;
+  /** Whether a segment was found damaged since the collection has last looked. */
+  hasNewSegment = false;
+  readonly missing = new Map<VersionId, DamagedValue>();
+  /** Checked copies, until they are in a segment. */
+  readonly copies = new Map<VersionId, Buffer>();
+
+  segmentDamaged(): void {
+    this.hasNewSegment = true;
+    this.onFound?.();
+  }
+
+  note(id: VersionId, value: ValueName, why: string): DamagedValue {
+    if (this.onFound === null) return new DamagedValue(id, value, why, "abandoned");
+    const damaged = new DamagedValue(id, value, why, "sought");
+    this.missing.set(id, damaged);
+    this.onFound();
+    return damaged;
+  }
+
+  /** Returns false unless the value is still missing, and `bytes` has its length and checksum. */
+  accept(damaged: DamagedValue, bytes: Uint8Array): boolean {
+    if (damaged.isGone || !isCopy(damaged.value, bytes)) return false;
+    this.forget(damaged.id);
+    this.copies.set(damaged.id, Buffer.from(bytes));
+    return true;
+  }
+
+  forget(id: VersionId): void {
+    const damaged = this.missing.get(id);
+    if (damaged !== undefined) damaged.isGone = true;
+    damaged?.changed();
+    this.missing.delete(id);
+    this.copies.delete(id);
+  }
+
+  abandon(): void {
+    this.onFound = null;
+    for (const damaged of this.missing.values()) {
+      damaged.search = "abandoned";
+      damaged.changed();
+    }
+  }
+}
+
+export function isCopy({ valueLength, valueChecksum }: ValueName, bytes: Uint8Array): boolean {
+  return bytes.length === valueLength && crc32(bytes) === valueChecksum;
+}
+
+/** For `catch`: rethrows anything but a damaged value that is worth waiting for. */
+export function awaitable(error: unknown): DamagedValue {
+  if (error instanceof DamagedValue && error.mayArrive) return error;
+  throw error;
+}
+
+/** Repeats `read` while it meets damaged values. Whoever takes the steps waits for each value that they yield. */
+export function* patiently<R>(read: () => R): Generator<DamagedValue, R, void> {
+  for (;;) {
+    try {
+      return read();
+    } catch (error) {
+      yield awaitable(error);
+    }
+  }
+}

@@ -1,0 +1,193 @@
+/**
+ * Gets copies of damaged values from the other members, and gives them theirs (G6). That takes no leader and no entry, and works
+ * while either side waits in the middle of an entry. The collection stores the copies (kv/store/segment-set.ts).
+ */
+import { RaftKvError } from "../../../base/errors.ts";
+import type { DamagedValue, Search } from "../../kv/damaged-values.ts";
+import type { SegmentSet } from "../../kv/store/segment-set.ts";
+import type { LogIndex, ServerId } from "../../raft/entry.ts";
+import { ADVICE } from "../../storage/refusal.ts";
+import { pause, type Timer } from "../clock.ts";
+import type { NodeContext } from "../node-parts.ts";
+import type { FetchValues, FetchValuesReply } from "../peer-message.ts";
+
+/** Of one request. A single value may be larger. */
+const BATCH_VALUES = 128;
+const BATCH_BYTES = 1024 * 1024;
+
+/** Between two requests for a value. */
+const RETRY_MS = 100;
+const OVERDUE_RETRY_MS = 500;
+const LOST_RETRY_MS = 5000;
+const OVERDUE_MS = 5000;
+/** A member that lacks a revision and applies nothing for so long needs a snapshot, which the damage may hold up. */
+const STANDSTILL_MS = 10_000;
+
+function withoutAdvice(why: string): string {
+  return why.replace(`. ${ADVICE}`, "");
+}
+
+interface Attempts {
+  readonly firstMs: number;
+  nextMs: number;
+}
+
+export class ValueRepair {
+  readonly #node: NodeContext;
+  #segments: SegmentSet | null = null;
+  readonly #attempts = new WeakMap<DamagedValue, Attempts>();
+  /** The members that have a request. */
+  readonly #asked = new Set<ServerId>();
+  /** What each member had applied at its last answer, and since when. */
+  readonly #progress = new Map<ServerId, { readonly index: LogIndex; readonly sinceMs: number }>();
+  #round: readonly DamagedValue[] | null = null;
+  #timer: Timer | null = null;
+  #isStopped = false;
+
+  constructor(node: NodeContext) {
+    this.#node = node;
+    this.followStore();
+  }
+
+  /** Called when a snapshot has replaced the store. */
+  followStore(): void {
+    const { machine, wake, onEvent } = this.#node;
+    this.#segments?.damaged.abandon();
+    this.#segments = machine.store.segments;
+    this.#segments.damaged.onFound = wake;
+    this.#segments.onRepaired = ({ part, why }, count) =>
+      onEvent({ kind: "repaired", what: part === "keys" ? "keys" : "value", why: withoutAdvice(why), count });
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    this.#timer?.cancel();
+    this.#segments?.damaged.abandon();
+  }
+
+  /** Called in every turn. */
+  update(): void {
+    const { machine, clock, wake } = this.#node;
+    if (machine.store.segments.damaged.missing.size === 0 || this.#round !== null || this.#isStopped) return;
+    const batch = this.#dueValues();
+    if (batch.length > 0) this.#ask(batch);
+    this.#timer ??= clock.setTimer(RETRY_MS, () => {
+      this.#timer = null;
+      wake();
+    });
+  }
+
+  /** Resolves when no damage is known. Rejects with RaftKvError "unavailable" if that takes seconds. */
+  async untilRepaired(): Promise<void> {
+    const { machine, clock } = this.#node;
+    for (let waitedMs = 0; !this.#isStopped; waitedMs += RETRY_MS) {
+      const { damaged, hasDamagedSegment } = machine.store.segments;
+      const [missing] = damaged.missing.values();
+      if (missing === undefined && !hasDamagedSegment) return;
+      if (missing?.search === "lost" || waitedMs >= OVERDUE_MS)
+        throw new RaftKvError(
+          "unavailable",
+          missing?.explanation ?? "a segment is being repaired; retry later",
+        );
+      await pause(clock, RETRY_MS);
+    }
+  }
+
+  handle({ values: names }: FetchValues): FetchValuesReply {
+    const { store, appliedIndex } = this.#node.machine;
+    let bytes = 0;
+    const values = names.slice(0, BATCH_VALUES).map((name) => {
+      const value = bytes > BATCH_BYTES ? null : store.copyOf(name);
+      bytes += value?.length ?? 0;
+      return value ?? Buffer.alloc(0);
+    });
+    const { revision, compactedRevision } = store;
+    return { kind: "fetchValuesReply", values, revision, compactedRevision, appliedIndex };
+  }
+
+  #dueValues(): readonly DamagedValue[] {
+    const { machine, clock } = this.#node;
+    const nowMs = clock.nowMs();
+    const batch: DamagedValue[] = [];
+    let bytes = 0;
+    for (const damaged of machine.store.segments.damaged.missing.values()) {
+      const attempts = this.#attempts.getOrInsert(damaged, { firstMs: nowMs, nextMs: nowMs });
+      if (attempts.nextMs > nowMs) continue;
+      bytes += damaged.value.key.length + damaged.value.valueLength;
+      if (batch.length === BATCH_VALUES || (batch.length > 0 && bytes > BATCH_BYTES)) break;
+      batch.push(damaged);
+    }
+    return batch;
+  }
+
+  /** Asks all members at once, so that one that is down delays nothing that another one has. */
+  #ask(batch: readonly DamagedValue[]): void {
+    const { raft, transport, machine, wake } = this.#node;
+    const { segments } = machine.store;
+    const { id: own, configuration } = raft.status();
+    const others = configuration.map(({ id }) => id).filter((id) => id !== own);
+    const pending = new Set(others.filter((id) => !this.#asked.has(id)));
+    const replies = new Map<ServerId, FetchValuesReply>();
+    const endIfDone = (): void => {
+      const missing = batch.filter(({ isGone }) => !isGone);
+      if (this.#round !== batch || (pending.size > 0 && missing.length > 0)) return;
+      this.#round = null;
+      if (segments !== machine.store.segments) return;
+      const isComplete = configuration.length > 0 && replies.size === others.length;
+      for (const damaged of missing) {
+        // The disk may have failed only for a moment.
+        segments.mend(damaged, segments.remainsOf(damaged.id));
+        if (!damaged.isGone) this.#notFound(damaged, isComplete ? replies : null);
+      }
+    };
+    this.#round = batch;
+    for (const to of others.filter((id) => pending.has(id))) {
+      this.#asked.add(to);
+      transport.send(to, { kind: "fetchValues", values: batch.map(({ value }) => value) }, (reply) => {
+        this.#asked.delete(to);
+        pending.delete(to);
+        if (this.#isStopped) return;
+        if (reply?.kind === "fetchValuesReply" && reply.values.length === batch.length) {
+          replies.set(to, reply);
+          if (this.#progress.get(to)?.index !== reply.appliedIndex)
+            this.#progress.set(to, { index: reply.appliedIndex, sinceMs: this.#node.clock.nowMs() });
+          for (const [at, damaged] of batch.entries()) segments.mend(damaged, reply.values[at] as Uint8Array);
+        }
+        endIfDone();
+        wake();
+      });
+    }
+    endIfDone();
+  }
+
+  /** `replies`: of all other members; null if one has not answered. */
+  #notFound(damaged: DamagedValue, replies: ReadonlyMap<ServerId, FetchValuesReply> | null): void {
+    const { clock, machine, onEvent, wake, fail } = this.#node;
+    const nowMs = clock.nowMs();
+    const attempts = this.#attempts.getOrInsert(damaged, { firstMs: nowMs, nextMs: nowMs });
+    const isLost = replies !== null && [...replies].every((each) => this.#isFinal(damaged, ...each));
+    const isOverdue = nowMs - attempts.firstMs >= OVERDUE_MS;
+    const before = damaged.search;
+    const search: Search = isLost ? "lost" : isOverdue ? "overdue" : "sought";
+    attempts.nextMs = nowMs + (isLost ? LOST_RETRY_MS : isOverdue ? OVERDUE_RETRY_MS : RETRY_MS);
+    if (search !== before) {
+      damaged.search = search;
+      if (isLost) attempts.nextMs = nowMs + (machine.awaited === damaged ? RETRY_MS : LOST_RETRY_MS);
+      onEvent({ kind: "valueMissing", what: damaged.explanation, why: withoutAdvice(damaged.message) });
+      damaged.changed();
+      return wake();
+    }
+    // The entry cannot do without the value, but another member has its outcome. So this one needs that member's state.
+    const isOvertaken = replies?.values().some(({ appliedIndex }) => appliedIndex > machine.appliedIndex);
+    if (isLost && machine.awaited === damaged && isOvertaken === true) fail(damaged);
+  }
+
+  /** Returns whether an answer without the value is the member's last word. */
+  #isFinal(damaged: DamagedValue, from: ServerId, reply: FetchValuesReply): boolean {
+    const { machine, clock } = this.#node;
+    if (reply.revision < damaged.value.modRevision)
+      return clock.nowMs() - (this.#progress.get(from)?.sinceMs ?? Infinity) >= STANDSTILL_MS;
+    // A compaction that is still to be applied here may free the version.
+    return reply.compactedRevision <= machine.store.compactedRevision || machine.awaited !== null;
+  }
+}

@@ -1,0 +1,88 @@
+import type { Command } from "../../engine/kv/commands/command.ts";
+import { singleKey } from "../../engine/kv/key-range.ts";
+import { NO_LEASE } from "../../engine/kv/key-version.ts";
+import { check } from "../checks/violation.ts";
+import type { SimServer } from "../world/server.ts";
+import { areFilesValid, runNow, valueFilePaths } from "./file-damage.ts";
+import type { HealedCluster } from "./healed-cluster.ts";
+
+/** The rest between two passes of the scrubber, a pass, and a checkpoint. */
+const REPAIR_US = 30_000_000;
+const LOOK_EVERY_US = 1_000_000;
+
+/**
+ * G6, G7, G11: each of some values is damaged at all members but one, so that no member is whole. An entry compares them, and some
+ * members start again. All must get the right values back without an operator.
+ */
+export function damageValues(healed: HealedCluster): void {
+  const { random, timeline } = healed.cluster;
+  healed.beginPhase("values are damaged at all members at once: they must repair each other");
+  const servers = healed.members.map(({ server }) => server);
+  if (servers.length < 2 || healed.members.some(({ node }) => node.clusterVersion === 1)) return;
+  const keys = servers.map(({ id }) => `spared at ${id}`);
+  for (const key of keys)
+    if (!execute(healed, { kind: "put", key, value: valueOf(key), request: null, routed: null })) return;
+  healed.converge("before values are damaged");
+  for (const { node } of healed.members) healed.outcomeOf(node.takeSnapshot().catch(() => null));
+  for (const [at, server] of servers.entries())
+    for (const key of keys.toSpliced(at, 1)) damage(healed, server, valueOf(key));
+  if (random.chance(0.7)) execute(healed, comparing(keys));
+  for (const server of servers.filter(() => random.chance(0.3))) {
+    server.kill();
+    server.start();
+  }
+  const endUs = timeline.nowUs + REPAIR_US + healed.catchUpUs;
+  while (!servers.every(isWhole)) {
+    check("Damage is repaired", timeline.nowUs < endUs, () => `values stay damaged: ${healed.describe()}`);
+    healed.run(LOOK_EVERY_US);
+  }
+  healed.converge("after values were repaired");
+  for (const { server, node } of healed.members) {
+    server.isDamaged = false;
+    const wrong = keys.find((key) => node.get(key) !== valueOf(key));
+    check(
+      "Damage is repaired",
+      wrong === undefined,
+      () => `server ${server.id} has a wrong value of ${wrong}`,
+    );
+  }
+}
+
+function valueOf(key: string): string {
+  return `<the value ${key}>`;
+}
+
+function isWhole({ disk, id, node }: SimServer): boolean {
+  return node?.damagedValues === 0 && areFilesValid(disk, id);
+}
+
+function execute(healed: HealedCluster, command: Command): boolean {
+  const outcome = healed.outcomeOf(healed.leader?.node.execute(command));
+  return outcome?.kind === "done" && outcome.result.kind === "applied";
+}
+
+/** Returns a transaction that changes a key only if all values are right. */
+function comparing(keys: readonly string[]): Command {
+  const compare = keys.map(
+    (key) => ({ range: singleKey(key), field: "value", relation: "equal", operand: valueOf(key) }) as const,
+  );
+  const put = { kind: "put", key: "end", value: "compared", lease: NO_LEASE, wantsFormer: false } as const;
+  const operation = { kind: "transaction", compare, success: [put], failure: [] } as const;
+  return { kind: "operation", operation, request: null, routed: null };
+}
+
+/** Flips a bit of the value in each file that has it. */
+function damage({ cluster }: HealedCluster, server: SimServer, value: string): void {
+  const { disk, id } = server;
+  server.isDamaged = true;
+  for (const path of valueFilePaths(disk, id)) {
+    const bytes = Buffer.from(runNow(() => disk.files.readFile(path)) ?? []);
+    const at = bytes.indexOf(value);
+    if (at === -1) continue;
+    cluster.record({ subject: `server ${id}`, what: `${path} has a flipped bit at byte ${at}` });
+    runNow(async () => {
+      await disk.files.writeFile(path, bytes.with(at, (bytes[at] ?? 0) ^ 1));
+      await disk.files.syncFile(path);
+    });
+  }
+}
