@@ -13,6 +13,7 @@ const KINDS = {
   noSpace: { severity: "error", title: "Alarm NOSPACE" },
   diskHangs: { severity: "error", title: "Disk hangs" },
   diskFull: { severity: "error", title: "Disk full" },
+  diskShort: { severity: "error", title: "Disk full" },
   commitHangs: { severity: "error", title: "Writes hang" },
   indexFull: { severity: "error", title: "Memory full" },
   noLeader: { severity: "error", title: "No leader" },
@@ -44,6 +45,7 @@ export type ServerHealth = Pick<
   | "id"
   | "leaderId"
   | "diskFull"
+  | "diskShort"
   | "stall"
   | "abstains"
   | "alarms"
@@ -88,7 +90,8 @@ export function clusterProblems(members: readonly MemberStatus[]): readonly Prob
       ];
     const isCutOff = leaderId !== null && leaderId !== id && leaderId !== server.leaderId;
     const cutOff = `${named(id)} has no contact with the leader. If that lasts, check the network between them.`;
-    const isLow = !server.diskFull && (server.usage?.freeDiskBytes ?? Infinity) < LOW_DISK_BYTES;
+    const isLow =
+      !server.diskFull && !server.diskShort && (server.usage?.freeDiskBytes ?? Infinity) < LOW_DISK_BYTES;
     const low = `${named(id)} has less than ${LOW_DISK_BYTES / 2 ** 20} MiB of free disk space. Free some before writes stop.`;
     return [
       ...(isCutOff ? [problem("cutOff", id, cutOff)] : []),
@@ -150,7 +153,17 @@ function alarmProblems({ alarms = [], diverged = [] }: ServerHealth, named: Nami
 }
 
 function ownProblems(
-  { id, diskFull, stall, indexFull, abstains, repairs, diskFailing, damagedValues = 0 }: ServerHealth,
+  {
+    id,
+    diskFull,
+    diskShort,
+    stall,
+    indexFull,
+    abstains,
+    repairs,
+    diskFailing,
+    damagedValues = 0,
+  }: ServerHealth,
   named: Naming,
 ): readonly Problem[] {
   const all: readonly (readonly [boolean, ProblemKind, string])[] = [
@@ -160,7 +173,16 @@ function ownProblems(
       "commitHangs",
       "leads, but no majority saves its writes. Check the disks of the others.",
     ],
-    [diskFull, "diskFull", "has a full disk, and saves no writes. It continues when you free disk space."],
+    [
+      diskFull,
+      "diskFull",
+      "has a full disk, and saves no writes. It continues when you free disk space. If its disk is too small for the data, replace it.",
+    ],
+    [
+      diskShort === true && !diskFull,
+      "diskShort",
+      "has a full disk, except for its reserve. Puts need a majority with room. Delete keys and compact, or free disk space.",
+    ],
     [indexFull === true, "indexFull", "has no memory for new keys. Delete keys and compact, or add memory."],
     [
       diskFailing === true,

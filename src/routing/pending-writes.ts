@@ -16,7 +16,8 @@ export type WriteOutcome =
   /** No leader has accepted the write in time. `refusal`: the last one; null: there was no leader to ask. */
   | { readonly kind: "timedOut"; readonly refusal: LeaderRefusal | null }
   | { readonly kind: "overloaded" }
-  | { readonly kind: "diskFull" }
+  /** `isOfLeader`: the leader has refused it. Otherwise this member cannot save any entry. */
+  | { readonly kind: "diskFull"; readonly isOfLeader?: true }
   | { readonly kind: "stopping" };
 
 /** What routing needs to know of the caller of a write. */

@@ -12,8 +12,8 @@
  */
 import { remove } from "../base/remove.ts";
 import { withResultLimit } from "../engine/kv/commands/admission.ts";
-import { encodeCommand } from "../engine/kv/commands/command-codec.ts";
-import type { Command } from "../engine/kv/commands/command.ts";
+import { decodeCommand, encodeCommand } from "../engine/kv/commands/command-codec.ts";
+import { needsSpace, type Command } from "../engine/kv/commands/command.ts";
 import type { Clock, Timer } from "../engine/node/clock.ts";
 import type { NodeLimits } from "../engine/node/node-parts.ts";
 import type { Node } from "../engine/node/node.ts";
@@ -183,7 +183,11 @@ export class WriteRouting {
       for (const write of refused) write.refusal = refusal;
       if (refusal === "behind") this.#rightsIndex = reply.rightsIndex;
       else if (refusal !== null) this.#isPaused = true;
-      if (refusal === "diskFull") for (const write of refused) this.#writes.giveUp(write, { kind: refusal });
+      if (refusal === "diskFull") {
+        // The leader stops at the first refusal. A deletion behind that is sent again (I8).
+        for (const write of refused.filter(({ bytes }, at) => at === 0 || needsSpace(decodeCommand(bytes))))
+          this.#writes.giveUp(write, { kind: refusal, isOfLeader: true });
+      }
       this.#requeue(committed === null ? batch : refused);
       if (committed !== null && batch.some((write, at) => at < accepted && !write.isOver)) {
         this.#committed.push([committed.index, batch.slice(0, accepted)]);

@@ -30,7 +30,7 @@ const MAX_PENDING_READS = 8192;
 
 export function engineParts(
   { options: { config, id }, log, metrics, addresses, trust }: ServerProcess,
-  { storage, recovered, diskSpace, identity }: MemberFiles,
+  { storage, recovered, diskSpace, reserve, identity }: MemberFiles,
   onFailure: (error: unknown) => void,
 ): EngineParts {
   const links: LinkObserver = { trafficOf: metrics.peers.trafficOf, slow: slowLinkLog(log) };
@@ -57,6 +57,7 @@ export function engineParts(
     ),
     storage,
     diskSpace,
+    reserve,
     recovered,
     machine: new KvStateMachine(undefined, { ...DEFAULT_TUNING, nowMs: systemClock.nowMs }),
     meter: metrics.work,
@@ -125,6 +126,13 @@ function logEvent(log: Logger, event: NodeEvent): void {
       return log.error(kind, fields);
     case "valueMissing":
       return log.error("a damaged value is not repaired", fields);
+    case "diskShort":
+      return log.error(
+        "the disk is full except for its reserve: delete keys and compact, or free disk space",
+        fields,
+      );
+    case "diskHasRoom":
+      return log.info("the disk has room for new data again", fields);
     case "givingWay":
       return log.warn("this leader cannot serve, and gives way: check its peer port and its network", fields);
     case "slowClientsDropped":

@@ -7,6 +7,8 @@ import { createClusterSecret } from "../auth/cluster-secret.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { planStandIn } from "../etcd-files/member-directory.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
+import { Reserve } from "../engine/storage/fs/reserve.ts";
+import { serverFiles } from "../engine/storage/server-files.ts";
 import { openServerStorage } from "../engine/storage/server-storage.ts";
 import type { Recovered, Identity } from "../engine/storage/storage.ts";
 import { latestUsers, savedUsers } from "../engine/storage/users-file.ts";
@@ -14,9 +16,10 @@ import { createServer } from "./start/creation.ts";
 import { ForceMark } from "../client/forcing.ts";
 import { createOrForce } from "./start/forcing.ts";
 import type { ServerProcess } from "./options.ts";
+import { freeDiskBytes, logFileBytes } from "./disk-sizes.ts";
 import { systemClock } from "./system.ts";
 
-export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "diskSpace"> {
+export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "diskSpace" | "reserve"> {
   readonly fs: FileSystem;
   readonly identity: Identity;
   /** The latest users and roles in the state directory. */
@@ -39,8 +42,12 @@ export async function openFiles({
   else if (creation !== null) await createServer(newServer, creation, options.stop);
   if (options.hasStandIn && creation !== null) await planStandIn(fs, stateDirectory);
   const diskSpace = new DiskSpace(systemClock);
+  const { directory } = serverFiles(stateDirectory, id);
+  const reserve = new Reserve(fs, directory, () => freeDiskBytes(stateDirectory));
   const { storage, recovered } = await openServerStorage(fs, stateDirectory, id, {
     whenFull: (error) => diskSpace.whenFull(error),
+    reserve,
+    maxLogFileBytes: await logFileBytes(stateDirectory),
   });
   if (options.forced === null) await new ForceMark(fs, stateDirectory, id).clear();
   const { identity } = recovered;
@@ -50,7 +57,7 @@ export async function openFiles({
   );
   logRecovered(log, recovered);
   createSecret(log, secretPath);
-  return { fs, storage, recovered, diskSpace, identity, savedUsers: saved };
+  return { fs, storage, recovered, diskSpace, reserve, identity, savedUsers: saved };
 }
 
 /** A server that cannot create the secret, because the disk is full for example, still serves. */

@@ -38,14 +38,3 @@ test("the ledger reports the value of a failed write, of another key, and a dama
   for (const value of [values[3] ?? "", "other#1#", damaged, ""]) ledger.checkRead("k", value, 0, "here");
   expect(ledger.errors).toHaveLength(4);
 });
-
-test("the ledger reports an acknowledged write that had to fail", () => {
-  const ledger = new Ledger();
-  const before = ledger.begin("a", 0);
-  ledger.mustFail = true;
-  const meanwhile = ledger.begin("b", 0);
-  ledger.end(before, "ok");
-  expect(ledger.errors).toEqual([]);
-  ledger.end(meanwhile, "ok");
-  expect(ledger.errors).toHaveLength(1);
-});

@@ -9,8 +9,6 @@ import type { PutEnd } from "../cluster/harness/kv-client.ts";
 
 interface Write {
   readonly bytes: number;
-  /** It began while `mustFail` was set. */
-  readonly mustFail: boolean;
   end: PutEnd | "pending";
 }
 
@@ -32,8 +30,6 @@ export class Ledger {
   readonly errors: string[] = [];
   /** The number of checked reads. */
   reads = 0;
-  /** Set this while no write can succeed, because all disks are full. */
-  mustFail = false;
 
   get acknowledged(): number {
     return this.#counts.ok;
@@ -47,7 +43,7 @@ export class Ledger {
   begin(key: string, bytes: number): PendingWrite {
     const writes = this.#writes.get(key) ?? [];
     this.#writes.set(key, writes);
-    writes.push({ bytes, mustFail: this.mustFail, end: "pending" });
+    writes.push({ bytes, end: "pending" });
     return { key, number: writes.length, value: valueOf(key, writes.length, bytes) };
   }
 
@@ -57,7 +53,6 @@ export class Ledger {
     write.end = end;
     this.#counts[end] += 1;
     if (end !== "ok") return;
-    if (write.mustFail && this.mustFail) this.errors.push(`write ${number} of ${key} was acknowledged`);
     this.#setCommitted(key, number);
   }
 

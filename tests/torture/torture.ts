@@ -14,6 +14,7 @@ import { crashPoints } from "./crash-points.ts";
 import { damageFiles } from "./damage.ts";
 import { fillDisks } from "./disk-full.ts";
 import { killAll } from "./kill-all.ts";
+import { fillWithStore } from "./store-full.ts";
 import type { TortureTest } from "./torture-run.ts";
 
 const REPORT_MS = 60_000;
@@ -23,6 +24,7 @@ const TESTS: Readonly<Record<string, readonly [what: string, rounds: number, run
   damage: ["damage a file of a stopped server", 500, damageFiles],
   "bit-flips": ["flip a bit in a file of one of three running servers", 500, flipBits],
   "disk-full": ["fill one disk, then all disks", 20, fillDisks],
+  "store-full": ["let the store fill the disks, then delete and compact", 10, fillWithStore],
   "crash-points": ["kill a single server while it changes its files", 100, crashPoints],
 };
 
@@ -40,7 +42,7 @@ let failed = 0;
 print(`torture, seed ${seed}`);
 for (const [name, [what, defaultRounds, run]] of Object.entries(TESTS)) {
   if (positionals.length > 0 && !positionals.includes(name)) continue;
-  if (name === "disk-full" && !CAN_MOUNT) {
+  if (name.endsWith("-full") && !CAN_MOUNT) {
     print(`skipped: ${name}, because only root on Linux can mount a small disk`);
     continue;
   }

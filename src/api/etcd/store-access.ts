@@ -219,6 +219,12 @@ export type RoutedOutcome = Exclude<WriteOutcome, { readonly kind: "denied" }>;
 
 type UseOutcome<R> = (outcome: RoutedOutcome) => R | Promise<R>;
 
+const DISKS_FULL = errorWith(
+  "noSpace",
+  STATUS.resourceExhausted,
+  "etcdserver: mvcc: database space exceeded: the disk is full. Delete keys and compact, or free disk space",
+);
+
 function errorOf(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): GrpcError {
   switch (outcome.kind) {
     case "unknown":
@@ -231,7 +237,7 @@ function errorOf(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): Gr
     case "overloaded":
       return etcdError("too many requests");
     case "diskFull":
-      return etcdError("mvcc: database space exceeded");
+      return outcome.isOfLeader ? DISKS_FULL : etcdError("mvcc: database space exceeded");
     case "stopping":
       return etcdError("server stopped");
     default:

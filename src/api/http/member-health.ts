@@ -33,6 +33,7 @@ export function serverHealth(
     diverged: configuration.filter((each) =>
       outvoted.some(({ member }) => member === alarmMemberOf(each.id)),
     ),
+    ...(node.isDiskShort ? { diskShort: true } : {}),
     ...(capacity.keyShortage === null ? {} : { indexFull: true }),
     ...(node.damagedValues === 0 ? {} : { damagedValues: node.damagedValues }),
     ...(repairs !== null && repairs.total > 0

@@ -30,6 +30,7 @@ const ALARMS: Texts = [
   ["corrupt", "CORRUPT"],
   ["noSpace", "NOSPACE"],
   ["diskFull", "NOSPACE"],
+  ["diskShort", "NOSPACE"],
 ];
 
 function firstOf(texts: Texts, kinds: ReadonlySet<ProblemKind>): string | null {

@@ -9,6 +9,7 @@ import type { NodeContext } from "./node-parts.ts";
 import { asCoreReply, asPeerReply, type PeerReply } from "./peer-message.ts";
 import { PendingRpcs } from "./pending-rpcs.ts";
 import { SnapshotSender } from "./snapshots/snapshot-sender.ts";
+import type { DiskAdmission } from "./upkeep/disk-admission.ts";
 
 /** Gives the core an input, unless the node has halted. */
 type Input = (feed: (raft: Raft) => void) => void;
@@ -17,12 +18,14 @@ export class Messenger {
   readonly #node: NodeContext;
   readonly #input: Input;
   readonly #fitness: LeaderFitness;
+  readonly #admission: DiskAdmission;
   readonly #rpcs: PendingRpcs;
   readonly #snapshotSender: SnapshotSender;
   /** The configuration that the transport uses. */
   #configuration: Configuration | null = null;
 
-  constructor(node: NodeContext, fitness: LeaderFitness, input: Input) {
+  constructor(node: NodeContext, fitness: LeaderFitness, admission: DiskAdmission, input: Input) {
+    this.#admission = admission;
     this.#fitness = fitness;
     this.#node = node;
     this.#input = input;
@@ -56,7 +59,8 @@ export class Messenger {
       if (request.kind === "installSnapshot") this.#snapshotSender.send(to, request, settle);
       else this.#node.transport.send(to, request, settle);
     }
-    for (const { rpc, reply } of replies) this.#rpcs.answer(rpc, this.#fitness.withReport(reply));
+    for (const { rpc, reply } of replies)
+      this.#rpcs.answer(rpc, this.#withRoom(this.#fitness.withReport(reply)));
   }
 
   /** Resolves when no snapshot is being sent any more. */
@@ -64,7 +68,13 @@ export class Messenger {
     return this.#snapshotSender.stop();
   }
 
+  #withRoom(reply: Reply): Reply {
+    const { isTight, roomBytes } = this.#node.diskSpace;
+    return isTight && reply.kind === "appendEntriesReply" ? { ...reply, roomBytes } : reply;
+  }
+
   #settled(to: ServerId, request: Request, reply: PeerReply | Reply | null): void {
+    if (reply?.kind === "appendEntriesReply") this.#admission.reported(to, reply.roomBytes ?? Infinity);
     const isHeartbeat = request.kind === "appendEntries" && request.entries.length === 0;
     if (isHeartbeat && reply?.kind === "appendEntriesReply") this.#fitness.heartbeatAnswered(to, reply);
     this.#input((raft) =>

@@ -38,6 +38,8 @@ export type NodeEvent =
       readonly index: LogIndex;
       readonly hashes: readonly string[];
     }
+  /** Little but the reserve is left of the disk, until `diskHasRoom`. */
+  | { readonly kind: "diskShort" | "diskHasRoom"; readonly reserveBytes: number }
   /** Writes wait for free disk space until `diskHasSpace`. */
   | { readonly kind: "diskFull"; readonly why: string }
   | { readonly kind: "diskHasSpace" };

@@ -4,6 +4,7 @@ import type { RaftOptions } from "../raft/options.ts";
 import type { Raft } from "../raft/raft.ts";
 import type { Recovered, Storage } from "../storage/storage.ts";
 import type { Clock } from "./clock.ts";
+import type { Reserve } from "../storage/fs/reserve.ts";
 import type { DiskSpace } from "./upkeep/disk-space.ts";
 import type { NodeEvent } from "./node-event.ts";
 import type { Transport } from "./transport.ts";
@@ -83,6 +84,8 @@ export interface NodeParts {
   readonly storage: Storage;
   /** Its `whenFull` is the one that the storage was opened with. */
   readonly diskSpace: DiskSpace;
+  /** Absent: the member keeps none, and accepts writes until its disk is full. */
+  readonly reserve?: Reserve | undefined;
   /** Empty: the node restores the recovered snapshot. */
   readonly machine: KvStateMachine;
   /** What the storage was opened with. */

@@ -42,6 +42,8 @@ import { StateHasher } from "./checks/state-hasher.ts";
 import { Ticker } from "./ticker.ts";
 import { VersionCheck } from "./checks/version-check.ts";
 import { Applier, type AppliedCommand } from "./applier.ts";
+import { DiskAdmission } from "./upkeep/disk-admission.ts";
+import { ReserveKeeper } from "./upkeep/reserve-keeper.ts";
 import { StoreUpkeep } from "./upkeep/store-upkeep.ts";
 
 /** The core gives up a transfer after one election timeout. The election that follows it takes a few more. */
@@ -71,6 +73,7 @@ export class Node {
   readonly #upkeep: StoreUpkeep;
   readonly #mender: FileMender;
   readonly #valueRepair: ValueRepair;
+  readonly #reserveKeeper: ReserveKeeper | null;
   readonly #hasher: StateHasher;
   readonly #corruptionCheck: CorruptionCheck;
   readonly #versionCheck: VersionCheck;
@@ -87,7 +90,10 @@ export class Node {
     this.#onFailure = onFailure;
     const wake = (): void => this.wake();
     this.#context = { ...parts, raft: this.#raft, wake, fail: (error) => this.#fail(error) };
-    this.#proposer = new Proposer(this.#context);
+    this.#reserveKeeper =
+      parts.reserve === undefined ? null : new ReserveKeeper(this.#context, parts.reserve);
+    const admission = new DiskAdmission(this.#context, (to) => void this.transferLeadership(to));
+    this.#proposer = new Proposer(this.#context, admission);
     this.#reads = new LinearizableReads({
       ...this.#context,
       // A read would see leases that have lost a part of their keys.
@@ -97,7 +103,7 @@ export class Node {
     this.#resumption = new Resumption(this.#context, this.#reads, recovered);
     this.#transfers = new PendingTransfers(this.#raft, clock);
     const fitness = new LeaderFitness(this.#context);
-    this.#messenger = new Messenger(this.#context, fitness, (feed) => this.#input(feed));
+    this.#messenger = new Messenger(this.#context, fitness, admission, (feed) => this.#input(feed));
     this.#diskStall = new DiskStall(tickMs, (isStalled) => {
       this.#input((raft) => raft.setDiskStalled(isStalled));
       parts.onEvent({ kind: isStalled ? "diskStalled" : "diskResponds" });
@@ -112,6 +118,8 @@ export class Node {
         if (this.#raft.tick()) this.wake();
         this.#leaderWatch.tick();
         fitness.tick();
+        this.#reserveKeeper?.tick();
+        admission.tick();
       },
       () => this.#input((raft) => raft.stalled()),
     );
@@ -202,6 +210,11 @@ export class Node {
   /** See ValueRepair. */
   untilRepaired(): Promise<void> {
     return this.#valueRepair.untilRepaired();
+  }
+
+  /** Whether little but the reserve is left of the disk (I8). */
+  get isDiskShort(): boolean {
+    return this.#context.diskSpace.isShort;
   }
 
   get keyCount(): number {
@@ -320,7 +333,7 @@ export class Node {
     this.#context.clock.defer(() => {
       if (this.#state === "running") for (const observer of this.#observers) observer.beforeTurn?.();
       this.#isTurnRequested = false;
-      if (this.#state === "running") this.#upkeep.update();
+      if (this.#state === "running") this.#upkeep.update(this.#snapshotTaker.owesCheckpoint);
       if (this.#state === "running") this.#turn();
     });
   }
@@ -346,6 +359,7 @@ export class Node {
     this.#resumption.update(status);
     this.#transfers.update(status);
     this.#mender.update();
+    this.#reserveKeeper?.update();
     this.#snapshotTaker.update(status);
     this.#snapshotReceiver.update();
     this.#versionCheck.update(status);
@@ -439,6 +453,7 @@ export class Node {
     await Promise.all([
       this.#upkeep.stop(),
       this.#mender.stop(),
+      this.#reserveKeeper?.stop(),
       this.#snapshotTaker.stop(),
       this.#messenger.stop(),
       this.#snapshotReceiver.stop(),

@@ -55,6 +55,10 @@ export class PendingProposals<R> {
     this.#maxBytes = maxBytes;
   }
 
+  get bytes(): number {
+    return this.#bytes;
+  }
+
   get count(): number {
     return this.#pending.length;
   }

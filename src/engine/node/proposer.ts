@@ -11,6 +11,7 @@ import {
   type ProposalRefusal,
   type CommandOutcome,
 } from "./pending-proposals.ts";
+import type { DiskAdmission } from "./upkeep/disk-admission.ts";
 
 /** How long a caller waits for its write to be committed, as at etcd. */
 const COMMIT_TIMEOUT_MS = 7000;
@@ -18,12 +19,14 @@ const COMMIT_TIMEOUT_MS = 7000;
 export class Proposer {
   readonly #node: NodeContext;
   readonly #raft: Raft;
+  readonly #admission: DiskAdmission;
   readonly #writes: PendingProposals<CommandResult>;
   readonly #changes = new PendingProposals<null>(Infinity, Infinity);
   /** The last change of users or roles that this server has proposed. */
   #rightsChange = ORIGIN;
 
-  constructor(node: NodeContext) {
+  constructor(node: NodeContext, admission: DiskAdmission) {
+    this.#admission = admission;
     this.#node = node;
     this.#raft = node.raft;
     this.#writes = new PendingProposals(node.limits.maxPendingProposals, node.limits.maxPendingBytes);
@@ -40,6 +43,8 @@ export class Proposer {
     settle: (outcome: Exclude<CommandOutcome, ProposalRefusal>) => void,
   ): ProposeResult | ProposalRefusal {
     if (!this.#writes.hasCapacityFor(command.length)) return { kind: "overloaded" };
+    const refusal = this.#admission.refusalOf(command, this.#writes.bytes);
+    if (refusal !== null) return { kind: refusal };
     const proposed = this.#raft.propose({ kind: "command", command });
     if (proposed.kind !== "accepted") return proposed;
     const { index, term } = proposed;

@@ -50,6 +50,8 @@ export interface AppendEntriesReply {
   /** Added and read by the drivers (node/checks/follower-report.ts). The core ignores both. */
   readonly cannotCallLeader?: boolean | undefined;
   readonly isWritingSlowly?: boolean | undefined;
+  /** The disk space for new data, if that is tight. Also of the drivers (node/upkeep/disk-admission.ts). */
+  readonly roomBytes?: number | undefined;
 }
 
 /** Lets the leader step back by a whole term instead of by one entry (Raft §5.3, end). */

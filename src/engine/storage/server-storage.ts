@@ -10,6 +10,7 @@
  *   <stateDir>/server_<i>/segment-<number>.keys, .values        versions of keys (kv/store/value-segment.ts)
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl.tmp            a snapshot of the server's own state, being written
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl.part           a snapshot from a leader, being received
+ *   <stateDir>/server_<i>/reserve             disk space for the way out of a full disk (reserve.ts)
  *   <stateDir>/server_<i>/commit-hint         with the stop mark beside it: what is known to be committed (commit-files.ts)
  *
  * One rule makes every change safe: a log, snapshot or segment file counts only while the state file names it. So a file is
@@ -59,6 +60,7 @@ import type { FileSystem, Lock } from "./fs/file-system.ts";
 import { migrateFormat1 } from "./legacy/format1-migration.ts";
 import { FORMAT_1_RESERVE } from "./legacy/format1-names.ts";
 import { patientFileSystem, type WhenFull } from "./fs/patient-file-system.ts";
+import type { Reserve } from "./fs/reserve.ts";
 import { unusable } from "./refusal.ts";
 import { RunningStorage } from "./running-storage.ts";
 import { DiskLog, type LogOptions } from "./log/disk-log.ts";
@@ -85,6 +87,8 @@ export interface Beginning {
 export interface OpenOptions extends LogOptions {
   /** Called when the disk is full. Without it, a write fails with that error. */
   readonly whenFull?: WhenFull;
+  /** Every write draws on it before it finds the disk full. */
+  readonly reserve?: Reserve;
 }
 
 /**
@@ -128,12 +132,17 @@ export async function createServerStorage(
  * or "corruption" as the table above says.
  */
 export async function openServerStorage(
-  fs: FileSystem,
+  plainFs: FileSystem,
   stateDir: string,
   serverId: ServerId,
   options: OpenOptions = {},
 ): Promise<{ readonly storage: Storage; readonly recovered: Recovered }> {
   const files = serverFiles(stateDir, serverId);
+  const { reserve } = options;
+  const drawOrFail: WhenFull = async (error) => {
+    if (!(await reserve?.draw(error))) throw error;
+  };
+  const fs = reserve === undefined ? plainFs : patientFileSystem(plainFs, drawOrFail);
   await requireServer(fs, files, serverId);
   const lock = await takeLock(fs, files, serverId);
   let valueFiles: ValueFiles | null = null;
@@ -152,7 +161,8 @@ export async function openServerStorage(
     // A start does not wait for disk space: the caller learns of it.
     const { whenFull } = options;
     let isOpen = false;
-    const patientFs = patientFileSystem(fs, async (error) => {
+    const patientFs = patientFileSystem(plainFs, async (error) => {
+      if (reserve !== undefined && (await reserve.draw(error))) return;
       if (!isOpen || whenFull === undefined) throw error;
       await whenFull(error);
     });

@@ -74,8 +74,8 @@ export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
 }
 
 export function appendEntriesReplyToWire(reply: AppendEntriesReply): Partial<WireAppendEntriesReply> {
-  const { term, success, conflict, diskFull, cannotCallLeader, isWritingSlowly } = reply;
-  const wire = { term, success, diskFull, cannotCallLeader, isWritingSlowly };
+  const { term, success, conflict, diskFull, cannotCallLeader, isWritingSlowly, roomBytes } = reply;
+  const wire = { term, success, diskFull, cannotCallLeader, isWritingSlowly, roomBytes };
   return conflict === null ? wire : { ...wire, conflictIndex: conflict.index, conflictTerm: conflict.term };
 }
 
@@ -89,6 +89,7 @@ export function appendEntriesReplyFromWire(reply: WireAppendEntriesReply): Appen
     diskFull: reply.diskFull,
     cannotCallLeader: reply.cannotCallLeader || undefined,
     isWritingSlowly: reply.isWritingSlowly || undefined,
+    roomBytes: reply.roomBytes,
   };
 }
 

@@ -122,6 +122,7 @@ export interface WireAppendEntriesReply {
   readonly diskFull: boolean;
   readonly cannotCallLeader?: boolean | undefined;
   readonly isWritingSlowly?: boolean | undefined;
+  readonly roomBytes?: number | undefined;
 }
 
 export interface RequestVoteArgs extends Recipient {
@@ -287,6 +288,7 @@ export interface ServerStatus {
   readonly alarms?: readonly string[];
   readonly diverged?: readonly WireMember[];
   readonly indexFull?: boolean;
+  readonly diskShort?: boolean;
   readonly repairs?: number;
   readonly diskFailing?: boolean;
   readonly damagedValues?: number;

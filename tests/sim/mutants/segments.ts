@@ -181,7 +181,7 @@ export const segmentMutants: readonly Mutant[] = [
     rule: "G5",
     what: "No checkpoint is taken to delete collected segments.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",
-    find: "machine.store.segments.collectedBytes > this.#collectedBytes ||",
+    find: "this.owesCheckpoint ||",
     replace: "",
   },
   {

@@ -22,7 +22,7 @@ type MemberIds = Pick<Members, "memberIdOf" | "serverIdOf">;
 
 export interface AlarmContext extends EtcdContext {
   readonly members: MemberIds;
-  readonly node: Pick<Node, "status" | "stall">;
+  readonly node: Pick<Node, "status" | "stall" | "isDiskShort">;
 }
 
 export function alarmMethod(context: AlarmContext): EtcdMethod {
@@ -38,9 +38,10 @@ export function alarmMethod(context: AlarmContext): EtcdMethod {
     const wanted = decodeRequest(request).alarm.type;
     const { id, diskFull } = node.status();
     const ofDisk = { member: alarmMemberOf(id), type: NO_SPACE };
-    const { alarms } = diskFull
-      ? machine.clusterInfo.after({ kind: "alarm", alarm: ofDisk, isActive: true })
-      : machine.clusterInfo;
+    const { alarms } =
+      diskFull || node.isDiskShort
+        ? machine.clusterInfo.after({ kind: "alarm", alarm: ofDisk, isActive: true })
+        : machine.clusterInfo;
     return encoded(alarms.filter(({ type }) => wanted === NONE || type === wanted));
   };
   const listAtLeader = access.atLeader(ALARM, list);

@@ -52,7 +52,7 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
       errors: [
         ...(leaderId === null ? ["etcdserver: no leader"] : []),
         ...(node.stall === "disk" ? ["the disk hangs"] : []),
-        ...(diskFull ? ["the disk is full"] : []),
+        ...(diskFull || node.isDiskShort ? ["the disk is full"] : []),
         ...machine.clusterInfo.alarms.map((alarm) => alarmText(members, alarm)),
       ],
       dbSizeInUse: Math.max(1, liveBytes),

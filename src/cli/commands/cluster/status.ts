@@ -89,7 +89,7 @@ function roleCell({ id, voter, server }: MemberStatus, leaderId: number | null):
   const suffix = voter ? "" : ", non-voter";
   if (server === null) return { text: `unreachable${suffix}`, colour: "red" };
   const text = `${server.role}${suffix}${id === leaderId ? " *" : ""}`;
-  if (server.diskFull) return { text: `${text}, disk full`, colour: "red" };
+  if (server.diskFull || server.diskShort) return { text: `${text}, disk full`, colour: "red" };
   if (server.stall) return { text: `${text}, ${server.stall} hangs`, colour: "red" };
   if (server.abstains) return { text: `${text}, catching up`, colour: "yellow" };
   return id === leaderId ? { text, colour: "green" } : text;

@@ -38,6 +38,9 @@ const IDLE_MS = 10_000;
 
 /** Collected segments are deleted after the next checkpoint. One is taken for that, but not more often than this. */
 const RECLAIM_MS = 1000;
+const TIGHT_RECLAIM_MS = 50;
+/** On a tight disk, the log is dropped when it is larger than this, and than half of the room. */
+const TIGHT_LOG_BYTES = 256 * 1024;
 
 /**
  * A quiet server drops its whole log, unless it `keepsWhenQuiet`, if the files take more than this share of its segments, or of
@@ -95,6 +98,11 @@ export class SnapshotTaker {
     this.#appliedBytes += byteLength + ENTRY_OVERHEAD_BYTES;
   }
 
+  /** Whether the files of collected segments wait for a checkpoint. */
+  get owesCheckpoint(): boolean {
+    return this.#takesCheckpoints && this.#node.machine.store.segments.collectedBytes > this.#collectedBytes;
+  }
+
   /** Begins a snapshot if one is due or requested. Called in every turn, after its entries are applied. */
   update(status: RaftStatus): void {
     const { clock, diskSpace, machine } = this.#node;
@@ -109,7 +117,7 @@ export class SnapshotTaker {
     if (this.#waits.isCancelled || this.#running !== null || diskSpace.isFull) return;
     if (nowMs < this.#notBeforeMs || machine.isApplying || machine.appliedIndex === 0) return;
     const share = nowMs - this.#busyMs < IDLE_MS ? SHARE : IDLE_SHARE;
-    const dropsLog = this.#mayDropLog(status, nowMs);
+    const dropsLog = this.#mayDropLog(status, nowMs) || this.#mustDropLog(status, nowMs);
     const isWanted = dropsLog || this.#callers.length > 0;
     if (!isWanted && !this.#isDue(status, share) && !this.#freesSpace(nowMs) && !this.#mends(nowMs)) return;
     const configuration = this.#appliedConfiguration();
@@ -197,10 +205,19 @@ export class SnapshotTaker {
 
   /** Returns whether a checkpoint would let files go: collected segments, or a snapshot from before the cluster version rose. */
   #freesSpace(nowMs: number): boolean {
-    const { machine, storage } = this.#node;
-    if (!this.#takesCheckpoints || nowMs < this.#lastMs + RECLAIM_MS) return false;
+    const { storage, diskSpace } = this.#node;
+    const pauseMs = diskSpace.isTight ? TIGHT_RECLAIM_MS : RECLAIM_MS;
+    if (!this.#takesCheckpoints || nowMs < this.#lastMs + pauseMs) return false;
+    return this.owesCheckpoint || storage.snapshotFile?.hasKeys === true;
+  }
+
+  /** Returns whether the log takes space that new data needs (I8). Followers may hold it back, so this is tried again now and then. */
+  #mustDropLog({ snapshotIndex }: RaftStatus, nowMs: number): boolean {
+    const { machine, storage, diskSpace } = this.#node;
+    if (!diskSpace.isTight || !this.#takesCheckpoints) return false;
+    const pauseMs = machine.appliedIndex > snapshotIndex ? TIGHT_RECLAIM_MS : QUIET_MS;
     return (
-      machine.store.segments.collectedBytes > this.#collectedBytes || storage.snapshotFile?.hasKeys === true
+      nowMs >= this.#lastMs + pauseMs && storage.logBytes > Math.max(TIGHT_LOG_BYTES, diskSpace.roomBytes / 2)
     );
   }
 
@@ -327,7 +344,7 @@ export class SnapshotTaker {
 
   #keepLog(): void {
     const { raft, storage, diskSpace, fail } = this.#node;
-    storage.keepLog(diskSpace.isFull ? Infinity : raft.firstLackedIndex).catch(fail);
+    storage.keepLog(diskSpace.isFull || diskSpace.isShort ? Infinity : raft.firstLackedIndex).catch(fail);
   }
 
   /**

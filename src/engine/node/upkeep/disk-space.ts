@@ -3,9 +3,14 @@ import type { Clock, Timer } from "../clock.ts";
 
 const FIRST_RETRY_MS = 100;
 const MAX_RETRY_MS = 1000;
+/** About what a member can write between two ordinary checkpoints. */
+const TIGHT_BYTES = 256 * 1024 * 1024;
 
 /** Knows from the server's writes whether the disk is full (P6), and when to repeat a write that was refused. */
 export class DiskSpace {
+  /** The space for new data, and whether that is nearly used up. Set by reserve-keeper.ts. */
+  roomBytes = Infinity;
+  isShort = false;
   readonly #clock: Clock;
   #onChange: (isFull: boolean, why: string) => void = () => {};
   #isFull = false;
@@ -19,6 +24,11 @@ export class DiskSpace {
 
   get isFull(): boolean {
     return this.#isFull;
+  }
+
+  /** Whether space must be given back early, and the leader must know the room. */
+  get isTight(): boolean {
+    return this.roomBytes < TIGHT_BYTES;
   }
 
   /** Calls `onChange` whenever the disk becomes full or has space again. */

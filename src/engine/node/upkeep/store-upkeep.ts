@@ -41,14 +41,18 @@ export class StoreUpkeep {
     this.#planScrub(MIN_SCRUB_REST_MS, 0);
   }
 
-  /** Called at the beginning of each turn: results of the last one have been read or pinned by then. */
-  update(): void {
+  /**
+   * Called at the beginning of each turn: results of the last one have been read or pinned by then.
+   * `owesCheckpoint`: collected segments still take their space. On a tight disk, the next collection waits for that.
+   */
+  update(owesCheckpoint: boolean = false): void {
     const { machine, clock, wake, diskSpace, fail, meter } = this.#node;
     const { store } = machine;
     const isWriting = this.#spilling !== null || this.#retry !== null;
     try {
       const startMs = clock.nowMs();
-      const done = store.tidy(!isWriting && this.#pause === null && !diskSpace.isFull);
+      const lacksSpace = diskSpace.isFull || (diskSpace.isTight && owesCheckpoint);
+      const done = store.tidy(!isWriting && this.#pause === null && !lacksSpace);
       if (done === "freed") {
         meter?.freed(clock.nowMs() - startMs);
         wake();

@@ -32,7 +32,7 @@ const MIN_PADDED_APPENDS = 8;
 
 export interface LogOptions {
   /** A log file of this size is full. At least 1. */
-  readonly maxLogFileBytes?: number;
+  readonly maxLogFileBytes?: number | undefined;
 }
 
 /** What the log keeps in memory of a log file: 16 bytes for each entry. */

@@ -1,0 +1,111 @@
+/**
+ * Keeps the reserve (storage/fs/reserve.ts) as large as the way out of a full disk needs, and works out the room: the free
+ * space that is left for new data when the reserve is whole (I8).
+ */
+import type { Reserve } from "../../storage/fs/reserve.ts";
+import type { NodeContext } from "../node-parts.ts";
+
+const MIB = 1024 * 1024;
+/** For the log, the state file, and the ends of segments that are still in memory. */
+const BASE_BYTES = 2 * MIB;
+const MAX_BYTES = 256 * MIB;
+/** Stays free beside the reserve, so that ordinary writes do not draw on it. */
+const MARGIN_BYTES = MIB;
+
+/** With less room, the largest put does not fit. The shortage ends at a higher mark, so that it is logged once. */
+const SHORT_BYTES = 3 * MIB;
+const AMPLE_BYTES = 5 * MIB;
+
+const MEASURE_MS = 1000;
+const TIGHT_MEASURE_MS = 100;
+/** The disk is also measured when new data has taken this share of the room: several members may use one disk. */
+const MEASURE_SHARE = 1 / 16;
+
+/** New data is written to the log and to a segment. */
+export const COPIES = 2;
+
+type Parts = Pick<NodeContext, "machine" | "storage" | "diskSpace" | "clock" | "wake" | "fail" | "onEvent">;
+
+export class ReserveKeeper {
+  readonly #node: Parts;
+  readonly #reserve: Reserve;
+  #measuring: Promise<void> | null = null;
+  #dueMs = 0;
+  /** The room at the last measurement, and the size of the segments before it. */
+  #roomBytes = Infinity;
+  #segmentBytes = 0;
+  #isStopped = false;
+
+  constructor(node: Parts, reserve: Reserve) {
+    this.#node = node;
+    this.#reserve = reserve;
+    reserve.onDrawn = () => {
+      node.diskSpace.roomBytes = this.#roomBytes = 0;
+      this.#dueMs = 0;
+    };
+  }
+
+  tick(): void {
+    if (this.#node.clock.nowMs() >= this.#dueMs) this.#measure();
+  }
+
+  /** Called in every turn, after its entries are applied. */
+  update(): void {
+    const { machine, diskSpace } = this.#node;
+    const takenBytes = COPIES * (machine.store.segments.size - this.#segmentBytes);
+    if (takenBytes <= 0) return;
+    diskSpace.roomBytes = Math.max(0, this.#roomBytes - takenBytes);
+    if (takenBytes > MEASURE_SHARE * Math.max(MIB, this.#roomBytes)) this.#measure();
+  }
+
+  /** Resolves when this object no longer uses the disk. */
+  async stop(): Promise<void> {
+    this.#isStopped = true;
+    await this.#measuring;
+  }
+
+  /** Deleting all keys writes a record for each. A collection copies two thirds of a segment, and needs a checkpoint beside the last. */
+  #wantedBytes(): number {
+    const { machine, storage } = this.#node;
+    const { segments, versions } = machine.store;
+    let [keyBytes, largestBytes] = [0, 0];
+    for (const { keys, size } of segments.all()) {
+      keyBytes += keys.size;
+      largestBytes = Math.max(largestBytes, size);
+    }
+    const liveShare = machine.size / Math.max(1, versions.count);
+    const bytes = liveShare * keyBytes + (2 / 3) * largestBytes + 2 * (storage.snapshotFile?.size ?? 0);
+    return Math.min(MAX_BYTES, BASE_BYTES + MIB * Math.round(bytes / MIB));
+  }
+
+  #measure(): void {
+    if (this.#isStopped) return;
+    this.#measuring ??= this.#refill()
+      .catch(this.#node.fail)
+      .finally(() => (this.#measuring = null));
+  }
+
+  async #refill(): Promise<void> {
+    const { machine, diskSpace, clock, wake, onEvent } = this.#node;
+    const reserve = this.#reserve;
+    const reserveBytes = this.#wantedBytes();
+    const segmentBytes = machine.store.segments.size;
+    const freeBytes = (await reserve.freeBytes()) ?? Infinity;
+    let heldBytes = reserve.size;
+    if (heldBytes !== reserveBytes) {
+      await reserve.resize((size) => {
+        heldBytes = size;
+        return Math.min(reserveBytes, size + Math.max(0, freeBytes - MARGIN_BYTES));
+      });
+    }
+    this.#roomBytes = diskSpace.roomBytes = Math.max(0, freeBytes + heldBytes - reserveBytes - MARGIN_BYTES);
+    this.#segmentBytes = segmentBytes;
+    this.update();
+    const isHurried = diskSpace.isTight || reserve.size < reserveBytes;
+    this.#dueMs = clock.nowMs() + (isHurried ? TIGHT_MEASURE_MS : MEASURE_MS);
+    const isShort = this.#roomBytes < (diskSpace.isShort ? AMPLE_BYTES : SHORT_BYTES);
+    if (isShort !== diskSpace.isShort) onEvent({ kind: isShort ? "diskShort" : "diskHasRoom", reserveBytes });
+    diskSpace.isShort = isShort;
+    if (diskSpace.isTight) wake();
+  }
+}

@@ -1,0 +1,95 @@
+/**
+ * A file that holds disk space for the time when the disk is full (I8). A write that finds no space shortens it, and is repeated.
+ * Its content means nothing, so it is never synced or read. node/upkeep/reserve-keeper.ts decides its size.
+ */
+import { isDiskFull, type RaftKvError } from "../../../base/errors.ts";
+import type { AppendFile, FileSystem } from "./file-system.ts";
+
+/** Every release knows this name in a member's directory, and deletes the file with the member. */
+const NAME = "reserve";
+/** Space is given up in steps, because another program may take whatever is free. */
+const STEP_BYTES = 256 * 1024;
+/** A write that needs the reserve waits for one call of `resize`. */
+const MAX_GROWTH_BYTES = 16 * STEP_BYTES;
+
+let noise: Uint8Array | null = null;
+
+export class Reserve {
+  /** Resolves to the free space on the disk; null if that is not known. */
+  readonly freeBytes: () => Promise<number | null>;
+  /** Called when a write has found the disk full. */
+  onDrawn: () => void = () => {};
+  readonly #fs: FileSystem;
+  readonly #path: string;
+  #size = 0;
+  #last: Promise<unknown> = Promise.resolve();
+
+  constructor(fs: FileSystem, directory: string, freeBytes: Reserve["freeBytes"]) {
+    this.#fs = fs;
+    this.#path = `${directory}/${NAME}`;
+    this.freeBytes = freeBytes;
+  }
+
+  /** As of the last change; 0 if the file was deleted since. */
+  get size(): number {
+    return this.#fs.exists(this.#path) ? this.#size : 0;
+  }
+
+  /** Frees some space for a write that has failed with `error`. Resolves to whether the write should be repeated. */
+  async draw(error: RaftKvError): Promise<boolean> {
+    // "diskFull" also stands for a lack of descriptors.
+    if (!/ENOSPC|EDQUOT/.test(error.message) || !this.#fs.exists(this.#path)) return false;
+    this.onDrawn();
+    let hasFreed = false;
+    await this.#change(async (file) => {
+      hasFreed = file.size > 0;
+      await this.#cut(file, Math.max(0, file.size - STEP_BYTES));
+    });
+    return hasFreed;
+  }
+
+  /** Brings the size nearer to what `sizeFor` returns for the present one, as far as the disk allows. */
+  resize(sizeFor: (size: number) => number): Promise<void> {
+    return this.#change(async (file) => {
+      const size = Math.min(sizeFor(file.size), file.size + MAX_GROWTH_BYTES);
+      if (size < file.size) return this.#cut(file, size);
+      while (file.size < size) await file.append((noise ??= makeNoise()).subarray(0, size - file.size));
+    });
+  }
+
+  async #cut(file: AppendFile, size: number): Promise<void> {
+    try {
+      await file.truncate(size);
+    } catch (error) {
+      if (!isDiskFull(error)) throw error;
+      // File systems that copy on write need space even to cut a file.
+      await this.#fs.removeFile(this.#path);
+    }
+  }
+
+  #change(work: (file: AppendFile) => Promise<void>): Promise<void> {
+    const run = async (): Promise<void> => {
+      const file = await this.#fs.openAppend(this.#path);
+      await work(file).finally(() => {
+        this.#size = file.size;
+        return file.close();
+      });
+    };
+    const done = this.#last.then(run).catch((error: unknown) => {
+      if (!isDiskFull(error)) throw error;
+    });
+    this.#last = done.catch(() => {});
+    return done;
+  }
+}
+
+/** Returns bytes that a file system cannot compress. */
+function makeNoise(): Uint8Array {
+  const words = new Int32Array(STEP_BYTES / 4);
+  for (let at = 0, word = 1; at < words.length; at++) {
+    word ^= word << 13;
+    word ^= word >>> 17;
+    words[at] = word ^= word << 5;
+  }
+  return new Uint8Array(words.buffer);
+}

@@ -1,0 +1,125 @@
+/**
+ * Lets the store fill small disks, and gets out by deleting and compacting alone (I8). In some rounds another program takes the
+ * last free byte as well. All members are killed and started while the disks are full.
+ */
+import { $ } from "bun";
+import { join } from "node:path";
+import { bootstrapFlags, Deployment, EXECUTABLE, PATIENT } from "../cluster/harness/deployment.ts";
+import { SmallDisk } from "../cluster/harness/small-disk.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
+import type { TortureTest } from "./torture-run.ts";
+
+interface Shape {
+  /** One disk for each member. */
+  readonly megabytes: readonly number[];
+  readonly valueBytes: number;
+  readonly hasFiller: boolean;
+  readonly savesSnapshot?: boolean;
+}
+
+const SHAPES: readonly Shape[] = [
+  { megabytes: [16], valueBytes: 1_000_000, hasFiller: false },
+  { megabytes: [32, 32, 32], valueBytes: 20_000, hasFiller: true, savesSnapshot: true },
+  { megabytes: [16], valueBytes: 8, hasFiller: true },
+  { megabytes: [200, 200, 200], valueBytes: 1_000_000, hasFiller: false },
+  { megabytes: [24, 48, 200], valueBytes: 100_000, hasFiller: false },
+];
+const CLIENTS = 8;
+const REFUSED = /the disk is full/;
+
+export const fillWithStore: TortureTest = async (rounds, _random, onRound) => {
+  const filled: string[] = [];
+  for (let round = 0; round < rounds; round++) {
+    const shape = SHAPES[round % SHAPES.length] as Shape;
+    filled.push(`${await fillAndEmpty(shape)} keys on ${shape.megabytes.join("+")} MB`);
+    onRound?.();
+  }
+  return { rounds, errors: [], summary: `puts resumed after ${filled.slice(0, SHAPES.length).join(", ")}` };
+};
+
+/** Resolves to the number of keys that fitted. Rejects if a step fails. */
+async function fillAndEmpty({ megabytes, valueBytes, hasFiller, savesSnapshot }: Shape): Promise<number> {
+  const deployment = await Deployment.create(PATIENT);
+  const ids = [...megabytes.keys()];
+  const disks: SmallDisk[] = [];
+  const start = (flags: readonly string[]): Promise<unknown> =>
+    Promise.all(
+      disks.map(({ directory }, id) => deployment.launchAndWait(id, flags, join(directory, "raft_state"))),
+    );
+  // The last member has the largest disk.
+  const { address } = deployment.server(ids.length - 1);
+  const call = async (method: string, body: object): Promise<Answer> => {
+    const url = `http://${address}/v3/kv/${method}`;
+    const answer = (await (
+      await fetch(url, { method: "POST", body: JSON.stringify(body) })
+    ).json()) as Answer;
+    if (answer.message !== undefined) throw new Error(`${method}: ${answer.message}`);
+    return answer;
+  };
+  const value = btoa("v".repeat(valueBytes));
+  const perCall = valueBytes < 1000 ? 100 : 1;
+  let [next, stored] = [0, 0];
+  const put = async (): Promise<boolean> => {
+    const success = Array.from({ length: perCall }, () => ({
+      requestPut: { key: btoa(`k${next++}`), value },
+    }));
+    try {
+      await call("txn", { success });
+    } catch (error) {
+      if (REFUSED.test(String(error))) return false;
+      throw error;
+    }
+    stored += perCall;
+    return true;
+  };
+  const putUntilRefused = async (): Promise<void> => {
+    while (await put());
+  };
+  const compact = async (): Promise<void> => {
+    const { header } = await call("range", { key: btoa("k") });
+    await call("compaction", { revision: header?.revision }).catch((error: unknown) => {
+      // A leader compacts by itself when the history is larger than the free space.
+      if (!String(error).includes("has been compacted")) throw error;
+    });
+  };
+  const all = { key: btoa("k"), rangeEnd: btoa("l") };
+  try {
+    for (const [id, size] of megabytes.entries())
+      disks.push(await SmallDisk.create(join(deployment.directory, `disk_${id}`), size));
+    await start(bootstrapFlags(ids.length));
+    // Room comes back when the log is dropped, so the disks are full only when puts stay refused.
+    for (let before = -1; before !== stored; await Bun.sleep(500)) {
+      before = stored;
+      await Promise.all(Array.from({ length: CLIENTS }, putUntilRefused));
+    }
+    const fitted = stored;
+    await deployment.kill(ids);
+    if (hasFiller) for (const disk of disks) disk.fill();
+    await start([]);
+    const { count } = await waitFor("a read", () =>
+      call("range", { ...all, countOnly: true }).catch(() => null),
+    );
+    if (Number(count) !== fitted) throw new Error(`${count} keys are left of ${fitted}`);
+    // The member keeps the files of a saved snapshot for 30 s.
+    if (savesSnapshot)
+      await $`${EXECUTABLE} snapshot save backup --address ${address}`.cwd(deployment.directory).quiet();
+    await call("deleterange", all);
+    await compact();
+    await waitFor("a put", put);
+    // The records of the last revision's deletions go only with a later compaction.
+    await compact();
+    await waitFor("half of the keys fit again", async () => {
+      await Promise.all(Array.from({ length: CLIENTS }, put));
+      return stored >= 1.5 * fitted;
+    });
+    return fitted;
+  } finally {
+    await deployment.close(() => disks.forEach((disk) => disk.unmount()));
+  }
+}
+
+interface Answer {
+  readonly message?: string;
+  readonly count?: string;
+  readonly header?: { readonly revision: string };
+}
