@@ -1,4 +1,6 @@
 /** The entry point: runs one command, and owns the signals and the exit code of the process. */
+// oxlint-disable-next-line import/no-unassigned-import -- it must run before the other modules are loaded
+import "./cli/early-restart.ts";
 import { readFileSync } from "node:fs";
 import { constants } from "node:os";
 import { basename } from "node:path";

@@ -68,6 +68,7 @@ const EDGES: Readonly<Record<string, string>> = {
   "base/self-command.ts": "the path of this executable",
   "base/deadline.ts": "deadlines of calls",
   "base/descriptors.ts": "the limit of real files",
+  "base/cgroup.ts": "the limits of a real process",
   "base/umask.ts": "the modes of real files",
   "backup/": "progress",
   "frontend/": "real processes, deadlines and names of calls",

@@ -1,6 +1,7 @@
 /** Measures the memory and the disk space that a server can use. */
-import { readFile, statfs } from "node:fs/promises";
+import { statfs } from "node:fs/promises";
 import { totalmem } from "node:os";
+import { cgroupMemoryBytes } from "../base/cgroup.ts";
 import type { Resources } from "../engine/node/upkeep/capacity.ts";
 import type { Clock, Timer } from "../engine/node/clock.ts";
 
@@ -15,7 +16,7 @@ export function watchResources(
   let timer: Timer | null = null;
   let isStopped = false;
   const measure = async (): Promise<void> => {
-    const memoryBytes = Math.min(totalmem(), await cgroupMemoryBytes());
+    const memoryBytes = Math.min(totalmem(), cgroupMemoryBytes());
     const disk = await statfs(directory).catch(() => null);
     if (isStopped) return;
     // Some file systems report no size.
@@ -29,29 +30,4 @@ export function watchResources(
     isStopped = true;
     timer?.cancel();
   };
-}
-
-/** Resolves to the lowest memory limit of this process's cgroup and those above it, of version 1 or 2; Infinity without one. */
-export async function cgroupMemoryBytes(root: string = ""): Promise<number> {
-  const read = (path: string): Promise<string> => readFile(`${root}${path}`, "utf8").catch(() => "");
-  let lowest = Infinity;
-  for (const [, controllers = "", path = ""] of (await read("/proc/self/cgroup")).matchAll(
-    /^\d+:([^:\n]*):(.*)$/gm,
-  )) {
-    if (controllers !== "" && !controllers.split(",").includes("memory")) continue;
-    // Above memory.high, the kernel slows the process down until it is of no use.
-    const [mount, ...files] =
-      controllers === "" ? ["", "memory.max", "memory.high"] : ["/memory", "memory.limit_in_bytes"];
-    const names = path.split("/").filter((name) => name !== "");
-    // A container may see its own cgroup at the top, whatever the path says.
-    for (let depth = names.length; depth >= 0; depth--) {
-      for (const file of files) {
-        const limit = Number(
-          await read([`/sys/fs/cgroup${mount}`, ...names.slice(0, depth), file].join("/")),
-        );
-        if (limit > 0) lowest = Math.min(lowest, limit);
-      }
-    }
-  }
-  return lowest;
 }

@@ -1,5 +1,6 @@
 /** Starts server processes. */
 import { closeSync, fstatSync, openSync } from "node:fs";
+import { cgroupCores } from "../../base/cgroup.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
@@ -45,6 +46,20 @@ export const SERVER_ENVIRONMENT: Readonly<Record<string, string>> = {
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "3000",
   BUN_CONFIG_DNS_TIME_TO_LIVE_SECONDS: "1",
 };
+
+/** Up to this CPU quota, the threads of the optimising compiler take the time that a server needs for its first election. */
+const STARVED_CORES = 0.1;
+/** That compiler then waits until a function has run 30 times as often as usual. */
+const LATE_OPTIMISING: Readonly<Record<string, string>> = {
+  BUN_JSC_thresholdForOptimizeAfterWarmUp: "30000",
+  BUN_JSC_thresholdForOptimizeAfterLongWarmUp: "30000",
+  BUN_JSC_thresholdForOptimizeSoon: "30000",
+};
+
+/** Returns the environment variables of a server with a CPU quota of so many cores. */
+export function serverEnvironment(cores: number = cgroupCores()): Readonly<Record<string, string>> {
+  return cores <= STARVED_CORES ? { ...SERVER_ENVIRONMENT, ...LATE_OPTIMISING } : SERVER_ENVIRONMENT;
+}
 
 /** How much of the end of a log to search for an error, and how much of the error to quote. */
 const MAX_TAIL_BYTES = 16_384;
@@ -119,7 +134,7 @@ export function launchServer(
     const logStartBytes = fstatSync(log).size;
     const child = Bun.spawn([...command, ...identity, ...creation], {
       argv0: name,
-      env: { ...SERVER_ENVIRONMENT, ...environment },
+      env: { ...serverEnvironment(), ...environment },
       // Ctrl-C in a terminal signals the frontend only, which then stops its servers in order.
       detached: true,
       stdin: "ignore",

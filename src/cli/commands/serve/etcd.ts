@@ -1,5 +1,4 @@
 /** `raftkv etcd`, or a link named etcd: one server with the command line and the ports of etcd. */
-import { selfCommand } from "../../../base/self-command.ts";
 import { defaultConfig, type Config } from "../../../base/config/config.ts";
 import { formatUrl } from "../../../base/config/peers.ts";
 import { retentionOf } from "../../../base/config/retention.ts";
@@ -8,7 +7,6 @@ import { DEFAULT_OPTIONS, type ServerOptions } from "../../../server/options.ts"
 import { startServer, type RunningServer } from "../../../server/server.ts";
 import { startOrRejoin, type KnownMember } from "../../../server/start/auto-rejoin.ts";
 import { ETCD_VERSION } from "../../../api/etcd/header.ts";
-import { SERVER_ENVIRONMENT } from "../../../frontend/supervisor/launcher.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { CHECK_FLAG, checkStart, isCheckFlag } from "../../etcd/check.ts";
 import { clientLimitsOf } from "../../etcd/client-limits.ts";
@@ -18,6 +16,7 @@ import { dataDirectoryOf, readFlags, type Flags, type Settings } from "../../etc
 import { autoRejoinOf, contactsOf, locateMember, warnNotRestored } from "../../etcd/initial-cluster.ts";
 import { clientPorts, peerPort } from "../../etcd/ports.ts";
 import { openLogOutputs, withUsableLogFlags } from "../../etcd/log-outputs.ts";
+import { takeServerEnvironment } from "../../etcd/server-environment.ts";
 import { checksSourcesByDefault, keepCheckingSources } from "../../etcd/source-check.ts";
 import { timingOf } from "../../etcd/timing.ts";
 import {
@@ -149,11 +148,4 @@ function configOf(flags: Flags): Config {
     space: { ...config.space, quotaBytes: flags["quota-backend-bytes"] || null },
     snapshot: { ...snapshot, entries: flags["snapshot-count"] || snapshot.entries },
   };
-}
-
-/** Starts this program again with the settings of the runtime. It keeps its pid, to which programs that start etcd send signals. */
-function takeServerEnvironment(): void {
-  if (Object.keys(SERVER_ENVIRONMENT).every((name) => name in process.env)) return;
-  const args = [process.argv0, ...selfCommand().slice(1), ...process.argv.slice(2)];
-  process.execve?.(process.execPath, args, { ...SERVER_ENVIRONMENT, ...process.env });
 }

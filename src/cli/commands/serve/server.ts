@@ -18,7 +18,7 @@ import type { Creation } from "../../../server/start/creation.ts";
 import { etcdRequestBytesFor } from "../../../net/wire/arguments.ts";
 import { DEFAULT_OPTIONS, type Listening, type ServerOptions } from "../../../server/options.ts";
 import { startServer, type RunningServer } from "../../../server/server.ts";
-import { SERVER_ENVIRONMENT } from "../../../frontend/supervisor/launcher.ts";
+import { serverEnvironment } from "../../../frontend/supervisor/launcher.ts";
 import { processName } from "../../../frontend/supervisor/process-table.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { OLD_SERVER_OPTIONS } from "../../legacy/spellings.ts";
@@ -326,5 +326,5 @@ function takeServerName(id: number, stateDirectory: string): void {
   if (process.argv0 === name) return;
   const identity = ["--mode", "server", "--id", String(id), "--state-dir", stateDirectory];
   const args = [name, ...selfCommand().slice(1), ...identity, ...process.argv.slice(2)];
-  process.execve?.(process.execPath, args, { ...SERVER_ENVIRONMENT, ...process.env });
+  process.execve?.(process.execPath, args, { ...serverEnvironment(), ...process.env });
 }
