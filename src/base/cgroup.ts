@@ -31,6 +31,7 @@ function lowest(limits: readonly number[]): number {
 
 /** Returns the directories of this process's cgroup and of those above it. */
 function directoriesOf(controller: string, root: string): readonly string[] {
+  if (root === "" && process.platform !== "linux") return [];
   const lines = [...read(`${root}/proc/self/cgroup`).matchAll(/^\d+:([^:\n]*):(.*)$/gm)];
   return lines.flatMap(([, controllers = "", path = ""]) => {
     if (controllers !== "" && !controllers.split(",").includes(controller)) return [];
