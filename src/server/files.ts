@@ -11,10 +11,10 @@ import { Reserve } from "../engine/storage/fs/reserve.ts";
 import { serverFiles } from "../engine/storage/server-files.ts";
 import { openServerStorage } from "../engine/storage/server-storage.ts";
 import type { Recovered, Identity } from "../engine/storage/storage.ts";
-import { latestUsers, savedUsers } from "../engine/storage/users-file.ts";
 import { createServer } from "./start/creation.ts";
 import { ForceMark } from "../client/forcing.ts";
 import { createOrForce } from "./start/forcing.ts";
+import { usersAtStart } from "./start/saved-users.ts";
 import type { ServerProcess } from "./options.ts";
 import { freeDiskBytes, logFileBytes } from "./disk-sizes.ts";
 import { systemClock } from "./system.ts";
@@ -27,14 +27,8 @@ export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "
 }
 
 /** Rejects as `startServer`. */
-export async function openFiles({
-  options,
-  log,
-  metrics,
-  addresses,
-  trust,
-  secretPath,
-}: ServerProcess): Promise<MemberFiles> {
+export async function openFiles(server: ServerProcess): Promise<MemberFiles> {
+  const { options, log, metrics, addresses, trust, secretPath } = server;
   const { id, stateDirectory, creation, listening } = options;
   const fs = new OsFileSystem((path) => metrics.work.meterOf(path));
   const newServer = { fs, stateDirectory, secretPath, id, addresses, trust, ...listening, options };
@@ -51,10 +45,7 @@ export async function openFiles({
   });
   if (options.forced === null) await new ForceMark(fs, stateDirectory, id).clear();
   const { identity } = recovered;
-  // This server may have been down when authentication was enabled. A damaged file of another server must not stop it.
-  const saved = await latestUsers(fs, stateDirectory, identity.clusterId).catch(() =>
-    savedUsers(fs, stateDirectory, identity),
-  );
+  const saved = await usersAtStart(server, fs, recovered);
   logRecovered(log, recovered);
   createSecret(log, secretPath);
   return { fs, storage, recovered, diskSpace, reserve, identity, savedUsers: saved };

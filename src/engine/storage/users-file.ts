@@ -27,6 +27,14 @@ interface Content {
   readonly users: readonly (readonly [AuthSection, readonly unknown[]])[];
 }
 
+interface Saved {
+  readonly clusterId: string;
+  readonly auth: AuthState;
+}
+
+/** Trying every bit of a larger file would take more than a few seconds. */
+const MAX_CORRECTED_BYTES = 16 * 1024;
+
 const FILE_NAME = /^users_(?:0|[1-9][0-9]{0,8})\.jsonl$/;
 
 /** Replaces the users and roles of a server. They are durable when this resolves. */
@@ -73,6 +81,26 @@ export async function latestUsers(
   return latest;
 }
 
+/** Resolves to the users of a server whose file has one wrong bit, as the checksum proves; otherwise to null. */
+export async function correctedUsers(
+  fs: FileSystem,
+  stateDir: string,
+  { clusterId, serverId }: Owner,
+): Promise<AuthState | null> {
+  const trial = Buffer.from((await fs.readFile(usersPath(stateDir, serverId))) ?? []);
+  if (trial.length > MAX_CORRECTED_BYTES) return null;
+  // The last byte is the newline, which is not read.
+  for (const [at, byte] of trial.subarray(0, -1).entries()) {
+    for (let bit = 0; bit < 8; bit++) {
+      trial[at] = byte ^ (1 << bit);
+      const saved = decode(trial);
+      if (saved !== null) return saved.clusterId === clusterId ? saved.auth : null;
+    }
+    trial[at] = byte;
+  }
+  return null;
+}
+
 /** Returns a server's file for the scrubber. `save` writes it again, and never rejects. */
 export function scrubbedUsers(fs: FileSystem, path: string, save: () => Promise<void>): SmallFile {
   const isIntact = (): Promise<boolean> => succeeds(() => read(fs, path));
@@ -83,16 +111,17 @@ export function usersPath(stateDir: string, serverId: number): string {
   return `${stateDir}/users_${serverId}.jsonl`;
 }
 
-async function read(
-  fs: FileSystem,
-  path: string,
-): Promise<{ readonly clusterId: string; readonly auth: AuthState } | null> {
+async function read(fs: FileSystem, path: string): Promise<Saved | null> {
   const bytes = await fs.readFile(path);
   if (bytes === null) return null;
-  const json = decodeTextRecord(Buffer.from(bytes), 0, bytes.length - 1);
-  if (json === null) {
-    throw new RaftKvError("corruption", `${path} is damaged: delete it if another server has the same users`);
-  }
+  const saved = decode(Buffer.from(bytes));
+  if (saved !== null) return saved;
+  throw new RaftKvError("corruption", `${path} is damaged: delete it if another server has the same users`);
+}
+
+function decode(bytes: Buffer): Saved | null {
+  const json = decodeTextRecord(bytes, 0, bytes.length - 1);
+  if (json === null) return null;
   // The checksum is right, so a raftkv has written this.
   const { clusterId, users } = JSON.parse(json) as Content;
   const loader = new AuthLoader();
