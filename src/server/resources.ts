@@ -1,9 +1,9 @@
 /** Measures the memory and the disk space that a server can use. */
-import { statfs } from "node:fs/promises";
 import { totalmem } from "node:os";
 import { cgroupMemoryBytes } from "../base/cgroup.ts";
 import type { Resources } from "../engine/node/upkeep/capacity.ts";
 import type { Clock, Timer } from "../engine/node/clock.ts";
+import { freeDiskBytes } from "./disk-sizes.ts";
 
 const INTERVAL_MS = 2000;
 
@@ -17,12 +17,9 @@ export function watchResources(
   let isStopped = false;
   const measure = async (): Promise<void> => {
     const memoryBytes = Math.min(totalmem(), cgroupMemoryBytes());
-    const disk = await statfs(directory).catch(() => null);
+    const freeBytes = await freeDiskBytes(directory);
     if (isStopped) return;
-    // Some file systems report no size.
-    const freeDiskBytes =
-      disk === null || disk.blocks === 0 ? null : Math.min(disk.bavail * disk.bsize, 2 ** 52);
-    report({ memoryBytes, freeDiskBytes });
+    report({ memoryBytes, freeDiskBytes: freeBytes });
     timer = clock.setTimer(INTERVAL_MS, () => void measure());
   };
   void measure();

@@ -30,12 +30,9 @@ test("P3, P4, P7: a server with a damaged file rebuilds it, and catches up", asy
   expect(await damageFiles(3, new Random(3))).toMatchObject({ rounds: 3, errors: [] });
 });
 
-test.skipIf(!CAN_MOUNT)(
-  "P6: servers with full disks acknowledge nothing, serve reads, and recover",
-  async () => {
-    expect(await fillDisks(1, new Random(4))).toMatchObject({ rounds: 1, errors: [] });
-  },
-);
+test.skipIf(!CAN_MOUNT)("P6: servers with full disks refuse puts, serve reads, and recover", async () => {
+  expect(await fillDisks(1, new Random(4))).toMatchObject({ rounds: 1, errors: [] });
+});
 
 test("P3: a server whose log has lost its last records gets them again", async () => {
   const cluster = await Deployment.create(PATIENT);
