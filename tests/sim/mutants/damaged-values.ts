@@ -1,5 +1,12 @@
-import { LASTING_FILES } from "./focus.ts";
+import type { SimulationSettings } from "../../../src/sim/settings.ts";
 import type { Mutant } from "./mutant.ts";
+
+/** No value stays in memory. */
+const ON_DISK: Partial<SimulationSettings> = {
+  servers: 3,
+  faults: [],
+  store: { segmentBytes: 100_000, chunkBytes: 16, stepKeys: 2048 },
+};
 
 /** Rules G6 and G11: the repair of values. */
 export const damagedValueMutants: readonly Mutant[] = [
@@ -10,7 +17,7 @@ export const damagedValueMutants: readonly Mutant[] = [
     file: "src/engine/kv/damaged-values.ts",
     find: " || !isCopy(damaged.value, bytes)",
     replace: "",
-    focus: LASTING_FILES,
+    focus: ON_DISK,
   },
   {
     name: "only-leader-asked-for-copies",
@@ -19,7 +26,7 @@ export const damagedValueMutants: readonly Mutant[] = [
     file: "src/engine/node/repair/value-repair.ts",
     find: "(id) => !this.#asked.has(id)",
     replace: "(id) => !this.#asked.has(id) && id === raft.status().leaderId",
-    focus: LASTING_FILES,
+    focus: ON_DISK,
   },
   {
     name: "damaged-segment-stays",
@@ -28,7 +35,7 @@ export const damagedValueMutants: readonly Mutant[] = [
     file: "src/engine/kv/store/segment-set.ts",
     find: "damage !== null) ?? victim;",
     replace: "damage === undefined) ?? victim;",
-    focus: LASTING_FILES,
+    focus: ON_DISK,
   },
   {
     name: "damaged-value-compares-false",
@@ -37,6 +44,6 @@ export const damagedValueMutants: readonly Mutant[] = [
     file: "src/engine/kv/txn/transaction-run.ts",
     find: "      const isLost = error instanceof",
     replace: "      if (error instanceof DamagedValue) return false;\n      const isLost = error instanceof",
-    focus: LASTING_FILES,
+    focus: ON_DISK,
   },
 ];
