@@ -1,6 +1,7 @@
 import type { LogWrite, Persist } from "../../engine/raft/batch.ts";
 import type { LogIndex, Term } from "../../engine/raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../engine/raft/hard-state.ts";
+import { ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { Recovered } from "../../engine/storage/storage.ts";
 import { entryKey } from "./raft/log-matching.ts";
 import { check } from "./violation.ts";
@@ -197,6 +198,13 @@ export class ExpectedDisk {
 
   #rememberLostDisk(): void {
     this.#lostDisks = [...this.#lostDisks, { terms: [...this.#terms], snapshotIndex: this.#snapshotIndex }];
+  }
+
+  /** The damaged files were rebuilt (P14). The term may have risen, and a snapshot may have replaced a log that contradicts it. */
+  rebuilt(hardState: HardState, snapshot: SnapshotPosition = ORIGIN): void {
+    if (hardState.currentTerm > this.#requestedHardState.currentTerm) this.#requestedHardState = hardState;
+    const { index, term } = snapshot;
+    if ((this.termAt(index) || term) !== term) this.#installing = index;
   }
 
   /** The disk was lost, and the server got new files with this hard state. */

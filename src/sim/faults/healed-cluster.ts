@@ -13,7 +13,7 @@ import type { DirectClient } from "../world/clients/direct-client.ts";
 import { MAX_LEASE_US } from "../world/clients/leaseholder.ts";
 import type { SimServer } from "../world/server.ts";
 import type { SimWatcher } from "../world/clients/watcher.ts";
-import { awaitLatentDamage } from "./latent-damage.ts";
+import { awaitLatentDamage } from "./damage/latent-damage.ts";
 import type { RandomFaults } from "./random-faults.ts";
 
 /** Twenty election timeouts. */

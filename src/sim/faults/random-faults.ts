@@ -17,6 +17,7 @@ import {
   type Damage,
 } from "./file-damage.ts";
 import { OperatorActions } from "./operator-actions.ts";
+import { rebuild } from "./damage/rebuilds.ts";
 
 /** How long a fault lasts. */
 const MIN_DURATION_US = 50_000;
@@ -63,12 +64,12 @@ export class RandomFaults {
     return this.#operator.isBusy;
   }
 
-  /** Replaces a server that refused to start. Returns false if that is impossible now, or unnecessary. */
+  /** Lets a server with damaged files rebuild them, or else rejoin. Returns false if that is impossible now, or unnecessary. */
   replace(server: SimServer): boolean {
-    return this.#operator.replace(server);
+    return rebuild(this.#cluster, server) || this.#operator.replace(server);
   }
 
-  /** A server refused to start with its damaged files. An operator replaces it as soon as possible. */
+  /** A server refused to start with its damaged files. It tries again and again to get usable ones. */
   refused(server: SimServer): void {
     this.#later(() => {
       if (!this.replace(server)) this.refused(server);

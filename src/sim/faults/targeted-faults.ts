@@ -9,7 +9,7 @@
  *   there is no disk space for a snapshot                       nothing of it is left (see idle-servers.ts)
  *   the leader's disk fills up                                  a server with free space takes over; if none can, the
  *                                                               leader still serves reads (P6)
- *   a follower loses its disk, or its latest state file,        an operator replaces it, and it votes again (P9)
+ *   a follower loses its disk, or its latest state file,        it is rebuilt or rejoins, and votes again (P9)
  *     or the end of its log is damaged
  *   two leaders are cut off, one after the other, each with     the first one's entry replaces the later one (Raft figure 8)
  *     an entry that no other server has
@@ -41,7 +41,8 @@ import { checkIdleServers } from "./idle-servers.ts";
 import { narrowLinks } from "./narrow-links.ts";
 import { slowDownReads } from "./slow-disk.ts";
 import { compactUnderReaders } from "./slow-readers.ts";
-import { rotFiles } from "./rotting-files.ts";
+import { damageMajority } from "./damage/rebuilds.ts";
+import { rotFiles } from "./damage/rotting-files.ts";
 import { stallDisk } from "./stalled-disk.ts";
 import { makeTargetedMembershipChanges } from "./targeted-membership-changes.ts";
 import { disableLeader } from "./useless-leader.ts";
@@ -85,6 +86,7 @@ const SLOW_DISK_US = 100_000;
 const LOST_DISKS = 0.2;
 const STALLED_DISKS = 0.1;
 const USELESS_LEADERS = 0.15;
+const DAMAGED_MAJORITIES = 0.3;
 const NARROW_LINKS = 0.1;
 const SLOW_READS = 0.15;
 /** The share of the runs in which the files of all running members are damaged. */
@@ -130,6 +132,7 @@ export function injectTargetedFaults(healed: HealedCluster): void {
   if (healed.cluster.random.chance(NARROW_LINKS)) narrowLinks(healed);
   if (healed.cluster.random.chance(ROTTING_FILES)) rotFiles(healed);
   if (healed.cluster.random.chance(SLOW_READS)) slowDownReads(healed);
+  if (healed.cluster.random.chance(DAMAGED_MAJORITIES)) damageMajority(healed);
 }
 
 function followerFaults(healed: HealedCluster): readonly FollowerFault[] {

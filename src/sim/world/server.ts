@@ -6,7 +6,7 @@
  *   down      files, but no process
  *   starting  the process recovers its files
  *   running
- *   refused   the process refused to start with damaged or missing files; an operator must replace the server
+ *   refused   its files are damaged or missing; it waits until it is rebuilt (faults/damage/), or can rejoin
  */
 import { drainMicrotasks } from "bun:jsc";
 import { RaftKvError } from "../../base/errors.ts";
@@ -200,6 +200,11 @@ export class SimServer implements Endpoint {
     this.#recreate(hardState, simulatedIdentity(this.id, this.#parts.settings, members, membersFrom));
     this.#record("is replaced", hardState);
     this.#parts.checks.replaced(this.id, hardState);
+    this.start();
+  }
+
+  rebuilt(): void {
+    this.#state = { kind: "down" };
     this.start();
   }
 

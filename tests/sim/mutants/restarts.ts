@@ -48,4 +48,28 @@ export const restartMutants: readonly Mutant[] = [
     replace: "",
     focus: LASTING_FILES,
   },
+  {
+    name: "rebuild-drops-damaged-end",
+    rule: "P14",
+    what: "A rebuild takes the last readable entry for the end of the log.",
+    file: "src/engine/storage/rebuild/rebuild.ts",
+    find: "for (const fragment of log) recogniseRecords(fragment, fragments);",
+    replace: "for (const fragment of log) fragment.gaps.clear();",
+  },
+  {
+    name: "rebuild-drops-log",
+    rule: "P14",
+    what: "A rebuild uses a snapshot that does not reach the log, and drops the entries.",
+    file: "src/engine/storage/rebuild/rebuild.ts",
+    find: "if (index < baseIndex) return null;",
+    replace: "if (index < baseIndex) return [];",
+  },
+  {
+    name: "rebuild-ignores-other-logs",
+    rule: "P14",
+    what: "A rebuild ignores the logs of the other members, so a damaged majority waits for ever.",
+    file: "src/engine/storage/rebuild/rebuild.ts",
+    find: "donors.slice(1).map(fragmentsOf)",
+    replace: "donors.slice(0, 0).map(fragmentsOf)",
+  },
 ];

@@ -32,9 +32,9 @@ export async function findDamage(fs: FileSystem, files: ServerFiles, id: ServerI
   const names = await fs.listDirectory(files.directory);
   if (names?.some((name) => name === CORRUPT_MARK || isFormat1Data(name)) === true) return null;
   try {
-    await closeSegments(
-      (await readServer(fs, files, id, isMarkedDamaged(fs, files) ? Infinity : undefined)).segments,
-    );
+    // A member repairs damaged values while it runs, unless it has had to end for that.
+    const isMarked = isMarkedDamaged(fs, files);
+    await closeSegments((await readServer(fs, files, id, isMarked ? Infinity : 0, !isMarked)).segments);
     return null;
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;

@@ -11,6 +11,9 @@ import { withoutPadding } from "../log/log-file.ts";
 import { decodeLogRecord, END, LogRecords } from "../log/log-record.ts";
 import { decodeTextRecord } from "../text-record.ts";
 
+/** With more bits to try, a checksum would match by chance too often. */
+const MAX_CORRECTED_BYTES = 2048;
+
 /** What is readable of one log file. */
 export interface LogFragment {
   readonly entries: Map<LogIndex, Entry>;
@@ -69,6 +72,20 @@ export function recogniseRecords(own: LogFragment, others: readonly LogFragment[
       if (record.length < gap.length) own.gaps.set(entry.index, gap.subarray(record.length));
       break;
     }
+  }
+}
+
+/** Closes the gap in place of the entry at `index`, if one flipped bit explains all its bytes. So no later entry is hidden in it. */
+export function correctRecord(own: LogFragment, index: LogIndex): void {
+  const gap = own.gaps.get(index - 1);
+  if (gap === undefined || gap.length > MAX_CORRECTED_BYTES) return;
+  for (let bit = 0; bit < 8 * gap.length; bit++) {
+    const trial = Buffer.from(gap.with(bit >> 3, (gap[bit >> 3] ?? 0) ^ (1 << (bit % 8))));
+    const entry = trial.at(-1) === END ? decodeLogRecord(trial, 0, trial.length - 1)?.entry : undefined;
+    if (entry?.index !== index) continue;
+    add(own, entry);
+    own.gaps.delete(index - 1);
+    return;
   }
 }
 

@@ -34,6 +34,7 @@ import { decodeStateFile, encodeStateFile, type ServerState } from "../state-fil
 import type { Identity, SnapshotContent } from "../storage.ts";
 import { localSource, nullIfExpected, readFrom, STATE_FILE, type FileSource } from "./file-source.ts";
 import {
+  correctRecord,
   provenSuffix,
   readFragment,
   recogniseRecords,
@@ -74,6 +75,8 @@ export async function rebuildFiles(
   const donors = [own, ...found.filter((donor) => donor !== null)];
   const fragments = (await Promise.all(donors.slice(1).map(fragmentsOf))).flat();
   for (const fragment of log) recogniseRecords(fragment, fragments);
+  // The snapshot has the effect of this entry, but does not tell whether the log ended with it.
+  for (const fragment of log) correctRecord(fragment, snapshotPosition?.index ?? 0);
   const lastIndex = lastIndexOf(remains);
   if (lastIndex === null) return false;
   const suffix = provenSuffix(lastIndex, [...log, ...anchorAt(snapshotPosition)], fragments);
@@ -183,6 +186,8 @@ async function gatherSegments(
       for (const part of number < firstNew ? damaged : SEGMENT_PARTS) {
         const readers = rebuild.donors.map((each) => () => readPart(each, at, info, part));
         const bytes = await intactCopy(info[part], readers);
+        // The running member repairs single values. Another member's file is taken only if it is intact.
+        if (bytes === null && donor === own && part === "values") continue;
         if (bytes === null) return null;
         await writeWhole(rebuild, valueFileName(number, part), bytes);
       }

@@ -8,6 +8,7 @@ import { localSource } from "../../../../src/engine/storage/rebuild/file-source.
 import { rebuildFiles } from "../../../../src/engine/storage/rebuild/rebuild.ts";
 import { readRemains } from "../../../../src/engine/storage/rebuild/remains.ts";
 import { valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
 import {
@@ -26,7 +27,18 @@ import {
   SNAPSHOT,
   STATE,
 } from "../recovery/damaged-server.ts";
-import { append, contents, group, killedServer, noop, puts, readServer, term } from "../sample-log.ts";
+import {
+  append,
+  compact,
+  contents,
+  group,
+  killedServer,
+  noop,
+  puts,
+  readServer,
+  term,
+} from "../sample-log.ts";
+import { prepareSnapshot } from "../sample-snapshot.ts";
 import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
 
 async function rebuild(fs: FileSystem, ...others: readonly FileSystem[]): Promise<boolean> {
@@ -68,6 +80,18 @@ test("a flipped bit anywhere in the log or the snapshot loses nothing", async ()
 
 test("damage in entries that the snapshot covers needs no other member", async () => {
   const fs = await serverWith(FIRST, garble(3));
+  expect(await rebuild(fs)).toBe(true);
+  await expectWhole(fs);
+});
+
+test("a flipped bit in the last entry needs no other member if the snapshot covers it", async () => {
+  const fs = await server();
+  const { storage } = await openServerStorage(fs, STATE_DIR, 1, OPTIONS);
+  await prepareSnapshot(storage, { index: 10, term: 2 }, ENTRIES);
+  await storage.persist(group(null, compact(10, 2, 7)));
+  await storage.close();
+  const bytes = await read(fs, LAST);
+  await fs.writeFile(LAST, flip(recordStart(bytes, 3) + 20)(bytes));
   expect(await rebuild(fs)).toBe(true);
   await expectWhole(fs);
 });
@@ -140,6 +164,15 @@ test("two copies of a keys file that are damaged in different records give an in
   await expectWaits(fs, (await diskWith(12, KEYS_FILE, flip(1))).mount());
   expect(await rebuild(fs, (await diskWith(12, KEYS_FILE, flip(30))).mount())).toBe(true);
   await expectAllKeys(fs);
+});
+
+test("a damaged value without another copy does not hold up a rebuild, and its file stays", async () => {
+  const path = `${DIRECTORY}/${valueFileName(1, "values")}`;
+  const fs = (await diskWith(12, path, flip(1))).mount();
+  const values = await read(fs, path);
+  await fs.writeFile(KEYS_FILE, flip(1)(await read(fs, KEYS_FILE)));
+  expect(await rebuild(fs, (await diskWith(12, path, flip(1))).mount())).toBe(true);
+  expect([await findDamage(fs, FILES, 1), await read(fs, path)]).toEqual([null, values]);
 });
 
 test.each([4, 12])(

@@ -1,13 +1,13 @@
 import { basename } from "node:path";
-import { withoutPadding } from "../../engine/storage/log/log-file.ts";
-import { isLogFile, serverFiles } from "../../engine/storage/server-files.ts";
-import { decodeStateFile } from "../../engine/storage/state-file.ts";
-import { check } from "../checks/violation.ts";
-import { STATE_DIRECTORY } from "../world/disk.ts";
-import type { SimServer } from "../world/server.ts";
-import { damageValues } from "./damaged-values.ts";
-import { areFilesValid, runNow } from "./file-damage.ts";
-import type { HealedCluster } from "./healed-cluster.ts";
+import { withoutPadding } from "../../../engine/storage/log/log-file.ts";
+import { isLogFile, serverFiles } from "../../../engine/storage/server-files.ts";
+import { decodeStateFile } from "../../../engine/storage/state-file.ts";
+import { check } from "../../checks/violation.ts";
+import { STATE_DIRECTORY } from "../../world/disk.ts";
+import type { SimServer } from "../../world/server.ts";
+import { damageValues } from "../damaged-values.ts";
+import { areFilesValid, runNow } from "../file-damage.ts";
+import type { HealedCluster } from "../healed-cluster.ts";
 
 /** The rest between two passes of the scrubber, a pass, and a checkpoint. */
 const MEND_US = 20_000_000;

@@ -1,6 +1,6 @@
-import { check } from "../checks/violation.ts";
-import { areFilesValid } from "./file-damage.ts";
-import type { HealedCluster } from "./healed-cluster.ts";
+import { check } from "../../checks/violation.ts";
+import { areFilesValid } from "../file-damage.ts";
+import type { HealedCluster } from "../healed-cluster.ts";
 
 /** The pass that is over the damage already, the rest after it, and the next pass. */
 const SCRUB_US = 30_000_000;
