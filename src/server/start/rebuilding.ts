@@ -39,6 +39,7 @@ import { latestUsers } from "../../engine/storage/users-file.ts";
 import { askStatus } from "../../net/probe.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
+import { freeDiskBytes } from "../disk-sizes.ts";
 import type { ServerProcess } from "../options.ts";
 import { systemClock } from "../system.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
@@ -49,6 +50,8 @@ const READ_TIMEOUT_MS = 10_000;
 /** The pause between two attempts doubles, because each may read the logs of all members. */
 const FIRST_PAUSE_MS = 250;
 const LAST_PAUSE_MS = 4000;
+/** Of the free disk space, for the copy of a damaged file. */
+const MAX_KEPT_SHARE = 0.1;
 const WAITING =
   "the files of this member are damaged, and stay as they are until other members can supply the data. Start all members. " +
   'If they are lost for good, see "A lost majority" in the manual, or raftkv salvage';
@@ -86,7 +89,8 @@ async function rebuild(server: DamagedServer): Promise<boolean> {
     const damaged = await readDamagedFile(fs, damage.path);
     const left = (await correctStateFile(fs, files)) ? await findDamage(fs, files, id) : damage;
     if (left !== null) await rebuildFromOthers(server, left);
-    const kept = await keepDamagedFile(fs, files, damaged);
+    const room = ((await freeDiskBytes(files.directory)) ?? Infinity) * MAX_KEPT_SHARE;
+    const kept = await keepDamagedFile(fs, files, { ...damaged, bytes: damaged.bytes.subarray(0, room) });
     process.metrics.repairs.record({ what: "rebuild", why: `${causeOf(damage)}. A copy is in ${kept}` });
     return true;
   } finally {
