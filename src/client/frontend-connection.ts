@@ -14,6 +14,7 @@ import { pinnedAddress, splitAddress } from "../net/grpc/client/client-socket.ts
 import { socketProblem } from "../net/grpc/socket-problem.ts";
 import { REASON_TRAILER } from "../net/grpc/status.ts";
 import { codeOfStatus, reasonOf } from "../net/wire/error-codes.ts";
+import { explanationOf } from "../net/wire/etcd-errors.ts";
 import { pathsWhere } from "../net/methods.ts";
 import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
 import { channelCredentials } from "./channel-credentials.ts";
@@ -128,11 +129,11 @@ export class FrontendConnection implements Disposable {
 
   #explained(error: ServiceError, path: string, timeoutMs: number): RaftKvError {
     const address = this.#address;
-    const details = error.details.replace(/^etcdserver: /, "");
     const reason = reasonOf({
       reason: String(error.metadata.get(REASON_TRAILER)[0] ?? ""),
       message: error.details,
     });
+    const details = explanationOf(error.details, reason);
     const explain = (code: ErrorCode, message: string) => new RaftKvError(code, message, { cause: error });
     const see = path === "/raft.FrontEnd/Status" ? "see the log of that process" : 'see "raftkv status"';
     const unanswered = (message: string) => {

@@ -15,7 +15,14 @@ import type { Readiness } from "../../engine/node/linearizable-reads.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import { ANSWER_LOST, errorWith, etcdError, NOT_PROPOSED, REFUSALS } from "../../net/wire/etcd-errors.ts";
+import {
+  ANSWER_LOST,
+  DISKS_FULL,
+  errorWith,
+  etcdError,
+  NOT_PROPOSED,
+  REFUSALS,
+} from "../../net/wire/etcd-errors.ts";
 import { parseCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
 import type { Answerer, Urgency } from "../../routing/leader-desk.ts";
 import type { WriteOutcome, Writer } from "../../routing/pending-writes.ts";
@@ -218,12 +225,6 @@ export class StoreAccess {
 export type RoutedOutcome = Exclude<WriteOutcome, { readonly kind: "denied" }>;
 
 type UseOutcome<R> = (outcome: RoutedOutcome) => R | Promise<R>;
-
-const DISKS_FULL = errorWith(
-  "noSpace",
-  STATUS.resourceExhausted,
-  "etcdserver: mvcc: database space exceeded: the disk is full. Delete keys and compact, or free disk space",
-);
 
 function errorOf(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): GrpcError {
   switch (outcome.kind) {

@@ -7,6 +7,7 @@ import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { reasonOf } from "../../net/wire/error-codes.ts";
+import { explanationOf } from "../../net/wire/etcd-errors.ts";
 import type { GenericResponse } from "../../net/wire/wire.ts";
 import type { RoutedOutcome, StoreAccess } from "../etcd/store-access.ts";
 import type { CallContext } from "../rpc-server.ts";
@@ -89,7 +90,7 @@ export async function replyTo(serve: () => FrontendReply | Promise<FrontendReply
   } catch (error) {
     if (error instanceof RaftKvError) return refusedReply(error);
     if (!(error instanceof GrpcError)) throw error;
-    const why = error.message.replace(/^etcdserver: /, "");
+    const why = explanationOf(error.message, reasonOf(error));
     if (error.status === STATUS.permissionDenied || error.status === STATUS.unauthenticated) {
       return failedReply("PERMISSION_DENIED", why);
     }

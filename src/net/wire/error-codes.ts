@@ -59,6 +59,7 @@ export function codeOfReply(code: WireCode): ErrorCode {
 }
 
 export function codeOfStatus(status: number, reason: string | null): ErrorCode {
+  if (reason === "diskFull") return reason;
   return (
     codeWhere((row) => row.reason === reason) ??
     codeWhere(({ readFrom = [] }) => readFrom.some((name) => STATUS[name] === status)) ??

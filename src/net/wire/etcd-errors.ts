@@ -17,6 +17,8 @@ export type Reason =
   | "invalidToken"
   | "overloaded"
   | "noSpace"
+  /** The space that is exceeded is that of the disks, and no quota. */
+  | "diskFull"
   /** Any other answer of a member or a frontend, as opposed to an error of the connection. */
   | "other";
 
@@ -85,6 +87,20 @@ export function errorWith(reason: Reason, status: number, message: string): Grpc
 }
 
 export const NOT_PROPOSED = errorWith("notProposed", STATUS.deadlineExceeded, "context deadline exceeded");
+
+export const DISKS_FULL: GrpcError = errorWith(
+  "diskFull",
+  STATUS.resourceExhausted,
+  "etcdserver: mvcc: database space exceeded",
+);
+
+/** Returns the message of an error for people, with the cause that etcd's text has no place for. */
+export function explanationOf(message: string, reason: Reason | null): string {
+  const text = message.replace(/^etcdserver: /, "");
+  return reason === "diskFull"
+    ? `${text}: the disk is full. Delete keys and compact, or free disk space`
+    : text;
+}
 
 /** The outcome of a write is unknown, and stays so: the server that would have answered is gone. */
 export const ANSWER_LOST = etcdError("request timed out, possibly due to previous leader failure");

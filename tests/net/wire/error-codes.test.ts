@@ -3,7 +3,9 @@ import { coversEarlierAttempts, isUncertain } from "../../../src/client/attempt-
 import { DAMAGED, GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { codeOfReply, codeOfStatus, reasonOf } from "../../../src/net/wire/error-codes.ts";
 import {
+  DISKS_FULL,
   errorWith,
+  explanationOf,
   ETCD_ERRORS,
   etcdError,
   NOT_PROPOSED,
@@ -34,6 +36,14 @@ test("a refusal that a member also gives before it proposes a write is no verdic
     "permission denied",
   ] as const;
   expect(texts.map(etcdError).filter(coversEarlierAttempts)).toEqual([]);
+});
+
+test("full disks have etcd's exact error, and only the reason names them", () => {
+  const { status, message, reason } = etcdError("mvcc: database space exceeded");
+  expect([DISKS_FULL.status, DISKS_FULL.message]).toEqual([status, message]);
+  expect(codeOfStatus(status, DISKS_FULL.reason)).toBe(codeOfStatus(status, reason));
+  expect(explanationOf(message, reasonOf(DISKS_FULL))).toContain("exceeded: the disk is full");
+  expect(explanationOf(message, "noSpace")).toBe("mvcc: database space exceeded");
 });
 
 test("a code or a status that several kinds of errors share is read as the general one", () => {
