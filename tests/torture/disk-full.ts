@@ -86,10 +86,10 @@ async function fillAll(
     const full = await Promise.all(SERVERS.map((id) => isFull(deployment, id)));
     return full.filter(Boolean).length > SERVERS.length / 2;
   });
-  // The servers free some space by dropping their logs.
+  // The servers free some space by dropping their logs. The key is new, because updates may use the reserve.
   await waitFor("a put is refused for the disk", () => {
     for (const disk of disks) disk.fill();
-    return deployment.put("key", "value", TIMEOUT_MS).then(
+    return deployment.put(crypto.randomUUID(), "value", TIMEOUT_MS).then(
       () => false,
       (error: unknown) => EXPECTED_ERROR.test(String(error)),
     );

@@ -25,7 +25,7 @@ const SHAPES: readonly Shape[] = [
   { megabytes: [24, 48, 200], valueBytes: 100_000, hasFiller: false },
 ];
 const CLIENTS = 8;
-const REFUSED = /the disk is full/;
+const REFUSED = /: etcdserver: mvcc: database space exceeded$/;
 
 export const fillWithStore: TortureTest = async (rounds, _random, onRound) => {
   const filled: string[] = [];
@@ -48,8 +48,8 @@ async function fillAndEmpty({ megabytes, valueBytes, hasFiller, savesSnapshot }:
     );
   // The last member has the largest disk.
   const { address } = deployment.server(ids.length - 1);
-  const call = async (method: string, body: object): Promise<Answer> => {
-    const url = `http://${address}/v3/kv/${method}`;
+  const call = async (method: string, body: object, service = "kv"): Promise<Answer> => {
+    const url = `http://${address}/v3/${service}/${method}`;
     const answer = (await (
       await fetch(url, { method: "POST", body: JSON.stringify(body) })
     ).json()) as Answer;
@@ -82,14 +82,30 @@ async function fillAndEmpty({ megabytes, valueBytes, hasFiller, savesSnapshot }:
       if (!String(error).includes("has been compacted")) throw error;
     });
   };
+  const isGone = async (key: string): Promise<boolean> =>
+    (await call("range", { key: btoa(key) })).count === undefined;
+  const ifVersion = (key: string, version: number, request: object): Promise<Answer> =>
+    call("txn", { compare: [{ key: btoa(key), target: "VERSION", version }], success: [request] });
+  const callAsKubernetes = async (): Promise<void> => {
+    await ifVersion("pod", 1, { requestPut: { key: btoa("pod"), value: btoa("terminating") } });
+    await ifVersion("pod", 2, { requestDeleteRange: { key: btoa("pod") } });
+    await ifVersion("compact_rev_key", 0, { requestPut: { key: btoa("compact_rev_key"), value: btoa("1") } });
+    await call("revoke", { ID: 1 }, "lease");
+    for (const key of ["pod", "revoked", "expired"]) await waitFor(`the end of ${key}`, () => isGone(key));
+  };
   const all = { key: btoa("k"), rangeEnd: btoa("l") };
   try {
     for (const [id, size] of megabytes.entries())
       disks.push(await SmallDisk.create(join(deployment.directory, `disk_${id}`), size));
     await start(bootstrapFlags(ids.length));
+    await waitFor("a lease", () => call("grant", { ID: 1, TTL: 3600 }, "lease").catch(() => null));
+    await call("grant", { ID: 2, TTL: 8 }, "lease");
+    for (const [lease, key] of ["pod", "revoked", "expired"].entries())
+      await call("put", { key: btoa(key), lease });
     // Room comes back when the log is dropped, so the disks are full only when puts stay refused.
     for (let before = -1; before !== stored; await Bun.sleep(500)) {
       before = stored;
+      await call("keepalive", { ID: 2 }, "lease");
       await Promise.all(Array.from({ length: CLIENTS }, putUntilRefused));
     }
     const fitted = stored;
@@ -100,6 +116,12 @@ async function fillAndEmpty({ megabytes, valueBytes, hasFiller, savesSnapshot }:
       call("range", { ...all, countOnly: true }).catch(() => null),
     );
     if (Number(count) !== fitted) throw new Error(`${count} keys are left of ${fitted}`);
+    if (hasFiller) {
+      const { stderr } = await $`${EXECUTABLE} put new value --address ${address}`.nothrow().quiet();
+      if (!stderr.includes("the disk is full"))
+        throw new Error(`raftkv put names no full disk: ${stderr.toString()}`);
+    }
+    await callAsKubernetes();
     // The member keeps the files of a saved snapshot for 30 s.
     if (savesSnapshot)
       await $`${EXECUTABLE} snapshot save backup --address ${address}`.cwd(deployment.directory).quiet();

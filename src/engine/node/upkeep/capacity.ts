@@ -4,7 +4,7 @@
  */
 import type { Config } from "../../../base/config/config.ts";
 import { NO_SPACE } from "../../kv/cluster-info.ts";
-import { needsSpace, writesOf, type Command } from "../../kv/commands/command.ts";
+import { needsSpace, type Command } from "../../kv/commands/command.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
 import { MAX_KEY_BUFFERS } from "../../kv/store/key-table.ts";
 import type { Operation } from "../../kv/txn/transaction.ts";
@@ -113,7 +113,7 @@ export class Capacity {
     // During the alarm the state machine refuses, which also recognises repetitions.
     if ((quotaBytes === null && shortage === null) || clusterInfo.isOutOfSpace || !needsSpace(command))
       return null;
-    const puts = command.kind === "operation" ? putsOf(command.operation) : writesOf(command);
+    const puts = putsOf(command);
     const bytes = puts.reduce((sum, { key, value }) => sum + key.length + (value?.length ?? 0), 0);
     if (store.byteLength + bytes > (quotaBytes ?? Infinity)) return "quota";
     return shortage !== null && puts.some(({ key }) => store.get(key) === null) ? shortage : null;
@@ -161,7 +161,11 @@ export class Capacity {
 }
 
 /** Both branches of a transaction count. */
-function putsOf(operation: Operation): readonly { readonly key: string; readonly value: string | null }[] {
-  if (operation.kind === "transaction") return [...operation.success, ...operation.failure].flatMap(putsOf);
-  return operation.kind === "put" ? [operation] : [];
+export function putsOf(
+  command: Command | Operation,
+): readonly { readonly key: string; readonly value: string | null }[] {
+  if (command.kind === "operation") return putsOf(command.operation);
+  if (command.kind === "transaction") return [...command.success, ...command.failure].flatMap(putsOf);
+  if (command.kind === "putMany") return command.writes;
+  return command.kind === "put" ? [command] : [];
 }

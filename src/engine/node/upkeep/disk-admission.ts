@@ -3,11 +3,12 @@
  * place that knows how much is on its way. Followers report their room in their replies, once it is tight.
  */
 import { decodeCommand } from "../../kv/commands/command-codec.ts";
-import { needsSpace } from "../../kv/commands/command.ts";
+import { needsSpace, type Command } from "../../kv/commands/command.ts";
 import type { ServerId } from "../../raft/entry.ts";
 import { majority } from "../../raft/quorum.ts";
 import type { NodeContext } from "../node-parts.ts";
-import { COPIES } from "./reserve-keeper.ts";
+import { putsOf } from "./capacity.ts";
+import { COPIES, updateShareOf } from "./reserve-keeper.ts";
 
 /** A follower that has been silent for so many election timeouts is no help to a majority. */
 const SILENT_TIMEOUTS = 2;
@@ -15,8 +16,12 @@ const SILENT_TIMEOUTS = 2;
 const IN_FLIGHT_SHARE = 1 / 4;
 /** The others need this much room to take over. So leadership does not circle among disks that are about equally full. */
 const SUCCESSOR_BYTES = 8 * 1024 * 1024;
+/** Programs often update a key before they delete it, as Kubernetes does. Commands up to this size count as small. */
+const SMALL_UPDATE_BYTES = 64 * 1024;
+/** Kubernetes compacts only after it has written this key. So that write passes now and then, whatever other updates have used. */
+const COMPACTOR = { key: "compact_rev_key", maxBytes: 512, pauseMs: 10_000 } as const;
 
-type Parts = Pick<NodeContext, "raft" | "diskSpace" | "clock" | "tickMs" | "raftOptions">;
+type Parts = Pick<NodeContext, "raft" | "machine" | "diskSpace" | "clock" | "tickMs" | "raftOptions">;
 
 interface Report {
   roomBytes: number;
@@ -32,6 +37,9 @@ export class DiskAdmission {
   /** The follower with the most room, if a majority could go on without this leader's disk. */
   #successor: ServerId | null = null;
   #nextTransferMs = 0;
+  /** What small updates have taken since there was last room. It protects the followers, which only report that they have none. */
+  #updatedBytes = 0;
+  #nextCompactorMs = 0;
 
   constructor(node: Parts, transfer: (to: ServerId) => void) {
     this.#node = node;
@@ -50,6 +58,8 @@ export class DiskAdmission {
   tick(): void {
     const { diskSpace, clock } = this.#node;
     this.#count();
+    if (Math.min(diskSpace.roomBytes, this.#majorityBytes) > COPIES * SMALL_UPDATE_BYTES)
+      this.#updatedBytes = 0;
     if (this.#successor === null || !diskSpace.isShort || clock.nowMs() < this.#nextTransferMs) return;
     this.#nextTransferMs = clock.nowMs() + this.#silentMs;
     this.#transfer(this.#successor);
@@ -60,10 +70,34 @@ export class DiskAdmission {
     const { diskSpace, raft } = this.#node;
     const roomBytes = Math.min(diskSpace.roomBytes, this.#majorityBytes);
     if (COPIES * (command.length + inFlightBytes) <= IN_FLIGHT_SHARE * roomBytes) return null;
-    if (raft.status().role !== "leader" || !needsSpace(decodeCommand(command))) return null;
+    if (raft.status().role !== "leader") return null;
+    const decoded = decodeCommand(command);
+    if (!needsSpace(decoded)) return null;
     if (COPIES * command.length <= roomBytes) return inFlightBytes === 0 ? null : "overloaded";
     this.#count();
-    return this.#successor === null ? "diskFull" : "overloaded";
+    if (this.#successor !== null) return "overloaded";
+    return this.#drawsOnReserve(decoded, command.length) ? null : "diskFull";
+  }
+
+  /** Returns whether a command is a small update for which the reserve has space, and counts it if so. */
+  #drawsOnReserve(command: Command, bytes: number): boolean {
+    const { machine, diskSpace, clock } = this.#node;
+    const { store } = machine;
+    const puts = putsOf(command);
+    if (puts.length === 0 || bytes > SMALL_UPDATE_BYTES) return false;
+    const isOfCompactor = bytes <= COMPACTOR.maxBytes && puts.every(({ key }) => key === COMPACTOR.key);
+    if (!isOfCompactor && puts.some(({ key }) => store.get(key) === null)) return false;
+    const leftBytes = Math.min(
+      diskSpace.updateBytes,
+      updateShareOf(store.segments.size) - this.#updatedBytes,
+    );
+    if (COPIES * bytes <= leftBytes) {
+      this.#updatedBytes += COPIES * bytes;
+      return true;
+    }
+    if (!isOfCompactor || clock.nowMs() < this.#nextCompactorMs) return false;
+    this.#nextCompactorMs = clock.nowMs() + COMPACTOR.pauseMs;
+    return true;
   }
 
   get #silentMs(): number {

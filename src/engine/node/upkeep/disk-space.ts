@@ -11,6 +11,8 @@ export class DiskSpace {
   /** The space for new data, and whether that is nearly used up. Set by reserve-keeper.ts. */
   roomBytes = Infinity;
   isShort = false;
+  /** What is left of the part of the reserve that small updates may use. Set there too. */
+  updateBytes = Infinity;
   readonly #clock: Clock;
   #onChange: (isFull: boolean, why: string) => void = () => {};
   #isFull = false;

@@ -24,6 +24,11 @@ const MEASURE_SHARE = 1 / 16;
 /** New data is written to the log and to a segment. */
 export const COPIES = 2;
 
+/** Returns the part of the reserve that small updates may use, for a store whose segments have this size. */
+export function updateShareOf(segmentBytes: number): number {
+  return MIB * Math.min(32, 1 + Math.floor(segmentBytes / (32 * MIB)));
+}
+
 type Parts = Pick<NodeContext, "machine" | "storage" | "diskSpace" | "clock" | "wake" | "fail" | "onEvent">;
 
 export class ReserveKeeper {
@@ -88,8 +93,9 @@ export class ReserveKeeper {
   async #refill(): Promise<void> {
     const { machine, diskSpace, clock, wake, onEvent } = this.#node;
     const reserve = this.#reserve;
-    const reserveBytes = this.#wantedBytes();
     const segmentBytes = machine.store.segments.size;
+    const wayOutBytes = this.#wantedBytes();
+    const reserveBytes = wayOutBytes + updateShareOf(segmentBytes);
     const freeBytes = (await reserve.freeBytes()) ?? Infinity;
     let heldBytes = reserve.size;
     if (heldBytes !== reserveBytes) {
@@ -99,6 +105,7 @@ export class ReserveKeeper {
       });
     }
     this.#roomBytes = diskSpace.roomBytes = Math.max(0, freeBytes + heldBytes - reserveBytes - MARGIN_BYTES);
+    diskSpace.updateBytes = Math.max(0, freeBytes + heldBytes - wayOutBytes);
     this.#segmentBytes = segmentBytes;
     this.update();
     const isHurried = diskSpace.isTight || reserve.size < reserveBytes;

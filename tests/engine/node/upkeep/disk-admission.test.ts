@@ -55,6 +55,31 @@ test("I8: a leader without room refuses no put for good, and transfers leadershi
   expect(await outcomeOf(cluster, 2, put("k", "v"))).toBe("done");
 });
 
+test("I8: small updates take a bounded part of the followers' reserves, anew after there was room", async () => {
+  const cluster = await ledByServer0(3);
+  const update = put("k", "v".repeat(60_000));
+  await outcomeOf(cluster, 0, update);
+  for (let round = 0; round < 2; round++) {
+    await setRoom(cluster, Infinity, 0, 0);
+    let updates = 0;
+    while (updates < 20 && (await outcomeOf(cluster, 0, update)) === "done") updates += 1;
+    expect(updates).toBe(8);
+    await setRoom(cluster, Infinity, Infinity, Infinity);
+  }
+});
+
+test("I8: when updates have used their part, only Kubernetes' compactor writes, now and then", async () => {
+  const cluster = await ledByServer0(1);
+  await outcomeOf(cluster, 0, put("k", "v"));
+  await setRoom(cluster, 0);
+  defined(cluster.storage(0).diskSpace, "the server runs").updateBytes = 0;
+  const write = (key: string): Promise<string> => outcomeOf(cluster, 0, put(key, "1"));
+  expect(await write("k")).toBe("diskFull");
+  expect([await write("compact_rev_key"), await write("compact_rev_key")]).toEqual(["done", "diskFull"]);
+  await cluster.clock.advance(10_000);
+  expect(await write("compact_rev_key")).toBe("done");
+});
+
 test("I8: the writes in flight cannot take more than the room", async () => {
   const cluster = await ledByServer0(1);
   await setRoom(cluster, 5000);

@@ -29,7 +29,7 @@ test("I8: writes draw on the reserve in steps, and it comes back with the free s
   );
   const stateAt = async (capacityBytes: number): Promise<readonly number[]> => {
     disk.capacityBytes = capacityBytes;
-    for (let ticks = 0; ticks < 20; ticks++) {
+    for (let ticks = 0; ticks < 40; ticks++) {
       keeper.tick();
       await clock.advance(100);
     }
@@ -39,12 +39,12 @@ test("I8: writes draw on the reserve in steps, and it comes back with the free s
     if (!(await reserve.draw(error))) throw error;
   });
 
-  expect(await stateAt(16 * MIB)).toEqual([2, 13]);
+  expect(await stateAt(16 * MIB)).toEqual([3, 12]);
   disk.capacityBytes = disk.usedBytes;
   await drawing.writeFile("d/small", new Uint8Array(MIB / 2));
-  expect(await stateAt(2 * MIB)).toEqual([1.5, 0]);
-  await expect(drawing.writeFile("d/large", new Uint8Array(2 * MIB))).rejects.toThrow("ENOSPC");
+  expect(await stateAt(3 * MIB)).toEqual([2.5, 0]);
+  await expect(drawing.writeFile("d/large", new Uint8Array(3 * MIB))).rejects.toThrow("ENOSPC");
   await fs.removeFile("d/large");
-  expect(await stateAt(16 * MIB)).toEqual([2, 12.5]);
+  expect(await stateAt(16 * MIB)).toEqual([3, 11.5]);
   expect(events).toEqual(["diskShort", "diskHasRoom"]);
 });

@@ -3,6 +3,7 @@ import { expect, test } from "bun:test";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
 import { SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
+import type { Operation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { Node } from "../../../../src/engine/node/node.ts";
 import { DiskSpace } from "../../../../src/engine/node/upkeep/disk-space.ts";
@@ -63,12 +64,66 @@ async function start(disk: MemoryDisk, clock: VirtualClock, failures: unknown[])
   return { node, machine, execute };
 }
 
-test("I8: deleting half of the keys and compacting gets a member out of a disk without a free byte", async () => {
-  const [disk, clock] = [new MemoryDisk(), new VirtualClock()];
-  const failures: unknown[] = [];
+async function newDisk(): Promise<MemoryDisk> {
+  const disk = new MemoryDisk();
   const identity = { clusterId: crypto.randomUUID(), serverId: 0, members: initialConfiguration([0]) };
   await createServerStorage(disk.mount(), "state", { ...identity, firstVersion: SUPPORTED_VERSION });
   disk.capacityBytes = 24 * MIB;
+  return disk;
+}
+
+function only(key: string): { readonly start: string; readonly end: string } {
+  return { start: key, end: `${key}\0` };
+}
+
+function setting(key: string, value: string, lease: bigint = 0n): Operation {
+  return { kind: "put", key, value, lease, wantsFormer: false };
+}
+
+/** As Kubernetes writes. */
+function ifVersion(key: string, version: number, operation: Operation): Command {
+  const compare = [{ range: only(key), field: "version", relation: "equal", operand: version }] as const;
+  return {
+    kind: "operation",
+    operation: { kind: "transaction", compare, success: [operation], failure: [] },
+    ...NO_IDS,
+  };
+}
+
+test("I8: the calls of Kubernetes get a member out of a disk without a free byte", async () => {
+  const [disk, clock] = [await newDisk(), new VirtualClock()];
+  const failures: unknown[] = [];
+  const { node, machine, execute } = await start(disk, clock, failures);
+  await execute({ kind: "grantLease", lease: 7n, ttlSeconds: 3600, ...NO_IDS });
+  await execute(ifVersion("event", 0, setting("event", "v", 7n)));
+  await execute(put("heartbeat", "v"));
+  let stored = 0;
+  while ((await execute(put(`pod-${stored}`, VALUE))) === "done") stored += 1;
+  disk.capacityBytes = disk.usedBytes;
+  await clock.advance(1000);
+  expect(await execute(ifVersion("new", 0, setting("new", "v")))).toBe("diskFull");
+  expect(await execute(put("pod-0", VALUE))).toBe("diskFull");
+  expect(await execute(ifVersion("pod-0", 1, setting("pod-0", "terminating")))).toBe("done");
+  expect(node.get("pod-0")).toBe("terminating");
+
+  let updates = 0;
+  while (updates < 100 && (await execute(put("heartbeat", "v".repeat(30_000)))) === "done") updates += 1;
+  expect(updates).toBeWithin(5, 18);
+  expect(await execute({ kind: "revokeLease", lease: 7n, ...NO_IDS })).toBe("done");
+  for (let pod = 1; pod < stored; pod++) {
+    const key = `pod-${pod}`;
+    await execute(ifVersion(key, 1, { kind: "delete", range: only(key), wantsFormer: false }));
+  }
+  expect(node.keyCount).toBe(2);
+  expect(await execute(ifVersion("compact_rev_key", 0, setting("compact_rev_key", "1")))).toBe("done");
+  expect(await execute({ kind: "compact", revision: machine.revision, ...NO_IDS })).toBe("done");
+  await clock.advance(3000);
+  expect([await execute(put("new", VALUE)), node.isDiskShort, failures]).toEqual(["done", false, []]);
+});
+
+test("I8: deleting half of the keys and compacting gets a member out of a disk without a free byte", async () => {
+  const [disk, clock] = [await newDisk(), new VirtualClock()];
+  const failures: unknown[] = [];
   const first = await start(disk, clock, failures);
   let stored = 0;
   // Each segment gets keys of both halves, so the collection has to copy.
