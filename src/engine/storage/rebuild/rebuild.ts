@@ -4,7 +4,7 @@
  *
  *   1. Put the log together, backwards from its end, from the log files of all members (log-fragment.ts).
  *   2. Find a snapshot that reaches that log: its own, or that of any member. A snapshot has only committed entries, so it may
- *      replace a log that is shorter or contradicts it, as one from a leader does.
+ *      replace a log that is shorter or contradicts it, as one from a leader does. If all are damaged, mend one (snapshot-copy.ts).
  *   3. Write the files of that snapshot that are missing or damaged here (segment-copy.ts), and the entries after it.
  *   4. Replace the state file.
  *
@@ -25,6 +25,7 @@ import {
   isValueFile,
   logFileName,
   receivedSnapshotName,
+  snapshotIndexOf,
   snapshotName,
   valueFileName,
   type ServerFiles,
@@ -43,6 +44,7 @@ import {
 } from "./log-fragment.ts";
 import { lastIndexOf, type Remains } from "./remains.ts";
 import { hasSum, intactCopy } from "./segment-copy.ts";
+import { mendedSnapshots } from "./snapshot-copy.ts";
 
 /** A member whose state file could be read. */
 interface Donor {
@@ -81,8 +83,9 @@ export async function rebuildFiles(
   if (lastIndex === null) return false;
   const suffix = provenSuffix(lastIndex, [...log, ...anchorAt(snapshotPosition)], fragments);
   const rebuild = { fs, files, own, donors };
-  for (const donor of donors) if (await rebuildFrom(rebuild, donor, suffix)) return true;
-  return false;
+  for (const donor of donors)
+    if (await rebuildFrom(rebuild, donor, await snapshotOf(donor), suffix)) return true;
+  return donors.length > 1 && rebuildFromMended(rebuild, suffix);
 }
 
 /** Gives the member no data, and the hard state of one that rejoins (P9). Its next start deletes the other files. */
@@ -122,12 +125,37 @@ function anchorAt(position: SnapshotPosition | null): readonly LogFragment[] {
   return [{ entries: new Map(), terms, gaps: new Map(), lastIndex: position.index }];
 }
 
-/** Steps 2 to 4, with the snapshot of `donor`. */
-async function rebuildFrom(rebuild: Rebuild, donor: Donor, suffix: LogSuffix): Promise<boolean> {
+function indexOf({ state }: Donor): LogIndex | null {
+  return snapshotIndexOf(state.snapshot ?? "");
+}
+
+async function snapshotOf({ source, state }: Donor): Promise<Buffer | null> {
+  return state.snapshot === null ? null : readFrom(source, state.snapshot);
+}
+
+/** Steps 2 to 4, with what can be made of the damaged snapshots. */
+async function rebuildFromMended(rebuild: Rebuild, suffix: LogSuffix): Promise<boolean> {
+  for (const donor of rebuild.donors) {
+    const bytes = await snapshotOf(donor);
+    if (bytes === null || (await loadSnapshot("", chunkOf(bytes)).catch(nullIfExpected)) !== null) continue;
+    const alike = rebuild.donors.filter((each) => each !== donor && indexOf(each) === indexOf(donor));
+    const copies = (await Promise.all(alike.map(snapshotOf))).filter((copy) => copy !== null);
+    // The result counts as another member's: it is not on this disk, and may describe other segments.
+    for (const mended of mendedSnapshots(bytes, copies))
+      if (await rebuildFrom(rebuild, { ...donor }, mended, suffix)) return true;
+  }
+  return false;
+}
+
+/** Steps 2 to 4, with `bytes` as the snapshot of `donor`. */
+async function rebuildFrom(
+  rebuild: Rebuild,
+  donor: Donor,
+  bytes: Buffer | null,
+  suffix: LogSuffix,
+): Promise<boolean> {
   const { fs, files, own } = rebuild;
   const { identity } = own.state;
-  const name = donor.state.snapshot;
-  const bytes = name === null ? null : await readFrom(donor.source, name);
   const content = bytes === null ? null : await loadSnapshot("", chunkOf(bytes)).catch(nullIfExpected);
   if (bytes !== null && content?.clusterId !== identity.clusterId) return false;
   const position = content?.info.position ?? ORIGIN;

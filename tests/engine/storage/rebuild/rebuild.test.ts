@@ -166,6 +166,27 @@ test("two copies of a keys file that are damaged in different records give an in
   await expectAllKeys(fs);
 });
 
+const checkpointOf = (writes: number): string => `${DIRECTORY}/snapshot-${writes + 1}.jsonl`;
+const zero = (at: number) => (bytes: Buffer) => bytes.fill(0, at, at + 10);
+
+test("two copies of a checkpoint that are damaged in different lines give an intact one", async () => {
+  const fs = (await diskWith(12, checkpointOf(12), zero(20))).mount();
+  await expectWaits(fs, (await diskWith(12, checkpointOf(12), zero(40))).mount());
+  const other = await diskWith(12, checkpointOf(12), (bytes) => bytes.subarray(0, -30));
+  expect(await rebuild(fs, other.mount())).toBe(true);
+  await expectAllKeys(fs);
+});
+
+test("a flipped bit anywhere in a checkpoint is corrected if no member has an intact one", async () => {
+  const other = (await diskWith(8, checkpointOf(8), zero(20))).mount();
+  const { length } = await read((await diskWith(12, checkpointOf(12), zero(20))).mount(), checkpointOf(12));
+  for (let at = length - 1; at >= 0; at -= 17) {
+    const fs = (await diskWith(12, checkpointOf(12), flip(at, 1 << (at % 8)))).mount();
+    expect([at, await rebuild(fs, other)]).toEqual([at, true]);
+    await expectAllKeys(fs);
+  }
+});
+
 test("a damaged value without another copy does not hold up a rebuild, and its file stays", async () => {
   const path = `${DIRECTORY}/${valueFileName(1, "values")}`;
   const fs = (await diskWith(12, path, flip(1))).mount();
