@@ -17,7 +17,8 @@ import type { Node } from "../engine/node/node.ts";
 import { createLogger } from "../base/observability/logger.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import { CorruptStateError, markCorrupt } from "../engine/storage/recovery/corrupt-mark.ts";
-import { markDamaged, NeedsRebuildError } from "../engine/storage/rebuild/damage.ts";
+import { VanishedFileError } from "../engine/storage/fs/file-system.ts";
+import { findDamage, markDamaged, NeedsRebuildError } from "../engine/storage/rebuild/damage.ts";
 import { serverFiles } from "../engine/storage/server-files.ts";
 import { ServerMetrics } from "../api/metrics/server-metrics.ts";
 import { Addresses } from "../client/addresses.ts";
@@ -158,11 +159,15 @@ function endAfter(
         log.error("the files were not marked as corrupt: do not start this server again", { error }),
       )
       .then(() => end(failure));
-  } else if (isDamage(failure)) {
+  } else if (isDamage(failure) || failure instanceof VanishedFileError) {
     const prepareRebuild = async (): Promise<unknown> => {
       await ports.close();
       if (node.status().configuration.every(({ id }) => id === options.id)) return failure;
-      await markDamaged(fs, serverFiles(options.stateDirectory, options.id));
+      const files = serverFiles(options.stateDirectory, options.id);
+      // Intact files in place of the member's own may be an older copy.
+      if (failure instanceof VanishedFileError && (await findDamage(fs, files, options.id)) === null)
+        return failure;
+      await markDamaged(fs, files);
       return new NeedsRebuildError(failure);
     };
     // The call that has found the damage gets its error first.

@@ -78,3 +78,18 @@ test("P14: two servers with damaged logs rebuild each other, while the third is 
   await Promise.all([behind, ...damaged].map((id) => cluster.startServer(id)));
   for (const id of damaged) expect(await cluster.get(`key ${id}`)).toBe(`damaged at ${id}`);
 });
+
+test("P4: a running server whose log is deleted rebuilds itself", async () => {
+  const id = ((await cluster.leader(3)).id + 1) % 3;
+  const directory = join(cluster.stateDirectory, `server_${id}`);
+  await cluster.put("before the deletion", "value");
+  await cluster.hasCaughtUp(id, 3);
+  const before = await readdir(directory);
+  for (const name of before) if (name.startsWith("log-")) await rm(join(directory, name));
+  await waitFor(`server ${id} is rebuilt`, async () => {
+    await cluster.put("after the deletion", "value");
+    return (await readdir(directory)).some((name) => /^damaged-\d/.test(name) && !before.includes(name));
+  });
+  await cluster.hasCaughtUp(id, 3);
+  expect(await cluster.getOn(id, "before the deletion")).toBe("value");
+});

@@ -12,6 +12,14 @@
  *
  * Paths are separated by "/".
  */
+import { RaftKvError } from "../../../base/errors.ts";
+
+/** What a sync rejects with if the file has lost its name. The disk has not failed. */
+export class VanishedFileError extends RaftKvError {
+  constructor(path: string) {
+    super("io", `${path} was deleted, moved or replaced while it was open`);
+  }
+}
 export interface FileSystem {
   /** Returns whether there is a file at `path`. Synchronous, as it takes only 2 µs. */
   exists(path: string): boolean;

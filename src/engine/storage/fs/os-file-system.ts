@@ -8,7 +8,13 @@ import { assert } from "../../../base/assert.ts";
 import { descriptorShares } from "../../../base/descriptors.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { restrictUmask } from "../../../base/umask.ts";
-import type { AppendFile, FileSystem, Lock, ReadFile } from "./file-system.ts";
+import {
+  VanishedFileError,
+  type AppendFile,
+  type FileSystem,
+  type Lock,
+  type ReadFile,
+} from "./file-system.ts";
 import { OpenFiles, ReopenedFile } from "./reopened-file.ts";
 
 export interface FileMeter {
@@ -195,7 +201,7 @@ class OsAppendFile implements AppendFile {
     this.#meter?.synced(endMs - startMs);
     if (endMs - this.#checkedMs < CHECK_PATH_MS) return;
     if (statSync(this.#path, { throwIfNoEntry: false })?.ino !== this.#inode) {
-      throw new RaftKvError("io", `${this.#path} was deleted, moved or replaced while it was open`);
+      throw new VanishedFileError(this.#path);
     }
     this.#checkedMs = endMs;
   }
