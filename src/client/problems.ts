@@ -192,7 +192,7 @@ function ownProblems(
     [
       damagedValues > 0,
       "damagedValues",
-      `has damaged values without a copy so far: ${damagedValues}. Start all members. Its log names the keys.`,
+      `has damaged values without a copy so far: ${damagedValues}. Its log names the keys, and says whether another member may have them.`,
     ],
     [abstains, "catchingUp", "is catching up, and does not vote until then."],
   ];

@@ -42,7 +42,7 @@ export class DamagedValue extends RaftKvError {
   get explanation(): string {
     const what = `the value of key ${shown(this.value.key)} at revision ${this.value.modRevision} is damaged`;
     return this.search === "lost"
-      ? `${what}, and no member has a copy: put or delete the key, or restore a backup`
+      ? `${what}, and no member has a copy: put or delete the key and compact, or restore a backup`
       : `${what}, and a member that may have a copy has not sent it yet`;
   }
 

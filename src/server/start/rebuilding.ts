@@ -91,7 +91,10 @@ async function rebuild(server: DamagedServer): Promise<boolean> {
     if (left !== null) await rebuildFromOthers(server, left);
     const room = ((await freeDiskBytes(files.directory)) ?? Infinity) * MAX_KEPT_SHARE;
     const kept = await keepDamagedFile(fs, files, { ...damaged, bytes: damaged.bytes.subarray(0, room) });
-    process.metrics.repairs.record({ what: "rebuild", why: `${causeOf(damage)}. A copy is in ${kept}` });
+    // For a missing file, the copy is of the state file that names it.
+    const isCopy = damaged.bytes.length > 0 && damage.error.message.startsWith(`${damage.path}:`);
+    const why = isCopy ? `${causeOf(damage)}. A copy is in ${kept}` : causeOf(damage);
+    process.metrics.repairs.record({ what: "rebuild", why });
     return true;
   } finally {
     await lock.release();
