@@ -4,8 +4,14 @@ import type { FileSum } from "../../kv/store/value-segment.ts";
 
 /** Two copies that differ in more places are not combined: each place doubles the work, and the chance of a wrong match. */
 const MAX_PLACES = 6;
-/** Differences that are closer count as one place. */
+/** Differences that are closer count as one place, and so do those in one run of zeros, such as a lost block. */
 const NEARBY_BYTES = 8;
+
+/** Bytes in which two copies differ. */
+interface Place {
+  readonly start: number;
+  end: number;
+}
 
 export function hasSum(bytes: Buffer, { size, checksum }: FileSum): boolean {
   return bytes.length === size && crc32(bytes) === checksum;
@@ -24,19 +30,32 @@ export async function intactCopy(
   }
   for (const base of copies.filter(({ length }) => length === sum.size)) {
     for (const other of copies) {
-      const combined = other === base ? null : combine(base, other, sum);
+      const combined = other === base ? null : (combine(base, other, sum) ?? fillZeros(base, other, sum));
       if (combined !== null) return combined;
     }
   }
   return null;
 }
 
+/** Returns whether the difference at `at` has the same cause as those of the place before it. */
+function belongsTo({ end }: Place, at: number, base: Buffer, other: Buffer): boolean {
+  if (at < end + NEARBY_BYTES) return true;
+  return [base, other].some((copy) => copy.subarray(end - 1, at + 1).every((byte) => byte === 0));
+}
+
+/** Takes from `other` what is zero in `base`. That mends any number of lost blocks, also adjacent ones. */
+function fillZeros(base: Buffer, other: Buffer, sum: FileSum): Buffer | null {
+  const filled = Buffer.from(base);
+  for (let at = 0; at < other.length; at++) if (base[at] === 0) filled[at] = other[at] ?? 0;
+  return hasSum(filled, sum) ? filled : null;
+}
+
 function combine(base: Buffer, other: Buffer, sum: FileSum): Buffer | null {
-  const places: { start: number; end: number }[] = [];
+  const places: Place[] = [];
   for (let at = 0; at < other.length; at++) {
     if (base[at] === other[at]) continue;
     const last = places.at(-1);
-    if (last !== undefined && at < last.end + NEARBY_BYTES) last.end = at + 1;
+    if (last !== undefined && belongsTo(last, at, base, other)) last.end = at + 1;
     else if (places.push({ start: at, end: at + 1 }) > MAX_PLACES) return null;
   }
   const combined = Buffer.from(base);
