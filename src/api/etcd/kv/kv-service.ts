@@ -108,11 +108,13 @@ async function pinned(
   call: ServerCall,
   revision: Revision,
   steps: Generator<number | DamagedValue | void, Buffer | LongMessage, void>,
+  isRepeatable = false,
 ): Promise<Buffer | LongMessage> {
   const pin = new ClientPin(machine, clock, revision);
   try {
     const response = await inTurns(queue, call, steps, pin);
-    if ("pieces" in response) return { ...underPin(response, pin), release: () => pin.release() };
+    if ("pieces" in response)
+      return { ...underPin(response, pin), isRepeatable, release: () => pin.release() };
     pin.release();
     return response;
   } catch (error) {
@@ -147,7 +149,7 @@ function read(
     return yield* responseInSteps(context.headers.field(revision), result, run.pace);
   }
   const oldest = Math.max(store.compactedRevision, Math.min(revision, oldestRevisionOf(operation)));
-  return pinned(context, call, oldest, steps());
+  return pinned(context, call, oldest, steps(), true);
 }
 
 /** Returns null unless the request is a key and then a value, as clients send most puts. Leaves the cursor where it is. */

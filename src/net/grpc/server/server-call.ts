@@ -46,6 +46,8 @@ export interface LongMessage {
   readonly pieces: Iterable<Uint8Array>;
   /** Called once, when the last piece was taken, or the call has ended for any reason and no piece will be taken any more. */
   readonly release?: () => void;
+  /** Whether the call has changed nothing. After DATA_LOSS, the reset then asks the client to repeat it: a reset has no explanation. */
+  readonly isRepeatable?: boolean;
 }
 
 /** What a call takes beside its messages while it is served. A connection can have 1,024 served at a time, and all together 3,072. */
@@ -256,7 +258,7 @@ export class ServerCall implements StreamListener {
   }
 
   /** Sends a message piece by piece. Later messages wait for it. */
-  sendLong({ byteLength, pieces, release }: LongMessage): void {
+  sendLong({ byteLength, pieces, release, isRepeatable = false }: LongMessage): void {
     if (this.#isOver) return release?.();
     const stream = this.#stream;
     if (stream.messages !== null) stream.messages.sent += 1;
@@ -285,7 +287,8 @@ export class ServerCall implements StreamListener {
       } catch (error) {
         const known = callErrorOf(error);
         if (known === null) throw error;
-        stream.reset(ERROR.internal, known.message);
+        const asksAgain = isRepeatable && known.status === STATUS.dataLoss;
+        stream.reset(asksAgain ? ERROR.refusedStream : ERROR.internal, known.message);
         return NO_DATA;
       }
     });
