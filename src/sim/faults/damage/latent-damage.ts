@@ -1,3 +1,4 @@
+import { memberOf } from "../../../engine/raft/configuration.ts";
 import { check } from "../../checks/violation.ts";
 import { areFilesValid } from "../file-damage.ts";
 import type { HealedCluster } from "../healed-cluster.ts";
@@ -14,7 +15,12 @@ export function awaitLatentDamage(healed: HealedCluster): void {
     if (!server.isDamaged) continue;
     const endUs = timeline.nowUs + SCRUB_US + healed.catchUpUs;
     const isUnaware = (): boolean => state.kind === "running" && server.state === state;
-    while (isUnaware() && !areFilesValid(disk, id)) {
+    // A removed server may know only members that are gone, so it can do no more than find the damage.
+    const isStranded = (): boolean =>
+      state.kind === "running" &&
+      state.machine.store.segments.damaged.missing.size > 0 &&
+      memberOf(healed.configuration, id) === null;
+    while (isUnaware() && !isStranded() && !areFilesValid(disk, id)) {
       check("Damage is found", timeline.nowUs < endUs, () => `server ${id} runs on with a damaged segment`);
       healed.runUntil(LOOK_EVERY_US, () => !isUnaware());
     }
