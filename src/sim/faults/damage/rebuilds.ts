@@ -86,6 +86,9 @@ export function damageMajority(healed: HealedCluster): void {
       () => `no rebuild: ${healed.describe()}`,
     );
     for (const victim of victims) rebuild(cluster, victim);
+    // The others may have compacted the entry that would prove the end of its log. Then a real member rejoins by itself.
+    const waiting = victims.filter(({ state }) => state.kind === "refused");
+    if (waiting.length === 1 && healed.leader !== null) healed.replaceRefused();
   }
   healed.converge("after a majority was rebuilt");
 }
