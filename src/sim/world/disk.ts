@@ -74,6 +74,10 @@ export class SimDisk {
     return this.#disk.usedBytes;
   }
 
+  get freeBytes(): number {
+    return this.#disk.freeBytes;
+  }
+
   get isFull(): boolean {
     return this.#disk.capacityBytes !== Infinity;
   }

@@ -17,14 +17,15 @@ import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
 import { hardStateAfterLoss, type HardState } from "../../engine/raft/hard-state.ts";
+import { Reserve } from "../../engine/storage/fs/reserve.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
 import { createServerStorage, eraseServer, openServerStorage } from "../../engine/storage/server-storage.ts";
-import type { Identity, Recovered, Storage } from "../../engine/storage/storage.ts";
+import type { Identity } from "../../engine/storage/storage.ts";
 import type { LeaderDesk } from "../../routing/leader-desk.ts";
 import { type Engine, type EngineParts, createEngine } from "../../server/engine.ts";
 import { BoundedQueues } from "../checks/bounded-queues.ts";
 import type { Checks } from "../checks/checks.ts";
-import { ObservedMachine, observeStorage, observeTransport, termOfRequest } from "../checks/observers.ts";
+import { ObservedMachine, observeStorage, observeTransport } from "../checks/observers.ts";
 import { ServedStates } from "../checks/served-states.ts";
 import { Violation } from "../checks/violation.ts";
 import type { Environment } from "../environment.ts";
@@ -35,12 +36,13 @@ import type { Endpoint, SimNetwork } from "./network.ts";
 import { nodeOptions } from "./node-options.ts";
 import { SimProcess } from "./process.ts";
 import { simulatedIdentity, describeRecovered } from "./server-files.ts";
-import { startServices, type SimServices } from "./services.ts";
+import { startServices } from "./services.ts";
+import { countEvent, checkPowerLoss } from "./server-checks.ts";
+import { PeerRequests } from "./peer-requests.ts";
+import { countPendingClients, type PendingClient, type RunningServer } from "./running-server.ts";
 
 /** How long a process that ended by itself stays down. */
 const RESTART_DELAY_US = 500_000;
-/** A few turns of the event loop. */
-const TURNS_US = 1000;
 
 export interface ServerHooks {
   /** Called after everything that ran in the server's process. */
@@ -52,24 +54,12 @@ export interface ServerHooks {
   readonly onCaughtUp: (server: SimServer) => void;
 }
 
-interface ServerParts extends Environment, ServerHooks, Pick<EngineParts, "config"> {
+export interface ServerParts extends Environment, ServerHooks, Pick<EngineParts, "config"> {
   readonly network: SimNetwork;
   readonly checks: Checks;
 }
 
-/** What runs in the process of a server. */
-export interface RunningServer {
-  readonly kind: "running";
-  readonly process: SimProcess;
-  readonly node: Node;
-  readonly storage: Storage;
-  readonly machine: ObservedMachine;
-  readonly queues: BoundedQueues;
-  readonly services: SimServices;
-  readonly pendingClients: Set<PendingClient>;
-  /** SIGTERM has arrived. */
-  stopping: boolean;
-}
+type OpenFiles = Pick<EngineParts, "diskSpace" | "reserve" | "storage" | "recovered">;
 
 type ServerState =
   | { readonly kind: "empty" }
@@ -77,11 +67,6 @@ type ServerState =
   | { readonly kind: "starting"; readonly process: SimProcess }
   | RunningServer
   | { readonly kind: "refused" };
-
-interface PendingClient {
-  readonly call: "put" | "get" | "change";
-  readonly sinceUs: number;
-}
 
 export class SimServer implements Endpoint {
   readonly id: ServerId;
@@ -92,23 +77,25 @@ export class SimServer implements Endpoint {
   #state: ServerState = { kind: "empty" };
   /** The files were damaged since the server last started, so it may end, and refuse to start. */
   isDamaged = false;
+  /** From its next start on, the server keeps a reserve with this unit (I8). Without one, a full disk stops its writes at once. */
+  reserveUnitBytes: number | null = null;
   /** The server has new files and has not caught up yet. */
   #isCatchingUp = false;
   /** How many snapshots of leaders it has installed. */
   installs = 0;
   /** How often it has started an election. */
   candidacies = 0;
-  /** The requests of other servers that it has not answered, and when they came. */
-  #requests = new Map<PeerRequest, number>();
+  #requests: PeerRequests;
 
   /** `clockRate` is the speed of its clock; 1 is exact. */
   constructor(id: ServerId, clockRate: number, parts: ServerParts) {
     this.id = id;
     this.#parts = parts;
     this.#clockRate = clockRate;
+    this.#requests = new PeerRequests(this, parts);
     this.disk = new SimDisk(parts, parts.settings.disk, {
       onOperation: (operation) => this.#atCrashPoint(crashPointOfOperation(operation)),
-      onStateReplaced: () => this.#checkPowerLoss(),
+      onStateReplaced: () => checkPowerLoss(this, this.#parts),
     });
   }
 
@@ -125,9 +112,6 @@ export class SimServer implements Endpoint {
   get desk(): LeaderDesk | undefined {
     return this.#state.kind === "running" ? this.#state.services.routing.desk : undefined;
   }
-  get #leads(): boolean {
-    return this.node?.status().role === "leader";
-  }
   get isPaused(): boolean {
     return this.#state.kind === "running" && this.#state.process.paused;
   }
@@ -143,31 +127,17 @@ export class SimServer implements Endpoint {
     return this.#state.kind === "running" ? this.#state.queues.entriesInFlight(to, term) : 0;
   }
   get receivesSnapshot(): boolean {
-    for (const { kind } of this.#requests.keys()) if (kind === "snapshotChunk") return true;
-    return false;
+    return this.#requests.hasSnapshotChunk;
   }
 
-  /**
-   * Returns how many clients wait for an answer to a call that the server accepted as leader before `untilUs`. A read is
-   * accepted in the turn after it arrived, and may go on waiting while committed entries are applied.
-   */
+  /** See `countPendingClients`. */
   pendingClients(untilUs: number): number {
-    if (this.#state.kind !== "running" || this.#state.pendingClients.size === 0) return 0;
-    const isApplying = this.#state.node.appliedIndex < this.#state.node.status().commitIndex;
-    let count = 0;
-    for (const { call, sinceUs } of this.#state.pendingClients) {
-      if (call !== "get" || (!isApplying && sinceUs + TURNS_US < untilUs)) count += 1;
-    }
-    return count;
+    return this.#state.kind === "running" ? countPendingClients(this.#state, untilUs) : 0;
   }
 
-  /** Returns how many entries and votes other servers have asked it to store before `untilUs`, and got no answer. */
+  /** See `PeerRequests.pendingWrites`. */
   pendingWrites(untilUs: number): number {
-    let count = 0;
-    for (const [{ kind }, sinceUs] of this.#requests) {
-      if (sinceUs < untilUs && (kind === "appendEntries" || kind === "requestVote")) count += 1;
-    }
-    return count;
+    return this.#requests.pendingWrites(untilUs);
   }
 
   /** Counts a pending client call. Returns a function that ends the count once the call is answered. */
@@ -250,16 +220,22 @@ export class SimServer implements Endpoint {
     this.#state = { kind: "starting", process };
     this.#record("starts");
     const diskSpace = new DiskSpace(process);
+    const fs = this.disk.mount(process);
+    const { directory } = serverFiles(STATE_DIRECTORY, this.id);
+    const unitBytes = this.reserveUnitBytes;
+    const freeBytes = (): Promise<number> => Promise.resolve(this.disk.freeBytes);
+    const reserved = unitBytes === null ? {} : { reserve: new Reserve(fs, directory, freeBytes, unitBytes) };
     const options = {
-      maxLogFileBytes: this.#parts.settings.maxSegmentBytes,
+      ...reserved,
+      maxLogFileBytes: Math.min(this.#parts.settings.maxSegmentBytes, (unitBytes ?? Infinity) / 4),
       whenFull: (error: RaftKvError) => diskSpace.whenFull(error),
     };
-    void openServerStorage(this.disk.mount(process), STATE_DIRECTORY, this.id, options)
-      .then(({ storage, recovered }) => this.#run(process, diskSpace, storage, recovered))
+    void openServerStorage(fs, STATE_DIRECTORY, this.id, options)
+      .then((opened) => this.#run(process, { ...opened, ...reserved, diskSpace }))
       .catch((error: unknown) => this.#cannotStart(error));
   }
 
-  #run(process: SimProcess, diskSpace: DiskSpace, storage: Storage, recovered: Recovered): void {
+  #run(process: SimProcess, { diskSpace, reserve, storage, recovered }: OpenFiles): void {
     const { checks, network, settings } = this.#parts;
     this.#record("recovered", describeRecovered(recovered));
     checks.started(this.id, recovered, this.isDamaged);
@@ -280,6 +256,7 @@ export class SimServer implements Endpoint {
         onPersisted: () => this.#persisted(),
       }),
       diskSpace,
+      reserve,
       recovered,
       machine,
       linkOf: () => new SimLink(this.id, process, this.#parts),
@@ -291,14 +268,14 @@ export class SimServer implements Endpoint {
     const running = { process, node, storage, machine, queues, services };
     this.#state = { kind: "running", ...running, pendingClients: new Set(), stopping: false };
     checks.timeouts.started(this.id);
-    this.#requests = new Map();
+    this.#requests = new PeerRequests(this, this.#parts);
     void node.replay();
     engine.start();
   }
 
   /** A server has caught up once it is durable that it takes part in elections again. */
   #persisted(): void {
-    this.#checkPowerLoss();
+    checkPowerLoss(this, this.#parts);
     const { checks, onCaughtUp } = this.#parts;
     if (!this.#isCatchingUp || checks.elections.abstains(this.id)) return;
     this.#isCatchingUp = false;
@@ -306,53 +283,9 @@ export class SimServer implements Endpoint {
   }
 
   #handleEvent(event: NodeEvent): void {
-    const { faults, checks } = this.#parts;
     this.#record(event.kind, event);
-    switch (event.kind) {
-      case "snapshotTaken":
-        faults.count("snapshotTaken");
-        break;
-      case "repaired":
-        faults.count("damageFound");
-        break;
-      case "votesAgain":
-        checks.elections.caughtUp(this.id);
-        break;
-      case "becamePreCandidate":
-        this.candidacies += 1;
-        break;
-      case "transferFailed":
-        faults.count("transferFailed");
-        checks.timeouts.transferFailed(this.id);
-        break;
-      case "slowClientsDropped":
-        if (this.#state.kind === "running") this.#state.machine.setbacks += 1;
-        break;
-      case "installed":
-        faults.count("snapshotInstalled");
-        this.installs += 1;
-        checks.timeouts.installed(this.id);
-        break;
-      default:
-    }
+    countEvent(this, event, this.#parts);
     this.#atCrashPoint(crashPointOfEvent(event.kind));
-  }
-
-  /**
-   * Checks what a start would recover if the power failed now. Called whenever the state file was replaced, and when the
-   * storage reports a write as durable: random power losses seldom hit the moment between that and an fsync that comes too
-   * late, or between two steps of an installation.
-   */
-  #checkPowerLoss(): void {
-    if (this.#state.kind !== "running" || this.isDamaged) return;
-    const { checks, fail } = this.#parts;
-    const expected = checks.diskOf(this.id);
-    if (!this.disk.isDirty && !expected.isInstalling) return;
-    openServerStorage(this.disk.filesAfterPowerLoss, STATE_DIRECTORY, this.id)
-      .then(({ recovered }) => expected.checkRecovery(recovered, false))
-      .catch((error: unknown) => {
-        fail(new Violation("Recovery", `if server ${this.id} lost power now: ${String(error)}`));
-      });
   }
 
   #atCrashPoint(point: CrashPoint | null): void {
@@ -401,43 +334,7 @@ export class SimServer implements Endpoint {
   }
 
   handle(request: PeerRequest, reply: (reply: PeerReply | null) => void): void {
-    const { node } = this;
-    if (node === null) return reply(null);
-    const { checks } = this.#parts;
-    const before = request.kind === "timeoutNow" ? node.status() : null;
-    const answered = node.handleRequest(request);
-    const after = node.status();
-    if (request.kind === "timeoutNow" && before !== null)
-      checks.transfer.askedToTakeOver(request, before, after);
-    if (!this.isStopping) checks.sawTerm(termOfRequest(request), after);
-    const hasVoted = checks.timeouts.handled(request, after) && request.kind === "requestVote";
-    if (hasVoted) this.#atCrashPoint("voted");
-    void this.#answer(request, answered, reply);
-  }
-
-  async #answer(
-    request: PeerRequest,
-    answered: Promise<PeerReply>,
-    reply: (reply: PeerReply | null) => void,
-  ): Promise<void> {
-    const { checks, fail } = this.#parts;
-    const requests = this.#requests;
-    requests.set(request, this.#parts.timeline.nowUs);
-    const hasLed = this.#leads;
-    const { sent } = checks.reads;
-    try {
-      const answer = await answered;
-      const status = this.node?.status();
-      if (request.kind === "readIndex" && "readIndex" in answer && answer.readIndex !== null && status)
-        checks.reads.confirming(status, sent, hasLed || this.#leads, request.asker);
-      checks.replying(this.id, request, answer, status?.currentTerm ?? 0);
-      reply(answer);
-    } catch (error) {
-      // A refused request is as good as a lost one. Any other error is a bug.
-      if (error instanceof RaftKvError) reply(null);
-      else fail(error);
-    }
-    requests.delete(request);
+    this.#requests.handle(request, reply);
   }
 
   /** Sends SIGTERM to a running server: it transfers leadership, finishes its writes and ends. It is restarted soon. */

@@ -1,7 +1,7 @@
 import type { Mutant } from "./mutant.ts";
 import { FULL_AT_CRASH_POINTS, FULL_DISKS } from "./focus.ts";
 
-/** Rule P6: full disks. */
+/** Rules P6 and I8: full disks. */
 export const fullDiskMutants: readonly Mutant[] = [
   {
     name: "vote-acknowledged-while-full",
@@ -121,5 +121,23 @@ export const fullDiskMutants: readonly Mutant[] = [
     find: "      if (this.#frozen === frozen) this.#release();\n",
     replace: "",
     focus: { servers: 3, faults: [], history: { revisions: 30, bytes: 1000 } },
+  },
+  {
+    name: "reserve-never-drawn",
+    rule: "I8",
+    what: "A write that finds the disk full waits, although the reserve has space.",
+    file: "src/engine/storage/fs/reserve.ts",
+    find: "      hasFreed = file.size > 0;\n",
+    replace: "      if (file.size > 0) return;\n",
+    focus: { servers: 3, faults: [], upgradeAtUs: 0 },
+  },
+  {
+    name: "puts-use-up-reserve",
+    rule: "I8",
+    what: "The leader admits new data for which only the reserve has space.",
+    file: "src/engine/node/upkeep/disk-admission.ts",
+    find: "    if (!needsSpace(decoded)) return null;\n",
+    replace: "    if (inFlightBytes >= 0) return null;\n",
+    focus: { servers: 3, faults: [], upgradeAtUs: 0 },
   },
 ];

@@ -6,15 +6,15 @@ import type { Reserve } from "../../storage/fs/reserve.ts";
 import type { NodeContext } from "../node-parts.ts";
 
 const MIB = 1024 * 1024;
-/** For the log, the state file, and the ends of segments that are still in memory. */
-const BASE_BYTES = 2 * MIB;
+/** In units of the reserve, which are MiB on a real disk. For the log, the state file, and the ends of segments that are still in memory. */
+const BASE_UNITS = 2;
 const MAX_BYTES = 256 * MIB;
 /** Stays free beside the reserve, so that ordinary writes do not draw on it. */
-const MARGIN_BYTES = MIB;
+const MARGIN_UNITS = 1;
 
 /** With less room, the largest put does not fit. The shortage ends at a higher mark, so that it is logged once. */
-const SHORT_BYTES = 3 * MIB;
-const AMPLE_BYTES = 5 * MIB;
+const SHORT_UNITS = 3;
+const AMPLE_UNITS = 5;
 
 const MEASURE_MS = 1000;
 const TIGHT_MEASURE_MS = 100;
@@ -25,8 +25,8 @@ const MEASURE_SHARE = 1 / 16;
 export const COPIES = 2;
 
 /** Returns the part of the reserve that small updates may use, for a store whose segments have this size. */
-export function updateShareOf(segmentBytes: number): number {
-  return MIB * Math.min(32, 1 + Math.floor(segmentBytes / (32 * MIB)));
+export function updateShareOf(segmentBytes: number, unitBytes: number = MIB): number {
+  return unitBytes * Math.min(32, 1 + Math.floor(segmentBytes / (32 * unitBytes)));
 }
 
 type Parts = Pick<NodeContext, "machine" | "storage" | "diskSpace" | "clock" | "wake" | "fail" | "onEvent">;
@@ -60,7 +60,7 @@ export class ReserveKeeper {
     const takenBytes = COPIES * (machine.store.segments.size - this.#segmentBytes);
     if (takenBytes <= 0) return;
     diskSpace.roomBytes = Math.max(0, this.#roomBytes - takenBytes);
-    if (takenBytes > MEASURE_SHARE * Math.max(MIB, this.#roomBytes)) this.#measure();
+    if (takenBytes > MEASURE_SHARE * Math.max(this.#reserve.unitBytes, this.#roomBytes)) this.#measure();
   }
 
   /** Resolves when this object no longer uses the disk. */
@@ -80,7 +80,8 @@ export class ReserveKeeper {
     }
     const liveShare = machine.size / Math.max(1, versions.count);
     const bytes = liveShare * keyBytes + (2 / 3) * largestBytes + 2 * (storage.snapshotFile?.size ?? 0);
-    return Math.min(MAX_BYTES, BASE_BYTES + MIB * Math.round(bytes / MIB));
+    const { unitBytes } = this.#reserve;
+    return Math.min(MAX_BYTES, unitBytes * (BASE_UNITS + Math.round(bytes / unitBytes)));
   }
 
   #measure(): void {
@@ -93,24 +94,26 @@ export class ReserveKeeper {
   async #refill(): Promise<void> {
     const { machine, diskSpace, clock, wake, onEvent } = this.#node;
     const reserve = this.#reserve;
+    const { unitBytes } = reserve;
+    const marginBytes = MARGIN_UNITS * unitBytes;
     const segmentBytes = machine.store.segments.size;
     const wayOutBytes = this.#wantedBytes();
-    const reserveBytes = wayOutBytes + updateShareOf(segmentBytes);
+    const reserveBytes = wayOutBytes + updateShareOf(segmentBytes, unitBytes);
     const freeBytes = (await reserve.freeBytes()) ?? Infinity;
     let heldBytes = reserve.size;
     if (heldBytes !== reserveBytes) {
       await reserve.resize((size) => {
         heldBytes = size;
-        return Math.min(reserveBytes, size + Math.max(0, freeBytes - MARGIN_BYTES));
+        return Math.min(reserveBytes, size + Math.max(0, freeBytes - marginBytes));
       });
     }
-    this.#roomBytes = diskSpace.roomBytes = Math.max(0, freeBytes + heldBytes - reserveBytes - MARGIN_BYTES);
+    this.#roomBytes = diskSpace.roomBytes = Math.max(0, freeBytes + heldBytes - reserveBytes - marginBytes);
     diskSpace.updateBytes = Math.max(0, freeBytes + heldBytes - wayOutBytes);
     this.#segmentBytes = segmentBytes;
     this.update();
     const isHurried = diskSpace.isTight || reserve.size < reserveBytes;
     this.#dueMs = clock.nowMs() + (isHurried ? TIGHT_MEASURE_MS : MEASURE_MS);
-    const isShort = this.#roomBytes < (diskSpace.isShort ? AMPLE_BYTES : SHORT_BYTES);
+    const isShort = this.#roomBytes < unitBytes * (diskSpace.isShort ? AMPLE_UNITS : SHORT_UNITS);
     if (isShort !== diskSpace.isShort) onEvent({ kind: isShort ? "diskShort" : "diskHasRoom", reserveBytes });
     diskSpace.isShort = isShort;
     if (diskSpace.isTight) wake();

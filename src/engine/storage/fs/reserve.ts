@@ -7,10 +7,12 @@ import type { AppendFile, FileSystem } from "./file-system.ts";
 
 /** Every release knows this name in a member's directory, and deletes the file with the member. */
 const NAME = "reserve";
+const MIB = 1024 * 1024;
 /** Space is given up in steps, because another program may take whatever is free. */
-const STEP_BYTES = 256 * 1024;
+const STEPS_PER_UNIT = 4;
+const NOISE_BYTES = 256 * 1024;
 /** A write that needs the reserve waits for one call of `resize`. */
-const MAX_GROWTH_BYTES = 16 * STEP_BYTES;
+const MAX_GROWTH_BYTES = 4 * MIB;
 
 let noise: Uint8Array | null = null;
 
@@ -19,12 +21,15 @@ export class Reserve {
   readonly freeBytes: () => Promise<number | null>;
   /** Called when a write has found the disk full. */
   onDrawn: () => void = () => {};
+  /** All sizes of the reserve are multiples of this. The simulator has small disks. */
+  readonly unitBytes: number;
   readonly #fs: FileSystem;
   readonly #path: string;
   #size = 0;
   #last: Promise<unknown> = Promise.resolve();
 
-  constructor(fs: FileSystem, directory: string, freeBytes: Reserve["freeBytes"]) {
+  constructor(fs: FileSystem, directory: string, freeBytes: Reserve["freeBytes"], unitBytes: number = MIB) {
+    this.unitBytes = unitBytes;
     this.#fs = fs;
     this.#path = `${directory}/${NAME}`;
     this.freeBytes = freeBytes;
@@ -43,7 +48,7 @@ export class Reserve {
     let hasFreed = false;
     await this.#change(async (file) => {
       hasFreed = file.size > 0;
-      await this.#cut(file, Math.max(0, file.size - STEP_BYTES));
+      await this.#cut(file, Math.max(0, file.size - this.unitBytes / STEPS_PER_UNIT));
     });
     return hasFreed;
   }
@@ -85,7 +90,7 @@ export class Reserve {
 
 /** Returns bytes that a file system cannot compress. */
 function makeNoise(): Uint8Array {
-  const words = new Int32Array(STEP_BYTES / 4);
+  const words = new Int32Array(NOISE_BYTES / 4);
   for (let at = 0, word = 1; at < words.length; at++) {
     word ^= word << 13;
     word ^= word >>> 17;

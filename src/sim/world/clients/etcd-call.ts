@@ -10,7 +10,8 @@ import { formatCallIds, ROUTED_CALL } from "../../../routing/call-ids.ts";
 import { check } from "../../checks/violation.ts";
 import type { SimCluster } from "../cluster.ts";
 import { Fields, headerOf, type EtcdRequest } from "./etcd-messages.ts";
-import type { RunningServer, SimServer } from "../server.ts";
+import type { RunningServer } from "../running-server.ts";
+import type { SimServer } from "../server.ts";
 
 /** A server waits for its client when more messages are on their way. */
 const MAX_UNREAD = 2;

@@ -1,0 +1,236 @@
+/** Faults of one follower. The leader stays, and the follower catches up. */
+import { votersOf } from "../../../engine/raft/configuration.ts";
+import { check } from "../../checks/violation.ts";
+import { MIN_SERVERS_TO_REPLACE_ONE } from "../../settings.ts";
+import { range } from "../../world/cluster.ts";
+import type { SimServer } from "../../world/server.ts";
+import { flipBitAtLogEnd, loseDisk, loseLogEnd, restoreOldState } from "../file-damage.ts";
+import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "../healed-cluster.ts";
+import { LOG_PATIENCE } from "../../../engine/raft/reachability.ts";
+import { ELECTION_TIMEOUT_US } from "../../checks/raft/timeouts.ts";
+import { pipelinesOnlyFullBatches } from "../../world/node-options.ts";
+import { BUSY_THINK_TIME_US, FAULT_US } from "./durations.ts";
+
+/** The size of the data in a snapshot, in chunks. */
+const SNAPSHOT_CHUNKS = 10;
+/**
+ * How many snapshots a follower may need to catch up. More mean that it never will while clients write. One is in vain if
+ * its transfer began while the follower was unreachable: the leader keeps no log for it then.
+ */
+const MAX_SNAPSHOTS = 3;
+/** A few turns of the event loop. */
+const TURNS_US = 100;
+/** After messages in the wrong order, a leader sends one at a time until it knows again what the follower has. */
+const WINDOW_ATTEMPTS = 3;
+/** How long it may take until the leader discards the entries that a missing follower needs. */
+const COMPACTION_US = 60_000_000;
+/** The share of the runs in which a follower that is behind has a full disk. */
+const FULL_FOLLOWERS = 0.3;
+
+/** A fault of one follower that must not affect the others. */
+interface FollowerFault {
+  readonly what: string;
+  readonly begin: (follower: SimServer, leader: SimServer) => void;
+  readonly end: (follower: SimServer) => void;
+  /** Afterwards the follower may ask for pre-votes, which the others deny. */
+  readonly mayAskForVotes: boolean;
+}
+
+export function disturbFollowers(healed: HealedCluster): void {
+  for (const fault of followerFaults(healed)) disturbFollower(healed, fault);
+}
+
+function followerFaults(healed: HealedCluster): readonly FollowerFault[] {
+  const { network } = healed.cluster;
+  return [
+    {
+      what: "is cut off",
+      begin: (follower) => healed.isolate(follower),
+      end: () => network.heal(),
+      mayAskForVotes: true,
+    },
+    {
+      what: "is cut off from the leader",
+      begin: (follower, leader) => network.separate(follower, [leader]),
+      end: () => network.heal(),
+      mayAskForVotes: true,
+    },
+    {
+      what: "is paused",
+      begin: (follower) => follower.pause(),
+      end: (follower) => follower.resume(),
+      mayAskForVotes: false,
+    },
+  ];
+}
+
+function disturbFollower(healed: HealedCluster, { what, begin, end, mayAskForVotes }: FollowerFault): void {
+  const picked = healed.pickFollower();
+  if (picked === null) return;
+  const { server: leader } = picked.leader;
+  const { server: follower } = picked.follower;
+  const term = leader.node?.status().currentTerm;
+  healed.beginPhase(`server ${follower.id} ${what} for a while: the leader must stay`);
+  begin(follower, leader);
+  healed.run(FAULT_US);
+  end(follower);
+  const askedForVotes = healed.runUntil(
+    FAULT_US,
+    () => !mayAskForVotes && follower.node?.status().role !== "follower",
+  );
+  const now = leader.node?.status();
+  check("Stable leader", !askedForVotes && now?.role === "leader" && now.currentTerm === term, () => {
+    return `server ${follower.id} ${what} for ${FAULT_US / 1e6} s; server ${leader.id} led term ${term}: ${healed.describe()}`;
+  });
+  // The leader may still wait for the reply to a lost message, and send the entries again only after its timeout.
+  healed.converge(`after server ${follower.id} ${what}`);
+}
+
+/** All other servers have the whole log, so a follower may lose acknowledged entries. */
+export function cutFollowersLog(healed: HealedCluster): void {
+  const { random, checks } = healed.cluster;
+  const picked = healed.pickFollower();
+  if (picked === null) return;
+  const { server } = picked.follower;
+  if (checks.configurations.dependOnLog(server.id)) return;
+  healed.beginPhase(`server ${server.id} loses the end of its log: the leader must send it again`);
+  server.kill();
+  if (loseLogEnd({ disk: server.disk, serverId: server.id, random }) !== null) {
+    checks.diskOf(server.id).lostLogEnd();
+    server.isDamaged = true;
+  }
+  server.start();
+  healed.converge(`after server ${server.id} lost the end of its log`);
+  healed.replaceRefused();
+}
+const FORGOTTEN_FOLLOWERS = 0.6;
+
+/** Cuts off a follower until the leader has discarded entries that it needs, and reconnects it while clients work. */
+export function leaveFollowerBehind(healed: HealedCluster): void {
+  const { clients, cluster } = healed;
+  const { settings, network, timeline, checks, random } = cluster;
+  const picked = healed.pickFollower();
+  if (picked === null || settings.snapshot.everyEntries === 0 || clients.length === 0) return;
+  const { server: leader } = picked.leader;
+  const { server: follower } = picked.follower;
+  const term = leader.node?.status().currentTerm;
+  const { installs } = follower;
+  const lastIndex = follower.node?.status().lastLogIndex ?? 0;
+  healed.beginPhase(`server ${follower.id} falls behind: it must get a snapshot, or old entries`);
+  const value = "-".repeat(SNAPSHOT_CHUNKS * settings.snapshot.maxChunkBytes);
+  void leader.node?.execute({ kind: "put", key: "large", value, request: null, routed: null });
+  healed.isolate(follower);
+  for (const client of clients) client.resume(BUSY_THINK_TIME_US);
+  const discards = (): boolean =>
+    healed.runUntil(COMPACTION_US, () => (leader.node?.status().firstLogIndex ?? 0) > lastIndex + 1);
+  // A single client loses seconds at the follower, and may not have written enough for a snapshot.
+  const isShort = (): boolean =>
+    (leader.node?.status().lastLogIndex ?? 0) < lastIndex + settings.snapshot.everyEntries;
+  const isBehind = discards() || (isShort() && discards());
+  check("Bounded log", isBehind, () => {
+    return `server ${leader.id} still has entry ${lastIndex + 1} in its log after ${COMPACTION_US / 1e6} s: ${healed.describe()}`;
+  });
+  // Let the messages that were sent before arrive, which means that they are lost.
+  healed.run(settings.network.latencyMaxUs);
+  // A leader keeps entries on its disk for a while. Only then is a checkpoint certain.
+  if (random.chance(FORGOTTEN_FOLLOWERS)) {
+    for (const client of clients) client.stop();
+    healed.run((LOG_PATIENCE + 1) * ELECTION_TIMEOUT_US);
+  }
+  network.heal();
+  // The follower must catch up while clients write, though not faster than a follower can store one entry after the other.
+  // Every other operation is a write, which a compaction of the history can follow.
+  for (const client of clients) client.resume(clients.length * healed.replicationUs);
+  if (random.chance(FULL_FOLLOWERS)) refuseSnapshot(healed, follower);
+  const allowedUs = CONVERGENCE_US + healed.catchUpUs;
+  const healedUs = timeline.nowUs;
+  let follows = false;
+  const hasCaughtUp = healed.runUntil(allowedUs, () => {
+    const isFollower = follower.node?.status().role === "follower";
+    check("Stable leader", !follows || isFollower, () => {
+      return `server ${follower.id} loses contact to the leader while it gets a snapshot: ${healed.describe()}`;
+    });
+    follows ||= isFollower && checks.timeouts.lastContactUs(follower.id) > healedUs;
+    const leaderIndex = leader.node?.status().lastLogIndex;
+    return follower.node?.status().durableIndex === leaderIndex;
+  });
+  for (const client of clients) client.stop();
+  const snapshots = follower.installs - installs;
+  check("Convergence", hasCaughtUp && snapshots <= MAX_SNAPSHOTS, () => {
+    return `server ${follower.id} got ${snapshots} snapshots and ${hasCaughtUp ? "then caught up" : "did not catch up"} ${((timeline.nowUs - healedUs) / 1e6).toFixed(1)} s after it was reconnected: ${healed.describe()}`;
+  });
+  healed.converge("after a follower has caught up");
+  const now = leader.node?.status();
+  check("Stable leader", now?.role === "leader" && now.currentTerm === term, () => {
+    return `server ${leader.id} led term ${term} and sent a snapshot to server ${follower.id}: ${healed.describe()}`;
+  });
+  fillWindow(healed, picked.leader, follower);
+}
+
+/**
+ * The leader has lost messages to the follower. If they still counted as in flight, it could send fewer others, and in the end
+ * none.
+ */
+function fillWindow(healed: HealedCluster, leader: NodeOfServer, follower: SimServer): void {
+  const { network, settings } = healed.cluster;
+  const maxInflight = pipelinesOnlyFullBatches(settings) ? 1 : settings.maxInflight;
+  const networkSettings = network.settings;
+  // No reply arrives before the last message is sent, and no message overtakes another.
+  network.settings = { ...networkSettings, latencyMinUs: networkSettings.latencyMaxUs };
+  let inFlight = 0;
+  for (let attempt = 0; attempt < WINDOW_ATTEMPTS && inFlight < maxInflight; attempt += 1) {
+    inFlight = sendAtOnce(healed, leader, follower, `message ${attempt}`);
+    healed.converge("after a follower got many messages at once");
+  }
+  network.settings = networkSettings;
+  check("Convergence", inFlight >= maxInflight, () => {
+    return `server ${leader.server.id} sends server ${follower.id} only ${inFlight} messages at once, not ${maxInflight}: ${healed.describe()}`;
+  });
+}
+
+/** Writes as many entries as the window has places, in a turn each. Returns how many messages to the follower were in flight. */
+function sendAtOnce(
+  healed: HealedCluster,
+  { server: leader, node }: NodeOfServer,
+  follower: SimServer,
+  what: string,
+): number {
+  const { timeline, settings } = healed.cluster;
+  const { currentTerm } = node.status();
+  for (const message of range(settings.maxInflight)) {
+    const value = `${what}.${message}`;
+    timeline.schedule(message * TURNS_US, () => {
+      void node.execute({ kind: "put", key: "end", value, request: null, routed: null });
+    });
+  }
+  let inFlight = 0;
+  healed.runUntil(2 * settings.network.latencyMaxUs, () => {
+    inFlight = Math.max(inFlight, leader.entriesInFlight(follower.id, currentTerm));
+    return inFlight >= settings.maxInflight;
+  });
+  return inFlight;
+}
+
+/** At first, a follower has no space for the leader's snapshot. */
+function refuseSnapshot(healed: HealedCluster, follower: SimServer): void {
+  follower.disk.fill(0);
+  healed.run(FAULT_US);
+  follower.disk.freeSpace();
+  healed.runUntil(CONVERGENCE_US, () => follower.receivesSnapshot);
+}
+
+/** The members may have changed just before. The new server gets these changes once more, unless a snapshot has replaced them. */
+export function loseFollowersDisk(healed: HealedCluster): void {
+  const picked = healed.pickFollower();
+  if (picked === null || votersOf(healed.configuration).length < MIN_SERVERS_TO_REPLACE_ONE) return;
+  const { server } = picked.follower;
+  healed.beginPhase(`server ${server.id} loses its disk, or has damaged files: it must be replaced`);
+  server.kill();
+  const { random } = healed.cluster;
+  const parts = { disk: server.disk, serverId: server.id, random };
+  if (random.pick([loseDisk, restoreOldState, flipBitAtLogEnd])(parts) === null) loseDisk(parts);
+  server.isDamaged = true;
+  server.start();
+  healed.converge(`after server ${server.id} lost its disk`);
+  healed.replaceRefused();
+}

@@ -1,0 +1,73 @@
+/** The store fills all disks, and another program takes the last free byte. Deleting and compacting alone make room again (I8). */
+import { SUPPORTED_VERSION } from "../../../engine/kv/cluster-version.ts";
+import type { CommandContent } from "../../../engine/kv/commands/command.ts";
+import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
+import { check } from "../../checks/violation.ts";
+import { CONVERGENCE_US, type HealedCluster } from "../healed-cluster.ts";
+import { FAULT_US } from "./durations.ts";
+
+const UNIT_BYTES = 16 * 1024;
+const FREE_BYTES = 16 * UNIT_BYTES;
+const VALUE_BYTES = UNIT_BYTES / 4;
+/** Old data may be compacted meanwhile. */
+const MAX_PUTS = 2000;
+/** With more, the fault takes long. */
+const MAX_MEMBERS = 4;
+const PREFIX = "store ";
+
+/** The servers keep their reserves, so this is the last fault of a run. */
+export function fillWithStore(healed: HealedCluster): void {
+  const { cluster } = healed;
+  const { model } = cluster.checks.stateMachine;
+  // Before segments, each checkpoint is a copy of all data.
+  if (healed.leader?.node.clusterVersion !== SUPPORTED_VERSION || healed.members.length > MAX_MEMBERS) return;
+  healed.beginPhase("the store fills all disks: deleting and compacting must make room again");
+  const servers = healed.members.map(({ server }) => server);
+  for (const server of servers) {
+    server.reserveUnitBytes = UNIT_BYTES;
+    server.kill();
+    server.start();
+  }
+  healed.converge("after the servers got a reserve");
+  healed.run(FAULT_US);
+  for (const { disk } of servers) disk.fill(FREE_BYTES);
+  healed.run(FAULT_US);
+
+  const commit = (content: CommandContent): string | undefined =>
+    healed.outcomeOf(healed.leader?.node.execute({ ...content, request: null, routed: null }))?.kind;
+  let puts = 0;
+  const put = (): string | undefined =>
+    commit({ kind: "put", key: `${PREFIX}${puts++}`, value: `${puts}`.padEnd(VALUE_BYTES, "s") });
+  const expect = (what: string, outcome: string | undefined, wanted: string): void =>
+    check("Full disk", outcome === wanted, () => {
+      const free = servers.map(({ disk }) => disk.freeBytes).join(", ");
+      return `${what} ends as ${outcome}, not ${wanted}, with ${free} bytes free: ${healed.describe()}`;
+    });
+
+  // Room comes back when the log is dropped, so the disks are full only when puts stay refused.
+  for (let refusals = 0; refusals < 2;) {
+    const outcome = put();
+    if (outcome !== "overloaded") refusals = outcome === "done" ? 0 : refusals + 1;
+    check("Full disk", puts < MAX_PUTS, () => `${puts} puts have not filled the disks`);
+    if (outcome === "done") continue;
+    if (outcome !== "overloaded") expect("a put without room", outcome, "diskFull");
+    healed.run(FAULT_US);
+  }
+  healed.converge("after the store filled the disks");
+  for (const { disk } of servers) disk.refill();
+
+  const operation = { kind: "delete", range: keysWithPrefix(PREFIX), wantsFormer: false } as const;
+  // An outcome may be unknown: on a file system that copies on write, the disk is full for a moment.
+  const repeat = (what: string, call: () => string | undefined): void => {
+    const endUs = cluster.timeline.nowUs + CONVERGENCE_US + healed.catchUpUs;
+    let outcome = call();
+    for (; outcome !== "done" && cluster.timeline.nowUs < endUs; outcome = call()) healed.run(FAULT_US);
+    expect(what, outcome, "done");
+  };
+  repeat("a deletion", () => commit({ kind: "operation", operation }));
+  repeat("a compaction", () => commit({ kind: "compact", revision: model.revision }));
+  repeat("a put after the compaction", put);
+  // I8 promises this for a majority. Another member may have used up its reserve, and simulated ones do not start over (I9).
+  for (const { disk } of servers) disk.freeSpace();
+  healed.converge("after the disks had room again");
+}

@@ -1,0 +1,112 @@
+/** Leaders are cut off, paused, killed and restarted. */
+import { votersOf } from "../../../engine/raft/configuration.ts";
+import { check } from "../../checks/violation.ts";
+import type { SimServer } from "../../world/server.ts";
+import { CONVERGENCE_US, type HealedCluster } from "../healed-cluster.ts";
+import { FAULT_US } from "./durations.ts";
+
+/**
+ * Long enough for an election, and for the next leader to send its entries to the paused server twice: only the second message
+ * says that they are committed.
+ */
+const LEADER_PAUSE_US = 1_800_000;
+/**
+ * The time between two operations of a client meanwhile. Most clients write before the election, and the next leader does not
+ * write so much that it must send a snapshot instead of entries.
+ */
+const PAUSED_THINK_TIME_US = 40_000;
+/** The time of one disk operation. A vote takes four of them. */
+const SLOW_DISK_US = 100_000;
+
+/**
+ * Raft figure 8: a leader is cut off with an entry that no other server has, and so is the next one. With three or four voters,
+ * only the first one can be elected then. Its entry is older than the one that it replaces.
+ */
+export function loseTwoLeaders(healed: HealedCluster): void {
+  const picked = healed.pickFollower();
+  if (picked === null) return;
+  const { network } = healed.cluster;
+  const { server: first, node } = picked.leader;
+  healed.beginPhase(`server ${first.id}, the leader, is cut off, and then the next leader`);
+  healed.isolate(first);
+  void node.execute({ kind: "put", key: "end", value: "older", request: null, routed: null });
+  const second = leaderAfter(healed, first);
+  network.heal();
+  healed.isolate(second);
+  leaderAfter(healed, second);
+  const { lastLogIndex } = second.node?.status() ?? { lastLogIndex: 0 };
+  const term = second.node?.termAt(lastLogIndex);
+  network.heal();
+  // While it removes its entry from the log, the disk is full.
+  healed.runUntil(FAULT_US, () => second.node?.termAt(lastLogIndex) !== term);
+  second.disk.fill(0);
+  healed.run(FAULT_US);
+  second.disk.freeSpace();
+  healed.converge("after two leaders were cut off");
+}
+
+/** Runs the simulation until another server than `former` leads. Throws a Violation if that takes too long. */
+function leaderAfter(healed: HealedCluster, former: SimServer): SimServer {
+  healed.runUntil(CONVERGENCE_US, () => healed.leader !== null && healed.leader.server !== former);
+  const leader = healed.leader?.server ?? former;
+  check("Convergence", leader !== former, () => {
+    return `server ${former.id} is cut off, and no other server leads: ${healed.describe()}`;
+  });
+  return leader;
+}
+
+/** Pauses the leader. Writes wait in its sockets, and it accepts them before it reads that another server leads. */
+export function pauseLeader(healed: HealedCluster): void {
+  const picked = healed.pickFollower();
+  const { clients } = healed;
+  if (picked === null) return;
+  const { server: leader } = picked.leader;
+  healed.beginPhase(`server ${leader.id}, the leader, is paused while clients write`);
+  leader.pause();
+  for (const client of clients) client.resume(PAUSED_THINK_TIME_US);
+  healed.run(LEADER_PAUSE_US);
+  leader.resume();
+  for (const client of clients) client.stop();
+  healed.converge(`after server ${leader.id} was paused`);
+}
+
+/**
+ * Kills the leader. All messages and disks get the same latency first, so that only randomised timeouts can separate two
+ * candidates (E10).
+ */
+export function killLeader(healed: HealedCluster): void {
+  const picked = healed.pickFollower();
+  if (picked === null) return;
+  const { server: leader } = picked.leader;
+  const others = healed.voters.filter(({ server }) => server !== leader);
+  const { network, servers, settings } = healed.cluster;
+  healed.beginPhase(`server ${leader.id}, the leader, is killed: another one must be elected`);
+  network.settings = { ...network.settings, latencyMaxUs: settings.network.latencyMinUs };
+  for (const { disk } of servers) {
+    disk.settings = { ...disk.settings, latencyMaxUs: settings.disk.latencyMinUs };
+  }
+  leader.kill();
+  const hasNewLeader = (): boolean => others.some(({ node }) => node.status().role === "leader");
+  check("Convergence", healed.runUntil(CONVERGENCE_US, hasNewLeader), () => {
+    return `no leader ${CONVERGENCE_US / 1e6} s after server ${leader.id} was killed: ${healed.describe()}`;
+  });
+  leader.start();
+  healed.converge(`after server ${leader.id} was killed`);
+}
+
+/** With several voters, those with a slow disk lose elections against the others. */
+export function restartOnSlowDisk(healed: HealedCluster): void {
+  const [voter] = healed.voters;
+  if (voter === undefined || votersOf(healed.configuration).length > 1) return;
+  const { server } = voter;
+  healed.beginPhase(`server ${server.id}, the only voter, restarts with a slow disk: it must lead`);
+  server.kill();
+  server.start();
+  healed.runUntil(CONVERGENCE_US, () => server.node !== null);
+  const { settings } = server.disk;
+  server.disk.settings = { ...settings, latencyMinUs: SLOW_DISK_US, latencyMaxUs: SLOW_DISK_US };
+  const leads = healed.runUntil(CONVERGENCE_US, () => healed.leader !== null);
+  check("Convergence", leads, () => `server ${server.id} has a slow disk: ${healed.describe()}`);
+  server.disk.settings = settings;
+  healed.converge(`after server ${server.id} was restarted`);
+}

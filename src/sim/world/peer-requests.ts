@@ -1,0 +1,74 @@
+/** Passes the requests of other servers to one process of a server, and checks its answers. */
+import { RaftKvError } from "../../base/errors.ts";
+import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
+import { termOfRequest } from "../checks/observers.ts";
+import type { ServerParts, SimServer } from "./server.ts";
+
+export class PeerRequests {
+  readonly #server: SimServer;
+  readonly #parts: ServerParts;
+  /** Those that are not answered, and when they came. */
+  readonly #requests = new Map<PeerRequest, number>();
+
+  constructor(server: SimServer, parts: ServerParts) {
+    this.#server = server;
+    this.#parts = parts;
+  }
+
+  get #leads(): boolean {
+    return this.#server.node?.status().role === "leader";
+  }
+  get hasSnapshotChunk(): boolean {
+    for (const { kind } of this.#requests.keys()) if (kind === "snapshotChunk") return true;
+    return false;
+  }
+
+  /** Returns how many entries and votes other servers have asked it to store before `untilUs`, and got no answer. */
+  pendingWrites(untilUs: number): number {
+    let count = 0;
+    for (const [{ kind }, sinceUs] of this.#requests) {
+      if (sinceUs < untilUs && (kind === "appendEntries" || kind === "requestVote")) count += 1;
+    }
+    return count;
+  }
+
+  handle(request: PeerRequest, reply: (reply: PeerReply | null) => void): void {
+    const { node } = this.#server;
+    if (node === null) return reply(null);
+    const { checks } = this.#parts;
+    const before = request.kind === "timeoutNow" ? node.status() : null;
+    const answered = node.handleRequest(request);
+    const after = node.status();
+    if (request.kind === "timeoutNow" && before !== null)
+      checks.transfer.askedToTakeOver(request, before, after);
+    if (!this.#server.isStopping) checks.sawTerm(termOfRequest(request), after);
+    const hasVoted = checks.timeouts.handled(request, after) && request.kind === "requestVote";
+    if (hasVoted) this.#parts.onCrashPoint(this.#server, "voted");
+    void this.#answer(request, answered, reply);
+  }
+
+  async #answer(
+    request: PeerRequest,
+    answered: Promise<PeerReply>,
+    reply: (reply: PeerReply | null) => void,
+  ): Promise<void> {
+    const { checks, fail } = this.#parts;
+    const requests = this.#requests;
+    requests.set(request, this.#parts.timeline.nowUs);
+    const hasLed = this.#leads;
+    const { sent } = checks.reads;
+    try {
+      const answer = await answered;
+      const status = this.#server.node?.status();
+      if (request.kind === "readIndex" && "readIndex" in answer && answer.readIndex !== null && status)
+        checks.reads.confirming(status, sent, hasLed || this.#leads, request.asker);
+      checks.replying(this.#server.id, request, answer, status?.currentTerm ?? 0);
+      reply(answer);
+    } catch (error) {
+      // A refused request is as good as a lost one. Any other error is a bug.
+      if (error instanceof RaftKvError) reply(null);
+      else fail(error);
+    }
+    requests.delete(request);
+  }
+}

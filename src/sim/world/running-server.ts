@@ -1,0 +1,43 @@
+/** The parts of a simulated server that end with its process. */
+import type { Node } from "../../engine/node/node.ts";
+import type { Storage } from "../../engine/storage/storage.ts";
+import type { BoundedQueues } from "../checks/bounded-queues.ts";
+import type { ObservedMachine } from "../checks/observers.ts";
+import type { SimProcess } from "./process.ts";
+import type { SimServices } from "./services.ts";
+
+/** A few turns of the event loop. */
+const TURNS_US = 1000;
+
+/** What runs in the process of a server. */
+export interface RunningServer {
+  readonly kind: "running";
+  readonly process: SimProcess;
+  readonly node: Node;
+  readonly storage: Storage;
+  readonly machine: ObservedMachine;
+  readonly queues: BoundedQueues;
+  readonly services: SimServices;
+  readonly pendingClients: Set<PendingClient>;
+  /** SIGTERM has arrived. */
+  stopping: boolean;
+}
+
+export interface PendingClient {
+  readonly call: "put" | "get" | "change";
+  readonly sinceUs: number;
+}
+
+/**
+ * Returns how many clients wait for an answer to a call that the server accepted as leader before `untilUs`. A read is
+ * accepted in the turn after it arrived, and may go on waiting while committed entries are applied.
+ */
+export function countPendingClients({ node, pendingClients }: RunningServer, untilUs: number): number {
+  if (pendingClients.size === 0) return 0;
+  const isApplying = node.appliedIndex < node.status().commitIndex;
+  let count = 0;
+  for (const { call, sinceUs } of pendingClients) {
+    if (call !== "get" || (!isApplying && sinceUs + TURNS_US < untilUs)) count += 1;
+  }
+  return count;
+}

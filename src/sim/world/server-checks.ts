@@ -1,0 +1,52 @@
+/** Tells the checks what a server's node has done, and checks its files while it runs. */
+import type { NodeEvent } from "../../engine/node/node-event.ts";
+import { openServerStorage } from "../../engine/storage/server-storage.ts";
+import { Violation } from "../checks/violation.ts";
+import { STATE_DIRECTORY } from "./disk.ts";
+import type { ServerParts, SimServer } from "./server.ts";
+
+export function countEvent(server: SimServer, event: NodeEvent, { faults, checks }: ServerParts): void {
+  switch (event.kind) {
+    case "snapshotTaken":
+      faults.count("snapshotTaken");
+      break;
+    case "repaired":
+      faults.count("damageFound");
+      break;
+    case "votesAgain":
+      checks.elections.caughtUp(server.id);
+      break;
+    case "becamePreCandidate":
+      server.candidacies += 1;
+      break;
+    case "transferFailed":
+      faults.count("transferFailed");
+      checks.timeouts.transferFailed(server.id);
+      break;
+    case "slowClientsDropped":
+      if (server.state.kind === "running") server.state.machine.setbacks += 1;
+      break;
+    case "installed":
+      faults.count("snapshotInstalled");
+      server.installs += 1;
+      checks.timeouts.installed(server.id);
+      break;
+    default:
+  }
+}
+
+/**
+ * Checks what a start would recover if the power failed now. Called whenever the state file was replaced, and when the
+ * storage reports a write as durable: random power losses seldom hit the moment between that and an fsync that comes too
+ * late, or between two steps of an installation.
+ */
+export function checkPowerLoss(server: SimServer, { checks, fail }: ServerParts): void {
+  if (server.state.kind !== "running" || server.isDamaged) return;
+  const expected = checks.diskOf(server.id);
+  if (!server.disk.isDirty && !expected.isInstalling) return;
+  openServerStorage(server.disk.filesAfterPowerLoss, STATE_DIRECTORY, server.id)
+    .then(({ recovered }) => expected.checkRecovery(recovered, false))
+    .catch((error: unknown) => {
+      fail(new Violation("Recovery", `if server ${server.id} lost power now: ${String(error)}`));
+    });
+}
