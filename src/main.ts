@@ -90,8 +90,8 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
 }
 
 /** Replaces the process by a new one with the same pid and flags, which needs no supervisor. Returns if that is not possible. */
-async function startAgain(log: Logger, error: Error, signal: AbortSignal): Promise<void> {
-  log.error("a file is damaged: starting again to rebuild it", { why: error.message });
+async function startAgain(log: Logger, error: NeedsRebuildError, signal: AbortSignal): Promise<void> {
+  log.error(error.summary, { why: error.message });
   await Bun.sleep(RESTART_PAUSE_MS);
   if (signal.aborted) return;
   process.execve?.(

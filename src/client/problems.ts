@@ -176,7 +176,7 @@ function ownProblems(
     [
       diskFull,
       "diskFull",
-      "has a full disk, and saves no writes. It continues when you free disk space. If its disk is too small for the data, replace it.",
+      "has a full disk, and saves no writes. It continues when you free disk space. If the data does not fit, enlarge its disk, or delete keys and compact.",
     ],
     [
       diskShort === true && !diskFull,

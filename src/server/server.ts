@@ -11,7 +11,7 @@ import { clusterSecretPath } from "../auth/cluster-secret.ts";
 import { Trust } from "../auth/identity.ts";
 import { serverAddress } from "../base/config/config.ts";
 import { Repairs } from "../engine/node/repair/repairs.ts";
-import { isDamage } from "../base/errors.ts";
+import { isDamage, isDiskFull } from "../base/errors.ts";
 import { pause } from "../engine/node/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import { createLogger } from "../base/observability/logger.ts";
@@ -30,6 +30,7 @@ import { buildServices } from "./services.ts";
 import { followPeerUrls } from "./mixed-schemes.ts";
 import { untilLeftBehind } from "./start/forcing.ts";
 import { openOrRebuild } from "./start/rebuilding.ts";
+import { startOverIfOutgrown } from "./start/starting-over.ts";
 import type { ServerOptions, ServerProcess } from "./options.ts";
 import { caughtUp, publish, removal } from "./publishing.ts";
 import { watchResources } from "./resources.ts";
@@ -68,8 +69,11 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     addresses: new Addresses(config, options.via),
   };
   const ended = Promise.withResolvers<void>();
-  const onFailure = (error: unknown): void =>
-    endAfter(error, server, files, engine.node, ports, ended.reject);
+  let isStartingOver = false;
+  const onFailure = (error: unknown): void => {
+    if (!isStartingOver || !isDiskFull(error))
+      endAfter(error, server, files, engine.node, ports, ended.reject);
+  };
 
   const files = await openOrRebuild(server, () => openFiles(server));
   const engine = createEngine(engineParts(server, files, onFailure));
@@ -117,6 +121,12 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const published =
     Object.keys(options.description).length > 0 || mayDiffer ? publish(membership, stopping.signal) : null;
   if (options.stopsWhenRemoved) void removal(membership, stopping.signal).then(ended.resolve);
+  startOverIfOutgrown(server, files, node, stopping.signal, async () => {
+    isStartingOver = true;
+    stopping.abort();
+    await node.stop().catch(onFailure);
+    await ports.close();
+  }).catch(ended.reject);
 
   return {
     stopped: ended.promise,

@@ -92,7 +92,7 @@ ID  ADDRESS         ROLE                              TERM  COMMIT  APPLIED  SNA
  2  127.0.0.1:9003  unreachable                          -       -        -         -     -     -  -         -
  3  127.0.0.1:9004  follower, non-voter, catching up     3       5        5         -     3  4000  twin      1234567890123456
 
-error: Server 0 (a\\u001bz) has a full disk, and saves no writes. It continues when you free disk space. If its disk is too small for the data, replace it.
+error: Server 0 (a\\u001bz) has a full disk, and saves no writes. It continues when you free disk space. If the data does not fit, enlarge its disk, or delete keys and compact.
 warning: Server 2 does not respond at 127.0.0.1:9003. Start it, or read its log.
 warning: Server 0 (a\\u001bz) has no contact with the leader. If that lasts, check the network between them.
 warning: Server 3 (twin) is catching up, and does not vote until then.

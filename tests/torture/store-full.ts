@@ -15,15 +15,20 @@ interface Shape {
   readonly valueBytes: number;
   readonly hasFiller: boolean;
   readonly savesSnapshot?: boolean;
+  /** The data outgrows the first disk, so that its member must give up its files (I9). */
+  readonly isOutgrown?: boolean;
 }
 
 const SHAPES: readonly Shape[] = [
+  { megabytes: [24, 64, 64], valueBytes: 100_000, hasFiller: false, isOutgrown: true },
   { megabytes: [16], valueBytes: 1_000_000, hasFiller: false },
   { megabytes: [32, 32, 32], valueBytes: 20_000, hasFiller: true, savesSnapshot: true },
   { megabytes: [16], valueBytes: 8, hasFiller: true },
   { megabytes: [200, 200, 200], valueBytes: 1_000_000, hasFiller: false },
   { megabytes: [24, 48, 200], valueBytes: 100_000, hasFiller: false },
 ];
+/** Longer than a member waits before it gives up its files. */
+const OUTGROWN_MS = 12_000;
 const CLIENTS = 8;
 const REFUSED = /: etcdserver: mvcc: database space exceeded$/;
 
@@ -38,7 +43,8 @@ export const fillWithStore: TortureTest = async (rounds, _random, onRound) => {
 };
 
 /** Resolves to the number of keys that fitted. Rejects if a step fails. */
-async function fillAndEmpty({ megabytes, valueBytes, hasFiller, savesSnapshot }: Shape): Promise<number> {
+async function fillAndEmpty(shape: Shape): Promise<number> {
+  const { megabytes, valueBytes, hasFiller, savesSnapshot, isOutgrown } = shape;
   const deployment = await Deployment.create(PATIENT);
   const ids = [...megabytes.keys()];
   const disks: SmallDisk[] = [];
@@ -109,6 +115,29 @@ async function fillAndEmpty({ megabytes, valueBytes, hasFiller, savesSnapshot }:
       await Promise.all(Array.from({ length: CLIENTS }, putUntilRefused));
     }
     const fitted = stored;
+    if (isOutgrown) {
+      const { lastApplied } = await deployment.status(0);
+      await Bun.sleep(OUTGROWN_MS);
+      const stuck = await deployment.status(0);
+      if (stuck.abstains || stuck.lastApplied < lastApplied)
+        throw new Error("member 0 has given up its files, although the data does not fit");
+      // What stays is too much for the space beside its old files.
+      await call("deleterange", { key: btoa("k"), rangeEnd: btoa("k4") });
+      await call("deleterange", { key: btoa("k5"), rangeEnd: btoa("l") });
+      await call("put", { key: btoa("pod") });
+      await compact();
+      await waitFor("member 0 has the data and votes", async () => {
+        const [small, large] = await Promise.all([0, 2].map((id) => deployment.status(id).catch(() => null)));
+        return (
+          small?.abstains === false &&
+          !small.diskFull &&
+          small.lastApplied === large?.lastApplied &&
+          small.keys === large.keys
+        );
+      });
+      await waitFor("a put", put);
+      return fitted;
+    }
     await deployment.kill(ids);
     if (hasFiller) for (const disk of disks) disk.fill();
     await start([]);

@@ -114,6 +114,7 @@ export function serverStatus({
     clusterVersion: node.clusterVersion,
     supportedVersion: SUPPORTED_VERSION,
     snapshotIndex: more.snapshotIndex,
+    snapshotBytes: node.snapshotBytes,
     firstLogIndex: more.firstLogIndex,
     members: more.configuration.map((member) => ({ ...member, address: addresses.advertised(member) })),
     configurationIndex: more.configurationIndex,

@@ -212,6 +212,11 @@ export class Node {
     return this.#valueRepair.untilRepaired();
   }
 
+  /** The size of the latest snapshot, with its segments; 0 if there is none. */
+  get snapshotBytes(): number {
+    return this.#context.storage.snapshotInfo?.totalBytes ?? 0;
+  }
+
   /** Whether little but the reserve is left of the disk (I8). */
   get isDiskShort(): boolean {
     return this.#context.diskSpace.isShort;

@@ -289,6 +289,7 @@ export interface ServerStatus {
   readonly diverged?: readonly WireMember[];
   readonly indexFull?: boolean;
   readonly diskShort?: boolean;
+  readonly snapshotBytes?: number;
   readonly repairs?: number;
   readonly diskFailing?: boolean;
   readonly damagedValues?: number;

@@ -115,6 +115,7 @@ export class SnapshotReceiver {
       const file = await this.#fileFor(chunk);
       if (file === null) return this.#reply(0);
       if (chunk.offset === file.size && chunk.data.length > 0) await file.append(chunk.data);
+      this.#node.diskSpace.hasRefusedSnapshot = false;
       if (file.size < file.info.totalBytes) return this.#reply(file.size);
       return await this.#finish(chunk, file);
     } catch (error) {
@@ -190,6 +191,7 @@ export class SnapshotReceiver {
     onEvent({ kind: "snapshotRefused", from: leaderId, why: describeError(error) });
     await this.#abandon();
     if (code !== "diskFull") return this.#reply(0);
+    this.#node.diskSpace.hasRefusedSnapshot = true;
     this.#notBeforeMs = clock.nowMs() + RETRY_AFTER_MS;
     throw error;
   }

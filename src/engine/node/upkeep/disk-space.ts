@@ -13,6 +13,8 @@ export class DiskSpace {
   isShort = false;
   /** What is left of the part of the reserve that small updates may use. Set there too. */
   updateBytes = Infinity;
+  /** A leader's snapshot has found no space, and no chunk has fitted since. Set by snapshot-receiver.ts. */
+  hasRefusedSnapshot = false;
   readonly #clock: Clock;
   #onChange: (isFull: boolean, why: string) => void = () => {};
   #isFull = false;

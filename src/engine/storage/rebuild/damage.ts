@@ -13,10 +13,14 @@ import { decodeStateFile, encodeStateFile } from "../state-file.ts";
 /** Trying every bit of a larger state file would take more than a few seconds. */
 const MAX_CORRECTED_BYTES = 8 * 1024;
 
-/** Ends a running member that has found damage which it cannot repair. The process starts again, and rebuilds its files. */
+/** Ends a running member that cannot go on with its files. The process starts again, and rebuilds its files. */
 export class NeedsRebuildError extends RaftKvError {
-  constructor(damage: RaftKvError) {
-    super("corruption", damage.message, { cause: damage });
+  /** For the log. */
+  readonly summary: string;
+
+  constructor(cause: RaftKvError, summary: string = "a file is damaged: starting again to rebuild it") {
+    super("corruption", cause.message, { cause });
+    this.summary = summary;
   }
 }
 

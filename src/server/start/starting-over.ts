@@ -1,0 +1,98 @@
+/**
+ * A follower whose disk cannot hold the leader's snapshot beside its own files gives them up, and rejoins (I9, P9).
+ * outgrown-disk.ts decides when. The member stops first, so two members never both find the other one voting.
+ */
+import { NO_USERS } from "../../auth/guard.ts";
+import { describeError, RaftKvError } from "../../base/errors.ts";
+import type { Node } from "../../engine/node/node.ts";
+import type { Configuration } from "../../engine/raft/configuration.ts";
+import { patientFileSystem } from "../../engine/storage/fs/patient-file-system.ts";
+import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
+import { emptyFiles } from "../../engine/storage/rebuild/rebuild.ts";
+import { isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
+import { takeLock } from "../../engine/storage/server-storage.ts";
+import { probe } from "../../net/probe.ts";
+import { emptyDiskBytes, freeDiskBytes } from "../disk-sizes.ts";
+import type { MemberFiles } from "../files.ts";
+import type { ServerProcess } from "../options.ts";
+import { systemClock } from "../system.ts";
+import { holdingPort } from "./new-server.ts";
+import { untilOutgrown, type Follower } from "./outgrown-disk.ts";
+import { planRejoin } from "./rejoin.ts";
+
+const STATUS_TIMEOUT_MS = 2000;
+const NO_ROOM = "the leader's snapshot does not fit beside the files of this member";
+
+/** Resolves after `stop`. Rejects with NeedsRebuildError when it has called `halt`, and the process must start again. */
+export async function startOverIfOutgrown(
+  process: ServerProcess,
+  member: MemberFiles,
+  node: Node,
+  stop: AbortSignal,
+  halt: () => Promise<void>,
+): Promise<void> {
+  const { options, log, trust, addresses } = process;
+  const voters = (): Configuration => node.status().configuration.filter(({ voter }) => voter);
+  const follower: Follower = {
+    clock: systemClock,
+    diskSpace: member.diskSpace,
+    hasBegunEmpty: node.status().abstains,
+    appliedIndex: () => node.appliedIndex,
+    voterCount: () => voters().length,
+    freeBytes: async () => (await freeDiskBytes(options.stateDirectory)) ?? Infinity,
+    emptyDiskBytes: () => emptyDiskBytes(serverFiles(options.stateDirectory, options.id).directory),
+    askOtherVoters: () =>
+      Promise.all(
+        voters()
+          .filter(({ id }) => id !== options.id)
+          .map(async (other) => {
+            const at = addresses.reached(other);
+            const found = await probe(
+              trust.dialer,
+              at,
+              other.id,
+              member.identity.clusterId,
+              STATUS_TIMEOUT_MS,
+            );
+            return found.kind === "answered" ? found.status : null;
+          }),
+      ),
+    onObstacle: (reason) => log.error(`${NO_ROOM}, and it keeps them`, { reason }),
+  };
+  if (!(await untilOutgrown(follower, stop))) return;
+  const members = voters();
+  const outcome = await halt()
+    .then(() => giveUpFiles(process, member, members))
+    .then(
+      () => "it has given them up, and rejoins",
+      (error: unknown) => `it could not give them up: ${describeError(error)}`,
+    );
+  throw new NeedsRebuildError(new RaftKvError("diskFull", outcome), `${NO_ROOM}: starting again`);
+}
+
+async function giveUpFiles(
+  process: ServerProcess,
+  { fs: plainFs, identity: { clusterId, formerClusters } }: MemberFiles,
+  members: Configuration,
+): Promise<void> {
+  const { id, stateDirectory, listening } = process.options;
+  const files = serverFiles(stateDirectory, id);
+  // Nothing is written before the other members have passed the checks. After a crash, a missing segment counts as damage.
+  const fs = patientFileSystem(plainFs, async (error) => {
+    const name = (await plainFs.listDirectory(files.directory))?.find(isValueFile);
+    if (name === undefined) throw error;
+    await plainFs.removeFile(`${files.directory}/${name}`);
+  });
+  const server = { ...process, ...listening, fs, id, stateDirectory };
+  // Only members are admitted meanwhile.
+  const authority = { ...NO_USERS, isEnabled: true };
+  const lock = await takeLock(plainFs, files, id);
+  try {
+    await holdingPort({ ...server, authority }, async () => {
+      const { identity, hardState } = await planRejoin(server, { clusterId, members });
+      await emptyFiles(fs, files, { ...identity, ...(formerClusters ? { formerClusters } : {}) }, hardState);
+    });
+  } finally {
+    await lock.release();
+  }
+}
