@@ -184,8 +184,10 @@ export class ExpectedDisk {
     const lastIndex = wasInstalled ? 0 : this.#terms.length;
     for (let index = snapshotIndex + 1; index <= lastIndex; index += 1) {
       const term = this.#terms[index - 1];
-      check("Recovery", recoveredTermAt(index) === term, () => {
-        return `entry ${index} of term ${term} was durable, recovered: ${recoveredTermAt(index) ?? "nothing"}`;
+      const recovered = recoveredTermAt(index);
+      // A rebuild from an older snapshot brings back entries that only the damaged one contained.
+      check("Recovery", term === UNKNOWN_TERM ? recovered !== undefined : recovered === term, () => {
+        return `entry ${index} of term ${term} was durable, recovered: ${recovered ?? "nothing"}`;
       });
     }
   }
