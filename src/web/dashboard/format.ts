@@ -42,12 +42,14 @@ export function editableText(bytes: ByteString): string | null {
   return /(?![\n\t])[\p{Cc}\uFFFD]/u.test(text) ? null : text;
 }
 
-/** Returns the bytes as text, or else with escapes such as \x00. */
+/** Writes every byte that is not printable ASCII as an escape, such as \x00. */
+export function escaped(bytes: ByteString): string {
+  return bytes.replaceAll(/[^ -~]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
+}
+
+/** Returns the bytes as text, or else with escapes. */
 export function readable(bytes: ByteString): string {
-  return (
-    editableText(bytes) ??
-    bytes.replaceAll(/[^ -~]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`)
-  );
+  return editableText(bytes) ?? escaped(bytes);
 }
 
 /** Returns the beginning of a value, which may have megabytes. It is not cut inside of a character. */

@@ -1,0 +1,92 @@
+/** Compares two values: text by words, and anything else by bytes. The work and the result are bounded, because a value may have megabytes. */
+import { diffChars, diffLines, diffWordsWithSpace, type Change } from "diff";
+import type { ByteString } from "../../base/byte-string.ts";
+import { editableText, escaped, formatCount } from "./format.ts";
+
+/** The comparison blocks the page. Beyond these limits, larger parts count as replaced. */
+const EFFORT = { maxEditLength: 1000, timeout: 250 };
+/** Equal ends are not compared, except for so many characters, which keep the words at a change whole. */
+const MARGIN = 40;
+/** The characters that are shown at each end of a long part. */
+const SHOWN_ENDS = { same: 120, removed: 1000, added: 1000 };
+const MAX_PARTS = 500;
+
+export interface DifferencePart {
+  /** The text of "omitted" says what is left out. */
+  readonly kind: "same" | "removed" | "added" | "omitted";
+  readonly text: string;
+}
+
+interface Run extends DifferencePart {
+  readonly kind: keyof typeof SHOWN_ENDS;
+}
+
+/** Returns no parts for equal values. */
+export function differenceOf(before: ByteString, after: ByteString): readonly DifferencePart[] {
+  if (before === after) return [];
+  const [oldText, newText] = [editableText(before), editableText(after)];
+  const isText = oldText !== null && newText !== null;
+  const runs = isText ? runsOf(oldText, newText, compareText) : runsOf(before, after, compareBytes);
+  const parts = runs.slice(0, MAX_PARTS).flatMap((run) => shortened(run, isText));
+  const rest = runs.slice(MAX_PARTS).some(({ kind }) => kind !== "same");
+  return rest ? [...parts, { kind: "omitted", text: "further changes are not shown" }] : parts;
+}
+
+/** Returns undefined if it gives up. */
+type Compare = (before: string, after: string) => readonly Change[] | undefined;
+
+const compareText: Compare = (before, after) =>
+  diffWordsWithSpace(before, after, EFFORT) ?? diffLines(before, after, EFFORT);
+
+const compareBytes: Compare = (before, after) => diffChars(before, after, EFFORT);
+
+function runsOf(before: string, after: string, compare: Compare): readonly Run[] {
+  const [old, next] = [Array.from(before), Array.from(after)];
+  const shorter = Math.min(old.length, next.length);
+  let [head, tail] = [0, 0];
+  while (head < shorter && old[head] === next[head]) head++;
+  while (head + tail < shorter && old.at(-1 - tail) === next.at(-1 - tail)) tail++;
+  [head, tail] = [Math.max(0, head - MARGIN), Math.max(0, tail - MARGIN)];
+  const middleOf = (characters: readonly string[]): string =>
+    characters.slice(head, characters.length - tail).join("");
+
+  const middle: readonly Run[] = compare(middleOf(old), middleOf(next))?.map(runOf) ?? [
+    { kind: "removed", text: middleOf(old) },
+    { kind: "added", text: middleOf(next) },
+  ];
+  return joined([
+    { kind: "same", text: old.slice(0, head).join("") },
+    ...middle,
+    { kind: "same", text: old.slice(old.length - tail).join("") },
+  ]);
+}
+
+function runOf({ added, removed, value }: Change): Run {
+  if (added) return { kind: "added", text: value };
+  return { kind: removed ? "removed" : "same", text: value };
+}
+
+/** Drops empty runs, and joins neighbours of one kind. */
+function joined(runs: readonly Run[]): readonly Run[] {
+  const result: Run[] = [];
+  for (const { kind, text } of runs) {
+    const earlier = result.at(-1)?.kind === kind ? result.pop()?.text : "";
+    if (earlier + text !== "") result.push({ kind, text: earlier + text });
+  }
+  return result;
+}
+
+function shortened({ kind, text }: Run, isText: boolean): readonly DifferencePart[] {
+  const part = (shown: string): DifferencePart => ({ kind, text: isText ? shown : escaped(shown) });
+  const [characters, ends] = [Array.from(text), SHOWN_ENDS[kind]];
+  if (characters.length <= 3 * ends) return [part(text)];
+  const count = formatCount(characters.length - 2 * ends);
+  return [
+    part(characters.slice(0, ends).join("")),
+    {
+      kind: "omitted",
+      text: `${count} ${kind === "same" ? "unchanged" : kind} ${isText ? "characters" : "bytes"}`,
+    },
+    part(characters.slice(-ends).join("")),
+  ];
+}
