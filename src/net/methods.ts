@@ -93,6 +93,10 @@ const SERVICES: Readonly<Record<string, Readonly<Record<string, MethodRow>>>> = 
     ReadFile: { rights: "raft", peer: "queued" },
     Publish: { rights: "raft", peer: "queued" },
   },
+  "raft.History": {
+    Changes: { rights: "keys", frontend: "read", json: ["raftkv/Changes"], largeAnswer: true },
+    Moment: { rights: "keys", frontend: "read", json: ["raftkv/Moment"] },
+  },
   "etcdserverpb.KV": {
     Range: { rights: "keys", frontend: "byRequest", json: ["kv/range"], largeAnswer: true, harmless: true },
     RangeStream: { rights: "keys", frontend: "own", stream: "server" },
