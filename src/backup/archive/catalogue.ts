@@ -1,0 +1,114 @@
+/** What an archive can restore, from its listing alone (layout.ts). */
+import type { LogIndex } from "../../engine/raft/entry.ts";
+import { parseObjectName, type BaseName, type HashName, type LogName, type Mark } from "./layout.ts";
+
+/** An object of the listing. `size` is in bytes, as stored. */
+export interface Listed {
+  readonly name: string;
+  readonly size: number;
+}
+
+export type BaseObject = BaseName & Listed;
+export type LogObject = LogName & Listed;
+export type HashObject = HashName & Listed;
+export type ArchiveObject = BaseObject | LogObject | HashObject;
+
+/** A part of the log in which the state after every entry can be restored. */
+export interface Span {
+  readonly first: Mark;
+  readonly last: Mark;
+  /** The oldest first. There is at least one, and it is at `first`. */
+  readonly bases: readonly BaseObject[];
+  /** Those with an entry after `first`, by their first entry. They may overlap. */
+  readonly logs: readonly LogObject[];
+}
+
+/** States that cannot be restored, although the archive has something later. */
+export interface Gap {
+  /** The last state before it that can be restored; null: there is none. */
+  readonly after: Mark | null;
+  /** The next state that can be restored; null: there is none. */
+  readonly before: Mark | null;
+  /** The entries after `after` that no object has. null if `after` is: a base is missing. */
+  readonly missing: readonly [first: LogIndex, last: LogIndex] | null;
+  /** The log objects in the gap, which no base leads to. */
+  readonly stranded: readonly LogObject[];
+}
+
+export interface ClusterCatalogue {
+  readonly clusterId: string;
+  /** The oldest first. An agent continues after `last.index` of the last one. */
+  readonly spans: readonly Span[];
+  readonly gaps: readonly Gap[];
+  /** All objects, by their (last) index. */
+  readonly objects: readonly ArchiveObject[];
+  readonly bytes: number;
+}
+
+/** Returns the clusters of a listing, the one that has ended first at the beginning. Throws NewerFormatError. */
+export function catalogueOf(listing: readonly Listed[]): readonly ClusterCatalogue[] {
+  const objects = listing.flatMap(({ name, size }): ArchiveObject[] => {
+    const parsed = parseObjectName(name);
+    return parsed === null ? [] : [{ ...parsed, name, size }];
+  });
+  const endOf = ({ spans }: ClusterCatalogue): number => spans.at(-1)?.last.timeMs ?? 0;
+  return Array.from(
+    Map.groupBy(objects, ({ clusterId }) => clusterId),
+    ([clusterId, own]) => clusterCatalogueOf(clusterId, own),
+  ).toSorted((a, b) => endOf(a) - endOf(b));
+}
+
+/** Returns what these objects of one cluster can restore. */
+export function clusterCatalogueOf(clusterId: string, unsorted: readonly ArchiveObject[]): ClusterCatalogue {
+  const objects = unsorted.toSorted((a, b) => a.index - b.index || (a.name < b.name ? -1 : 1));
+  const logs = objects.filter((each) => each.kind === "log").toSorted((a, b) => a.firstIndex - b.firstIndex);
+  const spans: Span[] = [];
+  let bases = objects.filter((each) => each.kind === "base");
+  for (let base = bases[0]; base !== undefined; base = bases[0]) {
+    const span = spanFrom(base, bases, logs);
+    spans.push(span);
+    bases = bases.slice(span.bases.length);
+  }
+  const bytes = objects.reduce((sum, { size }) => sum + size, 0);
+  return { clusterId, spans, gaps: gapsOf(spans, logs), objects, bytes };
+}
+
+function spanFrom(base: BaseObject, allBases: readonly BaseObject[], allLogs: readonly LogObject[]): Span {
+  const logs: LogObject[] = [];
+  let reached = base.index;
+  for (const log of allLogs) {
+    if (log.firstIndex > reached + 1) break;
+    if (log.index <= base.index) continue;
+    logs.push(log);
+    reached = Math.max(reached, log.index);
+  }
+  const bases = allBases.filter(({ index }) => index <= reached);
+  const highest = (field: keyof Mark): number =>
+    [...bases, ...logs].reduce((most, mark) => Math.max(most, mark[field]), 0);
+  const { index, revision, timeMs } = base;
+  const last = { index: reached, revision: highest("revision"), timeMs: highest("timeMs") };
+  return { first: { index, revision, timeMs }, last, bases, logs };
+}
+
+function gapsOf(spans: readonly Span[], logs: readonly LogObject[]): readonly Gap[] {
+  return [...spans, null].flatMap((next, at): Gap[] => {
+    const [after, before] = [spans[at - 1]?.last ?? null, next?.first ?? null];
+    const stranded = logs.filter(
+      ({ index }) => index > (after?.index ?? 0) && index <= (before?.index ?? Infinity),
+    );
+    if (after === null) return stranded.length === 0 ? [] : [{ after, before, missing: null, stranded }];
+    const later = logs.find(({ firstIndex }) => firstIndex > after.index);
+    const end = Math.min((later?.firstIndex ?? Infinity) - 1, before?.index ?? Infinity);
+    return end === Infinity ? [] : [{ after, before, missing: [after.index + 1, end], stranded }];
+  });
+}
+
+/** Returns the stored size of the newest base, and of the log after it. A new base is due when the second reaches the first. */
+export function sizesSinceBase({ bases, logs }: Span): {
+  readonly baseBytes: number;
+  readonly logBytes: number;
+} {
+  const { index, size } = bases.at(-1) ?? { index: 0, size: 0 };
+  const later = logs.filter((log) => log.index > index);
+  return { baseBytes: size, logBytes: later.reduce((sum, log) => sum + log.size, 0) };
+}
