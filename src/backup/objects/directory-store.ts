@@ -1,0 +1,195 @@
+/**
+ * Objects as files. An object is written to .drafts/HOST-PID-RANDOM, synced, and renamed. Then its directory is synced. A writer that
+ * dies leaves only a draft, which the next writer removes.
+ */
+import { randomBytes } from "node:crypto";
+import { chmod, mkdir, open, readdir, rename, rm, rmdir, stat } from "node:fs/promises";
+import { hostname } from "node:os";
+import { dirname, join, resolve } from "node:path";
+import { describeError, RaftKvError, type ErrorCode } from "../../base/errors.ts";
+import { DraftFile } from "../../engine/storage/fs/draft-file.ts";
+import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
+import {
+  assertObjectName,
+  isObjectName,
+  MissingObject,
+  sortedByName,
+  type ObjectContent,
+  type ObjectStore,
+  type StoredObject,
+} from "./object-store.ts";
+
+const READ_BYTES = 1024 * 1024;
+
+/** A draft that has not grown for so long is removed, whichever machine wrote it. If its writer lives, that one `put` fails. */
+const ABANDONED_MS = 3_600_000;
+const SWEEP_EVERY_MS = 600_000;
+
+const CODES: Readonly<Record<string, ErrorCode>> = {
+  ENOSPC: "diskFull",
+  EDQUOT: "diskFull",
+  EACCES: "permissionDenied",
+  EPERM: "permissionDenied",
+};
+
+/** Of all stores of this process. In a container, a dead writer had the same process id. */
+const openDrafts = new Set<string>();
+
+export class DirectoryStore implements ObjectStore {
+  readonly location: string;
+  readonly #fs: FileSystem;
+  readonly #root: string;
+  readonly #drafts: string;
+  #nextSweepMs = 0;
+  /** The last directory that was written to. Its parents are synced. */
+  #durableDirectory = "";
+
+  /** `fs` writes and syncs the files. The first `put` creates the directory. */
+  constructor(fs: FileSystem, directory: string) {
+    this.location = directory;
+    this.#fs = fs;
+    this.#root = resolve(directory);
+    this.#drafts = join(this.#root, ".drafts");
+  }
+
+  async put(name: string, content: ObjectContent): Promise<void> {
+    const path = this.#pathOf(name);
+    const draftName = `${hostname()}-${process.pid}-${randomBytes(6).toString("hex")}`;
+    openDrafts.add(draftName);
+    let draft: DraftFile | null = null;
+    try {
+      await this.#attempt("write", name, () => this.#prepareDrafts());
+      draft = await DraftFile.create(this.#fs, join(this.#drafts, draftName));
+      const { path: draftPath } = draft;
+      await this.#attempt("write", name, () => chmod(draftPath, 0o600));
+      for await (const chunk of content instanceof Uint8Array ? [content] : content)
+        await draft.append(chunk);
+      await draft.finish();
+      await this.#attempt("write", name, () => this.#publish(draftPath, path));
+    } catch (error) {
+      await draft?.abandon().catch(() => {});
+      throw error;
+    } finally {
+      openDrafts.delete(draftName);
+    }
+  }
+
+  async *get(name: string): AsyncGenerator<Uint8Array> {
+    const path = this.#pathOf(name);
+    await using file = await this.#attempt("read", name, () => open(path, "r").catch(nullIfAbsent));
+    if (file === null) throw new MissingObject(this, name);
+    const { size } = await this.#attempt("read", name, () => file.stat());
+    for (let position = 0; position < size;) {
+      const chunk = Buffer.allocUnsafe(Math.min(READ_BYTES, size - position));
+      const { bytesRead } = await this.#attempt("read", name, () =>
+        file.read(chunk, 0, chunk.length, position),
+      );
+      if (bytesRead === 0) return;
+      position += bytesRead;
+      yield chunk.subarray(0, bytesRead);
+    }
+  }
+
+  async list(prefix: string): Promise<readonly StoredObject[]> {
+    return sortedByName(await this.#attempt("list", prefix, () => this.#walk("", prefix)));
+  }
+
+  async delete(name: string): Promise<void> {
+    const path = this.#pathOf(name);
+    await this.#attempt("delete", name, () => rm(path, { force: true }));
+    try {
+      for (let above = dirname(path); above !== this.#root; above = dirname(above)) await rmdir(above);
+    } catch {
+      // The directory has other objects.
+    }
+  }
+
+  #pathOf(name: string): string {
+    assertObjectName(name);
+    return join(this.#root, name);
+  }
+
+  async #walk(folder: string, prefix: string): Promise<readonly StoredObject[]> {
+    const names = ((await readdir(join(this.#root, folder)).catch(nullIfAbsent)) ?? [])
+      .map((entry) => folder + entry)
+      // Only root may read the lost+found of a volume.
+      .filter((name) => isObjectName(name) && name !== "lost+found")
+      .filter((name) => name.startsWith(prefix) || prefix.startsWith(`${name}/`));
+    const found = names.map(async (name) => {
+      const file = await stat(join(this.#root, name)).catch(nullIfAbsent);
+      if (file?.isDirectory()) return this.#walk(`${name}/`, prefix);
+      if (!file?.isFile() || !name.startsWith(prefix)) return [];
+      return [{ name, size: file.size, modifiedMs: Math.floor(file.mtimeMs) }];
+    });
+    return (await Promise.all(found)).flat();
+  }
+
+  async #prepareDrafts(): Promise<void> {
+    const created = await mkdir(this.#drafts, { recursive: true, mode: 0o700 });
+    if (created !== undefined) await this.#syncParents(this.#drafts, dirname(created));
+    if (performance.now() < this.#nextSweepMs) return;
+    this.#nextSweepMs = performance.now() + SWEEP_EVERY_MS;
+    for (const name of await readdir(this.#drafts)) {
+      const path = join(this.#drafts, name);
+      const file = await stat(path).catch(nullIfAbsent);
+      if (file === null || openDrafts.has(name)) continue;
+      if (hasDeadWriter(name) || Date.now() - file.mtimeMs > ABANDONED_MS) await rm(path).catch(() => {});
+    }
+  }
+
+  async #publish(draft: string, path: string): Promise<void> {
+    const directory = dirname(path);
+    for (let attempt = 1; ; attempt += 1) {
+      try {
+        const isNew = (await mkdir(directory, { recursive: true, mode: 0o700 })) !== undefined;
+        await rename(draft, path);
+        await this.#fs.syncDirectory(directory);
+        if (isNew || directory !== this.#durableDirectory) await this.#syncParents(directory, this.#root);
+        this.#durableDirectory = directory;
+        return;
+      } catch (error) {
+        this.#durableDirectory = "";
+        // A `delete` of another process removes a directory that is still empty.
+        if (errnoOf(error) !== "ENOENT" || attempt === 3) throw error;
+      }
+    }
+  }
+
+  /** Syncs the directories above `directory`, up to `top`. */
+  async #syncParents(directory: string, top: string): Promise<void> {
+    for (let below = directory; below.length > top.length; below = dirname(below)) {
+      await this.#fs.syncDirectory(dirname(below));
+    }
+  }
+
+  async #attempt<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
+    try {
+      return await action();
+    } catch (cause) {
+      if (cause instanceof RaftKvError) throw cause;
+      const message = `cannot ${verb} ${join(this.location, name)}: ${describeError(cause)}`;
+      throw new RaftKvError(CODES[errnoOf(cause)] ?? "io", message, { cause });
+    }
+  }
+}
+
+/** Returns whether the draft is from this machine, and its process has ended. */
+function hasDeadWriter(draftName: string): boolean {
+  const [, host, pid] = /^(.*)-(\d+)-\w+$/.exec(draftName) ?? [];
+  if (host !== hostname()) return false;
+  try {
+    process.kill(Number(pid), 0);
+    return Number(pid) === process.pid;
+  } catch (error) {
+    return errnoOf(error) === "ESRCH";
+  }
+}
+
+function errnoOf(error: unknown): string {
+  return error instanceof Error && "code" in error ? String(error.code) : "";
+}
+
+function nullIfAbsent(error: unknown): null {
+  if (errnoOf(error) === "ENOENT") return null;
+  throw error;
+}

@@ -1,0 +1,177 @@
+/**
+ * Encryption of an object as an age file (https://age-encryption.org/v1): a header, a nonce, and chunks of 64 KiB that
+ * ChaCha20-Poly1305 protects. The library age-encryption handles keys and the header. The chunks go through WebCrypto, which is
+ * several times faster than the library's JavaScript, and runs on other threads.
+ */
+import { hkdfSync } from "node:crypto";
+import { readFile, stat } from "node:fs/promises";
+import { describeError, RaftKvError } from "../../base/errors.ts";
+import { encodingOf } from "../../base/text-encoding.ts";
+import { ChunkReader } from "./chunk-reader.ts";
+
+const AGE_SIGNATURE = "age-encryption.org/v1\n";
+const MAX_HEADER_BYTES = 64 * 1024;
+const MAX_KEY_FILE_BYTES = 64 * 1024;
+const MAX_KEYS = 20;
+const NONCE_BYTES = 16;
+const CHUNK_BYTES = 64 * 1024;
+const TAG_BYTES = 16;
+const CHUNKS_AT_ONCE = 16;
+const CIPHER = "ChaCha20-Poly1305";
+
+/** The keys of a key file. Objects are encrypted for all of them, and opened with any. The fields are private, so that no log has them. */
+export class ArchiveKey {
+  readonly file: string;
+  readonly #identities: readonly string[];
+  readonly #recipients: readonly string[];
+
+  private constructor(file: string, identities: readonly string[], recipients: readonly string[]) {
+    this.file = file;
+    this.#identities = identities;
+    this.#recipients = recipients;
+  }
+
+  /** Reads a file of age-keygen. Rejects with RaftKvError, which never quotes the file. */
+  static async read(file: string): Promise<ArchiveKey> {
+    if (/AGE-SECRET-KEY-/i.test(file) && /[a-z\d]{58}/i.test(file)) {
+      throw new RaftKvError("invalidArgument", "give the name of a file with the key, not the key itself");
+    }
+    const bytes = await readKeyFile(file);
+    return ArchiveKey.parse(file, new TextDecoder(encodingOf(bytes)).decode(bytes));
+  }
+
+  static async parse(file: string, text: string): Promise<ArchiveKey> {
+    const refusal = (why: string): RaftKvError =>
+      new RaftKvError("invalidArgument", `the key file ${file} ${why}`);
+    if (text.startsWith(AGE_SIGNATURE) || text.includes("BEGIN AGE ENCRYPTED FILE")) {
+      throw refusal('is itself encrypted: decrypt it with "age -d"');
+    }
+    const { Encrypter, identityToRecipient } = await import("age-encryption");
+    const [identities, recipients] = [new Set<string>(), new Set<string>()];
+    for (const [at, line] of text.split(/\r\n?|\n/).entries()) {
+      // age-keygen prints "Public key: …" to the terminal, from where people copy it with the key.
+      const key = line.replaceAll(/#.*|^\s*public key:.*|[\s"'\u200B]|\p{Cc}/giu, "");
+      if (key === "") continue;
+      try {
+        const isSecret = /^AGE-SECRET-KEY-/i.test(key);
+        const recipient = isSecret ? await identityToRecipient(key.toUpperCase()) : key;
+        new Encrypter().addRecipient(recipient);
+        recipients.add(recipient);
+        if (isSecret) identities.add(key.toUpperCase());
+      } catch {
+        // The library's error quotes the key.
+        throw refusal(`has no valid age key in line ${at + 1}: "age-keygen -o FILE" creates a key file`);
+      }
+    }
+    if (identities.size === 0) throw refusal("has no secret key, which begins with AGE-SECRET-KEY-");
+    if (recipients.size > MAX_KEYS) throw refusal(`has more than ${MAX_KEYS} keys`);
+    return new ArchiveKey(file, [...identities], [...recipients]);
+  }
+
+  /** Returns the header and the nonce of a new age file, and its file key. */
+  async newHeader(): Promise<{ readonly start: Uint8Array; readonly fileKey: Uint8Array }> {
+    const encrypter = new (await import("age-encryption")).Encrypter();
+    let fileKey: Uint8Array = new Uint8Array();
+    for (const recipient of this.#recipients) encrypter.addRecipient(recipient);
+    // The library gives the file key only to recipients. This one adds nothing to the header.
+    encrypter.addRecipient({
+      wrapFileKey(key) {
+        fileKey = key;
+        return [];
+      },
+    });
+    const emptyFile = await encrypter.encrypt(new Uint8Array());
+    return { start: emptyFile.subarray(0, -TAG_BYTES), fileKey };
+  }
+
+  /** Returns the file key, or "otherKey" if the header names none of these keys. */
+  async fileKeyOf(header: Uint8Array): Promise<Uint8Array | "otherKey" | "altered"> {
+    const decrypter = new (await import("age-encryption")).Decrypter();
+    let isUnmatched = false;
+    for (const identity of this.#identities) decrypter.addIdentity(identity);
+    // Identities are tried in order, so this one is asked only if no key fits.
+    decrypter.addIdentity({
+      unwrapFileKey() {
+        isUnmatched = true;
+        return null;
+      },
+    });
+    return decrypter.decryptHeader(header).catch(() => (isUnmatched ? "otherKey" : "altered"));
+  }
+}
+
+async function readKeyFile(file: string): Promise<Buffer> {
+  try {
+    if ((await stat(file)).size <= MAX_KEY_FILE_BYTES) return await readFile(file);
+  } catch (cause) {
+    throw new RaftKvError("io", `cannot read the key file ${file}: ${describeError(cause)}`, { cause });
+  }
+  throw new RaftKvError("invalidArgument", `${file} is too large for a key file`);
+}
+
+export async function isEncrypted(reader: ChunkReader): Promise<boolean> {
+  return (await reader.peek(AGE_SIGNATURE.length)).toString("latin1") === AGE_SIGNATURE;
+}
+
+export async function* encrypted(
+  key: ArchiveKey,
+  content: AsyncIterable<Uint8Array>,
+): AsyncGenerator<Uint8Array> {
+  await using reader = new ChunkReader(content);
+  const { start, fileKey } = await key.newHeader();
+  yield start;
+  yield* payload("encrypt", fileKey, start.subarray(-NONCE_BYTES), reader, (cause) => {
+    throw cause;
+  });
+}
+
+/** Yields the content of an age file. `path` is for errors. */
+export async function* decrypted(
+  key: ArchiveKey | null,
+  reader: ChunkReader,
+  path: string,
+): AsyncGenerator<Uint8Array> {
+  if (key === null) {
+    throw new RaftKvError("failedPrecondition", `${path} is encrypted: give its key with --archive-key FILE`);
+  }
+  const refuse = (): never => {
+    throw new RaftKvError("corruption", `${path} is truncated or altered: it cannot be decrypted`);
+  };
+  const lastLine = /\n--- .*\n/.exec((await reader.peek(MAX_HEADER_BYTES)).toString("latin1")) ?? refuse();
+  const fileKey = await key.fileKeyOf(await reader.read(lastLine.index + lastLine[0].length));
+  if (fileKey === "altered") return refuse();
+  if (fileKey === "otherKey") {
+    const message = `the key in ${key.file} does not open ${path}: it was encrypted with another key, or its header is altered`;
+    throw new RaftKvError("failedPrecondition", message);
+  }
+  yield* payload("decrypt", fileKey, await reader.read(NONCE_BYTES), reader, refuse);
+}
+
+/** Encrypts or decrypts the rest of `reader`. The nonce of a chunk is its number, and a byte that marks the last chunk. */
+async function* payload(
+  operation: "encrypt" | "decrypt",
+  fileKey: Uint8Array,
+  nonce: Uint8Array,
+  reader: ChunkReader,
+  fail: (cause: unknown) => never,
+): AsyncGenerator<Uint8Array> {
+  const secret = hkdfSync("sha256", fileKey, nonce, "payload", 32);
+  // The types of WebCrypto lack this format.
+  const key = await crypto.subtle.importKey("raw-secret" as "raw", secret, CIPHER, false, [operation]);
+  const chunkBytes = operation === "encrypt" ? CHUNK_BYTES : CHUNK_BYTES + TAG_BYTES;
+  for (let count = 0, isLast = false; !isLast;) {
+    const inputs: { readonly iv: Buffer<ArrayBuffer>; readonly chunk: Buffer }[] = [];
+    for (; !isLast && inputs.length < CHUNKS_AT_ONCE; count += 1) {
+      const chunk = await reader.read(chunkBytes);
+      isLast = await reader.isAtEnd();
+      const iv = Buffer.alloc(12);
+      iv.writeUIntBE(count, 5, 6);
+      iv[11] = isLast ? 1 : 0;
+      inputs.push({ iv, chunk });
+    }
+    const outputs = inputs.map(({ iv, chunk }) =>
+      crypto.subtle[operation]({ name: CIPHER, iv }, key, chunk as Buffer<ArrayBuffer>),
+    );
+    yield Buffer.concat((await Promise.all(outputs).catch(fail)).map((output) => new Uint8Array(output)));
+  }
+}

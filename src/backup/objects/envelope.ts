@@ -1,0 +1,150 @@
+/**
+ * The envelope of an object: a zstd stream, so that the zstd program opens it. Lengths and checksums are in skippable frames, which
+ * that program ignores. With a key, the whole stream is an age file (encryption.ts).
+ *
+ *   head     skippable frame: "RKVO", version (1 byte), the name of the object
+ *   block*   skippable frame: stored length, content length, checksum; then a zstd frame with up to 1 MiB of content
+ *   end      skippable frame: 0, 0, checksum
+ *
+ * Numbers have 4 bytes, little-endian. A checksum is the SHA-256 of the previous checksum (at first, of the head), the two lengths and
+ * the zstd frame. So a reader checks each block before it passes it on, and notices a block that is missing, moved or from another object.
+ */
+import { createHash } from "node:crypto";
+import { RaftKvError } from "../../base/errors.ts";
+import { ChunkReader } from "./chunk-reader.ts";
+import { decrypted, encrypted, isEncrypted, type ArchiveKey } from "./encryption.ts";
+import type { ObjectContent, ObjectStore, StoredObject } from "./object-store.ts";
+
+const SKIPPABLE_MAGIC = 0x184d2a5b;
+const FRAME_HEAD_BYTES = 8;
+const SIGNATURE = "RKVO";
+const VERSION = 1;
+const MAX_HEAD_BYTES = 2048;
+const LENGTHS_BYTES = 8;
+const BLOCK_HEAD_BYTES = FRAME_HEAD_BYTES + LENGTHS_BYTES + 32;
+const BLOCK_BYTES = 1024 * 1024;
+const ZSTD_LEVEL = 1;
+
+/**
+ * Puts objects into their envelopes, and takes them out. `get` yields only checked bytes, but an object is known to be whole only
+ * when the iteration has ended. It throws "corruption" for an object that is truncated, altered or renamed, and
+ * "failedPrecondition" for a missing or wrong key and for a later format. Objects without encryption open with any key.
+ */
+export class EnvelopeStore implements ObjectStore {
+  readonly location: string;
+  readonly isEncrypting: boolean;
+  readonly #store: ObjectStore;
+  readonly #key: ArchiveKey | null;
+
+  constructor(store: ObjectStore, key: ArchiveKey | null = null) {
+    this.location = store.location;
+    this.isEncrypting = key !== null;
+    this.#store = store;
+    this.#key = key;
+  }
+
+  put(name: string, content: ObjectContent): Promise<void> {
+    const frames = packed(name, content);
+    return this.#store.put(name, this.#key === null ? frames : encrypted(this.#key, frames));
+  }
+
+  async *get(name: string): AsyncGenerator<Uint8Array> {
+    const path = `${this.location}/${name}`;
+    await using stored = new ChunkReader(this.#store.get(name));
+    await using frames = (await isEncrypted(stored))
+      ? new ChunkReader(decrypted(this.#key, stored, path))
+      : null;
+    yield* unpacked(frames ?? stored, name, path);
+  }
+
+  list(prefix: string): Promise<readonly StoredObject[]> {
+    return this.#store.list(prefix);
+  }
+
+  delete(name: string): Promise<void> {
+    return this.#store.delete(name);
+  }
+}
+
+async function* packed(name: string, content: ObjectContent): AsyncGenerator<Uint8Array> {
+  await using reader = new ChunkReader(content);
+  const head = skippableFrame(Buffer.from(SIGNATURE), Buffer.of(VERSION), Buffer.from(name));
+  let checksum = checksumOf(head);
+  let unsent = [head];
+  const append = (frame: Buffer, contentLength: number): void => {
+    const lengths = numbers(frame.length, contentLength);
+    checksum = checksumOf(checksum, lengths, frame);
+    unsent.push(skippableFrame(lengths, checksum), frame);
+  };
+  while (!(await reader.isAtEnd())) {
+    const block = await reader.read(BLOCK_BYTES);
+    append(await Bun.zstdCompress(block, { level: ZSTD_LEVEL }), block.length);
+    // A small object is one chunk, and so one write.
+    if (block.length < BLOCK_BYTES) break;
+    yield Buffer.concat(unsent);
+    unsent = [];
+  }
+  append(Buffer.alloc(0), 0);
+  yield Buffer.concat(unsent);
+}
+
+async function* unpacked(reader: ChunkReader, name: string, path: string): AsyncGenerator<Uint8Array> {
+  const damage = (what: string): RaftKvError => new RaftKvError("corruption", `${path} ${what}`);
+  const take = async (length: number): Promise<Buffer> => {
+    const bytes = await reader.read(length);
+    if (bytes.length < length) throw damage("is truncated");
+    return bytes;
+  };
+  const start = await take(FRAME_HEAD_BYTES);
+  const isEnvelope = start.readUInt32LE(0) === SKIPPABLE_MAGIC && start.readUInt32LE(4) <= MAX_HEAD_BYTES;
+  const head = await take(isEnvelope ? start.readUInt32LE(4) : 0);
+  if (head.toString("latin1", 0, SIGNATURE.length) !== SIGNATURE) {
+    throw damage("is altered, or is not an object of an archive");
+  }
+  let checksum = checksumOf(start, head);
+  for (let isFirst = true; ; isFirst = false) {
+    const blockHead = await take(BLOCK_HEAD_BYTES);
+    const lengths = blockHead.subarray(FRAME_HEAD_BYTES, FRAME_HEAD_BYTES + LENGTHS_BYTES);
+    if (lengths.readUInt32LE(0) > 2 * BLOCK_BYTES)
+      throw damage("is altered: a block has an impossible length");
+    const frame = await take(lengths.readUInt32LE(0));
+    checksum = checksumOf(checksum, lengths, frame);
+    if (!blockHead.equals(skippableFrame(lengths, checksum))) throw damage("is altered: a checksum differs");
+    // Only now is the head known to be intact. So a later version must keep the layout of the first checksum.
+    if (isFirst) checkHead(head, name, path);
+    if (frame.length === 0) break;
+    const block = await Bun.zstdDecompress(frame).catch(() => null);
+    if (block?.length !== lengths.readUInt32LE(4)) throw damage("is altered: a block cannot be decompressed");
+    yield block;
+  }
+  if (!(await reader.isAtEnd())) throw damage("is altered: it has bytes after its end");
+}
+
+function checkHead(head: Buffer, name: string, path: string): void {
+  const version = head[SIGNATURE.length];
+  if (version !== VERSION) {
+    throw new RaftKvError(
+      "failedPrecondition",
+      `${path} has format ${version}: use a later release of RaftKV`,
+    );
+  }
+  const writtenAs = head.toString("utf8", SIGNATURE.length + 1);
+  if (writtenAs === name) return;
+  throw new RaftKvError("corruption", `${path} was renamed or swapped: it was written as ${writtenAs}`);
+}
+
+function skippableFrame(...parts: readonly Buffer[]): Buffer {
+  const length = parts.reduce((sum, part) => sum + part.length, 0);
+  return Buffer.concat([numbers(SKIPPABLE_MAGIC, length), ...parts]);
+}
+
+function numbers(first: number, second: number): Buffer {
+  const bytes = Buffer.alloc(8);
+  bytes.writeUInt32LE(first, 0);
+  bytes.writeUInt32LE(second, 4);
+  return bytes;
+}
+
+function checksumOf(...parts: readonly Buffer[]): Buffer {
+  return parts.reduce((hash, part) => hash.update(part), createHash("sha256")).digest();
+}

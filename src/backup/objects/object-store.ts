@@ -1,0 +1,60 @@
+import { assert } from "../../base/assert.ts";
+import { RaftKvError } from "../../base/errors.ts";
+
+export interface StoredObject {
+  /** Such as "a/log/1-9", relative to the archive. */
+  readonly name: string;
+  /** In bytes, as stored: after compression and encryption. */
+  readonly size: number;
+  /** When it was written, in milliseconds since 1970 on the clock of the storage. */
+  readonly modifiedMs: number;
+}
+
+/** A stream must not reuse the memory of a chunk that it has yielded. */
+export type ObjectContent = Uint8Array | AsyncIterable<Uint8Array>;
+
+/**
+ * The objects of an archive. Several processes may use them at once. A failure is a RaftKvError that names the object:
+ * "unavailable", "diskFull", "permissionDenied", "io", or "failedPrecondition" for wrong settings. A `put` or `delete` that has
+ * failed may have taken effect.
+ */
+export interface ObjectStore {
+  /** The directory or URL, for messages. */
+  readonly location: string;
+  /**
+   * Resolves when the object is durable. It appears whole or not at all, and replaces one of the same name. Passes on the error of a
+   * stream, and then stores nothing.
+   */
+  put(name: string, content: ObjectContent): Promise<void>;
+  /** Yields the content. The iteration throws MissingObject if there is no such object. */
+  get(name: string): AsyncIterable<Uint8Array>;
+  /** Returns the objects whose names begin with `prefix`, at any depth, sorted by name. It may miss those that change meanwhile. */
+  list(prefix: string): Promise<readonly StoredObject[]>;
+  /** Does nothing if there is no such object. */
+  delete(name: string): Promise<void>;
+}
+
+/** It is damage, unless a new listing no longer has the object: agents merge and remove objects. */
+export class MissingObject extends RaftKvError {
+  constructor(store: ObjectStore, name: string) {
+    super("corruption", `${store.location}/${name} is missing`);
+  }
+}
+
+/** Returns whether every store takes this name. Other files in an archive are not listed. */
+export function isObjectName(name: string): boolean {
+  return /^\w[\w.=+-]*(?:\/\w[\w.=+-]*)*$/.test(name);
+}
+
+export function assertObjectName(name: string): void {
+  assert(isObjectName(name), `${JSON.stringify(name)} is not the name of an object`);
+}
+
+export function sortedByName(objects: readonly StoredObject[]): readonly StoredObject[] {
+  return objects.toSorted((a, b) => (a.name < b.name ? -1 : 1));
+}
+
+/** Returns the whole content in memory. */
+export async function objectBytes(content: ObjectContent): Promise<Buffer> {
+  return Buffer.concat(content instanceof Uint8Array ? [content] : await Array.fromAsync(content));
+}

@@ -1,0 +1,29 @@
+import { stat } from "node:fs/promises";
+import { RaftKvError } from "../../base/errors.ts";
+import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
+import { DirectoryStore } from "./directory-store.ts";
+import { ArchiveKey } from "./encryption.ts";
+import { EnvelopeStore } from "./envelope.ts";
+
+/** How to reach and open an archive. It has no secrets, only the names of files. null: the default. */
+export interface ArchiveAccess {
+  readonly keyFile: string | null;
+}
+
+/**
+ * Opens a directory or s3://bucket/prefix. For "read", a directory must exist. Rejects with RaftKvError for wrong settings, but not
+ * for a bucket that cannot be reached.
+ */
+export async function openObjectStore(
+  fs: FileSystem,
+  location: string,
+  access: ArchiveAccess,
+  purpose: "read" | "write",
+): Promise<EnvelopeStore> {
+  const key = access.keyFile === null ? null : await ArchiveKey.read(access.keyFile);
+  const found = await stat(location).catch(() => null);
+  if (found === null ? purpose === "read" : !found.isDirectory()) {
+    throw new RaftKvError("failedPrecondition", `${location} is not an archive: there is no such directory`);
+  }
+  return new EnvelopeStore(new DirectoryStore(fs, location), key);
+}

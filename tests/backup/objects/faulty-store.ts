@@ -1,0 +1,94 @@
+import {
+  assertObjectName,
+  MissingObject,
+  objectBytes,
+  sortedByName,
+  type ObjectContent,
+  type ObjectStore,
+  type StoredObject,
+} from "../../../src/backup/objects/object-store.ts";
+import { RaftKvError } from "../../../src/base/errors.ts";
+import { Random } from "../../../src/base/random.ts";
+
+export type StoreOperation = "put" | "get" | "list" | "delete";
+
+/** Objects in memory, with faults that a seed decides. Without settings it has none. Wrap it in an EnvelopeStore for checksums. */
+export class FaultyStore implements ObjectStore {
+  readonly location = "fake";
+  /** Tests may damage and remove objects here. */
+  readonly objects = new Map<string, { bytes: Buffer; modifiedMs: number }>();
+  /** Such as "put a/b". */
+  readonly calls: string[] = [];
+  /** The share of calls that fail. Half of the failed puts and deletes take effect, and a get may fail after some chunks. */
+  failureRate = 0;
+  /** Every call fails. */
+  isDown = false;
+  /** Every put fails. */
+  isFull = false;
+  /** The clock of the storage. */
+  nowMs: () => number = Date.now;
+  /** Runs before each call. It may wait, throw, or change the objects. */
+  before: (operation: StoreOperation, name: string) => void | Promise<void> = () => {};
+  readonly #random: Random;
+
+  constructor(seed = 0) {
+    this.#random = new Random(seed);
+  }
+
+  async put(name: string, content: ObjectContent): Promise<void> {
+    assertObjectName(name);
+    await this.#begin("put", name);
+    if (this.isFull) throw new RaftKvError("diskFull", `cannot write fake/${name}: no space left`);
+    const bytes = await objectBytes(content);
+    this.objects.set(name, { bytes, modifiedMs: this.nowMs() });
+    this.#maybeFail("put", name);
+  }
+
+  async *get(name: string): AsyncGenerator<Uint8Array> {
+    await this.#begin("get", name);
+    const bytes = this.objects.get(name)?.bytes;
+    if (bytes === undefined) throw new MissingObject(this, name);
+    const cut = this.#random.int(0, bytes.length);
+    yield bytes.subarray(0, cut);
+    this.#maybeFail("get", name);
+    yield bytes.subarray(cut);
+  }
+
+  async list(prefix: string): Promise<readonly StoredObject[]> {
+    await this.#begin("list", prefix);
+    const all = Array.from(this.objects, ([name, { bytes, modifiedMs }]) => ({
+      name,
+      size: bytes.length,
+      modifiedMs,
+    }));
+    this.#maybeFail("list", prefix);
+    return sortedByName(all.filter(({ name }) => name.startsWith(prefix)));
+  }
+
+  async delete(name: string): Promise<void> {
+    await this.#begin("delete", name);
+    this.objects.delete(name);
+    this.#maybeFail("delete", name);
+  }
+
+  /** Flips one bit of an object, or cuts its end off. */
+  damage(name: string, how: "flip" | "truncate" = "flip"): void {
+    const object = this.objects.get(name);
+    if (object === undefined) throw new Error(`there is no object ${name}`);
+    const at = this.#random.int(0, object.bytes.length - 1);
+    object.bytes = Buffer.from(how === "flip" ? object.bytes : object.bytes.subarray(0, at));
+    if (how === "flip")
+      object.bytes.writeUInt8(object.bytes.readUInt8(at) ^ (1 << this.#random.int(0, 7)), at);
+  }
+
+  async #begin(operation: StoreOperation, name: string): Promise<void> {
+    this.calls.push(`${operation} ${name}`);
+    await this.before(operation, name);
+    this.#maybeFail(operation, name);
+  }
+
+  #maybeFail(operation: StoreOperation, name: string): void {
+    if (!this.isDown && !this.#random.chance(this.failureRate / 2)) return;
+    throw new RaftKvError("unavailable", `cannot ${operation} fake/${name}: injected fault`);
+  }
+}
