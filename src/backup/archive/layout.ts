@@ -2,7 +2,7 @@
  * The objects of an archive. Their names say what they cover, so a listing is the whole catalogue:
  *
  *   <cluster id>/base/<index>-<revision>-<time>-<checksum>.v1            the state after an entry (snapshot-stream.ts)
- *   <cluster id>/log/<first>-<last>-<revision>-<first time>-<time>.v1    committed entries (log-object.ts)
+ *   <cluster id>/log/<first>-<last>-<revision>-<first time>-<time>.v1    committed entries (archive-objects.ts)
  *   <cluster id>/hash/<index>.v1                                         a member's hash of the state after an entry
  *
  * Indexes have 16 digits, so that names sort in the order of the log. <revision> and <time> are those after the last entry. Times are
