@@ -21,6 +21,7 @@ const KINDS = {
   damagedValues: { severity: "warning", title: "Damaged values" },
   diskFailing: { severity: "warning", title: "Disk failing" },
   diskLow: { severity: "warning", title: "Disk almost full" },
+  backupBehind: { severity: "warning", title: "Backup behind" },
   unreachable: { severity: "warning", title: "Degraded" },
   cutOff: { severity: "warning", title: "Degraded" },
   catchingUp: { severity: "warning", title: "Degraded" },
@@ -58,6 +59,9 @@ export type ServerHealth = Pick<
 
 /** A server learns of a full disk from its next write. Below this much free space, that is near. */
 const LOW_DISK_BYTES = 16 * 1024 * 1024;
+
+/** A working agent stays within a second or two. */
+const BACKUP_BEHIND_MS = 10_000;
 
 /** Returns how a sentence names a server. */
 type Naming = (id: number) => string;
@@ -102,8 +106,26 @@ export function clusterProblems(members: readonly MemberStatus[]): readonly Prob
   return sorted([
     ...(leaderId === null ? [withoutLeader(spareVoters(members))] : []),
     ...(latest === undefined ? [] : alarmProblems(latest, named)),
+    ...backupProblems(backupLagOf(members)),
     ...members.flatMap(memberProblems),
   ]);
+}
+
+/**
+ * Returns the age of the oldest write that the archive lacks: 0 if it has all, and null if no member knows of an agent. Members
+ * without a leader count last, because they may miss both writes and reports.
+ */
+export function backupLagOf(members: readonly MemberStatus[]): number | null {
+  const told = members.flatMap(({ server }) => (server?.backupLagMs === undefined ? [] : [server]));
+  const connected = told.filter(({ leaderId }) => leaderId !== undefined);
+  const lags = (connected.length > 0 ? connected : told).map(({ backupLagMs = 0 }) => backupLagMs);
+  return lags.length === 0 ? null : Math.max(...lags);
+}
+
+function backupProblems(lagMs: number | null): readonly Problem[] {
+  if (lagMs === null || lagMs < BACKUP_BEHIND_MS) return [];
+  const text = `The archive lacks the writes of the last ${Math.floor(lagMs / 1000)} s. Start "raftkv backup run", or read its log.`;
+  return [problem("backupBehind", null, text)];
 }
 
 /** Returns whether one of the problems makes calls wait without end. Only then is a member NOT_SERVING in gRPC's health service. */

@@ -19,6 +19,7 @@ import { acceptsOnlyTls } from "../net/tls.ts";
 import type { CallerRights } from "../net/wire/wire.ts";
 import { callerRights } from "../auth/caller-rights.ts";
 import { Tokens } from "../auth/tokens.ts";
+import { relayedBackup } from "../api/backup/backup-relay.ts";
 import { CallMetrics } from "../api/metrics/call-metrics.ts";
 import { httpService, type Pages } from "../api/http/http-service.ts";
 import { authorityOf } from "../auth/rights.ts";
@@ -215,6 +216,7 @@ async function serve(
     savedRightsOf,
   });
   rpcServer.add("FrontEnd", service);
+  rpcServer.add("Backup", relayedBackup(current));
   rpcServer.addMethods(etcdRoutes(router, current, rpcServer.queue));
   await rpcServer.listen(hosts, config.frontEnd.port);
   const refreshing = setInterval(() => void current.refresh(), REFRESH_MS);

@@ -97,6 +97,13 @@ const SERVICES: Readonly<Record<string, Readonly<Record<string, MethodRow>>>> = 
     Changes: { rights: "keys", frontend: "read", json: ["raftkv/Changes"], largeAnswer: true },
     Moment: { rights: "keys", frontend: "read", json: ["raftkv/Moment"] },
   },
+  "raft.Backup": {
+    ReadLog: { rights: "cluster", frontend: "own", untimed: true, harmless: true },
+    TakeBase: { rights: "cluster", frontend: "own", untimed: true, harmless: true },
+    ReadBase: { rights: "cluster", frontend: "own", harmless: true },
+    ReadHash: { rights: "cluster", frontend: "own", untimed: true, harmless: true },
+    ReportArchived: { rights: "cluster", frontend: "own", untimed: true, harmless: true },
+  },
   "etcdserverpb.KV": {
     Range: { rights: "keys", frontend: "byRequest", json: ["kv/range"], largeAnswer: true, harmless: true },
     RangeStream: { rights: "keys", frontend: "own", stream: "server" },

@@ -46,6 +46,7 @@ export class Ports {
       if (at.serves === "metrics") return server;
       server.add("KeyValueStore", calls);
       server.add("FrontEnd", frontEnd.handlers);
+      server.add("Backup", frontEnd.backup);
       server.addMethods(etcd.methods);
       return server;
     };

@@ -91,12 +91,18 @@ export class ServerMetrics {
         "Damage that was repaired.",
         REPAIR_KINDS.map((kind) => [{ kind }, this.repairs.countOf(kind)]),
       ),
+      ...backupLag(node.feed.archive.lagMs),
       ...activity(machine, services),
       ...this.work.read(),
       ...this.peers.read(node.status(), cluster),
       ...this.calls.read(),
     ];
   }
+}
+
+function backupLag(lagMs: number | null): readonly Metric[] {
+  const help = "The age of the oldest write that the archive lacks. 0: it has all.";
+  return lagMs === null ? [] : [gauge("raftkv_backup_lag_seconds", help, lagMs / 1000)];
 }
 
 function activity(

@@ -100,6 +100,7 @@ export function serverStatus({
   usage,
 }: ServiceContext): Partial<ServerStatus> {
   const { role, currentTerm, commitIndex, lastLogIndex, ...more } = node.status();
+  const { lagMs: backupLagMs } = node.feed.archive;
   return {
     ...health(),
     clusterId: identity.clusterId,
@@ -119,6 +120,7 @@ export function serverStatus({
     members: more.configuration.map((member) => ({ ...member, address: addresses.advertised(member) })),
     configurationIndex: more.configurationIndex,
     usage: usage(),
+    ...(backupLagMs === null ? {} : { backupLagMs }),
     unstarted: members.unstarted(),
     ...sharedIdentity(identity),
     names: members.list().map(({ id, name }) => ({ id, name: Buffer.from(name, "latin1").toString() })),

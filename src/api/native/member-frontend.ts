@@ -6,7 +6,10 @@ import type { PeerAddress } from "../../base/config/peers.ts";
 import type { MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
 import { CurrentCluster } from "../../client/current-cluster.ts";
 import { Membership } from "../../client/membership.ts";
-import type { Handlers } from "../rpc-server.ts";
+import type { ReportArgs } from "../../net/wire/backup-wire.ts";
+import { tellMembers } from "../backup/backup-relay.ts";
+import { backupService } from "../backup/backup-service.ts";
+import type { CallContext, Handlers } from "../rpc-server.ts";
 import { frontEndService, noServerManager } from "./frontend-service.ts";
 import { serverStatus, type ServiceContext } from "./key-value-service.ts";
 import { memberKeys } from "./member-keys.ts";
@@ -19,6 +22,7 @@ interface MemberContext extends ServiceContext {
 
 export class MemberFrontEnd {
   readonly handlers: Handlers<"FrontEnd">;
+  readonly backup: Handlers<"Backup">;
   readonly #context: MemberContext;
   readonly #current: CurrentCluster;
   #isClosed = false;
@@ -39,6 +43,12 @@ export class MemberFrontEnd {
     });
     this.#context = context;
     this.#current = current;
+    const tellOthers = this.#connected((report: ReportArgs, call: CallContext) => {
+      // Nothing else tells this connection of new members.
+      if (!hasMembers(current, context)) void current.refresh();
+      return tellMembers(current, report, call, context.identity.serverId);
+    });
+    this.backup = backupService({ ...context, tellOthers });
     this.handlers = {
       ...service,
       Status: this.#connected(async (request, call) => {
@@ -79,4 +89,11 @@ export class MemberFrontEnd {
     if (member.reachable || member.id !== this.#context.identity.serverId) return member;
     return { ...member, reachable: true, server: serverStatus(this.#context) as ServerStatus };
   }
+}
+
+/** Returns whether the connection has the members of this member's log. */
+function hasMembers({ connection }: CurrentCluster, { node, addresses }: MemberContext): boolean {
+  const known = connection?.cluster.members.map(({ id, address }) => `${id} ${address}`);
+  const own = node.status().configuration.map((member) => `${member.id} ${addresses.advertised(member)}`);
+  return known?.join() === own.join();
 }

@@ -25,6 +25,7 @@ import { CorruptionCheck } from "./checks/corruption-check.ts";
 import { DiskStall } from "./checks/disk-stall.ts";
 import { LeaderFitness } from "./checks/leader-fitness.ts";
 import { LeaderWatch } from "./checks/leader-watch.ts";
+import { LogFeed } from "./feed/log-feed.ts";
 import { LinearizableReads, requireReady, type Confirmation, type Readiness } from "./linearizable-reads.ts";
 import { Messenger } from "./messenger.ts";
 import type { NodeContext, NodeObserver, NodeParts } from "./node-parts.ts";
@@ -55,6 +56,7 @@ const STOPPING_TRANSFER_MS = 500;
 export type Stall = "disk" | "commit";
 
 export class Node {
+  readonly feed: LogFeed;
   readonly #context: NodeContext;
   readonly #raft: Raft;
   readonly #onFailure: (error: unknown) => void;
@@ -129,7 +131,8 @@ export class Node {
       (error) => this.#fail(error),
     );
     this.#snapshotReceiver = new SnapshotReceiver(this.#context, (request) => this.#messenger.ask(request));
-    this.#snapshotTaker = new SnapshotTaker(this.#context);
+    this.feed = new LogFeed(this.#context);
+    this.#snapshotTaker = new SnapshotTaker(this.#context, this.feed);
     this.#applier = new Applier(this.#context, (entry, applied) => this.#applied(entry, applied));
     this.#upkeep = new StoreUpkeep(this.#context);
     this.#mender = new FileMender(this.#context);
@@ -358,6 +361,7 @@ export class Node {
     if (this.#hasher.isProvenWrong())
       return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
     if (batch.install !== null || hasApplied) this.#context.onApplied?.();
+    if (hasApplied) this.feed.update();
     for (const event of batch.events) this.#context.onEvent(event);
     if (this.#proposer.mustGiveUp) this.#proposer.giveUp("leadership was lost before it was committed");
     this.#reads.settle(batch.reads, status);
@@ -380,11 +384,14 @@ export class Node {
     this.#applier.clear();
     this.#upkeep.retire();
     this.#context.machine.restore(state);
+    this.feed.installed();
     this.#valueRepair.followStore();
   }
 
   /** Returns false if no later entry may be applied. */
-  #applied({ index, term, payload }: Entry, applied: AppliedCommand | null): boolean {
+  #applied(entry: Entry, applied: AppliedCommand | null): boolean {
+    const { index, term, payload } = entry;
+    this.feed.applied(entry, applied?.command ?? null);
     if (applied === null) {
       this.#proposer.applied(index, term, null);
     } else {
@@ -431,6 +438,7 @@ export class Node {
     this.#corruptionCheck.stop();
     this.#valueRepair.stop();
     this.#hasher.cancel();
+    this.feed.stop();
     transport.close();
     diskSpace.close();
     this.#stopSnapshots().catch((error: unknown) => this.#fail(error));

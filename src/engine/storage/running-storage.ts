@@ -28,7 +28,7 @@ import type {
 import type { ValueFiles } from "./values/value-files.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import { SEGMENT_PARTS, type FileSum, type SegmentInfo } from "../kv/store/value-segment.ts";
-import type { EntryLimits, OldEntries } from "./log/kept-log.ts";
+import type { EntryLimits, LogClaim, OldEntries } from "./log/kept-log.ts";
 
 const WRITES_PER_CHECK = 16;
 
@@ -104,10 +104,14 @@ export class RunningStorage implements Storage {
     return this.#parts.log.kept.logFiles.length > 0;
   }
 
-  keepLog(from: LogIndex): Promise<void> {
+  keepLog(from: LogIndex, forAgent?: LogClaim): Promise<void> {
     const snapshot = this.#snapshot;
     const isCheckpoint = snapshot !== null && snapshot.segments !== null;
-    return this.#parts.log.kept.keep(isCheckpoint ? from : Infinity, snapshot?.info.totalBytes ?? 0);
+    return this.#parts.log.kept.keep(
+      isCheckpoint ? from : Infinity,
+      snapshot?.info.totalBytes ?? 0,
+      forAgent,
+    );
   }
 
   readLog(from: LogIndex, limits: EntryLimits): Promise<OldEntries | null> {

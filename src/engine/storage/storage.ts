@@ -10,7 +10,7 @@ import type { SegmentList } from "../kv/store/segment-loader.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import type { FileSum } from "../kv/store/value-segment.ts";
 import type { FileScrubber } from "./file-scrubber.ts";
-import type { EntryLimits, OldEntries } from "./log/kept-log.ts";
+import type { EntryLimits, LogClaim, OldEntries } from "./log/kept-log.ts";
 import { type LongIds, NEW_LONG_IDS } from "./member-ids.ts";
 
 /** What a server's files belong to. Written when the server is created. Only --force-new-cluster changes it. */
@@ -112,9 +112,9 @@ export interface Storage {
   readonly keepsLog: boolean;
   /**
    * Keeps the files of entries from `from` on when a checkpoint replaces them, as long as they are smaller than the checkpoint.
-   * Infinity: none. Rejects with RaftKvError "io".
+   * Infinity: none. Keeps those of `forAgent`, too. Rejects with RaftKvError "io".
    */
-  keepLog(from: LogIndex): Promise<void>;
+  keepLog(from: LogIndex, forAgent?: LogClaim): Promise<void>;
   /** Reads entries that the snapshot in use covers. Resolves to null if no file has the first one. Rejects with RaftKvError. */
   readLog(from: LogIndex, limits: EntryLimits): Promise<OldEntries | null>;
   /** Writes and closes what `segments.needsStorage` is about, without a sync. Rejects as SnapshotWriter does. */

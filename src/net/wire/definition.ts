@@ -37,6 +37,7 @@ type RpcDefinitions = Readonly<Record<string, RpcDefinition>>;
 
 /** The services of raft.proto. */
 export interface Services {
+  readonly Backup: RpcDefinitions;
   readonly FrontEnd: RpcDefinitions;
   readonly KeyValueStore: RpcDefinitions;
 }
@@ -50,6 +51,7 @@ export const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
 export const schema: protobuf.Root = loadSchema();
 
 export const services: Services = {
+  Backup: serviceOf("Backup"),
   FrontEnd: serviceOf("FrontEnd"),
   KeyValueStore: serviceOf("KeyValueStore"),
 };
@@ -90,7 +92,8 @@ function definitionOf(method: protobuf.Method): RpcDefinition {
  * so a message of 1.6 MB can contain 800,000 of them, which took two seconds to decode.
  */
 function withBoundedBatches(service: RpcDefinitions): RpcDefinitions {
-  const method = defined(service["PutMany"], "raft.proto has no RPC PutMany");
+  const method = service["PutMany"];
+  if (method === undefined) return service;
   const requestDeserialize = (bytes: Buffer): object =>
     method.requestDeserialize(firstWrites(bytes, MAX_WRITES + 1));
   return { ...service, PutMany: { ...method, requestDeserialize } };

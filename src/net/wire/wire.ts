@@ -8,6 +8,7 @@ import type { ByteString } from "../../base/byte-string.ts";
 import type { Access } from "../../engine/kv/auth/permission.ts";
 import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { LongIds } from "../../engine/storage/member-ids.ts";
+import type { BackupRpcs } from "./backup-wire.ts";
 
 export type WireCode =
   | "OK"
@@ -301,6 +302,7 @@ export interface ServerStatus {
   readonly unstarted: readonly WireMember[];
   readonly longIds?: LongIds | null;
   readonly firstVersion?: number;
+  readonly backupLagMs?: number;
   readonly names?: readonly { readonly id: number; readonly name: string }[];
 }
 
@@ -433,6 +435,7 @@ export interface KeyValueStoreRpcs {
 }
 
 export interface ServiceRpcs {
+  readonly Backup: BackupRpcs;
   readonly FrontEnd: FrontEndRpcs;
   readonly KeyValueStore: KeyValueStoreRpcs;
 }

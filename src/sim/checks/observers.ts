@@ -149,7 +149,7 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
     get keepsLog() {
       return storage.keepsLog;
     },
-    keepLog: (from) => storage.keepLog(from),
+    keepLog: (from, forAgent) => storage.keepLog(from, forAgent),
     readLog: async (from, limits) => {
       const read = await storage.readLog(from, limits);
       if (read !== null) faults.count("oldEntriesSent");

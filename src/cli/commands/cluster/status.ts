@@ -1,4 +1,4 @@
-import { clusterProblems, type Problem } from "../../../client/problems.ts";
+import { backupLagOf, clusterProblems, type Problem } from "../../../client/problems.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { askWhyWaiting } from "../../../client/waiting-member.ts";
 import { reportedVersion } from "../../../engine/kv/cluster-version.ts";
@@ -48,9 +48,11 @@ export const statusCommand = clientCommand({
     const versions = servers.map((server) => reportedVersion(server.clusterVersion));
     const clusterVersion = versions.length === 0 ? null : Math.max(...versions);
     const problems = clusterProblems(members);
+    const backupLagMs = backupLagOf(members);
     const parts = [
       `${heading}, ${versionText(clusterVersion, members)}`,
       renderTable(HEADINGS, rows),
+      ...(backupLagMs === null ? [] : [backupLine(backupLagMs)]),
       ...(problems.length === 0 ? [] : [problems.map(problemLine).join("\n")]),
     ];
     return done(parts.join("\n\n"), {
@@ -58,11 +60,16 @@ export const statusCommand = clientCommand({
       leaderId,
       version,
       clusterVersion,
+      ...(backupLagMs === null ? {} : { backupLagMs }),
       members,
       problems,
     });
   },
 });
+
+function backupLine(lagMs: number): string {
+  return `backup: ${lagMs === 0 ? "the archive has every write" : `${(lagMs / 1000).toFixed(1)} s behind`}`;
+}
 
 /** The name of a member may have control characters. */
 function problemLine({ severity, text }: Problem): string {

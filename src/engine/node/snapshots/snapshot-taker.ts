@@ -19,6 +19,7 @@ import type { RaftStatus } from "../../raft/raft.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { SnapshotInfo, SnapshotWriter } from "../../storage/storage.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
+import type { LogFeed } from "../feed/log-feed.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { RevisionStore } from "../../kv/store/revision-store.ts";
 
@@ -62,6 +63,7 @@ interface Caller {
 
 export class SnapshotTaker {
   readonly #node: NodeContext;
+  readonly #feed: LogFeed;
   readonly #waits = new CancellableWaits();
   #running: Promise<void> | null = null;
   /** The state that is being written; null also when the snapshot is given up. */
@@ -89,7 +91,8 @@ export class SnapshotTaker {
   #lastMs = -Infinity;
   #collectedBytes = 0;
 
-  constructor(node: NodeContext) {
+  constructor(node: NodeContext, feed: LogFeed) {
+    this.#feed = feed;
     this.#node = node;
   }
 
@@ -266,6 +269,7 @@ export class SnapshotTaker {
     const { segments } = machine.store;
     const { collectedBytes } = segments;
     this.#lastMs = clock.nowMs();
+    this.#feed.mark();
     const frozen = machine.freeze();
     this.#frozen = frozen;
     try {
@@ -344,7 +348,8 @@ export class SnapshotTaker {
 
   #keepLog(): void {
     const { raft, storage, diskSpace, fail } = this.#node;
-    storage.keepLog(diskSpace.isFull || diskSpace.isShort ? Infinity : raft.firstLackedIndex).catch(fail);
+    const from = diskSpace.isFull || diskSpace.isShort ? Infinity : raft.firstLackedIndex;
+    storage.keepLog(from, this.#feed.claim).catch(fail);
   }
 
   /**

@@ -1,5 +1,5 @@
 /**
- * Log files that have left the log, but whose entries a follower lacks. The state file does not name them, so they are gone after a
+ * Log files that have left the log, but whose entries a follower or the agent of a backup lacks. The state file does not name them, so they are gone after a
  * restart. Without them, a follower that has got a large checkpoint under load would need the next one, and the next.
  */
 import type { Entry, LogIndex } from "../../raft/entry.ts";
@@ -21,14 +21,22 @@ export interface EntryLimits {
   readonly maxBytes: number;
 }
 
+/** Asks for the entries from `from` on, unless they take more than `maxBytes`. */
+export interface LogClaim {
+  readonly from: LogIndex;
+  readonly maxBytes: number;
+}
+
+const NO_CLAIM: LogClaim = { from: Infinity, maxBytes: 0 };
+
 export class KeptLog {
   readonly #fs: FileSystem;
   readonly #readingFs: FileSystem;
   readonly #directory: string;
   /** Oldest first. */
   #logFiles: readonly LogFile[] = [];
-  #from: LogIndex = Infinity;
-  #maxBytes = 0;
+  #forFollowers = NO_CLAIM;
+  #forAgent = NO_CLAIM;
   #deleting = Promise.resolve();
 
   /** `readingFs` does not wait for a free descriptor: that would count as a full disk. */
@@ -42,11 +50,12 @@ export class KeptLog {
     return this.#logFiles;
   }
 
-  /** From now on, keeps the entries from `from` on, unless they take more than `maxBytes`. Deletes the others. */
-  keep(from: LogIndex, maxBytes: number): Promise<void> {
-    if (from === this.#from && maxBytes === this.#maxBytes) return this.#deleting;
-    this.#from = from;
-    this.#maxBytes = maxBytes;
+  /** From now on, keeps the entries from `from` on, unless they take more than `maxBytes`. Deletes the others, except for those of `forAgent`. */
+  keep(from: LogIndex, maxBytes: number, forAgent: LogClaim = NO_CLAIM): Promise<void> {
+    const forFollowers = { from, maxBytes };
+    if (isSame(forFollowers, this.#forFollowers) && isSame(forAgent, this.#forAgent)) return this.#deleting;
+    this.#forFollowers = forFollowers;
+    this.#forAgent = forAgent;
     this.#select(this.#logFiles);
     return this.#deleting;
   }
@@ -59,11 +68,11 @@ export class KeptLog {
 
   /** Keeps what is wanted of `all`, and begins to delete the rest, except `left`. `keep` reports a failure of that. */
   #select(all: readonly LogFile[], left: readonly LogFile[] = []): void {
-    const lacked = all.filter(
-      ({ firstIndex, offsets }) => offsets.length > 0 && firstIndex + offsets.length > this.#from,
-    );
-    const bytes = lacked.reduce((sum, { offsets }) => sum + (offsets.at(-1) ?? 0), 0);
-    this.#logFiles = bytes > this.#maxBytes ? [] : lacked;
+    const forFollowers = claimed(all, this.#forFollowers);
+    const forAgent = claimed(all, this.#forAgent);
+    // Without its first entry an agent needs a new base, and none of the later files.
+    const helpsAgent = (forAgent[0]?.firstIndex ?? Infinity) <= this.#forAgent.from;
+    this.#logFiles = helpsAgent && forAgent.length > forFollowers.length ? forAgent : forFollowers;
     const unwanted = all.filter((logFile) => !this.#logFiles.includes(logFile) && !left.includes(logFile));
     if (unwanted.length === 0) return;
     this.#deleting = this.#deleting.then(() => this.#delete(unwanted));
@@ -97,4 +106,16 @@ export class KeptLog {
   async #delete(logFiles: readonly LogFile[]): Promise<void> {
     for (const { name } of logFiles) await this.#fs.removeFile(`${this.#directory}/${name}`);
   }
+}
+
+function claimed(all: readonly LogFile[], { from, maxBytes }: LogClaim): readonly LogFile[] {
+  const lacked = all.filter(
+    ({ firstIndex, offsets }) => offsets.length > 0 && firstIndex + offsets.length > from,
+  );
+  const bytes = lacked.reduce((sum, { offsets }) => sum + (offsets.at(-1) ?? 0), 0);
+  return bytes > maxBytes ? [] : lacked;
+}
+
+function isSame(a: LogClaim, b: LogClaim): boolean {
+  return a.from === b.from && a.maxBytes === b.maxBytes;
 }

@@ -1,6 +1,7 @@
 /** The steps of SnapshotTaker, with a fake core. snapshot-taker.test.ts has whole servers. */
 import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
+import { LogFeed } from "../../../../src/engine/node/feed/log-feed.ts";
 import { SnapshotTaker } from "../../../../src/engine/node/snapshots/snapshot-taker.ts";
 import type { RaftStatus } from "../../../../src/engine/raft/raft.ts";
 import type { SnapshotPosition } from "../../../../src/engine/raft/snapshot-position.ts";
@@ -17,7 +18,7 @@ class Server extends FakeContext {
   readonly status = { snapshotIndex: 0, firstLogIndex: 1, lastLogIndex: 0 };
   /** The last discarded entry of each compaction. */
   readonly discarded: number[] = [];
-  readonly taker = new SnapshotTaker(this.context);
+  readonly taker = new SnapshotTaker(this.context, new LogFeed(this.context));
   readonly raft = {
     replicatedIndex: Infinity,
     status: () => this.status,

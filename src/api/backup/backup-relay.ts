@@ -1,0 +1,72 @@
+/** Passes calls of the service Backup on to members, which check the rights of the original caller. */
+import { defined } from "../../base/assert.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import type { CurrentCluster } from "../../client/current-cluster.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import { callUnary } from "../../net/grpc/server/unary-call.ts";
+import type { BackupRpcs, BackupTarget, ReportArgs } from "../../net/wire/backup-wire.ts";
+import { services } from "../../net/wire/definition.ts";
+import type { CallContext, Handlers } from "../rpc-server.ts";
+
+/** For a call without a deadline. */
+const DEFAULT_TIMEOUT_MS = 60_000;
+/** A member that takes longer gets the next report. */
+const REPORT_TIMEOUT_MS = 400;
+
+/** Returns the service of a frontend. Each call goes to the member that it names. */
+export function relayedBackup(current: CurrentCluster): Handlers<"Backup"> {
+  const relayed =
+    (method: keyof BackupRpcs) =>
+    (args: BackupTarget, call: CallContext): Promise<object> =>
+      relay(current, method, args, call, call.remainingMs ?? DEFAULT_TIMEOUT_MS);
+  return {
+    ReadLog: relayed("ReadLog"),
+    TakeBase: relayed("TakeBase"),
+    ReadBase: relayed("ReadBase"),
+    ReadHash: relayed("ReadHash"),
+    ReportArchived: async (args, call) => {
+      const outcomes = await tellMembers(current, args, call, null);
+      const refusal = outcomes.find((outcome) => outcome.status === "rejected");
+      if (refusal !== undefined && outcomes.every(({ status }) => status === "rejected"))
+        throw refusal.reason;
+      return {};
+    },
+  };
+}
+
+export function tellMembers(
+  current: CurrentCluster,
+  report: ReportArgs,
+  call: CallContext,
+  except: ServerId | null,
+): Promise<readonly PromiseSettledResult<object>[]> {
+  const members = current.connection?.cluster.members.filter(({ id }) => id !== except) ?? [];
+  return Promise.allSettled(
+    members.map(({ id }) => relay(current, "ReportArchived", { ...report, to: id }, call, REPORT_TIMEOUT_MS)),
+  );
+}
+
+/** Rejects with the member's GrpcError, or with RaftKvError if there is no such member. */
+async function relay(
+  { connection, trust, absence }: CurrentCluster,
+  method: keyof BackupRpcs,
+  args: BackupTarget,
+  call: CallContext,
+  timeoutMs: number,
+): Promise<object> {
+  if (connection === null) throw new RaftKvError("unavailable", absence.error);
+  if (args.to === undefined) throw new RaftKvError("invalidArgument", 'a frontend needs a member in "to"');
+  const client = connection.client(args.to);
+  if (client === null) throw new RaftKvError("unavailable", `server ${args.to} is no member`);
+  const { path, frameRequest, responseDeserialize } = defined(
+    services.Backup[method],
+    `no RPC Backup.${method}`,
+  );
+  const options = { timeoutMs, metadata: trust.credentialsOf(call)(client.address) };
+  const answer = await new Promise<Buffer>((resolve, reject) => {
+    callUnary(client.grpc, path, frameRequest(args), options, (bytes, { error }) =>
+      bytes === null ? reject(error) : resolve(bytes),
+    );
+  });
+  return responseDeserialize(answer);
+}

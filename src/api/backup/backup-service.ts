@@ -1,0 +1,126 @@
+/** The service Backup at a member: what the agent of a continuous backup reads, and what it reports. */
+import { NO_NEEDS, type Rights } from "../../auth/rights.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import { counter, invalid } from "../../base/received.ts";
+import type { Clock } from "../../engine/node/clock.ts";
+import type { Node } from "../../engine/node/node.ts";
+import { MAX_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
+import type { Identity } from "../../engine/storage/storage.ts";
+import {
+  entriesToWire,
+  type BackupTarget,
+  type BaseReply,
+  type LogReply,
+  type ReadLogArgs,
+  type ReportArgs,
+} from "../../net/wire/backup-wire.ts";
+import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapshot-codec.ts";
+import type { OpenSnapshots } from "../native/open-snapshots.ts";
+import type { CallContext, Handlers } from "../rpc-server.ts";
+
+/** A member that takes longer to catch up with the leader answers with what it has, so that the agent can ask another one. */
+const CONFIRM_MS = 150;
+const MAX_WAIT_MS = 10_000;
+const MAX_AGENT_ID_LENGTH = 64;
+
+export interface BackupContext {
+  readonly node: Node;
+  readonly identity: Pick<Identity, "clusterId" | "serverId">;
+  readonly clock: Clock;
+  readonly snapshots: OpenSnapshots;
+  readonly rights: Pick<Rights, "check">;
+  /** Passes a report on to the other members. */
+  readonly tellOthers: (report: ReportArgs, call: CallContext) => Promise<unknown>;
+}
+
+export function backupService(context: BackupContext): Handlers<"Backup"> {
+  const { node, identity, snapshots, rights, tellOthers } = context;
+  const checkTarget = ({ clusterId, to = identity.serverId }: BackupTarget): void => {
+    if (clusterId === identity.clusterId && to === identity.serverId) return;
+    const what = `this is server ${identity.serverId} of cluster ${identity.clusterId}`;
+    throw new RaftKvError("failedPrecondition", `${what}, and the call is for another one`);
+  };
+  return {
+    ReadLog: async (args, call) => {
+      const reply = await readLog(context, args);
+      // The caller may have lost its rights with these very entries.
+      rights.check(call, NO_NEEDS);
+      return reply;
+    },
+
+    TakeBase: async (args, call) => {
+      checkTarget(args);
+      const reply = await takeBase(context);
+      rights.check(call, NO_NEEDS);
+      return reply;
+    },
+
+    ReadBase: async (args) => {
+      checkTarget(args);
+      const info = snapshotInfoFromWire(args);
+      const offset = counter("offset", args.offset);
+      if (offset > info.totalBytes)
+        throw invalid(`offset is ${offset}, but the base has ${info.totalBytes} bytes`);
+      return { data: await snapshots.read(info, offset, MAX_CHUNK_BYTES) };
+    },
+
+    ReadHash: async (args) => {
+      checkTarget(args);
+      return node.feed.hash();
+    },
+
+    ReportArchived: async (args, call) => {
+      checkTarget(args);
+      if (args.agentId.length > MAX_AGENT_ID_LENGTH)
+        throw invalid(`agentId has more than ${MAX_AGENT_ID_LENGTH} characters`);
+      node.feed.archive.report({
+        agentId: args.agentId,
+        archivedIndex: counter("archivedIndex", args.archivedIndex),
+        neededIndex: counter("neededIndex", args.neededIndex),
+      });
+      // A turn deletes the log files that the agent no longer needs.
+      node.wake();
+      if (args.to === undefined) await tellOthers(args, call);
+      return {};
+    },
+  };
+}
+
+async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Partial<LogReply>> {
+  const { node, identity } = context;
+  const { feed } = node;
+  const waitMs = Math.min(counter("waitMs", args.waitMs), MAX_WAIT_MS);
+  const from = counter("from", args.from);
+  const wantsEntries = from > 0 && args.clusterId === identity.clusterId;
+  const isCurrent = (!wantsEntries || feed.isNearEnd(from)) && (await catchesUp(context));
+  if (wantsEntries && isCurrent) await feed.untilApplied(from, waitMs);
+  const batch = wantsEntries ? await feed.read(from) : { entries: [], mark: feed.present };
+  return {
+    clusterId: identity.clusterId,
+    entries: entriesToWire(batch?.entries ?? []),
+    revision: batch?.mark?.revision ?? 0,
+    timeMs: batch?.mark?.timeMs ?? 0,
+    appliedIndex: node.appliedIndex,
+    isGone: batch === null,
+    isCurrent,
+    isLeader: node.status().role === "leader",
+  };
+}
+
+/** Resolves to whether this member has soon applied every write that was acknowledged before the call. */
+function catchesUp({ node, clock }: BackupContext): Promise<boolean> {
+  const late = Promise.withResolvers<boolean>();
+  const timer = clock.setTimer(CONFIRM_MS, () => late.resolve(false));
+  const read = node.read().then(({ kind }) => kind === "ready");
+  return Promise.race([read, late.promise]).finally(() => timer.cancel());
+}
+
+async function takeBase({ node, snapshots }: BackupContext): Promise<BaseReply> {
+  await node.takeSnapshot();
+  const source = await node.openSnapshot();
+  if (source !== null) snapshots.add(source);
+  const mark = source === null ? null : node.feed.markAt(source.info.position.index);
+  if (source === null || mark === null)
+    throw new RaftKvError("unavailable", "the snapshot was replaced; retry");
+  return { ...snapshotInfoToWire(source.info), revision: mark.revision, timeMs: mark.timeMs };
+}

@@ -1,0 +1,188 @@
+/**
+ * The applied log, for the agent of a continuous backup. Entries come from memory, or from log files that are kept for the agent
+ * (storage/log/kept-log.ts). Nothing here adds an entry to the log, or makes a write wait.
+ */
+import { firstWhere } from "../../../base/bisect.ts";
+import { RaftKvError, stoppingError } from "../../../base/errors.ts";
+import type { Command } from "../../kv/commands/command.ts";
+import type { Revision } from "../../kv/key-version.ts";
+import { entryByteLength, type Entry, type LogIndex } from "../../raft/entry.ts";
+import type { LogClaim } from "../../storage/log/kept-log.ts";
+import type { NodeContext } from "../node-parts.ts";
+import { ArchiveProgress } from "./archive-progress.ts";
+
+/** The most log that a member keeps for an agent. */
+const MAX_KEPT_BYTES = 512 * 1024 * 1024;
+
+/** A batch ends at a mark, so this is about its size. The marks reach back further than the kept log. */
+const MARK_BYTES = 512 * 1024;
+const MAX_MARKS = 4096;
+
+/** The state after an entry. `timeMs` is that of the revision; 0 if it has none. */
+export interface LogMark {
+  readonly index: LogIndex;
+  readonly revision: Revision;
+  readonly timeMs: number;
+}
+
+export interface FeedBatch {
+  readonly entries: readonly Entry[];
+  /** Of the last entry. null: there is none, or this process does not know it. A later batch has one. */
+  readonly mark: LogMark | null;
+}
+
+const NOTHING: FeedBatch = { entries: [], mark: null };
+
+/** Returns whether an archive without the command lacks something that a user has written. */
+export function isWrite({ kind }: Command): boolean {
+  return kind !== "leaseTimes" && kind !== "compact";
+}
+
+export class LogFeed {
+  readonly archive: ArchiveProgress;
+  readonly #node: NodeContext;
+  /** Ascending. */
+  readonly #marks: LogMark[] = [];
+  #unmarkedBytes = 0;
+  /** The last write of this turn; 0: there was none. */
+  #writeIndex: LogIndex = 0;
+  /** Files may have entries before this one that a leader's snapshot has overruled. */
+  #firstTrustedIndex: LogIndex = 1;
+  readonly #waiters = new Set<() => void>();
+  #isStopped = false;
+
+  constructor(node: NodeContext) {
+    this.#node = node;
+    this.archive = new ArchiveProgress(node.clock);
+    this.archive.written(node.machine.appliedIndex);
+    this.mark();
+  }
+
+  /** The log to keep for agents. It never takes more of the disk than it leaves for new data. */
+  get claim(): LogClaim {
+    const { isFull, isShort, roomBytes } = this.#node.diskSpace;
+    const maxBytes = isFull || isShort ? 0 : Math.min(MAX_KEPT_BYTES, roomBytes);
+    return { from: this.archive.neededIndex, maxBytes };
+  }
+
+  /** The state after the last applied entry. */
+  get present(): LogMark {
+    const { appliedIndex, revision } = this.#node.machine;
+    return { index: appliedIndex, revision, timeMs: 0 };
+  }
+
+  /** Called after each entry. */
+  applied(entry: Entry, command: Command | null): void {
+    if (command !== null && isWrite(command)) this.#writeIndex = entry.index;
+    this.#unmarkedBytes += entryByteLength(entry);
+    if (this.#unmarkedBytes >= MARK_BYTES) this.mark();
+  }
+
+  /** Called when a leader's snapshot has replaced the state. */
+  installed(): void {
+    const { appliedIndex } = this.#node.machine;
+    this.archive.written(appliedIndex);
+    this.#firstTrustedIndex = appliedIndex + 1;
+    this.mark();
+  }
+
+  /** Called after each turn that has applied entries. */
+  update(): void {
+    if (this.#writeIndex !== 0) this.archive.written(this.#writeIndex);
+    this.#writeIndex = 0;
+    if (this.#waiters.size > 0) for (const wake of this.#waiters) wake();
+  }
+
+  /** Remembers the present state for `markAt`. Called for each snapshot, too. */
+  mark(): void {
+    this.#unmarkedBytes = 0;
+    if (this.#marks.at(-1)?.index === this.#node.machine.appliedIndex) return;
+    if (this.#marks.push(this.present) > MAX_MARKS) this.#marks.shift();
+  }
+
+  markAt(index: LogIndex): LogMark | null {
+    const mark = this.#markFrom(index);
+    return mark.index === index ? mark : null;
+  }
+
+  /** Returns whether one `read` reaches the last applied entry. */
+  isNearEnd(from: LogIndex): boolean {
+    return this.#markFrom(from).index === this.#node.machine.appliedIndex;
+  }
+
+  /** Resolves when an entry from `index` on is applied, or after `timeoutMs`. It may resolve earlier. */
+  untilApplied(index: LogIndex, timeoutMs: number): Promise<void> {
+    if (this.#isStopped || this.#node.machine.appliedIndex >= index) return Promise.resolve();
+    return new Promise((resolve) => {
+      const wake = (): void => {
+        timer.cancel();
+        this.#waiters.delete(wake);
+        resolve();
+      };
+      const timer = this.#node.clock.setTimer(timeoutMs, wake);
+      this.#waiters.add(wake);
+    });
+  }
+
+  /** Resolves to the next applied entries from `from` on; to null if this member no longer has that one. Rejects with RaftKvError. */
+  async read(from: LogIndex): Promise<FeedBatch | null> {
+    const { raft, storage, machine } = this.#node;
+    if (this.#isStopped) throw stoppingError();
+    if (from > machine.appliedIndex) return NOTHING;
+    const mark = this.#markFrom(from);
+    const { firstLogIndex } = raft.status();
+    const entries: Entry[] = [];
+    if (from >= firstLogIndex) {
+      for (let index = from, bytes = 0; index <= mark.index && bytes < 2 * MARK_BYTES; index++) {
+        const entry = raft.entryAt(index);
+        entries.push(entry);
+        bytes += entryByteLength(entry);
+      }
+      return batchOf(entries, mark);
+    }
+    if (from < this.#firstTrustedIndex) return null;
+    // Until the snapshot is in use, the files may lack a truncation.
+    const through = Math.min(mark.index, storage.snapshotInfo?.position.index ?? 0);
+    if (from > through) return NOTHING;
+    const old = await storage.readLog(from, { through, maxEntries: Infinity, maxBytes: 2 * MARK_BYTES });
+    return old === null ? null : batchOf(old.entries, mark);
+  }
+
+  /** Resolves to the hash of the present state (D2), which is computed in steps. Rejects with RaftKvError "unavailable". */
+  async hash(): Promise<{ readonly index: LogIndex; readonly hash: string }> {
+    const { machine, clock } = this.#node;
+    const nextTurn = async (): Promise<void> => {
+      await new Promise<void>((resolve) => clock.defer(resolve));
+      if (this.#isStopped) throw stoppingError();
+    };
+    while (machine.isApplying) await this.untilApplied(machine.appliedIndex + 1, 1000).then(nextTurn);
+    const { appliedIndex: index, store } = machine;
+    const hashing = machine.hash();
+    try {
+      for (;;) {
+        const hash = hashing.step();
+        if (hash !== null) return { index, hash };
+        await nextTurn();
+        if (machine.store !== store)
+          throw new RaftKvError("unavailable", "a snapshot has replaced the state");
+      }
+    } finally {
+      hashing.release();
+    }
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    for (const wake of this.#waiters) wake();
+  }
+
+  /** Returns the first mark at `index` or after it, or else the present one. */
+  #markFrom(index: LogIndex): LogMark {
+    const marks = this.#marks;
+    return marks[firstWhere(0, marks.length, (at) => (marks[at]?.index ?? 0) >= index)] ?? this.present;
+  }
+}
+
+function batchOf(entries: readonly Entry[], mark: LogMark): FeedBatch {
+  return { entries, mark: entries.at(-1)?.index === mark.index ? mark : null };
+}
