@@ -20,11 +20,23 @@ export function licensesOf(bundledFiles: readonly string[]): string {
 }
 
 function noticeOf(directory: string): { readonly title: string; readonly text: string } {
-  const read = (file: string): string => readFileSync(join(directory, file), "utf8");
-  const { name, version, license = "see below" } = JSON.parse(read("package.json"));
-  const files = readdirSync(directory).filter((file) => /licen[cs]e|copying|notice/i.test(file));
+  const { name, version, license = "see below" } = JSON.parse(read(join(directory, "package.json")));
+  const files = licenceFilesIn(directory);
+  // Some packages of the AWS SDK name its licence, but lack the file.
+  if (files.length === 0 && name.startsWith("@aws-sdk/") && license === "Apache-2.0") {
+    files.push(...licenceFilesIn("node_modules/@aws-sdk/client-s3"));
+  }
   if (files.length === 0) throw new Error(`${name} has no licence file: it cannot be part of a release`);
   return { title: `${name} ${version}: ${license}`, text: files.toSorted().map(read).join("\n") };
+}
+
+function licenceFilesIn(directory: string): string[] {
+  const names = readdirSync(directory).filter((name) => /licen[cs]e|copying|notice/i.test(name));
+  return names.map((name) => join(directory, name));
+}
+
+function read(file: string): string {
+  return readFileSync(file, "utf8");
 }
 
 if (import.meta.main) {

@@ -17,6 +17,11 @@ test("the licences are those of Bun and of the packages whose files were bundled
     expect(text).toContain(part);
 });
 
+test("a package of the AWS SDK without a licence file gets the licence of the SDK", () => {
+  const text = licensesOf(["node_modules/@aws-sdk/nested-clients/a.js"]);
+  expect(text).toMatch(/nested-clients \S+ Apache-2.0\n=+\n\nApache License/);
+});
+
 test("a package without a licence stops the release, also one inside another package", async () => {
   const directory = await mkdtemp(join(tmpdir(), "raftkv-licenses-"));
   const path = `${directory}/node_modules/outer/node_modules/inner/package.json`;

@@ -3,13 +3,15 @@
  * ChaCha20-Poly1305 protects. The library age-encryption handles keys and the header. The chunks go through WebCrypto, which is
  * several times faster than the library's JavaScript, and runs on other threads.
  */
-import { hkdfSync } from "node:crypto";
+import { hash, hkdfSync } from "node:crypto";
 import { readFile, stat } from "node:fs/promises";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { encodingOf } from "../../base/text-encoding.ts";
 import { ChunkReader } from "./chunk-reader.ts";
 
 const AGE_SIGNATURE = "age-encryption.org/v1\n";
+/** Names the keys in the header, so that an altered header is not taken for a wrong key. Other programs ignore it. */
+const FINGERPRINTS_STANZA = "raftkv-keys";
 const MAX_HEADER_BYTES = 64 * 1024;
 const MAX_KEY_FILE_BYTES = 64 * 1024;
 const MAX_KEYS = 20;
@@ -22,10 +24,11 @@ const CIPHER = "ChaCha20-Poly1305";
 /** The keys of a key file. Objects are encrypted for all of them, and opened with any. The fields are private, so that no log has them. */
 export class ArchiveKey {
   readonly file: string;
-  readonly #identities: readonly string[];
+  /** Each secret key with its public key. */
+  readonly #identities: ReadonlyMap<string, string>;
   readonly #recipients: readonly string[];
 
-  private constructor(file: string, identities: readonly string[], recipients: readonly string[]) {
+  private constructor(file: string, identities: ReadonlyMap<string, string>, recipients: readonly string[]) {
     this.file = file;
     this.#identities = identities;
     this.#recipients = recipients;
@@ -47,7 +50,7 @@ export class ArchiveKey {
       throw refusal('is itself encrypted: decrypt it with "age -d"');
     }
     const { Encrypter, identityToRecipient } = await import("age-encryption");
-    const [identities, recipients] = [new Set<string>(), new Set<string>()];
+    const [identities, recipients] = [new Map<string, string>(), new Set<string>()];
     for (const [at, line] of text.split(/\r\n?|\n/).entries()) {
       // age-keygen prints "Public key: …" to the terminal, from where people copy it with the key.
       const key = line.replaceAll(/#.*|^\s*public key:.*|[\s"'\u200B]|\p{Cc}/giu, "");
@@ -57,7 +60,7 @@ export class ArchiveKey {
         const recipient = isSecret ? await identityToRecipient(key.toUpperCase()) : key;
         new Encrypter().addRecipient(recipient);
         recipients.add(recipient);
-        if (isSecret) identities.add(key.toUpperCase());
+        if (isSecret) identities.set(key.toUpperCase(), recipient);
       } catch {
         // The library's error quotes the key.
         throw refusal(`has no valid age key in line ${at + 1}: "age-keygen -o FILE" creates a key file`);
@@ -65,19 +68,20 @@ export class ArchiveKey {
     }
     if (identities.size === 0) throw refusal("has no secret key, which begins with AGE-SECRET-KEY-");
     if (recipients.size > MAX_KEYS) throw refusal(`has more than ${MAX_KEYS} keys`);
-    return new ArchiveKey(file, [...identities], [...recipients]);
+    return new ArchiveKey(file, identities, [...recipients]);
   }
 
   /** Returns the header and the nonce of a new age file, and its file key. */
   async newHeader(): Promise<{ readonly start: Uint8Array; readonly fileKey: Uint8Array }> {
-    const encrypter = new (await import("age-encryption")).Encrypter();
+    const { Encrypter, Stanza } = await import("age-encryption");
+    const encrypter = new Encrypter();
     let fileKey: Uint8Array = new Uint8Array();
     for (const recipient of this.#recipients) encrypter.addRecipient(recipient);
-    // The library gives the file key only to recipients. This one adds nothing to the header.
+    // The library gives the file key only to recipients.
     encrypter.addRecipient({
-      wrapFileKey(key) {
+      wrapFileKey: (key) => {
         fileKey = key;
-        return [];
+        return [new Stanza([FINGERPRINTS_STANZA, ...this.#recipients.map(fingerprintOf)], new Uint8Array())];
       },
     });
     const emptyFile = await encrypter.encrypt(new Uint8Array());
@@ -88,16 +92,23 @@ export class ArchiveKey {
   async fileKeyOf(header: Uint8Array): Promise<Uint8Array | "otherKey" | "altered"> {
     const decrypter = new (await import("age-encryption")).Decrypter();
     let isUnmatched = false;
-    for (const identity of this.#identities) decrypter.addIdentity(identity);
+    for (const identity of this.#identities.keys()) decrypter.addIdentity(identity);
     // Identities are tried in order, so this one is asked only if no key fits.
     decrypter.addIdentity({
-      unwrapFileKey() {
-        isUnmatched = true;
+      unwrapFileKey: (stanzas) => {
+        const named = stanzas.find(({ args }) => args[0] === FINGERPRINTS_STANZA)?.args ?? [];
+        isUnmatched = ![...this.#identities.values()].some((recipient) =>
+          named.includes(fingerprintOf(recipient)),
+        );
         return null;
       },
     });
     return decrypter.decryptHeader(header).catch(() => (isUnmatched ? "otherKey" : "altered"));
   }
+}
+
+function fingerprintOf(recipient: string): string {
+  return hash("sha256", recipient).slice(0, 16);
 }
 
 async function readKeyFile(file: string): Promise<Buffer> {
@@ -141,7 +152,7 @@ export async function* decrypted(
   const fileKey = await key.fileKeyOf(await reader.read(lastLine.index + lastLine[0].length));
   if (fileKey === "altered") return refuse();
   if (fileKey === "otherKey") {
-    const message = `the key in ${key.file} does not open ${path}: it was encrypted with another key, or its header is altered`;
+    const message = `the key in ${key.file} does not open ${path}: it was encrypted with another key`;
     throw new RaftKvError("failedPrecondition", message);
   }
   yield* payload("decrypt", fileKey, await reader.read(NONCE_BYTES), reader, refuse);

@@ -4,10 +4,12 @@ import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { DirectoryStore } from "./directory-store.ts";
 import { ArchiveKey } from "./encryption.ts";
 import { EnvelopeStore } from "./envelope.ts";
+import type { S3Settings } from "./s3/s3-client.ts";
 
 /** How to reach and open an archive. It has no secrets, only the names of files. null: the default. */
 export interface ArchiveAccess {
   readonly keyFile: string | null;
+  readonly s3: S3Settings;
 }
 
 /**
@@ -21,6 +23,10 @@ export async function openObjectStore(
   purpose: "read" | "write",
 ): Promise<EnvelopeStore> {
   const key = access.keyFile === null ? null : await ArchiveKey.read(access.keyFile);
+  if (location.startsWith("s3://")) {
+    const { S3Store } = await import("./s3/s3-store.ts");
+    return new EnvelopeStore(await S3Store.open(location, access.s3), key);
+  }
   const found = await stat(location).catch(() => null);
   if (found === null ? purpose === "read" : !found.isDirectory()) {
     throw new RaftKvError("failedPrecondition", `${location} is not an archive: there is no such directory`);

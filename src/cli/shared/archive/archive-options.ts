@@ -3,8 +3,8 @@ import type { EnvelopeStore } from "../../../backup/objects/envelope.ts";
 import type { ArchiveAccess } from "../../../backup/objects/open-store.ts";
 import type { ValueReader } from "../../../base/config/value-reader.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import { argument, option, type ValuesOf } from "../command.ts";
-import { directoryPath, filePath } from "../values.ts";
+import { argument, flag, option, type ValuesOf } from "../command.ts";
+import { directoryPath, filePath, freeText } from "../values.ts";
 
 /** Refuses other URLs and mistyped ones, which would become directories on this machine. */
 export const archiveLocation: ValueReader<string> = {
@@ -15,16 +15,33 @@ export const archiveLocation: ValueReader<string> = {
   },
 };
 
+const regionName: ValueReader<string> = {
+  expected: "a region such as eu-central-1",
+  read: (text) => (/^[a-z\d][a-z\d-]*$/i.test(text) ? text : null),
+};
+
 export const ARCHIVE = argument(archiveLocation, "The archive: a directory, or s3://BUCKET/PREFIX");
 
 export const ARCHIVE_OPTIONS = {
   "archive-key": option("FILE", filePath, "The key that encrypts the archive, as age-keygen writes it"),
+  "s3-endpoint": option("URL", freeText, "The S3 server, if it is not that of AWS. Also AWS_ENDPOINT_URL"),
+  "s3-region": option("REGION", regionName, "The region of the bucket. Also AWS_REGION"),
+  "s3-ca": option("FILE", filePath, "The CA that signs the certificate of the S3 server. Also AWS_CA_BUNDLE"),
+  "s3-instance-metadata": flag("Ask the metadata service of EC2 for credentials if there are no others"),
 };
 
 export type ArchiveValues = ValuesOf<typeof ARCHIVE_OPTIONS>;
 
 export function archiveAccessOf(values: ArchiveValues): ArchiveAccess {
-  return { keyFile: values["archive-key"] };
+  return {
+    keyFile: values["archive-key"],
+    s3: {
+      endpoint: values["s3-endpoint"],
+      region: values["s3-region"],
+      caFile: values["s3-ca"],
+      usesInstanceMetadata: values["s3-instance-metadata"],
+    },
+  };
 }
 
 /** Opens the objects of an archive. Rejects as `openObjectStore`. */

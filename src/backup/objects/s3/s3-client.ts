@@ -1,0 +1,130 @@
+/**
+ * Sets up the AWS SDK. Left to itself, it asks the instance metadata service for missing credentials, a missing region and its
+ * "defaults mode". So all three are given here.
+ */
+import { readFile } from "node:fs/promises";
+import { Agent } from "node:https";
+import { getCACertificates } from "node:tls";
+import { S3Client, type S3ClientConfig } from "@aws-sdk/client-s3";
+import { fromHttp } from "@aws-sdk/credential-provider-http";
+import { fromIni } from "@aws-sdk/credential-provider-ini";
+import { fromTokenFile } from "@aws-sdk/credential-provider-web-identity";
+import { parseKnownFiles } from "@smithy/core/config";
+import { fromInstanceMetadata } from "@smithy/credential-provider-imds";
+import { describeError, RaftKvError } from "../../../base/errors.ts";
+
+/** null: as the variables and the profile of AWS say. */
+export interface S3Settings {
+  readonly endpoint: string | null;
+  readonly region: string | null;
+  readonly caFile: string | null;
+  /** Whether the instance metadata service is asked if there are no other credentials. */
+  readonly usesInstanceMetadata: boolean;
+}
+
+type Profile = Readonly<Partial<Record<"endpoint_url" | "ca_bundle" | "region" | "services", string>>>;
+type Credentials = NonNullable<S3ClientConfig["credentials"]>;
+
+/** A profile without any of these has only settings, such as the region. */
+const CREDENTIAL_FIELDS = /^(?:aws_access_key_id|role_arn|credential_\w+|sso_\w+|login_session)$/;
+
+/** Reads the variables and files. A request fails after `silenceMs` without a byte, and is not retried. Rejects with RaftKvError. */
+export async function createS3Client(settings: S3Settings, silenceMs: number): Promise<S3Client> {
+  const profileName = variable("AWS_PROFILE");
+  const profile: Profile | undefined = (await parseKnownFiles({ ignoreCache: true }))[
+    profileName ?? "default"
+  ];
+  if (profileName !== undefined && profile === undefined) {
+    throw wrongSetting(`AWS_PROFILE is ${profileName}, but the files of AWS have no such profile`);
+  }
+  const endpoint =
+    settings.endpoint ??
+    variable("AWS_ENDPOINT_URL_S3") ??
+    variable("AWS_ENDPOINT_URL") ??
+    profile?.endpoint_url;
+  if (endpoint !== undefined && !(/^https?:\/\/[^@]+$/i.test(endpoint) && URL.canParse(endpoint))) {
+    throw wrongSetting(
+      "the endpoint of S3 must be a URL without a user, such as https://s3.example.com:9000",
+    );
+  }
+  const caFile = settings.caFile ?? variable("AWS_CA_BUNDLE") ?? profile?.ca_bundle;
+  const ca = caFile === undefined ? {} : { ca: [...getCACertificates(), await readCa(caFile)] };
+  const shared = {
+    region:
+      settings.region ??
+      variable("AWS_REGION") ??
+      variable("AWS_DEFAULT_REGION") ??
+      profile?.region ??
+      "us-east-1",
+    defaultsMode: "standard",
+    maxAttempts: 1,
+    requestHandler: {
+      connectionTimeout: silenceMs,
+      socketTimeout: silenceMs,
+      httpsAgent: new Agent({ keepAlive: true, ...ca }),
+    },
+  } as const;
+  return new S3Client({
+    ...shared,
+    ...(endpoint === undefined ? { followRegionRedirects: true } : { endpoint }),
+    forcePathStyle: endpoint !== undefined || profile?.services !== undefined,
+    credentials: credentialsOf(settings, profile ?? {}, shared),
+    // Many other servers refuse the newer checksums of AWS, and "Expect: 100-continue".
+    requestChecksumCalculation: "WHEN_REQUIRED",
+    responseChecksumValidation: "WHEN_REQUIRED",
+    expectContinueHeader: false,
+  });
+}
+
+/** Returns the first source that is configured. If it fails, no other is tried, because that would be another identity. */
+function credentialsOf(settings: S3Settings, profile: Profile, clientConfig: S3ClientConfig): Credentials {
+  const [accessKeyId, secretAccessKey] = [variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")];
+  if (accessKeyId !== undefined || secretAccessKey !== undefined) {
+    if (accessKeyId === undefined || secretAccessKey === undefined) {
+      throw wrongSetting("set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither");
+    }
+    const sessionToken = variable("AWS_SESSION_TOKEN");
+    return { accessKeyId, secretAccessKey, ...(sessionToken === undefined ? {} : { sessionToken }) };
+  }
+  if (variable("AWS_WEB_IDENTITY_TOKEN_FILE") !== undefined) {
+    if (variable("AWS_ROLE_ARN") === undefined)
+      throw wrongSetting("AWS_WEB_IDENTITY_TOKEN_FILE needs AWS_ROLE_ARN");
+    return named("web identity", fromTokenFile({ clientConfig }));
+  }
+  if (Object.keys(profile).some((field) => CREDENTIAL_FIELDS.test(field))) {
+    return named("the profile", fromIni({ clientConfig, ignoreCache: true }));
+  }
+  if (variable("AWS_CONTAINER_CREDENTIALS_FULL_URI") ?? variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")) {
+    return named("the container", fromHttp({}));
+  }
+  if (settings.usesInstanceMetadata) return named("instance metadata", fromInstanceMetadata());
+  throw wrongSetting(
+    "there are no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, " +
+      "or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, or give --s3-instance-metadata",
+  );
+}
+
+/** Returns a provider whose errors name the source, so that they are not taken for errors of the bucket. */
+function named<T>(source: string, provider: () => Promise<T>): () => Promise<T> {
+  return () =>
+    provider().catch((error: unknown) => {
+      throw new RaftKvError("unavailable", `no credentials from ${source}: ${describeError(error)}`);
+    });
+}
+
+async function readCa(file: string): Promise<string> {
+  const text = await readFile(file, "utf8").catch((error: unknown) => {
+    throw wrongSetting(`cannot read the CA of S3: ${describeError(error)}`);
+  });
+  if (text.includes("-----BEGIN CERTIFICATE-----")) return text.trim();
+  throw wrongSetting(`${file} has no certificate in PEM format`);
+}
+
+/** Values from a Kubernetes secret often end with a line break. An empty variable counts as unset. */
+function variable(name: string): string | undefined {
+  return process.env[name]?.trim() || undefined;
+}
+
+function wrongSetting(message: string): RaftKvError {
+  return new RaftKvError("failedPrecondition", message);
+}

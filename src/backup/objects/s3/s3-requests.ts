@@ -1,0 +1,105 @@
+import { S3ServiceException, type S3Client } from "@aws-sdk/client-s3";
+import { describeError, RaftKvError, type ErrorCode } from "../../../base/errors.ts";
+import { createS3Client, type S3Settings } from "./s3-client.ts";
+
+export interface S3Patience {
+  readonly attempts: number;
+  /** The longest pause before the second attempt. It doubles with each attempt. */
+  readonly backoffMs: number;
+  /** An attempt fails when no byte has moved for so long. */
+  readonly silenceMs: number;
+}
+
+export const S3_PATIENCE: S3Patience = { attempts: 5, backoffMs: 200, silenceMs: 10_000 };
+
+/** Limits an attempt that is never silent, such as an endless answer, or that waits for a program with credentials. */
+const SILENCES_PER_ATTEMPT = 60;
+
+/** Sends requests to S3. It retries them itself, because the SDK does not retry a download that breaks off. */
+export class S3Requests {
+  readonly #settings: S3Settings;
+  readonly #patience: S3Patience;
+  #client: S3Client | null = null;
+
+  constructor(settings: S3Settings, patience: S3Patience) {
+    this.#settings = settings;
+    this.#patience = patience;
+  }
+
+  /** Rejects with RaftKvError for wrong settings. Sends nothing. */
+  async client(): Promise<S3Client> {
+    this.#client ??= await createS3Client(this.#settings, this.#patience.silenceMs);
+    return this.#client;
+  }
+
+  /** Rejects with a RaftKvError that begins with "cannot `what`". Its cause is the error of the SDK. */
+  async send<T>(what: string, request: (client: S3Client) => Promise<T>): Promise<T> {
+    for (let attempt = 1; ; attempt += 1) {
+      const client = await this.client();
+      try {
+        return await this.#limited(client, request(client));
+      } catch (error) {
+        await this.backOff(what, error, attempt);
+      }
+    }
+  }
+
+  /** Resolves when the next attempt is due. Rejects as `send` if there is none. */
+  async backOff(what: string, cause: unknown, attempt: number): Promise<void> {
+    const code = codeOf(cause);
+    // The next request reads the credentials again, because their file may have changed.
+    if (code === "permissionDenied" || isExpired(cause)) this.#client = null;
+    if (code !== "unavailable" || attempt >= this.#patience.attempts) {
+      throw new RaftKvError(code, `cannot ${what}: ${reasonOf(cause)}`, { cause });
+    }
+    await Bun.sleep(this.#patience.backoffMs * 2 ** (attempt - 1) * (0.5 + Math.random() / 2));
+  }
+
+  async #limited<T>(client: S3Client, response: Promise<T>): Promise<T> {
+    const limitMs = this.#patience.silenceMs * SILENCES_PER_ATTEMPT;
+    const { promise: timeout, reject } = Promise.withResolvers<never>();
+    const timer = setTimeout(() => {
+      reject(new Error(`no complete answer within ${limitMs / 1000} s`));
+      client.destroy();
+      this.#client = null;
+    }, limitMs);
+    return Promise.race([response, timeout]).finally(() => clearTimeout(timer));
+  }
+}
+
+/** Returns the name that S3 gave the failure of `send`, such as "NoSuchKey". */
+export function s3ErrorName(error: unknown): string | null {
+  return error instanceof RaftKvError && error.cause instanceof S3ServiceException ? error.cause.name : null;
+}
+
+function isExpired(error: unknown): boolean {
+  return error instanceof S3ServiceException && /ExpiredToken|TokenRefreshRequired/.test(error.name);
+}
+
+function isUntrusted(error: unknown): boolean {
+  return error instanceof Error && "code" in error && /CERT|UNABLE_TO_VERIFY/.test(String(error.code));
+}
+
+/** Only "unavailable" is retried. */
+function codeOf(error: unknown): ErrorCode {
+  if (isUntrusted(error)) return "failedPrecondition";
+  if (!(error instanceof S3ServiceException)) return "unavailable";
+  const status = error.$metadata.httpStatusCode ?? 500;
+  if (status === 507 || /Quota|StorageFull/.test(error.name)) return "diskFull";
+  // After RequestTimeTooSkewed, the SDK signs with the time of the server.
+  const isPassing = /RequestTime|BadDigest|IncompleteBody|OperationAborted|NoSuchUpload/.test(error.name);
+  if (isPassing || isExpired(error) || [200, 408, 412, 429].includes(status) || status >= 500)
+    return "unavailable";
+  return status === 401 || status === 403 ? "permissionDenied" : "failedPrecondition";
+}
+
+function reasonOf(error: unknown): string {
+  if (isUntrusted(error)) return `${describeError(error)}: give the CA of the endpoint with --s3-ca FILE`;
+  if (error instanceof S3ServiceException) {
+    return `${error.name} (HTTP ${error.$metadata.httpStatusCode}): ${describeError(error)}`;
+  }
+  if (error instanceof Error && error.name === "TimeoutError" && !("code" in error)) {
+    return "the endpoint did not answer in time";
+  }
+  return describeError(error instanceof AggregateError ? error.errors[0] : error);
+}

@@ -1,0 +1,210 @@
+/** Objects in a bucket of S3. Import this file only with `import()`: it loads the AWS SDK. */
+import { hash } from "node:crypto";
+import { Readable } from "node:stream";
+import {
+  AbortMultipartUploadCommand,
+  CompleteMultipartUploadCommand,
+  CreateMultipartUploadCommand,
+  DeleteObjectCommand,
+  GetObjectCommand,
+  ListMultipartUploadsCommand,
+  ListObjectsV2Command,
+  PutObjectCommand,
+  UploadPartCommand,
+  type CompletedPart,
+  type GetObjectCommandOutput,
+} from "@aws-sdk/client-s3";
+import { assert } from "../../../base/assert.ts";
+import { nullIfExpected, RaftKvError } from "../../../base/errors.ts";
+import { ChunkReader } from "../chunk-reader.ts";
+import {
+  assertObjectName,
+  isObjectName,
+  MissingObject,
+  sortedByName,
+  type ObjectContent,
+  type ObjectStore,
+  type StoredObject,
+} from "../object-store.ts";
+import type { S3Settings } from "./s3-client.ts";
+import { S3_PATIENCE, s3ErrorName, S3Requests, type S3Patience } from "./s3-requests.ts";
+
+const PART_BYTES = 8 * 1024 * 1024;
+/** S3 takes 10,000 parts. Their size doubles after so many, so an object can have 300 GiB. */
+const PARTS_OF_ONE_SIZE = 2500;
+const PARTS_IN_FLIGHT = 2;
+/** The parts of an upload that a dead agent has left are invisible, but are billed. */
+const ABANDONED_MS = 24 * 3_600_000;
+
+interface Target {
+  readonly Bucket: string;
+  readonly Key: string;
+}
+
+export class S3Store implements ObjectStore {
+  readonly location: string;
+  readonly #requests: S3Requests;
+  readonly #bucket: string;
+  /** Empty, or with a slash at its end. */
+  readonly #prefix: string;
+
+  private constructor(location: string, requests: S3Requests) {
+    const [bucket = "", ...folders] = location.slice("s3://".length).split("/").filter(Boolean);
+    this.location = location;
+    this.#requests = requests;
+    this.#bucket = bucket;
+    this.#prefix = folders.map((folder) => `${folder}/`).join("");
+  }
+
+  /** `location` is s3://bucket/prefix. Rejects with RaftKvError for wrong settings. Sends nothing. */
+  static async open(
+    location: string,
+    settings: S3Settings,
+    patience: S3Patience = S3_PATIENCE,
+  ): Promise<S3Store> {
+    const requests = new S3Requests(settings, patience);
+    await requests.client();
+    return new S3Store(location, requests);
+  }
+
+  async put(name: string, content: ObjectContent): Promise<void> {
+    const [target, what] = [this.#targetOf(name), `write ${this.location}/${name}`];
+    await using reader = new ChunkReader(content);
+    const first = await reader.read(PART_BYTES);
+    if (!(await reader.isAtEnd())) return await this.#putInParts(what, target, first, reader);
+    await this.#requests.send(what, (s3) => s3.send(new PutObjectCommand({ ...target, ...bodyOf(first) })));
+  }
+
+  /** Continues a download that breaks off. */
+  async *get(name: string): AsyncGenerator<Uint8Array> {
+    const what = `read ${this.location}/${name}`;
+    let first: GetObjectCommandOutput | null = null;
+    for (let position = 0, attempt = 1; position !== first?.ContentLength; attempt += 1) {
+      // Another agent may have written the object again, with other bytes if it is encrypted.
+      const rest = position === 0 ? {} : { Range: `bytes=${position}-`, IfMatch: first?.ETag };
+      const response: GetObjectCommandOutput = await this.#requests
+        .send(what, (s3) => s3.send(new GetObjectCommand({ ...this.#targetOf(name), ...rest })))
+        .catch((error: unknown) => {
+          throw s3ErrorName(error) === "NoSuchKey" ? new MissingObject(this, name) : error;
+        });
+      if (position === 0) first = response;
+      const body = response.Body;
+      assert(body instanceof Readable, "the SDK returns a stream of Node.js");
+      try {
+        if (position > 0 && response.ContentRange === undefined)
+          throw new Error("the endpoint ignores ranges");
+        for await (const chunk of body as AsyncIterable<Buffer>) {
+          position += chunk.length;
+          attempt = 1;
+          yield chunk;
+        }
+        if (position >= (first?.ContentLength ?? 0)) return;
+        throw new Error("the answer broke off");
+      } catch (error) {
+        await this.#requests.backOff(what, error, attempt);
+      } finally {
+        body.destroy();
+      }
+    }
+  }
+
+  async list(prefix: string): Promise<readonly StoredObject[]> {
+    const what = `list ${this.location}/${prefix}`;
+    const objects: StoredObject[] = [];
+    for (let token: string | undefined; ;) {
+      const input = { Bucket: this.#bucket, Prefix: this.#prefix + prefix, ContinuationToken: token };
+      const page = await this.#requests.send(what, (s3) => s3.send(new ListObjectsV2Command(input)));
+      for (const { Key = "", Size = 0, LastModified } of page.Contents ?? []) {
+        const name = Key.slice(this.#prefix.length);
+        if (isObjectName(name)) objects.push({ name, size: Size, modifiedMs: LastModified?.getTime() ?? 0 });
+      }
+      if (page.IsTruncated === false) return sortedByName(objects);
+      // A part of a listing, or the page of some other web server, must not pass for the whole archive.
+      if (page.NextContinuationToken === undefined || page.NextContinuationToken === token) {
+        throw new RaftKvError(
+          "failedPrecondition",
+          `cannot ${what}: the endpoint does not answer as S3 does`,
+        );
+      }
+      token = page.NextContinuationToken;
+    }
+  }
+
+  async delete(name: string): Promise<void> {
+    const target = this.#targetOf(name);
+    try {
+      await this.#requests.send(`delete ${this.location}/${name}`, (s3) =>
+        s3.send(new DeleteObjectCommand(target)),
+      );
+    } catch (error) {
+      if (s3ErrorName(error) !== "NoSuchKey") throw error;
+    }
+  }
+
+  #targetOf(name: string): Target {
+    assertObjectName(name);
+    return { Bucket: this.#bucket, Key: this.#prefix + name };
+  }
+
+  async #putInParts(what: string, target: Target, first: Buffer, reader: ChunkReader): Promise<void> {
+    await this.#abortAbandoned(what, target).catch(nullIfExpected);
+    const { UploadId } = await this.#requests.send(what, (s3) =>
+      s3.send(new CreateMultipartUploadCommand(target)),
+    );
+    const upload = { ...target, UploadId };
+    const parts: Promise<CompletedPart>[] = [];
+    try {
+      for (let bytes = first; bytes.length > 0;) {
+        const part = this.#putPart(what, upload, parts.length + 1, bytes);
+        // It is awaited later.
+        part.catch(() => {});
+        parts.push(part);
+        await parts.at(-PARTS_IN_FLIGHT);
+        bytes = await reader.read(PART_BYTES * 2 ** Math.floor(parts.length / PARTS_OF_ONE_SIZE));
+      }
+      const input = { ...upload, MultipartUpload: { Parts: await Promise.all(parts) } };
+      await this.#requests.send(what, (s3) => s3.send(new CompleteMultipartUploadCommand(input)));
+    } catch (error) {
+      // A part that arrives after the abort would stay.
+      await Promise.allSettled(parts);
+      await this.#abort(what, target, UploadId).catch(nullIfExpected);
+      throw error;
+    }
+  }
+
+  async #putPart(
+    what: string,
+    upload: Target & { readonly UploadId: string | undefined },
+    PartNumber: number,
+    bytes: Buffer,
+  ): Promise<CompletedPart> {
+    const input = { ...upload, PartNumber, ...bodyOf(bytes) };
+    const { ETag } = await this.#requests.send(what, (s3) => s3.send(new UploadPartCommand(input)));
+    return { PartNumber, ETag };
+  }
+
+  /** Looks only into the folder of `target`, because other programs may use the bucket. */
+  async #abortAbandoned(what: string, { Bucket, Key }: Target): Promise<void> {
+    const Prefix = Key.slice(0, Key.lastIndexOf("/") + 1);
+    if (Prefix === "") return;
+    const found = await this.#requests.send(what, (s3) =>
+      s3.send(new ListMultipartUploadsCommand({ Bucket, Prefix })),
+    );
+    for (const { Key: key, UploadId, Initiated } of found.Uploads ?? []) {
+      if (key === undefined || Initiated === undefined || Date.now() - Initiated.getTime() < ABANDONED_MS)
+        continue;
+      await this.#abort(what, { Bucket, Key: key }, UploadId);
+    }
+  }
+
+  async #abort(what: string, target: Target, UploadId: string | undefined): Promise<void> {
+    await this.#requests.send(what, (s3) =>
+      s3.send(new AbortMultipartUploadCommand({ ...target, UploadId })),
+    );
+  }
+}
+
+/** A bucket with Object Lock requires the MD5. */
+function bodyOf(bytes: Buffer): { readonly Body: Buffer; readonly ContentMD5: string } {
+  return { Body: bytes, ContentMD5: hash("md5", bytes, "base64") };
+}
