@@ -1,11 +1,13 @@
 import type { ByteString } from "../base/byte-string.ts";
-import { isDamage } from "../base/errors.ts";
+import { isDamage, RaftKvError } from "../base/errors.ts";
 import type { KeyRange } from "../engine/kv/key-range.ts";
+import { NO_LEASE, type Revision } from "../engine/kv/key-version.ts";
 import { ALL_KEYS, type RevisionStore } from "../engine/kv/store/revision-store.ts";
 import { readBackupFile } from "./backup-file.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { spool } from "./backup-input.ts";
 import { formatLine } from "./json-lines.ts";
+import type { Past } from "./undo/past.ts";
 
 /** How many characters are yielded at a time. */
 const PART_LENGTH = 65_536;
@@ -51,4 +53,28 @@ export async function* storeLines(
     lines = "";
   }
   if (lines !== "") yield lines;
+}
+
+/** The TTL of a key whose lease has ended since, so that its time is no longer known. An import must not make the key permanent. */
+const ENDED_LEASE_TTL = 1;
+
+/** Yields the keys and values of an earlier revision as JSON lines. Rejects with RaftKvError. */
+export async function* pastLines(
+  past: Past,
+  range: KeyRange,
+  revision: Revision,
+  signal: AbortSignal,
+  onKey: () => void,
+): AsyncGenerator<string> {
+  for await (const page of past.keys({ range, revision })) {
+    const ttls = new Map<bigint, number | null>([[NO_LEASE, null]]);
+    let lines = "";
+    for (const { key, value, lease } of page) {
+      if (signal.aborted) throw new RaftKvError("unavailable", "interrupted");
+      if (!ttls.has(lease)) ttls.set(lease, (await past.leaseTtl(lease, revision)) ?? ENDED_LEASE_TTL);
+      lines += formatLine({ key, value, ttl: ttls.get(lease) ?? null });
+      onKey();
+    }
+    yield lines;
+  }
 }

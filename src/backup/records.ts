@@ -83,7 +83,7 @@ function fromRaftKv({ key, value, ttl = null, ...others }: Fields, place: Record
   if (typeof format === "number" && format > FORMAT) {
     throw new LineError(place, `it ${describeFormat(format, FORMAT)}`);
   }
-  const unknown = Object.keys(others).find((name) => name !== "revision");
+  const unknown = Object.keys(others).find((name) => name !== "revision" && name !== "at");
   if (unknown !== undefined) {
     throw new LineError(place, `the field ${shown(unknown)} is unknown: expected "key", "value" or "ttl"`);
   }

@@ -7,6 +7,7 @@ import { etcdCommand } from "./commands/serve/etcd.ts";
 import { exportCommand } from "./commands/files/export.ts";
 import { frontendCommand } from "./commands/serve/frontend.ts";
 import { getCommand } from "./commands/keys/get.ts";
+import { historyCommand } from "./commands/keys/history.ts";
 import { importCommand } from "./commands/files/import.ts";
 import { inspectCommand } from "./commands/files/inspect.ts";
 import { withOldFields } from "./legacy/json-fields.ts";
@@ -44,6 +45,7 @@ import { startServerCommand } from "./commands/cluster/start-server.ts";
 import { statusCommand } from "./commands/cluster/status.ts";
 import { stopServerCommand } from "./commands/cluster/stop-server.ts";
 import { transferLeadershipCommand } from "./commands/cluster/transfer-leadership.ts";
+import { undoCommand } from "./commands/keys/undo.ts";
 import {
   userAddCommand,
   userDeleteCommand,
@@ -64,6 +66,8 @@ const COMMANDS: CommandGroups = {
     deleteCommand,
     listCommand,
     watchCommand,
+    historyCommand,
+    undoCommand,
     lockCommand,
     importCommand,
     exportCommand,

@@ -52,12 +52,17 @@ export interface EtcdRpcs extends Readonly<Record<`Auth/${AuthChange}`, { readon
     readonly count: string;
   };
   readonly "KV/Put": { readonly header: Header };
-  readonly "KV/Txn": { readonly header: Header };
+  readonly "KV/Txn": {
+    readonly header: Header;
+    readonly succeeded: boolean;
+    readonly responses: readonly { readonly response_range?: EtcdRpcs["KV/Range"] }[];
+  };
   readonly "KV/DeleteRange": { readonly header: Header; readonly deleted: string };
   readonly "Lease/LeaseGrant": { readonly ID: string; readonly TTL: string };
   readonly "Lease/LeaseRevoke": { readonly header: Header };
+  readonly "Lease/LeaseTimeToLive": { readonly TTL: string; readonly grantedTTL: string };
   readonly "Lock/Lock": { readonly key: Buffer };
-  readonly "Auth/AuthStatus": { readonly enabled: boolean };
+  readonly "Auth/AuthStatus": { readonly header: Header; readonly enabled: boolean };
   readonly "Auth/Authenticate": { readonly token: string };
   readonly "Auth/UserList": { readonly users: readonly string[] };
   readonly "Auth/UserGet": { readonly roles: readonly string[] };

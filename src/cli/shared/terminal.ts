@@ -16,10 +16,31 @@ export function printText(text: string): Promise<boolean> {
   return write(Bun.stdout, text);
 }
 
+/** Prints a line for people on stderr, also with --json. */
+export async function printRemark(line: string): Promise<void> {
+  await write(Bun.stderr, `${line}\n`);
+}
+
 /** Asks a person, and throws RaftKvError unless the answer is yes. A program that gives the input or takes the output is not asked. */
 export function confirmAtTerminal(question: string): void {
   if (!process.stdin.isTTY || !process.stdout.isTTY) return;
-  if (/^y(es)?$/i.test(prompt(`${question} [y/N]:`)?.trim() ?? "")) return;
+  requireYes(prompt(`${question} [y/N]:`));
+}
+
+/** Asks on stderr, in a job: prompt() would block the handler of Ctrl-C. Rejects with RaftKvError unless the answer is yes. */
+export async function askAtTerminal(question: string, signal: AbortSignal): Promise<void> {
+  await write(Bun.stderr, `${question} [y/N]: `);
+  const { createInterface } = await import("node:readline");
+  const lines = createInterface({ input: process.stdin, terminal: false, signal });
+  const answer = await new Promise<string | null>((resolve) => {
+    lines.once("line", resolve).once("close", () => resolve(null));
+  });
+  lines.close();
+  requireYes(answer);
+}
+
+function requireYes(answer: string | null): void {
+  if (/^y(es)?$/i.test(answer?.trim() ?? "")) return;
   throw new RaftKvError("failedPrecondition", "cancelled: nothing was changed");
 }
 

@@ -1,17 +1,19 @@
 import { expect, test } from "bun:test";
+import { ClusterPast } from "../../../src/backup/undo/cluster-past.ts";
 import { printKeys } from "../../../src/cli/shared/key-listing.ts";
 import type { EtcdClient } from "../../../src/client/etcd-client.ts";
+import type { HistorySource } from "../../../src/client/history.ts";
 
 /** Lists keys that come one on each page, from a store that changes after each page. */
 async function listed(...keys: string[]) {
   const revisions: string[] = [];
-  const call = async (_: string, { revision }: { revision: string }) => ({
-    header: { revision: String(revisions.push(revision)) },
-    kvs: [{ key: Buffer.from(keys.shift() ?? ""), value: Buffer.from("v") }],
+  const call = async (_: string, { revision }: { revision: number }) => ({
+    header: { revision: String(revisions.push(String(revision))) },
+    kvs: [{ key: Buffer.from(keys.shift() ?? ""), value: Buffer.from("v"), lease: "0" }],
     more: keys.length > 0,
   });
-  const listing = { prefix: Buffer.alloc(0), limit: null, keysOnly: false, serializable: false };
-  const result = await printKeys({ call } as unknown as EtcdClient, listing, false);
+  const past = new ClusterPast({ call } as unknown as EtcdClient, {} as HistorySource);
+  const result = await printKeys(past, { range: { start: "", end: null }, revision: null }, false, {});
   return { revisions, text: result.kind === "done" ? String(result.output.stdout) : "" };
 }
 

@@ -1,7 +1,7 @@
 import { dirname } from "node:path";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { backupOutput, isStdout, writeBackup } from "./backup-output.ts";
-import { exportLines } from "../../../backup/export.ts";
+import { exportLines, pastLines } from "../../../backup/export.ts";
 import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
 import { FrontendClient } from "../../../client/frontend-client.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
@@ -11,6 +11,7 @@ import { argument, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { showingBytes } from "../../shared/live-line.ts";
 import { filePath, utf8Text } from "../../shared/values.ts";
+import { AT_OPTION, openReading } from "../keys/past-options.ts";
 
 export const exportCommand = clientCommand({
   name: "export",
@@ -22,17 +23,33 @@ export const exportCommand = clientCommand({
     "The file shows the data at one moment, and has every write that was acknowledged before the command started. The " +
     "cluster keeps serving. The file appears, or replaces an older one, when it is complete. Meanwhile a snapshot takes disk space beside it, or for stdout in $TMPDIR or /var/tmp.",
   arguments: { file: argument(filePath, 'The file to write. "-" writes to stdout') },
-  options: { prefix: option("TEXT", utf8Text, "Only keys that begin with this"), ...BASE64_OPTION },
+  options: {
+    prefix: option("TEXT", utf8Text, "Only keys that begin with this"),
+    ...AT_OPTION,
+    ...BASE64_OPTION,
+  },
   timeoutSeconds: 30,
   examples: [
     "export data.jsonl",
     "export services.jsonl --prefix /services/",
+    "export before.jsonl --at 14:05",
     "export - | gzip > data.jsonl.gz",
   ],
-  run: async ({ file, prefix, base64, address, timeout, dialer }) => ({
+  run: async (values) => ({
     kind: "job",
     async run(signal) {
+      const { file, prefix, base64, address, timeout, dialer } = values;
       const range = keysWithPrefix(argumentBytes(prefix ?? "", base64).toString("latin1"));
+      await using cleanup = new AsyncDisposableStack();
+      const { past, revision, fields } = await openReading(values, cleanup);
+      if (revision !== null) {
+        let entries = 0;
+        const lines = pastLines(past, range, revision, signal, () => (entries += 1));
+        const warnings = await writeBackup(new OsFileSystem(), file, lines);
+        const text = `exported the state at revision ${revision}${isStdout(file) ? "" : ` to ${file}`}`;
+        const json = { ok: true, file, entries, ...fields };
+        return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, json) };
+      }
       using frontend = new FrontendClient(address, timeout, dialer);
       using snapshot = await takeLeaderSnapshot(frontend, timeout);
       const { position, totalBytes } = snapshot.info;

@@ -1,10 +1,12 @@
 import { oneOf } from "../../../base/config/value-reader.ts";
+import { keysWithPrefix, singleKey } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag, option } from "../../shared/command.ts";
 import { printKeys } from "../../shared/key-listing.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText } from "../../shared/keys.ts";
 import { done } from "../../shared/result.ts";
 import { utf8Text } from "../../shared/values.ts";
+import { AT_OPTION, openReading } from "./past-options.ts";
 
 export const getCommand = clientCommand({
   name: "get",
@@ -21,25 +23,34 @@ export const getCommand = clientCommand({
       "linearizable: the newest value. local: what any one server has, which may be old, but works without a leader",
       "linearizable",
     ),
+    ...AT_OPTION,
     ...BASE64_OPTION,
   },
   timeoutSeconds: 5,
-  examples: ["get greeting", "get /services/ --prefix", "get greeting --consistency local"],
-  async run({ key, prefix, consistency, base64, json, etcd }) {
+  examples: [
+    "get greeting",
+    "get /services/ --prefix",
+    "get greeting --consistency local",
+    'get greeting --at "10m ago"',
+  ],
+  async run(values) {
+    const { key, prefix, consistency, base64, json } = values;
     const bytes = argumentBytes(key, base64);
-    const serializable = consistency === "local";
-    if (prefix) {
-      const listing = { prefix: bytes, limit: null, keysOnly: false, serializable };
-      return printKeys(etcd, listing, json);
-    }
-    const [found] = (await etcd.call("KV/Range", { key: bytes, serializable })).kvs;
+    await using cleanup = new AsyncDisposableStack();
+    const { past, revision, fields } = await openReading(values, cleanup);
+    const range = (prefix ? keysWithPrefix : singleKey)(bytes.toString("latin1"));
+    const query = { range, revision, serializable: consistency === "local" };
+    if (prefix) return await printKeys(past, query, json, fields);
+    const [found] = (await Array.fromAsync(past.keys(query))).flat();
     const name = keyToJson(bytes);
-    if (found !== undefined)
-      return done(found.value, { key: name, found: true, value: keyToJson(found.value) });
+    if (found !== undefined) {
+      const value = Buffer.from(found.value, "latin1");
+      return done(value, { key: name, found: true, value: keyToJson(value), ...fields });
+    }
     const output = {
       stdout: null,
       stderr: `no such key: ${keyToText(bytes)}`,
-      json: { key: name, found: false, value: null },
+      json: { key: name, found: false, value: null, ...fields },
     };
     return { kind: "done", exitCode: 1, output };
   },

@@ -1,10 +1,12 @@
 import { integer } from "../../../base/config/value-reader.ts";
+import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { flag, option, optionalArgument } from "../../shared/command.ts";
 import { printKeys } from "../../shared/key-listing.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { UsageError } from "../../shared/result.ts";
 import { utf8Text } from "../../shared/values.ts";
+import { AT_OPTION, openReading } from "./past-options.ts";
 
 export const listCommand = clientCommand({
   name: "list",
@@ -17,18 +19,17 @@ export const listCommand = clientCommand({
     prefix: option("TEXT", utf8Text, "The same as PREFIX"),
     limit: option("N", integer(1, 1_000_000_000), "Print at most this many keys"),
     "keys-only": flag("Print no values"),
+    ...AT_OPTION,
     ...BASE64_OPTION,
   },
   timeoutSeconds: 5,
-  examples: ["list", "list /services/ --keys-only"],
-  async run({ PREFIX, prefix, limit, "keys-only": keysOnly, base64, json, etcd }) {
+  examples: ["list", "list /services/ --keys-only", "list /services/ --at 14:05"],
+  async run(values) {
+    const { PREFIX, prefix, limit, "keys-only": keysOnly, base64, json } = values;
     if (PREFIX !== null && prefix !== null) throw new UsageError("PREFIX and --prefix exclude each other");
-    const listing = {
-      prefix: argumentBytes(PREFIX ?? prefix ?? "", base64),
-      limit,
-      keysOnly,
-      serializable: false,
-    };
-    return printKeys(etcd, listing, json);
+    const range = keysWithPrefix(argumentBytes(PREFIX ?? prefix ?? "", base64).toString("latin1"));
+    await using cleanup = new AsyncDisposableStack();
+    const { past, revision, fields } = await openReading(values, cleanup);
+    return await printKeys(past, { range, revision, limit: limit ?? Infinity, keysOnly }, json, fields);
   },
 });

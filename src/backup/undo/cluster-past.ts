@@ -1,0 +1,126 @@
+import type { ByteString } from "../../base/byte-string.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import type { EtcdClient, EtcdKeyValue } from "../../client/etcd-client.ts";
+import { isUnknownCall } from "../../client/frontend-connection.ts";
+import type { HistorySource } from "../../client/history.ts";
+import type { ChangesQuery, Moment, MomentQuery } from "../../engine/kv/history/history-types.ts";
+import { onlyKeyOf, type KeyRange } from "../../engine/kv/key-range.ts";
+import type { LeaseId } from "../../engine/kv/key-version.ts";
+import { MAX_MESSAGE_BYTES } from "../../net/wire/definition.ts";
+import { USE_ARCHIVE, type ChangeBatch, type KeysQuery, type Past, type StoredKey } from "./past.ts";
+
+/** For each page the server counts all keys that are left, so larger pages are faster. A message may have twice as much. */
+const PAGE_BYTES = MAX_MESSAGE_BYTES / 2;
+/** About what a key takes in memory beside its bytes and its value, which is more than it takes in a message. */
+const OVERHEAD_BYTES = 256;
+/** The number of keys of the first page, and how many times more the next page may have. */
+const GROWTH = 8;
+
+/** The revisions that a cluster has not compacted. */
+export class ClusterPast implements Past {
+  readonly kind = "cluster";
+  readonly #etcd: Pick<EtcdClient, "call">;
+  readonly #history: HistorySource;
+
+  constructor(etcd: Pick<EtcdClient, "call">, history: HistorySource) {
+    this.#etcd = etcd;
+    this.#history = history;
+  }
+
+  async moment(query: MomentQuery): Promise<Moment> {
+    try {
+      return await this.#history.moment(query);
+    } catch (error) {
+      if (!isUnknownCall(error) || !("revision" in query)) throw error;
+      // Earlier releases can read at a revision, too. Whether it is compacted shows at the read.
+      const { header } = await this.#etcd.call("Auth/AuthStatus", {});
+      const revision = Math.min(query.revision, Number(header.revision));
+      return { outcome: revision === query.revision ? "found" : "future", revision, timeMs: 0 };
+    }
+  }
+
+  async *keys(query: KeysQuery): AsyncGenerator<readonly StoredKey[]> {
+    const { range, keysOnly = false, serializable = false } = query;
+    let [start, left, pageKeys] = [range.start, query.limit ?? Infinity, GROWTH];
+    // Every page reads the revision of the first one.
+    let revision = query.revision ?? 0;
+    while (left > 0) {
+      const limit = Math.min(pageKeys, left);
+      const page = {
+        ...etcdRange({ start, end: range.end }),
+        limit,
+        revision,
+        keys_only: keysOnly,
+        serializable,
+      };
+      let response;
+      try {
+        response = await this.#etcd.call("KV/Range", page);
+      } catch (error) {
+        if (!mayBeTooLarge(error) || pageKeys === 1) throw withCompactionAdvice(error);
+        pageKeys = Math.ceil(pageKeys / GROWTH);
+        continue;
+      }
+      const keys = response.kvs.map(storedKeyOf);
+      yield keys;
+      const last = keys.at(-1);
+      if (last === undefined || !response.more) return;
+      start = `${last.key}\0`;
+      left -= keys.length;
+      const bytes = keys.reduce((sum, { key, value }) => sum + key.length + value.length + OVERHEAD_BYTES, 0);
+      pageKeys = Math.min(Math.ceil((keys.length * PAGE_BYTES) / bytes), pageKeys * GROWTH);
+      revision ||= Number(response.header.revision);
+    }
+  }
+
+  async *changes(query: ChangesQuery): AsyncGenerator<ChangeBatch> {
+    let cursor = "";
+    do {
+      const page = await this.#history.changes({ ...query, cursor }).catch((error: unknown) => {
+        throw withCompactionAdvice(error);
+      });
+      yield page;
+      ({ cursor } = page);
+    } while (cursor !== "");
+  }
+
+  /** A cluster knows only the leases that it has now. */
+  async leaseTtl(lease: LeaseId): Promise<number | null> {
+    const { TTL, grantedTTL } = await this.#etcd.call("Lease/LeaseTimeToLive", { ID: String(lease) });
+    return Number(TTL) < 0 ? null : Number(grantedTTL);
+  }
+}
+
+export function keyBytes(key: ByteString): Buffer {
+  return Buffer.from(key, "latin1");
+}
+
+export function storedKeyOf({ key, value, lease, mod_revision }: EtcdKeyValue): StoredKey {
+  return {
+    key: key.toString("latin1"),
+    value: value.toString("latin1"),
+    lease: BigInt(lease),
+    modRevision: Number(mod_revision),
+  };
+}
+
+export function isCompacted(error: unknown): error is RaftKvError {
+  return error instanceof RaftKvError && /revision (has been|\d+ is) compacted/.test(error.message);
+}
+
+/** Returns whether a smaller request, or one with a smaller answer, may succeed. */
+export function mayBeTooLarge(error: unknown): error is RaftKvError {
+  return error instanceof RaftKvError && error.code === "invalidArgument" && !isCompacted(error);
+}
+
+function withCompactionAdvice(error: unknown): unknown {
+  if (!isCompacted(error)) return error;
+  return new RaftKvError("failedPrecondition", `${error.message}. ${USE_ARCHIVE}`, { cause: error });
+}
+
+function etcdRange(range: KeyRange): { readonly key: Buffer; readonly range_end?: Buffer } {
+  const only = onlyKeyOf(range);
+  if (only !== null) return { key: keyBytes(only) };
+  // No key is empty, so "\0" is the first one. As the end, it means that there is none.
+  return { key: keyBytes(range.start || "\0"), range_end: keyBytes(range.end ?? "\0") };
+}

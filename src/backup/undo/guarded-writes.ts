@@ -1,0 +1,68 @@
+/** The calls with which an undo reads and changes the present keys. All reject with RaftKvError. */
+import type { EtcdClient } from "../../client/etcd-client.ts";
+import { MAX_OPERATIONS } from "../../engine/kv/commands/admission.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
+import { keyBytes, mayBeTooLarge, storedKeyOf } from "./cluster-past.ts";
+import type { StoredKey } from "./past.ts";
+import type { UndoStep } from "./undo-step.ts";
+
+/** Below the default limit of a request. A step with a larger value is a transaction by itself. */
+const TRANSACTION_BYTES = 1024 * 1024;
+
+/** Splits steps into groups that fit into one transaction at the default limits. */
+export function transactionsOf(steps: readonly UndoStep[]): readonly (readonly UndoStep[])[] {
+  const groups: UndoStep[][] = [];
+  let bytes = 0;
+  for (const step of steps) {
+    const size = 2 * step.key.length + (step.value?.length ?? 0);
+    const last = groups.at(-1);
+    if (last !== undefined && last.length < MAX_OPERATIONS && bytes + size <= TRANSACTION_BYTES) {
+      last.push(step);
+      bytes += size;
+    } else {
+      groups.push([step]);
+      bytes = size;
+    }
+  }
+  return groups;
+}
+
+export function halvesOf<T>(items: readonly T[]): readonly [readonly T[], readonly T[]] {
+  return [items.slice(0, items.length >> 1), items.slice(items.length >> 1)];
+}
+
+/** Takes all steps in one revision, and resolves to it; to null if a guard has failed, and nothing was changed. */
+export async function writeGuarded(
+  etcd: Pick<EtcdClient, "call">,
+  steps: readonly UndoStep[],
+): Promise<Revision | null> {
+  const { succeeded, header } = await etcd.call("KV/Txn", {
+    compare: steps.map(({ key, guard }) => ({ key: keyBytes(key), target: "MOD", mod_revision: guard })),
+    success: steps.map(({ key, value, lease }) =>
+      value === null
+        ? { request_delete_range: { key: keyBytes(key) } }
+        : { request_put: { key: keyBytes(key), value: keyBytes(value), lease: String(lease) } },
+    ),
+  });
+  return succeeded ? Number(header.revision) : null;
+}
+
+/** Resolves to what `judge` makes of each step and its present key. The values are not kept: they may be far larger than those of the steps. */
+export async function judgePresent<T>(
+  etcd: Pick<EtcdClient, "call">,
+  steps: readonly UndoStep[],
+  judge: (step: UndoStep, present: StoredKey | null) => T,
+): Promise<readonly T[]> {
+  try {
+    const success = steps.map(({ key }) => ({ request_range: { key: keyBytes(key) } }));
+    const { responses } = await etcd.call("KV/Txn", { success });
+    return steps.map((step, at) => {
+      const found = responses[at]?.response_range?.kvs[0];
+      return judge(step, found === undefined ? null : storedKeyOf(found));
+    });
+  } catch (error) {
+    if (!mayBeTooLarge(error) || steps.length === 1) throw error;
+    const [first, second] = halvesOf(steps);
+    return [...(await judgePresent(etcd, first, judge)), ...(await judgePresent(etcd, second, judge))];
+  }
+}

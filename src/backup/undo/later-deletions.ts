@@ -1,0 +1,62 @@
+import type { ByteString } from "../../base/byte-string.ts";
+import { isUnknownCall } from "../../client/frontend-connection.ts";
+import type { KeyRange } from "../../engine/kv/key-range.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
+import { isCompacted } from "./cluster-past.ts";
+import { newestRevision, type Past } from "./past.ts";
+import type { UndoStep } from "./undo-step.ts";
+
+/**
+ * The keys that other clients have deleted since a revision. A comparison cannot tell a key that has stayed missing from one that
+ * was put and deleted again, so an undo reads that from the history before it brings keys back.
+ */
+export class LaterDeletions {
+  readonly #keys = new Set<ByteString>();
+  /** The revisions of the undo itself, whose deletions would only fill the memory. */
+  readonly #own: ReadonlySet<Revision>;
+  /** Has all keys that the undo would bring back. null: there are none, or the cluster is too old to have a history. */
+  #range: KeyRange | null = null;
+  #readUntil: Revision;
+
+  constructor(since: Revision, own: ReadonlySet<Revision>) {
+    this.#readUntil = since;
+    this.#own = own;
+  }
+
+  /** Must be called for all steps before the first `catchUp`. */
+  cover({ key, guard }: UndoStep): void {
+    if (guard !== 0) return;
+    const after = `${key}\0`;
+    const { start, end } = this.#range ?? { start: key, end: after };
+    this.#range = { start: key < start ? key : start, end: end !== null && end < after ? after : end };
+  }
+
+  has(key: ByteString): boolean {
+    return this.#keys.has(key);
+  }
+
+  /** Reads the deletions up to the newest revision of `past`. Those that it has compacted are passed over. */
+  async catchUp(past: Past): Promise<void> {
+    if (this.#range === null) return;
+    const range = this.#range;
+    const lastRevision = await newestRevision(past);
+    let firstRevision = this.#readUntil + 1;
+    while (firstRevision <= lastRevision) {
+      try {
+        for await (const { changes } of past.changes({ range, firstRevision, lastRevision })) {
+          for (const { key, revision, isDeletion } of changes)
+            if (isDeletion && revision >= firstRevision && !this.#own.has(revision)) this.#keys.add(key);
+        }
+        break;
+      } catch (error) {
+        if (isUnknownCall(error)) return void (this.#range = null);
+        if (!isCompacted(error)) throw error;
+        firstRevision = Math.max(
+          firstRevision + 1,
+          (await past.moment({ revision: firstRevision })).revision,
+        );
+      }
+    }
+    this.#readUntil = Math.max(this.#readUntil, lastRevision);
+  }
+}

@@ -1,0 +1,115 @@
+/** A point in the past as people type it: a revision, or a time in one of many forms. */
+import { RaftKvError } from "../../base/errors.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
+
+export type PastPoint =
+  | { readonly kind: "revision"; readonly revision: Revision }
+  /** `zone` is the one in which the text was read: a name such as "Europe/Berlin", or an offset. */
+  | { readonly kind: "time"; readonly timeMs: number; readonly zone: string };
+
+export const PAST_POINT_FORMS =
+  'a revision, or a time such as 14:05, "yesterday 14:05", "10m ago" or 2026-03-01T14:05:00Z';
+
+const UNITS: readonly (readonly [names: RegExp, milliseconds: number])[] = [
+  [/^(ms|millis(econds?)?)$/, 1],
+  [/^(s|secs?|seconds?)$/, 1000],
+  [/^(m|mins?|minutes?)$/, 60_000],
+  [/^(h|hrs?|hours?)$/, 3_600_000],
+  [/^(d|days?)$/, 86_400_000],
+  [/^(w|weeks?)$/, 604_800_000],
+];
+
+const DURATION_PART = /(\d+(?:\.\d+)?|\ban? ) *([a-z]+)(?:,? and |,? *)/g;
+
+const DAY = String.raw`(?<day>\d{4}-\d\d-\d\d|today|yesterday)`;
+const CLOCK = String.raw`(?<hour>\d\d?)(?::(?<minute>\d\d)(?::(?<second>\d\d)(?:[.,](?<fraction>\d+))?)?)? ?(?<half>[ap]m\b)?`;
+const ZONE = String.raw`(?<zone>z|utc|gmt|[+-]\d\d(?::?\d\d)?|[a-z_]+(?:/[\w+-]+)+)`;
+const CALENDAR_TIME = new RegExp(`^${DAY}?(?:(?:^|t| at | )${CLOCK})? ?${ZONE}?$`, "i");
+
+/** The latest time that a date can have. */
+const MAX_TIME_MS = 8.64e15;
+
+export function localZone(): string {
+  return Temporal.Now.timeZoneId();
+}
+
+/**
+ * Returns what a text means at `nowMs`; null if it has no known form. A time without a zone is in `zone`, and one without a day is
+ * of today. Throws RaftKvError for a time that the clocks of the zone show twice, or never.
+ */
+export function parsePastPoint(typed: string, nowMs: number, zone: string): PastPoint | null {
+  const text = typed.trim().replaceAll(/\s+/g, " ");
+  if (/^\d+$/.test(text)) {
+    const revision = Number(text);
+    return revision > 0 && Number.isSafeInteger(revision) ? { kind: "revision", revision } : null;
+  }
+  const timeMs = /^@\d+(\.\d+)?$/.test(text)
+    ? Math.round(Number(text.slice(1)) * 1000)
+    : nowMs - ageMs(text.toLowerCase());
+  if (Number.isNaN(timeMs)) return calendarTime(text, nowMs, zone);
+  return Math.abs(timeMs) <= MAX_TIME_MS ? { kind: "time", timeMs, zone } : null;
+}
+
+/** Returns RFC 3339 with milliseconds and the offset of the zone. parsePastPoint reads it as the same time. */
+export function formatTime(timeMs: number, zone: string): string {
+  const time = Temporal.Instant.fromEpochMilliseconds(timeMs);
+  return time.toString({ timeZone: zone, fractionalSecondDigits: 3 });
+}
+
+/** Returns the milliseconds of "10m ago", "2 hours ago", "-1h30m" or "1h"; NaN for any other text. */
+function ageMs(text: string): number {
+  if (text === "now") return 0;
+  const duration = text.replace(/^(now ?)?- ?| ago$/, "");
+  if (duration === "" || duration.replaceAll(DURATION_PART, "") !== "") return NaN;
+  const parts = Array.from(duration.matchAll(DURATION_PART), ([, count = "", unit = ""]) => {
+    const unitMs = UNITS.find(([names]) => names.test(unit))?.[1] ?? NaN;
+    return (count.startsWith("a") ? 1 : Number(count)) * unitMs;
+  });
+  return Math.round(parts.reduce((sum, part) => sum + part, 0));
+}
+
+function calendarTime(text: string, nowMs: number, defaultZone: string): PastPoint | null {
+  const fields = CALENDAR_TIME.exec(text)?.groups ?? {};
+  const { day, hour, minute, half, zone: named = defaultZone } = fields;
+  if (hour === undefined ? day === undefined : minute === undefined && half === undefined) return null;
+  if (half !== undefined && (Number(hour) < 1 || Number(hour) > 12)) return null;
+  try {
+    const now = Temporal.Instant.fromEpochMilliseconds(nowMs).toZonedDateTimeISO(
+      /^(z|gmt)$/i.test(named) ? "UTC" : named,
+    );
+    const date = /^\d/.test(day ?? "")
+      ? Temporal.PlainDate.from(day ?? "")
+      : now.toPlainDate().subtract({ days: day?.toLowerCase() === "yesterday" ? 1 : 0 });
+    const zone = now.timeZoneId;
+    const timeMs =
+      hour === undefined
+        ? date.toZonedDateTime(zone).epochMilliseconds
+        : onlyTimeMs(date.toPlainDateTime(clockTime(fields)), zone);
+    return { kind: "time", timeMs, zone };
+  } catch (error) {
+    // There is no such day, time of day or zone.
+    if (error instanceof RangeError) return null;
+    throw error;
+  }
+}
+
+function clockTime(fields: Readonly<Record<string, string | undefined>>): Temporal.PlainTime {
+  const { hour, minute = "0", second = "0", fraction = "", half } = fields;
+  return new Temporal.PlainTime(
+    half === undefined ? Number(hour) : (Number(hour) % 12) + (/^p/i.test(half) ? 12 : 0),
+    Number(minute),
+    Number(second),
+    Number(fraction.padEnd(3, "0").slice(0, 3)),
+  );
+}
+
+function onlyTimeMs(time: Temporal.PlainDateTime, zone: string): number {
+  const earlier = time.toZonedDateTime(zone, { disambiguation: "earlier" });
+  const later = time.toZonedDateTime(zone, { disambiguation: "later" });
+  if (earlier.equals(later)) return earlier.epochMilliseconds;
+  const problem = earlier.toPlainDateTime().equals(time)
+    ? `is ambiguous in ${zone}, where the clocks were set back`
+    : `does not exist in ${zone}, where the clocks were set forward`;
+  const choices = [earlier, later].map(({ epochMilliseconds }) => formatTime(epochMilliseconds, zone));
+  throw new RaftKvError("invalidArgument", `${time.toString()} ${problem}: give ${choices.join(" or ")}`);
+}

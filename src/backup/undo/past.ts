@@ -1,0 +1,117 @@
+/** What `history`, `undo` and --at read, from a cluster or from an archive. */
+import { unreachable } from "../../base/assert.ts";
+import type { ByteString } from "../../base/byte-string.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import type {
+  ChangesPage,
+  ChangesQuery,
+  Moment,
+  MomentQuery,
+} from "../../engine/kv/history/history-types.ts";
+import type { KeyRange } from "../../engine/kv/key-range.ts";
+import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
+import { formatTime, localZone, type PastPoint } from "./past-point.ts";
+
+export interface StoredKey {
+  readonly key: ByteString;
+  readonly value: ByteString;
+  readonly lease: LeaseId;
+  readonly modRevision: Revision;
+}
+
+export interface KeysQuery {
+  readonly range: KeyRange;
+  /** null: the newest. */
+  readonly revision: Revision | null;
+  /** Absent: all keys. */
+  readonly limit?: number;
+  /** The values may be left empty. */
+  readonly keysOnly?: boolean;
+  /** Any one member may answer, with what it has. */
+  readonly serializable?: boolean;
+}
+
+export type ChangeBatch = Pick<ChangesPage, "changes" | "isPartial">;
+
+/** All methods reject with RaftKvError. */
+export interface Past {
+  readonly kind: "cluster" | "archive";
+  moment(query: MomentQuery): Promise<Moment>;
+  /** Yields keys in their order, all of one revision. */
+  keys(query: KeysQuery): AsyncIterable<readonly StoredKey[]>;
+  /** Yields changes, the oldest first. */
+  changes(query: Omit<ChangesQuery, "cursor" | "newestFirst" | "limit">): AsyncIterable<ChangeBatch>;
+  /** Resolves to the seconds that a lease was granted for; null if it has ended. */
+  leaseTtl(lease: LeaseId, revision: Revision): Promise<number | null>;
+}
+
+/** The revision that a PastPoint means. */
+export interface FoundPoint {
+  readonly revision: Revision;
+  /** When the revision was committed. null: unknown. */
+  readonly timeMs: number | null;
+  /** The time that was asked for. null: a revision was. */
+  readonly askedMs: number | null;
+  readonly zone: string;
+}
+
+export const USE_ARCHIVE = "--from ARCHIVE reads older revisions from a continuous backup";
+
+/** Resolves to the newest revision. */
+export async function newestRevision(past: Past): Promise<Revision> {
+  return (await past.moment({ revision: Number.MAX_SAFE_INTEGER })).revision;
+}
+
+/** Resolves to a revision that can be read. Rejects with RaftKvError that names the nearest one, if there is none. */
+export async function findPoint(
+  past: Past,
+  point: PastPoint,
+  nowMs: number = Date.now(),
+): Promise<FoundPoint> {
+  const zone = point.kind === "time" ? point.zone : localZone();
+  const askedMs = point.kind === "time" ? point.timeMs : null;
+  const moment = await past.moment(
+    point.kind === "time" ? { timeMs: point.timeMs } : { revision: point.revision },
+  );
+  const found = { revision: moment.revision, timeMs: moment.timeMs || null, askedMs, zone };
+  const asked = point.kind === "time" ? formatTime(point.timeMs, zone) : `revision ${point.revision}`;
+  const nearest = revisionText(found);
+  const isCluster = past.kind === "cluster";
+  switch (moment.outcome) {
+    case "found":
+      return found;
+    case "future":
+      if (!isCluster) throw refuse(`the archive ends before ${asked}: the newest that it has is ${nearest}`);
+      // The leader's clock is behind that of this machine.
+      if (askedMs !== null && askedMs <= nowMs) return found;
+      throw refuse(
+        `${asked} is in the future: the newest is ${nearest}` +
+          (askedMs === null
+            ? ""
+            : '. A time without a day is of today; write "yesterday 14:05" for the day before'),
+      );
+    case "compacted":
+      throw refuse(
+        isCluster
+          ? `${asked} is compacted: the oldest that the cluster has is ${nearest}. ${USE_ARCHIVE}`
+          : `the archive begins after ${asked}: the oldest that it has is ${nearest}`,
+      );
+    case "unknown":
+      throw refuse(
+        `the revision of ${asked} is unknown: ` +
+          (moment.revision === 0 ? "no revision has a time yet" : `the oldest with a time is ${nearest}`) +
+          `. Give a revision instead${isCluster ? `; ${USE_ARCHIVE}` : ""}`,
+      );
+    default:
+      return unreachable(moment.outcome);
+  }
+}
+
+/** Returns "revision 7 of 2026-03-01T14:04:58.120+01:00", without the time if it is unknown. */
+export function revisionText({ revision, timeMs, zone }: Omit<FoundPoint, "askedMs">): string {
+  return `revision ${revision}${timeMs === null ? "" : ` of ${formatTime(timeMs, zone)}`}`;
+}
+
+function refuse(message: string): RaftKvError {
+  return new RaftKvError("failedPrecondition", message);
+}

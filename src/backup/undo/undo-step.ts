@@ -1,0 +1,131 @@
+/** What an undo has to do to each key, found from the past alone. */
+import type { ByteString } from "../../base/byte-string.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import type { KeyRange } from "../../engine/kv/key-range.ts";
+import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
+import { USE_ARCHIVE, type Past, type StoredKey } from "./past.ts";
+
+export interface UndoStep {
+  readonly key: ByteString;
+  /** The value to put. null: the key is to be deleted. */
+  readonly value: ByteString | null;
+  readonly lease: LeaseId;
+  /** The step is taken only while this is the key's last change. 0: only while the key is missing. */
+  readonly guard: Revision;
+}
+
+const BATCH_STEPS = 4096;
+const BATCH_BYTES = 4 * 1024 * 1024;
+
+/** Returns whether a key is as the step would leave it. `present` is null for a missing key. */
+export function isDone({ value, lease }: UndoStep, present: StoredKey | null): boolean {
+  return value === (present?.value ?? null) && lease === (present?.lease ?? NO_LEASE);
+}
+
+/** Yields the steps that take back a revision. `onPartial` is called if the user may not read all of the range. */
+export async function* stepsAgainst(
+  past: Past,
+  range: KeyRange,
+  revision: Revision,
+  onPartial: () => void,
+): AsyncGenerator<readonly UndoStep[]> {
+  const query = {
+    range,
+    firstRevision: revision,
+    lastRevision: revision,
+    withValues: true,
+    withPrevious: true,
+  };
+  for await (const { changes, isPartial } of past.changes(query)) {
+    if (isPartial) onPartial();
+    if (changes.some(({ isPreviousCompacted }) => isPreviousCompacted)) {
+      const problem =
+        past.kind === "cluster" ? `are compacted. ${USE_ARCHIVE}` : "are older than the archive's beginning";
+      throw new RaftKvError("failedPrecondition", `the values before revision ${revision} ${problem}`);
+    }
+    // A put of the same value has changed nothing.
+    const real = changes.filter(
+      ({ previous, isDeletion, value, lease }) =>
+        isDeletion || previous?.value !== value || previous.lease !== lease,
+    );
+    yield real.map(({ key, previous, isDeletion }) => ({
+      key,
+      value: previous?.value ?? null,
+      lease: previous?.lease ?? NO_LEASE,
+      guard: isDeletion ? 0 : revision,
+    }));
+  }
+}
+
+/** Yields the steps that turn the present keys into the wanted ones. Both come in the order of the keys. */
+export async function* stepsBetween(
+  presentKeys: AsyncIterable<readonly StoredKey[]>,
+  wantedKeys: AsyncIterable<readonly StoredKey[]>,
+): AsyncGenerator<readonly UndoStep[]> {
+  await using present = new KeyCursor(presentKeys);
+  await using wanted = new KeyCursor(wantedKeys);
+  let [steps, bytes, compared]: [UndoStep[], number, number] = [[], 0, 0];
+  for (;;) {
+    if (present.needsPage) await present.load();
+    if (wanted.needsPage) await wanted.load();
+    const [left, right] = [present.head?.key, wanted.head?.key];
+    const key = left === undefined || (right !== undefined && right < left) ? right : left;
+    if (key === undefined) break;
+    const [now, then] = [present.take(key), wanted.take(key)];
+    const step = {
+      key,
+      value: then?.value ?? null,
+      lease: then?.lease ?? NO_LEASE,
+      guard: now?.modRevision ?? 0,
+    };
+    if (!isDone(step, now)) {
+      steps.push(step);
+      bytes += key.length + (step.value?.length ?? 0);
+    }
+    // An empty batch lets the caller notice an interruption.
+    if ((compared += 1) < BATCH_STEPS && bytes < BATCH_BYTES) continue;
+    yield steps;
+    [steps, bytes, compared] = [[], 0, 0];
+  }
+  yield steps;
+}
+
+/** Walks through pages of keys without a promise for each key. */
+class KeyCursor implements AsyncDisposable {
+  readonly #pages: AsyncIterator<readonly StoredKey[]>;
+  #page: readonly StoredKey[] = [];
+  #at = 0;
+  #hasEnded = false;
+
+  constructor(pages: AsyncIterable<readonly StoredKey[]>) {
+    this.#pages = pages[Symbol.asyncIterator]();
+  }
+
+  get needsPage(): boolean {
+    return !this.#hasEnded && this.#at === this.#page.length;
+  }
+
+  get head(): StoredKey | undefined {
+    return this.#page[this.#at];
+  }
+
+  async load(): Promise<void> {
+    while (this.needsPage) {
+      const next = await this.#pages.next();
+      if (next.done === true) this.#hasEnded = true;
+      else [this.#page, this.#at] = [next.value, 0];
+    }
+  }
+
+  /** Returns the head and moves on, if the head has this key. */
+  take(key: ByteString): StoredKey | null {
+    const { head } = this;
+    if (head?.key !== key) return null;
+    this.#at += 1;
+    return head;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#pages.return?.();
+  }
+}

@@ -1,0 +1,61 @@
+import type { ByteString } from "../../base/byte-string.ts";
+import type { UndoStep } from "./undo-step.ts";
+
+/**
+ * What an undo does with a key.
+ *
+ *   put, delete    it writes the key
+ *   unchanged      the key is as wanted already
+ *   changedAgain   another write has come since, and is kept
+ *   leaseEnded     the old value had a lease that no longer exists
+ *   tooLarge       the old value does not fit into a request together with its guard
+ */
+export type KeyFate = "put" | "delete" | "unchanged" | "changedAgain" | "leaseEnded" | "tooLarge";
+
+export const LEFT_ALONE = ["changedAgain", "tooLarge", "leaseEnded"] as const satisfies readonly KeyFate[];
+
+/** Keys of each fate beyond this are only counted. */
+const MAX_LISTED = 10_000;
+const MAX_SAMPLES = 20;
+
+/** Counts the keys of a plan, or of what was done, and keeps the first ones. */
+export class UndoTally {
+  readonly counts: Record<KeyFate, number> = {
+    put: 0,
+    delete: 0,
+    unchanged: 0,
+    changedAgain: 0,
+    leaseEnded: 0,
+    tooLarge: 0,
+  };
+  readonly leftAlone: Readonly<Record<(typeof LEFT_ALONE)[number], ByteString[]>> = {
+    changedAgain: [],
+    tooLarge: [],
+    leaseEnded: [],
+  };
+  /** The first writes. */
+  readonly samples: UndoStep[] = [];
+  /** What all written keys begin with. null: there are none. */
+  commonPrefix: ByteString | null = null;
+
+  get writes(): number {
+    return this.counts.put + this.counts.delete;
+  }
+
+  get total(): number {
+    return Object.values(this.counts).reduce((sum, count) => sum + count);
+  }
+
+  add(step: UndoStep, fate: KeyFate): void {
+    this.counts[fate] += 1;
+    if (fate === "unchanged") return;
+    if (fate !== "put" && fate !== "delete") {
+      if (this.counts[fate] <= MAX_LISTED) this.leftAlone[fate].push(step.key);
+      return;
+    }
+    if (this.samples.length < MAX_SAMPLES) this.samples.push(step);
+    let prefix = (this.commonPrefix ?? step.key).slice(0, step.key.length);
+    while (!step.key.startsWith(prefix)) prefix = prefix.slice(0, -1);
+    this.commonPrefix = prefix;
+  }
+}

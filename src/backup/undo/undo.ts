@@ -1,0 +1,226 @@
+/**
+ * Takes changes back by writing new revisions.
+ *
+ *   plan    reads the old values into a file, and finds out what would happen to each key. It changes nothing.
+ *   apply   writes them in transactions. Each key is compared with the revision that the plan has seen, so a write that has arrived
+ *           since then makes the transaction fail. Its keys are then read, and it is sent again without those that have changed.
+ *
+ * The same comparisons make it safe to repeat a transaction whose outcome is unknown, and to repeat the whole undo.
+ */
+import { RaftKvError } from "../../base/errors.ts";
+import type { EtcdClient } from "../../client/etcd-client.ts";
+import type { KeyRange } from "../../engine/kv/key-range.ts";
+import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
+import { mayBeTooLarge } from "./cluster-past.ts";
+import { halvesOf, judgePresent, transactionsOf, writeGuarded } from "./guarded-writes.ts";
+import { LaterDeletions } from "./later-deletions.ts";
+import { newestRevision, type Past, type StoredKey } from "./past.ts";
+import type { PlanFile } from "./plan-file.ts";
+import { isDone, stepsAgainst, stepsBetween, type UndoStep } from "./undo-step.ts";
+import { UndoTally, type KeyFate } from "./undo-tally.ts";
+
+export interface UndoGoal {
+  /** "revision": take back what that revision changed. "to": make the range what it was at that revision. */
+  readonly kind: "revision" | "to";
+  readonly revision: Revision;
+  readonly range: KeyRange;
+}
+
+export interface UndoContext {
+  readonly etcd: Pick<EtcdClient, "call">;
+  readonly cluster: Past;
+  /** Has the old values: the cluster, or its archive. */
+  readonly source: Past;
+  readonly file: PlanFile;
+  readonly signal: AbortSignal;
+  /** Resolves to whether a call that has failed `failures` times in a row is sent again, after a pause. */
+  readonly mayRetry: (failures: number) => Promise<boolean>;
+  /** Gets the number of keys that a phase has handled. */
+  readonly onProgress: (phase: "reading" | "checking" | "writing", keys: number) => void;
+}
+
+const MAX_IN_FLIGHT = 8;
+const MAX_KNOWN_LEASES = 10_000;
+const PASSING_ERRORS: ReadonlySet<string> = new Set(["unavailable", "unknownOutcome", "overloaded"]);
+
+export class Undo {
+  readonly planned = new UndoTally();
+  /** What `apply` has done, also if it has rejected. */
+  readonly applied = new UndoTally();
+  /** The revisions that `apply` has written. */
+  readonly revisions = new Set<Revision>();
+  /** Whether an answer was lost, so that `revisions` may lack some. */
+  hasLostAnswer = false;
+  /** Whether the user may read only a part of the range. */
+  isPartial = false;
+  /** The cluster's revision before the first write. */
+  revisionBefore: Revision = 0;
+  readonly #context: UndoContext;
+  readonly #deletions: LaterDeletions;
+  readonly #leases = new Map<LeaseId, Promise<boolean>>();
+
+  private constructor(context: UndoContext, since: Revision) {
+    this.#context = context;
+    this.#deletions = new LaterDeletions(since, this.revisions);
+  }
+
+  /** Rejects with RaftKvError. */
+  static async plan(context: UndoContext, { kind, revision, range }: UndoGoal): Promise<Undo> {
+    const { cluster, source } = context;
+    const since = kind === "to" ? await newestRevision(cluster) : revision;
+    const undo = new Undo(context, since);
+    await undo.#record(
+      kind === "to"
+        ? stepsBetween(cluster.keys({ range, revision: since }), source.keys({ range, revision }))
+        : stepsAgainst(source, range, revision, () => (undo.isPartial = true)),
+    );
+    if (source !== cluster && kind === "revision") await undo.#deletions.catchUp(source);
+    await undo.#deletions.catchUp(cluster);
+    await undo.#inRounds(async (round) => {
+      // The steps of "to" come from the present keys.
+      const fates = await Promise.all(round.map((steps) => undo.#fatesOf(steps, kind === "revision")));
+      for (const [step, fate] of fates.flat()) undo.planned.add(step, fate);
+      context.onProgress("checking", undo.planned.total);
+    });
+    return undo;
+  }
+
+  /** Rejects with RaftKvError, when no call is in flight any more. */
+  async apply(): Promise<void> {
+    const { cluster, onProgress } = this.#context;
+    this.revisionBefore = await this.#patiently(() => newestRevision(cluster));
+    await this.#inRounds(async (round) => {
+      await this.#patiently(() => this.#deletions.catchUp(cluster));
+      const results = await Promise.allSettled(round.map((steps) => this.#write(steps)));
+      const failure = results.find((result) => result.status === "rejected");
+      if (failure !== undefined) throw failure.reason;
+      onProgress("writing", this.applied.total);
+    });
+  }
+
+  async #record(batches: AsyncIterable<readonly UndoStep[]>): Promise<void> {
+    let count = 0;
+    for await (const steps of batches) {
+      this.#checkSignal();
+      for (const step of steps) this.#deletions.cover(step);
+      await this.#context.file.append(steps);
+      this.#context.onProgress("reading", (count += steps.length));
+    }
+  }
+
+  /** Calls `handle` with a few transactions of the plan at a time. */
+  async #inRounds(handle: (round: readonly (readonly UndoStep[])[]) => Promise<void>): Promise<void> {
+    let waiting: readonly (readonly UndoStep[])[] = [];
+    const next = async (): Promise<void> => {
+      this.#checkSignal();
+      await handle(waiting.slice(0, MAX_IN_FLIGHT));
+      waiting = waiting.slice(MAX_IN_FLIGHT);
+    };
+    for await (const steps of this.#context.file.batches()) {
+      // The last transaction may have room for more steps.
+      waiting = [...waiting.slice(0, -1), ...transactionsOf([...(waiting.at(-1) ?? []), ...steps])];
+      while (waiting.length > MAX_IN_FLIGHT) await next();
+    }
+    if (waiting.length > 0) await next();
+  }
+
+  /** Settles the fate of all steps. `isStale`: some guards are known to fail. */
+  async #write(all: readonly UndoStep[], isStale = false): Promise<void> {
+    const { etcd, cluster } = this.#context;
+    let [steps, failures, refusals, isDoubtful] = [all, 0, 0, false];
+    for (let mustRead = isStale; ; mustRead = true) {
+      const fates = await this.#patiently(() => this.#fatesOf(steps, mustRead));
+      for (const [step, fate] of fates) {
+        if (fate === writeOf(step)) continue;
+        this.applied.add(step, fate === "unchanged" && isDoubtful ? writeOf(step) : fate);
+      }
+      steps = fates.filter(([step, fate]) => fate === writeOf(step)).map(([step]) => step);
+      const [first, second] = steps;
+      if (first === undefined) return;
+      try {
+        const revision = await writeGuarded(etcd, steps);
+        if (revision === null) continue;
+        this.revisions.add(revision);
+        for (const step of steps) this.applied.add(step, writeOf(step));
+        return;
+      } catch (error) {
+        if (!(error instanceof RaftKvError)) throw error;
+        if (mayBeTooLarge(error) && second !== undefined) {
+          // The cluster has lower limits than the defaults.
+          for (const half of halvesOf(steps)) await this.#write(half, mustRead);
+          return;
+        }
+        if (mayBeTooLarge(error) && /too large|larger than/.test(error.message))
+          return this.applied.add(first, "tooLarge");
+        if (error.message.includes("requested lease not found")) {
+          for (const { lease } of steps) this.#leases.delete(lease);
+          // Each such refusal shows that one more lease has ended.
+          if ((refusals += 1) <= all.length) continue;
+        }
+        if (error.code === "unknownOutcome") isDoubtful = this.hasLostAnswer = true;
+        await this.#pauseAfter(error, (failures += 1));
+        // The write may have taken effect, and a client may have deleted its keys again.
+        await this.#patiently(() => this.#deletions.catchUp(cluster));
+      }
+    }
+  }
+
+  /** Without `mustRead`, the guards are taken to hold. */
+  async #fatesOf(
+    steps: readonly UndoStep[],
+    mustRead: boolean,
+  ): Promise<readonly (readonly [UndoStep, KeyFate])[]> {
+    const isDeleted = ({ key, guard }: UndoStep): boolean => guard === 0 && this.#deletions.has(key);
+    const judge = (step: UndoStep, present: StoredKey | null): KeyFate => {
+      if (isDone(step, present)) return "unchanged";
+      return (present?.modRevision ?? 0) !== step.guard || isDeleted(step) ? "changedAgain" : writeOf(step);
+    };
+    const fates =
+      mustRead || steps.some(isDeleted)
+        ? await judgePresent(this.#context.etcd, steps, judge)
+        : steps.map(writeOf);
+    const leases = new Set(steps.filter((_, at) => fates[at] === "put").map(({ lease }) => lease));
+    leases.delete(NO_LEASE);
+    const ended = new Set<LeaseId>();
+    await Promise.all([...leases].map(async (lease) => (await this.#isAlive(lease)) || ended.add(lease)));
+    return steps.map((step, at) => {
+      const fate = fates[at] ?? writeOf(step);
+      return [step, fate === "put" && ended.has(step.lease) ? "leaseEnded" : fate];
+    });
+  }
+
+  #isAlive(lease: LeaseId): Promise<boolean> {
+    const known = this.#leases.get(lease);
+    if (known !== undefined) return known;
+    if (this.#leases.size >= MAX_KNOWN_LEASES) this.#leases.clear();
+    const asked = this.#context.cluster.leaseTtl(lease, 0).then((ttl) => ttl !== null);
+    asked.catch(() => this.#leases.delete(lease));
+    this.#leases.set(lease, asked);
+    return asked;
+  }
+
+  async #patiently<T>(read: () => Promise<T>): Promise<T> {
+    for (let failures = 1; ; failures += 1) {
+      try {
+        return await read();
+      } catch (error) {
+        await this.#pauseAfter(error, failures);
+      }
+    }
+  }
+
+  /** Throws the error unless another attempt is worth it. */
+  async #pauseAfter(error: unknown, failures: number): Promise<void> {
+    const { signal, mayRetry } = this.#context;
+    const mayPass = error instanceof RaftKvError && PASSING_ERRORS.has(error.code);
+    if (!mayPass || signal.aborted || !(await mayRetry(failures))) throw error;
+  }
+
+  #checkSignal(): void {
+    if (this.#context.signal.aborted) throw new RaftKvError("unavailable", "interrupted");
+  }
+}
+
+function writeOf({ value }: UndoStep): "put" | "delete" {
+  return value === null ? "delete" : "put";
+}

@@ -1,0 +1,133 @@
+import { findPoint, revisionText, USE_ARCHIVE, type Past } from "../../../backup/undo/past.ts";
+import { formatTime, localZone, type PastPoint } from "../../../backup/undo/past-point.ts";
+import { keyBytes } from "../../../backup/undo/cluster-past.ts";
+import { bytesToJson } from "../../../base/json-bytes.ts";
+import { encodeText } from "../../../base/text.ts";
+import type { Change, Stamp } from "../../../engine/kv/history/history-types.ts";
+import { keysWithPrefix, singleKey } from "../../../engine/kv/key-range.ts";
+import { NO_LEASE, type Revision } from "../../../engine/kv/key-version.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { argument, flag, option } from "../../shared/command.ts";
+import { argumentBytes, BASE64_OPTION, keyToText, valueToText } from "../../shared/keys.ts";
+import { UsageError } from "../../shared/result.ts";
+import { renderTable, type Cell } from "../../shared/table.ts";
+import { printRemark, printText } from "../../shared/terminal.ts";
+import { utf8Text } from "../../shared/values.ts";
+import { openPast, pastPoint } from "./past-options.ts";
+
+/** A longer history is printed as several tables, so that it need not fit into memory. */
+const TABLE_ROWS = 10_000;
+
+export const historyCommand = clientCommand({
+  name: "history",
+  summary: "Show who changed a key, when, and to what",
+  details:
+    "The oldest change comes first. The table shows the beginning of long values. With --json, each change is a line of " +
+    "JSON with the whole value. If there is no change, the exit code is 1.",
+  arguments: { key: argument(utf8Text, "The key, or the prefix") },
+  options: {
+    prefix: flag("Show the changes of all keys that begin with KEY"),
+    since: option("REVISION|TIME", pastPoint, "Only changes from then on, such as 1h, 14:05 or a revision"),
+    ...BASE64_OPTION,
+  },
+  timeoutSeconds: 30,
+  examples: ["history greeting", "history /services/ --prefix --since 1h"],
+  async run(values) {
+    const { prefix, since, json } = values;
+    const key = argumentBytes(values.key, values.base64).toString("latin1");
+    if (key === "" && !prefix) throw new UsageError("KEY is empty: with --prefix, that means all keys");
+    await using cleanup = new AsyncDisposableStack();
+    const past = await openPast(values, cleanup);
+    const zone = since?.kind === "time" ? since.zone : localZone();
+    const first = await firstRevisionOf(past, since, zone);
+    const range = prefix ? keysWithPrefix(key) : singleKey(key);
+    const query = { range, withValues: true, ...(first === null ? {} : { firstRevision: first }) };
+    const headings = ["REVISION", "TIME", "AUTHOR", "CHANGE", ...(prefix ? ["KEY"] : []), "VALUE"];
+    const rows: (readonly Cell[])[] = [];
+    const printRows = (): Promise<boolean> => printText(`${renderTable(headings, rows.splice(0))}\n`);
+    let [count, isPartial] = [0, false];
+    for await (const page of first === Infinity ? [] : past.changes(query)) {
+      const changes = page.changes.filter((change) => isSince(change, since));
+      count += changes.length;
+      isPartial ||= page.isPartial;
+      if (json) {
+        if (!(await printText(changes.map((change) => jsonLine(change, zone)).join("")))) break;
+        continue;
+      }
+      for (const change of changes) rows.push(cellsOf(change, zone, prefix));
+      if (rows.length >= TABLE_ROWS && !(await printRows())) break;
+    }
+    if (rows.length > 0) await printRows();
+    if (isPartial) await printRemark("keys that you may not read are left out");
+    const stderr =
+      count > 0 ? null : `no changes of ${prefix ? "keys that begin with " : ""}${keyToText(keyBytes(key))}`;
+    return { kind: "done", exitCode: count > 0 ? 0 : 1, output: { stdout: null, stderr, json: null } };
+  },
+});
+
+/** Resolves to null for all that there is, and to Infinity for nothing. Reports if earlier changes are gone. */
+async function firstRevisionOf(past: Past, since: PastPoint | null, zone: string): Promise<Revision | null> {
+  const query = since?.kind === "time" ? { timeMs: since.timeMs - 1 } : { revision: since?.revision ?? 1 };
+  const { outcome, revision, timeMs } = await past.moment(query);
+  if (outcome === "compacted") {
+    const oldest = revisionText({ revision, timeMs: timeMs || null, zone });
+    await printRemark(
+      past.kind === "cluster"
+        ? `the history before ${oldest} is compacted. ${USE_ARCHIVE}`
+        : `the archive begins at ${oldest}`,
+    );
+  }
+  if (since === null || outcome === "compacted" || outcome === "unknown") return null;
+  if (outcome === "found") return revision;
+  // This rejects, unless only the clocks differ.
+  await findPoint(past, since);
+  return Infinity;
+}
+
+/** A change whose time is unknown may be recent enough. */
+function isSince({ revision, stamp }: Change, since: PastPoint | null): boolean {
+  if (since === null) return true;
+  return since.kind === "revision"
+    ? revision >= since.revision
+    : stamp === null || stamp.timeMs >= since.timeMs;
+}
+
+function cellsOf(
+  { revision, stamp, isDeletion, key, value }: Change,
+  zone: string,
+  withKey: boolean,
+): readonly Cell[] {
+  return [
+    revision,
+    stamp === null ? "unknown" : formatTime(stamp.timeMs, zone),
+    stamp === null ? "unknown" : authorText(stamp),
+    isDeletion ? "delete" : "put",
+    ...(withKey ? [keyToText(keyBytes(key))] : []),
+    isDeletion ? "" : valueToText(keyBytes(value)),
+  ];
+}
+
+function authorText({ user, address, lease, isExpiry }: Stamp): string {
+  if (isExpiry) return `lease ${lease} expired`;
+  const caller = [user, address].filter((part) => part !== "").join(" at ") || "anonymous";
+  return `${keyToText(encodeText(caller))}${lease === NO_LEASE ? "" : `, revoking lease ${lease}`}`;
+}
+
+function jsonLine({ revision, stamp, isDeletion, key, value, lease }: Change, zone: string): string {
+  const author = stamp && {
+    user: stamp.user || null,
+    address: stamp.address || null,
+    endedLease: stamp.lease === NO_LEASE ? null : String(stamp.lease),
+    expired: stamp.isExpiry,
+  };
+  const line = {
+    revision,
+    time: stamp && formatTime(stamp.timeMs, zone),
+    author,
+    type: isDeletion ? "delete" : "put",
+    key: bytesToJson(key),
+    value: isDeletion ? null : bytesToJson(value),
+    lease: lease === NO_LEASE ? null : String(lease),
+  };
+  return `${JSON.stringify(line)}\n`;
+}

@@ -1,0 +1,96 @@
+/** The options with which commands read the past. */
+import { ClusterPast } from "../../../backup/undo/cluster-past.ts";
+import {
+  findPoint,
+  newestRevision,
+  revisionText,
+  type FoundPoint,
+  type Past,
+} from "../../../backup/undo/past.ts";
+import {
+  formatTime,
+  localZone,
+  parsePastPoint,
+  PAST_POINT_FORMS,
+  type PastPoint,
+} from "../../../backup/undo/past-point.ts";
+import type { ValueReader } from "../../../base/config/value-reader.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { EtcdClient } from "../../../client/etcd-client.ts";
+import { HistoryClient } from "../../../client/history.ts";
+import type { Revision } from "../../../engine/kv/key-version.ts";
+import type { Dialer } from "../../../net/dialer.ts";
+import { option } from "../../shared/command.ts";
+import { UsageError } from "../../shared/result.ts";
+import { printRemark } from "../../shared/terminal.ts";
+
+export const pastPoint: ValueReader<PastPoint> = {
+  expected: PAST_POINT_FORMS,
+  read(text) {
+    try {
+      return parsePastPoint(text, Date.now(), localZone());
+    } catch (error) {
+      throw error instanceof RaftKvError ? new UsageError(error.message) : error;
+    }
+  },
+};
+
+export const AT_OPTION = {
+  at: option("REVISION|TIME", pastPoint, `Read the keys as they were then: ${PAST_POINT_FORMS}`),
+};
+
+interface Connection {
+  readonly address: string;
+  readonly timeout: number;
+  readonly dialer: Dialer;
+}
+
+/** The clients connect at their first call. `cleanup` closes them. */
+export function openCluster(
+  { address, timeout, dialer }: Connection,
+  cleanup: AsyncDisposableStack,
+): { readonly etcd: EtcdClient; readonly cluster: Past } {
+  const etcd = cleanup.use(new EtcdClient(address, timeout, dialer));
+  return { etcd, cluster: new ClusterPast(etcd, cleanup.use(new HistoryClient(address, timeout, dialer))) };
+}
+
+/** Resolves to the archive of --from, or else to the cluster. */
+export async function openPast(values: Connection, cleanup: AsyncDisposableStack): Promise<Past> {
+  return openCluster(values, cleanup).cluster;
+}
+
+/** What --at and --from have chosen. */
+export interface Reading {
+  readonly past: Past;
+  /** null: the cluster's present keys. */
+  readonly revision: Revision | null;
+  /** For the output of --json. */
+  readonly fields: { readonly at?: object };
+}
+
+/** Finds the revision that --at means, and reports it on stderr. Without --at, an archive is read at its newest revision. */
+export async function openReading(
+  values: Connection & { readonly at: PastPoint | null },
+  cleanup: AsyncDisposableStack,
+): Promise<Reading> {
+  const past = await openPast(values, cleanup);
+  if (values.at === null && past.kind === "cluster") return { past, revision: null, fields: {} };
+  const found = await findPoint(
+    past,
+    values.at ?? { kind: "revision", revision: await newestRevision(past) },
+  );
+  await printRemark(pointToText(found));
+  return { past, revision: found.revision, fields: { at: pointToJson(found) } };
+}
+
+/** Returns which revision was read, for people. */
+export function pointToText(point: FoundPoint): string {
+  const { askedMs, zone } = point;
+  if (askedMs !== null) return `${formatTime(askedMs, zone)} (time zone ${zone}) is ${revisionText(point)}`;
+  return `at ${revisionText(point)}${point.timeMs === null ? "" : ` (time zone ${zone})`}`;
+}
+
+export function pointToJson({ revision, timeMs, askedMs, zone }: FoundPoint): object {
+  const text = (ms: number | null): string | null => (ms === null ? null : formatTime(ms, zone));
+  return { revision, time: text(timeMs), asked: text(askedMs), zone };
+}

@@ -1,0 +1,96 @@
+/** What `raftkv undo` prints about its plan and its result. */
+import { keyBytes } from "../../../backup/undo/cluster-past.ts";
+import type { Undo } from "../../../backup/undo/undo.ts";
+import { LEFT_ALONE, type UndoTally } from "../../../backup/undo/undo-tally.ts";
+import { textOf, type ByteString } from "../../../base/byte-string.ts";
+import { bytesToJson } from "../../../base/json-bytes.ts";
+import { keyToText, valueToText } from "../../shared/keys.ts";
+
+const REASONS = {
+  changedAgain: "changed again",
+  tooLarge: "the old value is too large for a transaction",
+  leaseEnded: "the lease has ended",
+} as const;
+
+/** Of each reason, in the plan. The result lists all that the tally has. */
+const PLAN_KEYS = 20;
+
+export function planText(tally: UndoTally): string {
+  const writes = tally.samples.map(({ key, value }) =>
+    value === null ? `delete  ${shown(key)}` : `put     ${shown(key)} = ${valueToText(keyBytes(value))}`,
+  );
+  return [
+    `would put ${keys(tally.counts.put)} and delete ${tally.counts.delete}:`,
+    ...indented(writes, tally.writes),
+    ...otherLines(tally, PLAN_KEYS),
+  ].join("\n");
+}
+
+/** `tally` is the plan if there was nothing to write. */
+export function resultText(undo: Undo, tally: UndoTally): string {
+  const { put, delete: deleted } = tally.counts;
+  const revisions = [...undo.revisions].toSorted((a, b) => a - b);
+  const where =
+    revisions.length > 1
+      ? ` in ${revisions.length} revisions, from ${revisions[0]} to ${revisions.at(-1)}`
+      : revisions.map((revision) => ` in revision ${revision}`).join("");
+  const back = commandToUndo(undo);
+  const caveat = back?.includes("--to") ? " (this also takes back what others have written there since)" : "";
+  return [
+    tally.writes === 0 ? "no key was written" : `put ${keys(put)} and deleted ${deleted}${where}`,
+    ...otherLines(tally, Infinity),
+    ...(back === null ? [] : [`to take this back: ${back}${caveat}`]),
+  ].join("\n");
+}
+
+export function tallyToJson({ counts, leftAlone }: UndoTally): object {
+  const listed = LEFT_ALONE.flatMap((reason) =>
+    leftAlone[reason].map((key) => ({ key: bytesToJson(key), reason })),
+  );
+  return { counts, leftAlone: listed };
+}
+
+export function samplesToJson({ samples }: UndoTally): readonly object[] {
+  return samples.map(({ key, value }) => ({
+    type: value === null ? "delete" : "put",
+    key: bytesToJson(key),
+  }));
+}
+
+/** Returns the command that takes back what `undo` has written; null if it has written nothing. */
+export function commandToUndo({ applied, revisions, hasLostAnswer, revisionBefore }: Undo): string | null {
+  if (applied.commonPrefix === null) return null;
+  if (revisions.size === 1 && !hasLostAnswer) return `raftkv undo ${[...revisions].join()}`;
+  return `raftkv undo ${prefixFlags(applied.commonPrefix)} --to ${revisionBefore}`;
+}
+
+/** Returns the flags that select a prefix, quoted for a shell. */
+export function prefixFlags(prefix: ByteString): string {
+  if (prefix === "") return "--all";
+  const text = textOf(prefix);
+  if (text === null || /^-|[\p{C}\uFFFD]/u.test(text))
+    return `--base64 --prefix ${keyBytes(prefix).toString("base64")}`;
+  return `--prefix ${/^[\w/.:@-]+$/.test(text) ? text : `'${text.replaceAll("'", String.raw`'\''`)}'`}`;
+}
+
+function otherLines({ counts, leftAlone }: UndoTally, limit: number): readonly string[] {
+  const lines = counts.unchanged === 0 ? [] : [`${keys(counts.unchanged)} already as wanted`];
+  for (const reason of LEFT_ALONE.filter((each) => counts[each] > 0)) {
+    const listed = indented(leftAlone[reason].slice(0, limit).map(shown), counts[reason]);
+    lines.push(`${keys(counts[reason])} left alone (${REASONS[reason]}):`, ...listed);
+  }
+  return lines;
+}
+
+function indented(lines: readonly string[], total: number): readonly string[] {
+  const more = total > lines.length ? [`and ${total - lines.length} more`] : [];
+  return [...lines, ...more].map((line) => `  ${line}`);
+}
+
+function shown(key: ByteString): string {
+  return keyToText(keyBytes(key));
+}
+
+function keys(count: number): string {
+  return `${count} ${count === 1 ? "key" : "keys"}`;
+}

@@ -1,0 +1,181 @@
+import { spoolDirectory } from "../../../backup/backup-input.ts";
+import { findPoint, type FoundPoint } from "../../../backup/undo/past.ts";
+import type { PastPoint } from "../../../backup/undo/past-point.ts";
+import { PlanFile } from "../../../backup/undo/plan-file.ts";
+import { Undo, type UndoContext, type UndoGoal } from "../../../backup/undo/undo.ts";
+import { integer } from "../../../base/config/value-reader.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { flag, option, optionalArgument } from "../../shared/command.ts";
+import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
+import { LiveLine } from "../../shared/live-line.ts";
+import { UsageError, type Done } from "../../shared/result.ts";
+import { askAtTerminal, printRemark, printText } from "../../shared/terminal.ts";
+import { utf8Text } from "../../shared/values.ts";
+import { openCluster, pastPoint, pointToJson, pointToText } from "./past-options.ts";
+import { commandToUndo, planText, resultText, samplesToJson, tallyToJson } from "./undo-report.ts";
+
+/** With pauses that double from 100 ms, a call is given up after 13 s of them. */
+const MAX_RETRIES = 7;
+const FIRST_PAUSE_MS = 100;
+/** How often the progress is printed if stderr is no terminal. */
+const LOG_INTERVAL_MS = 5000;
+
+export const undoCommand = clientCommand({
+  name: "undo",
+  summary: "Take back a revision, or make a prefix what it was",
+  details:
+    "It shows its plan, and asks. It writes new revisions, so watchers see the changes, and it can be undone itself. A key " +
+    "that has been changed again is left alone and listed, and the exit code is 1. A key whose lease has ended is not " +
+    "brought back.\n\nAfter an interruption, run the same command again. The plan takes disk space in $TMPDIR or /var/tmp.",
+  arguments: {
+    revision: optionalArgument(
+      integer(1, Number.MAX_SAFE_INTEGER),
+      "The revision whose changes are taken back",
+    ),
+  },
+  options: {
+    prefix: option("TEXT", utf8Text, "Only keys that begin with this"),
+    to: option("REVISION|TIME", pastPoint, 'Make the keys what they were then, such as 14:05 or "10m ago"'),
+    all: flag("With --to: all keys, instead of a prefix"),
+    yes: flag("Do not ask"),
+    "dry-run": flag("Show the plan, and change nothing"),
+    ...BASE64_OPTION,
+  },
+  timeoutSeconds: 30,
+  examples: ["undo 1042", "undo 1042 --prefix /services/", 'undo --prefix /services/ --to "10m ago"'],
+  async run(values) {
+    const { kind, point } = targetOf(values);
+    const range = keysWithPrefix(argumentBytes(values.prefix ?? "", values.base64).toString("latin1"));
+    return {
+      kind: "job",
+      async run(signal) {
+        await using cleanup = new AsyncDisposableStack();
+        const { etcd, cluster } = openCluster(values, cleanup);
+        const source = cluster;
+        const found = await findPoint(source, point);
+        if (!values.json) await printRemark(pointToText(found));
+        const file = cleanup.use(await PlanFile.create(spoolDirectory()));
+        const progress = cleanup.use(new Progress());
+        const context = { etcd, cluster, source, file, signal, mayRetry, onProgress: progress.show };
+        const undo = await Undo.plan(context, { kind, revision: found.revision, range });
+        progress.planned(undo.planned.total);
+        if (undo.isPartial) await printRemark("keys that you may not read are left out");
+        if (undo.planned.writes === 0 || values["dry-run"]) return planResult(undo, found);
+        if (!values.json) await printText(`${planText(undo.planned)}\n`);
+        if (!values.yes) await confirm(undo, values.json, signal);
+        return await applied(undo, found, kind);
+      },
+    };
+  },
+});
+
+function targetOf(values: {
+  readonly revision: number | null;
+  readonly to: PastPoint | null;
+  readonly prefix: string | null;
+  readonly all: boolean;
+}): { readonly kind: UndoGoal["kind"]; readonly point: PastPoint } {
+  const { revision, to, prefix, all } = values;
+  if (prefix !== null && all) throw new UsageError("--prefix and --all exclude each other");
+  if (revision !== null && to !== null) throw new UsageError("REVISION and --to exclude each other");
+  if (revision !== null) return { kind: "revision", point: { kind: "revision", revision } };
+  if (to === null)
+    throw new UsageError('give a REVISION, or --prefix and --to; "raftkv history KEY" shows revisions');
+  if (prefix === null && !all) throw new UsageError("--to needs --prefix, or --all for all keys");
+  return { kind: "to", point: to };
+}
+
+async function mayRetry(failures: number): Promise<boolean> {
+  if (failures > MAX_RETRIES) return false;
+  await Bun.sleep(FIRST_PAUSE_MS * 2 ** (failures - 1));
+  return true;
+}
+
+async function confirm(undo: Undo, json: boolean, signal: AbortSignal): Promise<void> {
+  if (!process.stdin.isTTY || !process.stderr.isTTY)
+    throw new RaftKvError(
+      "failedPrecondition",
+      "nothing was changed: there is no terminal to ask at, so give --yes",
+    );
+  if (json || !process.stdout.isTTY) await printRemark(planText(undo.planned));
+  await askAtTerminal("Go on?", signal);
+}
+
+function planResult(undo: Undo, found: FoundPoint): Done {
+  const { planned } = undo;
+  const stdout =
+    planned.writes > 0
+      ? planText(planned)
+      : planned.total > 0
+        ? resultText(undo, planned)
+        : "nothing to undo";
+  const ok = isComplete(planned);
+  const plan = {
+    applied: false,
+    at: pointToJson(found),
+    ...tallyToJson(planned),
+    firstWrites: samplesToJson(planned),
+  };
+  return { kind: "done", exitCode: ok ? 0 : 1, output: { stdout, stderr: null, json: { ok, ...plan } } };
+}
+
+async function applied(undo: Undo, found: FoundPoint, kind: UndoGoal["kind"]): Promise<Done> {
+  const failure = await undo.apply().then(
+    () => null,
+    (error: unknown) => {
+      if (error instanceof RaftKvError) return error;
+      throw error;
+    },
+  );
+  // A time such as "10m ago" would mean another revision by then.
+  const again = `run the command again${kind === "to" ? ` with --to ${found.revision}` : ""}`;
+  const message = failure && `${failure.message}. The undo is not complete: ${again}`;
+  const ok = failure === null && isComplete(undo.applied);
+  const json = {
+    ok,
+    applied: true,
+    at: pointToJson(found),
+    ...tallyToJson(undo.applied),
+    revisions: [...undo.revisions].toSorted((a, b) => a - b),
+    undoWith: commandToUndo(undo),
+    ...(failure && { error: { code: failure.code, message } }),
+  };
+  const isUnknown = failure !== null && undo.hasLostAnswer && undo.applied.writes === 0;
+  const stdout = isUnknown ? "it is unknown whether keys were written" : resultText(undo, undo.applied);
+  return {
+    kind: "done",
+    exitCode: ok ? 0 : 1,
+    output: { stdout, stderr: message && `raftkv: ${message}`, json },
+  };
+}
+
+function isComplete({ counts }: Undo["planned"]): boolean {
+  return counts.changedAgain + counts.tooLarge === 0;
+}
+
+/** One line at a terminal, and a line every few seconds elsewhere. */
+class Progress implements Disposable {
+  readonly #line = new LiveLine();
+  #total: number | null = null;
+  #loggedAtMs = performance.now();
+
+  readonly show: UndoContext["onProgress"] = (phase, keys) => {
+    const text = `${phase}: ${keys}${this.#total === null ? "" : ` of ${this.#total}`} keys`;
+    this.#line.show(text);
+    if (process.stderr.isTTY || performance.now() - this.#loggedAtMs < LOG_INTERVAL_MS) return;
+    this.#loggedAtMs = performance.now();
+    process.stderr.write(`${text}\n`);
+  };
+
+  /** Removes the line, so that the plan can be printed. */
+  planned(total: number): void {
+    this.#total = total;
+    this.#line[Symbol.dispose]();
+  }
+
+  [Symbol.dispose](): void {
+    this.#line[Symbol.dispose]();
+  }
+}
