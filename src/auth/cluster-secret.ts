@@ -81,6 +81,8 @@ export function listensOn(port: number): void {
 export class ClusterSecret {
   readonly #path: string | null;
   #secret: string | null = null;
+  /** A frontend needs a proof for each write, and those of one millisecond are the same. */
+  #last: { readonly address: string; readonly timeMs: number; readonly proof: string | null } | null = null;
 
   /** The file may be created later. null: there is none. */
   constructor(path: string | null) {
@@ -89,11 +91,14 @@ export class ClusterSecret {
 
   /** Returns a proof for the process at `address`, "host:port"; null: there is no secret, or the address is on another machine. */
   proofFor(address: string): string | null {
+    const timeMs = Date.now();
+    if (this.#last?.timeMs === timeMs && this.#last.address === address) return this.#last.proof;
     const { host, port } = splitAddress(pinnedAddress(address));
     const key = this.#read();
-    return key === null || !(isLoopback(host) || isSocketPath(host))
-      ? null
-      : proofAt(key, host, port, Date.now());
+    if (key === null) return null;
+    const proof = isLoopback(host) || isSocketPath(host) ? proofAt(key, host, port, timeMs) : null;
+    this.#last = { address, timeMs, proof };
+    return proof;
   }
 
   /** Checks a proof that came in at this local address. */

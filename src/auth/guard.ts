@@ -86,6 +86,13 @@ export class Guard {
     }
   }
 
+  /** Returns who makes a call, also where rights do not depend on that. A caller whose proof fails is anonymous. */
+  identityOf(call: CallOrigin): Identity {
+    if (!this.#options.authority().isEnabled) return this.trust.provenIdentityOf(call);
+    if (identityOf(call).kind === "anonymous") this.allows(call, call.header(":path") ?? "");
+    return identityOf(call);
+  }
+
   /** Reports that a call is refused, or ends because a right was revoked. Returns the error. */
   refused(call: CallOrigin, error: GrpcError): GrpcError {
     const identity = identityOf(call);

@@ -19,6 +19,7 @@ import type { Metadata } from "../net/grpc/metadata.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
+import { pathsWhere } from "../net/methods.ts";
 import type { Credentials } from "../net/credentials.ts";
 import { ClusterSecret } from "./cluster-secret.ts";
 
@@ -40,6 +41,13 @@ const AS = "raftkv-as";
 const PROOF = "raftkv-proof";
 const FROM = "raftkv-from";
 const AUTHENTICATE = "/etcdserverpb.Auth/Authenticate";
+/** These calls need the address of their client. Password guesses are limited for each address, and revisions record it. */
+const WITH_ADDRESS = pathsWhere(
+  ({ rights, frontend, harmless }, path) =>
+    path === AUTHENTICATE ||
+    frontend === "queued" ||
+    (rights === "keys" && harmless !== true && (frontend === "write" || path.startsWith("/raft.FrontEnd/"))),
+);
 const STRANGER = "stranger";
 const NOTHING: Metadata = [];
 const AS_USER = "user ";
@@ -61,6 +69,8 @@ interface ProvenClient {
   readonly user: ByteString | null;
   /** The last valid proof, because it takes 8 µs to check one. */
   proof: string | null;
+  /** Its IP address. */
+  readonly address: string;
 }
 
 const identities = new WeakMap<CallOrigin, Identity>();
@@ -131,21 +141,27 @@ export class Trust {
   /** Returns what a process of the cluster says of a client when it passes its call on. Without a proof, the client has no rights. */
   credentialsOf(call: CallOrigin): Credentials {
     const credentials = this.#identityCredentials(call);
-    if (call.header(":path") !== AUTHENTICATE) return credentials;
-    // Password guesses are limited for each address.
-    return (address) => [
-      ...credentials(address),
-      [FROM, this.clientAddressOf(call)],
-      ...this.#proofMetadata(address),
-    ];
+    if (!WITH_ADDRESS.has(call.header(":path") ?? "")) return credentials;
+    const from = this.clientAddressOf(call);
+    return (address) => {
+      const named = credentials(address);
+      const proof = named.some(([name]) => name === PROOF) ? NOTHING : this.#proofMetadata(address);
+      return [...named, [FROM, from], ...proof];
+    };
   }
 
-  /** Returns the IP address of the client. For Authenticate, that is not the address of a frontend in between. */
+  /** Returns the IP address of the client. For Authenticate and writes, that is not the address of a frontend in between. */
   clientAddressOf(call: CallOrigin): string {
     const from = call.header(FROM);
     const client = this.#clientOf(call.connection);
-    const isPassedOn = from !== null && (client.isServer || this.#hasProof(call, client));
-    return isPassedOn ? from : (call.connection.remoteAddress ?? "");
+    const isPassedOn =
+      from !== null && (client.isServer || client.proof !== null || this.#hasProof(call, client));
+    return isPassedOn ? from : client.address;
+  }
+
+  /** Returns who a call proves to be without a token. */
+  provenIdentityOf(call: CallOrigin): Identity {
+    return this.#namedBy(call) ?? ANONYMOUS;
   }
 
   #identityCredentials(call: CallOrigin): Credentials {
@@ -211,7 +227,11 @@ export class Trust {
   #clientOf(connection: ByteStream): ProvenClient {
     let client = this.#clients.get(connection);
     if (client === undefined) {
-      client = { ...readCertificate(connection.certificate ?? null, this.#ownCertificate), proof: null };
+      client = {
+        ...readCertificate(connection.certificate ?? null, this.#ownCertificate),
+        proof: null,
+        address: connection.remoteAddress ?? "",
+      };
       this.#clients.set(connection, client);
     }
     return client;

@@ -13,7 +13,9 @@ import { textOf, type ByteString } from "../base/byte-string.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { CommandContent } from "../engine/kv/commands/command.ts";
-import { singleKey, type KeyRange } from "../engine/kv/key-range.ts";
+import { authorOfClient } from "../engine/kv/history/author.ts";
+import { FULL_SIGHT, type Sight } from "../engine/kv/history/changes-page.ts";
+import { isEmptyRange, singleKey, type KeyRange } from "../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId } from "../engine/kv/key-version.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import type { Operation } from "../engine/kv/txn/transaction.ts";
@@ -121,6 +123,35 @@ export class Rights {
     return this.#permits({ call, identity, passwordRevision: this.#passwordRevisionOf(identity) }, needs);
   }
 
+  /** Returns the name under which the writes of a caller are recorded; "" if it is no user. */
+  userOf(call: Caller): ByteString {
+    return isOfClient(call) ? this.#nameOf(this.#guard.identityOf(call)) : NOBODY;
+  }
+
+  /** Returns whether `allows` has just found the same user. This member may have learned of authentication since `userOf`. */
+  isStill(call: Caller, user: ByteString): boolean {
+    return !this.isEnabled || !isOfClient(call) || this.#nameOf(identityOf(call)) === user;
+  }
+
+  authorOf(call: Caller, user: ByteString = this.userOf(call)): ByteString {
+    return isOfClient(call) ? authorOfClient(this.#guard.trust.clientAddressOf(call), user) : "";
+  }
+
+  /** Returns what a caller that was checked may see of the history of a range. Throws GrpcError if it may read none of it. */
+  sightOf(call: CallOrigin, range: KeyRange): Sight {
+    const { auth } = this.#users;
+    const identity = identityOf(call);
+    const user = identity.kind === "user" ? identity.name : NOBODY;
+    if (!auth.isEnabled || identity.kind === "server" || auth.isRoot(user)) return FULL_SIGHT;
+    if (auth.permits(user, "read", range)) return { ranges: null, hasAddresses: false };
+    const ranges = [...(auth.users.get(user)?.roles ?? [])]
+      .flatMap((role) => auth.roles.get(role) ?? [])
+      .filter((each) => each.access !== "write" && overlap(each.range, range))
+      .map((each) => each.range);
+    if (ranges.length === 0) throw this.refused(call, refusal(call, identity));
+    return { ranges, hasAddresses: false };
+  }
+
   needsOf(content: CommandContent): Needs {
     return () => needsOf(content, this.#machine.store);
   }
@@ -150,6 +181,12 @@ export class Rights {
     for (const listener of this.#listeners) listener();
   }
 
+  /** A caller with the secret or the certificate of the cluster acts as root. */
+  #nameOf(identity: Identity): ByteString {
+    if (identity.kind === "user") return identity.name;
+    return identity.kind === "server" && this.isEnabled ? "root" : NOBODY;
+  }
+
   #noteProgress(): void {
     if (!this.#isCatchingUp) return;
     const { abstains, commitIndex } = this.#node.status();
@@ -172,6 +209,11 @@ export class Rights {
     if (identity.kind !== "user") return null;
     return this.#users.auth.users.get(identity.name)?.passwordRevision ?? null;
   }
+}
+
+function overlap(a: KeyRange, b: KeyRange): boolean {
+  const start = a.start > b.start ? a.start : b.start;
+  return !isEmptyRange({ start, end: a.end }) && !isEmptyRange({ start, end: b.end });
 }
 
 function isOfClient(call: Caller): call is CallOrigin {

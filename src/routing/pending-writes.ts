@@ -22,6 +22,8 @@ export type WriteOutcome =
 
 /** What routing needs to know of the caller of a write. */
 export interface Writer {
+  /** See engine/kv/history/author.ts. */
+  readonly author?: string | undefined;
   readonly deadlineMs: number;
   /** Returns whether the caller has the rights, by the state that this member has applied. Asked before each attempt. */
   isAllowed(): boolean;

@@ -85,7 +85,7 @@ export class WriteRouting {
       return Promise.resolve({ kind: "overloaded" });
     }
     const ids = command.routed ?? this.#ids.next();
-    const bytes = encodeCommand(withResultLimit(command, node.clusterVersion), ids);
+    const bytes = encodeCommand(withResultLimit(command, node.clusterVersion), ids, writer.author);
     const changesRights = command.kind === "auth";
     return new Promise((resolve) => {
       const settle = (outcome: WriteOutcome): void => {

@@ -16,7 +16,7 @@ import type { Addresses } from "../client/addresses.ts";
 import type { EngineParts } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import type { ServerProcess } from "./options.ts";
-import { randomInt, systemClock } from "./system.ts";
+import { randomInt, systemClock, timeOfDay } from "./system.ts";
 import { GrpcLink, newRouterId } from "../routing/grpc-link.ts";
 
 /** Of one AppendEntries: enough for one fsync of a fast disk, but read and stored within a heartbeat. */
@@ -46,6 +46,7 @@ export function engineParts(
       checkpointChunkBytes: MAX_CHECKPOINT_CHUNK_BYTES,
     },
     clock: systemClock,
+    timeOfDay,
     transport: metrics.peers.measured(
       new PeerTransport(
         identity.clusterId,

@@ -67,6 +67,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     requestLimits: options.requestLimits,
     maxLearners: options.maxLearners,
     clock: systemClock,
+    timeOfDay,
     queue,
     trust,
     rights,

@@ -1,8 +1,14 @@
 /** Users and roles outlive the cluster, and nobody gets in without them meanwhile. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { once } from "node:events";
 import { readdirSync, readFileSync } from "node:fs";
+import { connect } from "node:net";
 import { join } from "node:path";
 import { encodeText } from "../../src/base/text.ts";
+import { FrontendClient } from "../../src/client/frontend-client.ts";
+import { allChanges, HistoryClient } from "../../src/client/history.ts";
+import { keysWithPrefix } from "../../src/engine/kv/key-range.ts";
+import { PLAIN_DIALER } from "../../src/net/dialer.ts";
 import { AuthState } from "../../src/engine/kv/auth/auth-state.ts";
 import { OsFileSystem } from "../../src/engine/storage/fs/os-file-system.ts";
 import { savedUsers, saveUsers } from "../../src/engine/storage/users-file.ts";
@@ -16,6 +22,9 @@ setDefaultTimeout(300_000);
 const PASSWORD = "canary-password";
 const KEY = "canary-key";
 const VALUE = "canary-value";
+
+/** Not the address from which the frontend calls. macOS has only one. */
+const OTHER = process.platform === "linux" ? "127.0.0.2" : "127.0.0.1";
 
 let cluster: Deployment;
 let client: EtcdApi;
@@ -76,6 +85,57 @@ async function intrude(id: number): Promise<string> {
       (error: Error) => error.message,
     );
 }
+
+test("H1, H4: writes record their caller on every path, and users see only their keys, without addresses", async () => {
+  const asRoot = { metadata: { token: (await logIn()).token } };
+  const perm = { permType: "READWRITE", key: encodeText("h/a"), range_end: encodeText("h/b") };
+  await client.call("Auth/UserAdd", { name: "ann", password: PASSWORD }, asRoot);
+  await client.call("Auth/RoleAdd", { name: "a" }, asRoot);
+  await client.call("Auth/RoleGrantPermission", { name: "a", perm }, asRoot);
+  await client.call("Auth/UserGrantRole", { user: "ann", role: "a" }, asRoot);
+  const { token } = await client.call("Auth/Authenticate", { name: "ann", password: PASSWORD });
+  const startMs = Date.now();
+  const follower = cluster.server(((await cluster.leader(3)).id + 1) % 3).address;
+  for (const address of [cluster.frontendAddress, follower]) {
+    const api = new EtcdApi(address);
+    const metadata = { token, "raftkv-from": "192.0.2.1" };
+    await api.call("KV/Put", { key: encodeText("h/a") }, { metadata });
+    await api
+      .call("Lock/Lock", { name: encodeText(`h/a/${address}`) }, { metadata })
+      .finally(() => api.close());
+    using native = new FrontendClient(
+      address,
+      60_000,
+      PLAIN_DIALER.with(() => [["token", token]]),
+    );
+    await native.call("Put", { key: encodeText("h/a"), value: encodeText("v") });
+    const body = JSON.stringify({ key: btoa("h/a") });
+    const socket = connect({
+      host: "127.0.0.1",
+      port: Number(address.split(":").at(-1)),
+      localAddress: OTHER,
+    });
+    const head = `Host: localhost\r\nAuthorization: ${token}\r\nContent-Length: ${body.length}`;
+    socket.write(`POST /v3/kv/put HTTP/1.1\r\n${head}\r\n\r\n${body}`);
+    expect(String(await once(socket, "data").finally(() => socket.destroy()))).toStartWith("HTTP/1.1 200");
+  }
+  await client.call("KV/Put", { key: encodeText("h/secret") }, asRoot);
+  const seenBy = async (who: string, address: string, prefix: string): Promise<readonly string[]> => {
+    using history = new HistoryClient(
+      address,
+      60_000,
+      PLAIN_DIALER.with(() => [["token", who]]),
+    );
+    const changes = await Array.fromAsync(allChanges(history, { range: keysWithPrefix(prefix), limit: 3 }));
+    for (const { stamp } of changes) expect(stamp?.timeMs).toBeWithin(startMs, Date.now() + 1);
+    expect(await history.moment({ timeMs: Date.now() })).toMatchObject({ outcome: "found" });
+    return changes.map(({ stamp }) => `${stamp?.user}@${stamp?.address}`);
+  };
+  const byAnn = [...Array(3).fill("ann@127.0.0.1"), `ann@${OTHER}`];
+  expect(await seenBy(asRoot.metadata.token, follower, "h/")).toEqual([...byAnn, ...byAnn, "root@127.0.0.1"]);
+  expect(await seenBy(token, cluster.frontendAddress, "h/")).toEqual(Array(8).fill("ann@"));
+  await expect(seenBy(token, follower, "h/s")).rejects.toThrow("no role of the user ann permits this");
+});
 
 test("only root may start servers and clusters, also when no process runs", async () => {
   expect(await anonymousRefusals()).toEqual(REFUSED);

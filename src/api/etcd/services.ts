@@ -7,6 +7,7 @@ import type { Clock } from "../../engine/node/clock.ts";
 import { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { WatchHub } from "../../engine/watch/watch-hub.ts";
+import { historyService } from "../native/history-service.ts";
 import type { Members } from "../members.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Rights } from "../../auth/rights.ts";
@@ -41,6 +42,8 @@ export interface EtcdServicesOptions {
   readonly onApplied: (listener: () => void) => void;
   readonly routing: Routing;
   readonly clock: Clock;
+  /** See NodeParts. */
+  readonly timeOfDay?: () => number;
   /** Lets the simulator speed up the time of leases. Default: `clock`. */
   readonly leaseTime?: Clock;
   /** See WatchHub. */
@@ -98,6 +101,7 @@ export class EtcdServices {
       snapshotMethod(context),
       ...hashService(context),
       ...authService(context),
+      ...historyService(context, options.timeOfDay ?? (() => 0)),
       ["/etcdserverpb.Watch/Watch", watchMethod(context)],
     ];
   }

@@ -37,7 +37,10 @@ import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 const MAX_WAIT_MS = 7000;
 
 /** What these methods need of a client's call. */
-export type Caller = Origin & Pick<ServerCall, "remainingMs">;
+export interface Caller extends Origin, Pick<ServerCall, "remainingMs"> {
+  /** The author of the client for which the server writes by itself. */
+  readonly author?: string;
+}
 
 export class StoreAccess {
   readonly #node: Node;
@@ -187,9 +190,12 @@ export class StoreAccess {
     needsLeadership: boolean,
     use: UseOutcome<R>,
   ): Promise<R> {
+    const rights = this.#rights;
+    const user = rights.userOf(call);
     const writer: Writer = {
+      author: call.author ?? rights.authorOf(call, user),
       deadlineMs: this.#deadlineOf(call),
-      isAllowed: () => this.#rights.allows(call, needs),
+      isAllowed: () => rights.allows(call, needs) && (command.kind === "auth" || rights.isStill(call, user)),
       caller: call,
       needsLeadership,
     };

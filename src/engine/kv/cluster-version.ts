@@ -6,7 +6,7 @@
  *   2   release 0.2 (c2b57a4): entries carry their result limit, members compare their states, and the alarm CORRUPT refuses writes;
  *       snapshots are checkpoints, and can have a bumped revision; leaders save the remaining time of leases; requests can exceed
  *       etcd's default limits
- *   3   release 0.3: HashKV is etcd's number
+ *   3   release 0.3: HashKV is etcd's number, and revisions have times and authors
  */
 import { RaftKvError } from "../../base/errors.ts";
 
@@ -21,6 +21,9 @@ export const LONG_IDS_VERSION = 3;
 
 /** From here on, HashKV is etcd's number. */
 export const ETCD_HASH_VERSION = 3;
+
+/** From here on, the time and the author of a command are stored. Earlier versions ignore these fields. */
+export const STAMPS_VERSION = 3;
 
 /** The highest cluster version that this program understands. */
 export const SUPPORTED_VERSION = 3;

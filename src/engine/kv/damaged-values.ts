@@ -40,6 +40,10 @@ export class DamagedValue extends RaftKvError {
 
   /** For a client that gets no value. */
   get explanation(): string {
+    if (this.value.key === "") {
+      const stamps = `the times and authors of the revisions up to ${this.value.modRevision} are damaged in part`;
+      return `${stamps}, and ${this.search === "lost" ? "no member has a copy" : "no member has sent a copy yet"}`;
+    }
     const what = `the value of key ${shown(this.value.key)} at revision ${this.value.modRevision} is damaged`;
     return this.search === "lost"
       ? `${what}, and no member has a copy: put or delete the key and compact, or restore a backup`

@@ -4,6 +4,7 @@ import type { AuthChange } from "./auth/auth-change.ts";
 import { AuthState } from "./auth/auth-state.ts";
 import { change, type ChangeOutcome } from "./commands/change.ts";
 import { ClusterInfo } from "./cluster-info.ts";
+import { STAMPS_VERSION } from "./cluster-version.ts";
 import {
   changesStore,
   needsSpace,
@@ -11,6 +12,7 @@ import {
   type CommandRefusal,
   type Write,
 } from "./commands/command.ts";
+import { authorOfCommand } from "./history/author.ts";
 import { NO_LEASE, type Revision } from "./key-version.ts";
 import { freezeState, partsOf, type FrozenState, type KvState, type StateParts } from "./state/kv-state.ts";
 import { MAX_ANSWER_BYTES, RETRY_WINDOW_CAPACITY } from "./log-rules.ts";
@@ -56,6 +58,8 @@ export class KvStateMachine {
   /** The entry after `#appliedIndex`, if it takes more steps. */
   #running: { readonly command: Command; readonly steps: Steps<ChangeOutcome> } | null = null;
   #awaited: DamagedValue | null = null;
+  /** Of the entry that was begun last; null: its revision gets no stamp. */
+  #author: ByteString | null = null;
 
   /** The capacity of the retry window must be the same on every server. Only tests change it. */
   constructor(retryWindowCapacity = RETRY_WINDOW_CAPACITY, tuning = DEFAULT_TUNING) {
@@ -82,6 +86,11 @@ export class KvStateMachine {
 
   get revision(): Revision {
     return this.#store.revision;
+  }
+
+  /** The latest time of an applied entry, since the epoch; 0 if none had one. */
+  get timeMs(): number {
+    return this.#store.stamps.timeMs;
   }
 
   /** The users and roles. */
@@ -131,7 +140,10 @@ export class KvStateMachine {
    */
   begin(index: number, command: Command): CommandResult | null {
     this.#expect(index);
-    const { routed } = command;
+    const { routed, timeMs = 0 } = command;
+    const isStamped = timeMs > 0 && this.#clusterInfo.version >= STAMPS_VERSION;
+    if (isStamped) this.#store.stamps.advanceTo(timeMs);
+    this.#author = isStamped ? authorOfCommand(command) : null;
     const { sessions } = this.#retries;
     const admission = routed === null ? "new" : sessions.admission(routed);
     if (routed !== null && admission !== "new") {
@@ -283,7 +295,7 @@ export class KvStateMachine {
   }
 
   #applied(response: ByteString): CommandResult & { readonly kind: "applied" } {
-    this.#store.commit();
+    this.#store.commit(this.#author);
     return { kind: "applied", answer: { revision: this.#store.revision, response } };
   }
 

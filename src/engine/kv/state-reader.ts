@@ -4,6 +4,7 @@ import type { StoreReader } from "./store/store-reader.ts";
 type Readable =
   | "appliedIndex"
   | "revision"
+  | "timeMs"
   | "size"
   | "auth"
   | "clusterInfo"

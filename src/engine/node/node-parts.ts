@@ -80,6 +80,8 @@ export interface NodeParts {
   /** Lets a simulated node play another release. Absent: SUPPORTED_VERSION. */
   readonly supportedVersion?: () => number;
   readonly clock: Clock;
+  /** Returns milliseconds since the epoch. It can jump, and decides only the times of revisions. Absent: they get none. */
+  readonly timeOfDay?: () => number;
   readonly transport: Transport;
   readonly storage: Storage;
   /** Its `whenFull` is the one that the storage was opened with. */

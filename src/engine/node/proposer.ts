@@ -1,4 +1,5 @@
 /** Appends commands and membership changes to a leader's log, and answers their callers when the outcome is known. */
+import { withTime } from "../kv/commands/command-codec.ts";
 import type { CommandResult } from "../kv/state-machine.ts";
 import type { ConfigurationChange } from "../raft/configuration.ts";
 import type { LogIndex, Term } from "../raft/entry.ts";
@@ -45,7 +46,9 @@ export class Proposer {
     if (!this.#writes.hasCapacityFor(command.length)) return { kind: "overloaded" };
     const refusal = this.#admission.refusalOf(command, this.#writes.bytes);
     if (refusal !== null) return { kind: refusal };
-    const proposed = this.#raft.propose({ kind: "command", command });
+    const timeMs = this.#node.timeOfDay?.();
+    const stamped = timeMs === undefined ? command : withTime(command, Math.max(1, Math.floor(timeMs)));
+    const proposed = this.#raft.propose({ kind: "command", command: stamped });
     if (proposed.kind !== "accepted") return proposed;
     const { index, term } = proposed;
     if (changesRights) this.#rightsChange = proposed;

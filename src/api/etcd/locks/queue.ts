@@ -104,6 +104,7 @@ export async function takeTurn(
 ): Promise<Place | null> {
   const { machine, access, rights } = context;
   const caller = withoutDeadline(stream);
+  const forCaller: Caller = { ...ITSELF, author: rights.authorOf(caller) };
   const lease = givenLease === NO_LEASE ? await newLease(context, caller) : givenLease;
   const key = `${name}/${lease.toString(16)}`;
   const enteredRevision = revisionOf(await transact(context, caller, entering(key, value, lease)));
@@ -115,7 +116,7 @@ export async function takeTurn(
     createRevision ??= present;
     if (createRevision === undefined || present !== createRevision) return null;
     if (stream.signal.aborted) {
-      if (!callsAgain(stream)) await transact(context, ITSELF, leaving(key, createRevision));
+      if (!callsAgain(stream)) await transact(context, forCaller, leaving(key, createRevision));
       throw new GrpcError(STATUS.cancelled, "context canceled");
     }
     const before = await inSteps(context.queue, null, newestOf(machine.store, queueOf(name), createRevision));
@@ -126,7 +127,7 @@ export async function takeTurn(
       try {
         rights.check(caller, () => [{ access: "write", range: singleKey(key) }]);
       } catch (error) {
-        await transact(context, ITSELF, leaving(key, createRevision));
+        await transact(context, forCaller, leaving(key, createRevision));
         throw error;
       }
       return { key, createRevision, lease, enteredRevision };

@@ -37,6 +37,13 @@ const INFO_CHANGE = 28;
 const MAX_RESULT_KEYS = 32;
 const SAVED_TTL = 33;
 const FINGERPRINT = 40;
+const TIME = 41;
+const AUTHOR = 42;
+
+/** The time is a double, and the first field. So a leader can fill it in without copying the command. */
+const TIME_TAG = 8 * TIME + 1;
+const TIME_TAG_BYTES = [(TIME_TAG & 0x7f) | 0x80, TIME_TAG >> 7] as const;
+const TIME_BYTES = 10;
 
 /** The values of the field `kind`. */
 const PUT = 0;
@@ -56,9 +63,14 @@ const MAX_KEPT_PARTS = 4;
 
 const writer = new MessageWriter();
 
-/** `routed` takes the place of the ids that the command has. */
-export function encodeCommand(command: Command, routed: RoutedCall | null = command.routed): Buffer {
+/** `routed` and `author` take the place of those that the command has. */
+export function encodeCommand(
+  command: Command,
+  routed: RoutedCall | null = command.routed,
+  author: ByteString | undefined = command.author,
+): Buffer {
   writer.clear();
+  if (author !== undefined) writer.field(AUTHOR, author);
   if (routed !== null) {
     writer.field(ROUTER_PENDING, routed.pending);
     writer.field(ROUTER_CALL, routed.routerCall);
@@ -79,7 +91,50 @@ export function encodeCommand(command: Command, routed: RoutedCall | null = comm
   } else {
     writer.bytes(encodeMessage(rareFields(command)));
   }
-  return writer.toBuffer(0);
+  if (author === undefined && command.timeMs === undefined) return writer.toBuffer(0);
+  return writeTime(writer.toBuffer(TIME_BYTES), command.timeMs ?? 0);
+}
+
+/** Returns an encoded command with a time. Changes `bytes` only if its time is empty: otherwise it may be an entry already. */
+export function withTime(bytes: Buffer, timeMs: number): Buffer {
+  const hasField = beginsWithTime(bytes);
+  if (hasField && bytes.readDoubleLE(2) === 0) return writeTime(bytes, timeMs);
+  const rest = hasField ? bytes.subarray(TIME_BYTES) : bytes;
+  const copy = Buffer.allocUnsafe(TIME_BYTES + rest.length);
+  copy.set(rest, TIME_BYTES);
+  return writeTime(copy, timeMs);
+}
+
+function beginsWithTime(bytes: Buffer): boolean {
+  return bytes.length >= TIME_BYTES && bytes[0] === TIME_TAG_BYTES[0] && bytes[1] === TIME_TAG_BYTES[1];
+}
+
+function writeTime(bytes: Buffer, timeMs: number): Buffer {
+  bytes[0] = TIME_TAG_BYTES[0];
+  bytes[1] = TIME_TAG_BYTES[1];
+  bytes.writeDoubleLE(timeMs, 2);
+  return bytes;
+}
+
+function readTime(cursor: MessageCursor): number {
+  cursor.advance(8);
+  const timeMs = cursor.bytes.readDoubleLE(cursor.at - 8);
+  if (!Number.isSafeInteger(timeMs) || timeMs < 0) throw invalid("the time of an entry is invalid");
+  return timeMs;
+}
+
+let lastAuthor: ByteString = "";
+
+/** Most commands have the author of the one before, and comparing is quicker than creating a string. */
+function readAuthor(cursor: MessageCursor): ByteString {
+  const length = cursor.integer();
+  const { bytes, at } = cursor;
+  cursor.advance(length);
+  let same = 0;
+  if (length === lastAuthor.length)
+    while (same < length && bytes[at + same] === lastAuthor.charCodeAt(same)) same++;
+  if (same < length || length === 0) lastAuthor = bytes.toString("latin1", at, at + length);
+  return lastAuthor;
 }
 
 function rareFields(command: Exclude<Command, { readonly kind: "put" | "operation" }>): Field[] {
@@ -165,11 +220,13 @@ export function decodeForApplying(bytes: Buffer): Command {
   const command = checked.get(bytes);
   if (command === undefined) return read(bytes, "view");
   checked.delete(bytes);
+  // The leader has filled in the time since it checked the command.
+  if (command.timeMs === 0) command.timeMs = bytes.readDoubleLE(2);
   return command;
 }
 
 /** Operations that were checked and are not applied yet. Checking one is decoding it. */
-const checked = new WeakMap<Buffer, Command>();
+const checked = new WeakMap<Buffer, Command & { timeMs?: number | undefined }>();
 
 /** A put whose value stays in the message that has brought it. */
 export class ViewedPut implements PutCommand {
@@ -178,13 +235,19 @@ export class ViewedPut implements PutCommand {
   readonly request: PutCommand["request"];
   readonly routed: PutCommand["routed"];
   readonly valueBytes: ByteRange;
+  readonly timeMs: number | undefined;
+  readonly author: ByteString | undefined;
 
   constructor(
     key: ByteString,
     value: ByteRange,
     request: PutCommand["request"],
     routed: PutCommand["routed"],
+    timeMs?: number,
+    author?: ByteString,
   ) {
+    this.timeMs = timeMs;
+    this.author = author;
     this.key = key;
     this.request = request;
     this.routed = routed;
@@ -233,6 +296,8 @@ function read(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Command {
   let routerPending = 0;
   let operation: Operation | null = null;
   let maxResultKeys = 0;
+  let timeMs: number | undefined;
+  let author: ByteString | undefined;
   let rare: RareFields | null = null;
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
@@ -245,6 +310,8 @@ function read(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Command {
     } else if (tag === integerTag(ROUTER_ID)) routerId = cursor.wideInteger();
     else if (tag === integerTag(ROUTER_CALL)) routerCall = cursor.integer();
     else if (tag === integerTag(ROUTER_PENDING)) routerPending = cursor.integer();
+    else if (tag === TIME_TAG && cursor.at === 2) timeMs = readTime(cursor);
+    else if (tag === bytesTag(AUTHOR)) author = readAuthor(cursor);
     else if (tag === integerTag(KIND)) kind = cursor.integer();
     else if (tag === bytesTag(OPERATION)) operation = decodeOperation(cursor.message(), Infinity);
     else if (tag === integerTag(MAX_RESULT_KEYS)) maxResultKeys = cursor.integer();
@@ -256,14 +323,23 @@ function read(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Command {
   const routed = parseRoutedCall({ routerId, routerCall, routerPending });
   if (kind === PUT) {
     if (wanted === "view")
-      return new ViewedPut(key, { bytes, start: valueStart, length: valueLength }, request, routed);
+      return new ViewedPut(
+        key,
+        { bytes, start: valueStart, length: valueLength },
+        request,
+        routed,
+        timeMs,
+        author,
+      );
     const value = wanted === "nothing" ? "" : bytes.toString("latin1", valueStart, valueStart + valueLength);
-    return { kind: "put", key, value, request, routed };
+    return { kind: "put", key, value, request, routed, timeMs, author };
   }
-  if (kind !== OPERATION_KIND) return (rare ?? new RareFields()).command(kind, { request, routed });
+  if (kind !== OPERATION_KIND)
+    return (rare ?? new RareFields()).command(kind, { request, routed, timeMs, author });
   if (operation === null || operation.kind === "range") throw invalid("an entry has no operation");
-  if (maxResultKeys > 0) return { kind: "operation", operation, maxResultKeys, request, routed };
-  return { kind: "operation", operation, request, routed };
+  if (maxResultKeys > 0)
+    return { kind: "operation", operation, maxResultKeys, request, routed, timeMs, author };
+  return { kind: "operation", operation, request, routed, timeMs, author };
 }
 
 /** The fields of the commands that are neither a put nor an operation. */
@@ -289,7 +365,7 @@ class RareFields {
     else cursor.skip(tag & 7);
   }
 
-  command(kind: number, ids: Pick<Command, "request" | "routed">): Command {
+  command(kind: number, ids: Pick<Command, "request" | "routed" | "timeMs" | "author">): Command {
     const writes = this.#writes;
     switch (kind) {
       case PUT_MANY:

@@ -13,17 +13,27 @@ import type {
 } from "../txn/transaction.ts";
 
 /** Everything that can change the store. Commands stay in the log: kinds may be added, but never changed. */
-export type Command =
-  | PutCommand
-  | PutManyCommand
-  | BaseWritesCommand
-  | OperationCommand
-  | GrantLeaseCommand
-  | RevokeLeaseCommand
-  | LeaseTimesCommand
-  | CompactCommand
-  | AuthCommand
-  | ClusterInfoCommand;
+export type Command = CommandStamp &
+  (
+    | PutCommand
+    | PutManyCommand
+    | BaseWritesCommand
+    | OperationCommand
+    | GrantLeaseCommand
+    | RevokeLeaseCommand
+    | LeaseTimesCommand
+    | CompactCommand
+    | AuthCommand
+    | ClusterInfoCommand
+  );
+
+/** What the revision of a command is stamped with. */
+export interface CommandStamp {
+  /** The leader's time of day. Absent or 0: the leader was of an earlier release, or has not got the command yet. */
+  readonly timeMs?: number | undefined;
+  /** See history/author.ts. The member that takes the call sets it. */
+  readonly author?: ByteString | undefined;
+}
 
 /** Sets a key, in a few bytes of the log. */
 export interface PutCommand extends Write, WriteIds {

@@ -9,7 +9,7 @@ export interface Stamp {
   readonly timeMs: number;
   /** As text. "": the caller was no user, or a lease has expired. */
   readonly user: string;
-  /** The client's "host:port". "": a lease has expired, or the reader may not see addresses. */
+  /** The client's IP address. "": a lease has expired, or the reader may not see addresses. */
   readonly address: string;
   /** The lease whose end has deleted the keys; NO_LEASE for any other write. */
   readonly lease: LeaseId;

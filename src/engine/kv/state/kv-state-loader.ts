@@ -4,7 +4,7 @@ import { SEGMENTS_VERSION } from "../cluster-version.ts";
 import type { CommandRefusal } from "../commands/command.ts";
 import type { Revision } from "../key-version.ts";
 import { Format4Keys } from "../legacy/format4-keys.ts";
-import { isCount, isId, isIdPair } from "./sections.ts";
+import { isCount, isId, isIdPair, restoreStamps } from "./sections.ts";
 import type { SegmentList } from "../store/segment-loader.ts";
 import { RECORD_HEAD_BYTES, type SegmentInfo } from "../store/value-segment.ts";
 import type { KvState } from "./kv-state.ts";
@@ -16,6 +16,7 @@ const KINDS = [
   "revisions",
   "leases",
   "leaseTimes",
+  "stamps",
   "keys",
   "changes",
   "history",
@@ -118,6 +119,8 @@ export class KvStateLoader {
           if (!isId(id) || !isCount(grantIndex) || !isCount(remainingSeconds)) return false;
           return this.#store.leases.restore({ id: BigInt(id), grantIndex, remainingSeconds });
         });
+      case "stamps":
+        return restoreStamps(this.#store.stamps, values);
       case "keys":
         return this.#keys?.addKeys(values) === true;
       case "changes":

@@ -6,6 +6,8 @@
  *   {"leases":["7",60]}                      the id and the TTL of each lease, the oldest first
  *   {"leaseTimes":["7",52,45]}               from cluster version 2 on: the index of a lease's grant, and the seconds that it
  *                                            has left (0: all), unless both are 0
+ *   {"stamps":[2,<time>,<crc>,"AAE="]}       from cluster version 3 on: the first revision with a stamp, the latest time, the
+ *                                            checksum of the earlier blocks of stamps, and the newest one (store/stamps.ts)
  *   {"history":[398]}                        the revision of the oldest change that the segments have
  *   {"segments":[0,3,150,<crc>,9,<crc>,"AQ=="]} whether it is a base segment, its records, size and checksum of its keys and
  *                                            of its values, and which records are dead (store/value-segment.ts)
@@ -27,7 +29,7 @@ import { authItems } from "../auth/auth-sections.ts";
 import type { ClusterInfo } from "../cluster-info.ts";
 import { SEGMENTS_VERSION } from "../cluster-version.ts";
 import { format4Sections } from "../legacy/format4-keys.ts";
-import { pack, type Scalar } from "./sections.ts";
+import { pack, stampFields, type Scalar } from "./sections.ts";
 import { FrozenStore, type FrozenSegment } from "../store/frozen-store.ts";
 import type { FrozenRetries, RetryWindow } from "../retries/retry-window.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
@@ -115,6 +117,7 @@ function* encodeSections(parts: StateParts): Generator<string, void, undefined> 
     yield* format4Sections(store);
   } else {
     yield* pack("leaseTimes", leaseTimesOf(store), (item) => item);
+    if (store.stamps.timeMs > 0) yield JSON.stringify({ stamps: stampFields(store.stamps) });
     yield JSON.stringify({ history: [store.historyStart] });
     yield* pack("segments", store.segments, ({ info: { isBase, records, keys, values, dead } }) => {
       const bits = dead.some((byte) => byte !== 0) ? dead.toString("base64") : "";

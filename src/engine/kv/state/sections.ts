@@ -1,4 +1,6 @@
 /** What the writers and the readers of a state's sections share (kv-state.ts). */
+import { RaftKvError } from "../../../base/errors.ts";
+import type { Stamps, StampState } from "../store/stamps.ts";
 
 /** A section ends when its strings have this many characters. */
 export const SECTION_LENGTH = 65_536;
@@ -32,6 +34,24 @@ export function* pack<T>(
     }
   }
   if (values.length > 0) yield JSON.stringify({ [name]: values });
+}
+
+export function stampFields({ firstRevision, timeMs, checksum, newest }: StampState): readonly Scalar[] {
+  return [firstRevision, timeMs, checksum, newest.toString("base64")];
+}
+
+/** Returns false if the values are not those of `stampFields`. */
+export function restoreStamps(stamps: Stamps, values: readonly unknown[]): boolean {
+  const [firstRevision, timeMs, checksum, newest] = values;
+  if (!isCount(firstRevision) || !isCount(timeMs) || !isCount(checksum) || checksum >= 2 ** 32) return false;
+  if (typeof newest !== "string") return false;
+  try {
+    stamps.restore({ firstRevision, timeMs, checksum, newest: Buffer.from(newest, "base64") });
+    return true;
+  } catch (error) {
+    if (error instanceof RaftKvError) return false;
+    throw error;
+  }
 }
 
 /** An integer of 64 bits as JavaScript writes it. */

@@ -1,10 +1,12 @@
 /**
  * The hash by which members compare their states (D2). Members of different versions compare it, too, so its definition can only
- * change with the cluster version. It does not depend on how the state is stored, and does not cover older revisions.
+ * change with the cluster version. It does not depend on how the state is stored, and covers only the stamps of older
+ * revisions.
  */
 import { createHash } from "node:crypto";
 import { authItems } from "../auth/auth-sections.ts";
 import type { StateParts } from "./kv-state.ts";
+import { stampFields } from "./sections.ts";
 import type { FrozenStore } from "../store/frozen-store.ts";
 
 /** A step takes a millisecond or two: 1,024 small items, or 1 MiB of large ones. */
@@ -48,6 +50,7 @@ export class StateHash {
 
 function* itemsOf({ store, auth, requests, calls, sessions }: HashedParts): Generator<Item, void> {
   yield [["revisions", store.revision, store.compactedRevision]];
+  if (store.stamps.timeMs > 0) yield [["stamps", ...stampFields(store.stamps)]];
   yield* keyItems(store);
   for (const { id, ttlSeconds } of store.leases) yield [["lease", `${id}`, ttlSeconds]];
   for (const [section, items] of authItems(auth)) for (const item of items) yield [[section, ...item]];

@@ -3,6 +3,7 @@ import type { Lease } from "../leases.ts";
 import type { Pace, Steps } from "../steps.ts";
 import type { GiveWay } from "./pins.ts";
 import { ALL_KEYS, type RevisionStore } from "./revision-store.ts";
+import type { StampState } from "./stamps.ts";
 import type { SegmentInfo, ValueSegment } from "./value-segment.ts";
 import { MOD, type VersionId } from "./version-table.ts";
 
@@ -32,6 +33,7 @@ export class FrozenStore {
   readonly leases: readonly Pick<Lease, "id" | "ttlSeconds" | "grantIndex">[];
   /** `remainingSeconds` of each of `leases`, which changes in place. */
   readonly remainingSeconds: readonly (number | null)[];
+  readonly stamps: StampState;
   /** Only if they were asked for. */
   readonly segments: readonly FrozenSegment[] | null;
   /** Ends the reading. Can be called twice. */
@@ -45,6 +47,7 @@ export class FrozenStore {
     this.compactedRevision = store.compactedRevision;
     this.historyStart = store.historyStart;
     this.size = store.size;
+    this.stamps = store.stamps.state;
     const leases = [...store.leases.all()];
     this.leases = leases;
     this.remainingSeconds = leases.map((lease) => lease.remainingSeconds);

@@ -25,6 +25,7 @@ import { KeyTable } from "./key-table.ts";
 import type { GiveWay } from "./pins.ts";
 import { DamagedValue, type ValueName } from "../damaged-values.ts";
 import { SegmentSet, type LostValue } from "./segment-set.ts";
+import { Stamps } from "./stamps.ts";
 import { StoreCounts } from "./store-counts.ts";
 import { changesOf, countAt, visitAt, type QueriedStore } from "./store-queries.ts";
 import type { StoreReader, StoreUsage, VersionNumber } from "./store-reader.ts";
@@ -55,6 +56,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
   readonly segments = new SegmentSet(this.keys, this.versions);
   readonly index = new KeyIndex(this.keys, this.versions);
   readonly history = new History(this);
+  readonly stamps = new Stamps(this);
   counts = new StoreCounts();
   #revision: Revision = 1;
   #compactedRevision: Revision = 0;
@@ -101,7 +103,8 @@ export class RevisionStore implements StoreReader, QueriedStore {
 
   /** About what the index takes in memory. */
   get memoryBytes(): number {
-    return this.keys.usedBytes + this.index.usedBytes + (ROW_BYTES + 8) * this.versions.count;
+    const { keys, index, stamps, versions } = this;
+    return keys.usedBytes + index.usedBytes + stamps.memoryBytes + (ROW_BYTES + 8) * versions.count;
   }
 
   get usage(): StoreUsage {
@@ -159,7 +162,8 @@ export class RevisionStore implements StoreReader, QueriedStore {
 
   /** Returns a value for another member, also one that is compacted but not freed; null if there is no intact one. */
   copyOf({ key, modRevision, valueLength, valueChecksum }: ValueName): Buffer | null {
-    const version = this.at(key, modRevision);
+    const stamps = key === "" ? this.stamps.recordOf(modRevision) : null;
+    const version = stamps?.valueChecksum === valueChecksum ? stamps : this.at(key, modRevision);
     if (version?.modRevision !== modRevision) return null;
     if (version.valueLength !== valueLength || version.valueChecksum !== valueChecksum) return null;
     const bytes = Buffer.allocUnsafe(valueLength);
@@ -174,6 +178,17 @@ export class RevisionStore implements StoreReader, QueriedStore {
 
   keyOf(id: VersionId): ByteString {
     return this.keys.text(this.versions.get(id, KEY));
+  }
+
+  formerIdOf(id: VersionId): VersionId | null {
+    const former = this.versions.get(id, FORMER);
+    return former === NO_VERSION ? null : former;
+  }
+
+  latestOf(range: KeyRange, maxKeys: number): VersionId[] | null {
+    const ids: VersionId[] = [];
+    this.index.visit(range, Infinity, false, (latest) => ids.push(latest) <= maxKeys);
+    return ids.length > maxKeys ? null : ids;
   }
 
   numberOf(id: VersionId, field: VersionNumber): number {
@@ -272,8 +287,9 @@ export class RevisionStore implements StoreReader, QueriedStore {
     }
   }
 
-  /** Ends a transaction. The revision stays if it has changed nothing. */
-  commit(): void {
+  /** Ends a transaction. The revision stays if it has changed nothing. Without an author, it gets no stamp. */
+  commit(author: ByteString | null = null): void {
+    if (this.#changes > 0) this.stamps.add(this.#revision + 1, this.#changes, author);
     this.#revision = this.reachedRevision;
     this.#size = this.#reachedSize;
     this.#changes = 0;
@@ -293,6 +309,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
    * Throws DamagedValue only if nobody repairs this store.
    */
   tidy(mayCollect: boolean): "freed" | "collected" | null {
+    if (this.segments.damaged.missing.size > 0) this.stamps.freeLost();
     if (this.#free()) return "freed";
     return mayCollect && this.segments.collect(this.historyStart) ? "collected" : null;
   }
@@ -312,6 +329,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
     if (typeof value === "string") this.segments.append(id, value, !isChange);
     else value(id);
     this.#link(place, id, key, isChange);
+    this.stamps.count(numbers.modRevision, 1);
     return id;
   }
 
@@ -400,6 +418,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
 
   #freeVersion(id: VersionId): void {
     this.history.byteLength -= this.segments.bytesOf(id);
+    this.stamps.count(this.versions.wide(id, MOD), -1);
     this.segments.kill(id);
     this.versions.free(id);
   }

@@ -1,5 +1,6 @@
 import type { Revision } from "../key-version.ts";
 import type { RevisionStore } from "./revision-store.ts";
+import { isStampRecord } from "./stamps.ts";
 import {
   readRecordHead,
   RECORD_HEAD_BYTES,
@@ -55,7 +56,7 @@ export class SegmentLoader {
       if (((dead[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0)
         segment.kill(segment.add(NO_VERSION, 0), 0);
       else if (!this.#restore(bytes.toString("latin1", end - head.keyLength, end), head)) return null;
-      if (!segment.isBase) segment.lastRevision = head.modRevision;
+      if (!segment.isBase) segment.lastRevision = Math.max(segment.lastRevision, head.modRevision);
       this.#valueOffset += head.valueLength;
       at = end;
     }
@@ -68,15 +69,23 @@ export class SegmentLoader {
     const { modRevision, createRevision, version } = head;
     if (!isCount(modRevision) || !isCount(createRevision) || !isCount(version)) return false;
     if (modRevision === 0 || modRevision > store.revision) return false;
+    if (key === "" && isStampRecord(head)) {
+      const id = store.stamps.restoreRecord(modRevision);
+      if (id !== null) this.#locate(id, head);
+      return id !== null;
+    }
     const isChange = modRevision >= this.#historyStart;
     if (isChange ? this.segment.isBase : history.length > 0) return false;
     if (history.length > 0 && modRevision < history.revisionOf(history.end - 1)) return false;
-    const locate = (id: VersionId): void => {
-      versions.set(id, LENGTH, head.valueLength);
-      versions.set(id, CHECKSUM, head.valueChecksum | 0);
-      store.segments.locate(id, this.segment, this.#handle, this.#valueOffset);
-    };
+    const locate = (id: VersionId): void => this.#locate(id, head);
     const former = versions.get(store.restore(key, head, locate, isChange), FORMER);
     return former === NO_VERSION || (isChange && versions.wide(former, MOD) <= modRevision);
+  }
+
+  #locate(id: VersionId, head: RecordHead): void {
+    const { versions, segments } = this.#store;
+    versions.set(id, LENGTH, head.valueLength);
+    versions.set(id, CHECKSUM, head.valueChecksum | 0);
+    segments.locate(id, this.segment, this.#handle, this.#valueOffset);
   }
 }

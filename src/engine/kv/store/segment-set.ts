@@ -460,7 +460,7 @@ export class SegmentSet {
     const start = this.#keys.startOf(key);
     for (let n = 0; n < keyLength; n++) tail[at + RECORD_HEAD_BYTES + n] = source[start + n] as number;
     this.locate(id, segment, handle, offset);
-    if (!segment.isBase) segment.lastRevision = modRevision;
+    if (!segment.isBase) segment.lastRevision = Math.max(segment.lastRevision, modRevision);
     this.#size += RECORD_HEAD_BYTES + keyLength + valueLength;
     this.#hasUnwritten ||= keys.hasFullChunk || values.hasFullChunk;
   }

@@ -11,6 +11,7 @@ import type { Leases } from "../leases.ts";
 import type { Pace, Steps } from "../steps.ts";
 import type { ChangeNumber, History } from "./history.ts";
 import type { GiveWay } from "./pins.ts";
+import type { Stamps } from "./stamps.ts";
 import type { StoreCounts } from "./store-counts.ts";
 import type { VersionId } from "./version-table.ts";
 
@@ -24,6 +25,7 @@ export interface StoreReader {
   readonly compactedRevision: Revision;
   readonly leases: LeaseReader;
   readonly history: Pick<History, "end" | "firstFrom" | "revisionOf" | "idOf" | "changeOf" | "formerOf">;
+  readonly stamps: Pick<Stamps, "at" | "firstRevision" | "timeMs">;
   readonly counts: StoreCounts;
   readonly usage: StoreUsage;
   /** How many keys long work may handle in one step. */
@@ -57,6 +59,11 @@ export interface StoreReader {
   count(range: KeyRange): number;
   /** Returns the committed changes from a revision on, in their order: at least those of the range. */
   changesOf(range: KeyRange, since: Revision): Iterable<KeyVersion>;
+
+  /** Returns the latest version of each key of a range, also of deleted ones; null if there are more than `maxKeys`. */
+  latestOf(range: KeyRange, maxKeys: number): VersionId[] | null;
+  /** Returns the version of the same key before this one, which may be a deletion; null if there is none. */
+  formerIdOf(id: VersionId): VersionId | null;
 
   /** `id` may be a deletion. */
   version(id: VersionId): KeyVersion;

@@ -1,0 +1,43 @@
+/**
+ * An author is a short text. Commands have the first two forms, and stamps all four:
+ *
+ *   10.0.0.7                       the IP address of a client that is no user
+ *   10.0.0.7 alice                 that of a user
+ *   revoked 7587 10.0.0.7 alice    the client has revoked this lease
+ *   expired 7587                   this lease has run out of time
+ */
+import type { ByteString } from "../../../base/byte-string.ts";
+import type { Command } from "../commands/command.ts";
+import { NO_LEASE } from "../key-version.ts";
+import type { StoredStamp } from "../store/stamp-block.ts";
+import type { Stamp } from "./history-types.ts";
+
+/** Every write of a user carries the name, so a longer one is cut. */
+const MAX_USER_BYTES = 256;
+
+const AUTHOR = /^(?:(revoked|expired) (-?\d+) ?)?([^ ]*) ?(.*)$/s;
+
+/** `user` "": the client is no user. */
+export function authorOfClient(address: string, user: ByteString): ByteString {
+  if (user === "") return address;
+  return `${address} ${user.length > MAX_USER_BYTES ? `${user.slice(0, MAX_USER_BYTES)}...` : user}`;
+}
+
+/** Returns the author of the revision that a command makes. */
+export function authorOfCommand(command: Command): ByteString {
+  const { author = "" } = command;
+  if (command.kind !== "revokeLease") return author;
+  // Only the leader's clock of leases proposes a revocation without routing it.
+  return command.routed === null ? `expired ${command.lease}` : `revoked ${command.lease} ${author}`;
+}
+
+export function parseStamp({ timeMs, author }: StoredStamp): Stamp {
+  const [, end, lease, address = "", user = ""] = AUTHOR.exec(author) ?? [];
+  return {
+    timeMs,
+    user: Buffer.from(user, "latin1").toString(),
+    address,
+    lease: lease === undefined ? NO_LEASE : BigInt(lease),
+    isExpiry: end === "expired",
+  };
+}

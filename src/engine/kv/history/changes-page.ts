@@ -1,0 +1,193 @@
+/** Finds a page of the changes of a range, with their stamps. */
+import { RaftKvError } from "../../../base/errors.ts";
+import { invalid } from "../../../base/received.ts";
+import { patiently } from "../damaged-values.ts";
+import { isInRange, onlyKeyOf, type KeyRange } from "../key-range.ts";
+import type { KeyVersion, Revision } from "../key-version.ts";
+import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
+import type { ChangeNumber, StoreReader, VersionId } from "../store/store-reader.ts";
+import { parseStamp } from "./author.ts";
+import type { Change, ChangesPage, ChangesQuery, PastVersion } from "./history-types.ts";
+
+/** What a reader may see. */
+export interface Sight {
+  /** null: every key. */
+  readonly ranges: readonly KeyRange[] | null;
+  readonly hasAddresses: boolean;
+}
+
+export const FULL_SIGHT: Sight = { ranges: null, hasAddresses: true };
+
+/** A page ends with the change that reaches one of these limits. */
+const PAGE_BYTES = 1024 * 1024;
+const PAGE_CHANGES = 4096;
+/** What a change takes in a page besides its key, values and author. */
+const CHANGE_BYTES = 100;
+/** A page looks at so many changes of other keys at most, and takes so many steps. So it is ready within a second. */
+const MAX_SKIPPED = 200_000;
+const MAX_STEPS = 200;
+
+/** A range with at most so many keys is read along their versions, however long the history is. */
+const FEW_KEYS = 256;
+
+/** The revisions of a page, and the changes that are left of them: `from` up to `end`, which is not included. */
+interface Span {
+  readonly first: Revision;
+  readonly last: Revision;
+  readonly from: ChangeNumber;
+  readonly end: ChangeNumber;
+}
+
+/** Throws RaftKvError "failedPrecondition" for revisions that cannot be read, "invalidArgument" for a cursor, and DamagedValue. */
+export function* changesPage(
+  store: StoreReader,
+  query: ChangesQuery,
+  sight: Sight = FULL_SIGHT,
+): Steps<ChangesPage> {
+  const { revision, compactedRevision, history } = store;
+  const span = spanOf(store, query);
+  const unpin = store.pin(compactedRevision);
+  try {
+    const pace = store.newPace();
+    const limit = Math.min(query.limit || PAGE_CHANGES, PAGE_CHANGES);
+    const isVisible = (key: string): boolean =>
+      isInRange(key, query.range) && (sight.ranges?.some((range) => isInRange(key, range)) ?? true);
+    const candidates = yield* candidatesOf(store, query, span, limit + 1, isVisible, pace);
+    const changes: Change[] = [];
+    let [cursor, bytes, skipped, steps] = ["", 0, 0, 0];
+    for (const id of candidates) {
+      const isWanted = isVisible(store.keyOf(id));
+      const isFull = changes.length === limit || bytes >= PAGE_BYTES;
+      if ((isWanted && isFull) || skipped === MAX_SKIPPED || steps === MAX_STEPS) {
+        const at = store.numberOf(id, "modRevision");
+        const position =
+          at < compactedRevision || at === 1 ? 0 : history.changeOf(id) - history.firstFrom(at);
+        cursor = `${at}.${position}.${span.last}`;
+        break;
+      }
+      const before = bytes;
+      if (isWanted) {
+        const change = yield* patiently(() => changeOf(store, id, query, sight, compactedRevision));
+        changes.push(change);
+        bytes += CHANGE_BYTES + change.key.length + change.value.length;
+        bytes += (change.previous?.value.length ?? 0) + (change.stamp?.user.length ?? 0);
+      } else skipped += 1;
+      if (!pace.spend(isWanted ? 1 + (bytes - before) / BYTES_PER_KEY : 1 / 4)) continue;
+      steps += 1;
+      yield;
+    }
+    return { changes, cursor, revision, compactedRevision, isPartial: sight.ranges !== null };
+  } finally {
+    unpin();
+  }
+}
+
+/** A cursor has the revision of the next change, its position in that revision, and the last revision of the query. */
+function spanOf(store: StoreReader, query: ChangesQuery): Span {
+  const { history, revision, compactedRevision } = store;
+  const { firstRevision = 0, lastRevision = 0, newestFirst = false, cursor = "" } = query;
+  const [, at = 0, position = 0, end = 0] =
+    /^(\d{1,16})\.(\d{1,10})\.(\d{1,16})$/.exec(cursor)?.map(Number) ?? [];
+  if (cursor !== "" && (at === 0 || at > end)) throw invalid("the cursor is not one of an earlier page");
+  let [first, last] = [firstRevision, end || lastRevision || revision];
+  // A reader that has seen everything may ask for what follows.
+  if (last > revision || first > revision + 1) {
+    const what = `revision ${Math.max(first, last)} is in the future: the present one is ${revision}`;
+    throw new RaftKvError("failedPrecondition", what);
+  }
+  if (at > 0) [first, last] = newestFirst ? [first, at] : [at, last];
+  const needed = first > 0 ? first : at > 0 ? Infinity : last;
+  if (needed < compactedRevision) {
+    const what = `revision ${needed} is compacted: the oldest one is ${compactedRevision}`;
+    throw new RaftKvError("failedPrecondition", what);
+  }
+  const from = history.firstFrom(Math.max(first, compactedRevision));
+  const span = { first, last, from, end: Math.max(from, history.firstFrom(last + 1)) };
+  if (at === 0) return span;
+  const next = history.firstFrom(at) + position;
+  return newestFirst
+    ? { ...span, end: Math.min(span.end, next + 1) }
+    : { ...span, from: Math.max(from, next) };
+}
+
+/** Returns versions in the order of the page: at least the first `count` that are visible, and none after a visible one that it lacks. */
+function* candidatesOf(
+  store: StoreReader,
+  query: ChangesQuery,
+  span: Span,
+  count: number,
+  isVisible: (key: string) => boolean,
+  pace: Pace,
+): Steps<Iterable<VersionId>> {
+  const { range, newestFirst = false } = query;
+  const { history, compactedRevision } = store;
+  const key = onlyKeyOf(range);
+  const latest = store.latestOf(range, FEW_KEYS);
+  if (latest === null || (key === null && span.end - span.from <= count))
+    return scan(store, span, newestFirst);
+  // Versions are found from the newest to the oldest, and only the first `count` in the order of the page are kept.
+  let found: ChangeNumber[] = [];
+  const trimmed = (): ChangeNumber[] =>
+    found.toSorted((a, b) => (newestFirst ? b - a : a - b)).slice(0, count);
+  const oldest = Math.max(2, compactedRevision, span.first);
+  const base = key !== null && span.first <= 1 ? store.idAt(key, Math.max(1, compactedRevision)) : null;
+  const baseRevision = base === null ? Infinity : store.numberOf(base, "modRevision");
+  // What is older than the pin can be freed between two steps, so each chain ends before it.
+  const isKept = (id: VersionId | null): id is VersionId =>
+    id !== null && store.numberOf(id, "modRevision") >= oldest;
+  let looked = 0;
+  for (const start of latest.filter((id) => isKept(id) && isVisible(store.keyOf(id)))) {
+    for (let id: VersionId | null = start, taken = 0; isKept(id); id = store.formerIdOf(id)) {
+      const change = history.changeOf(id);
+      if (change < span.from || (newestFirst && taken === count)) break;
+      if (change < span.end) taken += 1;
+      if (change < span.end && found.push(change) === 2 * count) found = trimmed();
+      // So many versions are dense in the history, and each page would pass them again.
+      if (++looked === MAX_SKIPPED && baseRevision >= oldest) return scan(store, span, newestFirst);
+      if (pace.spend(1 / 8)) yield;
+    }
+  }
+  const ids = trimmed().map((change) => history.idOf(change));
+  if (base === null || baseRevision >= oldest || baseRevision > span.last) return ids;
+  return newestFirst ? [...ids, base] : [base, ...ids];
+}
+
+function* scan({ history }: StoreReader, { from, end }: Span, isBackwards: boolean): Generator<VersionId> {
+  for (let n = 0; n < end - from; n++) yield history.idOf(isBackwards ? end - 1 - n : from + n);
+}
+
+/** `compacted`: the pinned revision. */
+function changeOf(
+  store: StoreReader,
+  id: VersionId,
+  { withValues = false, withPrevious = false }: ChangesQuery,
+  sight: Sight,
+  compacted: Revision,
+): Change {
+  const current = store.version(id);
+  const stored = store.stamps.at(current.modRevision);
+  const stamp = stored === null ? null : parseStamp(stored);
+  const isKept = current.modRevision > compacted;
+  const previous = withPrevious && isKept ? versionBefore(store, current) : null;
+  return {
+    ...pastOf(current, withValues),
+    key: current.key,
+    isDeletion: current.version === 0,
+    stamp: stamp === null || sight.hasAddresses ? stamp : { ...stamp, address: "" },
+    previous: previous === null ? null : pastOf(previous, withValues),
+    isPreviousCompacted: withPrevious && !isKept && current.version !== 1,
+  };
+}
+
+/** Returns the live version that a key had before the revision of a change. */
+function versionBefore(store: StoreReader, change: KeyVersion): KeyVersion | null {
+  let former = store.history.formerOf(change);
+  while (former?.modRevision === change.modRevision) former = store.history.formerOf(former);
+  return former?.version === 0 ? null : former;
+}
+
+function pastOf(found: KeyVersion, withValue: boolean): PastVersion {
+  const { modRevision, createRevision, version, lease, valueLength } = found;
+  const value = withValue ? (found.value ?? "") : "";
+  return { revision: modRevision, createRevision, version, lease, value, valueLength };
+}

@@ -1,0 +1,52 @@
+/** Converts between revisions and times. */
+import { patiently } from "../damaged-values.ts";
+import type { Revision } from "../key-version.ts";
+import type { Steps } from "../steps.ts";
+import type { StoreReader } from "../store/store-reader.ts";
+import type { Moment, MomentQuery } from "./history-types.ts";
+
+/** A time after `nowMs` is in the future, unless the store has reached it. Throws DamagedValue. */
+export function* momentOf(store: StoreReader, query: MomentQuery, nowMs: number): Steps<Moment> {
+  const { revision: present, compactedRevision: compacted, stamps } = store;
+  const pace = store.newPace();
+  function* timeOf(revision: Revision): Steps<number> {
+    if (pace.isOverdue()) yield;
+    return yield* patiently(() => stamps.at(revision)?.timeMs ?? 0);
+  }
+  function* answer(outcome: Moment["outcome"], revision: Revision): Steps<Moment> {
+    return { outcome, revision, timeMs: yield* timeOf(revision) };
+  }
+  /** Returns the first revision from `from` on that has a time; one after the present if there is none. */
+  function* nextKnown(from: Revision): Steps<Revision> {
+    if (stamps.firstRevision === 0) return present + 1;
+    let revision = Math.max(from, stamps.firstRevision);
+    while (revision <= present && (yield* timeOf(revision)) === 0) revision += 1;
+    return revision;
+  }
+  const unpin = store.pin(compacted);
+  try {
+    if ("revision" in query) {
+      if (query.revision > present) return yield* answer("future", present);
+      return yield* query.revision < compacted
+        ? answer("compacted", compacted)
+        : answer("found", query.revision);
+    }
+    if (query.timeMs > Math.max(nowMs, stamps.timeMs)) return yield* answer("future", present);
+    // Every known time before `low` is at or before the one asked, and every one from `high` on is later.
+    const oldest = Math.max(1, compacted);
+    let [low, high] = [oldest, present + 1];
+    while (low < high) {
+      const middle = low + Math.floor((high - low) / 2);
+      const known = yield* nextKnown(middle);
+      if (known < high && (yield* timeOf(known)) <= query.timeMs) low = known + 1;
+      else high = middle;
+    }
+    if (low > present) return yield* answer("found", present);
+    const known = yield* nextKnown(low);
+    if (known > present) return { outcome: "unknown", revision: 0, timeMs: 0 };
+    if (known > low) return yield* answer("unknown", known);
+    return yield* low === oldest ? answer("compacted", oldest) : answer("found", low - 1);
+  } finally {
+    unpin();
+  }
+}

@@ -1,0 +1,86 @@
+/**
+ * The stamps of 64 revisions in a row: when each was committed, and by whom. Every member encodes the same bytes:
+ *
+ *   first revision | number of authors | each author, after its length | for each revision: author, time
+ *
+ * All numbers are protobuf's integers. A revision names its author by number, from 1 on; 0: it has no stamp. Its time is the difference
+ * from the time before, and the first one counts from the epoch.
+ */
+import type { ByteString } from "../../../base/byte-string.ts";
+import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
+import { invalid } from "../../../base/received.ts";
+import type { Revision } from "../key-version.ts";
+
+export const BLOCK_REVISIONS = 64;
+
+/** `author`: see author.ts. */
+export interface StoredStamp {
+  readonly timeMs: number;
+  readonly author: ByteString;
+}
+
+const writer = new MessageWriter();
+
+/** Returns the first revision of the block that has `revision`. */
+export function blockStartOf(revision: Revision): Revision {
+  return revision - (revision % BLOCK_REVISIONS);
+}
+
+export class StampBlock {
+  readonly start: Revision;
+  readonly #authors: ByteString[] = [];
+  /** For each revision so far. */
+  readonly #numbers: number[] = [];
+  readonly #times: number[] = [];
+
+  constructor(start: Revision) {
+    this.start = start;
+  }
+
+  /** Throws RaftKvError "invalidArgument" if the bytes are no block. */
+  static decode(bytes: Buffer): StampBlock {
+    const cursor = new MessageCursor(bytes);
+    const block = new StampBlock(cursor.wideInteger());
+    for (let left = cursor.integer(); left > 0; left--) block.#authors.push(cursor.byteString());
+    for (let timeMs = 0; cursor.at < cursor.end;) {
+      block.#numbers.push(cursor.integer());
+      block.#times.push((timeMs += cursor.wideInteger()));
+    }
+    const hasAuthors = block.#numbers.every((number) => number >= 0 && number <= block.#authors.length);
+    if (!hasAuthors || block.#numbers.length > BLOCK_REVISIONS || block.start % BLOCK_REVISIONS !== 0)
+      throw invalid("a block of stamps is malformed");
+    return block;
+  }
+
+  /** Revisions and times only grow. */
+  add(revision: Revision, timeMs: number, author: ByteString): void {
+    while (this.start + this.#numbers.length < revision) {
+      this.#numbers.push(0);
+      this.#times.push(timeMs);
+    }
+    const known = this.#authors.lastIndexOf(author);
+    this.#numbers.push(known === -1 ? this.#authors.push(author) : known + 1);
+    this.#times.push(timeMs);
+  }
+
+  at(revision: Revision): StoredStamp | null {
+    const author = this.#authors[(this.#numbers[revision - this.start] ?? 0) - 1];
+    return author === undefined ? null : { timeMs: this.#times[revision - this.start] as number, author };
+  }
+
+  encode(): Buffer {
+    writer.clear();
+    for (let at = this.#numbers.length - 1; at >= 0; at--) {
+      writer.integer((this.#times[at] as number) - (at === 0 ? 0 : (this.#times[at - 1] as number)));
+      writer.integer(this.#numbers[at] as number);
+    }
+    for (const author of this.#authors.toReversed()) {
+      writer.byteString(author);
+      writer.integer(author.length);
+    }
+    writer.integer(this.#authors.length);
+    writer.integer(this.start);
+    return writer.toBuffer(0);
+  }
+}

@@ -1,0 +1,205 @@
+/**
+ * The times and authors of a store's revisions, in blocks (stamp-block.ts). The newest block is in memory and in checkpoints. Each
+ * earlier one is the value of a record in a segment, so it is collected, sent, checked and repaired like any value. A block stays as
+ * long as the store has a version of one of its revisions, so a key keeps its stamp after a compaction.
+ */
+import { crc32 } from "node:zlib";
+import type { ByteString } from "../../../base/byte-string.ts";
+import { DamagedValue } from "../damaged-values.ts";
+import { NO_LEASE, type KeyVersion, type Revision } from "../key-version.ts";
+import type { KeyRef } from "./key-table.ts";
+import { BLOCK_REVISIONS, blockStartOf, StampBlock, type StoredStamp } from "./stamp-block.ts";
+import { StoredVersion, type Tables } from "./stored-version.ts";
+import { CREATE, FORMER, KEY, MOD, NO_VERSION, VERSION, type VersionId } from "./version-table.ts";
+
+/** What a checkpoint has of the stamps. */
+export interface StampState {
+  /** The first revision that has got a stamp; 0: none. */
+  readonly firstRevision: Revision;
+  /** The latest time in the log; 0: none. */
+  readonly timeMs: number;
+  /** The CRC-32 of all earlier blocks, also of those that are freed. */
+  readonly checksum: number;
+  /** The encoded newest block; empty: none. */
+  readonly newest: Buffer;
+}
+
+interface Held {
+  /** How many versions the store has of the block's revisions. */
+  versions: number;
+  /** The row of its record; NO_VERSION for the newest block, and for a lost one. */
+  id: VersionId;
+}
+
+/** What a block takes in memory besides its row. */
+const HELD_BYTES = 80;
+
+/** Returns whether a record has a block of stamps. No version of a key has these numbers. */
+export function isStampRecord(record: Pick<KeyVersion, "createRevision" | "version">): boolean {
+  return record.createRevision === 0 && record.version === 1;
+}
+
+export class Stamps {
+  readonly #tables: Tables;
+  /** By the first revision of the block. */
+  readonly #held = new Map<Revision, Held>();
+  #firstRevision: Revision = 0;
+  #timeMs = 0;
+  #checksum = 0;
+  #newest: StampBlock | null = null;
+  #lastRead: StampBlock | null = null;
+  /** The empty key of the records; 0 before the first. */
+  #key: KeyRef = 0;
+
+  constructor(tables: Tables) {
+    this.#tables = tables;
+  }
+
+  /** See StampState. */
+  get firstRevision(): Revision {
+    return this.#firstRevision;
+  }
+
+  /** See StampState. */
+  get timeMs(): number {
+    return this.#timeMs;
+  }
+
+  get memoryBytes(): number {
+    return HELD_BYTES * this.#held.size;
+  }
+
+  get state(): StampState {
+    const newest = this.#newest?.encode() ?? Buffer.alloc(0);
+    return { firstRevision: this.#firstRevision, timeMs: this.#timeMs, checksum: this.#checksum, newest };
+  }
+
+  /** Returns the stamp of a revision of which the store has a version; null if it has none, or that is lost. Throws DamagedValue. */
+  at(revision: Revision): StoredStamp | null {
+    const start = blockStartOf(revision);
+    if (start === this.#newest?.start) return this.#newest.at(revision);
+    if (start !== this.#lastRead?.start) {
+      const bytes = this.bytesOf(start);
+      if (bytes === null) return null;
+      this.#lastRead = StampBlock.decode(bytes);
+    }
+    return this.#lastRead.at(revision);
+  }
+
+  /** Returns the first revisions of the blocks, in any order. */
+  starts(): Iterable<Revision> {
+    return this.#held.keys();
+  }
+
+  /** Returns an encoded block, unless it is the newest one, freed or lost. Throws DamagedValue. */
+  bytesOf(start: Revision): Buffer | null {
+    const record = this.recordOf(start);
+    if (record === null) return null;
+    const bytes = Buffer.allocUnsafe(record.valueLength);
+    try {
+      record.readValue(bytes, 0, true);
+    } catch (error) {
+      if (error instanceof DamagedValue && error.search === "lost") return null;
+      throw error;
+    }
+    return bytes;
+  }
+
+  /** Returns the record of the block that has a revision; null if there is none. */
+  recordOf(revision: Revision): KeyVersion | null {
+    const id = this.#held.get(blockStartOf(revision))?.id ?? NO_VERSION;
+    return id === NO_VERSION ? null : new StoredVersion(this.#tables, id, "");
+  }
+
+  /** Notes the time of an entry. An earlier one than before changes nothing (H2). */
+  advanceTo(timeMs: number): void {
+    if (timeMs > this.#timeMs) this.#timeMs = timeMs;
+  }
+
+  /** Stamps the next revision, which has made so many versions, with the latest time. `author` null: it gets no stamp. */
+  add(revision: Revision, versions: number, author: ByteString | null): void {
+    if (author !== null) {
+      this.#firstRevision ||= revision;
+      if (this.#newest === null || revision >= this.#newest.start + BLOCK_REVISIONS) {
+        if (this.#newest !== null) this.#close(this.#newest);
+        this.#newest = new StampBlock(blockStartOf(revision));
+      }
+      this.#newest.add(revision, this.#timeMs, author);
+    }
+    this.count(revision, versions);
+  }
+
+  /** Notes that the store has more versions of a revision, or fewer. */
+  count(revision: Revision, versions: number): void {
+    if (this.#firstRevision === 0 || revision < this.#firstRevision) return;
+    const start = blockStartOf(revision);
+    const held = this.#heldAt(start);
+    held.versions += versions;
+    if (held.versions > 0) return;
+    this.#free(held);
+    this.#held.delete(start);
+  }
+
+  /** Gives up the blocks of which no member has a copy. Unlike a key, nobody could delete them, and they would prevent backups. */
+  freeLost(): void {
+    for (const { id, search, value } of this.#tables.segments.damaged.missing.values()) {
+      const held = this.#held.get(blockStartOf(value.modRevision));
+      if (search === "lost" && held?.id === id) this.#free(held);
+    }
+  }
+
+  /** Begins a store that is being built, before its versions are counted. Throws as `StampBlock.decode`. */
+  restore({ firstRevision, timeMs, checksum, newest }: StampState): void {
+    this.#newest = newest.length === 0 ? null : StampBlock.decode(newest);
+    this.#firstRevision = firstRevision;
+    this.#timeMs = timeMs;
+    this.#checksum = checksum;
+  }
+
+  /** Adds the row of a record that exists, which the caller must locate. Returns null if the block has one already. */
+  restoreRecord(revision: Revision): VersionId | null {
+    const start = blockStartOf(revision);
+    const held = this.#heldAt(start);
+    return held.id === NO_VERSION ? (held.id = this.#newRow(start)) : null;
+  }
+
+  /** Appends the record of an encoded block, unless no version needs it. */
+  store(start: Revision, bytes: Buffer): void {
+    const held = this.#held.get(start);
+    if (held?.id !== NO_VERSION) return;
+    held.id = this.#newRow(start);
+    this.#tables.segments.append(held.id, { bytes, start: 0, length: bytes.length }, false);
+  }
+
+  #close(block: StampBlock): void {
+    const bytes = block.encode();
+    this.#checksum = crc32(bytes, this.#checksum);
+    this.store(block.start, bytes);
+  }
+
+  #heldAt(start: Revision): Held {
+    let held = this.#held.get(start);
+    if (held === undefined) this.#held.set(start, (held = { versions: 0, id: NO_VERSION }));
+    return held;
+  }
+
+  #newRow(start: Revision): VersionId {
+    const { keys, versions } = this.#tables;
+    const id = versions.allocate();
+    versions.setWide(id, MOD, start + BLOCK_REVISIONS - 1);
+    versions.setWide(id, CREATE, 0);
+    versions.setWide(id, VERSION, 1);
+    versions.setLease(id, NO_LEASE);
+    versions.set(id, KEY, (this.#key ||= keys.add("")));
+    versions.set(id, FORMER, NO_VERSION);
+    return id;
+  }
+
+  #free(held: Held): void {
+    if (held.id === NO_VERSION) return;
+    this.#tables.segments.kill(held.id);
+    this.#tables.versions.free(held.id);
+    held.id = NO_VERSION;
+    this.#lastRead = null;
+  }
+}

@@ -1,0 +1,112 @@
+import { expect, test } from "bun:test";
+import { decodeCommand, encodeCommand, withTime } from "../../../../src/engine/kv/commands/command-codec.ts";
+import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
+import { SegmentLoader } from "../../../../src/engine/kv/store/segment-loader.ts";
+import { Stamped } from "../history/stamped.ts";
+import { loaded, sectionsOf } from "../machines.ts";
+
+/** Returns what a start makes of a checkpoint. */
+function restarted(machine: Stamped): Stamped {
+  const state = loaded(sectionsOf(machine), machine.appliedIndex);
+  for (const segment of machine.store.segments.all()) {
+    const loader = new SegmentLoader(state.store, segment.info(), machine.store.historyStart);
+    const keys = Buffer.alloc(segment.keys.size);
+    segment.keys.readInto(keys, 0, keys.length, 0);
+    expect(loader.add(keys)).toBe(keys.length);
+    loader.segment.values.file = {
+      readInto: (...place) => segment.values.readInto(...place),
+      damaged: () => expect.unreachable(),
+    };
+  }
+  const next = new Stamped();
+  next.restore(state);
+  return next;
+}
+
+function hashOf(machine: Stamped): string {
+  const hashing = machine.hash();
+  for (let hash = hashing.step(); ; hash = hashing.step()) if (hash !== null) return hash;
+}
+
+function filled(firstAuthor = "10.0.0.1 first"): Stamped {
+  const machine = new Stamped();
+  machine.put("old", "", 1, firstAuthor);
+  for (let at = 3; at < 1000; at++) machine.put("k", "", at, `10.0.0.${at % 5}`);
+  return machine;
+}
+
+test("H2: a time before the latest one counts as the latest, also after a restart", () => {
+  const machine = new Stamped();
+  machine.put("k", "", 5000);
+  machine.run({ kind: "grantLease", lease: 1n, ttlSeconds: 1 }, 6000);
+  const next = restarted(machine);
+  next.put("k", "", 1000);
+  expect([next.timeMs, next.store.stamps.at(2)?.timeMs, next.store.stamps.at(3)?.timeMs]).toEqual([
+    6000, 5000, 6000,
+  ]);
+});
+
+test("V1: times and authors change nothing before cluster version 3", () => {
+  const [stamped, plain] = [new Stamped(2), new Stamped(2)];
+  for (let n = 0; n < 100; n++) {
+    stamped.put("k", "", 1000);
+    plain.run({ kind: "put", key: "k", value: "" }, 0);
+  }
+  expect([sectionsOf(stamped), hashOf(stamped)]).toEqual([sectionsOf(plain), hashOf(plain)]);
+  stamped.run({ kind: "clusterInfo", change: { kind: "version", version: 3 } }, 1000);
+  stamped.put("k", "", 2000);
+  expect([101, 102].map((at) => stamped.store.stamps.at(at)?.timeMs)).toEqual([undefined, 2000]);
+});
+
+test("H3: stamps outlive collections and restarts, and go with the last version of their block", () => {
+  let machine = filled();
+  machine.compact(900);
+  const expected = machine.changes({ range: ALL_KEYS });
+  expect(machine.store.segments.collectedBytes).toBeGreaterThan(0);
+  machine = restarted(machine);
+  expect(machine.changes({ range: ALL_KEYS })).toEqual(expected);
+  expect(expected[1]?.stamp).toMatchObject({ timeMs: 901, address: "10.0.0.1" });
+  expect([2, 500].map((at) => machine.store.stamps.at(at)?.author)).toEqual(["10.0.0.1 first", undefined]);
+  machine.delete({ start: "\0", end: null }, 2000);
+  machine.put("last", "", 2000);
+  machine.compact(machine.revision);
+  expect(machine.store.versions.count).toBe(1);
+});
+
+test("D2: the hash of a state covers the stamps of old revisions, whatever is freed", () => {
+  expect(hashOf(filled("10.0.0.1 other"))).not.toBe(hashOf(filled()));
+  const [tidied, untidy] = [filled(), filled()];
+  tidied.compact(900);
+  untidy.run({ kind: "compact", revision: 900 }, 1);
+  expect(hashOf(restarted(tidied))).toBe(hashOf(untidy));
+});
+
+test("G6: a damaged block is replaced by the copy of another member, and a lost one is given up", () => {
+  const [machine, other] = [filled(), filled()];
+  const { segments, stamps } = machine.store;
+  segments.damaged.onFound = () => {};
+  const damage = (revision: number) => {
+    const record = stamps.recordOf(revision) ?? expect.unreachable();
+    return segments.damaged.note(record.id, record, "damaged");
+  };
+  const damaged = damage(100);
+  expect(() => stamps.at(100)).toThrow(damaged);
+  segments.mend(damaged, other.store.copyOf(damaged.value) ?? Buffer.alloc(0));
+  damage(200).search = "lost";
+  while (machine.store.tidy(true) !== null);
+  expect(segments.damaged.missing.size).toBe(0);
+  const next = restarted(machine);
+  expect([100, 200].map((at) => next.store.stamps.at(at)?.timeMs)).toEqual([100, undefined]);
+  expect(hashOf(next)).toBe(hashOf(other));
+});
+
+test("D1: a command that is proposed again leaves its first entry as it is", () => {
+  const bytes = encodeCommand(
+    { kind: "put", key: "k", value: "v", request: null, routed: null },
+    null,
+    "::1",
+  );
+  const entries = [withTime(bytes, 1000), withTime(bytes, 2000)];
+  expect(entries.map(decodeCommand)).toMatchObject([1000, 2000].map((timeMs) => ({ timeMs, author: "::1" })));
+  expect(() => decodeCommand(withTime(bytes, NaN))).toThrow("the time of an entry is invalid");
+});
