@@ -53,6 +53,18 @@ export async function readBackupFile(
   });
 }
 
+/** Reads and checks a backup without a trailer that fills an open file. The store reads its values from that file. */
+export async function loadBackup(whole: FilePart): Promise<SnapshotContent> {
+  const { path, file } = whole;
+  async function* chunks(): AsyncGenerator<Uint8Array> {
+    for (let at = 0; at < file.size; at += PIECE_BYTES) yield await file.read(at, PIECE_BYTES);
+  }
+  const content = await loadSnapshot(path, firstFileOf(path, chunks()));
+  if (file.size !== content.info.totalBytes) throw corrupted(path, null, NO_SNAPSHOT);
+  await loadSegments(content, whole);
+  return content;
+}
+
 /** Resolves to null if the file is something else, or missing. */
 async function readEtcdSnapshot(
   fs: FileSystem,
@@ -115,17 +127,24 @@ async function checkTrailer({ path, file }: FilePart, snapshotBytes: number): Pr
   }
 }
 
-/**
- * Reads a backup. Unless `bump` is 0, adds it to the revision, and compacts all revisions before that (B2). Rejects as
- * readBackupFile, and with RaftKvError "invalidArgument" if the revision gets too high.
- */
+/** Rejects as readBackupFile and bumpRevision. */
 export async function readBumpedBackup(
   fs: FileSystem,
   path: string,
   bump: number,
   progress?: ImportProgress,
 ): Promise<Backup> {
-  const backup = await readBackupFile(fs, path, progress);
+  return bumpRevision(await readBackupFile(fs, path, progress), bump);
+}
+
+/**
+ * Unless `bump` is 0, adds it to the revision, and compacts all revisions before that (B2). If the revision gets too high, disposes
+ * of the backup and rejects with RaftKvError "invalidArgument".
+ */
+export async function bumpRevision<B extends Pick<Backup, "state"> & AsyncDisposable>(
+  backup: B,
+  bump: number,
+): Promise<B> {
   if (bump === 0) return backup;
   const { store } = backup.state;
   const revision = store.revision + bump;

@@ -1,4 +1,6 @@
 import { authDisableCommand, authEnableCommand, authStatusCommand } from "./commands/users/auth.ts";
+import { backupStatusCommand } from "./commands/backup/backup-status.ts";
+import { backupVerifyCommand } from "./commands/backup/backup-verify.ts";
 import { benchCommand } from "./commands/bench/bench.ts";
 import { certCaCommand, certClientCommand, certServerCommand } from "./commands/users/cert.ts";
 import { completionCommand } from "./commands/completion.ts";
@@ -103,7 +105,14 @@ const COMMANDS: CommandGroups = {
     roleDeleteCommand,
   ],
   Certificates: [certServerCommand, certClientCommand, certCaCommand],
-  "Backups and files": [snapshotSaveCommand, snapshotRestoreCommand, inspectCommand, salvageCommand],
+  "Backups and files": [
+    snapshotSaveCommand,
+    snapshotRestoreCommand,
+    backupStatusCommand,
+    backupVerifyCommand,
+    inspectCommand,
+    salvageCommand,
+  ],
   "Measuring and testing": [benchCommand, simulateCommand],
   Other: [
     etcdCommand,

@@ -27,6 +27,8 @@ export const LOG_OBJECT_BYTES = 16 * 1024 * 1024;
 
 const ENTRIES = 1;
 
+export type ReadableStore = Pick<ObjectStore, "location" | "get" | "list">;
+
 export interface LogBatch {
   readonly clusterId: string;
   /** Committed, consecutive, and at least one. */
@@ -39,12 +41,15 @@ export interface LogBatch {
 }
 
 /** Resolves to all clusters of an archive. Rejects as the store, and with NewerFormatError. */
-export async function readCatalogue(store: ObjectStore): Promise<readonly ClusterCatalogue[]> {
+export async function readCatalogue(store: ReadableStore): Promise<readonly ClusterCatalogue[]> {
   return catalogueOf(await store.list(""));
 }
 
 /** As readCatalogue, for one cluster. It has no span if the archive has no base of it. */
-export async function readClusterCatalogue(store: ObjectStore, clusterId: string): Promise<ClusterCatalogue> {
+export async function readClusterCatalogue(
+  store: ReadableStore,
+  clusterId: string,
+): Promise<ClusterCatalogue> {
   const [found] = catalogueOf(await store.list(`${folderOf(clusterId)}/`));
   return found ?? clusterCatalogueOf(clusterId, []);
 }
@@ -84,7 +89,7 @@ export function writeHash(
 
 /** Resolves when the whole object is checked. Rejects with RaftKvError "corruption" that names it, and as the store. */
 export async function readLog(
-  store: ObjectStore,
+  store: ReadableStore,
   { name, firstIndex, index }: Pick<LogObject, "name" | "firstIndex" | "index">,
 ): Promise<readonly Entry[]> {
   const cursor = new MessageCursor(await objectBytes(store.get(name)));
@@ -102,6 +107,6 @@ export async function readLog(
 }
 
 /** Rejects as the store. */
-export async function readHash(store: ObjectStore, { name }: HashObject): Promise<string> {
+export async function readHash(store: ReadableStore, { name }: HashObject): Promise<string> {
   return (await objectBytes(store.get(name))).toString();
 }

@@ -63,13 +63,13 @@ export function formatObjectName(object: ObjectName): string {
 }
 
 function fieldsOf(object: ObjectName): readonly (string | number)[] {
-  const index = padded(object.index);
+  const index = paddedIndex(object.index);
   if (object.kind === "hash") return [index];
   if (object.kind === "base") return [index, object.revision, object.timeMs, object.checksum];
-  return [padded(object.firstIndex), index, object.revision, object.firstTimeMs, object.timeMs];
+  return [paddedIndex(object.firstIndex), index, object.revision, object.firstTimeMs, object.timeMs];
 }
 
-function padded(index: LogIndex): string {
+export function paddedIndex(index: LogIndex): string {
   return String(index).padStart(16, "0");
 }
 

@@ -4,6 +4,7 @@
  */
 import { COMPACTION_MODES, retentionValue } from "../../base/config/retention.ts";
 import { goDurationMs, oneOf } from "../../base/config/value-reader.ts";
+import { RESTORE_OPTIONS } from "../shared/archive/restore-options.ts";
 import { flag, option, type Parameter, type Parameters } from "../shared/command.ts";
 import { BUMP_OPTIONS } from "../shared/revision-bump.ts";
 import { filePath } from "../shared/values.ts";
@@ -39,7 +40,12 @@ export const OWN_FLAGS = {
   "auto-rejoin": flag(
     "Not in etcd: rejoin without a command if this member has no data, and a running cluster knows it",
   ),
-  restore: option("FILE", filePath, "Not in etcd: bootstrap the cluster with the data of this snapshot"),
+  restore: option(
+    "FILE|ARCHIVE",
+    filePath,
+    "Not in etcd: bootstrap the cluster with the data of this snapshot or archive",
+  ),
+  ...RESTORE_OPTIONS,
   ...BUMP_OPTIONS,
 } satisfies Parameters;
 

@@ -15,6 +15,7 @@ import { listServers, serverFiles } from "../../engine/storage/server-files.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import type { AutoRejoin } from "../../server/start/auto-rejoin.ts";
+import { restoredArchiveOf } from "../shared/archive/restore-options.ts";
 import { UsageError } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
 import type { Flags, NamedUrl } from "./flags.ts";
@@ -83,7 +84,8 @@ export async function locateNewMember(
     throw new UsageError(`--initial-cluster must have at most ${MAX_MEMBERS} members, with distinct URLs`);
   }
   const members = named.map((url, id) => ({ id, address: formatAddress(url), voter: true }));
-  const origin = { token: flags["initial-cluster-token"], backupPath: flags.restore, bump };
+  const archive = restoredArchiveOf(flags.restore, flags, "--restore ARCHIVE");
+  const origin = { token: flags["initial-cluster-token"], backupPath: flags.restore, archive, bump };
   return {
     id: named.findIndex(({ name }) => name === flags.name),
     creation: {

@@ -31,13 +31,13 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import type { Handlers } from "../../api/rpc-server.ts";
 import type { BootstrapArgs, ServerStatus } from "../../net/wire/wire.ts";
 import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
-import { restoredBeginning, UNBUMPED_RISK } from "../../engine/storage/recovery/restored-state.ts";
-import { readBumpedBackup } from "../../backup/backup-file.ts";
+import { restoredBeginning } from "../../engine/storage/recovery/restored-state.ts";
+import type { ArchiveSource, RestoreSource } from "../../backup/restore-source.ts";
 import { isServerData, serverFiles } from "../../engine/storage/server-files.ts";
 import { createServerStorage, eraseServer, type Beginning } from "../../engine/storage/server-storage.ts";
-import { type Identity, type SnapshotContent, NEW_CLUSTER } from "../../engine/storage/storage.ts";
+import { type Identity, NEW_CLUSTER } from "../../engine/storage/storage.ts";
 import { askStatus } from "../../net/probe.ts";
-import { loggedProgress } from "./import-progress.ts";
+import { logRestored, openBackup, sameStateAdvice } from "./restoring.ts";
 import { holdingPort, usesLongIds, type NewServer } from "./new-server.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
 import { fetchSecret } from "../shared-secret.ts";
@@ -59,6 +59,8 @@ export interface Origin {
   readonly token: string | null;
   /** The backup whose data the cluster begins with; null: it is empty. */
   readonly backupPath: string | null;
+  /** Set if `backupPath` is an archive. */
+  readonly archive?: ArchiveSource | null;
   /** What is added to the revision of the backup. */
   readonly bump: number;
 }
@@ -87,10 +89,9 @@ export interface NewCluster {
  */
 export async function bootstrap(server: NewServer, cluster: NewCluster, stop: AbortSignal): Promise<void> {
   await checkDisk(server);
-  const { origin: { backupPath: path, bump } = EMPTY_ORIGIN, clusterId = randomId() } = cluster;
-  const log = createLogger("server", String(server.id));
-  await using backup =
-    path === null ? null : await readBumpedBackup(server.fs, path, bump, loggedProgress(log));
+  const { origin: { backupPath: path, archive = null, bump } = EMPTY_ORIGIN, clusterId = randomId() } =
+    cluster;
+  await using backup = path === null ? null : await openBackup(server, archive ?? path, bump, stop);
   const waiting = new WaitingServer(server, cluster, backup);
   await holdingPort(
     server,
@@ -98,10 +99,7 @@ export async function bootstrap(server: NewServer, cluster: NewCluster, stop: Ab
     waiting.handlers(),
     () => waiting.whyWaiting,
   );
-  if (backup === null) return;
-  const { size: keys, revision } = backup.state.store;
-  log.info("restored a backup", { path, keys, revision });
-  if (bump === 0) log.warn(UNBUMPED_RISK);
+  if (path !== null && backup !== null) logRestored(server, path, backup, bump);
 }
 
 /** The segments of a failed restore would fill the disk, and make the next attempt refuse the directory. */
@@ -152,7 +150,7 @@ class WaitingServer {
   readonly #server: NewServer;
   readonly #members: Configuration;
   readonly #cluster: NewCluster;
-  readonly #backup: SnapshotContent | null;
+  readonly #backup: RestoreSource | null;
   /** The members and their origin, as text. */
   readonly #peers: string;
   readonly #log: Logger;
@@ -161,14 +159,14 @@ class WaitingServer {
   /** As of the last log line. */
   #absent: readonly string[] = [];
 
-  constructor(server: NewServer, cluster: NewCluster, backup: SnapshotContent | null) {
+  constructor(server: NewServer, cluster: NewCluster, backup: RestoreSource | null) {
     const { members, origin: { token, bump } = EMPTY_ORIGIN } = cluster;
     this.#server = server;
     this.#members = members;
     this.#peers = [
       formatPeers(members),
       ...(token === null ? [] : [`token ${token}`]),
-      ...(backup === null ? [] : [`snapshot ${backup.info.position.index}/${backup.info.checksum}`]),
+      ...(backup === null ? [] : [backup.name]),
       ...(bump === 0 ? [] : [`--bump-revision ${bump}`]),
       // Release 0.1 keeps the key of the backup, so it would begin with another state.
       ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
@@ -234,8 +232,10 @@ class WaitingServer {
     if (id !== member.id) throw this.#refusal(`server ${id}, not server ${member.id}, runs at ${address}`);
     if (clusterId !== "") throw this.#refusal(this.#missedCluster(clusterId, address));
     const flags = this.#cluster.sharedFlags;
-    if (peers !== this.#peers) throw this.#refusal(`server ${id} was started with other ${flags}: ${peers}`);
-    return true;
+    if (peers === this.#peers) return true;
+    throw this.#refusal(
+      `server ${id} was started with other ${flags}: ${peers}${sameStateAdvice(this.#backup, peers)}`,
+    );
   }
 
   #missedCluster(clusterId: string, address: string): string {

@@ -1,5 +1,5 @@
 /**
- * Creates a new cluster from a snapshot file. Each step is durable before the next one begins:
+ * Creates a new cluster from a snapshot file or an archive. Each step is durable before the next one begins:
  *
  *   1. Check that the state directory is empty, and take the lock that frontends take.
  *   2. Write cluster.json with the state "starting". A frontend takes this for no cluster.
@@ -16,19 +16,17 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { initialConfiguration } from "../../../engine/raft/configuration.ts";
 import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
 import { temporaryPath } from "../../../engine/storage/fs/durable-files.ts";
-import type { ImportProgress } from "../../../etcd-files/import.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { restoredBeginning } from "../../../engine/storage/recovery/restored-state.ts";
-import { readBumpedBackup } from "../../../backup/backup-file.ts";
+import { openSnapshotSource, type RestoreSource } from "../../../backup/restore-source.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
-import type { SnapshotContent } from "../../../engine/storage/storage.ts";
 import { saveUsers, usersPath } from "../../../engine/storage/users-file.ts";
 import { writeClusterRecord } from "../../../frontend/supervisor/cluster-record.ts";
 import { FrontendLock } from "../../../frontend/supervisor/frontend-lock.ts";
 import { eraseServers } from "../../../frontend/supervisor/stopped-servers.ts";
 import { NEW_LONG_IDS } from "../../../engine/storage/member-ids.ts";
 
-export interface RestoredCluster {
+export interface RestoredCluster extends Pick<RestoreSource, "archived" | "warnings"> {
   readonly clusterId: string;
   readonly position: SnapshotPosition;
   readonly keys: number;
@@ -36,20 +34,19 @@ export interface RestoredCluster {
 }
 
 /**
- * Restores `file` to `stateDir`. Rejects with RaftKvError: "corruption" for a damaged file; "failedPrecondition" when
+ * Restores `source`, a snapshot file or what a function opens, to `stateDir`. Rejects with RaftKvError: "corruption" for a damaged file; "failedPrecondition" when
  * the file is not a snapshot or the directory is not empty; "io" and "diskFull". Then there is no new cluster.
- * For `bump`, see readBumpedBackup.
+ * `bump` is for a file: see bumpRevision.
  */
 export async function restoreCluster(
   fs: FileSystem,
-  file: string,
+  source: string | (() => Promise<RestoreSource>),
   stateDir: string,
   servers: number,
   bump: number = 0,
-  progress?: ImportProgress,
 ): Promise<RestoredCluster> {
   await requireEmpty(fs, stateDir);
-  await using content = await readBumpedBackup(fs, file, bump, progress);
+  await using content = await (typeof source === "string" ? openSnapshotSource(fs, source, bump) : source());
   const lock = new FrontendLock(fs, stateDir);
   const isNew = (await fs.listDirectory(stateDir)) === null;
   await lock.take();
@@ -57,7 +54,8 @@ export async function restoreCluster(
     await requireEmpty(fs, stateDir);
     const clusterId = await createCluster(fs, content, stateDir, servers);
     const { size: keys, revision } = content.state.store;
-    return { clusterId, position: content.info.position, keys, revision };
+    const { info, archived, warnings } = content;
+    return { clusterId, position: info.position, keys, revision, archived, warnings };
   } catch (error) {
     await removeIfUnused(fs, stateDir, isNew).catch(() => {});
     throw error;
@@ -84,7 +82,7 @@ async function requireEmpty(fs: FileSystem, stateDir: string): Promise<void> {
 
 async function createCluster(
   fs: FileSystem,
-  backup: SnapshotContent,
+  backup: RestoreSource,
   stateDir: string,
   servers: number,
 ): Promise<string> {

@@ -3,6 +3,16 @@ import { inputFile } from "../../../backup/backup-input.ts";
 import { backupOutput, isStdout, outputName, writeBackup } from "./backup-output.ts";
 import { resolve } from "node:path";
 import { SETTINGS } from "../../../base/config/settings.ts";
+import { markText } from "../../../backup/archive/coverage-text.ts";
+import { openArchiveSource, openSnapshotSource, type RestoreSource } from "../../../backup/restore-source.ts";
+import { archiveLocation } from "../../shared/archive/archive-options.ts";
+import {
+  archiveSourceOf,
+  commandReading,
+  RESTORE_OPTIONS,
+  restoredArchiveOf,
+} from "../../shared/archive/restore-options.ts";
+import { saveArchivedState } from "./archive-snapshot.ts";
 import { saveDirectory } from "./directory-snapshot.ts";
 import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
 import { restoreCluster } from "./restore.ts";
@@ -33,18 +43,30 @@ export const snapshotSaveCommand = clientCommand({
       filePath,
       "Call no server. Read the files of a stopped one, with its whole log, and change none of them",
     ),
+    from: option(
+      "ARCHIVE",
+      archiveLocation,
+      "Call no server. Write a state of this archive, in the format of etcd",
+    ),
+    ...RESTORE_OPTIONS,
   },
   timeoutSeconds: 30,
   examples: [
     "snapshot save backup.json",
     "snapshot save --data-dir raft_state backup.json",
+    "snapshot save --from s3://backups/raftkv --at 14:05 snapshot.db",
     "snapshot save - | gzip > backup.gz",
   ],
-  run: async ({ file, address, timeout, dialer, json, "data-dir": directory }) => ({
+  run: async ({ file, address, timeout, dialer, json, "data-dir": directory, from, ...values }) => ({
     kind: "job",
     async run(signal) {
       if (isStdout(file) && process.stdout.isTTY)
         throw new UsageError("a snapshot is not for a terminal: redirect stdout, or name a file");
+      if (from !== null && directory !== null)
+        throw new UsageError("--from and --data-dir exclude each other");
+      const archive =
+        from === null ? restoredArchiveOf(null, values, "--from ARCHIVE") : archiveSourceOf(from, values);
+      if (archive !== null) return saveArchivedState(new OsFileSystem(), archive, file, signal);
       if (directory !== null) return saveDirectory(new OsFileSystem(), directory, file, signal);
       using frontend = new FrontendClient(address, timeout, dialer);
       using snapshot = await takeLeaderSnapshot(frontend, timeout, false);
@@ -77,38 +99,65 @@ export const snapshotSaveCommand = clientCommand({
 
 export const snapshotRestoreCommand = command({
   name: "snapshot restore",
-  summary: "Create a new cluster with the data of a saved snapshot",
+  summary: "Create a new cluster with the data of a saved snapshot, or of an archive",
   details:
     "The command checks the file and writes the files of all servers. Then start the cluster where config.ini names the " +
     "directory as persistent_state_path: raftkv --start 3.",
   arguments: {
-    file: argument(filePath, 'A file that "snapshot save" of raftkv or etcdctl has written. "-" reads stdin'),
+    file: argument(
+      filePath,
+      'A file that "snapshot save" of raftkv or etcdctl has written, or an archive. "-" reads stdin',
+    ),
     directory: argument(directoryPath, "The state directory of the new cluster. It must be empty or missing"),
   },
   options: {
     servers: option("N", integer(1, MAX_MEMBERS), "Number of servers of the new cluster", "3"),
     ...BUMP_OPTIONS,
+    ...RESTORE_OPTIONS,
   },
-  examples: ["snapshot restore backup.json raft_state --bump-revision 1000000000 --mark-compacted"],
+  examples: [
+    "snapshot restore backup.json raft_state --bump-revision 1000000000 --mark-compacted",
+    'snapshot restore s3://backups/raftkv raft_state --at "10m ago"',
+  ],
   async run({ file, directory, servers, ...flags }) {
     const bump = bumpOf(flags);
+    const archive = restoredArchiveOf(file, flags, "an archive");
     await using input = await inputFile(file);
     using line = new LiveLine();
-    const { clusterId, position, keys, revision } = await restoreCluster(
-      new OsFileSystem(),
-      input.path,
+    const fs = new OsFileSystem();
+    const open = (): Promise<RestoreSource> =>
+      archive === null
+        ? openSnapshotSource(fs, input.path, bump, (step, bytes, totalBytes) =>
+            line.show(`${step}: ${Math.floor((100 * bytes) / totalBytes)} %`),
+          )
+        : openArchiveSource(archive, bump, commandReading(line));
+    const { clusterId, position, keys, revision, archived, ...restored } = await restoreCluster(
+      fs,
+      open,
       directory,
       servers,
-      bump,
-      (step, bytes, totalBytes) => line.show(`${step}: ${Math.floor((100 * bytes) / totalBytes)} %`),
     );
     // Otherwise --start would create an empty cluster in the default directory.
     const isDefault = resolve(directory) === resolve(SETTINGS.Servers.persistent_state_path.default);
     const setting = isDefault ? "" : "name it as persistent_state_path in config.ini, and ";
-    const text = `created a cluster of ${servers} with ${keys} keys in ${directory}: ${setting}start it with raftkv --start ${servers}`;
-    const warning = bump === 0 ? UNBUMPED_RISK : null;
-    const json = { ok: true, file, directory, clusterId, servers, ...position, keys, revision, warning };
-    const stderr = warning === null ? null : `warning: ${warning}`;
+    const origin =
+      archived === null ? "" : `restored cluster ${archived.clusterId} at ${markText(archived)}\n`;
+    const text = `${origin}created a cluster of ${servers} with ${keys} keys in ${directory}: ${setting}start it with raftkv --start ${servers}`;
+    const warnings = [...restored.warnings, ...(bump === 0 ? [UNBUMPED_RISK] : [])];
+    const warning = warnings.join("; ") || null;
+    const json = {
+      ok: true,
+      file,
+      directory,
+      clusterId,
+      servers,
+      ...position,
+      keys,
+      revision,
+      warning,
+      ...(archived !== null && { archived }),
+    };
+    const stderr = warnings.map((each) => `warning: ${each}`).join("\n") || null;
     return { kind: "done", exitCode: 0, output: { stdout: text, stderr, json } };
   },
 });

@@ -22,6 +22,8 @@ import { serverEnvironment } from "../../../frontend/supervisor/launcher.ts";
 import { processName } from "../../../frontend/supervisor/process-table.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { OLD_SERVER_OPTIONS } from "../../legacy/spellings.ts";
+import type { ArchiveSource } from "../../../backup/restore-source.ts";
+import { RESTORE_OPTIONS, restoredArchiveOf } from "../../shared/archive/restore-options.ts";
 import { command, flag, option } from "../../shared/command.ts";
 import { checkReach, clientPortTls, configure } from "../../shared/configuration.ts";
 import { CLIENT_BASE_PORT, INSECURE, SHARED_SECRET, TLS_OPTIONS } from "../../shared/options.ts";
@@ -57,10 +59,11 @@ export const serverCommand = command({
     id: option("ID", serverId, "Id of this server: 0, 1, 2, … Required"),
     bootstrap: flag("Create the files of this server, as a member of a new cluster. Needs --peers"),
     restore: option(
-      "FILE",
+      "FILE|ARCHIVE",
       filePath,
-      "With --bootstrap: begin with the data of this snapshot. Every server needs the same file",
+      "With --bootstrap: begin with the data of this snapshot or archive. Every server needs the same one",
     ),
+    ...RESTORE_OPTIONS,
     "force-new-cluster": flag(
       "After a majority of the servers is lost for good: make this one a cluster of one, with all its data",
     ),
@@ -128,6 +131,7 @@ export const serverCommand = command({
       peers,
       clusterId: values["cluster-id"],
       bump: values.restore === null ? 0 : bump,
+      archive: restoredArchiveOf(values.restore, values, "--restore ARCHIVE"),
       ...values,
     });
     if (values["auto-rejoin"] && !values.bootstrap)
@@ -220,6 +224,7 @@ interface CreationValues {
   readonly peers: readonly PeerAddress[] | null;
   readonly clusterId: string | null;
   readonly restore: string | null;
+  readonly archive: ArchiveSource | null;
   readonly bump: number;
   readonly "new-cluster-id": string | null;
 }
@@ -233,6 +238,7 @@ function creationOf({
   peers,
   clusterId,
   restore,
+  archive,
   bump,
   "new-cluster-id": name,
 }: CreationValues): Creation | null {
@@ -251,7 +257,7 @@ function creationOf({
     return {
       kind: "bootstrap",
       members: voters,
-      origin: { token: null, backupPath: restore, bump },
+      origin: { token: null, backupPath: restore, archive, bump },
       ...(name === null ? {} : { clusterId: name }),
       sharedFlags: restore === null ? "--peers" : "--peers, --restore or --bump-revision",
       howToReplace: (running) =>

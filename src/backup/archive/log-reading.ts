@@ -1,0 +1,73 @@
+import { isDamage } from "../../base/errors.ts";
+import type { Entry, LogIndex } from "../../engine/raft/entry.ts";
+import { readLog, type ReadableStore } from "./archive-objects.ts";
+import type { LogObject } from "./catalogue.ts";
+
+/** The names of the objects that have proved unusable, each with a message that says why. */
+export type DamagedObjects = Map<string, string>;
+
+/** An agent writes several small objects a second, and a bucket takes tens of milliseconds for each. */
+const AHEAD_OBJECTS = 32;
+const AHEAD_ENTRIES = 16_384;
+const AHEAD_BYTES = 8 * 1024 * 1024;
+
+/**
+ * Yields the entries after `index`, one checked object at a time, as far as intact objects lead without a gap. `logs` are sorted by their
+ * first entry. A damaged one is noted, and an overlapping one is used instead. Throws as the store.
+ */
+export async function* entriesAfter(
+  store: ReadableStore,
+  logs: readonly LogObject[],
+  index: LogIndex,
+  damaged: DamagedObjects,
+): AsyncGenerator<readonly Entry[]> {
+  let reached = index;
+  let chain = chainOf(logs, reached, damaged);
+  let ahead: { readonly log: LogObject; readonly entries: Promise<readonly Entry[]> }[] = [];
+  const hasRoom = (): boolean =>
+    ahead.length < AHEAD_OBJECTS &&
+    ahead.reduce((sum, { log }) => sum + log.size, 0) < AHEAD_BYTES &&
+    (ahead.at(-1)?.log.index ?? reached) - reached < AHEAD_ENTRIES;
+  for (;;) {
+    while (hasRoom()) {
+      const { value: log } = chain.next();
+      if (log === undefined) break;
+      const entries = readLog(store, log);
+      // The failure of an object that is never needed is none.
+      entries.catch(() => {});
+      ahead.push({ log, entries });
+    }
+    const next = ahead.shift();
+    if (next === undefined) return;
+    let entries: readonly Entry[];
+    try {
+      entries = await next.entries;
+    } catch (error) {
+      if (!isDamage(error)) throw error;
+      damaged.set(next.log.name, error.message);
+      [chain, ahead] = [chainOf(logs, reached, damaged), []];
+      continue;
+    }
+    yield entries.slice(reached + 1 - next.log.firstIndex);
+    reached = next.log.index;
+  }
+}
+
+/** Yields the fewest objects that continue the log after `index`. */
+function* chainOf(
+  logs: readonly LogObject[],
+  index: LogIndex,
+  damaged: DamagedObjects,
+): Generator<LogObject, undefined> {
+  let reached = index;
+  let best: LogObject | null = null;
+  for (const log of logs) {
+    if (log.firstIndex > reached + 1 && best !== null) {
+      yield best;
+      [reached, best] = [best.index, null];
+    }
+    if (log.firstIndex > reached + 1) return;
+    if (log.index > (best?.index ?? reached) && !damaged.has(log.name)) best = log;
+  }
+  if (best !== null) yield best;
+}

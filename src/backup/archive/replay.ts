@@ -1,0 +1,172 @@
+/** Runs the state machine of a member over a base and the entries after it. */
+import { isDamage, RaftKvError } from "../../base/errors.ts";
+import { reportLongWork } from "../../base/long-work.ts";
+import { tooOld } from "../../engine/kv/cluster-version.ts";
+import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
+import type { Command } from "../../engine/kv/commands/command.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
+import { KvStateMachine } from "../../engine/kv/state-machine.ts";
+import type { KvState } from "../../engine/kv/state/kv-state.ts";
+import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
+import type { Configuration } from "../../engine/raft/configuration.ts";
+import type { Entry, Term } from "../../engine/raft/entry.ts";
+import { orClose } from "../../engine/storage/fs/file-system.ts";
+import { ADVICE, unusable } from "../../engine/storage/refusal.ts";
+import type { SnapshotHeader } from "../../engine/storage/snapshot/snapshot-file.ts";
+import type { SnapshotContent } from "../../engine/storage/storage.ts";
+import { loadBackup } from "../backup-file.ts";
+import type { ReadableStore } from "./archive-objects.ts";
+import type { BaseObject, LogObject } from "./catalogue.ts";
+import type { ArchivePoint } from "./choice.ts";
+import type { Mark } from "./layout.ts";
+import { entriesAfter, type DamagedObjects } from "./log-reading.ts";
+import { ScratchFile } from "./scratch-file.ts";
+
+/** An archive that is being read. */
+export interface ArchiveReading {
+  readonly store: ReadableStore;
+  /** Where the values of a state go. It needs room for a base and the log after it. */
+  readonly directory: string;
+  /** Is told what is being read. May throw, which ends the reading. */
+  readonly onProgress?: (text: string) => void;
+}
+
+/** Compactions in the log take effect, because they decide what later entries do. But they free nothing. */
+export class Replay implements AsyncDisposable {
+  readonly machine = new KvStateMachine();
+  readonly base: BaseObject;
+  /** The store has every change from this revision on. */
+  readonly baseCompactedRevision: Revision;
+  readonly #reading: ArchiveReading;
+  readonly #file: ScratchFile;
+  #term: Term;
+  #configuration: Configuration;
+  #timeMs: number;
+  /** The compacted revision of the state, which `history` hides. */
+  #compactedRevision: Revision;
+
+  private constructor(
+    reading: ArchiveReading,
+    base: BaseObject,
+    file: ScratchFile,
+    content: SnapshotContent,
+  ) {
+    this.#reading = reading;
+    this.base = base;
+    this.#file = file;
+    this.#term = content.info.position.term;
+    this.#configuration = content.configuration;
+    this.#timeMs = base.timeMs;
+    this.baseCompactedRevision = content.state.store.compactedRevision;
+    this.#compactedRevision = this.baseCompactedRevision;
+    this.machine.restore(content.state);
+  }
+
+  /** Resolves to null if the base is damaged, and notes that. Rejects as the store and as ScratchFile. */
+  static async open(
+    reading: ArchiveReading,
+    base: BaseObject,
+    damaged: DamagedObjects,
+  ): Promise<Replay | null> {
+    const path = `${reading.store.location}/${base.name}`;
+    const file = await ScratchFile.create(reading.directory);
+    try {
+      return await orClose(file, async () => {
+        for await (const chunk of reading.store.get(base.name)) {
+          await file.append(chunk);
+          report(
+            reading,
+            `reading the base of revision ${base.revision}: ${Math.floor(file.size / 2 ** 20)} MiB`,
+          );
+        }
+        const content = await loadBackup({ path, file, start: 0 });
+        if (content.clusterId !== base.clusterId || content.info.position.index !== base.index)
+          throw new RaftKvError("corruption", `${path} does not have the state that its name says`);
+        return new Replay(reading, base, file, content);
+      });
+    } catch (error) {
+      if (!isDamage(error)) throw error;
+      damaged.set(base.name, error.message.replace(`. ${ADVICE}`, ""));
+      return null;
+    }
+  }
+
+  get mark(): Mark {
+    return { index: this.machine.appliedIndex, revision: this.machine.revision, timeMs: this.#timeMs };
+  }
+
+  get header(): SnapshotHeader {
+    const position = { index: this.machine.appliedIndex, term: this.#term };
+    const { version } = this.machine.clusterInfo;
+    return { clusterId: this.base.clusterId, position, configuration: this.#configuration, version };
+  }
+
+  get state(): KvState {
+    const { appliedIndex, store, retries, auth, clusterInfo } = this.machine;
+    return { appliedIndex, store, retries, auth, clusterInfo };
+  }
+
+  /** Applies entries up to the point. Resolves to false if the intact objects end before it is known to be reached. */
+  async advance(logs: readonly LogObject[], point: ArchivePoint, damaged: DamagedObjects): Promise<boolean> {
+    if (this.#isAt(point)) return true;
+    const { machine } = this;
+    machine.store.compact(this.#compactedRevision);
+    for await (const entries of entriesAfter(this.#reading.store, logs, machine.appliedIndex, damaged)) {
+      for (const entry of entries) {
+        const command = entry.payload.kind === "command" ? decodeForApplying(entry.payload.command) : null;
+        const timeMs = Math.max(this.#timeMs, timeOf(command));
+        if (point.kind === "time" && timeOf(command) > point.timeMs) return true;
+        this.#apply(entry, command);
+        this.#timeMs = timeMs;
+        if (this.#isAt(point)) return true;
+      }
+      await this.#file.spill(machine.store.segments);
+      report(this.#reading, `applying the log: revision ${machine.revision}`);
+    }
+    return false;
+  }
+
+  /** Returns the store as if the log had no compactions. Until the next `advance`, it is only for reading keys and their history. */
+  history(): StoreReader {
+    this.machine.store.compact(this.baseCompactedRevision);
+    return this.machine.store;
+  }
+
+  /** Returns what a member's Hash call returns for this state. */
+  hash(): string {
+    const hashing = this.machine.hash();
+    let hash: string | null = null;
+    while (hash === null) hash = hashing.step();
+    hashing.release();
+    return hash;
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#file.close();
+  }
+
+  #isAt(point: ArchivePoint): boolean {
+    if (point.kind === "entry") return this.machine.appliedIndex >= point.index;
+    return point.kind === "revision" && this.machine.revision >= point.revision;
+  }
+
+  #apply({ index, term, payload }: Entry, command: Command | null): void {
+    if (command === null) this.machine.skip(index);
+    else this.machine.apply(index, command);
+    this.#term = term;
+    this.#compactedRevision = this.machine.store.compactedRevision;
+    if (payload.kind === "configuration") this.#configuration = payload.configuration;
+    // Later entries may mean something that this release does not know.
+    const unsupported = command?.kind === "clusterInfo" ? tooOld(this.machine.clusterInfo.version) : null;
+    if (unsupported !== null) throw unusable(this.#reading.store.location, unsupported.message);
+  }
+}
+
+function timeOf(command: Command | null): number {
+  return command !== null && "timeMs" in command ? Number(command.timeMs ?? 0) : 0;
+}
+
+function report({ onProgress }: ArchiveReading, text: string): void {
+  reportLongWork();
+  onProgress?.(text);
+}

@@ -1,0 +1,118 @@
+import { randomUUID } from "node:crypto";
+import { readSync } from "node:fs";
+import { open, rm, type FileHandle } from "node:fs/promises";
+import { describeError, RaftKvError } from "../../base/errors.ts";
+import type { SegmentSet } from "../../engine/kv/store/segment-set.ts";
+import type { Spool, SpoolFile } from "../../engine/kv/store/spool.ts";
+import { SEGMENT_PARTS } from "../../engine/kv/store/value-segment.ts";
+import type { ReadFile } from "../../engine/storage/fs/file-system.ts";
+
+/** Where the bytes of a spool from `offset` on are in the file. */
+interface Extent {
+  readonly offset: number;
+  readonly position: number;
+}
+
+/**
+ * Holds the values of a state that is being restored: first the base, then what the log adds. The file loses its name at once, so
+ * that a killed process leaves no secrets behind. Methods fail with RaftKvError "diskFull" or "io".
+ */
+export class ScratchFile implements ReadFile {
+  size = 0;
+  readonly #directory: string;
+  readonly #file: FileHandle;
+  readonly #extents = new Map<Spool, Extent[]>();
+
+  private constructor(directory: string, file: FileHandle) {
+    this.#directory = directory;
+    this.#file = file;
+  }
+
+  static async create(directory: string): Promise<ScratchFile> {
+    const path = `${directory}/raftkv-restore-${randomUUID().slice(0, 8)}.tmp`;
+    try {
+      const file = await open(path, "ax+", 0o600);
+      await rm(path);
+      return new ScratchFile(directory, file);
+    } catch (error) {
+      throw failure(directory, error);
+    }
+  }
+
+  async append(bytes: Uint8Array): Promise<void> {
+    await this.#file.appendFile(bytes).catch((error: unknown) => {
+      throw failure(this.#directory, error);
+    });
+    this.size += bytes.length;
+  }
+
+  /** Moves the full chunks of the segments out of memory. */
+  async spill(segments: SegmentSet): Promise<void> {
+    for (const spool of segments
+      .takeUnwritten()
+      .flatMap((segment) => SEGMENT_PARTS.map((part) => segment[part]))) {
+      const extents = this.#extents.get(spool) ?? [];
+      this.#extents.set(spool, extents);
+      spool.file ??= this.#spoolFileOf(extents);
+      for (let bytes = spool.unwritten(0); bytes !== null; bytes = spool.unwritten(0)) {
+        extents.push({ offset: spool.writtenBytes, position: this.size });
+        await this.append(bytes);
+        spool.wrote(spool.writtenBytes + bytes.length);
+      }
+    }
+  }
+
+  async read(offset: number, maxBytes: number): Promise<Uint8Array> {
+    const bytes = Buffer.allocUnsafe(maxBytes);
+    return bytes.subarray(0, this.readInto(bytes, 0, maxBytes, offset));
+  }
+
+  readInto(target: Uint8Array, at: number, maxBytes: number, offset: number): number {
+    try {
+      return readSync(this.#file.fd, target, at, maxBytes, offset);
+    } catch (error) {
+      throw failure(this.#directory, error);
+    }
+  }
+
+  close(): Promise<void> {
+    return this.#file.close();
+  }
+
+  #spoolFileOf(extents: readonly Extent[]): SpoolFile {
+    const damaged = (): never => {
+      throw failure(this.#directory, "it does not have what was written");
+    };
+    return {
+      damaged,
+      readInto: (target, at, length, offset) => {
+        let end = offset + length;
+        for (let number = lastBefore(extents, end); end > offset; number--) {
+          const extent = extents[number] ?? damaged();
+          const start = Math.max(offset, extent.offset);
+          const position = extent.position + start - extent.offset;
+          if (this.readInto(target, at + start - offset, end - start, position) < end - start) damaged();
+          end = start;
+        }
+      },
+    };
+  }
+}
+
+/** Returns the number of the last extent that begins before `end`. */
+function lastBefore(extents: readonly Extent[], end: number): number {
+  let [low, high] = [0, extents.length];
+  while (low < high) {
+    const middle = (low + high) >>> 1;
+    if ((extents[middle] as Extent).offset < end) low = middle + 1;
+    else high = middle;
+  }
+  return low - 1;
+}
+
+function failure(directory: string, cause: unknown): RaftKvError {
+  const isFull =
+    cause instanceof Error && "code" in cause && ["ENOSPC", "EDQUOT"].includes(String(cause.code));
+  const message = `a temporary file in ${directory} cannot be used: ${describeError(cause)}`;
+  return new RaftKvError(isFull ? "diskFull" : "io", message, { cause });
+}

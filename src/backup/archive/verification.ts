@@ -1,0 +1,153 @@
+/**
+ * Proves that an archive can be restored: reads every object, applies every entry, and compares the states with what came from the
+ * cluster. That is the hashes which the agent has stored, and each later base.
+ */
+import { isDamage } from "../../base/errors.ts";
+import type { LogIndex } from "../../engine/raft/entry.ts";
+import { readClusterCatalogue, readHash, readLog } from "./archive-objects.ts";
+import { intactPart } from "./archived-state.ts";
+import type { ClusterCatalogue, HashObject, LogObject } from "./catalogue.ts";
+import { markText } from "./coverage-text.ts";
+import type { Mark } from "./layout.ts";
+import type { DamagedObjects } from "./log-reading.ts";
+import { Replay, type ArchiveReading } from "./replay.ts";
+
+export interface Verification {
+  /** What can be restored, without the damaged objects. */
+  readonly intact: ClusterCatalogue;
+  /** One line for each object that is damaged, and for each state that differs from the cluster's. */
+  readonly problems: readonly string[];
+  /** How many restored states have the hash that came from the cluster, and the last of them. */
+  readonly matches: number;
+  readonly lastMatch: Mark | null;
+  /** The last state that can be restored; null: there is none. */
+  readonly last: (Mark & { readonly keys: number; readonly hash: string }) | null;
+}
+
+/** Rejects as the store and as ScratchFile, but not for damage. Holds one state at a time. */
+export async function verifyCluster(
+  reading: ArchiveReading,
+  listed: ClusterCatalogue,
+): Promise<Verification> {
+  // An agent may merge or remove objects meanwhile. That is no damage, but what has replaced them must be read.
+  for (let cluster = listed, attempt = 1; ; attempt++) {
+    const verifier = new Verifier(reading, cluster);
+    const verification = await verifier.run();
+    if (verifier.damaged.size === 0 || attempt === MAX_ATTEMPTS) return verification;
+    cluster = await readClusterCatalogue(reading.store, cluster.clusterId);
+    const names = new Set(cluster.objects.map(({ name }) => name));
+    if (verifier.damaged.keys().every((name) => names.has(name))) return verification;
+  }
+}
+
+const MAX_ATTEMPTS = 3;
+
+class Verifier {
+  readonly damaged: DamagedObjects = new Map();
+  readonly #reading: ArchiveReading;
+  readonly #cluster: ClusterCatalogue;
+  readonly #logs: readonly LogObject[];
+  /** The objects that were read to their end. */
+  readonly #checked = new Set<string>();
+  readonly #differences: string[] = [];
+  readonly #matches: Mark[] = [];
+  #last: Verification["last"] = null;
+
+  constructor(reading: ArchiveReading, cluster: ClusterCatalogue) {
+    const { store } = reading;
+    const checked = this.#checked;
+    async function* get(name: string): AsyncGenerator<Uint8Array> {
+      yield* store.get(name);
+      checked.add(name);
+    }
+    this.#reading = {
+      ...reading,
+      store: { location: store.location, get, list: (prefix) => store.list(prefix) },
+    };
+    this.#cluster = cluster;
+    this.#logs = cluster.objects
+      .filter((each) => each.kind === "log")
+      .toSorted((a, b) => a.firstIndex - b.firstIndex);
+  }
+
+  async run(): Promise<Verification> {
+    const bases = this.#cluster.objects.filter((each) => each.kind === "base");
+    let replay: Replay | null = null;
+    try {
+      for (const base of bases) {
+        if (replay !== null) await this.#advance(replay, base.index);
+        const next = await Replay.open(this.#reading, base, this.damaged);
+        if (next === null) continue;
+        const former: Replay | null = replay;
+        replay = next;
+        await former?.[Symbol.asyncDispose]();
+        if (this.#last?.index === base.index) this.#compare(this.#last, next.hash(), base.name);
+      }
+      if (replay !== null) await this.#advance(replay, Infinity);
+    } finally {
+      await replay?.[Symbol.asyncDispose]();
+    }
+    await this.#readTheRest();
+    return {
+      intact: intactPart(this.#cluster, this.damaged),
+      problems: [...this.damaged.values(), ...this.#differences],
+      matches: this.#matches.length,
+      lastMatch: this.#matches.at(-1) ?? null,
+      last: this.#last,
+    };
+  }
+
+  /** Hashing takes as long as the state is large, and a difference stays. So only the last stored hash on the way is compared. */
+  async #advance(replay: Replay, index: LogIndex): Promise<void> {
+    const from = replay.mark.index;
+    const span = intactPart(this.#cluster, this.damaged).spans.findLast(({ first }) => first.index <= from);
+    const end = Math.min(index, span?.last.index ?? from);
+    const stored = this.#cluster.objects.findLast(
+      (each): each is HashObject => each.kind === "hash" && each.index >= from && each.index <= end,
+    );
+    const reach = (to: LogIndex): Promise<boolean> =>
+      replay.advance(this.#logs, { kind: "entry", index: to }, this.damaged);
+    if (stored !== undefined && !this.#checked.has(stored.name) && (await reach(stored.index))) {
+      const hash = await this.#unlessDamaged(stored.name, readHash(this.#reading.store, stored));
+      if (hash !== null) this.#compare({ ...replay.mark, hash: replay.hash() }, hash, stored.name);
+    }
+    await reach(end);
+    this.#last = { ...replay.mark, keys: replay.machine.size, hash: replay.hash() };
+  }
+
+  #compare(
+    { index, revision, timeMs, hash }: Mark & { readonly hash: string },
+    expected: string,
+    name: string,
+  ): void {
+    const mark = { index, revision, timeMs };
+    if (hash === expected) return void this.#matches.push(mark);
+    const path = `${this.#reading.store.location}/${name}`;
+    this.#differences.push(
+      `the state at ${markText(mark)} has the hash ${hash}, but ${path} has ${expected}`,
+    );
+  }
+
+  /** Reads the objects that others overlap, or that no base leads to. */
+  async #readTheRest(): Promise<void> {
+    const { store, onProgress } = this.#reading;
+    for (const object of this.#cluster.objects) {
+      if (object.kind === "base" || this.#checked.has(object.name) || this.damaged.has(object.name)) continue;
+      onProgress?.(`reading ${object.name}`);
+      await this.#unlessDamaged<unknown>(
+        object.name,
+        object.kind === "log" ? readLog(store, object) : readHash(store, object),
+      );
+    }
+  }
+
+  async #unlessDamaged<T>(name: string, reading: Promise<T>): Promise<T | null> {
+    try {
+      return await reading;
+    } catch (error) {
+      if (!isDamage(error)) throw error;
+      this.damaged.set(name, error.message);
+      return null;
+    }
+  }
+}

@@ -1,0 +1,61 @@
+/** What every way of restoring reads: a snapshot file, or a point of an archive. */
+import type { FileSystem } from "../engine/storage/fs/file-system.ts";
+import type { SnapshotInfo } from "../engine/storage/storage.ts";
+import type { KvState } from "../engine/kv/state/kv-state.ts";
+import type { ImportProgress } from "../etcd-files/import.ts";
+import { openArchivedState } from "./archive/archived-state.ts";
+import type { ArchivePoint } from "./archive/choice.ts";
+import type { Mark } from "./archive/layout.ts";
+import type { ArchiveReading } from "./archive/replay.ts";
+import { bumpRevision, readBumpedBackup } from "./backup-file.ts";
+import type { ObjectStore } from "./objects/object-store.ts";
+
+export interface ArchiveSource {
+  /** Called only if there is something to restore: a member that has data must start without the archive. */
+  readonly open: () => Promise<ObjectStore>;
+  /** See chooseCluster. */
+  readonly clusterId: string | null;
+  /** null: the latest state. */
+  readonly point: ArchivePoint | null;
+}
+
+export interface RestoreSource extends AsyncDisposable {
+  readonly info: Pick<SnapshotInfo, "position">;
+  readonly state: KvState;
+  /** Equal for equal states, also at other members (B2). */
+  readonly name: string;
+  /** Where the state is in its archive, before a bump; null for a file. */
+  readonly archived: (Mark & { readonly clusterId: string }) | null;
+  readonly warnings: readonly string[];
+}
+
+/** Rejects as readBumpedBackup. */
+export async function openSnapshotSource(
+  fs: FileSystem,
+  path: string,
+  bump: number,
+  progress?: ImportProgress,
+): Promise<RestoreSource> {
+  const backup = await readBumpedBackup(fs, path, bump, progress);
+  const name = `snapshot ${backup.info.position.index}/${backup.info.checksum}`;
+  return { ...backup, name, archived: null, warnings: [] };
+}
+
+/** Rejects as openArchivedState and bumpRevision. */
+export async function openArchiveSource(
+  { open, clusterId, point }: ArchiveSource,
+  bump: number,
+  reading: Omit<ArchiveReading, "store">,
+): Promise<RestoreSource> {
+  const { replay, warnings } = await openArchivedState({ ...reading, store: await open() }, clusterId, point);
+  const archived = { ...replay.mark, clusterId: replay.base.clusterId };
+  const source = {
+    info: { position: replay.header.position },
+    state: replay.state,
+    name: `entry ${archived.index} (revision ${archived.revision}) of archived cluster ${archived.clusterId}`,
+    archived,
+    warnings,
+    [Symbol.asyncDispose]: () => replay[Symbol.asyncDispose](),
+  };
+  return bumpRevision(source, bump);
+}

@@ -1,0 +1,79 @@
+import type { ClusterCatalogue } from "../../../backup/archive/catalogue.ts";
+import { ARCHIVE, ARCHIVE_OPTIONS, openArchiveObjects } from "../../shared/archive/archive-options.ts";
+import { FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
+import { command } from "../../shared/command.ts";
+import { clusterText, coverageJson, coverageRows, shownClusters, type Row } from "./coverage.ts";
+
+export const backupStatusCommand = command({
+  name: "backup status",
+  summary: "Show which times an archive can restore, its lag, its size and any gaps",
+  details:
+    'The command reads only the names of the objects. "raftkv backup verify" reads their content. The exit code is 1 if ' +
+    "the latest state of a cluster cannot be restored.",
+  arguments: { archive: ARCHIVE },
+  options: { "from-cluster": FROM_CLUSTER, ...ARCHIVE_OPTIONS },
+  examples: ["backup status /mnt/backups/raftkv", "backup status s3://backups/raftkv --json"],
+  async run({ archive, ...values }) {
+    const store = await openArchiveObjects(archive, values, "read");
+    const clusters = await shownClusters(store, values["from-cluster"]);
+    const nowMs = Date.now();
+    const ok = clusters.every(({ spans, gaps }) => spans.length > 0 && gaps.at(-1)?.before !== null);
+    const texts = clusters.map((cluster) => clusterText(cluster.clusterId, rowsOf(cluster, nowMs)));
+    const json = {
+      ok,
+      archive,
+      bytes: clusters.reduce((sum, { bytes }) => sum + bytes, 0),
+      clusters: clusters.map((cluster) => jsonOf(cluster, nowMs)),
+    };
+    return { kind: "done", exitCode: ok ? 0 : 1, output: { stdout: texts.join("\n\n"), stderr: null, json } };
+  },
+});
+
+function rowsOf(cluster: ClusterCatalogue, nowMs: number): readonly Row[] {
+  const age = ageMs(cluster, nowMs);
+  const { bases, logObjects } = countsOf(cluster);
+  const lag = age === null ? "unknown" : `the last archived write is ${durationText(age)} old`;
+  return [
+    ...coverageRows(cluster),
+    ["lag", lag],
+    ["size", `${sizeText(cluster.bytes)}; bases: ${bases}, log objects: ${logObjects}`],
+  ];
+}
+
+function jsonOf(cluster: ClusterCatalogue, nowMs: number): object {
+  return {
+    ...coverageJson(cluster),
+    lastWriteAgeMs: ageMs(cluster, nowMs),
+    bytes: cluster.bytes,
+    ...countsOf(cluster),
+  };
+}
+
+function ageMs({ spans }: ClusterCatalogue, nowMs: number): number | null {
+  const timeMs = spans.at(-1)?.last.timeMs ?? 0;
+  return timeMs === 0 ? null : Math.max(0, nowMs - timeMs);
+}
+
+function countsOf({ objects }: ClusterCatalogue): { readonly bases: number; readonly logObjects: number } {
+  const count = (wanted: string): number => objects.filter(({ kind }) => kind === wanted).length;
+  return { bases: count("base"), logObjects: count("log") };
+}
+
+function durationText(milliseconds: number): string {
+  const units = [
+    ["d", 86_400_000],
+    ["h", 3_600_000],
+    ["min", 60_000],
+  ] as const;
+  const [unit, size] = units.find(([, each]) => milliseconds >= 2 * each) ?? ["s", 1000];
+  return `${(milliseconds / size).toFixed(1)} ${unit}`;
+}
+
+function sizeText(bytes: number): string {
+  const units = [
+    ["GiB", 2 ** 30],
+    ["MiB", 2 ** 20],
+  ] as const;
+  const [unit, size] = units.find(([, each]) => bytes >= each) ?? ["KiB", 2 ** 10];
+  return `${(bytes / size).toFixed(1)} ${unit}`;
+}

@@ -1,0 +1,65 @@
+import { markText } from "../../../backup/archive/coverage-text.ts";
+import { verifyCluster, type Verification } from "../../../backup/archive/verification.ts";
+import { ARCHIVE, ARCHIVE_OPTIONS, openArchiveObjects } from "../../shared/archive/archive-options.ts";
+import { commandReading, FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
+import { command } from "../../shared/command.ts";
+import { LiveLine } from "../../shared/live-line.ts";
+import { clusterText, coverageJson, coverageRows, markJson, shownClusters, type Row } from "./coverage.ts";
+
+export const backupVerifyCommand = command({
+  name: "backup verify",
+  summary: "Restore an archive into a temporary file, and compare the state's hash with the cluster's",
+  details:
+    "The command reads every object and applies every entry. It compares the states with the hashes and the bases that the " +
+    "agent got from the cluster, so it needs no running member. TMPDIR, or else /var/tmp, needs room for up to three times " +
+    "the data. The exit code is 1 if an object is damaged, a hash differs, or there is a gap.",
+  arguments: { archive: ARCHIVE },
+  options: { "from-cluster": FROM_CLUSTER, ...ARCHIVE_OPTIONS },
+  examples: ["backup verify /mnt/backups/raftkv"],
+  run: async ({ archive, ...values }) => ({
+    kind: "job",
+    async run(signal) {
+      using line = new LiveLine();
+      const store = await openArchiveObjects(archive, values, "read");
+      const results: Verification[] = [];
+      for (const cluster of await shownClusters(store, values["from-cluster"]))
+        results.push(await verifyCluster({ ...commandReading(line, signal), store }, cluster));
+      const ok = results.every(isSound);
+      const stdout = results.map((each) => clusterText(each.intact.clusterId, rowsOf(each))).join("\n\n");
+      const json = { ok, archive, clusters: results.map(jsonOf) };
+      const stderr = ok ? null : `raftkv: ${archive} is damaged or has a gap`;
+      return { kind: "done", exitCode: ok ? 0 : 1, output: { stdout, stderr, json } };
+    },
+  }),
+});
+
+function isSound({ intact, problems, last }: Verification): boolean {
+  return last !== null && problems.length === 0 && intact.gaps.length === 0;
+}
+
+function rowsOf({ intact, problems, matches, lastMatch, last }: Verification): readonly Row[] {
+  const compared =
+    lastMatch === null
+      ? "no state was confirmed by a hash of the cluster"
+      : `equal to the cluster's at ${markText(lastMatch)}${matches > 1 ? `, and at ${matches - 1} earlier` : ""}`;
+  return [
+    ...coverageRows(intact),
+    ...problems.map((problem): Row => ["DAMAGE", problem]),
+    ...(last === null
+      ? []
+      : [["restored", `${last.keys} keys at ${markText(last)}, hash ${last.hash}`] as const]),
+    ["hash", compared],
+  ];
+}
+
+function jsonOf(verification: Verification): object {
+  const { intact, problems, matches, lastMatch, last } = verification;
+  return {
+    ...coverageJson(intact),
+    ok: isSound(verification),
+    problems,
+    restored: last === null ? null : { ...markJson(last), keys: last.keys, hash: last.hash },
+    matchingHashes: matches,
+    lastMatch: markJson(lastMatch),
+  };
+}

@@ -1,0 +1,55 @@
+import { crc32 } from "node:zlib";
+import { openArchivedState } from "../../../backup/archive/archived-state.ts";
+import { markText } from "../../../backup/archive/coverage-text.ts";
+import type { ArchiveSource } from "../../../backup/restore-source.ts";
+import { usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
+import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
+import { checksumText } from "../../../engine/storage/text-record.ts";
+import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
+import { commandReading } from "../../shared/archive/restore-options.ts";
+import { LiveLine } from "../../shared/live-line.ts";
+import type { Done } from "../../shared/result.ts";
+import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
+
+/** Runs `snapshot save --from`. The file has etcd's format, which RaftKV restores, too. Rejects as openArchivedState and writeBackup. */
+export async function saveArchivedState(
+  fs: FileSystem,
+  { open, clusterId: chosen, point }: ArchiveSource,
+  file: string,
+  signal: AbortSignal,
+): Promise<Done> {
+  using line = new LiveLine();
+  const reading = { ...commandReading(line, signal), store: await open() };
+  await using archived = await openArchivedState(reading, chosen, point);
+  const { header, machine, mark } = archived.replay;
+  let [bytes, checksum] = [0, 0];
+  async function* chunks(): AsyncGenerator<Uint8Array> {
+    for (const chunk of etcdSnapshot(header, machine.freezeWithHistory())) {
+      reading.onProgress?.(`writing the snapshot: ${Math.floor(bytes / 2 ** 20)} MiB`);
+      if (chunk === null) continue;
+      [bytes, checksum] = [bytes + chunk.bytes.length, crc32(chunk.bytes, checksum)];
+      yield chunk.bytes;
+    }
+  }
+  const users = usersWithoutBcrypt(machine.auth);
+  const warnings = [
+    ...archived.warnings,
+    ...(users.length === 0 ? [] : [`these users need a new password to log in to etcd: ${users.join(", ")}`]),
+    ...(await writeBackup(fs, file, chunks())),
+  ];
+  const { clusterId, position } = header;
+  const text = `saved cluster ${clusterId} at ${markText(mark)} to ${outputName(file)} in etcd's format, ${bytes} bytes`;
+  const json = {
+    ok: true,
+    file,
+    ...position,
+    bytes,
+    checksum: checksumText(checksum),
+    leaderId: null,
+    clusterId,
+    keys: machine.size,
+    revision: mark.revision,
+    timeMs: mark.timeMs || null,
+  };
+  return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, json) };
+}

@@ -1,0 +1,86 @@
+/** The options with which a command reads one state of an archive. */
+import { statSync } from "node:fs";
+import type { ArchiveReading } from "../../../backup/archive/replay.ts";
+import { spoolDirectory } from "../../../backup/backup-input.ts";
+import type { ArchiveSource } from "../../../backup/restore-source.ts";
+import { localZone, parsePastPoint, PAST_POINT_FORMS } from "../../../backup/undo/past-point.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { option, type ValuesOf } from "../command.ts";
+import type { LiveLine } from "../live-line.ts";
+import { UsageError } from "../result.ts";
+import { ARCHIVE_OPTIONS, archiveLocation, openArchiveObjects } from "./archive-options.ts";
+
+export const FROM_CLUSTER = option(
+  "ID",
+  { expected: "the id of a cluster", read: (text) => text || null },
+  'The cluster to read, if the archive has several. "raftkv backup status" lists them',
+);
+
+export const RESTORE_OPTIONS = {
+  at: option(
+    "REVISION|TIME",
+    { expected: PAST_POINT_FORMS, read: (text) => parsePastPoint(text, Date.now(), localZone()) },
+    "Take the state that an archive has for this revision or time, instead of the latest one",
+  ),
+  "from-cluster": FROM_CLUSTER,
+  ...ARCHIVE_OPTIONS,
+};
+
+export type RestoreValues = ValuesOf<typeof RESTORE_OPTIONS>;
+
+/** Its `open` rejects with UsageError for a time in the future. */
+export function archiveSourceOf(location: string, values: RestoreValues): ArchiveSource {
+  const { at: point, "from-cluster": clusterId } = values;
+  const open = async (): ReturnType<ArchiveSource["open"]> => {
+    if (point?.kind === "time" && point.timeMs > Date.now())
+      throw new UsageError(
+        '--at is in the future. A time without a day is of today; write "yesterday 14:05" for the day before',
+      );
+    return openArchiveObjects(location, values, "read");
+  };
+  return { open, clusterId, point };
+}
+
+/**
+ * Returns the archive that a restore reads; null if `path` is a snapshot file, or null. Throws UsageError if --at or --from-cluster would
+ * be ignored. `needed` names what must then be given.
+ */
+export function restoredArchiveOf(
+  path: string | null,
+  values: RestoreValues,
+  needed: string,
+): ArchiveSource | null {
+  const given = (["at", "from-cluster"] as const).find((name) => values[name] !== null);
+  const found = path === null ? undefined : kindOf(path);
+  if (path === null || path === "-" || found === "file") {
+    if (given === undefined) return null;
+    throw new UsageError(
+      `--${given} needs ${needed}${path === null ? "" : `, but ${path} is a snapshot file`}`,
+    );
+  }
+  if (found === "missing" && given === undefined && !/^[a-z][a-z\d+.-]+:\//i.test(path)) return null;
+  const location = archiveLocation.read(path);
+  if (location === null)
+    throw new UsageError(`${path} is not a snapshot file, and not ${archiveLocation.expected}`);
+  return archiveSourceOf(location, values);
+}
+
+function kindOf(path: string): "file" | "directory" | "missing" {
+  try {
+    return statSync(path).isDirectory() ? "directory" : "file";
+  } catch {
+    // Reading it reports why.
+    return "missing";
+  }
+}
+
+/** Returns how a command reads an archive: it shows its progress, and ends at Ctrl-C. */
+export function commandReading(line: LiveLine, signal?: AbortSignal): Omit<ArchiveReading, "store"> {
+  return {
+    directory: spoolDirectory(),
+    onProgress(text) {
+      if (signal?.aborted === true) throw new RaftKvError("unavailable", "interrupted");
+      line.show(text);
+    },
+  };
+}

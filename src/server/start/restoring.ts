@@ -1,0 +1,61 @@
+/** Reads the backup with which a member bootstraps its cluster. */
+import { timeText } from "../../backup/archive/coverage-text.ts";
+import {
+  openArchiveSource,
+  openSnapshotSource,
+  type ArchiveSource,
+  type RestoreSource,
+} from "../../backup/restore-source.ts";
+import { stoppingError } from "../../base/errors.ts";
+import { createLogger } from "../../base/observability/logger.ts";
+import { UNBUMPED_RISK } from "../../engine/storage/recovery/restored-state.ts";
+import { systemClock } from "../system.ts";
+import { loggedProgress } from "./import-progress.ts";
+import type { NewServer } from "./new-server.ts";
+
+const LOG_INTERVAL_MS = 2000;
+
+/** `source` is an archive, or the path of a snapshot. Rejects as openSnapshotSource and openArchiveSource. */
+export async function openBackup(
+  { fs, id, stateDirectory }: NewServer,
+  source: ArchiveSource | string,
+  bump: number,
+  stop: AbortSignal,
+): Promise<RestoreSource> {
+  const log = createLogger("server", String(id));
+  if (typeof source === "string") return openSnapshotSource(fs, source, bump, loggedProgress(log));
+  let logAtMs = systemClock.nowMs() + LOG_INTERVAL_MS;
+  const onProgress = (text: string): void => {
+    if (stop.aborted) throw stoppingError();
+    if (systemClock.nowMs() < logAtMs) return;
+    log.info("restoring from an archive", { step: text });
+    logAtMs = systemClock.nowMs() + LOG_INTERVAL_MS;
+  };
+  // In a container, no other directory may be writable.
+  const backup = await openArchiveSource(source, bump, { directory: stateDirectory, onProgress });
+  for (const warning of backup.warnings) log.warn(warning);
+  return backup;
+}
+
+export function logRestored(
+  { id }: NewServer,
+  path: string,
+  { state, archived }: RestoreSource,
+  bump: number,
+): void {
+  const log = createLogger("server", String(id));
+  const { size: keys, revision } = state.store;
+  const origin = archived && {
+    fromCluster: archived.clusterId,
+    at: archived.timeMs === 0 ? null : timeText(archived.timeMs),
+  };
+  log.info("restored a backup", { path, keys, revision, ...origin });
+  if (bump === 0) log.warn(UNBUMPED_RISK);
+}
+
+/** Returns what to add to the refusal of a member that waits with other `peers`; "" unless it has read another state of an archive. */
+export function sameStateAdvice(backup: RestoreSource | null, peers: string): string {
+  if (backup === null || backup.archived === null || peers.includes(backup.name)) return "";
+  const why = "An archive that still grows, or a relative time, gives each member another state";
+  return `. This server has ${backup.name}. ${why}: start all of them with --at ${backup.archived.revision}`;
+}
