@@ -1,0 +1,166 @@
+/**
+ * Merges small log objects in two independent steps: `mergeLogs` writes a larger copy, and `coveredLogs` later finds the objects that
+ * intact copies have replaced. An object is removed only in favour of objects that outrank it. So whatever several agents have listed,
+ * the highest intact object with an entry is never removed.
+ */
+import { defined } from "../../base/assert.ts";
+import { firstWhere } from "../../base/bisect.ts";
+import { entryByteLength, type Entry } from "../../engine/raft/entry.ts";
+import { LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
+import type { ClusterCatalogue, LogObject } from "../archive/catalogue.ts";
+import { formatObjectName } from "../archive/layout.ts";
+import type { ObjectStore } from "../objects/object-store.ts";
+import type { ObjectChecks } from "./object-checks.ts";
+
+/** As stored. A larger object is left as it is. */
+const SMALL_BYTES = 2 * 1024 * 1024;
+/** Of the entries of a merged object. The agent archives nothing while it encodes them. */
+const MERGED_BYTES = LOG_OBJECT_BYTES / 2;
+const MIN_OBJECTS = 8;
+const READS_AT_ONCE = 4;
+
+export interface Merging {
+  readonly store: ObjectStore;
+  readonly checks: ObjectChecks;
+  /** The names of objects that are small only because they compress well. */
+  readonly full: Set<string>;
+}
+
+/** Writes the merged objects that are due. Rejects as the store. */
+export async function mergeLogs(merging: Merging, cluster: ClusterCatalogue): Promise<void> {
+  for (const run of dueRuns(merging, cluster)) {
+    let merged = new MergedLog();
+    for (let at = 0; at < run.length; at += READS_AT_ONCE) {
+      const logs = run.slice(at, at + READS_AT_ONCE);
+      const contents = await Promise.all(logs.map((log) => merging.checks.entriesOf(log)));
+      for (const [n, log] of logs.entries()) {
+        const entries = contents[n] ?? null;
+        const isFull = entries !== null && !merged.hasRoomFor(entries);
+        if (entries === null || isFull) {
+          await merged.write(merging, isFull);
+          merged = new MergedLog();
+        }
+        if (entries !== null) merged.add(log, entries);
+      }
+    }
+    await merged.write(merging, false);
+  }
+}
+
+class MergedLog {
+  readonly #sources: LogObject[] = [];
+  readonly #entries: Entry[] = [];
+  #bytes = 0;
+
+  hasRoomFor(entries: readonly Entry[]): boolean {
+    return entries.reduce((sum, entry) => sum + entryByteLength(entry), this.#bytes) <= MERGED_BYTES;
+  }
+
+  add(source: LogObject, entries: readonly Entry[]): void {
+    const reached = this.#entries.at(-1)?.index ?? 0;
+    this.#sources.push(source);
+    for (const entry of entries.filter(({ index }) => index > reached)) {
+      this.#entries.push(entry);
+      this.#bytes += entryByteLength(entry);
+    }
+  }
+
+  async write({ store, checks, full }: Merging, isFull: boolean): Promise<void> {
+    const last = this.#sources.at(-1);
+    if (last === undefined) return;
+    let { name } = last;
+    if (this.#sources.length > 1) {
+      const { clusterId, revision } = last;
+      const firstTimeMs = this.#sources.find((each) => each.firstTimeMs > 0)?.firstTimeMs ?? 0;
+      const timeMs = this.#sources.reduce((most, each) => Math.max(most, each.timeMs), 0);
+      name = formatObjectName(
+        await writeLog(store, { clusterId, entries: this.#entries, revision, firstTimeMs, timeMs }),
+      );
+      checks.forget(name);
+    }
+    if (isFull) full.add(name);
+  }
+}
+
+/** Returns sequences of small objects without a gap. A sequence ends at a base, so that the log before that base can expire. */
+function dueRuns({ checks, full }: Merging, cluster: ClusterCatalogue): readonly (readonly LogObject[])[] {
+  const bases = cluster.objects.filter(({ kind }) => kind === "base");
+  const runs: LogObject[][] = [];
+  let open: LogObject[] = [];
+  for (const log of fewestLogs(logsOf(cluster).filter((each) => !checks.isDamaged(each)))) {
+    const isSmall = log.size < SMALL_BYTES && !full.has(log.name);
+    const previous = open.at(-1);
+    const continues =
+      previous !== undefined &&
+      log.firstIndex <= previous.index + 1 &&
+      !bases.some(({ index }) => previous.firstIndex <= index && index <= previous.index);
+    if (!isSmall || !continues) runs.push((open = []));
+    if (isSmall) open.push(log);
+  }
+  return runs.map(withoutLargeHead).filter(({ length }) => length >= MIN_OBJECTS);
+}
+
+/** An object is merged again only with as much as it has. So an entry is copied a few times, not in every round. */
+function withoutLargeHead(run: readonly LogObject[]): readonly LogObject[] {
+  let rest = run.reduce((sum, { size }) => sum + size, 0);
+  const first = run.findIndex(({ size }) => size <= (rest -= size));
+  return first < 0 ? [] : run.slice(first);
+}
+
+/** Yields groups of objects that can be deleted at once. Their entries are in intact objects for which `isSettled` holds. */
+export async function* coveredLogs(
+  checks: ObjectChecks,
+  cluster: ClusterCatalogue,
+  isSettled: (log: LogObject) => boolean,
+): AsyncGenerator<readonly LogObject[]> {
+  const logs = logsOf(cluster);
+  const kept = fewestLogs(logs.filter((log) => isSettled(log) && !checks.isDamaged(log)));
+  const covered = logs.flatMap((log) => {
+    const covers = coversOf(log, kept);
+    return covers === null ? [] : [{ log, covers }];
+  });
+  for (const group of Map.groupBy(covered, ({ covers }) => covers.map(({ name }) => name).join()).values()) {
+    let isIntact = true;
+    for (const cover of defined(group[0], "a group has a member").covers) {
+      isIntact &&= (await checks.entriesOf(cover)) !== null;
+    }
+    if (isIntact) yield group.map(({ log }) => log);
+  }
+}
+
+/** Returns objects of `kept` that have all entries of `log` and outrank it; null if there are none. */
+function coversOf(log: LogObject, kept: readonly LogObject[]): readonly LogObject[] | null {
+  const covers: LogObject[] = [];
+  let at = firstWhere(0, kept.length, (n) => (kept[n]?.index ?? 0) >= log.firstIndex);
+  for (let reached = log.firstIndex - 1; reached < log.index; at += 1) {
+    const cover = kept[at];
+    if (cover === undefined || cover.firstIndex > reached + 1 || cover.index <= reached) return null;
+    if (!outranks(cover, log)) return null;
+    covers.push(cover);
+    reached = cover.index;
+  }
+  return covers;
+}
+
+function outranks(a: LogObject, b: LogObject): boolean {
+  const moreEntries = a.index - a.firstIndex - (b.index - b.firstIndex);
+  return moreEntries === 0 ? a.name > b.name : moreEntries > 0;
+}
+
+/** Returns the log objects by their first entry, and the higher rank first. */
+function logsOf({ objects }: ClusterCatalogue): readonly LogObject[] {
+  const logs = objects.filter((each) => each.kind === "log");
+  return logs.toSorted((a, b) => a.firstIndex - b.firstIndex || (outranks(a, b) ? -1 : 1));
+}
+
+/** Returns the fewest objects that have all entries of `logs`, in order. */
+function fewestLogs(logs: readonly LogObject[]): readonly LogObject[] {
+  const chosen: LogObject[] = [];
+  for (const log of logs) {
+    if (log.index <= (chosen.at(-1)?.index ?? 0)) continue;
+    const beforeLast = chosen.at(-2);
+    if (beforeLast !== undefined && log.firstIndex <= beforeLast.index + 1) chosen.pop();
+    chosen.push(log);
+  }
+  return chosen;
+}

@@ -1,0 +1,57 @@
+import { isDamage } from "../../base/errors.ts";
+import type { Logger } from "../../base/observability/logger.ts";
+import type { Entry } from "../../engine/raft/entry.ts";
+import { readLog } from "../archive/archive-objects.ts";
+import type { BaseObject, Listed, LogObject } from "../archive/catalogue.ts";
+import { MissingObject, type ObjectStore } from "../objects/object-store.ts";
+
+/** Reads objects before others are removed in their favour, and remembers the damaged ones. Its methods reject as the store. */
+export class ObjectChecks {
+  readonly #store: ObjectStore;
+  readonly #log: Logger;
+  readonly #damaged = new Set<string>();
+
+  constructor(store: ObjectStore, log: Logger) {
+    this.#store = store;
+    this.#log = log;
+  }
+
+  isDamaged({ name }: Listed): boolean {
+    return this.#damaged.has(name);
+  }
+
+  /** For an object that was written again. */
+  forget(name: string): void {
+    this.#damaged.delete(name);
+  }
+
+  /** Resolves to null if the object is damaged or gone. */
+  entriesOf(log: LogObject): Promise<readonly Entry[] | null> {
+    return this.#checked(log, () => readLog(this.#store, log));
+  }
+
+  async isIntact(base: BaseObject): Promise<boolean> {
+    const readToEnd = async (): Promise<number> => {
+      let bytes = 0;
+      for await (const chunk of this.#store.get(base.name)) bytes += chunk.length;
+      return bytes;
+    };
+    return (await this.#checked(base, readToEnd)) !== null;
+  }
+
+  async #checked<T>(object: Listed, read: () => Promise<T>): Promise<T | null> {
+    if (this.isDamaged(object)) return null;
+    try {
+      return await read();
+    } catch (error) {
+      // Another agent has removed it since the listing.
+      if (error instanceof MissingObject) return null;
+      if (!isDamage(error)) throw error;
+      this.#damaged.add(object.name);
+      this.#log.warn('the archive has a damaged object: run "raftkv backup verify"', {
+        error: error.message,
+      });
+      return null;
+    }
+  }
+}

@@ -1,0 +1,264 @@
+import { expect, test } from "bun:test";
+import {
+  readCatalogue,
+  readLog,
+  writeBase,
+  writeHash,
+  writeLog,
+} from "../../../src/backup/archive/archive-objects.ts";
+import { catalogueOf, type ArchiveObject } from "../../../src/backup/archive/catalogue.ts";
+import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
+import { ArchiveUpkeep } from "../../../src/backup/upkeep/archive-upkeep.ts";
+import { nullIfExpected } from "../../../src/base/errors.ts";
+import { createLogger } from "../../../src/base/observability/logger.ts";
+import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
+import { Random } from "../../../src/base/random.ts";
+import type { Entry } from "../../../src/engine/raft/entry.ts";
+import { FaultyStore } from "../objects/faulty-store.ts";
+import { chunksOf } from "../objects/store-contract.ts";
+
+const MINUTE = 60_000;
+const HOUR = 60 * MINUTE;
+const YEAR = 8760 * HOUR;
+const KEEP_MS = 2 * HOUR;
+const SEEDS = Bun.env["RAFTKV_LONG_TESTS"] ? 200 : 8;
+
+/** An archive in virtual time, of a cluster whose entry N has the text "N" in its command. */
+class World {
+  readonly fake: FaultyStore;
+  readonly store: EnvelopeStore;
+  nowMs = 50 * YEAR;
+  /** How wrong each clock is. */
+  readonly errors = { agent: 0, storage: 0, cluster: 0 };
+  clusterId = "one";
+  index = 1;
+  commandBytes = 0;
+  /** The true time of each entry, and the time that the cluster gave it. */
+  readonly times = [0, this.nowMs];
+  readonly #stamps = [0, this.nowMs];
+
+  constructor(seed = 0) {
+    this.fake = new FaultyStore(seed);
+    this.fake.nowMs = () => this.nowMs + this.errors.storage;
+    this.store = new EnvelopeStore(this.fake);
+  }
+
+  agent(): ArchiveUpkeep {
+    const clock = { wallMs: () => this.nowMs + this.errors.agent, steadyMs: () => this.nowMs };
+    return new ArchiveUpkeep({ store: this.store, keepMs: KEEP_MS, log: createLogger("test"), clock });
+  }
+
+  entry(index: number): Entry {
+    return {
+      index,
+      term: 1,
+      payload: {
+        kind: "command",
+        command: encodeMessage([[15, Buffer.from(`${index}`.padEnd(this.commandBytes))]]),
+      },
+    };
+  }
+
+  /** Commits entries, and archives them with `overlap` earlier ones. */
+  async write(count: number, overlap = 0): Promise<void> {
+    const first = Math.max(2, this.index + 1 - overlap);
+    for (let n = 0; n < count; n += 1) {
+      this.times.push(this.nowMs);
+      this.#stamps.push(Math.max(this.nowMs + this.errors.cluster, this.#stamps.at(-1) ?? 0));
+    }
+    this.index += count;
+    const entries = Array.from({ length: this.index - first + 1 }, (_, at) => this.entry(first + at));
+    await writeLog(this.store, { ...this.#mark(), entries, firstTimeMs: this.#stamps[first] ?? 0 });
+  }
+
+  async base(checksum = "aa"): Promise<void> {
+    await writeBase(this.store, { ...this.#mark(), checksum }, chunksOf(Buffer.from("state"), 5));
+    await writeHash(this.store, this.clusterId, this.index, "hash");
+  }
+
+  /** Writes an object every minute, and a base every hour. */
+  async live(minutes: number, agent?: ArchiveUpkeep): Promise<void> {
+    for (let minute = 0; minute < minutes; minute += 1) {
+      if (minute % 60 === 0) await this.base();
+      this.nowMs += MINUTE;
+      await this.write(1);
+      await agent?.run(this.clusterId, true);
+    }
+  }
+
+  objects(kind?: string): readonly ArchiveObject[] {
+    const listing = Array.from(this.fake.objects.keys(), (name) => ({ name, size: 0 }));
+    return catalogueOf(listing).flatMap(({ objects }) =>
+      objects.filter((each) => each.kind === (kind ?? each.kind)),
+    );
+  }
+
+  bases(): readonly string[] {
+    return this.objects("base").map(({ clusterId, index }) => `${clusterId} ${index}`);
+  }
+
+  #mark(): { clusterId: string; index: number; revision: number; timeMs: number } {
+    const { clusterId, index } = this;
+    return { clusterId, index, revision: index, timeMs: this.#stamps[index] ?? 0 };
+  }
+}
+
+test("what is before the newest base from before the period goes", async () => {
+  const world = new World();
+  await world.live(270);
+  await world.agent().run("one", false);
+  expect(world.bases()).toEqual(["one 121", "one 181", "one 241"]);
+  expect(world.objects("hash").map(({ index }) => index)).toEqual([121, 181, 241]);
+  expect(await readCatalogue(world.store)).toMatchObject([{ spans: [{ last: { index: 271 } }], gaps: [] }]);
+});
+
+test("a quiet cluster keeps its last state for ever, and gets no upload", async () => {
+  const world = new World();
+  await world.live(90);
+  const agent = world.agent();
+  world.fake.calls.length = 0;
+  for (let round = 0; round < 3; round += 1, world.nowMs += YEAR) await agent.run("one", false);
+  const spans = [{ first: { index: 61 }, last: { index: 91 } }];
+  expect(await readCatalogue(world.store)).toMatchObject([{ spans, gaps: [] }]);
+  expect(world.fake.calls.filter((call) => /^(put|get)/.test(call))).toEqual([
+    expect.stringMatching(/^get one.base/),
+  ]);
+});
+
+test.each([
+  ["agent", "storage"],
+  ["agent", "cluster"],
+  ["storage", "cluster"],
+] as const)(
+  "nothing expires early when the clocks of the %s and the %s jump ahead",
+  async (first, second) => {
+    const world = new World();
+    await world.live(90);
+    world.errors[first] = world.errors[second] = YEAR;
+    await world.live(3, world.agent());
+    expect(world.bases()).toEqual(["one 1", "one 61", "one 91"]);
+  },
+);
+
+test("a damaged base replaces nothing", async () => {
+  const world = new World();
+  await world.live(270);
+  world.fake.damage(world.objects("base")[2]?.name ?? "");
+  await world.agent().run("one", false);
+  expect(world.bases()).toEqual(["one 61", "one 121", "one 181", "one 241"]);
+});
+
+test("an earlier cluster stays until its successor covers the whole period", async () => {
+  const world = new World();
+  await world.live(5);
+  world.nowMs += 10 * HOUR;
+  world.clusterId = "two";
+  const agent = world.agent();
+  await world.live(119, agent);
+  expect(world.bases()).toEqual(["one 1", "two 6", "two 66"]);
+  // The agent of the earlier cluster never removes a later one.
+  const earlier = world.agent();
+  for (let round = 0; round < 2; round += 1, world.nowMs += YEAR) await earlier.run("one", false);
+  expect(world.bases()).toEqual(["one 1", "two 6", "two 66"]);
+  await agent.run("two", false);
+  expect(new Set(world.objects().map(({ clusterId }) => clusterId))).toEqual(new Set(["two"]));
+});
+
+test("small objects are merged, and stay for the readers that have listed them", async () => {
+  const world = new World();
+  await world.base();
+  for (let n = 0; n < 100; n += 1, world.nowMs += 1) await world.write(2, n % 3);
+  const agent = world.agent();
+  await agent.run("one", true);
+  await agent.run("one", true);
+  expect(world.objects("log")).toHaveLength(101);
+  world.nowMs += 10 * MINUTE;
+  await agent.run("one", true);
+  const merged = { firstIndex: 2, index: 201, revision: 201, firstTimeMs: 50 * YEAR, timeMs: 50 * YEAR + 99 };
+  expect(world.objects("log")).toMatchObject([merged]);
+});
+
+test("a damaged merged object is written again before its sources go", async () => {
+  const world = new World();
+  await world.live(10);
+  const agent = world.agent();
+  await agent.run("one", true);
+  const merged = {
+    name: world.objects("log").find(({ name }) => /02-0+11-/.test(name))?.name ?? "",
+    firstIndex: 2,
+    index: 11,
+  };
+  world.fake.damage(merged.name, "truncate");
+  for (const count of [11, 1]) {
+    await agent.run("one", true);
+    world.nowMs += 10 * MINUTE;
+    await agent.run("one", true);
+    expect(world.objects("log")).toHaveLength(count);
+  }
+  expect(await readLog(world.store, merged)).toHaveLength(10);
+});
+
+test("entries that compress well are merged within a bound, and are not read in every round", async () => {
+  const world = new World();
+  world.commandBytes = 1_000_000;
+  await world.live(20);
+  const agent = world.agent();
+  for (let round = 0; round < 3; round += 1, world.nowMs += 10 * MINUTE) await agent.run("one", true);
+  expect(world.objects("log").map(({ index }) => index)).toEqual([9, 17, 21]);
+  world.fake.calls.length = 0;
+  await agent.run("one", true);
+  expect(world.fake.calls).toEqual(["list "]);
+});
+
+/** Returns the entries after which the state can be restored without the damaged objects. */
+function restorable(world: World, damaged: WeakSet<object>): ReadonlySet<number> {
+  const listing = [...world.fake.objects].filter(([, object]) => !damaged.has(object));
+  const spans = catalogueOf(listing.map(([name]) => ({ name, size: 0 })))[0]?.spans ?? [];
+  return new Set(
+    spans.flatMap(({ first, last }) =>
+      Array.from({ length: last.index - first.index + 1 }, (_, at) => first.index + at),
+    ),
+  );
+}
+
+test.each(Array.from({ length: SEEDS }, (_, seed) => seed))(
+  "seed %d: no step of two agents that fail and die loses a state of the period",
+  async (seed) => {
+    const [world, random, damaged] = [new World(seed), new Random(seed, 1), new WeakSet<object>()];
+    const wrongClock = random.pick(["agent", "storage", "cluster"] as const);
+    const agents = [world.agent(), world.agent()];
+    await world.base();
+    for (let round = 0; round < 30; round += 1) {
+      for (let n = random.int(0, 12); n > 0; n -= 1) {
+        world.nowMs += random.skewed(1, 10 * MINUTE);
+        await world.write(random.int(1, 4), random.skewed(0, 9));
+        if (random.chance(0.05))
+          for (const checksum of random.some(["aa", "bb"], 0.7)) await world.base(checksum);
+      }
+      if (random.chance(0.1)) world.nowMs += random.int(0, 2 * KEEP_MS);
+      if (random.chance(0.05)) world.errors[wrongClock] = random.pick([-YEAR, -HOUR, 0, HOUR, YEAR]);
+      if (random.chance(0.2)) agents[random.int(0, 1)] = world.agent();
+      // New objects are the ones that others are removed for.
+      for (const [name, object] of random.some([...world.fake.objects].slice(-12), 0.02)) {
+        if (!damaged.has(object)) world.fake.damage(name, random.pick(["flip", "truncate"]));
+        damaged.add(object);
+      }
+      const oldest = world.times.findLastIndex((timeMs) => timeMs <= world.nowMs - KEEP_MS);
+      const needed = [...restorable(world, damaged)].filter((index) => index >= oldest);
+      world.fake.failureRate = random.pick([0, 0, 0.1]);
+      world.fake.before = async () => {
+        for (let turns = random.skewed(0, 3); turns > 0; turns -= 1) await new Promise(setImmediate);
+      };
+      await Promise.all(agents.map((agent) => agent.run("one", true).catch(nullIfExpected)));
+      [world.fake.failureRate, world.fake.before] = [0, () => {}];
+      const left = restorable(world, damaged);
+      expect(needed.filter((index) => !left.has(index))).toEqual([]);
+    }
+    for (const log of world.objects().filter((each) => each.kind === "log")) {
+      if (damaged.has(world.fake.objects.get(log.name) ?? {})) continue;
+      const entries = await readLog(world.store, log);
+      expect(entries).toEqual(entries.map(({ index }) => world.entry(index)));
+    }
+    expect(world.fake.calls.some((call) => call.startsWith("delete"))).toBe(true);
+  },
+);
