@@ -88,7 +88,10 @@ export class ArchiveUpkeep {
   async #delete(objects: readonly ArchiveObject[]): Promise<void> {
     for (let at = 0; at < objects.length; at += DELETES_AT_ONCE) {
       const names = objects.slice(at, at + DELETES_AT_ONCE).map(({ name }) => name);
-      await Promise.all(names.map((name) => this.#options.store.delete(name)));
+      const deletes = names.map((name) => this.#options.store.delete(name));
+      // No delete outlasts a round that fails.
+      await Promise.allSettled(deletes);
+      await Promise.all(deletes);
       for (const name of names) this.#merging.full.delete(name);
     }
   }

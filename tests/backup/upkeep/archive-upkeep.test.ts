@@ -239,7 +239,12 @@ test.each(Array.from({ length: SEEDS }, (_, seed) => seed))(
       if (random.chance(0.05)) world.errors[wrongClock] = random.pick([-YEAR, -HOUR, 0, HOUR, YEAR]);
       if (random.chance(0.2)) agents[random.int(0, 1)] = world.agent();
       // New objects are the ones that others are removed for.
-      for (const [name, object] of random.some([...world.fake.objects].slice(-12), 0.02)) {
+      const all = [...world.fake.objects];
+      const bases = all.filter(([name]) => name.includes("/base/"));
+      for (const [name, object] of [
+        ...random.some(all.slice(-12), 0.02),
+        ...random.some(bases.slice(-1), 0.1),
+      ]) {
         if (!damaged.has(object)) world.fake.damage(name, random.pick(["flip", "truncate"]));
         damaged.add(object);
       }
