@@ -54,7 +54,7 @@ export async function readClusterCatalogue(
   return found ?? clusterCatalogueOf(clusterId, []);
 }
 
-/** Stores a snapshot with its segments (snapshot-stream.ts). `timeMs` is that of its last revision. */
+/** Stores a snapshot with its segments (snapshot-stream.ts). `timeMs` is the latest time of an entry in it. */
 export function writeBase(
   store: ObjectStore,
   base: Omit<BaseName, "kind">,

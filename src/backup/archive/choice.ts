@@ -124,15 +124,12 @@ export function reaches({ last, logs }: Span, point: ArchivePoint, all: ClusterC
   );
 }
 
-/**
- * Returns the newest base that is certainly not after the point, or else the oldest. Its revision and time do not show that: users and
- * leases change without a new revision.
- */
-export function baseFor({ bases, logs }: Span, point: ArchivePoint): BaseObject {
-  const isBefore = ({ index, revision }: BaseObject): boolean => {
+/** Returns the newest base that is not after the point, or else the oldest. */
+export function baseFor({ bases }: Span, point: ArchivePoint): BaseObject {
+  const isBefore = ({ index, revision, timeMs }: BaseObject): boolean => {
     if (point.kind === "entry") return index <= point.index;
-    if (point.kind === "revision") return revision < point.revision;
-    return logs.some((log) => log.index >= index && log.timeMs > 0 && log.timeMs <= point.timeMs);
+    // A base of the same revision may have later changes of users and leases.
+    return point.kind === "revision" ? revision < point.revision : timeMs <= point.timeMs;
   };
   return (bases.findLast(isBefore) ?? bases[0]) as BaseObject;
 }

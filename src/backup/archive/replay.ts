@@ -41,7 +41,6 @@ export class Replay implements AsyncDisposable {
   readonly #file: ScratchFile;
   #term: Term;
   #configuration: Configuration;
-  #timeMs: number;
   /** The compacted revision of the state, which `history` hides. */
   #compactedRevision: Revision;
 
@@ -56,7 +55,6 @@ export class Replay implements AsyncDisposable {
     this.#file = file;
     this.#term = content.info.position.term;
     this.#configuration = content.configuration;
-    this.#timeMs = base.timeMs;
     this.baseCompactedRevision = content.state.store.compactedRevision;
     this.#compactedRevision = this.baseCompactedRevision;
     this.machine.restore(content.state);
@@ -92,7 +90,7 @@ export class Replay implements AsyncDisposable {
   }
 
   get mark(): Mark {
-    return { index: this.machine.appliedIndex, revision: this.machine.revision, timeMs: this.#timeMs };
+    return { index: this.machine.appliedIndex, revision: this.machine.revision, timeMs: this.machine.timeMs };
   }
 
   get header(): SnapshotHeader {
@@ -114,10 +112,8 @@ export class Replay implements AsyncDisposable {
     for await (const entries of entriesAfter(this.#reading.store, logs, machine.appliedIndex, damaged)) {
       for (const entry of entries) {
         const command = entry.payload.kind === "command" ? decodeForApplying(entry.payload.command) : null;
-        const timeMs = Math.max(this.#timeMs, timeOf(command));
-        if (point.kind === "time" && timeOf(command) > point.timeMs) return true;
+        if (point.kind === "time" && (command?.timeMs ?? 0) > point.timeMs) return true;
         this.#apply(entry, command);
-        this.#timeMs = timeMs;
         if (this.#isAt(point)) return true;
       }
       await this.#file.spill(machine.store.segments);
@@ -160,10 +156,6 @@ export class Replay implements AsyncDisposable {
     const unsupported = command?.kind === "clusterInfo" ? tooOld(this.machine.clusterInfo.version) : null;
     if (unsupported !== null) throw unusable(this.#reading.store.location, unsupported.message);
   }
-}
-
-function timeOf(command: Command | null): number {
-  return command !== null && "timeMs" in command ? Number(command.timeMs ?? 0) : 0;
 }
 
 function report({ onProgress }: ArchiveReading, text: string): void {
