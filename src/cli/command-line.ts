@@ -1,4 +1,5 @@
 import { authDisableCommand, authEnableCommand, authStatusCommand } from "./commands/users/auth.ts";
+import { backupRunCommand } from "./commands/backup/backup-run.ts";
 import { backupStatusCommand } from "./commands/backup/backup-status.ts";
 import { backupVerifyCommand } from "./commands/backup/backup-verify.ts";
 import { benchCommand } from "./commands/bench/bench.ts";
@@ -108,6 +109,7 @@ const COMMANDS: CommandGroups = {
   "Backups and files": [
     snapshotSaveCommand,
     snapshotRestoreCommand,
+    backupRunCommand,
     backupStatusCommand,
     backupVerifyCommand,
     inspectCommand,

@@ -25,6 +25,7 @@ import { httpService, type Pages } from "../api/http/http-service.ts";
 import { authorityOf } from "../auth/rights.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { latestUsers } from "../engine/storage/users-file.ts";
+import { AgentProcess } from "./supervisor/agent-process.ts";
 import { Supervisor, type SupervisorTimings } from "./supervisor/supervisor.ts";
 import { CurrentCluster } from "../client/current-cluster.ts";
 import { pathsWhere } from "../net/methods.ts";
@@ -62,6 +63,8 @@ export interface FrontendOptions extends FrontendBase {
   /** Starts a server process. Default: this program. */
   readonly command?: readonly string[];
   readonly timings?: Partial<SupervisorTimings>;
+  /** Starts the agent of a backup, if --address is added. */
+  readonly agentCommand?: readonly string[] | null;
 }
 
 export interface Frontend {
@@ -75,15 +78,24 @@ export interface Frontend {
  * Supervisor.adopt, or as Supervisor.newCluster.
  */
 export async function startFrontend(options: FrontendOptions): Promise<Frontend> {
-  const { config, trust, initialServers, stop, forced = null } = options;
-  const current = new CurrentCluster(trust, { onMembers: (cluster) => supervisor.follow(cluster) });
+  const { config, trust, initialServers, stop, forced = null, agentCommand = null } = options;
+  const agent = agentCommand === null ? null : new AgentProcess(agentCommand);
+  const current = new CurrentCluster(trust, {
+    onMembers: (cluster) => {
+      supervisor.follow(cluster);
+      agent?.follow(cluster);
+    },
+  });
   const supervisor = new Supervisor({
     config,
     trust,
     fs: new OsFileSystem(),
     command: options.command ?? selfCommand(),
     logger: createLogger("frontend", "supervisor"),
-    onCluster: (cluster) => current.set(cluster),
+    onCluster: (cluster) => {
+      current.set(cluster);
+      if (cluster !== null && cluster !== "changing") agent?.follow(cluster);
+    },
     timings: options.timings ?? {},
   });
   const serving = await serve(options, current, supervisor);
@@ -104,7 +116,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Frontend>
     try {
       if (stop?.aborted === true) await supervisor.stopAll();
     } finally {
-      await serving.close();
+      await Promise.all([serving.close(), agent?.stop()]);
       await supervisor.release();
     }
     throw error;
@@ -115,6 +127,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Frontend>
     stop: async () => {
       try {
         await serving.drain();
+        await agent?.stop();
         await Promise.all([serving.close(), supervisor.stopAll()]);
       } finally {
         await supervisor.release();

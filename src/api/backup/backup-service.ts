@@ -15,6 +15,7 @@ import {
   type ReportArgs,
 } from "../../net/wire/backup-wire.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapshot-codec.ts";
+import type { Members } from "../members.ts";
 import type { OpenSnapshots } from "../native/open-snapshots.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 
@@ -26,9 +27,10 @@ const MAX_AGENT_ID_LENGTH = 64;
 export interface BackupContext {
   readonly node: Node;
   readonly identity: Pick<Identity, "clusterId" | "serverId">;
+  readonly members: Pick<Members, "list">;
   readonly clock: Clock;
   readonly snapshots: OpenSnapshots;
-  readonly rights: Pick<Rights, "check">;
+  readonly rights: { check(...args: Parameters<Rights["check"]>): unknown };
   /** Passes a report on to the other members. */
   readonly tellOthers: (report: ReportArgs, call: CallContext) => Promise<unknown>;
 }
@@ -104,7 +106,12 @@ async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Parti
     isGone: batch === null,
     isCurrent,
     isLeader: node.status().role === "leader",
+    clientUrls: args.clusterId === "" ? othersUrls(context) : [],
   };
+}
+
+function othersUrls({ members, identity }: BackupContext): readonly string[] {
+  return members.list().flatMap(({ id, clientUrls }) => (id === identity.serverId ? [] : clientUrls));
 }
 
 /** Resolves to whether this member has soon applied every write that was acknowledged before the call. */

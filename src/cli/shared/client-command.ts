@@ -31,7 +31,7 @@ const SECRET_PATH = clusterSecretPath(SETTINGS.Servers.persistent_state_path.def
 /** Well below a usual token_lifetime_ms, which only the servers know. */
 const TOKEN_RENEWAL_MS = 300_000;
 
-function connectionOptions(timeoutSeconds: number) {
+export function connectionOptions(timeoutSeconds: number) {
   return {
     address: option(
       "ADDRESSES",
@@ -66,7 +66,7 @@ export const CONNECTION_OPTIONS: readonly string[] = Object.keys(connectionOptio
   (name) => `--${name}`,
 );
 
-type ConnectionOptions = ReturnType<typeof connectionOptions>;
+export type ConnectionOptions = ReturnType<typeof connectionOptions>;
 
 /** A command gets the one address that was chosen. */
 type ChosenOptions = Omit<ConnectionOptions, "address"> & {
@@ -125,7 +125,7 @@ async function prepare(
 }
 
 /** Calls as a server if the certificate or the secret proves that. */
-function dialerOf({ tls, secret }: ValuesOf<ConnectionOptions>): Dialer {
+export function dialerOf({ tls, secret }: ValuesOf<ConnectionOptions>): Dialer {
   const files = tls === null ? null : clientFilesIn(tls);
   const dialer = new Dialer(files && clientTls({ files, allowsPlain: false, onProblem: () => {} }));
   const cert = files?.cert ?? null;

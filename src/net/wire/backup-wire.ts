@@ -26,6 +26,7 @@ export interface LogReply {
   readonly isGone: boolean;
   readonly isCurrent: boolean;
   readonly isLeader: boolean;
+  readonly clientUrls: readonly string[];
 }
 
 export interface BaseReply extends WireSnapshotInfo {

@@ -5,10 +5,17 @@ import type { Seed } from "../../../frontend/seed-search.ts";
 import { serverAddress, type Config } from "../../../base/config/config.ts";
 import { formatAddress, listenHosts } from "../../../base/config/peers.ts";
 import { integer, oneOf } from "../../../base/config/value-reader.ts";
-import { startFrontend, startPointedFrontend, type FrontendBase } from "../../../frontend/frontend.ts";
+import {
+  startFrontend,
+  startPointedFrontend,
+  type FrontendBase,
+  type FrontendOptions,
+} from "../../../frontend/frontend.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { clusterSecretPath } from "../../../auth/cluster-secret.ts";
 import { Trust } from "../../../auth/identity.ts";
+import { ARCHIVE_OPTIONS, archiveLocation } from "../../shared/archive/archive-options.ts";
+import { agentCommandOf } from "../backup/backup-to.ts";
 import { command, flag, option } from "../../shared/command.ts";
 import { checkReach, configure } from "../../shared/configuration.ts";
 import {
@@ -46,6 +53,12 @@ export const frontendCommand = command({
       serverList,
       "Start no servers. Route to the running cluster that has servers at these addresses",
     ),
+    "backup-to": option(
+      "ARCHIVE",
+      archiveLocation,
+      'Run "raftkv backup run" beside the servers: copy every write to this directory, or to s3://BUCKET/PREFIX',
+    ),
+    ...ARCHIVE_OPTIONS,
     config: option(
       "FILE",
       filePath,
@@ -66,6 +79,8 @@ export const frontendCommand = command({
     if (start !== null && servers !== null) throw new UsageError("--start and --servers exclude each other");
     if (clientPort !== null && servers !== null)
       throw new UsageError("--client-base-port and --servers exclude each other");
+    if (values["backup-to"] !== null && servers !== null)
+      throw new UsageError('--backup-to and --servers exclude each other: run "raftkv backup run"');
     const bump = bumpOf(values);
     const forced = values["force-new-cluster"] ? { bump } : null;
     if (bump > 0 && forced === null) throw new UsageError("--bump-revision needs --force-new-cluster");
@@ -80,6 +95,7 @@ export const frontendCommand = command({
     const distrustsClients = !clientAuth && !isInsecure && !hosts.every(isLoopback);
     const secretPath = secret ?? clusterSecretPath(config.stateDirectory);
     const base = { config, tls, trust: new Trust({ dialer, secretPath, distrustsClients }) };
+    const agentCommand = await agentCommandOf(values, config, secretPath);
     if (servers !== null) return routing(base, servers);
     // The servers must read the same files.
     const names = ["config", ...Object.keys(TLS_OPTIONS)] as readonly ("config" | keyof typeof TLS_OPTIONS)[];
@@ -89,13 +105,13 @@ export const frontendCommand = command({
       ...(clientPort === null ? [] : ["--client-base-port", String(clientPort)]),
       ...(values.insecure ? ["--insecure"] : []),
     ];
-    return supervising(base, [...selfCommand(), ...args], start, forced);
+    return supervising({ ...base, agentCommand }, [...selfCommand(), ...args], start, forced);
   },
 });
 
 /** Returns a frontend that starts and supervises the servers of this machine. */
 function supervising(
-  base: FrontendBase,
+  base: FrontendBase & Pick<FrontendOptions, "agentCommand">,
   command: readonly string[],
   initialServers: number | null,
   forced: ForcedStart | null,

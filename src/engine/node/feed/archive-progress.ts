@@ -15,7 +15,7 @@ export interface ArchiveReport {
   readonly agentId: string;
   /** The archive can restore every write up to this entry. 0: it can restore nothing yet. */
   readonly archivedIndex: LogIndex;
-  /** The first entry that the agent would need after a restart. 0: none, because it begins with a base. */
+  /** The first entry that the agent would need after a restart. 0: it does not know that yet. */
   readonly neededIndex: LogIndex;
 }
 
@@ -32,6 +32,7 @@ export class ArchiveProgress {
   /** The latest is at the end. */
   #reports: readonly (ArchiveReport & { readonly atMs: number })[] = [];
   #archivedIndex: LogIndex = 0;
+  #writeIndex: LogIndex = 0;
   /** When the writes after `#archivedIndex` were applied, the oldest first. */
   #periods: Period[] = [];
 
@@ -48,6 +49,7 @@ export class ArchiveProgress {
 
   /** Called with the last write of a turn. */
   written(index: LogIndex): void {
+    this.#writeIndex = index;
     if (index <= this.#archivedIndex) return;
     const nowMs = this.#clock.nowMs();
     const last = this.#periods.at(-1);
@@ -62,8 +64,11 @@ export class ArchiveProgress {
       (other) => other.agentId !== report.agentId && atMs - other.atMs < AGENT_SILENCE_MS,
     );
     this.#reports = [...others, { ...report, atMs }].slice(-MAX_AGENTS);
-    this.neededIndex = Math.min(...this.#reports.map(({ neededIndex }) => neededIndex || Infinity));
+    const needed = this.#reports.map(({ neededIndex }) => neededIndex).filter((index) => index > 0);
+    if (needed.length > 0) this.neededIndex = Math.min(...needed);
     this.#archivedIndex = Math.max(...this.#reports.map(({ archivedIndex }) => archivedIndex));
     this.#periods = this.#periods.filter(({ lastIndex }) => lastIndex > this.#archivedIndex);
+    // A new archive lacks what the former one had.
+    if (this.#periods.length === 0) this.written(this.#writeIndex);
   }
 }

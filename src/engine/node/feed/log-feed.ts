@@ -18,7 +18,7 @@ const MAX_KEPT_BYTES = 512 * 1024 * 1024;
 const MARK_BYTES = 512 * 1024;
 const MAX_MARKS = 4096;
 
-/** The state after an entry. `timeMs` is that of the revision; 0 if it has none. */
+/** The state after an entry. `timeMs` is the latest time of an entry; 0 if none has one. */
 export interface LogMark {
   readonly index: LogIndex;
   readonly revision: Revision;
@@ -67,8 +67,8 @@ export class LogFeed {
 
   /** The state after the last applied entry. */
   get present(): LogMark {
-    const { appliedIndex, revision } = this.#node.machine;
-    return { index: appliedIndex, revision, timeMs: 0 };
+    const { appliedIndex, revision, timeMs } = this.#node.machine;
+    return { index: appliedIndex, revision, timeMs };
   }
 
   /** Called after each entry. */

@@ -1,0 +1,124 @@
+/** The agent of a continuous backup. It archives whichever cluster runs at its addresses, each into a folder of its own. */
+import { RaftKvError } from "../../base/errors.ts";
+import { ClusterBackup, type AgentParts } from "./cluster-backup.ts";
+import { Trouble } from "./trouble.ts";
+import { Waits } from "./waits.ts";
+
+const REFRESH_EVERY_MS = 5000;
+const SEARCH_PAUSE_MS = 200;
+const SEARCH_TIMEOUT_MS = 2000;
+/** A cluster that has just been started needs no warning. */
+const QUIET_SEARCH_MS = 3000;
+/** How long the last writes may take when the agent stops. */
+const FLUSH_MS = 10_000;
+
+export class Agent {
+  readonly #parts: AgentParts;
+  readonly #waits: Waits;
+  /** The last one is that of the present cluster. The others still upload what they have read. */
+  readonly #backups = new Set<ClusterBackup>();
+  #stopped: Promise<void> | null = null;
+
+  constructor(parts: AgentParts) {
+    this.#parts = parts;
+    this.#waits = new Waits(parts.clock);
+  }
+
+  /** Resolves after `stop` or `end`. Rejects with RaftKvError if all members refuse the agent at first, or it cannot go on. */
+  async run(): Promise<void> {
+    try {
+      await Promise.race([this.#follow(), this.#keepRefreshing()]);
+      await this.#stopped;
+    } finally {
+      this.end();
+    }
+  }
+
+  /** Archives the writes that were acknowledged before the call, and ends. Rejects with RaftKvError if the archive has not taken them. */
+  stop(): Promise<void> {
+    this.#stopped ??= this.#stop();
+    return this.#stopped;
+  }
+
+  async #stop(): Promise<void> {
+    await this.#waits.until(() => this.#backups.size > 0, SEARCH_TIMEOUT_MS);
+    const finished = await Promise.all(this.#backups.values().map((backup) => backup.finish(FLUSH_MS)));
+    this.end();
+    if (finished.includes(false))
+      throw new RaftKvError(
+        "unavailable",
+        `${this.#parts.store.location} lacks the last writes: the next agent adds them`,
+      );
+  }
+
+  /** Gives up at once. */
+  end(): void {
+    this.#waits.end();
+    for (const backup of this.#backups) backup.end();
+  }
+
+  async #follow(): Promise<void> {
+    const { log, store } = this.#parts;
+    let clusterId = await this.#findCluster();
+    while (clusterId !== null && !this.#waits.hasEnded()) {
+      log.info("archiving", { cluster: clusterId, archive: store.location });
+      const backup = new ClusterBackup(this.#parts, clusterId);
+      this.#backups.add(backup);
+      this.#waits.changed();
+      const successor = await backup.run();
+      if (successor !== null) void this.#retire(backup, clusterId, successor);
+      clusterId = successor;
+    }
+    await this.#waits.until(() => false);
+  }
+
+  async #retire(backup: ClusterBackup, cluster: string, successor: string): Promise<void> {
+    this.#parts.log.warn("another cluster has replaced this one, and gets a folder of its own", {
+      cluster,
+      successor,
+    });
+    // The queue may have the only copy of the last writes.
+    await backup.drain();
+    this.#backups.delete(backup);
+  }
+
+  /** Resolves to the first cluster with a leader; to null when the agent ends. */
+  async #findCluster(): Promise<string | null> {
+    const { sources, clock, log } = this.#parts;
+    const trouble = new Trouble(clock, log, "find the cluster");
+    const quietUntilMs = clock.nowMs() + QUIET_SEARCH_MS;
+    while (!this.#waits.hasEnded()) {
+      await Promise.race([sources.refresh(), this.#waits.pause(SEARCH_PAUSE_MS)]);
+      const answers = sources.all
+        .filter(({ isGiven }) => isGiven)
+        .map(async (source) => {
+          const { clusterId, isCurrent } = await source.call("ReadLog", {}, SEARCH_TIMEOUT_MS);
+          if (!isCurrent) throw new RaftKvError("unavailable", "the cluster has no leader");
+          return clusterId;
+        });
+      try {
+        return await Promise.any(answers);
+      } catch (error) {
+        const { errors } = error as AggregateError;
+        if (errors.every(isRefusal)) throw errors[0];
+        if (clock.nowMs() > quietUntilMs) trouble.failed(errors[0]);
+        await this.#waits.pause(SEARCH_PAUSE_MS);
+      }
+    }
+    return null;
+  }
+
+  async #keepRefreshing(): Promise<void> {
+    while (!this.#waits.hasEnded()) {
+      await this.#waits.pause(REFRESH_EVERY_MS);
+      if (!this.#waits.hasEnded()) await this.#parts.sources.refresh();
+    }
+  }
+}
+
+/** Returns whether waiting does not help: the agent lacks the rights, or the member is too old. */
+function isRefusal(error: unknown): boolean {
+  return (
+    error instanceof RaftKvError && (error.code === "permissionDenied" || error.code === "failedPrecondition")
+  );
+}

@@ -1,0 +1,136 @@
+/** The entries between the members and the archive, and their upload. */
+import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
+import { isWrite } from "../../engine/node/feed/log-feed.ts";
+import { entryByteLength, type Entry, type LogIndex } from "../../engine/raft/entry.ts";
+import { LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
+import type { ObjectStore } from "../objects/object-store.ts";
+import type { Trouble } from "./trouble.ts";
+import type { Waits } from "./waits.ts";
+
+/** From the start of one upload to that of the next. With the time of an upload, this is what a disaster loses. */
+const UPLOAD_EVERY_MS = 400;
+
+/** These limits count the memory of the entries. Beyond the first one, the log waits at the members. */
+const MAX_QUEUED_BYTES = 32 * 1024 * 1024;
+const OBJECT_BYTES = LOG_OBJECT_BYTES / 2;
+/** Entries that are no writes wait for the next write, unless they take this much. */
+const MAX_IDLE_BYTES = 4 * 1024 * 1024;
+const ENTRY_MEMORY_BYTES = 200;
+
+/** What a member has returned. `revision` and `timeMs` are those after the last entry; 0: unknown. */
+export interface ReadEntries {
+  readonly entries: readonly Entry[];
+  readonly revision: number;
+  readonly timeMs: number;
+}
+
+interface Batch extends ReadEntries {
+  readonly firstIndex: LogIndex;
+  readonly bytes: number;
+  readonly hasWrite: boolean;
+}
+
+export class LogQueue {
+  /** The first entry that is not read yet. */
+  nextIndex: LogIndex = 0;
+  /** Of all entries that were uploaded, before compression. */
+  uploadedBytes = 0;
+  readonly #waits: Waits;
+  readonly #batches: Batch[] = [];
+  #bytes = 0;
+  #flushIndex: LogIndex = 0;
+
+  constructor(waits: Waits) {
+    this.#waits = waits;
+  }
+
+  get hasRoom(): boolean {
+    return this.#bytes < MAX_QUEUED_BYTES;
+  }
+
+  /** The first entry that is not uploaded yet. */
+  get neededIndex(): LogIndex {
+    return this.#batches[0]?.firstIndex ?? this.nextIndex;
+  }
+
+  /** Every write that was read is uploaded, up to this entry. */
+  get writtenIndex(): LogIndex {
+    return (this.#batches.find(({ hasWrite }) => hasWrite)?.firstIndex ?? this.nextIndex) - 1;
+  }
+
+  /** The entries begin at `nextIndex`. */
+  add(read: ReadEntries): void {
+    const { entries } = read;
+    const bytes = entries.reduce((sum, entry) => sum + entryByteLength(entry) + ENTRY_MEMORY_BYTES, 0);
+    const hasWrite = entries.some(
+      ({ payload }) => payload.kind === "command" && isWrite(decodeForApplying(payload.command)),
+    );
+    this.#batches.push({ ...read, firstIndex: this.nextIndex, bytes, hasWrite });
+    this.#bytes += bytes;
+    this.nextIndex += entries.length;
+    this.#waits.changed();
+  }
+
+  /** Has the entries up to `index` uploaded without a pause, also those that are no writes. */
+  flushThrough(index: LogIndex): void {
+    this.#flushIndex = Math.max(this.#flushIndex, index);
+    this.#waits.changed();
+  }
+
+  /** Uploads until the waits end. */
+  async upload(store: ObjectStore, clusterId: string, trouble: Trouble): Promise<void> {
+    const waits = this.#waits;
+    const isUrgent = (): boolean =>
+      this.#bytes >= OBJECT_BYTES || (this.#bytes > 0 && this.neededIndex <= this.#flushIndex);
+    const isDue = (): boolean =>
+      isUrgent() || this.#bytes >= MAX_IDLE_BYTES || this.writtenIndex < this.nextIndex - 1;
+    while ((await waits.until(isDue)) && !waits.hasEnded()) {
+      const startMs = waits.clock.nowMs();
+      try {
+        await this.#uploadOne(store, clusterId);
+        trouble.succeeded();
+        await waits.until(isUrgent, startMs + UPLOAD_EVERY_MS - waits.clock.nowMs());
+      } catch (error) {
+        await waits.pause(trouble.failed(error));
+      }
+    }
+  }
+
+  async #uploadOne(store: ObjectStore, clusterId: string): Promise<void> {
+    const batches = this.#nextObject();
+    const entries = batches.flatMap((batch) => batch.entries);
+    const { revision = 0, timeMs: knownMs = 0 } = batches.at(-1) ?? {};
+    const timeMs =
+      revision > 0 ? knownMs : entries.reduce((latest, entry) => Math.max(latest, timeOf(entry)), 0);
+    const firstTimeMs =
+      entries
+        .values()
+        .map(timeOf)
+        .find((each) => each > 0) ?? 0;
+    await writeLog(store, {
+      clusterId,
+      entries,
+      revision,
+      firstTimeMs: Math.min(firstTimeMs, timeMs),
+      timeMs,
+    });
+    this.#batches.splice(0, batches.length);
+    const bytes = batches.reduce((sum, batch) => sum + batch.bytes, 0);
+    this.#bytes -= bytes;
+    this.uploadedBytes += bytes - entries.length * ENTRY_MEMORY_BYTES;
+    this.#waits.changed();
+  }
+
+  /** Returns the first batches. If possible, the last of them has a revision. */
+  #nextObject(): readonly Batch[] {
+    let bytes = 0;
+    const fitting = this.#batches.filter((batch) => (bytes += batch.bytes) - batch.bytes < OBJECT_BYTES);
+    const known = fitting.findLastIndex(({ revision }) => revision > 0);
+    return known < 0 ? fitting : fitting.slice(0, known + 1);
+  }
+}
+
+/** Returns 0 for an entry without a time. */
+function timeOf({ payload }: Entry): number {
+  return payload.kind === "command" ? (decodeForApplying(payload.command).timeMs ?? 0) : 0;
+}

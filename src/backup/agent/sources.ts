@@ -1,0 +1,140 @@
+/** The members that an agent reads from: those at its addresses, those behind a frontend, and those that a member names. */
+import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import type { Dialer } from "../../net/dialer.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { RpcClient, type RequestOf, type ResponseOf } from "../../net/rpc-client.ts";
+import type { BackupRpcs } from "../../net/wire/backup-wire.ts";
+
+const SEARCH_TIMEOUT_MS = 2000;
+/** A login costs a member a hash of the password. */
+const LOGIN_PAUSE_MS = 1000;
+
+/** One way to one member. */
+export interface Source {
+  /** Whether its address is one of the agent's own. Only such a source may lead to another cluster. */
+  readonly isGiven: boolean;
+  /** Rejects with RaftKvError. */
+  call<M extends keyof BackupRpcs>(
+    method: M,
+    request: RequestOf<"Backup", M>,
+    timeoutMs: number,
+  ): Promise<ResponseOf<"Backup", M>>;
+}
+
+export interface Sources {
+  /** At least one. A source stays the same object while it is in the list. */
+  readonly all: readonly Source[];
+  /** Looks for members that were added or removed. */
+  refresh(): Promise<void>;
+}
+
+/** What an address has last said of itself. */
+interface Found {
+  /** Behind a frontend. Empty: it is taken for a member. */
+  readonly memberIds: readonly ServerId[];
+  /** The client addresses that a member has named. */
+  readonly others: readonly string[];
+}
+
+export class RemoteSources implements Sources {
+  all: readonly Source[] = [];
+  readonly #dialer: Dialer;
+  readonly #logIn: ((address: string) => Promise<void>) | null;
+  readonly #found: Map<string, Found>;
+  readonly #clients = new Map<string, RpcClient<"Backup">>();
+  #sources = new Map<string, Source>();
+  #login = { done: Promise.resolve(), atMs: -Infinity };
+
+  /** `logIn` gives `dialer` a new token. It is called when a member refuses a call. */
+  constructor(
+    addresses: readonly string[],
+    dialer: Dialer,
+    logIn: ((address: string) => Promise<void>) | null,
+  ) {
+    this.#dialer = dialer;
+    this.#logIn = logIn;
+    this.#found = new Map(addresses.map((address) => [address, { memberIds: [], others: [] }]));
+    this.#list();
+  }
+
+  async refresh(): Promise<void> {
+    await Promise.all(this.#found.keys().map((address) => this.#search(address).catch(nullIfExpected)));
+  }
+
+  close(): void {
+    for (const client of this.#clients.values()) client.close();
+  }
+
+  async #search(address: string): Promise<void> {
+    const frontEnd = new RpcClient("FrontEnd", address, this.#dialer);
+    const { memberId, members } = await frontEnd
+      .call("Status", {}, SEARCH_TIMEOUT_MS)
+      .finally(() => frontEnd.close());
+    if (memberId === undefined) {
+      this.#found.set(address, { memberIds: members.map(({ id }) => id), others: [] });
+    } else {
+      const { clientUrls = [] } = await this.#call(address, "ReadLog", {}, SEARCH_TIMEOUT_MS);
+      const scheme = this.#dialer.tls === null ? "http://" : "https://";
+      const others = clientUrls
+        .filter((url) => url.startsWith(scheme))
+        .map((url) => url.slice(scheme.length));
+      this.#found.set(address, { memberIds: [], others });
+    }
+    this.#list();
+  }
+
+  #list(): void {
+    const sources = new Map<string, Source>();
+    const add = (address: string, to: ServerId | null): void => {
+      const name = `${address} ${to}`;
+      const source: Source = this.#sources.get(name) ?? {
+        isGiven: this.#found.has(address),
+        call: (method, request, timeoutMs) =>
+          // A report without "to" goes to all members.
+          this.#call(
+            address,
+            method,
+            to === null || method === "ReportArchived" ? request : { ...request, to },
+            timeoutMs,
+          ),
+      };
+      sources.set(name, source);
+    };
+    for (const [address, { memberIds }] of this.#found)
+      for (const id of memberIds.length === 0 ? [null] : memberIds) add(address, id);
+    const others = new Set(this.#found.values().flatMap((found) => found.others));
+    for (const address of others) if (!this.#found.has(address)) add(address, null);
+    this.#sources = sources;
+    this.all = [...sources.values()];
+    for (const [address, client] of this.#clients) {
+      if (this.#found.has(address) || others.has(address)) continue;
+      client.close();
+      this.#clients.delete(address);
+    }
+  }
+
+  async #call<M extends keyof BackupRpcs>(
+    address: string,
+    method: M,
+    request: RequestOf<"Backup", M>,
+    timeoutMs: number,
+  ): Promise<ResponseOf<"Backup", M>> {
+    const client = this.#clients.get(address) ?? new RpcClient("Backup", address, this.#dialer);
+    this.#clients.set(address, client);
+    try {
+      return await client.call(method, request, timeoutMs);
+    } catch (error) {
+      if (!(error instanceof RaftKvError)) throw error;
+      if (error.cause instanceof GrpcError && error.cause.status === STATUS.unimplemented) {
+        const what = `${address} runs a release that is too old for a continuous backup: upgrade the cluster`;
+        throw new RaftKvError("failedPrecondition", what, { cause: error });
+      }
+      if (error.code !== "permissionDenied" || this.#logIn === null) throw error;
+      if (performance.now() > this.#login.atMs + LOGIN_PAUSE_MS)
+        this.#login = { done: this.#logIn(address), atMs: performance.now() };
+      await this.#login.done;
+      return client.call(method, request, timeoutMs);
+    }
+  }
+}

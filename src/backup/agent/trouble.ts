@@ -1,0 +1,45 @@
+import { describeError, RaftKvError } from "../../base/errors.ts";
+import type { Logger } from "../../base/observability/logger.ts";
+import type { Clock } from "../../engine/node/clock.ts";
+
+const REPEAT_MS = 60_000;
+const FIRST_PAUSE_MS = 100;
+const MAX_PAUSE_MS = 3000;
+
+/** Logs the failures of a task that is repeated: at most one a minute, and the recovery after each that was logged. */
+export class Trouble {
+  readonly #clock: Clock;
+  readonly #log: Logger;
+  readonly #task: string;
+  #failures = 0;
+  #quietUntilMs = -Infinity;
+  #isLogged = false;
+
+  /** `task` follows "cannot". */
+  constructor(clock: Clock, log: Logger, task: string) {
+    this.#clock = clock;
+    this.#log = log;
+    this.#task = task;
+  }
+
+  /** Returns how long to wait before the next attempt. Throws `error` if it is a bug. */
+  failed(error: unknown): number {
+    if (!(error instanceof RaftKvError)) throw error;
+    this.#failures += 1;
+    if (this.#clock.nowMs() >= this.#quietUntilMs) {
+      this.#quietUntilMs = this.#clock.nowMs() + REPEAT_MS;
+      this.#isLogged = true;
+      this.#log.warn(`cannot ${this.#task}; trying again`, {
+        why: describeError(error),
+        failures: this.#failures,
+      });
+    }
+    return Math.min(MAX_PAUSE_MS, FIRST_PAUSE_MS * 2 ** (this.#failures - 1));
+  }
+
+  succeeded(): void {
+    if (this.#isLogged) this.#log.info(`can ${this.#task} again`, { failures: this.#failures });
+    this.#isLogged = false;
+    this.#failures = 0;
+  }
+}

@@ -1,0 +1,47 @@
+import type { Clock } from "../../engine/node/clock.ts";
+
+/** Lets the tasks of an agent wait for each other and for time. No wait outlasts `end`. */
+export class Waits {
+  readonly clock: Clock;
+  readonly #waiters = new Set<() => void>();
+  #hasEnded = false;
+
+  constructor(clock: Clock) {
+    this.clock = clock;
+  }
+
+  /** A method, because the answer changes across an await. */
+  hasEnded(): boolean {
+    return this.#hasEnded;
+  }
+
+  /** Resolves to whether `holds` is true, as soon as it is, or after `timeoutMs`. It is tested at each `changed`. */
+  until(holds: () => boolean, timeoutMs: number = Infinity): Promise<boolean> {
+    if (this.#hasEnded || holds()) return Promise.resolve(holds());
+    return new Promise((resolve) => {
+      const settle = (): void => {
+        timer?.cancel();
+        this.#waiters.delete(test);
+        resolve(holds());
+      };
+      const test = (): void => {
+        if (this.#hasEnded || holds()) settle();
+      };
+      const timer = timeoutMs === Infinity ? null : this.clock.setTimer(timeoutMs, settle);
+      this.#waiters.add(test);
+    });
+  }
+
+  async pause(ms: number): Promise<void> {
+    await this.until(() => false, ms);
+  }
+
+  changed(): void {
+    for (const test of this.#waiters) test();
+  }
+
+  end(): void {
+    this.#hasEnded = true;
+    this.changed();
+  }
+}

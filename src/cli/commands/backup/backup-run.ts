@@ -1,0 +1,67 @@
+import { randomUUID } from "node:crypto";
+import { Trust } from "../../../auth/identity.ts";
+import { oneOf, type ValueReader } from "../../../base/config/value-reader.ts";
+import { LOG_LEVELS } from "../../../base/observability/log-line.ts";
+import { configureLogging, createLogger } from "../../../base/observability/logger.ts";
+import type { AgentTls } from "../../../frontend/supervisor/agent-process.ts";
+import { Dialer } from "../../../net/dialer.ts";
+import { clientTls } from "../../../net/tls.ts";
+import { systemClock } from "../../../server/system.ts";
+import { ARCHIVE, ARCHIVE_OPTIONS, openArchiveObjects } from "../../shared/archive/archive-options.ts";
+import { connectionOptions } from "../../shared/client-command.ts";
+import { command, hidden, option } from "../../shared/command.ts";
+import { lastingConnection } from "../../shared/lasting-connection.ts";
+
+const NOT_ENCRYPTED =
+  "the archive is not encrypted, and holds secrets: every value, the hashes of passwords, and the key that signs tokens. Encrypt it with --archive-key";
+
+const agentTls: ValueReader<AgentTls> = { expected: "JSON", read: (text) => JSON.parse(text) as AgentTls };
+
+export const backupRunCommand = command({
+  name: "backup run",
+  summary: "Copy every write of the cluster to an archive, within a second",
+  details:
+    "Runs until it is stopped, and then archives the last writes. It continues where the archive ends, and waits for a cluster or an " +
+    "archive that cannot be reached. Give --address all members. The agent needs the rights of root. Several agents may write one archive.",
+  arguments: { archive: ARCHIVE },
+  options: {
+    ...ARCHIVE_OPTIONS,
+    "log-level": option("LEVEL", oneOf(LOG_LEVELS), "The least level that is logged", "info"),
+    // A frontend passes on its own certificate, and keeps stdin open for as long as it lives.
+    "of-frontend": hidden(option("JSON", agentTls, "")),
+  },
+  sharedOptions: connectionOptions(5),
+  examples: [
+    "backup run /mnt/backups/raftkv",
+    "backup run s3://backups/raftkv --address 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379 --tls client --archive-key backup.key",
+  ],
+  async run({ archive, "of-frontend": ofFrontend, ...values }) {
+    configureLogging(values["log-level"]);
+    const log = createLogger("backup");
+    const { addresses, ...connection } = await lastingConnection(values);
+    const dialer = ofFrontend === null ? connection.dialer : frontendDialer(ofFrontend, values.secret);
+    const store = await openArchiveObjects(archive, values, "write");
+    const { Agent } = await import("../../../backup/agent/agent.ts");
+    const { RemoteSources } = await import("../../../backup/agent/sources.ts");
+    return {
+      kind: "service",
+      name: "backup",
+      async start() {
+        if (!store.isEncrypting) log.warn(NOT_ENCRYPTED, { archive });
+        const sources = new RemoteSources(addresses, dialer, connection.logIn);
+        const agent = new Agent({ store, sources, clock: systemClock, log, agentId: randomUUID() });
+        const orphaned = ofFrontend === null ? [] : [Bun.stdin.text().then(() => agent.stop())];
+        return {
+          announcement: null,
+          stopped: Promise.race([agent.run(), ...orphaned]),
+          stop: () => agent.stop(),
+        };
+      },
+    };
+  },
+});
+
+function frontendDialer({ files, allowsPlain }: AgentTls, secretPath: string): Dialer {
+  const dialer = new Dialer(files && clientTls({ files, allowsPlain, onProblem: () => {} }));
+  return new Trust({ dialer, secretPath }).asServer;
+}

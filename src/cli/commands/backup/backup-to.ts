@@ -1,0 +1,36 @@
+import type { Config } from "../../../base/config/config.ts";
+import { selfCommand } from "../../../base/self-command.ts";
+import type { AgentTls } from "../../../frontend/supervisor/agent-process.ts";
+import {
+  ARCHIVE_OPTIONS,
+  openArchiveObjects,
+  type ArchiveValues,
+} from "../../shared/archive/archive-options.ts";
+import { UsageError } from "../../shared/result.ts";
+
+/** Resolves to the command of a frontend's agent, without --address; to null without --backup-to. Rejects if the agent could not start. */
+export async function agentCommandOf(
+  values: ArchiveValues & { readonly "backup-to": string | null },
+  { tls, logLevel }: Config,
+  secretPath: string,
+): Promise<readonly string[] | null> {
+  const archive = values["backup-to"];
+  const names = Object.keys(ARCHIVE_OPTIONS) as readonly (keyof ArchiveValues)[];
+  const given = names.filter((name) => values[name] !== null && values[name] !== false);
+  if (archive === null) {
+    if (given.length > 0) throw new UsageError(`--${given[0]} needs --backup-to`);
+    return null;
+  }
+  await openArchiveObjects(archive, values, "write");
+  const agentTls: AgentTls = { files: tls.servers, allowsPlain: tls.isOptional };
+  return [
+    ...selfCommand(),
+    "backup",
+    "run",
+    archive.startsWith("-") ? `./${archive}` : archive,
+    ...given.map((name) => `--${name}=${values[name]}`),
+    `--secret=${secretPath}`,
+    `--log-level=${logLevel}`,
+    `--of-frontend=${JSON.stringify(agentTls)}`,
+  ];
+}

@@ -1,0 +1,42 @@
+/** The connection of a command that runs for months. It outlives any one address, token and cluster, and may begin before the cluster. */
+import { RaftKvError } from "../../base/errors.ts";
+import { EtcdClient } from "../../client/etcd-client.ts";
+import type { Dialer } from "../../net/dialer.ts";
+import { chooseAddress } from "./chosen-address.ts";
+import { dialerOf, type ConnectionOptions } from "./client-command.ts";
+import { checkHttps, type ValuesOf } from "./command.ts";
+import { withLogin } from "./password.ts";
+import { UsageError } from "./result.ts";
+
+interface LastingConnection {
+  readonly addresses: readonly string[];
+  readonly dialer: Dialer;
+  /** Gives `dialer` a new token of --user from this address. Rejects with RaftKvError. null: there is no user. */
+  readonly logIn: ((address: string) => Promise<void>) | null;
+}
+
+/** Calls nobody. Rejects with UsageError and RaftKvError. */
+export async function lastingConnection(
+  values: ValuesOf<ConnectionOptions> & { readonly httpsOption: string | null },
+): Promise<LastingConnection> {
+  const { user, "password-file": passwordFile, timeout } = values;
+  checkHttps(values, values.tls !== null);
+  if (passwordFile !== null && user === null) throw new UsageError("--password-file needs --user");
+  const dialer = dialerOf(values);
+  const addresses = values.address ?? [await chooseAddress(null, timeout, dialer)];
+  if (user === null) return { addresses, dialer, logIn: null };
+  const login = await withLogin(user, passwordFile, async (given) => given);
+  let token: string | null = null;
+  const logIn = async (address: string): Promise<void> => {
+    using client = new EtcdClient(address, timeout, dialer);
+    try {
+      const { enabled } = await client.call("Auth/AuthStatus", {});
+      token = enabled ? (await client.call("Auth/Authenticate", login)).token : null;
+    } catch (error) {
+      if (!(error instanceof RaftKvError)) throw error;
+      const code = error.code === "invalidArgument" ? "permissionDenied" : error.code;
+      throw new RaftKvError(code, `cannot log in: ${error.message}`, { cause: error });
+    }
+  };
+  return { addresses, dialer: dialer.with(() => (token === null ? [] : [["token", token]])), logIn };
+}

@@ -1,0 +1,80 @@
+/** Runs "raftkv backup run" for --backup-to. The agent calls the members themselves, so it can go on while the frontend stops. */
+import type { CertificateFiles } from "../../base/config/tls.ts";
+import { createLogger } from "../../base/observability/logger.ts";
+import type { Cluster } from "../../client/cluster.ts";
+
+const FIRST_PAUSE_MS = 100;
+const MAX_PAUSE_MS = 10_000;
+/** Longer than an agent tries to archive the last writes. */
+const KILL_AFTER_MS = 15_000;
+
+/** How the agent connects to members: as its frontend does. */
+export interface AgentTls {
+  readonly files: CertificateFiles | null;
+  readonly allowsPlain: boolean;
+}
+
+export class AgentProcess {
+  readonly #command: readonly string[];
+  readonly #log = createLogger("frontend", "backup");
+  /** With commas. "": there has been no cluster yet. */
+  #addresses = "";
+  #child: Bun.Subprocess<"pipe", "ignore", "inherit"> | null = null;
+  #restart: ReturnType<typeof setTimeout> | null = null;
+  #pauseMs = FIRST_PAUSE_MS;
+  #isStopping = false;
+
+  /** `command` lacks only --address. */
+  constructor(command: readonly string[]) {
+    this.#command = command;
+  }
+
+  /** Starts an agent for these members, in place of one for others. */
+  follow({ members }: Cluster): void {
+    const addresses = members.map(({ address }) => address).join();
+    if (this.#isStopping || addresses === this.#addresses) return;
+    this.#addresses = addresses;
+    void this.#retire();
+    this.#start();
+  }
+
+  /** Resolves when the agent has archived the last writes, or has given up. */
+  async stop(): Promise<void> {
+    this.#isStopping = true;
+    // The agent has just died.
+    if (this.#restart !== null) this.#start();
+    await this.#retire();
+  }
+
+  #start(): void {
+    if (this.#restart !== null) clearTimeout(this.#restart);
+    this.#restart = null;
+    const startMs = performance.now();
+    // Ctrl-C must not reach the agent before the last write. It stops when its stdin is closed, also if this process is killed.
+    const child = Bun.spawn([...this.#command, "--address", this.#addresses], {
+      stdio: ["pipe", "ignore", "inherit"],
+      detached: true,
+    });
+    this.#child = child;
+    void child.exited.then(() => this.#ended(child, performance.now() - startMs));
+  }
+
+  #ended(child: Bun.Subprocess, livedMs: number): void {
+    if (child !== this.#child) return;
+    this.#child = null;
+    if (livedMs > this.#pauseMs + 1000) this.#pauseMs = FIRST_PAUSE_MS;
+    this.#log.warn("the agent has ended; starting it again", { how: child.signalCode ?? child.exitCode });
+    this.#restart = setTimeout(() => this.#start(), this.#pauseMs);
+    this.#pauseMs = Math.min(MAX_PAUSE_MS, 2 * this.#pauseMs);
+  }
+
+  async #retire(): Promise<void> {
+    const child = this.#child;
+    this.#child = null;
+    if (child === null) return;
+    const timer = setTimeout(() => child.kill("SIGKILL"), KILL_AFTER_MS);
+    await child.stdin.end();
+    await child.exited;
+    clearTimeout(timer);
+  }
+}
