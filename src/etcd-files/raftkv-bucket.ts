@@ -1,11 +1,16 @@
 /**
  * The bucket "raftkv" has what etcd's buckets have no place for: the cluster's id and members, the log position, retry ids,
- * sessions, the key of tokens and the revisions of passwords. etcd ignores the bucket, and keeps it.
+ * sessions, the key of tokens, the revisions of passwords, and times and authors. etcd ignores the bucket, and keeps it.
  *
  *   line-00000000 …   the lines of a snapshot file (snapshot-file.ts) of the state without its keys and leases
  *   revision          the store's revision when the bucket was written, in decimal digits
+ *   stamps            if there are any: the content of the section "stamps" (kv-state.ts), in JSON
+ *   stamps-00000000 … the earlier blocks of stamps (stamp-block.ts)
  */
 import { crc32 } from "node:zlib";
+import { RaftKvError } from "../base/errors.ts";
+import { restoreStamps, stampFields } from "../engine/kv/state/sections.ts";
+import type { Stamps } from "../engine/kv/store/stamps.ts";
 import { sectionsWithoutStore, type StateParts } from "../engine/kv/state/kv-state.ts";
 import {
   encodeEnd,
@@ -25,11 +30,14 @@ export const RAFTKV_BUCKET = "raftkv";
 
 const LINE = "line-";
 const REVISION = "revision";
+const STAMPS = "stamps";
+const STAMP_BLOCK = "stamps-";
 
 /** Yields null after each line: encoding one is a step. */
 export function* raftkvEntries(
   header: SnapshotHeader,
   state: StateParts,
+  stampBlocks: Iterable<Buffer>,
 ): Generator<Entry | null, void, void> {
   let [count, checksum] = [0, 0];
   const lineEntry = (line: Buffer): Entry => {
@@ -40,6 +48,28 @@ export function* raftkvEntries(
   for (const section of sectionsWithoutStore(state)) yield* [lineEntry(encodeSection(section)), null];
   yield lineEntry(encodeEnd(count - 1, checksum));
   yield entryOf(REVISION, Buffer.from(`${state.store.revision}`));
+  if (state.store.stamps.timeMs === 0) return;
+  yield entryOf(STAMPS, Buffer.from(JSON.stringify(stampFields(state.store.stamps))));
+  let number = 0;
+  for (const block of stampBlocks) yield entryOf(STAMP_BLOCK + `${number++}`.padStart(8, "0"), block);
+}
+
+/** Throws as BoltReader. */
+function importStamps(bolt: BoltReader, stamps: Stamps): void {
+  const state = bolt.get(RAFTKV_BUCKET, STAMPS);
+  if (state === null) return;
+  function* blocks(): Generator<Buffer> {
+    for (const { key, value } of bolt.items(RAFTKV_BUCKET))
+      if (key.toString("latin1").startsWith(STAMP_BLOCK)) yield value;
+  }
+  try {
+    const fields: unknown = JSON.parse(state.value.toString("latin1"));
+    if (Array.isArray(fields) && restoreStamps(stamps, fields)) return stamps.restoreBlocks(blocks());
+  } catch (error) {
+    const isMalformed = error instanceof RaftKvError && error.code === "invalidArgument";
+    if (!isMalformed && !(error instanceof SyntaxError)) throw error;
+  }
+  throw bolt.damaged(null, `the times and authors in the bucket "${RAFTKV_BUCKET}" are damaged`);
 }
 
 /**
@@ -64,6 +94,7 @@ export async function withRaftkvBucket(
   // etcd can apply a write before it has saved the cluster version. A bump by etcdutl raises the revision without a change.
   const hasChanges = store.history.firstFrom(written + 1) < store.history.end;
   if (hasChanges || auth.revision !== own.state.auth.revision) return imported;
+  importStamps(bolt, store.stamps);
   const checksum = checksumText(crc32(imported.info.checksum + own.info.checksum));
   return {
     ...imported,
@@ -71,5 +102,9 @@ export async function withRaftkvBucket(
     configuration: own.configuration,
     info: { ...imported.info, position: own.info.position, checksum },
     state: { ...own.state, store },
+    segmentList: {
+      segments: store.segments.all().map((each) => each.info()),
+      historyStart: store.historyStart,
+    },
   };
 }

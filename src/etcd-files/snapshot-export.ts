@@ -49,6 +49,7 @@ function* bucketsOf(header: SnapshotHeader, state: StateParts): Steps<Buckets> {
   const { store, auth } = state;
   const pace = new Pace(4 * STEP_KEYS);
   const base = yield* store.baseVersions(pace);
+  const stampBlocks = yield* store.stampBlocks(base, pace);
   const idAt = (at: number): bigint => unsigned(store.leases[at]?.id ?? 0);
   const leases = yield* sortedInSteps([...store.leases.keys()], (a, b) => (idAt(a) < idAt(b) ? -1 : 1), pace);
   return {
@@ -59,7 +60,7 @@ function* bucketsOf(header: SnapshotHeader, state: StateParts): Steps<Buckets> {
     [BUCKETS.auth]: () => authEntries(auth),
     [BUCKETS.users]: () => namedEntries(auth.users, userFields),
     [BUCKETS.roles]: () => namedEntries(auth.roles, roleFields),
-    [RAFTKV_BUCKET]: () => raftkvEntries(header, state),
+    [RAFTKV_BUCKET]: () => raftkvEntries(header, state, stampBlocks()),
   };
 }
 

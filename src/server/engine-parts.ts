@@ -127,6 +127,11 @@ function logEvent(log: Logger, event: NodeEvent): void {
       return log.error(kind, fields);
     case "valueMissing":
       return log.error("a damaged value is not repaired", fields);
+    case "clockDiffers":
+      return log.warn(
+        "this member's clock differs from those of the others: check the time on all machines",
+        fields,
+      );
     case "diskShort":
       return log.error(
         "the disk is full except for its reserve: delete keys and compact, or free disk space",

@@ -21,6 +21,7 @@ import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import { stateDigest } from "../../src/sim/checks/state-digest.ts";
 import { scan } from "../engine/kv/scan.ts";
 import { put } from "../engine/kv/command-arbitrary.ts";
+import { Stamped } from "../engine/kv/history/stamped.ts";
 import { applyAll, machineAfter } from "../engine/kv/machines.ts";
 import { tidy } from "../engine/kv/stores.ts";
 import { HEADER } from "../engine/storage/sample-snapshot.ts";
@@ -269,4 +270,20 @@ test("B8: a data directory that etcdutl has made from the file keeps passwords t
   await fs.writeFile("/restored/member/snap/db", exported(machineAfter(USERS)).subarray(0, -32));
   await using etcd = await openEtcdDirectory(fs, "/restored");
   expect((await etcd.readState(() => {})).auth.users.get("root")?.passwordHash).toBe(ARGON2);
+});
+
+function seenIn(machine: Stamped): unknown {
+  return [ALL_KEYS, singleKey("old")].map((range) => machine.changes({ range }));
+}
+
+test("B8, H3: a snapshot keeps times and authors, also those of keys from before the compaction", async () => {
+  const machine = new Stamped();
+  machine.put("old", "", 1, "10.0.0.1 ann");
+  for (let at = 3; at < 400; at++) machine.put("k", "", at, `10.0.0.${at % 3}`);
+  machine.compact(250);
+  const expected = seenIn(machine);
+  const restored = new Stamped();
+  restored.restore((await imported(exported(machine, () => machine.put("later", "", 500)))).state);
+  expect(seenIn(restored)).toEqual(expected);
+  expect([restored.timeMs, restored.store.stamps.at(2)?.author]).toEqual([399, "10.0.0.1 ann"]);
 });

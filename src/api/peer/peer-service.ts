@@ -61,7 +61,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       checkRecipient(identity, args);
       const reply = await node.handleRequest(requestVoteFromWire(args));
       if (reply.kind !== "requestVoteReply") throw new TypeError(`RequestVote answered by ${reply.kind}`);
-      return { term: reply.term, voteGranted: reply.voteGranted };
+      return { term: reply.term, voteGranted: reply.voteGranted, timeOfDayMs: reply.timeOfDayMs };
     },
 
     ReadIndex: async (args, call) => {

@@ -5,6 +5,7 @@ import type { ServerId } from "../raft/entry.ts";
 import type { Reply, Request } from "../raft/message.ts";
 import type { Raft, RaftStatus } from "../raft/raft.ts";
 import type { LeaderFitness } from "./checks/leader-fitness.ts";
+import type { TimeOfDay } from "./checks/time-of-day.ts";
 import type { NodeContext } from "./node-parts.ts";
 import { asCoreReply, asPeerReply, type PeerReply } from "./peer-message.ts";
 import { PendingRpcs } from "./pending-rpcs.ts";
@@ -19,12 +20,20 @@ export class Messenger {
   readonly #input: Input;
   readonly #fitness: LeaderFitness;
   readonly #admission: DiskAdmission;
+  readonly #time: TimeOfDay;
   readonly #rpcs: PendingRpcs;
   readonly #snapshotSender: SnapshotSender;
   /** The configuration that the transport uses. */
   #configuration: Configuration | null = null;
 
-  constructor(node: NodeContext, fitness: LeaderFitness, admission: DiskAdmission, input: Input) {
+  constructor(
+    node: NodeContext,
+    fitness: LeaderFitness,
+    admission: DiskAdmission,
+    time: TimeOfDay,
+    input: Input,
+  ) {
+    this.#time = time;
     this.#admission = admission;
     this.#fitness = fitness;
     this.#node = node;
@@ -60,7 +69,7 @@ export class Messenger {
       else this.#node.transport.send(to, request, settle);
     }
     for (const { rpc, reply } of replies)
-      this.#rpcs.answer(rpc, this.#withRoom(this.#fitness.withReport(reply)));
+      this.#rpcs.answer(rpc, this.#time.addTo(this.#withRoom(this.#fitness.withReport(reply))));
   }
 
   /** Resolves when no snapshot is being sent any more. */
@@ -75,6 +84,8 @@ export class Messenger {
 
   #settled(to: ServerId, request: Request, reply: PeerReply | Reply | null): void {
     if (reply?.kind === "appendEntriesReply") this.#admission.reported(to, reply.roomBytes ?? Infinity);
+    if (reply?.kind === "appendEntriesReply" || reply?.kind === "requestVoteReply")
+      this.#time.reported(to, reply.timeOfDayMs);
     const isHeartbeat = request.kind === "appendEntries" && request.entries.length === 0;
     if (isHeartbeat && reply?.kind === "appendEntriesReply") this.#fitness.heartbeatAnswered(to, reply);
     this.#input((raft) =>

@@ -29,6 +29,8 @@ export type NodeEvent =
   | ({ readonly kind: "repaired" } & Repair)
   /** A damaged value is lost, or no copy has arrived for seconds. */
   | { readonly kind: "valueMissing"; readonly what: string; readonly why: string }
+  /** This leader's time of day is far from that of the other voters, so revisions get theirs. */
+  | { readonly kind: "clockDiffers"; readonly aheadMs: number }
   /** A write hangs until `diskResponds`. */
   | { readonly kind: "diskStalled" }
   | { readonly kind: "diskResponds" }

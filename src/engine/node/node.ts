@@ -41,6 +41,7 @@ import { SnapshotReceiver } from "./snapshots/snapshot-receiver.ts";
 import { SnapshotTaker } from "./snapshots/snapshot-taker.ts";
 import { StateHasher } from "./checks/state-hasher.ts";
 import { Ticker } from "./ticker.ts";
+import { TimeOfDay } from "./checks/time-of-day.ts";
 import { VersionCheck } from "./checks/version-check.ts";
 import { Applier, type AppliedCommand } from "./applier.ts";
 import { DiskAdmission } from "./upkeep/disk-admission.ts";
@@ -95,7 +96,8 @@ export class Node {
     this.#reserveKeeper =
       parts.reserve === undefined ? null : new ReserveKeeper(this.#context, parts.reserve);
     const admission = new DiskAdmission(this.#context, (to) => void this.transferLeadership(to));
-    this.#proposer = new Proposer(this.#context, admission);
+    const time = new TimeOfDay(this.#context);
+    this.#proposer = new Proposer(this.#context, admission, time);
     this.#reads = new LinearizableReads({
       ...this.#context,
       // A read would see leases that have lost a part of their keys.
@@ -105,7 +107,7 @@ export class Node {
     this.#resumption = new Resumption(this.#context, this.#reads, recovered);
     this.#transfers = new PendingTransfers(this.#raft, clock);
     const fitness = new LeaderFitness(this.#context);
-    this.#messenger = new Messenger(this.#context, fitness, admission, (feed) => this.#input(feed));
+    this.#messenger = new Messenger(this.#context, fitness, admission, time, (feed) => this.#input(feed));
     this.#diskStall = new DiskStall(tickMs, (isStalled) => {
       this.#input((raft) => raft.setDiskStalled(isStalled));
       parts.onEvent({ kind: isStalled ? "diskStalled" : "diskResponds" });

@@ -5,6 +5,7 @@ import type { ConfigurationChange } from "../raft/configuration.ts";
 import type { LogIndex, Term } from "../raft/entry.ts";
 import type { ProposeResult, Raft } from "../raft/raft.ts";
 import { ORIGIN } from "../raft/snapshot-position.ts";
+import type { TimeOfDay } from "./checks/time-of-day.ts";
 import type { NodeContext } from "./node-parts.ts";
 import {
   PendingProposals,
@@ -21,12 +22,14 @@ export class Proposer {
   readonly #node: NodeContext;
   readonly #raft: Raft;
   readonly #admission: DiskAdmission;
+  readonly #time: TimeOfDay;
   readonly #writes: PendingProposals<CommandResult>;
   readonly #changes = new PendingProposals<null>(Infinity, Infinity);
   /** The last change of users or roles that this server has proposed. */
   #rightsChange = ORIGIN;
 
-  constructor(node: NodeContext, admission: DiskAdmission) {
+  constructor(node: NodeContext, admission: DiskAdmission, time: TimeOfDay) {
+    this.#time = time;
     this.#admission = admission;
     this.#node = node;
     this.#raft = node.raft;
@@ -46,8 +49,8 @@ export class Proposer {
     if (!this.#writes.hasCapacityFor(command.length)) return { kind: "overloaded" };
     const refusal = this.#admission.refusalOf(command, this.#writes.bytes);
     if (refusal !== null) return { kind: refusal };
-    const timeMs = this.#node.timeOfDay?.();
-    const stamped = timeMs === undefined ? command : withTime(command, Math.max(1, Math.floor(timeMs)));
+    const timeMs = this.#time.now();
+    const stamped = timeMs === null ? command : withTime(command, timeMs);
     const proposed = this.#raft.propose({ kind: "command", command: stamped });
     if (proposed.kind !== "accepted") return proposed;
     const { index, term } = proposed;

@@ -20,6 +20,8 @@ export interface RequestVoteReply {
   readonly kind: "requestVoteReply";
   readonly term: Term;
   readonly voteGranted: boolean;
+  /** Added and read by the drivers (node/checks/time-of-day.ts). */
+  readonly timeOfDayMs?: number | undefined;
 }
 
 export interface AppendEntries {
@@ -52,6 +54,8 @@ export interface AppendEntriesReply {
   readonly isWritingSlowly?: boolean | undefined;
   /** The disk space for new data, if that is tight. Also of the drivers (node/upkeep/disk-admission.ts). */
   readonly roomBytes?: number | undefined;
+  /** As in RequestVoteReply. */
+  readonly timeOfDayMs?: number | undefined;
 }
 
 /** Lets the leader step back by a whole term instead of by one entry (Raft §5.3, end). */

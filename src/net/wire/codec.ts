@@ -41,7 +41,8 @@ export function requestVoteFromWire(args: RequestVoteArgs): RequestVote {
 }
 
 export function requestVoteReplyFromWire(reply: WireRequestVoteReply): RequestVoteReply {
-  return { kind: "requestVoteReply", term: counter("term", reply.term), voteGranted: reply.voteGranted };
+  const { term, voteGranted, timeOfDayMs } = reply;
+  return { kind: "requestVoteReply", term: counter("term", term), voteGranted, timeOfDayMs };
 }
 
 export function readIndexFromWire({ askerId: id, askerTerm: term }: ReadIndexArgs): ReadIndex {
@@ -74,8 +75,9 @@ export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
 }
 
 export function appendEntriesReplyToWire(reply: AppendEntriesReply): Partial<WireAppendEntriesReply> {
-  const { term, success, conflict, diskFull, cannotCallLeader, isWritingSlowly, roomBytes } = reply;
-  const wire = { term, success, diskFull, cannotCallLeader, isWritingSlowly, roomBytes };
+  const { term, success, conflict, diskFull, cannotCallLeader, isWritingSlowly, roomBytes, timeOfDayMs } =
+    reply;
+  const wire = { term, success, diskFull, cannotCallLeader, isWritingSlowly, roomBytes, timeOfDayMs };
   return conflict === null ? wire : { ...wire, conflictIndex: conflict.index, conflictTerm: conflict.term };
 }
 
@@ -90,6 +92,7 @@ export function appendEntriesReplyFromWire(reply: WireAppendEntriesReply): Appen
     cannotCallLeader: reply.cannotCallLeader || undefined,
     isWritingSlowly: reply.isWritingSlowly || undefined,
     roomBytes: reply.roomBytes,
+    timeOfDayMs: reply.timeOfDayMs,
   };
 }
 

@@ -124,6 +124,7 @@ export interface WireAppendEntriesReply {
   readonly cannotCallLeader?: boolean | undefined;
   readonly isWritingSlowly?: boolean | undefined;
   readonly roomBytes?: number | undefined;
+  readonly timeOfDayMs?: number | undefined;
 }
 
 export interface RequestVoteArgs extends Recipient {
@@ -137,6 +138,7 @@ export interface RequestVoteArgs extends Recipient {
 export interface WireRequestVoteReply {
   readonly term: number;
   readonly voteGranted: boolean;
+  readonly timeOfDayMs?: number | undefined;
 }
 
 export interface InstallSnapshotArgs extends Recipient {

@@ -83,6 +83,7 @@ export class ObservedMachine extends KvStateMachine {
       () => `entry ${index} raises the alarm CORRUPT for member ${alarm?.member}`,
     );
     this.#checks.applied(this.#id, index, command, result);
+    this.#checks.stateMachine.stamps.applied(this.#id, this.store);
     if (command.kind === "putMany" && result.kind === "applied") this.#checkBatch(index, command);
   }
 

@@ -11,6 +11,7 @@ import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import { StoreModel } from "../model/store-model.ts";
 import type { CommittedLog } from "./raft/committed-log.ts";
 import { describeCommand, isSameCommand, isSameEntry } from "./raft/log-matching.ts";
+import { StampCheck } from "./stamps.ts";
 import { hasChanges, hasHistory } from "./store-changes.ts";
 import { check } from "./violation.ts";
 import { stateDigest } from "./state-digest.ts";
@@ -32,6 +33,7 @@ export class StateMachineSafety {
   readonly #applied = new Map<LogIndex, Applied>();
   readonly #firstVersion: number | undefined;
   readonly model: StoreModel;
+  readonly stamps = new StampCheck();
 
   constructor(committed: CommittedLog, retryWindow: number, firstVersion?: number) {
     this.#committed = committed;
@@ -77,6 +79,7 @@ export class StateMachineSafety {
     check("State Machine Safety", isAtIndex && hasHistory(store, this.model.history), () => {
       return `server ${id}: checkpoint ${index} has other keys or another history than the log up to there`;
     });
+    this.stamps.saved(id, store, this.#machine.store);
     if (withDigest) this.checkState(id, index, stateDigest(state));
   }
 
@@ -92,7 +95,9 @@ export class StateMachineSafety {
     if (index !== this.#machine.appliedIndex + 1) return false;
     const { model } = this;
     const next = model.revision + 1;
+    const { version } = this.#machine.clusterInfo;
     const { kind } = this.#machine.apply(index, command);
+    this.stamps.logged(command, version, this.#machine.revision === next ? next : null);
     this.#record(command);
     // AppliedOnce judges which commands are new.
     const isNew = kind === "applied" || kind === "refused";

@@ -25,6 +25,7 @@ export type Property =
   | "Linearizable reads"
   | "Linearizability"
   | "Revisions"
+  | "Stamps"
   | "Equal hashes"
   | "Watches"
   | "Leases"

@@ -15,6 +15,7 @@ import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
+import { votersOf } from "../../engine/raft/configuration.ts";
 import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
 import { hardStateAfterLoss, type HardState } from "../../engine/raft/hard-state.ts";
 import { Reserve } from "../../engine/storage/fs/reserve.ts";
@@ -34,6 +35,7 @@ import { STATE_DIRECTORY, SimDisk } from "./disk.ts";
 import { SimLink } from "./leader-link.ts";
 import type { Endpoint, SimNetwork } from "./network.ts";
 import { nodeOptions } from "./node-options.ts";
+import { timeOfDayAt } from "./time-of-day.ts";
 import { SimProcess } from "./process.ts";
 import { simulatedIdentity, describeRecovered } from "./server-files.ts";
 import { startServices } from "./services.ts";
@@ -245,6 +247,10 @@ export class SimServer implements Endpoint {
     const engine: Engine = createEngine({
       ...nodeOptions(this.id, this.#parts),
       clock: process,
+      timeOfDay: () => {
+        const voters = votersOf(engine.node.status().configuration).length;
+        return timeOfDayAt(this.id, process, settings.clockDrift > 0, voters);
+      },
       transport: observeTransport(network.transport(this.id, process), this, checks, queues),
       storage: observeStorage(storage, {
         id: this.id,
@@ -285,6 +291,7 @@ export class SimServer implements Endpoint {
   #handleEvent(event: NodeEvent): void {
     this.#record(event.kind, event);
     countEvent(this, event, this.#parts);
+    if (event.kind === "valueMissing") this.#parts.checks.stateMachine.stamps.mayBeLost = true;
     this.#atCrashPoint(crashPointOfEvent(event.kind));
   }
 

@@ -13,6 +13,7 @@ import { restartMutants } from "./restarts.ts";
 import { routingMutants } from "./routing.ts";
 import { segmentMutants } from "./segments.ts";
 import { snapshotMutants } from "./snapshots.ts";
+import { stampMutants } from "./stamps.ts";
 import { storeMutants } from "./store.ts";
 import { transferMutants } from "./transfer.ts";
 
@@ -29,6 +30,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...transferMutants,
   ...clientMutants,
   ...storeMutants,
+  ...stampMutants,
   ...segmentMutants,
   ...damagedValueMutants,
   ...operationMutants,

@@ -10,7 +10,7 @@ import { readNamed } from "../../../engine/storage/recovery/server-recovery.ts";
 import { chunksOf, readLines } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { decodeStateFile } from "../../../engine/storage/state-file.ts";
 import { decodeTextRecord } from "../../../engine/storage/text-record.ts";
-import { segmentRecords } from "./segment-records.ts";
+import { segmentRecords, stampsIn } from "./segment-records.ts";
 
 /** Returns the records of a file; null for a log, a snapshot or an unknown name. They end with RaftKvError at damage. */
 export function fileRecords(fs: FileSystem, path: string): AsyncIterable<object> | null {
@@ -28,9 +28,12 @@ export async function* textRecords(fs: FileSystem, path: string): AsyncGenerator
   for await (const { offset, line } of readLines(path, chunksOf(fs, path))) {
     const json = decodeTextRecord(line, 0, line.length - 1);
     if (json === null) throw corrupted(path, offset, "this line is damaged");
-    const record: Readonly<Record<string, unknown>> = JSON.parse(json);
+    const record: Record<string, unknown> = JSON.parse(json);
     // A file of users has the sections of a snapshot as pairs.
     const isUsersFile = "clusterId" in record && Array.isArray(record["users"]);
+    const newest: unknown = Array.isArray(record["stamps"]) ? record["stamps"][3] : "";
+    if (typeof newest === "string" && newest !== "")
+      record["newestStamps"] = stampsIn(Buffer.from(newest, "base64"));
     yield isUsersFile
       ? { ...record, users: (record["users"] as Section[]).map(withoutSecrets) }
       : Object.fromEntries(Object.entries(record).map(withoutSecrets));

@@ -2,6 +2,9 @@
 import { basename, dirname } from "node:path";
 import { crc32 } from "node:zlib";
 import { bytesToJson } from "../../../base/json-bytes.ts";
+import { parseStamp } from "../../../engine/kv/history/author.ts";
+import { StampBlock } from "../../../engine/kv/store/stamp-block.ts";
+import { isStampRecord } from "../../../engine/kv/store/stamps.ts";
 import {
   readRecordHead,
   RECORD_HEAD_BYTES,
@@ -32,14 +35,18 @@ export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenera
       const { modRevision, createRevision, version, lease, valueLength, valueChecksum } = head;
       const isCovered = info !== null && record < info.records;
       const dead = isCovered ? ((info.dead[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0 : null;
-      const fields = { record, key: bytesToJson(key), modRevision, createRevision, version, lease, dead };
+      const hasStamps = key === "" && isStampRecord(head);
+      const fields = hasStamps
+        ? { record, stampsUpTo: modRevision, dead }
+        : { record, key: bytesToJson(key), modRevision, createRevision, version, lease, dead };
       if (values === null) yield { ...fields, valueOffset: offset, valueLength, valueChecksum };
       else {
         const value = Buffer.allocUnsafe(valueLength);
         const count = valueLength === 0 ? 0 : values.file.readInto(value, 0, valueLength, offset);
         if (count < valueLength && !isCovered) break;
         if (count === valueLength && crc32(value) === valueChecksum) {
-          yield { ...fields, value: version === 0 ? null : bytesToJson(value.toString("latin1")) };
+          if (hasStamps) yield { ...fields, stamps: stampsIn(value) };
+          else yield { ...fields, value: version === 0 ? null : bytesToJson(value.toString("latin1")) };
         } else {
           if (isCovered || info === null) damagedAt ??= offset;
           yield { ...fields, damaged: true };
@@ -55,6 +62,13 @@ export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenera
     await verifyPart(keys, info.keys).finally(() => keys.file.close());
   }
   if (damagedAt !== null) throw corrupted(path, damagedAt, "a value is damaged");
+}
+
+/** Returns the times and authors in an encoded block. Throws RaftKvError if it is malformed. */
+export function stampsIn(block: Buffer): readonly object[] {
+  return StampBlock.decode(block)
+    .entries()
+    .map(([revision, stamp]) => Object.assign({ revision }, parseStamp(stamp)));
 }
 
 async function* heads(fs: FileSystem, path: string): AsyncGenerator<readonly [RecordHead, key: string]> {

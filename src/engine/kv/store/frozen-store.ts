@@ -1,8 +1,10 @@
+import { RaftKvError } from "../../../base/errors.ts";
 import type { KeyVersion, LiveVersion, Revision } from "../key-version.ts";
 import type { Lease } from "../leases.ts";
 import type { Pace, Steps } from "../steps.ts";
 import type { GiveWay } from "./pins.ts";
 import { ALL_KEYS, type RevisionStore } from "./revision-store.ts";
+import { blockStartOf, StampBlock } from "./stamp-block.ts";
 import type { StampState } from "./stamps.ts";
 import type { SegmentInfo, ValueSegment } from "./value-segment.ts";
 import { MOD, type VersionId } from "./version-table.ts";
@@ -39,6 +41,8 @@ export class FrozenStore {
   /** Ends the reading. Can be called twice. */
   readonly release: () => void;
   readonly #store: RevisionStore;
+  /** The first revisions of the blocks that `stampBlocks` has found. */
+  #stampStarts: readonly Revision[] | null = null;
 
   /** `needs`: what will be read. For "segments", no transaction may be running. */
   constructor(store: RevisionStore, needs: "keys" | "history" | "segments", giveWay: GiveWay | null = null) {
@@ -88,6 +92,30 @@ export class FrozenStore {
       ids = yield* sortedByDigit(ids, digitOf, pace);
     }
     return { [Symbol.iterator]: () => ids.values().map((id) => store.live(id)) };
+  }
+
+  /**
+   * Finds the blocks of stamps of `base` and of the changes, except the newest one. Returns a function that yields them in order, and
+   * the same ones each time. That throws RaftKvError if one is damaged.
+   */
+  *stampBlocks(base: Iterable<KeyVersion>, pace: Pace): Steps<() => Iterable<Buffer>> {
+    const { stamps } = this.#store;
+    const found: Revision[] = [];
+    const newest = this.stamps.newest.length === 0 ? 0 : StampBlock.decode(this.stamps.newest).start;
+    for (const versions of this.#stampStarts === null && newest > 0 ? [base, this.changes()] : []) {
+      for (const { modRevision } of versions) {
+        const start = blockStartOf(modRevision);
+        if (start < newest && start !== found.at(-1) && stamps.recordOf(start) !== null) found.push(start);
+        if (pace.spend(1)) yield;
+      }
+    }
+    const starts = (this.#stampStarts ??= found);
+    return () =>
+      starts.values().map((start) => {
+        const bytes = stamps.bytesOf(start);
+        if (bytes !== null) return bytes;
+        throw new RaftKvError("unavailable", "damaged times and authors were given up meanwhile; retry");
+      });
   }
 
   /** Returns all changes from the compacted revision on. */

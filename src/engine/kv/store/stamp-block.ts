@@ -69,6 +69,14 @@ export class StampBlock {
     return author === undefined ? null : { timeMs: this.#times[revision - this.start] as number, author };
   }
 
+  /** Returns the revisions that have stamps, with those. */
+  entries(): readonly (readonly [Revision, StoredStamp])[] {
+    return this.#numbers.flatMap((_, at) => {
+      const stamp = this.at(this.start + at);
+      return stamp === null ? [] : [[this.start + at, stamp] as const];
+    });
+  }
+
   encode(): Buffer {
     writer.clear();
     for (let at = this.#numbers.length - 1; at >= 0; at--) {

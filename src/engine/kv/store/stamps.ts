@@ -86,11 +86,6 @@ export class Stamps {
     return this.#lastRead.at(revision);
   }
 
-  /** Returns the first revisions of the blocks, in any order. */
-  starts(): Iterable<Revision> {
-    return this.#held.keys();
-  }
-
   /** Returns an encoded block, unless it is the newest one, freed or lost. Throws DamagedValue. */
   bytesOf(start: Revision): Buffer | null {
     const record = this.recordOf(start);
@@ -163,8 +158,20 @@ export class Stamps {
     return held.id === NO_VERSION ? (held.id = this.#newRow(start)) : null;
   }
 
+  /** Completes a store that has got its versions before `restore`. Throws as `StampBlock.decode`. */
+  restoreBlocks(blocks: Iterable<Buffer>): void {
+    const { segments, versions } = this.#tables;
+    for (const segment of segments.all()) {
+      for (let record = 0; record < segment.records; record++) {
+        const id = segment.idOf(record);
+        if (id !== NO_VERSION) this.count(versions.wide(id, MOD), 1);
+      }
+    }
+    for (const bytes of blocks) this.#store(StampBlock.decode(bytes).start, bytes);
+  }
+
   /** Appends the record of an encoded block, unless no version needs it. */
-  store(start: Revision, bytes: Buffer): void {
+  #store(start: Revision, bytes: Buffer): void {
     const held = this.#held.get(start);
     if (held?.id !== NO_VERSION) return;
     held.id = this.#newRow(start);
@@ -174,7 +181,7 @@ export class Stamps {
   #close(block: StampBlock): void {
     const bytes = block.encode();
     this.#checksum = crc32(bytes, this.#checksum);
-    this.store(block.start, bytes);
+    this.#store(block.start, bytes);
   }
 
   #heldAt(start: Revision): Held {

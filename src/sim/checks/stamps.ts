@@ -1,0 +1,63 @@
+/** Every member has the time and the author of each revision that the log gives it, and times never go backwards (H1 to H3, H5). */
+import type { Command } from "../../engine/kv/commands/command.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
+import { ALL_KEYS, type RevisionStore } from "../../engine/kv/store/revision-store.ts";
+import type { StoredStamp } from "../../engine/kv/store/stamp-block.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import { check } from "./violation.ts";
+
+/** When a run begins. Right clocks stay within a day of it. */
+export const FIRST_TIME_MS = 1_800_000_000_000;
+const DAY_MS = 86_400_000;
+
+export class StampCheck {
+  /** A member has given up on a damaged value, which may have been a block of stamps. */
+  mayBeLost = false;
+  readonly #expected = new Map<Revision, StoredStamp>();
+  #latestMs = 0;
+
+  /** Called for each command of the log, in order. `made`: the revision that it has made, if any. */
+  logged(command: Command, clusterVersion: number, made: Revision | null): void {
+    if (clusterVersion < 3) return;
+    const { timeMs = 0, author = "" } = command;
+    check("Stamps", Math.abs(timeMs - FIRST_TIME_MS) < DAY_MS, () => {
+      return `an entry has the time ${timeMs}, although most clocks are near ${FIRST_TIME_MS}`;
+    });
+    this.#latestMs = Math.max(this.#latestMs, timeMs);
+    if (made !== null) this.#expected.set(made, { timeMs: this.#latestMs, author });
+  }
+
+  /** Server `id` has applied a command. The stamp of its latest revision is in memory. */
+  applied(id: ServerId, store: RevisionStore): void {
+    this.#checkRevision(id, store, store.revision);
+  }
+
+  /** Server `id` has this store in a checkpoint. `complete` has applied the log at least as far, and freed nothing. */
+  saved(id: ServerId, store: RevisionStore, complete: RevisionStore): void {
+    const { compactedRevision, revision, history, stamps } = store;
+    const versions = [
+      ...store.versionsAt(ALL_KEYS, revision),
+      ...history.between(compactedRevision, revision),
+    ];
+    for (const at of new Set(versions.flatMap((version) => version?.modRevision ?? []))) {
+      const record = stamps.recordOf(at);
+      if (record === null && !this.mayBeLost) this.#checkRevision(id, store, at);
+      check(
+        "Stamps",
+        record === null || record.valueChecksum === complete.stamps.recordOf(at)?.valueChecksum,
+        () => {
+          return `server ${id} has saved other stamps around revision ${at} than the log gives`;
+        },
+      );
+    }
+  }
+
+  #checkRevision(id: ServerId, store: RevisionStore, revision: Revision): void {
+    const [found, expected] = [store.stamps.at(revision), this.#expected.get(revision)];
+    const isSame =
+      found?.timeMs === expected?.timeMs && (found?.author.endsWith(expected?.author ?? "") ?? true);
+    check("Stamps", isSame, () => {
+      return `server ${id} has the stamp ${JSON.stringify(found)} for revision ${revision}, not ${JSON.stringify(expected)}`;
+    });
+  }
+}
