@@ -246,7 +246,9 @@ class Body {
 function methodOf(name: string): protobuf.Method {
   const [service = "", method = ""] = name.split("/");
   const root = name.startsWith("raft.") ? schema : etcdSchema();
-  return defined(root.lookupService(service).methods[method], `proto/ has no ${name}`);
+  const found = defined(root.lookupService(service).methods[method], `proto/ has no ${name}`);
+  found.resolve();
+  return found;
 }
 
 /** Returns the requests of a body, each with its prefix. Throws GrpcError if one of them is invalid. */
