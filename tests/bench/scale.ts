@@ -3,7 +3,13 @@
  *
  *   make scale ARGS="[-keys 250000] [-value 4096] [-only fill,update | -all] [-program etcd|raftkv] [-json]"
  *
- * The members keep their files in TMPDIR. docs/performance.md describes the steps.
+ * RaftKV then runs the steps that have a bound, and the exit code is 1 if it misses one:
+ *
+ *   -only lost,stamps,agent-cpu   [-load 5s]; stamps needs -earlier EXECUTABLE, such as dist/raftkv-c2b57a4, which make builds
+ *   -only restore,agent-memory    [-keys 250000] [-later 100000]
+ *   -only quiet                   [-quiet 15s]
+ *
+ * ETCD_TOOLS=DIR names etcd and etcdutl for these steps. The members keep their files in TMPDIR. docs/performance.md describes the steps.
  */
 import { $ } from "bun";
 import { mkdtemp, rm, symlink } from "node:fs/promises";
@@ -13,6 +19,7 @@ import { createInterface } from "node:readline";
 import { Readable } from "node:stream";
 import { EXECUTABLE } from "../cluster/harness/deployment.ts";
 import { TOOLS } from "../conformance/cases.ts";
+import { NumberTable, type NumberRow } from "./number-table.ts";
 import { scaleTable, type ProgramResults, type StepResult } from "./scale-table.ts";
 
 const PROGRAMS = ["etcd", "raftkv"] as const;
@@ -30,8 +37,14 @@ if (Bun.which("go") === null) fail("make scale needs Go: https://go.dev/dl/");
 
 const scale = await build("scale", "scale");
 const results: ProgramResults[] = [];
+const goals: NumberRow[] = [];
 for (const program of programs) results.unshift({ program, steps: await measure(program) });
-if (!isJson) process.stdout.write(`\n${scaleTable(results)}`);
+if (!isJson) {
+  if (results.some(({ steps }) => steps.length > 0)) process.stdout.write(`\n${scaleTable(results)}\n`);
+  const table = new NumberTable();
+  for (const goal of goals) table.add(goal);
+}
+if (goals.some(({ isMet }) => !isMet)) process.exitCode = 1;
 
 /** Removes a flag that scale/ does not know, and returns its values. */
 function takeFlag(name: string, values: number): readonly string[] | null {
@@ -45,12 +58,25 @@ async function build(name: string, folder: string): Promise<string> {
   return path;
 }
 
+/** Returns the directory of etcd and etcdutl. */
+async function etcdTools(): Promise<string> {
+  const given = process.env["ETCD_TOOLS"];
+  if (given !== undefined) return resolve(given);
+  await build("etcd", "compare/etcd");
+  await $`go install -C ${join(import.meta.dir, "../conformance/go")} tool`.env({
+    ...process.env,
+    GOBIN: TOOLS,
+  });
+  return TOOLS;
+}
+
 async function measure(program: Program): Promise<readonly StepResult[]> {
   const executable = program === "etcd" ? await build("etcd", "compare/etcd") : resolve(EXECUTABLE);
+  const tools = program === "etcd" ? [] : ["-tools", await etcdTools()];
   const directory = await mkdtemp(join(tmpdir(), "raftkv-scale-"));
   const link = join(directory, "etcd");
   await symlink(executable, link);
-  const child = Bun.spawn([scale, ...flags, link], {
+  const child = Bun.spawn([scale, ...tools, ...flags, link], {
     env: { ...process.env, TMPDIR: directory },
     stderr: "inherit",
   });
@@ -59,10 +85,12 @@ async function measure(program: Program): Promise<readonly StepResult[]> {
   process.on("SIGINT", stop).on("SIGTERM", stop);
   const steps: StepResult[] = [];
   for await (const line of createInterface({ input: Readable.from(child.stdout) })) {
-    const step = JSON.parse(line) as StepResult;
-    steps.push(step);
-    if (isJson) process.stdout.write(`${JSON.stringify({ Program: program, ...step })}\n`);
-    else process.stderr.write(`${program} ${step.Step}: ${step.Seconds.toFixed(1)} s ${step.Note}\n`);
+    const result = JSON.parse(line) as StepResult | NumberRow;
+    if ("goal" in result) goals.push(result);
+    else steps.push(result);
+    if (isJson) process.stdout.write(`${JSON.stringify({ Program: program, ...result })}\n`);
+    else if ("goal" in result) process.stderr.write(`${program} ${result.what}: ${result.measured}\n`);
+    else process.stderr.write(`${program} ${result.Step}: ${result.Seconds.toFixed(1)} s ${result.Note}\n`);
   }
   const code = await child.exited;
   await rm(directory, { recursive: true, force: true, maxRetries: 5 });

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -16,6 +17,7 @@ import (
 
 	etcd "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"golang.org/x/sys/unix"
 )
 
 const members = 3
@@ -23,17 +25,19 @@ const members = 3
 // newcomer is the member that the step "join" adds.
 const newcomer = members
 
-// cluster is three members on loopback, started with etcd's flags.
+// cluster is members on loopback, started with etcd's flags. Two clusters can run at once if their members have different numbers.
 type cluster struct {
 	program, directory string
+	first, size        int
+	flags              []string
 	lock               sync.Mutex
-	processes          [members + 1]*exec.Cmd
+	processes          [2 * members]*exec.Cmd
 }
 
 // ports are free, so that no step reaches another cluster. They lie below the ports of outgoing connections, one of which
 // could take the port of a member that restarts.
 var ports = func() (free []int) {
-	for port := 20_000 + rand.IntN(10_000); len(free) < 2*(members+1); port++ {
+	for port := 20_000 + rand.IntN(10_000); len(free) < 4*members; port++ {
 		if listener, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
 			listener.Close()
 			free = append(free, port)
@@ -53,17 +57,57 @@ func connect(to ...int) *etcd.Client {
 	return must(etcd.New(etcd.Config{Endpoints: urls, Logger: zap.NewNop()}))
 }
 
+// launch starts a new cluster in a new directory within parent.
+func launch(c *cluster, parent string) *trial {
+	c.directory = must(os.MkdirTemp(parent, "cluster"))
+	return c.serve()
+}
+
+// serve returns when all members answer.
+func (c *cluster) serve() *trial {
+	for _, member := range c.numbers() {
+		c.start(member)
+	}
+	for _, member := range c.numbers() {
+		c.await(member)
+	}
+	t := &trial{cluster: c, client: connect(c.numbers()...)}
+	t.firstError.Store("")
+	return t
+}
+
+// end kills the members, and removes their files.
+func (t *trial) end() {
+	t.client.Close()
+	for _, member := range t.numbers() {
+		t.kill(member)
+	}
+	must(0, os.RemoveAll(t.directory))
+}
+
+func (c *cluster) numbers() (all []int) {
+	for i := range c.size {
+		all = append(all, c.first+i)
+	}
+	return all
+}
+
 func (c *cluster) start(member int) {
 	name := fmt.Sprint("m", member)
-	peers, state := "m0="+peerURL(0)+",m1="+peerURL(1)+",m2="+peerURL(2), "new"
-	if member == newcomer {
-		peers, state = peers+","+name+"="+peerURL(member), "existing"
+	numbers, state := c.numbers(), "new"
+	if !slices.Contains(numbers, member) {
+		numbers, state = append(numbers, member), "existing"
+	}
+	var peers []string
+	for _, peer := range numbers {
+		peers = append(peers, fmt.Sprint("m", peer, "=", peerURL(peer)))
 	}
 	process := exec.Command(c.program, "--name", name, "--data-dir", filepath.Join(c.directory, name),
 		"--listen-client-urls", clientURL(member), "--advertise-client-urls", clientURL(member),
 		"--listen-peer-urls", peerURL(member), "--initial-advertise-peer-urls", peerURL(member),
-		"--initial-cluster", peers, "--initial-cluster-state", state,
+		"--initial-cluster", strings.Join(peers, ","), "--initial-cluster-state", state,
 		"--quota-backend-bytes", "68719476736", "--log-level", "error")
+	process.Args = append(process.Args, c.flags...)
 	process.Stderr = os.Stderr
 	if !*verbose {
 		process.Stderr = nil
@@ -81,8 +125,11 @@ func (c *cluster) kill(member int) {
 }
 
 // await returns when the member answers a linearizable read.
-func await(member int) {
+func (c *cluster) await(member int) {
 	for end := time.Now().Add(5 * time.Minute); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+		if strings.HasPrefix(statusField(c.processes[member], "State"), "Z") {
+			panic(fmt.Sprint("member ", member, " has ended: -v shows why"))
+		}
 		client := connect(member)
 		ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
 		_, err := client.Get(ctx, "ready")
@@ -113,16 +160,35 @@ func (c *cluster) memoryMB(field string) (most int) {
 	c.lock.Lock()
 	defer c.lock.Unlock()
 	for _, process := range c.processes {
-		if process == nil {
-			continue
+		if process != nil {
+			most = max(most, statusMB(process, field))
 		}
-		text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", process.Process.Pid))
-		_, rest, _ := strings.Cut(string(text), field+":")
-		var kB int
-		_, _ = fmt.Sscan(rest, &kB)
-		most = max(most, kB>>10)
 	}
 	return most
+}
+
+// statusField returns /proc/PID/status from the value of a field on.
+func statusField(process *exec.Cmd, field string) string {
+	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", process.Process.Pid))
+	_, rest, _ := strings.Cut(string(text), field+":")
+	return strings.TrimSpace(rest)
+}
+
+func statusMB(process *exec.Cmd, field string) int {
+	var kB int
+	_, _ = fmt.Sscan(statusField(process, field), &kB)
+	return kB >> 10
+}
+
+// cpuTimes returns what each member has used so far. It reads the clocks of the processes, because /proc counts in steps of 10 ms.
+func (c *cluster) cpuTimes() (times []time.Duration) {
+	for _, member := range c.numbers() {
+		var used unix.Timespec
+		clock := ^int32(c.processes[member].Process.Pid)<<3 | 2 // As in clock_getcpuclockid(3).
+		must(0, unix.ClockGettime(clock, &used))
+		times = append(times, time.Duration(used.Nano()))
+	}
+	return times
 }
 
 func (c *cluster) diskBytes(member int) (size int64) {

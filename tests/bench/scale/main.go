@@ -5,6 +5,7 @@
 // PROGRAM is etcd, or a link named etcd to raftkv. Values are random bytes, like encrypted or compressed objects.
 // Each step prints a line of JSON, from which ../scale.ts makes a table: its time, failed calls, elections, the longest wait of a bystander that writes every 20 ms,
 // the peak memory of the largest member (anonymous, and with mapped files), and the disk space of one member.
+// With -tools, PROGRAM is RaftKV, and the steps of goals.go follow. They print figures with bounds.
 package main
 
 import (
@@ -28,6 +29,12 @@ var (
 	growth    = flag.Int("grow", 1, "the step grow multiplies the keys by this")
 	settle    = flag.Duration("settle", time.Minute, "how long the step reclaim waits for disk space")
 	verbose   = flag.Bool("v", false, "show the errors that members log")
+
+	tools       = flag.String("tools", "", "the directory of etcd and etcdutl; without it, the steps with goals are left out")
+	earlier     = flag.String("earlier", "", "an executable of RaftKV without times and authors, for the step stamps")
+	loadFor     = flag.Duration("load", 5*time.Second, "how long the steps lost, stamps and agent-cpu load a cluster")
+	laterWrites = flag.Int("later", 100_000, "puts after the first base, in the steps restore and agent-memory")
+	quietFor    = flag.Duration("quiet", 15*time.Second, "how long the step quiet waits")
 )
 
 type result struct {
@@ -96,13 +103,26 @@ func measure(t *trial, s step) result {
 }
 
 // chosenSteps ends the process if the flags are invalid.
-func chosenSteps() (chosen []step) {
+func chosenSteps() (chosen []step, goals []goalStep) {
 	var names []string
 	wanted := strings.FieldsFunc(*only, func(r rune) bool { return r == ',' })
 	for _, s := range steps {
 		names = append(names, s.name)
 		if slices.Contains(wanted, s.name) || len(wanted) == 0 && (*all || !s.isSlow) {
 			chosen = append(chosen, s)
+		}
+	}
+	for _, s := range goalSteps {
+		names = append(names, s.name)
+		if *tools == "" || len(wanted) > 0 && !slices.Contains(wanted, s.name) {
+			continue
+		}
+		if _, err := os.Stat(*earlier); s.name != "stamps" || err == nil {
+			goals = append(goals, s)
+		} else if len(wanted) > 0 || *earlier != "" {
+			refuse("the step stamps needs -earlier with an executable of RaftKV that records no times and authors")
+		} else {
+			fmt.Fprintln(os.Stderr, "The step stamps is left out, because it needs -earlier.")
 		}
 	}
 	for _, name := range wanted {
@@ -113,10 +133,13 @@ func chosenSteps() (chosen []step) {
 	if *keys < 1 || *valueSize < 0 || *valueSize > 1<<20 {
 		refuse("-keys must be at least 1, and -value from 0 to %d", 1<<20)
 	}
+	if *loadFor <= 0 || *quietFor <= 0 || *laterWrites < 0 {
+		refuse("-load and -quiet must be above 0, and -later at least 0")
+	}
 	if flag.NArg() != 1 {
 		refuse("expected flags and one program, but got %q", flag.Args())
 	}
-	return chosen
+	return chosen, goals
 }
 
 func refuse(format string, values ...any) {
@@ -127,18 +150,21 @@ func refuse(format string, values ...any) {
 func main() {
 	runtime.LockOSThread() // The members end with the thread that started them.
 	flag.Parse()
-	chosen := chosenSteps()
-	c := &cluster{program: flag.Arg(0), directory: must(os.MkdirTemp("", "scale"))}
-	defer os.RemoveAll(c.directory)
-	for member := range members {
-		c.start(member)
-		defer c.kill(member)
+	chosen, goals := chosenSteps()
+	directory := must(os.MkdirTemp("", "scale"))
+	defer os.RemoveAll(directory)
+	if len(chosen) > 0 {
+		t := launch(&cluster{program: flag.Arg(0), size: members}, directory)
+		for _, s := range chosen {
+			fmt.Println(string(must(json.Marshal(measure(t, s)))))
+		}
+		t.end()
 	}
-	for member := range members {
-		await(member)
-	}
-	t := &trial{cluster: c, client: connect(0, 1, 2)}
-	for _, s := range chosen {
-		fmt.Println(string(must(json.Marshal(measure(t, s)))))
+	for _, s := range goals {
+		own := must(os.MkdirTemp(directory, s.name))
+		for _, g := range s.run(flag.Arg(0), own) {
+			fmt.Println(string(must(json.Marshal(g))))
+		}
+		must(0, os.RemoveAll(own))
 	}
 }

@@ -199,7 +199,7 @@ func restart(t *trial) string {
 	t.kill(follower)
 	t.began = time.Now()
 	t.start(follower)
-	await(follower)
+	t.await(follower)
 	return ""
 }
 
@@ -217,7 +217,7 @@ func failover(t *trial) string {
 	killer.Wait()
 	spent := time.Since(t.began)
 	t.start(member)
-	await(member)
+	t.await(member)
 	t.began = time.Now().Add(-spent)
 	return note
 }

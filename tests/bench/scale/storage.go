@@ -123,7 +123,7 @@ func join(t *trial) string {
 		_, err := t.client.MemberPromote(ctx, id)
 		return err
 	})
-	await(newcomer)
+	t.await(newcomer)
 	spent := time.Since(t.began)
 	rate := stop()
 	insist(func(ctx context.Context) error {
