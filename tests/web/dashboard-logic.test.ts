@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { editableText, formatSize, preview, utf8Of } from "../../src/web/dashboard/format.ts";
+import { describeStamp } from "../../src/web/dashboard/history.ts";
 import { withChange, type Listing } from "../../src/web/dashboard/store.ts";
 import { nextTraffic, type Traffic } from "../../src/web/dashboard/traffic.ts";
 
@@ -64,4 +65,23 @@ test("a preview ends between two characters", () => {
 
 test("sizes have three digits", () => {
   expect([0, 999, 999_999, 12_345_678].map(formatSize)).toEqual(["0 B", "999 B", "1 MB", "12.3 MB"]);
+});
+
+test("a change names its time, its lease, and as much of its author as the member has given", () => {
+  const timeMs = new Date(2020, 0, 2, 14, 5, 6).getTime();
+  const stamp = { timeMs, user: "", address: "", lease: "", expired: false };
+  const stamps = [
+    null,
+    stamp,
+    { ...stamp, user: "alice", address: "10.0.0.1:5" },
+    { ...stamp, lease: "9007199254740993", expired: true },
+    { ...stamp, lease: "255", user: "alice" },
+  ];
+  expect(stamps.map(describeStamp)).toEqual([
+    "Time and author unknown",
+    "Jan 2, 2020, 14:05:06",
+    "Jan 2, 2020, 14:05:06 · from 10.0.0.1:5 · by alice",
+    "Jan 2, 2020, 14:05:06 · lease 20000000000001 expired",
+    "Jan 2, 2020, 14:05:06 · lease ff revoked · by alice",
+  ]);
 });

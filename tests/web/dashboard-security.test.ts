@@ -5,7 +5,7 @@ import { createCa, createCertificate } from "../../src/cli/shared/certificates.t
 import { EXECUTABLE, PATIENT, writeConfig } from "../cluster/harness/deployment.ts";
 import { LoggedProcess } from "../cluster/harness/processes.ts";
 import { waitFor } from "../cluster/harness/waiting.ts";
-import { prefix } from "../any-etcd/etcd-api.ts";
+import { bytes, prefix } from "../any-etcd/etcd-api.ts";
 import { browserTests } from "./browser.ts";
 import { button, deploy, forgetFailedRequests, inspect, region, shows } from "./dashboard-page.ts";
 
@@ -33,6 +33,8 @@ longTest(
     await using site = await deploy(1);
     const { cluster, etcd } = site;
     for (const key of ["/app/own", "/shared/read-only", "/secret"]) await cluster.put(key, "value");
+    await cluster.put("/shared/read-only", "later");
+    await etcd.call("KV/DeleteRange", { key: bytes("/secret") });
     await etcd.call("Auth/RoleAdd", { name: "alice" });
     for (const [start, permType] of [
       ["/app/", "READWRITE"],
@@ -72,10 +74,16 @@ longTest(
     await page.getByLabel("Value").fill("edited");
     await button(page, "Save").click();
     await shows(region(page, "Watch"), "edited");
+    await shows(region(page, "History"), /^[\d:]+ · by alice$/);
+    await button(page, "Find deleted keys").click();
+    await shows(page, "No key with this prefix is deleted");
     await page.getByLabel("You may read").selectOption("/shared/…");
     await button(page, /^\/shared\/read-only/).click();
-    await shows(page, "Version 1");
-    expect(await button(page, /Save|Delete|secret/).count()).toBe(0);
+    await shows(page, "Version 2");
+    await button(region(page, "History"), /^value/).click();
+    await region(page, "Difference").waitFor();
+    expect(await region(page, "History").innerText()).not.toContain("127.0.0.1");
+    expect(await button(page, /Save|Delete|Restore|secret/).count()).toBe(0);
     await inspect(page, "read-only");
     await page.getByRole("link", { name: "Cluster" }).click();
     await shows(page, "Healthy");
@@ -85,6 +93,10 @@ longTest(
 
     await button(page, "Log out").click();
     await logIn(page, "root");
+    await page.getByRole("link", { name: "Keys" }).click();
+    await button(page, /^\/app\/own/).click();
+    await shows(region(page, "History"), /· from 127\.0\.0\.1 · by alice$/);
+    await page.getByRole("link", { name: "Cluster" }).click();
     page.once("dialog", (dialog) => void dialog.accept());
     await button(page, "Kill").click();
     await shows(page, "No majority");

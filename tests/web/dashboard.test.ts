@@ -35,6 +35,9 @@ quickTest(
     await button(page, "Save").click();
     expect(await watch.events(1)).toEqual(["put greeting=grüezi @3"]);
     await shows(region(page, "Watch"), "grüezi");
+    await button(region(page, "History"), /^hello/).click();
+    await button(page, "Restore revision 2").click();
+    await hasValue(page.getByLabel("Value"), "hello");
     watch.cancel();
     await page.close();
   },
@@ -115,9 +118,8 @@ longTest("keys are searched, created, restored and deleted with the keyboard", a
   await page.getByLabel("Prefix").fill("/");
   await shows(page, "121 keys");
   await button(page, /^\/config\/api/).press("Enter");
-  await button(page, "Show older versions").press("Enter");
   await button(page, /"replicas": 1/).press("Enter");
-  await button(page, "Restore").press("Enter");
+  await button(page, /^Restore/).press("Enter");
   await shows(page, "Version 8");
   expect(await cluster.get("/config/api")).toBe('{ "replicas": 1 }');
   await inspect(page, "keys");
@@ -126,7 +128,7 @@ longTest("keys are searched, created, restored and deleted with the keyboard", a
   const { header } = await etcd.call("KV/Range", { key: bytes("/") });
   await etcd.call("KV/Compact", { revision: header.revision });
   await button(page, "Reload").click();
-  await shows(page, "Older versions were compacted");
+  await shows(page, `The history before revision ${header.revision} was compacted`);
   await page.close();
   forgetFailedRequests(errors);
 });

@@ -49,7 +49,7 @@ test("a small change in a long value is shown with its surroundings", () => {
 test("long values that have nothing in common count as replaced", () => {
   const parts = differenceOf("\0".repeat(50_000), "\x01".repeat(50_000));
   expect(parts.filter(({ kind }) => kind === "omitted").map(({ text }) => text)).toEqual([
-    "48,000 removed bytes",
-    "48,000 added bytes",
+    "49,500 removed bytes",
+    "49,500 added bytes",
   ]);
 });

@@ -1,4 +1,4 @@
-import { clusterProblems, nameSuffix } from "../../client/problems.ts";
+import { backupLagOf, clusterProblems, nameSuffix } from "../../client/problems.ts";
 import type { ClusterEvent } from "../../net/wire/wire.ts";
 import { Chart, type Series } from "./chart.tsx";
 import { formatMoment } from "./format.ts";
@@ -36,6 +36,7 @@ export function ClusterView({ isStale, samples, ...cluster }: ClusterViewProps) 
   const { members, events, clusterId, version, memberId } = cluster.status;
   const source = memberId === undefined ? "this frontend" : `server ${memberId}`;
   const problems = isStale ? [] : clusterProblems(members);
+  const backupLagMs = isStale ? null : backupLagOf(members);
   const [tone, label, detail] = isStale
     ? ["muted", "Unknown", "This is the last known state."]
     : healthOf(members, problems);
@@ -53,6 +54,12 @@ export function ClusterView({ isStale, samples, ...cluster }: ClusterViewProps) 
         ))}
       </div>
       {/* Below the cards, so that a new problem moves no button under the pointer. */}
+      {backupLagMs !== null && (
+        <p>
+          <strong>Backup:</strong>{" "}
+          {backupLagMs === 0 ? "the archive has every write" : `${(backupLagMs / 1000).toFixed(1)} s behind`}
+        </p>
+      )}
       {problems.length > 0 && (
         <section class="stack" aria-label="Problems">
           {problems.map((problem) => (

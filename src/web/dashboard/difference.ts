@@ -7,7 +7,7 @@ import { editableText, escaped, formatCount } from "./format.ts";
 const EFFORT = { maxEditLength: 1000, timeout: 250 };
 /** Equal ends are not compared, except for so many characters, which keep the words at a change whole. */
 const MARGIN = 40;
-/** The characters that are shown at each end of a long part. */
+/** The characters that are shown at each end of a long part. An escaped byte takes four. */
 const SHOWN_ENDS = { same: 120, removed: 1000, added: 1000 };
 const MAX_PARTS = 500;
 
@@ -78,7 +78,7 @@ function joined(runs: readonly Run[]): readonly Run[] {
 
 function shortened({ kind, text }: Run, isText: boolean): readonly DifferencePart[] {
   const part = (shown: string): DifferencePart => ({ kind, text: isText ? shown : escaped(shown) });
-  const [characters, ends] = [Array.from(text), SHOWN_ENDS[kind]];
+  const [characters, ends] = [Array.from(text), SHOWN_ENDS[kind] / (isText ? 1 : 4)];
   if (characters.length <= 3 * ends) return [part(text)];
   const count = formatCount(characters.length - 2 * ends);
   return [

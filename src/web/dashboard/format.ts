@@ -25,6 +25,11 @@ export function formatSize(bytes: number): string {
   return `${formatRounded(bytes / 1000 ** exponent)} ${["B", "kB", "MB", "GB", "TB", "PB"][exponent]}`;
 }
 
+/** Returns the decimal id of a lease in hexadecimal, as etcdctl prints it. */
+export function formatLease(id: string): string {
+  return BigInt(id).toString(16);
+}
+
 export function messageOf(error: unknown): string {
   const message = error instanceof Error ? error.message : String(error);
   return message.charAt(0).toUpperCase() + message.slice(1);

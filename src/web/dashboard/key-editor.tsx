@@ -1,24 +1,25 @@
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import type { ByteString } from "../../base/byte-string.ts";
 import { Alert } from "./alert.tsx";
-import { editableText, formatCount, formatSize, preview, readable, utf8Of } from "./format.ts";
+import { editableText, formatCount, formatLease, formatSize, readable, utf8Of } from "./format.ts";
+import { hasChangedAfter } from "./history.ts";
 import { useAction } from "./hooks.ts";
-import { readHistory, writeKey, type History, type Version } from "./store.ts";
+import { KeyHistory } from "./key-history.tsx";
+import { readKey, writeKey, type KeyState, type Version } from "./store.ts";
 
-const PAGE_VERSIONS = 5;
+/** The gRPC status of a put with a lease that has ended. */
+const NOT_FOUND = 5;
 
 /** The content of the text field. */
 interface Draft {
   readonly text: string;
   readonly isBase64: boolean;
-  /** The version that it was made from. */
-  readonly source: Version | null;
 }
 
 function draftOf(source: Version | null): Draft {
   const value = source?.value ?? "";
   const text = editableText(value);
-  return { text: text ?? btoa(value), isBase64: text === null, source };
+  return { text: text ?? btoa(value), isBase64: text === null };
 }
 
 function valueOf({ text, isBase64 }: Draft): ByteString {
@@ -26,6 +27,25 @@ function valueOf({ text, isBase64 }: Draft): ByteString {
     return isBase64 ? atob(text) : utf8Of(text);
   } catch (cause) {
     throw new Error("The value is not valid base64.", { cause });
+  }
+}
+
+/** Writes an old value, unless the key has changed since `seen`. An existing key keeps its lease, and a deleted one gets its old lease. */
+async function restoreVersion({ key, value, lease }: Version, seen: KeyState): Promise<void> {
+  if (seen.current !== null) return writeKey(key, value, seen.current);
+  // A transaction cannot tell that a missing key was created and deleted again.
+  if (await hasChangedAfter(key, seen.revision)) {
+    throw new Error("Nothing was written: another client has changed the key.");
+  }
+  try {
+    await writeKey(key, value, null, lease);
+  } catch (cause) {
+    if (!(cause instanceof Error) || cause.cause !== NOT_FOUND) throw cause;
+    const ended = `lease ${formatLease(lease)} has ended`;
+    if (!confirm(`The ${ended}. Restore the key without a lease, so that it never expires?`)) {
+      throw new Error(`Nothing was written: the ${ended}.`, { cause });
+    }
+    await writeKey(key, value, null);
   }
 }
 
@@ -41,35 +61,39 @@ interface KeyEditorProps {
   /** The last change of the key that the page has seen. */
   readonly latestRevision: number;
   readonly mayWrite: boolean;
-  /** null: the key was deleted. */
-  readonly onWritten: (key: ByteString | null) => void;
+  readonly onWritten: (key: ByteString) => void;
 }
 
 /** Never replaces the text by itself, and never overwrites a version that the user has not seen. */
 export function KeyEditor({ name, latestRevision, mayWrite, onWritten }: KeyEditorProps) {
   const heading = useFocus<HTMLHeadingElement>();
-  const [history, setHistory] = useState<History | null>(null);
+  const [state, setState] = useState<KeyState | null>(null);
+  const [loads, setLoads] = useState(0);
   const [draft, setDraft] = useState(draftOf(null));
   const { isRunning, error, run } = useAction();
-  const current = history?.versions[0] ?? null;
-  const isOutdated = !isRunning && current !== null && latestRevision > current.revision;
+  const current = state?.current ?? null;
+  const isOutdated = !isRunning && state !== null && latestRevision > state.revision;
 
   const load = async (): Promise<void> => {
-    const loaded = await readHistory(name, [], PAGE_VERSIONS);
-    setHistory(loaded);
-    setDraft(draftOf(loaded.versions[0] ?? null));
+    const loaded = await readKey(name);
+    setState(loaded);
+    setLoads((count) => count + 1);
+    setDraft(draftOf(loaded.current));
   };
-  const loadOlder = async (): Promise<void> =>
-    setHistory(await readHistory(name, history?.versions ?? [], PAGE_VERSIONS));
-  const save = async (): Promise<void> => {
-    await writeKey(name, valueOf(draft), current);
+  const change = async (write: Promise<void>): Promise<void> => {
+    await write;
     onWritten(name);
     await load();
   };
+  const save = async (): Promise<void> => change(writeKey(name, valueOf(draft), current));
   const remove = async (): Promise<void> => {
-    if (!confirm(`Delete ${readable(name)}?`)) return;
-    await writeKey(name, null, current);
-    onWritten(null);
+    if (confirm(`Delete ${readable(name)}?`)) await change(writeKey(name, null, current));
+  };
+  const restore = async (version: Version, seen: KeyState): Promise<void> => {
+    await restoreVersion(version, seen);
+    onWritten(name);
+    run(load);
+    heading.current?.focus();
   };
   useLayoutEffect(() => run(load), []);
 
@@ -80,10 +104,10 @@ export function KeyEditor({ name, latestRevision, mayWrite, onWritten }: KeyEdit
           {readable(name)}
         </h2>
         <p class="muted small" role="status">
-          {history === null ? "Loading…" : describeVersion(draft.source)}
+          {state === null ? "Loading…" : describeVersion(current)}
         </p>
       </div>
-      {history !== null && (
+      {state !== null && (mayWrite || current !== null) && (
         <label class="field">
           {draft.isBase64 ? "Value in base64, because it is not plain text" : "Value"}
           <textarea
@@ -103,9 +127,9 @@ export function KeyEditor({ name, latestRevision, mayWrite, onWritten }: KeyEdit
       )}
       <Alert error={error} />
       <div class="row">
-        {mayWrite && history !== null && (
+        {mayWrite && state !== null && (
           <button class="primary" aria-disabled={isRunning} onClick={() => run(save)}>
-            {draft.source === current ? "Save" : "Restore"}
+            {current === null ? "Create" : "Save"}
           </button>
         )}
         <button aria-disabled={isRunning} onClick={() => run(load)}>
@@ -118,23 +142,14 @@ export function KeyEditor({ name, latestRevision, mayWrite, onWritten }: KeyEdit
           </button>
         )}
       </div>
-      {current !== null && <h3>History</h3>}
-      <ol class="lines choices">
-        {history?.versions.map((version) => (
-          <li key={version.revision}>
-            <button aria-current={version === draft.source} onClick={() => setDraft(draftOf(version))}>
-              <span class="grow mono clipped">{preview(version.value)}</span>
-              <span class="muted">revision {formatCount(version.revision)}</span>
-            </button>
-          </li>
-        ))}
-      </ol>
-      {history?.older === "available" && (
-        <button aria-disabled={isRunning} onClick={() => run(loadOlder)}>
-          Show older versions
-        </button>
+      {state !== null && (
+        <KeyHistory
+          key={loads}
+          name={name}
+          revision={state.revision}
+          onRestore={mayWrite ? (version) => restore(version, state) : null}
+        />
       )}
-      {history?.older === "compacted" && <p class="muted small">Older versions were compacted.</p>}
     </section>
   );
 }
@@ -143,7 +158,7 @@ function describeVersion(shown: Version | null): string {
   if (shown === null) return "This key does not exist.";
   const { version, revision, value, lease } = shown;
   const facts = `Version ${formatCount(version)} · revision ${formatCount(revision)} · ${formatSize(value.length)}`;
-  return lease === "0" ? facts : `${facts} · lease ${BigInt(lease).toString(16)}`;
+  return lease === "0" ? facts : `${facts} · lease ${formatLease(lease)}`;
 }
 
 interface NewKeyProps {

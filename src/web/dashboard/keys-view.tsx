@@ -1,9 +1,17 @@
 import { useState } from "preact/hooks";
 import type { ByteString } from "../../base/byte-string.ts";
 import { PermittedKeys } from "../../engine/kv/auth/permission.ts";
-import { isInRange, keysWithPrefix, onlyKeyOf, singleKey, type KeyRange } from "../../engine/kv/key-range.ts";
+import {
+  isEmptyRange,
+  isInRange,
+  keysWithPrefix,
+  onlyKeyOf,
+  singleKey,
+  type KeyRange,
+} from "../../engine/kv/key-range.ts";
 import { Alert } from "./alert.tsx";
 import type { Rights } from "./api.ts";
+import { DeletedKeys } from "./deleted-keys.tsx";
 import { formatCount, formatKeyCount, readable, utf8Of } from "./format.ts";
 import { useRenderOn } from "./hooks.ts";
 import { KeyEditor, NewKey } from "./key-editor.tsx";
@@ -124,6 +132,20 @@ function KeyBrowser({ scope, mayCreate, mayWrite }: KeyBrowserProps) {
               </ul>
               {listing.keys.length < listing.count && (
                 <button onClick={() => setSearch({ prefix, limit: limit + PAGE_KEYS })}>Show more</button>
+              )}
+              {prefix !== "" &&
+                listing.keys[0]?.key !== utf8Of(prefix) &&
+                isInRange(utf8Of(prefix), scope) && (
+                  <button onClick={() => setSelected(utf8Of(prefix))}>Show the history of this key</button>
+                )}
+              {!isEmptyRange(range) && (
+                <DeletedKeys
+                  key={JSON.stringify(range)}
+                  range={range}
+                  listing={listing}
+                  selected={selected}
+                  onSelect={setSelected}
+                />
               )}
             </>
           )}

@@ -3,9 +3,6 @@ import type { ByteString } from "../../base/byte-string.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { call, post } from "./api.ts";
 
-/** The gRPC status of a read at a compacted revision. */
-const OUT_OF_RANGE = 11;
-
 /** A key at one revision. */
 export interface Version {
   readonly key: ByteString;
@@ -60,45 +57,28 @@ export function withChange(listing: Listing, { key, revision, version }: Version
   return { keys: keys.toSorted((a, b) => (a.key < b.key ? -1 : 1)).slice(0, limit), count, revision };
 }
 
-export interface History {
-  /** The latest comes first. Empty: the key does not exist. */
-  readonly versions: readonly Version[];
-  readonly older: "none" | "compacted" | "available";
+export interface KeyState {
+  /** null: the key does not exist. */
+  readonly current: Version | null;
+  /** Of the store. */
+  readonly revision: number;
 }
 
-/** Returns the `known` versions of a key, and up to `count` before them. The history begins where the key was last created. */
-export async function readHistory(
-  key: ByteString,
-  known: readonly Version[],
-  count: number,
-): Promise<History> {
-  const versions = [...known];
-  while (versions.length < known.length + count) {
-    // Revision 0 means the latest.
-    const revision = (versions.at(-1)?.revision ?? 1) - 1;
-    try {
-      const { kvs = [] } = await call<RangeJson>("kv/range", { key: btoa(key), revision });
-      versions.push(...kvs.map(versionOf));
-      if (kvs.length === 0 || versions.at(-1)?.version === 1) return { versions, older: "none" };
-    } catch (error) {
-      if (error instanceof Error && error.cause === OUT_OF_RANGE) return { versions, older: "compacted" };
-      throw error;
-    }
-  }
-  return { versions, older: "available" };
+export async function readKey(key: ByteString): Promise<KeyState> {
+  const { header, kvs = [] } = await call<RangeJson>("kv/range", { key: btoa(key) });
+  return { current: kvs.map(versionOf)[0] ?? null, revision: Number(header.revision) };
 }
 
-/** Sets a key and keeps its lease; null deletes it. Rejects unless the key is still as `seen`; null: it did not exist. */
+/** Sets a key, by default with its lease; null deletes it. Rejects unless the key is still as `seen`; null: it did not exist. */
 export async function writeKey(
   name: ByteString,
   value: ByteString | null,
   seen: Version | null,
+  lease: string = seen?.lease ?? "0",
 ): Promise<void> {
   const key = btoa(name);
   const operation =
-    value === null
-      ? { request_delete_range: { key } }
-      : { request_put: { key, value: btoa(value), lease: seen?.lease } };
+    value === null ? { request_delete_range: { key } } : { request_put: { key, value: btoa(value), lease } };
   const { succeeded = false } = await call<{ readonly succeeded?: boolean }>("kv/txn", {
     compare: [{ key, target: "MOD", mod_revision: seen?.revision ?? 0 }],
     success: [operation],
@@ -134,7 +114,7 @@ export async function* watchKeys(
 }
 
 /** In etcd's API, a zero byte stands for the first key and for no end. */
-function rangeJson({ start, end }: KeyRange): object {
+export function rangeJson({ start, end }: KeyRange): Record<"key" | "range_end", string> {
   return { key: btoa(start || "\0"), range_end: btoa(end ?? "\0") };
 }
 

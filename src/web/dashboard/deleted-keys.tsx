@@ -1,0 +1,61 @@
+import { useState } from "preact/hooks";
+import type { ByteString } from "../../base/byte-string.ts";
+import type { KeyRange } from "../../engine/kv/key-range.ts";
+import { Alert } from "./alert.tsx";
+import { formatCount, readable } from "./format.ts";
+import { describeStamp, findDeletions, type Deletions } from "./history.ts";
+import { useAction } from "./hooks.ts";
+import { HistoryEnd } from "./key-history.tsx";
+import type { Listing } from "./store.ts";
+
+interface DeletedKeysProps {
+  readonly range: KeyRange;
+  /** Its keys exist again, if the search has found them deleted. */
+  readonly listing: Listing;
+  readonly selected: ByteString | null;
+  readonly onSelect: (key: ByteString) => void;
+}
+
+/** Searches only when it is asked to, because it reads all changes of the range. */
+export function DeletedKeys({ range, listing, selected, onSelect }: DeletedKeysProps) {
+  const [deletions, setDeletions] = useState<Deletions | null>(null);
+  const { isRunning, error, run } = useAction();
+  const search = (known: Deletions | null): void =>
+    run(async () => setDeletions(await findDeletions(range, known)));
+  const existing = new Set(listing.keys.map(({ key }) => key));
+  const changes = deletions?.changes.filter(({ key }) => !existing.has(key)) ?? [];
+  return (
+    <section class="stack" aria-label="Deleted keys">
+      {deletions !== null && <h2>Deleted keys</h2>}
+      {changes.length > 0 && (
+        <ul class="lines choices">
+          {changes.map(({ key, revision, stamp }) => (
+            <li key={key}>
+              <button aria-current={key === selected} onClick={() => onSelect(key)}>
+                <span class="grow">
+                  <span class="line mono">{readable(key)}</span>
+                  <span class="line muted small">{describeStamp(stamp)}</span>
+                </span>
+                <span class="muted">{formatCount(revision)}</span>
+              </button>
+            </li>
+          ))}
+        </ul>
+      )}
+      {deletions?.cursor === "" && (
+        <HistoryEnd history={{ ...deletions, changes }} none="No key with this prefix is deleted." />
+      )}
+      <Alert error={error} />
+      <div class="row">
+        <button aria-disabled={isRunning} onClick={() => search(null)}>
+          {deletions === null ? "Find deleted keys" : "Search again"}
+        </button>
+        {deletions !== null && deletions.cursor !== "" && (
+          <button aria-disabled={isRunning} onClick={() => search(deletions)}>
+            Search older changes
+          </button>
+        )}
+      </div>
+    </section>
+  );
+}

@@ -1,0 +1,133 @@
+/** Reads the past of keys from the service History of raft.proto. */
+import type { ByteString } from "../../base/byte-string.ts";
+import type { KeyRange } from "../../engine/kv/key-range.ts";
+import { call } from "./api.ts";
+import { formatLease, formatMoment } from "./format.ts";
+import { rangeJson, type Version } from "./store.ts";
+
+const PAGE_VERSIONS = 10;
+const PAGE_CHANGES = 1000;
+/** A search for deleted keys stops after so many pages, or so many keys, until the user asks for more. */
+const SEARCHED_PAGES = 20;
+const FOUND_KEYS = 100;
+
+/** The gRPC status from a leader of an earlier release. */
+const UNIMPLEMENTED = 12;
+
+/** The message Stamp. */
+interface StampJson {
+  readonly timeMs: number;
+  readonly user: string;
+  readonly address: string;
+  readonly lease: string;
+  readonly expired: boolean;
+}
+
+interface VersionJson extends Pick<Version, "revision" | "version" | "lease"> {
+  readonly value: string;
+}
+
+interface ChangesJson {
+  readonly changes: readonly {
+    readonly key: string;
+    readonly current: VersionJson;
+    readonly stamp?: StampJson | null;
+    readonly previous?: VersionJson | null;
+    readonly previousCompacted: boolean;
+  }[];
+  readonly cursor: string;
+  readonly compactedRevision: number;
+}
+
+export interface PastChange extends Version {
+  /** null: unknown. */
+  readonly stamp: StampJson | null;
+  /** null: the key did not exist, unless `isPreviousCompacted`. */
+  readonly previous: Version | null;
+  readonly isPreviousCompacted: boolean;
+}
+
+export interface History {
+  /** The latest comes first. */
+  readonly changes: readonly PastChange[];
+  /** "": there are no older changes. */
+  readonly cursor: string;
+  readonly compactedRevision: number;
+}
+
+/** Returns the `known` changes of a key up to `lastRevision`, and the page before them. */
+export async function readHistory(
+  key: ByteString,
+  lastRevision: number,
+  known: History | null,
+): Promise<History> {
+  const query = { key: btoa(key), lastRevision, withValues: true, withPrevious: true, limit: PAGE_VERSIONS };
+  let page = await readPage({ ...query, cursor: known?.cursor ?? "" });
+  while (page.changes.length === 0 && page.cursor !== "") {
+    page = await readPage({ ...query, cursor: page.cursor });
+  }
+  return { ...page, changes: [...(known?.changes ?? []), ...page.changes] };
+}
+
+export async function hasChangedAfter(key: ByteString, revision: number): Promise<boolean> {
+  const { changes } = await readPage({ key: btoa(key), limit: 1 });
+  return changes.some((change) => change.revision > revision);
+}
+
+export interface Deletions extends History {
+  /** The keys whose last change has been seen. */
+  readonly seen: ReadonlySet<ByteString>;
+}
+
+/** Continues a search for the keys of a range whose last change is a deletion. */
+export async function findDeletions(range: KeyRange, known: Deletions | null): Promise<Deletions> {
+  const { key, range_end: rangeEnd } = rangeJson(range);
+  const seen = new Set(known?.seen);
+  const found: PastChange[] = [];
+  let cursor = known?.cursor ?? "";
+  for (let pages = 1; ; pages++) {
+    const page = await readPage({ key, rangeEnd, limit: PAGE_CHANGES, cursor });
+    for (const change of page.changes) {
+      if (change.version === 0 && !seen.has(change.key)) found.push(change);
+      seen.add(change.key);
+    }
+    cursor = page.cursor;
+    if (cursor === "" || pages === SEARCHED_PAGES || found.length >= FOUND_KEYS) {
+      return { ...page, changes: [...(known?.changes ?? []), ...found], seen };
+    }
+  }
+}
+
+/** Says when a change was made, and by whom. */
+export function describeStamp(stamp: StampJson | null): string {
+  if (stamp === null) return "Time and author unknown";
+  const { timeMs, user, address, lease, expired } = stamp;
+  const facts = [
+    formatMoment(timeMs),
+    lease === "" ? "" : `lease ${formatLease(lease)} ${expired ? "expired" : "revoked"}`,
+    // The user name is last, so that no name can pass for an address or a lease.
+    address === "" ? "" : `from ${address}`,
+    user === "" ? "" : `by ${user}`,
+  ];
+  return facts.filter((fact) => fact !== "").join(" · ");
+}
+
+async function readPage(query: object): Promise<History> {
+  const page = await call<ChangesJson>("raftkv/Changes", { ...query, newestFirst: true }).catch(
+    (cause: unknown) => {
+      if (!(cause instanceof Error) || cause.cause !== UNIMPLEMENTED) throw cause;
+      throw new Error("The leader runs an earlier release, which cannot show the history.", { cause });
+    },
+  );
+  const changes = page.changes.map(({ key, current, stamp = null, previous = null, previousCompacted }) => ({
+    ...versionOf(key, current),
+    stamp,
+    previous: previous === null ? null : versionOf(key, previous),
+    isPreviousCompacted: previousCompacted,
+  }));
+  return { changes, cursor: page.cursor, compactedRevision: page.compactedRevision };
+}
+
+function versionOf(key: string, { revision, version, lease, value }: VersionJson): Version {
+  return { key: atob(key), value: atob(value), revision, version, lease: lease || "0" };
+}

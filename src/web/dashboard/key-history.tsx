@@ -1,0 +1,163 @@
+import { useLayoutEffect, useMemo, useState } from "preact/hooks";
+import type { ByteString } from "../../base/byte-string.ts";
+import { Alert } from "./alert.tsx";
+import { differenceOf, type DifferencePart } from "./difference.ts";
+import { editableText, formatCount, formatSize, preview } from "./format.ts";
+import { describeStamp, readHistory, type History, type PastChange } from "./history.ts";
+import { useAction } from "./hooks.ts";
+import type { Version } from "./store.ts";
+
+interface KeyHistoryProps {
+  readonly name: ByteString;
+  /** The revision at which the editor has read the key. The history ends there, so both show the same state. */
+  readonly revision: number;
+  /** null: the user may not write the key. */
+  readonly onRestore: ((version: Version) => Promise<void>) | null;
+}
+
+export function KeyHistory({ name, revision, onRestore }: KeyHistoryProps) {
+  const [history, setHistory] = useState<History | null>(null);
+  const [selected, setSelected] = useState<PastChange | null>(null);
+  const { isRunning, error, run } = useAction();
+  const loadMore = (): void => run(async () => setHistory(await readHistory(name, revision, history)));
+  useLayoutEffect(loadMore, []);
+  const changes = history?.changes ?? [];
+
+  return (
+    <section class="stack" aria-label="History">
+      <h3>History</h3>
+      <ol class="lines choices">
+        {changes.map((change) => (
+          <li key={change.revision}>
+            <button aria-current={change === selected} onClick={() => setSelected(change)}>
+              <span class="grow">
+                <span class={`line clipped ${change.version === 0 ? "bad" : "mono"}`}>
+                  {change.version === 0 ? "Deleted" : preview(change.value)}
+                </span>
+                <span class="line muted small">{describeStamp(change.stamp)}</span>
+              </span>
+              <span class="muted">revision {formatCount(change.revision)}</span>
+            </button>
+          </li>
+        ))}
+      </ol>
+      <Alert error={error} />
+      {history !== null && history.cursor !== "" && (
+        <button aria-disabled={isRunning} onClick={loadMore}>
+          Show older versions
+        </button>
+      )}
+      {history?.cursor === "" && <HistoryEnd history={history} none="This key has no changes." />}
+      {selected !== null && (
+        <Comparison key={selected.revision} change={selected} changes={changes} onRestore={onRestore} />
+      )}
+    </section>
+  );
+}
+
+export function HistoryEnd({ history, none }: { readonly history: History; readonly none: string }) {
+  const { changes, compactedRevision } = history;
+  if (compactedRevision > 0) {
+    return (
+      <p class="muted small">The history before revision {formatCount(compactedRevision)} was compacted.</p>
+    );
+  }
+  return changes.length === 0 ? <p class="muted small">{none}</p> : null;
+}
+
+interface ComparisonProps extends Pick<KeyHistoryProps, "onRestore"> {
+  readonly change: PastChange;
+  readonly changes: readonly PastChange[];
+}
+
+/** Shows how a version differs from the one before it, or from another that the user chooses. */
+function Comparison({ change, changes, onRestore }: ComparisonProps) {
+  const [other, setOther] = useState<Version | null>(null);
+  const { isRunning, error, run } = useAction();
+  const others = changes.filter((each) => each !== change && each.version > 0);
+  const base = other ?? change.previous;
+  const [older, newer] = base !== null && base.revision > change.revision ? [change, base] : [base, change];
+  // A deletion stands for the version that it has deleted.
+  const shown = change.version === 0 ? change.previous : change;
+  const isPresent = change === changes[0] && change.version > 0;
+
+  return (
+    <section class="stack" aria-label="Difference">
+      <div class="row">
+        <h3>Revision {formatCount(change.revision)}</h3>
+        <span class="grow" />
+        <label class="row">
+          <span class="muted">Compare with</span>
+          <select onChange={(event) => setOther(others[event.currentTarget.selectedIndex - 1] ?? null)}>
+            <option>the version before</option>
+            {others.map((each) => (
+              <option key={each.revision}>
+                revision {formatCount(each.revision)}
+                {each === changes[0] && " (latest)"}
+              </option>
+            ))}
+          </select>
+        </label>
+      </div>
+      {base === null && change.isPreviousCompacted ? (
+        <p class="muted">The version before was compacted.</p>
+      ) : (
+        <Difference older={older} newer={newer} />
+      )}
+      {shown !== null && <WholeValue version={shown} />}
+      <Alert error={error} />
+      {shown !== null && onRestore !== null && !isPresent && (
+        <div class="row">
+          <button class="primary" aria-disabled={isRunning} onClick={() => run(() => onRestore(shown))}>
+            Restore revision {formatCount(shown.revision)}
+          </button>
+        </div>
+      )}
+    </section>
+  );
+}
+
+/** `older` is null if the key did not exist. */
+function Difference({ older, newer }: { readonly older: Version | null; readonly newer: Version }) {
+  const parts = useMemo(() => differenceOf(older?.value ?? "", newer.value), [older, newer]);
+  return (
+    <>
+      <p class="muted small">
+        From {describeSide(older)} to {describeSide(newer)}
+        {parts.length === 0 && ". The values do not differ."}
+      </p>
+      {parts.length > 0 && (
+        <pre class="difference mono" tabIndex={0}>
+          {parts.map(partElement)}
+        </pre>
+      )}
+    </>
+  );
+}
+
+function describeSide(side: Version | null): string {
+  if (side === null) return "no key";
+  const content = side.version === 0 ? "deleted" : formatSize(side.value.length);
+  return `revision ${formatCount(side.revision)} (${content})`;
+}
+
+function partElement({ kind, text }: DifferencePart) {
+  if (kind === "same") return text;
+  if (kind === "omitted") return <span class="badge muted">{text}</span>;
+  // A line break alone would have no width to colour.
+  const visible = text.replaceAll("\n", "↵\n");
+  return kind === "added" ? <ins class="good">{visible}</ins> : <del class="bad">{visible}</del>;
+}
+
+/** Fills its field only when it is opened, because a value may have megabytes. */
+function WholeValue({ version: { value, revision } }: { readonly version: Version }) {
+  const [isOpen, setOpen] = useState(false);
+  const text = useMemo(() => editableText(value), [value]);
+  const title = `All of revision ${formatCount(revision)}${text === null ? ", in base64" : ""}`;
+  return (
+    <details onToggle={(event) => setOpen(event.currentTarget.open)}>
+      <summary>{title}</summary>
+      {isOpen && <textarea class="mono" rows={7} readOnly aria-label={title} value={text ?? btoa(value)} />}
+    </details>
+  );
+}

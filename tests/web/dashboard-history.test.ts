@@ -1,0 +1,163 @@
+import { expect } from "bun:test";
+import { bytes } from "../any-etcd/etcd-api.ts";
+import { EXECUTABLE } from "../cluster/harness/deployment.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
+import { browserTests } from "./browser.ts";
+import { button, deploy, forgetFailedRequests, hasValue, inspect, region, shows } from "./dashboard-page.ts";
+
+const { longTest } = browserTests();
+
+const config = (replicas: number): string => `{\n  "title": "<i>API</i>",\n  "replicas": ${replicas}\n}`;
+
+longTest("the history goes past a deletion in pages, and any two versions are compared", async (page) => {
+  await using site = await deploy(1);
+  const { cluster, etcd } = site;
+  await cluster.put("/config/api", config(1));
+  await etcd.call("KV/DeleteRange", { key: bytes("/config/api") });
+  for (let n = 10; n < 20; n++) await cluster.put("/config/api", config(n));
+  await page.goto(`${site.url}#keys`);
+  await button(page, /^\/config\/api/).click();
+  const [history, difference] = [region(page, "History"), region(page, "Difference")];
+  await shows(history, /^\d\d:\d\d:\d\d · from 127\.0\.0\.1$/);
+  expect(await history.getByRole("listitem").count()).toBe(10);
+  await button(page, "Show older versions").click();
+  await button(history, /^Deleted/).click();
+  expect(await difference.getByRole("deletion").innerText()).toContain("<i>API</i>");
+  expect(await history.getByRole("listitem").count()).toBe(12);
+  expect(await button(page, "Show older versions").count()).toBe(0);
+
+  await button(history, /"replicas": 12/).click();
+  await shows(difference, /^From revision 5 .* to revision 6 /);
+  expect(await difference.locator("del, ins").allInnerTexts()).toEqual(["11", "12"]);
+  await page.getByLabel("Compare with").selectOption("revision 13 (latest)");
+  await shows(difference, /^From revision 6 .* to revision 13 /);
+  expect(await difference.locator("del, ins").allInnerTexts()).toEqual(["12", "19"]);
+  await page.getByText("All of revision 6").click();
+  await hasValue(page.getByLabel("All of revision 6"), config(12));
+  await inspect(page, "history");
+
+  await cluster.put("/config/api", "newer");
+  await button(page, "Restore revision 6").click();
+  await shows(page, "Nothing was written");
+  expect(await cluster.get("/config/api")).toBe("newer");
+  await page.close();
+});
+
+longTest("deleted keys are found and restored, with their leases while these last", async (page, errors) => {
+  await using site = await deploy(1);
+  const { cluster, etcd } = site;
+  const remove = (key: string): Promise<unknown> => etcd.call("KV/DeleteRange", { key: bytes(key) });
+  const stored = async (key: string): Promise<unknown> =>
+    (await etcd.call("KV/Range", { key: bytes(key) })).kvs;
+  await etcd.call("Lease/LeaseGrant", { ID: "9007199254740993", TTL: 3600 });
+  await etcd.call("KV/Put", { key: bytes("leased"), value: bytes("a"), lease: "9007199254740993" });
+  await etcd.call("Lease/LeaseGrant", { ID: "255", TTL: 2 });
+  await etcd.call("KV/Put", { key: bytes("expired"), value: bytes("b"), lease: "255" });
+  for (const key of ["<b>plain</b>", "back"]) await cluster.put(key, "c");
+  for (const key of ["leased", "<b>plain</b>", "back"]) await remove(key);
+  await cluster.put("back", "again");
+  await waitFor("the lease has expired", async () => (await cluster.get("expired")) === null);
+
+  await page.goto(`${site.url}#keys`);
+  await button(page, "Find deleted keys").click();
+  const deleted = region(page, "Deleted keys");
+  await shows(deleted, "lease ff expired");
+  expect((await deleted.locator(".mono").allInnerTexts()).toSorted()).toEqual([
+    "<b>plain</b>",
+    "expired",
+    "leased",
+  ]);
+  const restore = async (): Promise<void> => {
+    await button(region(page, "History"), /^Deleted/)
+      .first()
+      .click();
+    await button(page, /^Restore revision/).click();
+  };
+
+  await button(deleted, /^leased/).click();
+  await restore();
+  await shows(page, "Version 1");
+  expect(await stored("leased")).toMatchObject([{ value: bytes("a"), lease: "9007199254740993" }]);
+
+  // Without a listener, the question is dismissed.
+  await button(deleted, /^expired/).click();
+  await restore();
+  await shows(page, "Nothing was written: the lease ff has ended.");
+  await inspect(page, "deleted-keys");
+  page.once("dialog", (dialog) => void dialog.accept());
+  await restore();
+  await shows(page, "Version 1");
+  expect(await stored("expired")).toMatchObject([{ value: bytes("b"), lease: "0" }]);
+
+  await page.getByLabel("Prefix").fill("<b>plain</b>");
+  await button(page, "Show the history of this key").click();
+  await shows(page, "This key does not exist");
+  await cluster.put("<b>plain</b>", "meanwhile");
+  await remove("<b>plain</b>");
+  await restore();
+  await shows(page, "Nothing was written: another client has changed the key.");
+  expect(await cluster.get("<b>plain</b>")).toBeNull();
+  await page.close();
+  forgetFailedRequests(errors);
+});
+
+longTest("a binary value of a megabyte is compared, and restored byte for byte", async (page) => {
+  await using site = await deploy(1);
+  const [key, value] = [bytes("blob"), Buffer.alloc(1_000_000, Buffer.from([0x80, 0, 13]))];
+  await site.etcd.call("KV/Put", { key, value });
+  await site.etcd.call("KV/Put", { key, value: Buffer.from(value).fill(0xff, 600_000, 600_001) });
+  await page.goto(`${site.url}#keys`);
+  await button(page, /^blob/).click();
+  await button(page, /revision 3$/).click();
+  await shows(page, "599,940 unchanged bytes");
+  expect(await page.locator("del, ins").allInnerTexts()).toEqual([String.raw`\x80`, String.raw`\xff`]);
+  await button(page, "Show older versions").click();
+  await button(page, /revision 2$/).click();
+  await button(page, "Restore revision 2").click();
+  await shows(page, "Version 3");
+  expect((await site.etcd.call("KV/Range", { key })).kvs).toMatchObject([{ value }]);
+  await page.close();
+});
+
+longTest("keys can be edited while the leader is of a release without the history", async (page, errors) => {
+  await using site = await deploy(1);
+  await site.cluster.put("key", "old");
+  await page.route("**/raftkv/Changes", (route) => route.fulfill({ status: 501, json: { code: 12 } }));
+  await page.goto(`${site.url}#keys`);
+  await button(page, /^key/).click();
+  await shows(page, "The leader runs an earlier release");
+  await page.getByLabel("Value").fill("new");
+  await button(page, "Save").click();
+  await shows(page, "Version 2");
+  expect(await site.cluster.get("key")).toBe("new");
+  await page.close();
+  forgetFailedRequests(errors);
+});
+
+longTest(
+  "the cluster's page shows how far the archive is behind, once an agent has reported",
+  async (page) => {
+    await using site = await deploy(1);
+    const { cluster } = site;
+    await page.goto(site.url);
+    await shows(page, "Healthy");
+    expect(await page.getByText("Backup").count()).toBe(0);
+    await cluster.put("key", "archived");
+    {
+      await using _agent = Bun.spawn(
+        [EXECUTABLE, "backup", "run", "archive", "--address", cluster.frontendAddress],
+        {
+          cwd: cluster.directory,
+          stdout: "ignore",
+          stderr: "ignore",
+        },
+      );
+      await shows(page, "Backup: the archive has every write");
+    }
+    await cluster.put("key", "not archived");
+    await shows(page, /^Backup: \d+\.\d s behind/);
+    await shows(page, "Backup behind");
+    await inspect(page, "backup");
+    await page.close();
+  },
+);
