@@ -4,6 +4,7 @@
  *   read     the log, into a bounded queue (log-reader.ts)
  *   upload   the queue (log-queue.ts)
  *   tend     the folder: find where it ends, and add bases and hashes
+ *   tidy     the archive: remove old objects, and merge small ones (../upkeep/)
  *   report   to all members what is archived
  *
  * Each object is complete by itself, and the listing says where to continue. So the agent has no state to lose.
@@ -13,8 +14,9 @@ import type { Logger } from "../../base/observability/logger.ts";
 import type { Clock } from "../../engine/node/clock.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { readClusterCatalogue, writeBase, writeHash } from "../archive/archive-objects.ts";
-import { sizesSinceBase } from "../archive/catalogue.ts";
+import { sizesSinceBase, type Span } from "../archive/catalogue.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
+import { ArchiveUpkeep } from "../upkeep/archive-upkeep.ts";
 import { baseChunks } from "./base-download.ts";
 import { LogQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
@@ -28,7 +30,10 @@ const REPORT_TIMEOUT_MS = 1000;
 const LONG_CALL_MS = 600_000;
 /** No base is due for less log than this, however small the data is. */
 const MIN_LOG_BYTES = 1024 * 1024;
-/** The folder is listed at least so often, which finds objects that were deleted. */
+const TIDY_PAUSE_MS = 120_000;
+/** How long a base or a hash waits for the reader to find a follower. */
+const FOLLOWER_MS = 300;
+/** While writes arrive, the folder is listed at least so often, which finds objects that were deleted. */
 const LIST_EVERY_MS = 600_000;
 /** While writes arrive, a hash is stored so often, unless hashing would take more than HASH_SHARE of a member's time. */
 const HASH_EVERY_MS = 60_000;
@@ -44,6 +49,8 @@ export interface AgentParts {
   readonly log: Logger;
   /** Random. */
   readonly agentId: string;
+  /** The period that stays restorable. */
+  readonly keepMs: number;
   /** Only tests change it. */
   readonly minLogBytes?: number;
 }
@@ -95,6 +102,7 @@ export class ClusterBackup {
       reader.run(),
       this.#queue.upload(this.#parts.store, this.#clusterId, this.#trouble("write to the archive")),
       this.#tend(),
+      this.#tidy(),
       this.#watchForGaps(),
       this.#keepReporting(),
     ]);
@@ -163,7 +171,7 @@ export class ClusterBackup {
           await this.#storeHash();
         seenBytes = queue.uploadedBytes;
         trouble.succeeded();
-        await waits.until(() => mustList() || needsBase() || queue.uploadedBytes > seenBytes);
+        await waits.until(() => needsBase() || queue.uploadedBytes > seenBytes);
       } catch (error) {
         if (!waits.hasEnded()) await waits.pause(trouble.failed(error));
       }
@@ -172,7 +180,7 @@ export class ClusterBackup {
 
   /** Finds where to continue, and whether a base is due. Another agent may have stored one. */
   async #list(): Promise<void> {
-    const { store, clock, log, minLogBytes = MIN_LOG_BYTES } = this.#parts;
+    const { store, clock, log, keepMs, minLogBytes = MIN_LOG_BYTES } = this.#parts;
     const { neededIndex, uploadedBytes } = this.#queue;
     const span = (await readClusterCatalogue(store, this.#clusterId)).spans.at(-1);
     if (this.#nextListing.atMs === -Infinity && span !== undefined) {
@@ -187,10 +195,13 @@ export class ClusterBackup {
     }
     const { baseBytes, logBytes } = span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesSinceBase(span);
     const dueBytes = Math.max(baseBytes, minLogBytes);
-    this.#isBaseDue = logBytes >= dueBytes;
+    this.#isBaseDue = logBytes >= dueBytes || (span !== undefined && timeSinceBase(span) > keepMs / 2);
     // The listing has compressed sizes, so a base is hardly due before this.
     const untilDue = Math.max(dueBytes - logBytes, dueBytes / 4);
-    this.#nextListing = { atMs: clock.nowMs() + LIST_EVERY_MS, uploadedBytes: uploadedBytes + untilDue };
+    this.#nextListing = {
+      atMs: clock.nowMs() + Math.min(LIST_EVERY_MS, keepMs / 4),
+      uploadedBytes: uploadedBytes + untilDue,
+    };
   }
 
   async #storeBase(): Promise<void> {
@@ -232,6 +243,25 @@ export class ClusterBackup {
     await writeHash(store, this.#clusterId, index, hash);
     this.#owesHash = false;
     this.#nextHashMs = clock.nowMs() + Math.max(HASH_EVERY_MS, tookMs / HASH_SHARE);
+  }
+
+  async #tidy(): Promise<void> {
+    const [waits, queue] = [this.#waits, this.#queue];
+    const { store, keepMs, log } = this.#parts;
+    const upkeep = new ArchiveUpkeep({ store, keepMs, log });
+    const trouble = this.#trouble("remove or merge old objects");
+    const pauseMs = Math.min(TIDY_PAUSE_MS, keepMs / 4);
+    while (!waits.hasEnded()) {
+      await waits.pause(pauseMs);
+      const { uploadedBytes } = queue;
+      // A merge uploads, so it waits for a write.
+      const merges = await waits.until(() => queue.uploadedBytes > uploadedBytes, pauseMs);
+      if (waits.hasEnded() || !this.#hasBase) continue;
+      await upkeep.run(this.#clusterId, merges).then(
+        () => trouble.succeeded(),
+        (error: unknown) => trouble.failed(error),
+      );
+    }
   }
 
   async #watchForGaps(): Promise<void> {
@@ -278,6 +308,10 @@ export class ClusterBackup {
 
   async #source(): Promise<Source> {
     await this.#waits.until(() => this.#reader.source !== null);
+    await this.#waits.until(
+      () => !this.#reader.isAtLeader || this.#parts.sources.all.length === 1,
+      FOLLOWER_MS,
+    );
     if (this.#reader.source === null) throw new RaftKvError("unavailable", "the agent is stopping");
     return this.#reader.source;
   }
@@ -285,4 +319,11 @@ export class ClusterBackup {
   #trouble(task: string): Trouble {
     return new Trouble(this.#parts.clock, this.#parts.log, task);
   }
+}
+
+/** Returns how much time the log after the newest base covers. Only a newer base lets that log expire. */
+function timeSinceBase({ bases, logs, last }: Span): number {
+  const index = bases.at(-1)?.index ?? 0;
+  const first = logs.find((log) => log.index > index && log.firstTimeMs > 0);
+  return first === undefined ? 0 : last.timeMs - Math.max(first.firstTimeMs, bases.at(-1)?.timeMs ?? 0);
 }

@@ -27,6 +27,7 @@ const REPLACED_MS = 500;
 export class LogReader {
   /** The source that has served last. */
   source: Source | null = null;
+  isAtLeader = false;
   /** When the last call began whose answer had every acknowledged write. */
   caughtUpMs = -Infinity;
   /** When a source has last served; at first, the start. */
@@ -143,6 +144,7 @@ export class LogReader {
       throw new RaftKvError("unavailable", "the cluster has no leader");
     if (reply.isCurrent && reply.appliedIndex < from - 1) this.isAhead = true;
     this.source = source;
+    this.isAtLeader = reply.isLeader;
     this.servedMs = this.#waits.clock.nowMs();
     if (from === 0 || from !== queue.nextIndex || this.isAhead) return;
     this.#lacking.clear();

@@ -137,6 +137,18 @@ test("a new base is due when the log is as large as the last one", async () => {
   }
 });
 
+test("a slowly growing log gets a new base in time, so that what is older than the kept period is removed", async () => {
+  const cluster = new BackedCluster();
+  cluster.store.nowMs = () => 1e12 + cluster.clock.nowMs();
+  await cluster.create("first");
+  cluster.startAgent(1e9, 1000);
+  await cluster.write(4000);
+  await cluster.untilArchived();
+  await expectComplete(cluster);
+  const [span] = (await cluster.catalogue()).spans;
+  expect((span?.last.timeMs ?? 0) - (span?.first.timeMs ?? 0)).toBeWithin(1000, 3000);
+});
+
 test("a stop archives the last write, and fails if the archive does not take it", async () => {
   const [cluster, { agent, ended }] = await archived();
   await cluster.write(100);

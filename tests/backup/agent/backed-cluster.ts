@@ -171,13 +171,21 @@ export class BackedCluster {
     node.start();
   }
 
-  startAgent(minLogBytes = 1e9): RunningAgent {
+  startAgent(minLogBytes = 1e9, keepMs = 1e9): RunningAgent {
     const clock = new Process(this.clock);
     const logAt = (level: string) => (message: string) => void this.lines.push(`${level}: ${message}`);
     const log = { debug: logAt("debug"), info: logAt("info"), warn: logAt("warn"), error: logAt("error") };
     const sources = { all: IDS.map((id) => this.#sourceOf(id, clock)), refresh: async () => {} };
     const agentId = `agent-${(this.#agents += 1)}`;
-    const agent = new Agent({ store: this.#storeOf(clock), sources, clock, log, agentId, minLogBytes });
+    const agent = new Agent({
+      store: this.#storeOf(clock),
+      sources,
+      clock,
+      log,
+      agentId,
+      minLogBytes,
+      keepMs,
+    });
     const ended = agent.run().then(
       () => null,
       (error: unknown) => {

@@ -10,7 +10,8 @@ import { systemClock } from "../../../server/system.ts";
 import { ARCHIVE, ARCHIVE_OPTIONS, openArchiveObjects } from "../../shared/archive/archive-options.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, hidden, option } from "../../shared/command.ts";
-import { lastingConnection } from "../../shared/lasting-connection.ts";
+import { duration } from "../../shared/values.ts";
+import { lastingConnection } from "./lasting-connection.ts";
 
 const NOT_ENCRYPTED =
   "the archive is not encrypted, and holds secrets: every value, the hashes of passwords, and the key that signs tokens. Encrypt it with --archive-key";
@@ -25,6 +26,12 @@ export const backupRunCommand = command({
     "archive that cannot be reached. Give --address all members. The agent needs the rights of root. Several agents may write one archive.",
   arguments: { archive: ARCHIVE },
   options: {
+    keep: option(
+      "TIME",
+      duration,
+      "How far back the archive stays restorable. Older objects are removed",
+      "7d",
+    ),
     ...ARCHIVE_OPTIONS,
     "log-level": option("LEVEL", oneOf(LOG_LEVELS), "The least level that is logged", "info"),
     // A frontend passes on its own certificate, and keeps stdin open for as long as it lives.
@@ -49,7 +56,14 @@ export const backupRunCommand = command({
       async start() {
         if (!store.isEncrypting) log.warn(NOT_ENCRYPTED, { archive });
         const sources = new RemoteSources(addresses, dialer, connection.logIn);
-        const agent = new Agent({ store, sources, clock: systemClock, log, agentId: randomUUID() });
+        const agent = new Agent({
+          store,
+          sources,
+          clock: systemClock,
+          log,
+          agentId: randomUUID(),
+          keepMs: 1000 * values.keep,
+        });
         const orphaned = ofFrontend === null ? [] : [Bun.stdin.text().then(() => agent.stop())];
         return {
           announcement: null,

@@ -10,12 +10,12 @@ import { UsageError } from "../../shared/result.ts";
 
 /** Resolves to the command of a frontend's agent, without --address; to null without --backup-to. Rejects if the agent could not start. */
 export async function agentCommandOf(
-  values: ArchiveValues & { readonly "backup-to": string | null },
+  values: ArchiveValues & { readonly "backup-to": string | null; readonly keep: number | null },
   { tls, logLevel }: Config,
   secretPath: string,
 ): Promise<readonly string[] | null> {
   const archive = values["backup-to"];
-  const names = Object.keys(ARCHIVE_OPTIONS) as readonly (keyof ArchiveValues)[];
+  const names = ["keep", ...Object.keys(ARCHIVE_OPTIONS)] as readonly ("keep" | keyof ArchiveValues)[];
   const given = names.filter((name) => values[name] !== null && values[name] !== false);
   if (archive === null) {
     if (given.length > 0) throw new UsageError(`--${given[0]} needs --backup-to`);

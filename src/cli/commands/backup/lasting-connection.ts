@@ -1,12 +1,12 @@
 /** The connection of a command that runs for months. It outlives any one address, token and cluster, and may begin before the cluster. */
-import { RaftKvError } from "../../base/errors.ts";
-import { EtcdClient } from "../../client/etcd-client.ts";
-import type { Dialer } from "../../net/dialer.ts";
-import { chooseAddress } from "./chosen-address.ts";
-import { dialerOf, type ConnectionOptions } from "./client-command.ts";
-import { checkHttps, type ValuesOf } from "./command.ts";
-import { withLogin } from "./password.ts";
-import { UsageError } from "./result.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { EtcdClient } from "../../../client/etcd-client.ts";
+import type { Dialer } from "../../../net/dialer.ts";
+import { chooseAddress } from "../../shared/chosen-address.ts";
+import { dialerOf, type ConnectionOptions } from "../../shared/client-command.ts";
+import { checkHttps, type ValuesOf } from "../../shared/command.ts";
+import { withLogin } from "../../shared/password.ts";
+import { UsageError } from "../../shared/result.ts";
 
 interface LastingConnection {
   readonly addresses: readonly string[];
