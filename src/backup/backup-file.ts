@@ -53,18 +53,6 @@ export async function readBackupFile(
   });
 }
 
-/** Reads and checks a backup without a trailer that fills an open file. The store reads its values from that file. */
-export async function loadBackup(whole: FilePart): Promise<SnapshotContent> {
-  const { path, file } = whole;
-  async function* chunks(): AsyncGenerator<Uint8Array> {
-    for (let at = 0; at < file.size; at += PIECE_BYTES) yield await file.read(at, PIECE_BYTES);
-  }
-  const content = await loadSnapshot(path, firstFileOf(path, chunks()));
-  if (file.size !== content.info.totalBytes) throw corrupted(path, null, NO_SNAPSHOT);
-  await loadSegments(content, whole);
-  return content;
-}
-
 /** Resolves to null if the file is something else, or missing. */
 async function readEtcdSnapshot(
   fs: FileSystem,

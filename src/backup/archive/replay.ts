@@ -10,12 +10,11 @@ import type { KvState } from "../../engine/kv/state/kv-state.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { Entry, Term } from "../../engine/raft/entry.ts";
-import { orClose } from "../../engine/storage/fs/file-system.ts";
 import { ADVICE, unusable } from "../../engine/storage/refusal.ts";
 import type { SnapshotHeader } from "../../engine/storage/snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../../engine/storage/storage.ts";
-import { loadBackup } from "../backup-file.ts";
 import type { ReadableStore } from "./archive-objects.ts";
+import { loadBase } from "./base-loading.ts";
 import type { BaseObject, LogObject } from "./catalogue.ts";
 import type { ArchivePoint } from "./choice.ts";
 import type { Mark } from "./layout.ts";
@@ -27,6 +26,8 @@ export interface ArchiveReading {
   readonly store: ReadableStore;
   /** Where the values of a state go. It needs room for a base and the log after it. */
   readonly directory: string;
+  /** The values of the base get files that a new member takes over without a copy. A killed process leaves them in `directory`. */
+  readonly movesSegments?: boolean;
   /** Is told what is being read. May throw, which ends the reading. */
   readonly onProgress?: (text: string) => void;
 }
@@ -38,7 +39,9 @@ export class Replay implements AsyncDisposable {
   /** The store has every change from this revision on. */
   readonly baseCompactedRevision: Revision;
   readonly #reading: ArchiveReading;
+  /** Gets the values of the log. */
   readonly #file: ScratchFile;
+  readonly #files: AsyncDisposable;
   #term: Term;
   #configuration: Configuration;
   /** The compacted revision of the state, which `history` hides. */
@@ -47,12 +50,14 @@ export class Replay implements AsyncDisposable {
   private constructor(
     reading: ArchiveReading,
     base: BaseObject,
-    file: ScratchFile,
     content: SnapshotContent,
+    file: ScratchFile,
+    files: AsyncDisposable,
   ) {
     this.#reading = reading;
     this.base = base;
     this.#file = file;
+    this.#files = files;
     this.#term = content.info.position.term;
     this.#configuration = content.configuration;
     this.baseCompactedRevision = content.state.store.compactedRevision;
@@ -67,21 +72,18 @@ export class Replay implements AsyncDisposable {
     damaged: DamagedObjects,
   ): Promise<Replay | null> {
     const path = `${reading.store.location}/${base.name}`;
-    const file = await ScratchFile.create(reading.directory);
+    await using files = new AsyncDisposableStack();
+    const create = async (keepsName: boolean): Promise<ScratchFile> =>
+      files.adopt(await ScratchFile.create(reading.directory, keepsName), (file) => file.close());
+    const shared = await create(false);
+    const createOwn = reading.movesSegments === true ? (): Promise<ScratchFile> => create(true) : null;
     try {
-      return await orClose(file, async () => {
-        for await (const chunk of reading.store.get(base.name)) {
-          await file.append(chunk);
-          report(
-            reading,
-            `reading the base of revision ${base.revision}: ${Math.floor(file.size / 2 ** 20)} MiB`,
-          );
-        }
-        const content = await loadBackup({ path, file, start: 0 });
-        if (content.clusterId !== base.clusterId || content.info.position.index !== base.index)
-          throw new RaftKvError("corruption", `${path} does not have the state that its name says`);
-        return new Replay(reading, base, file, content);
-      });
+      const content = await loadBase(path, reading.store.get(base.name), { shared, createOwn }, (bytes) =>
+        report(reading, `reading the base of revision ${base.revision}: ${Math.floor(bytes / 2 ** 20)} MiB`),
+      );
+      if (content.clusterId !== base.clusterId || content.info.position.index !== base.index)
+        throw new RaftKvError("corruption", `${path} does not have the state that its name says`);
+      return new Replay(reading, base, content, shared, files.move());
     } catch (error) {
       if (!isDamage(error)) throw error;
       damaged.set(base.name, error.message.replace(`. ${ADVICE}`, ""));
@@ -116,7 +118,7 @@ export class Replay implements AsyncDisposable {
         this.#apply(entry, command);
         if (this.#isAt(point)) return true;
       }
-      await this.#file.spill(machine.store.segments);
+      this.#file.spill(machine.store.segments);
       report(this.#reading, `applying the log: revision ${machine.revision}`);
     }
     return false;
@@ -137,8 +139,8 @@ export class Replay implements AsyncDisposable {
     return hash;
   }
 
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.#file.close();
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#files[Symbol.asyncDispose]();
   }
 
   #isAt(point: ArchivePoint): boolean {

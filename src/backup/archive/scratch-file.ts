@@ -1,6 +1,6 @@
 import { randomUUID } from "node:crypto";
-import { readSync } from "node:fs";
-import { open, rm, type FileHandle } from "node:fs/promises";
+import { readSync, writeSync } from "node:fs";
+import { open, rename, rm, type FileHandle } from "node:fs/promises";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { SegmentSet } from "../../engine/kv/store/segment-set.ts";
 import type { Spool, SpoolFile } from "../../engine/kv/store/spool.ts";
@@ -14,40 +14,62 @@ interface Extent {
 }
 
 /**
- * Holds the values of a state that is being restored: first the base, then what the log adds. The file loses its name at once, so
- * that a killed process leaves no secrets behind. Methods fail with RaftKvError "diskFull" or "io".
+ * Holds the values of a state that is being restored: first the base, then what the log adds. Unless it keeps its name, it loses
+ * it at once, so that a killed process leaves no secrets behind. Methods fail with RaftKvError "diskFull" or "io".
  */
 export class ScratchFile implements ReadFile {
   size = 0;
   readonly #directory: string;
+  readonly #path: string;
   readonly #file: FileHandle;
   readonly #extents = new Map<Spool, Extent[]>();
 
-  private constructor(directory: string, file: FileHandle) {
+  private constructor(directory: string, path: string, file: FileHandle) {
+    this.#path = path;
     this.#directory = directory;
     this.#file = file;
   }
 
-  static async create(directory: string): Promise<ScratchFile> {
+  static async create(directory: string, keepsName = false): Promise<ScratchFile> {
     const path = `${directory}/raftkv-restore-${randomUUID().slice(0, 8)}.tmp`;
     try {
-      const file = await open(path, "ax+", 0o600);
-      await rm(path);
-      return new ScratchFile(directory, file);
+      const file = await open(path, "ax+", keepsName ? undefined : 0o600);
+      if (!keepsName) await rm(path);
+      return new ScratchFile(directory, path, file);
     } catch (error) {
       throw failure(directory, error);
     }
   }
 
-  async append(bytes: Uint8Array): Promise<void> {
-    await this.#file.appendFile(bytes).catch((error: unknown) => {
+  /** Synchronous, because a copy to the page cache takes less time than a call of another thread. */
+  append(bytes: Uint8Array): void {
+    try {
+      for (let at = 0; at < bytes.length;) at += writeSync(this.#file.fd, bytes, at);
+    } catch (error) {
       throw failure(this.#directory, error);
-    });
+    }
     this.size += bytes.length;
   }
 
+  /** Begins to sync a complete file that has kept its name. Returns its `moveTo`: see MovableFile. */
+  finish(): (path: string) => Promise<boolean> {
+    const synced = this.#file.datasync().then(
+      () => null,
+      (error: unknown) => failure(this.#directory, error),
+    );
+    return async (path) => {
+      const error = await synced;
+      if (error !== null) throw error;
+      // It has been moved already, or the path is on another file system.
+      return rename(this.#path, path).then(
+        () => true,
+        () => false,
+      );
+    };
+  }
+
   /** Moves the full chunks of the segments out of memory. */
-  async spill(segments: SegmentSet): Promise<void> {
+  spill(segments: SegmentSet): void {
     for (const spool of segments
       .takeUnwritten()
       .flatMap((segment) => SEGMENT_PARTS.map((part) => segment[part]))) {
@@ -56,7 +78,7 @@ export class ScratchFile implements ReadFile {
       spool.file ??= this.#spoolFileOf(extents);
       for (let bytes = spool.unwritten(0); bytes !== null; bytes = spool.unwritten(0)) {
         extents.push({ offset: spool.writtenBytes, position: this.size });
-        await this.append(bytes);
+        this.append(bytes);
         spool.wrote(spool.writtenBytes + bytes.length);
       }
     }
@@ -75,8 +97,9 @@ export class ScratchFile implements ReadFile {
     }
   }
 
-  close(): Promise<void> {
-    return this.#file.close();
+  async close(): Promise<void> {
+    await this.#file.close();
+    await rm(this.#path, { force: true });
   }
 
   #spoolFileOf(extents: readonly Extent[]): SpoolFile {

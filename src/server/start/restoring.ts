@@ -8,6 +8,7 @@ import {
 } from "../../backup/restore-source.ts";
 import { stoppingError } from "../../base/errors.ts";
 import { createLogger } from "../../base/observability/logger.ts";
+import { orClose } from "../../engine/storage/fs/file-system.ts";
 import { UNBUMPED_RISK } from "../../engine/storage/recovery/restored-state.ts";
 import { systemClock } from "../system.ts";
 import { loggedProgress } from "./import-progress.ts";
@@ -17,7 +18,7 @@ const LOG_INTERVAL_MS = 2000;
 
 /** `source` is an archive, or the path of a snapshot. Rejects as openSnapshotSource and openArchiveSource. */
 export async function openBackup(
-  { fs, id, stateDirectory }: NewServer,
+  { fs, id, stateDirectory }: Pick<NewServer, "fs" | "id" | "stateDirectory">,
   source: ArchiveSource | string,
   bump: number,
   stop: AbortSignal,
@@ -31,10 +32,25 @@ export async function openBackup(
     log.info("restoring from an archive", { step: text });
     logAtMs = systemClock.nowMs() + LOG_INTERVAL_MS;
   };
-  // In a container, no other directory may be writable.
-  const backup = await openArchiveSource(source, bump, { directory: stateDirectory, onProgress });
+  // Beside the member's files, so that segments can be moved there. An earlier restore may have been killed.
+  const directory = `${stateDirectory}/restoring_${id}`;
+  const remove = async (): Promise<void> => {
+    for (const name of (await fs.listDirectory(directory)) ?? []) await fs.removeFile(`${directory}/${name}`);
+    await fs.removeDirectory(directory);
+  };
+  await remove();
+  await fs.makeDirectory(directory);
+  const backup = await orClose({ close: remove }, () =>
+    openArchiveSource(source, bump, { directory, movesSegments: true, onProgress }),
+  );
   for (const warning of backup.warnings) log.warn(warning);
-  return backup;
+  return {
+    ...backup,
+    async [Symbol.asyncDispose]() {
+      await backup[Symbol.asyncDispose]();
+      await remove();
+    },
+  };
 }
 
 export function logRestored(

@@ -7,6 +7,7 @@
 import { assert } from "../../../base/assert.ts";
 import { holdSegments, type FrozenSegment } from "../../kv/store/frozen-store.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
+import type { SpoolFile } from "../../kv/store/spool.ts";
 import {
   SEGMENT_PARTS,
   type SegmentInfo,
@@ -217,7 +218,13 @@ export class ValueFiles {
   }
 }
 
-/** Copies segments into the directory of a new server, and syncs the files. Resolves to their numbers. */
+/** A file of a sealed segment, which a restore has written for a new server. */
+export interface MovableFile extends SpoolFile {
+  /** Renames the file, whose content is then durable. Resolves to false if it must be copied. It stays readable. */
+  readonly moveTo?: (path: string) => Promise<boolean>;
+}
+
+/** Copies or moves segments into the directory of a new server, and syncs the files. Resolves to their numbers. */
 export async function copySegments(
   fs: FileSystem,
   directory: string,
@@ -226,7 +233,10 @@ export async function copySegments(
   const piece = Buffer.allocUnsafe(PIECE_BYTES);
   for (const [at, { segment, info }] of frozen.entries()) {
     for (const part of SEGMENT_PARTS) {
-      const file = await DraftFile.create(fs, `${directory}/${valueFileName(at + 1, part)}`);
+      const path = `${directory}/${valueFileName(at + 1, part)}`;
+      const source: MovableFile | null = segment[part].file;
+      if ((await source?.moveTo?.(path)) === true) continue;
+      const file = await DraftFile.create(fs, path);
       try {
         while (file.size < info[part].size) {
           const length = Math.min(piece.length, info[part].size - file.size);

@@ -1,0 +1,103 @@
+/** Loads a base (snapshot-stream.ts) in one pass, as it arrives. */
+import { setImmediate } from "node:timers/promises";
+import type { FileSum } from "../../engine/kv/store/value-segment.ts";
+import { corrupted } from "../../engine/storage/refusal.ts";
+import { loadSnapshot, SnapshotEnd } from "../../engine/storage/snapshot/snapshot-file.ts";
+import type { SnapshotContent } from "../../engine/storage/storage.ts";
+import {
+  loadSegment,
+  spoolFileOf,
+  SumCheck,
+  type FilePart,
+} from "../../engine/storage/values/segment-reading.ts";
+import type { MovableFile } from "../../engine/storage/values/value-files.ts";
+import type { ScratchFile } from "./scratch-file.ts";
+
+/** Where the segments go. The store reads from these files. */
+export interface BaseFiles {
+  readonly shared: ScratchFile;
+  /** Creates a file for the values of one segment, which a new member can take over. null: they go to `shared`. */
+  readonly createOwn: (() => Promise<ScratchFile>) | null;
+}
+
+/** `path` is for messages. `onBytes` gets how many have arrived. Rejects with RaftKvError "corruption", and as its arguments. */
+export async function loadBase(
+  path: string,
+  chunks: AsyncIterable<Uint8Array>,
+  { shared, createOwn }: BaseFiles,
+  onBytes: (bytes: number) => void,
+): Promise<SnapshotContent> {
+  await using pieces = new Pieces(chunks, onBytes);
+  const copy = async (sum: FileSum, file: ScratchFile): Promise<FilePart> => {
+    const start = file.size;
+    for (const check = new SumCheck(path, sum); check.missingBytes > 0;) {
+      const piece = await pieces.next(({ length }) => Math.min(length, check.missingBytes));
+      check.add(piece);
+      file.append(piece);
+    }
+    return { path, file, start };
+  };
+  const content = await loadSnapshot(path, checkpointOf(pieces));
+  const { segments = [], historyStart = 0 } = content.segmentList ?? {};
+  const { store } = content.state;
+  for (const info of segments) {
+    const keys = await copy(info.keys, shared);
+    const segment = await loadSegment(store, info, historyStart, keys);
+    const own = (await createOwn?.()) ?? null;
+    const values: MovableFile = {
+      ...spoolFileOf(await copy(info.values, own ?? shared)),
+      ...(own !== null && { moveTo: own.finish() }),
+    };
+    segment.keys.file = spoolFileOf(keys);
+    segment.values.file = values;
+  }
+  // The envelope is checked to its end only now.
+  if ((await pieces.next(({ length }) => length)).length > 0)
+    throw corrupted(path, null, "it has bytes after its last segment");
+  store.restoreRevisions(store.revision, store.compactedRevision);
+  return content;
+}
+
+async function* checkpointOf(pieces: Pieces): AsyncGenerator<Uint8Array> {
+  for (const end = new SnapshotEnd(); !end.isReached;) {
+    const piece = await pieces.next((bytes) => end.take(bytes));
+    if (piece.length === 0) return;
+    yield piece;
+  }
+}
+
+/** Cuts a stream without copying. The next chunk is fetched and decompressed while the last one is used. */
+class Pieces implements AsyncDisposable {
+  readonly #chunks: AsyncIterator<Uint8Array>;
+  readonly #onBytes: (bytes: number) => void;
+  #ahead: Promise<IteratorResult<Uint8Array>>;
+  #rest: Uint8Array = new Uint8Array(0);
+  #bytes = 0;
+
+  constructor(chunks: AsyncIterable<Uint8Array>, onBytes: (bytes: number) => void) {
+    this.#chunks = chunks[Symbol.asyncIterator]();
+    this.#onBytes = onBytes;
+    this.#ahead = this.#chunks.next();
+  }
+
+  /** Resolves to as many of the next bytes as `wanted` returns for them; to none at the end. */
+  async next(wanted: (bytes: Uint8Array) => number): Promise<Uint8Array> {
+    while (this.#rest.length === 0) {
+      const step = await this.#ahead;
+      if (step.done === true) return this.#rest;
+      this.#rest = step.value;
+      this.#ahead = this.#chunks.next();
+      // Lets the stream hand its work to another thread. Its failure is thrown when the chunk is needed.
+      await Promise.race([this.#ahead.catch(() => {}), setImmediate()]);
+      this.#onBytes((this.#bytes += step.value.length));
+    }
+    const piece = this.#rest.subarray(0, wanted(this.#rest));
+    this.#rest = this.#rest.subarray(piece.length);
+    return piece;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#ahead.catch(() => {});
+    await this.#chunks.return?.();
+  }
+}
