@@ -146,6 +146,15 @@ export class ControlPlane implements AsyncDisposable {
     return stdout.toString();
   }
 
+  /** Resolves to the flags with which a command of RaftKV calls the members. */
+  async clientFlags(): Promise<readonly string[]> {
+    const [pki, tls] = [this.#path(0, "pki/etcd"), join(this.directory, "client")];
+    await $`mkdir -p ${tls} && cp ${pki}/ca.crt ${tls}`;
+    for (const kind of ["crt", "key"]) await $`cp ${pki}/healthcheck-client.${kind} ${tls}/tls.${kind}`;
+    const addresses = MACHINES.map((n) => `${this.#network.addressOf(n)}:2379`);
+    return [`--tls=${tls}`, `--address=${addresses.join()}`];
+  }
+
   async makeLeader(n: number): Promise<void> {
     const isLeader = async (each: number): Promise<boolean> =>
       (await this.etcdctl(each, "endpoint", "status")).split(", ").includes("true");

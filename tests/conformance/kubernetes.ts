@@ -2,6 +2,7 @@
  * Moves the control plane of a real Kubernetes from etcd to RaftKV, through failures and a restore, and back to etcd:
  *
  *   bun tests/conformance/kubernetes.ts
+ *   bun tests/conformance/kubernetes.ts undo      only deletes a namespace, and brings it back from an archive
  *
  * It needs root, Go, and on the PATH kubeadm, kube-apiserver and kubectl; without those it is skipped. conda-forge has them:
  *
@@ -22,6 +23,7 @@ import { CONFIG_MAPS, KubernetesApi, type KubernetesObject, type Watch } from ".
 const PROGRAMS = ["kubeadm", "kube-apiserver", "kubectl", "unshare", "curl"];
 /** The argument with which this program starts itself in a network namespace. */
 const ISOLATED = "--isolated";
+const ONLY_UNDO = process.argv.includes("undo");
 const BUMP = 1_000_000_000;
 const WRITERS = 4;
 /** The API server renews these every ten seconds. */
@@ -243,6 +245,76 @@ async function loseQuorum(setup: Setup): Promise<string> {
   return `--force-new-cluster recovers from the loss of two members, and they are added again; ${summary}`;
 }
 
+async function startOnRaftKv(setup: Setup): Promise<string> {
+  await setup.plane.install(EXECUTABLE);
+  await setup.plane.start([0]);
+  await Promise.all([startApiServer(setup), setup.plane.add(1).then(() => setup.plane.add(2))]);
+  return "three members of RaftKV are started";
+}
+
+function shopPath(kind: string): string {
+  return `/api/v1/namespaces/shop/${kind}`;
+}
+
+/** The API server keeps running, and must learn of the objects through its watches. */
+async function undoFromArchive({ plane, api }: Setup): Promise<string> {
+  const archive = join(plane.directory, "archive");
+  const flags = await plane.clientFlags();
+  const raftkv = async (...args: readonly string[]) =>
+    JSON.parse(await $`${EXECUTABLE} ${args} ${flags} --json`.nothrow().text());
+  const revision = async (): Promise<string> =>
+    String(JSON.parse(await plane.etcdctl(0, "get", "none", "--write-out=json")).header.revision);
+  const untilArchived = (at: string): Promise<unknown> =>
+    poll(
+      `revision ${at} is archived`,
+      async () => (await raftkv("get", "none", "--from", archive, "--at", at)).at,
+    );
+  const log = Bun.file(join(plane.directory, "agent.log"));
+  await using _ = Bun.spawn([EXECUTABLE, "backup", "run", archive, ...flags], {
+    stdout: log,
+    stderr: log,
+  });
+  await untilArchived(await revision());
+
+  const kinds = ["configmaps", "secrets", "serviceaccounts"];
+  await api.call("POST", "/api/v1/namespaces", { metadata: { name: "shop" } });
+  for (let n = 0; n < 50; n++) {
+    const object = { metadata: { name: `item-${n}` }, data: { bytes: btoa(`\0\xff${n}`) } };
+    await Promise.all(kinds.map((kind) => api.call("POST", shopPath(kind), object)));
+  }
+  // From the API server's cache. An object that is written again has a new resource version.
+  const objects = async (): Promise<readonly object[]> => {
+    const lists = await Promise.all(
+      kinds.map((kind) => api.call("GET", `${shopPath(kind)}?resourceVersion=0`)),
+    );
+    return lists.flatMap(
+      (list) => JSON.parse(list, (name, value) => (name === "resourceVersion" ? undefined : value)).items,
+    );
+  };
+  const before = await poll("the cache has the objects", () =>
+    objects().then((all) => all.length === 150 && all),
+  );
+  const intact = await revision();
+  for (const kind of kinds) await api.call("DELETE", shopPath(kind));
+  await poll("the objects are gone", async () => (await objects()).length === 0);
+  await api.createConfigMap("after-the-deletion");
+  const compacted = await revision();
+  await plane.etcdctl(0, "compact", compacted);
+  await untilArchived(compacted);
+
+  for (const kind of kinds) {
+    const undo = ["undo", "--prefix", `/registry/${kind}/shop/`, "--to", intact, "--yes"];
+    match((await raftkv(...undo)).error.message, /is compacted.*--from ARCHIVE/);
+    const result = await raftkv(...undo, "--from", archive);
+    deepEqual([result.error, result.ok, result.counts?.put], [undefined, true, 50]);
+  }
+  await poll("the objects are back", async () => (await objects()).length === before.length);
+  deepEqual(await objects(), before);
+  await api.call("GET", `${CONFIG_MAPS}/after-the-deletion`);
+  await api.call("PATCH", `${shopPath("configmaps")}/item-0`, { data: { bytes: "changed" } });
+  return `the ${before.length} objects of a namespace are deleted and compacted, and undo --from brings them back`;
+}
+
 async function saveSnapshot(plane: ControlPlane): Promise<string> {
   const path = join(plane.directory, "snapshot.db");
   await plane.etcdctl(0, "snapshot", "save", path);
@@ -302,11 +374,13 @@ async function runSteps(directory: string): Promise<void> {
     moveToRaftKv,
     () => killLeader(setup, 1),
     () => killLeader(setup, 0),
+    undoFromArchive,
     loseQuorum,
     restoreWithBump,
     moveBack,
   ];
-  for (const step of steps) report(`Kubernetes ${version}: ${await step(setup)}`, null);
+  for (const step of ONLY_UNDO ? [startOnRaftKv, undoFromArchive] : steps)
+    report(`Kubernetes ${version}: ${await step(setup)}`, null);
 }
 
 if (process.argv.includes(ISOLATED)) {
@@ -321,7 +395,15 @@ if (process.argv.includes(ISOLATED)) {
 const missing = PROGRAMS.filter((name) => Bun.which(name) === null);
 const whySkipped = missing.length > 0 ? `not on the PATH: ${missing.join(", ")}` : whyUnavailable();
 if (whySkipped === null) {
-  await buildGoPrograms();
-  const command = ["unshare", "--net", process.execPath, import.meta.path, ISOLATED];
+  // Of those programs, the undo needs only etcdctl.
+  if (!ONLY_UNDO || Bun.which(join(TOOLS, "etcdctl")) === null) await buildGoPrograms();
+  const command = [
+    "unshare",
+    "--net",
+    process.execPath,
+    import.meta.path,
+    ISOLATED,
+    ...process.argv.slice(2),
+  ];
   process.exitCode = await Bun.spawn(command, { stdout: "inherit" }).exited;
 } else process.stdout.write(`skipped Kubernetes (see docs/kubernetes.md): ${whySkipped}\n`);

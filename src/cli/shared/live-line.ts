@@ -1,5 +1,5 @@
 const INTERVAL_MS = 200;
-const ERASE_LINE = "\r\u001B[K";
+export const ERASE_LINE = "\r\u001B[K";
 const MEBIBYTE = 1024 * 1024;
 
 /** A line on stderr that shows how far a command has got. It appears on terminals only. */

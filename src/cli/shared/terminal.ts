@@ -1,4 +1,5 @@
 import { RaftKvError } from "../../base/errors.ts";
+import { ERASE_LINE } from "./live-line.ts";
 import type { Output } from "./result.ts";
 
 /** Prints the output as text or JSON. Resolves when all of it is written, so that the process may exit. */
@@ -16,9 +17,9 @@ export function printText(text: string): Promise<boolean> {
   return write(Bun.stdout, text);
 }
 
-/** Prints a line for people on stderr, also with --json. */
+/** Prints a line for people on stderr, also with --json. It replaces a LiveLine. */
 export async function printRemark(line: string): Promise<void> {
-  await write(Bun.stderr, `${line}\n`);
+  await write(Bun.stderr, `${process.stderr.isTTY ? ERASE_LINE : ""}${line}\n`);
 }
 
 /** Asks a person, and throws RaftKvError unless the answer is yes. A program that gives the input or takes the output is not asked. */

@@ -54,7 +54,7 @@ function act(model: ModelCluster, what: bigint | readonly Required<Write>[]): vo
   );
 }
 
-test("beside other writers, lost calls and compactions, an undo overwrites no later write and restores every other key", async () => {
+test("H6: beside other writers, lost calls and compactions, an undo overwrites no later write and restores every other key", async () => {
   const scenario = fc.record({
     kind: fc.constantFrom("revision" as const, "to" as const),
     before: fc.array(action, { minLength: 2, maxLength: 8 }),

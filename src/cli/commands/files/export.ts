@@ -11,7 +11,7 @@ import { argument, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { showingBytes } from "../../shared/live-line.ts";
 import { filePath, utf8Text } from "../../shared/values.ts";
-import { AT_OPTION, openReading } from "../keys/past-options.ts";
+import { openReading, READING_OPTIONS } from "../keys/past-options.ts";
 
 export const exportCommand = clientCommand({
   name: "export",
@@ -25,7 +25,7 @@ export const exportCommand = clientCommand({
   arguments: { file: argument(filePath, 'The file to write. "-" writes to stdout') },
   options: {
     prefix: option("TEXT", utf8Text, "Only keys that begin with this"),
-    ...AT_OPTION,
+    ...READING_OPTIONS,
     ...BASE64_OPTION,
   },
   timeoutSeconds: 30,
@@ -41,7 +41,7 @@ export const exportCommand = clientCommand({
       const { file, prefix, base64, address, timeout, dialer } = values;
       const range = keysWithPrefix(argumentBytes(prefix ?? "", base64).toString("latin1"));
       await using cleanup = new AsyncDisposableStack();
-      const { past, revision, fields } = await openReading(values, cleanup);
+      const { past, revision, fields } = await openReading(values, cleanup, signal);
       if (revision !== null) {
         let entries = 0;
         const lines = pastLines(past, range, revision, signal, () => (entries += 1));

@@ -6,7 +6,7 @@ import { printKeys } from "../../shared/key-listing.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText } from "../../shared/keys.ts";
 import { done } from "../../shared/result.ts";
 import { utf8Text } from "../../shared/values.ts";
-import { AT_OPTION, openReading } from "./past-options.ts";
+import { openReading, READING_OPTIONS } from "./past-options.ts";
 
 export const getCommand = clientCommand({
   name: "get",
@@ -23,7 +23,7 @@ export const getCommand = clientCommand({
       "linearizable: the newest value. local: what any one server has, which may be old, but works without a leader",
       "linearizable",
     ),
-    ...AT_OPTION,
+    ...READING_OPTIONS,
     ...BASE64_OPTION,
   },
   timeoutSeconds: 5,

@@ -13,7 +13,7 @@ import { UsageError } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { printRemark, printText } from "../../shared/terminal.ts";
 import { utf8Text } from "../../shared/values.ts";
-import { openPast, pastPoint } from "./past-options.ts";
+import { FROM_OPTIONS, openPast, pastPoint } from "./past-options.ts";
 
 /** A longer history is printed as several tables, so that it need not fit into memory. */
 const TABLE_ROWS = 10_000;
@@ -28,6 +28,7 @@ export const historyCommand = clientCommand({
   options: {
     prefix: flag("Show the changes of all keys that begin with KEY"),
     since: option("REVISION|TIME", pastPoint, "Only changes from then on, such as 1h, 14:05 or a revision"),
+    ...FROM_OPTIONS,
     ...BASE64_OPTION,
   },
   timeoutSeconds: 30,
@@ -37,7 +38,7 @@ export const historyCommand = clientCommand({
     const key = argumentBytes(values.key, values.base64).toString("latin1");
     if (key === "" && !prefix) throw new UsageError("KEY is empty: with --prefix, that means all keys");
     await using cleanup = new AsyncDisposableStack();
-    const past = await openPast(values, cleanup);
+    const past = await openPast(values, null, cleanup);
     const zone = since?.kind === "time" ? since.zone : localZone();
     const first = await firstRevisionOf(past, since, zone);
     const range = prefix ? keysWithPrefix(key) : singleKey(key);
@@ -69,7 +70,7 @@ export const historyCommand = clientCommand({
 async function firstRevisionOf(past: Past, since: PastPoint | null, zone: string): Promise<Revision | null> {
   const query = since?.kind === "time" ? { timeMs: since.timeMs - 1 } : { revision: since?.revision ?? 1 };
   const { outcome, revision, timeMs } = await past.moment(query);
-  if (outcome === "compacted") {
+  if (outcome === "compacted" && revision > 1) {
     const oldest = revisionText({ revision, timeMs: timeMs || null, zone });
     await printRemark(
       past.kind === "cluster"

@@ -6,7 +6,7 @@ import { printKeys } from "../../shared/key-listing.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { UsageError } from "../../shared/result.ts";
 import { utf8Text } from "../../shared/values.ts";
-import { AT_OPTION, openReading } from "./past-options.ts";
+import { openReading, READING_OPTIONS } from "./past-options.ts";
 
 export const listCommand = clientCommand({
   name: "list",
@@ -19,7 +19,7 @@ export const listCommand = clientCommand({
     prefix: option("TEXT", utf8Text, "The same as PREFIX"),
     limit: option("N", integer(1, 1_000_000_000), "Print at most this many keys"),
     "keys-only": flag("Print no values"),
-    ...AT_OPTION,
+    ...READING_OPTIONS,
     ...BASE64_OPTION,
   },
   timeoutSeconds: 5,

@@ -1,4 +1,8 @@
 /** The options with which commands read the past. */
+import { readCatalogue } from "../../../backup/archive/archive-objects.ts";
+import type { ClusterCatalogue } from "../../../backup/archive/catalogue.ts";
+import { chooseCluster } from "../../../backup/archive/choice.ts";
+import { ArchivePast } from "../../../backup/undo/archive-past.ts";
 import { ClusterPast } from "../../../backup/undo/cluster-past.ts";
 import {
   findPoint,
@@ -20,7 +24,14 @@ import { EtcdClient } from "../../../client/etcd-client.ts";
 import { HistoryClient } from "../../../client/history.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { Dialer } from "../../../net/dialer.ts";
-import { option } from "../../shared/command.ts";
+import {
+  ARCHIVE_OPTIONS,
+  archiveLocation,
+  openArchiveObjects,
+} from "../../shared/archive/archive-options.ts";
+import { commandReading, FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
+import { option, type ValuesOf } from "../../shared/command.ts";
+import { LiveLine } from "../../shared/live-line.ts";
 import { UsageError } from "../../shared/result.ts";
 import { printRemark } from "../../shared/terminal.ts";
 
@@ -35,9 +46,22 @@ export const pastPoint: ValueReader<PastPoint> = {
   },
 };
 
-export const AT_OPTION = {
-  at: option("REVISION|TIME", pastPoint, `Read the keys as they were then: ${PAST_POINT_FORMS}`),
+export const FROM_OPTIONS = {
+  from: option(
+    "ARCHIVE",
+    archiveLocation,
+    "Read the past from this continuous backup: a directory, or s3://BUCKET/PREFIX",
+  ),
+  "from-cluster": FROM_CLUSTER,
+  ...ARCHIVE_OPTIONS,
 };
+
+export const READING_OPTIONS = {
+  at: option("REVISION|TIME", pastPoint, `Read the keys as they were then: ${PAST_POINT_FORMS}`),
+  ...FROM_OPTIONS,
+};
+
+type FromValues = ValuesOf<typeof FROM_OPTIONS>;
 
 interface Connection {
   readonly address: string;
@@ -54,9 +78,38 @@ export function openCluster(
   return { etcd, cluster: new ClusterPast(etcd, cleanup.use(new HistoryClient(address, timeout, dialer))) };
 }
 
-/** Resolves to the archive of --from, or else to the cluster. */
-export async function openPast(values: Connection, cleanup: AsyncDisposableStack): Promise<Past> {
-  return openCluster(values, cleanup).cluster;
+/** Resolves to the archive of --from; to null without it. `choose` picks one of its clusters. */
+export async function openArchive(
+  values: FromValues,
+  cleanup: AsyncDisposableStack,
+  choose: (
+    location: string,
+    clusters: readonly ClusterCatalogue[],
+  ) => ClusterCatalogue | Promise<ClusterCatalogue>,
+  signal?: AbortSignal,
+): Promise<Past | null> {
+  if (values.from === null) {
+    if (values["from-cluster"] !== null) throw new UsageError("--from-cluster needs --from ARCHIVE");
+    return null;
+  }
+  const store = await openArchiveObjects(values.from, values, "read");
+  const clusters = await readCatalogue(store);
+  const cluster = await choose(store.location, clusters);
+  if (clusters.length > 1) await printRemark(`reading cluster ${cluster.clusterId} of the archive`);
+  const reading = { store, ...commandReading(cleanup.use(new LiveLine()), signal) };
+  return cleanup.use(new ArchivePast(reading, cluster, (warning) => void printRemark(`warning: ${warning}`)));
+}
+
+/** Resolves to the archive of --from, or else to the cluster. `point` decides between the clusters of an archive. */
+export async function openPast(
+  values: Connection & FromValues,
+  point: PastPoint | null,
+  cleanup: AsyncDisposableStack,
+  signal?: AbortSignal,
+): Promise<Past> {
+  const choose = (location: string, clusters: readonly ClusterCatalogue[]): ClusterCatalogue =>
+    chooseCluster(location, clusters, values["from-cluster"], point);
+  return (await openArchive(values, cleanup, choose, signal)) ?? openCluster(values, cleanup).cluster;
 }
 
 /** What --at and --from have chosen. */
@@ -70,10 +123,11 @@ export interface Reading {
 
 /** Finds the revision that --at means, and reports it on stderr. Without --at, an archive is read at its newest revision. */
 export async function openReading(
-  values: Connection & { readonly at: PastPoint | null },
+  values: Connection & ValuesOf<typeof READING_OPTIONS>,
   cleanup: AsyncDisposableStack,
+  signal?: AbortSignal,
 ): Promise<Reading> {
-  const past = await openPast(values, cleanup);
+  const past = await openPast(values, values.at, cleanup, signal);
   if (values.at === null && past.kind === "cluster") return { past, revision: null, fields: {} };
   const found = await findPoint(
     past,

@@ -1,3 +1,5 @@
+import type { ClusterCatalogue } from "../../../backup/archive/catalogue.ts";
+import { chooseCluster } from "../../../backup/archive/choice.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { findPoint, type FoundPoint } from "../../../backup/undo/past.ts";
 import type { PastPoint } from "../../../backup/undo/past-point.ts";
@@ -5,6 +7,7 @@ import { PlanFile } from "../../../backup/undo/plan-file.ts";
 import { Undo, type UndoContext, type UndoGoal } from "../../../backup/undo/undo.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../base/errors.ts";
+import { FrontendClient } from "../../../client/frontend-client.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { flag, option, optionalArgument } from "../../shared/command.ts";
@@ -13,7 +16,14 @@ import { LiveLine } from "../../shared/live-line.ts";
 import { UsageError, type Done } from "../../shared/result.ts";
 import { askAtTerminal, printRemark, printText } from "../../shared/terminal.ts";
 import { utf8Text } from "../../shared/values.ts";
-import { openCluster, pastPoint, pointToJson, pointToText } from "./past-options.ts";
+import {
+  FROM_OPTIONS,
+  openArchive,
+  openCluster,
+  pastPoint,
+  pointToJson,
+  pointToText,
+} from "./past-options.ts";
 import { commandToUndo, planText, resultText, samplesToJson, tallyToJson } from "./undo-report.ts";
 
 /** With pauses that double from 100 ms, a call is given up after 13 s of them. */
@@ -41,6 +51,7 @@ export const undoCommand = clientCommand({
     all: flag("With --to: all keys, instead of a prefix"),
     yes: flag("Do not ask"),
     "dry-run": flag("Show the plan, and change nothing"),
+    ...FROM_OPTIONS,
     ...BASE64_OPTION,
   },
   timeoutSeconds: 30,
@@ -53,7 +64,15 @@ export const undoCommand = clientCommand({
       async run(signal) {
         await using cleanup = new AsyncDisposableStack();
         const { etcd, cluster } = openCluster(values, cleanup);
-        const source = cluster;
+        const frontend = cleanup.use(new FrontendClient(values.address, values.timeout, values.dialer));
+        const choose = async (
+          location: string,
+          clusters: readonly ClusterCatalogue[],
+        ): Promise<ClusterCatalogue> => {
+          const { clusterId } = await frontend.call("Status", {});
+          return archivedCluster(location, clusters, clusterId, values["from-cluster"], kind);
+        };
+        const source = (await openArchive(values, cleanup, choose, signal)) ?? cluster;
         const found = await findPoint(source, point);
         if (!values.json) await printRemark(pointToText(found));
         const file = cleanup.use(await PlanFile.create(spoolDirectory()));
@@ -85,6 +104,27 @@ function targetOf(values: {
     throw new UsageError('give a REVISION, or --prefix and --to; "raftkv history KEY" shows revisions');
   if (prefix === null && !all) throw new UsageError("--to needs --prefix, or --all for all keys");
   return { kind: "to", point: to };
+}
+
+/** The revisions of another cluster mean other writes, so they cannot guard keys. Its state can be copied, if the user names it. */
+function archivedCluster(
+  location: string,
+  clusters: readonly ClusterCatalogue[],
+  runningId: string,
+  namedId: string | null,
+  kind: UndoGoal["kind"],
+): ClusterCatalogue {
+  const ids = clusters.map(({ clusterId }) => clusterId);
+  const advice = "To copy keys from another cluster, give --from-cluster ID with --prefix and --to";
+  if (namedId === null && ids.length > 0 && !ids.includes(runningId)) {
+    const problem = `${location} is not an archive of the running cluster ${runningId}, but of ${ids.join(", ")}`;
+    throw new RaftKvError("failedPrecondition", `${problem}. ${advice}`);
+  }
+  if (namedId !== null && namedId !== runningId && kind === "revision") {
+    const problem = `a revision of cluster ${namedId} cannot be undone in cluster ${runningId}`;
+    throw new RaftKvError("failedPrecondition", `${problem}. ${advice}`);
+  }
+  return chooseCluster(location, clusters, namedId ?? runningId, null);
 }
 
 async function mayRetry(failures: number): Promise<boolean> {

@@ -1,14 +1,25 @@
 /** The commands for keys and values, with a real cluster. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { openArchiveObjects } from "../../../../src/cli/shared/archive/archive-options.ts";
 import { EtcdClient } from "../../../../src/client/etcd-client.ts";
+import { tenPuts } from "../../../backup/archive/sample-archive.ts";
 import { Deployment, EXECUTABLE, PATIENT } from "../../../cluster/harness/deployment.ts";
 import { waitFor } from "../../../cluster/harness/waiting.ts";
 import { failureLine, runCommand } from "../../command-answer.ts";
 import { freePort } from "../../fake-frontend.ts";
 import { raftkv } from "../../raftkv-process.ts";
+import { raftkvAtTerminal } from "../../terminal-session.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
 
 setDefaultTimeout(300_000);
+
+const NO_ARCHIVE_OPTIONS = {
+  "archive-key": null,
+  "s3-endpoint": null,
+  "s3-region": null,
+  "s3-ca": null,
+  "s3-instance-metadata": false,
+};
 
 let cluster: Deployment;
 
@@ -207,6 +218,98 @@ test("the keys with a prefix are listed and exported, and the list can be import
   expect((await start(["import", "-"], [], new Uint8Array(listed)).end()).exitCode).toBe(0);
   const exported = (await start(["export", "-", "--prefix", "copy/"]).end()).stdout;
   expect(parseLines(exported)).toEqual([{ key: "copy/a", value: "1" }]);
+});
+
+/** Puts a key, or deletes it for null. Resolves to the revision. */
+async function change(key: string, value: string | null): Promise<string> {
+  using etcd = new EtcdClient(cluster.frontendAddress, 60_000);
+  const request = { key: Buffer.from(key), value: Buffer.from(value ?? "") };
+  return (await etcd.call(value === null ? "KV/DeleteRange" : "KV/Put", request)).header.revision;
+}
+
+test("history shows when a key was changed, and --at reads it at that time", async () => {
+  const first = Number(await change("past/\u001B[2J", "one\n"));
+  const shown = (await start(["history", "past/", "--prefix", "--since", "1h"]).end()).stdout.toString();
+  const [, time = ""] = /^ +\d+ +(\S+) +127.0.0.1 +put +past\/\\u001b\[2J +one\\n$/m.exec(shown) ?? [];
+  await change("past/\u001B[2J", null);
+  expect((await run("get", "past/\u001B[2J", "--at", time)).output.json).toMatchObject({
+    value: "one\n",
+    at: { revision: first, time, asked: time },
+  });
+  expect(await jsonLines("history", "past/\u001B[2J", "--since", String(first + 1))).toMatchObject([
+    { revision: first + 1, type: "delete", value: null },
+  ]);
+  const file = `${cluster.directory}/past.jsonl`;
+  await run("export", file, "--prefix", "past/", "--at", String(first));
+  expect(await Bun.file(file).json()).toEqual({ key: "past/\u001B[2J", value: "one\n" });
+  expect((await run("list", "--at", "2999-01-01")).output.stderr).toContain(
+    "is in the future: the newest is revision",
+  );
+  expect((await run("list", "--at", "1999-01-01")).output.stderr).toMatch(
+    /the oldest .* revision \d.*--from ARCHIVE/,
+  );
+});
+
+test("undo asks, leaves a key that was changed again alone, and can be undone", async () => {
+  for (const key of ["undo/a", "undo/b"]) await change(key, "old");
+  await run("delete", "undo/", "--prefix");
+  const deletion = String(Number(await change("undo/b", "new")) - 1);
+  const args = ["undo", deletion, "--address", cluster.frontendAddress];
+  expect((await start(["undo", deletion]).end()).stderr).toContain("no terminal to ask at, so give --yes");
+  expect((await raftkvAtTerminal(args, [], cluster.directory)).shown).toContain(
+    "cancelled: nothing was changed",
+  );
+  const { exitCode, shown } = await raftkvAtTerminal(args, ["y\n"], cluster.directory);
+  expect(exitCode).toBe(1);
+  expect(shown).toMatch(
+    /put +undo\/a = old\n[^]*\[y\/N\][^]*1 key left alone \(changed again\):\n +undo\/b\n/,
+  );
+  expect((await run("list", "undo/")).output.stdout).toMatch(/undo\/a +old\nundo\/b +new$/);
+  const [, own = ""] = /to take this back: raftkv undo (\d+)/.exec(shown) ?? [];
+  expect((await run("undo", own, "--yes", "--json")).output.json).toMatchObject({
+    ok: true,
+    counts: { delete: 1 },
+  });
+  const back = await run(
+    "undo",
+    "--prefix",
+    "undo/",
+    "--to",
+    String(Number(deletion) - 1),
+    "--yes",
+    "--json",
+  );
+  expect(back.output.json).toMatchObject({ ok: true, counts: { put: 2 } });
+  expect((await run("list", "undo/")).output.stdout).toMatch(/undo\/a +old\nundo\/b +old$/);
+});
+
+test("--from reads an archive without a cluster, and undo takes keys from another cluster only if that is named", async () => {
+  const archive = `${cluster.directory}/archive`;
+  await tenPuts(await openArchiveObjects(archive, NO_ARCHIVE_OPTIONS, "write"));
+  const alone = ["--from", archive, "--address", `127.0.0.1:${await freePort()}`];
+  expect(
+    (await runCommand(["get", "k2", "--at", "2026-03-01T14:00:02Z", ...alone])).output.json,
+  ).toMatchObject({
+    value: "v2",
+    at: { revision: 3, zone: "UTC" },
+  });
+  expect((await runCommand(["list", "k1", ...alone])).output.stdout).toMatch(/k1 +v1\nk10 +v10$/);
+  expect(await failureLine(["get", "k2", "--at", "12", ...alone])).toContain(
+    "the newest that it has is revision 11",
+  );
+  expect(await jsonLines("history", "k9", "--from", archive)).toMatchObject([
+    { revision: 10, author: { user: "alice" } },
+  ]);
+
+  const undo = ["undo", "--from", archive, "--yes", "--json", "--prefix", "k3"];
+  expect((await run(...undo, "--to", "5")).output.stderr).toContain(
+    "is not an archive of the running cluster",
+  );
+  expect((await run(...undo, "4", "--from-cluster", "one")).output.stderr).toContain(
+    "cannot be undone in cluster",
+  );
+  expect((await run(...undo, "--to", "5", "--from-cluster", "one")).exitCode).toBe(0);
+  expect(String((await run("get", "k3")).output.stdout)).toBe("v3");
 });
 
 test("without a leader, commands fail with one clear line, and a lock ends its command in time", async () => {
