@@ -23,7 +23,9 @@ const MAX_HEAD_BYTES = 2048;
 const LENGTHS_BYTES = 8;
 const BLOCK_HEAD_BYTES = FRAME_HEAD_BYTES + LENGTHS_BYTES + 32;
 const BLOCK_BYTES = 1024 * 1024;
-const ZSTD_LEVEL = 1;
+const ZSTD_OPTIONS = { level: 1 };
+/** Only a larger block is worth the way to another thread. */
+const SMALL_BLOCK_BYTES = 64 * 1024;
 
 /**
  * Puts objects into their envelopes, and takes them out. `get` yields only checked bytes, but an object is known to be whole only
@@ -78,7 +80,7 @@ async function* packed(name: string, content: ObjectContent): AsyncGenerator<Uin
   };
   while (!(await reader.isAtEnd())) {
     const block = await reader.read(BLOCK_BYTES);
-    append(await Bun.zstdCompress(block, { level: ZSTD_LEVEL }), block.length);
+    append(await compressed(block), block.length);
     // A small object is one chunk, and so one write.
     if (block.length < BLOCK_BYTES) break;
     yield Buffer.concat(unsent);
@@ -113,11 +115,19 @@ async function* unpacked(reader: ChunkReader, name: string, path: string): Async
     // Only now is the head known to be intact. So a later version must keep the layout of the first checksum.
     if (isFirst) checkHead(head, name, path);
     if (frame.length === 0) break;
-    const block = await Bun.zstdDecompress(frame).catch(() => null);
+    const block = await decompressed(frame, lengths.readUInt32LE(4)).catch(() => null);
     if (block?.length !== lengths.readUInt32LE(4)) throw damage("is altered: a block cannot be decompressed");
     yield block;
   }
   if (!(await reader.isAtEnd())) throw damage("is altered: it has bytes after its end");
+}
+
+async function compressed(block: Buffer): Promise<Buffer> {
+  return (block.length <= SMALL_BLOCK_BYTES ? Bun.zstdCompressSync : Bun.zstdCompress)(block, ZSTD_OPTIONS);
+}
+
+async function decompressed(frame: Buffer, length: number): Promise<Buffer> {
+  return (length <= SMALL_BLOCK_BYTES ? Bun.zstdDecompressSync : Bun.zstdDecompress)(frame);
 }
 
 function checkHead(head: Buffer, name: string, path: string): void {
