@@ -9,12 +9,15 @@
  *
  * Each object is complete by itself, and the listing says where to continue. So the agent has no state to lose.
  */
-import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import { defined } from "../../base/assert.ts";
+import { isDamage, nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Clock } from "../../engine/node/clock.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { readClusterCatalogue, writeBase, writeHash } from "../archive/archive-objects.ts";
 import { sizesSinceBase, type Span } from "../archive/catalogue.ts";
+import { ChunkReader } from "../objects/chunk-reader.ts";
+import { MissingKey } from "../objects/encryption.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import { ArchiveUpkeep } from "../upkeep/archive-upkeep.ts";
 import { baseChunks } from "./base-download.ts";
@@ -173,6 +176,7 @@ export class ClusterBackup {
         trouble.succeeded();
         await waits.until(() => needsBase() || queue.uploadedBytes > seenBytes);
       } catch (error) {
+        if (error instanceof MissingKey) throw error;
         if (!waits.hasEnded()) await waits.pause(trouble.failed(error));
       }
     }
@@ -184,6 +188,7 @@ export class ClusterBackup {
     const { neededIndex, uploadedBytes } = this.#queue;
     const span = (await readClusterCatalogue(store, this.#clusterId)).spans.at(-1);
     if (this.#nextListing.atMs === -Infinity && span !== undefined) {
+      await requireKey(store, span);
       log.info("continuing the archive", { cluster: this.#clusterId, ...span.last });
       this.#beginRun(span.last.index);
       this.#hasBase = true;
@@ -257,10 +262,18 @@ export class ClusterBackup {
       // A merge uploads, so it waits for a write.
       const merges = await waits.until(() => queue.uploadedBytes > uploadedBytes, pauseMs);
       if (waits.hasEnded() || !this.#hasBase) continue;
-      await upkeep.run(this.#clusterId, merges).then(
-        () => trouble.succeeded(),
-        (error: unknown) => trouble.failed(error),
-      );
+      try {
+        const { neededIndex } = queue;
+        // Nothing else lists the folder of a quiet cluster. The listing decides whether a base is really due.
+        if ((await upkeep.run(this.#clusterId, merges)) < neededIndex - 1) {
+          this.#nextListing.uploadedBytes = 0;
+          this.#isBaseDue = true;
+          waits.changed();
+        }
+        trouble.succeeded();
+      } catch (error) {
+        trouble.failed(error);
+      }
     }
   }
 
@@ -319,6 +332,14 @@ export class ClusterBackup {
   #trouble(task: string): Trouble {
     return new Trouble(this.#parts.clock, this.#parts.log, task);
   }
+}
+
+/** Rejects with MissingKey if the agent would add objects without encryption, or with a key that does not open their base. */
+async function requireKey(store: ObjectStore, { bases }: Span): Promise<void> {
+  await using base = new ChunkReader(store.get(defined(bases.at(-1), "a span has a base").name));
+  await base.read(1).catch((error: unknown) => {
+    if (!isDamage(error)) throw error;
+  });
 }
 
 /** Returns how much time the log after the newest base covers. Only a newer base lets that log expire. */

@@ -21,6 +21,13 @@ const TAG_BYTES = 16;
 const CHUNKS_AT_ONCE = 16;
 const CIPHER = "ChaCha20-Poly1305";
 
+/** An object is encrypted, and its key was not given. */
+export class MissingKey extends RaftKvError {
+  constructor(message: string) {
+    super("failedPrecondition", message);
+  }
+}
+
 /** The keys of a key file. Objects are encrypted for all of them, and opened with any. The fields are private, so that no log has them. */
 export class ArchiveKey {
   readonly file: string;
@@ -143,7 +150,7 @@ export async function* decrypted(
   path: string,
 ): AsyncGenerator<Uint8Array> {
   if (key === null) {
-    throw new RaftKvError("failedPrecondition", `${path} is encrypted: give its key with --archive-key FILE`);
+    throw new MissingKey(`${path} is encrypted: give its key with --archive-key FILE`);
   }
   const refuse = (): never => {
     throw new RaftKvError("corruption", `${path} is truncated or altered: it cannot be decrypted`);
@@ -153,7 +160,7 @@ export async function* decrypted(
   if (fileKey === "altered") return refuse();
   if (fileKey === "otherKey") {
     const message = `the key in ${key.file} does not open ${path}: it was encrypted with another key`;
-    throw new RaftKvError("failedPrecondition", message);
+    throw new MissingKey(message);
   }
   yield* payload("decrypt", fileKey, await reader.read(NONCE_BYTES), reader, refuse);
 }

@@ -3,6 +3,7 @@
  * listing, and every step leaves an archive that restores the whole period. So an agent may die at any step, and needs no lock.
  */
 import type { Logger } from "../../base/observability/logger.ts";
+import type { LogIndex } from "../../engine/raft/entry.ts";
 import { catalogueOf, type ArchiveObject } from "../archive/catalogue.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import { expiredObjects } from "./expiry.ts";
@@ -48,15 +49,15 @@ export class ArchiveUpkeep {
   }
 
   /**
-   * Runs one round for the cluster that the agent follows. Without `merges` it uploads nothing.
-   * Rejects as the store; the next round continues.
+   * Runs one round for the cluster that the agent follows. Without `merges` it uploads nothing. Resolves to the last entry that the
+   * archive can restore of it; 0: none. Rejects as the store; the next round continues.
    */
-  async run(clusterId: string, merges: boolean): Promise<void> {
+  async run(clusterId: string, merges: boolean): Promise<LogIndex> {
     const { store, keepMs, clock, log } = this.#options;
     const listing = await store.list("");
     const clusters = catalogueOf(listing);
     const own = clusters.find((each) => each.clusterId === clusterId);
-    if (own === undefined) return;
+    if (own === undefined) return 0;
 
     const written = new Map(listing.map(({ name, modifiedMs }) => [name, modifiedMs]));
     const writtenMs = ({ name }: ArchiveObject): number => written.get(name) ?? Infinity;
@@ -83,6 +84,7 @@ export class ArchiveUpkeep {
       writtenMs(each) <= storageMs - Math.min(GRACE_MS, keepMs);
     for await (const group of coveredLogs(checks, rest, isSettled)) await this.#delete(group);
     if (merges) await mergeLogs(this.#merging, rest);
+    return own.spans.at(-1)?.last.index ?? 0;
   }
 
   async #delete(objects: readonly ArchiveObject[]): Promise<void> {

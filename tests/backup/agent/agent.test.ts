@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { readCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { MissingKey } from "../../../src/backup/objects/encryption.ts";
 import { put } from "../../engine/node/node-cluster.ts";
 import { BackedCluster, IDS, type RunningAgent } from "./backed-cluster.ts";
 
@@ -185,4 +186,27 @@ test("an agent refuses to continue an archive that is ahead of its cluster", asy
   const [cluster, { ended }] = await archived();
   await cluster.create("first");
   expect(String(await cluster.finish(ended))).toContain("has more of cluster first than the cluster itself");
+});
+
+test("a quiet cluster whose objects were deleted is stored again", async () => {
+  const cluster = new BackedCluster();
+  await cluster.create("first");
+  cluster.startAgent(1e9, 2000);
+  await cluster.write(200);
+  await cluster.untilArchived();
+  await cluster.pass(1500);
+  cluster.store.objects.clear();
+  await cluster.until(() => cluster.store.objects.keys().some((name) => name.includes("/base/")));
+  await expectComplete(cluster);
+});
+
+test("an agent that lacks the key of the archive ends, and adds nothing", async () => {
+  const [cluster, first] = await archived();
+  first.kill();
+  const refusal = new MissingKey("the base is encrypted");
+  cluster.store.before = (operation) => (operation === "get" ? Promise.reject(refusal) : undefined);
+  await cluster.write(200);
+  const names = [...cluster.store.objects.keys()];
+  expect(await cluster.finish(cluster.startAgent().ended)).toBe(refusal);
+  expect([...cluster.store.objects.keys()]).toEqual(names);
 });
