@@ -143,17 +143,17 @@ longTest(
     await shows(page, "Healthy");
     expect(await page.getByText("Backup").count()).toBe(0);
     await cluster.put("key", "archived");
-    {
-      await using _agent = Bun.spawn(
-        [EXECUTABLE, "backup", "run", "archive", "--address", cluster.frontendAddress],
-        {
-          cwd: cluster.directory,
-          stdout: "ignore",
-          stderr: "ignore",
-        },
-      );
-      await shows(page, "Backup: the archive has every write");
-    }
+    await using agent = Bun.spawn(
+      [EXECUTABLE, "backup", "run", "archive", "--address", cluster.frontendAddress],
+      {
+        cwd: cluster.directory,
+        stdout: "ignore",
+        stderr: "ignore",
+      },
+    );
+    await shows(page, "Backup: the archive has every write");
+    agent.kill();
+    await agent.exited;
     await cluster.put("key", "not archived");
     await shows(page, /^Backup: \d+\.\d s behind/);
     await shows(page, "Backup behind");

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { editableText, formatSize, preview, utf8Of } from "../../src/web/dashboard/format.ts";
-import { describeStamp } from "../../src/web/dashboard/history.ts";
-import { withChange, type Listing } from "../../src/web/dashboard/store.ts";
+import { describeStamp } from "../../src/web/dashboard/keys/history.ts";
+import { withChange, type Listing } from "../../src/web/dashboard/keys/store.ts";
 import { nextTraffic, type Traffic } from "../../src/web/dashboard/traffic.ts";
 
 /** Returns the metrics of `fast` calls that took up to 10 ms, and `slow` calls that took up to 20 ms. */

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { differenceOf } from "../../src/web/dashboard/difference.ts";
+import { differenceOf } from "../../src/web/dashboard/keys/difference.ts";
 import { utf8Of } from "../../src/web/dashboard/format.ts";
 
 const MARKS = { same: "", removed: "-", added: "+", omitted: "…" };

@@ -7,7 +7,7 @@ import { Alert } from "./alert.tsx";
 import { call, fetchRights } from "./api.ts";
 import { ClusterView } from "./cluster-view.tsx";
 import { usePolling, useRenderOn } from "./hooks.ts";
-import { KeysView } from "./keys-view.tsx";
+import { KeysView } from "./keys/keys-view.tsx";
 import { NoCluster } from "./no-cluster.tsx";
 import { fetchTraffic } from "./traffic.ts";
 

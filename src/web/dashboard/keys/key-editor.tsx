@@ -1,9 +1,9 @@
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import type { ByteString } from "../../base/byte-string.ts";
-import { Alert } from "./alert.tsx";
-import { editableText, formatCount, formatLease, formatSize, readable, utf8Of } from "./format.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
+import { Alert } from "../alert.tsx";
+import { editableText, formatCount, formatLease, formatSize, readable, utf8Of } from "../format.ts";
 import { hasChangedAfter } from "./history.ts";
-import { useAction } from "./hooks.ts";
+import { useAction } from "../hooks.ts";
 import { KeyHistory } from "./key-history.tsx";
 import { readKey, writeKey, type KeyState, type Version } from "./store.ts";
 

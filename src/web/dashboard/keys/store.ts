@@ -1,7 +1,7 @@
 /** Reads, writes and watches keys with the API of etcd. */
-import type { ByteString } from "../../base/byte-string.ts";
-import type { KeyRange } from "../../engine/kv/key-range.ts";
-import { call, post } from "./api.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
+import type { KeyRange } from "../../../engine/kv/key-range.ts";
+import { call, post } from "../api.ts";
 
 /** A key at one revision. */
 export interface Version {

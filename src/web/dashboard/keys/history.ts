@@ -1,8 +1,8 @@
 /** Reads the past of keys from the service History of raft.proto. */
-import type { ByteString } from "../../base/byte-string.ts";
-import type { KeyRange } from "../../engine/kv/key-range.ts";
-import { call } from "./api.ts";
-import { formatLease, formatMoment } from "./format.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
+import type { KeyRange } from "../../../engine/kv/key-range.ts";
+import { call } from "../api.ts";
+import { formatLease, formatMoment } from "../format.ts";
 import { rangeJson, type Version } from "./store.ts";
 
 const PAGE_VERSIONS = 10;

@@ -1,6 +1,6 @@
 import { useState } from "preact/hooks";
-import type { ByteString } from "../../base/byte-string.ts";
-import { PermittedKeys } from "../../engine/kv/auth/permission.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
+import { PermittedKeys } from "../../../engine/kv/auth/permission.ts";
 import {
   isEmptyRange,
   isInRange,
@@ -8,12 +8,12 @@ import {
   onlyKeyOf,
   singleKey,
   type KeyRange,
-} from "../../engine/kv/key-range.ts";
-import { Alert } from "./alert.tsx";
-import type { Rights } from "./api.ts";
+} from "../../../engine/kv/key-range.ts";
+import { Alert } from "../alert.tsx";
+import type { Rights } from "../api.ts";
 import { DeletedKeys } from "./deleted-keys.tsx";
-import { formatCount, formatKeyCount, readable, utf8Of } from "./format.ts";
-import { useRenderOn } from "./hooks.ts";
+import { formatCount, formatKeyCount, readable, utf8Of } from "../format.ts";
+import { useRenderOn } from "../hooks.ts";
 import { KeyEditor, NewKey } from "./key-editor.tsx";
 import { MAX_CHANGES_PER_SECOND, useLiveKeys, type Change } from "./live-keys.ts";
 

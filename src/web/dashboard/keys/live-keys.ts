@@ -1,6 +1,6 @@
 import { useEffect, useState } from "preact/hooks";
-import { isEmptyRange, type KeyRange } from "../../engine/kv/key-range.ts";
-import { messageOf, preview } from "./format.ts";
+import { isEmptyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
+import { messageOf, preview } from "../format.ts";
 import { listKeys, watchKeys, withChange, type Listing, type Version } from "./store.ts";
 
 const MAX_CHANGES = 100;

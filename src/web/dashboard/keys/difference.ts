@@ -1,7 +1,7 @@
 /** Compares two values: text by words, and anything else by bytes. The work and the result are bounded, because a value may have megabytes. */
 import { diffChars, diffLines, diffWordsWithSpace, type Change } from "diff";
-import type { ByteString } from "../../base/byte-string.ts";
-import { editableText, escaped, formatCount } from "./format.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
+import { editableText, escaped, formatCount } from "../format.ts";
 
 /** The comparison blocks the page. Beyond these limits, larger parts count as replaced. */
 const EFFORT = { maxEditLength: 1000, timeout: 250 };

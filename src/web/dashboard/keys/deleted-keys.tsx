@@ -1,10 +1,10 @@
 import { useState } from "preact/hooks";
-import type { ByteString } from "../../base/byte-string.ts";
-import type { KeyRange } from "../../engine/kv/key-range.ts";
-import { Alert } from "./alert.tsx";
-import { formatCount, readable } from "./format.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
+import type { KeyRange } from "../../../engine/kv/key-range.ts";
+import { Alert } from "../alert.tsx";
+import { formatCount, readable } from "../format.ts";
 import { describeStamp, findDeletions, type Deletions } from "./history.ts";
-import { useAction } from "./hooks.ts";
+import { useAction } from "../hooks.ts";
 import { HistoryEnd } from "./key-history.tsx";
 import type { Listing } from "./store.ts";
 

@@ -1,10 +1,10 @@
 import { useLayoutEffect, useMemo, useState } from "preact/hooks";
-import type { ByteString } from "../../base/byte-string.ts";
-import { Alert } from "./alert.tsx";
+import type { ByteString } from "../../../base/byte-string.ts";
+import { Alert } from "../alert.tsx";
 import { differenceOf, type DifferencePart } from "./difference.ts";
-import { editableText, formatCount, formatSize, preview } from "./format.ts";
+import { editableText, formatCount, formatSize, preview } from "../format.ts";
 import { describeStamp, readHistory, type History, type PastChange } from "./history.ts";
-import { useAction } from "./hooks.ts";
+import { useAction } from "../hooks.ts";
 import type { Version } from "./store.ts";
 
 interface KeyHistoryProps {
