@@ -17,6 +17,8 @@ import { FROM_OPTIONS, openPast, pastPoint } from "./past-options.ts";
 
 /** A longer history is printed as several tables, so that it need not fit into memory. */
 const TABLE_ROWS = 10_000;
+/** The beginning of a value may keep all of it in memory. */
+const TABLE_BYTES = 64 * 1024 * 1024;
 
 export const historyCommand = clientCommand({
   name: "history",
@@ -46,7 +48,7 @@ export const historyCommand = clientCommand({
     const headings = ["REVISION", "TIME", "AUTHOR", "CHANGE", ...(prefix ? ["KEY"] : []), "VALUE"];
     const rows: (readonly Cell[])[] = [];
     const printRows = (): Promise<boolean> => printText(`${renderTable(headings, rows.splice(0))}\n`);
-    let [count, isPartial] = [0, false];
+    let [count, bytes, isPartial] = [0, 0, false];
     for await (const page of first === Infinity ? [] : past.changes(query)) {
       const changes = page.changes.filter((change) => isSince(change, since));
       count += changes.length;
@@ -56,7 +58,10 @@ export const historyCommand = clientCommand({
         continue;
       }
       for (const change of changes) rows.push(cellsOf(change, zone, prefix));
-      if (rows.length >= TABLE_ROWS && !(await printRows())) break;
+      bytes += changes.reduce((sum, { key: name, value }) => sum + name.length + value.length, 0);
+      if (rows.length < TABLE_ROWS && bytes < TABLE_BYTES) continue;
+      bytes = 0;
+      if (!(await printRows())) break;
     }
     if (rows.length > 0) await printRows();
     if (isPartial) await printRemark("keys that you may not read are left out");

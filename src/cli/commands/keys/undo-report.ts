@@ -65,7 +65,7 @@ export function commandToUndo({ applied, revisions, hasLostAnswer, revisionBefor
 }
 
 /** Returns the flags that select a prefix, quoted for a shell. */
-export function prefixFlags(prefix: ByteString): string {
+function prefixFlags(prefix: ByteString): string {
   if (prefix === "") return "--all";
   const text = textOf(prefix);
   if (text === null || /^-|[\p{C}\uFFFD]/u.test(text))

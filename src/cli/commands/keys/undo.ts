@@ -171,7 +171,8 @@ async function applied(undo: Undo, found: FoundPoint, kind: UndoGoal["kind"]): P
   );
   // A time such as "10m ago" would mean another revision by then.
   const again = `run the command again${kind === "to" ? ` with --to ${found.revision}` : ""}`;
-  const message = failure && `${failure.message}. The undo is not complete: ${again}`;
+  const advice = failure?.code === "permissionDenied" ? `check your login and --prefix, and ${again}` : again;
+  const message = failure && `${failure.message}. The undo is not complete: ${advice}`;
   const ok = failure === null && isComplete(undo.applied);
   const json = {
     ok,
