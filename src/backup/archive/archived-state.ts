@@ -76,7 +76,12 @@ export async function replayTo(
     const intact = intactPart(all, damaged);
     const span = spanBefore(intact, point);
     const refusal = (): RaftKvError => refusalOf(reading.store.location, all, damaged, asked, span);
-    if (span === null || !reaches(span, point, all)) throw refusal();
+    if (span === null || !reaches(span, point, all)) {
+      // A listing during a merge can lack both the old objects and the new one.
+      if (all !== cluster || all.gaps.length === 0) throw refusal();
+      all = await listedAgain(reading, all, damaged);
+      continue;
+    }
     const known = damaged.size;
     const replay = await Replay.open(reading, baseFor(span, point), damaged);
     if (replay !== null) {

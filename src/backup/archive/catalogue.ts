@@ -70,7 +70,7 @@ export function clusterCatalogueOf(clusterId: string, unsorted: readonly Archive
     bases = bases.slice(span.bases.length);
   }
   const bytes = objects.reduce((sum, { size }) => sum + size, 0);
-  return { clusterId, spans, gaps: gapsOf(spans, logs), objects, bytes };
+  return { clusterId, spans, gaps: gapsOf(spans, logs, objects.at(-1)?.index ?? 0), objects, bytes };
 }
 
 function spanFrom(base: BaseObject, allBases: readonly BaseObject[], allLogs: readonly LogObject[]): Span {
@@ -90,7 +90,8 @@ function spanFrom(base: BaseObject, allBases: readonly BaseObject[], allLogs: re
   return { first: { index, revision, timeMs }, last, bases, logs };
 }
 
-function gapsOf(spans: readonly Span[], logs: readonly LogObject[]): readonly Gap[] {
+/** `lastIndex` may be that of a hash, which an agent stores only after its entry. */
+function gapsOf(spans: readonly Span[], logs: readonly LogObject[], lastIndex: LogIndex): readonly Gap[] {
   return [...spans, null].flatMap((next, at): Gap[] => {
     const [after, before] = [spans[at - 1]?.last ?? null, next?.first ?? null];
     const stranded = logs.filter(
@@ -98,8 +99,8 @@ function gapsOf(spans: readonly Span[], logs: readonly LogObject[]): readonly Ga
     );
     if (after === null) return stranded.length === 0 ? [] : [{ after, before, missing: null, stranded }];
     const later = logs.find(({ firstIndex }) => firstIndex > after.index);
-    const end = Math.min((later?.firstIndex ?? Infinity) - 1, before?.index ?? Infinity);
-    return end === Infinity ? [] : [{ after, before, missing: [after.index + 1, end], stranded }];
+    const end = Math.min((later?.firstIndex ?? Infinity) - 1, before?.index ?? lastIndex);
+    return end <= after.index ? [] : [{ after, before, missing: [after.index + 1, end], stranded }];
   });
 }
 

@@ -19,7 +19,7 @@ export function pointText(point: ArchivePoint): string {
 
 /** Returns the last entry of which any object shows that it was committed. */
 export function lastKnownIndex({ objects }: ClusterCatalogue): LogIndex {
-  return objects.findLast(({ kind }) => kind !== "hash")?.index ?? 0;
+  return objects.at(-1)?.index ?? 0;
 }
 
 /**
@@ -67,19 +67,16 @@ function candidatesOf(
   const timeMs = point?.timeMs ?? Infinity;
   const lives = clusters.map(lifeOf).filter(({ fromMs }) => fromMs <= timeMs);
   const writing = lives.filter(({ writesFromMs, untilMs }) => writesFromMs <= timeMs && timeMs <= untilMs);
-  const successors = lives.filter(
-    (life) =>
-      life.writesFromMs <= timeMs &&
-      life.untilMs > 0 &&
-      lives.every((other) => other === life || (other.untilMs > 0 && other.untilMs <= life.writesFromMs)),
-  );
+  const follows = ({ fromMs, writesFromMs }: Life, { untilMs }: Life): boolean =>
+    untilMs > 0 && (untilMs < fromMs || (untilMs <= writesFromMs && writesFromMs <= timeMs));
+  const successors = lives.filter((life) => lives.every((other) => other === life || follows(life, other)));
   return ([writing, successors].find(({ length }) => length > 0) ?? lives).map(({ cluster }) => cluster);
 }
 
 interface Life {
   readonly cluster: ClusterCatalogue;
   readonly fromMs: number;
-  /** The base of a restored cluster has a time of the old one. Only its log shows when it ran. */
+  /** The base of a restored cluster may have a time of the old one. Its log shows when it ran for certain. */
   readonly writesFromMs: number;
   readonly untilMs: number;
 }
@@ -116,7 +113,11 @@ export function spanBefore({ spans }: ClusterCatalogue, point: ArchivePoint): Sp
 /** Returns whether a span that begins before the point reaches it. `all` has the damaged objects, too. */
 export function reaches({ last, logs }: Span, point: ArchivePoint, all: ClusterCatalogue): boolean {
   if (point.kind === "entry") return point.index <= last.index;
-  if (point.kind === "revision") return point.revision <= last.revision || logs.at(-1)?.revision === 0;
+  if (point.kind === "revision")
+    return (
+      point.revision <= last.revision ||
+      logs.some(({ index, revision }) => index === last.index && revision === 0)
+    );
   // A quiet cluster uploads nothing, so the end of the archive is the state at every later time.
   if (point.timeMs <= last.timeMs || last.index >= lastKnownIndex(all)) return true;
   return all.objects.some(

@@ -110,6 +110,8 @@ test("K2: the latest state is refused, and not an earlier one given, if the end 
   alter(raw, logs[2]);
   for (const point of [null, second(60)]) await expect(restored(store, point)).rejects.toThrow("use --at 8");
   raw.objects.delete(logs[2]);
+  // Only the hash shows that the log went on.
+  await expect(restored(store, null)).rejects.toThrow("entries 8 to 10");
   await cluster.log(10);
   for (const point of [null, second(60)])
     await expect(restored(store, point)).rejects.toThrow("entries 8 to 9");
@@ -163,10 +165,15 @@ test("K3: a time finds its cluster, and a point that several clusters have is re
   await expect(clusterOf(revision(4))).rejects.toThrow("Choose one with --from-cluster ID");
   expect(await restored(store, revision(4), "two/2")).toMatchObject({ ...successor.states[2] });
   await expect(restored(store, null, "three")).rejects.toThrow("has no cluster three");
+  const third = new SampleCluster(store, "third", START_MS + 100_000);
+  await third.write(put("a", "1")).base();
+  await third.idle(60_000).write(put("a", "2")).log(2);
+  expect(await clusterOf(second(130))).toBe("third");
   const rival = new SampleCluster(store, "rival", START_MS + 18_000);
   await rival.write(put("a", "1")).base();
   await rival.write(put("a", "2"), put("a", "3"), put("a", "4")).log(2);
-  for (const point of [second(21), null]) await expect(clusterOf(point)).rejects.toThrow("several clusters");
+  for (const point of [second(21), second(50)])
+    await expect(clusterOf(point)).rejects.toThrow("several clusters");
 });
 
 test("O4: an archive of a later format is refused as newer, and other files are ignored", async () => {

@@ -49,6 +49,9 @@ function rowsOf({ intact, problems, matches, lastMatch, last }: Verification): r
       ? []
       : [["restored", `${last.keys} keys at ${markText(last)}, hash ${last.hash}`] as const]),
     ["hash", compared],
+    ...(lastMatch === null || lastMatch.index === last?.index || problems.length > 0
+      ? []
+      : [["", "the archive has no hash of a later state"] as const]),
   ];
 }
 

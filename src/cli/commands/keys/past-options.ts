@@ -2,7 +2,7 @@
 import { readCatalogue } from "../../../backup/archive/archive-objects.ts";
 import type { ClusterCatalogue } from "../../../backup/archive/catalogue.ts";
 import { chooseCluster } from "../../../backup/archive/choice.ts";
-import { ArchivePast } from "../../../backup/undo/archive-past.ts";
+import { ArchivePast } from "../../../backup/archive/archive-past.ts";
 import { ClusterPast } from "../../../backup/undo/cluster-past.ts";
 import {
   findPoint,

@@ -1,0 +1,232 @@
+/**
+ * What --from reads. It restores the part of the archive that a question needs, and keeps that state for the next one. Each base
+ * brings the history that its cluster had not compacted, so keys can also be read for a while before it.
+ */
+import { changesPage } from "../../engine/kv/history/changes-page.ts";
+import type { ChangesQuery, Moment, MomentQuery } from "../../engine/kv/history/history-types.ts";
+import { momentOf } from "../../engine/kv/history/moment.ts";
+import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
+import { complete } from "../../engine/kv/steps.ts";
+import type { ChangeBatch, KeysQuery, Past, StoredKey } from "../undo/past.ts";
+import { endWarning, intactPart, replayTo } from "./archived-state.ts";
+import type { ClusterCatalogue, Span } from "./catalogue.ts";
+import { baseFor, reaches, spanBefore, startTimeMs, type ArchivePoint } from "./choice.ts";
+import { missingText } from "./coverage-text.ts";
+import type { DamagedObjects } from "./log-reading.ts";
+import { Replay, type ArchiveReading } from "./replay.ts";
+
+const PAGE_KEYS = 4096;
+const PAGE_BYTES = 1024 * 1024;
+
+type KeyPoint = Exclude<ArchivePoint, { readonly kind: "entry" }>;
+
+/** Calls must not overlap, but one may come between two pages of another. */
+export class ArchivePast implements Past, AsyncDisposable {
+  readonly kind = "archive";
+  readonly #reading: ArchiveReading;
+  readonly #cluster: ClusterCatalogue;
+  readonly #damaged: DamagedObjects = new Map();
+  readonly #warn: (warning: string) => void;
+  readonly #warnings = new Set<string>();
+  #current: Replay | null = null;
+  /** The last revision, if no name has it and it was found by a replay. */
+  #end: Revision | null = null;
+  /** Each replay as often as an iteration reads it. */
+  readonly #held: Replay[] = [];
+
+  /** `warn` gets what the answers lack, and the damaged objects that were avoided. */
+  constructor(reading: ArchiveReading, cluster: ClusterCatalogue, warn: (warning: string) => void) {
+    this.#reading = reading;
+    this.#cluster = cluster;
+    this.#warn = warn;
+  }
+
+  async moment(query: MomentQuery): Promise<Moment> {
+    if ("revision" in query ? query.revision > (await this.#newest()) : query.timeMs > Date.now()) {
+      const { revision, timeMs } = this.#cluster.spans.at(-1)?.last ?? { revision: 0, timeMs: 0 };
+      const newest = await this.#newest();
+      return { outcome: "future", revision: newest, timeMs: revision === newest ? timeMs : 0 };
+    }
+    const point: KeyPoint = "revision" in query ? { kind: "revision", ...query } : { kind: "time", ...query };
+    const replay = await this.#near(point);
+    const moment = complete(momentOf(replay.history(), query, Infinity));
+    // A gap is no beginning.
+    if (
+      moment.outcome !== "found" &&
+      spanBefore(this.#intact(), point) !== null &&
+      this.#spanOf(point) === null
+    )
+      await this.#restore(point);
+    this.#tell(endWarning(this.#cluster, point, replay));
+    return moment;
+  }
+
+  async *keys({
+    range,
+    revision: asked,
+    limit = Infinity,
+    keysOnly,
+  }: KeysQuery): AsyncGenerator<readonly StoredKey[]> {
+    const revision = asked ?? (await this.#newest());
+    const replay = await this.#at(revision);
+    await using _ = this.#hold(replay);
+    let [page, bytes, left] = [[] as StoredKey[], 0, limit];
+    for (const version of replay.history().versionsAt(range, revision)) {
+      if (version === null) continue;
+      if (left-- === 0) break;
+      const { key, lease, modRevision } = version;
+      const value = keysOnly === true ? "" : version.value;
+      bytes += key.length + value.length;
+      if (page.push({ key, value, lease, modRevision }) < PAGE_KEYS && bytes < PAGE_BYTES) continue;
+      yield page;
+      [page, bytes] = [[], 0];
+    }
+    yield page;
+  }
+
+  /** Reports a gap and continues after it, unless the query is for one revision. */
+  async *changes(query: Omit<ChangesQuery, "cursor">): AsyncGenerator<ChangeBatch> {
+    const last = query.lastRevision || (await this.#newest());
+    // 0 asks for all that there is, which includes the version that a key had at the beginning.
+    for (let first = query.firstRevision ?? 0; first <= last;) {
+      const from = Math.max(1, first);
+      const point = { kind: "revision", revision: from } as const;
+      const readable = first === query.lastRevision ? from : await this.#readableFrom(from);
+      if (readable > from && first > 0) {
+        const end = Math.min(readable - 1, last);
+        this.#tell(`the archive has a gap: it lacks the changes of the revisions ${from} to ${end}`);
+        first = readable;
+        continue;
+      }
+      const replay = first === 0 ? await this.#near(point) : await this.#at(from);
+      await using _ = this.#hold(replay);
+      const lastRevision = await this.#extend(replay, from, last);
+      if (lastRevision < replay.baseCompactedRevision) return;
+      let cursor = "";
+      do {
+        const page = complete(
+          changesPage(replay.history(), { ...query, firstRevision: first, lastRevision, cursor }),
+        );
+        yield page;
+        ({ cursor } = page);
+      } while (cursor !== "");
+      first = lastRevision + 1;
+    }
+  }
+
+  async leaseTtl(lease: LeaseId, revision: Revision): Promise<number | null> {
+    const replay = await this.#near({ kind: "revision", revision: revision || (await this.#newest()) }, true);
+    return replay.machine.store.leases.get(lease)?.ttlSeconds ?? null;
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#keep(null);
+  }
+
+  #intact(): ClusterCatalogue {
+    return this.#damaged.size === 0 ? this.#cluster : intactPart(this.#cluster, this.#damaged);
+  }
+
+  /** Returns the span that has the point; null if there is none. */
+  #spanOf(point: KeyPoint): Span | null {
+    const span = spanBefore(this.#intact(), point);
+    return span !== null && reaches(span, point, this.#cluster) ? span : null;
+  }
+
+  /** Resolves to the highest revision that any object shows, also one beyond a gap. */
+  async #newest(): Promise<Revision> {
+    const marks = this.#cluster.objects.filter((each) => each.kind !== "hash");
+    const named = marks.reduce((most, { revision }) => Math.max(most, revision), 0);
+    const last = marks.at(-1);
+    const gap = this.#cluster.gaps.find(({ before }) => before === null);
+    if (gap !== undefined)
+      this.#tell(`the end of the archive cannot be read: ${missingText(this.#cluster.clusterId, gap)}`);
+    if (last?.revision !== 0 || last.index !== this.#cluster.spans.at(-1)?.last.index) return named;
+    this.#end ??= (await this.#restore(null)).machine.revision;
+    return this.#end;
+  }
+
+  /** Resolves to the first revision from `revision` on that is in no gap; Infinity if there is none. Rejects for damage. */
+  async #readableFrom(revision: Revision): Promise<Revision> {
+    const point = { kind: "revision", revision } as const;
+    if (this.#spanOf(point) !== null || this.#damaged.size > 0) return revision;
+    if (this.#intact().spans.every(({ first }) => first.revision < revision)) return Infinity;
+    return Math.max(revision, (await this.#near(point)).baseCompactedRevision);
+  }
+
+  /** Resolves to a replay that can read the revision. */
+  async #at(revision: Revision): Promise<Replay> {
+    const point = { kind: "revision", revision } as const;
+    const replay = await this.#near(point);
+    return replay.baseCompactedRevision <= revision ? replay : this.#restore(point);
+  }
+
+  /** Resolves to a replay that has reached the point. If no span has it, that is the next base, whose history may. */
+  async #near(point: KeyPoint, isExact = false): Promise<Replay> {
+    const [span, current] = [this.#spanOf(point), this.#current];
+    if (span !== null) {
+      const isUsable =
+        point.kind === "revision" && current !== null && current.base.index <= baseFor(span, point).index;
+      const reached = current?.machine.revision ?? 0;
+      if (isUsable && (isExact ? reached === point.revision : reached >= point.revision)) return current;
+      if (isUsable && reached < point.revision && current.base === baseFor(span, point)) {
+        if (await current.advance(span.logs, point, this.#damaged)) return current;
+      }
+      return this.#restore(point);
+    }
+    const base = this.#intact().spans.find((each) =>
+      point.kind === "time" ? startTimeMs(each) > point.timeMs : each.first.revision > point.revision,
+    )?.bases[0];
+    if (base === undefined) return this.#restore(point);
+    if (current?.base === base) return current;
+    const replay = await Replay.open(this.#reading, base, this.#damaged);
+    if (replay === null) return this.#near(point);
+    await this.#keep(replay);
+    return replay;
+  }
+
+  /** Applies the log up to `last`, but only until the next base: memory then holds no more than after a restore. */
+  async #extend(replay: Replay, from: Revision, last: Revision): Promise<Revision> {
+    const span = this.#intact().spans.findLast(({ first }) => first.index <= replay.base.index);
+    const next = span?.bases.find(({ index, revision }) => index > replay.base.index && revision >= from);
+    const point = { kind: "revision", revision: Math.min(last, next?.revision ?? Infinity) } as const;
+    await replay.advance(span?.logs ?? [], point, this.#damaged);
+    return Math.min(last, replay.machine.revision);
+  }
+
+  async #restore(point: KeyPoint | null): Promise<Replay> {
+    await this.#keep(null);
+    const replay = await replayTo(this.#reading, this.#cluster, point, this.#damaged);
+    await this.#keep(replay);
+    return replay;
+  }
+
+  async #keep(replay: Replay | null): Promise<void> {
+    const former = this.#current;
+    this.#current = replay;
+    await this.#closeIfUnused(former);
+    if (replay === null) return;
+    for (const why of this.#damaged.values()) this.#tell(`${why}. Other objects are used instead`);
+  }
+
+  #hold(replay: Replay): AsyncDisposable {
+    this.#held.push(replay);
+    return {
+      [Symbol.asyncDispose]: () => {
+        this.#held.splice(this.#held.indexOf(replay), 1);
+        return this.#closeIfUnused(replay);
+      },
+    };
+  }
+
+  async #closeIfUnused(replay: Replay | null): Promise<void> {
+    if (replay !== null && replay !== this.#current && !this.#held.includes(replay))
+      await replay[Symbol.asyncDispose]();
+  }
+
+  #tell(text: string | null): void {
+    if (text === null || this.#warnings.has(text)) return;
+    this.#warnings.add(text);
+    this.#warn(text);
+  }
+}

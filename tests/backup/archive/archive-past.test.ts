@@ -1,0 +1,115 @@
+import { expect, test } from "bun:test";
+import { tmpdir } from "node:os";
+import { readClusterCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { ArchivePast } from "../../../src/backup/archive/archive-past.ts";
+import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
+import type { Change, ChangesQuery } from "../../../src/engine/kv/history/history-types.ts";
+import { singleKey } from "../../../src/engine/kv/key-range.ts";
+import { ALL_KEYS } from "../../../src/engine/kv/store/revision-store.ts";
+import { alter, memoryArchive, NO_IDS, put, SampleCluster, START_MS, tenPuts } from "./sample-archive.ts";
+
+async function open(store: ObjectStore, remarks: string[] = []): Promise<ArchivePast> {
+  return new ArchivePast({ store, directory: tmpdir() }, await readClusterCatalogue(store, "one"), (text) =>
+    remarks.push(text),
+  );
+}
+
+async function changesOf(past: ArchivePast, query: ChangesQuery): Promise<readonly Change[]> {
+  return (await Array.fromAsync(past.changes(query))).flatMap(({ changes }) => changes);
+}
+
+async function valuesAt(past: ArchivePast, revision: number | null): Promise<string> {
+  const keys = (await Array.fromAsync(past.keys({ range: ALL_KEYS, revision }))).flat();
+  return keys.map(({ value }) => value).join(" ");
+}
+
+/** Revision N sets "k" to N, and is compacted at once. Bases are at the revisions 2, 5 and 8, and the last revision has no name. */
+async function compacting(store: ObjectStore): Promise<SampleCluster> {
+  const cluster = new SampleCluster(store);
+  for (let revision = 2; revision <= 10; revision++) {
+    cluster.write(put("k", `${revision}`), { kind: "compact", revision, ...NO_IDS });
+    if (revision > 2) await cluster.log(cluster.machine.appliedIndex - 1, undefined, revision < 10);
+    if (revision % 3 === 2) await cluster.base();
+  }
+  return cluster;
+}
+
+test("changes continue across compactions and bases, each once, with its stamp and its previous value", async () => {
+  const { store } = memoryArchive();
+  await compacting(store);
+  await using past = await open(store);
+  const query = { range: singleKey("k"), withValues: true, withPrevious: true };
+  const changes = await changesOf(past, query);
+  expect(changes.map(({ previous, value }) => `${previous?.value ?? ""}>${value}`).join(" ")).toBe(
+    ">2 2>3 3>4 4>5 5>6 6>7 7>8 8>9 9>10",
+  );
+  expect(changes[3]?.stamp).toMatchObject({
+    timeMs: START_MS + 7000,
+    user: "alice",
+    address: "10.0.0.7:4711",
+  });
+  for (const revision of [8, 3, 5, 10, 6]) {
+    const one = await changesOf(past, { ...query, firstRevision: revision, lastRevision: revision });
+    expect(one).toEqual(changes.slice(revision - 2, revision - 1));
+  }
+});
+
+test("keys, times and revisions are found in any order", async () => {
+  const { store } = memoryArchive();
+  await compacting(store);
+  await using past = await open(store);
+  for (const revision of [9, 2, 4, 3, 10, 5, 6]) {
+    const found = { outcome: "found", revision, timeMs: START_MS + 1000 * (2 * revision - 3) } as const;
+    expect(await valuesAt(past, revision)).toBe(`${revision}`);
+    expect(await past.moment({ revision })).toEqual(found);
+    expect(await past.moment({ timeMs: found.timeMs + 1999 })).toEqual(found);
+  }
+  expect(await valuesAt(past, null)).toBe("10");
+  expect(await past.moment({ revision: 11 })).toMatchObject({ outcome: "future", revision: 10 });
+  for (const query of [{ revision: 1 }, { timeMs: START_MS }])
+    expect(await past.moment(query)).toMatchObject({ outcome: "compacted", revision: 2 });
+});
+
+test("a lease is known at the revisions at which it existed", async () => {
+  const { store } = memoryArchive();
+  const cluster = new SampleCluster(store);
+  await cluster.write({ kind: "grantLease", lease: 7n, ttlSeconds: 60, ...NO_IDS }).base();
+  await cluster.write(put("k", "v", 7n), { kind: "revokeLease", lease: 7n, ...NO_IDS }).log(2);
+  await using past = await open(store);
+  expect([await past.leaseTtl(7n, 3), await past.leaseTtl(7n, 2)]).toEqual([null, 60]);
+});
+
+test("the history that a base brings fills the gap before it", async () => {
+  const { raw, store } = memoryArchive();
+  raw.objects.delete((await tenPuts(store)).logs[1]);
+  const remarks: string[] = [];
+  await using past = await open(store, remarks);
+  expect(await valuesAt(past, 6)).toBe("v1 v2 v3 v4 v5");
+  expect((await changesOf(past, { range: ALL_KEYS })).map(({ revision }) => revision)).toEqual([
+    2, 3, 4, 5, 6, 7, 8, 9, 10, 11,
+  ]);
+  expect(remarks).toEqual([]);
+});
+
+test("K2: a history reports a gap, and a read within it is refused", async () => {
+  const { raw, store } = memoryArchive();
+  await compacting(store);
+  const nameOf = (first: number): string =>
+    [...raw.objects.keys()].find((name) => name.includes(`log/${`${first}`.padStart(16, "0")}`)) ?? "";
+  raw.objects.delete(nameOf(9));
+  const remarks: string[] = [];
+  await using past = await open(store, remarks);
+  const revisions = (await changesOf(past, { range: ALL_KEYS })).map(({ revision }) => revision);
+  expect([revisions, remarks]).toEqual([
+    [2, 3, 4, 5, 8, 9, 10],
+    [expect.stringContaining("revisions 6 to 7")],
+  ]);
+  await expect(valuesAt(past, 6)).rejects.toThrow("is missing");
+  await expect(past.moment({ revision: 7 })).rejects.toThrow("is missing");
+  await expect(past.moment({ timeMs: START_MS + 10_000 })).rejects.toThrow("is missing");
+  await expect(changesOf(past, { range: ALL_KEYS, firstRevision: 6, lastRevision: 6 })).rejects.toThrow(
+    "is missing",
+  );
+  alter(raw, nameOf(5));
+  await expect(changesOf(past, { range: ALL_KEYS })).rejects.toThrow(`${nameOf(5)} is altered`);
+});
