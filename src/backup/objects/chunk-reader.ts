@@ -11,6 +11,13 @@ export class ChunkReader implements AsyncDisposable {
 
   /** Returns `length` bytes, or fewer at the end of the stream. */
   async read(length: number): Promise<Buffer> {
+    const parts = await this.readChunks(length);
+    const only = parts.length === 1 ? parts[0] : undefined;
+    return only === undefined ? Buffer.concat(parts) : Buffer.from(only.buffer, only.byteOffset, only.length);
+  }
+
+  /** As `read`, without a copy. */
+  async readChunks(length: number): Promise<readonly Uint8Array[]> {
     const parts: Uint8Array[] = [];
     let missing = length;
     while (missing > 0 && !(await this.isAtEnd())) {
@@ -19,8 +26,7 @@ export class ChunkReader implements AsyncDisposable {
       parts.push(part);
       missing -= part.length;
     }
-    const only = parts.length === 1 ? parts[0] : undefined;
-    return only === undefined ? Buffer.concat(parts) : Buffer.from(only.buffer, only.byteOffset, only.length);
+    return parts;
   }
 
   /** Returns what `read` would, and leaves it unread. */

@@ -73,6 +73,8 @@ export async function createS3Client(settings: S3Settings, silenceMs: number): P
     requestChecksumCalculation: "WHEN_REQUIRED",
     responseChecksumValidation: "WHEN_REQUIRED",
     expectContinueHeader: false,
+    // Otherwise the SDK prints a line to the console for each upload that fails.
+    logger: { debug() {}, info() {}, warn() {}, error() {} },
   });
 }
 

@@ -1,3 +1,5 @@
+import { createHash } from "node:crypto";
+import { Readable } from "node:stream";
 import { S3ServiceException, type S3Client } from "@aws-sdk/client-s3";
 import { describeError, RaftKvError, type ErrorCode } from "../../../base/errors.ts";
 import { createS3Client, type S3Settings } from "./s3-client.ts";
@@ -14,6 +16,16 @@ export const S3_PATIENCE: S3Patience = { attempts: 5, backoffMs: 200, silenceMs:
 
 /** Limits an attempt that is never silent, such as an endless answer, or that waits for a program with credentials. */
 const SILENCES_PER_ATTEMPT = 60;
+
+/** An upload waits longer, because the buffers of the kernel hide its progress. */
+const SILENCES_PER_WRITE = 3;
+const WRITE_BYTES = 64 * 1024;
+
+interface UploadBody {
+  readonly Body: Readable;
+  readonly ContentLength: number;
+  readonly ContentMD5: string;
+}
 
 /** Sends requests to S3. It retries them itself, because the SDK does not retry a download that breaks off. */
 export class S3Requests {
@@ -44,6 +56,30 @@ export class S3Requests {
     }
   }
 
+  /** As `send`, for a request with content. It watches the progress itself: Bun's sockets never time out while they have unsent bytes. */
+  upload<T>(
+    what: string,
+    chunks: readonly Uint8Array[],
+    request: (client: S3Client, body: UploadBody, options: { abortSignal: AbortSignal }) => Promise<T>,
+  ): Promise<T> {
+    const ContentLength = chunks.reduce((sum, { length }) => sum + length, 0);
+    const ContentMD5 = chunks.reduce((md5, chunk) => md5.update(chunk), createHash("md5")).digest("base64");
+    return this.send(what, (client) => {
+      const stall = new AbortController();
+      const timer = setTimeout(() => stall.abort(), this.#patience.silenceMs * SILENCES_PER_WRITE);
+      const Body = Readable.from(
+        writesOf(chunks, () => timer.refresh()),
+        { objectMode: false },
+      );
+      return request(client, { Body, ContentLength, ContentMD5 }, { abortSignal: stall.signal }).finally(
+        () => {
+          Body.destroy();
+          clearTimeout(timer);
+        },
+      );
+    });
+  }
+
   /** Resolves when the next attempt is due. Rejects as `send` if there is none. */
   async backOff(what: string, cause: unknown, attempt: number): Promise<void> {
     const code = codeOf(cause);
@@ -64,6 +100,15 @@ export class S3Requests {
       this.#client = null;
     }, limitMs);
     return Promise.race([response, timeout]).finally(() => clearTimeout(timer));
+  }
+}
+
+function* writesOf(chunks: readonly Uint8Array[], onWrite: () => void): Generator<Uint8Array> {
+  for (const chunk of chunks) {
+    for (let at = 0; at < chunk.length; at += WRITE_BYTES) {
+      onWrite();
+      yield chunk.subarray(at, at + WRITE_BYTES);
+    }
   }
 }
 
@@ -98,7 +143,7 @@ function reasonOf(error: unknown): string {
   if (error instanceof S3ServiceException) {
     return `${error.name} (HTTP ${error.$metadata.httpStatusCode}): ${describeError(error)}`;
   }
-  if (error instanceof Error && error.name === "TimeoutError" && !("code" in error)) {
+  if (error instanceof Error && /^(?:Timeout|Abort)Error$/.test(error.name) && !("code" in error)) {
     return "the endpoint did not answer in time";
   }
   return describeError(error instanceof AggregateError ? error.errors[0] : error);

@@ -1,5 +1,4 @@
 /** Objects in a bucket of S3. Import this file only with `import()`: it loads the AWS SDK. */
-import { hash } from "node:crypto";
 import { Readable } from "node:stream";
 import {
   AbortMultipartUploadCommand,
@@ -70,9 +69,11 @@ export class S3Store implements ObjectStore {
   async put(name: string, content: ObjectContent): Promise<void> {
     const [target, what] = [this.#targetOf(name), `write ${this.location}/${name}`];
     await using reader = new ChunkReader(content);
-    const first = await reader.read(PART_BYTES);
+    const first = await reader.readChunks(PART_BYTES);
     if (!(await reader.isAtEnd())) return await this.#putInParts(what, target, first, reader);
-    await this.#requests.send(what, (s3) => s3.send(new PutObjectCommand({ ...target, ...bodyOf(first) })));
+    await this.#requests.upload(what, first, (s3, body, options) =>
+      s3.send(new PutObjectCommand({ ...target, ...body }), options),
+    );
   }
 
   /** Continues a download that breaks off. */
@@ -146,7 +147,12 @@ export class S3Store implements ObjectStore {
     return { Bucket: this.#bucket, Key: this.#prefix + name };
   }
 
-  async #putInParts(what: string, target: Target, first: Buffer, reader: ChunkReader): Promise<void> {
+  async #putInParts(
+    what: string,
+    target: Target,
+    first: readonly Uint8Array[],
+    reader: ChunkReader,
+  ): Promise<void> {
     await this.#abortAbandoned(what, target).catch(nullIfExpected);
     const { UploadId } = await this.#requests.send(what, (s3) =>
       s3.send(new CreateMultipartUploadCommand(target)),
@@ -154,13 +160,13 @@ export class S3Store implements ObjectStore {
     const upload = { ...target, UploadId };
     const parts: Promise<CompletedPart>[] = [];
     try {
-      for (let bytes = first; bytes.length > 0;) {
-        const part = this.#putPart(what, upload, parts.length + 1, bytes);
+      for (let chunks = first; chunks.length > 0;) {
+        const part = this.#putPart(what, upload, parts.length + 1, chunks);
         // It is awaited later.
         part.catch(() => {});
         parts.push(part);
         await parts.at(-PARTS_IN_FLIGHT);
-        bytes = await reader.read(PART_BYTES * 2 ** Math.floor(parts.length / PARTS_OF_ONE_SIZE));
+        chunks = await reader.readChunks(PART_BYTES * 2 ** Math.floor(parts.length / PARTS_OF_ONE_SIZE));
       }
       const input = { ...upload, MultipartUpload: { Parts: await Promise.all(parts) } };
       await this.#requests.send(what, (s3) => s3.send(new CompleteMultipartUploadCommand(input)));
@@ -176,10 +182,11 @@ export class S3Store implements ObjectStore {
     what: string,
     upload: Target & { readonly UploadId: string | undefined },
     PartNumber: number,
-    bytes: Buffer,
+    chunks: readonly Uint8Array[],
   ): Promise<CompletedPart> {
-    const input = { ...upload, PartNumber, ...bodyOf(bytes) };
-    const { ETag } = await this.#requests.send(what, (s3) => s3.send(new UploadPartCommand(input)));
+    const { ETag } = await this.#requests.upload(what, chunks, (s3, body, options) =>
+      s3.send(new UploadPartCommand({ ...upload, PartNumber, ...body }), options),
+    );
     return { PartNumber, ETag };
   }
 
@@ -202,9 +209,4 @@ export class S3Store implements ObjectStore {
       s3.send(new AbortMultipartUploadCommand({ ...target, UploadId })),
     );
   }
-}
-
-/** A bucket with Object Lock requires the MD5. */
-function bodyOf(bytes: Buffer): { readonly Body: Buffer; readonly ContentMD5: string } {
-  return { Body: bytes, ContentMD5: hash("md5", bytes, "base64") };
 }

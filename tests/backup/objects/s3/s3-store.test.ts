@@ -1,5 +1,7 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { createServer, type AddressInfo, type Socket } from "node:net";
 import { objectBytes } from "../../../../src/backup/objects/object-store.ts";
 import type { S3Settings } from "../../../../src/backup/objects/s3/s3-client.ts";
 import { S3Store } from "../../../../src/backup/objects/s3/s3-store.ts";
@@ -108,6 +110,20 @@ test("an endpoint that hangs before or within its answer is given up", async () 
   server.intercept = (_, response) => response.writeHead(200, { "Content-Length": 99 }).write("<") || true;
   await expect(store.list("")).rejects.toMatchObject({ code: "unavailable" });
   await expect(objectBytes(store.get("a"))).rejects.toMatchObject({ code: "unavailable" });
+});
+
+test("an endpoint that stops reading an upload is given up", async () => {
+  const sockets: Socket[] = [];
+  const deaf = createServer({ pauseOnConnect: true }, (socket) => sockets.push(socket));
+  await once(deaf.listen(0, "127.0.0.1"), "listening");
+  const store = await open(
+    KEYS,
+    { endpoint: `http://127.0.0.1:${(deaf.address() as AddressInfo).port}` },
+    30,
+  );
+  await expect(store.put("a", Buffer.alloc(8 * MIB))).rejects.toThrow("did not answer in time");
+  for (const socket of sockets) socket.destroy();
+  deaf.close();
 });
 
 test.each([false, true])(
