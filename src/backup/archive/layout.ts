@@ -14,7 +14,7 @@ import type { Revision } from "../../engine/kv/key-version.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { wrongFormat } from "../../engine/storage/refusal.ts";
 
-export const ARCHIVE_FORMAT = 1;
+const ARCHIVE_FORMAT = 1;
 
 /** The state of a cluster after an entry. `revision` and `timeMs` are 0 if they are unknown. */
 export interface Mark {

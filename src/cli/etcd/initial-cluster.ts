@@ -32,8 +32,9 @@ export async function locateMember(
   stop: AbortSignal,
   dialer: Dialer,
 ): Promise<LocatedMember> {
-  // Refuses half of a bump, also where the bump would have no effect.
+  // Refuses half of a bump, and --at without an archive, also where they would have no effect.
   bumpOf(flags);
+  restoredArchiveOf(flags.restore, flags, "--restore ARCHIVE");
   if (await needsConversion(new OsFileSystem(), directory)) {
     warnNotRestored(
       flags,
