@@ -166,6 +166,8 @@ export class S3Store implements ObjectStore {
         part.catch(() => {});
         parts.push(part);
         await parts.at(-PARTS_IN_FLIGHT);
+        // Parts live long enough to escape the quick collections, and would pile up.
+        if (parts.length % PARTS_IN_FLIGHT === 0) Bun.gc(true);
         chunks = await reader.readChunks(PART_BYTES * 2 ** Math.floor(parts.length / PARTS_OF_ONE_SIZE));
       }
       const input = { ...upload, MultipartUpload: { Parts: await Promise.all(parts) } };
