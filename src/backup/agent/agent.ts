@@ -34,6 +34,11 @@ export class Agent {
     }
   }
 
+  /** Resolves when the agent has found its cluster, or has not done so soon. */
+  async untilFound(): Promise<void> {
+    await this.#waits.until(() => this.#backups.size > 0, SEARCH_TIMEOUT_MS);
+  }
+
   /** Archives the writes that were acknowledged before the call, and ends. Rejects with RaftKvError if the archive has not taken them. */
   stop(): Promise<void> {
     this.#stopped ??= this.#stop();
@@ -41,7 +46,7 @@ export class Agent {
   }
 
   async #stop(): Promise<void> {
-    await this.#waits.until(() => this.#backups.size > 0, SEARCH_TIMEOUT_MS);
+    await this.untilFound();
     const finished = await Promise.all(this.#backups.values().map((backup) => backup.finish(FLUSH_MS)));
     this.end();
     if (finished.includes(false))

@@ -128,7 +128,7 @@ export class ClusterBackup {
       this.#waits.until(holds, startMs + timeoutMs - clock.nowMs());
     const isSilent = (): boolean =>
       reader.successor !== null || clock.nowMs() > Math.max(startMs, reader.servedMs) + SILENCE_MS;
-    await until(() => reader.caughtUpMs >= startMs || isSilent());
+    const isRead = await until(() => reader.caughtUpMs >= startMs || isSilent());
     const lastIndex = queue.nextIndex - 1;
     if (queue.writtenIndex < lastIndex) queue.flushThrough(lastIndex);
     const isDone = await until(
@@ -136,7 +136,7 @@ export class ClusterBackup {
     );
     if (isDone && !isSilent()) await this.#sayGoodbye();
     this.end();
-    return isDone;
+    return isRead && isDone;
   }
 
   /** Uploads the writes that were read, however long that takes, and ends. */

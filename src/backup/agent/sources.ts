@@ -1,5 +1,6 @@
 /** The members that an agent reads from: those at its addresses, those behind a frontend, and those that a member names. */
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import { reportedVersion, STAMPS_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
@@ -74,7 +75,7 @@ export class RemoteSources implements Sources {
     if (memberId === undefined) {
       this.#found.set(address, { memberIds: members.map(({ id }) => id), others: [] });
     } else {
-      const { clientUrls = [] } = await this.#call(address, "ReadLog", {}, SEARCH_TIMEOUT_MS);
+      const { clientUrls } = await this.#call(address, "ReadLog", {}, SEARCH_TIMEOUT_MS);
       const scheme = this.#dialer.tls === null ? "http://" : "https://";
       const others = clientUrls
         .filter((url) => url.startsWith(scheme))
@@ -82,6 +83,17 @@ export class RemoteSources implements Sources {
       this.#found.set(address, { memberIds: [], others });
     }
     this.#list();
+  }
+
+  /** A member that waits for its cluster lacks the service, too. */
+  async #whyUnimplemented(address: string): Promise<RaftKvError> {
+    const member = new RpcClient("KeyValueStore", address, this.#dialer);
+    const status = await member.call("Status", {}, SEARCH_TIMEOUT_MS).catch(nullIfExpected);
+    member.close();
+    const tooOld = "runs a release that is too old for a continuous backup";
+    return status !== null && reportedVersion(status.supportedVersion) < STAMPS_VERSION
+      ? new RaftKvError("failedPrecondition", `${address} ${tooOld}: upgrade the cluster`)
+      : new RaftKvError("unavailable", `${address} is still starting, or ${tooOld}`);
   }
 
   #list(): void {
@@ -120,21 +132,27 @@ export class RemoteSources implements Sources {
     request: RequestOf<"Backup", M>,
     timeoutMs: number,
   ): Promise<ResponseOf<"Backup", M>> {
-    const client = this.#clients.get(address) ?? new RpcClient("Backup", address, this.#dialer);
-    this.#clients.set(address, client);
+    const client = this.#clientOf(address);
     try {
       return await client.call(method, request, timeoutMs);
     } catch (error) {
       if (!(error instanceof RaftKvError)) throw error;
-      if (error.cause instanceof GrpcError && error.cause.status === STATUS.unimplemented) {
-        const what = `${address} runs a release that is too old for a continuous backup: upgrade the cluster`;
-        throw new RaftKvError("failedPrecondition", what, { cause: error });
-      }
+      if (error.cause instanceof GrpcError && error.cause.status === STATUS.unimplemented)
+        throw await this.#whyUnimplemented(address);
       if (error.code !== "permissionDenied" || this.#logIn === null) throw error;
       if (performance.now() > this.#login.atMs + LOGIN_PAUSE_MS)
         this.#login = { done: this.#logIn(address), atMs: performance.now() };
       await this.#login.done;
-      return client.call(method, request, timeoutMs);
+      // A connection keeps the credentials that it was made with.
+      if (this.#clients.get(address) === client) this.#clients.delete(address);
+      client.close();
+      return this.#clientOf(address).call(method, request, timeoutMs);
     }
+  }
+
+  #clientOf(address: string): RpcClient<"Backup"> {
+    const client = this.#clients.get(address) ?? new RpcClient("Backup", address, this.#dialer);
+    this.#clients.set(address, client);
+    return client;
   }
 }

@@ -1,6 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { Trust } from "../../../auth/identity.ts";
 import { oneOf, type ValueReader } from "../../../base/config/value-reader.ts";
+import { nullIfExpected } from "../../../base/errors.ts";
 import { LOG_LEVELS } from "../../../base/observability/log-line.ts";
 import { configureLogging, createLogger } from "../../../base/observability/logger.ts";
 import type { AgentTls } from "../../../frontend/supervisor/agent-process.ts";
@@ -64,12 +65,11 @@ export const backupRunCommand = command({
           agentId: randomUUID(),
           keepMs: 1000 * values.keep,
         });
-        const orphaned = ofFrontend === null ? [] : [Bun.stdin.text().then(() => agent.stop())];
-        return {
-          announcement: null,
-          stopped: Promise.race([agent.run(), ...orphaned]),
-          stop: () => agent.stop(),
-        };
+        const stopped = agent.run();
+        // A refusal is an error of the command, not an event in the log.
+        await Promise.race([stopped, agent.untilFound().then(() => Bun.sleep(0))]);
+        if (ofFrontend !== null) void Bun.stdin.text().then(() => agent.stop().catch(nullIfExpected));
+        return { announcement: null, stopped, stop: () => agent.stop() };
       },
     };
   },

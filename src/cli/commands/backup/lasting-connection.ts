@@ -1,6 +1,7 @@
 /** The connection of a command that runs for months. It outlives any one address, token and cluster, and may begin before the cluster. */
 import { RaftKvError } from "../../../base/errors.ts";
 import { EtcdClient } from "../../../client/etcd-client.ts";
+import { NO_CREDENTIALS } from "../../../net/credentials.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { chooseAddress } from "../../shared/chosen-address.ts";
 import { dialerOf, type ConnectionOptions } from "../../shared/client-command.ts";
@@ -26,17 +27,18 @@ export async function lastingConnection(
   const addresses = values.address ?? [await chooseAddress(null, timeout, dialer)];
   if (user === null) return { addresses, dialer, logIn: null };
   const login = await withLogin(user, passwordFile, async (given) => given);
-  let token: string | null = null;
+  let credentials = NO_CREDENTIALS;
   const logIn = async (address: string): Promise<void> => {
     using client = new EtcdClient(address, timeout, dialer);
     try {
       const { enabled } = await client.call("Auth/AuthStatus", {});
-      token = enabled ? (await client.call("Auth/Authenticate", login)).token : null;
+      const token = enabled ? (await client.call("Auth/Authenticate", login)).token : null;
+      credentials = token === null ? dialer.credentials : () => [["token", token]];
     } catch (error) {
       if (!(error instanceof RaftKvError)) throw error;
       const code = error.code === "invalidArgument" ? "permissionDenied" : error.code;
       throw new RaftKvError(code, `cannot log in: ${error.message}`, { cause: error });
     }
   };
-  return { addresses, dialer: dialer.with(() => (token === null ? [] : [["token", token]])), logIn };
+  return { addresses, dialer: dialer.with((to) => credentials(to)), logIn };
 }
