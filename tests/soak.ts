@@ -56,6 +56,24 @@ const PARTS: Readonly<Record<string, Part>> = {
     minutes: 30,
     command: [BUN, "tests/torture/torture.ts"],
   },
+  "archive-seeds": {
+    what: "agents of a backup and members under faults, in virtual time",
+    minutes: 2,
+    command: [
+      "env",
+      "ARCHIVE_SEEDS=100",
+      BUN,
+      "test",
+      "--timeout",
+      "60000",
+      "tests/backup/agent/seeded.test.ts",
+    ],
+  },
+  archive: {
+    what: "killed agents and members, a failing archive, and restores at random revisions",
+    minutes: 4,
+    command: [BUN, "tests/torture/archive.ts"],
+  },
   chaos: {
     what: "real clusters under faults, with a checked history (needs Go)",
     minutes: 30,

@@ -1,4 +1,4 @@
-# Three members with TLS. They need the secret raftkv-tls and an image: see docs/kubernetes.md.
+# Three members with TLS, and the agent of a continuous backup. They need the secret raftkv-tls and an image: see docs/kubernetes.md.
 
 # Gives each member its name, such as raftkv-0.raftkv-peers.
 apiVersion: v1
@@ -155,3 +155,65 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: { storage: 20Gi }
+---
+# Copies every write to an archive on its own volume. For one that outlives this Kubernetes cluster, see docs/kubernetes.md.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: raftkv-backup
+  labels:
+    app.kubernetes.io/name: raftkv-backup
+spec:
+  serviceName: raftkv-backup
+  replicas: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: raftkv-backup
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: raftkv-backup
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      containers:
+        - name: backup
+          image: raftkv:0.3.0
+          command: [raftkv, backup, run]
+          args:
+            - /var/lib/raftkv/archive
+            - --address=raftkv-0.raftkv-peers.$(POD_NAMESPACE).svc:2379,raftkv-1.raftkv-peers.$(POD_NAMESPACE).svc:2379,raftkv-2.raftkv-peers.$(POD_NAMESPACE).svc:2379
+            - --tls=/run/raftkv-tls
+            - --keep=7d
+          # The AWS_ variables for an archive in S3.
+          envFrom:
+            - secretRef: { name: raftkv-backup, optional: true }
+          env:
+            - name: POD_NAMESPACE
+              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+          resources:
+            requests: { cpu: 100m, memory: 300Mi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: archive, mountPath: /var/lib/raftkv }
+            - { name: tls, mountPath: /run/raftkv-tls, readOnly: true }
+      volumes:
+        - name: tls
+          secret: { secretName: raftkv-tls, defaultMode: 288 } # 0440
+  volumeClaimTemplates:
+    - metadata:
+        name: archive
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 60Gi }

@@ -16,6 +16,7 @@ const ROOT = join(import.meta.dir, "../..");
 const NAMESPACE = "storage";
 /** As in docs/kubernetes.md. */
 const HOSTS = `raftkv,raftkv.${NAMESPACE},raftkv.${NAMESPACE}.svc,*.raftkv-peers.${NAMESPACE}.svc`;
+const AGENT_MACHINE = 8;
 const CLIENT_MACHINE = 9;
 
 const missing = ["kube-apiserver", "kube-controller-manager", "kubectl", "curl"].filter(
@@ -38,6 +39,7 @@ print("not run: a kubelet, the image, the cluster's DNS, kube-proxy, real volume
 
 interface Created {
   readonly pods: readonly Pod[];
+  readonly agent: Pod;
   readonly secret: Readonly<Record<string, string>>;
 }
 
@@ -103,11 +105,14 @@ async function createPods(): Promise<Created> {
     async () => (await get("pdb/raftkv")).status.expectedPods === 3,
   );
   equal((await get("pdb/raftkv")).status.desiredHealthy, 2);
-  const pods: readonly Pod[] = await slowly("there are three pods", async () => {
+  const all: readonly Pod[] = await slowly("there are three members and an agent", async () => {
     const { items } = await get("pods");
-    return items.length === 3 && items;
+    return items.length === 4 && items;
   });
-  equal((await get("pvc")).items.length, 3);
+  const agent = all.find(({ metadata }) => metadata.name === "raftkv-backup-0");
+  ok(agent !== undefined);
+  const pods = all.filter((pod) => pod !== agent);
+  equal((await get("pvc")).items.length, 4);
   for (const { metadata, spec } of (await get("services")).items) {
     const selector = Object.entries(spec.selector).map((pair) => pair.join("="));
     equal(
@@ -120,14 +125,14 @@ async function createPods(): Promise<Created> {
   deepEqual([peers.clusterIP, peers.publishNotReadyAddresses], ["None", true]);
   const { gitVersion } = JSON.parse(await kubectl("get", "--raw=/version"));
   print(
-    `Kubernetes ${gitVersion} accepts the manifests, and creates three pods under the policy "restricted"`,
+    `Kubernetes ${gitVersion} accepts the manifests, and creates four pods under the policy "restricted"`,
   );
-  return { pods, secret: (await get("secret/raftkv-tls")).data };
+  return { pods, agent, secret: (await get("secret/raftkv-tls")).data };
 }
 
-async function runPods({ pods, secret }: Created): Promise<void> {
+async function runPods({ pods, agent, secret }: Created): Promise<void> {
   await using cleanup = new AsyncDisposableStack();
-  const machines = [0, 1, 2, 3, 4, 5, CLIENT_MACHINE];
+  const machines = [0, 1, 2, 3, 4, 5, AGENT_MACHINE, CLIENT_MACHINE];
   const network = cleanup.adopt(await NetworkNamespaces.create(machines), (each) => each.close());
   await using runner = new PodRunner(directory, network, async (name) =>
     name === "raftkv-tls" ? secret : {},
@@ -137,6 +142,7 @@ async function runPods({ pods, secret }: Created): Promise<void> {
   const client = (pod: Pod, ...args: string[]) =>
     runner.exec(CLIENT_MACHINE, [raftkv, ...args, "--address", `${nameOf(pod)}:2379`]);
 
+  await runner.start(agent, AGENT_MACHINE);
   for (const [at, pod] of pods.entries()) await runner.start(pod, at);
   for (const pod of pods) {
     await passes(pod, "startupProbe");
@@ -178,6 +184,11 @@ async function runPods({ pods, secret }: Created): Promise<void> {
   await passes(lost, "readinessProbe");
   equal(await client(lost, "get", last.metadata.name, "--tls", "root"), "written\n");
   print("a pod that has lost its volume rejoins by itself");
+
+  await client(last, "put", "archived", "too", "--tls", "root");
+  equal(await runner.stop(agent, "SIGTERM"), 0);
+  ok((await $`${raftkv} backup verify ${agent.metadata.name}-archive/archive`.text()).includes("5 keys"));
+  print("the agent has archived every key through all of that");
 }
 
 function kubectl(...args: readonly string[]): Promise<string> {
