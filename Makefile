@@ -100,10 +100,10 @@ compare: build ## Measure RaftKV beside etcd, for ten minutes; needs Go, and roo
 scale: build ## Measure large stores beside etcd; needs Go
 	$(BUN) tests/bench/scale.ts $(ARGS)
 
-conformance: build $(VENV_STAMP) ## Test gRPC, the API of etcd, Kubernetes and the web pages; needs Go, Rust, Maven and Chromium
-	RAFTKV_LONG_TESTS=1 $(BUN) test tests/web; web=$$?; \
+conformance: build $(VENV_STAMP) ## Test gRPC, the API of etcd, Kubernetes, S3 and the web pages; needs Go, Rust, Maven and Chromium
+	RAFTKV_LONG_TESTS=1 $(BUN) test tests/web tests/backup/upkeep; web=$$?; \
 	$(BUN) tests/net/grpc/interop/conformance.ts; grpc=$$?; $(BUN) tests/conformance/kubernetes.ts; kubernetes=$$?; \
-	$(BUN) tests/conformance/etcd.ts && exit $$((web || grpc || kubernetes))
+	$(BUN) tests/conformance/s3.ts; s3=$$?; $(BUN) tests/conformance/etcd.ts && exit $$((web || grpc || kubernetes || s3))
 
 kubernetes: build ## Check the manifests, and run their pods; needs root, and the programs of Kubernetes
 	unshare --net sh -c 'ip link set lo up && $(BUN) tests/release/kubernetes.ts'
