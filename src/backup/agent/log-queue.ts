@@ -11,10 +11,10 @@ import type { Waits } from "./waits.ts";
 const UPLOAD_EVERY_MS = 400;
 
 /** These limits count the memory of the entries. Beyond the first one, the log waits at the members. */
-const MAX_QUEUED_BYTES = 32 * 1024 * 1024;
-const OBJECT_BYTES = LOG_OBJECT_BYTES / 2;
+const MAX_QUEUED_BYTES = 16 * 1024 * 1024;
+const OBJECT_BYTES = LOG_OBJECT_BYTES / 4;
 /** Entries that are no writes wait for the next write, unless they take this much. */
-const MAX_IDLE_BYTES = 4 * 1024 * 1024;
+const MAX_IDLE_BYTES = 2 * 1024 * 1024;
 const ENTRY_MEMORY_BYTES = 200;
 
 /** What a member has returned. `revision` and `timeMs` are those after the last entry; 0: unknown. */

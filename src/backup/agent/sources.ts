@@ -11,6 +11,9 @@ const SEARCH_TIMEOUT_MS = 2000;
 /** A login costs a member a hash of the password. */
 const LOGIN_PAUSE_MS = 1000;
 
+/** Each received byte leaves several copies behind, and the collector by itself lets hundreds of megabytes pile up. */
+const COLLECT_AFTER_BYTES = 16 * 1024 * 1024;
+
 /** One way to one member. */
 export interface Source {
   /** Whether its address is one of the agent's own. Only such a source may lead to another cluster. */
@@ -44,6 +47,7 @@ export class RemoteSources implements Sources {
   readonly #logIn: ((address: string) => Promise<void>) | null;
   readonly #found: Map<string, Found>;
   readonly #clients = new Map<string, RpcClient<"Backup">>();
+  readonly #traffic = { sentBytes: 0, receivedBytes: 0 };
   #sources = new Map<string, Source>();
   #login = { done: Promise.resolve(), atMs: -Infinity };
 
@@ -132,6 +136,10 @@ export class RemoteSources implements Sources {
     request: RequestOf<"Backup", M>,
     timeoutMs: number,
   ): Promise<ResponseOf<"Backup", M>> {
+    if (this.#traffic.receivedBytes > COLLECT_AFTER_BYTES) {
+      this.#traffic.receivedBytes = 0;
+      Bun.gc(true);
+    }
     const client = this.#clientOf(address);
     try {
       return await client.call(method, request, timeoutMs);
@@ -151,7 +159,8 @@ export class RemoteSources implements Sources {
   }
 
   #clientOf(address: string): RpcClient<"Backup"> {
-    const client = this.#clients.get(address) ?? new RpcClient("Backup", address, this.#dialer);
+    const client =
+      this.#clients.get(address) ?? new RpcClient("Backup", address, this.#dialer, this.#traffic);
     this.#clients.set(address, client);
     return client;
   }
