@@ -70,8 +70,8 @@ export class ArchiveUpkeep {
       isBeforePeriod(writtenMs(each), storageMs) && isBeforePeriod(timeMsOf(each), clusterMs);
 
     const { checks } = this.#merging;
-    const others = clusters.filter((each) => each !== own);
-    const expired = new Set(await expiredObjects(own, others, { isOld, writtenMs }, checks));
+    const silent = clusters.filter((each) => each !== own && each.objects.every(isOld));
+    const expired = new Set(await expiredObjects(own, silent, isOld, checks));
     for (const group of Map.groupBy(expired, ({ kind }) => kind === "base").values())
       await this.#delete(group);
     if (expired.size > 0) {

@@ -5,31 +5,35 @@
 import type { ArchiveObject, BaseObject, ClusterCatalogue } from "../archive/catalogue.ts";
 import type { ObjectChecks } from "./object-checks.ts";
 
-export interface Ages {
-  /** Whether every clock says that the object is from before the period. */
-  isOld(object: ArchiveObject): boolean;
-  /** On the clock of the storage. */
-  writtenMs(object: ArchiveObject): number;
-}
+/** Returns whether every clock says that the object is from before the period. */
+type IsOld = (object: ArchiveObject) => boolean;
 
-/** Resolves to the expired objects of `own` and of the clusters before it, in the order in which they must be deleted. */
+/**
+ * Resolves to the expired objects of these clusters, in the order in which they must be deleted. Each keeps its last state: one that
+ * has written nothing for long may be quiet, and not gone.
+ */
 export async function expiredObjects(
   own: ClusterCatalogue,
   others: readonly ClusterCatalogue[],
-  ages: Ages,
+  isOld: IsOld,
   checks: ObjectChecks,
 ): Promise<readonly ArchiveObject[]> {
-  const beganMs = own.objects.reduce((least, each) => Math.min(least, ages.writtenMs(each)), Infinity);
-  const ended = others.filter(({ objects }) =>
-    objects.every((each) => ages.isOld(each) && ages.writtenMs(each) <= beganMs),
-  );
-  const bases = own.spans.flatMap((span) => span.bases);
-  for (const anchor of bases.filter(ages.isOld).toReversed()) {
-    const expired = [...ended.flatMap(({ objects }) => objects), ...objectsBefore(anchor, own)];
-    if (expired.length === 0) break;
-    if (!(await checks.isIntact(anchor))) continue;
-    // Bases go first. If the log went first, a base that is left would pass for the end of an earlier cluster.
-    return expired.toSorted((a, b) => Number(b.kind === "base") - Number(a.kind === "base"));
+  const expired = [await expiredOf(own, isOld, checks)];
+  // What cannot be read stays: another cluster may have another key.
+  for (const other of others) expired.push(await expiredOf(other, isOld, checks).catch(() => []));
+  // Bases go first. If the log went first, a base that is left would pass for the end of an earlier cluster.
+  return expired.flat().toSorted((a, b) => Number(b.kind === "base") - Number(a.kind === "base"));
+}
+
+async function expiredOf(
+  cluster: ClusterCatalogue,
+  isOld: IsOld,
+  checks: ObjectChecks,
+): Promise<readonly ArchiveObject[]> {
+  const bases = cluster.spans.flatMap((span) => span.bases);
+  for (const anchor of bases.filter(isOld).toReversed()) {
+    const expired = objectsBefore(anchor, cluster);
+    if (expired.length === 0 || (await checks.isIntact(anchor))) return expired;
   }
   return [];
 }

@@ -148,20 +148,17 @@ test("a damaged base replaces nothing", async () => {
   expect(world.bases()).toEqual(["one 61", "one 121", "one 181", "one 241"]);
 });
 
-test("an earlier cluster stays until its successor covers the whole period", async () => {
+test("another cluster keeps its last state, because it may only be quiet", async () => {
   const world = new World();
-  await world.live(5);
-  world.nowMs += 10 * HOUR;
+  await world.live(65);
   world.clusterId = "two";
   const agent = world.agent();
-  await world.live(119, agent);
-  expect(world.bases()).toEqual(["one 1", "two 6", "two 66"]);
-  // The agent of the earlier cluster never removes a later one.
-  const earlier = world.agent();
-  for (let round = 0; round < 2; round += 1, world.nowMs += YEAR) await earlier.run("one", false);
-  expect(world.bases()).toEqual(["one 1", "two 6", "two 66"]);
-  await agent.run("two", false);
-  expect(new Set(world.objects().map(({ clusterId }) => clusterId))).toEqual(new Set(["two"]));
+  await world.live(100, agent);
+  expect(world.bases()).toEqual(["one 1", "one 61", "two 66", "two 126"]);
+  for (let round = 0; round < 2; round += 1, world.nowMs += YEAR) await agent.run("two", false);
+  expect(world.bases()).toEqual(["one 61", "two 126"]);
+  const other = (await readCatalogue(world.store)).find(({ clusterId }) => clusterId === "one");
+  expect(other).toMatchObject({ spans: [{ first: { index: 61 }, last: { index: 66 } }], gaps: [] });
 });
 
 test("small objects are merged, and stay for the readers that have listed them", async () => {
