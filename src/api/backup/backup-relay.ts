@@ -1,5 +1,6 @@
 /** Passes calls of the service Backup on to members, which check the rights of the original caller. */
 import { defined } from "../../base/assert.ts";
+import { deadlineIn } from "../../base/deadline.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../client/current-cluster.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
@@ -13,7 +14,7 @@ const DEFAULT_TIMEOUT_MS = 60_000;
 /** A member that takes longer gets the next report. */
 const REPORT_TIMEOUT_MS = 400;
 
-/** Returns the service of a frontend. Each call goes to the member that it names. */
+/** Returns the service of a frontend. Each call goes to the member that it names, or else to the leader. */
 export function relayedBackup(current: CurrentCluster): Handlers<"Backup"> {
   const relayed =
     (method: keyof BackupRpcs) =>
@@ -55,9 +56,10 @@ async function relay(
   timeoutMs: number,
 ): Promise<object> {
   if (connection === null) throw new RaftKvError("unavailable", absence.error);
-  if (args.to === undefined) throw new RaftKvError("invalidArgument", 'a frontend needs a member in "to"');
-  const client = connection.client(args.to);
-  if (client === null) throw new RaftKvError("unavailable", `server ${args.to} is no member`);
+  const to = args.to ?? (await connection.waitForLeader(deadlineIn(timeoutMs)))?.id;
+  if (to === undefined) throw new RaftKvError("unavailable", "the cluster has no leader");
+  const client = connection.client(to);
+  if (client === null) throw new RaftKvError("unavailable", `server ${to} is no member`);
   const { path, frameRequest, responseDeserialize } = defined(
     services.Backup[method],
     `no RPC Backup.${method}`,
