@@ -32,10 +32,13 @@ export function keyToJson(bytes: Buffer): JsonBytes {
   return bytesToJson(bytes.toString("latin1"));
 }
 
+/** Control characters, and those that set the direction of the rest of a line. */
+const UNPRINTABLE = /[\p{Cc}\u202A-\u202E\u2066-\u2069]/gu;
+
 /** Returns one line for people. Control characters are escaped, and bytes that are not text look as with --json. */
 export function keyToText(bytes: Buffer): string {
   const json = keyToJson(bytes);
-  return typeof json === "string" ? json.replaceAll(/\p{Cc}/gu, escaped) : JSON.stringify(json);
+  return typeof json === "string" ? json.replaceAll(UNPRINTABLE, escaped) : JSON.stringify(json);
 }
 
 const MAX_SHOWN = 60;
@@ -48,5 +51,5 @@ export function valueToText(value: Buffer): string {
 
 function escaped(character: string): string {
   const quoted = JSON.stringify(character).slice(1, -1);
-  return quoted === character ? `\\u00${character.charCodeAt(0).toString(16)}` : quoted;
+  return quoted === character ? `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}` : quoted;
 }

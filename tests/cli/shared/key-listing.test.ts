@@ -27,3 +27,7 @@ test("a very long key is printed in full, and does not make all lines as long", 
   expect(text).toContain(`${long}  v`);
   expect(text.length).toBeLessThan(2 * long.length);
 });
+
+test("a key cannot reverse the direction of the rest of its line", async () => {
+  expect((await listed("a\u202eb\u2067c")).text).toContain(String.raw`a\u202eb\u2067c  v`);
+});
