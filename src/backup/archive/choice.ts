@@ -32,8 +32,14 @@ export function chooseCluster(
   clusterId: string | null,
   point: ArchivePoint | null,
 ): ClusterCatalogue {
-  if (clusters.length === 0)
-    throw new RaftKvError("failedPrecondition", `${location} is not an archive, or has no backup yet`);
+  if (clusters.length === 0) {
+    const above = /^(.+)\/[\da-f]{8}-[\da-f-]{27}\/?$/.exec(location)?.[1];
+    const advice = above === undefined ? "" : `. If it is the folder of one cluster, give ${above}`;
+    throw new RaftKvError(
+      "failedPrecondition",
+      `${location} is not an archive, or has no backup yet${advice}`,
+    );
+  }
   const found =
     clusterId === null
       ? candidatesOf(clusters, point)

@@ -29,7 +29,11 @@ export async function openObjectStore(
   }
   const found = await stat(location).catch(() => null);
   if (found === null ? purpose === "read" : !found.isDirectory()) {
-    throw new RaftKvError("failedPrecondition", `${location} is not an archive: there is no such directory`);
+    const cause =
+      found === null
+        ? "there is no such directory"
+        : "it is a file, and an archive is a directory or s3://BUCKET/PREFIX";
+    throw new RaftKvError("failedPrecondition", `${location} is not an archive: ${cause}`);
   }
   return new EnvelopeStore(new DirectoryStore(fs, location), key);
 }

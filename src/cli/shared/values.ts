@@ -64,6 +64,12 @@ export const duration: ValueReader<number> = {
   },
 };
 
+/** As `duration`, for a time after which data is removed. "30" could be meant as days, so it needs a unit. */
+export const retention: ValueReader<number> = {
+  expected: "a time with a unit, such as 12h or 7d",
+  read: (text) => (/^[\d.]+$/.test(text) ? null : duration.read(text)),
+};
+
 export const share: ValueReader<number> = {
   expected: "a number from 0 to 1, such as 0.9",
   read: (text) => (/^(0|1|0?\.\d+)$/.test(text) ? Number(text) : null),

@@ -11,7 +11,7 @@ import { systemClock } from "../../../server/system.ts";
 import { ARCHIVE, ARCHIVE_OPTIONS, openArchiveObjects } from "../../shared/archive/archive-options.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, hidden, option } from "../../shared/command.ts";
-import { duration } from "../../shared/values.ts";
+import { retention } from "../../shared/values.ts";
 import { lastingConnection } from "./lasting-connection.ts";
 
 const NOT_ENCRYPTED =
@@ -29,7 +29,7 @@ export const backupRunCommand = command({
   options: {
     keep: option(
       "TIME",
-      duration,
+      retention,
       "How far back the archive stays restorable. Older objects are removed",
       "7d",
     ),

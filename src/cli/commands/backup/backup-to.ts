@@ -28,7 +28,7 @@ export async function agentCommandOf(
     "backup",
     "run",
     archive.startsWith("-") ? `./${archive}` : archive,
-    ...given.map((name) => `--${name}=${values[name]}`),
+    ...given.map((name) => `--${name}=${values[name]}${name === "keep" ? "s" : ""}`),
     `--secret=${secretPath}`,
     `--log-level=${logLevel}`,
     `--of-frontend=${JSON.stringify(agentTls)}`,

@@ -28,7 +28,7 @@ import {
 import { UsageError, type Output, type Service } from "../../shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
 import type { ForcedStart } from "../../../client/forcing.ts";
-import { duration, filePath, serverList } from "../../shared/values.ts";
+import { filePath, retention, serverList } from "../../shared/values.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { VERSION } from "../version.ts";
 
@@ -58,7 +58,7 @@ export const frontendCommand = command({
       archiveLocation,
       'Run "raftkv backup run" beside the servers: copy every write to this directory, or to s3://BUCKET/PREFIX',
     ),
-    keep: option("TIME", duration, "How far back that archive stays restorable. If not given, 7d"),
+    keep: option("TIME", retention, "How far back that archive stays restorable. If not given, 7d"),
     ...ARCHIVE_OPTIONS,
     config: option(
       "FILE",

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { readdir, rm, truncate } from "node:fs/promises";
+import { readdir, rename, rm, truncate } from "node:fs/promises";
 import { readBackupFile } from "../../../../src/backup/backup-file.ts";
 import { openObjectStore } from "../../../../src/backup/objects/open-store.ts";
 import {
@@ -116,4 +116,25 @@ test("snapshot save --from writes a revision in etcd's format, and --at is refus
     "is a snapshot file",
   );
   expect(await failureLine(["snapshot", "save", file, "--at", "4"])).toBe("--at needs --from ARCHIVE");
+});
+
+test.each([[["backup", "run", "archive"]], [["--start", "1", "--backup-to", "archive"]]])(
+  "%j refuses --keep without a unit, which would keep seconds where days are meant",
+  async (args) => {
+    expect(await failureLine([...args, "--keep", "30", "--archive-key", "missing.key"])).toContain(
+      '--keep must be a time with a unit, such as 12h or 7d, not "30"',
+    );
+  },
+);
+
+test("a file or the folder of one cluster is refused with the way to the archive", async () => {
+  await using made = await sample();
+  expect(await failureLine(["backup", "status", `${made.archive}/${made.logs[0]}`])).toEndWith(
+    "is not an archive: it is a file, and an archive is a directory or s3://BUCKET/PREFIX",
+  );
+  const folder = `${made.archive}/5d0c6f0e-8a41-4c57-9a53-0b1f6f3c2a77`;
+  await rename(`${made.archive}/one`, folder);
+  expect(await failureLine(["backup", "status", folder])).toEndWith(
+    `If it is the folder of one cluster, give ${made.archive}`,
+  );
 });

@@ -13,7 +13,7 @@ test("a frontend restarts its agent, and the agent archives the last write befor
     processesIn(directory)
       .map(({ pid }) => pid)
       .filter((pid) => readFileSync(`/proc/${pid}/cmdline`, "utf8").includes("backup\0run"));
-  const frontend = deployment.launchFrontend("--start", "1", "--backup-to", "archive");
+  const frontend = deployment.launchFrontend("--start", "1", "--backup-to", "archive", "--keep", "1d");
   await waitFor("the archive has every write", async () => (await deployment.status(0)).backupLagMs === 0);
   expect(frontend.output()).toContain("holds secrets");
 
