@@ -62,6 +62,16 @@ export async function newestRevision(past: Past): Promise<Revision> {
   return (await past.moment({ revision: Number.MAX_SAFE_INTEGER })).revision;
 }
 
+/** Resolves to where the changes from `since` on begin; null means all. It is "compacted" if some of them may be gone. */
+export async function momentBefore(past: Past, since: PastPoint | null): Promise<Moment> {
+  if (since?.kind !== "time") return past.moment({ revision: since?.revision ?? 1 });
+  const moment = await past.moment({ timeMs: since.timeMs - 1 });
+  if (moment.outcome !== "unknown") return moment;
+  // The oldest revisions have no time, as after a restore with a bump. So compacted ones may be recent enough.
+  const oldest = await past.moment({ revision: 1 });
+  return oldest.outcome === "compacted" ? oldest : moment;
+}
+
 /** Resolves to a revision that can be read. Rejects with RaftKvError that names the nearest one, if there is none. */
 export async function findPoint(
   past: Past,
@@ -84,12 +94,7 @@ export async function findPoint(
       if (!isCluster) throw refuse(`the archive ends before ${asked}: the newest that it has is ${nearest}`);
       // The leader's clock is behind that of this machine.
       if (askedMs !== null && askedMs <= nowMs) return found;
-      throw refuse(
-        `${asked} is in the future: the newest is ${nearest}` +
-          (askedMs === null
-            ? ""
-            : '. A time without a day is of today; write "yesterday 14:05" for the day before'),
-      );
+      throw refuse(`${asked} is in the future: the newest is ${nearest}${futureAdvice(point, nowMs)}`);
     case "compacted":
       throw refuse(
         isCluster
@@ -110,6 +115,15 @@ export async function findPoint(
 /** Returns "revision 7 of 2026-03-01T14:04:58.120+01:00", without the time if it is unknown. */
 export function revisionText({ revision, timeMs, zone }: Omit<FoundPoint, "askedMs">): string {
   return `revision ${revision}${timeMs === null ? "" : ` of ${formatTime(timeMs, zone)}`}`;
+}
+
+const YEAR_MS = 365 * 86_400_000;
+
+function futureAdvice(point: PastPoint, nowMs: number): string {
+  if (point.kind === "time")
+    return '. A time without a day is of today; write "yesterday 14:05" for the day before';
+  const isLikeTime = Math.abs(nowMs - 1000 * point.revision) < YEAR_MS;
+  return isLikeTime ? `. For seconds since 1970, write @${point.revision}` : "";
 }
 
 function refuse(message: string): RaftKvError {

@@ -1,4 +1,4 @@
-import { findPoint, revisionText, USE_ARCHIVE, type Past } from "../../../backup/undo/past.ts";
+import { findPoint, momentBefore, revisionText, USE_ARCHIVE, type Past } from "../../../backup/undo/past.ts";
 import { formatTime, localZone, type PastPoint } from "../../../backup/undo/past-point.ts";
 import { keyBytes } from "../../../backup/undo/cluster-past.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
@@ -73,8 +73,7 @@ export const historyCommand = clientCommand({
 
 /** Resolves to null for all that there is, and to Infinity for nothing. Reports if earlier changes are gone. */
 async function firstRevisionOf(past: Past, since: PastPoint | null, zone: string): Promise<Revision | null> {
-  const query = since?.kind === "time" ? { timeMs: since.timeMs - 1 } : { revision: since?.revision ?? 1 };
-  const { outcome, revision, timeMs } = await past.moment(query);
+  const { outcome, revision, timeMs } = await momentBefore(past, since);
   if (outcome === "compacted" && revision > 1) {
     const oldest = revisionText({ revision, timeMs: timeMs || null, zone });
     await printRemark(

@@ -95,7 +95,12 @@ export async function openArchive(
   const store = await openArchiveObjects(values.from, values, "read");
   const clusters = await readCatalogue(store);
   const cluster = await choose(store.location, clusters);
-  if (clusters.length > 1) await printRemark(`reading cluster ${cluster.clusterId} of the archive`);
+  const others = clusters.map(({ clusterId }) => clusterId).filter((id) => id !== cluster.clusterId);
+  if (others.length > 0) {
+    await printRemark(
+      `reading cluster ${cluster.clusterId} of the archive. --from-cluster reads another: ${others.join(", ")}`,
+    );
+  }
   const reading = { store, ...commandReading(cleanup.use(new LiveLine()), signal) };
   return cleanup.use(new ArchivePast(reading, cluster, (warning) => void printRemark(`warning: ${warning}`)));
 }

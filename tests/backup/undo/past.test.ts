@@ -1,0 +1,25 @@
+import { expect, test } from "bun:test";
+import { findPoint, momentBefore, type Past } from "../../../src/backup/undo/past.ts";
+import type { Moment } from "../../../src/engine/kv/history/history-types.ts";
+
+function pastWith(ofRevision: Moment, ofTime: Moment): Past {
+  const moment: Past["moment"] = async (query) => ("revision" in query ? ofRevision : ofTime);
+  return { kind: "cluster", moment } as Past;
+}
+
+const SINCE = { kind: "time", timeMs: 1000, zone: "UTC" } as const;
+const UNKNOWN: Moment = { outcome: "unknown", revision: 1009, timeMs: 5000 };
+
+test("a history since a time is known to be compacted, also if the oldest revision has no time", async () => {
+  const compacted: Moment = { outcome: "compacted", revision: 1008, timeMs: 0 };
+  expect(await momentBefore(pastWith(compacted, UNKNOWN), SINCE)).toEqual(compacted);
+  const whole: Moment = { outcome: "found", revision: 1, timeMs: 0 };
+  expect(await momentBefore(pastWith(whole, UNKNOWN), SINCE)).toEqual(UNKNOWN);
+});
+
+test("seconds since 1970 that were taken for a revision are refused with their form", async () => {
+  const past = pastWith({ outcome: "future", revision: 11, timeMs: 0 }, UNKNOWN);
+  const find = (revision: number) => findPoint(past, { kind: "revision", revision }, 1_772_373_999_000);
+  await expect(find(1_772_373_900)).rejects.toThrow("For seconds since 1970, write @1772373900");
+  await expect(find(12)).rejects.toThrow(/the newest is revision 11$/);
+});
