@@ -28,7 +28,7 @@ const WRITER: readonly AuthChange[] = [
 const REVOKED: AuthChange = { kind: "revokeRole", user: "ann", role: "writer" };
 
 const ANN = {
-  connection: {},
+  connection: { remoteAddress: "10.0.0.7" },
   header: (name: string) => (name === "token" ? "t" : null),
   remainingMs: null,
 } as unknown as Caller;
@@ -56,15 +56,18 @@ function serverAfter(
   } as unknown as Node;
   const writes = {
     // As routing does when the leader has refused a check of old rights: see write-routing.test.ts.
-    write: async (command: unknown, writer: Writer) => {
+    write: async (_: unknown, writer: Writer) => {
       if (writer.isAllowed()) applyAll(machine, missing.map(authCommand));
       if (!writer.isAllowed()) return { kind: "denied" };
-      written.push(command);
+      written.push(writer.author);
       return { kind: "done", result: { kind: "applied", answer: { revision: 1, response: "" } } };
     },
   };
   const refusals: string[] = [];
   const guard = {
+    trust: NO_TRUST,
+    // A token counts once this server knows that authentication is enabled.
+    identityOf: () => (machine.auth.isEnabled ? { kind: "user", name: "ann" } : { kind: "anonymous" }),
     allows: () => true,
     authorize: () => ({ kind: "user", name: "ann" }),
     refused: (_: unknown, error: Error) => {
@@ -101,6 +104,16 @@ test("a member that is behind learns of a granted right before it refuses a writ
   const { write, written } = serverAfter([REVOKED], [granted], "leader");
   await write();
   expect(written.length).toBe(1);
+});
+
+test("H1: a member that learns of authentication during a write names its user", async () => {
+  const { write, written } = serverAfter(
+    [{ kind: "disable" }],
+    [{ kind: "enable", tokenKey: "k" }],
+    "leader",
+  );
+  await write();
+  expect(written).toEqual(["10.0.0.7 ann"]);
 });
 
 test("a follower that is behind does not read for a user whose right was revoked", async () => {

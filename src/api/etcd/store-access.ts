@@ -191,19 +191,22 @@ export class StoreAccess {
     use: UseOutcome<R>,
   ): Promise<R> {
     const rights = this.#rights;
-    const user = rights.userOf(call);
-    const writer: Writer = {
-      author: call.author ?? rights.authorOf(call, user),
-      deadlineMs: this.#deadlineOf(call),
-      isAllowed: () => rights.allows(call, needs) && (command.kind === "auth" || rights.isStill(call, user)),
-      caller: call,
-      needsLeadership,
-    };
-    // This member may not know yet that a right was granted, or which keys a lease has.
-    const attempt = (): Promise<R> =>
-      this.#routing.writes
+    const deadlineMs = this.#deadlineOf(call);
+    // This member may not know yet that a right was granted, who its caller is, or which keys a lease has.
+    const attempt = (): Promise<R> => {
+      const user = rights.userOf(call);
+      const writer: Writer = {
+        author: call.author ?? rights.authorOf(call, user),
+        deadlineMs,
+        isAllowed: () =>
+          rights.allows(call, needs) && (command.kind === "auth" || rights.isStill(call, user)),
+        caller: call,
+        needsLeadership,
+      };
+      return this.#routing.writes
         .write(command, writer)
         .then((outcome) => (outcome.kind === "denied" ? this.whenReady(call, needs, attempt) : use(outcome)));
+    };
     return this.#rights.isEnabled && namesLease(command) ? this.whenReady(call, needs, attempt) : attempt();
   }
 

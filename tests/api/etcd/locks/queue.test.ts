@@ -28,7 +28,8 @@ test("L4: a server that is behind gives no lock to a client whose lease has ende
   apply({ kind: "operation", operation: put });
   apply({ kind: "grantLease", lease: 2n, ttlSeconds: 10 });
   const stream = { signal: new AbortController().signal, call: {} } as ServerStream;
-  const turn = takeTurn({ machine, hub, access } as unknown as EtcdContext, stream, "lock", 2n, "");
+  const rights = { authorOf: () => "" };
+  const turn = takeTurn({ machine, hub, access, rights } as unknown as EtcdContext, stream, "lock", 2n, "");
   await Bun.sleep(1);
   missing.push({ kind: "revokeLease", lease: 2n });
   apply({ kind: "operation", operation: { kind: "delete", range: singleKey("lock/1"), wantsFormer: false } });
