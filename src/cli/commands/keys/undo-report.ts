@@ -39,7 +39,7 @@ export function resultText(undo: Undo, tally: UndoTally): string {
   return [
     tally.writes === 0 ? "no key was written" : `put ${keys(put)} and deleted ${deleted}${where}`,
     ...otherLines(tally, Infinity),
-    ...(back === null ? [] : [`to take this back: ${back}${caveat}`]),
+    ...(back === null ? [] : [`to take this back, with the same --address and login: ${back}${caveat}`]),
   ].join("\n");
 }
 

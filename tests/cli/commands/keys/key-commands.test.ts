@@ -265,7 +265,8 @@ test("undo asks, leaves a key that was changed again alone, and can be undone", 
     /put +undo\/a = old\n[^]*\[y\/N\][^]*1 key left alone \(changed again\):\n +undo\/b\n/,
   );
   expect((await run("list", "undo/")).output.stdout).toMatch(/undo\/a +old\nundo\/b +new$/);
-  const [, own = ""] = /to take this back: raftkv undo (\d+)/.exec(shown) ?? [];
+  const [, own = ""] =
+    /to take this back, with the same --address and login: raftkv undo (\d+)/.exec(shown) ?? [];
   expect((await run("undo", own, "--yes", "--json")).output.json).toMatchObject({
     ok: true,
     counts: { delete: 1 },
