@@ -211,6 +211,10 @@ async function gatherSegments(
       const staysInPlace = donor === own || damaged.length === 0;
       const number = (staysInPlace ? own.state.segments?.[at] : undefined) ?? firstNew + at;
       numbers.push(number);
+      // Another member's checkpoint may name bytes that this one has written, but never synced.
+      for (const part of number < firstNew ? SEGMENT_PARTS : [])
+        if (!damaged.includes(part) && info[part].size > 0)
+          await fs.syncFile(`${files.directory}/${valueFileName(number, part)}`);
       for (const part of number < firstNew ? damaged : SEGMENT_PARTS) {
         const readers = rebuild.donors.map((each) => () => readPart(each, at, info, part));
         const bytes = await intactCopy(info[part], readers);
