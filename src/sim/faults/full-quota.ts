@@ -34,9 +34,10 @@ export function fillQuota(healed: HealedCluster): void {
   let puts = 0;
   while (!(put(puts) instanceof GrpcError)) {
     puts += 1;
+    // A member that is behind admits one put too many. It has caught up when it answers (C9).
     check(
       "Alarms",
-      puts * VALUE_BYTES <= quotaBytes,
+      (puts - servers.length) * VALUE_BYTES <= quotaBytes,
       () => `${puts} puts have passed a quota of ${quotaBytes} bytes`,
     );
   }
