@@ -203,13 +203,10 @@ export class KvStateMachine {
     };
   }
 
-  /** Begins to hash the present state. This takes as long as `freeze`. */
+  /** Begins to hash the present state. Like `freeze`, only between two entries, and it takes as long. */
   hash(): StateHash {
-    return new StateHash({
-      store: new FrozenStore(this.#store, "keys"),
-      auth: this.#auth,
-      ...this.#retries.freeze(),
-    });
+    const { store, auth, retries } = this.#settledState();
+    return new StateHash({ store: new FrozenStore(store, "keys"), auth, ...retries.freeze() });
   }
 
   /** Replaces the state by that of a snapshot, which must not be older (S3). The caller must not use `state` again. */

@@ -76,7 +76,7 @@ export interface HashStateReply {
   readonly kind: "hashStateReply";
   /** "": not known yet. */
   readonly hash: string;
-  /** The member had applied later entries already, so there will be no hash. */
+  /** The member had begun to apply a later entry already, so there will be no hash. */
   readonly isPast: boolean;
 }
 

@@ -23,10 +23,13 @@ export class StateHasher {
   handle(request: HashState): HashStateReply {
     const { index, round } = request;
     if (this.#job?.request.index !== index || this.#job.request.round !== round) {
-      if (index < this.#node.machine.appliedIndex) return { kind: "hashStateReply", hash: "", isPast: true };
+      const { appliedIndex, isApplying } = this.#node.machine;
+      // An entry that takes several steps changes the state from its first one on.
+      const begunIndex = isApplying ? appliedIndex + 1 : appliedIndex;
+      if (index < begunIndex) return { kind: "hashStateReply", hash: "", isPast: true };
       this.cancel();
       this.#job = { request, hashing: null, hash: null };
-      this.applied(this.#node.machine.appliedIndex);
+      this.applied(appliedIndex);
     }
     return { kind: "hashStateReply", hash: this.#job.hash ?? "", isPast: false };
   }

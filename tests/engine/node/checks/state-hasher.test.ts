@@ -1,5 +1,7 @@
 import { expect, test } from "bun:test";
+import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
 import { StateHasher } from "../../../../src/engine/node/checks/state-hasher.ts";
+import { putMany } from "../../kv/command-arbitrary.ts";
 import { FakeContext } from "../fake-context.ts";
 
 const REQUEST = { kind: "hashState", index: 1, round: 1 } as const;
@@ -28,4 +30,17 @@ test("a hash that is given up no longer keeps its revision from being freed", ()
   expect(pins.size).toBe(1);
   hasher.cancel();
   expect(pins.size).toBe(0);
+});
+
+test("D2: a request is too late once the next entry is begun, because the state has a part of that", () => {
+  const node = new FakeContext();
+  const { machine } = node;
+  machine.beginAt(3);
+  const keys = Array.from({ length: 10_000 }, (_, n) => [`k${n}`, ""] as const);
+  machine.apply(1, putMany(keys));
+  const operation = { kind: "delete", range: ALL_KEYS, wantsFormer: false } as const;
+  const command = { kind: "operation", operation, timeMs: 1000, request: null, routed: null } as const;
+  expect(machine.begin(2, command)).toBeNull();
+  expect(new StateHasher(node).handle(REQUEST)).toMatchObject({ hash: "", isPast: true });
+  expect(() => machine.hash()).toThrow("between two entries");
 });
