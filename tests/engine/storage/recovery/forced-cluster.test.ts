@@ -5,10 +5,11 @@ import { SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts"
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import type { KvState } from "../../../../src/engine/kv/state/kv-state.ts";
 import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
-import { readBackupFile, type Backup } from "../../../../src/backup/backup-file.ts";
+import { bumpRevision, readBackupFile, type Backup } from "../../../../src/backup/backup-file.ts";
 import { openDirectoryBackup } from "../../../../src/engine/storage/snapshot/directory-backup.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import { forceServerStorage, type Forcing } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
+import { restoredBeginning } from "../../../../src/engine/storage/recovery/restored-state.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { findSurvivor } from "../../../../src/engine/storage/recovery/stopped-server.ts";
 import { MemoryDisk, type FileOperation } from "../../../../src/sim/world/memory-file-system.ts";
@@ -25,6 +26,10 @@ const ALONE = [{ id: 1, address: "", voter: true }];
 
 function writes(keys: string, value: string): Command {
   return putMany([...keys].map((key) => [key, `${key}${value}`.padEnd(60, ".")]));
+}
+
+async function putAt(member: Member, key: string, timeMs: number): Promise<void> {
+  await member.write({ kind: "put", key, value: "", timeMs, author: `10.0.0.${timeMs % 7}`, ...NO_IDS });
 }
 
 /** Returns the keys and the history. */
@@ -181,6 +186,49 @@ test("B5: a backup of a directory has the whole log, and only reads", async () =
   await Member.start(disk.mount());
   await expect(backupOf(fs, STATE_DIR, 1)).rejects.toThrow("server 1 is running");
 });
+
+test.each([0, 1000])(
+  "H3: a restored and a forced cluster keep the stamps, with a bump of %d",
+  async (bump) => {
+    const disk = new MemoryDisk();
+    const member = await Member.create(disk.mount());
+    await member.write({ kind: "clusterInfo", change: { kind: "version", version: 3 }, ...NO_IDS });
+    // The time of each revision is its number. Keys stay in the first, the third and the newest block.
+    const kept = [2, 130, 200];
+    for (let at = 2; at <= 200; at++) {
+      await putAt(member, kept.includes(at) ? `k${at}` : "k200", at);
+      if (at !== 150) continue;
+      await member.write({ kind: "compact", revision: 140, ...NO_IDS });
+      await member.tidy();
+      await member.checkpoint();
+    }
+    disk.crash(() => true);
+    const fs = disk.mount();
+    const backups = [await backupOf(fs, STATE_DIR, 1)];
+    const running = await Member.start(disk.durableCopy().mount());
+    await running.checkpoint();
+    await fs.writeFile("/backup", await running.backup());
+    backups.push(await readBackupFile(fs, "/backup"));
+    await forceServerStorage(fs, STATE_DIR, 1, { ...FORCING, bump });
+    const members = [await Member.start(fs)];
+    for (const backup of backups) {
+      const beginning = restoredBeginning(await bumpRevision(backup, bump), IDENTITY);
+      members.push(await Member.create(new MemoryDisk().mount(), undefined, beginning));
+    }
+    const revisions = bump === 0 ? [...kept, 141, 191, 192] : kept;
+    for (const each of members) {
+      await putAt(each, "new", 1);
+      await each.tidy();
+      await each.checkpoint();
+      await each.storage.close();
+      const { stamps } = (await Member.start(each.fs)).machine.store;
+      expect(revisions.map((at) => stamps.at(at))).toEqual(
+        revisions.map((at) => ({ timeMs: at, author: `10.0.0.${at % 7}` })),
+      );
+      expect(stamps.at(201 + bump)).toEqual({ timeMs: 200, author: "10.0.0.1" });
+    }
+  },
+);
 
 test.each(["d319305", "08cada9"])(
   "O1: the files of %s give a backup and a forced cluster",
