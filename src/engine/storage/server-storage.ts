@@ -142,7 +142,8 @@ export async function openServerStorage(
   const drawOrFail: WhenFull = async (error) => {
     if (!(await reserve?.draw(error))) throw error;
   };
-  const fs = reserve === undefined ? plainFs : patientFileSystem(plainFs, drawOrFail);
+  const releases = (): number => reserve?.releases ?? 0;
+  const fs = reserve === undefined ? plainFs : patientFileSystem(plainFs, drawOrFail, releases);
   await requireServer(fs, files, serverId);
   const lock = await takeLock(fs, files, serverId);
   let valueFiles: ValueFiles | null = null;
@@ -161,11 +162,12 @@ export async function openServerStorage(
     // A start does not wait for disk space: the caller learns of it.
     const { whenFull } = options;
     let isOpen = false;
-    const patientFs = patientFileSystem(plainFs, async (error) => {
+    const drawOrWait: WhenFull = async (error) => {
       if (reserve !== undefined && (await reserve.draw(error))) return;
       if (!isOpen || whenFull === undefined) throw error;
       await whenFull(error);
-    });
+    };
+    const patientFs = patientFileSystem(plainFs, drawOrWait, releases);
     // The previous process may have been killed between replacing the state file and making its name durable.
     await fs.syncDirectory(stateDir);
     const { directory } = files;

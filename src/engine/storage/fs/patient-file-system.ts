@@ -4,13 +4,21 @@ import type { AppendFile, FileSystem } from "./file-system.ts";
 /** Resolves when it is time to repeat a call that failed with `error`, a "diskFull". Rejects to give up. */
 export type WhenFull = (error: RaftKvError) => Promise<void>;
 
+type Repeat = <T>(call: () => Promise<T>) => Promise<T>;
+
 /**
  * Returns a view of `fs` in which no call fails with "diskFull". A call that finds no free disk space, or no free file
  * descriptor, is undone and repeated until it succeeds. So the storage of a running server need not know: its writes take
  * longer while the disk is full, and are not acknowledged before they are done.
+ *
+ * `releases` counts how often space was freed. If that has happened during a call, its failure is outdated, and it is repeated at once.
  */
-export function patientFileSystem(fs: FileSystem, whenFull: WhenFull): FileSystem {
-  const repeat = <T>(call: () => Promise<T>): Promise<T> => repeatWhileFull(whenFull, call);
+export function patientFileSystem(
+  fs: FileSystem,
+  whenFull: WhenFull,
+  releases: () => number = () => 0,
+): FileSystem {
+  const repeat: Repeat = (call) => repeatWhileFull(whenFull, releases, call);
   return {
     exists: (path) => fs.exists(path),
     readFile: (path) => repeat(() => fs.readFile(path)),
@@ -24,19 +32,19 @@ export function patientFileSystem(fs: FileSystem, whenFull: WhenFull): FileSyste
     syncDirectory: (path) => repeat(() => fs.syncDirectory(path)),
     openRead: (path, staysOnDisk) => repeat(() => fs.openRead(path, staysOnDisk)),
     openAppend: async (path, paddingBytes) =>
-      patientFile(await repeat(() => fs.openAppend(path, paddingBytes)), whenFull),
+      patientFile(await repeat(() => fs.openAppend(path, paddingBytes)), repeat),
     lock: (path) => repeat(() => fs.lock(path)),
   };
 }
 
-function patientFile(file: AppendFile, whenFull: WhenFull): AppendFile {
+function patientFile(file: AppendFile, repeat: Repeat): AppendFile {
   // File systems that copy on write need space even to cut a file.
-  const truncate = (size: number): Promise<void> => repeatWhileFull(whenFull, () => file.truncate(size));
+  const truncate = (size: number): Promise<void> => repeat(() => file.truncate(size));
   return {
     get size() {
       return file.size;
     },
-    append: (data) => repeatWhileFull(whenFull, () => appendOrUndo(file, data, truncate)),
+    append: (data) => repeat(() => appendOrUndo(file, data, truncate)),
     pad: (byteLength) => file.pad(byteLength),
     sync: () => file.sync(),
     truncate,
@@ -59,13 +67,18 @@ async function appendOrUndo(
   }
 }
 
-async function repeatWhileFull<T>(whenFull: WhenFull, call: () => Promise<T>): Promise<T> {
+async function repeatWhileFull<T>(
+  whenFull: WhenFull,
+  releases: () => number,
+  call: () => Promise<T>,
+): Promise<T> {
   for (;;) {
+    const before = releases();
     try {
       return await call();
     } catch (error) {
       if (!isDiskFull(error)) throw error;
-      await whenFull(error);
+      if (releases() === before) await whenFull(error);
     }
   }
 }

@@ -26,6 +26,7 @@ export class Reserve {
   readonly #fs: FileSystem;
   readonly #path: string;
   #size = 0;
+  #releases = 0;
   #last: Promise<unknown> = Promise.resolve();
 
   constructor(fs: FileSystem, directory: string, freeBytes: Reserve["freeBytes"], unitBytes: number = MIB) {
@@ -40,17 +41,28 @@ export class Reserve {
     return this.#fs.exists(this.#path) ? this.#size : 0;
   }
 
+  /** How often `draw` has freed space. One call may free all of it, and so serves every write that has failed by then. */
+  get releases(): number {
+    return this.#releases;
+  }
+
   /** Frees some space for a write that has failed with `error`. Resolves to whether the write should be repeated. */
   async draw(error: RaftKvError): Promise<boolean> {
     // "diskFull" also stands for a lack of descriptors.
-    if (!/ENOSPC|EDQUOT/.test(error.message) || !this.#fs.exists(this.#path)) return false;
+    if (!/ENOSPC|EDQUOT/.test(error.message)) return false;
+    const before = this.#releases;
+    if (!this.#fs.exists(this.#path)) {
+      // Another call may just be deleting the file.
+      await this.#last;
+      return this.#releases > before;
+    }
     this.onDrawn();
-    let hasFreed = false;
     await this.#change(async (file) => {
-      hasFreed = file.size > 0;
+      if (file.size === 0) return;
       await this.#cut(file, Math.max(0, file.size - this.unitBytes / STEPS_PER_UNIT));
+      this.#releases += 1;
     });
-    return hasFreed;
+    return this.#releases > before;
   }
 
   /** Brings the size nearer to what `sizeFor` returns for the present one, as far as the disk allows. */
