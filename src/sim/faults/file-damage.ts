@@ -2,6 +2,7 @@
 import { drainMicrotasks } from "bun:jsc";
 import { basename, dirname } from "node:path";
 import { defined } from "../../base/assert.ts";
+import { RaftKvError } from "../../base/errors.ts";
 import type { Random } from "../../base/random.ts";
 import { votersOf, type Configuration } from "../../engine/raft/configuration.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
@@ -10,7 +11,7 @@ import { decodeLogRecord, END } from "../../engine/storage/log/log-record.ts";
 import { SECTOR_BYTES, withoutPadding } from "../../engine/storage/log/log-file.ts";
 import { isLogFile, isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
 import { readServer } from "../../engine/storage/recovery/server-recovery.ts";
-import { encodeStateFile } from "../../engine/storage/state-file.ts";
+import { decodeStateFile, encodeStateFile } from "../../engine/storage/state-file.ts";
 import { STATE_DIRECTORY, type SimDisk } from "../world/disk.ts";
 
 const NEWLINE = 0x0a;
@@ -166,10 +167,18 @@ export const loseDisk: Damage = ({ disk }) => {
   return "loses its disk";
 };
 
-/** Returns the last log file that the state file names. Later ones were left over, and count for nothing. */
+/**
+ * Returns the last log file that the state file names. Later ones were left over, and count for nothing. Returns null if the state
+ * file is damaged, because the name may be wrong then.
+ */
 function lastSegment({ disk, serverId }: DamageParts): string | null {
   const state = runNow(() => disk.files.readFile(`${STATE_DIRECTORY}/server_${serverId}.json`));
-  return /"(log-[0-9]+\.bin)"\s*\]/.exec(Buffer.from(state ?? []).toString())?.[1] ?? null;
+  try {
+    return decodeStateFile("", state ?? new Uint8Array()).log.at(-1) ?? null;
+  } catch (error) {
+    if (error instanceof RaftKvError) return null;
+    throw error;
+  }
 }
 
 function lastSegmentPath(parts: DamageParts): string | null {
