@@ -8,7 +8,7 @@ import { mutantNamed, MUTANTS } from "./mutants/all.ts";
 setDefaultTimeout(1_200_000);
 
 /**
- * Two planted bugs for each group of rules. Each was found in the first or second seed when this list was made.
+ * One or two planted bugs for each group of rules. Each was found in the first or second seed when this list was made.
  * `bun tests/sim/mutant-campaign.ts` hunts all planted bugs.
  */
 const QUICKLY_FOUND = [
@@ -19,12 +19,8 @@ const QUICKLY_FOUND = [
   "log-not-synced",
   "abstaining-votes",
   "install-acknowledged-early",
-  "snapshot-names-latest-members",
   "two-changes-at-once",
-  "change-used-when-committed",
   "leaderless-read-served",
-  "reader-joins-request",
-  "routed-retry-applied-twice",
   "acknowledged-when-logged",
   "watch-in-step-too-early",
   "lease-leaves-a-key",

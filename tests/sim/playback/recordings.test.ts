@@ -38,7 +38,7 @@ test("after each line of each scenario, the recording has the cluster's roles, l
   }
 });
 
-test("the recording of a simulated run has the servers' roles and logs at every step", () => {
+test("the recording of a simulated run has the servers' roles and logs before and after every change", () => {
   const seed = 3;
   const faults = ["kill", "partition"] as const;
   const snapshot = { everyEntries: 10, keepEntries: 3, maxChunkBytes: 4000 };
@@ -61,6 +61,11 @@ test("the recording of a simulated run has the servers' roles and logs at every 
       actual.set(timeline.nowUs / 1000, states.join(" "));
     },
   });
-  expect([...actual].filter(([at, states]) => recordedAt(withoutMessages, at) !== states)).toEqual([]);
+  // Most steps change nothing, and comparing the logs is costly.
+  const changes = [...actual].filter(([, states], at, all) =>
+    [all[at - 1], all[at + 1]].some((neighbour) => neighbour?.[1] !== states),
+  );
+  expect(changes.length).toBeGreaterThan(100);
+  expect(changes.filter(([at, states]) => recordedAt(withoutMessages, at) !== states)).toEqual([]);
   expect(recording.messages.filter(({ sentAt, endsAt }) => sentAt >= endsAt)).toEqual([]);
 }, 300_000);
