@@ -81,7 +81,7 @@ export function convertedCluster(
   const state = {
     ...imported,
     appliedIndex: FIRST_POSITION.index,
-    clusterInfo: new ClusterInfo(attributes, [], imported.clusterInfo.version),
+    clusterInfo: new ClusterInfo(attributes, [], imported.clusterInfo.version, imported.clusterInfo.limits),
     retries: new RetryWindow(imported.retries.capacity),
   };
   const addresses = members.map(({ address, voter }) => (voter ? address : `${address} (no vote)`));
@@ -103,7 +103,7 @@ export function convertedBeginning({ identity, state }: ConvertedCluster, auth: 
 }
 
 /** Leaves out the hashes of passwords: each member of etcd 3.4 draws its own salts, and keeps them in later versions. */
-function hashOf({ store, auth: own, retries }: KvState, onStep: () => void): string {
+function hashOf({ store, auth: own, clusterInfo, retries }: KvState, onStep: () => void): string {
   const users = new Map(
     Array.from(own.users, ([name, user]) => [name, { ...user, passwordHash: user.passwordHash && "some" }]),
   );
@@ -113,7 +113,12 @@ function hashOf({ store, auth: own, retries }: KvState, onStep: () => void): str
     users,
     tokenKey: own.tokenKey && "some",
   });
-  const hash = new StateHash({ store: new FrozenStore(store, "keys"), auth, ...retries.freeze() });
+  const hash = new StateHash({
+    store: new FrozenStore(store, "keys"),
+    auth,
+    clusterInfo,
+    ...retries.freeze(),
+  });
   let result = hash.step();
   for (; result === null; result = hash.step()) onStep();
   hash.release();

@@ -8,6 +8,7 @@ import { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { WatchHub } from "../../engine/watch/watch-hub.ts";
 import { historyService } from "../native/history-service.ts";
+import { LimitTally } from "../limits/limit-tally.ts";
 import type { Members } from "../members.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Rights } from "../../auth/rights.ts";
@@ -68,6 +69,7 @@ export class EtcdServices {
   readonly access: StoreAccess;
   readonly hub: WatchHub;
   readonly leaseClock: LeaseClock;
+  readonly limitTally: LimitTally;
 
   constructor(options: EtcdServicesOptions) {
     const { node, machine, capacity, members, routing, clock, queue, rights } = options;
@@ -80,6 +82,7 @@ export class EtcdServices {
     );
     const hub = new WatchHub(machine, options.watchSliceBytes, queue);
     const leaseClock = new LeaseClock(node, machine, options.leaseTime ?? clock);
+    this.limitTally = new LimitTally(() => machine.clusterInfo.limits, options.log, clock);
     const access = new StoreAccess(node, routing, headers, clock, rights, capacity);
     const hasLeader = (): boolean => node.status().leaderId !== null;
     const context = { ...options, hasLeader, access, headers, hub, leaseClock, clusterId };

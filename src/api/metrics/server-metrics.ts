@@ -1,4 +1,5 @@
 /** What a server tells Prometheus. Where etcd has the same number, it has the same name here, so that its dashboards and alerts work. */
+import type { LimitTally } from "../limits/limit-tally.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
@@ -15,6 +16,7 @@ import { hexIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
 
 /** What counts watches and leases. */
 interface Services {
+  readonly limitTally: Pick<LimitTally, "metrics">;
   readonly hub: WatchHub;
   readonly leaseClock: LeaseClock;
 }
@@ -93,6 +95,7 @@ export class ServerMetrics {
       ),
       ...backupLag(node.feed.archive.lagMs),
       ...activity(machine, services),
+      ...services.limitTally.metrics(),
       ...this.work.read(),
       ...this.peers.read(node.status(), cluster),
       ...this.calls.read(),

@@ -1,6 +1,7 @@
-/** What is known of a cluster beyond Raft's configuration: the names and URLs of members, alarms, and its version. */
+/** What is known of a cluster beyond Raft's configuration: the names and URLs of members, alarms, limits, and its version. */
 import type { ByteString } from "../../base/byte-string.ts";
 import { FIRST_VERSION } from "./cluster-version.ts";
+import { isLimit, isSubject, withLimit, type Limit, type LimitSubject } from "./limits.ts";
 
 export interface MemberAttributes {
   /** "": the member was added, and has not started yet. */
@@ -36,6 +37,9 @@ export type InfoChange =
   /** Sets some attributes of server `id`, and keeps the others. */
   | { readonly kind: "member"; readonly id: number; readonly attributes: Partial<MemberAttributes> }
   | { readonly kind: "alarm"; readonly alarm: Alarm; readonly isActive: boolean }
+  /** Replaces the limit of the same subject. Like "noLimit", from cluster version 3 on. */
+  | { readonly kind: "limit"; readonly limit: Limit }
+  | { readonly kind: "noLimit"; readonly subject: LimitSubject }
   | { readonly kind: "version"; readonly version: number };
 
 /** Immutable, so a snapshot needs no copy. */
@@ -45,6 +49,8 @@ export class ClusterInfo {
   readonly alarms: readonly Alarm[];
   /** See cluster-version.ts. */
   readonly version: number;
+  /** The array is replaced only when a limit changes. */
+  readonly limits: readonly Limit[];
   readonly isOutOfSpace: boolean;
   /** Whether an alarm CORRUPT refuses all changes of keys and leases (D4). Entries of version 1 take effect in spite of it. */
   readonly isCorrupt: boolean;
@@ -53,7 +59,9 @@ export class ClusterInfo {
     members: ClusterInfo["members"] = new Map(),
     alarms: readonly Alarm[] = [],
     version: number = FIRST_VERSION,
+    limits: readonly Limit[] = [],
   ) {
+    this.limits = limits;
     this.version = version;
     this.members = members;
     this.alarms = alarms;
@@ -62,15 +70,19 @@ export class ClusterInfo {
   }
 
   after(change: InfoChange): ClusterInfo {
-    if (change.kind === "version") {
-      return new ClusterInfo(this.members, this.alarms, Math.max(this.version, change.version));
-    }
+    const { members, alarms, version, limits } = this;
+    if (change.kind === "version")
+      return new ClusterInfo(members, alarms, Math.max(version, change.version), limits);
     if (change.kind === "member") {
-      const attributes = { ...this.members.get(change.id), ...change.attributes };
-      return new ClusterInfo(new Map(this.members).set(change.id, attributes), this.alarms, this.version);
+      const attributes = { ...members.get(change.id), ...change.attributes };
+      return new ClusterInfo(new Map(members).set(change.id, attributes), alarms, version, limits);
     }
-    const others = this.alarms.filter((alarm) => !isSameAlarm(alarm, change.alarm));
-    return new ClusterInfo(this.members, change.isActive ? [...others, change.alarm] : others, this.version);
+    if (change.kind === "limit")
+      return new ClusterInfo(members, alarms, version, withLimit(limits, change.limit, change.limit));
+    if (change.kind === "noLimit")
+      return new ClusterInfo(members, alarms, version, withLimit(limits, change.subject, null));
+    const others = alarms.filter((alarm) => !isSameAlarm(alarm, change.alarm));
+    return new ClusterInfo(members, change.isActive ? [...others, change.alarm] : others, version, limits);
   }
 
   /** Returns changes that lead from an empty ClusterInfo to this one. */
@@ -79,6 +91,7 @@ export class ClusterInfo {
       ...(this.version > FIRST_VERSION ? [{ kind: "version", version: this.version } as const] : []),
       ...Array.from(this.members, ([id, attributes]) => ({ kind: "member", id, attributes }) as const),
       ...this.alarms.map((alarm) => ({ kind: "alarm", alarm, isActive: true }) as const),
+      ...this.limits.map((limit) => ({ kind: "limit", limit }) as const),
     ];
   }
 }
@@ -106,6 +119,8 @@ export function parseInfoChange(text: string): InfoChange | null {
 function isValid(change: InfoChange): boolean {
   if (change.kind === "version")
     return Number.isSafeInteger(change.version) && change.version > FIRST_VERSION;
+  if (change.kind === "limit") return isLimit(change.limit);
+  if (change.kind === "noLimit") return isSubject(change.subject);
   if (change.kind === "alarm") {
     const { member, type } = change.alarm;
     const isMember = typeof member === "string" && /^\d{1,20}$/.test(member);

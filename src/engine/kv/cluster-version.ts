@@ -6,7 +6,7 @@
  *   2   release 0.2 (c2b57a4): entries carry their result limit, members compare their states, and the alarm CORRUPT refuses writes;
  *       snapshots are checkpoints, and can have a bumped revision; leaders save the remaining time of leases; requests can exceed
  *       etcd's default limits
- *   3   release 0.3: HashKV is etcd's number, and revisions have times and authors
+ *   3   release 0.3: HashKV is etcd's number, revisions have times and authors, and prefixes and users can have limits
  */
 import { RaftKvError } from "../../base/errors.ts";
 
@@ -24,6 +24,9 @@ export const ETCD_HASH_VERSION = 3;
 
 /** From here on, the time and the author of a command are stored. Earlier versions ignore these fields. */
 export const STAMPS_VERSION = 3;
+
+/** From here on, entries can set limits (limits.ts). */
+export const LIMITS_VERSION = 3;
 
 /** The highest cluster version that this program understands. */
 export const SUPPORTED_VERSION = 3;

@@ -5,6 +5,7 @@
  */
 import { createHash } from "node:crypto";
 import { authItems } from "../auth/auth-sections.ts";
+import { MEASURES } from "../limits.ts";
 import type { StateParts } from "./kv-state.ts";
 import { stampFields } from "./sections.ts";
 import type { FrozenStore } from "../store/frozen-store.ts";
@@ -13,7 +14,7 @@ import type { FrozenStore } from "../store/frozen-store.ts";
 const STEP_BYTES = 1024 * 1024;
 const ITEM_BYTES = 1024;
 
-type HashedParts = Omit<StateParts, "retryCapacity" | "clusterInfo">;
+type HashedParts = Omit<StateParts, "retryCapacity">;
 
 /** What is hashed; null: nothing. */
 type Item = readonly [fields: readonly unknown[] | null];
@@ -48,12 +49,21 @@ export class StateHash {
   }
 }
 
-function* itemsOf({ store, auth, requests, calls, sessions }: HashedParts): Generator<Item, void> {
+function* itemsOf({
+  store,
+  auth,
+  clusterInfo,
+  requests,
+  calls,
+  sessions,
+}: HashedParts): Generator<Item, void> {
   yield [["revisions", store.revision, store.compactedRevision]];
   if (store.stamps.timeMs > 0) yield [["stamps", ...stampFields(store.stamps)]];
   yield* keyItems(store);
   for (const { id, ttlSeconds } of store.leases) yield [["lease", `${id}`, ttlSeconds]];
   for (const [section, items] of authItems(auth)) for (const item of items) yield [[section, ...item]];
+  for (const limit of clusterInfo.limits)
+    yield [["limit", limit.scope, limit.name, limit.isDryRun, ...MEASURES.map((measure) => limit[measure])]];
   for (const [name, { fingerprint, index }] of requests) yield [["request", name, fingerprint, index]];
   for (const [name, { index }] of calls) yield [["call", name, index]];
   for (const [name, { pending, forgotten }] of sessions) yield [["session", name, pending, forgotten]];

@@ -144,7 +144,12 @@ function forcedState(old: KvState, id: ServerId, clusterId: string, bump: number
     ...old,
     appliedIndex: old.appliedIndex + 1,
     auth: withOwnTokenKey(old.auth, clusterId),
-    clusterInfo: new ClusterInfo(members, [], Math.max(SEGMENTS_VERSION, old.clusterInfo.version)),
+    clusterInfo: new ClusterInfo(
+      members,
+      [],
+      Math.max(SEGMENTS_VERSION, old.clusterInfo.version),
+      old.clusterInfo.limits,
+    ),
   };
 }
 

@@ -20,9 +20,10 @@ export function restoredBeginning(
   { clusterId, members, longIds }: Pick<Identity, "clusterId" | "members" | "longIds">,
 ): Required<Beginning> {
   const auth = withOwnTokenKey(state.auth, clusterId);
-  // An earlier program would answer with small ids, and could not read stamps.
-  const isNew = longIds || state.store.stamps.timeMs > 0;
-  const clusterInfo = new ClusterInfo(new Map(), [], isNew ? LONG_IDS_VERSION : SEGMENTS_VERSION);
+  // An earlier program would answer with small ids, and could not read stamps or limits.
+  const { limits } = state.clusterInfo;
+  const isNew = longIds || state.store.stamps.timeMs > 0 || limits.length > 0;
+  const clusterInfo = new ClusterInfo(new Map(), [], isNew ? LONG_IDS_VERSION : SEGMENTS_VERSION, limits);
   return {
     hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },
     snapshot: { position, configuration: members, state: { ...state, auth, clusterInfo } },

@@ -1,0 +1,98 @@
+/** Counts and logs the calls that reach a limit at this member, for quotas and rates alike. */
+import type { Logger } from "../../base/observability/logger.ts";
+import { counter, type Metric, type Sample } from "../../base/observability/metrics.ts";
+import {
+  MEASURES,
+  QUOTAS,
+  subjectId,
+  type Limit,
+  type LimitSubject,
+  type Measure,
+} from "../../engine/kv/limits.ts";
+import type { Clock } from "../../engine/node/clock.ts";
+
+/** Each quota and each rate is logged at most once in this time. */
+const LOG_INTERVAL_MS = 10_000;
+
+interface Count {
+  reached: number;
+  logged: number;
+  nextLogMs: number;
+}
+
+interface Counts {
+  limit: Limit;
+  readonly byMeasure: Partial<Record<Measure, Count>>;
+}
+
+export class LimitTally {
+  readonly #limits: () => readonly Limit[];
+  readonly #log: Logger;
+  readonly #clock: Pick<Clock, "nowMs">;
+  readonly #bySubject = new Map<string, Counts>();
+
+  /** `limits` returns those that this member has applied. */
+  constructor(limits: () => readonly Limit[], log: Logger, clock: Pick<Clock, "nowMs">) {
+    this.#limits = limits;
+    this.#log = log;
+    this.#clock = clock;
+  }
+
+  /** Counts a call that was refused or delayed, or would have been if the limit were no dry run. */
+  reached(limit: Limit, measure: Measure): void {
+    const count = (this.#countsOf(limit)[measure] ??= { reached: 0, logged: 0, nextLogMs: -Infinity });
+    count.reached += 1;
+    const nowMs = this.#clock.nowMs();
+    if (nowMs < count.nextLogMs) return;
+    const effect = QUOTAS.some((quota) => quota === measure) ? "writes are refused" : "calls are delayed";
+    this.#log.warn(limit.isDryRun ? "a limit is reached in a dry run" : `a limit is reached: ${effect}`, {
+      [limit.scope]: nameText(limit),
+      measure,
+      limit: limit[measure] ?? 0,
+      calls: count.reached - count.logged,
+    });
+    count.logged = count.reached;
+    count.nextLogMs = nowMs + LOG_INTERVAL_MS;
+  }
+
+  /** Returns the count since this member has started, or since the limit was changed. */
+  countOf(limit: Limit, measure: Measure): number {
+    return this.#countsOf(limit)[measure]?.reached ?? 0;
+  }
+
+  metrics(): readonly Metric[] {
+    const samples = this.#limits().flatMap((limit) =>
+      MEASURES.filter((measure) => limit[measure] !== undefined).map((measure): Sample<number> => [
+        { scope: limit.scope, name: nameText(limit), measure, dry_run: `${limit.isDryRun}` },
+        this.countOf(limit, measure),
+      ]),
+    );
+    const help = "Calls that a limit has refused or delayed, or would have without a dry run.";
+    return samples.length === 0 ? [] : [counter("raftkv_limit_reached_total", help, samples)];
+  }
+
+  #countsOf(limit: Limit): Counts["byMeasure"] {
+    const known = this.#bySubject.get(subjectId(limit));
+    // A snapshot replaces a limit by an equal one.
+    if (
+      known !== undefined &&
+      (known.limit === limit || JSON.stringify(known.limit) === JSON.stringify(limit))
+    ) {
+      known.limit = limit;
+      return known.byMeasure;
+    }
+    const present = new Set(this.#limits().map(subjectId));
+    for (const id of this.#bySubject.keys()) if (!present.has(id)) this.#bySubject.delete(id);
+    const counts = { limit, byMeasure: {} };
+    this.#bySubject.set(subjectId(limit), counts);
+    return counts.byMeasure;
+  }
+}
+
+/** Returns the prefix or the user as text. Different names stay different: bytes that are no UTF-8 are escaped. */
+export function nameText({ name }: LimitSubject): string {
+  const text = Buffer.from(name, "latin1").toString();
+  return text.includes("\ufffd")
+    ? name.replaceAll(/[\x80-\xff]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16)}`)
+    : text;
+}

@@ -1,0 +1,85 @@
+/**
+ * The limits that root has set for prefixes and users. They are replicated as a part of ClusterInfo, but decide only what a member
+ * proposes or serves (Q1): no entry is applied differently because of them. api/limits/ enforces them.
+ */
+import type { ByteString } from "../../base/byte-string.ts";
+
+/** The keys that exist under a prefix, and the bytes of these keys and their values. History does not count. */
+export const QUOTAS = ["keys", "bytes"] as const;
+export const RATES = [
+  "writesPerSecond",
+  "writeBytesPerSecond",
+  "readsPerSecond",
+  "readBytesPerSecond",
+] as const;
+export const MEASURES = [...QUOTAS, ...RATES] as const;
+
+export type Quota = (typeof QUOTAS)[number];
+export type Rate = (typeof RATES)[number];
+export type Measure = Quota | Rate;
+
+/** What a limit is for. Each subject has at most one limit. */
+export interface LimitSubject {
+  readonly scope: "prefix" | "user";
+  /** The prefix "" stands for all keys. */
+  readonly name: ByteString;
+}
+
+/** An absent measure is not limited. The numbers are for the whole cluster. A quota can be 0, and a rate cannot. */
+export interface Limit extends LimitSubject, Readonly<Partial<Record<Measure, number>>> {
+  /** Calls are only counted and logged. */
+  readonly isDryRun: boolean;
+}
+
+/** Members propose no further limit. Each write is compared with all of them. */
+export const MAX_LIMITS = 256;
+export const MAX_LIMIT_NAME_BYTES = 1024;
+
+/** Returns a text that only this subject has. */
+export function subjectId({ scope, name }: LimitSubject): ByteString {
+  return `${scope} ${name}`;
+}
+
+export function isSameSubject(left: LimitSubject, right: LimitSubject): boolean {
+  return left.scope === right.scope && left.name === right.name;
+}
+
+/** Returns the limits with `limit` in place of the one for `subject`, in the order of their subjects. The others keep their identity. */
+export function withLimit(
+  limits: readonly Limit[],
+  subject: LimitSubject,
+  limit: Limit | null,
+): readonly Limit[] {
+  const others = limits.filter((each) => !isSameSubject(each, subject));
+  return limit === null
+    ? others
+    : [...others, limit].toSorted((a, b) => (subjectId(a) < subjectId(b) ? -1 : 1));
+}
+
+export function isSubject({ scope, name }: LimitSubject): boolean {
+  return (scope === "prefix" || scope === "user") && typeof name === "string";
+}
+
+/** Checks only the types, so that an entry stays valid when `limitProblem` changes (D1). */
+export function isLimit(limit: Limit): boolean {
+  const hasNumbers = MEASURES.map((measure) => limit[measure] ?? 0).every(
+    (n) => Number.isSafeInteger(n) && n >= 0,
+  );
+  return isSubject(limit) && hasNumbers && typeof limit.isDryRun === "boolean";
+}
+
+/** Returns why a member does not propose the limit; null if it does. */
+export function limitProblem(limit: Limit): string | null {
+  if (!isLimit(limit)) return "the numbers of a limit must be whole, not negative, and below 2^53";
+  if (limit.name.length > MAX_LIMIT_NAME_BYTES)
+    return `the ${limit.scope} of a limit has at most ${MAX_LIMIT_NAME_BYTES} bytes`;
+  if (MEASURES.every((measure) => limit[measure] === undefined))
+    return "a limit needs at least one quota or rate";
+  if (RATES.some((rate) => limit[rate] === 0))
+    return "a rate must be at least 1. To stop a user entirely, revoke their roles";
+  if (limit.scope === "prefix") return null;
+  if (limit.name === "") return "the user of a limit must not be empty";
+  return QUOTAS.some((quota) => limit[quota] !== undefined)
+    ? "a user can have rates but no quota, because keys have no owner. Set the quota for the prefix that the user writes to"
+    : null;
+}
