@@ -5,6 +5,7 @@ import { editableText, formatCount, formatLease, formatSize, readable, utf8Of } 
 import { hasChangedAfter } from "./history.ts";
 import { useAction } from "../hooks.ts";
 import { KeyHistory } from "./key-history.tsx";
+import { ObjectView } from "../kubernetes/object-view.tsx";
 import { readKey, writeKey, type KeyState, type Version } from "./store.ts";
 
 /** The gRPC status of a put with a lease that has ended. */
@@ -108,17 +109,19 @@ export function KeyEditor({ name, latestRevision, mayWrite, onWritten }: KeyEdit
         </p>
       </div>
       {state !== null && (mayWrite || current !== null) && (
-        <label class="field">
-          {draft.isBase64 ? "Value in base64, because it is not plain text" : "Value"}
-          <textarea
-            class="mono"
-            rows={7}
-            spellcheck={false}
-            readOnly={!mayWrite}
-            value={draft.text}
-            onInput={(event) => setDraft({ ...draft, text: event.currentTarget.value })}
-          />
-        </label>
+        <ObjectView value={current?.value ?? ""}>
+          <label class="field">
+            {draft.isBase64 ? "Value in base64, because it is not plain text" : "Value"}
+            <textarea
+              class="mono"
+              rows={7}
+              spellcheck={false}
+              readOnly={!mayWrite}
+              value={draft.text}
+              onInput={(event) => setDraft({ ...draft, text: event.currentTarget.value })}
+            />
+          </label>
+        </ObjectView>
       )}
       {isOutdated && error === null && (
         <p class="notice warning" role="status">

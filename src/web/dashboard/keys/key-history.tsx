@@ -2,9 +2,11 @@ import { useLayoutEffect, useMemo, useState } from "preact/hooks";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { Alert } from "../alert.tsx";
 import { differenceOf, type DifferencePart } from "./difference.ts";
-import { editableText, formatCount, formatSize, preview } from "../format.ts";
+import { editableText, formatCount, formatSize } from "../format.ts";
 import { describeStamp, readHistory, type History, type PastChange } from "./history.ts";
 import { useAction } from "../hooks.ts";
+import { ObjectView } from "../kubernetes/object-view.tsx";
+import { summaryOf } from "../kubernetes/stored-object.ts";
 import type { Version } from "./store.ts";
 
 interface KeyHistoryProps {
@@ -32,7 +34,7 @@ export function KeyHistory({ name, revision, onRestore }: KeyHistoryProps) {
             <button aria-current={change === selected} onClick={() => setSelected(change)}>
               <span class="grow">
                 <span class={`line clipped ${change.version === 0 ? "bad" : "mono"}`}>
-                  {change.version === 0 ? "Deleted" : preview(change.value)}
+                  {change.version === 0 ? "Deleted" : <Summary value={change.value} />}
                 </span>
                 <span class="line muted small">{describeStamp(change.stamp)}</span>
               </span>
@@ -53,6 +55,10 @@ export function KeyHistory({ name, revision, onRestore }: KeyHistoryProps) {
       )}
     </section>
   );
+}
+
+function Summary({ value }: { readonly value: ByteString }) {
+  return <>{useMemo(() => summaryOf(value), [value])}</>;
 }
 
 export function HistoryEnd({ history, none }: { readonly history: History; readonly none: string }) {
@@ -99,12 +105,14 @@ function Comparison({ change, changes, onRestore }: ComparisonProps) {
           </select>
         </label>
       </div>
-      {base === null && change.isPreviousCompacted ? (
-        <p class="muted">The version before was compacted.</p>
-      ) : (
-        <Difference older={older} newer={newer} />
-      )}
-      {shown !== null && <WholeValue version={shown} />}
+      <ObjectView value={shown?.value ?? ""} other={base?.value ?? ""}>
+        {base === null && change.isPreviousCompacted ? (
+          <p class="muted">The version before was compacted.</p>
+        ) : (
+          <Difference older={older} newer={newer} />
+        )}
+        {shown !== null && <WholeValue version={shown} />}
+      </ObjectView>
       <Alert error={error} />
       {shown !== null && onRestore !== null && !isPresent && (
         <div class="row">

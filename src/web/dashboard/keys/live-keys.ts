@@ -1,6 +1,7 @@
 import { useEffect, useState } from "preact/hooks";
 import { isEmptyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
-import { messageOf, preview } from "../format.ts";
+import { messageOf } from "../format.ts";
+import { summaryOf } from "../kubernetes/stored-object.ts";
 import { listKeys, watchKeys, withChange, type Listing, type Version } from "./store.ts";
 
 const MAX_CHANGES = 100;
@@ -56,7 +57,7 @@ export function useLiveKeys({ range, limit, isLive, reloads, onFlood }: LiveKeys
         if (performance.now() > second.endMs) second = { endMs: performance.now() + 1000, changes: 0 };
         if (++second.changes > MAX_CHANGES_PER_SECOND) break;
         const { value, ...rest } = change;
-        changes = [{ ...rest, preview: preview(value) }, ...changes].slice(0, MAX_CHANGES);
+        changes = [{ ...rest, preview: summaryOf(value) }, ...changes].slice(0, MAX_CHANGES);
         listing = withChange(listing, change, limit);
         rendering ??= window.setTimeout(render, RENDER_MS);
       }

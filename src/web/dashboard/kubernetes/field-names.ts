@@ -1,0 +1,195 @@
+/**
+ * Names the protobuf fields of common kinds, after the files generated.proto of k8s.io/api and k8s.io/apimachinery.
+ * Kubernetes never reuses a number. Other fields are shown by their numbers.
+ */
+
+/** A "map" has entries of a name and a text, and "quantities" of a name and a Quantity. */
+export type Shape = "text" | "boolean" | "time" | "map" | "quantities" | "omitted" | Fields;
+
+/** A name alone stands for a text or a number. */
+export interface Fields {
+  readonly [number: number]: string | readonly [name: string, shape: Shape];
+}
+
+const METADATA: Fields = {
+  1: "name",
+  2: "generateName",
+  3: "namespace",
+  5: "uid",
+  7: "generation",
+  8: ["creationTimestamp", "time"],
+  9: ["deletionTimestamp", "time"],
+  10: "deletionGracePeriodSeconds",
+  11: ["labels", "map"],
+  12: ["annotations", "map"],
+  13: ["ownerReferences", { 1: "kind", 3: "name", 4: "uid", 5: "apiVersion", 6: ["controller", "boolean"] }],
+  14: "finalizers",
+  17: ["managedFields", "omitted"],
+};
+
+/** All kinds have their metadata in the first field. */
+export const OBJECT: Fields = { 1: ["metadata", METADATA] };
+
+const CONTAINER: Fields = {
+  1: "name",
+  2: "image",
+  3: "command",
+  4: "args",
+  6: ["ports", { 1: "name", 2: "hostPort", 3: "containerPort", 4: "protocol" }],
+  7: ["env", { 1: "name", 2: "value" }],
+  8: ["resources", { 1: ["limits", "quantities"], 2: ["requests", "quantities"] }],
+  9: ["volumeMounts", { 1: "name", 2: ["readOnly", "boolean"], 3: "mountPath" }],
+  13: "terminationMessagePath",
+  14: "imagePullPolicy",
+  20: "terminationMessagePolicy",
+};
+
+const POD_SPEC: Fields = {
+  1: ["volumes", { 1: "name" }],
+  2: ["containers", CONTAINER],
+  3: "restartPolicy",
+  4: "terminationGracePeriodSeconds",
+  6: "dnsPolicy",
+  7: ["nodeSelector", "map"],
+  8: "serviceAccountName",
+  10: "nodeName",
+  11: ["hostNetwork", "boolean"],
+  19: "schedulerName",
+  20: ["initContainers", CONTAINER],
+  22: ["tolerations", { 1: "key", 2: "operator", 3: "value", 4: "effect", 5: "tolerationSeconds" }],
+  24: "priorityClassName",
+  25: "priority",
+  30: ["enableServiceLinks", "boolean"],
+  31: "preemptionPolicy",
+};
+
+const CONDITION: Fields = {
+  1: "type",
+  2: "status",
+  4: ["lastTransitionTime", "time"],
+  5: "reason",
+  6: "message",
+};
+
+const POD_STATUS: Fields = {
+  1: "phase",
+  2: ["conditions", CONDITION],
+  3: "message",
+  4: "reason",
+  5: "hostIP",
+  6: "podIP",
+  7: ["startTime", "time"],
+  8: ["containerStatuses", { 1: "name", 4: ["ready", "boolean"], 5: "restartCount", 6: "image" }],
+  9: "qosClass",
+};
+
+const SELECTOR = ["selector", { 1: ["matchLabels", "map"] }] as const;
+const TEMPLATE = ["template", { ...OBJECT, 2: ["spec", POD_SPEC] }] as const;
+const REPLICATED: Fields = { 1: "replicas", 2: SELECTOR, 3: TEMPLATE };
+
+/** By apiVersion and kind. */
+export const KINDS: ReadonlyMap<string, Fields> = new Map<string, Fields>([
+  ["v1 Pod", { 2: ["spec", POD_SPEC], 3: ["status", POD_STATUS] }],
+  ["v1 ConfigMap", { 2: ["data", "map"], 3: ["binaryData", "map"], 4: ["immutable", "boolean"] }],
+  ["v1 Secret", { 2: ["data", "map"], 3: "type", 4: ["stringData", "map"], 5: ["immutable", "boolean"] }],
+  ["v1 Namespace", { 2: ["spec", { 1: "finalizers" }], 3: ["status", { 1: "phase" }] }],
+  [
+    "v1 Service",
+    {
+      2: [
+        "spec",
+        {
+          1: ["ports", { 1: "name", 2: "protocol", 3: "port", 5: "nodePort" }],
+          2: ["selector", "map"],
+          3: "clusterIP",
+          4: "type",
+        },
+      ],
+    },
+  ],
+  [
+    "v1 Node",
+    {
+      2: [
+        "spec",
+        {
+          1: "podCIDR",
+          3: "providerID",
+          4: ["unschedulable", "boolean"],
+          5: ["taints", { 1: "key", 2: "value", 3: "effect" }],
+        },
+      ],
+      3: [
+        "status",
+        {
+          1: ["capacity", "quantities"],
+          2: ["allocatable", "quantities"],
+          4: ["conditions", CONDITION],
+          5: ["addresses", { 1: "type", 2: "address" }],
+        },
+      ],
+    },
+  ],
+  [
+    "v1 Event",
+    {
+      2: ["involvedObject", { 1: "kind", 2: "namespace", 3: "name", 4: "uid", 5: "apiVersion" }],
+      3: "reason",
+      4: "message",
+      5: ["source", { 1: "component", 2: "host" }],
+      6: ["firstTimestamp", "time"],
+      7: ["lastTimestamp", "time"],
+      8: "count",
+      9: "type",
+      10: ["eventTime", "time"],
+    },
+  ],
+  [
+    "apps/v1 Deployment",
+    {
+      2: [
+        "spec",
+        {
+          ...REPLICATED,
+          4: ["strategy", { 1: "type" }],
+          6: "revisionHistoryLimit",
+          9: "progressDeadlineSeconds",
+        },
+      ],
+      3: [
+        "status",
+        {
+          1: "observedGeneration",
+          2: "replicas",
+          3: "updatedReplicas",
+          4: "availableReplicas",
+          7: "readyReplicas",
+        },
+      ],
+    },
+  ],
+  ["apps/v1 ReplicaSet", { 2: ["spec", REPLICATED], 3: ["status", { 1: "replicas", 4: "readyReplicas" }] }],
+  ["apps/v1 StatefulSet", { 2: ["spec", REPLICATED], 3: ["status", { 2: "replicas", 3: "readyReplicas" }] }],
+  [
+    "apps/v1 DaemonSet",
+    {
+      2: ["spec", { 1: SELECTOR, 2: TEMPLATE }],
+      3: ["status", { 3: "desiredNumberScheduled", 4: "numberReady" }],
+    },
+  ],
+  [
+    "coordination.k8s.io/v1 Lease",
+    {
+      2: [
+        "spec",
+        {
+          1: "holderIdentity",
+          2: "leaseDurationSeconds",
+          3: ["acquireTime", "time"],
+          4: ["renewTime", "time"],
+          5: "leaseTransitions",
+        },
+      ],
+    },
+  ],
+]);

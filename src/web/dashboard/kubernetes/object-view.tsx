@@ -1,0 +1,44 @@
+import type { ComponentChildren } from "preact";
+import { useMemo, useState } from "preact/hooks";
+import type { ByteString } from "../../../base/byte-string.ts";
+import { outlineOf, storedObjectOf } from "./stored-object.ts";
+
+interface ObjectViewProps {
+  readonly value: ByteString;
+  /** Another value that the children show. */
+  readonly other?: ByteString;
+  /** Shows the bytes. It is hidden together with the data of a Secret. */
+  readonly children: ComponentChildren;
+}
+
+/** Shows the kind and the fields above its children, if the value is from Kubernetes. */
+export function ObjectView({ value, other = "", children }: ObjectViewProps) {
+  const [isRevealed, setRevealed] = useState(false);
+  const object = useMemo(() => storedObjectOf(value), [value]);
+  const isOtherSecret = useMemo(() => storedObjectOf(other)?.isSecret === true, [other]);
+  const outline = useMemo(() => (object === null ? "" : outlineOf(object, isRevealed)), [object, isRevealed]);
+  const hasSecret = object?.isSecret === true || isOtherSecret;
+  return (
+    <>
+      {object !== null && (
+        <p>
+          <span class="badge accent">Kubernetes</span> <strong>{object.title}</strong>{" "}
+          <span class="muted small">{object.format}</span>
+        </p>
+      )}
+      {outline !== "" && (
+        <pre class="difference mono" tabIndex={0}>
+          {outline}
+        </pre>
+      )}
+      {hasSecret && (
+        <div class="row">
+          <button onClick={() => setRevealed(!isRevealed)}>
+            {isRevealed ? "Hide" : "Show"} the secret data
+          </button>
+        </div>
+      )}
+      {(isRevealed || !hasSecret) && children}
+    </>
+  );
+}

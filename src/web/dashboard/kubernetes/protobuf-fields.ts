@@ -1,0 +1,97 @@
+/** Reads protobuf that anybody may have written, with or without the names of its fields. */
+import type { ByteString } from "../../../base/byte-string.ts";
+import { editableText, formatSize } from "../format.ts";
+import type { Fields, Shape } from "./field-names.ts";
+
+/** A field has a text, or further fields. These are read on demand, so the reader's limits also bound the work. */
+export interface Field {
+  readonly name: string;
+  readonly content: string | (() => readonly Field[]);
+}
+
+/** A longer message counts as malformed. */
+const MAX_FIELDS = 100_000;
+
+type WireValue = ByteString | bigint;
+
+interface WireMessage {
+  readonly fields: readonly (readonly [number: number, value: WireValue])[];
+  /** false: `fields` has what precedes the fault. */
+  readonly isWhole: boolean;
+}
+
+/** Knows varints and fields with a length. Kubernetes' own kinds use no other wire types. */
+export function wireMessageOf(bytes: ByteString): WireMessage {
+  const fields: [number, WireValue][] = [];
+  let at = 0;
+  const varint = (): bigint | null => {
+    for (let value = 0n, shift = 0n; at < bytes.length && shift < 70n; shift += 7n) {
+      const byte = bytes.charCodeAt(at++);
+      value |= BigInt(byte & 0x7f) << shift;
+      if (byte < 0x80) return value;
+    }
+    return null;
+  };
+  while (at < bytes.length) {
+    const [tag, value] = [Number(varint() ?? 0), varint()];
+    if (tag < 8 || tag >= 2 ** 32 || value === null || fields.length === MAX_FIELDS)
+      return { fields, isWhole: false };
+    if (tag % 8 === 0) fields.push([tag >>> 3, BigInt.asIntN(64, value)]);
+    else if (tag % 8 === 2) {
+      fields.push([tag >>> 3, bytes.slice(at, at + Number(value))]);
+      at += Number(value);
+    } else return { fields, isWhole: false };
+  }
+  return { fields, isWhole: at === bytes.length };
+}
+
+/** Returns the bytes at a path of field numbers, or "". */
+export function bytesAt(message: ByteString, ...path: readonly number[]): ByteString {
+  return path.reduce((bytes, wanted) => {
+    const value = wireMessageOf(bytes).fields.findLast(([number]) => number === wanted)?.[1];
+    return typeof value === "string" ? value : "";
+  }, message);
+}
+
+export function textOrSize(bytes: ByteString): string {
+  return editableText(bytes) ?? `(${formatSize(bytes.length)} that are not text)`;
+}
+
+/** Leaves out empty fields and zeros without a name, which Kubernetes writes for all that is not set. */
+export function protobufFields(message: ByteString, names: Fields): readonly Field[] {
+  const { fields, isWhole } = wireMessageOf(message);
+  const result: Field[] = [];
+  const maps = new Set<number>();
+  for (const [number, value] of fields) {
+    const known = names[number];
+    const [name, shape] =
+      typeof known === "string" ? [known, "text" as const] : (known ?? [`#${number}`, null]);
+    if (value === "" || shape === "omitted" || maps.has(number)) continue;
+    if (value === 0n && shape === null) continue;
+    if (shape === "map" || shape === "quantities") {
+      maps.add(number);
+      const entries = fields.filter(([other]) => other === number);
+      result.push({ name, content: () => entries.map(([, entry]) => mapEntry(String(entry), shape)) });
+    } else result.push({ name, content: contentOf(value, shape) });
+  }
+  return isWhole ? result : [...result, { name: "(malformed)", content: "the rest cannot be read" }];
+}
+
+function mapEntry(entry: ByteString, shape: "map" | "quantities"): Field {
+  const value = shape === "map" ? bytesAt(entry, 2) : bytesAt(entry, 2, 1);
+  return { name: textOrSize(bytesAt(entry, 1)), content: textOrSize(value) };
+}
+
+function contentOf(value: WireValue, shape: Shape | null): Field["content"] {
+  if (typeof value === "bigint") return String(shape === "boolean" ? value !== 0n : value);
+  if (shape === "time") {
+    const seconds = wireMessageOf(value).fields.find(([number]) => number === 1)?.[1] ?? 0n;
+    const time = new Date(Number(seconds) * 1000);
+    return Number.isNaN(time.getTime()) ? "(not a time)" : time.toISOString().replace(".000", "");
+  }
+  if (typeof shape === "string") return textOrSize(value);
+  // Without a name, a text and a message look alike. Nearly every message has an unprintable tag or length near its start.
+  const isMessage =
+    shape !== null || (/[^ -~\x80-\xff]/.test(value.slice(0, 64)) && wireMessageOf(value).isWhole);
+  return isMessage ? () => protobufFields(value, shape ?? {}) : textOrSize(value);
+}

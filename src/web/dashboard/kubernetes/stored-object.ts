@@ -1,0 +1,143 @@
+/**
+ * Recognises the values that the API server of Kubernetes stores:
+ *
+ *   k8s\0 ENVELOPE                      protobuf; field 1 has apiVersion and kind, and field 2 the object
+ *   {"apiVersion": …, "kind": …}        custom resources, and all kinds with --storage-media-type application/json
+ *   k8s:enc:PROVIDER:VERSION:KEY:DATA   encrypted at rest
+ */
+import type { ByteString } from "../../../base/byte-string.ts";
+import { editableText, preview } from "../format.ts";
+import { KINDS, OBJECT } from "./field-names.ts";
+import { bytesAt, protobufFields, textOrSize, wireMessageOf, type Field } from "./protobuf-fields.ts";
+
+const MAX_LINES = 1000;
+const MAX_DEPTH = 16;
+const MAX_TEXT = 1000;
+const MAX_TITLE = 200;
+
+/** What a Secret shows unasked. Annotations are not among it: `kubectl apply` copies the data into one. */
+const OPEN_FIELDS = /^(type|immutable|metadata\.(name|namespace|uid|creationTimestamp|labels\..*))$/;
+const HIDDEN = "(hidden)";
+
+export interface StoredObject {
+  /** Such as "Pod default/web". */
+  readonly title: string;
+  /** Such as "v1, protobuf". */
+  readonly format: string;
+  readonly isSecret: boolean;
+  readonly fields: () => readonly Field[];
+}
+
+/** Returns null for a value that is not from Kubernetes. Never throws. */
+export function storedObjectOf(value: ByteString): StoredObject | null {
+  if (value.startsWith("k8s\0")) return protobufObject(value.slice(4));
+  if (value.startsWith("k8s:enc:")) return encryptedObject(value);
+  return /^\s*\{/.test(value) && value.includes('"kind"') ? jsonObject(value) : null;
+}
+
+/** Returns one line about any value, without the data of a Secret. */
+export function summaryOf(value: ByteString): string {
+  return storedObjectOf(value)?.title ?? preview(value);
+}
+
+function protobufObject(envelope: ByteString): StoredObject {
+  const [apiVersion, kind] = [textOrSize(bytesAt(envelope, 1, 1)), textOrSize(bytesAt(envelope, 1, 2))];
+  const object = bytesAt(envelope, 2);
+  return {
+    title: titleOf(kind, textOrSize(bytesAt(object, 1, 3)), textOrSize(bytesAt(object, 1, 1))),
+    format: `${oneLine(apiVersion || "no version", MAX_TITLE)}, ${wireMessageOf(envelope).isWhole ? "" : "malformed "}protobuf`,
+    // Without a kind, the value may be a damaged Secret.
+    isSecret: kind === "Secret" || kind === "",
+    fields: () => protobufFields(object, { ...OBJECT, ...KINDS.get(`${apiVersion} ${kind}`) }),
+  };
+}
+
+function encryptedObject(value: ByteString): StoredObject {
+  const [, provider = "unknown", key = "unknown"] =
+    /^k8s:enc:(\w{1,40}:v\d{1,4}):([ -9;-~]{1,200}):/.exec(value) ?? [];
+  return {
+    title: "Encrypted object",
+    format: "only the API server can decrypt it",
+    isSecret: false,
+    fields: () => [
+      { name: "provider", content: provider },
+      { name: provider.startsWith("kms:") ? "plugin" : "key", content: key },
+    ],
+  };
+}
+
+function jsonObject(value: ByteString): StoredObject | null {
+  let parsed: {
+    apiVersion?: unknown;
+    kind?: unknown;
+    metadata?: { name?: unknown; namespace?: unknown } | null;
+  };
+  try {
+    parsed = JSON.parse(editableText(value) ?? value);
+  } catch {
+    const isSecret = /"kind"\s*:\s*"Secret"/.test(value);
+    return isSecret ? { title: "Secret", format: "malformed JSON", isSecret, fields: () => [] } : null;
+  }
+  const { apiVersion, kind, ...rest } = parsed;
+  if (typeof apiVersion !== "string" || typeof kind !== "string") return null;
+  const [namespace, name] = [rest.metadata?.namespace, rest.metadata?.name];
+  return {
+    title: titleOf(
+      kind,
+      typeof namespace === "string" ? namespace : "",
+      typeof name === "string" ? name : "",
+    ),
+    format: `${oneLine(apiVersion, MAX_TITLE)}, JSON`,
+    isSecret: kind === "Secret",
+    fields: () => jsonFields(rest),
+  };
+}
+
+function jsonFields(object: object): readonly Field[] {
+  return Object.entries(object)
+    .filter(([name]) => name !== "managedFields")
+    .map(([name, value]: [string, unknown]) => ({
+      name,
+      content: typeof value === "object" && value !== null ? () => jsonFields(value) : String(value),
+    }));
+}
+
+function titleOf(kind: string, namespace: string, name: string): string {
+  return oneLine(
+    `${kind || "Unknown kind"} ${namespace === "" ? "" : `${namespace}/`}${name}`.trim(),
+    MAX_TITLE,
+  );
+}
+
+/** Escapes what could pass for another line, or turn the text around. */
+function oneLine(text: string, maxLength: number): string {
+  const shown = text
+    .slice(0, maxLength)
+    .replaceAll(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, (character) =>
+      character === "\n" ? "\\n" : `\\u{${character.codePointAt(0)?.toString(16)}}`,
+    );
+  return text.length > maxLength ? `${shown}…` : shown;
+}
+
+/** Returns the fields as indented lines. A Secret has only the names of its data, unless `isRevealed`. */
+export function outlineOf({ fields, isSecret }: StoredObject, isRevealed: boolean): string {
+  const lines: string[] = [];
+  let budget = MAX_LINES;
+  const add = (children: readonly Field[], path: string, depth: number): void => {
+    for (const { name, content } of children) {
+      if (budget-- <= 0) return;
+      const label = `${"  ".repeat(depth)}${oneLine(name, MAX_TITLE)}:`;
+      if (typeof content === "string") {
+        const isHidden = isSecret && !isRevealed && !OPEN_FIELDS.test(path + name);
+        lines.push(`${label} ${isHidden ? HIDDEN : oneLine(content, MAX_TEXT)}`);
+      } else if (depth === MAX_DEPTH) lines.push(`${label} …`);
+      else {
+        const count = lines.push(label);
+        add(content(), `${path}${name}.`, depth + 1);
+        if (lines.length === count) lines.pop();
+      }
+    }
+  };
+  add(fields(), "", 0);
+  return [...lines, ...(budget < 0 ? ["… further fields are not shown"] : [])].join("\n");
+}
