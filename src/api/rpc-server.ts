@@ -204,6 +204,9 @@ function methodOf(
 function succeed(call: ServerCall, response: object, frame: RpcDefinition["frameResponse"]): void {
   const values: readonly unknown[] = Object.values(response);
   const mayWait = values.some(mayBeLong) && !values.some((value) => value instanceof Uint8Array);
+  const { error, code, value } = response as Readonly<Record<string, unknown>>;
+  if (typeof error === "string" && error !== "") call.replyError = typeof code === "string" ? code : "ERROR";
+  if (mayWait && typeof value === "string") call.sentBytes += value.length;
   call.send(mayWait ? () => frame(response) : frame(response));
   call.end();
 }

@@ -40,13 +40,11 @@ const SERVER: Identity = { kind: "server" };
 const AS = "raftkv-as";
 const PROOF = "raftkv-proof";
 const FROM = "raftkv-from";
+const FROM_PORT = "raftkv-port";
 const AUTHENTICATE = "/etcdserverpb.Auth/Authenticate";
-/** These calls need the address of their client. Password guesses are limited for each address, and revisions record it. */
+/** These calls need the address of their client. Password guesses are limited for each address, revisions record it, and load is counted by it. */
 const WITH_ADDRESS = pathsWhere(
-  ({ rights, frontend, harmless }, path) =>
-    path === AUTHENTICATE ||
-    frontend === "queued" ||
-    (rights === "keys" && harmless !== true && (frontend === "write" || path.startsWith("/raft.FrontEnd/"))),
+  ({ rights }, path) => path === AUTHENTICATE || rights === "keys" || rights === "history",
 );
 const STRANGER = "stranger";
 const NOTHING: Metadata = [];
@@ -71,6 +69,7 @@ interface ProvenClient {
   proof: string | null;
   /** Its IP address. */
   readonly address: string;
+  readonly port: number;
 }
 
 const identities = new WeakMap<CallOrigin, Identity>();
@@ -143,20 +142,30 @@ export class Trust {
     const credentials = this.#identityCredentials(call);
     if (!WITH_ADDRESS.has(call.header(":path") ?? "")) return credentials;
     const from = this.clientAddressOf(call);
+    const port = String(this.clientPortOf(call));
     return (address) => {
       const named = credentials(address);
       const proof = named.some(([name]) => name === PROOF) ? NOTHING : this.#proofMetadata(address);
-      return [...named, [FROM, from], ...proof];
+      return [...named, [FROM, from], [FROM_PORT, port], ...proof];
     };
   }
 
-  /** Returns the IP address of the client. For Authenticate and writes, that is not the address of a frontend in between. */
+  /** Returns the IP address of the client. For Authenticate and calls about keys, that is not the address of a frontend in between. */
   clientAddressOf(call: CallOrigin): string {
     const from = call.header(FROM);
     const client = this.#clientOf(call.connection);
-    const isPassedOn =
-      from !== null && (client.isServer || client.proof !== null || this.#hasProof(call, client));
-    return isPassedOn ? from : client.address;
+    return from !== null && this.#mayPassOn(call, client) ? from : client.address;
+  }
+
+  /** Returns the port that belongs to `clientAddressOf`; 0: it is not known. */
+  clientPortOf(call: CallOrigin): number {
+    const client = this.#clientOf(call.connection);
+    if (call.header(FROM) === null || !this.#mayPassOn(call, client)) return client.port;
+    return Number(call.header(FROM_PORT)) & 0xffff;
+  }
+
+  #mayPassOn(call: CallOrigin, client: ProvenClient): boolean {
+    return client.isServer || client.proof !== null || this.#hasProof(call, client);
   }
 
   /** Returns who a call proves to be without a token. */
@@ -231,6 +240,7 @@ export class Trust {
         ...readCertificate(connection.certificate ?? null, this.#ownCertificate),
         proof: null,
         address: connection.remoteAddress ?? "",
+        port: connection.remotePort ?? 0,
       };
       this.#clients.set(connection, client);
     }

@@ -10,6 +10,7 @@ import { serverFiles } from "../engine/storage/server-files.ts";
 import { saveUsers, scrubbedUsers, usersPath } from "../engine/storage/users-file.ts";
 import { callerRights } from "../auth/caller-rights.ts";
 import { EtcdServices } from "../api/etcd/services.ts";
+import { FinishedCalls } from "../api/load/finished-calls.ts";
 import { Tokens } from "../auth/tokens.ts";
 import { serverHealth } from "../api/http/member-health.ts";
 import { CHECKED_LATER, keyValueService, type ServiceContext } from "../api/native/key-value-service.ts";
@@ -31,6 +32,7 @@ export interface Services {
   readonly guard: Guard;
   readonly users: KnownUsers;
   readonly members: Members;
+  readonly finished: FinishedCalls;
   /** Where the calls at the port for servers wait for their turn, and the long work of all clients. */
   readonly queue: TurnQueue;
   readonly keyValueStore: Handlers<"KeyValueStore">;
@@ -59,6 +61,8 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     isTls: options.listening.tls !== null,
   });
   const queue = new TurnQueue();
+  const finished = new FinishedCalls(guard);
+  server.metrics.calls.finished = finished;
   const etcd = new EtcdServices({
     ...engine,
     members,
@@ -93,6 +97,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     guard,
     users,
     members,
+    finished,
     queue,
     keyValueStore: keyValueService(context),
     frontEnd,

@@ -10,6 +10,7 @@ import type { MessageCounts, Traffic } from "../../net/grpc/http2/stream.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
 import { isBetweenServers, METHODS } from "../../net/methods.ts";
+import type { FinishedCalls } from "../load/finished-calls.ts";
 
 /** The names of gRPC's statuses in the metrics of other servers. */
 const CODES: ReadonlyMap<number, string> = new Map(
@@ -39,6 +40,8 @@ const isTimed = ({ untimed }: Calls): boolean => !untimed;
 
 /** Counts the gRPC calls of a process. Of calls between servers it reports only the bytes, as etcd does. */
 export class CallMetrics {
+  /** Is told of each call of a client that ends. */
+  finished: Pick<FinishedCalls, "ended"> | null = null;
   readonly #peerTrafficOf: ((method: string) => Traffic) | undefined;
   readonly #clientTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
   readonly #byPath = new Map<string, Calls>();
@@ -57,7 +60,9 @@ export class CallMetrics {
     const elapsedMs = stopwatch();
     return (status) => {
       calls.ended.set(status, (calls.ended.get(status) ?? 0) + 1);
-      (status === STATUS.ok ? calls.succeeded : calls.failed).observe(elapsedMs());
+      const ms = elapsedMs();
+      (status === STATUS.ok ? calls.succeeded : calls.failed).observe(ms);
+      if (calls.peerMethod === null) this.finished?.ended(path, call, status, ms);
     };
   }
 

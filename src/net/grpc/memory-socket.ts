@@ -3,18 +3,20 @@ import type { X509Certificate } from "node:crypto";
 import { EventEmitter } from "node:events";
 import type { ByteStream } from "./tcp-socket.ts";
 
-type Origin = Pick<ByteStream, "remoteAddress" | "certificate">;
+type Origin = Pick<ByteStream, "remoteAddress" | "remotePort" | "certificate">;
 
 class MemorySocket extends EventEmitter implements ByteStream {
   destroyed = false;
   readonly isInternal = true;
   readonly remoteAddress: string | undefined;
+  readonly remotePort: number | undefined;
   readonly certificate: X509Certificate | null;
   #other: MemorySocket | null = null;
 
-  constructor({ remoteAddress, certificate }: Origin = {}) {
+  constructor({ remoteAddress, remotePort, certificate }: Origin = {}) {
     super();
     this.remoteAddress = remoteAddress;
+    this.remotePort = remotePort;
     this.certificate = certificate ?? null;
   }
 

@@ -10,6 +10,7 @@ import type { Socket, SocketHandler, TCPSocketListener } from "bun";
 export interface ByteStream extends EventEmitter {
   readonly destroyed: boolean;
   readonly remoteAddress?: string | undefined;
+  readonly remotePort?: number | undefined;
   readonly localAddress?: string | undefined;
   readonly localPort?: number | undefined;
   /** Why no request is served on this connection; null or missing: requests are served. */
@@ -53,6 +54,10 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   get remoteAddress(): string | undefined {
     // A port on "::" reports IPv4 addresses in this form.
     return this.#socket?.remoteAddress?.replace(/^::ffff:(?=\d+\.)/, "");
+  }
+
+  get remotePort(): number | undefined {
+    return this.#socket?.remotePort;
   }
 
   get localAddress(): string | undefined {

@@ -71,6 +71,13 @@ export class ServerCall implements StreamListener {
   onCancelled: (() => void) | null = null;
   /** Called with the status, once. */
   onEnded: ((status: number) => void) | null = null;
+  /** The one request of a call that has no others, from its arrival until `onEnded` has returned. */
+  request: Buffer | null = null;
+  /** For `onEnded`: the code of a failure that the reply reports, and not the status. */
+  replyError: string | null = null;
+  /** Of messages with their prefixes. What is sent counts when it is handed over, however slowly the client reads. */
+  receivedBytes = 0;
+  sentBytes = 0;
   readonly connection: ByteStream;
   readonly #fields: readonly HeaderField[];
   readonly #stream: Stream;
@@ -254,6 +261,7 @@ export class ServerCall implements StreamListener {
   sendPart(part: Content): void {
     if (this.#isOver) return;
     this.sendHeaders();
+    if (typeof part !== "function") this.sentBytes += part.length;
     this.#stream.sendData(part);
   }
 
@@ -262,6 +270,7 @@ export class ServerCall implements StreamListener {
     if (this.#isOver) return release?.();
     const stream = this.#stream;
     if (stream.messages !== null) stream.messages.sent += 1;
+    this.sentBytes += PREFIX_BYTES + byteLength;
     const iterator = pieces[Symbol.iterator]();
     const releases = (this.#releases ??= new Set());
     const finish = (): void => {
@@ -301,7 +310,10 @@ export class ServerCall implements StreamListener {
       this.sendHeaders();
       PREFIX.writeUInt32BE(message.length, 1);
       if (!stream.sendAtOnce(PREFIX, message)) sendMessage(this, message);
-      else if (stream.messages !== null) stream.messages.sent += 1;
+      else {
+        this.sentBytes += PREFIX_BYTES + message.length;
+        if (stream.messages !== null) stream.messages.sent += 1;
+      }
     }
     this.end();
   }
@@ -339,6 +351,7 @@ export class ServerCall implements StreamListener {
 
   data(bytes: Buffer, start: number, end: number, isLast: boolean): void {
     if (this.#isOver) return;
+    this.receivedBytes += end - start;
     if (this.#stream.traffic !== null) this.#stream.traffic.receivedBytes += end - start;
     try {
       this.#reader?.read(bytes, start, end);
@@ -386,6 +399,7 @@ export class ServerCall implements StreamListener {
     this.#onRoom?.();
     this.#onDrained?.();
     this.onEnded?.(status);
+    this.request = null;
   }
 
   #finish(error: GrpcError): void {

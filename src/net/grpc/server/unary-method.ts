@@ -51,6 +51,7 @@ class UnaryCall implements CallHandler, Task {
   message(message: Buffer): void {
     if (this.#request !== null) throw new GrpcError(STATUS.internal, "more than one request message");
     this.#request = message;
+    if (!this.#call.isOver) this.#call.request = message;
     this.#call.hold(message.length);
     // Some clients need a window even to say that nothing follows.
     this.#call.allowMore();

@@ -1,0 +1,159 @@
+/** The one place where a member learns what its clients have asked of it. The accounting and the log listen here. */
+import type { ByteString } from "../../base/byte-string.ts";
+import type { Guard } from "../../auth/guard.ts";
+import { identityOf, type CallOrigin } from "../../auth/identity.ts";
+import type { KeyRange } from "../../engine/kv/key-range.ts";
+import type { ServerCall } from "../../net/grpc/server/server-call.ts";
+import { STATUS } from "../../net/grpc/status.ts";
+import { keyUsesOf, MAX_KEY_BYTES, type KeyUse } from "./request-keys.ts";
+
+/** Behind a frontend or the JSON gateway, this is the original client. */
+export interface Client {
+  /** The IP address. */
+  readonly address: string;
+  /** 0: not known. */
+  readonly port: number;
+  /** "": no user. */
+  readonly user: ByteString;
+}
+
+/**
+ * A call of a client that has ended, or a step of a stream that goes on. It is valid only until the listener returns, because the
+ * object is used again. The fields cost nothing; the functions do work.
+ */
+export interface FinishedCall {
+  /**
+   * "call": a call has ended. "request": a stream has served a message, such as a renewal or a new watch. "events": a watch has sent
+   * changes. The "call" of a stream has the stream's whole time and sizes, which include those of its steps.
+   */
+  readonly kind: "call" | "request" | "events";
+  /** "/package.Service/Method" */
+  readonly path: string;
+  readonly call: ServerCall;
+  /** Of gRPC. */
+  readonly status: number;
+  /** Also true if the status is OK, and the reply has an error (`call.replyError`). */
+  readonly hasFailed: boolean;
+  /** From the first byte until the answer was handed over, with all waiting. */
+  readonly elapsedMs: number;
+  readonly bytesIn: number;
+  readonly bytesOut: number;
+  client(): Client;
+  /** The operations with their keys, never values. Empty for a call without keys. */
+  uses(): readonly KeyUse[];
+}
+
+export type CallListener = (finished: FinishedCall) => void;
+
+/** What a stream reports while it lasts. */
+export type StreamSteps = Pick<FinishedCalls, "step">;
+
+const NO_USES: readonly KeyUse[] = [];
+
+export class FinishedCalls {
+  readonly #guard: Pick<Guard, "trust">;
+  readonly #listeners: CallListener[] = [];
+  #finished: Description | null = null;
+
+  constructor(guard: Pick<Guard, "trust">) {
+    this.#guard = guard;
+  }
+
+  listen(listener: CallListener): void {
+    this.#listeners.push(listener);
+  }
+
+  /** Calls between members are not reported. */
+  ended(path: string, call: ServerCall, status: number, elapsedMs: number): void {
+    if (this.#listeners.length === 0) return;
+    const finished = this.#describe("call", call, call.receivedBytes, call.sentBytes, null);
+    finished.knownPath = path;
+    finished.status = status;
+    finished.elapsedMs = elapsedMs;
+    for (const listener of this.#listeners) listener(finished);
+  }
+
+  /** `range` is that of a watch. */
+  step(
+    kind: "request" | "events",
+    call: ServerCall,
+    bytesIn: number,
+    bytesOut: number,
+    range: KeyRange | null,
+  ): void {
+    if (this.#listeners.length === 0) return;
+    const finished = this.#describe(kind, call, bytesIn, bytesOut, range);
+    for (const listener of this.#listeners) listener(finished);
+  }
+
+  clientOf(call: CallOrigin): Client {
+    const { trust } = this.#guard;
+    const checked = identityOf(call);
+    const identity = checked.kind === "anonymous" ? trust.provenIdentityOf(call) : checked;
+    return {
+      address: trust.clientAddressOf(call),
+      port: trust.clientPortOf(call),
+      user: identity.kind === "user" ? identity.name : "",
+    };
+  }
+
+  #describe(
+    kind: FinishedCall["kind"],
+    call: ServerCall,
+    bytesIn: number,
+    bytesOut: number,
+    range: KeyRange | null,
+  ): Description {
+    const finished = (this.#finished ??= new Description(this, call));
+    finished.kind = kind;
+    finished.call = call;
+    finished.knownPath = null;
+    finished.status = STATUS.ok;
+    finished.elapsedMs = 0;
+    finished.bytesIn = bytesIn;
+    finished.bytesOut = bytesOut;
+    finished.range = range;
+    return finished;
+  }
+}
+
+class Description implements FinishedCall {
+  kind: FinishedCall["kind"] = "call";
+  call: ServerCall;
+  knownPath: string | null = null;
+  status = 0;
+  elapsedMs = 0;
+  bytesIn = 0;
+  bytesOut = 0;
+  range: KeyRange | null = null;
+  readonly #calls: FinishedCalls;
+
+  constructor(calls: FinishedCalls, call: ServerCall) {
+    this.#calls = calls;
+    this.call = call;
+  }
+
+  get path(): string {
+    return this.knownPath ?? this.call.header(":path") ?? "";
+  }
+
+  get hasFailed(): boolean {
+    return this.status !== STATUS.ok || this.call.replyError !== null;
+  }
+
+  client(): Client {
+    return this.#calls.clientOf(this.call);
+  }
+
+  uses(): readonly KeyUse[] {
+    if (this.range !== null) return [watchOf(this.range)];
+    const { request } = this.call;
+    return request === null || this.kind !== "call" ? NO_USES : keyUsesOf(this.path, request);
+  }
+}
+
+export function watchOf({ start, end }: KeyRange): KeyUse {
+  const isSingle = end?.length === start.length + 1 && end.endsWith("\0") && end.startsWith(start);
+  const rangeEnd = isSingle ? "" : (end ?? "\0").slice(0, MAX_KEY_BYTES);
+  return { kind: "watch", key: start.slice(0, MAX_KEY_BYTES), rangeEnd, bytes: 0 };
+}
