@@ -44,3 +44,9 @@ export function isInRange(key: ByteString, { start, end }: KeyRange): boolean {
 export function isEmptyRange({ start, end }: KeyRange): boolean {
   return end !== null && end <= start;
 }
+
+/** Returns the keys that are in both ranges. The result may be empty. */
+export function intersection(a: KeyRange, b: KeyRange): KeyRange {
+  const end = a.end === null || (b.end !== null && b.end < a.end) ? b.end : a.end;
+  return { start: a.start > b.start ? a.start : b.start, end };
+}

@@ -191,6 +191,10 @@ export class RevisionStore implements StoreReader, QueriedStore {
     return ids.length > maxKeys ? null : ids;
   }
 
+  visitLatest(range: KeyRange, visit: (latest: VersionId) => boolean): void {
+    this.index.visit(range, Infinity, false, visit);
+  }
+
   numberOf(id: VersionId, field: VersionNumber): number {
     const { keys, versions } = this;
     if (field === "valueLength") return versions.get(id, LENGTH);

@@ -62,6 +62,8 @@ export interface StoreReader {
 
   /** Returns the latest version of each key of a range, also of deleted ones; null if there are more than `maxKeys`. */
   latestOf(range: KeyRange, maxKeys: number): VersionId[] | null;
+  /** Calls `visit` with the latest version of each key of a range, also of deleted ones, until it returns false. */
+  visitLatest(range: KeyRange, visit: (latest: VersionId) => boolean): void;
   /** Returns the version of the same key before this one, which may be a deletion; null if there is none. */
   formerIdOf(id: VersionId): VersionId | null;
 

@@ -1,0 +1,70 @@
+/** Finds the sizes of keys in the index. It reads no value. */
+import type { ByteString } from "../../../base/byte-string.ts";
+import type { KeyRange } from "../key-range.ts";
+import { BYTES_PER_KEY, type Steps } from "../steps.ts";
+import type { StoreReader, VersionId } from "../store/store-reader.ts";
+
+/** `bytes` is 0 for a deleted key. */
+export type FoundSize = (key: ByteString, bytes: number, historyBytes: number) => void;
+
+/** How many versions are visited between two looks at the clock. */
+const BATCH_VERSIONS = 256;
+
+/**
+ * Calls `found` for each key that exists or has history, with its sizes at the revision of the first step. The ranges must be in
+ * order, and must not overlap.
+ */
+export function* visitSizes(store: StoreReader, ranges: readonly KeyRange[], found: FoundSize): Steps<void> {
+  const { revision, compactedRevision } = store;
+  const pace = store.newPace();
+  const batch = Math.min(BATCH_VERSIONS, store.stepKeys);
+  let key = "";
+  let bytes = 0;
+  let historyBytes = 0;
+  let isLatest = true;
+  let work = 0;
+  /** The next version of `key`. One key can have millions, so a step may end within its chain. */
+  let next: VersionId | null = null;
+
+  const followChain = (): void => {
+    for (; next !== null && work < batch; work++) {
+      const modRevision = store.numberOf(next, "modRevision");
+      const isLive = store.numberOf(next, "version") !== 0;
+      const isOldest = modRevision <= compactedRevision;
+      if (modRevision <= revision) {
+        const size = key.length + store.numberOf(next, "valueLength");
+        if (isLatest && isLive) bytes = size;
+        else if (isLive || !isOldest) historyBytes += size;
+        isLatest = false;
+      }
+      // Older versions are compacted. They do not count, so it does not matter whether this member has freed them yet.
+      next = isOldest ? null : store.formerIdOf(next);
+    }
+    if (next === null && bytes + historyBytes > 0) found(key, bytes, historyBytes);
+  };
+  const visit = (latest: VersionId): boolean => {
+    key = store.keyOf(latest);
+    bytes = historyBytes = 0;
+    isLatest = true;
+    next = latest;
+    followChain();
+    work += Math.floor(key.length / BYTES_PER_KEY);
+    return work < batch;
+  };
+
+  const release = store.pin(compactedRevision);
+  try {
+    for (const { start, end } of ranges) {
+      for (let from = start, isDone = false; !isDone; from = `${key}\0`) {
+        work = 0;
+        if (next === null) {
+          store.visitLatest({ start: from, end }, visit);
+          isDone = work < batch;
+        } else followChain();
+        if (pace.spend(work)) yield;
+      }
+    }
+  } finally {
+    release();
+  }
+}

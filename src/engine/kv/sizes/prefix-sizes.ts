@@ -1,0 +1,141 @@
+/** Adds up the sizes of the children of a prefix, in memory that does not grow with their number. */
+import type { ByteString } from "../../../base/byte-string.ts";
+import { intersection, isEmptyRange, keysWithPrefix, type KeyRange } from "../key-range.ts";
+import type { Steps } from "../steps.ts";
+import type { StoreReader } from "../store/store-reader.ts";
+import { visitSizes } from "./key-sizes.ts";
+import type { Child, Size, Sizes, SizesQuery } from "./size-types.ts";
+
+/** Of the names in an answer. The first child may have more. */
+const MAX_NAME_BYTES = 1024 * 1024;
+
+class Sum implements Size {
+  keys = 0;
+  bytes = 0;
+  historyBytes = 0;
+
+  add(keys: number, bytes: number, historyBytes: number): void {
+    this.keys += keys;
+    this.bytes += bytes;
+    this.historyBytes += historyBytes;
+  }
+}
+
+class Group extends Sum {
+  readonly name: ByteString;
+  readonly isPrefix: boolean;
+  firstKey: ByteString = "";
+  lastKey: ByteString = "";
+
+  constructor(name: ByteString, isPrefix: boolean) {
+    super();
+    this.name = name;
+    this.isPrefix = isPrefix;
+  }
+}
+
+/** `readable`: the ranges that the caller may read, in any order; null: all. */
+export function* prefixSizes(
+  store: StoreReader,
+  query: SizesQuery,
+  readable: readonly KeyRange[] | null,
+): Steps<Sizes> {
+  const { prefix, separator, containing } = query;
+  const { revision } = store;
+  const range = intersection(keysWithPrefix(prefix), query.range);
+  const total = new Sum();
+  const ranking = new Ranking(query);
+  let group: Group | null = null;
+  yield* visitSizes(store, partsOf(range, readable ?? [range]), (key, bytes, historyBytes) => {
+    if (containing !== "" && !key.includes(containing)) return;
+    if (group === null || !group.isPrefix || !key.startsWith(group.name)) {
+      if (group !== null) ranking.offer(group);
+      const at = key.indexOf(separator, prefix.length + 1);
+      group = at < 0 ? new Group(key, false) : new Group(key.slice(0, at + separator.length), true);
+    }
+    const keys = Number(bytes > 0);
+    if (keys > 0) group.lastKey = key;
+    if (group.keys === 0) group.firstKey = group.lastKey;
+    group.add(keys, bytes, historyBytes);
+    total.add(keys, bytes, historyBytes);
+  });
+  if (group !== null) ranking.offer(group);
+  const children = ranking.best().map((each) => childOf(each, separator));
+  const { others, otherChildren } = ranking;
+  return { revision, total, children, others, otherChildren, partial: readable !== null };
+}
+
+/** Keeps the best children, and the sum of the others. They must be offered in the order of their names. */
+class Ranking {
+  readonly others: Sum = new Sum();
+  otherChildren = 0;
+  readonly #query: SizesQuery;
+  readonly #kept: Group[] = [];
+  #keptBytes = 0;
+  /** The highest score that was left out. */
+  #floor = -1;
+
+  constructor(query: SizesQuery) {
+    this.#query = query;
+  }
+
+  offer(group: Group): void {
+    if (this.#query.withoutDeleted && group.keys === 0) return;
+    if (this.#scoreOf(group) <= this.#floor) return this.#leaveOut(group);
+    this.#kept.push(group);
+    this.#keptBytes += nameBytesOf(group);
+    if (this.#kept.length > 2 * this.#query.limit || this.#keptBytes > 2 * MAX_NAME_BYTES) this.best();
+  }
+
+  best(): readonly Group[] {
+    // The sort is stable, so equal children stay in the order of their names.
+    const kept = this.#kept;
+    kept.sort((a, b) => this.#scoreOf(b) - this.#scoreOf(a));
+    while (kept.length > this.#query.limit || (kept.length > 1 && this.#keptBytes > MAX_NAME_BYTES)) {
+      const group = kept.pop() as Group;
+      this.#keptBytes -= nameBytesOf(group);
+      this.#floor = this.#scoreOf(group);
+      this.#leaveOut(group);
+    }
+    return kept;
+  }
+
+  #scoreOf({ bytes, historyBytes }: Group): number {
+    return this.#query.byName ? 0 : bytes + historyBytes;
+  }
+
+  #leaveOut({ keys, bytes, historyBytes }: Group): void {
+    this.otherChildren += 1;
+    this.others.add(keys, bytes, historyBytes);
+  }
+}
+
+function nameBytesOf({ name, firstKey }: Group): number {
+  return name.length + Math.max(name.length, firstKey.length);
+}
+
+function childOf(group: Group, separator: ByteString): Child {
+  const { name, isPrefix, keys, bytes, historyBytes } = group;
+  return { name, isPrefix, stem: stemOf(group, separator), size: { keys, bytes, historyBytes } };
+}
+
+function stemOf({ name, keys, firstKey, lastKey }: Group, separator: ByteString): ByteString {
+  if (keys <= 1) return firstKey || name;
+  let shared = name.length;
+  while (shared < firstKey.length && firstKey[shared] === lastKey[shared]) shared += 1;
+  return firstKey.slice(0, firstKey.lastIndexOf(separator, shared - separator.length) + separator.length);
+}
+
+/** Returns the parts of `range` that `readable` covers, in order and without overlaps. */
+function partsOf(range: KeyRange, readable: readonly KeyRange[]): readonly KeyRange[] {
+  const parts: KeyRange[] = [];
+  let rest = range;
+  for (const each of readable.toSorted((a, b) => Number(a.start > b.start) - Number(a.start < b.start))) {
+    const part = intersection(rest, each);
+    if (isEmptyRange(part)) continue;
+    parts.push(part);
+    if (part.end === null) break;
+    rest = { start: part.end, end: range.end };
+  }
+  return parts;
+}
