@@ -9,6 +9,7 @@ import { deleteCommand } from "./commands/keys/delete.ts";
 import { etcdCommand } from "./commands/serve/etcd.ts";
 import { exportCommand } from "./commands/files/export.ts";
 import { frontendCommand } from "./commands/serve/frontend.ts";
+import { duCommand } from "./commands/keys/du.ts";
 import { getCommand } from "./commands/keys/get.ts";
 import { historyCommand } from "./commands/keys/history.ts";
 import { importCommand } from "./commands/files/import.ts";
@@ -68,6 +69,7 @@ const COMMANDS: CommandGroups = {
     getCommand,
     deleteCommand,
     listCommand,
+    duCommand,
     watchCommand,
     historyCommand,
     undoCommand,

@@ -97,6 +97,15 @@ const SERVICES: Readonly<Record<string, Readonly<Record<string, MethodRow>>>> = 
     Changes: { rights: "keys", frontend: "read", json: ["raftkv/Changes"], largeAnswer: true },
     Moment: { rights: "keys", frontend: "read", json: ["raftkv/Moment"] },
   },
+  "raft.Sizes": {
+    Children: {
+      rights: "keys",
+      frontend: "read",
+      json: ["raftkv/Children"],
+      largeAnswer: true,
+      untimed: true,
+    },
+  },
   "raft.Backup": {
     ReadLog: { rights: "cluster", frontend: "own", untimed: true, harmless: true },
     TakeBase: { rights: "cluster", frontend: "own", untimed: true, harmless: true },

@@ -9,6 +9,7 @@ import type { Node } from "../../engine/node/node.ts";
 import { WatchHub } from "../../engine/watch/watch-hub.ts";
 import { historyService } from "../native/history-service.ts";
 import { LimitTally } from "../limits/limit-tally.ts";
+import { sizesMethod } from "../native/sizes-service.ts";
 import type { Members } from "../members.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Rights } from "../../auth/rights.ts";
@@ -105,6 +106,7 @@ export class EtcdServices {
       ...hashService(context),
       ...authService(context),
       ...historyService(context, options.timeOfDay ?? (() => 0)),
+      sizesMethod(context),
       ["/etcdserverpb.Watch/Watch", watchMethod(context)],
     ];
   }

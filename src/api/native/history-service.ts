@@ -5,6 +5,7 @@ import { changesPage } from "../../engine/kv/history/changes-page.ts";
 import { momentOf } from "../../engine/kv/history/moment.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
+import type { AnswerSize } from "../../net/grpc/server/unary-method.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { ERRORS } from "../../net/wire/error-codes.ts";
 import { CHANGES, MOMENT, type HistoryRpc } from "../../net/wire/history-codec.ts";
@@ -18,16 +19,18 @@ const CLOCK_SLACK_MS = 1000;
 export function historyService(context: EtcdContext, timeOfDay: () => number): readonly EtcdMethod[] {
   const { machine, rights } = context;
   return [
-    served(context, CHANGES, (query, call) =>
+    served(context, CHANGES, MAY_BE_LARGE, (query, call) =>
       changesPage(machine.store, query, rights.sightOf(call, query.range)),
     ),
-    served(context, MOMENT, (query) => momentOf(machine.store, query, timeOfDay() + CLOCK_SLACK_MS)),
+    served(context, MOMENT, null, (query) => momentOf(machine.store, query, timeOfDay() + CLOCK_SLACK_MS)),
   ];
 }
 
-function served<Query, Answer>(
+/** Returns a method that answers from the latest state of the store, in steps. */
+export function served<Query, Answer>(
   context: EtcdContext,
   rpc: HistoryRpc<Query, Answer>,
+  answerSize: AnswerSize | null,
   find: (query: Query, call: ServerCall) => Steps<Answer>,
 ): EtcdMethod {
   const { access, queue } = context;
@@ -42,5 +45,5 @@ function served<Query, Answer>(
       throw new GrpcError(STATUS[ERRORS[error.code].status], error.message);
     }
   };
-  return [rpc.path, method(context, serve, rpc.path === CHANGES.path ? MAY_BE_LARGE : null)];
+  return [rpc.path, method(context, serve, answerSize)];
 }

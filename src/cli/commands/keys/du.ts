@@ -1,0 +1,103 @@
+import { integer } from "../../../base/config/value-reader.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { bytesToJson } from "../../../base/json-bytes.ts";
+import { FrontendConnection, isUnknownCall } from "../../../client/frontend-connection.ts";
+import { MAX_CHILDREN, type Size, type Sizes, type SizesQuery } from "../../../engine/kv/sizes/size-types.ts";
+import { CHILDREN } from "../../../net/wire/sizes-codec.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { option, optionalArgument } from "../../shared/command.ts";
+import { argumentBytes, BASE64_OPTION, keyToText } from "../../shared/keys.ts";
+import { UsageError } from "../../shared/result.ts";
+import { renderTable, type Cell } from "../../shared/table.ts";
+import { utf8Text } from "../../shared/values.ts";
+
+export const duCommand = clientCommand({
+  name: "du",
+  summary: "Show which prefixes take the most space",
+  details:
+    "Prints keys, bytes and bytes of history for each child of PREFIX, the largest first. A child is a key, or a prefix up " +
+    "to the next slash. Bytes are those of keys and values. History is earlier versions and deleted keys, back to the " +
+    "last compaction. No value is read.",
+  arguments: { PREFIX: optionalArgument(utf8Text, "Only keys that begin with this") },
+  options: {
+    limit: option("N", integer(1, MAX_CHILDREN), "Print this many children, and the sum of the others", "20"),
+    separator: option("TEXT", utf8Text, "What ends the name of a child", "/"),
+    ...BASE64_OPTION,
+  },
+  timeoutSeconds: 30,
+  examples: ["du", "du /registry/ --limit 50", "du --separator :"],
+  async run({ PREFIX, limit, separator, base64, address, timeout, dialer }) {
+    if (separator === "") throw new UsageError("--separator must not be empty");
+    const prefix = argumentBytes(PREFIX ?? "", base64).toString("latin1");
+    using connection = new FrontendConnection(address, timeout, dialer);
+    const sizes = await fetchSizes(connection, address, {
+      prefix,
+      range: { start: "", end: null },
+      containing: "",
+      separator: Buffer.from(separator).toString("latin1"),
+      limit,
+      byName: false,
+      withoutDeleted: false,
+    });
+    const stderr = sizes.partial ? "keys that you may not read are left out" : null;
+    return {
+      kind: "done",
+      exitCode: 0,
+      output: { stdout: tableOf(sizes), stderr, json: jsonOf(prefix, sizes) },
+    };
+  },
+});
+
+async function fetchSizes(
+  connection: FrontendConnection,
+  address: string,
+  query: SizesQuery,
+): Promise<Sizes> {
+  const { path, encodeQuery, decodeAnswer } = CHILDREN;
+  try {
+    const definition = { path, requestSerialize: encodeQuery, responseDeserialize: decodeAnswer };
+    return (await connection.call(definition, query)) as Sizes;
+  } catch (error) {
+    if (!isUnknownCall(error)) throw error;
+    const why = `the cluster at ${address} is too old to show sizes: upgrade its members and frontends`;
+    throw new RaftKvError("failedPrecondition", why, { cause: (error as Error).cause });
+  }
+}
+
+function tableOf({ children, others, otherChildren, total }: Sizes): string {
+  return renderTable(
+    ["KEYS", "BYTES".padStart(SIZE_WIDTH), "HISTORY", "NAME"],
+    [
+      ...children.map(({ name, size }) => row(size, keyToText(Buffer.from(name, "latin1")))),
+      ...(otherChildren > 0 ? [row(others, `(${otherChildren} more)`)] : []),
+      row(total, "(total)"),
+    ],
+  );
+}
+
+function row({ keys, bytes, historyBytes }: Size, name: string): readonly Cell[] {
+  return [keys, sizeText(bytes), sizeText(historyBytes), name];
+}
+
+const SIZE_WIDTH = "12.3 MB".length;
+
+/** Returns three digits and a unit, aligned to the right. */
+function sizeText(bytes: number): string {
+  const rounded = Number(bytes.toPrecision(3));
+  const exponent = Math.floor(Math.log10(Math.max(1, rounded)) / 3);
+  return `${rounded / 1000 ** exponent} ${["B", "kB", "MB", "GB", "TB"][exponent]}`.padStart(SIZE_WIDTH);
+}
+
+function jsonOf(
+  prefix: string,
+  { revision, total, children, others, otherChildren, partial }: Sizes,
+): object {
+  return {
+    prefix: bytesToJson(prefix),
+    revision,
+    total,
+    children: children.map(({ name, isPrefix, size }) => ({ name: bytesToJson(name), isPrefix, ...size })),
+    others: { children: otherChildren, ...others },
+    partial,
+  };
+}

@@ -1,0 +1,51 @@
+/** Converts the query and the answer of the service Sizes to its messages in raft.proto, and back. */
+import { invalid } from "../../base/received.ts";
+import {
+  DEFAULT_CHILDREN,
+  MAX_CHILDREN,
+  type Sizes,
+  type SizesQuery,
+} from "../../engine/kv/sizes/size-types.ts";
+import { schema } from "./definition.ts";
+import type { HistoryRpc } from "./history-codec.ts";
+import { MessageCodec } from "./message-codec.ts";
+
+type ChildrenArgs = Pick<SizesQuery, "limit" | "byName" | "withoutDeleted"> &
+  Readonly<Record<"prefix" | "containing" | "separator" | "start" | "end", Buffer>>;
+
+/** Each key is searched for these texts, within one step. */
+const MAX_SEARCHED_BYTES = 1024;
+
+const ARGS = new MessageCodec(schema.lookupType("raft.ChildrenArgs"));
+const REPLY = new MessageCodec(schema.lookupType("raft.ChildrenReply"));
+
+export const CHILDREN: HistoryRpc<SizesQuery, Sizes> = {
+  path: "/raft.Sizes/Children",
+  encodeQuery: ({ range, ...rest }) => ARGS.encode({ ...rest, start: range.start, end: range.end ?? "" }),
+  decodeQuery: (bytes) => {
+    const args = ARGS.decode(bytes) as ChildrenArgs;
+    const { limit, byName, withoutDeleted } = args;
+    if (limit < 0 || limit > MAX_CHILDREN) throw invalid(`limit must be from 0 to ${MAX_CHILDREN}`);
+    for (const name of ["containing", "separator"] as const) {
+      if (args[name].length > MAX_SEARCHED_BYTES)
+        throw invalid(`${name} must have at most ${MAX_SEARCHED_BYTES} bytes`);
+    }
+    return {
+      prefix: args.prefix.toString("latin1"),
+      range: { start: args.start.toString("latin1"), end: args.end.toString("latin1") || null },
+      containing: args.containing.toString("latin1"),
+      separator: args.separator.toString("latin1") || "/",
+      limit: limit || DEFAULT_CHILDREN,
+      byName,
+      withoutDeleted,
+    };
+  },
+  encodeAnswer: (sizes) => REPLY.encode(sizes),
+  decodeAnswer: (bytes) => {
+    const sizes = REPLY.decode(bytes) as Sizes<Buffer>;
+    const children = sizes.children.map(({ name, isPrefix, stem, size }) => {
+      return { name: name.toString("latin1"), isPrefix, stem: stem.toString("latin1"), size };
+    });
+    return { ...sizes, children };
+  },
+};
