@@ -21,7 +21,7 @@ const FAST_FOR_MS = 3000;
 
 function Dashboard() {
   useRenderOn(window, "hashchange");
-  const view = location.hash === "#keys" ? "Keys" : "Cluster";
+  const view = location.hash.startsWith("#keys") ? "Keys" : "Cluster";
   const [recentChanges, setRecentChanges] = useState(0);
   const { value: status, error } = usePolling(
     () => call<ClusterStatus>("raftkv/Status", {}, STATUS_TIMEOUT_MS),
