@@ -46,6 +46,7 @@ import { simulateWorkerCommand } from "./commands/simulate/simulate-worker.ts";
 import { simulateCommand } from "./commands/simulate/simulate.ts";
 import { snapshotRestoreCommand, snapshotSaveCommand } from "./commands/files/snapshot.ts";
 import { startServerCommand } from "./commands/cluster/start-server.ts";
+import { checkCommand } from "./commands/cluster/check.ts";
 import { statusCommand } from "./commands/cluster/status.ts";
 import { stopServerCommand } from "./commands/cluster/stop-server.ts";
 import { transferLeadershipCommand } from "./commands/cluster/transfer-leadership.ts";
@@ -79,6 +80,7 @@ const COMMANDS: CommandGroups = {
   ],
   Cluster: [
     statusCommand,
+    checkCommand,
     newClusterCommand,
     startServerCommand,
     stopServerCommand,

@@ -1,10 +1,11 @@
 /**
- * What is wrong with a cluster, in plain words. `raftkv status`, the dashboard and the probes of members and frontends all take their
- * verdict from here. It runs in the browser, too.
+ * What is wrong with a cluster, in plain words. `raftkv check`, `raftkv status`, the dashboard and the probes of members and frontends
+ * all take their verdict from here. It runs in the browser, too.
  */
 import { majority } from "../engine/raft/quorum.ts";
 import { leaderOf } from "../net/wire/leader-of.ts";
 import type { MemberStatus, ServerStatus } from "../net/wire/wire.ts";
+import { vitalWarnings } from "./health/vital-warnings.ts";
 
 /** The most severe first. An error means that writes fail, at one server or at all. */
 const KINDS = {
@@ -17,14 +18,24 @@ const KINDS = {
   commitHangs: { severity: "error", title: "Writes hang" },
   indexFull: { severity: "error", title: "Memory full" },
   noLeader: { severity: "error", title: "No leader" },
+  certificateExpired: { severity: "error", title: "Certificate expired" },
   diverged: { severity: "warning", title: "Alarm CORRUPT" },
   damagedValues: { severity: "warning", title: "Damaged values" },
   diskFailing: { severity: "warning", title: "Disk failing" },
   diskLow: { severity: "warning", title: "Disk almost full" },
+  quotaLow: { severity: "warning", title: "Quota almost reached" },
+  indexLow: { severity: "warning", title: "Memory almost full" },
+  memoryLow: { severity: "warning", title: "Memory almost full" },
+  descriptorsLow: { severity: "warning", title: "Many connections" },
   backupBehind: { severity: "warning", title: "Backup behind" },
   unreachable: { severity: "warning", title: "Degraded" },
   cutOff: { severity: "warning", title: "Degraded" },
   catchingUp: { severity: "warning", title: "Degraded" },
+  behind: { severity: "warning", title: "Degraded" },
+  diskSlow: { severity: "warning", title: "Slow disk" },
+  certificateExpires: { severity: "warning", title: "Certificate expires" },
+  repaired: { severity: "warning", title: "Damage repaired" },
+  mixedVersions: { severity: "warning", title: "Mixed versions" },
 } as const;
 
 export type ProblemKind = keyof typeof KINDS;
@@ -57,8 +68,8 @@ export type ServerHealth = Pick<
   | "damagedValues"
 >;
 
-/** A server learns of a full disk from its next write. Below this much free space, that is near. */
-const LOW_DISK_BYTES = 16 * 1024 * 1024;
+/** The members report at different moments, so under load they differ by fewer entries than this. */
+const BEHIND_ENTRIES = 10_000;
 
 /** A working agent stays within a second or two. */
 const BACKUP_BEHIND_MS = 10_000;
@@ -94,12 +105,13 @@ export function clusterProblems(members: readonly MemberStatus[]): readonly Prob
       ];
     const isCutOff = leaderId !== null && leaderId !== id && leaderId !== server.leaderId;
     const cutOff = `${named(id)} has no contact with the leader. If that lasts, check the network between them.`;
-    const isLow =
-      !server.diskFull && !server.diskShort && (server.usage?.freeDiskBytes ?? Infinity) < LOW_DISK_BYTES;
-    const low = `${named(id)} has less than ${LOW_DISK_BYTES / 2 ** 20} MiB of free disk space. Free some before writes stop.`;
+    const lag = (latest?.lastApplied ?? 0) - server.lastApplied;
+    const isBehind = lag >= BEHIND_ENTRIES && !isCutOff && !server.abstains;
+    const behind = `${named(id)} is ${lag} entries behind. If that lasts, check its disk, its CPU and its network.`;
     return [
       ...(isCutOff ? [problem("cutOff", id, cutOff)] : []),
-      ...(isLow ? [problem("diskLow", id, low)] : []),
+      ...(isBehind ? [problem("behind", id, behind)] : []),
+      ...vitalWarnings(server).map(([kind, text]) => problem(kind, id, `${named(id)} ${text}`)),
       ...ownProblems(server, named),
     ];
   };
@@ -107,6 +119,7 @@ export function clusterProblems(members: readonly MemberStatus[]): readonly Prob
     ...(leaderId === null ? [withoutLeader(spareVoters(members))] : []),
     ...(latest === undefined ? [] : alarmProblems(latest, named)),
     ...backupProblems(backupLagOf(members)),
+    ...versionProblems(servers),
     ...members.flatMap(memberProblems),
   ]);
 }
@@ -126,6 +139,25 @@ function backupProblems(lagMs: number | null): readonly Problem[] {
   if (lagMs === null || lagMs < BACKUP_BEHIND_MS) return [];
   const text = `The archive lacks the writes of the last ${Math.floor(lagMs / 1000)} s. Start "raftkv backup run", or read its log.`;
   return [problem("backupBehind", null, text)];
+}
+
+function versionProblems(servers: readonly ServerStatus[]): readonly Problem[] {
+  const releases = Map.groupBy(
+    servers,
+    ({ version, supportedVersion }) => `${version} (up to cluster version ${supportedVersion || 1})`,
+  );
+  if (releases.size < 2) return [];
+  const each = Array.from(
+    releases,
+    ([release, all]) => `${release} at server ${all.map(({ id }) => id).join(", ")}`,
+  );
+  return [
+    problem(
+      "mixedVersions",
+      null,
+      `The members run different releases: ${each.join("; ")}. Finish the upgrade.`,
+    ),
+  ];
 }
 
 /** Returns whether one of the problems makes calls wait without end. Only then is a member NOT_SERVING in gRPC's health service. */

@@ -15,6 +15,7 @@ import { AuthState } from "../engine/kv/auth/auth-state.ts";
 import { forClients, Guard } from "../auth/guard.ts";
 import { etcdRequestBytesFor } from "../net/wire/arguments.ts";
 import { RpcServer, type CallContext } from "../api/rpc-server.ts";
+import { CertificateWatch } from "../net/certificate-watch.ts";
 import { acceptsOnlyTls } from "../net/tls.ts";
 import type { CallerRights } from "../net/wire/wire.ts";
 import { callerRights } from "../auth/caller-rights.ts";
@@ -179,6 +180,8 @@ async function serve(
   const router = new Router({ current, limits: config.limits, ...config.frontEnd });
   const membership = new Membership(current);
   const calls = new CallMetrics();
+  const log = createLogger("frontend");
+  const certificates = new CertificateWatch([{ tls }, trust.dialer], log);
   const hosts = listenHosts(config.baseAddress);
   const isEncrypted = acceptsOnlyTls({ tls });
   const http = httpService({
@@ -186,7 +189,7 @@ async function serve(
     hosts,
     isEncrypted,
     problems: (isUrgent) => current.problems(isUrgent),
-    metrics: () => calls.read(),
+    metrics: () => [...calls.read(), ...certificates.metrics()],
     serve: (connection) => rpcServer.serve(connection),
     pages,
   });
@@ -194,7 +197,6 @@ async function serve(
   const users = { auth: new AuthState() };
   const tokens = new Tokens(users, Date.now, config.tokenLifetimeMs);
   const authority = authorityOf(users, (token) => tokens.userOf(token));
-  const log = createLogger("frontend");
   const guard = new Guard({
     isEncrypted,
     trust,
@@ -232,11 +234,13 @@ async function serve(
   rpcServer.add("Backup", relayedBackup(current));
   rpcServer.addMethods(etcdRoutes(router, current, rpcServer.queue));
   await rpcServer.listen(hosts, config.frontEnd.port);
+  const unwatchCertificates = certificates.start();
   const refreshing = setInterval(() => void current.refresh(), REFRESH_MS);
   return {
     drain: () => rpcServer.drain(),
     close: () => {
       clearInterval(refreshing);
+      unwatchCertificates();
       return rpcServer.close();
     },
   };

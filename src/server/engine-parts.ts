@@ -83,12 +83,12 @@ function memberAddresses(node: Node, addresses: Addresses): (id: ServerId) => st
   };
 }
 
-/** Returns a function that logs a slow link, once for each member. */
+/** Returns a function that logs a slow link, at most every ten minutes for each member. */
 function slowLinkLog(log: Logger): LinkObserver["slow"] {
-  const logged = new Set<ServerId>();
+  const againAtMs = new Map<ServerId, number>();
   return (to, bytesPerSecond) => {
-    if (logged.has(to)) return;
-    logged.add(to);
+    if (systemClock.nowMs() < (againAtMs.get(to) ?? -Infinity)) return;
+    againAtMs.set(to, systemClock.nowMs() + 600_000);
     log.warn("the link to a member is slow: large writes and snapshots take long", { to, bytesPerSecond });
   };
 }

@@ -28,9 +28,9 @@ export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "
 
 /** Rejects as `startServer`. */
 export async function openFiles(server: ServerProcess): Promise<MemberFiles> {
-  const { options, log, metrics, addresses, trust, secretPath } = server;
+  const { options, log, syncs, metrics, addresses, trust, secretPath } = server;
   const { id, stateDirectory, creation, listening } = options;
-  const fs = new OsFileSystem((path) => metrics.work.meterOf(path));
+  const fs = new OsFileSystem((path) => syncs.watching(path, metrics.work.meterOf(path)));
   const newServer = { fs, stateDirectory, secretPath, id, addresses, trust, ...listening, options };
   if (options.forced !== null) await createOrForce(newServer, creation, options.forced, options.stop);
   else if (creation !== null) await createServer(newServer, creation, options.stop);

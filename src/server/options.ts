@@ -3,6 +3,8 @@
  * values. To add an option, give it a field and a value in DEFAULT_OPTIONS: then only the commands that set it change.
  */
 import type { ServerMetrics } from "../api/metrics/server-metrics.ts";
+import type { SyncWatch } from "../api/metrics/sync-watch.ts";
+import type { CertificateWatch } from "../net/certificate-watch.ts";
 import type { X509Certificate } from "node:crypto";
 import type { Trust } from "../auth/identity.ts";
 import type { Config } from "../base/config/config.ts";
@@ -85,6 +87,8 @@ export interface ServerProcess {
   readonly options: ServerOptions;
   readonly log: Logger;
   readonly metrics: ServerMetrics;
+  readonly syncs: SyncWatch;
+  readonly certificates: CertificateWatch;
   readonly addresses: Addresses;
   readonly trust: Trust;
   /** Absolute. */

@@ -77,7 +77,7 @@ export class Ports {
 }
 
 function httpOptions(
-  { options, metrics }: ServerProcess,
+  { options, metrics, certificates }: ServerProcess,
   { identity }: MemberFiles,
   { node, machine, capacity }: Engine,
   { etcd }: Services,
@@ -90,7 +90,7 @@ function httpOptions(
     // As in etcd, a port for metrics has no list of hosts.
     sites: serves === "metrics" ? NO_SITES : options.sites,
     ...memberHealth(node, () => serverHealth(node, machine, capacity), systemClock),
-    metrics: () => metrics.read(node, machine, capacity, etcd, identity),
+    metrics: () => [...metrics.read(node, machine, capacity, etcd, identity), ...certificates.metrics()],
     servesJson: options.servesJson,
     pages: serves === "metrics" ? undefined : options.pages,
   };

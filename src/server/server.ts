@@ -21,6 +21,8 @@ import { VanishedFileError } from "../engine/storage/fs/file-system.ts";
 import { findDamage, markDamaged, NeedsRebuildError } from "../engine/storage/rebuild/damage.ts";
 import { serverFiles } from "../engine/storage/server-files.ts";
 import { ServerMetrics } from "../api/metrics/server-metrics.ts";
+import { SyncWatch } from "../api/metrics/sync-watch.ts";
+import { CertificateWatch } from "../net/certificate-watch.ts";
 import { Addresses } from "../client/addresses.ts";
 import { engineParts } from "./engine-parts.ts";
 import { createEngine } from "./engine.ts";
@@ -66,8 +68,15 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     options,
     log,
     metrics: new ServerMetrics(new Repairs(log, systemClock)),
+    syncs: new SyncWatch(log, systemClock),
+    certificates: new CertificateWatch(
+      [listening, ...(listening.further ?? []), ...options.clientPorts, options.dialer],
+      log,
+    ),
     addresses: new Addresses(config, options.via),
   };
+  // Before the files: with an expired certificate, a start may wait for other members without end.
+  const unwatchCertificates = server.certificates.start();
   const ended = Promise.withResolvers<void>();
   let isStartingOver = false;
   const onFailure = (error: unknown): void => {
@@ -139,6 +148,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       log.info("stopping");
       stopping.abort();
       unwatch();
+      unwatchCertificates();
       // Before the RPC server: the node transfers leadership, which takes messages from the others.
       await node.stop(true, async (transfer) => {
         // A new leader must connect before the ports close. A read completes when its first entry has arrived.

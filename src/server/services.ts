@@ -27,6 +27,7 @@ import { encodeUsers } from "./start/first-users.ts";
 import type { ServerProcess } from "./options.ts";
 import { newSecret, systemClock, timeOfDay } from "./system.ts";
 import { usageMeter } from "./usage-meter.ts";
+import { vitalsOf } from "./vitals.ts";
 
 export interface Services {
   readonly guard: Guard;
@@ -146,13 +147,14 @@ function buildAccess(
 
 /** Returns what the services of raft.proto need. */
 function nativeContext(
-  { options, log, addresses, trust, secretPath, metrics }: ServerProcess,
+  server: ServerProcess,
   { fs, identity }: MemberFiles,
   { node, machine, capacity, routing }: Engine,
   { guard, users, rights, needsSecret }: Access,
   members: Members,
   etcd: EtcdServices,
 ): ServiceContext {
+  const { options, log, addresses, trust, secretPath, metrics } = server;
   const { config, id, stateDirectory, version } = options;
   const onServerRefused = connectionLog(log, "server refused");
   return {
@@ -173,6 +175,7 @@ function nativeContext(
     readFile: readFileHandler(fs, serverFiles(stateDirectory, id), identity.clusterId),
     health: () => serverHealth(node, machine, capacity, metrics.repairs),
     usage: usageMeter(serverFiles(stateDirectory, id).directory, systemClock),
+    vitals: () => vitalsOf(server, { machine, capacity }),
     valueLength: (key) => machine.store.get(key)?.valueLength ?? 0,
     rightsOf: (call) => callerRights(call, guard, users.auth),
     onTooOld: (call, why) => onServerRefused(trust.clientAddressOf(call), why),

@@ -3,15 +3,7 @@ import { probes } from "../../src/api/http/probes.ts";
 import { clusterProblems, hangs, serverProblems } from "../../src/client/problems.ts";
 import type { MemberStatus, ServerStatus } from "../../src/net/wire/wire.ts";
 import { serverStatus } from "../cli/fake-server.ts";
-
-/** Returns members that server 0 leads. null stands for one that does not respond. */
-function members(...servers: readonly (Partial<ServerStatus> | null)[]): readonly MemberStatus[] {
-  return servers.map((parts, id) => {
-    const role = id === 0 ? "leader" : "follower";
-    const server = parts && serverStatus({ id, role, leaderId: 0, lastApplied: 9, ...parts });
-    return { id, address: `db${id}:1`, voter: true, reachable: server !== null, supervised: false, server };
-  });
-}
+import { members, vitals } from "./health/fake-members.ts";
 
 test.each<[string, readonly MemberStatus[]]>([
   ["", members({}, {}, {})],
@@ -24,6 +16,25 @@ test.each<[string, readonly MemberStatus[]]>([
   ],
   ["indexFull 0, cutOff 2, catchingUp 1", members({ indexFull: true }, { abstains: true }, { leaderId: 1 })],
   ["diskLow 1", members({}, { usage: { memoryBytes: 1, diskBytes: 1, freeDiskBytes: 0 } }, {})],
+  ["", members(vitals({}), vitals({ indexBytes: 91, certificateSecondsLeft: 30 * 86_400 }), {})],
+  [
+    "diskLow 0, diskLow 1",
+    members(vitals({ freeDiskBytes: 0 }), vitals({ storeBytes: 1e10, freeDiskBytes: 1e9 })),
+  ],
+  ["quotaLow 0", members(vitals({ storeBytes: 90, quotaBytes: 100 }))],
+  ["noSpace", members({ ...vitals({ storeBytes: 100, quotaBytes: 100 }), alarms: ["NOSPACE"] })],
+  [
+    "indexLow 0, memoryLow 0, descriptorsLow 0",
+    members(vitals({ indexBytes: 95, memoryBytes: 90, connections: 90 })),
+  ],
+  ["diskSlow 0, repaired 0", members(vitals({ slowSyncMs: 1200, hasRecentRepair: true }))],
+  [
+    "certificateExpired 1, certificateExpires 0",
+    members(vitals({ certificateSecondsLeft: 9 }), vitals({ certificateSecondsLeft: -9 })),
+  ],
+  ["behind 2", members({ lastApplied: 20_000 }, { lastApplied: 19_000 }, {})],
+  ["mixedVersions", members({}, { version: "0.2.0" }, {})],
+  ["mixedVersions", members({}, { supportedVersion: 3 }, {})],
   ["noLeader, unreachable 0", members(null, {}, {})],
   ["noMajority, unreachable 0, unreachable 1", members(null, null, {})],
 ])("the problems of a cluster are: %s", (expected, all) => {
@@ -38,6 +49,7 @@ const PROBES = ["/health", "/health?serializable=true", "/health?exclude=NOSPACE
 
 test.each<[Partial<ServerStatus>, readonly number[]]>([
   [{}, [200, 200, 200, 200, 200]],
+  [vitals({ slowSyncMs: 1200, memoryBytes: 99, certificateSecondsLeft: 9 }), [200, 200, 200, 200, 200]],
   [{ alarms: ["NOSPACE"] }, [503, 503, 200, 200, 200]],
   [{ alarms: ["CORRUPT"] }, [503, 503, 503, 503, 200]],
   [{ diskFull: true }, [503, 503, 200, 503, 200]],

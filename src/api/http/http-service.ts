@@ -53,8 +53,9 @@ export function httpService(options: HttpServiceOptions): HttpHandler {
 }
 
 function limitMetrics(): readonly Metric[] {
-  const { max, refusals } = processConnectionLimit();
+  const { count, max, refusals } = processConnectionLimit();
   return [
+    gauge("raftkv_connections", "The open connections of all ports.", count),
     gauge("raftkv_connections_limit", "The connections that all ports together serve.", max),
     counter("raftkv_connections_refused_total", "Connections and calls refused at that limit.", refusals),
     counter("raftkv_log_lines_dropped_total", "Log lines that their output did not take.", droppedLogLines()),

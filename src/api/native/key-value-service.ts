@@ -27,6 +27,7 @@ import { UNCLAIMED_BYTES } from "../etcd/kv/answer-size.ts";
 import type { Addresses } from "../../client/addresses.ts";
 import { peerHandlers, type PeerContext } from "../peer/peer-service.ts";
 import { membershipHandlers } from "./membership-service.ts";
+import type { Vitals } from "../../net/wire/vitals.ts";
 import { writeAsLeader, type WriteContext } from "./native-write.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
 import { readRefusal, type Refusal } from "./refusal.ts";
@@ -43,6 +44,7 @@ export interface ServiceContext extends WriteContext, PeerContext {
   readonly version: string;
   readonly health: () => ServerHealth;
   readonly usage: () => Usage | null;
+  readonly vitals: () => Vitals | null;
   /** Reads nothing from the disk. 0 for a missing key. */
   readonly valueLength: (key: ByteString) => number;
   readonly rightsOf: (call: CallContext) => CallerRights;
@@ -98,6 +100,7 @@ export function serverStatus({
   version,
   health,
   usage,
+  vitals,
 }: ServiceContext): Partial<ServerStatus> {
   const { role, currentTerm, commitIndex, lastLogIndex, ...more } = node.status();
   const { lagMs: backupLagMs } = node.feed.archive;
@@ -120,6 +123,7 @@ export function serverStatus({
     members: more.configuration.map((member) => ({ ...member, address: addresses.advertised(member) })),
     configurationIndex: more.configurationIndex,
     usage: usage(),
+    vitals: vitals(),
     ...(backupLagMs === null ? {} : { backupLagMs }),
     unstarted: members.unstarted(),
     ...sharedIdentity(identity),

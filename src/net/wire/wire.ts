@@ -4,6 +4,7 @@
  * message: convert them to strings with base/text.ts before keeping them.
  */
 
+import type { Vitals } from "./vitals.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Access } from "../../engine/kv/auth/permission.ts";
 import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
@@ -305,6 +306,7 @@ export interface ServerStatus {
   readonly longIds?: LongIds | null;
   readonly firstVersion?: number;
   readonly backupLagMs?: number;
+  readonly vitals?: Vitals | null;
   readonly names?: readonly { readonly id: number; readonly name: string }[];
 }
 

@@ -1,9 +1,10 @@
 import { backupLagOf, clusterProblems, type Problem } from "../../../client/problems.ts";
 import { RaftKvError } from "../../../base/errors.ts";
+import type { FrontendClient } from "../../../client/frontend-client.ts";
 import { askWhyWaiting } from "../../../client/waiting-member.ts";
 import { reportedVersion } from "../../../engine/kv/cluster-version.ts";
 import { leaderOf } from "../../../net/wire/leader-of.ts";
-import type { MemberStatus } from "../../../net/wire/wire.ts";
+import type { ClusterStatus, MemberStatus } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { keyToText } from "../../shared/keys.ts";
 import { done } from "../../shared/result.ts";
@@ -29,18 +30,10 @@ export const statusCommand = clientCommand({
   details:
     "COMMIT and APPLIED are the index of the last log entry that is committed and applied on the server, SNAPSHOT that " +
     "of its newest snapshot. A star marks the leader. The first line names servers that support another version than the cluster has. " +
-    "Problems are listed below the table. They do not change the exit code.",
+    "Problems are listed below the table. They do not change the exit code, as they do for raftkv check.",
   timeoutSeconds: 5,
   async run({ address, tls, frontend }) {
-    const { clusterId, version, members } = await frontend
-      .call("Status", {})
-      .catch(async (error: unknown) => {
-        const why =
-          error instanceof RaftKvError && error.code === "unavailable"
-            ? await askWhyWaiting(address, tls)
-            : null;
-        throw why === null ? error : new RaftKvError("unavailable", why, { cause: error });
-      });
+    const { clusterId, version, members } = await clusterStatus(frontend, address, tls);
     const leaderId = leaderOf({ members });
     const rows = members.map((member) => memberRow(member, leaderId).concat(nameCells(member)));
     const heading = `cluster ${clusterId}, ${leaderId === null ? "no leader" : `leader ${leaderId}`}`;
@@ -67,12 +60,25 @@ export const statusCommand = clientCommand({
   },
 });
 
-function backupLine(lagMs: number): string {
+/** Resolves to the status of the cluster. If the member at `address` still waits for its cluster, the error says why. */
+export async function clusterStatus(
+  frontend: FrontendClient,
+  address: string,
+  tls: string | null,
+): Promise<ClusterStatus> {
+  return frontend.call("Status", {}).catch(async (error: unknown) => {
+    const why =
+      error instanceof RaftKvError && error.code === "unavailable" ? await askWhyWaiting(address, tls) : null;
+    throw why === null ? error : new RaftKvError("unavailable", why, { cause: error });
+  });
+}
+
+export function backupLine(lagMs: number): string {
   return `backup: ${lagMs === 0 ? "the archive has every write" : `${(lagMs / 1000).toFixed(1)} s behind`}`;
 }
 
 /** The name of a member may have control characters. */
-function problemLine({ severity, text }: Problem): string {
+export function problemLine({ severity, text }: Problem): string {
   return `${severity}: ${keyToText(Buffer.from(text))}`;
 }
 

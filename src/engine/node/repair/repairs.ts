@@ -42,6 +42,11 @@ export class Repairs {
     return this.#timesMs.filter((atMs) => this.#clock.nowMs() - atMs < DAY_MS).length >= REPEATED;
   }
 
+  /** Whether there was a repair within a day. */
+  get areRecent(): boolean {
+    return this.#timesMs.some((atMs) => this.#clock.nowMs() - atMs < DAY_MS);
+  }
+
   countOf(kind: RepairKind): number {
     return this.#counts.get(kind) ?? 0;
   }

@@ -41,7 +41,7 @@ export class Capacity {
   readonly #config: Pick<Config, "space">;
   readonly #actions: CapacityActions;
   #alarming: Promise<unknown> | null = null;
-  #memoryBytes = Infinity;
+  #resources: Resources | null = null;
   /** What the segments and the history could take at the last measurement; null: not known. */
   #diskRoom: { readonly segments: number; readonly history: number } | null = null;
 
@@ -57,16 +57,22 @@ export class Capacity {
     this.#actions = actions;
   }
 
-  measured({ memoryBytes, freeDiskBytes: free }: Resources): void {
+  /** The last measurement; null: there is none yet. */
+  get resources(): Resources | null {
+    return this.#resources;
+  }
+
+  measured(resources: Resources): void {
+    const { freeDiskBytes: free } = resources;
     const { segments, history } = this.#machine.store;
-    this.#memoryBytes = memoryBytes;
+    this.#resources = resources;
     this.#diskRoom =
       free === null ? null : { segments: segments.size + free, history: history.byteLength + free };
   }
 
   /** The limit of the index. Half of the memory, because a follower that receives a snapshot has two indexes for a moment. */
   get maxIndexBytes(): number {
-    const memory = this.#memoryBytes;
+    const memory = this.#resources?.memoryBytes ?? Infinity;
     const fitting = Math.floor(Math.max(memory / 8, (memory - RESERVED_MEMORY_BYTES) / 2));
     return Math.min(this.#config.space.maxIndexBytes ?? fitting, MAX_INDEX_BYTES);
   }

@@ -26,6 +26,11 @@ export class ConnectionLimit {
     this.#maxSpare = maxSpare;
   }
 
+  /** The open connections, without the spare ones. */
+  get count(): number {
+    return this.#sockets.size;
+  }
+
   get sparePerPort(): number {
     return Math.floor(this.#maxSpare / Math.max(1, this.#ports.size));
   }

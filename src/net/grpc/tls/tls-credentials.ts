@@ -19,6 +19,12 @@ export interface TlsFiles {
 /** Default: TLS 1.2 and later, with the ciphers of the runtime. `ciphers` concerns only TLS 1.2. */
 export type TlsProtocol = Pick<SecureContextOptions, "minVersion" | "maxVersion" | "ciphers" | "ecdhCurve">;
 
+export interface CertificateEnd {
+  readonly file: string;
+  /** Since the epoch. */
+  readonly endMs: number;
+}
+
 /** How long new files may stay unnoticed. */
 const READ_INTERVAL_MS = 1000;
 
@@ -36,6 +42,7 @@ export class TlsCredentials {
   #context: SecureContext;
   /** null: nothing has needed them yet. */
   #trusted: Chain | null = null;
+  #ends: readonly CertificateEnd[] | null = null;
   #nextReadAtMs: number;
   /** How often in a row the files could not be used. */
   #failures = 0;
@@ -65,6 +72,19 @@ export class TlsCredentials {
     return this.#trusted;
   }
 
+  /** When the files in use expire. Of several CAs, the last one counts that has signed the certificate, or else the last of all. */
+  get ends(): readonly CertificateEnd[] {
+    if (performance.now() >= this.#nextReadAtMs) this.#readAgain();
+    if (this.#ends !== null) return this.#ends;
+    const chain = (this.#texts[1]?.match(PEM_CERTIFICATES) ?? []).flatMap(readable);
+    const issuers = this.trusted.filter((ca) => chain.some(({ issuer }) => issuer === ca.subject));
+    this.#ends = [
+      { file: this.#files.cert ?? "", endMs: Math.min(...chain.map(endOf)) },
+      { file: this.#files.ca, endMs: Math.max(...(issuers.length > 0 ? issuers : this.trusted).map(endOf)) },
+    ].filter(({ endMs }) => Number.isFinite(endMs));
+    return this.#ends;
+  }
+
   #readAgain(): void {
     this.#nextReadAtMs = performance.now() + READ_INTERVAL_MS;
     try {
@@ -73,6 +93,7 @@ export class TlsCredentials {
         this.#context = contextOf(this.#files, texts, this.#protocol);
         this.#texts = texts;
         this.#trusted = null;
+        this.#ends = null;
       }
       this.#failures = 0;
     } catch (error) {
@@ -108,6 +129,10 @@ function contextOf(
     throw new RaftKvError("failedPrecondition", `${files.cert} cannot be used: ${HOW_TO_ALLOW_SIGNATURES}`);
   }
   return usable(files.cert, () => createSecureContext({ ...options, cert, key }));
+}
+
+function endOf({ validTo }: X509Certificate): number {
+  return Date.parse(validTo);
 }
 
 function readable(pem: string): Chain {

@@ -1,0 +1,66 @@
+/** Logs slow fsyncs, and decides whether the disk of a member is slow. */
+import { basename } from "node:path";
+import type { Logger } from "../../base/observability/logger.ts";
+import { SlowLog } from "../../base/observability/slow-log.ts";
+import type { Clock } from "../../engine/node/clock.ts";
+import type { FileMeter } from "../../engine/storage/fs/os-file-system.ts";
+import { isLogFile } from "../../engine/storage/server-files.ts";
+
+/** One such fsync is logged, as in etcd. */
+const VERY_SLOW_MS = 1000;
+/** Ten times what a rotating disk needs. */
+const SLOW_MS = 100;
+/** How many fsyncs of the log decide. */
+const JUDGED = 10;
+/** An idle member has no newer fsyncs to judge by. */
+const FORGOTTEN_AFTER_MS = 300_000;
+
+export class SyncWatch {
+  readonly #slowLog: SlowLog;
+  readonly #clock: Pick<Clock, "nowMs">;
+  /** A ring. */
+  readonly #durationsMs = new Float64Array(JUDGED);
+  #next = 0;
+  #lastSlowAtMs = -Infinity;
+
+  constructor(log: Pick<Logger, "warn">, clock: Pick<Clock, "nowMs">) {
+    this.#slowLog = new SlowLog(log, "slow fsync");
+    this.#clock = clock;
+  }
+
+  /** The longest of the last fsyncs of the log, if half of them were slow or two very slow. Otherwise null: one may be a pause of the process. */
+  get slowMs(): number | null {
+    if (this.#isForgotten()) return null;
+    const countAbove = (limitMs: number): number => this.#durationsMs.filter((ms) => ms > limitMs).length;
+    const isSlow = countAbove(SLOW_MS) >= JUDGED / 2 || countAbove(VERY_SLOW_MS) >= 2;
+    return isSlow ? Math.round(Math.max(...this.#durationsMs)) : null;
+  }
+
+  /** Returns a meter for the file at `path` that also passes everything on to `meter`. */
+  watching(path: string, meter: FileMeter): FileMeter {
+    const file = basename(path);
+    const isLog = isLogFile(file);
+    return {
+      appended: (byteLength, durationMs) => meter.appended(byteLength, durationMs),
+      synced: (durationMs) => {
+        meter.synced(durationMs);
+        if (isLog) this.#record(durationMs);
+        if (durationMs > VERY_SLOW_MS || (isLog && durationMs > SLOW_MS && this.slowMs !== null))
+          this.#slowLog.add(durationMs, () => ({ file, tookMs: Math.round(durationMs) }));
+      },
+    };
+  }
+
+  #record(durationMs: number): void {
+    if (durationMs > SLOW_MS) {
+      if (this.#isForgotten()) this.#durationsMs.fill(0);
+      this.#lastSlowAtMs = this.#clock.nowMs();
+    }
+    this.#durationsMs[this.#next] = durationMs;
+    this.#next = (this.#next + 1) % JUDGED;
+  }
+
+  #isForgotten(): boolean {
+    return this.#clock.nowMs() - this.#lastSlowAtMs > FORGOTTEN_AFTER_MS;
+  }
+}

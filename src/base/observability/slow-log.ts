@@ -1,0 +1,45 @@
+import type { LogFields } from "./log-line.ts";
+import type { Logger } from "./logger.ts";
+
+const PERIOD_MS = 10_000;
+const LINES_PER_PERIOD = 10;
+
+/** Runs a function later, without keeping the process alive. */
+export type Later = (run: () => void, delayMs: number) => void;
+
+const unrefTimer: Later = (run, delayMs) => void setTimeout(run, delayMs).unref();
+
+/** Logs slow events of one kind. After ten lines in 10 s, one more line counts the rest of that period and describes the slowest of them. */
+export class SlowLog {
+  readonly #log: Pick<Logger, "warn">;
+  readonly #message: string;
+  readonly #later: Later;
+  #count = 0;
+  #slowest: { readonly tookMs: number; readonly fields: LogFields } | null = null;
+
+  constructor(log: Pick<Logger, "warn">, message: string, later: Later = unrefTimer) {
+    this.#log = log;
+    this.#message = message;
+    this.#later = later;
+  }
+
+  /** Calls `describe` only for an event that may be logged. */
+  add(tookMs: number, describe: () => LogFields): void {
+    this.#count += 1;
+    if (this.#count === 1) this.#later(() => this.#endPeriod(), PERIOD_MS);
+    if (this.#count <= LINES_PER_PERIOD) this.#log.warn(this.#message, describe());
+    else if (tookMs > (this.#slowest?.tookMs ?? -1)) this.#slowest = { tookMs, fields: describe() };
+  }
+
+  #endPeriod(): void {
+    if (this.#slowest !== null) {
+      this.#log.warn(`${this.#message}: more were not logged, and this is the slowest of them`, {
+        notLogged: this.#count - LINES_PER_PERIOD,
+        withinSeconds: PERIOD_MS / 1000,
+        ...this.#slowest.fields,
+      });
+    }
+    this.#count = 0;
+    this.#slowest = null;
+  }
+}

@@ -1,0 +1,76 @@
+import { setTimeout as sleep } from "node:timers/promises";
+import { RaftKvError } from "../../../base/errors.ts";
+import { committedIndexOf, stopVerdict } from "../../../client/health/stopping.ts";
+import { backupLagOf, clusterProblems, nameSuffix } from "../../../client/problems.ts";
+import type { FrontendClient } from "../../../client/frontend-client.ts";
+import type { MemberStatus } from "../../../net/wire/wire.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { option } from "../../shared/command.ts";
+import { keyToText } from "../../shared/keys.ts";
+import { givenMember, serverOf } from "../../shared/named-member.ts";
+import { done, type Done } from "../../shared/result.ts";
+import { backupLine, clusterStatus, problemLine } from "./status.ts";
+
+/** How long the followers get to receive what was committed when the command began. */
+const CATCH_UP_MS = 500;
+
+export const checkCommand = clientCommand({
+  name: "check",
+  summary: "Say what needs attention, or whether a member can be stopped",
+  details:
+    "Exits with 1 if anything needs attention: alarms, members that are down or behind, slow disks, space, memory, connections, " +
+    "certificates, mixed versions, repairs, or a backup that is behind. With --stop, exits with 1 if that member should keep running.",
+  options: {
+    stop: option(
+      "MEMBER",
+      givenMember,
+      "Only answer whether the member with this name or id can be stopped now",
+    ),
+  },
+  timeoutSeconds: 5,
+  examples: ["check", "check --stop 2"],
+  async run({ stop, address, tls, frontend }) {
+    const { members } = await clusterStatus(frontend, address, tls);
+    return stop === null ? attention(members) : stopAnswer(frontend, members, await serverOf(frontend, stop));
+  },
+});
+
+function attention(members: readonly MemberStatus[]): Done {
+  const problems = clusterProblems(members);
+  const backupLagMs = backupLagOf(members);
+  const ok = problems.length === 0;
+  const unchecked = members.flatMap(({ id, server }) => (server !== null && !server.vitals ? [id] : []));
+  const lines = [
+    ...(ok ? ["Nothing needs attention."] : problems.map(problemLine)),
+    ...unchecked.map(
+      (id) => `note: Server ${id} is too old to report its fsyncs, memory, connections and certificates.`,
+    ),
+    backupLagMs === null ? "backup: no agent of a continuous backup has reported" : backupLine(backupLagMs),
+  ];
+  return { ...done(lines.join("\n"), { ok, problems, backupLagMs, unchecked }), exitCode: ok ? 0 : 1 };
+}
+
+async function stopAnswer(
+  frontend: FrontendClient,
+  first: readonly MemberStatus[],
+  id: number,
+): Promise<Done> {
+  if (!first.some((member) => member.id === id)) {
+    const ids = first.map((member) => member.id).join(", ");
+    throw new RaftKvError("invalidArgument", `server ${id} is not a member: use one of the servers ${ids}`);
+  }
+  const committedIndex = committedIndexOf(first);
+  let members = first;
+  if (members.some(({ server }) => server !== null && server.lastLogIndex < committedIndex)) {
+    await sleep(CATCH_UP_MS);
+    ({ members } = await frontend.call("Status", {}));
+  }
+  const { canStop, reasons } = stopVerdict(members, id, committedIndex);
+  const name = `${id}${nameSuffix(members, id)}`;
+  const lines = [
+    canStop ? `Server ${name} can be stopped now.` : `Do not stop server ${name} now.`,
+    ...reasons,
+  ];
+  const text = lines.map((line) => keyToText(Buffer.from(line))).join("\n");
+  return { ...done(text, { ok: canStop, id, reasons }), exitCode: canStop ? 0 : 1 };
+}

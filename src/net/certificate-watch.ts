@@ -1,0 +1,77 @@
+/** Tells when the certificates of a process end: in its log, its metrics and its status. */
+import type { Logger } from "../base/observability/logger.ts";
+import { gauge, type Metric } from "../base/observability/metrics.ts";
+import type { CertificateEnd, TlsCredentials } from "./grpc/tls/tls-credentials.ts";
+import { CERTIFICATE_WARNING_SECONDS } from "./wire/vitals.ts";
+
+const DAY_MS = 86_400_000;
+const CHECK_MS = 5000;
+
+/** A port or a dialer. */
+interface TlsUser {
+  readonly tls: { readonly credentials: Pick<TlsCredentials, "ends"> } | null;
+}
+
+export class CertificateWatch {
+  readonly #users: readonly TlsUser[];
+  readonly #log: Pick<Logger, "info" | "warn" | "error">;
+  readonly #nowMs: () => number;
+  /** The last warning about each file. */
+  readonly #warned = new Map<string, { readonly endMs: number; readonly againAtMs: number }>();
+
+  /** `nowMs` returns the time since the epoch. */
+  constructor(
+    users: readonly TlsUser[],
+    log: Pick<Logger, "info" | "warn" | "error">,
+    nowMs: () => number = Date.now,
+  ) {
+    this.#users = users;
+    this.#log = log;
+    this.#nowMs = nowMs;
+  }
+
+  /** The file that ends first; null without TLS. */
+  get first(): { readonly file: string; readonly secondsLeft: number } | null {
+    const [end] = this.#ends();
+    return end ? { file: end.file, secondsLeft: Math.floor((end.endMs - this.#nowMs()) / 1000) } : null;
+  }
+
+  /** Checks now, and then regularly until the returned function is called. */
+  start(): () => void {
+    this.check();
+    const timer = setInterval(() => this.check(), CHECK_MS).unref();
+    return () => clearInterval(timer);
+  }
+
+  /** Warns of each file that ends within 30 days: once a day, when it has changed, and when it has expired. */
+  check(): void {
+    const nowMs = this.#nowMs();
+    for (const { file, endMs } of this.#ends()) {
+      const fields = { file, ends: new Date(endMs).toISOString() };
+      if (endMs - nowMs >= 1000 * CERTIFICATE_WARNING_SECONDS) {
+        if (this.#warned.delete(file)) this.#log.info("a certificate was renewed", fields);
+        continue;
+      }
+      const last = this.#warned.get(file);
+      if (last?.endMs === endMs && nowMs < last.againAtMs) continue;
+      const hasExpired = endMs <= nowMs;
+      this.#warned.set(file, { endMs, againAtMs: Math.min(nowMs + DAY_MS, hasExpired ? Infinity : endMs) });
+      if (hasExpired) this.#log.error("a certificate has expired: replace its file", fields);
+      else this.#log.warn("a certificate expires within 30 days: replace its file", fields);
+    }
+  }
+
+  metrics(): readonly Metric[] {
+    const samples = this.#ends().map(({ file, endMs }) => [{ file }, endMs / 1000] as const);
+    const help = "When a certificate or CA in use expires, since the epoch.";
+    return samples.length === 0 ? [] : [gauge("raftkv_certificate_expiry_timestamp_seconds", help, samples)];
+  }
+
+  /** Returns each file once, the earliest end first. */
+  #ends(): readonly CertificateEnd[] {
+    const all = this.#users.flatMap(({ tls }) => tls?.credentials.ends ?? []);
+    return all
+      .toSorted((a, b) => a.endMs - b.endMs)
+      .filter(({ file }, at, sorted) => sorted.findIndex((each) => each.file === file) === at);
+  }
+}

@@ -1,0 +1,32 @@
+/** Reports how near a member is to its limits. Nothing here waits for the disk: frontends find the leader with the same call. */
+import { processConnectionLimit } from "../net/grpc/server/connection-limit.ts";
+import type { Vitals } from "../net/wire/vitals.ts";
+import type { Engine } from "./engine.ts";
+import type { ServerProcess } from "./options.ts";
+
+/** Returns null until the member has measured its machine. */
+export function vitalsOf(
+  { options, metrics, syncs, certificates }: ServerProcess,
+  { machine, capacity }: Pick<Engine, "machine" | "capacity">,
+): Vitals | null {
+  const { resources } = capacity;
+  if (resources === null) return null;
+  const { quotaBytes } = options.config.space;
+  const { slowMs } = syncs;
+  const { first } = certificates;
+  const { count, max } = processConnectionLimit();
+  return {
+    memoryBytes: process.memoryUsage.rss(),
+    memoryLimitBytes: resources.memoryBytes,
+    indexBytes: Math.round(machine.store.memoryBytes),
+    indexLimitBytes: capacity.maxIndexBytes,
+    storeBytes: capacity.countedBytes,
+    ...(quotaBytes === null ? {} : { quotaBytes }),
+    ...(resources.freeDiskBytes === null ? {} : { freeDiskBytes: resources.freeDiskBytes }),
+    connections: count,
+    connectionsLimit: max,
+    ...(slowMs === null ? {} : { slowSyncMs: slowMs }),
+    ...(first === null ? {} : { certificateFile: first.file, certificateSecondsLeft: first.secondsLeft }),
+    hasRecentRepair: metrics.repairs.areRecent,
+  };
+}
