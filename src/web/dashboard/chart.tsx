@@ -3,7 +3,6 @@ import Plot from "uplot";
 import { formatRounded, formatTime } from "./format.ts";
 import type { Tone } from "./health.ts";
 import { useRenderOn } from "./hooks.ts";
-import type { Sample } from "./traffic.ts";
 
 const DARK = matchMedia("(prefers-color-scheme: dark)");
 const MIN_SPAN_MS = 60_000;
@@ -15,24 +14,34 @@ const LOGARITHMIC: Plot.Scale = {
 };
 const DECADES = [0.01, 0.1, 1, 10, 100, 1000, 10_000];
 
-export interface Series {
+/** null: a gap in the line. */
+type Point<Field extends string> = Readonly<Record<Field, number | null>> & { readonly timeMs: number };
+
+export interface Series<Field extends string = string> {
   readonly label: string;
-  readonly field: keyof Sample;
+  readonly field: Field;
   readonly tone: Tone;
 }
 
-interface ChartProps {
+interface ChartProps<Field extends string> {
   readonly title: string;
   readonly about: string;
   readonly unit: string;
   /** For values with spikes, which would flatten all others. */
   readonly isLogarithmic?: boolean;
-  readonly series: readonly Series[];
-  readonly samples: readonly Sample[];
+  readonly series: readonly Series<Field>[];
+  readonly samples: readonly Point<NoInfer<Field>>[];
 }
 
 /** The legend has the latest values, or those under the pointer. It is what screen readers get. */
-export function Chart({ title, about, unit, isLogarithmic = false, series, samples }: ChartProps) {
+export function Chart<Field extends string>({
+  title,
+  about,
+  unit,
+  isLogarithmic = false,
+  series,
+  samples,
+}: ChartProps<Field>) {
   const container = useRef<HTMLDivElement>(null);
   const [plot, setPlot] = useState<Plot | null>(null);
   const [pointedAt, setPointedAt] = useState<number | null>(null);
@@ -84,7 +93,10 @@ export function Chart({ title, about, unit, isLogarithmic = false, series, sampl
   );
 }
 
-function dataOf(series: readonly Series[], samples: readonly Sample[]): Plot.AlignedData {
+function dataOf<Field extends string>(
+  series: readonly Series<Field>[],
+  samples: readonly Point<NoInfer<Field>>[],
+): Plot.AlignedData {
   return [
     samples.map(({ timeMs }) => timeMs),
     ...series.map(({ field }) => samples.map((sample) => sample[field])),

@@ -6,12 +6,12 @@ import { healthOf, toneOf, type Tone } from "./health.ts";
 import { ServerCard, type ClusterProps } from "./server-card.tsx";
 import type { Sample } from "./traffic.ts";
 
-const THROUGHPUT: readonly Series[] = [
+const THROUGHPUT: readonly Series<keyof Sample>[] = [
   { label: "Writes", field: "writes", tone: "accent" },
   { label: "Reads", field: "reads", tone: "good" },
 ];
 
-const LATENCY: readonly Series[] = [
+const LATENCY: readonly Series<keyof Sample>[] = [
   { label: "Median", field: "medianMs", tone: "accent" },
   { label: "p99", field: "p99Ms", tone: "warning" },
 ];
