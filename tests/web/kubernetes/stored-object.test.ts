@@ -1,5 +1,10 @@
 import { expect, test } from "bun:test";
-import { outlineOf, storedObjectOf, summaryOf } from "../../../src/web/dashboard/kubernetes/stored-object.ts";
+import {
+  outlineOf,
+  outlinesToCompare,
+  storedObjectOf,
+  summaryOf,
+} from "../../../src/web/dashboard/kubernetes/stored-object.ts";
 
 /** What a kube-apiserver has stored in etcd, in base64. */
 const VALUES: Record<"secret" | "encrypted" | "pod" | "configMap" | "deployment" | "apiService", string> =
@@ -31,6 +36,13 @@ test.each([
   ["encrypted", "provider: aescbc:v1\nkey: key1"],
 ] as const)("the stored %s shows %j", (name, text) => {
   expect(shown(atob(VALUES[name]))).toContain(text);
+});
+
+test("two versions are compared by their fields, unless these do not differ", () => {
+  const pod = atob(VALUES.pod);
+  expect(outlinesToCompare(pod, pod.replace("Pending", "Running"))?.[1]).toContain("phase: Running");
+  expect(outlinesToCompare(pod, pod.replace("kubectl-run", "kubectl-set"))).toBeNull();
+  expect(outlinesToCompare("", pod)).toBeNull();
 });
 
 test("other values are not taken for objects", () => {

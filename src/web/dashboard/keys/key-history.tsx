@@ -6,7 +6,7 @@ import { editableText, formatCount, formatSize } from "../format.ts";
 import { describeStamp, readHistory, type History, type PastChange } from "./history.ts";
 import { useAction } from "../hooks.ts";
 import { ObjectView } from "../kubernetes/object-view.tsx";
-import { summaryOf } from "../kubernetes/stored-object.ts";
+import { outlinesToCompare, summaryOf } from "../kubernetes/stored-object.ts";
 import type { Version } from "./store.ts";
 
 interface KeyHistoryProps {
@@ -127,11 +127,16 @@ function Comparison({ change, changes, onRestore }: ComparisonProps) {
 
 /** `older` is null if the key did not exist. */
 function Difference({ older, newer }: { readonly older: Version | null; readonly newer: Version }) {
-  const parts = useMemo(() => differenceOf(older?.value ?? "", newer.value), [older, newer]);
+  const [parts, isByFields] = useMemo(() => {
+    const values = [older?.value ?? "", newer.value] as const;
+    const outlines = outlinesToCompare(...values);
+    return [differenceOf(...(outlines ?? values)), outlines !== null] as const;
+  }, [older, newer]);
   return (
     <>
       <p class="muted small">
         From {describeSide(older)} to {describeSide(newer)}
+        {isByFields && ", in the readable fields"}
         {parts.length === 0 && ". The values do not differ."}
       </p>
       {parts.length > 0 && (

@@ -6,7 +6,7 @@
  *   k8s:enc:PROVIDER:VERSION:KEY:DATA   encrypted at rest
  */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { editableText, preview } from "../format.ts";
+import { editableText, preview, utf8Of } from "../format.ts";
 import { KINDS, OBJECT } from "./field-names.ts";
 import { bytesAt, protobufFields, textOrSize, wireMessageOf, type Field } from "./protobuf-fields.ts";
 
@@ -16,7 +16,8 @@ const MAX_TEXT = 1000;
 const MAX_TITLE = 200;
 
 /** What a Secret shows unasked. Annotations are not among it: `kubectl apply` copies the data into one. */
-const OPEN_FIELDS = /^(type|immutable|metadata\.(name|namespace|uid|creationTimestamp|labels\..*))$/;
+const OPEN_FIELDS =
+  /^(type|immutable|metadata\.(name|namespace|uid|generation|creationTimestamp|labels\..*))$/;
 const HIDDEN = "(hidden)";
 
 export interface StoredObject {
@@ -38,6 +39,17 @@ export function storedObjectOf(value: ByteString): StoredObject | null {
 /** Returns one line about any value, without the data of a Secret. */
 export function summaryOf(value: ByteString): string {
   return storedObjectOf(value)?.title ?? preview(value);
+}
+
+/** Returns the outlines of two protobuf objects, with secret data. null: only their bytes can show how they differ. */
+export function outlinesToCompare(
+  before: ByteString,
+  after: ByteString,
+): readonly [ByteString, ByteString] | null {
+  if (!before.startsWith("k8s\0") || !after.startsWith("k8s\0")) return null;
+  const outline = (value: ByteString): ByteString => utf8Of(outlineOf(protobufObject(value.slice(4)), true));
+  const outlines = [outline(before), outline(after)] as const;
+  return outlines[0] === outlines[1] ? null : outlines;
 }
 
 function protobufObject(envelope: ByteString): StoredObject {
