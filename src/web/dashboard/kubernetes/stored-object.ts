@@ -47,9 +47,12 @@ export function outlinesToCompare(
   after: ByteString,
 ): readonly [ByteString, ByteString] | null {
   if (!before.startsWith("k8s\0") || !after.startsWith("k8s\0")) return null;
-  const outline = (value: ByteString): ByteString => utf8Of(outlineOf(protobufObject(value.slice(4)), true));
-  const outlines = [outline(before), outline(after)] as const;
+  const outlines = [revealedOutline(before), revealedOutline(after)] as const;
   return outlines[0] === outlines[1] ? null : outlines;
+}
+
+function revealedOutline(value: ByteString): ByteString {
+  return utf8Of(outlineOf(protobufObject(value.slice(4)), true));
 }
 
 function protobufObject(envelope: ByteString): StoredObject {
