@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { editableText, formatSize, preview, utf8Of } from "../../src/web/dashboard/format.ts";
 import { describeStamp } from "../../src/web/dashboard/keys/history.ts";
-import { withChange, type Listing } from "../../src/web/dashboard/keys/store.ts";
+import { hashOfLink, linkOfHash } from "../../src/web/dashboard/keys/key-link.ts";
 import { nextTraffic, type Traffic } from "../../src/web/dashboard/traffic.ts";
 
 /** Returns the metrics of `fast` calls that took up to 10 ms, and `slow` calls that took up to 20 ms. */
@@ -34,24 +34,15 @@ test("samples are kept for 15 minutes", () => {
   expect(traffic?.samples.length).toBe(15);
 });
 
-test("after any changes, a listing has the right count and the first keys without gaps", () => {
-  const steps = fc.array(fc.tuple(fc.constantFrom(..."abcdef"), fc.boolean()), { minLength: 30 });
+test("a link keeps every byte of a key and a search", () => {
+  const bytes = fc.uint8Array({ minLength: 1 }).map((each) => String.fromCharCode(...each));
   fc.assert(
-    fc.property(steps, (changes) => {
-      const stored = new Set<string>();
-      let listing: Listing = { keys: [], count: 0, revision: 0 };
-      for (const [key, deletes] of changes) {
-        const version = stored.has(key) ? 2 * Number(!deletes) : 1;
-        if (version === 0) stored.delete(key);
-        else stored.add(key);
-        listing = withChange(listing, { key, version, revision: 1, value: "", lease: "0" }, 3);
-        expect(listing.count).toBe(stored.size);
-        expect(listing.keys.map((each) => each.key)).toEqual(
-          [...stored].toSorted().slice(0, listing.keys.length),
-        );
-      }
+    fc.property(bytes, fc.constantFrom("prefix", "containing"), fc.option(bytes), (search, match, key) => {
+      const { hash } = new URL(hashOfLink({ search, match, key }), "http://localhost");
+      expect(linkOfHash(hash)).toEqual({ search, match, key });
     }),
   );
+  expect(linkOfHash("#keys?key=/ü+100%")).toEqual({ search: "", match: "prefix", key: utf8Of("/ü+100%") });
 });
 
 test("a value is edited as text only if a text field keeps every byte", () => {

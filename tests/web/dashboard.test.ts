@@ -96,8 +96,9 @@ longTest("keys are searched, created, restored and deleted with the keyboard", a
   for (let n = 100; n < 220; n++) await cluster.put(`/jobs/${n}`, "queued");
   for (let n = 1; n <= 7; n++) await cluster.put("/config/api", `{ "replicas": ${n} }`);
   await page.goto(`${site.url}#keys`);
+  await button(page, /^\/jobs\/ 120 keys/).press("Enter");
   await button(page, "Show more").press("Enter");
-  await shows(page, "/jobs/219");
+  await button(page, /^219/).waitFor();
   await page.getByLabel("Prefix").fill("/config/");
   await shows(page, /^1 key$/);
 

@@ -6,24 +6,28 @@ import { formatCount, readable } from "../format.ts";
 import { describeStamp, findDeletions, type Deletions } from "./history.ts";
 import { useAction } from "../hooks.ts";
 import { HistoryEnd } from "./key-history.tsx";
-import type { Listing } from "./store.ts";
+import type { Change } from "./live-keys.ts";
 
 interface DeletedKeysProps {
   readonly range: KeyRange;
-  /** Its keys exist again, if the search has found them deleted. */
-  readonly listing: Listing;
+  readonly containing: ByteString;
+  /** What the watch has seen. A key may exist again after the search has found it deleted. */
+  readonly watched: readonly Change[];
   readonly selected: ByteString | null;
   readonly onSelect: (key: ByteString) => void;
 }
 
 /** Searches only when it is asked to, because it reads all changes of the range. */
-export function DeletedKeys({ range, listing, selected, onSelect }: DeletedKeysProps) {
+export function DeletedKeys({ range, containing, watched, selected, onSelect }: DeletedKeysProps) {
   const [deletions, setDeletions] = useState<Deletions | null>(null);
   const { isRunning, error, run } = useAction();
   const search = (known: Deletions | null): void =>
     run(async () => setDeletions(await findDeletions(range, known)));
-  const existing = new Set(listing.keys.map(({ key }) => key));
-  const changes = deletions?.changes.filter(({ key }) => !existing.has(key)) ?? [];
+  const changes = (deletions?.changes ?? []).filter(({ key, revision }) => {
+    const latest = watched.find((change) => change.key === key);
+    const isBack = latest !== undefined && latest.revision > revision && latest.version > 0;
+    return key.includes(containing) && !isBack;
+  });
   return (
     <section class="stack" aria-label="Deleted keys">
       {deletions !== null && <h2>Deleted keys</h2>}
@@ -43,7 +47,10 @@ export function DeletedKeys({ range, listing, selected, onSelect }: DeletedKeysP
         </ul>
       )}
       {deletions?.cursor === "" && (
-        <HistoryEnd history={{ ...deletions, changes }} none="No key with this prefix is deleted." />
+        <HistoryEnd
+          history={{ ...deletions, changes }}
+          none={`No key with this ${containing === "" ? "prefix" : "text"} is deleted.`}
+        />
       )}
       <Alert error={error} />
       <div class="row">

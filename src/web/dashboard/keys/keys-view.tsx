@@ -1,7 +1,8 @@
-import { useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { PermittedKeys } from "../../../engine/kv/auth/permission.ts";
 import {
+  intersection,
   isEmptyRange,
   isInRange,
   keysWithPrefix,
@@ -12,12 +13,15 @@ import {
 import { Alert } from "../alert.tsx";
 import type { Rights } from "../api.ts";
 import { DeletedKeys } from "./deleted-keys.tsx";
-import { formatCount, formatKeyCount, readable, utf8Of } from "../format.ts";
+import { editableText, formatCount, readable, utf8Of } from "../format.ts";
 import { useRenderOn } from "../hooks.ts";
 import { KeyEditor, NewKey } from "./key-editor.tsx";
+import { hashOfLink, linkOfHash, type KeyLink } from "./key-link.ts";
+import { KeyTree } from "./key-tree.tsx";
 import { MAX_CHANGES_PER_SECOND, useLiveKeys, type Change } from "./live-keys.ts";
 
-const PAGE_KEYS = 100;
+/** Waits for the next keystroke of a search. */
+const TYPING_MS = 200;
 
 type WatchState = "live" | "paused" | "flooded";
 
@@ -25,7 +29,11 @@ type WatchState = "live" | "paused" | "flooded";
 export function KeysView({ rights: { permissions, user } }: { readonly rights: Rights }) {
   const scopes = permissions.filter(({ access }) => access !== "write").map(({ range }) => range);
   const [chosen, setChosen] = useState(0);
-  const scope = scopes[chosen] ?? scopes[0];
+  useRenderOn(window, "hashchange");
+  const link = linkOfHash(location.hash);
+  const isLinked = (range?: KeyRange): boolean =>
+    range !== undefined && link.key !== null && isInRange(link.key, range);
+  const scope = [scopes[chosen], ...scopes].find(isLinked) ?? scopes[chosen] ?? scopes[0];
   if (scope === undefined) {
     return (
       <section class="card empty">
@@ -46,7 +54,12 @@ export function KeysView({ rights: { permissions, user } }: { readonly rights: R
         {scopes.some(({ start, end }) => start !== "" || end !== null) && (
           <label class="row">
             <span class="muted">You may read</span>
-            <select onChange={(event) => setChosen(event.currentTarget.selectedIndex)}>
+            <select
+              onChange={(event) => {
+                setChosen(event.currentTarget.selectedIndex);
+                location.hash = hashOfLink({ ...link, key: null });
+              }}
+            >
               {scopes.map((each) => (
                 <option selected={each === scope}>{describeRange(each)}</option>
               ))}
@@ -55,6 +68,7 @@ export function KeysView({ rights: { permissions, user } }: { readonly rights: R
         )}
       </div>
       <KeyBrowser
+        link={link}
         scope={scope}
         mayCreate={permissions.some(({ access }) => access !== "read")}
         mayWrite={(key) => writable.include(singleKey(key))}
@@ -64,112 +78,139 @@ export function KeysView({ rights: { permissions, user } }: { readonly rights: R
 }
 
 interface KeyBrowserProps {
+  readonly link: KeyLink;
   readonly scope: KeyRange;
   readonly mayCreate: boolean;
   readonly mayWrite: (key: ByteString) => boolean;
 }
 
-function KeyBrowser({ scope, mayCreate, mayWrite }: KeyBrowserProps) {
-  const [{ prefix, limit }, setSearch] = useState({ prefix: "", limit: PAGE_KEYS });
-  // No key is empty, so "" stands for a new one.
-  const [selected, setSelected] = useState<ByteString | null>(null);
+function KeyBrowser({ link, scope, mayCreate, mayWrite }: KeyBrowserProps) {
+  const { search, match, key: selected } = link;
+  const [prefix, containing] = match === "prefix" ? [search, ""] : ["", search];
+  const [isCreating, setCreating] = useState(false);
+  const [byName, setByName] = useState(true);
   const [watch, setWatch] = useState<WatchState>("live");
   const [reloads, setReloads] = useState(0);
   // Browsers open six HTTP/1 connections to a port. Watches of hidden tabs would take them all.
   useRenderOn(document, "visibilitychange");
   const isLive = watch === "live" && !document.hidden;
-  const range = intersection(scope, keysWithPrefix(utf8Of(prefix)));
-  const { listing, changes, error } = useLiveKeys({
+  const range = intersection(scope, keysWithPrefix(prefix));
+  const { revision, changes, error } = useLiveKeys({
     range,
-    limit,
     isLive,
     reloads,
     onFlood: () => setWatch("flooded"),
   });
+  useEffect(() => setCreating(false), [selected]);
 
+  const select = (key: ByteString | null): void => {
+    setCreating(false);
+    location.hash = hashOfLink({ ...linkOfHash(location.hash), key });
+  };
   const onWritten = (key: ByteString | null): void => {
-    setSelected(key);
+    select(key);
     if (!isLive) setReloads(reloads + 1);
   };
 
-  const latestRevision = Math.max(
-    ...[listing?.keys, changes].map((seen) => seen?.find(({ key }) => key === selected)?.revision ?? 0),
-  );
+  const searched = JSON.stringify([range, containing]);
   return (
     <>
       <div class="columns">
         <section class="card stack" aria-label="Keys">
+          <Search link={link} />
           <div class="row">
-            <input
-              class="grow"
-              type="search"
-              aria-label="Prefix"
-              placeholder="Search by prefix"
-              autocapitalize="none"
-              spellcheck={false}
-              value={prefix}
-              onInput={(event) => setSearch({ prefix: event.currentTarget.value, limit: PAGE_KEYS })}
-            />
-            {mayCreate && <button onClick={() => setSelected("")}>New key</button>}
+            <select
+              aria-label="Order"
+              onChange={(event) => setByName(event.currentTarget.selectedIndex === 0)}
+            >
+              <option selected={byName}>By name</option>
+              <option selected={!byName}>Largest first</option>
+            </select>
+            <span class="grow" />
+            {mayCreate && <button onClick={() => setCreating(true)}>New key</button>}
           </div>
           <Alert error={error} />
-          {listing === null && error === null && <p class="muted small">Loading…</p>}
-          {listing !== null && (
-            <>
-              <p class="row muted small">
-                <span class="grow">{formatKeyCount(listing.count)}</span>
-                {listing.count > 0 && "Revision"}
-              </p>
-              <ul class="lines choices">
-                {listing.keys.map(({ key, revision }) => (
-                  <li key={key}>
-                    <button aria-current={key === selected} onClick={() => setSelected(key)}>
-                      <span class="grow mono">{readable(key)}</span>
-                      <span class="muted">{formatCount(revision)}</span>
-                    </button>
-                  </li>
-                ))}
-              </ul>
-              {listing.keys.length < listing.count && (
-                <button onClick={() => setSearch({ prefix, limit: limit + PAGE_KEYS })}>Show more</button>
-              )}
-              {prefix !== "" &&
-                listing.keys[0]?.key !== utf8Of(prefix) &&
-                isInRange(utf8Of(prefix), scope) && (
-                  <button onClick={() => setSelected(utf8Of(prefix))}>Show the history of this key</button>
-                )}
-              {!isEmptyRange(range) && (
-                <DeletedKeys
-                  key={JSON.stringify(range)}
-                  range={range}
-                  listing={listing}
-                  selected={selected}
-                  onSelect={setSelected}
-                />
-              )}
-            </>
+          <KeyTree
+            key={searched}
+            query={{ prefix, containing, range: scope, byName }}
+            revision={revision ?? 0}
+            selected={selected}
+            onSelect={select}
+          />
+          {prefix !== "" && prefix !== selected && isInRange(prefix, scope) && (
+            <button onClick={() => select(prefix)}>Show the history of this key</button>
+          )}
+          {!isEmptyRange(range) && (
+            <DeletedKeys
+              key={`deleted ${searched}`}
+              range={range}
+              containing={containing}
+              watched={changes}
+              selected={selected}
+              onSelect={select}
+            />
           )}
         </section>
-        {selected === null && <p class="card empty muted">Select a key to see its value and its history.</p>}
-        {selected === "" && <NewKey prefix={prefix} onDone={onWritten} />}
-        {selected !== null && selected !== "" && (
+        {isCreating && <NewKey prefix={editableText(prefix) ?? ""} onDone={onWritten} />}
+        {!isCreating && selected === null && (
+          <p class="card empty muted">Select a key to see its value and its history.</p>
+        )}
+        {!isCreating && selected !== null && (
           <KeyEditor
             key={selected}
             name={selected}
-            latestRevision={latestRevision}
+            latestRevision={changes.find(({ key }) => key === selected)?.revision ?? 0}
             mayWrite={mayWrite(selected)}
             onWritten={onWritten}
           />
         )}
       </div>
       <Changes
-        changes={changes.filter(({ key }) => isInRange(key, range))}
+        changes={changes.filter(({ key }) => isInRange(key, range) && key.includes(containing))}
         state={watch}
-        isConnected={listing !== null}
+        isConnected={revision !== null}
         onState={setWatch}
       />
     </>
   );
+}
+
+/** A search replaces the address of the page, so that "back" does not undo it letter by letter. */
+function Search({ link: { search, match } }: { readonly link: KeyLink }) {
+  const [typed, setTyped] = useState<string | null>(null);
+  useEffect(() => {
+    if (typed === null) return undefined;
+    if (utf8Of(typed) === search) return setTyped(null);
+    const timer = setTimeout(() => replaceLink({ search: utf8Of(typed) }), TYPING_MS);
+    return () => clearTimeout(timer);
+  }, [typed, search]);
+  return (
+    <div class="row">
+      <select
+        aria-label="Kind of search"
+        onChange={(event) =>
+          replaceLink({ match: event.currentTarget.selectedIndex === 0 ? "prefix" : "containing" })
+        }
+      >
+        <option selected={match === "prefix"}>Begins with</option>
+        <option selected={match === "containing"}>Contains</option>
+      </select>
+      <input
+        class="grow"
+        type="search"
+        aria-label={match === "prefix" ? "Prefix" : "Part of a key"}
+        placeholder="Search keys"
+        autocapitalize="none"
+        spellcheck={false}
+        value={typed ?? readable(search)}
+        onInput={(event) => setTyped(event.currentTarget.value)}
+      />
+    </div>
+  );
+}
+
+function replaceLink(change: Partial<KeyLink>): void {
+  location.replace(hashOfLink({ ...linkOfHash(location.hash), ...change }));
 }
 
 interface ChangesProps {
@@ -217,11 +258,6 @@ function Changes({ changes, state, isConnected, onState }: ChangesProps) {
       )}
     </section>
   );
-}
-
-function intersection(a: KeyRange, b: KeyRange): KeyRange {
-  const end = a.end === null || (b.end !== null && b.end < a.end) ? b.end : a.end;
-  return { start: a.start > b.start ? a.start : b.start, end };
 }
 
 function describeRange(range: KeyRange): string {

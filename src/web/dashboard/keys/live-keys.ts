@@ -2,12 +2,10 @@ import { useEffect, useState } from "preact/hooks";
 import { isEmptyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { messageOf } from "../format.ts";
 import { summaryOf } from "../kubernetes/stored-object.ts";
-import { listKeys, watchKeys, withChange, type Listing, type Version } from "./store.ts";
+import { listKeys, watchKeys, type Version } from "./store.ts";
 
 const MAX_CHANGES = 100;
 const RETRY_MS = 2000;
-/** Waits for the next keystroke of a prefix. */
-const TYPING_MS = 120;
 /** Shows changes that arrive together at once. */
 const RENDER_MS = 50;
 
@@ -19,7 +17,8 @@ export interface Change extends Pick<Version, "key" | "revision" | "version"> {
 }
 
 interface LiveKeys {
-  readonly listing: Listing | null;
+  /** The latest that the page has seen; null while it is not connected. */
+  readonly revision: number | null;
   /** The latest comes first. */
   readonly changes: readonly Change[];
   readonly error: string | null;
@@ -27,38 +26,36 @@ interface LiveKeys {
 
 interface LiveKeysOptions {
   readonly range: KeyRange;
-  readonly limit: number;
   readonly isLive: boolean;
-  /** Another number lists the keys again. */
+  /** Another number reads the revision again. */
   readonly reloads: number;
   readonly onFlood: () => void;
 }
 
-/** Lists the keys of a range, and keeps the list up to date with a watch. After a failure, it lists them again. */
-export function useLiveKeys({ range, limit, isLive, reloads, onFlood }: LiveKeysOptions): LiveKeys {
-  const [state, setState] = useState<LiveKeys>({ listing: null, changes: [], error: null });
+/** Watches a range. After a failure, it starts again at the present revision. */
+export function useLiveKeys({ range, isLive, reloads, onFlood }: LiveKeysOptions): LiveKeys {
+  const [state, setState] = useState<LiveKeys>({ revision: null, changes: [], error: null });
   useEffect(() => {
     let { changes } = state;
     let attempt = new AbortController();
 
     const follow = async (signal: AbortSignal): Promise<void> => {
-      if (isEmptyRange(range))
-        return setState({ listing: { keys: [], count: 0, revision: 0 }, changes, error: null });
-      let listing = await listKeys(range, limit);
+      if (isEmptyRange(range)) return setState({ revision: 0, changes, error: null });
+      let { revision } = await listKeys(range, 1);
       let rendering: number | null = null;
       const render = (): void => {
         rendering = null;
-        if (!signal.aborted) setState({ listing, changes, error: null });
+        if (!signal.aborted) setState({ revision, changes, error: null });
       };
       render();
       if (!isLive) return;
       let second = { endMs: 0, changes: 0 };
-      for await (const change of watchKeys(range, listing.revision, signal)) {
+      for await (const change of watchKeys(range, revision, signal)) {
         if (performance.now() > second.endMs) second = { endMs: performance.now() + 1000, changes: 0 };
         if (++second.changes > MAX_CHANGES_PER_SECOND) break;
         const { value, ...rest } = change;
         changes = [{ ...rest, preview: summaryOf(value) }, ...changes].slice(0, MAX_CHANGES);
-        listing = withChange(listing, change, limit);
+        revision = change.revision;
         rendering ??= window.setTimeout(render, RENDER_MS);
       }
       render();
@@ -70,16 +67,16 @@ export function useLiveKeys({ range, limit, isLive, reloads, onFlood }: LiveKeys
       follow(attempt.signal).catch((error: unknown) => {
         if (attempt.signal.aborted) return;
         attempt.abort();
-        setState({ listing: null, changes, error: messageOf(error) });
+        setState({ revision: null, changes, error: messageOf(error) });
         timer = setTimeout(start, RETRY_MS);
       });
     };
 
-    let timer = setTimeout(start, TYPING_MS);
+    let timer = setTimeout(start);
     return () => {
       clearTimeout(timer);
       attempt.abort();
     };
-  }, [range.start, range.end, limit, isLive, reloads]);
+  }, [range.start, range.end, isLive, reloads]);
   return state;
 }

@@ -15,8 +15,8 @@ export interface Version {
 }
 
 /** The first keys of a range, without their values. */
-export interface Listing {
-  readonly keys: readonly Pick<Version, "key" | "revision">[];
+interface Listing {
+  readonly keys: readonly ByteString[];
   /** Of the whole range. */
   readonly count: number;
   readonly revision: number;
@@ -45,16 +45,11 @@ export async function listKeys(range: KeyRange, limit: number): Promise<Listing>
     kvs = [],
     count = 0,
   } = await call<RangeJson>("kv/range", { ...rangeJson(range), limit, keys_only: true });
-  return { keys: kvs.map(versionOf), count: Number(count), revision: Number(header.revision) };
-}
-
-/** Returns the listing after one change, with at most `limit` keys. */
-export function withChange(listing: Listing, { key, revision, version }: Version, limit: number): Listing {
-  const count = listing.count + Number(version === 1) - Number(version === 0);
-  const isBeyond = listing.keys.length < listing.count && key > (listing.keys.at(-1)?.key ?? "");
-  const others = listing.keys.filter((other) => other.key !== key);
-  const keys = version === 0 || isBeyond ? others : [...others, { key, revision }];
-  return { keys: keys.toSorted((a, b) => (a.key < b.key ? -1 : 1)).slice(0, limit), count, revision };
+  return {
+    keys: kvs.map(({ key = "" }) => atob(key)),
+    count: Number(count),
+    revision: Number(header.revision),
+  };
 }
 
 export interface KeyState {

@@ -1,0 +1,112 @@
+/** Loads the children of one prefix of the tree, and keeps them up to date. */
+import { useEffect, useState } from "preact/hooks";
+import type { ByteString } from "../../../base/byte-string.ts";
+import { intersection, isEmptyRange, keysWithPrefix } from "../../../engine/kv/key-range.ts";
+import type { Child, Size, Sizes, SizesQuery } from "../../../engine/kv/sizes/size-types.ts";
+import { post } from "../api.ts";
+import { messageOf } from "../format.ts";
+import { listKeys } from "./store.ts";
+
+const UNIMPLEMENTED = 12;
+const TIMEOUT_MS = 40_000;
+const RETRY_MS = 2000;
+const MIN_PAUSE_MS = 300;
+/** The pause after a load, as a multiple of its time. A large folder that keeps changing must not keep the leader busy. */
+const PAUSE_FACTOR = 10;
+
+export type FolderQuery = Omit<SizesQuery, "separator" | "withoutDeleted">;
+
+export interface Entry extends Pick<Child, "name" | "stem"> {
+  readonly isFolder: boolean;
+  /** null: the leader is of a release without sizes. */
+  readonly size: Size | null;
+}
+
+export interface Folder {
+  readonly revision: number;
+  readonly keys: number;
+  /** null: as in Entry. Then the entries are the first keys, and `containing` is ignored. */
+  readonly total: Size | null;
+  readonly entries: readonly Entry[];
+  readonly otherEntries: number;
+}
+
+interface Loaded {
+  readonly folder: Folder | null;
+  readonly error: string | null;
+  /** The query as JSON. */
+  readonly asked: string;
+  readonly nextAtMs: number;
+}
+
+/** Loads the folder again while it is older than `revision`. */
+export function useFolder(query: FolderQuery, revision: number): Pick<Loaded, "folder" | "error"> {
+  const [loaded, setLoaded] = useState<Loaded>({ folder: null, error: null, asked: "", nextAtMs: 0 });
+  const asked = JSON.stringify(query);
+  const isOutdated = loaded.error !== null || (loaded.folder?.revision ?? 0) < revision;
+  useEffect(() => {
+    if (asked === loaded.asked && !isOutdated) return undefined;
+    const attempt = new AbortController();
+    const load = async (): Promise<void> => {
+      const startMs = performance.now();
+      const result = await fetchFolder(query, attempt.signal).then(
+        (folder) => ({ folder, error: null }),
+        (error: unknown) => ({ folder: loaded.folder, error: messageOf(error) }),
+      );
+      const endMs = performance.now();
+      const pauseMs =
+        result.error === null ? Math.max(MIN_PAUSE_MS, PAUSE_FACTOR * (endMs - startMs)) : RETRY_MS;
+      if (!attempt.signal.aborted) setLoaded({ ...result, asked, nextAtMs: endMs + pauseMs });
+    };
+    const timer = setTimeout(
+      () => void load(),
+      asked === loaded.asked ? loaded.nextAtMs - performance.now() : 0,
+    );
+    return () => {
+      clearTimeout(timer);
+      attempt.abort();
+    };
+  }, [asked, isOutdated, loaded]);
+  return loaded;
+}
+
+async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<Folder> {
+  const { prefix, containing, limit, byName } = query;
+  const range = intersection(query.range, keysWithPrefix(prefix));
+  if (isEmptyRange(range)) {
+    const total = { keys: 0, bytes: 0, historyBytes: 0 };
+    return { revision: Infinity, keys: 0, total, entries: [], otherEntries: 0 };
+  }
+  const request = {
+    prefix: btoa(prefix),
+    containing: btoa(containing),
+    start: btoa(range.start),
+    end: btoa(range.end ?? ""),
+    limit,
+    byName,
+    withoutDeleted: true,
+  };
+  try {
+    const either = AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]);
+    const response = await post("raftkv/Children", request, either);
+    const { revision, total, children, otherChildren }: Sizes<string> = await response.json();
+    const entries = children.map(({ name, stem, size }) => {
+      return { name: atob(name), stem: atob(stem), isFolder: size.keys > 1, size };
+    });
+    return { revision, keys: total.keys, total, entries, otherEntries: otherChildren };
+  } catch (error) {
+    if (!(error instanceof Error) || error.cause !== UNIMPLEMENTED) throw error;
+    const { keys, count, revision } = await listKeys(range, limit);
+    return {
+      revision,
+      keys: count,
+      total: null,
+      entries: keys.map(entryOf),
+      otherEntries: count - keys.length,
+    };
+  }
+}
+
+function entryOf(key: ByteString): Entry {
+  return { name: key, stem: key, isFolder: false, size: null };
+}

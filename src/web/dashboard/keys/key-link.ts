@@ -1,0 +1,45 @@
+/** The address of the page holds the search and the open key: #keys?prefix=/app/&key=/app/config. */
+import type { ByteString } from "../../../base/byte-string.ts";
+import { utf8Of } from "../format.ts";
+
+export interface KeyLink {
+  readonly search: ByteString;
+  readonly match: "prefix" | "containing";
+  /** null: no key is open. */
+  readonly key: ByteString | null;
+}
+
+/** Escapes byte by byte, because keys need not be UTF-8. Also escapes punctuation that a chat program would cut off a link. */
+export function hashOfLink({ search, match, key }: KeyLink): string {
+  const fields = [
+    ...(search === "" && match === "prefix" ? [] : [`${match}=${encoded(search)}`]),
+    ...(key === null ? [] : [`key=${encoded(key)}`]),
+  ];
+  return fields.length === 0 ? "#keys" : `#keys?${fields.join("&")}`;
+}
+
+export function linkOfHash(hash: string): KeyLink {
+  const field = (name: string): ByteString | null => {
+    const text = new RegExp(`[?&]${name}=([^&]*)`).exec(hash)?.[1];
+    return text === undefined ? null : decoded(text);
+  };
+  const containing = field("containing");
+  return {
+    search: containing ?? field("prefix") ?? "",
+    match: containing === null ? "prefix" : "containing",
+    key: field("key") || null,
+  };
+}
+
+function encoded(bytes: ByteString): string {
+  return bytes.replaceAll(
+    /[^\w/.:-]|[.:]$/g,
+    (byte) => `%${byte.charCodeAt(0).toString(16).toUpperCase().padStart(2, "0")}`,
+  );
+}
+
+function decoded(text: string): ByteString {
+  return utf8Of(text).replaceAll(/%([\da-f]{2})/gi, (_, hex: string) =>
+    String.fromCharCode(Number.parseInt(hex, 16)),
+  );
+}

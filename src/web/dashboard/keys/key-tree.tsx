@@ -1,0 +1,140 @@
+import { useEffect, useState } from "preact/hooks";
+import type { ByteString } from "../../../base/byte-string.ts";
+import { DEFAULT_CHILDREN, MAX_CHILDREN, type Size } from "../../../engine/kv/sizes/size-types.ts";
+import { Alert } from "../alert.tsx";
+import { formatCount, formatKeyCount, formatSize, preview, readable } from "../format.ts";
+import { useFolder, type Entry, type Folder, type FolderQuery } from "./folder.ts";
+
+interface TreeProps {
+  readonly query: Omit<FolderQuery, "limit">;
+  /** The latest change that the page has seen. Older folders are loaded again. */
+  readonly revision: number;
+  readonly selected: ByteString | null;
+  readonly onSelect: (key: ByteString) => void;
+}
+
+/** Shows keys as folders that end at slashes. A folder is loaded when it is opened. */
+export function KeyTree(tree: TreeProps) {
+  const [limit, setLimit] = useState(DEFAULT_CHILDREN);
+  const { folder, error } = useFolder({ ...tree.query, limit }, tree.revision);
+  if (folder === null) return <Pending error={error} />;
+  const { keys, total } = folder;
+  return (
+    <>
+      <Alert error={error} />
+      {total === null && (
+        <p class="notice warning">
+          Folders, sizes and the search within keys need a leader of release 0.3 or later.
+        </p>
+      )}
+      <div class="tree">
+        <p class="tree-head muted small">
+          <span class="grow">{formatKeyCount(keys)}</span>
+          {total !== null && (
+            <>
+              <span class="size">
+                <span class="line">Size</span> {formatSize(total.bytes)}
+              </span>
+              <span class="size">
+                <span class="line">History</span> {formatSize(total.historyBytes)}
+              </span>
+            </>
+          )}
+        </p>
+        <Entries tree={tree} folder={folder} parent="" limit={limit} onLimit={setLimit} />
+      </div>
+    </>
+  );
+}
+
+function Pending({ error }: { readonly error: string | null }) {
+  return error === null ? <p class="muted small">Loading…</p> : <Alert error={error} />;
+}
+
+function OpenFolder({ tree, prefix }: { readonly tree: TreeProps; readonly prefix: ByteString }) {
+  const [limit, setLimit] = useState(DEFAULT_CHILDREN);
+  const { folder, error } = useFolder({ ...tree.query, prefix, limit }, tree.revision);
+  return (
+    <div class="tree-level">
+      {(folder === null || error !== null) && <Pending error={error} />}
+      {folder !== null && (
+        <Entries tree={tree} folder={folder} parent={prefix} limit={limit} onLimit={setLimit} />
+      )}
+    </div>
+  );
+}
+
+interface EntriesProps {
+  readonly tree: TreeProps;
+  readonly folder: Folder;
+  /** What the folder's own row shows of each name. */
+  readonly parent: ByteString;
+  readonly limit: number;
+  readonly onLimit: (limit: number) => void;
+}
+
+function Entries({ tree, folder, parent, limit, onLimit }: EntriesProps) {
+  const { entries, otherEntries } = folder;
+  // Very long names end a list before its limit.
+  const canGrow = limit < MAX_CHILDREN && entries.length >= limit;
+  return (
+    <>
+      <ul>
+        {entries.map((entry) => (
+          <Row key={entry.name} tree={tree} entry={entry} parent={parent} folder={folder} />
+        ))}
+      </ul>
+      {otherEntries > 0 && (
+        <p class="row muted small tree-more">
+          {canGrow && <button onClick={() => onLimit(Math.min(MAX_CHILDREN, 2 * limit))}>Show more</button>}
+          {formatCount(otherEntries)} more. Search to find them.
+        </p>
+      )}
+    </>
+  );
+}
+
+interface RowProps extends Pick<EntriesProps, "tree" | "folder" | "parent"> {
+  readonly entry: Entry;
+}
+
+function Row({ tree, entry: { stem, isFolder, size }, parent, folder }: RowProps) {
+  const hasSelected = tree.selected?.startsWith(stem) === true;
+  const [isOpen, setOpen] = useState(hasSelected || folder.entries.length === 1);
+  useEffect(() => {
+    if (hasSelected) setOpen(true);
+  }, [tree.selected]);
+  // A key can have the name of its folder.
+  const name = stem.slice(parent.length) || stem;
+  const share = size && folder.total ? (100 * bytesOf(size)) / bytesOf(folder.total) : 0;
+  return (
+    <li>
+      <button
+        class="tree-row"
+        style={{ "--share": `${share}%` }}
+        aria-expanded={isFolder ? isOpen : undefined}
+        aria-current={!isFolder && stem === tree.selected}
+        onClick={() => (isFolder ? setOpen(!isOpen) : tree.onSelect(stem))}
+      >
+        <span class="grow">
+          <bdi class="mono">{name.length > MAX_NAME_BYTES ? `${preview(name)}…` : readable(name)}</bdi>{" "}
+          {isFolder && size !== null && <span class="muted small count">{formatKeyCount(size.keys)}</span>}
+        </span>
+        {size !== null && (
+          <>
+            <span class="size">{formatSize(size.bytes)}</span>
+            <span class="size muted">{formatSize(size.historyBytes)}</span>
+          </>
+        )}
+      </button>
+      {isFolder && isOpen && <OpenFolder key={stem} tree={tree} prefix={stem} />}
+    </li>
+  );
+}
+
+/** A longer name is cut. The editor shows all of it. */
+const MAX_NAME_BYTES = 400;
+
+function bytesOf({ bytes, historyBytes }: Size): number {
+  return bytes + historyBytes;
+}

@@ -1,0 +1,68 @@
+import { expect } from "bun:test";
+import { bytes } from "../any-etcd/etcd-api.ts";
+import { browserTests } from "./browser.ts";
+import { button, deploy, hasValue, inspect, region, shows } from "./dashboard-page.ts";
+
+const { longTest } = browserTests();
+
+longTest(
+  "a link opens a key in the tree, back and forward work, and folders follow changes",
+  async (page) => {
+    await using site = await deploy(1);
+    const markup = "<img src=x onerror=alert(1)>&key=%41#ü";
+    for (const key of ["/app/a/1", "/app/a/2", `/app/${markup}`, "plain"]) await site.cluster.put(key, key);
+    await site.etcd.call("KV/Put", { key: Buffer.from([0xff, 0]), value: bytes("binary") });
+    const [tree, value] = [region(page, "Keys"), page.getByLabel("Value")];
+    await page.goto(`${site.url}#keys?key=/app/a/2`);
+    await hasValue(value, "/app/a/2");
+    expect(await button(tree, /^2 /).getAttribute("aria-current")).toBe("true");
+    await button(tree, /^<img/).click();
+    await hasValue(value, `/app/${markup}`);
+    expect(await page.locator("main img").count()).toBe(0);
+    await button(tree, /^\\xff\\x00/).click();
+    await hasValue(value, "binary");
+    expect(page.url()).toEndWith("#keys?key=%FF%00");
+    await page.goBack();
+    await hasValue(value, `/app/${markup}`);
+    await site.cluster.put("/app/a/3", "new");
+    await button(tree, "a/ 3 keys 43 B 0 B").waitFor();
+    await button(tree, "3 11 B 0 B").waitFor();
+    await page.goForward();
+    await page.reload();
+    await hasValue(value, "binary");
+    await page.close();
+  },
+);
+
+longTest("a million keys are browsed, ordered by size and searched", async (page) => {
+  await using site = await deploy(1);
+  const file = Bun.file(`${site.cluster.directory}/keys.jsonl`);
+  const writer = file.writer();
+  for (let n = 0; n < 1_000_000; n++) {
+    const folder = n % 10 === 0 ? `pods/team-${n % 70}` : "events/default";
+    const key = n < 3 ? `/registry/secrets/default/token-${n}` : `/registry/${folder}/web-${n}`;
+    await writer.write(`${JSON.stringify({ key, value: n === 777_777 ? "large ".repeat(999) : "small" })}\n`);
+  }
+  await writer.end();
+  const imported = await site.cluster.run("import", "keys.jsonl");
+  expect(imported).toMatchObject({ code: 0 });
+
+  const tree = region(page, "Keys");
+  await page.goto(`${site.url}#keys`);
+  await shows(tree, "1,000,000 keys");
+  await button(tree, /^pods\/ 99,999 keys/).click();
+  await button(tree, /^team-60\//).waitFor();
+  await inspect(page, "tree");
+  await page.getByLabel("Order").selectOption("Largest first");
+  await button(tree, /^events\/default\/ 899,998 keys/).click();
+  await shows(tree, "899,898 more");
+  await button(tree, /^web-777777 6.03 kB/).click();
+  await shows(page, "Version 1");
+  await inspect(page, "tree-largest");
+  await page.getByLabel("Kind of search").selectOption("Contains");
+  await page.getByLabel("Part of a key").fill("web-99999");
+  await shows(tree, /^11 keys$/);
+  await button(tree, /^pods\/team-\d+\/web-999990/).waitFor();
+  await inspect(page, "tree-search");
+  await page.close();
+});
