@@ -7,7 +7,6 @@ import { CHILDREN } from "../../../net/wire/sizes-codec.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToText } from "../../shared/keys.ts";
-import { UsageError } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { utf8Text } from "../../shared/values.ts";
 
@@ -27,7 +26,6 @@ export const duCommand = clientCommand({
   timeoutSeconds: 30,
   examples: ["du", "du /registry/ --limit 50", "du --separator :"],
   async run({ PREFIX, limit, separator, base64, address, timeout, dialer }) {
-    if (separator === "") throw new UsageError("--separator must not be empty");
     const prefix = argumentBytes(PREFIX ?? "", base64).toString("latin1");
     using connection = new FrontendConnection(address, timeout, dialer);
     const sizes = await fetchSizes(connection, address, {
@@ -95,9 +93,18 @@ function jsonOf(
   return {
     prefix: bytesToJson(prefix),
     revision,
-    total,
-    children: children.map(({ name, isPrefix, size }) => ({ name: bytesToJson(name), isPrefix, ...size })),
-    others: { children: otherChildren, ...others },
+    total: sizeJson(total),
+    children: children.map(({ name, isPrefix, size }) => ({
+      name: bytesToJson(name),
+      isPrefix,
+      ...sizeJson(size),
+    })),
+    others: { children: otherChildren, ...sizeJson(others) },
     partial,
   };
+}
+
+/** Puts the fields into the order of the table. */
+function sizeJson({ keys, bytes, historyBytes }: Size): Size {
+  return { keys, bytes, historyBytes };
 }
