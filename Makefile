@@ -100,8 +100,8 @@ compare: build ## Measure RaftKV beside etcd, for ten minutes; needs Go, and roo
 scale: build ## Measure large stores beside etcd; needs Go
 	$(BUN) tests/bench/scale.ts $(ARGS)
 
-conformance: build $(VENV_STAMP) ## Test gRPC, the API of etcd, Kubernetes, S3 and the web pages; needs Go, Rust, Maven and Chromium
-	RAFTKV_LONG_TESTS=1 $(BUN) test tests/web tests/backup/upkeep; web=$$?; \
+conformance: build $(VENV_STAMP) ## Test gRPC, the API of etcd, Kubernetes, S3, the alerts and the web pages; needs Go, Rust, Maven, promtool and Chromium
+	RAFTKV_LONG_TESTS=1 $(BUN) test tests/web tests/backup/upkeep tests/release/alerts.test.ts; web=$$?; \
 	$(BUN) tests/net/grpc/interop/conformance.ts; grpc=$$?; $(BUN) tests/conformance/kubernetes.ts; kubernetes=$$?; \
 	$(BUN) tests/conformance/s3.ts; s3=$$?; $(BUN) tests/conformance/etcd.ts && exit $$((web || grpc || kubernetes || s3))
 
@@ -145,6 +145,7 @@ $(ARCHIVES): dist/release/raftkv-$(VERSION)-%.tar.gz: dist/raftkv $(MANUAL)
 	@dist/raftkv completion bash >$(FOLDER)/completions/raftkv
 	@dist/raftkv completion zsh >$(FOLDER)/completions/_raftkv
 	@dist/raftkv completion fish >$(FOLDER)/completions/raftkv.fish
+	@cp src/release/alerts.yaml $(FOLDER)
 	@tar -cf - $(MANUAL) | tar -xf - -C $(FOLDER)
 	@$(if $(filter linux-%64,$*),cp src/release/raftkv@.service src/release/raftkv-backup.service src/release/Containerfile src/release/kubernetes.yaml $(FOLDER))
 	tar --owner=0 --group=0 -czf $@ -C $(@D) $(notdir $(FOLDER))

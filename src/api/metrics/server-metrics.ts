@@ -88,6 +88,8 @@ export class ServerMetrics {
       gauge("etcd_mvcc_db_open_read_transactions", "Readers that hold a revision.", usage.pins),
       gauge("raftkv_disk_stalled", "Whether a write to the disk hangs.", node.stall === "disk"),
       gauge("raftkv_disk_full", "Whether writes wait for free disk space.", diskFull),
+      gauge("raftkv_disk_short", "Whether the disk is full except for its reserve.", node.isDiskShort),
+      ...resourceMetrics(capacity),
       counter(
         "raftkv_repairs_total",
         "Damage that was repaired.",
@@ -101,6 +103,17 @@ export class ServerMetrics {
       ...this.calls.read(),
     ];
   }
+}
+
+function resourceMetrics({ resources }: Capacity): readonly Metric[] {
+  if (resources === null) return [];
+  const { memoryBytes, freeDiskBytes } = resources;
+  return [
+    gauge("raftkv_memory_limit_bytes", "The memory of the machine or container.", memoryBytes),
+    ...(freeDiskBytes === null
+      ? []
+      : [gauge("raftkv_disk_free_bytes", "The free disk space.", freeDiskBytes)]),
+  ];
 }
 
 function backupLag(lagMs: number | null): readonly Metric[] {

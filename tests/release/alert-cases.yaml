@@ -1,0 +1,191 @@
+# For `promtool test rules`: each alert is silent after 15 minutes of health, and fires after 20 minutes of its fault.
+rule_files: [../../src/release/alerts.yaml]
+tests:
+  - interval: 1m
+    input_series:
+      - { series: 'raftkv_repairs_total{instance="a",kind="value"}', values: "0x20 1x30" }
+    promql_expr_test:
+      - {
+          eval_time: 15m,
+          expr: 'count(ALERTS{alertname="RaftKVDamageRepaired",alertstate="firing"})',
+          exp_samples: [],
+        }
+      - {
+          eval_time: 40m,
+          expr: 'count(ALERTS{alertname="RaftKVDamageRepaired",alertstate="firing"})',
+          exp_samples: [{ value: 1 }],
+        }
+  - interval: 1m
+    input_series:
+      - { series: 'raftkv_backup_lag_seconds{instance="a"}', values: "0x20 61+60x30" }
+    promql_expr_test:
+      - {
+          eval_time: 15m,
+          expr: 'count(ALERTS{alertname="RaftKVBackupBehind",alertstate="firing"})',
+          exp_samples: [],
+        }
+      - {
+          eval_time: 40m,
+          expr: 'count(ALERTS{alertname="RaftKVBackupBehind",alertstate="firing"})',
+          exp_samples: [{ value: 1 }],
+        }
+  - interval: 1m
+    input_series:
+      - { series: 'raftkv_certificate_expiry_timestamp_seconds{instance="a"}', values: "2593200x50" }
+    promql_expr_test:
+      - {
+          eval_time: 15m,
+          expr: 'count(ALERTS{alertname="RaftKVCertificateExpires",alertstate="firing"})',
+          exp_samples: [],
+        }
+      - {
+          eval_time: 40m,
+          expr: 'count(ALERTS{alertname="RaftKVCertificateExpires",alertstate="firing"})',
+          exp_samples: [{ value: 1 }],
+        }
+  - interval: 1m
+    input_series:
+      - { series: 'raftkv_certificate_expiry_timestamp_seconds{instance="a"}', values: "260400x50" }
+    promql_expr_test:
+      - {
+          eval_time: 15m,
+          expr: 'count(ALERTS{alertname="RaftKVCertificateExpiresSoon",alertstate="firing"})',
+          exp_samples: [],
+        }
+      - {
+          eval_time: 40m,
+          expr: 'count(ALERTS{alertname="RaftKVCertificateExpiresSoon",alertstate="firing"})',
+          exp_samples: [{ value: 1 }],
+        }
+  - interval: 1m
+    input_series:
+      - { series: 'raftkv_index_bytes{instance="a"}', values: "91x20 96x30" }
+      - { series: 'raftkv_index_limit_bytes{instance="a"}', values: "100x50" }
+    promql_expr_test:
+      - {
+          eval_time: 15m,
+          expr: 'count(ALERTS{alertname="RaftKVIndexAlmostFull",alertstate="firing"})',
+          exp_samples: [],
+        }
+      - {
+          eval_time: 40m,
+          expr: 'count(ALERTS{alertname="RaftKVIndexAlmostFull",alertstate="firing"})',
+          exp_samples: [{ value: 1 }],
+        }
+  - interval: 1m
+    input_series:
+      - { series: 'process_resident_memory_bytes{instance="a"}', values: "89x20 91x30" }
+      - { series: 'raftkv_memory_limit_bytes{instance="a"}', values: "100x50" }
+    promql_expr_test:
+      - {
+          eval_time: 15m,
+          expr: 'count(ALERTS{alertname="RaftKVMemoryAlmostFull",alertstate="firing"})',
+          exp_samples: [],
+        }
+      - {
+          eval_time: 40m,
+          expr: 'count(ALERTS{alertname="RaftKVMemoryAlmostFull",alertstate="firing"})',
+          exp_samples: [{ value: 1 }],
+        }
+  - interval: 1m
+    input_series:
+      - { series: 'raftkv_connections{instance="a"}', values: "89x20 91x30" }
+      - { series: 'raftkv_connections_limit{instance="a"}', values: "100x50" }
+    promql_expr_test:
+      - {
+          eval_time: 15m,
+          expr: 'count(ALERTS{alertname="RaftKVManyConnections",alertstate="firing"})',
+          exp_samples: [],
+        }
+      - {
+          eval_time: 40m,
+          expr: 'count(ALERTS{alertname="RaftKVManyConnections",alertstate="firing"})',
+          exp_samples: [{ value: 1 }],
+        }
+  - interval: 1m
+    input_series:
+      - { series: 'raftkv_connections_refused_total{instance="a"}', values: "0x20 1+1x30" }
+    promql_expr_test:
+      - {
+          eval_time: 15m,
+          expr: 'count(ALERTS{alertname="RaftKVConnectionsRefused",alertstate="firing"})',
+          exp_samples: [],
+        }
+      - {
+          eval_time: 40m,
+          expr: 'count(ALERTS{alertname="RaftKVConnectionsRefused",alertstate="firing"})',
+          exp_samples: [{ value: 1 }],
+        }
+  - interval: 1m
+    input_series:
+      - { series: 'raftkv_disk_free_bytes{instance="a"}', values: "2000000000x20 900000000x30" }
+      - { series: 'raftkv_segment_bytes{instance="a"}', values: "9000000000x50" }
+    promql_expr_test:
+      - {
+          eval_time: 15m,
+          expr: 'count(ALERTS{alertname="RaftKVDiskAlmostFull",alertstate="firing"})',
+          exp_samples: [],
+        }
+      - {
+          eval_time: 40m,
+          expr: 'count(ALERTS{alertname="RaftKVDiskAlmostFull",alertstate="firing"})',
+          exp_samples: [{ value: 1 }],
+        }
+  - interval: 1m
+    input_series:
+      - { series: 'raftkv_disk_full{instance="a"}', values: "0x50" }
+      - { series: 'raftkv_disk_short{instance="a"}', values: "0x20 1x30" }
+    promql_expr_test:
+      - {
+          eval_time: 15m,
+          expr: 'count(ALERTS{alertname="RaftKVDiskFull",alertstate="firing"})',
+          exp_samples: [],
+        }
+      - {
+          eval_time: 40m,
+          expr: 'count(ALERTS{alertname="RaftKVDiskFull",alertstate="firing"})',
+          exp_samples: [{ value: 1 }],
+        }
+  - interval: 1m
+    input_series:
+      - { series: 'raftkv_disk_stalled{instance="a"}', values: "0x20 1x30" }
+    promql_expr_test:
+      - {
+          eval_time: 15m,
+          expr: 'count(ALERTS{alertname="RaftKVDiskHangs",alertstate="firing"})',
+          exp_samples: [],
+        }
+      - {
+          eval_time: 40m,
+          expr: 'count(ALERTS{alertname="RaftKVDiskHangs",alertstate="firing"})',
+          exp_samples: [{ value: 1 }],
+        }
+  - interval: 1m
+    input_series:
+      - { series: 'raftkv_limit_reached_total{instance="a",dry_run="false"}', values: "0x20 1+1x30" }
+      - { series: 'raftkv_limit_reached_total{instance="a",dry_run="true"}', values: "0+1x50" }
+    promql_expr_test:
+      - {
+          eval_time: 15m,
+          expr: 'count(ALERTS{alertname="RaftKVLimitReached",alertstate="firing"})',
+          exp_samples: [],
+        }
+      - {
+          eval_time: 40m,
+          expr: 'count(ALERTS{alertname="RaftKVLimitReached",alertstate="firing"})',
+          exp_samples: [{ value: 1 }],
+        }
+  - interval: 1m
+    input_series:
+      - { series: 'raftkv_log_lines_dropped_total{instance="a"}', values: "0x20 1+1x30" }
+    promql_expr_test:
+      - {
+          eval_time: 15m,
+          expr: 'count(ALERTS{alertname="RaftKVLogLinesDropped",alertstate="firing"})',
+          exp_samples: [],
+        }
+      - {
+          eval_time: 40m,
+          expr: 'count(ALERTS{alertname="RaftKVLogLinesDropped",alertstate="firing"})',
+          exp_samples: [{ value: 1 }],
+        }
