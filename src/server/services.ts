@@ -17,6 +17,7 @@ import { CHECKED_LATER, keyValueService, type ServiceContext } from "../api/nati
 import { MemberFrontEnd } from "../api/native/member-frontend.ts";
 import { OpenSnapshots } from "../api/native/open-snapshots.ts";
 import { KnownUsers } from "../auth/known-users.ts";
+import { applyLog, callLog } from "../api/load/call-log.ts";
 import { Members } from "../api/members.ts";
 import { checkPeers } from "../api/peer/peer-check.ts";
 import { authorityOf, Rights } from "../auth/rights.ts";
@@ -64,6 +65,8 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
   const queue = new TurnQueue();
   const finished = new FinishedCalls(guard);
   server.metrics.calls.finished = finished;
+  finished.listen(callLog(log, options.config.slow, systemClock));
+  server.metrics.work.onApplied = applyLog(log, options.config.slow);
   const etcd = new EtcdServices({
     ...engine,
     members,

@@ -40,6 +40,9 @@ const MAX_WAIT_MS = 7000;
 export interface Caller extends Origin, Pick<ServerCall, "remainingMs"> {
   /** The author of the client for which the server writes by itself. */
   readonly author?: string;
+  /** See ServerCall. */
+  raftBeganMs?: number;
+  raftEndedMs?: number;
 }
 
 export class StoreAccess {
@@ -85,6 +88,7 @@ export class StoreAccess {
     return attempt.then((readiness) => {
       const { kind } = readiness;
       if (kind === "ready") {
+        call.raftEndedMs = this.#clock.nowMs();
         this.#rights.check(call, needs);
         return read();
       }
@@ -101,6 +105,8 @@ export class StoreAccess {
   async local(call: Caller, needs: Needs): Promise<void> {
     if (this.#rights.isCatchingUp) return this.ready(call, needs);
     if (!this.#node.hasResumed) await this.resumed(call);
+    call.raftEndedMs = this.#clock.nowMs();
+    call.raftBeganMs ||= call.raftEndedMs;
     this.#rights.check(call, needs);
   }
 
@@ -136,6 +142,7 @@ export class StoreAccess {
         if (outcome === "denied") continue;
         if (outcome === "timedOut") throw etcdError("request timed out");
         if (outcome instanceof GrpcError) throw outcome;
+        call.raftEndedMs = this.#clock.nowMs();
         return outcome;
       }
     };
@@ -203,9 +210,10 @@ export class StoreAccess {
         caller: call,
         needsLeadership,
       };
-      return this.#routing.writes
-        .write(command, writer)
-        .then((outcome) => (outcome.kind === "denied" ? this.whenReady(call, needs, attempt) : use(outcome)));
+      return this.#routing.writes.write(command, writer).then((outcome) => {
+        call.raftEndedMs = this.#clock.nowMs();
+        return outcome.kind === "denied" ? this.whenReady(call, needs, attempt) : use(outcome);
+      });
     };
     return this.#rights.isEnabled && namesLease(command) ? this.whenReady(call, needs, attempt) : attempt();
   }
@@ -226,8 +234,12 @@ export class StoreAccess {
     await Promise.race([saving, late.promise]).finally(() => timer.cancel());
   }
 
-  #deadlineOf({ remainingMs }: Caller): number {
-    return this.#clock.nowMs() + Math.min(MAX_WAIT_MS, remainingMs ?? MAX_WAIT_MS);
+  /** Also notes that the call begins to wait for consensus. */
+  #deadlineOf(call: Caller): number {
+    const nowMs = this.#clock.nowMs();
+    call.raftBeganMs ||= nowMs;
+    call.raftEndedMs = 0;
+    return nowMs + Math.min(MAX_WAIT_MS, call.remainingMs ?? MAX_WAIT_MS);
   }
 }
 

@@ -21,6 +21,10 @@ const CODES: ReadonlyMap<number, string> = new Map(
   }),
 );
 
+export function statusName(status: number): string {
+  return CODES.get(status) ?? String(status);
+}
+
 /** Members and frontends poll each other with this call. */
 const SERVER_STATUS = "/raft.KeyValueStore/Status";
 
@@ -69,10 +73,7 @@ export class CallMetrics {
   read(): readonly Metric[] {
     const all = [...this.#byPath.values()].filter(({ peerMethod }) => peerMethod === null);
     const ended = all.flatMap(({ labels, ended }) =>
-      Array.from(
-        ended,
-        ([status, value]) => [{ ...labels, grpc_code: CODES.get(status) ?? String(status) }, value] as const,
-      ),
+      Array.from(ended, ([status, value]) => [{ ...labels, grpc_code: statusName(status) }, value] as const),
     );
     const { sentBytes, receivedBytes } = this.#clientTraffic;
     return [

@@ -56,6 +56,8 @@ class Writes implements FileMeter {
 }
 
 export class WorkMetrics implements NodeMeter {
+  /** Is told how long each entry took, with etcd's name for its kind. */
+  onApplied: ((operation: string, durationMs: number) => void) | null = null;
   readonly #log = new Writes();
   readonly #values = new Writes();
   readonly #snapshots = new Writes();
@@ -91,7 +93,9 @@ export class WorkMetrics implements NodeMeter {
     const durationMs = this.#applyingMs();
     const kind = command.kind === "operation" ? command.operation.kind : command.kind;
     const durations = result.kind === "refused" ? this.#refused : this.#applied;
-    durations.getOrInsertComputed(OPERATIONS[kind] ?? kind, newHistogram).observe(durationMs);
+    const operation = OPERATIONS[kind] ?? kind;
+    durations.getOrInsertComputed(operation, newHistogram).observe(durationMs);
+    this.onApplied?.(operation, durationMs);
     if (durationMs > SLOW_APPLY_MS) this.#slowApplies += 1;
     if (result.kind !== "applied") return;
     if (command.kind === "grantLease") this.#ttls.observe(1000 * command.ttlSeconds);

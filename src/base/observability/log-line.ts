@@ -13,7 +13,7 @@ export const LOG_LEVELS = ["debug", "info", "warn", "error"] as const;
 
 export type LogLevel = (typeof LOG_LEVELS)[number];
 
-/** Details of a log line by name. They must not contain keys or values of clients. */
+/** Details of a log line by name. They must not contain values, passwords or tokens of clients. */
 export type LogFields = Readonly<Record<string, unknown>>;
 
 export interface LogEvent {
@@ -31,7 +31,7 @@ export function jsonLine({ timeMs, level, logger, message, fields }: LogEvent): 
   const head = { time: new Date(timeMs).toISOString(), level, logger, message };
   if (Object.keys(fields).length === 0) return `${JSON.stringify(head)}\n`;
   try {
-    return `${JSON.stringify({ ...head, fields }, toPlain)}\n`;
+    return `${printable(JSON.stringify({ ...head, fields }, toPlain))}\n`;
   } catch (error) {
     return `${JSON.stringify({ ...head, fields: { unprintable: String(error) } })}\n`;
   }
@@ -40,7 +40,9 @@ export function jsonLine({ timeMs, level, logger, message, fields }: LogEvent): 
 /** Returns the line for a terminal, with its newline. Its time is UTC, as in the JSON form. */
 export function humanLine({ timeMs, level, logger, message, fields }: LogEvent): string {
   const time = new Date(timeMs).toISOString().slice(11, 23);
-  const details = Object.entries(fields).map(([name, value]) => `${oneLine(name)}=${humanValue(value)}`);
+  const details = Object.entries(fields).map(
+    ([name, value]) => `${oneLine(name)}=${printable(humanValue(value))}`,
+  );
   const parts = [`${time} ${level.toUpperCase().padEnd(5)} ${logger}`, oneLine(message)];
   return `${[...parts, ...(details.length === 0 ? [] : [details.join(" ")])].join("  ")}\n`;
 }
@@ -83,6 +85,13 @@ function humanValue(value: unknown): string {
   } catch (error) {
     return `unprintable: ${String(error)}`;
   }
+}
+
+/** JSON leaves these as they are: control characters above U+007E, line separators, and what sets the direction of a line. */
+const UNPRINTABLE = /[\p{Cc}\u2028-\u202E\u2066-\u2069]/gu;
+
+function printable(json: string): string {
+  return json.replaceAll(UNPRINTABLE, (found) => `\\u${found.charCodeAt(0).toString(16).padStart(4, "0")}`);
 }
 
 /** Replaces line breaks, and control characters that a terminal would obey. */

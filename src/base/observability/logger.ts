@@ -37,6 +37,11 @@ export function configureLogging(level: LogLevel, to: LogOutputs = TO_STDERR): v
   outputs = to;
 }
 
+/** Returns whether debug lines are written, for callers whose fields take work to build. */
+export function isDebugLogged(): boolean {
+  return leastLevel === 0;
+}
+
 /** Returns the logger with that name, for example "server.storage" for `createLogger("server", "storage")`. */
 export function createLogger(...name: readonly string[]): Logger {
   const logger = name.join(".");

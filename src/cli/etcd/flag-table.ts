@@ -138,6 +138,18 @@ export const HONOURED = {
     goDurationMs,
     "How often members compare their data, if not every 5m; 0s: never",
   ),
+  "warning-unary-request-duration": option(
+    "DURATION",
+    goDurationMs,
+    "Log calls that take this long; 0s: the default",
+    "300ms",
+  ),
+  "warning-apply-duration": option(
+    "DURATION",
+    goDurationMs,
+    "Log reads and entries that take this long in the store; 0s: the default",
+    "100ms",
+  ),
   "log-level": option("LEVEL", logLevel, "Log from this level on", "info"),
   "log-outputs": option(
     "TARGETS",
@@ -279,13 +291,7 @@ export const WITHOUT_MEANING: readonly WithoutMeaning[] = [
   { reason: "certificates of --auto-tls last ten years", options: ["self-signed-cert-validity"] },
   {
     reason: "there is one logger, and one set of metrics",
-    options: [
-      "log-package-levels",
-      "logger",
-      "metrics",
-      "warning-apply-duration",
-      "warning-unary-request-duration",
-    ],
+    options: ["log-package-levels", "logger", "metrics"],
     switches: ["debug"],
   },
   {

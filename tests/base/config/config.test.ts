@@ -34,6 +34,7 @@ const DEFAULTS: Config = {
   retention: null,
   space: { quotaBytes: null, maxIndexBytes: null },
   corruptCheckMs: 300_000,
+  slow: { callMs: 300, applyMs: 100 },
   tokenLifetimeMs: 86_400_000,
   frontEnd: { port: 8001, requestTimeoutMs: 5000 },
   tls: { clients: null, servers: null, clientAuth: true, isOptional: false, isInsecure: false },
@@ -188,6 +189,7 @@ describe("a valid file", () => {
       retention: { mode: "revision", revisions: 7 },
       space: { quotaBytes: 8, maxIndexBytes: 9 },
       corruptCheckMs: 300_000,
+      slow: { callMs: 300, applyMs: 100 },
       tokenLifetimeMs: 7000,
       frontEnd: { port: 65_535, requestTimeoutMs: 1 },
       tls: {

@@ -143,6 +143,10 @@ function configOf(flags: Flags): Config {
   return {
     ...config,
     corruptCheckMs: flags["corrupt-check-time"] ?? config.corruptCheckMs,
+    slow: {
+      callMs: flags["warning-unary-request-duration"] || config.slow.callMs,
+      applyMs: flags["warning-apply-duration"] || config.slow.applyMs,
+    },
     raft,
     retention: retentionOf(flags["auto-compaction-mode"], flags["auto-compaction-retention"]),
     space: { ...config.space, quotaBytes: flags["quota-backend-bytes"] || null },

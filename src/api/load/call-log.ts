@@ -1,0 +1,111 @@
+/** Logs the slow calls of clients, and at level debug all calls. A line has keys, but never values, passwords or tokens. */
+import { bytesToJson } from "../../base/json-bytes.ts";
+import type { Config } from "../../base/config/config.ts";
+import type { LogFields } from "../../base/observability/log-line.ts";
+import { isDebugLogged, type Logger } from "../../base/observability/logger.ts";
+import { SlowLog } from "../../base/observability/slow-log.ts";
+import type { Clock } from "../../engine/node/clock.ts";
+import type { Caller } from "../etcd/store-access.ts";
+import { pathsWhere } from "../../net/methods.ts";
+import { statusName } from "../metrics/call-metrics.ts";
+import type { CallListener, FinishedCall } from "./finished-calls.ts";
+
+/** The status of a cluster waits for members that are down. */
+const WAITING = pathsWhere(({ untimed }, path) => untimed === true || path === "/raft.FrontEnd/Status");
+/** The one stream that ends as soon as it can. */
+const RANGE_STREAM = "/etcdserverpb.KV/RangeStream";
+
+/** Returns the listener for `FinishedCalls`. `clock` must be the one that has timed the calls. */
+export function callLog(
+  log: Pick<Logger, "debug" | "warn">,
+  { callMs, applyMs }: Config["slow"],
+  clock: Pick<Clock, "nowMs">,
+  isDebug: boolean = isDebugLogged(),
+): CallListener {
+  const slowLog = new SlowLog(log, "slow call");
+  const leastMs = isDebug ? 0 : Math.min(callMs, applyMs);
+
+  /** `describe` is called at once or never. */
+  const judge = (times: Times, mayBeSlow: boolean, hasKeys: boolean, describe: () => LogFields): void => {
+    const { tookMs, limitMs = 0, storeMs = 0 } = times;
+    const fields = (): LogFields => ({ ...describe(), ...rounded(times) });
+    const isSlow = mayBeSlow && (tookMs - limitMs >= callMs || (hasKeys && storeMs >= applyMs));
+    if (isSlow) slowLog.add(tookMs, fields);
+    // A flood of slow calls is summarised, so they need this line, too.
+    if (isDebug) log.debug("call", fields());
+  };
+
+  return (finished) => {
+    const { kind, elapsedMs, call } = finished;
+    if (elapsedMs < leastMs || kind === "events") return;
+    if (kind === "request")
+      return isDebug ? log.debug("request on a stream", descriptionOf(finished)) : undefined;
+    const { path } = finished;
+    const mayBeSlow = (call.isUnary && !WAITING.has(path)) || path === RANGE_STREAM;
+    if (!mayBeSlow && !isDebug) return;
+    const endMs = clock.nowMs();
+    const times = timesOf(call, elapsedMs, endMs);
+    const hasKeys = finished.uses().length > 0;
+    judge(times, mayBeSlow, hasKeys, () => descriptionOf(finished));
+  };
+}
+
+/** Returns a function that logs an entry that was slow to apply. Every member applies it, also those that do not know its client. */
+export function applyLog(
+  log: Pick<Logger, "warn">,
+  { applyMs }: Config["slow"],
+): (operation: string, tookMs: number) => void {
+  const slowLog = new SlowLog(log, "slow apply");
+  return (operation, tookMs) => {
+    if (tookMs >= applyMs) slowLog.add(tookMs, () => ({ operation, ...rounded({ tookMs }) }));
+  };
+}
+
+/** The parts add up to `tookMs`. A call that never came to the store has none. */
+interface Times {
+  readonly tookMs: number;
+  /** Receiving the request, and waiting for its turn. */
+  readonly queueMs?: number;
+  /** Delayed by a limit. */
+  readonly limitMs?: number;
+  /** Until a write was committed and applied, or the leader had confirmed a read. */
+  readonly raftMs?: number;
+  /** Reading the store, and building the answer. */
+  readonly storeMs?: number;
+  /** Reading and sending the values of a long answer, at the pace of the client. */
+  readonly sendMs?: number;
+}
+
+function timesOf({ raftBeganMs = 0, raftEndedMs = 0 }: Caller, tookMs: number, endMs: number): Times {
+  if (raftBeganMs === 0) return { tookMs };
+  const raftEndMs = raftEndedMs < raftBeganMs ? endMs : raftEndedMs;
+  return {
+    tookMs,
+    queueMs: Math.max(0, tookMs - (endMs - raftBeganMs)),
+    raftMs: raftEndMs - raftBeganMs,
+    storeMs: endMs - raftEndMs,
+  };
+}
+
+function rounded(times: Times): LogFields {
+  return Object.fromEntries(Object.entries(times).map(([name, ms]) => [name, Math.round(10 * ms) / 10]));
+}
+
+/** Of several operations it names the first. */
+function descriptionOf(finished: FinishedCall): LogFields {
+  const { path, call, status, bytesIn, bytesOut } = finished;
+  const { address, port, user } = finished.client();
+  const uses = finished.uses();
+  const [first] = uses;
+  return {
+    client: port === 0 ? address : `${address.includes(":") ? `[${address}]` : address}:${port}`,
+    ...(user === "" ? {} : { user: bytesToJson(user) }),
+    method: path,
+    ...(first === undefined ? {} : { key: bytesToJson(first.key) }),
+    ...(first?.rangeEnd ? { rangeEnd: bytesToJson(first.rangeEnd) } : {}),
+    ...(uses.length > 1 ? { operations: uses.length } : {}),
+    status: call.replyError ?? statusName(status),
+    bytesIn,
+    bytesOut,
+  };
+}
