@@ -81,6 +81,30 @@ test("I1: get prints exactly the bytes that put has read from stdin", async () =
   }
 });
 
+test("du prints the largest children, the sum of the others, and keys as text", async () => {
+  for (const [key, length] of [
+    ["a/1", 2000],
+    ["a/1", 992],
+    ["\x1b[2J", 100],
+    ["b", 1],
+    ["c", 1],
+  ] as const) {
+    await cluster.put(`/du/${key}`, "v".repeat(length));
+  }
+  expect(String((await run("du", "/du/", "--limit", "2")).output.stdout).split("\n")).toEqual([
+    "KEYS    BYTES  HISTORY  NAME",
+    "   1    999 B  2.01 kB  /du/a/",
+    String.raw`   1    108 B      0 B  /du/\u001b[2J`,
+    "   2     12 B      0 B  (2 more)",
+    "   4  1.12 kB  2.01 kB  (total)",
+  ]);
+  expect((await run("du", "/du/", "--limit", "1", "--json")).output.json).toMatchObject({
+    children: [{ name: "/du/a/", isPrefix: true, keys: 1, bytes: 999, historyBytes: 2007 }],
+    others: { children: 3, keys: 3, bytes: 120, historyBytes: 0 },
+    total: { keys: 4 },
+  });
+});
+
 test("I1: keys and values that are not text are shown and accepted in base64", async () => {
   const key = { base64: "YmluL/8=" };
   await start(["put", "--base64", key.base64, "-"], [], Buffer.of(0xff)).end();
@@ -341,27 +365,3 @@ async function keysOfLock(name: string): Promise<readonly string[]> {
   });
   return kvs.map(({ key }) => key.toString());
 }
-
-test("du prints the largest children, the sum of the others, and keys as text", async () => {
-  for (const [key, length] of [
-    ["a/1", 2000],
-    ["a/1", 992],
-    ["\x1b[2J", 100],
-    ["b", 1],
-    ["c", 1],
-  ] as const) {
-    await cluster.put(`/du/${key}`, "v".repeat(length));
-  }
-  expect(String((await run("du", "/du/", "--limit", "2")).output.stdout).split("\n")).toEqual([
-    "KEYS    BYTES  HISTORY  NAME",
-    "   1    999 B  2.01 kB  /du/a/",
-    String.raw`   1    108 B      0 B  /du/\u001b[2J`,
-    "   2     12 B      0 B  (2 more)",
-    "   4  1.12 kB  2.01 kB  (total)",
-  ]);
-  expect((await run("du", "/du/", "--limit", "1", "--json")).output.json).toMatchObject({
-    children: [{ name: "/du/a/", isPrefix: true, keys: 1, bytes: 999, historyBytes: 2007 }],
-    others: { children: 3, keys: 3, bytes: 120, historyBytes: 0 },
-    total: { keys: 4 },
-  });
-});
