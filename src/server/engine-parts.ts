@@ -33,7 +33,9 @@ export function engineParts(
   { storage, recovered, diskSpace, reserve, identity }: MemberFiles,
   onFailure: (error: unknown) => void,
 ): EngineParts {
-  const links: LinkObserver = { trafficOf: metrics.peers.trafficOf, slow: slowLinkLog(log) };
+  const narrow = slowLinkLog(log, "large writes and snapshots take long", "bytesPerSecond");
+  const links: LinkObserver = { trafficOf: metrics.peers.trafficOf, slow: narrow };
+  metrics.peers.onSlow = slowLinkLog(log, "its answers come late", "roundTripMs");
   return {
     config,
     raftOptions: raftOptions(config, id),
@@ -84,12 +86,12 @@ function memberAddresses(node: Node, addresses: Addresses): (id: ServerId) => st
 }
 
 /** Returns a function that logs a slow link, at most every ten minutes for each member. */
-function slowLinkLog(log: Logger): LinkObserver["slow"] {
+function slowLinkLog(log: Logger, effect: string, field: string): (to: ServerId, value: number) => void {
   const againAtMs = new Map<ServerId, number>();
-  return (to, bytesPerSecond) => {
+  return (to, value) => {
     if (systemClock.nowMs() < (againAtMs.get(to) ?? -Infinity)) return;
     againAtMs.set(to, systemClock.nowMs() + 600_000);
-    log.warn("the link to a member is slow: large writes and snapshots take long", { to, bytesPerSecond });
+    log.warn(`the link to a member is slow: ${effect}`, { to, [field]: value });
   };
 }
 

@@ -4,6 +4,7 @@ import {
   gauge,
   histogram,
   Histogram,
+  stopwatch,
   type Metric,
   type Sample,
 } from "../../base/observability/metrics.ts";
@@ -44,6 +45,11 @@ class Transfers {
   }
 }
 
+/** etcd's alert for slow links has the same limit. */
+const SLOW_ROUND_TRIP_MS = 150;
+/** Fewer in a row may be a pause of either process. */
+const SLOW_ROUND_TRIPS = 20;
+
 class Peer {
   readonly traffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
   readonly roundTrips = new Histogram();
@@ -51,11 +57,15 @@ class Peer {
   readonly received = new Transfers();
   failures = 0;
   disconnections = 0;
+  /** In a row. */
+  slowRoundTrips = 0;
   /** Whether the last request was answered. */
   isActive = false;
 }
 
 export class PeerMetrics {
+  /** Called for each heartbeat while the round trips to a member stay slow. */
+  onSlow: ((to: ServerId, roundTripMs: number) => void) | null = null;
   readonly #peers = new Map<ServerId, Peer>();
   /** Of calls whose sender is not known. etcd gives that the id 0. */
   readonly #unnamedTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
@@ -102,18 +112,24 @@ export class PeerMetrics {
       sinceProgressMs: (to) => transport.sinceProgressMs?.(to) ?? null,
       send: (to, request, settle) => {
         const peer = this.#peerOf(to);
-        const observe = peer.roundTrips.start();
+        const elapsedMs = stopwatch();
         transport.send(to, request, (reply) => {
           if (reply === null) {
             peer.failures += 1;
             if (peer.isActive) peer.disconnections += 1;
             peer.sent.end(false);
-          } else if (isHeartbeat(request)) observe();
+          } else if (isHeartbeat(request)) this.#timed(to, peer, elapsedMs());
           peer.isActive = reply !== null;
           settle(reply);
         });
       },
     };
+  }
+
+  #timed(to: ServerId, peer: Peer, roundTripMs: number): void {
+    peer.roundTrips.observe(roundTripMs);
+    peer.slowRoundTrips = roundTripMs > SLOW_ROUND_TRIP_MS ? peer.slowRoundTrips + 1 : 0;
+    if (peer.slowRoundTrips >= SLOW_ROUND_TRIPS) this.onSlow?.(to, Math.round(roundTripMs));
   }
 
   read({ id, leaderId, configuration }: RaftStatus, cluster: ClusterIds): readonly Metric[] {
