@@ -3,6 +3,7 @@ import { encodeText } from "../../src/base/text.ts";
 import type { ClusterStatus } from "../../src/net/wire/wire.ts";
 import { etcdError } from "../../src/net/wire/etcd-errors.ts";
 import type { PutOperation } from "../../src/engine/kv/txn/transaction.ts";
+import { members, vitals } from "../client/health/fake-members.ts";
 import { failureLine, runCommand } from "./command-answer.ts";
 import { fakeFrontend, freePort } from "./fake-frontend.ts";
 import { serverStatus } from "./fake-server.ts";
@@ -108,6 +109,22 @@ warning: Server 3 (twin) is catching up, and does not vote until then.
       { id: 3, voter: false, server: { abstains: true } },
     ],
   });
+});
+
+test("check exits with 1 if something needs attention, or a member must keep running", async () => {
+  const quiet = { ...CLUSTER, members: members(vitals({}), vitals({}), vitals({})) };
+  let status = quiet;
+  await using frontend = await fakeFrontend({ Status: async () => status });
+  const check = async (...flags: readonly string[]) => {
+    const { exitCode, output } = await runCommand(["check", "--address", frontend.address, ...flags]);
+    return { exitCode, json: output.json };
+  };
+  expect(await check()).toMatchObject({ exitCode: 0, json: { ok: true, problems: [], unchecked: [] } });
+  status = { ...quiet, members: members(vitals({ slowSyncMs: 1200 }), {}, null) };
+  const problems = [{ kind: "unreachable" }, { kind: "diskSlow" }];
+  expect(await check()).toMatchObject({ exitCode: 1, json: { ok: false, problems, unchecked: [1] } });
+  expect(await check("--stop", "1")).toMatchObject({ exitCode: 1, json: { ok: false, id: 1 } });
+  expect(await check("--stop", "2")).toMatchObject({ exitCode: 0, json: { ok: true, id: 2 } });
 });
 
 test("member list shows which servers vote", async () => {

@@ -43,7 +43,8 @@ function attention(members: readonly MemberStatus[]): Done {
   const lines = [
     ...(ok ? ["Nothing needs attention."] : problems.map(problemLine)),
     ...unchecked.map(
-      (id) => `note: Server ${id} is too old to report its fsyncs, memory, connections and certificates.`,
+      (id) =>
+        `note: The fsyncs, memory, connections and certificates of server ${id} are not checked: it, or the process at --address, is too old.`,
     ),
     backupLagMs === null ? "backup: no agent of a continuous backup has reported" : backupLine(backupLagMs),
   ];
