@@ -10,6 +10,7 @@ import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
 import { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import { unary } from "../net/grpc/server/unary-method.ts";
 import { MAY_BE_LARGE } from "./etcd/kv/answer-size.ts";
+import type { RateGate } from "./limits/rate-gate.ts";
 import { listensOn } from "../auth/cluster-secret.ts";
 import { MAX_MESSAGE_BYTES, services, type RpcDefinition, type ServiceName } from "../net/wire/definition.ts";
 import { ERRORS } from "../net/wire/error-codes.ts";
@@ -75,6 +76,8 @@ export interface RpcServerOptions {
   readonly queue?: TurnQueue;
   /** The limit for requests to etcd's API. */
   readonly maxRequestBytes?: number;
+  /** Delays the calls that limits have rates for. */
+  readonly gate?: RateGate | null;
   /** See GrpcServerOptions. */
   readonly speaksLast?: boolean;
   /** See GrpcServerOptions. */
@@ -87,6 +90,7 @@ export class RpcServer {
   readonly queue: TurnQueue;
   readonly #peerPaths = new Set<string>();
   readonly #server: GrpcServer;
+  readonly #gate: RateGate | null;
   #graceMs = CLOSE_GRACE_MS;
 
   /**
@@ -98,6 +102,7 @@ export class RpcServer {
     onRefused,
     onDropped,
     guard = null,
+    gate = null,
     tls = null,
     observe,
     maxRequestBytes = MAX_ETCD_REQUEST_BYTES,
@@ -105,6 +110,7 @@ export class RpcServer {
     queue = new TurnQueue(),
   }: RpcServerOptions = {}) {
     this.queue = queue;
+    this.#gate = gate;
     this.#server = new GrpcServer({
       tls,
       ...(onRefused === undefined ? {} : { onRefused }),
@@ -142,7 +148,7 @@ export class RpcServer {
   addMethods(methods: Iterable<readonly [path: string, method: Method]>): void {
     for (const [path, method] of methods) {
       assert(METHODS.has(path), `net/methods.ts has no row for ${path}`);
-      this.#methods.set(path, method);
+      this.#methods.set(path, this.#gate?.before(path, method, this.queue) ?? method);
     }
   }
 

@@ -1,5 +1,7 @@
 import type { CallEnd, CallOptions, ClientCall, ResponseHandler } from "../net/grpc/client/client-call.ts";
 import type { GrpcClient } from "../net/grpc/client/client.ts";
+import type { HeaderField } from "../net/grpc/http2/hpack/header-table.ts";
+import { isDelayed } from "../api/limits/delay-notice.ts";
 import { PREFIX_BYTES } from "../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 
@@ -24,6 +26,8 @@ export class ArrivingAnswer implements ResponseHandler {
   readonly call: ClientCall;
   /** Called when the call has ended for any reason. */
   onEnded: (() => void) | null = null;
+  /** Called when the call begins to wait for a rate. */
+  onDelayed: (() => void) | null = null;
   /** Of the message; 0 until it is known. */
   byteLength = 0;
   readonly #takesWhole: TakesWhole;
@@ -62,6 +66,10 @@ export class ArrivingAnswer implements ResponseHandler {
       clearTimeout(timer);
     }
     if (this.#receivedBytes !== PREFIX_BYTES + this.byteLength) throw this.#end.error ?? WRONG_SIZE;
+  }
+
+  began(headers: readonly HeaderField[]): void {
+    if (isDelayed(headers)) this.onDelayed?.();
   }
 
   bytes(bytes: Buffer): void {

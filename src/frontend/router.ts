@@ -34,6 +34,7 @@ import { UNCLAIMED_BYTES } from "../api/etcd/kv/answer-size.ts";
 import type { CallContext } from "../api/rpc-server.ts";
 import type { KeyHandlers } from "../api/native/frontend-service.ts";
 import { ArrivingAnswer, type TakesWhole } from "./arriving-answer.ts";
+import { DelayedCalls, waitsAgain, type DelayedCaller } from "./delayed-calls.ts";
 import { LocalReads } from "./local-reads.ts";
 
 export interface RouterLimits extends TextLimits {
@@ -67,7 +68,8 @@ const LOGIN_MS = 60_000;
 /** The client does not wait any more, which says nothing about the leader. */
 const GIVEN_UP: AttemptOutcome = { kind: "answered", reply: {} };
 
-type Caller = Pick<ServerCall, "remainingMs" | "isOver" | "onCancelled" | "header" | "connection">;
+type Caller = Pick<ServerCall, "remainingMs" | "isOver" | "onCancelled" | "header" | "connection"> &
+  DelayedCaller;
 
 /** What the frontend holds of an answer that passes through. */
 export const OWN_WINDOW_BYTES = 1024 * 1024;
@@ -134,12 +136,14 @@ export class Router {
   readonly #options: RouterOptions;
   readonly #ids = new CallIds(newRouterId());
   readonly #localReads = new LocalReads();
+  readonly #delayed: DelayedCalls;
   #inFlight = 0;
   #inFlightBytes = 0;
 
   constructor(options: RouterOptions) {
     this.trust = options.current.trust;
     this.#options = options;
+    this.#delayed = new DelayedCalls(MAX_CALLS / 2, options.limits.maxPendingBytes / 2);
   }
 
   /**
@@ -243,11 +247,17 @@ export class Router {
           },
         );
         if (own !== null) attempt.onEnded = () => own.close();
+        attempt.onDelayed = () => this.#delayed.add(caller, request.length);
         attempts.push(attempt);
         attempt.call.send(message, true);
       };
     const callerMs = caller.remainingMs ?? (path === AUTHENTICATE ? LOGIN_MS : null);
-    const reply: PassedReply = await this.#route(kind, request.length, callerMs, sendWith);
+    let reply: PassedReply = await this.#route(kind, request.length, callerMs, sendWith);
+    while (this.#delayed.remove(caller) && waitsAgain(caller, reply)) {
+      // Attempts that have ended need no cancelling, and would pile up.
+      for (const { call } of attempts.splice(0)) if (!call.isOver) call.cancel();
+      reply = await this.#route(kind, request.length, caller.remainingMs, sendWith);
+    }
     // Nobody would read the answer to an attempt that was abandoned.
     for (const attempt of attempts)
       if (attempt !== reply.arriving && !attempt.call.isOver) attempt.call.cancel();

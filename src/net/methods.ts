@@ -92,6 +92,7 @@ const SERVICES: Readonly<Record<string, Readonly<Record<string, MethodRow>>>> = 
     Bootstrap: { rights: "raft", peer: "queued" },
     ReadFile: { rights: "raft", peer: "queued" },
     Publish: { rights: "raft", peer: "queued" },
+    ReportRates: { rights: "raft", peer: "urgent" },
   },
   "raft.History": {
     Changes: { rights: "keys", frontend: "read", json: ["raftkv/Changes"], largeAnswer: true },

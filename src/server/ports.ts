@@ -38,6 +38,7 @@ export class Ports {
                 ...httpOptions(process, files, engine, services, at),
                 serve: (connection) => server.serve(connection),
               }),
+        gate: services.rates.gate,
         onRefused,
         onDropped: connectionLog(process.log, "connection closed"),
         observe: (path, call) => process.metrics.calls.begin(path, call),
@@ -48,6 +49,7 @@ export class Ports {
       server.add("FrontEnd", frontEnd.handlers);
       server.add("Backup", frontEnd.backup);
       server.addMethods(etcd.methods);
+      if (calls === keyValueStore) server.addMethods([services.rates.reportMethod]);
       return server;
     };
     this.main = add({ ...listening, serves: "all", guard, queue }, keyValueStore);

@@ -26,6 +26,7 @@ import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import { encodeUsers } from "./start/first-users.ts";
 import type { ServerProcess } from "./options.ts";
+import { rateLimits, type RateLimits } from "./rate-limits.ts";
 import { newSecret, systemClock, timeOfDay } from "./system.ts";
 import { usageMeter } from "./usage-meter.ts";
 import { vitalsOf } from "./vitals.ts";
@@ -40,6 +41,7 @@ export interface Services {
   readonly keyValueStore: Handlers<"KeyValueStore">;
   readonly frontEnd: MemberFrontEnd;
   readonly etcd: EtcdServices;
+  readonly rates: RateLimits;
   /** Whether other servers prove themselves with the secret of the cluster. */
   readonly needsSecret: boolean;
   readonly stop: () => void;
@@ -93,7 +95,9 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
   for (const [path] of etcd.methods) access.checkedLater.add(path);
   const context = nativeContext(server, files, engine, access, members, etcd);
   const frontEnd = new MemberFrontEnd({ ...context, via: options.via });
+  const rates = rateLimits(server, engine, files.identity.clusterId, rights, etcd.limitTally);
   const stop = (): void => {
+    rates.stop();
     etcd.stop();
     frontEnd.close();
   };
@@ -106,6 +110,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     keyValueStore: keyValueService(context),
     frontEnd,
     etcd,
+    rates,
     needsSecret,
     stop,
   };

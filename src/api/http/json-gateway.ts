@@ -93,7 +93,7 @@ export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandle
     let claim: Claim | null = null;
     try {
       if (METHODS.get(`/${method}`)?.largeAnswer === true) claim = await roomFor(request);
-      return await call(request, method, serve);
+      return await call(request, method, serve, () => claim?.release());
     } catch (error) {
       if (error instanceof GrpcError) return failure(error);
       throw error;
@@ -117,6 +117,7 @@ async function call(
   request: HttpRequest,
   name: string,
   serve: (connection: ByteStream) => void,
+  onDelayed: () => void,
 ): Promise<Response> {
   const method = methodOf(name);
   const { requestStream, responseStream } = method;
@@ -138,6 +139,7 @@ async function call(
   const responses = new JsonResponses(type, form, {
     open: (handler) => client.call(`/${name}`, { timeoutMs: Infinity, metadata }, handler),
     hold: request.hold,
+    onDelayed,
     inTurn: (work) =>
       queue.run(() => {
         checkWaiting(request);

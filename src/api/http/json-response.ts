@@ -5,6 +5,8 @@
 import protobuf from "protobufjs";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { CallEnd, ClientCall, ResponseHandler } from "../../net/grpc/client/client-call.ts";
+import type { HeaderField } from "../../net/grpc/http2/hpack/header-table.ts";
+import { isDelayed } from "../limits/delay-notice.ts";
 import { PREFIX_BYTES } from "../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 
@@ -21,6 +23,8 @@ export interface JsonResponsesParts {
   readonly open: (handler: ResponseHandler) => ClientCall;
   /** Counts the bytes that wait here; negative when they have left. */
   readonly hold: (bytes: number) => void;
+  /** Called when the call begins to wait for a rate. */
+  readonly onDelayed?: () => void;
   /** Runs `work` when there is time for it. */
   readonly inTurn: <R>(work: () => R) => Promise<R>;
 }
@@ -48,6 +52,10 @@ export class JsonResponses implements ResponseHandler {
   async next(): Promise<string | null> {
     const { done, value } = await this.#pieces.next();
     return done === true ? null : value;
+  }
+
+  began(headers: readonly HeaderField[]): void {
+    if (isDelayed(headers)) this.#parts.onDelayed?.();
   }
 
   bytes(bytes: Buffer): void {

@@ -35,6 +35,8 @@ export interface ResponseHandler extends MessageReceiver {
   ended(end: CallEnd): void;
   /** Everything that was sent has left the call's queue. */
   drained(): void;
+  /** The server has sent the headers of its answer. */
+  began?(headers: readonly HeaderField[]): void;
   /** Takes the place of `message`: gets the bytes of all messages as they arrive, with their prefixes. They may be kept. */
   bytes?(bytes: Buffer): void;
 }
@@ -172,6 +174,7 @@ export class ClientCall implements StreamListener {
     if (httpStatus !== "200" || !isGrpc) return this.fail(fromHttpStatus(httpStatus));
     this.#headers = fields;
     this.#reader = new MessageReader(this.#stream, this.#maxMessageBytes, this.#handler);
+    this.#handler.began?.(fields);
   }
 
   data(bytes: Buffer, start: number, end: number, isLast: boolean): void {

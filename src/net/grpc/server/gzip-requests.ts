@@ -57,6 +57,11 @@ export class GzipRequests implements Handler {
     if (!this.isBusy) this.#handler.ended();
   }
 
+  /** Gives back the room of a request that has been passed on. */
+  releaseRoom(): void {
+    if (!this.isBusy) this.#claim?.release();
+  }
+
   /** The call is over. */
   close(): void {
     this.#isClosed = true;

@@ -71,6 +71,8 @@ export class ServerCall implements StreamListener {
   onCancelled: (() => void) | null = null;
   /** Called with the status, once. */
   onEnded: ((status: number) => void) | null = null;
+  /** Gets what `sentBytes` grows by. When a client gives up a long message, it gets the unsent rest as a negative number. */
+  onAnswer: ((bytes: number) => void) | null = null;
   /** The one request of a call that has no others, from its arrival until `onEnded` has returned. */
   request: Buffer | null = null;
   /** For `onEnded`: the code of a failure that the reply reports, and not the status. */
@@ -202,6 +204,13 @@ export class ServerCall implements StreamListener {
     this.#claim?.release();
   }
 
+  /** For a request that waits long before `claim`. It gives back the room in which it has arrived, or keeps it only in its connection's share. */
+  stepAside(keepsShare: boolean): void {
+    if (keepsShare) return this.#stream.arrival?.makePrivate();
+    this.#stream.releaseArrival();
+    this.#gzip?.releaseRoom();
+  }
+
   /** Resolves when there is room to gather what a long answer needs, or the call is over. The room lasts until the answer has left. */
   roomForAnswer(bytes: number): Promise<void> {
     return new Promise((resolve) => {
@@ -261,7 +270,7 @@ export class ServerCall implements StreamListener {
   sendPart(part: Content): void {
     if (this.#isOver) return;
     this.sendHeaders();
-    if (typeof part !== "function") this.sentBytes += part.length;
+    if (typeof part !== "function") this.#countSent(part.length);
     this.#stream.sendData(part);
   }
 
@@ -270,11 +279,12 @@ export class ServerCall implements StreamListener {
     if (this.#isOver) return release?.();
     const stream = this.#stream;
     if (stream.messages !== null) stream.messages.sent += 1;
-    this.sentBytes += PREFIX_BYTES + byteLength;
+    this.#countSent(PREFIX_BYTES + byteLength);
     const iterator = pieces[Symbol.iterator]();
     const releases = (this.#releases ??= new Set());
     const finish = (): void => {
       if (!releases.delete(finish)) return;
+      if (restBytes > 0) this.onAnswer?.(-restBytes);
       iterator.return?.();
       release?.();
     };
@@ -311,7 +321,7 @@ export class ServerCall implements StreamListener {
       PREFIX.writeUInt32BE(message.length, 1);
       if (!stream.sendAtOnce(PREFIX, message)) sendMessage(this, message);
       else {
-        this.sentBytes += PREFIX_BYTES + message.length;
+        this.#countSent(PREFIX_BYTES + message.length);
         if (stream.messages !== null) stream.messages.sent += 1;
       }
     }
@@ -383,6 +393,11 @@ export class ServerCall implements StreamListener {
     this.#isLost = kind === "lost";
     onCancelled?.();
     this.#handler?.cancelled();
+  }
+
+  #countSent(bytes: number): void {
+    this.sentBytes += bytes;
+    this.onAnswer?.(bytes);
   }
 
   #refuse(error: GrpcError): void {

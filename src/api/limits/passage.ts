@@ -1,0 +1,94 @@
+/** The way of one call through the queues of its rates, one after the other. */
+import type { Clock } from "../../engine/node/clock.ts";
+import type { LimitTally } from "./limit-tally.ts";
+import type { RateQueue, Waiter } from "./rate-queue.ts";
+
+export interface Charge extends Pick<Waiter, "amount"> {
+  readonly queue: RateQueue;
+}
+
+interface Place extends Waiter, Charge {
+  spent: number;
+}
+
+interface PassageParts {
+  readonly clock: Clock;
+  readonly tally: Pick<LimitTally, "reached">;
+}
+
+export class Passage {
+  readonly #ahead: Charge[];
+  readonly #parts: PassageParts;
+  readonly #passed: Place[] = [];
+  #waiting: Place | null = null;
+  #answerBytes = 0;
+  #isFinished = false;
+
+  constructor(charges: Charge[], parts: PassageParts) {
+    this.#ahead = charges;
+    this.#parts = parts;
+  }
+
+  /** The queue in which the call waits; null: in none. */
+  get queue(): RateQueue | null {
+    return this.#waiting?.queue ?? null;
+  }
+
+  /** Returns true if the call may be served now. Otherwise `onPassed` follows, unless the call leaves. */
+  enter(onPassed: () => void): boolean {
+    for (let charge = this.#ahead.shift(); charge !== undefined; charge = this.#ahead.shift()) {
+      const { queue, amount } = charge;
+      const place: Place = {
+        queue,
+        amount,
+        sinceMs: this.#parts.clock.nowMs(),
+        spent: 0,
+        passed: (spent) => {
+          place.spent = spent;
+          this.#passed.push(place);
+          this.#waiting = null;
+          if (this.enter(onPassed)) onPassed();
+        },
+      };
+      if (!queue.delays(place)) {
+        place.spent = queue.take(place);
+        this.#passed.push(place);
+        continue;
+      }
+      this.#parts.tally.reached(queue.limit, queue.rate);
+      if (queue.limit.isDryRun) continue;
+      this.#waiting = place;
+      queue.add(place);
+      return false;
+    }
+    return true;
+  }
+
+  /** The call will not be served: it frees its place, and gives back what it has taken. */
+  leave(): void {
+    this.#waiting?.queue.remove(this.#waiting);
+    this.#waiting = null;
+    for (const place of this.#passed.splice(0)) {
+      place.queue.spend(-place.spent);
+      place.queue.measured(place, 0);
+    }
+  }
+
+  /** Counts bytes of the answer; below 0 for those that its client has not taken after all. */
+  answered(bytes: number): void {
+    this.#answerBytes += bytes;
+    for (const place of this.#passed) {
+      if (place.amount !== null || (this.#answerBytes <= place.spent && !this.#isFinished)) continue;
+      place.queue.spend(this.#answerBytes - place.spent);
+      place.spent = this.#answerBytes;
+    }
+  }
+
+  /** The call has ended. What was guessed for its answer is corrected. */
+  finish(): void {
+    this.#isFinished = true;
+    this.answered(0);
+    for (const place of this.#passed)
+      if (place.amount === null) place.queue.measured(place, this.#answerBytes);
+  }
+}

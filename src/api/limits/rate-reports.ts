@@ -1,0 +1,103 @@
+/** Carries the reports about rates between members. They are not in the log, and a lost one is not repeated. */
+import { defined } from "../../base/assert.ts";
+import { describeError } from "../../base/errors.ts";
+import type { Dialer } from "../../net/dialer.ts";
+import { callUnary } from "../../net/grpc/server/unary-call.ts";
+import { unary } from "../../net/grpc/server/unary-method.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
+import { services } from "../../net/wire/definition.ts";
+import type { EtcdMethod } from "../etcd/method.ts";
+import type { NamedUse, Rates } from "./rates.ts";
+
+const RPC = defined(services.KeyValueStore["ReportRates"], "raft.proto has no ReportRates");
+
+/** A member that hangs gets no more than this. It would take all reports at once when it goes on, and have a debt that nobody owes. */
+const MAX_UNANSWERED = 10;
+const TIMEOUT_MS = 30_000;
+
+interface RatesReport {
+  readonly clusterId: string;
+  readonly from: number;
+  readonly uses: readonly (Omit<NamedUse, "name"> & { readonly name: Buffer })[];
+}
+
+interface Peer {
+  readonly client: RpcClient<"KeyValueStore">;
+  unanswered: number;
+}
+
+export interface ReportsParts {
+  readonly clusterId: string;
+  readonly id: number;
+  readonly dialer: Dialer;
+  /** Returns the addresses of the other members. */
+  readonly others: () => readonly string[];
+}
+
+export class RateReports {
+  readonly #parts: ReportsParts;
+  /** By address. */
+  readonly #peers = new Map<string, Peer>();
+  #isClosed = false;
+
+  constructor(parts: ReportsParts) {
+    this.#parts = parts;
+  }
+
+  tell(uses: readonly NamedUse[]): void {
+    if (this.#isClosed) return;
+    const { clusterId, id, dialer, others } = this.#parts;
+    const named = uses.map((use) => ({ ...use, name: Buffer.from(use.name, "latin1") }));
+    const message = RPC.frameRequest({ clusterId, from: id, uses: named } satisfies RatesReport);
+    const addresses = others();
+    this.#keepOnly(addresses);
+    for (const address of addresses) {
+      const peer = this.#peers.get(address) ?? {
+        client: new RpcClient("KeyValueStore", address, dialer),
+        unanswered: 0,
+      };
+      this.#peers.set(address, peer);
+      if (peer.unanswered === MAX_UNANSWERED) continue;
+      peer.unanswered += 1;
+      const options = { timeoutMs: TIMEOUT_MS, hidesTimeout: true };
+      callUnary(peer.client.grpc, RPC.path, message, options, () => (peer.unanswered -= 1));
+    }
+  }
+
+  /** Returns the method that takes the reports of the others. */
+  method(rates: Rates): EtcdMethod {
+    const method = unary((request, call) => {
+      const { clusterId, from, uses } = decode(request);
+      if (clusterId !== this.#parts.clusterId)
+        throw new GrpcError(STATUS.failedPrecondition, "this server belongs to another cluster");
+      rates.reported(
+        from,
+        uses.map(({ name, spent, waitedMs }) => ({ name: name.toString("latin1"), spent, waitedMs })),
+      );
+      call.reply(Buffer.alloc(0));
+    });
+    return [RPC.path, method];
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#keepOnly([]);
+  }
+
+  #keepOnly(addresses: readonly string[]): void {
+    for (const [address, { client }] of this.#peers) {
+      if (addresses.includes(address)) continue;
+      client.close();
+      this.#peers.delete(address);
+    }
+  }
+}
+
+function decode(request: Buffer): RatesReport {
+  try {
+    return RPC.requestDeserialize(request) as RatesReport;
+  } catch (error) {
+    throw new GrpcError(STATUS.internal, `the request cannot be decoded: ${describeError(error)}`);
+  }
+}

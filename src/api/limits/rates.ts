@@ -1,0 +1,101 @@
+/** The rates of all limits at one member: which of them a call must pass, and what the members tell each other. */
+import type { ByteString } from "../../base/byte-string.ts";
+import { keysWithPrefix, type KeyRange } from "../../engine/kv/key-range.ts";
+import { RATES, subjectId, type Limit } from "../../engine/kv/limits.ts";
+import type { Clock } from "../../engine/node/clock.ts";
+import { amountOf, type Demand } from "./call-demand.ts";
+import type { LimitTally } from "./limit-tally.ts";
+import { Passage, type Charge } from "./passage.ts";
+import { RateQueue, type RateUse } from "./rate-queue.ts";
+
+/** The least time between two reports. A member whose rates have no calls sends none. */
+const REPORT_MS = 50;
+
+export interface NamedUse extends RateUse {
+  /** The rate and the subject of its limit. */
+  readonly name: ByteString;
+}
+
+export interface RatesParts {
+  readonly clock: Clock;
+  readonly tally: Pick<LimitTally, "reached">;
+  /** Sends a report to the other members. It may be lost. */
+  readonly tell: (uses: readonly NamedUse[]) => void;
+}
+
+interface Rated {
+  readonly queue: RateQueue;
+  /** null: the limit is for a user. */
+  readonly range: KeyRange | null;
+}
+
+export class Rates {
+  /** Whether no limit has a rate. */
+  isEmpty = true;
+  readonly #parts: RatesParts;
+  #limits: readonly Limit[] = [];
+  #byName = new Map<ByteString, Rated>();
+  #isReportDue = false;
+  #reportedAtMs = -Infinity;
+
+  constructor(parts: RatesParts) {
+    this.#parts = parts;
+  }
+
+  /** Takes the limits that this member has applied. */
+  follow(limits: readonly Limit[]): void {
+    if (limits === this.#limits) return;
+    const former = this.#byName;
+    this.#limits = limits;
+    this.#byName = new Map();
+    for (const limit of limits) {
+      const range = limit.scope === "prefix" ? keysWithPrefix(limit.name) : null;
+      for (const rate of RATES.filter((each) => limit[each] !== undefined)) {
+        const name = `${rate} ${subjectId(limit)}`;
+        const queue =
+          former.get(name)?.queue ?? new RateQueue(limit, rate, this.#parts.clock, () => this.#reportSoon());
+        queue.change(limit);
+        this.#byName.set(name, { queue, range });
+      }
+    }
+    for (const [name, { queue }] of former) if (!this.#byName.has(name)) queue.change(null);
+    this.isEmpty = this.#byName.size === 0;
+  }
+
+  /** Returns the way of a call through its rates; null if it has none. `userOf` is called only if a user has a rate. */
+  passageOf(demand: Demand, userOf: () => ByteString): Passage | null {
+    const charges: Charge[] = [];
+    let user: ByteString | undefined;
+    for (const { queue, range } of this.#byName.values()) {
+      if (range === null && queue.limit.name !== (user ??= userOf())) continue;
+      const amount = amountOf(demand, queue.rate, range);
+      if (amount !== 0) charges.push({ queue, amount });
+    }
+    if (charges.length === 0) return null;
+    // The tightest comes first, so that a flood which waits for it takes nothing from those who share the others.
+    charges.sort((a, b) => b.queue.durationOf(b.amount) - a.queue.durationOf(a.amount));
+    return new Passage(charges, this.#parts);
+  }
+
+  /** Takes the report of another member. */
+  reported(member: number, uses: readonly NamedUse[]): void {
+    for (const use of uses) this.#byName.get(use.name)?.queue.reported(member, use);
+  }
+
+  #reportSoon(): void {
+    const { clock, tell } = this.#parts;
+    if (this.#isReportDue) return;
+    this.#isReportDue = true;
+    clock.setTimer(Math.max(0, this.#reportedAtMs + REPORT_MS - clock.nowMs()), () => {
+      this.#isReportDue = false;
+      const uses = [...this.#byName].flatMap(([name, { queue }]) => {
+        const use = queue.report();
+        return use === null ? [] : [{ ...use, name }];
+      });
+      if (uses.length === 0) return;
+      this.#reportedAtMs = clock.nowMs();
+      this.#reportSoon();
+      tell(uses);
+    });
+  }
+}

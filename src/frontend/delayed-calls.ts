@@ -1,0 +1,50 @@
+/** The calls of etcd's clients that wait for a rate at a member. They give back their room, so that other calls pass them. */
+import { announceDelay } from "../api/limits/delay-notice.ts";
+import type { FrontendReply } from "../client/frontend-reply.ts";
+import type { ServerCall } from "../net/grpc/server/server-call.ts";
+import { reasonOf } from "../net/wire/error-codes.ts";
+
+export type DelayedCaller = Pick<ServerCall, "releaseClaim" | "sendHeaders">;
+
+/** A client with less time left has reached its deadline. */
+const MIN_WAIT_MS = 1000;
+
+export class DelayedCalls {
+  readonly #maxCalls: number;
+  readonly #maxBytes: number;
+  /** With the sizes of their requests. */
+  readonly #calls = new Map<DelayedCaller, number>();
+  #bytes = 0;
+
+  /** Beyond these bounds, calls keep their room. Otherwise they would take all that the frontend may have in flight. */
+  constructor(maxCalls: number, maxBytes: number) {
+    this.#maxCalls = maxCalls;
+    this.#maxBytes = maxBytes;
+  }
+
+  add(caller: DelayedCaller, bytes: number): void {
+    if (this.#calls.has(caller)) return;
+    this.#calls.set(caller, bytes);
+    this.#bytes += bytes;
+    if (this.#calls.size > this.#maxCalls || this.#bytes > this.#maxBytes) return;
+    caller.releaseClaim();
+    announceDelay(caller);
+  }
+
+  /** Returns whether the call was delayed. */
+  remove(caller: DelayedCaller): boolean {
+    const bytes = this.#calls.size === 0 ? undefined : this.#calls.get(caller);
+    if (bytes === undefined) return false;
+    this.#bytes -= bytes;
+    return this.#calls.delete(caller);
+  }
+}
+
+/** Returns whether a rate has refused a delayed call at the deadline of the frontend, while its client has a later one, or none. */
+export function waitsAgain(
+  { isOver, remainingMs }: Pick<ServerCall, "isOver" | "remainingMs">,
+  { status }: FrontendReply,
+): boolean {
+  const isRefused = status !== undefined && reasonOf(status) === "overloaded";
+  return isRefused && !isOver && (remainingMs ?? Infinity) > MIN_WAIT_MS;
+}

@@ -1,0 +1,43 @@
+/** Puts together what enforces the rates of limits at a member (api/limits/). */
+import type { EtcdMethod } from "../api/etcd/method.ts";
+import { demands } from "../api/limits/call-demand.ts";
+import type { LimitTally } from "../api/limits/limit-tally.ts";
+import { RateGate } from "../api/limits/rate-gate.ts";
+import { RateReports } from "../api/limits/rate-reports.ts";
+import { Rates } from "../api/limits/rates.ts";
+import type { Rights } from "../auth/rights.ts";
+import type { Engine } from "./engine.ts";
+import type { ServerProcess } from "./options.ts";
+import { systemClock } from "./system.ts";
+
+export interface RateLimits {
+  readonly gate: RateGate;
+  /** For the ports at which other members call. */
+  readonly reportMethod: EtcdMethod;
+  readonly stop: () => void;
+}
+
+export function rateLimits(
+  { options: { id, requestLimits }, addresses, trust }: ServerProcess,
+  { node, machine, onApplied }: Engine,
+  clusterId: string,
+  rights: Rights,
+  tally: LimitTally,
+): RateLimits {
+  const others = (): readonly string[] =>
+    node.status().configuration.flatMap((member) => (member.id === id ? [] : [addresses.reached(member)]));
+  const reports = new RateReports({ clusterId, id, dialer: trust.asServer, others });
+  const rates = new Rates({ clock: systemClock, tally, tell: (uses) => reports.tell(uses) });
+  const gate = new RateGate({ rates, demands: demands(machine, requestLimits), rights, clock: systemClock });
+  const follow = (): void => rates.follow(machine.clusterInfo.limits);
+  follow();
+  onApplied(follow);
+  return {
+    gate,
+    reportMethod: reports.method(rates),
+    stop() {
+      gate.stop();
+      reports.close();
+    },
+  };
+}

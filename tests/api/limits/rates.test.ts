@@ -1,0 +1,113 @@
+/** Three members share their rates in virtual time. */
+import { expect, test } from "bun:test";
+import type { Access } from "../../../src/api/limits/call-demand.ts";
+import { Rates } from "../../../src/api/limits/rates.ts";
+import { NO_NEEDS } from "../../../src/auth/rights.ts";
+import { keysWithPrefix, singleKey } from "../../../src/engine/kv/key-range.ts";
+import type { Limit } from "../../../src/engine/kv/limits.ts";
+import { VirtualClock } from "../../engine/node/virtual-clock.ts";
+
+const PUT: Access = { isWrite: true, range: singleKey("/a/k"), bytes: 100 };
+const LIST: Access = { isWrite: false, range: keysWithPrefix("/"), bytes: null };
+
+function clusterWith(numbers: Partial<Limit>) {
+  const clock = new VirtualClock();
+  const state = { served: [0, 0, 0], reached: 0, reports: 0, down: -1 };
+  const tally = { reached: () => void (state.reached += 1), used: () => {} };
+  const members: Rates[] = [0, 1, 2].map(
+    (id) =>
+      new Rates({
+        clock,
+        tally,
+        tell: (uses) => {
+          state.reports += 1;
+          for (const [to, other] of members.entries())
+            if (to !== id && id !== state.down) clock.setTimer(2, () => other.reported(id, uses));
+        },
+      }),
+  );
+  const set = (changed: Partial<Limit> | null): void => {
+    const limit: Limit = { scope: "prefix", name: "/a/", isDryRun: false, ...changed };
+    for (const member of members) member.follow(changed === null ? [] : [limit]);
+  };
+  const call = (id: number, access: Access, onPassed: () => void, user = "") => {
+    const passage = members[id]?.passageOf({ branches: [[access]], needs: NO_NEEDS }, () => user) ?? null;
+    if (passage?.enter(onPassed) !== false) onPassed();
+    return passage;
+  };
+  const repeat = (id: number, access: Access, answerBytes: number): void => {
+    const passage = call(id, access, () =>
+      clock.setTimer(3, () => {
+        passage?.answered(answerBytes);
+        passage?.finish();
+        if (id !== state.down) state.served[id] = (state.served[id] ?? 0) + 1;
+        repeat(id, access, answerBytes);
+      }),
+    );
+  };
+  const flood = (ids: readonly number[], access: Access, answerBytes = 0): void => {
+    for (const id of ids) for (let client = 0; client < 10; client++) repeat(id, access, answerBytes);
+  };
+  const servedIn = async (ms: number): Promise<number> => {
+    state.served.fill(0);
+    await clock.advance(ms);
+    return state.served.reduce((sum, each) => sum + each);
+  };
+  set(numbers);
+  return { clock, state, set, call, flood, servedIn };
+}
+
+test.each([
+  [{ writesPerSecond: 200 }, [0], PUT, 5, 1000],
+  [{ writesPerSecond: 200 }, [0, 1, 2], PUT, 5, 1000],
+  [{ writesPerSecond: 2 }, [0, 1, 2], PUT, 30, 60],
+  [{ writeBytesPerSecond: 5000 }, [0, 1], PUT, 10, 500],
+  [{ readsPerSecond: 50 }, [0, 1, 2], LIST, 10, 500],
+  [{ readBytesPerSecond: 50_000_000 }, [0, 1, 2], LIST, 10, 500],
+  [{ readBytesPerSecond: 500_000 }, [0, 1, 2], LIST, 90, 45],
+])("Q3: %j holds within 10 percent for floods at %j", async (numbers, ids, access, seconds, expected) => {
+  const { flood, servedIn, state } = clusterWith(numbers);
+  flood(ids, access, 1_000_000);
+  expect(Math.abs((await servedIn(seconds * 1000)) / expected - 1)).toBeLessThan(0.1);
+  for (const id of ids) expect(state.served[id]).toBeGreaterThan(expected / ids.length / 2);
+});
+
+test("Q3: the others get the whole rate when a member is down", async () => {
+  const { flood, servedIn, state } = clusterWith({ writesPerSecond: 100 });
+  flood([0, 1, 2], PUT);
+  await servedIn(1000);
+  state.down = 2;
+  expect(Math.abs((await servedIn(5000)) - 500)).toBeLessThan(50);
+});
+
+test("Q3: calls pass in order, one that leaves frees its place, and reports end with the calls", async () => {
+  const { clock, call, state } = clusterWith({ writesPerSecond: 1 });
+  const order: number[] = [];
+  const passages = [0, 1, 2, 3].map((n) => call(0, PUT, () => order.push(n)));
+  passages[1]?.leave();
+  await clock.advance(2000);
+  expect([order, state.reached]).toEqual([[0, 2, 3], 3]);
+  expect(clock.timerCount).toBe(0);
+});
+
+test.each([null, { writesPerSecond: 1000 }, { writesPerSecond: 1, isDryRun: true }])(
+  "Q3: waiting calls pass at once when the limit becomes %j",
+  async (changed) => {
+    const { clock, call, set } = clusterWith({ writesPerSecond: 1 });
+    let passed = 0;
+    for (let n = 0; n < 20; n++) call(0, PUT, () => (passed += 1));
+    set(changed);
+    await clock.advance(0);
+    expect(passed).toBe(20);
+  },
+);
+
+test("a dry run only counts, and other keys and users have no rate", () => {
+  const { call, set, state } = clusterWith({ writesPerSecond: 1, isDryRun: true });
+  let passed = 0;
+  for (let n = 0; n < 5; n++) call(0, PUT, () => (passed += 1));
+  expect([passed, state.reached]).toEqual([5, 4]);
+  expect(call(0, { ...PUT, range: singleKey("/a0") }, () => {})).toBeNull();
+  set({ scope: "user", name: "batch", writesPerSecond: 1 });
+  expect(["batch", "web"].map((user) => call(0, PUT, () => {}, user) !== null)).toEqual([true, false]);
+});
