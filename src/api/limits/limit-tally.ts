@@ -3,11 +3,12 @@ import type { Logger } from "../../base/observability/logger.ts";
 import { counter, type Metric, type Sample } from "../../base/observability/metrics.ts";
 import {
   MEASURES,
-  QUOTAS,
+  isQuota,
   subjectId,
   type Limit,
   type LimitSubject,
   type Measure,
+  type Rate,
 } from "../../engine/kv/limits.ts";
 import type { Clock } from "../../engine/node/clock.ts";
 
@@ -26,6 +27,8 @@ interface Counts {
 }
 
 export class LimitTally {
+  /** Returns how much of a rate the callers of this member use; null if that is not known. The enforcement of rates sets it. */
+  rateUse: (limit: Limit, rate: Rate) => number | null = () => null;
   readonly #limits: () => readonly Limit[];
   readonly #log: Logger;
   readonly #clock: Pick<Clock, "nowMs">;
@@ -44,7 +47,7 @@ export class LimitTally {
     count.reached += 1;
     const nowMs = this.#clock.nowMs();
     if (nowMs < count.nextLogMs) return;
-    const effect = QUOTAS.some((quota) => quota === measure) ? "writes are refused" : "calls are delayed";
+    const effect = isQuota(measure) ? "writes are refused" : "calls are delayed";
     this.#log.warn(limit.isDryRun ? "a limit is reached in a dry run" : `a limit is reached: ${effect}`, {
       [limit.scope]: nameText(limit),
       measure,

@@ -35,6 +35,10 @@ export interface Limit extends LimitSubject, Readonly<Partial<Record<Measure, nu
 export const MAX_LIMITS = 256;
 export const MAX_LIMIT_NAME_BYTES = 1024;
 
+export function isQuota(measure: Measure): measure is Quota {
+  return measure === "keys" || measure === "bytes";
+}
+
 /** Returns a text that only this subject has. */
 export function subjectId({ scope, name }: LimitSubject): ByteString {
   return `${scope} ${name}`;

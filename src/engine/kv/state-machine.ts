@@ -127,6 +127,12 @@ export class KvStateMachine {
     return version === null ? undefined : textOfValue(version, true);
   }
 
+  /** Returns whether a command is known to repeat an earlier one, so that it would change nothing. */
+  isRepetition(command: Command): boolean {
+    const isRouted = command.routed !== null && this.#retries.sessions.admission(command.routed) !== "new";
+    return isRouted || this.#retries.hasRequest(command);
+  }
+
   /** Applies the entry at `index`, which must be the next one, at once. */
   apply(index: number, command: Command): CommandResult {
     let result = this.begin(index, command);

@@ -9,6 +9,7 @@ type Readable =
   | "auth"
   | "clusterInfo"
   | "isApplying"
+  | "isRepetition"
   | "freezeWithHistory"
   | "freezeStore";
 

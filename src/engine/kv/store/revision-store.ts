@@ -58,6 +58,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
   readonly history = new History(this);
   readonly stamps = new Stamps(this);
   counts = new StoreCounts();
+  onResize: StoreReader["onResize"] = null;
   #revision: Revision = 1;
   #compactedRevision: Revision = 0;
   #size = 0;
@@ -371,6 +372,14 @@ export class RevisionStore implements StoreReader, QueriedStore {
     const from = wasLive ? versions.lease(former) : NO_LEASE;
     const to = versions.lease(id);
     if (from !== to) this.leases.move(key ?? this.keyOf(id), from, to);
+    this.onResize?.(
+      key ?? this.keyOf(id),
+      (isLive ? this.#sizeOf(id) : 0) - (wasLive ? this.#sizeOf(former) : 0),
+    );
+  }
+
+  #sizeOf(id: VersionId): number {
+    return this.numberOf(id, "keyLength") + this.numberOf(id, "valueLength");
   }
 
   #hasUnfreed(end: Revision): boolean {

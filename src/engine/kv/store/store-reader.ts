@@ -28,6 +28,8 @@ export interface StoreReader {
   readonly stamps: Pick<Stamps, "at" | "firstRevision" | "timeMs">;
   readonly counts: StoreCounts;
   readonly usage: StoreUsage;
+  /** Gets each change of a key, with the bytes that key and value have gained by it. Only api/limits/ sets it. */
+  onResize: ((key: ByteString, bytes: number) => void) | null;
   /** How many keys long work may handle in one step. */
   readonly stepKeys: number;
   /** Returns the pace for one piece of long work. */

@@ -84,6 +84,11 @@ export function* runTransaction(run: Run, transaction: Transaction): Steps<Trans
   return { kind: "done", result: yield* perform(run, decided) };
 }
 
+/** Returns the operations that the comparisons choose. Changes nothing. */
+export function* chosenOperations(run: Run, transaction: Transaction): Steps<readonly Single[]> {
+  return flattened(yield* decide(run, transaction), []);
+}
+
 /** Returns the oldest revision that a transaction names; Infinity if there is none. */
 export function oldestRevisionOf(operation: Operation): Revision {
   if (operation.kind === "range") return operation.revision > 0 ? operation.revision : Infinity;
