@@ -1,4 +1,5 @@
 /** What the services of etcd have in common: each method turns the bytes of a request into those of its response. */
+import { followed } from "../load/long-answers.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
@@ -82,7 +83,9 @@ function succeed(call: ServerCall, message: Buffer | LongMessage): void {
     const what = `a response of ${message.byteLength} bytes, the limit is ${MAX_RESPONSE_BYTES}: set "limit"`;
     return call.fail(new GrpcError(STATUS.resourceExhausted, what));
   }
-  call.sendLong(isWhole ? { byteLength: message.length, pieces: piecesOf(message) } : message);
+  call.sendLong(
+    followed(call, isWhole ? { byteLength: message.length, pieces: piecesOf(message) } : message),
+  );
   call.end();
 }
 

@@ -7,8 +7,10 @@ import { SlowLog } from "../../base/observability/slow-log.ts";
 import type { Clock } from "../../engine/node/clock.ts";
 import type { Caller } from "../etcd/store-access.ts";
 import { pathsWhere } from "../../net/methods.ts";
+import { SMALL_BYTES } from "../etcd/long-result.ts";
 import { statusName } from "../metrics/call-metrics.ts";
 import type { CallListener, FinishedCall } from "./finished-calls.ts";
+import { isSending, whenSent } from "./long-answers.ts";
 
 /** The status of a cluster waits for members that are down. */
 const WAITING = pathsWhere(({ untimed }, path) => untimed === true || path === "/raft.FrontEnd/Status");
@@ -27,9 +29,9 @@ export function callLog(
 
   /** `describe` is called at once or never. */
   const judge = (times: Times, mayBeSlow: boolean, hasKeys: boolean, describe: () => LogFields): void => {
-    const { tookMs, limitMs = 0, storeMs = 0 } = times;
+    const { tookMs, storeMs = 0 } = times;
     const fields = (): LogFields => ({ ...describe(), ...rounded(times) });
-    const isSlow = mayBeSlow && (tookMs - limitMs >= callMs || (hasKeys && storeMs >= applyMs));
+    const isSlow = mayBeSlow && (tookMs >= callMs || (hasKeys && storeMs >= applyMs));
     if (isSlow) slowLog.add(tookMs, fields);
     // A flood of slow calls is summarised, so they need this line, too.
     if (isDebug) log.debug("call", fields());
@@ -37,7 +39,8 @@ export function callLog(
 
   return (finished) => {
     const { kind, elapsedMs, call } = finished;
-    if (elapsedMs < leastMs || kind === "events") return;
+    const isLong = finished.bytesOut > SMALL_BYTES && isSending(call);
+    if ((elapsedMs < leastMs && !isLong) || kind === "events") return;
     if (kind === "request")
       return isDebug ? log.debug("request on a stream", descriptionOf(finished)) : undefined;
     const { path } = finished;
@@ -46,7 +49,12 @@ export function callLog(
     const endMs = clock.nowMs();
     const times = timesOf(call, elapsedMs, endMs);
     const hasKeys = finished.uses().length > 0;
-    judge(times, mayBeSlow, hasKeys, () => descriptionOf(finished));
+    if (!isLong) return judge(times, mayBeSlow, hasKeys, () => descriptionOf(finished));
+    const description = descriptionOf(finished);
+    whenSent(call, () => {
+      const sendMs = clock.nowMs() - endMs;
+      judge({ ...times, tookMs: elapsedMs + sendMs, sendMs }, mayBeSlow, hasKeys, () => description);
+    });
   };
 }
 
@@ -64,10 +72,8 @@ export function applyLog(
 /** The parts add up to `tookMs`. A call that never came to the store has none. */
 interface Times {
   readonly tookMs: number;
-  /** Receiving the request, and waiting for its turn. */
+  /** Receiving the request, and waiting for its turn or for a limit. */
   readonly queueMs?: number;
-  /** Delayed by a limit. */
-  readonly limitMs?: number;
   /** Until a write was committed and applied, or the leader had confirmed a read. */
   readonly raftMs?: number;
   /** Reading the store, and building the answer. */

@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { callLog } from "../../../src/api/load/call-log.ts";
 import type { FinishedCall } from "../../../src/api/load/finished-calls.ts";
+import { followed } from "../../../src/api/load/long-answers.ts";
 import { humanLine, jsonLine, type LogFields } from "../../../src/base/observability/log-line.ts";
 import type { ServerCall } from "../../../src/net/grpc/server/server-call.ts";
 
@@ -18,6 +19,7 @@ function ended(path: string, elapsedMs: number, parts: object = {}, isDebug = fa
     replyError: null,
     ...parts,
   } as unknown as ServerCall;
+  const answer = "isLong" in parts ? followed(call, { byteLength: 1, pieces: [] }) : null;
   const finished: FinishedCall = {
     kind: "call",
     path,
@@ -26,7 +28,7 @@ function ended(path: string, elapsedMs: number, parts: object = {}, isDebug = fa
     hasFailed: false,
     elapsedMs,
     bytesIn: 20,
-    bytesOut: 900,
+    bytesOut: 9000,
     client: () => ({ address: "::1", port: 5, user: "batch" }),
     uses: () => [{ kind: "read", key: "/a/", rangeEnd: "\xff", bytes: 9 }],
   };
@@ -38,6 +40,7 @@ function ended(path: string, elapsedMs: number, parts: object = {}, isDebug = fa
   )(finished);
   const send = (): void => {
     nowMs += 500;
+    answer?.release?.();
   };
   return { lines, send };
 }
@@ -46,7 +49,7 @@ test("a slow call is logged with its client, range, sizes and times", () => {
   const who = { client: "[::1]:5", user: "batch", method: RANGE, key: "/a/", rangeEnd: { base64: "/w==" } };
   const times = { tookMs: 400, queueMs: 10, raftMs: 340, storeMs: 50 };
   expect(ended(RANGE, 400, { raftBeganMs: 9610, raftEndedMs: 9950 }).lines).toEqual([
-    ["slow call", { ...who, status: "OK", bytesIn: 20, bytesOut: 900, ...times }],
+    ["slow call", { ...who, status: "OK", bytesIn: 20, bytesOut: 9000, ...times }],
   ]);
 });
 
@@ -64,6 +67,13 @@ test.each<[string, string, number, object, boolean]>([
       .lines.map(([message]) => message)
       .join(),
   ).toBe(expected);
+});
+
+test("the time to send a long answer counts", () => {
+  const { lines, send } = ended(RANGE, 5, { isLong: true });
+  expect(lines).toEqual([]);
+  send();
+  expect(lines).toMatchObject([["slow call", { tookMs: 505, sendMs: 500 }]]);
 });
 
 test.each([jsonLine, humanLine])("a key cannot control the terminal that shows the log", (format) => {
