@@ -1,0 +1,83 @@
+/** Calls wait at the gate of a real gRPC server, while the time of the rates stands still. */
+import { expect, test } from "bun:test";
+import { demands } from "../../../src/api/limits/call-demand.ts";
+import { RateGate } from "../../../src/api/limits/rate-gate.ts";
+import { Rates } from "../../../src/api/limits/rates.ts";
+import { RpcServer } from "../../../src/api/rpc-server.ts";
+import { DEFAULT_REQUEST_LIMITS } from "../../../src/api/etcd/request-limits.ts";
+import { waitUntil, deadlineIn } from "../../../src/base/deadline.ts";
+import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
+import type { StateReader } from "../../../src/engine/kv/state-reader.ts";
+import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
+import { memoryConnection } from "../../../src/net/grpc/memory-socket.ts";
+import { frameMessage } from "../../../src/net/grpc/message.ts";
+import { callUnary } from "../../../src/net/grpc/server/unary-call.ts";
+import { unary } from "../../../src/net/grpc/server/unary-method.ts";
+import { VirtualClock } from "../../engine/node/virtual-clock.ts";
+
+const PUT = "/etcdserverpb.KV/Put";
+const TXN = "/etcdserverpb.KV/Txn";
+const NATIVE_PUT = "/raft.FrontEnd/Put";
+
+function putOf(key: string, valueBytes = 1): Buffer {
+  return encodeMessage([
+    [1, key],
+    [2, "v".repeat(valueBytes)],
+  ]);
+}
+
+async function gated() {
+  const clock = new VirtualClock();
+  const rates = new Rates({ clock, tally: { reached: () => {}, used: () => {} }, tell: () => {} });
+  rates.follow([{ scope: "prefix", name: "/a/", writesPerSecond: 1, isDryRun: false }]);
+  const gate = new RateGate({
+    rates,
+    demands: demands({} as StateReader, DEFAULT_REQUEST_LIMITS),
+    rights: { allows: () => true, userOf: () => "" },
+    clock,
+  });
+  const server = new RpcServer({ gate });
+  const method = unary((_, call) => call.reply(Buffer.from("served")), server.queue);
+  server.addMethods([PUT, TXN, NATIVE_PUT].map((path) => [path, method]));
+  const connection = memoryConnection({});
+  server.serve(connection.server);
+  const client = new GrpcClient("", { maxMessageBytes: Infinity, open: () => connection.client });
+  const send = (path: string, request: Buffer, timeoutMs = Infinity): Promise<string> =>
+    new Promise((resolve) => {
+      callUnary(client, path, frameMessage(request), { timeoutMs }, (answer, { error }) =>
+        resolve(answer?.toString() ?? `${error?.message}`),
+      );
+    });
+  const untilWaiting = async (count: number): Promise<void> =>
+    expect(await waitUntil(deadlineIn(60_000), async () => gate.waiting.size === count)).toBe(true);
+  expect(await send(PUT, putOf("/a/first"))).toBe("served");
+  return { clock, rates, gate, send, untilWaiting, [Symbol.dispose]: () => client.close() };
+}
+
+test("Q3: a call passes more waiting ones of its connection than there is room for", async () => {
+  using port = await gated();
+  const flood = Array.from({ length: 100 }, () => port.send(PUT, putOf("/a/k", 100_000)));
+  await port.untilWaiting(100);
+  expect(await port.send(PUT, putOf("/b/k", 100_000))).toBe("served");
+  port.rates.follow([]);
+  await port.clock.advance(0);
+  expect(new Set(await Promise.all(flood))).toEqual(new Set(["served"]));
+  expect(port.gate.asideBytes).toBe(0);
+});
+
+test.each([
+  [PUT, putOf("/a/k")],
+  [NATIVE_PUT, putOf("/a/k")],
+  [TXN, encodeMessage([[3, encodeMessage([[2, putOf("/a/k")]])]])],
+])("Q3: %s is refused at its deadline, with the name of the limit", async (path, request) => {
+  using port = await gated();
+  // Without a deadline, these wait for 200 s.
+  for (let n = 0; n < 200; n++) void port.send(PUT, putOf("/a/k"));
+  await port.untilWaiting(200);
+  const answer = port.send(path, request, 100_000);
+  await port.untilWaiting(201);
+  await port.clock.advance(100_000);
+  expect(await answer).toContain(
+    'the limit of 1 writes per second for the prefix "/a/" has delayed the call until its deadline: nothing was written',
+  );
+});
