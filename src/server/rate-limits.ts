@@ -30,6 +30,7 @@ export function rateLimits(
   const rates = new Rates({ clock: systemClock, tally, tell: (uses) => reports.tell(uses) });
   const gate = new RateGate({ rates, demands: demands(machine, requestLimits), rights, clock: systemClock });
   const follow = (): void => rates.follow(machine.clusterInfo.limits);
+  tally.rateUse = (limit, rate) => rates.useOf(limit, rate);
   follow();
   onApplied(follow);
   return {

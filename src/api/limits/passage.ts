@@ -20,6 +20,8 @@ export class Passage {
   readonly #ahead: Charge[];
   readonly #parts: PassageParts;
   readonly #passed: Place[] = [];
+  /** The dry runs that count the answer, and would have delayed it. */
+  readonly #spared: RateQueue[] = [];
   #waiting: Place | null = null;
   #answerBytes = 0;
   #isFinished = false;
@@ -56,7 +58,11 @@ export class Passage {
         continue;
       }
       this.#parts.tally.reached(queue.limit, queue.rate);
-      if (queue.limit.isDryRun) continue;
+      if (queue.limit.isDryRun) {
+        if (amount === null) this.#spared.push(queue);
+        else queue.count(amount);
+        continue;
+      }
       this.#waiting = place;
       queue.add(place);
       return false;
@@ -77,6 +83,7 @@ export class Passage {
   /** Counts bytes of the answer; below 0 for those that its client has not taken after all. */
   answered(bytes: number): void {
     this.#answerBytes += bytes;
+    for (const queue of this.#spared) queue.count(bytes);
     for (const place of this.#passed) {
       if (place.amount !== null || (this.#answerBytes <= place.spent && !this.#isFinished)) continue;
       place.queue.spend(this.#answerBytes - place.spent);

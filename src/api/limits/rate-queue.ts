@@ -23,6 +23,9 @@ const REPORT_LIFE_MS = 300;
 const MAX_UNMEASURED = 4;
 const UNMEASURED_MS = 1000;
 
+/** The use is the mean of so many whole seconds. */
+const USE_SECONDS = 3;
+
 export interface Waiter {
   /** null: the size of an answer, which is not known yet. */
   readonly amount: number | null;
@@ -52,6 +55,8 @@ export class RateQueue {
   /** With the times at which they stop counting. */
   readonly #unmeasured = new Map<Waiter, number>();
   #lastAnswerBytes: number | null = null;
+  /** By the second of the clock. */
+  readonly #used = new Map<number, number>();
   #unreported = 0;
   #hasReportedWaiters = false;
   #timer: Timer | null = null;
@@ -117,9 +122,27 @@ export class RateQueue {
   /** A negative amount is given back. */
   spend(amount: number): void {
     this.#subtract(amount);
+    this.count(amount);
     this.#unreported += amount;
     this.#onNews();
     if (amount < 0) this.#wakeIn(0);
+  }
+
+  /** Adds to the use without spending, for a call that passes only because of a dry run. */
+  count(amount: number): void {
+    const second = Math.floor(this.#clock.nowMs() / 1000);
+    const used = this.#used.get(second);
+    this.#used.set(second, (used ?? 0) + amount);
+    if (used === undefined)
+      for (const old of this.#used.keys()) if (old < second - USE_SECONDS) this.#used.delete(old);
+  }
+
+  /** What the callers of this member have used per second lately. */
+  get use(): number {
+    const second = Math.floor(this.#clock.nowMs() / 1000);
+    let sum = 0;
+    for (let ago = 1; ago <= USE_SECONDS; ago++) sum += this.#used.get(second - ago) ?? 0;
+    return Math.max(0, Math.round(sum / USE_SECONDS));
   }
 
   /** Returns what the others do not know yet; null: nothing. */

@@ -1,7 +1,7 @@
 /** The rates of all limits at one member: which of them a call must pass, and what the members tell each other. */
 import type { ByteString } from "../../base/byte-string.ts";
 import { keysWithPrefix, type KeyRange } from "../../engine/kv/key-range.ts";
-import { RATES, subjectId, type Limit } from "../../engine/kv/limits.ts";
+import { RATES, subjectId, type Limit, type Rate } from "../../engine/kv/limits.ts";
 import type { Clock } from "../../engine/node/clock.ts";
 import { amountOf, type Demand } from "./call-demand.ts";
 import type { LimitTally } from "./limit-tally.ts";
@@ -29,6 +29,10 @@ interface Rated {
   readonly range: KeyRange | null;
 }
 
+function nameOf(limit: Limit, rate: Rate): ByteString {
+  return `${rate} ${subjectId(limit)}`;
+}
+
 export class Rates {
   /** Whether no limit has a rate. */
   isEmpty = true;
@@ -51,7 +55,7 @@ export class Rates {
     for (const limit of limits) {
       const range = limit.scope === "prefix" ? keysWithPrefix(limit.name) : null;
       for (const rate of RATES.filter((each) => limit[each] !== undefined)) {
-        const name = `${rate} ${subjectId(limit)}`;
+        const name = nameOf(limit, rate);
         const queue =
           former.get(name)?.queue ?? new RateQueue(limit, rate, this.#parts.clock, () => this.#reportSoon());
         queue.change(limit);
@@ -75,6 +79,11 @@ export class Rates {
     // The tightest comes first, so that a flood which waits for it takes nothing from those who share the others.
     charges.sort((a, b) => b.queue.durationOf(b.amount) - a.queue.durationOf(a.amount));
     return new Passage(charges, this.#parts);
+  }
+
+  /** Returns what the callers of this member use per second; null for an unknown rate. */
+  useOf(limit: Limit, rate: Rate): number | null {
+    return this.#byName.get(nameOf(limit, rate))?.queue.use ?? null;
   }
 
   /** Takes the report of another member. */

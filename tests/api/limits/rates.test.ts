@@ -13,7 +13,7 @@ const LIST: Access = { isWrite: false, range: keysWithPrefix("/"), bytes: null }
 function clusterWith(numbers: Partial<Limit>) {
   const clock = new VirtualClock();
   const state = { served: [0, 0, 0], reached: 0, reports: 0, down: -1 };
-  const tally = { reached: () => void (state.reached += 1), used: () => {} };
+  const tally = { reached: () => void (state.reached += 1) };
   const members: Rates[] = [0, 1, 2].map(
     (id) =>
       new Rates({
@@ -54,7 +54,7 @@ function clusterWith(numbers: Partial<Limit>) {
     return state.served.reduce((sum, each) => sum + each);
   };
   set(numbers);
-  return { clock, state, set, call, flood, servedIn };
+  return { clock, members, state, set, call, flood, servedIn };
 }
 
 test.each([
@@ -110,4 +110,12 @@ test("a dry run only counts, and other keys and users have no rate", () => {
   expect(call(0, { ...PUT, range: singleKey("/a0") }, () => {})).toBeNull();
   set({ scope: "user", name: "batch", writesPerSecond: 1 });
   expect(["batch", "web"].map((user) => call(0, PUT, () => {}, user) !== null)).toEqual([true, false]);
+});
+
+test("the use of a rate includes the calls that a dry run lets pass", async () => {
+  const { clock, call, members } = clusterWith({ writesPerSecond: 1, isDryRun: true });
+  for (let n = 0; n < 30; n++) call(0, PUT, () => {});
+  await clock.advance(1000);
+  const limit: Limit = { scope: "prefix", name: "/a/", isDryRun: true };
+  expect(members.map((member) => member.useOf(limit, "writesPerSecond"))).toEqual([10, 0, 0]);
 });
