@@ -21,6 +21,7 @@ import type { CallerRights } from "../net/wire/wire.ts";
 import { callerRights } from "../auth/caller-rights.ts";
 import { Tokens } from "../auth/tokens.ts";
 import { relayedBackup } from "../api/backup/backup-relay.ts";
+import { loadService } from "../api/load/load-service.ts";
 import { CallMetrics } from "../api/metrics/call-metrics.ts";
 import { httpService, type Pages } from "../api/http/http-service.ts";
 import { authorityOf } from "../auth/rights.ts";
@@ -231,6 +232,7 @@ async function serve(
     savedRightsOf,
   });
   rpcServer.add("FrontEnd", service);
+  rpcServer.add("Load", loadService(current, null));
   rpcServer.add("Backup", relayedBackup(current));
   rpcServer.addMethods(etcdRoutes(router, current, rpcServer.queue));
   await rpcServer.listen(hosts, config.frontEnd.port);

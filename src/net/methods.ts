@@ -114,6 +114,9 @@ const SERVICES: Readonly<Record<string, Readonly<Record<string, MethodRow>>>> = 
     ReadHash: { rights: "cluster", frontend: "own", untimed: true, harmless: true },
     ReportArchived: { rights: "cluster", frontend: "own", untimed: true, harmless: true },
   },
+  "raft.Load": {
+    Top: { rights: "cluster", frontend: "own", json: ["raftkv/Top"], harmless: true },
+  },
   "etcdserverpb.KV": {
     Range: { rights: "keys", frontend: "byRequest", json: ["kv/range"], largeAnswer: true, harmless: true },
     RangeStream: { rights: "keys", frontend: "own", stream: "server" },

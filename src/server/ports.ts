@@ -47,6 +47,7 @@ export class Ports {
       if (at.serves === "metrics") return server;
       server.add("KeyValueStore", calls);
       server.add("FrontEnd", frontEnd.handlers);
+      server.add("Load", frontEnd.load);
       server.add("Backup", frontEnd.backup);
       server.addMethods(etcd.methods);
       if (calls === keyValueStore) server.addMethods([services.rates.reportMethod]);

@@ -10,6 +10,7 @@ import { serverFiles } from "../engine/storage/server-files.ts";
 import { saveUsers, scrubbedUsers, usersPath } from "../engine/storage/users-file.ts";
 import { callerRights } from "../auth/caller-rights.ts";
 import { EtcdServices } from "../api/etcd/services.ts";
+import { Accounting } from "../api/load/accounting.ts";
 import { FinishedCalls } from "../api/load/finished-calls.ts";
 import { Tokens } from "../auth/tokens.ts";
 import { serverHealth } from "../api/http/member-health.ts";
@@ -27,7 +28,7 @@ import type { MemberFiles } from "./files.ts";
 import { encodeUsers } from "./start/first-users.ts";
 import type { ServerProcess } from "./options.ts";
 import { rateLimits, type RateLimits } from "./rate-limits.ts";
-import { newSecret, systemClock, timeOfDay } from "./system.ts";
+import { newSecret, randomInt, systemClock, timeOfDay } from "./system.ts";
 import { usageMeter } from "./usage-meter.ts";
 import { vitalsOf } from "./vitals.ts";
 
@@ -69,8 +70,12 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
   server.metrics.calls.finished = finished;
   finished.listen(callLog(log, options.config.slow, systemClock));
   server.metrics.work.onApplied = applyLog(log, options.config.slow);
+  const accounting = options.config.hasAccounting
+    ? new Accounting({ calls: finished, clock: systemClock, timeOfDay, randomInt })
+    : null;
+  const observed = { ...engine, finished };
   const etcd = new EtcdServices({
-    ...engine,
+    ...observed,
     members,
     log,
     progressMs: options.progressMs,
@@ -94,11 +99,12 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
   });
   for (const [path] of etcd.methods) access.checkedLater.add(path);
   const context = nativeContext(server, files, engine, access, members, etcd);
-  const frontEnd = new MemberFrontEnd({ ...context, via: options.via });
+  const frontEnd = new MemberFrontEnd({ ...context, via: options.via, accounting });
   const rates = rateLimits(server, engine, files.identity.clusterId, rights, etcd.limitTally);
   const stop = (): void => {
     rates.stop();
     etcd.stop();
+    accounting?.stop();
     frontEnd.close();
   };
   return {

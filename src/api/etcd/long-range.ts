@@ -32,6 +32,7 @@ export async function inTurns<R>(
       await repaired(queue, call, steps, step.value);
       continue;
     }
+    if (step.value === undefined) call.steps += 1;
     const keeps = step.value ?? Math.max(1, kept);
     call.hold((keeps - kept) * REFERENCE_BYTES);
     kept = keeps;

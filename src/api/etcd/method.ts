@@ -13,6 +13,7 @@ import type { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { WatchHub } from "../../engine/watch/watch-hub.ts";
 import type { Rights } from "../../auth/rights.ts";
 import { argumentError } from "../../net/wire/etcd-errors.ts";
+import type { StreamSteps } from "../load/finished-calls.ts";
 import type { ResponseHeaders } from "./header.ts";
 import { checkLeader, type LeaderContext } from "./leader-requirement.ts";
 import { requestCursor } from "./request-cursor.ts";
@@ -27,6 +28,7 @@ export interface EtcdContext extends LeaderContext {
   readonly access: StoreAccess;
   readonly rights: Rights;
   readonly headers: ResponseHeaders;
+  readonly finished?: StreamSteps | undefined;
   readonly hub: WatchHub;
   readonly leaseClock: LeaseClock;
   /** Of writes and transactions. */

@@ -46,11 +46,18 @@ export interface FinishedCall {
 export type CallListener = (finished: FinishedCall) => void;
 
 /** What a stream reports while it lasts. */
-export type StreamSteps = Pick<FinishedCalls, "step">;
+export type StreamSteps = Pick<FinishedCalls, "step" | "watchStreams">;
+
+export interface OpenWatches {
+  readonly call: ServerCall;
+  readonly watches: ReadonlyMap<unknown, { readonly range: KeyRange; readonly isLagging: boolean }>;
+}
 
 const NO_USES: readonly KeyUse[] = [];
 
 export class FinishedCalls {
+  /** The streams that are open. */
+  readonly watchStreams = new Set<OpenWatches>();
   readonly #guard: Pick<Guard, "trust">;
   readonly #listeners: CallListener[] = [];
   #finished: Description | null = null;

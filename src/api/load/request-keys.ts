@@ -19,7 +19,7 @@ export interface KeyUse {
 export const MAX_KEY_BYTES = 256;
 
 /** Of one request. The rest is not looked at. */
-const MAX_USES = 256;
+export const MAX_USES = 256;
 const MAX_DEPTH = 8;
 
 /** All requests with a key or a name have it in this field, except for comparisons. */
@@ -50,8 +50,9 @@ function beginning(request: MessageCursor): ByteString {
 function parts(readers: () => Readonly<Record<number, Reader>>): Reader {
   let byField: Readonly<Record<number, Reader>> | undefined;
   return (request, uses, depth) => {
+    if (depth >= MAX_DEPTH) return;
     byField ??= readers();
-    for (let fields = 0; fields < MAX_USES && uses.length < MAX_USES && depth < MAX_DEPTH; fields++) {
+    for (let fields = 0; fields < MAX_USES && uses.length < MAX_USES; fields++) {
       const tag = request.nextTag();
       if (tag === null) return;
       const read = tag === bytesTag(tag >>> 3) ? byField[tag >>> 3] : undefined;

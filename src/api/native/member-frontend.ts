@@ -9,6 +9,7 @@ import { Membership } from "../../client/membership.ts";
 import type { ReportArgs } from "../../net/wire/backup-wire.ts";
 import { tellMembers } from "../backup/backup-relay.ts";
 import { backupService } from "../backup/backup-service.ts";
+import { loadService, type OwnLoad } from "../load/load-service.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { frontEndService, noServerManager } from "./frontend-service.ts";
 import { serverStatus, type ServiceContext } from "./key-value-service.ts";
@@ -18,11 +19,13 @@ import { withNames } from "../../client/member-names.ts";
 interface MemberContext extends ServiceContext {
   /** Servers that this one reaches at another address than the others do. */
   readonly via: readonly PeerAddress[];
+  readonly accounting: OwnLoad["accounting"];
 }
 
 export class MemberFrontEnd {
   readonly handlers: Handlers<"FrontEnd">;
   readonly backup: Handlers<"Backup">;
+  readonly load: Handlers<"Load">;
   readonly #context: MemberContext;
   readonly #current: CurrentCluster;
   #isClosed = false;
@@ -49,6 +52,13 @@ export class MemberFrontEnd {
       return tellMembers(current, report, call, context.identity.serverId);
     });
     this.backup = backupService({ ...context, tellOthers });
+    const load = loadService(current, { ...context, names: () => serverStatus(context).names ?? [] });
+    this.load = {
+      Top: this.#connected(async (args, call) => {
+        if (args.to === undefined && !hasMembers(current, context)) await current.refresh();
+        return load.Top(args, call);
+      }),
+    };
     this.handlers = {
       ...service,
       Status: this.#connected(async (request, call) => {

@@ -41,6 +41,8 @@ export interface Config {
   readonly corruptCheckMs: number;
   readonly tokenLifetimeMs: number;
   readonly logLevel: LogLevel;
+  /** Whether a member counts the load of clients and prefixes. */
+  readonly hasAccounting: boolean;
   /** From how long a whole call, or its work in the store, is logged as slow. */
   readonly slow: { readonly callMs: number; readonly applyMs: number };
 }
@@ -207,6 +209,7 @@ function configOf(values: SettingValues, path: string): Config {
     corruptCheckMs: Raft.corrupt_check_ms,
     tokenLifetimeMs: Auth.token_lifetime_ms,
     logLevel: Log.level,
+    hasAccounting: Log.accounting,
     slow: { callMs: Log.slow_call_ms, applyMs: Log.slow_apply_ms },
   };
 }

@@ -72,6 +72,7 @@ export const SETTINGS = {
   },
   Log: {
     level: setting("info", inAnyCase(oneOf(LOG_LEVELS))),
+    accounting: setting("true", truth),
     slow_call_ms: setting("300", integer(1, 31_536_000_000)),
     slow_apply_ms: setting("100", integer(1, 31_536_000_000)),
   },

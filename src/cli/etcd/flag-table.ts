@@ -37,6 +37,7 @@ export const OWN_FLAGS = {
   rejoin: flag(
     "Not in etcd: create the files of this member again after its disk was lost, while all others are running",
   ),
+  "no-accounting": flag('Not in etcd: do not count the load of clients and prefixes for "raftkv top"'),
   "auto-rejoin": flag(
     "Not in etcd: rejoin without a command if this member has no data, and a running cluster knows it",
   ),

@@ -40,6 +40,7 @@ export interface Services {
   readonly Backup: RpcDefinitions;
   readonly FrontEnd: RpcDefinitions;
   readonly KeyValueStore: RpcDefinitions;
+  readonly Load: RpcDefinitions;
 }
 
 export type ServiceName = keyof Services;
@@ -54,6 +55,7 @@ export const services: Services = {
   Backup: serviceOf("Backup"),
   FrontEnd: serviceOf("FrontEnd"),
   KeyValueStore: serviceOf("KeyValueStore"),
+  Load: serviceOf("Load"),
 };
 
 function loadSchema(): protobuf.Root {

@@ -1,6 +1,12 @@
 /** The messages of the service Load in raft.proto, which documents the fields. */
 import type { Rpc } from "./wire.ts";
 
+export const TOP = "/raft.Load/Top";
+
+/** The highest `seconds` and `limit`. */
+export const MAX_SECONDS = 30;
+export const MAX_ROWS = 200;
+
 export interface TopArgs {
   readonly seconds: number;
   readonly limit: number;

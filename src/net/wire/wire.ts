@@ -10,6 +10,7 @@ import type { Access } from "../../engine/kv/auth/permission.ts";
 import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { LongIds } from "../../engine/storage/member-ids.ts";
 import type { BackupRpcs } from "./backup-wire.ts";
+import type { LoadRpcs } from "./load-wire.ts";
 
 export type WireCode =
   | "OK"
@@ -442,4 +443,5 @@ export interface ServiceRpcs {
   readonly Backup: BackupRpcs;
   readonly FrontEnd: FrontEndRpcs;
   readonly KeyValueStore: KeyValueStoreRpcs;
+  readonly Load: LoadRpcs;
 }

@@ -143,8 +143,10 @@ function keepAlive(context: EtcdContext): Method {
     for (let attempts = 0; attempts < MAX_RENEWAL_ATTEMPTS; attempts++) {
       const fields = await ask(call, request, () => writingKeysOf(id, machine.store));
       // The lease 0 does not exist, and its answer has no fields either.
-      if (fields.length > 0 || id === NO_LEASE)
-        return Buffer.concat([headers.field(machine.revision), fields]);
+      if (fields.length === 0 && id !== NO_LEASE) continue;
+      const response = Buffer.concat([headers.field(machine.revision), fields]);
+      context.finished?.step("request", call, request.length, response.length, null);
+      return response;
     }
     throw etcdError("request timed out");
   };

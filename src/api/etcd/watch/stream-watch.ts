@@ -8,6 +8,7 @@ import { prefixOf } from "../../../net/grpc/message.ts";
 import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { EventResponses, Selection } from "./event-responses.ts";
+import type { StreamSteps } from "../../load/finished-calls.ts";
 import { WAIT } from "../damaged-value.ts";
 import { underPin } from "../long-range.ts";
 import { SMALL_BYTES } from "../long-result.ts";
@@ -24,6 +25,7 @@ export interface WatchOwner {
   readonly responses: EventResponses;
   readonly call: ServerCall;
   readonly outbox: WatchOutbox;
+  readonly finished?: StreamSteps | undefined;
   /** The watch has ended because the changes that it needs next were compacted. */
   compacted(watchId: WatchId, compactRevision: Revision): void;
   /** Events in the outbox were dropped, so the progress notices behind them are not true. */
@@ -55,6 +57,11 @@ export class StreamWatch implements WatchReceiver {
 
   get range(): KeyRange {
     return this.#creation.range;
+  }
+
+  /** Whether it reads the history, because its client is slow or has begun in the past. */
+  get isLagging(): boolean {
+    return !this.#watch.knows(Infinity);
   }
 
   start(): void {
@@ -144,6 +151,14 @@ export class StreamWatch implements WatchReceiver {
     const messages = responses.messages(selection, this.#id, revision, this.#creation.mayBeSplit);
     this.#hasSent ||= messages.length > 0;
     const byteLength = messages[0]?.byteLength ?? 0;
+    if (messages.length > 0)
+      this.#owner.finished?.step(
+        "events",
+        this.#owner.call,
+        0,
+        Math.max(byteLength, selection.bytes),
+        this.range,
+      );
     if (byteLength > MAX_RESPONSE_BYTES) {
       pin?.release();
       const what = `a response of ${byteLength} bytes, the limit is ${MAX_RESPONSE_BYTES}: set "fragment"`;

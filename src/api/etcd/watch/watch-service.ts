@@ -15,6 +15,7 @@ import { EventResponses } from "./event-responses.ts";
 import type { ResponseHeaders } from "../header.ts";
 import { lossOfLeader, type LeaderContext } from "../leader-requirement.ts";
 import type { StoreAccess } from "../store-access.ts";
+import type { OpenWatches, StreamSteps } from "../../load/finished-calls.ts";
 import { StreamWatch, type WatchOwner } from "./stream-watch.ts";
 import {
   decodeWatchRequest,
@@ -28,6 +29,7 @@ import { WatchOutbox } from "./watch-outbox.ts";
 export interface WatchContext extends LeaderContext {
   readonly access: Pick<StoreAccess, "ready" | "resumed">;
   readonly rights: Pick<Rights, "check" | "refusalOf" | "latest" | "onChange" | "isCatchingUp">;
+  readonly finished?: StreamSteps | undefined;
   readonly hub: WatchHub;
   readonly headers: ResponseHeaders;
   /** Watches that are behind wait here for their turn, so that they delay no heartbeat. */
@@ -60,6 +62,8 @@ class WatchStream implements WatchOwner {
   readonly responses: EventResponses;
   readonly call: ServerCall;
   readonly outbox: WatchOutbox;
+  readonly finished: StreamSteps | undefined;
+  readonly #open: OpenWatches;
   readonly failure = Promise.withResolvers<never>();
   readonly #context: WatchContext;
   readonly #stream: ServerStream;
@@ -80,6 +84,9 @@ class WatchStream implements WatchOwner {
     this.call = stream.call;
     this.outbox = new WatchOutbox(stream, context.queue);
     this.#stream = stream;
+    this.finished = context.finished;
+    this.#open = { call: stream.call, watches: this.#watches };
+    this.finished?.watchStreams.add(this.#open);
     this.#forget = context.rights.onChange(() => this.#rightsChanged());
   }
 
@@ -100,6 +107,7 @@ class WatchStream implements WatchOwner {
 
   close(): void {
     this.#forget();
+    this.finished?.watchStreams.delete(this.#open);
     this.outbox.close();
     this.#progress?.cancel();
     for (const watch of this.#watches.values()) watch.close();
@@ -124,6 +132,13 @@ class WatchStream implements WatchOwner {
   /** Throws GrpcError if the message is malformed. */
   #handle(message: Buffer): Promise<void> | void {
     const request = decoded(message);
+    this.finished?.step(
+      "request",
+      this.call,
+      message.length,
+      0,
+      request?.kind === "create" ? request.range : null,
+    );
     switch (request?.kind) {
       case "create":
         return this.#create(request);

@@ -143,6 +143,7 @@ function configOf(flags: Flags): Config {
   return {
     ...config,
     corruptCheckMs: flags["corrupt-check-time"] ?? config.corruptCheckMs,
+    hasAccounting: !flags["no-accounting"],
     slow: {
       callMs: flags["warning-unary-request-duration"] || config.slow.callMs,
       applyMs: flags["warning-apply-duration"] || config.slow.applyMs,

@@ -80,6 +80,8 @@ export class ServerCall implements StreamListener {
   /** Of messages with their prefixes. What is sent counts when it is handed over, however slowly the client reads. */
   receivedBytes = 0;
   sentBytes = 0;
+  /** How often long work for this call has paused for other calls. */
+  steps = 0;
   readonly connection: ByteStream;
   readonly #fields: readonly HeaderField[];
   readonly #stream: Stream;

@@ -1,6 +1,6 @@
 import { describeError } from "../../../base/errors.ts";
 import { MessageStream } from "../message-stream.ts";
-import type { CallHandler, Method, ServerCall } from "./server-call.ts";
+import { CALL_BYTES, type CallHandler, type Method, type ServerCall } from "./server-call.ts";
 import { callErrorOf, GrpcError, STATUS } from "../status.ts";
 import { TurnQueue } from "./turn-queue.ts";
 import { raise } from "../tcp-socket.ts";
@@ -74,6 +74,11 @@ export class ServerStream extends MessageStream implements CallHandler {
       if (signal.aborted) resolve();
       else signal.addEventListener("abort", () => resolve());
     });
+  }
+
+  override message(message: Buffer): void {
+    if (!this.call.isOver && message.length <= CALL_BYTES) this.call.request ??= message;
+    super.message(message);
   }
 
   ended(): void {

@@ -1,0 +1,138 @@
+/** Counts what the clients of this member have caused, in one set of tables for each of the last seconds. Nothing of it is replicated. */
+import type { Clock, Timer } from "../../engine/node/clock.ts";
+import { COST, figuresOf, prefixOf, shares } from "./call-cost.ts";
+import { Figures } from "./figures.ts";
+import { watchOf, type FinishedCall, type FinishedCalls } from "./finished-calls.ts";
+import { LoadTables } from "./load-tables.ts";
+import { MAX_SECONDS, TOP } from "../../net/wire/load-wire.ts";
+
+/** So many calls of a second are all counted, and as many failures. Of further ones, a random sample is. */
+const EXACT_CALLS = 1000;
+const SAMPLE_ONE_IN = 16;
+/** A larger call is always counted: that takes little time beside serving it. */
+const LARGE_BYTES = 32 * 1024;
+
+/** The rows that the tables of a past second keep. */
+const RECENT = { seconds: 6, rows: 256 };
+const OLD_ROWS = 64;
+
+/** Of more watches, a sample is looked at. */
+const EXACT_WATCHES = 4000;
+
+export interface AccountingParts {
+  readonly calls: FinishedCalls;
+  readonly clock: Pick<Clock, "setTimer">;
+  /** Seconds begin by it, so that all members have the same window. */
+  readonly timeOfDay: () => number;
+  /** Returns an integer from `min` to `max`. */
+  readonly randomInt: (min: number, max: number) => number;
+}
+
+interface Second {
+  readonly number: number;
+  readonly tables: LoadTables;
+}
+
+export class Accounting {
+  readonly #parts: AccountingParts;
+  readonly #startMs: number;
+  #seconds: readonly Second[] = [];
+  /** Of this second; null: it has had no call. */
+  #current: LoadTables | null = null;
+  #timer: Timer | null = null;
+  #exactCalls = EXACT_CALLS;
+  #exactFailures = EXACT_CALLS;
+  #untilSample = 1;
+
+  constructor(parts: AccountingParts) {
+    this.#parts = parts;
+    this.#startMs = parts.timeOfDay();
+    parts.calls.listen((finished) => this.#sample(finished));
+  }
+
+  /** Returns the load of so many whole seconds and of the present one, with the watches that are open. */
+  read(seconds: number): { readonly windowMs: number; readonly tables: LoadTables } {
+    const nowMs = this.#parts.timeOfDay();
+    const now = Math.floor(nowMs / 1000);
+    const tables = new LoadTables();
+    for (const second of this.#seconds)
+      if (second.number >= now - seconds && second.number <= now) tables.addAll(second.tables);
+    const sinceMs = Math.max(1000 * (now - seconds), this.#startMs <= nowMs ? this.#startMs : 0);
+    const windowMs = Math.max(1, Math.round(nowMs - sinceMs));
+    this.#addWatches(tables, windowMs);
+    return { windowMs, tables };
+  }
+
+  stop(): void {
+    this.#timer?.cancel();
+    // Calls that end later must set no timer.
+    this.#current = new LoadTables();
+  }
+
+  #sample(finished: FinishedCall): void {
+    if (this.#exactCalls > 0) this.#exactCalls -= 1;
+    else if (finished.hasFailed && this.#exactFailures > 0) this.#exactFailures -= 1;
+    else if (finished.bytesIn + finished.bytesOut < LARGE_BYTES && finished.call.steps === 0) {
+      this.#untilSample -= 1;
+      if (this.#untilSample > 0) return;
+      // Clients that take turns would fool a fixed distance.
+      this.#untilSample = this.#parts.randomInt(1, 2 * SAMPLE_ONE_IN - 1);
+      return this.#count(finished, SAMPLE_ONE_IN);
+    }
+    this.#count(finished, 1);
+  }
+
+  #count(finished: FinishedCall, times: number): void {
+    const tables = this.#current ?? this.#beginSecond();
+    const { path } = finished;
+    if (path === TOP) return;
+    const uses = finished.uses();
+    const load = figuresOf(finished, uses);
+    const example = { method: path.slice(path.lastIndexOf("/") + 1), key: uses[0]?.key ?? "" };
+    tables.addClient(finished.client(), example, load, times);
+    for (const [prefix, share] of shares(load, uses)) tables.prefixes.add(prefix, share, times);
+    if (this.#exactCalls === 0) tables.total.isEstimate = true;
+  }
+
+  #beginSecond(): LoadTables {
+    const nowMs = this.#parts.timeOfDay();
+    const number = Math.floor(nowMs / 1000);
+    const past = this.#seconds.filter((each) => each.number >= number - MAX_SECONDS && each.number <= number);
+    // A timer may be early.
+    const second = past.at(-1)?.number === number ? past.pop() : undefined;
+    for (const each of past)
+      each.tables.shrink(each.number >= number - RECENT.seconds ? RECENT.rows : OLD_ROWS);
+    const tables = second?.tables ?? new LoadTables();
+    this.#seconds = [...past, { number, tables }];
+    this.#current = tables;
+    this.#timer = this.#parts.clock.setTimer(1000 - (nowMs % 1000), () => {
+      this.#current = null;
+      this.#exactCalls = EXACT_CALLS;
+      this.#exactFailures = EXACT_CALLS;
+    });
+    return tables;
+  }
+
+  #addWatches(tables: LoadTables, windowMs: number): void {
+    const { calls } = this.#parts;
+    const count = calls.watchStreams.values().reduce((sum, { watches }) => sum + watches.size, 0);
+    const stride = Math.ceil(count / EXACT_WATCHES);
+    const [inStep, lagging] = [0, 1].map((laggingWatches) =>
+      Object.assign(new Figures(), { watches: 1, laggingWatches, cost: (COST.watch * windowMs) / 1000 }),
+    ) as [Figures, Figures];
+    let seen = 0;
+    for (const { call, watches } of calls.watchStreams) {
+      const load = new Figures();
+      let key = "";
+      for (const { range, isLagging } of watches.values()) {
+        const one = isLagging ? lagging : inStep;
+        load.add(one);
+        if (seen++ % stride !== 0) continue;
+        key = prefixOf(watchOf(range));
+        tables.prefixes.add(key, one, stride);
+      }
+      if (load.watches > 0) tables.addClient(calls.clientOf(call), { method: "Watch", key }, load, 1);
+    }
+    tables.prefixes.isEstimate ||= stride > 1;
+  }
+}

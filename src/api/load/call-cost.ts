@@ -1,0 +1,106 @@
+/**
+ * What a call has cost, and which prefixes have caused that. The cost follows from operations and sizes. The time of a call would not
+ * do: under load, the victims wait as long as the culprit.
+ */
+import type { ByteString } from "../../base/byte-string.ts";
+import { STATUS } from "../../net/grpc/status.ts";
+import { METHODS } from "../../net/methods.ts";
+import { Figures } from "./figures.ts";
+import type { FinishedCall } from "./finished-calls.ts";
+import { commonLength } from "./prefix-table.ts";
+import { MAX_USES, type KeyUse } from "./request-keys.ts";
+
+/** These are weights, not measurements. A unit stands for about a microsecond of one member. */
+export const COST = {
+  call: 10,
+  /** Every member logs and applies it. */
+  write: 20,
+  event: 5,
+  byteIn: 1 / 50,
+  byteOut: 1 / 100,
+  /** A step of long work, such as a range that looks at many keys to return few. */
+  step: 500,
+  /** For each second in which it is open. */
+  watch: 1,
+} as const;
+
+export function figuresOf(finished: FinishedCall, uses: readonly KeyUse[]): Figures {
+  const { kind, call, status, hasFailed } = finished;
+  const row = METHODS.get(finished.path);
+  const load = new Figures();
+  // The steps of such a stream have counted its bytes.
+  if (kind !== "call" || row?.stream !== "bidi") {
+    load.bytesIn = finished.bytesIn;
+    load.bytesOut = finished.bytesOut;
+  }
+  if (kind === "events") load.events = 1;
+  else load.calls = 1;
+  const lasts = row?.stream === "bidi" || row?.endless === true || row?.untimed === true;
+  if (!lasts) load.timeUs = 1000 * finished.elapsedMs;
+  // To cancel is the usual way to end a stream.
+  if (hasFailed && !(lasts && status === STATUS.cancelled)) load.errors = 1;
+  if (!hasFailed) for (const use of uses) if (use.kind === "write") load.writes += 1;
+  if (uses.length === MAX_USES) {
+    load.writes *= load.bytesIn / (bytesOf(uses) + 2 * MAX_USES);
+    load.isEstimate = true;
+  }
+  load.cost =
+    (kind === "events" ? COST.event : COST.call) +
+    COST.write * load.writes +
+    COST.byteIn * load.bytesIn +
+    Math.max(COST.byteOut * load.bytesOut, kind === "call" ? COST.step * call.steps : 0);
+  return load;
+}
+
+/** Divides the figures of a call among its operations. A transaction counts as one call in each directory that it uses. */
+export function shares(load: Figures, uses: readonly KeyUse[]): readonly (readonly [ByteString, Figures])[] {
+  const operations = uses.some(isOperation) ? uses.filter(isOperation) : uses;
+  if (operations.length <= 1) return operations.map((use) => [prefixOf(use), load]);
+  const inDirectory = Map.groupBy(operations, directoryOf);
+  const writes = operations.filter(({ kind }) => kind === "write").length;
+  const reads = operations.length - writes;
+  const bytes = bytesOf(operations) + operations.length;
+  const answerCost = load.cost - COST.write * load.writes - COST.byteIn * load.bytesIn - COST.call;
+  return operations.map((use) => {
+    const part = 1 / (inDirectory.get(directoryOf(use))?.length ?? 1);
+    const isWrite = use.kind === "write";
+    const ofAnswer = reads === 0 ? 1 / writes : Number(!isWrite) / reads;
+    const share = new Figures();
+    share.calls = part;
+    share.timeUs = part * load.timeUs;
+    share.errors = part * load.errors;
+    share.writes = isWrite ? load.writes / writes : 0;
+    share.bytesIn = (load.bytesIn * (use.bytes + 1)) / bytes;
+    share.bytesOut = load.bytesOut * ofAnswer;
+    share.cost =
+      COST.call / operations.length +
+      COST.write * share.writes +
+      COST.byteIn * share.bytesIn +
+      answerCost * ofAnswer;
+    share.isEstimate = load.isEstimate;
+    return [prefixOf(use), share];
+  });
+}
+
+/** Returns what all keys of the operation begin with. */
+export function prefixOf({ key, rangeEnd }: KeyUse): ByteString {
+  if (rangeEnd === "") return key;
+  if (rangeEnd === "\0") return "";
+  const length = commonLength(key, rangeEnd);
+  // The keys below "/a/" end at "/a0", also on the later pages of a list.
+  const endsPrefix =
+    rangeEnd.length === length + 1 && rangeEnd.charCodeAt(length) === key.charCodeAt(length) + 1;
+  return key.slice(0, endsPrefix ? length + 1 : length);
+}
+
+function isOperation({ kind }: KeyUse): boolean {
+  return kind !== "compare";
+}
+
+function bytesOf(uses: readonly KeyUse[]): number {
+  return uses.reduce((sum, { bytes }) => sum + bytes, 0);
+}
+
+function directoryOf({ key }: KeyUse): ByteString {
+  return /^\/?(?:[^/]*\/){0,2}/.exec(key)?.[0] ?? "";
+}

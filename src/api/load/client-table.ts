@@ -1,0 +1,69 @@
+/** Load by client, in bounded memory. When the table is full, the light clients are dropped, so figures can only be too low. */
+import type { ByteString } from "../../base/byte-string.ts";
+import type { LoadFigures } from "../../net/wire/load-wire.ts";
+import { Figures, heaviest } from "./figures.ts";
+import type { Client } from "./finished-calls.ts";
+import { detached } from "./prefix-table.ts";
+
+const MAX_ROWS = 1024;
+const MAX_NAME_BYTES = 96;
+
+/** A call that stands for those of a client. */
+export interface Example {
+  readonly method: string;
+  readonly key: ByteString;
+}
+
+export interface ClientRow extends Client {
+  readonly load: Figures;
+  method: string;
+  key: ByteString;
+  /** The method that has caused most of the cost keeps a lead here (the majority vote of Boyer and Moore). */
+  lead: number;
+}
+
+export class ClientTable {
+  /** Whether rows were dropped. */
+  isEstimate = false;
+  #rows = new Map<string, ClientRow>();
+
+  add(client: Client, example: Example, load: LoadFigures, times = 1): void {
+    const name = nameOf(client);
+    let row = this.#rows.get(name);
+    if (row === undefined) {
+      if (this.#rows.size >= MAX_ROWS) this.shrink(MAX_ROWS / 2);
+      const { address, port } = client;
+      row = { address, port, user: cut(client.user), load: new Figures(), method: "", key: "", lead: 0 };
+      this.#rows.set(nameOf(row), row);
+    }
+    row.load.add(load, times);
+    row.lead += (row.method === example.method ? times : -times) * load.cost;
+    if (row.lead > 0) return;
+    row.lead = -row.lead;
+    row.method = example.method;
+    row.key = cut(example.key);
+  }
+
+  addAll(other: ClientTable): void {
+    for (const row of other.#rows.values()) this.add(row, row, row.load);
+    this.isEstimate ||= other.isEstimate;
+  }
+
+  rows(): readonly ClientRow[] {
+    return [...this.#rows.values()];
+  }
+
+  shrink(count: number): void {
+    if (this.#rows.size <= count) return;
+    this.#rows = new Map(heaviest(this.rows(), count).map((row) => [nameOf(row), row]));
+    this.isEstimate = true;
+  }
+}
+
+function nameOf({ address, port, user }: Client): string {
+  return `${address} ${port} ${user.slice(0, MAX_NAME_BYTES)}`;
+}
+
+function cut(text: ByteString): ByteString {
+  return text === "" ? text : detached(text.slice(0, MAX_NAME_BYTES));
+}

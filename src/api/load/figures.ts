@@ -1,0 +1,61 @@
+/** The figures of one row of the accounting. raft.proto documents them, as LoadFigures. */
+import type { LoadFigures } from "../../net/wire/load-wire.ts";
+
+export class Figures implements LoadFigures {
+  cost = 0;
+  calls = 0;
+  writes = 0;
+  events = 0;
+  bytesIn = 0;
+  bytesOut = 0;
+  timeUs = 0;
+  errors = 0;
+  watches = 0;
+  laggingWatches = 0;
+  isEstimate = false;
+
+  /** Adds `other` so many times. */
+  add(other: LoadFigures, times = 1): this {
+    this.cost += times * other.cost;
+    this.calls += times * other.calls;
+    this.writes += times * other.writes;
+    this.events += times * other.events;
+    this.bytesIn += times * other.bytesIn;
+    this.bytesOut += times * other.bytesOut;
+    this.timeUs += times * other.timeUs;
+    this.errors += times * other.errors;
+    this.watches += times * other.watches;
+    this.laggingWatches += times * other.laggingWatches;
+    this.isEstimate ||= other.isEstimate;
+    return this;
+  }
+}
+
+export function sumOf(rows: readonly { readonly load: LoadFigures }[]): Figures {
+  return rows.reduce((sum, { load }) => sum.add(load), new Figures());
+}
+
+/** Returns whole numbers, as the wire needs them. */
+export function rounded(load: LoadFigures, isEstimate: boolean): LoadFigures {
+  return {
+    cost: Math.round(load.cost),
+    calls: Math.round(load.calls),
+    writes: Math.round(load.writes),
+    events: Math.round(load.events),
+    bytesIn: Math.round(load.bytesIn),
+    bytesOut: Math.round(load.bytesOut),
+    timeUs: Math.round(load.timeUs),
+    errors: Math.round(load.errors),
+    watches: Math.round(load.watches),
+    laggingWatches: Math.round(load.laggingWatches),
+    isEstimate: isEstimate || load.isEstimate,
+  };
+}
+
+/** Returns the rows with the highest cost, in that order. Lagging watches cost little, so their rows may take a quarter of the places. */
+export function heaviest<R extends { readonly load: LoadFigures }>(rows: readonly R[], limit: number): R[] {
+  const sorted = rows.toSorted((a, b) => b.load.cost - a.load.cost);
+  const lagging = new Set(sorted.filter(({ load }) => load.laggingWatches > 0).slice(0, limit >> 2));
+  let free = limit - lagging.size;
+  return sorted.filter((row) => lagging.has(row) || free-- > 0);
+}

@@ -1,0 +1,104 @@
+/** The load of some time, by client, by host and by prefix. Seconds add up to a window, and members to a cluster, in the same way. */
+import type { ByteString } from "../../base/byte-string.ts";
+import type { ClientLoad, PrefixLoad, TopReply } from "../../net/wire/load-wire.ts";
+import { ClientTable, type Example } from "./client-table.ts";
+import { Figures, heaviest, rounded } from "./figures.ts";
+import type { Client } from "./finished-calls.ts";
+import { PrefixTable } from "./prefix-table.ts";
+import { usefulPrefixes } from "./useful-prefixes.ts";
+
+export type Tables = Pick<TopReply, "total" | "clients" | "hosts" | "prefixes">;
+
+/** Of each table that a member hands over. */
+const SENT_ROWS = 400;
+
+export class LoadTables {
+  /** If this is an estimate, so is every row: a sample may have missed any call. */
+  readonly total = new Figures();
+  readonly clients = new ClientTable();
+  readonly hosts = new ClientTable();
+  readonly prefixes = new PrefixTable();
+
+  addClient(client: Client, example: Example, load: Figures, times: number): void {
+    this.total.add(load, times);
+    this.clients.add(client, example, load, times);
+    this.hosts.add({ address: client.address, port: 0, user: client.user }, example, load, times);
+  }
+
+  addAll(other: LoadTables): void {
+    this.total.add(other.total);
+    this.clients.addAll(other.clients);
+    this.hosts.addAll(other.hosts);
+    this.prefixes.addAll(other.prefixes);
+  }
+
+  /** Adds what `raw` has returned at some member. */
+  addRaw(tables: Tables): void {
+    this.total.add(tables.total);
+    for (const name of ["clients", "hosts"] as const) {
+      for (const { address, port, user, method, key, load } of tables[name]) {
+        const client = { address, port, user: Buffer.from(user).toString("latin1") };
+        this[name].add(client, { method, key: key.toString("latin1") }, load);
+        this[name].isEstimate ||= load.isEstimate;
+      }
+    }
+    for (const { prefix, load } of tables.prefixes) {
+      this.prefixes.add(prefix.toString("latin1"), load);
+      this.prefixes.isEstimate ||= load.isEstimate;
+    }
+  }
+
+  shrink(rows: number): void {
+    this.clients.shrink(rows);
+    this.hosts.shrink(rows);
+    this.prefixes.shrink(rows);
+  }
+
+  /** Returns the tables for adding up. The rows of prefixes do not overlap. */
+  raw(): Tables {
+    this.shrink(SENT_ROWS);
+    const rows = this.prefixes
+      .rows()
+      .map(({ prefix, load }) => ({ prefix, load, isRest: false, isNested: false }));
+    return this.#tables(rows, SENT_ROWS + 1);
+  }
+
+  /** Returns the tables for people. */
+  ranked(limit: number): Tables {
+    const tables = this.#tables(usefulPrefixes(this.prefixes.rows()), limit);
+    // The keys that have nothing in common name no culprit, so they come last.
+    return { ...tables, prefixes: tables.prefixes.toSorted((a, b) => isOthers(a) - isOthers(b)) };
+  }
+
+  #tables(prefixes: ReturnType<typeof usefulPrefixes>, limit: number): Tables {
+    const { isEstimate } = this.total;
+    const clientsOf = (table: ClientTable): readonly ClientLoad[] =>
+      heaviest(table.rows(), limit).map(({ address, port, user, method, key, load }) => ({
+        address,
+        port,
+        user: bytesOf(user).toString(),
+        load: rounded(load, isEstimate || table.isEstimate),
+        method,
+        key: bytesOf(key),
+      }));
+    return {
+      total: rounded(this.total, isEstimate),
+      clients: clientsOf(this.clients),
+      hosts: clientsOf(this.hosts),
+      prefixes: heaviest(prefixes, limit).map(({ prefix, load, isRest, isNested }): PrefixLoad => ({
+        prefix: bytesOf(prefix),
+        load: rounded(load, isEstimate || this.prefixes.isEstimate),
+        isRest,
+        isNested,
+      })),
+    };
+  }
+}
+
+function isOthers({ prefix, isRest }: PrefixLoad): number {
+  return Number(isRest && prefix.length === 0);
+}
+
+function bytesOf(text: ByteString): Buffer {
+  return Buffer.from(text, "latin1");
+}

@@ -1,0 +1,82 @@
+/** Load by key, in bounded memory. When the table is full, light keys are folded into the prefix that they share, so no load is lost. */
+import type { ByteString } from "../../base/byte-string.ts";
+import type { LoadFigures } from "../../net/wire/load-wire.ts";
+import { Figures, sumOf } from "./figures.ts";
+
+const MAX_ROWS = 1024;
+const ROWS_AFTER_FOLDING = 256;
+const MAX_PREFIX_BYTES = 128;
+
+export interface PrefixRow {
+  readonly prefix: ByteString;
+  readonly load: Figures;
+}
+
+export class PrefixTable {
+  /** Whether a part of some row may count for a shorter prefix. */
+  isEstimate = false;
+  #rows = new Map<ByteString, PrefixRow>();
+
+  add(key: ByteString, load: LoadFigures, times = 1): void {
+    const cut = key.length > MAX_PREFIX_BYTES ? key.slice(0, MAX_PREFIX_BYTES) : key;
+    let row = this.#rows.get(cut);
+    if (row === undefined) {
+      if (this.#rows.size >= MAX_ROWS) this.shrink(ROWS_AFTER_FOLDING);
+      row = this.#rows.get(cut) ?? { prefix: detached(cut), load: new Figures() };
+      this.#rows.set(row.prefix, row);
+    }
+    row.load.add(load, times);
+  }
+
+  addAll(other: PrefixTable): void {
+    for (const { prefix, load } of other.#rows.values()) this.add(prefix, load);
+    this.isEstimate ||= other.isEstimate;
+  }
+
+  /** In the order of the keys. */
+  rows(): readonly PrefixRow[] {
+    return [...this.#rows.values()].toSorted((a, b) => (a.prefix < b.prefix ? -1 : 1));
+  }
+
+  /** Leaves at most `count` rows, and one for the rest: each has at least that share of the cost. */
+  shrink(count: number): void {
+    if (this.#rows.size <= count) return;
+    const rows = this.rows();
+    const least = Math.max(Number.MIN_VALUE, sumOf(rows).cost / count);
+    const kept = new Map<ByteString, PrefixRow>();
+    /** Returns the load of these rows that is too light to be kept. */
+    const fold = (start: number, end: number): PrefixRow | null => {
+      let row = rows[start] ?? null;
+      if (row !== null && end - start > 1) {
+        const length = commonLength(row.prefix, rows[end - 1]?.prefix ?? "");
+        const rest = { prefix: row.prefix.slice(0, length), load: new Figures() };
+        for (let from = start, to = start + 1; from < end; from = to++) {
+          const byte = rows[from]?.prefix.charCodeAt(length);
+          while (to < end && rows[to]?.prefix.charCodeAt(length) === byte) to++;
+          // The row of the common prefix itself goes on as the rest.
+          const light = Number.isNaN(byte) ? (rows[from] ?? null) : fold(from, to);
+          if (light !== null) rest.load.add(light.load);
+        }
+        row = rest;
+      }
+      if (row === null || row.load.cost < least) return row;
+      kept.set(row.prefix, row);
+      return null;
+    };
+    const rest = fold(0, rows.length);
+    if (rest !== null && rest.load.cost > 0) kept.set(rest.prefix, rest);
+    this.#rows = kept;
+    this.isEstimate = true;
+  }
+}
+
+export function commonLength(a: ByteString, b: ByteString): number {
+  let length = 0;
+  while (length < a.length && a.charCodeAt(length) === b.charCodeAt(length)) length++;
+  return length;
+}
+
+/** Returns a copy. A slice would keep the whole of a long key in memory. */
+export function detached(text: ByteString): ByteString {
+  return Buffer.from(text, "latin1").toString("latin1");
+}

@@ -1,0 +1,124 @@
+/**
+ * Chooses the prefixes that people think in, such as /registry/pods/. The first level gets rows, and below it the directories whose names
+ * are words, not ids. Further down, only a part that has much of the load gets a row, beside the one that includes it.
+ */
+import type { ByteString } from "../../base/byte-string.ts";
+import { sumOf } from "./figures.ts";
+import { commonLength, type PrefixRow } from "./prefix-table.ts";
+
+export interface UsefulPrefix extends PrefixRow {
+  readonly isRest: boolean;
+  readonly isNested: boolean;
+}
+
+interface Group extends PrefixRow {
+  readonly rows: readonly PrefixRow[];
+}
+
+/** Of more siblings, only those with a hundredth of all load get rows. */
+const FEW_SIBLINGS = 40;
+const NOTICEABLE = 0.01;
+/** A nested row has these shares of the row that includes it, and of all load. */
+const BUSY_IN_PARENT = 0.25;
+const BUSY_IN_ALL = 0.05;
+/** A prefix without separators grows as long as it keeps this share of its load. */
+const NEARLY_ALL = 0.9;
+
+const SEPARATOR = /[/:._|#-]$/;
+
+/** The rows must be in the order of their keys, and must not overlap. */
+export function usefulPrefixes(rows: readonly PrefixRow[]): readonly UsefulPrefix[] {
+  const root = groupOf("", rows);
+  const found: UsefulPrefix[] = [];
+  const addBusyParts = (children: readonly Group[], parentCost: number): void => {
+    const least = Math.max(BUSY_IN_PARENT * parentCost, BUSY_IN_ALL * root.load.cost);
+    for (const child of children.filter(({ load }) => load.cost >= least)) {
+      const parts = childrenOf(child);
+      // Of a chain of prefixes with the same load, the longest says most.
+      if (!parts.some(({ load }) => load.cost >= NEARLY_ALL * child.load.cost))
+        found.push({ prefix: child.prefix, load: child.load, isRest: false, isNested: true });
+      addBusyParts(parts, parentCost);
+    }
+  };
+  const visit = (group: Group, depth: number): void => {
+    const children = childrenOf(group);
+    const isKind = ({ prefix }: Group): boolean =>
+      (prefix.includes("/") ? prefix.endsWith("/") : SEPARATOR.test(prefix)) &&
+      !/\d\d|\d.$|^\d/.test(prefix.slice(group.prefix.length));
+    const candidates = depth === 0 ? children : children.filter((child) => depth === 1 && isKind(child));
+    const own = candidates.filter(
+      ({ load }) => candidates.length <= FEW_SIBLINGS || load.cost >= NOTICEABLE * root.load.cost,
+    );
+    const taken = new Set(own.flatMap((child) => child.rows));
+    const rest = group.rows.filter((row) => !taken.has(row));
+    const load = sumOf(rest);
+    if (rest.length > 0) found.push({ prefix: group.prefix, load, isRest: own.length > 0, isNested: false });
+    for (const child of own) visit(child, depth + 1);
+    addBusyParts(
+      children.filter((child) => !own.includes(child)),
+      load.cost,
+    );
+  };
+  visit(root, 0);
+  return found;
+}
+
+function hasSlash({ prefix }: PrefixRow): boolean {
+  return prefix.includes("/");
+}
+
+function groupOf(prefix: ByteString, rows: readonly PrefixRow[]): Group {
+  return { prefix, rows, load: sumOf(rows) };
+}
+
+/** Returns the directories and keys one level down. Each has a longer prefix than `group`. */
+function childrenOf({ prefix, rows }: Group): readonly Group[] {
+  const longer = rows.filter((row) => row.prefix.length > prefix.length);
+  const directories = Map.groupBy(longer.filter(hasSlash), ({ prefix: key }) => {
+    // A slash at the beginning is no level.
+    const end = key.indexOf("/", Math.max(1, prefix.length));
+    return end < 0 ? key : key.slice(0, end + 1);
+  });
+  return [
+    ...Array.from(directories, ([name, within]) => groupOf(name, within)),
+    ...stemsOf(
+      longer.filter((row) => !hasSlash(row)),
+      prefix.length,
+      prefix.length,
+    ),
+  ];
+}
+
+/** Groups keys without slashes by how they begin after `start`. All of them are equal up to `equal`. */
+function stemsOf(rows: readonly PrefixRow[], start: number, equal: number): readonly Group[] {
+  return [...byByteAt(rows, equal)].flatMap((same) => {
+    const stem = stemOf(same);
+    const added = stem.slice(start);
+    // "user:" and "job-" end at their separator, and "key0017" before its number.
+    const word = /^.+?[:._|#-]|^\D{2,}(?=\d)/s.exec(added)?.[0] ?? added;
+    if (same.length > 1 && word.length < 3 && !SEPARATOR.test(word) && !/^\D\D\d/.test(added))
+      return equal - start < 2 ? stemsOf(same, start, equal + 1) : [];
+    const prefix = stem.slice(0, start + word.length);
+    const [within, others] = [true, false].map((is) =>
+      same.filter((row) => row.prefix.startsWith(prefix) === is),
+    );
+    return [groupOf(prefix, within ?? [])].concat(stemsOf(others ?? [], start, equal + 1));
+  });
+}
+
+/** Returns the longest beginning that nearly all of the load has. */
+function stemOf(rows: readonly PrefixRow[]): ByteString {
+  const least = NEARLY_ALL * sumOf(rows).cost;
+  for (let most = rows; ;) {
+    const first = most[0]?.prefix ?? "";
+    const length = commonLength(first, most.at(-1)?.prefix ?? "");
+    const next = byByteAt(most, length).find((same) => sumOf(same).cost >= least);
+    if (next === undefined) return first.slice(0, length);
+    most = next;
+  }
+}
+
+function byByteAt(rows: readonly PrefixRow[], at: number): IteratorObject<PrefixRow[]> {
+  const longer = rows.filter(({ prefix }) => prefix.length > at);
+  return Map.groupBy(longer, ({ prefix }) => prefix.charCodeAt(at)).values();
+}
