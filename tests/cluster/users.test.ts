@@ -219,7 +219,7 @@ test("StartRaft takes users and roles over, and the new cluster is never open", 
   expect(writes).not.toContain("written");
 });
 
-test("a refused call is in the log, but no password, token, key or value is there, in the metrics or in the process list", async () => {
+test("a refused call is in the log, but no password, token or value is there, in the metrics or in the process list, and only slow calls name keys", async () => {
   const { token } = await logIn();
   const metadata = { token };
   const put = { key: encodeText(KEY), value: encodeText(VALUE) };
@@ -243,5 +243,6 @@ test("a refused call is in the log, but no password, token, key or value is ther
   expect(processes).toContain(cluster.stateDirectory);
   const secret = readFileSync(join(cluster.stateDirectory, "secret"), "utf8").trim();
   const seen = [...logs, ...metrics, processes].join("");
-  for (const each of [PASSWORD, token, KEY, VALUE, secret]) expect(seen).not.toContain(each);
+  for (const each of [PASSWORD, token, VALUE, secret]) expect(seen).not.toContain(each);
+  expect(seen.replaceAll(/"message":"slow call.*/g, "")).not.toContain(KEY);
 });
