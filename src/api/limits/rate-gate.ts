@@ -12,6 +12,7 @@ import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import { services } from "../../net/wire/definition.ts";
 import { errorWith, etcdError } from "../../net/wire/etcd-errors.ts";
+import { beginDelay, endDelay } from "../load/delays.ts";
 import type { DemandOf } from "./call-demand.ts";
 import { announceDelay } from "./delay-notice.ts";
 import { nameText } from "./limit-tally.ts";
@@ -164,6 +165,7 @@ class GatedCall implements CallHandler {
     const call = this.#call;
     const { gate } = this.#route;
     gate.waiting.add(this);
+    beginDelay(call, gate.parts.clock.nowMs());
     // A small request would keep all that was read from the socket with it.
     if (request.buffer.byteLength > 2 * request.length) this.#request = Buffer.from(request);
     this.#isAside = gate.asideBytes + request.length <= MAX_ASIDE_BYTES;
@@ -190,6 +192,7 @@ class GatedCall implements CallHandler {
     if (request === null || call.isOver) return this.cancelled();
     this.#hasPassed = true;
     if (passage !== null) {
+      endDelay(call, this.#route.gate.parts.clock.nowMs());
       const { onEnded } = call;
       call.onAnswer = (bytes) => passage.answered(bytes);
       call.onEnded = (status) => {

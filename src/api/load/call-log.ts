@@ -9,6 +9,7 @@ import type { Caller } from "../etcd/store-access.ts";
 import { pathsWhere } from "../../net/methods.ts";
 import { SMALL_BYTES } from "../etcd/long-result.ts";
 import { statusName } from "../metrics/call-metrics.ts";
+import { delayMsOf } from "./delays.ts";
 import type { CallListener, FinishedCall } from "./finished-calls.ts";
 import { isSending, whenSent } from "./long-answers.ts";
 
@@ -29,9 +30,9 @@ export function callLog(
 
   /** `describe` is called at once or never. */
   const judge = (times: Times, mayBeSlow: boolean, hasKeys: boolean, describe: () => LogFields): void => {
-    const { tookMs, storeMs = 0 } = times;
+    const { tookMs, limitMs = 0, storeMs = 0 } = times;
     const fields = (): LogFields => ({ ...describe(), ...rounded(times) });
-    const isSlow = mayBeSlow && (tookMs >= callMs || (hasKeys && storeMs >= applyMs));
+    const isSlow = mayBeSlow && (tookMs - limitMs >= callMs || (hasKeys && storeMs >= applyMs));
     if (isSlow) slowLog.add(tookMs, fields);
     // A flood of slow calls is summarised, so they need this line, too.
     if (isDebug) log.debug("call", fields());
@@ -47,7 +48,7 @@ export function callLog(
     const mayBeSlow = (call.isUnary && !WAITING.has(path)) || path === RANGE_STREAM;
     if (!mayBeSlow && !isDebug) return;
     const endMs = clock.nowMs();
-    const times = timesOf(call, elapsedMs, endMs);
+    const times = timesOf(call, elapsedMs, delayMsOf(call, endMs), endMs);
     const hasKeys = finished.uses().length > 0;
     if (!isLong) return judge(times, mayBeSlow, hasKeys, () => descriptionOf(finished));
     const description = descriptionOf(finished);
@@ -69,11 +70,13 @@ export function applyLog(
   };
 }
 
-/** The parts add up to `tookMs`. A call that never came to the store has none. */
+/** The parts add up to `tookMs`. A call that never came to the store has at most `limitMs`. */
 interface Times {
   readonly tookMs: number;
-  /** Receiving the request, and waiting for its turn or for a limit. */
+  /** Receiving the request, and waiting for its turn. */
   readonly queueMs?: number;
+  /** Delayed by a limit, which does not make a call slow. */
+  readonly limitMs?: number;
   /** Until a write was committed and applied, or the leader had confirmed a read. */
   readonly raftMs?: number;
   /** Reading the store, and building the answer. */
@@ -82,12 +85,19 @@ interface Times {
   readonly sendMs?: number;
 }
 
-function timesOf({ raftBeganMs = 0, raftEndedMs = 0 }: Caller, tookMs: number, endMs: number): Times {
-  if (raftBeganMs === 0) return { tookMs };
+function timesOf(
+  { raftBeganMs = 0, raftEndedMs = 0 }: Caller,
+  tookMs: number,
+  limitMs: number,
+  endMs: number,
+): Times {
+  const delay = limitMs > 0 ? { limitMs } : {};
+  if (raftBeganMs === 0) return { tookMs, ...delay };
   const raftEndMs = raftEndedMs < raftBeganMs ? endMs : raftEndedMs;
   return {
     tookMs,
-    queueMs: Math.max(0, tookMs - (endMs - raftBeganMs)),
+    queueMs: Math.max(0, tookMs - limitMs - (endMs - raftBeganMs)),
+    ...delay,
     raftMs: raftEndMs - raftBeganMs,
     storeMs: endMs - raftEndMs,
   };

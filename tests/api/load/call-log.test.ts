@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { callLog } from "../../../src/api/load/call-log.ts";
+import { beginDelay } from "../../../src/api/load/delays.ts";
 import type { FinishedCall } from "../../../src/api/load/finished-calls.ts";
 import { followed } from "../../../src/api/load/long-answers.ts";
 import { humanLine, jsonLine, type LogFields } from "../../../src/base/observability/log-line.ts";
@@ -19,6 +20,7 @@ function ended(path: string, elapsedMs: number, parts: object = {}, isDebug = fa
     replyError: null,
     ...parts,
   } as unknown as ServerCall;
+  if ("isDelayed" in parts) beginDelay(call, 1010);
   const answer = "isLong" in parts ? followed(call, { byteLength: 1, pieces: [] }) : null;
   const finished: FinishedCall = {
     kind: "call",
@@ -56,6 +58,7 @@ test("a slow call is logged with its client, range, sizes and times", () => {
 test.each<[string, string, number, object, boolean]>([
   ["", RANGE, 299, { raftBeganMs: 9800, raftEndedMs: 9999 }, false],
   ["slow call", RANGE, 150, { raftBeganMs: 9860, raftEndedMs: 9870 }, false],
+  ["", RANGE, 9000, { isDelayed: true }, false],
   ["", "/v3lockpb.Lock/Lock", 9000, {}, false],
   ["", "/etcdserverpb.Watch/Watch", 9000, { isUnary: false }, false],
   ["slow call", `${RANGE}Stream`, 9000, { isUnary: false }, false],
