@@ -66,6 +66,11 @@ export class Members {
     return configuration.map(describe);
   }
 
+  /** Returns the "host:port" at which this server calls a member. */
+  reachedAddressOf(member: Member): string {
+    return this.#addresses.reached(member);
+  }
+
   /** Returns the id of a server in etcd's API. */
   memberIdOf(id: ServerId): bigint {
     return memberIdOf(this.cluster, id);

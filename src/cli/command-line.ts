@@ -60,6 +60,7 @@ import {
   userPasswordCommand,
   userRevokeCommand,
 } from "./commands/users/user.ts";
+import { limitListCommand, limitRemoveCommand, limitSetCommand } from "./commands/limits/limit.ts";
 import { versionCommand } from "./commands/version.ts";
 import { watchCommand } from "./commands/keys/watch.ts";
 
@@ -91,6 +92,7 @@ const COMMANDS: CommandGroups = {
     memberRemoveCommand,
     transferLeadershipCommand,
   ],
+  Limits: [limitSetCommand, limitListCommand, limitRemoveCommand],
   "Users and roles": [
     authEnableCommand,
     authDisableCommand,

@@ -117,6 +117,11 @@ const SERVICES: Readonly<Record<string, Readonly<Record<string, MethodRow>>>> = 
   "raft.Load": {
     Top: { rights: "cluster", frontend: "own", json: ["raftkv/Top"], harmless: true },
   },
+  "raft.Limits": {
+    SetLimit: { rights: "cluster", frontend: "write", json: ["raftkv/SetLimit"] },
+    RemoveLimit: { rights: "cluster", frontend: "write", json: ["raftkv/RemoveLimit"] },
+    ListLimits: { rights: "cluster", frontend: "read", json: ["raftkv/ListLimits"] },
+  },
   "etcdserverpb.KV": {
     Range: { rights: "keys", frontend: "byRequest", json: ["kv/range"], largeAnswer: true, harmless: true },
     RangeStream: { rights: "keys", frontend: "own", stream: "server" },

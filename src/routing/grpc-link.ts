@@ -107,7 +107,7 @@ export function leaderReplyToWire(reply: ForwardReply | QuestionReply): Partial<
     committedIndex: committed?.index ?? 0,
     committedTerm: committed?.term ?? 0,
   };
-  if ("accepted" in reply) return { ...common, accepted: reply.accepted };
+  if ("accepted" in reply) return { ...common, accepted: reply.accepted, withheld: reply.withheld ?? [] };
   const { answer } = reply;
   return answer instanceof GrpcError
     ? { ...common, status: answer.status, error: answer.message, reason: answer.reason }
@@ -121,5 +121,6 @@ function fromWire(reply: WireLeaderReply): ForwardReply & QuestionReply {
   const refusal =
     reply.refusal === "" ? null : (REFUSALS.find((each) => each === reply.refusal) ?? "overloaded");
   const answer = status === STATUS.ok ? reply.answer : new GrpcError(status, error, [], reply.reason);
-  return { accepted, refusal, rightsIndex, committed, answer };
+  const withheld = reply.withheld.length > 0 ? reply.withheld : undefined;
+  return { accepted, withheld, refusal, rightsIndex, committed, answer };
 }

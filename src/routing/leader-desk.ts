@@ -6,7 +6,14 @@ import type { Node } from "../engine/node/node.ts";
 import type { ProposalRefusal } from "../engine/node/pending-proposals.ts";
 import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
-import type { Forward, ForwardReply, LeaderRefusal, Question, QuestionReply } from "./leader-link.ts";
+import type {
+  Forward,
+  ForwardReply,
+  LeaderRefusal,
+  Question,
+  QuestionReply,
+  Withheld,
+} from "./leader-link.ts";
 
 /** Runs at a leader that has just confirmed its leadership. May reject with GrpcError. */
 export type Answerer = (body: Buffer, timeoutMs: number) => Promise<Buffer> | Buffer;
@@ -23,6 +30,17 @@ export interface Urgency {
 export interface Proposal {
   readonly bytes: Buffer;
   readonly changesRights: boolean;
+}
+
+/** To be called when an admitted command is no longer in flight. */
+export type Ticket = () => void;
+
+/** See api/limits/quota-gate.ts. */
+export interface ProposalGate {
+  /** false: every command passes, and `admit` must not be called. */
+  readonly isActive: boolean;
+  /** Returns a ticket, or else the error of a Withheld. */
+  admit(command: Buffer): Ticket | string;
 }
 
 /**
@@ -44,6 +62,7 @@ const REFUSALS: Readonly<Record<ProposalRefusal["kind"], LeaderRefusal>> = {
 };
 
 export class LeaderDesk {
+  gate: ProposalGate | null = null;
   readonly #node: Node;
   readonly #clock: Clock;
   readonly #answerers = new Map<string, Answerer>();
@@ -79,23 +98,48 @@ export class LeaderDesk {
     let [accepted, settled] = [0, 0];
     let last: SnapshotPosition | null = null;
     let isCommitted = true;
+    let withheld: Withheld[] | undefined;
+    const gate = this.gate?.isActive === true ? this.gate : null;
     const finish = (): void =>
-      reply({ accepted, refusal, rightsIndex: node.rightsIndex, committed: isCommitted ? last : null });
+      reply({
+        accepted,
+        withheld,
+        refusal,
+        rightsIndex: node.rightsIndex,
+        committed: isCommitted ? last : null,
+      });
     const settle = ({ kind }: { readonly kind: "done" | "unknown" }): void => {
       isCommitted &&= kind === "done";
       settled += 1;
       if (settled === accepted) finish();
     };
     for (const { bytes, changesRights } of refusal === null ? proposals : []) {
-      const outcome = node.propose(bytes, changesRights, settle);
+      const ticket = gate?.admit(bytes);
+      if (typeof ticket === "string") {
+        (withheld ??= []).push({ at: accepted, error: ticket });
+        accepted += 1;
+        settled += 1;
+        continue;
+      }
+      const outcome = node.propose(
+        bytes,
+        changesRights,
+        ticket === undefined
+          ? settle
+          : (end) => {
+              ticket();
+              settle(end);
+            },
+      );
       if (outcome.kind !== "accepted") {
+        ticket?.();
         refusal = REFUSALS[outcome.kind];
         break;
       }
       accepted += 1;
       last = outcome;
     }
-    if (accepted === 0) finish();
+    if (accepted === settled) finish();
   }
 
   async answer({ topic, body, checkedIndex, timeoutMs }: Question): Promise<QuestionReply> {

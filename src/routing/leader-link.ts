@@ -31,10 +31,22 @@ interface Refusable {
   readonly committed: SnapshotPosition | null;
 }
 
+/** In place of an error: the quotas cannot decide on the command yet. */
+export const LATER = "";
+
+/** A command that a quota has kept out of the log. Only from cluster version 3 on. */
+export interface Withheld {
+  /** Its position in the message. */
+  readonly at: number;
+  /** For its client, or LATER. */
+  readonly error: string;
+}
+
 /** Sent when the accepted commands are applied at the leader, or when it gives up on them. Then `committed` is null. */
 export interface ForwardReply extends Refusable {
-  /** So many of the first commands were appended. `refusal` is about the others. */
+  /** So many of the first commands were appended, except those in `withheld`. `refusal` is about the others. */
   readonly accepted: number;
+  readonly withheld?: readonly Withheld[] | undefined;
 }
 
 /** Asks for what only the leader knows or does outside the log, such as the renewal of a lease. */

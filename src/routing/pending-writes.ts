@@ -16,6 +16,8 @@ export type WriteOutcome =
   /** No leader has accepted the write in time. `refusal`: the last one; null: there was no leader to ask. */
   | { readonly kind: "timedOut"; readonly refusal: LeaderRefusal | null }
   | { readonly kind: "overloaded" }
+  /** `error` names the limit. */
+  | { readonly kind: "overQuota"; readonly error: string }
   /** `isOfLeader`: the leader has refused it. Otherwise this member cannot save any entry. */
   | { readonly kind: "diskFull"; readonly isOfLeader?: true }
   | { readonly kind: "stopping" };

@@ -10,6 +10,7 @@
  * A write is sent again when its message is lost or refused, when the term changes, and when a snapshot has replaced its entry.
  * The state machine recognises the repetition (C1). A leader takes the same steps, without messages.
  */
+import { defined } from "../base/assert.ts";
 import { remove } from "../base/remove.ts";
 import { withResultLimit } from "../engine/kv/commands/admission.ts";
 import { decodeCommand, encodeCommand } from "../engine/kv/commands/command-codec.ts";
@@ -20,7 +21,7 @@ import type { Node } from "../engine/node/node.ts";
 import type { LogIndex, Term } from "../engine/raft/entry.ts";
 import { CallIds } from "./call-ids.ts";
 import type { LeaderDesk } from "./leader-desk.ts";
-import type { ForwardReply, LeaderLink, Silence } from "./leader-link.ts";
+import { LATER, type ForwardReply, type LeaderLink, type Silence, type Withheld } from "./leader-link.ts";
 import { PendingWrites, type PendingWrite, type WriteOutcome, type Writer } from "./pending-writes.ts";
 
 /** The pause after a refusal, and the precision of deadlines. */
@@ -57,6 +58,8 @@ export class WriteRouting {
   #inFlight: Batch[] = [];
   /** Batches that are committed, and not applied here yet. */
   #committed: (readonly [index: LogIndex, batch: Batch])[] = [];
+  /** Writes on which the quotas could not decide yet. They are queued at the next tick, and hold up no others. */
+  readonly #postponed: PendingWrite[] = [];
   #term: Term = 0;
   /** Nothing is sent before this entry is applied. */
   #rightsIndex: LogIndex = 0;
@@ -173,6 +176,9 @@ export class WriteRouting {
     const accepted = typeof reply === "string" ? Number(reply === "lost") * batch.length : reply.accepted;
     const refused = batch.slice(accepted);
     for (const write of refused) write.doubts -= 1;
+    const withheld = typeof reply === "string" ? undefined : reply.withheld;
+    if (withheld !== undefined)
+      for (const { at } of withheld) defined(batch[at], "a withheld write was sent").doubts -= 1;
     if (!remove(this.#inFlight, batch)) return;
     const { node } = this.#parts;
     if (typeof reply === "string") {
@@ -188,13 +194,28 @@ export class WriteRouting {
         for (const write of refused.filter(({ bytes }, at) => at === 0 || needsSpace(decodeCommand(bytes))))
           this.#writes.giveUp(write, { kind: refusal, isOfLeader: true });
       }
-      this.#requeue(committed === null ? batch : refused);
-      if (committed !== null && batch.some((write, at) => at < accepted && !write.isOver)) {
-        this.#committed.push([committed.index, batch.slice(0, accepted)]);
+      const appended =
+        withheld === undefined
+          ? batch.slice(0, accepted)
+          : this.#withhold(batch.slice(0, accepted), withheld);
+      this.#requeue(committed === null ? appended.concat(refused) : refused);
+      if (committed !== null && appended.some(({ isOver }) => !isOver)) {
+        this.#committed.push([committed.index, appended]);
         node.learnCommitted(committed);
       }
     }
     if (this.#queue.length > 0) node.wake();
+  }
+
+  /** Ends or postpones the withheld writes. Returns the others. */
+  #withhold(batch: Batch, withheld: readonly Withheld[]): Batch {
+    const errors = new Map(withheld.map(({ at, error }) => [at, error]));
+    for (const [at, write] of batch.entries()) {
+      const error = errors.get(at);
+      if (error === LATER) this.#postponed.push(write);
+      else if (error !== undefined) this.#writes.giveUp(write, { kind: "overQuota", error });
+    }
+    return batch.filter((_, at) => !errors.has(at));
   }
 
   #afterTurn(): void {
@@ -226,6 +247,7 @@ export class WriteRouting {
     const nowMs = clock.nowMs();
     this.#timer = null;
     this.#isPaused = false;
+    this.#requeue(this.#postponed.splice(0));
     for (const write of this.#writes.all()) this.#endsIfLate(write, nowMs);
     this.#queue = this.#queue.filter(({ isOver }) => !isOver);
     // A member that is far behind, or whose disk hangs, would keep every write that it has forwarded meanwhile.

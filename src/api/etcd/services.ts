@@ -8,6 +8,9 @@ import { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { WatchHub } from "../../engine/watch/watch-hub.ts";
 import { historyService } from "../native/history-service.ts";
+import { limitService } from "../limits/limit-service.ts";
+import { QuotaGate } from "../limits/quota-gate.ts";
+import { QuotaUsage } from "../limits/quota-usage.ts";
 import { LimitTally } from "../limits/limit-tally.ts";
 import { sizesMethod } from "../native/sizes-service.ts";
 import type { Members } from "../members.ts";
@@ -85,6 +88,9 @@ export class EtcdServices {
     const leaseClock = new LeaseClock(node, machine, options.leaseTime ?? clock);
     this.limitTally = new LimitTally(() => machine.clusterInfo.limits, options.log, clock);
     const access = new StoreAccess(node, routing, headers, clock, rights, capacity);
+    const quotaUsage = new QuotaUsage(machine);
+    node.observe({ afterTurn: () => quotaUsage.step() && node.wake(), halted: () => quotaUsage.stop() });
+    routing.desk.gate = new QuotaGate({ node, machine, usage: quotaUsage, tally: this.limitTally });
     const hasLeader = (): boolean => node.status().leaderId !== null;
     const context = { ...options, hasLeader, access, headers, hub, leaseClock, clusterId };
     options.onApplied(() => {
@@ -105,6 +111,7 @@ export class EtcdServices {
       snapshotMethod(context),
       ...hashService(context),
       ...authService(context),
+      ...limitService({ ...context, limitTally: this.limitTally, quotaUsage }),
       ...historyService(context, options.timeOfDay ?? (() => 0)),
       sizesMethod(context),
       ["/etcdserverpb.Watch/Watch", watchMethod(context)],

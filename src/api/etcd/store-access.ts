@@ -258,6 +258,8 @@ function errorOf(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): Gr
       return NOT_PROPOSED;
     case "overloaded":
       return etcdError("too many requests");
+    case "overQuota":
+      return errorWith("other", STATUS.resourceExhausted, `etcdserver: ${outcome.error}`);
     case "diskFull":
       return outcome.isOfLeader ? DISKS_FULL : etcdError("mvcc: database space exceeded");
     case "stopping":

@@ -64,6 +64,8 @@ function writeReply(outcome: RoutedOutcome): FrontendReply {
         outcome.refusal === "diskStalled" ? "the leader's disk hangs" : "no leader served the call in time";
       return unservedReply({ kind: "unserved", doubtful: false, why });
     }
+    case "overQuota":
+      return failedReply("FAILED_PRECONDITION", outcome.error);
     case "diskFull":
       return failedReply(
         "UNAVAILABLE",

@@ -200,6 +200,7 @@ interface AskLeaderArgs extends Recipient {
 
 export interface WireLeaderReply {
   readonly accepted: number;
+  readonly withheld: readonly { readonly at: number; readonly error: string }[];
   readonly refusal: string;
   readonly rightsIndex: number;
   readonly committedIndex: number;

@@ -1,0 +1,164 @@
+/** The service Limits of raft.proto. Like etcd's services, it fails with gRPC statuses. */
+import type { Trust } from "../../auth/identity.ts";
+import type { Needs } from "../../auth/rights.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import { LIMITS_VERSION } from "../../engine/kv/cluster-version.ts";
+import {
+  isSameSubject,
+  limitProblem,
+  MAX_LIMITS,
+  MEASURES,
+  isQuota,
+  type Limit,
+} from "../../engine/kv/limits.ts";
+import type { Node } from "../../engine/node/node.ts";
+import { frameMessage } from "../../net/grpc/message.ts";
+import type { ServerCall } from "../../net/grpc/server/server-call.ts";
+import { callUnary } from "../../net/grpc/server/unary-call.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
+import { ERRORS } from "../../net/wire/error-codes.ts";
+import {
+  LIST_LIMITS,
+  REMOVE_LIMIT,
+  SET_LIMIT,
+  type LimitChange,
+  type LimitList,
+  type LimitRpc,
+  type LimitStatus,
+  type MeasureUse,
+} from "../../net/wire/limit-codec.ts";
+import { method, type EtcdContext, type EtcdMethod } from "../etcd/method.ts";
+import type { Members } from "../members.ts";
+import type { LimitTally } from "./limit-tally.ts";
+import type { QuotaUsage } from "./quota-usage.ts";
+
+/** A member that takes longer is reported as silent. */
+const MEMBER_TIMEOUT_MS = 1000;
+
+const ROOT: Needs = () => ["root"];
+
+export interface LimitContext extends EtcdContext {
+  readonly node: Pick<Node, "status">;
+  readonly members: Pick<Members, "list" | "reachedAddressOf">;
+  readonly trust: Trust;
+  readonly limitTally: LimitTally;
+  readonly quotaUsage: QuotaUsage;
+}
+
+export function limitService(context: LimitContext): readonly EtcdMethod[] {
+  return [
+    served(context, SET_LIMIT, (limit, call) => setLimit(context, limit, call)),
+    served(context, REMOVE_LIMIT, (limit, call) => removeLimit(context, limit, call)),
+    served(context, LIST_LIMITS, async ({ local }, call) => {
+      await (local ? context.access.local(call, ROOT) : context.access.ready(call, ROOT));
+      return local ? { limits: ownStatuses(context), silentMembers: [] } : listOfCluster(context);
+    }),
+  ];
+}
+
+async function setLimit(
+  { access, machine }: LimitContext,
+  limit: Limit,
+  call: ServerCall,
+): Promise<LimitChange> {
+  await access.ready(call, ROOT);
+  const problem = limitProblem(limit);
+  if (problem !== null) throw new RaftKvError("invalidArgument", problem);
+  const { version, limits } = machine.clusterInfo;
+  if (version < LIMITS_VERSION) {
+    const why = `limits need cluster version ${LIMITS_VERSION}, and this cluster has ${version}: upgrade all members`;
+    throw new RaftKvError("failedPrecondition", why);
+  }
+  const former = limits.find((each) => isSameSubject(each, limit)) ?? null;
+  if (former === null && limits.length >= MAX_LIMITS)
+    throw new RaftKvError(
+      "failedPrecondition",
+      `a cluster has at most ${MAX_LIMITS} limits: remove one first`,
+    );
+  await access.write(call, { kind: "clusterInfo", change: { kind: "limit", limit } });
+  return { former };
+}
+
+async function removeLimit(
+  { access, machine }: LimitContext,
+  { scope, name }: Limit,
+  call: ServerCall,
+): Promise<LimitChange> {
+  await access.ready(call, ROOT);
+  const subject = { scope, name };
+  const former = machine.clusterInfo.limits.find((each) => isSameSubject(each, subject)) ?? null;
+  if (former !== null)
+    await access.write(call, { kind: "clusterInfo", change: { kind: "noLimit", subject } });
+  return { former };
+}
+
+function ownStatuses({ machine, limitTally, quotaUsage }: LimitContext): readonly LimitStatus[] {
+  return machine.clusterInfo.limits.map((limit) => ({
+    limit,
+    uses: MEASURES.filter((measure) => limit[measure] !== undefined).map((measure) => ({
+      measure,
+      used:
+        (isQuota(measure) ? quotaUsage.of(limit.name, measure) : limitTally.rateUse(limit, measure)) ??
+        undefined,
+      reached: limitTally.countOf(limit, measure),
+    })),
+  }));
+}
+
+async function listOfCluster(context: LimitContext): Promise<LimitList> {
+  const { machine, members, node, trust } = context;
+  const others =
+    machine.clusterInfo.limits.length === 0 ? [] : members.list().filter(({ id }) => id !== node.status().id);
+  const answers = await Promise.all(
+    others.map((member) => statusesAt(trust, members.reachedAddressOf(member))),
+  );
+  const theirs = answers.flatMap((statuses) => statuses ?? []);
+  const limits = ownStatuses(context).map(({ limit, uses }) => {
+    const parts = theirs.filter((each) => isSameSubject(each.limit, limit)).flatMap((each) => each.uses);
+    return { limit, uses: uses.map((use) => parts.reduce(sumOfUses, use)) };
+  });
+  const silent = others.filter((_, at) => answers[at] === null);
+  return {
+    limits,
+    silentMembers: silent.map(({ id, name }) => Buffer.from(name, "latin1").toString() || `${id}`),
+  };
+}
+
+/** All members have the same keys, and each has its own calls. */
+function sumOfUses(sum: MeasureUse, { measure, used, reached }: MeasureUse): MeasureUse {
+  if (measure !== sum.measure) return sum;
+  const isAdded = !isQuota(measure) && used !== undefined;
+  return {
+    measure,
+    used: isAdded ? (sum.used ?? 0) + used : (sum.used ?? used),
+    reached: sum.reached + reached,
+  };
+}
+
+/** Resolves to null if the member does not answer. */
+async function statusesAt(trust: Trust, address: string): Promise<readonly LimitStatus[] | null> {
+  const client = new RpcClient("KeyValueStore", address, trust.asServer);
+  const request = frameMessage(LIST_LIMITS.encodeRequest({ local: true }));
+  const answer = await new Promise<Buffer | null>((resolve) => {
+    callUnary(client.grpc, LIST_LIMITS.path, request, { timeoutMs: MEMBER_TIMEOUT_MS }, resolve);
+  });
+  client.close();
+  return answer === null ? null : LIST_LIMITS.decodeAnswer(answer).limits;
+}
+
+function served<Request, Answer>(
+  context: EtcdContext,
+  rpc: LimitRpc<Request, Answer>,
+  answer: (request: Request, call: ServerCall) => Promise<Answer>,
+): EtcdMethod {
+  const serve = async (_: EtcdContext, request: Buffer, call: ServerCall): Promise<Buffer> => {
+    try {
+      return rpc.encodeAnswer(await answer(rpc.decodeRequest(request), call));
+    } catch (error) {
+      if (!(error instanceof RaftKvError) || error.code === "corruption") throw error;
+      throw new GrpcError(STATUS[ERRORS[error.code].status], error.message);
+    }
+  };
+  return [rpc.path, method(context, serve)];
+}

@@ -1,0 +1,154 @@
+/**
+ * Decides at the leader which writes the quotas let into the log (Q1, Q2). Only the leader knows all writes in flight, so a quota
+ * holds however many clients write at however many members.
+ *
+ *   refused   the write would exceed a quota by the applied state
+ *   later     it would only together with writes in flight, which may add less than they can. Its member sends it again
+ *   admitted  otherwise. It is in flight until the leader has applied it
+ */
+import { decodeCommand } from "../../engine/kv/commands/command-codec.ts";
+import type { Command } from "../../engine/kv/commands/command.ts";
+import { isInRange, onlyKeyOf, singleKey, type KeyRange } from "../../engine/kv/key-range.ts";
+import { QUOTAS, type Limit, type Quota } from "../../engine/kv/limits.ts";
+import type { StateReader } from "../../engine/kv/state-reader.ts";
+import type { Node } from "../../engine/node/node.ts";
+import type { ProposalGate, Ticket } from "../../routing/leader-desk.ts";
+import { LATER } from "../../routing/leader-link.ts";
+import { nameText, type LimitTally } from "./limit-tally.ts";
+import type { QuotaUsage } from "./quota-usage.ts";
+import {
+  grossGrowth,
+  likelyEffect,
+  netGrowth,
+  possibleEffect,
+  type Effect,
+  type Growth,
+} from "./write-effect.ts";
+
+export interface GateParts {
+  readonly node: Pick<Node, "status" | "termAt" | "appliedIndex">;
+  readonly machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying" | "isRepetition">;
+  readonly usage: Pick<QuotaUsage, "of">;
+  readonly tally: Pick<LimitTally, "reached">;
+}
+
+type Verdict = "admitted" | "later" | "refused";
+
+export class QuotaGate implements ProposalGate {
+  readonly #parts: GateParts;
+  #limits: readonly Limit[] = [];
+  #withQuotas: readonly Limit[] = [];
+  readonly #inFlight = new Set<Effect>();
+  /** What the writes in flight can add under a limit. Cleared when one of them ends, or the store changes. */
+  readonly #reserved = new Map<Limit, Growth>();
+  #reservedRevision = 0;
+
+  constructor(parts: GateParts) {
+    this.#parts = parts;
+  }
+
+  get isActive(): boolean {
+    const { limits } = this.#parts.machine.clusterInfo;
+    if (limits !== this.#limits) {
+      this.#limits = limits;
+      // The longest prefix comes first, so that a refusal names it.
+      this.#withQuotas = limits
+        .filter((limit) => QUOTAS.some((quota) => limit[quota] !== undefined))
+        .toReversed();
+    }
+    return this.#withQuotas.length > 0;
+  }
+
+  admit(bytes: Buffer): Ticket | string {
+    const command = decodeCommand(bytes);
+    const effect = possibleEffect(command);
+    const limits = this.#withQuotas.filter(({ name }) =>
+      effect.puts.keys().some((key) => key.startsWith(name)),
+    );
+    const refusal = limits.length === 0 ? null : this.#refusalOf(command, effect, limits);
+    if (refusal !== null) return refusal;
+    this.#inFlight.add(effect);
+    for (const limit of limits) {
+      const reserved = this.#reserved.get(limit);
+      if (reserved !== undefined) grossGrowth(this.#parts.machine.store, limit.name, effect.puts, reserved);
+    }
+    return () => {
+      this.#inFlight.delete(effect);
+      this.#reserved.clear();
+    };
+  }
+
+  #refusalOf(command: Command, possible: Effect, limits: readonly Limit[]): string | null {
+    const { machine, usage, tally } = this.#parts;
+    const verdicts = limits.flatMap((limit) =>
+      QUOTAS.filter((quota) => limit[quota] !== undefined).map((quota) => ({
+        limit,
+        quota,
+        verdict: this.#verdictOf(command, possible, limit, quota),
+      })),
+    );
+    // The state machine answers a repetition as it has answered the first attempt (C8).
+    if (verdicts.every(({ verdict }) => verdict === "admitted") || machine.isRepetition(command)) return null;
+    const exceeded = verdicts.filter(({ verdict }) => verdict === "refused");
+    const enforced = exceeded.find(({ limit }) => !limit.isDryRun);
+    if (
+      enforced === undefined &&
+      verdicts.some(({ limit, verdict }) => verdict === "later" && !limit.isDryRun)
+    )
+      return LATER;
+    for (const { limit, quota } of exceeded) tally.reached(limit, quota);
+    if (enforced === undefined) return null;
+    const { limit, quota } = enforced;
+    const subject = limit.name === "" ? "all keys" : `the prefix ${JSON.stringify(nameText(limit))}`;
+    return `quota exceeded: the limit for ${subject} is ${limit[quota]} ${quota}, and ${usage.of(limit.name, quota)} are in use. Delete keys, or change it with "raftkv limit set"`;
+  }
+
+  #verdictOf(command: Command, possible: Effect, limit: Limit, quota: Quota): Verdict {
+    const { node, machine, usage } = this.#parts;
+    const { store } = machine;
+    const most = grossGrowth(store, limit.name, possible.puts)[quota];
+    if (most === 0) return "admitted";
+    const used = usage.of(limit.name, quota);
+    // A new leader does not know the writes of earlier terms until it has applied them.
+    if (used === null || node.termAt(node.appliedIndex) !== node.status().currentTerm) return "later";
+    const room = (limit[quota] ?? Infinity) - used;
+    const unreserved = room - this.#reservedUnder(limit)[quota];
+    if (most <= unreserved) return "admitted";
+    // The use includes a part of the running entry.
+    if (machine.isApplying) return "later";
+    const likely = likelyEffect(store, command, possible);
+    const growth = netGrowth(store, limit.name, likely)[quota];
+    if (growth > 0 && growth > room) return "refused";
+    // A dry run cannot wait to see.
+    if (growth > 0 && growth > unreserved) return limit.isDryRun ? "refused" : "later";
+    // It fits only by its comparisons, or by what it frees, and a write in flight can change both.
+    const relied = [...possible.compared, ...likely.deletes, ...likely.puts.keys().map(singleKey)];
+    return relied.some((range) => this.#isChanging(range)) ? "later" : "admitted";
+  }
+
+  #reservedUnder(limit: Limit): Growth {
+    const { store } = this.#parts.machine;
+    if (store.revision !== this.#reservedRevision) this.#reserved.clear();
+    this.#reservedRevision = store.revision;
+    const known = this.#reserved.get(limit);
+    if (known !== undefined) return known;
+    const largest: Effect["puts"] = new Map();
+    for (const { puts } of this.#inFlight)
+      for (const [key, bytes] of puts)
+        if (key.startsWith(limit.name)) largest.set(key, Math.max(bytes, largest.get(key) ?? 0));
+    const reserved = grossGrowth(store, limit.name, largest);
+    this.#reserved.set(limit, reserved);
+    return reserved;
+  }
+
+  #isChanging(range: KeyRange): boolean {
+    const only = onlyKeyOf(range);
+    return this.#inFlight
+      .values()
+      .some(
+        ({ puts, deletes }) =>
+          (only === null ? puts.keys().some((key) => isInRange(key, range)) : puts.has(only)) ||
+          deletes.some((each) => isInRange(each.start, range) || isInRange(range.start, each)),
+      );
+  }
+}

@@ -1,0 +1,83 @@
+/**
+ * Knows how many keys and bytes are under the prefixes that have quotas. The index counts keys. Bytes are counted once, in steps at a
+ * pinned revision, and the store reports every change after that revision. Every member does so, to be ready when it leads.
+ */
+import type { ByteString } from "../../base/byte-string.ts";
+import { keysWithPrefix } from "../../engine/kv/key-range.ts";
+import type { Limit, Quota } from "../../engine/kv/limits.ts";
+import type { StateReader } from "../../engine/kv/state-reader.ts";
+import type { Steps } from "../../engine/kv/steps.ts";
+import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
+
+interface Sum {
+  readonly prefix: ByteString;
+  bytes: number;
+  /** null: the first count is complete. */
+  counting: { readonly steps: Steps<void>; readonly unpin: () => void } | null;
+}
+
+export class QuotaUsage {
+  readonly #machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying">;
+  #store: StoreReader | null = null;
+  #limits: readonly Limit[] | null = null;
+  #sums: readonly Sum[] = [];
+  #isCounting = false;
+
+  constructor(machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying">) {
+    this.#machine = machine;
+  }
+
+  /** Returns null while the bytes are being counted, and if the prefix has no quota of bytes. */
+  of(prefix: ByteString, quota: Quota): number | null {
+    const { store } = this.#machine;
+    if (quota === "keys") return store.count(keysWithPrefix(prefix));
+    const sum = store === this.#store ? this.#sums.find((each) => each.prefix === prefix) : undefined;
+    return sum?.counting === null ? sum.bytes : null;
+  }
+
+  /** Follows changes of the limits, and takes a step of a first count. Returns whether more steps are needed. */
+  step(): boolean {
+    const { store, clusterInfo, isApplying } = this.#machine;
+    // A running entry has made changes that neither the count nor the listener would see.
+    if ((clusterInfo.limits !== this.#limits || store !== this.#store) && !isApplying)
+      this.#follow(store, clusterInfo.limits);
+    if (!this.#isCounting || store !== this.#store) return false;
+    const sum = this.#sums.find(({ counting }) => counting !== null);
+    if (sum?.counting?.steps.next().done === true) endCount(sum);
+    this.#isCounting = sum !== undefined;
+    return this.#isCounting;
+  }
+
+  stop(): void {
+    this.#follow(this.#machine.store, []);
+  }
+
+  #follow(store: StoreReader, limits: readonly Limit[]): void {
+    const kept = store === this.#store ? this.#sums : [];
+    const sums = limits
+      .filter(({ bytes }) => bytes !== undefined)
+      .map(({ name }) => kept.find(({ prefix }) => prefix === name) ?? beginCount(store, name));
+    for (const sum of this.#sums) if (!sums.includes(sum)) endCount(sum);
+    [this.#store, this.#limits, this.#sums] = [store, limits, sums];
+    this.#isCounting = sums.length > 0;
+    const onResize = (key: ByteString, bytes: number): void => {
+      for (const sum of sums) if (key.startsWith(sum.prefix)) sum.bytes += bytes;
+    };
+    store.onResize = sums.length === 0 ? null : onResize;
+  }
+}
+
+function beginCount(store: StoreReader, prefix: ByteString): Sum {
+  const sum: Sum = { prefix, bytes: 0, counting: null };
+  const steps = store.visitAt(keysWithPrefix(prefix), store.revision, false, store.newPace(), (id) => {
+    sum.bytes += store.numberOf(id, "keyLength") + store.numberOf(id, "valueLength");
+    return true;
+  });
+  sum.counting = { steps, unpin: store.pin(store.revision) };
+  return sum;
+}
+
+function endCount(sum: Sum): void {
+  sum.counting?.unpin();
+  sum.counting = null;
+}

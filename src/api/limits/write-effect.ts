@@ -1,0 +1,110 @@
+/** What a write would do to the keys under a prefix, by the state that this member has applied. No value is read, except to compare it. */
+import type { ByteString } from "../../base/byte-string.ts";
+import { writesOf, type Command } from "../../engine/kv/commands/command.ts";
+import { DamagedValue } from "../../engine/kv/damaged-values.ts";
+import { keysWithPrefix, type KeyRange } from "../../engine/kv/key-range.ts";
+import type { Quota } from "../../engine/kv/limits.ts";
+import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
+import { chosenOperations } from "../../engine/kv/txn/transaction-run.ts";
+import type { Operation } from "../../engine/kv/txn/transaction.ts";
+
+/** The deleted keys that one write gets credit for. More would hold up the leader. */
+const MAX_CREDITED_KEYS = 10_000;
+/** Comparisons that take more steps are not evaluated. Then both branches count. */
+const MAX_STEPS = 4;
+
+export type Growth = Record<Quota, number>;
+
+export interface Effect {
+  /** The bytes of each key that is put, with its value. */
+  readonly puts: Map<ByteString, number>;
+  readonly deletes: KeyRange[];
+  readonly compared: KeyRange[];
+}
+
+/** Returns the effect of all branches together. */
+export function possibleEffect(command: Command): Effect {
+  const effect = effectOf(command.kind === "operation" ? [command.operation] : []);
+  for (const { key, value } of writesOf(command)) effect.puts.set(key, key.length + value.length);
+  return effect;
+}
+
+/** Returns the effect of the branches that would run now. */
+export function likelyEffect(store: StoreReader, command: Command, possible: Effect): Effect {
+  if (command.kind !== "operation" || command.operation.kind !== "transaction") return possible;
+  const run = { store, pace: store.newPace(), revision: store.revision, maxResultKeys: Infinity };
+  const steps = chosenOperations(run, command.operation);
+  try {
+    for (let count = 0; count < MAX_STEPS; count++) {
+      const step = steps.next();
+      if (step.done === true) return effectOf(step.value);
+    }
+  } catch (error) {
+    if (!(error instanceof DamagedValue)) throw error;
+  }
+  return { ...possible, deletes: [] };
+}
+
+function effectOf(
+  operations: readonly Operation[],
+  effect: Effect = { puts: new Map(), deletes: [], compared: [] },
+): Effect {
+  for (const operation of operations) {
+    if (operation.kind === "delete") effect.deletes.push(operation.range);
+    else if (operation.kind === "put" && operation.value !== null) {
+      const { key, value } = operation;
+      effect.puts.set(key, Math.max(effect.puts.get(key) ?? 0, key.length + value.length));
+    } else if (operation.kind === "transaction") {
+      for (const { range } of operation.compare) effect.compared.push(range);
+      effectOf([...operation.success, ...operation.failure], effect);
+    }
+  }
+  return effect;
+}
+
+/** Returns what the puts add, without credit for those that shrink a value. */
+export function grossGrowth(
+  store: StoreReader,
+  prefix: ByteString,
+  puts: Effect["puts"],
+  sum: Growth = { keys: 0, bytes: 0 },
+): Growth {
+  for (const [key, bytes] of puts) {
+    if (!key.startsWith(prefix)) continue;
+    const present = bytesOf(store, key);
+    sum.keys += Number(present === 0);
+    sum.bytes += Math.max(0, bytes - present);
+  }
+  return sum;
+}
+
+/** Returns what the puts add, less what the write frees. */
+export function netGrowth(store: StoreReader, prefix: ByteString, { puts, deletes }: Effect): Growth {
+  const after = new Map(puts);
+  const within = keysWithPrefix(prefix);
+  let left = MAX_CREDITED_KEYS;
+  for (const range of deletes) {
+    const start = range.start > within.start ? range.start : within.start;
+    const end =
+      range.end === null || (within.end !== null && within.end < range.end) ? within.end : range.end;
+    if (end !== null && end <= start) continue;
+    for (const version of store.versionsAt({ start, end }, store.revision)) {
+      if (version !== null && !after.has(version.key)) after.set(version.key, 0);
+      if (--left <= 0) break;
+    }
+  }
+  const sum = { keys: 0, bytes: 0 };
+  for (const [key, bytes] of after) {
+    if (!key.startsWith(prefix)) continue;
+    const present = bytesOf(store, key);
+    sum.keys += Number(bytes > 0) - Number(present > 0);
+    sum.bytes += bytes - present;
+  }
+  return sum;
+}
+
+/** Returns 0 for a missing key. No key is empty. */
+function bytesOf(store: StoreReader, key: ByteString): number {
+  const id = store.idAt(key, store.revision);
+  return id === null ? 0 : key.length + store.numberOf(id, "valueLength");
+}

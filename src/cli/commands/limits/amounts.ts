@@ -1,0 +1,43 @@
+/** Counts and sizes of limits, as people type and read them. */
+import type { ValueReader } from "../../../base/config/value-reader.ts";
+
+const DECIMAL = [
+  ["TB", 1e12],
+  ["GB", 1e9],
+  ["MB", 1e6],
+  ["kB", 1e3],
+] as const;
+const BINARY = [
+  ["TiB", 2 ** 40],
+  ["GiB", 2 ** 30],
+  ["MiB", 2 ** 20],
+  ["KiB", 2 ** 10],
+] as const;
+
+export const limitCount: ValueReader<number> = {
+  expected: "a whole number, such as 200, 100000 or 100k",
+  read: (text) => (/[bi]$/i.test(text) ? null : amountOf(text, false)),
+};
+
+export const limitSize: ValueReader<number> = {
+  expected: "a number of bytes, such as 4096, 20MB, 1.5GB or 1GiB",
+  read: (text) => amountOf(text, true),
+};
+
+/** With `isRounded`, a number with a unit need not come to a whole one. */
+function amountOf(text: string, isRounded: boolean): number | null {
+  const [, digits, letter, binary] = /^(\d+(?:_\d{3})*(?:\.\d+)?) ?(?:([kmgt])(i)?)?b?$/i.exec(text) ?? [];
+  if (digits === undefined) return null;
+  const power = letter === undefined ? 0 : "kmgt".indexOf(letter.toLowerCase()) + 1;
+  const number = digits.replaceAll("_", "");
+  const exact = binary === undefined ? Number(`${number}e${3 * power}`) : Number(number) * 1024 ** power;
+  const amount = isRounded && power > 0 ? Math.round(exact) : exact;
+  return Number.isSafeInteger(amount) ? amount : null;
+}
+
+/** Returns a size in the unit that states it exactly with two decimals, or else rounded. */
+export function limitSizeText(bytes: number): string {
+  const fitting = [DECIMAL, BINARY].flatMap((units) => units.filter(([, size]) => bytes >= size).slice(0, 1));
+  const [unit, size] = fitting.find(([, each]) => (100 * bytes) % each === 0) ?? fitting[0] ?? ["B", 1];
+  return `${Number((bytes / size).toFixed(2))} ${unit}`;
+}

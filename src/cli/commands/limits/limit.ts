@@ -1,0 +1,199 @@
+/** `raftkv limit …`: sets, lists and removes the limits of prefixes and users. */
+import { RaftKvError } from "../../../base/errors.ts";
+import { callLimits } from "../../../client/limits.ts";
+import {
+  limitProblem,
+  MAX_LIMITS,
+  MEASURES,
+  type Limit,
+  type LimitSubject,
+  type Measure,
+} from "../../../engine/kv/limits.ts";
+import { LIST_LIMITS, REMOVE_LIMIT, SET_LIMIT, type LimitStatus } from "../../../net/wire/limit-codec.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { flag, option, optionalArgument } from "../../shared/command.ts";
+import { argumentBytes, BASE64_OPTION, keyToJson, keyToText } from "../../shared/keys.ts";
+import { done, UsageError } from "../../shared/result.ts";
+import { renderTable, type Cell } from "../../shared/table.ts";
+import { authName, utf8Text } from "../../shared/values.ts";
+import { limitCount, limitSize, limitSizeText } from "./amounts.ts";
+import { withUserAsSubject } from "./user-option.ts";
+
+const OPTION_OF = {
+  keys: "keys",
+  bytes: "bytes",
+  writesPerSecond: "writes-per-second",
+  writeBytesPerSecond: "write-bytes-per-second",
+  readsPerSecond: "reads-per-second",
+  readBytesPerSecond: "read-bytes-per-second",
+} as const satisfies Record<Measure, string>;
+
+const PREFIX = optionalArgument(
+  utf8Text,
+  'The limit is for the keys that begin with this. "" stands for all keys',
+);
+
+const SUBJECT_OPTIONS = {
+  "for-user": option(
+    "NAME",
+    authName,
+    "The limit is for the calls of this user. Without a PREFIX, the last --user means this, and an earlier one logs in",
+  ),
+  ...BASE64_OPTION,
+};
+
+export const limitSetCommand = withUserAsSubject(
+  clientCommand({
+    name: "limit set",
+    summary: "Limit the keys under a prefix, or the calls of a user",
+    details:
+      "A quota refuses the writes that would exceed it, and never a delete. A rate delays calls, and refuses them only at their " +
+      "deadline. The numbers are for the whole cluster. The limit replaces an earlier one of the same prefix or user as a whole. " +
+      `A cluster has at most ${MAX_LIMITS} limits. 1MB is 1,000,000 bytes, and 1MiB is 1,048,576.`,
+    arguments: { prefix: PREFIX },
+    options: {
+      keys: option("COUNT", limitCount, "Quota: the most keys under the prefix"),
+      bytes: option(
+        "SIZE",
+        limitSize,
+        "Quota: the most bytes of these keys and their values, without history",
+      ),
+      "writes-per-second": option("COUNT", limitCount, "Rate of writes"),
+      "write-bytes-per-second": option("SIZE", limitSize, "Rate of the bytes that are written"),
+      "reads-per-second": option("COUNT", limitCount, "Rate of reads"),
+      "read-bytes-per-second": option("SIZE", limitSize, "Rate of the bytes that are read"),
+      "dry-run": flag("Only count and log the calls that reach the limit"),
+      ...SUBJECT_OPTIONS,
+    },
+    timeoutSeconds: 5,
+    examples: [
+      "limit set /registry/events/ --keys 100000 --bytes 1GB --writes-per-second 200",
+      "limit set --user batch --read-bytes-per-second 20MB --dry-run",
+    ],
+    async run(values) {
+      const given = MEASURES.filter((measure) => values[OPTION_OF[measure]] !== null);
+      const numbers = Object.fromEntries(given.map((measure) => [measure, values[OPTION_OF[measure]]]));
+      const limit: Limit = { ...subjectOf(values), ...numbers, isDryRun: values["dry-run"] };
+      const problem = limitProblem(limit);
+      if (problem !== null)
+        throw new UsageError(
+          given.length > 0 ? problem : `${problem}, such as --keys or --writes-per-second`,
+        );
+      const { former } = await callLimits(values, SET_LIMIT, limit);
+      const lines = [`limited ${subjectText(limit)}: ${numbersText(limit)}`];
+      if (former !== null) lines.push(`this replaces: ${numbersText(former)}`);
+      if (limit.scope === "user") {
+        const { users } = await values.etcd.call("Auth/UserList", {});
+        const { enabled } = await values.etcd.call("Auth/AuthStatus", {});
+        if (!enabled) lines.push("it has no effect until authentication is enabled");
+        else if (!users.includes(values["for-user"] ?? ""))
+          lines.push('there is no such user yet: see "raftkv user list"');
+      }
+      return done(lines.join("\n"), {
+        ok: true,
+        limit: limitJson(limit),
+        former: former && limitJson(former),
+      });
+    },
+  }),
+);
+
+export const limitListCommand = clientCommand({
+  name: "limit list",
+  summary: "List the limits, their present use, and how often they were reached",
+  details:
+    "REACHED counts the calls that were refused or delayed, or would have been without --dry-run. Each member counts from its " +
+    "start, or from the last change of the limit.",
+  timeoutSeconds: 5,
+  async run(values) {
+    const { limits, silentMembers } = await callLimits(values, LIST_LIMITS, { local: false });
+    const table = renderTable(["FOR", "MEASURE", "LIMIT", "USED", "REACHED", "MODE"], limits.flatMap(rowsOf));
+    const silent = silentMembers.map((name) => keyToText(Buffer.from(name))).join(", ");
+    const json = limits.map(({ limit, uses }) => ({
+      ...limitJson(limit),
+      used: Object.fromEntries(uses.map(({ measure, used }) => [measure, used ?? null])),
+      reached: Object.fromEntries(uses.map(({ measure, reached }) => [measure, reached])),
+    }));
+    const result = done(limits.length === 0 ? "there are no limits" : table, { limits: json, silentMembers });
+    const stderr = silent === "" ? null : `the counts lack the members that did not answer: ${silent}`;
+    return { ...result, output: { ...result.output, stderr } };
+  },
+});
+
+export const limitRemoveCommand = withUserAsSubject(
+  clientCommand({
+    name: "limit remove",
+    summary: "Remove the limit of a prefix or a user",
+    arguments: { prefix: PREFIX },
+    options: SUBJECT_OPTIONS,
+    timeoutSeconds: 5,
+    examples: ["limit remove /registry/events/", "limit remove --user batch"],
+    async run(values) {
+      const subject = subjectOf(values);
+      const { former } = await callLimits(values, REMOVE_LIMIT, { ...subject, isDryRun: false });
+      if (former === null)
+        throw new RaftKvError(
+          "failedPrecondition",
+          `there is no limit for ${subjectText(subject)}: see "raftkv limit list"`,
+        );
+      return done(`removed the limit for ${subjectText(subject)}: ${numbersText(former)}`, {
+        ok: true,
+        former: limitJson(former),
+      });
+    },
+  }),
+);
+
+interface SubjectValues {
+  readonly prefix: string | null;
+  readonly "for-user": string | null;
+  readonly user: string | null;
+  readonly "password-file": string | null;
+  readonly base64: boolean;
+}
+
+/** Throws UsageError. */
+function subjectOf({ prefix, "for-user": user, user: login, base64, ...rest }: SubjectValues): LimitSubject {
+  // Without authentication a login is ignored, and a limit that was meant for one user would hold for all.
+  const hasPassword =
+    login?.includes(":") === true || rest["password-file"] !== null || "RAFTKV_PASSWORD" in process.env;
+  if (prefix !== null && (user !== null || (login !== null && login !== "root" && !hasPassword)))
+    throw new UsageError(
+      "a limit is for a PREFIX or for a user, not for both. To log in, give --user with a password",
+    );
+  if (user !== null) return { scope: "user", name: Buffer.from(user).toString("latin1") };
+  if (prefix === null)
+    throw new UsageError('give a PREFIX, or --user NAME. The prefix "" stands for all keys');
+  return { scope: "prefix", name: argumentBytes(prefix, base64).toString("latin1") };
+}
+
+function subjectText({ scope, name }: LimitSubject): string {
+  return name === "" ? "all keys" : `${scope} ${keyToText(Buffer.from(name, "latin1"))}`;
+}
+
+function amountText(measure: Measure, amount: number): string {
+  return /bytes/i.test(measure) ? limitSizeText(amount) : `${amount}`;
+}
+
+function numbersText(limit: Limit): string {
+  const parts = MEASURES.flatMap((measure) => {
+    const amount = limit[measure];
+    return amount === undefined ? [] : [`${OPTION_OF[measure]} ${amountText(measure, amount)}`];
+  });
+  return parts.join(", ") + (limit.isDryRun ? " (dry run)" : "");
+}
+
+function rowsOf({ limit, uses }: LimitStatus): readonly (readonly Cell[])[] {
+  return uses.map(({ measure, used, reached }) => [
+    subjectText(limit),
+    OPTION_OF[measure],
+    amountText(measure, limit[measure] ?? 0),
+    used === undefined ? null : amountText(measure, used),
+    reached,
+    limit.isDryRun ? "dry run" : "enforced",
+  ]);
+}
+
+function limitJson({ scope, name, isDryRun, ...numbers }: Limit): object {
+  return { [scope]: keyToJson(Buffer.from(name, "latin1")), ...numbers, dryRun: isDryRun };
+}

@@ -1,0 +1,188 @@
+import { expect, test } from "bun:test";
+import { LimitTally } from "../../../src/api/limits/limit-tally.ts";
+import { QuotaGate } from "../../../src/api/limits/quota-gate.ts";
+import { QuotaUsage } from "../../../src/api/limits/quota-usage.ts";
+import { defined } from "../../../src/base/assert.ts";
+import { createLogger } from "../../../src/base/observability/logger.ts";
+import type { Command, CommandContent } from "../../../src/engine/kv/commands/command.ts";
+import { keysWithPrefix, singleKey } from "../../../src/engine/kv/key-range.ts";
+import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
+import type { Limit } from "../../../src/engine/kv/limits.ts";
+import type { Comparison, Operation } from "../../../src/engine/kv/txn/transaction.ts";
+import { LeaderDesk } from "../../../src/routing/leader-desk.ts";
+import type { LeaderLink } from "../../../src/routing/leader-link.ts";
+import { WriteRouting } from "../../../src/routing/write-routing.ts";
+import { ledByServer0 } from "../../engine/node/node-cluster.ts";
+
+/** Three members in virtual time. The n-th write of a call of `write` is taken by member n % 3. */
+async function limited(...limits: readonly (Partial<Limit> & Pick<Limit, "name">)[]) {
+  const cluster = await ledByServer0(3);
+  const { clock } = cluster;
+  const link: LeaderLink = {
+    forward: (to, request, settle) =>
+      void clock.setTimer(1, () =>
+        defined(members[to], "a member").desk.forwarded(
+          request,
+          (reply) => void clock.setTimer(1, () => settle(reply)),
+        ),
+      ),
+    ask: () => expect.unreachable(),
+    close: () => {},
+  };
+  const members = [0, 1, 2].map((id) => {
+    cluster.versions.set(id, 3);
+    const node = cluster.node(id);
+    const machine = defined(cluster.machines.get(id), "a machine");
+    const usage = new QuotaUsage(machine);
+    const tally = new LimitTally(() => machine.clusterInfo.limits, createLogger("test"), clock);
+    const desk = new LeaderDesk(node, clock);
+    desk.gate = new QuotaGate({ node, machine, usage, tally });
+    node.observe({ afterTurn: () => usage.step() && node.wake() });
+    const parts = {
+      node,
+      clock,
+      link,
+      routerId: id + 1,
+      limits: { maxPendingProposals: 1000, maxPendingBytes: 1e6 },
+    };
+    return { machine, usage, tally, desk, writes: new WriteRouting(parts, desk) };
+  });
+  const write = (...contents: readonly (CommandContent | Command)[]): Promise<string[]> => {
+    const writer = { deadlineMs: clock.nowMs() + 5000, isAllowed: () => true };
+    const outcomes = contents.map(async (content, n) => {
+      const outcome = await defined(members[n % 3], "a member").writes.write(
+        { request: null, routed: null, ...content } as Command,
+        writer,
+      );
+      return outcome.kind === "overQuota" ? outcome.error : outcome.kind;
+    });
+    return cluster.finish(Promise.all(outcomes));
+  };
+  const set = (limit: (typeof limits)[number]) =>
+    write({
+      kind: "clusterInfo",
+      change: { kind: "limit", limit: { scope: "prefix", isDryRun: false, ...limit } },
+    });
+  await write({ kind: "clusterInfo", change: { kind: "version", version: 3 } });
+  for (const limit of limits) await set(limit);
+  return { ...defined(members[0], "a leader"), cluster, members, write, set };
+}
+
+const REFUSED = expect.stringContaining("quota exceeded");
+
+function put(key: string, value = "v"): Operation & CommandContent {
+  return { kind: "put", key, value, lease: NO_LEASE, wantsFormer: false };
+}
+
+function remove(key: string): Operation {
+  return { kind: "delete", range: singleKey(key), wantsFormer: false };
+}
+
+function txn(
+  compare: readonly Comparison[],
+  success: readonly Operation[],
+  failure: readonly Operation[] = [],
+): CommandContent {
+  return { kind: "operation", operation: { kind: "transaction", compare, success, failure } };
+}
+
+function isMissing(key: string): Comparison {
+  return { range: singleKey(key), field: "modRevision", relation: "equal", operand: 0 };
+}
+
+function many<T>(make: (n: number) => T): T[] {
+  return Array.from({ length: 300 }, (_, n) => make(n));
+}
+
+test("Q2: 300 concurrent writers at three members fill a quota exactly, and other prefixes go on", async () => {
+  const { write, machine, tally } = await limited({ name: "a/", keys: 10 }, { name: "b/", bytes: 100 });
+  const outcomes = await write(...many((n) => put(`${"aabbc"[n % 5]}/${1000 + n}`, "1234")));
+  expect(["a/", "b/", "c/"].map((prefix) => machine.store.count(keysWithPrefix(prefix)))).toEqual([
+    10, 10, 60,
+  ]);
+  expect(outcomes.filter((each) => each === "done")).toHaveLength(80);
+  expect(outcomes.filter((each) => each.includes('the prefix "a/" is 10 keys'))).toHaveLength(110);
+  expect(tally.countOf(defined(machine.clusterInfo.limits[1], "a limit"), "bytes")).toBe(110);
+});
+
+test("Q1: a full quota admits deletes, writes that do not grow, and branches that do not run", async () => {
+  const { write, set, machine } = await limited();
+  await write(put("a/1", "long"), put("a/2", "long"));
+  await set({ name: "a/", keys: 1, bytes: 1 });
+  for (const content of [
+    put("a/1", "same"),
+    put("a/1", "s"),
+    txn([isMissing("a/1")], [put("a/new")]),
+    txn([], [remove("a/2"), put("a/3", "long")]),
+    txn([], [remove("a/3")]),
+  ])
+    expect(await write(content)).toEqual(["done"]);
+  const { appliedIndex } = machine;
+  const growing = [
+    put("a/1", "longer"),
+    txn([isMissing("a/4")], [put("a/4")]),
+    txn([isMissing("a/1")], [], [put("a/4")]),
+  ];
+  expect(await write(...growing)).toEqual([REFUSED, REFUSED, REFUSED]);
+  expect(machine.appliedIndex).toBe(appliedIndex);
+});
+
+test("Q2: concurrent transactions neither spend one deletion twice, nor count one new key twice", async () => {
+  const { write, machine } = await limited({ name: "a/", keys: 1 });
+  expect(new Set(await write(...many(() => txn([isMissing("a/x")], [put("a/x")]))))).toEqual(
+    new Set(["done"]),
+  );
+  await write(...many((n) => txn([], [remove("a/x"), put(`a/${n}`)])));
+  expect(machine.size).toBe(1);
+});
+
+test("nested quotas all hold, and a dry run only counts", async () => {
+  const { write, machine, tally } = await limited(
+    { name: "", keys: 0, isDryRun: true },
+    { name: "a/", keys: 2 },
+    { name: "a/b/", keys: 1 },
+  );
+  const outcomes = [];
+  for (const key of ["a/b/1", "a/b/2", "a/1", "a/2", "z"]) outcomes.push(...(await write(put(key))));
+  expect(outcomes).toEqual([
+    "done",
+    expect.stringContaining('"a/b/"'),
+    "done",
+    expect.stringContaining('"a/"'),
+    "done",
+  ]);
+  expect(tally.countOf(defined(machine.clusterInfo.limits[0], "a limit"), "keys")).toBe(5);
+});
+
+test("C8: a quota does not refuse the retry of a write that took effect", async () => {
+  const { write, set } = await limited();
+  const first: Command = {
+    kind: "put",
+    key: "a/1",
+    value: "v",
+    request: { clientId: 1, requestId: 1 },
+    routed: null,
+  };
+  const second: Command = {
+    ...first,
+    key: "a/2",
+    request: null,
+    routed: { routerId: 9, routerCall: 1, pending: 1 },
+  };
+  await write(first, second);
+  await write(txn([], [remove("a/1"), remove("a/2")]));
+  await set({ name: "a/", keys: 0 });
+  expect(await write(first, second, put("a/1"))).toEqual(["done", "done", REFUSED]);
+});
+
+test("every member counts the bytes that were there before the limit, and those that change meanwhile", async () => {
+  const { write, set, members, cluster } = await limited();
+  const writes = Array.from({ length: 4000 }, (_, n) => ({ key: `a/${1000 + n}`, value: "1234" }));
+  await write({ kind: "putMany", writes }, put("b"));
+  await Promise.all([
+    set({ name: "a/", bytes: 1e6 }),
+    write(txn([], [remove("a/4999")]), put("a/1000", "123456")),
+  ]);
+  await cluster.until(() => members.every(({ usage }) => usage.of("a/", "bytes") === 40_000 - 10 + 2));
+  expect(members.map(({ machine }) => machine.store.usage.pins)).toEqual([0, 0, 0]);
+});
