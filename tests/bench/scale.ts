@@ -8,6 +8,8 @@
  *   -only lost,stamps,agent-cpu   [-load 5s]; stamps needs -earlier EXECUTABLE, such as dist/raftkv-c2b57a4, which make builds
  *   -only restore,agent-memory    [-keys 250000] [-later 100000]
  *   -only quiet                   [-quiet 15s]
+ *   -only accounting,limited      [-load 5s]
+ *   -only top,accounting-memory
  *
  * ETCD_TOOLS=DIR names etcd and etcdutl for these steps. The members keep their files in TMPDIR. docs/performance.md describes the steps.
  */
@@ -72,7 +74,10 @@ async function etcdTools(): Promise<string> {
 
 async function measure(program: Program): Promise<readonly StepResult[]> {
   const executable = program === "etcd" ? await build("etcd", "compare/etcd") : resolve(EXECUTABLE);
-  const tools = program === "etcd" ? [] : ["-tools", await etcdTools()];
+  const tools =
+    program === "etcd"
+      ? []
+      : ["-tools", await etcdTools(), "-bun", process.execPath, "-scripts", import.meta.dir];
   const directory = await mkdtemp(join(tmpdir(), "raftkv-scale-"));
   const link = join(directory, "etcd");
   await symlink(executable, link);

@@ -36,6 +36,10 @@ var goalSteps = []goalStep{
 	{"restore", restoreTime},
 	{"agent-memory", agentMemory},
 	{"quiet", quietUploads},
+	{"accounting", accountingCost},
+	{"top", topFinds},
+	{"limited", limitedFlood},
+	{"accounting-memory", accountingMemory},
 }
 
 // smallValue is the size of a value where the cost of a call counts, which large values would hide.
