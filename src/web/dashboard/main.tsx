@@ -8,8 +8,11 @@ import { call, fetchRights } from "./api.ts";
 import { ClusterView } from "./cluster-view.tsx";
 import { usePolling, useRenderOn } from "./hooks.ts";
 import { KeysView } from "./keys/keys-view.tsx";
+import { LoadView } from "./load/load-view.tsx";
 import { NoCluster } from "./no-cluster.tsx";
 import { fetchTraffic } from "./traffic.ts";
+
+const VIEWS = ["Keys", "Load"] as const;
 
 const POLL_MS = 2000;
 const RIGHTS_POLL_MS = 15_000;
@@ -21,7 +24,7 @@ const FAST_FOR_MS = 3000;
 
 function Dashboard() {
   useRenderOn(window, "hashchange");
-  const view = location.hash.startsWith("#keys") ? "Keys" : "Cluster";
+  const view = VIEWS.find((name) => location.hash.startsWith(`#${name.toLowerCase()}`)) ?? "Cluster";
   const [recentChanges, setRecentChanges] = useState(0);
   const { value: status, error } = usePolling(
     () => call<ClusterStatus>("raftkv/Status", {}, STATUS_TIMEOUT_MS),
@@ -46,6 +49,7 @@ function Dashboard() {
     if (status === null || rights === null) return error === null && <p class="muted">Connecting…</p>;
     const control = { mayManage: rights.mayManage && error === null, onChange };
     if (status.clusterId === "") return <NoCluster status={status} {...control} />;
+    if (view === "Load") return <LoadView key={status.clusterId} rights={rights} />;
     if (view === "Keys") return <KeysView key={`${status.clusterId} ${rights.user}`} rights={rights} />;
     return (
       <ClusterView status={status} isStale={error !== null} samples={traffic?.samples ?? []} {...control} />

@@ -1,6 +1,6 @@
 import type { ComponentChildren } from "preact";
 
-const LINKS = { Cluster: "/#cluster", Keys: "/#keys", Playground: "/playground" };
+const LINKS = { Cluster: "/#cluster", Keys: "/#keys", Load: "/#load", Playground: "/playground" };
 
 interface HeaderProps {
   readonly current: keyof typeof LINKS;

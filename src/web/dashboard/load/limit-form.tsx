@@ -1,0 +1,106 @@
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { isSameSubject, MEASURES, RATES, type Limit, type LimitSubject } from "../../../engine/kv/limits.ts";
+import { Alert } from "../alert.tsx";
+import { utf8Of } from "../format.ts";
+import { formatName } from "./name.ts";
+import { useAction } from "../hooks.ts";
+import { describeSubject, MEASURE_LABELS, parseAmount, saveLimit } from "./limit-calls.ts";
+
+interface LimitFormProps {
+  /** What the form begins with. */
+  readonly first: LimitSubject;
+  readonly limits: readonly Limit[];
+  readonly onClose: () => void;
+}
+
+export function LimitForm({ first, limits, onClose }: LimitFormProps) {
+  const dialog = useRef<HTMLDialogElement>(null);
+  useLayoutEffect(() => dialog.current?.showModal(), []);
+  const [former] = useState(() => limits.find((limit) => isSameSubject(limit, first)));
+  // The field of the name has escapes for bytes that are not text, so the subject is kept beside it.
+  const [subject, setSubject] = useState<LimitSubject>({ scope: first.scope, name: first.name });
+  const { isRunning, error, run } = useAction();
+  const measures = subject.scope === "user" ? RATES : MEASURES;
+
+  const save = async (form: FormData): Promise<void> => {
+    const amounts = measures.flatMap((measure) => {
+      const text = form.get(measure);
+      return typeof text === "string" && text.trim() !== ""
+        ? [[measure, parseAmount(measure, text)] as const]
+        : [];
+    });
+    await saveLimit({ ...subject, ...Object.fromEntries(amounts), isDryRun: form.has("dryRun") });
+    dialog.current?.close();
+  };
+
+  return (
+    <dialog ref={dialog} class="card limit" aria-label="Set a limit" onClose={onClose}>
+      <form
+        class="stack"
+        onSubmit={(event) => {
+          event.preventDefault();
+          const form = new FormData(event.currentTarget);
+          run(() => save(form));
+        }}
+      >
+        <h2>Set a limit</h2>
+        <div class="row">
+          <select
+            aria-label="For"
+            value={subject.scope}
+            onChange={(event) =>
+              setSubject({ ...subject, scope: event.currentTarget.value === "user" ? "user" : "prefix" })
+            }
+          >
+            <option value="prefix">Prefix</option>
+            <option value="user">User</option>
+          </select>
+          <input
+            class="grow mono"
+            aria-label="Name"
+            autocapitalize="none"
+            spellcheck={false}
+            defaultValue={formatName(first.name)}
+            onInput={(event) => setSubject({ ...subject, name: utf8Of(event.currentTarget.value) })}
+          />
+        </div>
+        <div class="amounts">
+          {measures.map((measure) => (
+            <label key={measure} class="field">
+              {MEASURE_LABELS[measure]}
+              <input
+                name={measure}
+                placeholder="no limit"
+                autocomplete="off"
+                defaultValue={String(former?.[measure] ?? "")}
+              />
+            </label>
+          ))}
+        </div>
+        <p class="muted small">
+          The numbers are for the whole cluster. Bytes can have a unit, as in 20 MB. A rate delays calls, and
+          a quota refuses them.
+        </p>
+        <label class="row">
+          <input type="checkbox" name="dryRun" defaultChecked={former?.isDryRun === true} />
+          Dry run: only count and log
+        </label>
+        {limits.some((limit) => isSameSubject(limit, subject)) && (
+          <p class="notice warning">This replaces the limit for {describeSubject(subject)}.</p>
+        )}
+        {subject.scope === "prefix" && subject.name === "" && (
+          <p class="notice warning">Without a prefix, the limit is for all keys.</p>
+        )}
+        <Alert error={error} />
+        <div class="row">
+          <button class="primary" aria-disabled={isRunning}>
+            Set the limit
+          </button>
+          <button type="button" onClick={() => dialog.current?.close()}>
+            Cancel
+          </button>
+        </div>
+      </form>
+    </dialog>
+  );
+}

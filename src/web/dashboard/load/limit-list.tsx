@@ -1,0 +1,65 @@
+import { MEASURES, subjectId, type LimitSubject } from "../../../engine/kv/limits.ts";
+import { Alert } from "../alert.tsx";
+import { formatCount } from "../format.ts";
+import { useAction } from "../hooks.ts";
+import { describeSubject, dropLimit, formatAmount, MEASURE_LABELS, type LimitsInUse } from "./limit-calls.ts";
+
+interface LimitListProps {
+  readonly list: LimitsInUse | null;
+  /** Why the list is missing or out of date. */
+  readonly listError: string | null;
+  readonly onEdit: (subject: LimitSubject) => void;
+  readonly onRemoved: () => void;
+}
+
+export function LimitList({ list, listError, onEdit, onRemoved }: LimitListProps) {
+  const { isRunning, error, run } = useAction();
+  const remove = async (subject: LimitSubject): Promise<void> => {
+    if (!confirm(`Remove the limit for ${describeSubject(subject)}?`)) return;
+    await dropLimit(subject);
+    onRemoved();
+  };
+  return (
+    <section class="card stack" aria-label="Limits">
+      <div class="row">
+        <h2 class="grow">Limits</h2>
+        <button onClick={() => onEdit({ scope: "prefix", name: "" })}>New limit</button>
+      </div>
+      <Alert error={error ?? listError} />
+      {list?.limits.length === 0 && <p class="muted">There are no limits.</p>}
+      {list !== null && list.limits.length > 0 && (
+        <ul class="lines">
+          {list.limits.map(({ limit, uses }) => (
+            <li key={subjectId(limit)}>
+              <span class="grow">
+                <span class="line">
+                  For <strong>{describeSubject(limit)}</strong>{" "}
+                  {limit.isDryRun && <span class="badge muted">dry run</span>}
+                </span>
+                {MEASURES.map((measure) => {
+                  const amount = limit[measure];
+                  const { used = null, reached = 0 } = uses.find((use) => use.measure === measure) ?? {};
+                  return amount === undefined ? null : (
+                    <span key={measure} class={`line small ${reached > 0 ? "warning" : "muted"}`}>
+                      {MEASURE_LABELS[measure]}:{" "}
+                      {used === null ? "at most" : `${formatAmount(measure, used)} of`}{" "}
+                      {formatAmount(measure, amount)}
+                      {reached > 0 && ` · calls that reached it: ${formatCount(reached)}`}
+                    </span>
+                  );
+                })}
+              </span>
+              <button onClick={() => onEdit(limit)}>Change</button>
+              <button class="bad" aria-disabled={isRunning} onClick={() => run(() => remove(limit))}>
+                Remove
+              </button>
+            </li>
+          ))}
+        </ul>
+      )}
+      {list !== null && list.limits.length > 0 && list.silentMembers.length > 0 && (
+        <p class="muted small">The counts of {list.silentMembers.join(", ")} are missing.</p>
+      )}
+    </section>
+  );
+}

@@ -1,0 +1,77 @@
+import type { LimitSubject } from "../../../engine/kv/limits.ts";
+import type { LoadFigures } from "../../../net/wire/load-wire.ts";
+import { formatCount, formatRounded, formatSize } from "../format.ts";
+import { formatName } from "./name.ts";
+import type { LoadRow, Top } from "./top.ts";
+
+const COLUMNS: Readonly<Record<string, (load: LoadFigures, seconds: number) => string>> = {
+  "Calls/s": ({ calls }, seconds) => formatRounded(calls / seconds),
+  "Writes/s": ({ writes }, seconds) => formatRounded(writes / seconds),
+  "In/s": ({ bytesIn }, seconds) => formatSize(Math.round(bytesIn / seconds)),
+  "Out/s": ({ bytesOut }, seconds) => formatSize(Math.round(bytesOut / seconds)),
+  "Time/s": ({ timeUs }, seconds) => `${formatRounded(timeUs / 1000 / seconds)} ms`,
+  "Errors/s": ({ errors }, seconds) => formatRounded(errors / seconds),
+  Watches: ({ watches }) => formatCount(watches),
+  Lagging: ({ laggingWatches }) => formatCount(laggingWatches),
+};
+
+interface LoadTableProps {
+  readonly title: "Clients" | "Hosts" | "Prefixes";
+  readonly rows: readonly LoadRow[];
+  readonly top: Top;
+  readonly onLimit: (subject: LimitSubject) => void;
+}
+
+export function LoadTable({ title, rows, top: { total, seconds }, onLimit }: LoadTableProps) {
+  return (
+    <section class="card stack" aria-label={title}>
+      <h2>{title}</h2>
+      {rows.length === 0 ? (
+        <p class="muted">No calls in the last seconds.</p>
+      ) : (
+        <div class="figures" tabIndex={0}>
+          <table>
+            <thead class="muted small">
+              <tr>
+                {["Name", "Share", ...Object.keys(COLUMNS), "Limit"].map((name) => (
+                  <th key={name}>{name}</th>
+                ))}
+              </tr>
+            </thead>
+            <tbody>
+              {rows.map(({ name, detail, load, subject }) => {
+                const share = Math.min(1, load.cost / Math.max(1, total.cost));
+                return (
+                  <tr key={name}>
+                    <th scope="row">
+                      <span class="line mono">{name}</span>
+                      <span class="line muted small">{detail}</span>
+                    </th>
+                    <td>
+                      {load.isEstimate && "~"}
+                      {Math.round(100 * share)} %
+                      <progress value={share} aria-hidden="true" />
+                    </td>
+                    {Object.entries(COLUMNS).map(([column, textOf]) => (
+                      <td key={column}>{textOf(load, seconds)}</td>
+                    ))}
+                    <td>
+                      {subject !== null && (
+                        <button
+                          aria-label={`Limit the ${subject.scope} ${formatName(subject.name)}`}
+                          onClick={() => onLimit(subject)}
+                        >
+                          Limit…
+                        </button>
+                      )}
+                    </td>
+                  </tr>
+                );
+              })}
+            </tbody>
+          </table>
+        </div>
+      )}
+    </section>
+  );
+}

@@ -1,0 +1,8 @@
+import type { ByteString } from "../../../base/byte-string.ts";
+import { escaped, readable } from "../format.ts";
+
+/** Returns a name as one line. It gets escapes if a character is invisible or could turn the text around. */
+export function formatName(bytes: ByteString): string {
+  const text = readable(bytes);
+  return /[\p{C}\p{Zl}\p{Zp}]/u.test(text) ? escaped(bytes) : text;
+}
