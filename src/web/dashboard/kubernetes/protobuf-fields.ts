@@ -77,7 +77,7 @@ export function protobufFields(message: ByteString, names: Fields): readonly Fie
   return isWhole ? result : [...result, { name: "(malformed)", content: "the rest cannot be read" }];
 }
 
-function mapEntry(entry: ByteString, shape: "map" | "quantities"): Field {
+function mapEntry(entry: ByteString, shape: Shape): Field {
   const value = shape === "map" ? bytesAt(entry, 2) : bytesAt(entry, 2, 1);
   return { name: textOrSize(bytesAt(entry, 1)), content: textOrSize(value) };
 }
