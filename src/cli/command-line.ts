@@ -47,6 +47,7 @@ import { simulateCommand } from "./commands/simulate/simulate.ts";
 import { snapshotRestoreCommand, snapshotSaveCommand } from "./commands/files/snapshot.ts";
 import { startServerCommand } from "./commands/cluster/start-server.ts";
 import { checkCommand } from "./commands/cluster/check.ts";
+import { topCommand } from "./commands/cluster/top.ts";
 import { statusCommand } from "./commands/cluster/status.ts";
 import { stopServerCommand } from "./commands/cluster/stop-server.ts";
 import { transferLeadershipCommand } from "./commands/cluster/transfer-leadership.ts";
@@ -81,6 +82,7 @@ const COMMANDS: CommandGroups = {
   ],
   Cluster: [
     statusCommand,
+    topCommand,
     checkCommand,
     newClusterCommand,
     startServerCommand,

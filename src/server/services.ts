@@ -73,9 +73,9 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
   const accounting = options.config.hasAccounting
     ? new Accounting({ calls: finished, clock: systemClock, timeOfDay, randomInt })
     : null;
-  const observed = { ...engine, finished };
   const etcd = new EtcdServices({
-    ...observed,
+    ...engine,
+    finished,
     members,
     log,
     progressMs: options.progressMs,

@@ -13,6 +13,7 @@ import { QuotaGate } from "../limits/quota-gate.ts";
 import { QuotaUsage } from "../limits/quota-usage.ts";
 import { LimitTally } from "../limits/limit-tally.ts";
 import { sizesMethod } from "../native/sizes-service.ts";
+import type { StreamSteps } from "../load/finished-calls.ts";
 import type { Members } from "../members.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Rights } from "../../auth/rights.ts";
@@ -54,6 +55,7 @@ export interface EtcdServicesOptions {
   /** See WatchHub. */
   readonly watchSliceBytes?: number;
   readonly queue: TurnQueue;
+  readonly finished?: StreamSteps;
   readonly requestLimits: RequestLimits;
   readonly maxLearners: number;
   readonly trust: Trust;

@@ -1,0 +1,173 @@
+/** What `raftkv top` prints. */
+import type { ClientLoad, LoadFigures, PrefixLoad, TopReply } from "../../../net/wire/load-wire.ts";
+import { keyToJson, keyToText } from "../../shared/keys.ts";
+
+/** Infinity: there is no limit. */
+export interface Screen {
+  readonly columns: number;
+  readonly rows: number;
+}
+
+interface Row {
+  readonly name: string;
+  readonly load: LoadFigures;
+  readonly example?: string;
+}
+
+interface Column {
+  readonly heading: string;
+  /** A narrow terminal loses the columns with the highest numbers first. */
+  readonly rank: number;
+  readonly text: (load: LoadFigures, reply: TopReply) => string;
+}
+
+const rate =
+  (field: Exclude<keyof LoadFigures, "isEstimate">, unit = ""): Column["text"] =>
+  (load, { windowMs }) =>
+    `${short((1000 * load[field]) / windowMs)}${unit}`;
+
+const COLUMNS: readonly Column[] = [
+  { heading: "LOAD", rank: 0, text: share },
+  { heading: "CALLS", rank: 1, text: rate("calls") },
+  { heading: "WRITES", rank: 8, text: rate("writes") },
+  { heading: "EVENTS", rank: 9, text: rate("events") },
+  { heading: "IN", rank: 3, text: rate("bytesIn", "B") },
+  { heading: "OUT", rank: 2, text: rate("bytesOut", "B") },
+  { heading: "TIME", rank: 7, text: ({ timeUs }, { windowMs }) => time(timeUs / windowMs) },
+  { heading: "ERRORS", rank: 4, text: rate("errors") },
+  { heading: "WATCHES", rank: 5, text: ({ watches }) => short(watches) },
+  { heading: "LAGGING", rank: 6, text: ({ laggingWatches }) => short(laggingWatches) },
+];
+
+/** Columns give way until names have this much room. */
+const NAME_WIDTH = 26;
+const MAX_HOSTS = 5;
+
+export function topText(reply: TopReply, screen: Screen): string {
+  const { total, windowMs, members, clients, hosts, prefixes } = reply;
+  const missing = members.filter(({ error }) => error !== "");
+  const hasEstimates = [...clients, ...prefixes].some(({ load }) => load.isEstimate);
+  const head = [
+    `${members.length - missing.length} of ${members.length} members, per second over ${(windowMs / 1000).toFixed(1)} s` +
+      (hasEstimates ? ", ~ marks estimates" : ""),
+    ...missing.map(({ id, name, error }) =>
+      printable(`missing: member ${id}${name === "" ? "" : ` (${name})`}: ${error}`),
+    ),
+  ];
+  // Hosts say something new only if one has several connections.
+  const hasHosts = hosts.some(({ load }, at) => load.cost !== clients[at]?.load.cost);
+  const hostRows = hasHosts ? hosts.slice(0, Math.max(0, Math.min(MAX_HOSTS, (screen.rows - 12) / 4))) : [];
+  const free = screen.rows - head.length - 5 - (hostRows.length === 0 ? 0 : hostRows.length + 2);
+  const count = Math.max(1, Math.floor(free / 2));
+  const tables: readonly (readonly [string, readonly Row[]])[] = [
+    ["CLIENT", [...clients.slice(0, count).map(clientRow), { name: "(all)", load: total }]],
+    ...(hostRows.length === 0 ? [] : [["HOST", hostRows.map(clientRow)] as const]),
+    ["PREFIX", prefixes.slice(0, count).map(prefixRow)],
+  ];
+  return [...head, ...tableLines(tables, reply, screen.columns)]
+    .slice(0, screen.rows)
+    .map((line) => fitted(line, screen.columns))
+    .join("\n");
+}
+
+/** All tables have the same columns. */
+function tableLines(
+  tables: readonly (readonly [heading: string, rows: readonly Row[]])[],
+  reply: TopReply,
+  width: number,
+): readonly string[] {
+  const all = tables.flatMap(([, rows]) => rows);
+  const longest = Math.max("PREFIX".length, ...all.map(({ name }) => Bun.stringWidth(name)));
+  let columns = COLUMNS.map((column) => ({
+    column,
+    width: 2 + Math.max(column.heading.length, ...all.map(({ load }) => column.text(load, reply).length)),
+  }));
+  const room = (): number => width - columns.reduce((sum, each) => sum + each.width, 0);
+  for (let rank = COLUMNS.length - 1; rank > 0 && room() < Math.min(longest, NAME_WIDTH); rank--)
+    columns = columns.filter(({ column }) => column.rank !== rank);
+  const nameWidth = Math.max(1, Math.min(longest, room()));
+  const line = (name: string, text: (column: Column) => string, example = ""): string => {
+    const cut = fitted(name, nameWidth);
+    const cells = columns.map((each) => text(each.column).padStart(each.width)).join("");
+    const last = room() - nameWidth >= 10 ? `  ${example}` : "";
+    return `${cut}${" ".repeat(nameWidth - Bun.stringWidth(cut))}${cells}${last}`.trimEnd();
+  };
+  return tables.flatMap(([heading, rows]) => [
+    "",
+    line(heading, (column) => column.heading, heading === "PREFIX" ? "" : "MOSTLY"),
+    ...rows.map(({ name, load, example }) => line(name, (column) => column.text(load, reply), example)),
+  ]);
+}
+
+function clientRow(client: ClientLoad): Row {
+  const { user, load, method, key } = client;
+  const name = printable(`${endpointOf(client)} ${user}`.trimEnd());
+  return { name, load, example: `${printable(method)} ${keyToText(key)}` };
+}
+
+function prefixRow({ prefix, load, isRest, isNested }: PrefixLoad): Row {
+  if (prefix.length === 0) return { name: isRest ? "(other keys)" : "(all keys)", load };
+  return { name: `${keyToText(prefix)}${isRest ? " (rest)" : ""}${isNested ? " (part)" : ""}`, load };
+}
+
+function endpointOf({ address, port }: ClientLoad): string {
+  if (address === "") return "(local)";
+  if (port === 0) return address;
+  return `${address.includes(":") ? `[${address}]` : address}:${port}`;
+}
+
+export function topJson({ windowMs, total, clients, hosts, prefixes, members }: TopReply): object {
+  const figures = ({ timeUs, ...load }: LoadFigures): object => ({
+    share: total.cost === 0 ? 0 : Number((load.cost / total.cost).toFixed(4)),
+    ...load,
+    timeMs: timeUs / 1000,
+  });
+  const client = (row: ClientLoad): object => {
+    const { address, port, user, method, key, load } = row;
+    return { client: endpointOf(row), address, port, user, ...figures(load), method, key: keyToJson(key) };
+  };
+  return {
+    windowMs,
+    total: figures(total),
+    clients: clients.map(client),
+    hosts: hosts.map(client),
+    prefixes: prefixes.map(({ prefix, load, isRest, isNested }) =>
+      Object.assign({ prefix: keyToJson(prefix), isRest, isNested }, figures(load)),
+    ),
+    members: members.map(({ id, name, error, load }) =>
+      Object.assign({ id, name, answered: error === "" }, load === null ? { error } : figures(load)),
+    ),
+  };
+}
+
+function share({ cost, isEstimate }: LoadFigures, { total }: TopReply): string {
+  const percent = total.cost === 0 ? 0 : (100 * cost) / total.cost;
+  return `${isEstimate ? "~" : ""}${percent.toFixed(percent < 9.95 ? 1 : 0)}%`;
+}
+
+/** Returns at most three digits, and a letter for thousands. */
+function short(value: number): string {
+  const power = Math.max(0, Math.min(4, Math.floor(Math.log10(value / 0.9995) / 3)));
+  const scaled = value / 1000 ** power;
+  const digits = Number(scaled.toFixed(scaled < 10 ? 1 : 0));
+  return `${digits === 0 && value > 0 ? "<0.1" : digits}${["", "k", "M", "G", "T"][power]}`;
+}
+
+function time(ms: number): string {
+  return ms < 999.5 ? `${short(ms)}ms` : `${short(ms / 1000)}s`;
+}
+
+function printable(text: string): string {
+  return keyToText(Buffer.from(text));
+}
+
+/** Cuts a text to a width on the screen, where some characters take two places. */
+function fitted(text: string, width: number): string {
+  if (Bun.stringWidth(text) <= width) return text;
+  let cut = "";
+  for (const character of text) {
+    if (Bun.stringWidth(cut + character) >= width) break;
+    cut += character;
+  }
+  return `${cut}…`;
+}

@@ -1,0 +1,25 @@
+import { expect, test } from "bun:test";
+import { Figures } from "../../../../src/api/load/figures.ts";
+import { topText } from "../../../../src/cli/commands/cluster/top-view.ts";
+
+const load = Object.assign(new Figures(), { cost: 10, calls: 5000, isEstimate: true });
+const key = Buffer.from(`/\u001B[2J${"鍵".repeat(40)}/`);
+const client = { address: "::1", port: 7, user: "a\nb", load, method: "Put", key };
+const reply = {
+  windowMs: 5000,
+  total: load,
+  clients: Array.from({ length: 20 }, () => client),
+  hosts: [client],
+  prefixes: [{ prefix: key, load, isRest: false, isNested: false }],
+  members: [{ id: 2, name: "c", error: "down", load: null }],
+};
+
+test.each([30, 80, 200])("the tables fit into %d columns, and keys and users stay text", (columns) => {
+  const text = topText(reply, { columns, rows: 24 });
+  const lines = text.split("\n");
+  expect(lines.length).toBeLessThanOrEqual(24);
+  expect(lines.filter((line) => Bun.stringWidth(line) > columns)).toEqual([]);
+  expect(text).not.toContain("\u001B");
+  for (const part of ["missing: member 2 (c): down", "[::1]:7 a\\nb", "~100%", "/\\u001b[2J"])
+    expect(text).toContain(part);
+});
