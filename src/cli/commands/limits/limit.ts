@@ -3,6 +3,7 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { callLimits } from "../../../client/limits.ts";
 import {
   limitProblem,
+  MAX_LIMIT_NAME_BYTES,
   MAX_LIMITS,
   MEASURES,
   type Limit,
@@ -49,7 +50,8 @@ export const limitSetCommand = withUserAsSubject(
     details:
       "A quota refuses the writes that would exceed it, and never a delete. A rate delays calls, and refuses them only at their " +
       "deadline. The numbers are for the whole cluster. The limit replaces an earlier one of the same prefix or user as a whole. " +
-      `A cluster has at most ${MAX_LIMITS} limits. 1MB is 1,000,000 bytes, and 1MiB is 1,048,576.`,
+      `A cluster has at most ${MAX_LIMITS} limits, with names of up to ${MAX_LIMIT_NAME_BYTES} bytes. ` +
+      `1MB is 1,000,000 bytes, and 1MiB is 1,048,576.`,
     arguments: { prefix: PREFIX },
     options: {
       keys: option("COUNT", limitCount, "Quota: the most keys under the prefix"),
