@@ -11,6 +11,8 @@
 import { RaftKvError } from "../base/errors.ts";
 import { integerTag } from "../base/protobuf/message-cursor.ts";
 import { CORRUPT, type MemberAttributes } from "../engine/kv/cluster-info.ts";
+import { ClusterInfo } from "../engine/kv/cluster-info.ts";
+import { LIMITS_VERSION } from "../engine/kv/cluster-version.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
 import { orClose, type FileSystem } from "../engine/storage/fs/file-system.ts";
 import { BoltReader } from "./bbolt/reader.ts";
@@ -125,8 +127,17 @@ export async function inspectEtcdDirectory(
       async readState(progress) {
         try {
           const imported = importDatabase(bolt, progress);
-          // etcdutl may have restored a snapshot of RaftKV, with passwords that etcd's buckets cannot hold.
-          return { ...imported.state, auth: (await withRaftkvBucket(bolt, imported)).state.auth };
+          // etcdutl may have restored a snapshot of RaftKV, with passwords and limits that etcd's buckets cannot hold.
+          const {
+            auth,
+            clusterInfo: { limits },
+          } = (await withRaftkvBucket(bolt, imported)).state;
+          if (limits.length === 0) return { ...imported.state, auth };
+          return {
+            ...imported.state,
+            auth,
+            clusterInfo: new ClusterInfo(new Map(), [], LIMITS_VERSION, limits),
+          };
         } catch (error) {
           return refuse(error);
         }
