@@ -17,7 +17,7 @@ import { argumentBytes, BASE64_OPTION, keyToJson, keyToText } from "../../shared
 import { done, UsageError } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { authName, utf8Text } from "../../shared/values.ts";
-import { limitCount, limitSize, limitSizeText } from "./amounts.ts";
+import { limitCount, limitSize, limitSizeText } from "../../../base/config/amounts.ts";
 import { withUserAsSubject } from "./user-option.ts";
 
 const OPTION_OF = {

@@ -1,4 +1,5 @@
 /** Calls the service Limits of raft.proto. */
+import { limitCount, limitSize } from "../../../base/config/amounts.ts";
 import {
   limitProblem,
   MEASURES,
@@ -86,13 +87,11 @@ export function formatAmount(measure: Measure, amount: number): string {
 
 /** Reads "200", or for bytes also "20 MB" and "1.5GiB". */
 export function parseAmount(measure: Measure, text: string): number {
-  const [, number, letter = "", binary] =
-    (countsBytes(measure) ? /^(\d+(?:\.\d+)?) *(?:([kmgt])(i)?)?b?$/i : /^(\d+)$/).exec(text.trim()) ?? [];
-  if (number === undefined) {
+  const amount = (countsBytes(measure) ? limitSize : limitCount).read(text.trim());
+  if (amount === null) {
     throw new Error(
       `${MEASURE_LABELS[measure]}: "${text}" is not ${countsBytes(measure) ? "a size, such as 20 MB" : "a whole number"}.`,
     );
   }
-  const exponent = letter === "" ? 0 : 1 + "kmgt".indexOf(letter.toLowerCase());
-  return Math.round(Number(number) * (binary === undefined ? 1000 : 1024) ** exponent);
+  return amount;
 }

@@ -1,5 +1,5 @@
 /** Counts and sizes of limits, as people type and read them. */
-import type { ValueReader } from "../../../base/config/value-reader.ts";
+import type { ValueReader } from "./value-reader.ts";
 
 const DECIMAL = [
   ["TB", 1e12],

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { limitCount, limitSize, limitSizeText } from "../../../src/cli/commands/limits/amounts.ts";
+import { limitCount, limitSize, limitSizeText } from "../../../src/base/config/amounts.ts";
 
 test("sizes and counts are read as people type them", () => {
   const sizes = ["0", "512B", "20MB", "20 mb", "1.5GB", "1GiB", "1Gi"].map((text) => limitSize.read(text));
