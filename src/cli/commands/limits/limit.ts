@@ -38,7 +38,7 @@ const SUBJECT_OPTIONS = {
   "for-user": option(
     "NAME",
     authName,
-    "The limit is for the calls of this user. Without a PREFIX, the last --user means this, and an earlier one logs in",
+    "The limit is for the calls of this user. Without a PREFIX, --user means this. Give --user root as well to log in",
   ),
   ...BASE64_OPTION,
 };

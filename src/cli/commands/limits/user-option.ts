@@ -1,17 +1,29 @@
-/** In other commands, --user names the login. In `limit set` and `limit remove` without a PREFIX, the last --user names the subject. */
+/** In other commands, --user names the login. In `limit set` and `limit remove` without a PREFIX, one --user names the subject. */
 import type { CliCommand } from "../../shared/command.ts";
+
+interface UserOption {
+  readonly at: number;
+  readonly text: string;
+}
 
 export function withUserAsSubject(command: CliCommand): CliCommand {
   return { ...command, run: (args) => command.run(respelled(command, args)) };
 }
 
 function respelled({ options }: CliCommand, args: readonly string[]): readonly string[] {
-  let last = -1;
+  const users: UserOption[] = [];
   for (let at = 0; at < args.length; at++) {
     const [, name, value] = /^--([^=]+)(=)?/.exec(args[at] ?? "") ?? [];
     if (name === undefined || name === "for-user") return args;
-    if (name === "user") last = at;
+    if (name === "user")
+      users.push({
+        at,
+        text: value === undefined ? (args[at + 1] ?? "") : (args[at] ?? "").slice("--user=".length),
+      });
     if (value === undefined && typeof options[name]?.placeholder === "string") at += 1;
   }
-  return args.map((arg, at) => (at === last ? arg.replace("--user", "--for-user") : arg));
+  // A password must not become the name of a limit, which is stored and logged. Beside another user, root is the login.
+  const names = users.filter(({ text }) => !text.startsWith("root:"));
+  const subject = names.findLast(({ text }) => text !== "root") ?? names.at(-1);
+  return args.map((arg, at) => (at === subject?.at ? arg.replace("--user", "--for-user") : arg));
 }
