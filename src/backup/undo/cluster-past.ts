@@ -110,7 +110,8 @@ export function isCompacted(error: unknown): error is RaftKvError {
 
 /** Returns whether a smaller request, or one with a smaller answer, may succeed. */
 export function mayBeTooLarge(error: unknown): error is RaftKvError {
-  return error instanceof RaftKvError && error.code === "invalidArgument" && !isCompacted(error);
+  if (!(error instanceof RaftKvError) || error.message.includes("quota exceeded")) return false;
+  return error.code === "invalidArgument" && !isCompacted(error);
 }
 
 function withCompactionAdvice(error: unknown): unknown {

@@ -1,5 +1,7 @@
 import { expect, test } from "bun:test";
+import { mayBeTooLarge } from "../../../src/backup/undo/cluster-past.ts";
 import { findPoint, momentBefore, type Past } from "../../../src/backup/undo/past.ts";
+import { RaftKvError } from "../../../src/base/errors.ts";
 import type { Moment } from "../../../src/engine/kv/history/history-types.ts";
 
 function pastWith(ofRevision: Moment, ofTime: Moment): Past {
@@ -22,4 +24,9 @@ test("seconds since 1970 that were taken for a revision are refused with their f
   const find = (revision: number) => findPoint(past, { kind: "revision", revision }, 1_772_373_999_000);
   await expect(find(1_772_373_900)).rejects.toThrow("For seconds since 1970, write @1772373900");
   await expect(find(12)).rejects.toThrow(/the newest is revision 11$/);
+});
+
+test("a transaction that a quota refuses is not split, which would apply a part of it", () => {
+  const texts = ["request is too large", 'a:1: quota exceeded: the limit for the prefix "/i/" is 10 keys'];
+  expect(texts.map((text) => mayBeTooLarge(new RaftKvError("invalidArgument", text)))).toEqual([true, false]);
 });
