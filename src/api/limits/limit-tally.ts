@@ -1,4 +1,5 @@
 /** Counts and logs the calls that reach a limit at this member, for quotas and rates alike. */
+import { printable } from "../../base/observability/log-line.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import { counter, type Metric, type Sample } from "../../base/observability/metrics.ts";
 import {
@@ -93,9 +94,16 @@ export class LimitTally {
 }
 
 /** Returns the prefix or the user as text. Different names stay different: bytes that are no UTF-8 are escaped. */
-export function nameText({ name }: LimitSubject): string {
+function nameText({ name }: LimitSubject): string {
   const text = Buffer.from(name, "latin1").toString();
   return text.includes("\ufffd")
     ? name.replaceAll(/[\x80-\xff]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16)}`)
     : text;
+}
+
+/** Returns the subject for an error, which clients print as it is. */
+export function subjectText(subject: LimitSubject): string {
+  if (subject.name === "") return "all keys";
+  const quoted = printable(JSON.stringify(nameText(subject)));
+  return `the ${subject.scope} ${quoted.replaceAll(/\\(\\x[89a-f][\da-f])/g, "$1")}`;
 }

@@ -14,7 +14,7 @@ import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ProposalGate, Ticket } from "../../routing/leader-desk.ts";
 import { LATER } from "../../routing/leader-link.ts";
-import { nameText, type LimitTally } from "./limit-tally.ts";
+import { subjectText, type LimitTally } from "./limit-tally.ts";
 import type { QuotaUsage } from "./quota-usage.ts";
 import {
   grossGrowth,
@@ -99,8 +99,8 @@ export class QuotaGate implements ProposalGate {
     for (const { limit, quota } of exceeded) tally.reached(limit, quota);
     if (enforced === undefined) return null;
     const { limit, quota } = enforced;
-    const subject = limit.name === "" ? "all keys" : `the prefix ${JSON.stringify(nameText(limit))}`;
-    return `quota exceeded: the limit for ${subject} is ${limit[quota]} ${quota}, and ${usage.of(limit.name, quota)} are in use. Delete keys, or change it with "raftkv limit set"`;
+    const added = netGrowth(machine.store, limit.name, likelyEffect(machine.store, command, possible))[quota];
+    return `quota exceeded: the limit for ${subjectText(limit)} is ${limit[quota]} ${quota}, and ${usage.of(limit.name, quota)} are in use. The write would add ${added}. Delete keys, or change it with "raftkv limit set"`;
   }
 
   #verdictOf(command: Command, possible: Effect, limit: Limit, quota: Quota): Verdict {

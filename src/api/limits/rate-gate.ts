@@ -15,7 +15,7 @@ import { errorWith, etcdError } from "../../net/wire/etcd-errors.ts";
 import { beginDelay, endDelay } from "../load/delays.ts";
 import type { DemandOf } from "./call-demand.ts";
 import { announceDelay } from "./delay-notice.ts";
-import { nameText } from "./limit-tally.ts";
+import { subjectText } from "./limit-tally.ts";
 import type { Passage } from "./passage.ts";
 import type { RateQueue } from "./rate-queue.ts";
 import type { Rates } from "./rates.ts";
@@ -224,7 +224,7 @@ class GatedCall implements CallHandler {
 }
 
 function refusalBy({ limit, rate }: RateQueue): GrpcError {
-  const what = `${limit[rate]} ${UNITS[rate]} per second for the ${limit.scope} ${JSON.stringify(nameText(limit))}`;
+  const what = `${limit[rate]} ${UNITS[rate]} per second for ${subjectText(limit)}`;
   const text = `the limit of ${what} has delayed the call until its deadline: nothing was written or read`;
   return errorWith("overloaded", STATUS.resourceExhausted, `etcdserver: ${text}`);
 }

@@ -90,7 +90,8 @@ function humanValue(value: unknown): string {
 /** JSON leaves these as they are: control characters above U+007E, line separators, and what sets the direction of a line. */
 const UNPRINTABLE = /[\p{Cc}\u2028-\u202E\u2066-\u2069]/gu;
 
-function printable(json: string): string {
+/** Returns JSON that a terminal shows as text. */
+export function printable(json: string): string {
   return json.replaceAll(UNPRINTABLE, (found) => `\\u${found.charCodeAt(0).toString(16).padStart(4, "0")}`);
 }
 

@@ -186,3 +186,17 @@ test("every member counts the bytes that were there before the limit, and those 
   await cluster.until(() => members.every(({ usage }) => usage.of("a/", "bytes") === 40_000 - 10 + 2));
   expect(members.map(({ machine }) => machine.store.usage.pins)).toEqual([0, 0, 0]);
 });
+
+test("a refusal says how much the write adds, and names any prefix in printable text", async () => {
+  const controls = Buffer.from("c\u009b\u202e\u001bü/").toString("latin1");
+  const { write } = await limited(
+    { name: "", bytes: 100 },
+    { name: controls, keys: 0 },
+    { name: "\xff/", keys: 0 },
+  );
+  expect(await write(put("a", "v".repeat(200)), put(controls), put("\xff/1"))).toEqual([
+    expect.stringContaining("for all keys is 100 bytes, and 0 are in use. The write would add 201."),
+    expect.stringContaining(String.raw`the prefix "c\u009b\u202e\u001b` + 'ü/" is 0 keys'),
+    expect.stringContaining(String.raw`the prefix "\xff/" is 0 keys`),
+  ]);
+});
