@@ -161,7 +161,8 @@ test("a stop archives the last write, and fails if the archive does not take it"
   await cluster.pass(500);
   cluster.store.isFull = true;
   await cluster.write(20);
-  await expect(cluster.finish(next.agent.stop())).rejects.toThrow("lacks the last writes");
+  // `rejects` would wait in a nested event loop, on which the cluster's time must not depend.
+  expect(await cluster.finish(next.agent.stop()).catch(String)).toContain("lacks the last writes");
 });
 
 test("a cluster that replaces another gets its own folder, and what was read of the old one is still uploaded", async () => {
