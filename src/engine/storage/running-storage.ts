@@ -51,6 +51,8 @@ export interface StorageParts {
   readonly fs: FileSystem;
   /** The same files, for writes that wait while the disk is full (patient-file-system.ts). */
   readonly patientFs: FileSystem;
+  /** The same files, for writes that must not use the reserve. */
+  readonly plainFs: FileSystem;
   readonly directory: string;
   readonly stateFile: StateFile;
   readonly log: DiskLog;
@@ -81,6 +83,7 @@ export class RunningStorage implements Storage {
     this.#snapshot = snapshot === null || name === null ? null : { ...snapshotOf(snapshot, segments), name };
     this.fileScrubber = new FileScrubber({
       ...parts,
+      fs: parts.plainFs,
       checkpoint: () =>
         this.#snapshot && { path: `${parts.directory}/${this.#snapshot.name}`, sum: this.#snapshot.file },
     });

@@ -185,7 +185,7 @@ export async function openServerStorage(
       options,
     );
     isOpen = true;
-    const parts = { fs, patientFs, directory, stateFile, log, snapshot, valueFiles, lock };
+    const parts = { fs, patientFs, plainFs, directory, stateFile, log, snapshot, valueFiles, lock };
     const { base, entries } = found;
     return {
       storage: new RunningStorage({ ...parts, commitFiles }),

@@ -2,8 +2,10 @@ import { expect, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import { AuthState } from "../../../src/engine/kv/auth/auth-state.ts";
 import type { FileScrubber } from "../../../src/engine/storage/file-scrubber.ts";
+import { Reserve } from "../../../src/engine/storage/fs/reserve.ts";
 import { withoutPadding } from "../../../src/engine/storage/log/log-file.ts";
 import { countRebuilds } from "../../../src/engine/storage/rebuild/damaged-files.ts";
+import { openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import { saveUsers, scrubbedUsers, usersPath } from "../../../src/engine/storage/users-file.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { put } from "../node/node-cluster.ts";
@@ -92,6 +94,19 @@ test("copies of the last three damaged files are kept, and count as no rebuilds"
   await flip(member, HINT, 23);
   expect(await contentOf(member, `${FILES.directory}/${copies[2]}`)).toEqual(await contentOf(member, HINT));
   expect(await countRebuilds(member.fs, FILES)).toBe(0);
+});
+
+test("I8: the copy of a damaged file takes nothing from the reserve", async () => {
+  const { disk, member } = await sample();
+  await member.storage.close();
+  const reserve = new Reserve(member.fs, FILES.directory, async () => disk.freeBytes, 400);
+  await reserve.resize(() => 10_000);
+  const { storage } = await openServerStorage(member.fs, STATE_DIR, IDENTITY.serverId, { reserve });
+  const scrubber = defined(storage.fileScrubber, "real storage has one");
+  await flip(member, CHECKPOINT, 30);
+  disk.capacityBytes = disk.usedBytes;
+  await pass(scrubber);
+  expect([scrubber.isCheckpointDamaged, reserve.size]).toEqual([true, 10_000]);
 });
 
 test("P13: entries for a follower are not read from a damaged log file, which gets no more entries", async () => {
