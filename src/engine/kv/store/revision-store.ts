@@ -164,9 +164,10 @@ export class RevisionStore implements StoreReader, QueriedStore {
   /** Returns a value for another member, also one that is compacted but not freed; null if there is no intact one. */
   copyOf({ key, modRevision, valueLength, valueChecksum }: ValueName): Buffer | null {
     const stamps = key === "" ? this.stamps.recordOf(modRevision) : null;
-    const version = stamps?.valueChecksum === valueChecksum ? stamps : this.at(key, modRevision);
+    const version =
+      stamps?.valueChecksum === valueChecksum ? stamps : this.#versionWith(key, modRevision, valueChecksum);
     if (version?.modRevision !== modRevision) return null;
-    if (version.valueLength !== valueLength || version.valueChecksum !== valueChecksum) return null;
+    if (version.valueLength !== valueLength) return null;
     const bytes = Buffer.allocUnsafe(valueLength);
     try {
       version.readValue(bytes, 0);
@@ -175,6 +176,16 @@ export class RevisionStore implements StoreReader, QueriedStore {
       if (error instanceof DamagedValue) return null;
       throw error;
     }
+  }
+
+  /** Unlike `at`, also finds a version that another one of the same revision has replaced. */
+  #versionWith(key: ByteString, modRevision: Revision, checksum: number): KeyVersion | null {
+    const { versions } = this;
+    let id = this.index.latest(key);
+    for (; id !== NO_VERSION && versions.wide(id, MOD) >= modRevision; id = versions.get(id, FORMER))
+      if (versions.wide(id, MOD) === modRevision && versions.checksum(id) === checksum)
+        return this.version(id);
+    return null;
   }
 
   keyOf(id: VersionId): ByteString {

@@ -4,6 +4,7 @@ import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { DamagedValue } from "../../../../src/engine/kv/damaged-values.ts";
+import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import type { PutOperation, Transaction } from "../../../../src/engine/kv/txn/transaction.ts";
 import { fill, ledByServer0, put, type NodeCluster } from "../node-cluster.ts";
 
@@ -89,6 +90,16 @@ test("G6: bytes with another checksum are no copy", async () => {
   const damaged = read(cluster, 0, "k1") as DamagedValue;
   cluster.machines.get(0)?.store.segments.mend(damaged, Buffer.from(valueOf("k2")));
   expect(read(cluster, 0, "k1")).toBe(damaged);
+});
+
+test("G6: a member supplies both values of a key that was put twice in one revision", () => {
+  const store = new RevisionStore();
+  const names = ["first", "second"].map((value) => {
+    store.put("k", value, NO_LEASE);
+    return store.at("k", Infinity) ?? expect.unreachable();
+  });
+  store.commit();
+  expect(names.map((name) => store.copyOf(name)?.toString())).toEqual(["first", "second"]);
 });
 
 test.each([1, 3])(
