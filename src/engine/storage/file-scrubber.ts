@@ -21,7 +21,7 @@ import { PIECE_BYTES, SumCheck } from "./values/segment-reading.ts";
 /** Decoding so many takes a few milliseconds. */
 const PIECE_ENTRIES = 4096;
 
-export interface DamagedFile {
+interface DamagedFile {
   readonly what: "checkpoint" | "log" | "state";
   readonly path: string;
 }

@@ -4,6 +4,11 @@ import { RaftKvError } from "../../base/errors.ts";
 /** An older copy of a server's file lacks entries that the server has acknowledged, or its last vote. */
 export const ADVICE = "Restore a copy that is up to date, or see raftkv replace and raftkv salvage.";
 
+/** Returns the message of an error without ADVICE, for damage that needs no operator. */
+export function withoutAdvice(message: string): string {
+  return message.replace(`. ${ADVICE}`, "");
+}
+
 /** Returns the error for a damaged file. `offset` is in bytes; null if the damage is not at one place. */
 export function corrupted(path: string, offset: number | null, what: string): RaftKvError {
   const place = offset === null ? path : `${path}: byte ${offset}`;

@@ -32,7 +32,7 @@ import {
 import { nullIfExpected, type FileSource } from "../../engine/storage/rebuild/file-source.ts";
 import { emptyFiles, rebuildFiles } from "../../engine/storage/rebuild/rebuild.ts";
 import { readRemains, type Remains } from "../../engine/storage/rebuild/remains.ts";
-import { ADVICE } from "../../engine/storage/refusal.ts";
+import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import { listServers, serverFiles, type ServerFiles } from "../../engine/storage/server-files.ts";
 import { takeLock } from "../../engine/storage/server-storage.ts";
 import { latestUsers } from "../../engine/storage/users-file.ts";
@@ -191,5 +191,5 @@ function falseIfDiskFull(error: unknown): false {
 }
 
 function causeOf({ error }: Damage): string {
-  return error.message.replace(`. ${ADVICE}`, "");
+  return withoutAdvice(error.message);
 }

@@ -6,7 +6,7 @@ import { RaftKvError } from "../../../base/errors.ts";
 import type { DamagedValue, Search } from "../../kv/damaged-values.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
 import type { LogIndex, ServerId } from "../../raft/entry.ts";
-import { ADVICE } from "../../storage/refusal.ts";
+import { withoutAdvice } from "../../storage/refusal.ts";
 import { pause, type Timer } from "../clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { FetchValues, FetchValuesReply } from "../peer-message.ts";
@@ -22,10 +22,6 @@ const LOST_RETRY_MS = 5000;
 const OVERDUE_MS = 5000;
 /** A member that lacks a revision and applies nothing for so long needs a snapshot, which the damage may hold up. */
 const STANDSTILL_MS = 10_000;
-
-function withoutAdvice(why: string): string {
-  return why.replace(`. ${ADVICE}`, "");
-}
 
 interface Attempts {
   readonly firstMs: number;

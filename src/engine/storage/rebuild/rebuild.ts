@@ -42,7 +42,7 @@ import {
   type LogFragment,
   type LogSuffix,
 } from "./log-fragment.ts";
-import { lastIndexOf, type Remains } from "./remains.ts";
+import { lastIndexBeforeDamage, type Remains } from "./remains.ts";
 import { hasSum, intactCopy } from "./segment-copy.ts";
 import { mendedSnapshots } from "./snapshot-copy.ts";
 
@@ -79,7 +79,7 @@ export async function rebuildFiles(
   for (const fragment of log) recogniseRecords(fragment, fragments);
   // The snapshot has the effect of this entry, but does not tell whether the log ended with it.
   for (const fragment of log) correctRecord(fragment, snapshotPosition?.index ?? 0);
-  const lastIndex = lastIndexOf(remains);
+  const lastIndex = lastIndexBeforeDamage(remains);
   if (lastIndex === null) return false;
   const suffix = provenSuffix(lastIndex, [...log, ...anchorAt(snapshotPosition)], fragments);
   const rebuild = { fs, files, own, donors };

@@ -76,7 +76,7 @@ export async function readRemains(fs: FileSystem, files: ServerFiles, id: Server
 }
 
 /** Returns the index at which the log ended before the damage; null if the member may have forgotten later entries. */
-export function lastIndexOf({ state, log }: Remains): LogIndex | null {
+export function lastIndexBeforeDamage({ state, log }: Remains): LogIndex | null {
   if (state === null) return null;
   const [last, snapshotIndex] = [log.at(-1), snapshotIndexOf(state.snapshot ?? "") ?? 0];
   if (last === undefined) return snapshotIndex;
