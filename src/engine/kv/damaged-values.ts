@@ -10,7 +10,7 @@ export type ValueName = Pick<KeyVersion, "key" | "modRevision" | "valueLength" |
 
 /**
  * "sought": the other members are being asked. "overdue": for seconds, one that may have a copy has not answered. "lost": no member
- * has a copy. "abandoned": nobody asks, because the store is not that of a running member.
+ * has a copy. "abandoned": no member is asked, because the store does not belong to a running member.
  */
 export type Search = "sought" | "overdue" | "lost" | "abandoned";
 
@@ -67,7 +67,7 @@ function shown(key: ByteString): string {
 }
 
 export class DamagedValues {
-  /** Called when there is something to repair. null: nobody repairs this store. */
+  /** Called when there is something to repair. null: this store is not repaired. */
   onFound: (() => void) | null = null;
   /** Whether a segment was found damaged since the collection has last looked. */
   hasNewSegment = false;
@@ -123,7 +123,10 @@ export function awaitable(error: unknown): DamagedValue {
   throw error;
 }
 
-/** Repeats `read` while it meets damaged values. Whoever takes the steps waits for each value that they yield. */
+/**
+ * Returns the result of `read`. If `read` throws a DamagedValue that may still be repaired, yields that error and calls `read` again in
+ * the next step. The caller should wait for the error's `onChange` before it resumes the generator.
+ */
 export function* patiently<R>(read: () => R): Generator<DamagedValue, R, void> {
   for (;;) {
     try {

@@ -1,8 +1,8 @@
 import type { DamagedValue } from "./damaged-values.ts";
 
 /**
- * Work in steps. Its owner may do other things between them, and must take all steps or call `return`. After a step that yields a
- * damaged value, the next one is in vain until that has changed.
+ * Work in steps. Its owner may do other things between them, and must take all steps or call `return`. A step that yields a DamagedValue
+ * cannot read that value. Further steps make no progress until the value's `onChange` fires.
  */
 export type Steps<R> = Generator<DamagedValue | void, R, void>;
 

@@ -52,9 +52,9 @@ export interface AppendEntriesReply {
   /** Added and read by the drivers (node/checks/follower-report.ts). The core ignores both. */
   readonly cannotCallLeader?: boolean | undefined;
   readonly isWritingSlowly?: boolean | undefined;
-  /** The disk space for new data, if that is tight. Also of the drivers (node/upkeep/disk-admission.ts). */
+  /** The disk space for new data, if that is tight. Added and read by the drivers (node/upkeep/disk-admission.ts). */
   readonly roomBytes?: number | undefined;
-  /** As in RequestVoteReply. */
+  /** Added and read by the drivers (node/checks/time-of-day.ts). */
   readonly timeOfDayMs?: number | undefined;
 }
 

@@ -6,7 +6,7 @@
  *   log file                  It gets no more entries, and goes with the first checkpoint that covers it.
  *   commit hint, users file   They are rewritten at once.
  *
- * A file that is missing is no damage: somebody has deleted it, and the member ends (running-storage.ts).
+ * A missing file counts as deleted, not as damaged, and ends the member (running-storage.ts).
  */
 import { RaftKvError } from "../../base/errors.ts";
 import type { LogIndex } from "../raft/entry.ts";

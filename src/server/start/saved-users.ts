@@ -1,6 +1,6 @@
 /**
  * Reads the users that a member knows at its start. A damaged file is corrected if one bit is wrong, or else replaced with the latest
- * users of the other members. If none answers, the member does not start: without its users it might serve anybody.
+ * users of the other members. If none answers, the member does not start: without its users it might serve clients that have not logged in.
  */
 import { checkPeer } from "../../api/peer/peer-check.ts";
 import { isDamage } from "../../base/errors.ts";
@@ -44,7 +44,7 @@ export async function usersAtStart(
   }
 }
 
-/** Resolves to null if no member tells them. */
+/** Resolves to null if no member returns its users. */
 async function usersOfOthers(
   { trust, addresses }: ServerProcess,
   recovered: Recovered,

@@ -2,7 +2,7 @@
  * An author is a short text. Commands have the first two forms, and stamps all four:
  *
  *   10.0.0.7                       the IP address of a client that is no user
- *   10.0.0.7 alice                 that of a user
+ *   10.0.0.7 alice                 the IP address and name of a user
  *   revoked 7587 10.0.0.7 alice    the client has revoked this lease
  *   expired 7587                   this lease has run out of time
  */
@@ -27,7 +27,7 @@ export function authorOfClient(address: string, user: ByteString): ByteString {
 export function authorOfCommand(command: Command): ByteString {
   const { author = "" } = command;
   if (command.kind !== "revokeLease") return author;
-  // Only the leader's clock of leases proposes a revocation without routing it.
+  // Only an expiry is proposed by the leader itself, and so has no routing ids.
   return command.routed === null ? `expired ${command.lease}` : `revoked ${command.lease} ${author}`;
 }
 

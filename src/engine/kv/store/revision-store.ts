@@ -322,7 +322,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
 
   /**
    * Does a step of freeing compacted versions, or else of collecting segments. Returns which; null if there is nothing to do.
-   * Throws DamagedValue only if nobody repairs this store.
+   * Throws DamagedValue only if this store is not repaired from other members.
    */
   tidy(mayCollect: boolean): "freed" | "collected" | null {
     if (this.segments.damaged.missing.size > 0) this.stamps.freeLost();

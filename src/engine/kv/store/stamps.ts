@@ -135,7 +135,7 @@ export class Stamps {
     this.#held.delete(start);
   }
 
-  /** Gives up the blocks of which no member has a copy. Unlike a key, nobody could delete them, and they would prevent backups. */
+  /** Gives up the blocks of which no member has a copy. Users cannot delete a block, so it would prevent backups for ever. */
   freeLost(): void {
     for (const { id, search, value } of this.#tables.segments.damaged.missing.values()) {
       const held = this.#held.get(blockStartOf(value.modRevision));

@@ -89,7 +89,7 @@ export class ValueSegment {
   isSealed: boolean;
   /** null: none is known. A damaged segment is collected first. */
   damage: SegmentDamage | null = null;
-  /** Those of its store. */
+  /** The damaged values of the store that has this segment. */
   damaged: DamagedValues | null = null;
   /** Of its last change; 0 in a base segment. */
   lastRevision: Revision = 0;

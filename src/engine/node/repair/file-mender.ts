@@ -1,6 +1,6 @@
 /**
- * Has the files other than segments checked in the background (storage/file-scrubber.ts), and reports their repairs. Most of them
- * are replaced by a checkpoint, which the snapshot taker begins for that. The member votes and serves meanwhile: its memory is whole.
+ * Runs the background check of all files except segments (storage/file-scrubber.ts), and reports their repairs. The snapshot taker
+ * replaces most damaged files with a checkpoint. The member votes and serves meanwhile, because its state in memory is intact.
  */
 import { isDiskFull } from "../../../base/errors.ts";
 import type { FileScrubber } from "../../storage/file-scrubber.ts";

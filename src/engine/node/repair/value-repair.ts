@@ -11,7 +11,7 @@ import { pause, type Timer } from "../clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { FetchValues, FetchValuesReply } from "../peer-message.ts";
 
-/** Of one request. A single value may be larger. */
+/** The limits of one request. A single value may be larger. */
 const BATCH_VALUES = 128;
 const BATCH_BYTES = 1024 * 1024;
 
@@ -32,7 +32,7 @@ export class ValueRepair {
   readonly #node: NodeContext;
   #segments: SegmentSet | null = null;
   readonly #attempts = new WeakMap<DamagedValue, Attempts>();
-  /** The members that have a request. */
+  /** The members with a request in flight. */
   readonly #asked = new Set<ServerId>();
   /** What each member had applied at its last answer, and since when. */
   readonly #progress = new Map<ServerId, { readonly index: LogIndex; readonly sinceMs: number }>();
@@ -178,7 +178,7 @@ export class ValueRepair {
     if (isLost && machine.awaited === damaged && isOvertaken === true) fail(damaged);
   }
 
-  /** Returns whether an answer without the value is the member's last word. */
+  /** Returns whether asking the member again is pointless after this reply without the value. */
   #isFinal(damaged: DamagedValue, from: ServerId, reply: FetchValuesReply): boolean {
     const { machine, clock } = this.#node;
     if (reply.revision < damaged.value.modRevision)

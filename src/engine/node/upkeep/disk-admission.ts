@@ -1,6 +1,6 @@
 /**
  * Decides at the leader whether the disks have room for a command that adds data (I8). All writes pass here, so this is the one
- * place that knows how much is on its way. Followers report their room in their replies, once it is tight.
+ * place that knows how many bytes are in flight. Followers report their room in their replies, once it is tight.
  */
 import { decodeCommand } from "../../kv/commands/command-codec.ts";
 import { needsSpace, type Command } from "../../kv/commands/command.ts";

@@ -20,6 +20,7 @@ export class VanishedFileError extends RaftKvError {
     super("io", `${path} was deleted, moved or replaced while it was open`);
   }
 }
+
 export interface FileSystem {
   /** Returns whether there is a file at `path`. Synchronous, as it takes only 2 µs. */
   exists(path: string): boolean;

@@ -21,7 +21,7 @@ export class Reserve {
   readonly freeBytes: () => Promise<number | null>;
   /** Called when a write has found the disk full. */
   onDrawn: () => void = () => {};
-  /** All sizes of the reserve are multiples of this. The simulator has small disks. */
+  /** The unit of the reserve's target size: 1 MiB, or less on the simulator's small disks. */
   readonly unitBytes: number;
   readonly #fs: FileSystem;
   readonly #path: string;

@@ -1,6 +1,7 @@
 /**
- * Log files that have left the log, but whose entries a follower or the agent of a backup lacks. The state file does not name them, so they are gone after a
- * restart. Without them, a follower that has got a large checkpoint under load would need the next one, and the next.
+ * Log files that have left the log, but whose entries a follower or the agent of a backup lacks. The state file does not name
+ * them, so they are gone after a restart. Without them, a follower that has got a large checkpoint under load would need the next
+ * one, and the next.
  */
 import type { Entry, LogIndex } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
