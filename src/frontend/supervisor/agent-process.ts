@@ -1,5 +1,6 @@
 /** Runs "raftkv backup run" for --backup-to. The agent calls the members themselves, so it can go on while the frontend stops. */
 import type { CertificateFiles } from "../../base/config/tls.ts";
+import { describeError } from "../../base/errors.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import type { Cluster } from "../../client/cluster.ts";
 
@@ -41,8 +42,9 @@ export class AgentProcess {
   /** Resolves when the agent has archived the last writes, or has given up. */
   async stop(): Promise<void> {
     this.#isStopping = true;
-    // The agent has just died.
+    // The agent has just died, and gets one more attempt.
     if (this.#restart !== null) this.#start();
+    if (this.#restart !== null) clearTimeout(this.#restart);
     await this.#retire();
   }
 
@@ -50,13 +52,18 @@ export class AgentProcess {
     if (this.#restart !== null) clearTimeout(this.#restart);
     this.#restart = null;
     const startMs = performance.now();
-    // Ctrl-C must not reach the agent before the last write. It stops when its stdin is closed, also if this process is killed.
-    const child = Bun.spawn([...this.#command, "--address", this.#addresses], {
-      stdio: ["pipe", "ignore", "inherit"],
-      detached: true,
-    });
-    this.#child = child;
-    void child.exited.then(() => this.#ended(child, performance.now() - startMs));
+    try {
+      // Ctrl-C must not reach the agent before the last write. It stops when its stdin is closed, also if this process is killed.
+      const child = Bun.spawn([...this.#command, "--address", this.#addresses], {
+        stdio: ["pipe", "ignore", "inherit"],
+        detached: true,
+      });
+      this.#child = child;
+      void child.exited.then(() => this.#ended(child, performance.now() - startMs));
+    } catch (error) {
+      this.#log.warn("cannot start the agent; trying again", { why: describeError(error) });
+      this.#startLater();
+    }
   }
 
   #ended(child: Bun.Subprocess, livedMs: number): void {
@@ -64,6 +71,10 @@ export class AgentProcess {
     this.#child = null;
     if (livedMs > this.#pauseMs + 1000) this.#pauseMs = FIRST_PAUSE_MS;
     this.#log.warn("the agent has ended; starting it again", { how: child.signalCode ?? child.exitCode });
+    this.#startLater();
+  }
+
+  #startLater(): void {
     this.#restart = setTimeout(() => this.#start(), this.#pauseMs);
     this.#pauseMs = Math.min(MAX_PAUSE_MS, 2 * this.#pauseMs);
   }
