@@ -158,5 +158,7 @@ function refusal(path: string, needed: Caller, { kind }: Identity): GrpcError {
   if (!service.startsWith("raft.")) {
     return kind === "anonymous" ? etcdError("user name is empty") : etcdError("permission denied");
   }
-  return new GrpcError(STATUS.permissionDenied, `${method} ${WHO[needed]}`);
+  // Any login would do, so the name of the method explains nothing.
+  const subject = needed === "user" ? "the cluster" : method;
+  return new GrpcError(STATUS.permissionDenied, `${subject} ${WHO[needed]}`);
 }

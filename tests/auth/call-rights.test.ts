@@ -182,7 +182,7 @@ test("callers that are refused learn why, and so does the log of the server", as
     const { error } = await call(clientOf(port, certificate), path, "", { metadata });
     return error?.message;
   };
-  expect(await refusalOf("server", KEYS)).toBe("Get needs a user: log in with --user NAME");
+  expect(await refusalOf("server", KEYS)).toBe("the cluster needs a user: log in with --user NAME");
   expect(await refusalOf("alice", MEMBERS)).toStartWith("AddMember needs the user root: ");
   expect(await refusalOf("root", VOTE)).toBe("RequestVote is only for servers of the cluster");
   expect(await refusalOf("alice", KEYS, [["raftkv-as", "server"]])).toBe(
