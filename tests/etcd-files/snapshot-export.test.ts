@@ -7,12 +7,14 @@ import type { AuthChange } from "../../src/engine/kv/auth/auth-change.ts";
 import type { Command, CommandContent } from "../../src/engine/kv/commands/command.ts";
 import { singleKey } from "../../src/engine/kv/key-range.ts";
 import { NO_LEASE, type KeyVersion } from "../../src/engine/kv/key-version.ts";
+import type { Limit } from "../../src/engine/kv/limits.ts";
 import { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
 import { ALL_KEYS, type RevisionStore } from "../../src/engine/kv/store/revision-store.ts";
 import { readBackupFile, type Backup } from "../../src/backup/backup-file.ts";
 import { bboltFile, entryOf, type Buckets, type FileChunk } from "../../src/etcd-files/bbolt/bulk-writer.ts";
 import { BoltReader } from "../../src/etcd-files/bbolt/reader.ts";
 import { BUCKETS, CLUSTER_KEYS } from "../../src/etcd-files/schema.ts";
+import { convertedCluster, convertedMembers } from "../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../src/etcd-files/data-directory.ts";
 import { fieldOf } from "../../src/etcd-files/items.ts";
 import { etcdSnapshot } from "../../src/etcd-files/snapshot-export.ts";
@@ -270,6 +272,18 @@ test("B8: a data directory that etcdutl has made from the file keeps passwords t
   await fs.writeFile("/restored/member/snap/db", exported(machineAfter(USERS)).subarray(0, -32));
   await using etcd = await openEtcdDirectory(fs, "/restored");
   expect((await etcd.readState(() => {})).auth.users.get("root")?.passwordHash).toBe(ARGON2);
+});
+
+test("B8: a data directory that etcdutl has made from the file keeps the limits, at a cluster version that knows them", async () => {
+  const limit: Limit = { scope: "prefix", name: "a/", keys: 1, isDryRun: false };
+  const machine = new KvStateMachine();
+  machine.beginAt(3);
+  applyAll(machine, [command({ kind: "clusterInfo", change: { kind: "limit", limit } })]);
+  const fs = (await etcdDisk("3.7.4", "/restored")).mount();
+  await fs.writeFile("/restored/member/snap/db", exported(machine).subarray(0, -32));
+  await using etcd = await openEtcdDirectory(fs, "/restored");
+  const { state } = convertedCluster(etcd, convertedMembers(etcd, false), await etcd.readState(() => {}));
+  expect(state.clusterInfo).toMatchObject({ limits: [limit], version: 3 });
 });
 
 function seenIn(machine: Stamped): unknown {
