@@ -1,5 +1,7 @@
 /** Values of options and arguments, beside those in config/value-reader.ts. */
 import { isIP } from "node:net";
+import { localZone, parsePastPoint, PAST_POINT_FORMS, type PastPoint } from "../../backup/undo/past-point.ts";
+import { RaftKvError } from "../../base/errors.ts";
 import type { Seed } from "../../frontend/seed-search.ts";
 import {
   ADDRESS_EXPECTED,
@@ -11,6 +13,7 @@ import {
   PEERS_EXPECTED,
 } from "../../base/config/peers.ts";
 import { goDurationMs, type ValueReader } from "../../base/config/value-reader.ts";
+import { UsageError } from "./result.ts";
 
 interface AddressReader<T> extends ValueReader<T> {
   readonly isAddress: true;
@@ -68,6 +71,18 @@ export const duration: ValueReader<number> = {
 export const retention: ValueReader<number> = {
   expected: "a time with a unit, such as 12h or 7d",
   read: (text) => (/^[\d.]+$/.test(text) ? null : duration.read(text)),
+};
+
+/** The value of --at, --to and --since. */
+export const pastPoint: ValueReader<PastPoint> = {
+  expected: PAST_POINT_FORMS,
+  read(text) {
+    try {
+      return parsePastPoint(text, Date.now(), localZone());
+    } catch (error) {
+      throw error instanceof RaftKvError ? new UsageError(error.message) : error;
+    }
+  },
 };
 
 export const share: ValueReader<number> = {

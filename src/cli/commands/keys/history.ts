@@ -12,8 +12,8 @@ import { argumentBytes, BASE64_OPTION, keyToText, valueToText } from "../../shar
 import { UsageError } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { printRemark, printText } from "../../shared/terminal.ts";
-import { utf8Text } from "../../shared/values.ts";
-import { FROM_OPTIONS, openPast, pastPoint } from "./past-options.ts";
+import { pastPoint, utf8Text } from "../../shared/values.ts";
+import { FROM_OPTIONS, openPast } from "./past-options.ts";
 
 /** A longer history is printed as several tables, so that it need not fit into memory. */
 const TABLE_ROWS = 10_000;

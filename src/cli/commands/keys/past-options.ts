@@ -11,15 +11,7 @@ import {
   type FoundPoint,
   type Past,
 } from "../../../backup/undo/past.ts";
-import {
-  formatTime,
-  localZone,
-  parsePastPoint,
-  PAST_POINT_FORMS,
-  type PastPoint,
-} from "../../../backup/undo/past-point.ts";
-import type { ValueReader } from "../../../base/config/value-reader.ts";
-import { RaftKvError } from "../../../base/errors.ts";
+import { formatTime, PAST_POINT_FORMS, type PastPoint } from "../../../backup/undo/past-point.ts";
 import { EtcdClient } from "../../../client/etcd-client.ts";
 import { HistoryClient } from "../../../client/history.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
@@ -34,17 +26,7 @@ import { option, type ValuesOf } from "../../shared/command.ts";
 import { LiveLine } from "../../shared/live-line.ts";
 import { UsageError } from "../../shared/result.ts";
 import { printRemark } from "../../shared/terminal.ts";
-
-export const pastPoint: ValueReader<PastPoint> = {
-  expected: PAST_POINT_FORMS,
-  read(text) {
-    try {
-      return parsePastPoint(text, Date.now(), localZone());
-    } catch (error) {
-      throw error instanceof RaftKvError ? new UsageError(error.message) : error;
-    }
-  },
-};
+import { pastPoint } from "../../shared/values.ts";
 
 export const FROM_OPTIONS = {
   from: option(

@@ -15,15 +15,8 @@ import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { LiveLine } from "../../shared/live-line.ts";
 import { UsageError, type Done } from "../../shared/result.ts";
 import { askAtTerminal, printRemark, printText } from "../../shared/terminal.ts";
-import { utf8Text } from "../../shared/values.ts";
-import {
-  FROM_OPTIONS,
-  openArchive,
-  openCluster,
-  pastPoint,
-  pointToJson,
-  pointToText,
-} from "./past-options.ts";
+import { pastPoint, utf8Text } from "../../shared/values.ts";
+import { FROM_OPTIONS, openArchive, openCluster, pointToJson, pointToText } from "./past-options.ts";
 import { commandToUndo, planText, resultText, samplesToJson, tallyToJson } from "./undo-report.ts";
 
 /** With pauses that double from 100 ms, a call is given up after 13 s of them. */

@@ -3,11 +3,11 @@ import { statSync } from "node:fs";
 import type { ArchiveReading } from "../../../backup/archive/replay.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import type { ArchiveSource } from "../../../backup/restore-source.ts";
-import { localZone, parsePastPoint, PAST_POINT_FORMS } from "../../../backup/undo/past-point.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { option, type ValuesOf } from "../command.ts";
 import type { LiveLine } from "../live-line.ts";
 import { UsageError } from "../result.ts";
+import { pastPoint } from "../values.ts";
 import { ARCHIVE_OPTIONS, archiveLocation, openArchiveObjects } from "./archive-options.ts";
 
 export const FROM_CLUSTER = option(
@@ -19,7 +19,7 @@ export const FROM_CLUSTER = option(
 export const RESTORE_OPTIONS = {
   at: option(
     "REVISION|TIME",
-    { expected: PAST_POINT_FORMS, read: (text) => parsePastPoint(text, Date.now(), localZone()) },
+    pastPoint,
     "Take the state that an archive has for this revision or time, instead of the latest one",
   ),
   "from-cluster": FROM_CLUSTER,

@@ -138,3 +138,9 @@ test("a file or the folder of one cluster is refused with the way to the archive
     `If it is the folder of one cluster, give ${made.archive}`,
   );
 });
+
+test("a restore takes a time that the clocks show twice for a wrong flag", async () => {
+  const at = "--at=2025-10-26 02:30 Europe/Berlin";
+  const { exitCode, output } = await runCommand(["snapshot", "restore", "archive", "raft_state", at]);
+  expect([exitCode, output.stderr]).toEqual([2, expect.stringContaining("is ambiguous")]);
+});
