@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { editableText, formatSize, preview, utf8Of } from "../../src/web/dashboard/format.ts";
+import { editableText, preview, utf8Of } from "../../src/web/dashboard/format.ts";
 import { describeStamp } from "../../src/web/dashboard/keys/history.ts";
 import { hashOfLink, linkOfHash } from "../../src/web/dashboard/keys/key-link.ts";
 import { nextTraffic, type Traffic } from "../../src/web/dashboard/traffic.ts";
@@ -52,10 +52,6 @@ test("a value is edited as text only if a text field keeps every byte", () => {
 
 test("a preview ends between two characters", () => {
   expect(preview(utf8Of("€".repeat(1000)))).toBe("€".repeat(54));
-});
-
-test("sizes have three digits", () => {
-  expect([0, 999, 999_999, 12_345_678].map(formatSize)).toEqual(["0 B", "999 B", "1 MB", "12.3 MB"]);
 });
 
 test("a change names its time, its lease, and as much of its author as the member has given", () => {

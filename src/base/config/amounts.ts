@@ -1,4 +1,4 @@
-/** Counts and sizes of limits, as people type and read them. */
+/** Counts and sizes, as people type and read them. */
 import type { ValueReader } from "./value-reader.ts";
 
 const DECIMAL = [
@@ -33,6 +33,13 @@ function amountOf(text: string, isRounded: boolean): number | null {
   const exact = binary === undefined ? Number(`${number}e${3 * power}`) : Number(number) * 1024 ** power;
   const amount = isRounded && power > 0 ? Math.round(exact) : exact;
   return Number.isSafeInteger(amount) ? amount : null;
+}
+
+/** Returns a measured size with at most three digits, such as "12.3 MB". */
+export function formatSize(bytes: number): string {
+  const rounded = Number(bytes.toPrecision(3));
+  const [unit, size] = DECIMAL.find(([, each]) => rounded >= each) ?? ["B", 1];
+  return `${rounded / size} ${unit}`;
 }
 
 /** Returns a size in the unit that states it exactly with two decimals, or else rounded. */

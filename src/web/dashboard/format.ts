@@ -20,11 +20,6 @@ export function formatKeyCount(count: number): string {
   return count === 1 ? "1 key" : `${formatCount(count)} keys`;
 }
 
-export function formatSize(bytes: number): string {
-  const exponent = Math.floor(Math.log10(Math.max(1, Number(bytes.toPrecision(3)))) / 3);
-  return `${formatRounded(bytes / 1000 ** exponent)} ${["B", "kB", "MB", "GB", "TB", "PB"][exponent]}`;
-}
-
 /** Returns the decimal id of a lease in hexadecimal, as etcdctl prints it. */
 export function formatLease(id: string): string {
   return BigInt(id).toString(16);

@@ -1,9 +1,10 @@
+import { formatSize } from "../../base/config/amounts.ts";
 import { canVote, spareVoters } from "../../client/problems.ts";
 import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
 import { Alert } from "./alert.tsx";
 import { manage } from "./api.ts";
-import { formatCount, formatSize } from "./format.ts";
+import { formatCount } from "./format.ts";
 import type { Tone } from "./health.ts";
 import { useAction } from "./hooks.ts";
 

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { limitCount, limitSize, limitSizeText } from "../../../src/base/config/amounts.ts";
+import { formatSize, limitCount, limitSize, limitSizeText } from "../../../src/base/config/amounts.ts";
 
 test("sizes and counts are read as people type them", () => {
   const sizes = ["0", "512B", "20MB", "20 mb", "1.5GB", "1GiB", "1Gi"].map((text) => limitSize.read(text));
@@ -19,4 +19,8 @@ test("a size is shown in the unit that it was given in", () => {
     "1 GiB",
     "1.23 MB",
   ]);
+});
+
+test("measured sizes have three digits", () => {
+  expect([0, 999, 999_999, 12_345_678].map(formatSize)).toEqual(["0 B", "999 B", "1 MB", "12.3 MB"]);
 });

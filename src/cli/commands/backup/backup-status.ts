@@ -1,4 +1,5 @@
 import type { ClusterCatalogue } from "../../../backup/archive/catalogue.ts";
+import { formatSize } from "../../../base/config/amounts.ts";
 import { ARCHIVE, ARCHIVE_OPTIONS, openArchiveObjects } from "../../shared/archive/archive-options.ts";
 import { FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
 import { command } from "../../shared/command.ts";
@@ -36,7 +37,7 @@ function rowsOf(cluster: ClusterCatalogue, nowMs: number): readonly Row[] {
   return [
     ...coverageRows(cluster),
     ["lag", lag],
-    ["size", `${sizeText(cluster.bytes)}; bases: ${bases}, log objects: ${logObjects}`],
+    ["size", `${formatSize(cluster.bytes)}; bases: ${bases}, log objects: ${logObjects}`],
   ];
 }
 
@@ -67,13 +68,4 @@ function durationText(milliseconds: number): string {
   ] as const;
   const [unit, size] = units.find(([, each]) => milliseconds >= 2 * each) ?? ["s", 1000];
   return `${(milliseconds / size).toFixed(1)} ${unit}`;
-}
-
-function sizeText(bytes: number): string {
-  const units = [
-    ["GiB", 2 ** 30],
-    ["MiB", 2 ** 20],
-  ] as const;
-  const [unit, size] = units.find(([, each]) => bytes >= each) ?? ["KiB", 2 ** 10];
-  return `${(bytes / size).toFixed(1)} ${unit}`;
 }

@@ -1,3 +1,4 @@
+import { formatSize } from "../../../base/config/amounts.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
@@ -73,17 +74,10 @@ function tableOf({ children, others, otherChildren, total }: Sizes): string {
   );
 }
 
-function row({ keys, bytes, historyBytes }: Size, name: string): readonly Cell[] {
-  return [keys, sizeText(bytes), sizeText(historyBytes), name];
-}
-
 const SIZE_WIDTH = "12.3 MB".length;
 
-/** Returns three digits and a unit, aligned to the right. */
-function sizeText(bytes: number): string {
-  const rounded = Number(bytes.toPrecision(3));
-  const exponent = Math.floor(Math.log10(Math.max(1, rounded)) / 3);
-  return `${rounded / 1000 ** exponent} ${["B", "kB", "MB", "GB", "TB"][exponent]}`.padStart(SIZE_WIDTH);
+function row({ keys, bytes, historyBytes }: Size, name: string): readonly Cell[] {
+  return [keys, ...[bytes, historyBytes].map((size) => formatSize(size).padStart(SIZE_WIDTH)), name];
 }
 
 function jsonOf(

@@ -1,7 +1,8 @@
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { Alert } from "../alert.tsx";
-import { editableText, formatCount, formatLease, formatSize, readable, utf8Of } from "../format.ts";
+import { editableText, formatCount, formatLease, readable, utf8Of } from "../format.ts";
 import { hasChangedAfter } from "./history.ts";
 import { useAction } from "../hooks.ts";
 import { KeyHistory } from "./key-history.tsx";

@@ -1,8 +1,9 @@
 import { useLayoutEffect, useMemo, useState } from "preact/hooks";
+import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { Alert } from "../alert.tsx";
 import { differenceOf, type DifferencePart } from "./difference.ts";
-import { editableText, formatCount, formatSize } from "../format.ts";
+import { editableText, formatCount } from "../format.ts";
 import { describeStamp, readHistory, type History, type PastChange } from "./history.ts";
 import { useAction } from "../hooks.ts";
 import { ObjectView } from "../kubernetes/object-view.tsx";

@@ -1,8 +1,9 @@
 import { useEffect, useState } from "preact/hooks";
+import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { DEFAULT_CHILDREN, MAX_CHILDREN, type Size } from "../../../engine/kv/sizes/size-types.ts";
 import { Alert } from "../alert.tsx";
-import { formatCount, formatKeyCount, formatSize, preview, readable } from "../format.ts";
+import { formatCount, formatKeyCount, preview, readable } from "../format.ts";
 import { useFolder, type Entry, type Folder, type FolderQuery } from "./folder.ts";
 
 interface TreeProps {

@@ -1,6 +1,7 @@
 /** Reads protobuf that anybody may have written, with or without the names of its fields. */
+import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
-import { editableText, formatSize } from "../format.ts";
+import { editableText } from "../format.ts";
 import type { Fields, Shape } from "./field-names.ts";
 
 /** A field has a text, or further fields. These are read on demand, so the reader's limits also bound the work. */

@@ -1,5 +1,5 @@
 /** Calls the service Limits of raft.proto. */
-import { limitCount, limitSize } from "../../../base/config/amounts.ts";
+import { formatSize, limitCount, limitSize } from "../../../base/config/amounts.ts";
 import {
   limitProblem,
   MEASURES,
@@ -8,7 +8,7 @@ import {
   type Measure,
 } from "../../../engine/kv/limits.ts";
 import { call } from "../api.ts";
-import { formatCount, formatSize, utf8Of } from "../format.ts";
+import { formatCount, utf8Of } from "../format.ts";
 import { formatName } from "./name.ts";
 
 export const MEASURE_LABELS: Readonly<Record<Measure, string>> = {
